@@ -19,6 +19,18 @@ macro_rules! bugs {
 }
 
 bugs! {
+    /// A voter responds to a term check although it has reached a later term.
+    TermCheckAlwaysPasses,
+    /// One response to a term check confirms a leader, however many voters there are.
+    TermCheckWithoutMajority,
+    /// A response to a term check also confirms the reads that arrived after that check was sent.
+    OldTermCheckCounts,
+    /// A shard's records are written ahead of its long entry, whose pieces are still being written.
+    RecordsOvertakeLongEntry,
+    /// A long entry is acknowledged with its first piece.
+    LongEntryAcknowledgedEarly,
+    /// The log frees the segment that has the first pieces of a long entry.
+    FirstPiecesFreed,
     /// Leases keep running while a shard has no leader.
     LeasesByLogTime,
     /// The jump of a new shard's clock at its first slot counts against leases.

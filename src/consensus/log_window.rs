@@ -53,6 +53,8 @@ pub(super) struct LogWindow {
     hard_state: HardState,
     entries: VecDeque<Entry>,
     entries_bytes: usize,
+    /// The term of the last entry, or of `start`.
+    last_term: Term,
     /// The entries up to `start` that are still needed.
     pub(super) spool: LogSpool,
     /// Whether a block that is not in memory yields no entries instead of an error, so that an empty append is sent.
@@ -62,14 +64,16 @@ pub(super) struct LogWindow {
 impl LogWindow {
     pub(super) fn new(start: SnapshotPoint, hard_state: HardState) -> Self {
         let (entries, spool) = (VecDeque::new(), LogSpool::default());
-        Self { applied: start.clone(), start, hard_state, entries, entries_bytes: 0, spool, probes: false }
+        let (applied, last_term) = (start.clone(), start.term);
+        Self { applied, start, hard_state, entries, entries_bytes: 0, last_term, spool, probes: false }
     }
 
     /// Appends entries, the first of which may replace an old tail.
     ///
     /// Invariant: no gap. raft-rs never makes one.
     pub(super) fn append(&mut self, entries: &[Entry]) {
-        let Some(first) = entries.first() else { return };
+        let Some((first, last)) = entries.first().zip(entries.last()) else { return };
+        self.last_term = Term(last.term);
         assert!(first.index <= self.last() + 1 && first.index > self.start.index.0, "a gap in the log");
         let keep = (first.index - self.start.index.0 - 1) as usize;
         let replaced: usize = self.entries.drain(keep..).map(|e| e.data.len()).sum();
@@ -105,6 +109,7 @@ impl LogWindow {
     /// Resets the window to start after a snapshot.
     pub(super) fn install(&mut self, point: SnapshotPoint) {
         self.applied = point.clone();
+        self.last_term = point.term;
         self.start = point;
         self.entries.clear();
         self.entries_bytes = 0;
@@ -235,8 +240,10 @@ impl Storage for LogWindow {
         if index < self.start.index.0 {
             return self.spool.term(LogIndex(index)).map(|term| term.0).ok_or(Error::Store(StorageError::Compacted));
         }
-        // The usual question, answered without a cache miss.
-        if index == self.applied.index.0 {
+        // The usual cases need no entry, which would be a cache miss. Terms never decrease along a log.
+        let is_in_last_term =
+            self.applied.term == self.last_term && (self.applied.index.0..=self.last()).contains(&index);
+        if is_in_last_term || index == self.applied.index.0 {
             return Ok(self.applied.term.0);
         }
         let entry = self.entries.get((index - self.start.index.0 - 1) as usize);

@@ -49,6 +49,11 @@ pub fn confirms_leadership(message: &Message) -> bool {
     matches!(message.get_msg_type(), MsgHeartbeat | MsgHeartbeatResponse | MsgReadIndex)
 }
 
+/// Whether a message acknowledges or rejects an append. Unless that commits an entry, the group usually has no work afterwards.
+pub fn responds_to_append(message: &Message) -> bool {
+    message.get_msg_type() == raft::eraftpb::MessageType::MsgAppendResponse
+}
+
 /// Whether a message brings entries for the log. ReadIndex messages also have an entry, which only holds their context.
 pub fn appends_entries(message: &Message) -> bool {
     message.get_msg_type() == raft::eraftpb::MessageType::MsgAppend && !message.entries.is_empty()

@@ -33,6 +33,8 @@ pub struct EngineOptions {
     pub memory_bytes_max: u64,
     /// Backpressure for a slow disk: no more entries are accepted while more than this waits for the log.
     pub gathered_bytes_max: usize,
+    /// A larger entry is written to the log in pieces of this size, so that other shards wait for no more than one.
+    pub log_piece_bytes: usize,
     pub reads: ReadOptions,
     /// The node stops leading when its clock is this far off the median. Zero disables the check.
     pub clock_off_max: Duration,
@@ -61,6 +63,7 @@ impl Default for EngineOptions {
             spool_bytes: 256 << 20,
             snapshot_bytes: 64 << 20,
             gathered_bytes_max: 256 << 20,
+            log_piece_bytes: 2 << 20,
             snapshot_entries: u64::MAX,
             memory_bytes_max: 0,
             reads: ReadOptions::default(),

@@ -161,6 +161,10 @@ gates! {
         POISON_RECORDS_FROM,
         /// A replica whose store did not open passes on its log, and marks its transfer of leadership.
         RELAYS_FROM,
+        /// Leaders confirm reads with term checks instead of heartbeats.
+        TERM_CHECKS_FROM,
+        /// The log on disk has long entries in pieces.
+        LOG_PIECES_FROM,
     }
 }
 

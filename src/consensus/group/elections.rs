@@ -31,6 +31,9 @@ impl Group {
     pub fn tick(&mut self) {
         self.quiet_ticks = self.quiet_ticks.saturating_sub(1);
         self.ask_the_others();
+        if self.commit_notices.tick() {
+            self.raw.skip_bcast_commit(false);
+        }
         self.tick_relay();
         let raft = &self.raw.raft;
         self.succession.tick(self.committed(), raft.state == StateRole::Leader, raft.lead_transferee.map(ReplicaId));

@@ -2,6 +2,7 @@
 
 mod acknowledgment;
 mod catch_up;
+mod commit_notices;
 mod damage;
 mod durable_term;
 mod elections;
@@ -10,6 +11,7 @@ mod read_index;
 mod ready;
 mod relay;
 mod succession;
+mod term_checks;
 mod transfer;
 mod voter_time;
 
@@ -23,10 +25,12 @@ use super::log_window::{LogEntry, LogWindow};
 use super::{HardState, LeaderView, MemberProgress, Members, Message, SnapshotPoint};
 use crate::topology::{LogIndex, ReplicaId, Term};
 use acknowledgment::LastAcknowledgment;
+use commit_notices::CommitNotices;
 use durable_term::DurableTerm;
 use elections::Elections;
 use read_index::ReadIndexRequests;
 use succession::Succession;
+use term_checks::TermChecks;
 use voter_time::VoterTimes;
 
 pub use catch_up::{FollowerLag, LagStage};
@@ -116,11 +120,15 @@ pub struct Group {
     elections: Elections,
     voter_times: VoterTimes,
     read_requests: ReadIndexRequests,
+    term_checks: TermChecks,
+    commit_notices: CommitNotices,
     succession: Succession,
     acknowledged: LastAcknowledgment,
     terms: DurableTerm,
     /// The last entry that no member needs, according to the leader's last heartbeat.
     told_unneeded: LogIndex,
+    /// Bytes kept of such entries.
+    spare_bytes: usize,
     damage: damage::Damage,
     relay: relay::Relay,
     transfers: transfer::Transfers,
@@ -188,10 +196,13 @@ impl Group {
             elections: Elections::default(),
             voter_times: VoterTimes::default(),
             read_requests: ReadIndexRequests::default(),
+            term_checks: TermChecks::default(),
+            commit_notices: CommitNotices::default(),
             succession: Succession::default(),
             acknowledged: LastAcknowledgment::default(),
             terms: DurableTerm::of(hard_state.term),
             told_unneeded: LogIndex(0),
+            spare_bytes: ready::SPARE_WINDOW_BYTES,
             damage: damage::Damage::default(),
             relay: relay::Relay::default(),
             transfers: transfer::Transfers::default(),
@@ -272,6 +283,7 @@ impl Group {
         if !self.leads() {
             return Err(ProposeError::NotLeader);
         }
+        self.raw.skip_bcast_commit(self.commit_notices.note_proposal());
         let first = self.last_index().next();
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);

@@ -38,10 +38,16 @@ impl Group {
         let unique = [self.boot_nonce.to_le_bytes(), context.to_le_bytes()].concat();
         let sent_before = self.raw.raft.msgs.len();
         self.raw.read_index(unique);
-        if let Some(quickest) = self.read_requests.quickest.filter(|id| spares && self.is_majority_with(*id)) {
+        if let Some(quickest) = self.sufficient_voter(spares) {
             self.ask_only(quickest, sent_before);
-            self.read_requests.were_spared = true;
         }
+    }
+
+    /// With `spares`, the only voter that a new request goes to, if one is enough.
+    pub(super) fn sufficient_voter(&mut self, spares: bool) -> Option<ReplicaId> {
+        let voter = self.read_requests.quickest.filter(|id| spares && self.is_majority_with(*id))?;
+        self.read_requests.were_spared = true;
+        Some(voter)
     }
 
     /// Whether the sender of a ReadIndex request is the only confirmation that this leader needs.
@@ -79,7 +85,11 @@ impl Group {
     /// Resends to all voters a request that went to only one, which may have stopped. Reads may be waiting for this, so call it often.
     pub(super) fn ask_the_others(&mut self) {
         let ReadIndexRequests { were_spared, .. } = std::mem::take(&mut self.read_requests);
-        if were_spared && self.raw.raft.pending_read_count() > 0 {
+        if !were_spared {
+            return;
+        }
+        self.term_checks.repeat();
+        if self.raw.raft.pending_read_count() > 0 {
             self.raw.ping();
         }
     }

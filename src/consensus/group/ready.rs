@@ -11,7 +11,10 @@ use super::{Group, ReadAnswer};
 use crate::topology::{LogIndex, ReplicaId, Revision, Term};
 
 /// Bytes kept of entries that every member already has, in case one still requests them.
-const SPARE_WINDOW_BYTES: usize = 256 * 1024;
+pub(super) const SPARE_WINDOW_BYTES: usize = 256 * 1024;
+/// With many groups, those of a node share this much, but each keeps at least the minimum.
+const SPARE_NODE_BYTES: usize = 4 << 20;
+const SPARE_WINDOW_BYTES_MIN: usize = 8 * 1024;
 /// The window may grow by this factor for a reader of the log, because the largest value must fit.
 const READ_WINDOWS: usize = 4;
 /// A block of the spool ends when it has more data than this, or than a quarter of the window.
@@ -123,7 +126,7 @@ impl Group {
     /// Whether there may be anything to collect, to spool, or to [compact](Self::compact) with this limit.
     pub fn has_work(&self, window_bytes_max: usize) -> bool {
         let store = self.raw.store();
-        self.raw.has_ready() || !store.spool.is_idle() || store.bytes() > SPARE_WINDOW_BYTES.min(window_bytes_max)
+        self.raw.has_ready() || !store.spool.is_idle() || store.bytes() > self.spare_bytes.min(window_bytes_max)
     }
 
     /// A shortcut for [`Self::collect`]: takes the queued messages, if they are the group's only [work](Self::has_work), and all are
@@ -263,9 +266,9 @@ impl Group {
         let cut = if bytes > bytes_max {
             let read = self.read_after.filter(|_| bytes <= bytes_max.saturating_mul(READ_WINDOWS));
             self.raw.store().cut_for(bytes_max / 2, read.unwrap_or(LogIndex(u64::MAX)))
-        } else if bytes > SPARE_WINDOW_BYTES {
+        } else if bytes > self.spare_bytes {
             let unneeded = self.unneeded_by_members().unwrap_or(self.told_unneeded);
-            self.raw.store().cut_for(SPARE_WINDOW_BYTES, unneeded.min(self.kept_after.unwrap_or(unneeded)))
+            self.raw.store().cut_for(self.spare_bytes * 3 / 4, unneeded.min(self.kept_after.unwrap_or(unneeded)))
         } else {
             return;
         };
@@ -274,6 +277,11 @@ impl Group {
             let unneeded = if is_spooled { self.unneeded_in_spool() } else { cut };
             self.raw.mut_store().compact(cut, unneeded, BLOCK_BYTES.min(bytes_max / 4));
         }
+    }
+
+    /// Sets how many groups the node has, which share the memory for entries that no member needs.
+    pub fn share_window_with(&mut self, groups: usize) {
+        self.spare_bytes = (SPARE_NODE_BYTES / groups.max(1)).clamp(SPARE_WINDOW_BYTES_MIN, SPARE_WINDOW_BYTES);
     }
 
     /// Retains entries after `kept` until the window is full, even if every member has them. Entries after `read` are being read now: they

@@ -1,8 +1,19 @@
 //! An engine's records on their way to the log, and what waits for them to be durable.
 //!
-//! Invariant: at most one batch is being written. The next one accumulates meanwhile.
+//! All shards of a node share the log, so a batch with a 60 MiB entry would hold up their writes. A *long* entry is therefore written in
+//! pieces, over several batches. The pieces mean nothing until a record joins them. Meanwhile its shard's records are *delayed*, and later
+//! added to one batch together, so a crash never leaves a part of what Raft asked to be written at once.
+//!
+//! Invariants:
+//! - At most one batch is being written. The next one accumulates meanwhile.
+//! - A shard's records, and the messages that wait for them, keep their order.
 
-use crate::consensus::PendingMessages;
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use crate::consensus::{LogEntry, PendingMessages};
+use crate::planted::{self, Bug};
 use crate::storage::WriteBatch;
 use crate::topology::ShardId;
 
@@ -15,6 +26,47 @@ pub struct AfterSync {
     pub forgotten: Vec<ShardId>,
 }
 
+/// The part of a long entry that has not been added to a batch yet.
+struct LongEntry {
+    number: u64,
+    offset: usize,
+    data: Bytes,
+}
+
+/// Records of one shard that wait for the pieces of their long entries, and for the shard's earlier delayed records.
+struct Delayed {
+    shard: ShardId,
+    long: VecDeque<LongEntry>,
+    records: WriteBatch,
+    messages: Vec<PendingMessages>,
+    /// Whether pieces have been written. It then takes no more records, or a stream of long entries would never become durable.
+    has_begun: bool,
+}
+
+impl Delayed {
+    fn bytes(&self) -> usize {
+        self.records.len() + self.long.iter().map(|entry| entry.data.len()).sum::<usize>()
+    }
+
+    /// Adds pieces of up to `bytes_max` in total to the batch, and returns their size.
+    fn add_pieces(&mut self, batch: &mut WriteBatch, bytes_max: usize) -> usize {
+        self.has_begun = true;
+        let mut added = 0;
+        while added < bytes_max
+            && let Some(entry) = self.long.front_mut()
+        {
+            let piece = entry.data.split_to(entry.data.len().min(bytes_max - added));
+            batch.piece(self.shard.0, entry.number, entry.offset as u64, &piece);
+            entry.offset += piece.len();
+            added += piece.len();
+            if entry.data.is_empty() {
+                self.long.pop_front();
+            }
+        }
+        added
+    }
+}
+
 #[derive(Default)]
 pub struct LogBuffer {
     batch: WriteBatch,
@@ -22,16 +74,72 @@ pub struct LogBuffer {
     requests: usize,
     accumulating: AfterSync,
     in_flight: Option<AfterSync>,
+    /// The size above which an entry is long, and that of all pieces in one batch. `None` if no entry is.
+    piece_bytes: Option<usize>,
+    delayed: VecDeque<Delayed>,
+    long_entries: u64,
 }
 
 impl LogBuffer {
-    /// The batch that is accumulating.
-    pub const fn batch(&mut self) -> &mut WriteBatch {
-        &mut self.batch
+    /// From now on, writes entries above this size in pieces.
+    pub const fn split_above(&mut self, bytes: usize) {
+        assert!(bytes > 0);
+        self.piece_bytes = Some(bytes);
     }
 
+    fn is_long(&self, entry: &LogEntry) -> bool {
+        self.piece_bytes.is_some_and(|bytes| entry.data.len() > bytes)
+    }
+
+    pub fn is_delayed(&self, shard: ShardId) -> bool {
+        self.delayed.iter().any(|delayed| delayed.shard == shard)
+    }
+
+    /// The delayed records that take a shard's new ones.
+    #[cold]
+    fn delay(&mut self, shard: ShardId) -> &mut Delayed {
+        let last = self.delayed.iter().rposition(|delayed| delayed.shard == shard);
+        let position = last.filter(|position| !self.delayed[*position].has_begun).unwrap_or_else(|| {
+            let (long, records, messages) = Default::default();
+            self.delayed.push_back(Delayed { shard, long, records, messages, has_begun: false });
+            self.delayed.len() - 1
+        });
+        &mut self.delayed[position]
+    }
+
+    /// Where a shard's next records belong. All that are added before the next [`Self::begin_write`] become durable atomically.
+    #[inline]
+    pub fn records_of(&mut self, shard: ShardId) -> &mut WriteBatch {
+        let is_delayed = self.is_delayed(shard) && !planted::is(Bug::RecordsOvertakeLongEntry);
+        if is_delayed { &mut self.delay(shard).records } else { &mut self.batch }
+    }
+
+    /// Call this before adding any of the records that belong with these entries.
+    #[inline]
+    pub fn expect(&mut self, shard: ShardId, entries: &[LogEntry]) {
+        if entries.iter().any(|entry| self.is_long(entry)) {
+            self.delay(shard);
+        }
+    }
+
+    /// Adds an entry that was [expected](Self::expect).
+    #[inline]
+    pub fn add_entry(&mut self, shard: ShardId, entry: LogEntry) {
+        if !self.is_long(&entry) {
+            return self.records_of(shard).entry(shard.0, entry.index.0, entry.term.0, entry.kind, &entry.data);
+        }
+        debug_assert!(self.is_delayed(shard), "a long entry is expected");
+        self.long_entries += 1;
+        let number = self.long_entries;
+        let delayed = self.delay(shard);
+        delayed.records.join(shard.0, entry.index.0, entry.term.0, entry.kind, (number, entry.data.len() as u64));
+        delayed.long.push_back(LongEntry { number, offset: 0, data: entry.data });
+    }
+
+    /// The size of the records whose writing has not begun.
+    #[inline]
     pub fn bytes(&self) -> usize {
-        self.batch.len()
+        self.batch.len() + self.delayed.iter().filter(|delayed| !delayed.has_begun).map(Delayed::bytes).sum::<usize>()
     }
 
     pub const fn count_request(&mut self) {
@@ -42,13 +150,18 @@ impl LogBuffer {
         self.requests
     }
 
-    /// Holds a replica's messages back until the accumulating batch is durable.
+    /// Holds a replica's messages back until its records so far are durable.
     pub fn hold(&mut self, shard: ShardId, messages: impl Iterator<Item = PendingMessages>) {
-        self.accumulating.messages.extend(messages.map(|held| (shard, held)));
+        if self.is_delayed(shard) && !planted::is(Bug::LongEntryAcknowledgedEarly) {
+            self.delay(shard).messages.extend(messages);
+        } else {
+            self.accumulating.messages.extend(messages.map(|held| (shard, held)));
+        }
     }
 
-    /// Drops a shard's log, and its messages that wait for the accumulating batch.
+    /// Drops a shard's log, and its messages that wait for later batches.
     pub fn forget(&mut self, shard: ShardId) {
+        self.delayed.retain(|delayed| delayed.shard != shard);
         self.batch.forget(shard.0);
         self.accumulating.messages.retain(|(of, _)| *of != shard);
         self.accumulating.forgotten.push(shard);
@@ -72,14 +185,31 @@ impl LogBuffer {
 
     /// Whether there is a batch, and none is in flight.
     pub fn can_begin_write(&self) -> bool {
-        self.in_flight.is_none() && !self.batch.is_empty()
+        self.in_flight.is_none() && !(self.batch.is_empty() && self.delayed.is_empty())
     }
 
     pub fn begin_write(&mut self) -> WriteBatch {
         debug_assert!(self.can_begin_write(), "one batch is written at a time");
+        if !self.delayed.is_empty() {
+            self.add_delayed();
+        }
         self.in_flight = Some(std::mem::take(&mut self.accumulating));
         self.requests = 0;
         std::mem::take(&mut self.batch)
+    }
+
+    /// Adds the next pieces to the batch, and the records that have no more pieces to wait for.
+    #[cold]
+    fn add_delayed(&mut self) {
+        let mut bytes_left = self.piece_bytes.expect("only long entries delay records");
+        while let Some(first) = self.delayed.front_mut() {
+            bytes_left -= first.add_pieces(&mut self.batch, bytes_left);
+            if !first.long.is_empty() || !self.batch.append(&first.records) {
+                return;
+            }
+            let Delayed { shard, messages, .. } = self.delayed.pop_front().expect("it is the first");
+            self.accumulating.messages.extend(messages.into_iter().map(|held| (shard, held)));
+        }
     }
 
     /// Called when the batch in flight is durable. Its buffer is reused.
@@ -92,8 +222,56 @@ impl LogBuffer {
     }
 
     pub fn free_if_empty(&mut self) {
-        if self.batch.is_empty() {
+        if self.batch.is_empty() && self.delayed.is_empty() {
             self.batch = WriteBatch::default();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::storage::{LogOptions, SegmentLog, SimulatedDisk};
+    use crate::topology::{LogIndex, Term};
+
+    const LONG: ShardId = ShardId(1);
+    const OTHER: ShardId = ShardId(2);
+
+    fn append(buffer: &mut LogBuffer, shard: ShardId, index: u64, bytes: usize) {
+        let data = (0..bytes).map(|at| (at as u64 + index) as u8).collect();
+        let entry = LogEntry { index: LogIndex(index), term: Term(1), kind: 0, data };
+        buffer.expect(shard, std::slice::from_ref(&entry));
+        buffer.add_entry(shard, entry);
+        buffer.hold(shard, [PendingMessages { number: index, messages: Vec::new() }].into_iter());
+    }
+
+    #[test]
+    fn a_long_entry_delays_only_its_shard_and_is_acknowledged_once_it_survives_a_crash() {
+        for crash_after in 1..=12 {
+            let disk = SimulatedDisk::new(crash_after);
+            let options = LogOptions { segment_bytes: 8192, zero_ahead_bytes: 4096, ..LogOptions::default() };
+            let open = || SegmentLog::open(&disk.disk(), Path::new("log"), options.clone()).unwrap();
+            let (mut log, mut buffer) = (open().0, LogBuffer::default());
+            buffer.split_above(2_000);
+            append(&mut buffer, LONG, 1, 19_000);
+            let mut acknowledged = Vec::new();
+            for number in 1..=crash_after {
+                append(&mut buffer, LONG, 1 + number, 10);
+                append(&mut buffer, OTHER, number, 10);
+                let mut batch = buffer.begin_write();
+                assert!(batch.len() < 3_000);
+                log.write(&mut batch).and_then(|()| log.sync()).unwrap();
+                let done = buffer.end_write(batch).messages;
+                assert!(done.iter().any(|(shard, held)| (*shard, held.number) == (OTHER, number)));
+                acknowledged.extend(done.iter().filter(|(shard, _)| *shard == LONG).map(|(_, held)| held.number));
+            }
+            disk.crash();
+            let entries = open().1.groups.remove(&LONG.0).unwrap_or_default().entries;
+            assert_eq!(Vec::from_iter(entries.iter().map(|entry| entry.index)), acknowledged);
+            assert_eq!(entries.is_empty(), crash_after < 10);
+            assert!(entries.first().is_none_or(|it| it.payload.iter().copied().eq((1..=19_000).map(|at| at as u8))));
         }
     }
 }

@@ -20,14 +20,15 @@ mod migration;
 mod old_copy;
 mod peers;
 mod removal;
+mod replicas;
 mod resources;
 mod run_queue;
 mod snapshots;
 mod spools;
 mod summary;
+mod term_checks;
 mod txn;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ use super::members;
 use super::migration::Waits;
 use super::replica::{REMOVALS_MAX, Replica, Shared, Tick, Turn, TurnBuffers};
 use crate::consensus::{GroupActions, Message, PendingMessages, snapshot_point};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, prefetch_whole};
 use crate::net::Moment;
 use crate::node::actions::{EngineAction, Job, NodeAction};
 use crate::node::limits::disk_room::Room;
@@ -48,6 +49,7 @@ use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::reports::verification::MarkId;
 use crate::random::Random;
 use crate::storage::WriteBatch;
+use crate::topology::gates::LOG_PIECES_FROM;
 use crate::topology::{Catalog, CatalogCommand, Level, LogTime, NodeName, ReplicaId, Revision, ShardId};
 use activity::Timer;
 use admission::can_be_logged;
@@ -57,6 +59,7 @@ use log_buffer::{AfterSync, LogBuffer};
 use migration::MovePace;
 use peers::Peers;
 use removal::Removals;
+use replicas::Replicas;
 use run_queue::RunQueue;
 use snapshots::Snapshots;
 
@@ -71,14 +74,15 @@ pub use summary::{ReplicaSummary, Summary};
 const CHECK_TICKS: u64 = 4;
 /// Ticks between two steps of a membership change, and between two checks of leader placement.
 const MEMBERS_TICKS: u64 = 4;
+/// A node has many replicas from this number on.
+const MANY_REPLICAS: usize = 12;
 /// How long an operator's request may wait for its entry.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The replicas that run on one CPU at a time.
 pub struct Engine {
     options: EngineOptions,
-    /// Boxed, because each turn removes and reinserts a replica, which would otherwise move it and its neighbours in the map.
-    replicas: BTreeMap<ShardId, Box<Replica>>,
+    replicas: Replicas,
 
     // What it has been told about its node and the cluster.
     conditions: Arc<Conditions>,
@@ -117,7 +121,7 @@ impl Engine {
     pub fn new(node: NodeName, options: EngineOptions, resources: &Resources, seed: u64) -> Self {
         Self {
             options,
-            replicas: BTreeMap::new(),
+            replicas: Replicas::default(),
             conditions: Arc::default(),
             catalog: None,
             level: Level::FIRST,
@@ -157,28 +161,28 @@ impl Engine {
         spools::limit_spool(&mut replica, &self.options, &self.conditions.disk);
         if replica.log().needs_reset() {
             let start = replica.group().applied();
-            self.log.batch().reset(shard.0, start.index.0, start.term.0);
+            self.log.records_of(shard).reset(shard.0, start.index.0, start.term.0);
         }
         self.run_queue.push(&mut replica);
         self.catalog_applied(&replica);
-        self.replicas.insert(shard, Box::new(replica));
+        self.replicas.insert(Box::new(replica));
         self.run_queue.note_new_state(shard);
         self.actions.push(EngineAction::StatusChanged);
     }
 
     pub fn replica(&self, shard: ShardId) -> Option<&Replica> {
-        self.replicas.get(&shard).map(Box::as_ref)
+        self.replicas.get(&shard)
     }
 
     /// Mutable access to a shard's replica. Also schedules it to run.
     pub fn replica_mut(&mut self, shard: ShardId) -> Option<&mut Replica> {
         self.mark(shard);
-        self.replicas.get_mut(&shard).map(Box::as_mut)
+        self.replicas.get_mut(&shard)
     }
 
     /// All replicas, by shard.
     pub fn replicas(&self) -> impl Iterator<Item = &Replica> {
-        self.replicas.values().map(Box::as_ref)
+        self.replicas.values()
     }
 
     /// The node's memory.
@@ -204,6 +208,9 @@ impl Engine {
     pub fn adopt_level(&mut self, level: Level) {
         self.level = self.level.max(level);
         self.shared.watch.adopt_level(self.level);
+        if self.level >= LOG_PIECES_FROM {
+            self.log.split_above(self.options.log_piece_bytes);
+        }
         self.replicas.values_mut().for_each(|replica| replica.log_mut().adopt_level(self.level));
         self.configure_memory();
     }
@@ -237,7 +244,7 @@ impl Engine {
             return answers.refuse(ticket, RefusalReason::Busy, None);
         }
         replica.request(head, body, ticket, &mut Turn { seed, ..self.buffers.turn(now, wall, answers) });
-        self.mark(head.shard);
+        self.run_queue.push(replica);
     }
 
     /// Proposes commands to the catalog. All tickets get the outcome of the last command.
@@ -307,14 +314,15 @@ impl Engine {
             self.place_leaders(now);
         }
         let probe_ticks = self.options.probe_ticks();
-        let sweepers = self.replicas.values().filter(|replica| replica.log().has_expired());
-        let sweepers = if due(CHECK_TICKS) { sweepers.count() } else { 0 };
+        let count_sweepers = || self.replicas.values().filter(|replica| replica.log().has_expired()).count();
+        let sweepers = if due(CHECK_TICKS) { count_sweepers() } else { 0 };
         self.is_active |= sweepers > 0 || self.moves.slots_move();
         let removals_max = REMOVALS_MAX / sweepers.clamp(1, REMOVALS_MAX);
         let (checks, probes, reconciles) = (due(CHECK_TICKS), due(probe_ticks), due(MEMBERS_TICKS));
         let (catalog, per_thread) = (self.catalog.as_deref(), self.per_thread(self.replicas.len()));
         let has_disk = self.shared.memory.has_disk();
         let apply_time_max = self.options.apply_time_max;
+        let defers_commits = self.conditions.is_crowded || self.has_many_replicas();
         for replica in self.replicas.values_mut() {
             let mut turn = self.buffers.turn(now, wall, answers);
             self.is_active = self.is_active || activity::is_unsettled(replica);
@@ -323,6 +331,9 @@ impl Engine {
                 continue;
             }
             (0..passed.min(activity::TICKS_OF_SLEEP)).for_each(|_| replica.group_mut().tick());
+            let is_data = replica.shard() != ShardId::CATALOG;
+            replica.group_mut().defer_commit_notices(defers_commits && is_data);
+            replica.group_mut().share_window_with(self.conditions.replicas);
             let spool_bytes = spools::limit_spool(replica, &self.options, &self.conditions.disk);
             let leases = self.options.reads.lease
                 && replica.group().members().voters.iter().all(|id| self.peers.keeps_leases(id));
@@ -367,6 +378,7 @@ impl Engine {
             let progress = self.replicas.get(&shard).and_then(|replica| replica.log().progress());
             progress.into_iter().for_each(|progress| _ = answers.resume_feed(progress));
         }
+        self.peers.frame_term_checks();
         self.shared.memory.publish();
     }
 
@@ -393,8 +405,8 @@ impl Engine {
             let messages = self.log.release_all();
             self.complete(messages);
         }
-        self.disk.gather(0);
         let mut batch = self.log.begin_write();
+        self.disk.gather(self.log.bytes());
         if self.disk.room() < Room::Enough {
             batch.make_room();
         }
@@ -422,14 +434,26 @@ impl Engine {
         self.log.bytes() + self.disk.gathered_elsewhere() > self.options.gathered_bytes_max
     }
 
+    /// Whether the node has so many replicas that their batches are small, and their state does not stay in the CPU's cache.
+    fn has_many_replicas(&self) -> bool {
+        self.conditions.replicas >= MANY_REPLICAS
+    }
+
+    /// Prefetches the Raft group that is about to get a message.
+    #[inline]
+    pub fn expect_message(&self, shard: ShardId) {
+        if self.has_many_replicas() {
+            self.replicas.get(&shard).into_iter().for_each(|replica| prefetch_whole(replica.group()));
+        }
+    }
+
     /// How many replicas replay on one thread at startup, if this engine has `own`.
     fn per_thread(&self, own: usize) -> usize {
         own.max(self.conditions.replicas / self.options.threads)
     }
 
     fn mark_all(&mut self) {
-        let shards: Vec<ShardId> = self.replicas.keys().copied().collect();
-        shards.into_iter().for_each(|shard| self.mark(shard));
+        self.replicas.values_mut().for_each(|replica| self.run_queue.push(replica));
     }
 
     fn mark(&mut self, shard: ShardId) {
@@ -439,12 +463,17 @@ impl Engine {
     }
 
     fn run(&mut self, shard: ShardId, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
-        let Some(mut replica) = self.replicas.remove(&shard) else { return };
+        let Some(mut replica) = self.replicas.lend(shard) else { return };
         replica.unschedule();
+        if self.has_many_replicas() {
+            replica.prefetch_parts();
+            self.run_queue.next().and_then(|next| self.replicas.get(&next)).into_iter().for_each(prefetch_whole);
+        }
         let mut group_actions = std::mem::take(&mut self.group_actions);
         let mut buffers = std::mem::take(&mut self.buffers);
         let mut turn = buffers.turn(now, wall, answers);
         replica.propose(self.conditions.is_crowded, &mut turn);
+        self.send_term_checks(&mut replica);
         if !replica.log().backlog().is_empty() {
             self.apply(&mut replica, &mut group_actions, &mut turn);
         }
@@ -466,7 +495,7 @@ impl Engine {
         if replica.is_tiered() {
             replica.drive_tier(&mut self.actions, &turn);
         }
-        let per_thread = self.per_thread(self.replicas.len() + 1);
+        let per_thread = self.per_thread(self.replicas.len());
         replica.check_invariants();
         let snapshot = replica.is_snapshot_due(&self.options, per_thread);
         let more = replica.has_unproposed();
@@ -474,7 +503,7 @@ impl Engine {
             self.run_queue.note_read_ahead(shard);
         }
         (self.group_actions, self.buffers) = (group_actions, buffers);
-        self.replicas.insert(shard, replica);
+        self.replicas.take_back(replica);
         self.follow_snapshots(shard, snapshot);
         if more {
             self.mark(shard);
@@ -486,10 +515,11 @@ impl Engine {
         for message in group_actions.messages.drain(..) {
             self.send(replica, message);
         }
+        self.log.expect(shard, &group_actions.entries);
         if let Some(point) = group_actions.snapshot.take() {
             tracing::info!(%shard, index = %point.index, "snapshot received");
             self.actions.extend(replica.install_snapshot(&point, turn).map(|old| Job::Discard(old).into()));
-            self.log.batch().reset(shard.0, point.index.0, point.term.0);
+            self.log.records_of(shard).reset(shard.0, point.index.0, point.term.0);
             replica.follow_quarantine(&mut self.actions, turn.now);
             self.catalog_applied(replica);
             self.run_queue.note_new_state(shard);
@@ -503,10 +533,10 @@ impl Engine {
         }
         let has_entries = !group_actions.entries.is_empty();
         for entry in group_actions.entries.drain(..) {
-            self.log.batch().entry(shard.0, entry.index.0, entry.term.0, entry.kind, &entry.data);
+            self.log.add_entry(shard, entry);
         }
         if let Some(state) = replica.log_mut().hard_state_to_write(group_actions.hard_state.take(), has_entries) {
-            self.log.batch().state(shard.0, &state.encode());
+            self.log.records_of(shard).state(shard.0, &state.encode());
         }
         self.log.hold(shard, group_actions.held.drain(..));
         for answer in group_actions.reads.drain(..) {
@@ -541,16 +571,22 @@ impl Engine {
     }
 
     fn complete(&mut self, parts: Vec<(ShardId, PendingMessages)>) {
-        for (shard, held) in parts {
+        let mut parts = parts.into_iter().peekable();
+        while let Some((shard, held)) = parts.next() {
+            if let Some((next, _)) = parts.peek() {
+                self.expect_message(*next);
+            }
             if !held.messages.is_empty()
-                && let Some(mut replica) = self.replicas.remove(&shard)
+                && let Some(mut replica) = self.replicas.lend(shard)
             {
                 held.messages.into_iter().for_each(|message| self.send(&mut replica, message));
-                self.replicas.insert(shard, replica);
+                self.replicas.take_back(replica);
             }
             let Some(replica) = self.replicas.get_mut(&shard) else { continue };
             replica.group_mut().persisted(held.number);
-            if replica.group().has_work(self.options.window_bytes_max) || !replica.is_idle(self.catalog.as_deref()) {
+            if replica.group().has_work(self.options.window_bytes_max)
+                || !replica.only_awaits_peers(self.catalog.as_deref())
+            {
                 self.run_queue.push(replica);
             }
         }

@@ -7,10 +7,14 @@ use bytes::{Buf, Bytes};
 
 use super::long::LongMessages;
 use super::{Engine, Replica};
-use crate::consensus::{Message, confirms_leadership, counted_on, decode_message, encode_message, snapshot_point};
+use crate::consensus::{
+    Message, confirms_leadership, counted_on, decode_message, encode_message, responds_to_append, snapshot_point,
+};
 use crate::node::actions::Extent;
 use crate::node::replica::MoveEnvelope;
 use crate::protocol::internal::frame::{Kind, put_message};
+use crate::protocol::internal::term_check::TermCheck;
+use crate::protocol::wire::Wire;
 use crate::topology::{Catalog, Level, NodeName, ReplicaId, ShardId, Term};
 
 /// The most bytes queued for a peer. A peer that lets this much accumulate is effectively unreachable.
@@ -66,6 +70,8 @@ impl Homes {
 pub struct PeerOutbox {
     /// Encoded frames.
     pub frames: Vec<u8>,
+    /// The term checks of this turn, which become one frame at its end.
+    term_checks: Vec<u8>,
     /// Whether there is a connection. Without one, messages are dropped, and Raft resends them.
     pub connected: bool,
     /// The node's feature level.
@@ -99,6 +105,8 @@ pub(super) struct Peers {
     lease_keepers: BTreeSet<NodeName>,
     /// Messages between shards whose leaders are both on this node.
     local_messages: VecDeque<(Kind, Vec<u8>)>,
+    /// Whether any outbox has term checks.
+    has_term_checks: bool,
 }
 
 impl Peers {
@@ -110,6 +118,7 @@ impl Peers {
             down: BTreeMap::new(),
             lease_keepers: BTreeSet::new(),
             local_messages: VecDeque::new(),
+            has_term_checks: false,
         }
     }
 
@@ -185,6 +194,23 @@ impl Peers {
         });
     }
 
+    /// Queues a term check. Call [`Self::frame_term_checks`] at the end of the turn.
+    pub fn add_term_check(&mut self, check: TermCheck) {
+        if let Some(outbox) = self.outbox_of(check.to).filter(|it| it.connected && it.frame_bytes() <= PEER_BYTES_MAX) {
+            check.put(&mut outbox.term_checks);
+            self.has_term_checks = true;
+        }
+    }
+
+    #[inline]
+    pub fn frame_term_checks(&mut self) {
+        if std::mem::take(&mut self.has_term_checks) {
+            for outbox in self.outboxes.values_mut().filter(|outbox| !outbox.term_checks.is_empty()) {
+                put_message(&mut outbox.frames, Kind::TermChecks, |out| out.append(&mut outbox.term_checks));
+            }
+        }
+    }
+
     /// Sends a group's heartbeats or its responses to them, if it has no other work. Returns `false` if it needs a turn.
     pub fn send_heartbeats(&mut self, level: Level, from: &mut Replica, window_bytes_max: usize) -> bool {
         let Some(mut messages) = from.group_mut().take_heartbeats(window_bytes_max) else { return false };
@@ -232,7 +258,7 @@ impl Engine {
                 if let Some(index) = counted_on {
                     return self.is_reminded(id, Extent { term: Term(0), index });
                 }
-                let is_routine = confirms_leadership(&message);
+                let is_routine = confirms_leadership(&message) || responds_to_append(&message);
                 replica.group_mut().step(message);
                 if !(is_routine && self.peers.send_heartbeats(self.level, replica, self.options.window_bytes_max)) {
                     self.run_queue.push(replica);

@@ -24,6 +24,11 @@ impl RunQueue {
         self.ready.pop()
     }
 
+    /// The replica that [`Self::pop`] would return.
+    pub fn next(&self) -> Option<ShardId> {
+        self.ready.last().copied()
+    }
+
     pub const fn is_empty(&self) -> bool {
         self.ready.is_empty()
     }

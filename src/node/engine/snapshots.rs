@@ -179,7 +179,7 @@ impl Engine {
                 self.snapshots.writing.push(shard);
                 if let Some(point) = replica.log().state_point().filter(|_| planted::is(Bug::CompactedBeforeCheckpoint))
                 {
-                    self.log.batch().compact(shard.0, point.index.0, point.term.0);
+                    self.log.records_of(shard).compact(shard.0, point.index.0, point.term.0);
                 }
                 self.run_queue.push(replica);
             } else if was_pausing && !replica.log().backlog().is_pausing() {
@@ -205,11 +205,11 @@ impl Engine {
         }
         let bytes: usize = replica.group().entries_after(after).map(|entry| entry.data.len()).sum();
         // The request is repeated after the next batch.
-        if self.log.bytes() + bytes > LOGGED_AGAIN_BYTES_MAX {
+        if self.log.bytes() + bytes > LOGGED_AGAIN_BYTES_MAX || self.log.is_delayed(shard) {
             return;
         }
         for entry in replica.group().entries_after(after) {
-            self.log.batch().entry(shard.0, entry.index.0, entry.term.0, entry.kind, &entry.data);
+            self.log.records_of(shard).entry(shard.0, entry.index.0, entry.term.0, entry.kind, &entry.data);
         }
     }
 
@@ -285,7 +285,7 @@ impl Engine {
             replica.counts_mut().snapshots_written += 1;
             replica.snapshots_mut().written(bytes);
             self.snapshots.written.insert(shard, point.index);
-            self.log.batch().compact(shard.0, point.index.0, point.term.0);
+            self.log.records_of(shard).compact(shard.0, point.index.0, point.term.0);
         }
         self.end_writing(shard);
     }
@@ -347,7 +347,7 @@ impl Engine {
             self.snapshots.pauses.remove(&shard);
             self.snapshots.writing.push(shard);
             if planted::is(Bug::CompactedBeforeSnapshot) {
-                self.log.batch().compact(shard.0, point.index.0, point.term.0);
+                self.log.records_of(shard).compact(shard.0, point.index.0, point.term.0);
             }
             self.actions.push(NodeAction::WriteSnapshot { shard, replica: replica.id(), point, state }.into());
         }

@@ -141,6 +141,7 @@ impl Reads {
     /// Sets the first context, which should be random: a replica that is recreated in the same process must not accept a response meant
     /// for its predecessor.
     pub fn begin_at(&mut self, context: u64) {
+        debug_assert!(self.requests.is_empty(), "contexts start before the first request");
         self.next_context = context;
     }
 
@@ -163,6 +164,8 @@ impl Reads {
         }
         self.probe_wanted = false;
         self.next_context = self.next_context.wrapping_add(1);
+        debug_assert!(self.requests.iter().all(|it| it.context != self.next_context), "no context is reused");
+        debug_assert!(self.requests.len() < REQUESTS_MAX, "the requests in flight are bounded");
         let reads = std::mem::take(&mut self.unsent);
         self.requests.push_back(ReadIndexRequest { context: self.next_context, asked: now, reign, reads, ahead: None });
         Some(self.next_context)
@@ -198,7 +201,9 @@ impl Reads {
         let answered = &self.requests[position];
         let confirmed = Confirmed { asked: answered.asked, reign: answered.reign };
         let mut is_ahead = true;
-        for ReadIndexRequest { reads, ahead, .. } in self.requests.drain(..=position).collect::<Vec<_>>() {
+        for _ in 0..=position {
+            let ReadIndexRequest { reads, ahead, .. } = self.requests.pop_front().expect("its position was found");
+            debug_assert!(ahead.as_ref().is_none_or(|it| it.ends.len() <= reads.len()), "each reply has its read");
             let ahead = ahead.filter(|ahead| ahead.index >= index);
             for (number, read) in reads.into_iter().enumerate() {
                 let ahead = ahead.as_ref().filter(|ahead| is_ahead && ahead.index >= read.floor);
@@ -263,7 +268,12 @@ impl Reads {
 
     /// Whether no read waits, and no ReadIndex request is wanted or unanswered.
     pub fn is_idle(&self) -> bool {
-        self.unsent.is_empty() && self.requests.is_empty() && self.applied.is_empty() && !self.probe_wanted
+        self.requests.is_empty() && self.are_all_sent()
+    }
+
+    /// Whether every waiting read belongs to a ReadIndex request that is in flight, and no further request is wanted.
+    pub fn are_all_sent(&self) -> bool {
+        self.unsent.is_empty() && self.applied.is_empty() && !self.probe_wanted
     }
 
     pub fn is_empty(&self) -> bool {

@@ -57,7 +57,7 @@ use super::migration::{Bucket, Waits};
 use super::tier::{Budget, Tier};
 use super::txn::TwoPhaseCommit;
 use crate::consensus::Group;
-use crate::keyspace::Entry;
+use crate::keyspace::{Entry, prefetch_whole};
 use crate::net::Moment;
 use crate::node::limits::apply_watch::ApplyWatch;
 use crate::node::limits::disk_room::Room;
@@ -206,6 +206,13 @@ impl Replica {
         self.is_scheduled = false;
     }
 
+    /// Prefetches the parts that have allocations of their own, and that every turn reads.
+    #[inline]
+    pub(super) fn prefetch_parts(&self) {
+        prefetch_whole(&*self.txn);
+        self.keyspace().into_iter().for_each(prefetch_whole);
+    }
+
     /// Handles a request from a proxy or a client.
     pub fn request(&mut self, head: &RequestHead, body: &[u8], ticket: Ticket, turn: &mut Turn<'_>) {
         if !self.log.is_readable() {
@@ -320,9 +327,14 @@ impl Replica {
         cx.proposals.push_entry(&entry, cx.log.entry_level(), Some(EntryWaiter::new(ticket, deadline)));
     }
 
-    /// Whether no part has anything pending, so that the replica needs a turn only if its Raft group has work. The pattern names every
-    /// field, so that a new part cannot be forgotten.
+    /// Whether no part has anything pending, so that the replica needs a turn only if its Raft group has work.
     pub(super) fn is_idle(&self, catalog: Option<&Catalog>) -> bool {
+        self.writes.len() == 0 && self.reads.is_idle() && self.only_awaits_peers(catalog)
+    }
+
+    /// Whether nothing is pending but commits and ReadIndex responses, so that the replica needs no turn before the next message or tick.
+    /// The pattern names every field, so that a new part cannot be forgotten.
+    pub(super) fn only_awaits_peers(&self, catalog: Option<&Catalog>) -> bool {
         let Self {
             log,
             reads,
@@ -347,9 +359,8 @@ impl Replica {
             counts: _,
             is_scheduled: _,
         } = self;
-        writes.len() == 0
-            && !writes.throttle().is_slowing()
-            && reads.is_idle()
+        !writes.throttle().is_slowing()
+            && reads.only_await_responses()
             && proposals.is_empty()
             && log.group().leader().is_some()
             && log.backlog().is_empty()
@@ -399,7 +410,7 @@ impl Replica {
         if !is_held && (self.proposals.is_empty() || self.append_proposals(turn)) {
             self.reads.place_after(last);
         }
-        self.reads.request_index(self.log.group_mut(), spares, turn.now);
+        self.reads.request_index(&mut self.log, spares, turn.now);
     }
 
     /// On a leader: updates the log on which blocked clients belong to live proxies.

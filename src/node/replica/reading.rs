@@ -26,6 +26,7 @@ use crate::protocol::internal::frame::{ReadLevel, RefusalReason, RequestHead};
 use crate::protocol::internal::request_kind::ReadKind;
 use crate::protocol::resp::request::Span;
 use crate::protocol::script::{is_read_call, may_have_calls};
+use crate::topology::gates::TERM_CHECKS_FROM;
 use crate::topology::{LogIndex, LogTime, Selection, SlotEpoch};
 
 /// A replica counts as orphaned after this long without a leader. An election takes less.
@@ -103,7 +104,12 @@ impl ReadPath {
 
     /// Whether no read and no measurement of staleness is in progress.
     pub(super) fn is_idle(&self) -> bool {
-        self.waiting.is_idle()
+        self.waiting.is_idle() && self.only_await_responses()
+    }
+
+    /// Whether all that is in progress waits for the responses to ReadIndex requests that have been sent.
+    pub(super) fn only_await_responses(&self) -> bool {
+        self.waiting.are_all_sent()
             && self.slow.is_empty()
             && self.after_proposals.is_empty()
             && self.deferred.is_empty()
@@ -361,9 +367,15 @@ impl ReadPath {
     }
 
     /// Sends the next ReadIndex request, if one is due.
-    pub(super) fn request_index(&mut self, group: &mut Group, spares: bool, now: Moment) {
-        if let Some(context) = self.waiting.next_request(now, group.reign()) {
-            group.read_index(context, spares);
+    pub(super) fn request_index(&mut self, log: &mut AppliedLog, spares: bool, now: Moment) {
+        if self.waiting.is_idle() {
+            return;
+        }
+        let Some(context) = self.waiting.next_request(now, log.group().reign()) else { return };
+        if log.level() >= TERM_CHECKS_FROM {
+            log.group_mut().read_index_by_term_checks(context, spares);
+        } else {
+            log.group_mut().read_index(context, spares);
         }
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::inbox::{Event, RequestBatch, Requests};
 use super::{Engines, Outlet, Scope};
 use crate::net::Moment;
+use crate::protocol::internal::frame::Kind;
 use crate::topology::ShardId;
 
 /// The bounds of a new batch's capacity, which follows the size of the previous one.
@@ -27,6 +28,7 @@ struct Pending {
     open: Vec<u8>,
     capacity: usize,
     events: Vec<Event>,
+    term_checks: Vec<u8>,
     is_touched: bool,
 }
 
@@ -71,6 +73,11 @@ impl Batches {
         self.of(shard).events.push(event);
     }
 
+    /// Adds an encoded term check. All that are for one engine become one event.
+    pub(super) fn term_check(&mut self, shard: ShardId, check: &[u8]) {
+        self.of(shard).term_checks.extend_from_slice(check);
+    }
+
     /// Passes everything to the engines. If it wakes several, it marks their input, so that their output can share writes.
     pub fn post(&mut self, arrived: Moment) {
         let is_marked = self.touched.len() > 1;
@@ -78,6 +85,9 @@ impl Batches {
             let pending = &mut self.pending[engine];
             pending.is_touched = false;
             pending.seal();
+            if !pending.term_checks.is_empty() {
+                pending.events.push(Event::Message(Kind::TermChecks, std::mem::take(&mut pending.term_checks)));
+            }
             if !pending.sealed.is_empty() {
                 self.from.enqueued(pending.sealed.iter().map(Requests::bytes).sum());
                 // A sleeping node sends no probes, which the other tasks need if this turn is long.

@@ -39,8 +39,8 @@ use super::engine::{Engine, Summary};
 use crate::net::{Clock, Moment};
 use crate::node::actions::{EngineAction, Job};
 use crate::planted::{self, Bug};
-use crate::protocol::internal::frame::Kind;
-use crate::topology::{LogTime, NodeName};
+use crate::protocol::internal::frame::{Kind, split_numbered};
+use crate::topology::{LogTime, NodeName, ShardId};
 
 /// Ticks between two reports to the supervisor.
 const REPORT_TICKS: u64 = 4;
@@ -173,7 +173,7 @@ impl Worker {
         if planted::is(Bug::RequestsBeforeEvents) {
             self.admit(began, wall);
         }
-        events.drain(..).for_each(|event| self.handle(event, began, wall));
+        self.handle_all(&mut events, began, wall);
         self.events = events;
         self.replies.follow_homes(self.engine.homes());
         let (now, wall) = if self.requests.is_empty() {
@@ -211,12 +211,25 @@ impl Worker {
         }
     }
 
+    fn handle_all(&mut self, events: &mut Vec<Event>, now: Moment, wall: LogTime) {
+        let mut events = events.drain(..);
+        while let Some(event) = events.next() {
+            if let Some(Event::Raft(next)) = events.as_slice().first()
+                && let Ok((shard, _)) = split_numbered(next)
+            {
+                self.engine.expect_message(ShardId(shard));
+            }
+            self.handle(event, now, wall);
+        }
+    }
+
     fn handle(&mut self, event: Event, now: Moment, wall: LogTime) {
         let (engine, answers) = (&mut self.engine, &mut self.replies);
         match event {
             Event::Raft(payload) => engine.peer_message(payload),
             Event::Message(Kind::Move, payload) => engine.peer_move(&payload, now, wall, answers),
             Event::Message(Kind::CrossShard, payload) => engine.peer_cross_shard(&payload, now, wall, answers),
+            Event::Message(Kind::TermChecks, payload) => engine.peer_term_checks(&payload, now, wall, answers),
             Event::Message(Kind::Reads, payload) => engine.peer_reads(&payload, now, wall),
             Event::Message(_, payload) => engine.peer_eviction_target(&payload),
             Event::Tick(passed, conditions) => {

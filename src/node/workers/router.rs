@@ -13,6 +13,8 @@ use crate::net::Moment;
 use crate::node::engine::long::join_piece;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{Assembler, FrameError, Kind, RequestHead, split_frame, split_numbered};
+use crate::protocol::internal::term_check::TermCheck;
+use crate::protocol::wire::Wire;
 use crate::topology::{LogTime, ShardId};
 
 /// The largest accepted message: the largest value, plus space for its command.
@@ -108,6 +110,12 @@ impl Router {
                     let shard = shard()?;
                     let payload = if is_assembled { self.assembler.take() } else { payload.to_vec() };
                     self.batches.event(shard, Event::Message(kind, payload));
+                }
+                Kind::TermChecks => {
+                    for check in payload.chunks(TermCheck::BYTES) {
+                        let shard = TermCheck::decoded(check).ok_or(FrameError::Malformed("term check"))?.shard;
+                        self.batches.term_check(shard, check);
+                    }
                 }
                 Kind::Messages => {
                     *uses_hub = true;

@@ -14,5 +14,6 @@ pub mod request_body;
 pub mod request_kind;
 pub mod roster;
 pub mod split;
+pub mod term_check;
 pub mod transaction;
 pub mod txn;

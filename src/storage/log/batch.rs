@@ -32,6 +32,17 @@ impl WriteBatch {
         LogRecord::Entry { group, index, term, kind, payload }.encode(&mut self.buffer);
     }
 
+    /// Adds a part of a long entry's payload. Its pieces come in order, in any number of batches, and have no effect until they are joined.
+    pub fn piece(&mut self, group: u64, number: u64, offset: u64, payload: &[u8]) {
+        self.buffer.reserve(payload.len() + 2 * UNIT_BYTES);
+        LogRecord::Piece { group, number, offset, payload }.encode(&mut self.buffer);
+    }
+
+    /// Like [`Self::entry`], for a payload of `bytes` that is in the pieces with this number.
+    pub fn join(&mut self, group: u64, index: u64, term: u64, kind: u8, (number, bytes): (u64, u64)) {
+        LogRecord::Join { group, index, term, kind, number, bytes }.encode(&mut self.buffer);
+    }
+
     /// Sets a group's state; the latest wins.
     pub fn state(&mut self, group: u64, state: &[u8]) {
         LogRecord::State { group, state }.encode(&mut self.buffer);

@@ -75,11 +75,46 @@ pub(super) struct BatchHeader {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LogRecord<'a> {
-    Entry { group: u64, index: u64, term: u64, kind: u8, payload: &'a [u8] },
-    State { group: u64, state: &'a [u8] },
-    Compact { group: u64, index: u64, term: u64 },
-    Reset { group: u64, index: u64, term: u64 },
-    Forget { group: u64 },
+    Entry {
+        group: u64,
+        index: u64,
+        term: u64,
+        kind: u8,
+        payload: &'a [u8],
+    },
+    State {
+        group: u64,
+        state: &'a [u8],
+    },
+    Compact {
+        group: u64,
+        index: u64,
+        term: u64,
+    },
+    Reset {
+        group: u64,
+        index: u64,
+        term: u64,
+    },
+    Forget {
+        group: u64,
+    },
+    /// From feature level 4: a part of the payload of a long entry. `number` identifies that payload, and offset zero starts it anew.
+    Piece {
+        group: u64,
+        number: u64,
+        offset: u64,
+        payload: &'a [u8],
+    },
+    /// From feature level 4: an entry whose payload of `bytes` is in the earlier pieces with this number.
+    Join {
+        group: u64,
+        index: u64,
+        term: u64,
+        kind: u8,
+        number: u64,
+        bytes: u64,
+    },
 }
 
 impl SegmentHeader {
@@ -190,18 +225,26 @@ impl<'a> LogRecord<'a> {
         | Self::State { group, .. }
         | Self::Compact { group, .. }
         | Self::Reset { group, .. }
-        | Self::Forget { group }) = self;
+        | Self::Forget { group }
+        | Self::Piece { group, .. }
+        | Self::Join { group, .. }) = self;
         *group
     }
 
     pub(super) fn encode(&self, buffer: &mut Vec<u8>) {
         let none: &[u8] = &[];
+        let joined;
         let (tag, kind, group, first, second, payload) = match *self {
             Self::Entry { group, index, term, kind, payload } => (1, kind, group, index, term, payload),
             Self::State { group, state } => (2, 0, group, 0, 0, state),
             Self::Compact { group, index, term } => (3, 0, group, index, term, none),
             Self::Reset { group, index, term } => (4, 0, group, index, term, none),
             Self::Forget { group } => (5, 0, group, 0, 0, none),
+            Self::Piece { group, number, offset, payload } => (6, 0, group, number, offset, payload),
+            Self::Join { group, index, term, kind, number, bytes } => {
+                joined = [number, bytes].map(u64::to_le_bytes);
+                (7, kind, group, index, term, joined.as_flattened())
+            }
         };
         // A payload over four gigabytes puts the batch over its limit, so it is rejected before it is written.
         let len = u32::try_from(payload.len()).unwrap_or(u32::MAX);
@@ -226,6 +269,11 @@ impl<'a> LogRecord<'a> {
             3 => Self::Compact { group, index: first, term: second },
             4 => Self::Reset { group, index: first, term: second },
             5 => Self::Forget { group },
+            6 => Self::Piece { group, number: first, offset: second, payload },
+            7 if payload.len() == 2 * size_of::<u64>() => {
+                let [number, bytes] = [0, 8].map(|place| u64_at(payload, place));
+                Self::Join { group, index: first, term: second, kind: header[1], number, bytes }
+            }
             _ => return None,
         };
         Some((record, rest))
@@ -277,6 +325,8 @@ mod tests {
             LogRecord::Compact { group: 1, index: 2, term: 3 },
             LogRecord::Reset { group: 1, index: 9, term: 8 },
             LogRecord::Forget { group: 1 },
+            LogRecord::Piece { group: 1, number: 2, offset: 3, payload: b"four" },
+            LogRecord::Join { group: 1, index: 2, term: 3, kind: 4, number: 5, bytes: 6 },
         ];
         for record in records {
             let mut bytes = Vec::new();

@@ -1,17 +1,21 @@
 //! Tracks what the log still needs: each group's latest state and compaction point, and the segments that hold its entries.
 //! It does no I/O, and decides which segments are free and what a checkpoint contains.
 //!
-//! Invariants: a group's runs are ordered by both index and generation, have no gaps, and all lie after its compaction point.
+//! Invariants: a group's runs are ordered by index, have no gaps, and all lie after its compaction point. A long entry counts as being in
+//! the segment of its first piece.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::batch::WriteBatch;
 use super::format::LogRecord;
+use crate::planted::{self, Bug};
 use crate::storage::error::StorageError;
 
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     groups: BTreeMap<u64, Group>,
+    /// The segment of the first piece of each long entry that is not joined yet, by group and number.
+    unjoined: BTreeMap<(u64, u64), u64>,
 }
 
 #[derive(Debug, Default)]
@@ -49,6 +53,15 @@ impl Ledger {
                     .append(index, generation)
                     .map_err(|what| StorageError::refused(group, what))?;
             }
+            LogRecord::Piece { group, number, offset: 0, .. } => _ = self.unjoined.insert((group, number), generation),
+            LogRecord::Piece { .. } => {}
+            LogRecord::Join { group, index, term, kind, number, .. } => {
+                let first = self.unjoined.remove(&(group, number));
+                let first =
+                    first.ok_or_else(|| StorageError::refused(group, format!("entry {index} has no pieces")))?;
+                let first = if planted::is(Bug::FirstPiecesFreed) { generation } else { first };
+                self.apply(LogRecord::Entry { group, index, term, kind, payload: &[] }, first)?;
+            }
             LogRecord::State { group, state } => {
                 let kept = self.groups.entry(group).or_default().state.get_or_insert_default();
                 kept.clear();
@@ -65,6 +78,7 @@ impl Ledger {
             }
             LogRecord::Forget { group } => {
                 self.groups.remove(&group);
+                self.unjoined.retain(|(of, _), _| *of != group);
             }
         }
         Ok(())
@@ -89,9 +103,15 @@ impl Ledger {
 
     /// The oldest segment that holds an entry that is needed, and the groups that need it.
     pub(super) fn oldest_needed(&self) -> Option<(u64, Vec<u64>)> {
-        let pins = self.groups.iter().filter_map(|(id, group)| Some((group.runs.front()?.generation, *id)));
+        let oldest_of = |group: &Group| group.runs.iter().map(|run| run.generation).min();
+        let pins = self.groups.iter().filter_map(|(id, group)| Some((oldest_of(group)?, *id)));
         let oldest = pins.clone().map(|(generation, _)| generation).min()?;
         Some((oldest, pins.filter(|(generation, _)| *generation == oldest).map(|(_, id)| id).collect()))
+    }
+
+    /// The oldest segment that must stay: for an entry, or for the pieces of one that is still being written.
+    pub(super) fn oldest_kept(&self) -> Option<u64> {
+        self.oldest_needed().map(|(oldest, _)| oldest).into_iter().chain(self.unjoined.values().copied()).min()
     }
 
     /// Writes the state that a new segment must repeat, so that older segments are needed only for their entries.

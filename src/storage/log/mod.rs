@@ -8,6 +8,9 @@
 //! first batch of every segment, and repeats each group's latest state and compaction point. So a segment is needed only for
 //! its entries, and the oldest one is free once all of them are compacted or replaced.
 //!
+//! A long entry may be written in *pieces*, in several batches and segments. It exists from the record that *joins* them, and needs
+//! all their segments. Recovery drops pieces that were never joined.
+//!
 //! Segments are freed oldest first, when a new one is created. An idle group pins the segment of its oldest entry and all later
 //! ones. [`SegmentLog::pinned_by`] reports such groups, and a snapshot followed by a compaction releases the segments.
 //!
@@ -263,7 +266,7 @@ impl SegmentLog {
 
     /// Frees unneeded space now. Normally that happens gradually, after the next segment is created.
     fn make_room(&mut self) -> Result<(), StorageError> {
-        let oldest = self.ledger.oldest_needed().map_or(self.active.generation(), |(oldest, _)| oldest);
+        let oldest = self.ledger.oldest_kept().unwrap_or(self.active.generation());
         let unneeded: u64 = self.lengths.range(..oldest).map(|(_, length)| length).sum();
         if unneeded > 2 * self.short_bytes() {
             self.start_segment(0)?;
@@ -285,7 +288,7 @@ impl SegmentLog {
         let mut checkpoint = WriteBatch::new();
         self.ledger.checkpoint(&mut checkpoint);
         let generation = self.active.generation() + 1;
-        let oldest = self.ledger.oldest_needed().map_or(generation, |(oldest, _)| oldest);
+        let oldest = self.ledger.oldest_kept().unwrap_or(generation);
         let (file, length) = self.file_of(length_for(batch_bytes(&checkpoint) + batch_bytes_next))?;
         let header = SegmentHeader { generation, length, oldest, salt: self.options.salt };
         let ahead = self.options.zero_ahead_bytes;

@@ -104,7 +104,7 @@ impl Files {
 pub(super) fn recover(disk: &Disk, dir: &Path, files: &Files, options: &LogOptions) -> Result<Opened, StorageError> {
     let (&newest, newest_path) = files.segments.last_key_value().expect("the caller has seen a segment");
     let oldest = read_header(disk, newest_path, newest)?.oldest;
-    let mut replay = Replay { threads: options.recovery_threads, groups: BTreeMap::new() };
+    let mut replay = Replay { threads: options.recovery_threads, groups: BTreeMap::new(), pieces: BTreeMap::new() };
     let mut lengths = BTreeMap::new();
     let mut before: Option<Ended> = None;
     let mut buffer = Vec::new();
@@ -255,6 +255,8 @@ fn read_header(disk: &Disk, path: &Path, generation: u64) -> Result<SegmentHeade
 struct Replay {
     threads: usize,
     groups: BTreeMap<u64, ReplayedGroup>,
+    /// The payloads of long entries so far, by group and number, each with the generation of its first piece.
+    pieces: BTreeMap<(u64, u64), (u64, Vec<u8>)>,
 }
 
 /// During replay there may be gaps that later records close, because replaced or compacted entries may have been in segments
@@ -266,6 +268,18 @@ struct ReplayedGroup {
     /// With the generation of the segment that holds it.
     entries: VecDeque<(u64, RecoveredEntry)>,
 }
+
+impl ReplayedGroup {
+    /// Discards the entries from `index` on.
+    fn truncate(&mut self, index: u64) {
+        while self.entries.back().is_some_and(|(_, last)| last.index >= index) {
+            self.entries.pop_back();
+        }
+    }
+}
+
+/// Stands for the segment of an entry whose first pieces are gone. Generations start at 1.
+const PIECES_MISSING: u64 = 0;
 
 impl Replay {
     fn read(&mut self, segment: &SegmentContent<'_>) -> Result<SegmentExtent, StorageError> {
@@ -288,6 +302,7 @@ impl Replay {
                 Bytes::copy_from_slice(payload)
             }
             LogRecord::Compact { .. } | LogRecord::Reset { .. } | LogRecord::Forget { .. } => Bytes::new(),
+            LogRecord::Piece { .. } | LogRecord::Join { .. } => Bytes::new(),
         };
         let parts = records.chunks(records.len().div_ceil(COPY_PARTS).max(1));
         let payloads = parallel::map(self.threads, parts, |part| part.iter().map(copy).collect::<Vec<_>>());
@@ -299,11 +314,24 @@ impl Replay {
     fn take(&mut self, record: LogRecord<'_>, payload: Bytes, generation: u64) {
         match record {
             LogRecord::Entry { group, index, term, kind, .. } => {
-                let entries = &mut self.groups.entry(group).or_default().entries;
-                while entries.back().is_some_and(|(_, last)| last.index >= index) {
-                    entries.pop_back();
+                let group = self.groups.entry(group).or_default();
+                group.truncate(index);
+                group.entries.push_back((generation, RecoveredEntry { index, term, kind, payload }));
+            }
+            LogRecord::Piece { group, number, offset: 0, payload } => {
+                self.pieces.insert((group, number), (generation, payload.to_vec()));
+            }
+            LogRecord::Piece { group, number, offset, payload } => {
+                let so_far = self.pieces.get_mut(&(group, number)).map(|(_, so_far)| so_far);
+                if let Some(so_far) = so_far.filter(|so_far| so_far.len() as u64 == offset) {
+                    so_far.extend_from_slice(payload);
                 }
-                entries.push_back((generation, RecoveredEntry { index, term, kind, payload }));
+            }
+            LogRecord::Join { group, index, term, kind, number, bytes } => {
+                let pieces = self.pieces.remove(&(group, number)).filter(|(_, payload)| payload.len() as u64 == bytes);
+                let (first, mut payload) = pieces.unwrap_or((PIECES_MISSING, Vec::new()));
+                payload.shrink_to_fit();
+                self.take(LogRecord::Entry { group, index, term, kind, payload: &[] }, payload.into(), first);
             }
             LogRecord::State { group, .. } => {
                 self.groups.entry(group).or_default().state = Some(payload);
@@ -332,10 +360,14 @@ impl Replay {
         let mut ledger = Ledger::default();
         let mut groups = BTreeMap::new();
         for (id, group) in self.groups {
-            let places = group.entries.iter().map(|(generation, entry)| (entry.index, *generation));
-            ledger.restore(id, group.state.as_deref(), group.compacted, places).map_err(|what| {
+            let needs_earlier = |what| {
                 StorageError::damaged(oldest, 0, format!("group {id}: {what}: a segment before this one is needed"))
-            })?;
+            };
+            if let Some((_, entry)) = group.entries.iter().find(|(generation, _)| *generation == PIECES_MISSING) {
+                return Err(needs_earlier(format!("entry {} lacks its first pieces", entry.index)));
+            }
+            let places = group.entries.iter().map(|(generation, entry)| (entry.index, *generation));
+            ledger.restore(id, group.state.as_deref(), group.compacted, places).map_err(needs_earlier)?;
             let entries = group.entries.into_iter().map(|(_, entry)| entry).collect();
             groups.insert(id, RecoveredGroup { state: group.state, compacted: group.compacted, entries });
         }

@@ -7,21 +7,21 @@ use crate::consensus::MembershipStep;
 const FAR: usize = 4;
 
 /// Replicas numbered from one. A message has the delay of the more distant of its two ends.
-struct Spread {
+pub(super) struct Spread {
     groups: Vec<Group>,
     one_way_ticks: Vec<usize>,
     now: usize,
     /// By the tick of their arrival.
     on_way: Vec<(usize, Message)>,
     /// These replicas exchange messages only among themselves.
-    isolated: Vec<u64>,
+    pub(super) isolated: Vec<u64>,
     /// The ReadIndex requests that were answered.
     answered: Vec<ReadAnswer>,
 }
 
 impl Spread {
     /// The first replica leads.
-    fn led(members: &Members, one_way_ticks: &[usize]) -> Self {
+    pub(super) fn led(members: &Members, one_way_ticks: &[usize]) -> Self {
         let restore = |number: u64| {
             let start = SnapshotPoint { members: members.clone(), ..SnapshotPoint::birth([]) };
             let options = options(number, 20 + 4 * number as usize);
@@ -36,11 +36,11 @@ impl Spread {
         spread
     }
 
-    fn of(&mut self, number: u64) -> &mut Group {
+    pub(super) fn of(&mut self, number: u64) -> &mut Group {
         &mut self.groups[number as usize - 1]
     }
 
-    fn tick(&mut self, times: usize) {
+    pub(super) fn tick(&mut self, times: usize) {
         for _ in 0..times {
             self.exchange();
             self.now += 1;
@@ -50,7 +50,7 @@ impl Spread {
     }
 
     /// Delivers what is due, until nothing is.
-    fn exchange(&mut self) {
+    pub(super) fn exchange(&mut self) {
         loop {
             let (mut actions, mut sent) = (GroupActions::default(), Vec::new());
             for group in &mut self.groups {
@@ -79,7 +79,7 @@ impl Spread {
 
     /// The ticks that pass until `is_done` holds. It is checked once per tick.
     #[track_caller]
-    fn ticks_until(&mut self, mut is_done: impl FnMut(&mut Self) -> bool) -> usize {
+    pub(super) fn ticks_until(&mut self, mut is_done: impl FnMut(&mut Self) -> bool) -> usize {
         let began = self.now;
         while !is_done(self) {
             assert!(self.now < began + 4 * ELECTION, "it does not happen");
@@ -88,16 +88,16 @@ impl Spread {
         self.now - began
     }
 
-    fn has_new_leader(&self) -> bool {
+    pub(super) fn has_new_leader(&self) -> bool {
         self.groups[1..].iter().any(Group::leads_surely)
     }
 }
 
-fn voters(count: u64) -> Members {
+pub(super) fn voters(count: u64) -> Members {
     Members::of_voters((1..=count).map(id))
 }
 
-fn with_learner(count: u64) -> Members {
+pub(super) fn with_learner(count: u64) -> Members {
     Members { learners: vec![id(count + 1)], ..voters(count) }
 }
 

@@ -2,6 +2,7 @@
 
 mod distance;
 mod relay;
+mod term_checks;
 mod transfer;
 
 use raft::{GetEntriesContext, Storage};

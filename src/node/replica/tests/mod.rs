@@ -266,6 +266,7 @@ impl Trio {
                         let whole = join_piece(&mut long, payload, usize::MAX).unwrap();
                         whole.into_iter().for_each(|whole| engine.peer_message(whole));
                     }
+                    Kind::TermChecks => engine.peer_term_checks(payload, now, wall, &mut self.told),
                     _ => engine.peer_message(Bytes::copy_from_slice(payload)),
                 }
             }

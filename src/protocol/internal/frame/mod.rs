@@ -89,6 +89,8 @@ pub enum Kind {
     EvictionTarget = 56,
     /// Node to node (feature level 1): one two-phase commit message of a [cross-shard transaction](super::txn).
     CrossShard = 57,
+    /// Node to node (feature level 4): any number of [term checks](super::term_check).
+    TermChecks = 58,
     /// Operator or node to node: `u64 id`, then a JSON request.
     Control = 64,
     /// The response to `Control`: `u64 id`, then JSON.
@@ -126,6 +128,7 @@ impl Kind {
             55 => Self::Reads,
             56 => Self::EvictionTarget,
             57 => Self::CrossShard,
+            58 => Self::TermChecks,
             64 => Self::Control,
             65 => Self::ControlReply,
             70 => Self::Backup,

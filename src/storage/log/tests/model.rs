@@ -77,6 +77,8 @@ struct Case {
     segment_bytes: u64,
     /// What may be found at the next opening: after the last sync, and after each batch since.
     candidates: Vec<Groups>,
+    /// A long entry whose pieces are being written in this life: its group, its number, and its payload so far.
+    long: Option<(u64, u64, Vec<u8>)>,
     seen: Coverage,
 }
 
@@ -84,7 +86,7 @@ impl Case {
     fn new(seed: u64) -> Self {
         let (dice, machine) = (Dice(Random::new(seed)), SimulatedDisk::new(seed));
         let segment_bytes = if seed.is_multiple_of(4) { 8000 } else { 8192 };
-        Self { dice, machine, segment_bytes, candidates: vec![Groups::new()], seen: Coverage::default() }
+        Self { dice, machine, segment_bytes, candidates: vec![Groups::new()], long: None, seen: Coverage::default() }
     }
 
     fn run(mut self) -> Coverage {
@@ -160,12 +162,16 @@ impl Case {
     }
 
     fn end_life(&mut self) {
+        self.long = None;
         self.machine.limit_bytes(None);
         if self.dice.one_in(4) { self.machine.kill() } else { self.machine.crash() }
     }
 
     /// Adds a record to the batch and to the model.
     fn record(&mut self, batch: &mut WriteBatch, groups: &mut Groups) {
+        if self.dice.one_in(6) {
+            return self.piece(batch, groups);
+        }
         let id = 1 + self.dice.below(3);
         let group = groups.get(&id).cloned().unwrap_or_default();
         let compacted = group.compacted.index;
@@ -174,6 +180,7 @@ impl Case {
             0 => {
                 batch.forget(id);
                 groups.remove(&id);
+                self.long.take_if(|(of, ..)| *of == id);
             }
             1 => {
                 let index = last.saturating_sub(5) + self.dice.below(10);
@@ -209,6 +216,23 @@ impl Case {
                 }
             }
         }
+    }
+
+    /// Adds the next piece of a long entry, and sometimes joins them. Numbers repeat, as they do after a restart.
+    fn piece(&mut self, batch: &mut WriteBatch, groups: &mut Groups) {
+        let new = (1 + self.dice.below(3), self.dice.below(2), Vec::new());
+        let (id, number, mut payload) = self.long.take().unwrap_or(new);
+        let piece = [&[1], &self.bytes(2_500)[..]].concat();
+        batch.piece(id, number, payload.len() as u64, &piece);
+        payload.extend(piece);
+        if !self.dice.one_in(3) {
+            self.long = Some((id, number, payload));
+            return;
+        }
+        let group = groups.entry(id).or_default();
+        let index = 1 + group.entries.last().map_or(group.compacted.index, |entry| entry.index);
+        batch.join(id, index, 1, 0, (number, payload.len() as u64));
+        group.entries.push(RecoveredEntry { index, term: 1, kind: 0, payload: payload.into() });
     }
 
     /// Never the position before the first entry: a group without anything is no group after a checkpoint.
