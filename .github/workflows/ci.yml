@@ -68,3 +68,28 @@ jobs:
           path: |
             target/long-runs
             .fuzz/artifacts
+
+  # The simulation finds more with every hour, and has only a small share of the long runs.
+  simulation:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 330
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [simulation, simulation-disk]
+    container:
+      image: rust:1.95-bookworm
+      options: --init
+    env:
+      CARGO_INCREMENTAL: 0
+    steps:
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # Other seeds than those of the long runs, which start at the same date followed by 00000.
+      - run: PONTOON_SEED=$(date -u +%y%j)50000 tests/long-runs --minutes 300 --keep-going ${{ matrix.part }}
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with:
+          name: ${{ matrix.part }}
+          path: target/long-runs

@@ -6,7 +6,7 @@
 //! zero on, on all cores; `PONTOON_SIMULATE_S=60` lets things go wrong for so many virtual seconds, `PONTOON_FIRST_FAILURE=1`
 //! ends with the first seed that fails, `PONTOON_LISTENERS=1` gives every seed publishers and subscribers,
 //! `PONTOON_CONSUMERS=1` a stream with producers and consumers, `PONTOON_APART=1` keys with parts in several shards,
-//! `PONTOON_WORKERS=1` tasks and groups with their workers, `PONTOON_ROUND_TRIP_MS=200` long links between hosts.
+//! `PONTOON_TASK_WORKERS=1` tasks and groups with their workers, `PONTOON_ROUND_TRIP_MS=200` long links between hosts.
 //! `PONTOON_PIPELINES=1` adds the pipelines whose order is checked.
 //! `PONTOON_DISK=1` keeps data on disk in every seed, and `PONTOON_DISK=0` in none.
 //! `PONTOON_ENGINES=61` and `PONTOON_SLOW_STEPS=0` fix every node's number of engines and its threshold for forks.
@@ -15,6 +15,7 @@
 mod autopilot;
 #[path = "../model/checkers/mod.rs"]
 mod checkers;
+mod choices;
 mod clients;
 mod clock;
 mod edits;
@@ -31,7 +32,6 @@ mod setting;
 mod streams;
 mod telling;
 mod tiering;
-mod voter;
 #[path = "../model/workers.rs"]
 mod workers;
 mod workload;
@@ -48,6 +48,7 @@ use pontoon::keyspace::{Read, ReadAt};
 use pontoon::protocol::resp::request::{Args, parse_array};
 
 use self::checkers::history::{Outcome, Reply};
+use self::choices::Choices;
 use self::clients::Clients;
 use self::faults::Plan;
 use self::node::tasks::TaskCounts;
@@ -109,40 +110,43 @@ struct Report {
 
 /// Injects faults for `seconds`, then heals the cluster and checks it.
 fn run(seed: u64, seconds: u64) -> Report {
+    let choices = Choices::of(seed);
     let mut random = Random::new(seed);
     let mut setting = Setting::of(&mut random);
-    workloads::eviction::choose_policy(seed, &mut setting);
+    if let Some(policy) = choices.cache_policy {
+        workloads::eviction::make_cache(policy, &mut setting);
+    }
     let plan = Plan::of(&mut random, &setting);
     let mut world = World::new(random, &setting);
-    world.distance = scenarios::distance::Distance::of_seed(seed);
-    if tiering::has_disk(seed) {
+    world.distance = scenarios::distance::Distance::of_seed(seed, choices.round_trip_ms);
+    if choices.has_disk {
         world.plan_disk(seconds * 1_000_000);
     }
-    if setting.catalog.level >= PLACEMENT_FROM && setting.nodes > 3 && seed % 5 < 2 {
+    if setting.catalog.level >= PLACEMENT_FROM && setting.nodes > 3 && choices.has_autopilot {
         world.start_autopilot();
     }
     (0..setting.nodes).for_each(|node| world.start(node));
     (0..setting.proxies).for_each(|proxy| world.start_proxy(proxy));
-    let has_workers = seed % 6 == 3 || env::var_os("PONTOON_WORKERS").is_some();
     // Workers replace a client, so that their runs take no longer.
-    let mut clients = Clients::new(&mut world, setting.clients - usize::from(has_workers), setting.think_max_us);
-    if has_workers {
+    let mut clients =
+        Clients::new(&mut world, setting.clients - usize::from(choices.has_workers), setting.think_max_us);
+    if choices.has_workers {
         clients.staff.start(&mut world);
     }
-    if seed % 3 == 1 || env::var_os("PONTOON_LISTENERS").is_some() {
+    if choices.has_listeners {
         clients.listeners.start(&mut world);
     }
-    if seed % 3 == 2 || env::var_os("PONTOON_CONSUMERS").is_some() {
+    if choices.has_consumers {
         clients.consumers.start(&mut world);
     }
     if setting.catalog.level >= DETACHING_FROM {
         clients.takers.start(&mut world);
     }
-    if !setting.catalog.level.is_first() && (seed.is_multiple_of(3) || env::var_os("PONTOON_PIPELINES").is_some()) {
+    if !setting.catalog.level.is_first() && choices.has_pipelines {
         workloads::pipelines::Pipelines::start(&mut world);
     }
     // An evicted record lets a retry run again.
-    if setting.catalog.level >= ONCE_FROM && !setting.catalog.memory.config.policy.evicts() && seed % 5 < 3 {
+    if setting.catalog.level >= ONCE_FROM && !setting.catalog.memory.config.policy.evicts() && choices.has_payers {
         clients.payers.start(&mut world);
     }
     world.schedule(500_000, Due::NextFault);
@@ -417,10 +421,8 @@ fn run_all(first: u64, count: u64, seconds: u64) -> (Report, Vec<u64>) {
                 Ok(report) if count < 10 => println!("seed {seed}: {report:?}"),
                 Ok(report) => total.0.add(report),
                 Err(_) => {
-                    let disk = env::var("PONTOON_DISK").map(|it| format!(" PONTOON_DISK={it}")).unwrap_or_default();
-                    eprintln!(
-                        "seed {seed} failed: PONTOON_SEED={seed} PONTOON_SIMULATE_S={seconds}{disk} cargo test --test simulation a_cluster"
-                    );
+                    let command = choices::command_to_repeat(seed, seconds);
+                    eprintln!("seed {seed} failed: {command}\n{:?}", Choices::of(seed));
                     total.1.push(seed);
                     if one_is_enough {
                         next.store(first + count, Ordering::Relaxed);
@@ -455,7 +457,7 @@ fn a_cluster_keeps_its_promises_under_faults() {
         let TaskCounts { forked_reads, forked_writes, engine_stalls, merged_batches } = total.tasks;
         assert!(forked_reads > 10 * count && forked_writes > 10 * count, "{total:?}");
         assert!(engine_stalls > count / 4 && merged_batches > 10 * count, "{total:?}");
-        let with_disk = (first..first + count).filter(|seed| tiering::has_disk(*seed)).count() as u64;
+        let with_disk = (first..first + count).filter(|seed| Choices::of(*seed).has_disk).count() as u64;
         let TierCounts { fetches, checkpoints, rebuilt } = total.tier;
         assert!(fetches >= 200 * with_disk && checkpoints >= 50 * with_disk, "{total:?}");
         assert!(rebuilt >= with_disk / 20, "{total:?}");

@@ -174,6 +174,7 @@ impl Member {
             snapshot_entries: limits.snapshot_entries,
             memory_bytes_max: if catalog.memory.config.has_disk() { self.memory_bytes } else { 0 },
             slack_bytes: limits.slack_bytes,
+            log_piece_bytes: concurrency.log_piece_bytes,
             reads: ReadOptions { lease, ..ReadOptions::default() },
             ..EngineOptions::default()
         };

@@ -16,6 +16,8 @@ use super::workloads::cross_shard;
 pub const INCARNATION: Incarnation = Incarnation(1);
 /// With a threshold of up to this many steps, some of the workload's commands are forked and others are not.
 const FEW_STEPS_MAX: u64 = 500;
+/// Many entries of the workloads are longer, and are then logged in pieces.
+const SHORT_PIECE_BYTES: usize = 128;
 
 /// How the nodes of a run behave: small limits, so that what is rare happens often.
 #[derive(Clone, Copy)]
@@ -41,6 +43,8 @@ pub struct Concurrency {
     pub threads: usize,
     pub snapshots_at_once: usize,
     pub slow_steps: u64,
+    /// See [`EngineOptions::log_piece_bytes`].
+    pub log_piece_bytes: usize,
     /// The probability, in thousandths, that a woken task is delayed.
     pub delays_per_mille: u64,
 }
@@ -51,8 +55,11 @@ impl Concurrency {
         let data_engines = number_from("PONTOON_ENGINES").map_or(data_engines, |count| count as usize);
         let usual_steps = EngineOptions::default().slow_steps;
         let slow_steps = [0, random.within(1, FEW_STEPS_MAX), usual_steps, usual_steps, usual_steps][random.below(5)];
+        // Nodes that take short commands for slow ones also take short entries for long ones.
+        let is_usual = slow_steps == usual_steps;
         Self {
             data_engines,
+            log_piece_bytes: if is_usual { EngineOptions::default().log_piece_bytes } else { SHORT_PIECE_BYTES },
             threads: if data_engines == 1 { 1 } else { [2, 8][random.below(2)] },
             snapshots_at_once: random.within(1, 2) as usize,
             slow_steps: number_from("PONTOON_SLOW_STEPS").unwrap_or(slow_steps),

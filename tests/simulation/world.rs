@@ -15,10 +15,10 @@ use super::node::tasks::TaskCounts;
 use super::proxy::{Proxy, ProxyHappening};
 use super::random::{Random, mixed};
 use super::scenarios::distance::Distance;
+use super::scenarios::voter::Voter;
 use super::setting::{Limits, Setting};
 use super::streams::{Host, Parcel, Stream, StreamId};
 use super::tiering::Tiering;
-use super::voter::Voter;
 
 /// A scheduled event.
 #[allow(clippy::large_enum_variant, reason = "nearly all are of the large kind")]

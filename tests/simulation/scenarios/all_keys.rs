@@ -27,7 +27,7 @@ fn run(seed: u64) -> ([u64; CHORES.len()], usize) {
     let (mut random, setting) = (Random::new(seed), Setting::of_all_slots());
     let plan = Plan::of(&mut random, &setting).without_resharding();
     let mut world = World::new(random, &setting);
-    if crate::tiering::has_disk(seed) {
+    if crate::choices::Choices::of(seed).has_disk {
         world.plan_disk(FAULTS_S * 1_000_000);
     }
     let moving: Vec<Slot> = Slot::all().filter(|slot| is_moving(*slot)).collect();

@@ -40,15 +40,9 @@ pub struct Distance {
 }
 
 impl Distance {
-    /// The distance for a run with faults. One in eight runs has long links.
-    pub fn of_seed(seed: u64) -> Self {
-        let round_trip_ms = match seed % 16 {
-            5 => 40,
-            13 => 200,
-            _ => 0,
-        };
-        let round_trip_us = number_from("PONTOON_ROUND_TRIP_MS").unwrap_or(round_trip_ms) * 1000;
-        Self { layout: LAYOUTS[mixed(seed) as usize % LAYOUTS.len()], round_trip_us }
+    /// The distance for a run with faults. The seed chooses which links are long.
+    pub fn of_seed(seed: u64, round_trip_ms: u64) -> Self {
+        Self { layout: LAYOUTS[mixed(seed) as usize % LAYOUTS.len()], round_trip_us: round_trip_ms * 1000 }
     }
 
     pub fn one_way_us(self, from: Host, to: Host) -> u64 {

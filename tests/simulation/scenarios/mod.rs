@@ -9,3 +9,4 @@ pub mod expiry;
 pub mod handoff;
 mod lost_shard;
 mod story;
+pub mod voter;

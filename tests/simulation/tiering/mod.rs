@@ -14,11 +14,8 @@ use pontoon::topology::config::MemoryConfig;
 use self::stores::Caller;
 use crate::faults::{self, Fault};
 use crate::node::Happening;
-use crate::number_from;
 use crate::world::{Due, World};
 
-/// The first so many of each hundred seeds keep data on disk, except in the first hundred. They take about three times as long as others.
-const SEEDS_WITH_DISK: u64 = 6;
 /// The settings in the file. The nodes' own limits are lower.
 const LIMIT_BYTES: u64 = 1 << 20;
 const DISK_BYTES: u64 = 1 << 30;
@@ -53,10 +50,6 @@ impl TierCounts {
         self.checkpoints += other.checkpoints;
         self.rebuilt += other.rebuilt;
     }
-}
-
-pub fn has_disk(seed: u64) -> bool {
-    number_from("PONTOON_DISK").map_or(seed >= 100 && seed % 100 < SEEDS_WITH_DISK, |is_on| is_on > 0)
 }
 
 /// Executes a read for a check, on cold keys too.

@@ -15,15 +15,14 @@ use crate::setting::Setting;
 use crate::world::World;
 use crate::{agreed, compare_states, standing, step};
 
-const CACHES_ONE_IN: u64 = 4;
 const EMPTIED_WITHIN_US: u64 = 10_000_000;
 
-/// Turns some runs into cache runs, except those that test expiry times.
-pub fn choose_policy(seed: u64, setting: &mut Setting) {
-    if seed.is_multiple_of(CACHES_ONE_IN) && !setting.counts_elapsed {
+/// Turns a run into a cache with one of the four volatile policies, unless it tests expiry times.
+pub fn make_cache(policy: usize, setting: &mut Setting) {
+    if !setting.counts_elapsed {
         let mut policies = EvictionPolicy::ALL.into_iter().filter(|policy| policy.is_volatile());
         let catalog = Arc::make_mut(&mut setting.catalog);
-        catalog.memory.config.policy = policies.nth((seed / CACHES_ONE_IN % 4) as usize).expect("there are four");
+        catalog.memory.config.policy = policies.nth(policy).expect("there are four");
         catalog.level = Level::NEWEST;
     }
 }

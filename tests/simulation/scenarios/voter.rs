@@ -9,9 +9,9 @@ use pontoon::consensus::decode_message;
 use pontoon::protocol::internal::frame::{Kind, split_frame};
 use pontoon::topology::ShardId;
 
-use super::faults::Fault;
-use super::streams::Host;
-use super::world::{Block, Due, World};
+use crate::faults::Fault;
+use crate::streams::Host;
+use crate::world::{Block, Due, World};
 
 /// The number of votes after which the power cuts stop.
 const VOTES: usize = 3;
