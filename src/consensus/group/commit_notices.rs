@@ -2,7 +2,7 @@
 //!
 //! Such a notice costs each follower a turn, and with many groups nearly every write is a commit. While a group keeps getting writes, the
 //! next append carries the commit index anyway, and after the last one the next heartbeat does. A follower's ReadIndex response has it too,
-//! so no `strong` read waits for it.
+//! so a `strong` read waits for it only if that response overtakes a long append.
 
 use super::Group;
 

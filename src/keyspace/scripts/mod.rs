@@ -4,7 +4,7 @@
 //! limited by a step budget, never by a clock (`budget`, `prices`, `work`). A read-only call runs on one replica, like any read.
 //!
 //! As in Redis, a script that raises an error keeps its earlier writes. A script that is [stopped](ScriptStop) is rolled back, together
-//! with the rest of its transaction (`undo`).
+//! with the rest of its transaction (`call::undo`).
 //!
 //! `interpreter` runs one call. `api`, `host` and `library` implement the `redis` table, and `convert` translates between RESP and Lua.
 //! `registry` stores loaded scripts and libraries, and `shared` those that proxies received by `EVAL`. `sources` and `state` are per shard.

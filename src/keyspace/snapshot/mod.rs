@@ -13,7 +13,7 @@
 //! | moves | bytes of the stream of migration state (`migration::codec`); before the first slot |
 //! | scripts | bytes of the stream of `scripts::state`; from version 6 on |
 //! | ledger | bytes of the stream of locks and decisions (`txn::codec`); from version 6 on |
-//! | table | only in the root of a checkpoint, in place of keys and values: the summary of one table (`stored::layout`) |
+//! | table | only in the root of a checkpoint, in place of keys and values: the summary of one table (`store::cold::layout`) |
 //! | end | `u64 keys of all slots` |
 //!
 //! Served slots come first, in order. The data of in-transit slots ("aside") follows, in the order of the migration state. A slot is

@@ -35,7 +35,7 @@ pub struct DiskSpace {
     pub free_bytes: Option<u64>,
     /// The free space needed to accept all writes.
     pub wanted_bytes: u64,
-    /// [`LogLoad::taken_bytes`] at the time.
+    /// [`LogLoad::written_bytes`] at the time.
     pub taken_before: u64,
     pub room: Room,
 }
@@ -60,6 +60,8 @@ struct LogTotals {
     taken_bytes: AtomicU64,
     /// The size of the batches that are still accumulating.
     gathered_bytes: AtomicUsize,
+    /// The size of the long entries that wait to be written in pieces.
+    delayed_bytes: AtomicUsize,
     /// How much of [`RESERVE_BYTES`] is spent.
     reserve_spent_bytes: AtomicU64,
 }
@@ -68,6 +70,11 @@ impl LogLoad {
     /// The bytes accepted since startup.
     pub fn taken_bytes(&self) -> u64 {
         self.0.taken_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Those of them that a check of the free space sees, or is about to.
+    pub fn written_bytes(&self) -> u64 {
+        self.taken_bytes().saturating_sub(self.0.delayed_bytes.load(Ordering::Relaxed) as u64)
     }
 
     /// Returns `false` if the reserve has less than `bytes` left.
@@ -84,13 +91,14 @@ pub(super) struct DiskUse {
     /// The node's total when this engine last added to it, and what this engine has accepted since.
     taken_bytes: u64,
     unshared_bytes: u64,
-    /// What this engine has added to the gathered bytes.
+    /// What this engine has added to the gathered bytes, and to the delayed ones.
     gathered_bytes: usize,
+    delayed_bytes: usize,
 }
 
 impl DiskUse {
     pub(super) fn new(load: LogLoad) -> Self {
-        Self { load, room: Room::Enough, taken_bytes: 0, unshared_bytes: 0, gathered_bytes: 0 }
+        Self { load, room: Room::Enough, taken_bytes: 0, unshared_bytes: 0, gathered_bytes: 0, delayed_bytes: 0 }
     }
 
     /// Which writes the node's disk has space for.
@@ -108,13 +116,17 @@ impl DiskUse {
         self.taken_bytes + self.unshared_bytes
     }
 
-    /// Records the size of this engine's accumulating batch.
-    pub(super) fn gather(&mut self, batch_bytes: usize) {
-        let bytes = batch_bytes / STEP_BYTES * STEP_BYTES;
-        let change = bytes.wrapping_sub(std::mem::replace(&mut self.gathered_bytes, bytes));
-        if change != 0 {
-            self.load.0.gathered_bytes.fetch_add(change, Ordering::Relaxed);
-        }
+    /// Records the size of this engine's accumulating batch, and of its delayed records.
+    pub(super) fn gather(&mut self, batch_bytes: usize, delayed_bytes: usize) {
+        let share = |total: &AtomicUsize, own: &mut usize, bytes: usize| {
+            let bytes = bytes / STEP_BYTES * STEP_BYTES;
+            let change = bytes.wrapping_sub(std::mem::replace(own, bytes));
+            if change != 0 {
+                total.fetch_add(change, Ordering::Relaxed);
+            }
+        };
+        share(&self.load.0.gathered_bytes, &mut self.gathered_bytes, batch_bytes);
+        share(&self.load.0.delayed_bytes, &mut self.delayed_bytes, delayed_bytes);
     }
 
     /// The size of the other engines' accumulating batches.
@@ -208,5 +220,20 @@ impl Engine {
                 needs_full_voters: majority == Room::Nothing && replica.group().votes(),
             });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_entry_counts_against_the_free_space_until_its_pieces_are_written() {
+        let mut engine = DiskUse::new(LogLoad::default());
+        let taken_bytes = engine.take(60 << 20);
+        engine.gather(0, 50 << 20);
+        let taken_before = engine.load.written_bytes();
+        let measured = DiskSpace { free_bytes: Some(90 << 20), taken_before, ..DiskSpace::default() };
+        assert_eq!(measured.left_after(taken_bytes), Some(40 << 20));
     }
 }

@@ -17,6 +17,9 @@ use crate::planted::{self, Bug};
 use crate::storage::WriteBatch;
 use crate::topology::ShardId;
 
+/// A batch takes at least this fraction of the long entries that wait.
+const BACKLOG_BATCHES: usize = 32;
+
 /// What may happen only once a batch is durable.
 #[derive(Default)]
 pub struct AfterSync {
@@ -50,13 +53,13 @@ impl Delayed {
 
     /// Adds pieces of up to `bytes_max` in total to the batch, and returns their size.
     fn add_pieces(&mut self, batch: &mut WriteBatch, bytes_max: usize) -> usize {
-        self.has_begun = true;
         let mut added = 0;
         while added < bytes_max
             && let Some(entry) = self.long.front_mut()
         {
             let piece = entry.data.split_to(entry.data.len().min(bytes_max - added));
             batch.piece(self.shard.0, entry.number, entry.offset as u64, &piece);
+            self.has_begun = true;
             entry.offset += piece.len();
             added += piece.len();
             if entry.data.is_empty() {
@@ -74,8 +77,11 @@ pub struct LogBuffer {
     requests: usize,
     accumulating: AfterSync,
     in_flight: Option<AfterSync>,
-    /// The size above which an entry is long, and that of all pieces in one batch. `None` if no entry is.
+    /// The size above which an entry is long, and the least that the pieces in one batch may have. `None` if no entry is long.
     piece_bytes: Option<usize>,
+    /// The size of the pieces in the last batch, and of everything else that the node wrote with them.
+    written_piece_bytes: usize,
+    other_bytes: usize,
     delayed: VecDeque<Delayed>,
     long_entries: u64,
 }
@@ -201,15 +207,39 @@ impl LogBuffer {
     /// Adds the next pieces to the batch, and the records that have no more pieces to wait for.
     #[cold]
     fn add_delayed(&mut self) {
-        let mut bytes_left = self.piece_bytes.expect("only long entries delay records");
-        while let Some(first) = self.delayed.front_mut() {
-            bytes_left -= first.add_pieces(&mut self.batch, bytes_left);
-            if !first.long.is_empty() || !self.batch.append(&first.records) {
-                return;
+        let mut bytes_left = self.piece_budget();
+        let budget = bytes_left;
+        let (mut position, mut waiting) = (0, Vec::new());
+        while let Some(delayed) = self.delayed.get_mut(position) {
+            if !waiting.contains(&delayed.shard) {
+                bytes_left -= delayed.add_pieces(&mut self.batch, bytes_left);
+                if delayed.long.is_empty() && self.batch.append(&delayed.records) {
+                    let Delayed { shard, messages, .. } = self.delayed.remove(position).expect("it was just seen");
+                    self.accumulating.messages.extend(messages.into_iter().map(|held| (shard, held)));
+                    continue;
+                }
+                waiting.push(delayed.shard);
             }
-            let Delayed { shard, messages, .. } = self.delayed.pop_front().expect("it is the first");
-            self.accumulating.messages.extend(messages.into_iter().map(|held| (shard, held)));
+            position += 1;
         }
+        self.written_piece_bytes = budget - bytes_left;
+    }
+
+    /// The size of the pieces in the next batch. It grows with other records, so that long entries get their share of a busy disk, and
+    /// with the backlog, so that a stream of them is not limited by the number of syncs.
+    fn piece_budget(&self) -> usize {
+        let least = self.piece_bytes.expect("only long entries delay records");
+        least.max(self.other_bytes).max(self.delayed_bytes() / BACKLOG_BATCHES)
+    }
+
+    /// Records the size of the node's last write to its log, which included this engine's batch.
+    pub const fn note_write(&mut self, bytes: usize) {
+        self.other_bytes = bytes.saturating_sub(std::mem::replace(&mut self.written_piece_bytes, 0));
+    }
+
+    /// The size of the long entries and delayed records that are not in any batch yet.
+    pub fn delayed_bytes(&self) -> usize {
+        self.delayed.iter().map(Delayed::bytes).sum()
     }
 
     /// Called when the batch in flight is durable. Its buffer is reused.
@@ -245,6 +275,39 @@ mod tests {
         buffer.expect(shard, std::slice::from_ref(&entry));
         buffer.add_entry(shard, entry);
         buffer.hold(shard, [PendingMessages { number: index, messages: Vec::new() }].into_iter());
+    }
+
+    /// Writes batches, each beside `other_bytes` of other engines, until a shard's entry is acknowledged. Returns their number.
+    fn batches_until(buffer: &mut LogBuffer, entry: (ShardId, u64), other_bytes: usize) -> usize {
+        let mut write = || {
+            let batch = buffer.begin_write();
+            buffer.note_write(batch.len() + other_bytes);
+            buffer.end_write(batch).messages.iter().any(|(shard, held)| (*shard, held.number) == entry)
+        };
+        (1..).find(|_| write()).unwrap()
+    }
+
+    #[test]
+    fn a_long_entry_gets_its_share_of_a_busy_disk() {
+        for (other_bytes, batches) in [(0, 30), (30_000, 3)] {
+            let mut buffer = LogBuffer::default();
+            buffer.split_above(2_000);
+            append(&mut buffer, LONG, 1, 60_000);
+            assert_eq!(batches_until(&mut buffer, (LONG, 1), other_bytes), batches);
+            assert_eq!(buffer.delayed_bytes(), 0);
+        }
+    }
+
+    #[test]
+    fn short_records_do_not_wait_for_the_long_entry_of_another_shard() {
+        let mut buffer = LogBuffer::default();
+        buffer.split_above(2_000);
+        append(&mut buffer, OTHER, 1, 3_000);
+        let batch = buffer.begin_write();
+        buffer.end_write(batch);
+        append(&mut buffer, LONG, 1, 60_000);
+        append(&mut buffer, OTHER, 2, 10);
+        assert_eq!(batches_until(&mut buffer, (OTHER, 2), 0), 1);
     }
 
     #[test]

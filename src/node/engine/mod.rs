@@ -398,7 +398,7 @@ impl Engine {
     /// Takes the next batch to write and sync, unless it is empty or another is in flight.
     pub fn take_batch(&mut self) -> Option<WriteBatch> {
         if !self.log.can_begin_write() {
-            self.disk.gather(self.log.bytes());
+            self.disk.gather(self.log.bytes(), self.log.delayed_bytes());
             return None;
         }
         if planted::is(Bug::AcknowledgedBeforeSync) {
@@ -406,7 +406,7 @@ impl Engine {
             self.complete(messages);
         }
         let mut batch = self.log.begin_write();
-        self.disk.gather(self.log.bytes());
+        self.disk.gather(self.log.bytes(), self.log.delayed_bytes());
         if self.disk.room() < Room::Enough {
             batch.make_room();
         }
@@ -416,6 +416,11 @@ impl Engine {
     /// The number of requests since the last batch was taken, which predicts how many will arrive while this one is written.
     pub const fn requests_since_batch(&self) -> usize {
         self.log.requests()
+    }
+
+    /// Records the size of the node's write that included the in-flight batch.
+    pub const fn note_log_write(&mut self, bytes: usize) {
+        self.log.note_write(bytes);
     }
 
     /// Called when the in-flight batch is durable.

@@ -339,7 +339,7 @@ impl Supervisor {
         let largest = self.views.replicas().map(|replica| replica.snapshot_bytes).max().unwrap_or_default();
         let tiers = self.views.replicas().filter_map(|replica| replica.tier);
         let unwritten: u64 = tiers.map(|tier| tier.cache.dirty_bytes + tier.cache.writing_bytes).sum();
-        self.disks.measure(free_bytes, largest + unwritten, self.resources.log.taken_bytes());
+        self.disks.measure(free_bytes, largest + unwritten, self.resources.log.written_bytes());
         let fitting = (free_bytes / self.disks.wanted_bytes()) as usize;
         self.resources.snapshots.set_count(fitting.min(self.options.threads / THREADS_PER_SNAPSHOT));
     }

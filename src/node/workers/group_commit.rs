@@ -129,13 +129,14 @@ impl GroupCommit {
         }
         let log = self.engines.log();
         log.writing_bytes.store(0, Relaxed);
+        let merged_bytes = batch.len();
         if std::mem::replace(&mut self.was_pinned, !pinned_by.is_empty()) || self.was_pinned {
             *lock(&log.pinned_by) = pinned_by;
         }
         let is_marked = !self.others.is_empty();
         for (engine, batch) in [(self.first, batch)].into_iter().chain(self.others.drain(..)) {
             self.engines.inbox(engine).put(|inbox| {
-                inbox.add(Event::Written(batch));
+                inbox.add(Event::Written(batch, merged_bytes));
                 inbox.is_marked |= is_marked;
             });
         }

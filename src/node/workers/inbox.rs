@@ -24,8 +24,8 @@ pub enum Event {
     Message(Kind, Vec<u8>),
     /// The number of ticks that have passed, which is more than one after a sleep.
     Tick(u64, Arc<Conditions>),
-    /// The engine's batch is durable.
-    Written(WriteBatch),
+    /// The engine's batch is durable. It was part of a write of this size.
+    Written(WriteBatch, usize),
     Link(NodeName, LinkState),
     Call(Call),
 }

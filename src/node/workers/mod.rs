@@ -237,7 +237,8 @@ impl Worker {
                 engine.set_conditions(conditions);
                 engine.tick(passed, now, wall, answers);
             }
-            Event::Written(batch) => {
+            Event::Written(batch, merged_bytes) => {
+ engine.note_log_write(merged_bytes);
                 self.came_meanwhile = engine.requests_since_batch();
                 engine.batch_written(batch);
             }
