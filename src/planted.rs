@@ -31,6 +31,10 @@ bugs! {
     LongEntryAcknowledgedEarly,
     /// The log frees the segment that has the first pieces of a long entry.
     FirstPiecesFreed,
+    /// A follower ends the locks of its shards when it takes a cut, instead of those of their forks.
+    CutEndsLocks,
+    /// A cut lacks the keys whose time has passed, although their shards have not removed them.
+    CutDropsExpired,
     /// Leases keep running while a shard has no leader.
     LeasesByLogTime,
     /// The jump of a new shard's clock at its first slot counts against leases.

@@ -54,8 +54,8 @@ fn check_by(
         // Replay each full copy up to the next intact one.
         let mut until_ms = span.until_ms;
         for copy in span.copies.iter().rev() {
-            let mut replay = Replay::new(archive, manifest, span, copy, workspace, skips);
-            let reached_ms = match replay.run(until_ms) {
+            let mut replay = Replay::new(archive, workspace, skips);
+            let reached_ms = match replay.run(manifest, span, copy, until_ms) {
                 Ok(restored) => {
                     let keys = || restored.slots.iter().map(RestoredSlot::keys).sum();
                     found.keys = found.keys.or((Some(until_ms) == last_ms).then(keys));

@@ -66,7 +66,7 @@ pub struct BackupSpan {
 }
 
 /// A snapshot of each shard. The snapshots are from different times.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FullCopy {
     /// All entries after the snapshots are in this segment and later ones.
     pub first_segment: u64,
@@ -231,9 +231,12 @@ impl Manifest {
         self.writers.last().map(|(_, writer)| *writer)
     }
 
+    pub(super) fn writer_of(&self, segment: u64) -> u32 {
+        self.writers.iter().rfind(|(first, _)| *first <= segment).map_or(0, |(_, writer)| *writer)
+    }
+
     pub(super) fn segment_name(&self, number: u64) -> String {
-        let writer = self.writers.iter().rfind(|(first, _)| *first <= number);
-        objects::segment_name(number, writer.map_or(0, |(_, writer)| *writer))
+        objects::segment_name(number, self.writer_of(number))
     }
 
     /// The names of all segments and parts that belong to it.

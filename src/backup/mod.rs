@@ -11,6 +11,8 @@
 //! Invariants: only the manifest is ever overwritten; it names only objects that are stored; no object that it names is removed. So a crash
 //! at any point leaves a restorable backup.
 //!
+//! `follow` replays a backup while it grows, for a mirror, a change feed or a standby.
+//!
 //! Deliberately absent: any knowledge of data types or commands.
 
 mod archive;
@@ -18,6 +20,7 @@ mod births;
 pub mod check;
 mod copier;
 mod dependencies;
+pub mod follow;
 pub mod framing;
 mod key;
 mod link;

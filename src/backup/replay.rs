@@ -12,11 +12,13 @@ use bytes::Bytes;
 use super::dependencies::{Dependencies, ShardProgress};
 use super::manifest::{BackupSpan, FullCopy, Manifest};
 use super::restore_points::RestorePoint;
-use super::segment::{self, EntryRun};
+use super::segment::{self, EntryRun, SegmentHead};
 use super::skip::NotReplayed;
 use super::{Archive, BackupError, SkipTarget, Skips};
 use crate::consensus::BIRTH_INDEX;
-use crate::keyspace::{Entry, Keyspace, RestoredSlot, unpack};
+use crate::keyspace::{ChangedKeys, Entry, Keyspace, RestoredSlot, unpack};
+use crate::planted::{self, Bug};
+use crate::protocol::internal::txn::TxnStep;
 use crate::protocol::wire::Wire;
 use crate::topology::{Epoch, LogIndex, SLOT_COUNT, ShardId, Slot};
 use crate::workspace::{WorkError, Workspace};
@@ -50,7 +52,7 @@ pub fn restore(
         copies.sort_by_key(|copy| manifest.lost.has(copy));
         for copy in copies {
             failed.iter().for_each(|error| tracing::warn!("trying another full copy: {error}"));
-            match Replay::new(archive, manifest, span, copy, workspace, skips).run(moment_ms) {
+            match Replay::new(archive, workspace, skips).run(manifest, span, copy, moment_ms) {
                 Err(error @ BackupError::Damaged { .. }) => failed = failed.or(Some(error)),
                 restored => return restored,
             }
@@ -67,15 +69,26 @@ struct Replayed {
     waiting: VecDeque<Bytes>,
 }
 
+/// Whether a replay goes on after its slots are taken. Its locks must then stay, or entries that they refuse would execute.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Finality {
+    Final,
+    Continues,
+}
+
 pub struct Replay<'a> {
     archive: &'a Archive,
-    manifest: &'a Manifest,
-    span: &'a BackupSpan,
-    copy: &'a FullCopy,
     workspace: &'a mut Workspace,
     skips: &'a mut Skips,
+    /// The full copy that was loaded, and the seed of its cluster.
+    copy: FullCopy,
+    seed: u64,
     shards: BTreeMap<ShardId, Replayed>,
     dependencies: Dependencies,
+    /// Whether the shards collect the keys that change.
+    collects_keys: bool,
+    /// How many entries of clients were applied while they did.
+    client_entries: u64,
     /// The names of the objects requested so far, in order.
     pub read: Vec<String>,
     /// The latest time up to which the backup has been found complete.
@@ -83,37 +96,69 @@ pub struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
-    pub fn new(
-        archive: &'a Archive,
-        manifest: &'a Manifest,
-        span: &'a BackupSpan,
-        copy: &'a FullCopy,
-        workspace: &'a mut Workspace,
-        skips: &'a mut Skips,
-    ) -> Self {
-        let (shards, dependencies, read) = Default::default();
-        Self { archive, manifest, span, copy, workspace, skips, shards, dependencies, read, reached_ms: 0 }
+    pub fn new(archive: &'a Archive, workspace: &'a mut Workspace, skips: &'a mut Skips) -> Self {
+        Self {
+            archive,
+            workspace,
+            skips,
+            copy: FullCopy::default(),
+            seed: 0,
+            shards: BTreeMap::new(),
+            dependencies: Dependencies::default(),
+            collects_keys: false,
+            client_entries: 0,
+            read: Vec::new(),
+            reached_ms: 0,
+        }
     }
 
-    pub fn run(&mut self, at_ms: u64) -> Result<RestoredCluster, BackupError> {
-        self.run_to(at_ms)?;
-        Ok(RestoredCluster { at_ms, slots: self.take_slots()? })
+    pub fn run(
+        &mut self,
+        manifest: &Manifest,
+        span: &BackupSpan,
+        copy: &FullCopy,
+        at_ms: u64,
+    ) -> Result<RestoredCluster, BackupError> {
+        self.run_to(manifest, span, copy, at_ms)?;
+        let (slots, _) = self.slots(Finality::Final)?;
+        self.unload();
+        Ok(RestoredCluster { at_ms, slots })
     }
 
-    /// Replays the whole span. Returns the shards with their locks still held, and the known commit decisions.
-    pub fn into_shards(mut self) -> Result<(Vec<(ShardId, Keyspace)>, Dependencies), BackupError> {
-        self.run_to(self.span.until_ms)?;
+    /// Replays a whole span from its first copy. Returns the shards with their locks still held, and the known commit decisions.
+    pub fn into_shards(
+        mut self,
+        manifest: &Manifest,
+        span: &BackupSpan,
+    ) -> Result<(Vec<(ShardId, Keyspace)>, Dependencies), BackupError> {
+        self.run_to(manifest, span, &span.copies[0], span.until_ms)?;
         Ok((self.shards.into_iter().map(|(shard, it)| (shard, it.keyspace)).collect(), self.dependencies))
     }
 
-    fn run_to(&mut self, at_ms: u64) -> Result<(), BackupError> {
-        self.load_states()?;
-        let (ceiling, floor) = (self.read_segments(at_ms)?, &self.copy.floor);
+    fn run_to(
+        &mut self,
+        manifest: &Manifest,
+        span: &BackupSpan,
+        copy: &FullCopy,
+        at_ms: u64,
+    ) -> Result<(), BackupError> {
+        self.load(manifest, copy)?;
+        let (ceiling, floor) = (self.read_segments(manifest, span, at_ms)?, &copy.floor);
         // Restoring the latest time includes everything in the backup, whatever the leaders' timestamps.
-        let dated_ms = if at_ms == self.span.until_ms { u64::MAX } else { at_ms };
+        let dated_ms = if at_ms == span.until_ms { u64::MAX } else { at_ms };
         self.apply_while(|shard, it| {
             it.applied < floor.position(shard) || it.applied < ceiling.position(shard) && it.next_date_ms() <= dated_ms
         })?;
+        self.meet_dependencies()
+    }
+
+    /// Applies the entries up to a restore point, and no others.
+    pub fn apply_to(&mut self, point: &RestorePoint) -> Result<(), BackupError> {
+        self.apply_while(|shard, it| it.applied < point.position(shard))
+    }
+
+    /// Applies the entries that those applied so far depend on.
+    pub fn meet_dependencies(&mut self) -> Result<(), BackupError> {
         while let Some(shard) = self.unmet() {
             if !self.apply_next(shard)? {
                 return Err(self.damaged(format!("the log of shard {shard} ends before what other shards depend on")));
@@ -122,9 +167,20 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    fn load_states(&mut self) -> Result<(), BackupError> {
-        for (shard, state) in &self.copy.states {
-            let parts = self.copy.parts(*shard).map(|name| read(self.archive, name, &mut self.read));
+    /// Drops all shards.
+    pub fn unload(&mut self) {
+        self.shards.clear();
+        self.dependencies = Dependencies::default();
+        self.collects_keys = false;
+    }
+
+    /// Starts over from the snapshots of a full copy.
+    pub fn load(&mut self, manifest: &Manifest, copy: &FullCopy) -> Result<(), BackupError> {
+        self.unload();
+        self.copy = copy.clone();
+        self.seed = manifest.seed;
+        for (shard, state) in &copy.states {
+            let parts = copy.parts(*shard).map(|name| read(self.archive, name, &mut self.read));
             let keyspace = self.workspace.load(parts)?.map_err(|error| self.damaged(error))?;
             self.dependencies.begin_with(&keyspace);
             self.shards.insert(*shard, Replayed { keyspace, applied: state.index, waiting: VecDeque::new() });
@@ -132,12 +188,23 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
+    /// Reads a segment and queues its entries. After an error, it may be read again.
+    pub fn read_segment(&mut self, name: String) -> Result<SegmentHead, BackupError> {
+        let bytes = Bytes::from(read(self.archive, name, &mut self.read)?);
+        let (head, runs) = segment::decode(&bytes).ok_or_else(|| self.damaged("it is not a segment"))?;
+        runs.into_iter().try_for_each(|run| self.add(run, &bytes))?;
+        Ok(head)
+    }
+
     /// Reads segments up to the first sealed restore point that covers `at_ms`, and returns that restore point.
-    fn read_segments(&mut self, at_ms: u64) -> Result<RestorePoint, BackupError> {
-        for number in self.copy.first_segment..self.span.end_segment {
-            let bytes = Bytes::from(read(self.archive, self.manifest.segment_name(number), &mut self.read)?);
-            let (head, runs) = segment::decode(&bytes).ok_or_else(|| self.damaged("it is not a segment"))?;
-            runs.into_iter().try_for_each(|run| self.add(run, &bytes))?;
+    fn read_segments(
+        &mut self,
+        manifest: &Manifest,
+        span: &BackupSpan,
+        at_ms: u64,
+    ) -> Result<RestorePoint, BackupError> {
+        for number in self.copy.first_segment..span.end_segment {
+            let head = self.read_segment(manifest.segment_name(number))?;
             if head.written_ms < at_ms {
                 self.apply_while(|_, _| true)?;
                 self.unmet();
@@ -153,8 +220,11 @@ impl<'a> Replay<'a> {
 
     fn add(&mut self, run: EntryRun<'_>, segment: &Bytes) -> Result<(), BackupError> {
         if run.shard >= self.copy.next_shard {
-            let (seed, waiting) = (self.manifest.seed, VecDeque::new());
-            let born = || Replayed { keyspace: Keyspace::new(seed), applied: BIRTH_INDEX, waiting };
+            let born = || {
+                let mut keyspace = Keyspace::new(self.seed);
+                keyspace.collect_changed_keys(self.collects_keys);
+                Replayed { keyspace, applied: BIRTH_INDEX, waiting: VecDeque::new() }
+            };
             self.shards.entry(run.shard).or_insert_with(born);
         }
         let Some(shard) = self.shards.get_mut(&run.shard) else { return Ok(()) };
@@ -190,6 +260,7 @@ impl<'a> Replay<'a> {
 
     fn apply_part(&mut self, target: SkipTarget, part: &[u8], is_settled: bool) -> Result<(), NotReplayed> {
         let it = self.shards.get_mut(&target.shard).expect("it has an entry");
+        self.client_entries += u64::from(self.collects_keys && is_from_client(part));
         // This also holds for a write set that is skipped: the other shards keep their parts.
         self.dependencies.before(target.shard, &it.keyspace, part, is_settled);
         if self.skips.replay(&mut it.keyspace, target, part)? {
@@ -217,17 +288,38 @@ impl<'a> Replay<'a> {
         })
     }
 
-    /// Collects the slots of all shards. If a slot is frozen in one shard and owned by another, the higher epoch wins.
-    fn take_slots(&mut self) -> Result<Vec<RestoredSlot>, BackupError> {
+    /// Starts or stops collecting the keys that change. Returns those since the last call, if all of them were collected.
+    pub fn collect_keys(&mut self, collects: bool) -> Option<ChangedKeys> {
+        let mut all = ChangedKeys::default();
+        self.shards.values_mut().for_each(|it| all.merge(it.keyspace.collect_changed_keys(collects)));
+        std::mem::replace(&mut self.collects_keys, collects).then_some(all)
+    }
+
+    pub const fn client_entries(&self) -> u64 {
+        self.client_entries
+    }
+
+    /// Collects the slots of all shards, with their locks ended. If a slot is frozen in one shard and owned by another, the higher epoch
+    /// wins. Also returns the keys that differ from the shards' own.
+    pub fn slots(&mut self, finality: Finality) -> Result<(Vec<RestoredSlot>, ChangedKeys), BackupError> {
         let (mut slots, mut gone) = (vec![None::<RestoredSlot>; SLOT_COUNT], vec![Epoch(0); SLOT_COUNT]);
         let has_ended = |(shard, lock)| self.shards.get(&shard).is_some_and(|it| it.keyspace.ledger().has_ended(lock));
         self.dependencies.check_skipped(self.skips, has_ended)?;
-        for (shard, Replayed { mut keyspace, .. }) in std::mem::take(&mut self.shards) {
-            self.dependencies.end_locks(shard, &mut keyspace, self.skips)?;
+        let mut forked_keys = ChangedKeys::default();
+        for (shard, Replayed { keyspace, .. }) in &mut self.shards {
+            let has_locks = !keyspace.ledger().locks().is_empty();
+            let forks = has_locks && finality == Finality::Continues && !planted::is(Bug::CutEndsLocks);
+            let mut fork = forks.then(|| Box::new(keyspace.fork()));
+            fork.iter_mut().for_each(|fork| drop(fork.collect_changed_keys(true)));
+            let keyspace = fork.as_deref_mut().unwrap_or(keyspace);
+            self.dependencies.end_locks(*shard, keyspace, self.skips)?;
+            if forks {
+                forked_keys.merge(keyspace.collect_changed_keys(false));
+            }
             for (slot, past) in keyspace.past() {
                 gone[slot.index()] = gone[slot.index()].max(past.gone.map_or(Epoch(0), |(_, epoch)| epoch));
             }
-            for found in keyspace.into_slots() {
+            for found in keyspace.restored_slots() {
                 let best = &mut slots[found.slot.index()];
                 if best.as_ref().is_none_or(|best| best.epoch() < found.epoch()) {
                     *best = Some(found);
@@ -238,12 +330,23 @@ impl<'a> Replay<'a> {
             let found = found.filter(|found| found.epoch() >= gone[slot.index()]);
             found.ok_or_else(|| self.damaged(format!("no shard has slot {slot}")))
         };
-        Slot::all().zip(slots).map(newest).collect()
+        Ok((Slot::all().zip(slots).map(newest).collect::<Result<_, _>>()?, forked_keys))
     }
 
     /// An error that blames the most recently read object.
     fn damaged(&self, what: impl ToString) -> BackupError {
         BackupError::damaged(self.read.last().map_or("", String::as_str), what)
+    }
+}
+
+/// Whether a client's request has caused an entry, rather than a timer or a slot move.
+fn is_from_client(part: &[u8]) -> bool {
+    match Entry::decode(part) {
+        Ok(
+            Entry::Write { .. } | Entry::Split { .. } | Entry::Exec { .. } | Entry::Block { .. } | Entry::Cover { .. },
+        ) => true,
+        Ok(Entry::CrossShard { step, .. }) => !matches!(TxnStep::decoded(step), Some(TxnStep::Forget { .. })),
+        _ => false,
     }
 }
 

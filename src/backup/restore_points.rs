@@ -11,7 +11,7 @@ use crate::protocol::internal::backup::LogPositions;
 use crate::topology::{LogIndex, LogTime, ShardId};
 
 /// A position in each log. Its times are Unix milliseconds on the backup process's clock.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestorePoint {
     /// The restore point includes every write acknowledged before this time.
     pub complete_ms: u64,

@@ -110,6 +110,10 @@ pub enum Command {
     Backup(BackupArgs),
     /// Create a cluster from a backup, or put keys back into a serving one
     Restore(RestoreArgs),
+    /// Keep a Redis or Valkey server up to date as a replica, from a continuous backup
+    Mirror(super::commands::backup::follow::MirrorArgs),
+    /// Print the changes of all keys as JSON lines, from a continuous backup
+    Feed(super::commands::backup::follow::FeedArgs),
     /// Save what is left after most disks of a shard or of the catalog are lost
     Recover(RecoverArgs),
     /// Show what a shards.toml would change

@@ -89,6 +89,8 @@ fn dispatch(command: Command, log: &Log) -> anyhow::Result<ExitCode> {
         Command::Export(args) => block_on(commands::export::run(&args)),
         Command::Backup(args) => block_on(commands::backup::run(&args)),
         Command::Restore(args) => return block_on(commands::backup::restore::run(&args, log)),
+        Command::Mirror(args) => commands::backup::follow::mirror(&args),
+        Command::Feed(args) => commands::backup::follow::feed(&args),
         Command::Recover(args) => block_on(commands::backup::recover::run(&args, log)),
         Command::Verify(args) => return block_on(commands::verify::run(&args)),
     };

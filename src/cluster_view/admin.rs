@@ -47,7 +47,7 @@ pub trait MetricsSource: Send + Sync + 'static {
 }
 
 const LIMITS: HttpLimits = HttpLimits { connections_max: 32, exchange_max: Duration::from_secs(5) };
-const METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub const METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Serves the endpoints until the future is dropped.
 pub async fn serve(listener: TcpListener, process: Arc<dyn MetricsSource>) {

@@ -21,6 +21,7 @@ use crate::keyspace::rdb::ValueContents;
 use crate::keyspace::rdb::file::translate;
 use crate::net::lock;
 use crate::net::resp_client::{ErrorReply, RespConnection, RespValue};
+use crate::protocol::errors;
 use crate::workspace::SpillingSet;
 
 const BATCH_KEYS: usize = 256;
@@ -42,8 +43,16 @@ pub struct ImportComparison {
     types: BTreeMap<&'static str, [u64; 2]>,
     pub different: u64,
     changing: u64,
+    /// The cluster's queues and groups, which no source can have.
+    #[serde(skip_serializing_if = "is_zero")]
+    queues_left_out: u64,
     /// The first differences.
     examples: Vec<String>,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+const fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 /// The properties of a key that are compared.
@@ -119,11 +128,28 @@ pub fn run(job: &ImportJob, source: &mut dyn KeySource, keys_max: Option<u64>) -
 }
 
 impl Comparer<'_> {
+    /// The cluster's keys. A queue counts as absent.
     fn ours(&mut self, database: u32, names: &[Vec<u8>]) -> Result<Vec<Option<SourceKey>>> {
+        Ok(self.ours_and_queues(database, names)?.0)
+    }
+
+    fn ours_and_queues(&mut self, database: u32, names: &[Vec<u8>]) -> Result<(Vec<Option<SourceKey>>, u64)> {
         let reader = DumpReader { knows_dates: true, clock: &self.job.clock };
         let has_flags = matches!(self.job.args.source, Some(SourceAddress::Memcached(_) | SourceAddress::GoBeansDb(_)));
         self.job.persist(&self.job.target, &mut self.connection, |connection| {
-            let mut keys = reader.read(connection, database, names)?;
+            connection.select(database)?;
+            names.iter().for_each(|name| reader.push(connection, name));
+            let (mut keys, mut queues) = (Vec::new(), 0);
+            for name in names {
+                let dump = match connection.reply()? {
+                    RespValue::Error(error) if error == errors::NO_DUMP_FORM => {
+                        queues += 1;
+                        RespValue::Nil
+                    }
+                    dump => dump.or_error()?,
+                };
+                keys.push(reader.key(database, name, dump, connection.success()?)?);
+            }
             if has_flags {
                 keys.iter().flatten().for_each(|key| connection.push(&[b"MC.FLAGS", &key.name[..]]));
                 for key in keys.iter_mut().flatten() {
@@ -133,7 +159,7 @@ impl Comparer<'_> {
                     };
                 }
             }
-            Ok(keys)
+            Ok((keys, queues))
         })
     }
 
@@ -168,7 +194,9 @@ impl Comparer<'_> {
                         names.push(name);
                     }
                 }
-                for key in self.ours(database, &names)?.into_iter().flatten() {
+                let (keys, queues) = self.ours_and_queues(database, &names)?;
+                self.found.queues_left_out += queues;
+                for key in keys.into_iter().flatten() {
                     let ours = summarize(&key);
                     self.judge(Suspect { database, name: key.name, theirs: None }, Some(ours));
                 }
@@ -272,6 +300,8 @@ impl ImportComparison {
         let mut lines = crate::protocol::prose::table(&["TYPE", "SOURCE", "CLUSTER"], self.types.iter().map(row));
         lines.extend(self.examples.iter().cloned());
         lines.extend((self.changing > 0).then(|| format!("{} keys change too often to be compared", self.changing)));
+        let queues = self.queues_left_out;
+        lines.extend((queues > 0).then(|| format!("queues and groups of the cluster that were left out: {queues}")));
         let keys: u64 = self.types.values().map(|[theirs, _]| theirs).sum();
         lines.push(match (self.different, self.is_whole) {
             (0, true) => format!("all {keys} keys are equal"),

@@ -17,6 +17,7 @@
 //! [`Store`] that holds them) < `call` (what a command receives) < `commands`. These import only downward, which `tests/architecture.rs`
 //! checks. The folders above them may need each other: `apply`, `blocking`, `scripts`, `snapshot`, `migration` and `txn` (two-phase commit).
 //! `stored` keeps keys on disk, for data that is larger than memory. `poison` limits the damage that a bug in a command can do.
+//! `cut` compares two states of a whole cluster, for those who follow a backup.
 //! `state` lists the parts of a [`Keyspace`], and `apply::context` explains which of them a function can change.
 //!
 //! This module has no clocks, files or sockets. It does not know the memory limit either: the leader checks that before it proposes,
@@ -28,6 +29,7 @@ mod blocking;
 mod call;
 mod collections;
 mod commands;
+mod cut;
 mod error;
 mod eviction;
 mod fork;
@@ -54,11 +56,13 @@ pub use apply::reach::Reach;
 pub use apply::reply_cache::{CachedAnswer, NEWS_AHEAD_MS, Reply, ReplyCacheUsage};
 pub use apply::{Applied, Read, ReadAt};
 pub use blocking::{Served, WaiterLink};
+pub use call::changed_keys::ChangedKeys;
 pub use call::events::Recording;
 pub use collections::cache_lines::prefetch_whole;
 pub use commands::hyperloglog::test_hyperloglog;
 pub use commands::streams::{ImportedAdd, imported_add};
 pub use commands::tasks::{OrphanCursor, OrphanQueue, QueueStep};
+pub use cut::{BatchError, Cut, Difference, LineFormat, ReplicaTarget};
 pub use error::{EntryError, SnapshotError};
 pub use eviction::{ColdReads, SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey, Victim};
 pub use fork::{SLOW_STEPS, SlowLimit};

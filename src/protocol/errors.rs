@@ -23,6 +23,7 @@ pub const NUMKEYS_TOO_MANY: &str = "ERR Number of keys can't be greater than num
 pub const LIMIT_NEGATIVE: &str = "ERR LIMIT can't be negative";
 pub const NOT_A_FLOAT: &str = "ERR value is not a valid float";
 pub const NO_SUCH_KEY: &str = "ERR no such key";
+pub const NO_DUMP_FORM: &str = "ERR DUMP has no form for queues and groups: use COPY, or a backup";
 /// SORT BY with a pattern that may name keys of other slots.
 pub const SORT_BY_SLOTS: &str = "ERR BY option of SORT denied in cluster mode when keys formed by the pattern may be in \
     different slots.";

@@ -29,7 +29,6 @@ mod clients;
 mod compare;
 mod dump;
 mod events;
-mod export;
 mod generate;
 mod import;
 mod memcached;
@@ -43,6 +42,7 @@ mod scripts;
 mod streams;
 mod transactions;
 mod twins;
+mod way_back;
 
 use std::collections::BTreeMap;
 

@@ -205,3 +205,47 @@ impl Terminal {
         self.lines.recv_timeout(PATIENCE).expect("a program prints something")
     }
 }
+
+#[test]
+fn the_feed_consumer_keeps_its_table_equal_while_it_is_killed() {
+    use std::os::unix::process::CommandExt;
+
+    use redis::Commands;
+
+    let cluster = Cluster::start(1, &[&[1], &[1]], &[]);
+    let programs = std::path::Path::new(crate::support::program()).parent().unwrap().display().to_string();
+    let command = |program: &str| {
+        let mut command = Command::new(program);
+        command.env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap())).current_dir(&cluster.dir);
+        command
+    };
+    let _backup = Process::spawn(command("pontoon").args(["backup", "backup", "--follow", "--every", "100ms"]));
+    crate::support::until_true("a manifest", || cluster.data("backup/manifest").exists());
+    let table = || {
+        let query = "import sqlite3; print(sqlite3.connect('copy.db').execute('SELECT key, value FROM keys ORDER BY key').fetchall())";
+        String::from_utf8(command("python3").args(["-c", query]).output().unwrap().stdout).unwrap()
+    };
+    let (mut client, mut values) = (cluster.connect(), BTreeMap::new());
+    for round in 0..8_u64 {
+        let mut consumer = command(&format!("{ROOT}/examples/feed_to_sqlite.py"));
+        let consumer = Process::spawn(consumer.args(["copy.db", "backup"]).process_group(0));
+        for turn in 0..100 + round * 37 % 150 {
+            let key = format!("k{}", (turn * 7 + round) % 90);
+            if turn % 5 == 0 {
+                client.del::<_, ()>(&key).unwrap();
+                values.remove(&key);
+            } else {
+                values.insert(key.clone(), client.incr::<_, _, u64>(&key, 1).unwrap());
+            }
+        }
+        if round % 4 == 3 {
+            let rows = Vec::from_iter(values.iter().map(|(key, value)| format!("('{key}', '\"{value}\"')"))).join(", ");
+            until("an equal table", || {
+                Some(table()).filter(|it| !it.contains(&format!("[{rows}]"))).map_or(Ok(()), Err)
+            });
+        }
+        // SAFETY: the call takes no pointers, and the consumer leads a process group of its own.
+        unsafe { libc::killpg(consumer.id() as libc::pid_t, libc::SIGKILL) };
+    }
+    cluster.end();
+}

@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/tutorial.md` in one shell, and compares their output with the page's.
+//! Runs the commands of the tutorial and of the guide to the way back, each in one shell, and compares their output with the page's.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -8,13 +8,12 @@ use std::time::Duration;
 use crate::network;
 use crate::support::{Process, program, until_within};
 
-const TUTORIAL: &str = include_str!("../../docs/tutorial.md");
 const SEPARATOR: &str = "-- next command --";
 
 /// Each command of the `console` blocks, with the lines that it prints.
-fn steps() -> Vec<(String, Vec<&'static str>)> {
+fn steps(page: &str) -> Vec<(String, Vec<&str>)> {
     let mut steps: Vec<(String, Vec<&str>)> = Vec::new();
-    let blocks = TUTORIAL.split("```console\n").skip(1).map(|block| block.split("```").next().unwrap());
+    let blocks = page.split("```console\n").skip(1).map(|block| block.split("```").next().unwrap());
     for line in blocks.flat_map(str::lines) {
         match (line.strip_prefix("$ "), line.strip_prefix("> ")) {
             (Some(command), _) => steps.push((command.to_owned(), Vec::new())),
@@ -37,9 +36,18 @@ fn is_like(line: &str, expected: &str) -> bool {
 
 #[test]
 fn its_commands_print_what_it_shows() {
+    run(include_str!("../../docs/tutorial.md"));
+}
+
+#[test]
+fn the_guide_leads_from_redis_to_pontoon_and_back() {
+    run(&std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guides/way-back.md")).unwrap());
+}
+
+fn run(page: &str) {
     // For the fixed ports.
     network::enter();
-    let (dir, steps) = (tempfile::tempdir().unwrap(), steps());
+    let (dir, steps) = (tempfile::tempdir().unwrap(), steps(page));
     let script: String = steps.iter().map(|(command, _)| format!("{command}\necho '{SEPARATOR}'\n")).collect();
     let path = format!("{}:{}", Path::new(program()).parent().unwrap().display(), std::env::var("PATH").unwrap());
     let output = tempfile::NamedTempFile::new().unwrap();

@@ -67,8 +67,7 @@ impl Recovery {
         record_except(lost, (scratch.clone(), None), cluster, options, CancellationToken::new()).await?;
         let manifest = Manifest::read(&scratch)?;
         let span = manifest.spans.last().expect("a complete recording has a span");
-        let (shards, decisions) =
-            Replay::new(&scratch, &manifest, span, &span.copies[0], workspace, skips).into_shards()?;
+        let (shards, decisions) = Replay::new(&scratch, workspace, skips).into_shards(&manifest, span)?;
         for name in manifest.objects() {
             scratch.store().remove(&name)?;
         }

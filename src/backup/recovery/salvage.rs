@@ -238,7 +238,7 @@ impl ShardCopy {
         let frozen = keyspace.exports().filter(|export| export.is_frozen());
         let frozen: BTreeMap<Slot, u64> =
             frozen.flat_map(|it| it.slots.iter().map(|moved| (moved.slot, keyspace.date_ms(it.started)))).collect();
-        keyspace.into_slots().into_iter().map(move |data| {
+        keyspace.restored_slots().into_iter().map(move |data| {
             let moved_ms = frozen.get(&data.slot);
             let complete_ms = moved_ms.map_or(complete_ms, |moved_ms| complete_ms.min(*moved_ms));
             SlotCopy { shard: Some(shard), is_served: is_healthy && moved_ms.is_none(), complete_ms, data }

@@ -1,5 +1,6 @@
 //! Backups of made-up logs whose clocks disagree, on a disk that crashes. Real clusters are in `tests/cluster/backup/`.
 
+mod follow;
 mod recovery;
 #[cfg(debug_assertions)]
 mod skips;
@@ -193,12 +194,17 @@ impl World {
         if self.manifest.spans.is_empty() {
             self.manifest.spans.push(BackupSpan { copies: Vec::new(), until_ms: 0, end_segment: 0 });
         }
-        self.manifest.spans[0].copies.push(copy);
+        self.manifest.spans.last_mut().unwrap().copies.push(copy);
         self.segment()
     }
 
     fn segment(&mut self) -> Result<(), BackupError> {
-        let (sealed, mut runs) = (Some(self.restore_point()), Vec::new());
+        let point = self.restore_point();
+        self.segment_at(point)
+    }
+
+    fn segment_at(&mut self, point: RestorePoint) -> Result<(), BackupError> {
+        let (sealed, mut runs) = (Some(point), Vec::new());
         for (id, shard) in self.shards.iter_mut().filter(|(_, shard)| shard.stored < shard.last) {
             EntryRun { shard: *id, after: shard.stored, entries: &std::mem::take(&mut shard.entries) }.put(&mut runs);
             shard.stored = shard.last;
@@ -206,7 +212,7 @@ impl World {
         let bytes = segment::encode(&SegmentHead { written_ms: self.now_ms, sealed }, &runs);
         self.archive.write(&self.manifest.segment_name(self.manifest.next_segment), &bytes)?;
         self.manifest.next_segment += 1;
-        let span = &mut self.manifest.spans[0];
+        let span = self.manifest.spans.last_mut().unwrap();
         (span.until_ms, span.end_segment) = (self.now_ms, self.manifest.next_segment);
         self.manifest.replace(&self.archive)
     }

@@ -125,7 +125,7 @@ fn versions_skip_all_that_a_busy_slot_can_have_issued_since_the_copy() {
     world.write(B, "INCR y");
     world.now_ms += 86_400_000;
     let version = |salvaged| {
-        let slots = world.serve(&salvaged).into_slots();
+        let slots = world.serve(&salvaged).restored_slots();
         slots.iter().find(|it| it.slot == Slot::of_key(b"y")).unwrap().version()
     };
     let recovered = version(world.recover((A, 0), (B, 1, 1)));

@@ -42,7 +42,7 @@ pub struct ExportArgs {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Loaders {
+pub enum Loaders {
     /// Redis 4.0 and later (7.0 with streams or functions), and Valkey. Hash fields lose their expiry
     Any,
     /// Redis 7.4 and later
@@ -51,6 +51,16 @@ enum Loaders {
     /// Valkey 9 and later
     #[value(name = "valkey-9")]
     Valkey9,
+}
+
+impl Loaders {
+    pub const fn dialect(self) -> ExportDialect {
+        match self {
+            Self::Any => ExportDialect::Plain,
+            Self::Redis74 => ExportDialect::Redis74,
+            Self::Valkey9 => ExportDialect::Valkey9,
+        }
+    }
 }
 
 /// What `--json` prints.
@@ -75,10 +85,11 @@ pub async fn run(args: &ExportArgs) -> anyhow::Result<()> {
     }
     let whole = (!to_stdout).then(|| WholeFile::create(&args.file)).transpose();
     let whole = whole.map_err(ExportError::from).with_context(|| format!("cannot write {name}"))?;
-    let (dialect, loaded_by) = match args.loaders {
-        Loaders::Any => (ExportDialect::Plain, "Redis 4.0 and later, and Valkey"),
-        Loaders::Redis74 => (ExportDialect::Redis74, "Redis 7.4 and later"),
-        Loaders::Valkey9 => (ExportDialect::Valkey9, "Valkey 9 and later"),
+    let dialect = args.loaders.dialect();
+    let loaded_by = match args.loaders {
+        Loaders::Any => "Redis 4.0 and later, and Valkey",
+        Loaders::Redis74 => "Redis 7.4 and later",
+        Loaders::Valkey9 => "Valkey 9 and later",
     };
     let (targets, clock, entropy) = (gathered.targets(), Clock::system(), Entropy::system());
     let exporter =

@@ -268,7 +268,7 @@ impl Group {
             self.raw.store().cut_for(bytes_max / 2, read.unwrap_or(LogIndex(u64::MAX)))
         } else if bytes > self.spare_bytes {
             let unneeded = self.unneeded_by_members().unwrap_or(self.told_unneeded);
-            self.raw.store().cut_for(self.spare_bytes * 3 / 4, unneeded.min(self.kept_after.unwrap_or(unneeded)))
+            self.raw.store().cut_for(self.spare_bytes * 7 / 8, unneeded.min(self.kept_after.unwrap_or(unneeded)))
         } else {
             return;
         };

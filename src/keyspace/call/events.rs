@@ -6,6 +6,7 @@
 
 use crate::keyspace::Keyspace;
 use crate::keyspace::call::WriteCall;
+use crate::keyspace::call::changed_keys::ChangedKeys;
 use crate::keyspace::store::full_key::FullKey;
 
 use crate::keyspace::value::Value;
@@ -15,7 +16,7 @@ use crate::protocol::internal::pubsub::{Notice, NoticeKind, notices};
 use crate::protocol::internal::txn::Operation;
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
-use crate::topology::{Database, WriteId};
+use crate::topology::{Database, Slot, WriteId};
 
 /// A buffer that grew past this is not kept for the next entry.
 const KEPT_BYTES_MAX: usize = 64 << 10;
@@ -41,6 +42,8 @@ pub struct Recorder {
     has_lost_events: bool,
     has_lost_changes: bool,
     has_flushed: bool,
+    /// In a follower, changes are collected here instead of the batch.
+    collected: Option<Box<ChangedKeys>>,
 }
 
 impl Recorder {
@@ -78,6 +81,17 @@ impl Recorder {
     pub fn changed(&mut self, key: FullKey<'_>, writer: Option<&WriteId>) {
         if self.recording.changes {
             self.record_change(key, writer);
+        }
+    }
+
+    pub const fn collects_keys(&self) -> bool {
+        self.collected.is_some()
+    }
+
+    /// Records that any key of a database in a slot may have changed.
+    pub fn table_replaced(&mut self, database: Database, slot: Slot) {
+        if let Some(collected) = &mut self.collected {
+            collected.note_table(database, slot);
         }
     }
 
@@ -140,6 +154,9 @@ impl Recorder {
         if key.database == Database::HIDDEN {
             return;
         }
+        if let Some(collected) = &mut self.collected {
+            return collected.note_key(key);
+        }
         if self.batch.len() >= BATCH_BYTES_MAX {
             if !std::mem::replace(&mut self.has_lost_changes, true) {
                 Notice::Flushed.append(&mut self.batch);
@@ -169,6 +186,12 @@ impl Keyspace {
 
     pub const fn recording(&self) -> Recording {
         self.recorder.recording
+    }
+
+    /// Starts or stops collecting the keys that change. Returns those that were collected since the last call.
+    pub fn collect_changed_keys(&mut self, collects: bool) -> ChangedKeys {
+        self.recorder.recording = Recording { events: false, changes: collects };
+        std::mem::replace(&mut self.recorder.collected, collects.then(Box::default)).map(|it| *it).unwrap_or_default()
     }
 
     /// Drops the notices of the kinds that are not being recorded. A fork records all kinds.

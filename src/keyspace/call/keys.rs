@@ -136,7 +136,8 @@ impl KeyWriter<'_> {
         let version = self.slot(slot).map(SlotData::version);
         let edited = self.state.store.change(slot, key.database, |data| data.edit(position, key, now_ms, change));
         before.into_iter().for_each(|before| self.note_edited(slot, key, before));
-        if self.slot(slot).map(SlotData::version) != version {
+        // A follower also needs the changes that clients cannot watch.
+        if self.slot(slot).map(SlotData::version) != version || self.state.recorder.collects_keys() {
             self.state.recorder.changed(key, self.scope.writer);
         }
         edited
@@ -369,6 +370,7 @@ impl KeyWriter<'_> {
             self.state.blocking.note_flushed(slot, &goes);
             self.state.store.install(slot, data.without(&goes));
             for (mut database, _) in data.tables().filter(|(database, _)| goes(*database)) {
+                self.state.recorder.table_replaced(database, slot);
                 if planted::is(Bug::FlushNotedForFirst) {
                     database = Database::FIRST;
                 }

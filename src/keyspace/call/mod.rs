@@ -1,8 +1,10 @@
 //! What a command receives: its arguments, its reply writer, and the state, which it changes only through a [`KeyWriter`].
 //!
 //! This file has those contexts, and the types that register handlers. `scope` describes the entry that runs a command, and `meter` counts
-//! its work. `keys` and `replace` change keys, which `undo` and `events` record. `clocks` and `origin` move values between slots.
+//! its work. `keys` and `replace` change keys, which `undo`, `events` and `changed_keys` record. `clocks` and `origin` move values between
+//! slots.
 
+pub(super) mod changed_keys;
 pub(super) mod clocks;
 pub(super) mod events;
 pub(super) mod keys;

@@ -76,6 +76,7 @@ impl KeyWriter<'_> {
         if table.sums().keys + old.sums(database).keys > 0 {
             self.state.recorder.flushed();
         }
+        self.state.recorder.table_replaced(database, slot);
         self.state.blocking.note_flushed(slot, |it| it == database);
         if self.state.moves.is_tracking(slot) {
             for record in old.table(database).iter().flat_map(|table| table.records().iter()) {

@@ -272,7 +272,7 @@ mod tests {
         for line in ["SET {t}old v PX 1", "HSET {t}hash f v", "HPEXPIRE {t}hash 1 FIELDS 1 f", "SET {t}new v PX 5000"] {
             apply(&mut keyspace, 1000, line);
         }
-        let slots = keyspace.into_slots().into_iter().map(|slot| (slot, crate::topology::Epoch(1))).collect();
+        let slots = keyspace.restored_slots().into_iter().map(|slot| (slot, crate::topology::Epoch(1))).collect();
         let (state, mut live) =
             (crate::keyspace::Keyspace::of_slots(0, slots, crate::topology::LogTime(2000)).freeze(), Vec::new());
         let visit = |_, name: &[u8], value| {

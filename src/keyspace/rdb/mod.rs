@@ -37,7 +37,7 @@ use crc64::crc64;
 pub use export::{DumpedValue, RdbCursor, RdbFrame};
 pub use functions::{decode_libraries, dump_libraries};
 pub use read::decode;
-pub use write::{dump, dump_string};
+pub use write::{dump, dump_string, dump_without_field_expiries};
 
 /// The newest Redis format version that is decoded directly. Valkey never used the later ones.
 const VERSION_OF_REDIS_7_2: u16 = 11;

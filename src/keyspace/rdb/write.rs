@@ -19,6 +19,15 @@ pub fn dump(value: &Value, time: SlotTime) -> Vec<u8> {
     out
 }
 
+/// Like [`dump`], but a hash is in the format that every server reads.
+pub fn dump_without_field_expiries(value: &Value, time: SlotTime) -> Vec<u8> {
+    let Value::Hash(hash) = value else { return dump(value, time) };
+    let mut out = vec![form::HASH];
+    write_plain_hash(&mut out, hash, time);
+    seal(&mut out, VERSION_OF_REDIS_4_0);
+    out
+}
+
 pub fn dump_string(bytes: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(bytes.len() + 32);
     out.push(form::STRING);

@@ -154,6 +154,11 @@ impl Frozen {
         }
     }
 
+    /// Suspends expiry in every database, so that an export has all keys and fields that have not been removed.
+    pub(super) fn hold_expiry(&mut self) {
+        self.slots.iter_mut().flatten().for_each(|data| Arc::make_mut(data).holds.databases = u32::MAX);
+    }
+
     /// Whether some keys may have to be read from disk.
     pub const fn is_on_disk(&self) -> bool {
         self.reader.may_block()

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::keyspace::store::address::TableId;
+use crate::keyspace::store::cold::Reader;
 use crate::keyspace::store::slot_data::SlotData;
-use crate::keyspace::store::slot_time::ShardClock;
+use crate::keyspace::store::slot_time::{ShardClock, SlotTime};
 use crate::keyspace::{Entry, Keyspace, ReadError, StoredEntry, View};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::backup::{OrphanedLock, ShardSummary};
@@ -64,6 +65,20 @@ impl RestoredSlot {
 
     pub fn keys(&self) -> u64 {
         self.data.keys()
+    }
+
+    pub(in crate::keyspace) fn data(&self) -> &SlotData {
+        &self.data
+    }
+
+    pub(in crate::keyspace) fn reader(&self) -> Reader {
+        Reader::new(self.view.as_ref())
+    }
+
+    /// Its time at the restore point, with expiry suspended.
+    pub(in crate::keyspace) fn held_time(&self) -> SlotTime {
+        let held_ms = self.date_ms.saturating_add_signed(self.ahead_ms());
+        SlotTime { now_ms: 0, held_ms, distance_ms: -self.ahead_ms() }
     }
 
     /// How far its time is ahead of the wall clock.
@@ -156,7 +171,7 @@ impl Keyspace {
     }
 
     /// The slots that the shard owns or has frozen.
-    pub fn into_slots(self) -> Vec<RestoredSlot> {
+    pub fn restored_slots(&self) -> Vec<RestoredSlot> {
         let distance_ms = self.wall_distance_ms();
         let date_ms = self.date_ms(self.log_time());
         let owned = Slot::all().zip(self.slots()).filter_map(|(slot, data)| Some((slot, data.as_ref()?)));

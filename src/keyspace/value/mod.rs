@@ -34,7 +34,7 @@ pub use head::Head;
 pub use list::{End, List, ListEncoding};
 pub use order::ItemOrder;
 pub use overlay::RangeEditor;
-pub use patch::PatchPlace;
+pub use patch::{ListGap, PatchPlace, changed_ranges};
 pub use patcher::{Patcher, Patching};
 pub use queue::{
     DATE_MAX_MS, DEFAULT_PRIORITY, NAME_BYTES_MAX, Queue, QueueHead, Task, TaskId, TaskLine, TaskSpot, TaskState, notes,
@@ -42,7 +42,7 @@ pub use queue::{
 pub use set::{Set, SetEncoding, sort_numbers};
 pub use sorted_set::{LexBound, LexRange, ScoreRange, SortedSet, SortedSetEncoding, Updated};
 pub use stream::{
-    Consumer, ConsumerGroup, LastDelivery, Message, Producers, Stream, StreamEntry, StreamHead, StreamId,
+    Consumer, ConsumerGroup, GroupChanges, LastDelivery, Message, Producers, Stream, StreamEntry, StreamHead, StreamId,
 };
 pub use text::{Encoding, INTEGER_TEXT_BYTES_MAX, Notes, Text};
 

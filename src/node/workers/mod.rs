@@ -238,7 +238,7 @@ impl Worker {
                 engine.tick(passed, now, wall, answers);
             }
             Event::Written(batch, merged_bytes) => {
- engine.note_log_write(merged_bytes);
+                engine.note_log_write(merged_bytes);
                 self.came_meanwhile = engine.requests_since_batch();
                 engine.batch_written(batch);
             }

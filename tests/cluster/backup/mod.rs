@@ -3,6 +3,7 @@
 mod bucket;
 mod directory;
 mod disk;
+mod followers;
 mod moments;
 #[cfg(debug_assertions)]
 mod poison;

@@ -1,12 +1,14 @@
 //! The flags of `pontoon backup`, `pontoon restore` and `pontoon recover`.
 
 use std::ffi::OsString;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 
 use crate::backup::{BackupError, BackupKey, SkipTarget, Skips, times};
+use crate::cli::args::listen_address;
 use crate::cli::flags::output::OutputFlag;
 use crate::cli::flags::store::StoreFlags;
 use crate::import::args::{ProxyAddress, ProxyLogin, proxy};
@@ -77,6 +79,12 @@ pub struct RestoreArgs {
     /// Point in time to restore, like 2026-03-01T14:30:00Z, 2026-03-01T15:30:00+01:00 or @1772375400 [default: the latest]
     #[arg(long, value_name = "TIME", value_parser = times::moment)]
     pub at: Option<u64>,
+    /// Follow a continuous backup, and create the cluster from its newest data on SIGUSR1
+    #[arg(long, conflicts_with_all = ["at", "to"])]
+    pub standby: bool,
+    /// With --standby: address to serve metrics on
+    #[arg(long, requires = "standby", value_parser = listen_address)]
+    pub admin_listen: Option<SocketAddr>,
     #[command(flatten)]
     pub skip: SkipFlags,
     #[command(flatten)]

@@ -1,11 +1,13 @@
 //! `pontoon backup`: takes or checks a backup and prints the result. The implementation is in `backup/`.
 
 pub mod args;
+pub mod follow;
 mod put_back;
 pub mod recover;
 pub mod restore;
 mod retire;
 mod settings;
+mod standby;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use anyhow::{Context, bail, ensure};
 use serde::Serialize;
 
 use super::args::RestoreArgs;
-use super::{put_back, settings, workspace};
+use super::{put_back, settings, standby, workspace};
 use crate::admin_client::operator::{Operator, Target};
 use crate::backup::{self, Archive, BackupError, BackupStore, Manifest, RestoredCluster, SkippedEntry, Skips, times};
 use crate::cli::commands::init;
@@ -21,7 +21,9 @@ use crate::net::{Clock, Entropy};
 use crate::protocol::prose::date;
 use crate::protocol::prose::size;
 use crate::status::gather::{Gathered, gather};
-use crate::topology::{Catalog, ClusterId, Database, Level, LogTime, ShardId, ShardsConfig, Spread};
+use crate::topology::{
+    Catalog, ClusterId, Database, Incarnation, Level, LogTime, NodeName, ShardId, ShardsConfig, Spread,
+};
 use crate::workspace::Workspace;
 
 /// The nodes get another 30 seconds of loading time for each multiple of this size.
@@ -46,44 +48,111 @@ struct Restored {
 pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<ExitCode> {
     match &args.live.to {
         Some(proxy) => put_back::run(args, proxy, log).await,
+        None if args.standby => standby::run(args, log).await.map(|()| ExitCode::SUCCESS),
         None => create_cluster(args, log).await.map(|()| ExitCode::SUCCESS),
     }
 }
 
 async fn create_cluster(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
-    let config = config_file::load_cluster_edit(&args.files.config)?;
+    // A wrong file is reported before the store is asked.
+    config_file::load_cluster_edit(&args.files.config)?;
     let store = BackupStore::open(&args.url, args.store.cloud_credentials)?;
     let archive = Archive::new(store, args.key.read()?);
     let manifest = Manifest::read(&archive).with_context(|| args.url.clone())?;
-    let operator = &args.files.operator("restore")?;
-    let incarnations = init::identify(operator, &config).await?;
-    let gathered = gather(operator, &config).await;
-    if let Some(reason) = crate::status::upgrade::lagging(&gathered, Level::NEWEST) {
-        bail!("a cluster is restored at level {}: {reason}", Level::NEWEST);
-    }
+    let nodes = EmptyNodes::check(args).await?;
     let mut workspace = workspace(&args.work)?;
-    let (mut restored, skipped) = replay_as_asked(args, &archive, &manifest, &mut workspace, log)?;
-    for slot in &mut restored.slots {
-        slot.skip_versions(LATER_RECOVERIES_MAX * VERSIONS_SKIPPED);
-    }
-    check_databases(&restored.slots, manifest.spread, config.spread)?;
-    let mut catalog = Catalog::found(ClusterId(Entropy::system().next_u128()), manifest.seed, &config, &incarnations);
-    (catalog.level, catalog.restored_from) = (Level::NEWEST, Some(manifest.cluster));
-    let (at_ms, states) = (restored.at_ms, states(&catalog, restored.slots, Clock::system().wall()));
-    check_memory(&catalog, &states, &gathered)?;
-    let [keys, bytes] = states.values().fold([0, 0], |sum, it| [sum[0] + it.usage().keys, sum[1] + it.usage().bytes]);
-    // Warn first: the command may fail or be interrupted after the cluster exists.
-    let warnings = settings::not_restored(manifest.config.as_deref(), &config);
-    warn(args, &warnings, manifest.config.is_some())?;
-    send(operator, &config, &catalog, states).await.context("no cluster was created")?;
+    let (restored, skipped) = replay_as_asked(args, &archive, &manifest, &mut workspace, log)?;
+    let sent = nodes.send(args, &manifest, restored).await?;
     drop(workspace);
-    init::create(operator, &config, &catalog).await?;
-    await_loaded(operator, &config, (catalog.cluster, true), bytes, log).await?;
-    let (cluster, shards) = (catalog.cluster, config.shard_count());
-    let (at, bytes) = (date(at_ms), size(bytes));
-    let text = format!("created cluster {cluster} with the data of {at}: {keys} keys, {bytes}, {shards} shards");
-    args.output
-        .show(&Restored { cluster, restored_from: manifest.cluster, at_ms, keys, shards, warnings, skipped }, &text)
+    SentCluster { skipped, ..sent }.create(args, log).await
+}
+
+/// The nodes of the new cluster, which run and belong to none yet.
+pub(super) struct EmptyNodes {
+    pub config: ShardsConfig,
+    operator: Operator,
+    incarnations: BTreeMap<NodeName, Incarnation>,
+    gathered: Gathered,
+}
+
+/// A cluster whose nodes have all their snapshots, but that does not exist yet.
+pub(super) struct SentCluster {
+    nodes: EmptyNodes,
+    catalog: Catalog,
+    restored_from: ClusterId,
+    at_ms: u64,
+    keys: u64,
+    bytes: u64,
+    warnings: Vec<String>,
+    pub skipped: Vec<SkippedEntry>,
+}
+
+impl EmptyNodes {
+    pub async fn check(args: &RestoreArgs) -> anyhow::Result<Self> {
+        let config = config_file::load_cluster_edit(&args.files.config)?;
+        let operator = args.files.operator("restore")?;
+        let incarnations = init::identify(&operator, &config).await?;
+        let gathered = gather(&operator, &config).await;
+        if let Some(reason) = crate::status::upgrade::lagging(&gathered, Level::NEWEST) {
+            bail!("a cluster is restored at level {}: {reason}", Level::NEWEST);
+        }
+        Ok(Self { config, operator, incarnations, gathered })
+    }
+
+    pub async fn send(
+        self,
+        args: &RestoreArgs,
+        manifest: &Manifest,
+        mut restored: RestoredCluster,
+    ) -> anyhow::Result<SentCluster> {
+        let config = &self.config;
+        for slot in &mut restored.slots {
+            slot.skip_versions(LATER_RECOVERIES_MAX * VERSIONS_SKIPPED);
+        }
+        check_databases(&restored.slots, manifest.spread, config.spread)?;
+        let mut catalog =
+            Catalog::found(ClusterId(Entropy::system().next_u128()), manifest.seed, config, &self.incarnations);
+        (catalog.level, catalog.restored_from) = (Level::NEWEST, Some(manifest.cluster));
+        let (at_ms, states) = (restored.at_ms, states(&catalog, restored.slots, Clock::system().wall()));
+        check_memory(&catalog, &states, &self.gathered)?;
+        let [keys, bytes] =
+            states.values().fold([0, 0], |sum, it| [sum[0] + it.usage().keys, sum[1] + it.usage().bytes]);
+        // Warn first: the command may fail or be interrupted after the cluster exists.
+        let warnings = settings::not_restored(manifest.config.as_deref(), config);
+        warn(args, &warnings, manifest.config.is_some())?;
+        send(&self.operator, config, &catalog, states).await.context("no cluster was created")?;
+        Ok(SentCluster {
+            nodes: self,
+            catalog,
+            restored_from: manifest.cluster,
+            at_ms,
+            keys,
+            bytes,
+            warnings,
+            skipped: Vec::new(),
+        })
+    }
+}
+
+impl SentCluster {
+    pub async fn create(self, args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
+        let Self {
+            nodes: EmptyNodes { config, operator, .. },
+            catalog,
+            restored_from,
+            at_ms,
+            keys,
+            bytes,
+            warnings,
+            skipped,
+        } = self;
+        init::create(&operator, &config, &catalog).await?;
+        await_loaded(&operator, &config, (catalog.cluster, true), bytes, log).await?;
+        let (cluster, shards) = (catalog.cluster, config.shard_count());
+        let (at, bytes) = (date(at_ms), size(bytes));
+        let text = format!("created cluster {cluster} with the data of {at}: {keys} keys, {bytes}, {shards} shards");
+        args.output.show(&Restored { cluster, restored_from, at_ms, keys, shards, warnings, skipped }, &text)
+    }
 }
 
 /// Replays the backup up to `--at`, and says what `--skip` loses before anything is written.
@@ -153,7 +222,7 @@ fn warn(args: &RestoreArgs, warnings: &[String], has_old_file: bool) -> anyhow::
 }
 
 /// Rejects a database number that changes between spread and whole: it would select a different database, and its keys would be hidden.
-fn check_databases(slots: &[RestoredSlot], old: Spread, new: Spread) -> anyhow::Result<()> {
+pub(super) fn check_databases(slots: &[RestoredSlot], old: Spread, new: Spread) -> anyhow::Result<()> {
     let used: BTreeSet<Database> = slots.iter().flat_map(RestoredSlot::databases).collect();
     let is_seen = |it: &Database| *it == Database::HIDDEN || new.shows(*it);
     // Keys that were already hidden in the old cluster, behind other keys of the same number, may stay hidden.

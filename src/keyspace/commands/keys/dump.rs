@@ -20,7 +20,6 @@ pub const COMMANDS: Commands =
 /// The bytes of a payload that are verified and copied in one step of a script. The decoder reports its work on items.
 const PAYLOAD_BYTES_PER_STEP: usize = 4;
 
-const NO_FORM: &str = "ERR DUMP has no form for queues and groups: use COPY, or a backup";
 const BUSY_KEY: &str = "BUSYKEY Target key name already exists.";
 const INVALID_TTL: &str = "ERR Invalid TTL value, must be >= 0";
 const INVALID_IDLE_TIME: &str = "ERR Invalid IDLETIME value, must be >= 0";
@@ -30,7 +29,7 @@ const BAD_FORMAT: &str = "ERR Bad data format";
 
 fn dump_key(call: &mut ReadCall<'_>) -> CommandResult {
     match call.find(call.args.get(1)) {
-        Some(record) if matches!(record.value, Value::Queue(_)) => return Err(NO_FORM.into()),
+        Some(record) if matches!(record.value, Value::Queue(_)) => return Err(errors::NO_DUMP_FORM.into()),
         Some(record) => call.reply.bulk(&dump(&record.value, call.time)),
         None => call.reply.null(),
     }

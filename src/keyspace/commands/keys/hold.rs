@@ -151,7 +151,7 @@ mod tests {
         let starts = ["+OK", "+OK", "-ERR another", "-ERR another", "-ERR value", ":7", "+OK", ":0", "+OK"];
         assert!(replies.iter().zip(starts).all(|(reply, start)| reply.starts_with(start)), "{replies:?}");
         let seed = keyspace.seed();
-        let slots = keyspace.into_slots().into_iter().map(|slot| (slot.clone(), slot.epoch())).collect();
+        let slots = keyspace.restored_slots().into_iter().map(|slot| (slot.clone(), slot.epoch())).collect();
         let restored = Keyspace::of_slots(seed, slots, LogTime(5000));
         assert_eq!(["IMPORT.HELD", "IMPORT.HOLDER"].map(|line| read(&restored, 5000, line)), [":0\r\n"; 2]);
     }

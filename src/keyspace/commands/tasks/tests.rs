@@ -232,7 +232,7 @@ fn a_restore_ends_all_leases_and_no_delay() {
         say(&mut old, T, line);
     }
     let seed = old.seed();
-    let slots = old.into_slots().into_iter().map(|slot| (slot.clone(), slot.epoch())).collect();
+    let slots = old.restored_slots().into_iter().map(|slot| (slot.clone(), slot.epoch())).collect();
     let q = &mut Keyspace::of_slots(seed, slots, LogTime(T));
     assert_eq!([T, T + 499, T + 500].map(|time| drain(q, time)), ["long short", "", "delayed"]);
 }

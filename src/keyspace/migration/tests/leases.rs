@@ -42,7 +42,7 @@ fn a_lease_continues_when_the_move_is_undone() {
 
 #[test]
 fn a_lease_is_over_when_a_backup_is_restored() {
-    let slots = frozen_with_a_lease().0.into_slots().into_iter().map(|slot| (slot, Epoch(1))).collect();
+    let slots = frozen_with_a_lease().0.restored_slots().into_iter().map(|slot| (slot, Epoch(1))).collect();
     let mut restored = Keyspace::of_slots(SEED, slots, LogTime(T + 9000));
     assert!(apply(&mut restored, T + 9000, "TASK.TAKE t").contains("job"));
 }

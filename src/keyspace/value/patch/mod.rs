@@ -13,6 +13,11 @@
 //! Invariants: a place is a position in both versions, so any replica that has both can resume there, whatever the shape of its trees; a
 //! patch is applied only to exactly the earlier version.
 
+mod items;
+
+pub(super) use items::changed_items;
+pub use items::{ListGap, changed_ranges};
+
 use super::Value;
 use crate::keyspace::collections::packed::{Packed, PackedItem};
 

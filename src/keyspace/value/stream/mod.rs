@@ -6,6 +6,7 @@
 //!
 //! Invariant: every item is well-formed for its kind. `groups` keeps the rows consistent with each other; inconsistent rows cause no panic.
 
+mod changes;
 mod claim_index;
 mod fields;
 mod groups;
@@ -15,6 +16,7 @@ mod rows;
 
 use std::ops::{Range, RangeInclusive};
 
+pub use changes::GroupChanges;
 pub use fields::EntryFields;
 pub use id::StreamId;
 pub use producers::{Message, Producers};

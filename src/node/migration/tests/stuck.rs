@@ -88,6 +88,7 @@ fn give_away(
     let (me, mut steps) = ((A, replica(A)), 0);
     for ms in (0..20_000).step_by(20) {
         let now = Moment::at(Duration::from_millis(10_000 + ms));
+        bucket.tick(now);
         let mut actions = Vec::new();
         source.work(&SourceContext { me, keyspace: shard, steps, catalog, now, bucket }, &mut actions);
         while let Some(action) = actions.pop() {

@@ -1,6 +1,7 @@
 //! One behaviour each, as a client and the nodes see it.
 
 use super::*;
+use crate::cluster_view::routing::ShardIndex;
 
 #[test]
 fn answers_that_come_out_of_order_reach_the_client_in_order() {
@@ -249,10 +250,10 @@ fn a_strong_read_that_a_follower_hands_back_goes_to_the_leader_before_all_behind
     let c = w.client();
     let a = key_of(0, 1);
     w.level(c, ReadLevel::Strong);
-    // The leader is busy, and so is one follower.
+    // The leader is busy with this shard, and so is one follower.
     let follower = 2;
     for node in 0..2 {
-        w.engine.backend.routing.node_mut(NodeIndex(node)).in_flight = 100;
+        (0..100).for_each(|_| w.engine.backend.routing.note_sent(ShardIndex(0), NodeIndex(node)));
     }
     while w.nodes[follower].got.is_empty() {
         w.send(c, &["GET", &a]);

@@ -1,0 +1,161 @@
+//! Followers of made-up backups, whose restore points fall into the middle of transactions and slot moves.
+
+use super::*;
+use crate::backup::follow::feed::{Feed, FeedError, FeedStart};
+use crate::backup::follow::standby::Standby;
+use crate::backup::follow::{Follower, FollowerMetrics};
+use crate::keyspace::LineFormat;
+use crate::net::Clock;
+use crate::random::Random;
+
+impl World {
+    /// Stores all entries, and then segments whose restore points approach the ends of the logs, one shard and one entry at a time.
+    fn segments_by_entry(&mut self, random: &mut Random) {
+        let mut point = self.restore_point();
+        point.positions = self.shards.iter().map(|(id, shard)| (*id, shard.stored)).collect();
+        loop {
+            let behind =
+                Vec::from_iter(self.shards.iter().filter(|(id, it)| point.position(**id) < it.last).map(|it| *it.0));
+            if behind.is_empty() {
+                return;
+            }
+            let shard = behind[random.next() as usize % behind.len()];
+            point.positions.insert(shard, point.position(shard).next());
+            point = RestorePoint { positions: point.positions, ..self.restore_point() };
+            self.segment_at(point.clone()).unwrap();
+        }
+    }
+
+    /// The batches that a feed prints until it has to wait.
+    fn fed(&self, position: Option<&str>, prints_all: bool) -> Result<Vec<String>, FeedError> {
+        with_workspace(|workspace| {
+            let (mut skips, metrics, mut out) =
+                (Skips::default(), FollowerMetrics::new(Clock::system(), false), Vec::new());
+            let follower = Follower::new(&self.archive, workspace, &mut skips)?;
+            let start = FeedStart { position: position.map(|text| text.parse().unwrap()), prints_all };
+            let mut feed = Feed::open(follower, start, LineFormat::default(), &metrics, &mut out)?;
+            while feed.step()? {}
+            drop(feed);
+            let mut batches = vec![String::new()];
+            for line in String::from_utf8(out).unwrap().split_inclusive('\n') {
+                batches.last_mut().unwrap().push_str(line);
+                batches.extend(line.contains("resolved").then(String::new));
+            }
+            assert_eq!(batches.pop().unwrap(), "");
+            Ok(batches)
+        })
+    }
+}
+
+fn position_of(batch: &str) -> &str {
+    batch.split('"').nth(3).unwrap()
+}
+
+/// Applies a batch to the values of keys, as a consumer would.
+fn consume(values: &mut BTreeMap<String, i64>, batch: &str) {
+    for line in batch.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap()) {
+        match (line["key"].as_str(), line["value"].as_str()) {
+            (Some(key), Some(value)) => drop(values.insert(key.to_owned(), value.parse().unwrap())),
+            (Some(key), None) => drop(values.remove(key)),
+            (None, _) => {}
+        }
+    }
+}
+
+#[test]
+fn each_cut_is_the_same_from_any_full_copy_and_the_last_equals_a_restore() {
+    for (seed, is_tiered) in [(1, false), (2, true)] {
+        let (mut world, random) = (World::with_accounts([0, 150, -150]), &mut Random::new(seed));
+        [A, B].into_iter().filter(|_| is_tiered).for_each(|shard| world.tier(shard));
+        world.copy(|world| world.transfer((A, "x"), (B, "y"))).unwrap();
+        let first = world.fed(None, true).unwrap().remove(0);
+        world.transfer((B, "y"), (A, "x"));
+        world.segments_by_entry(random);
+        world.copy(|world| world.transfer((A, "x"), (B, "y"))).unwrap();
+        world.move_slot("z", A, C, |world| world.transfer((B, "y"), (A, "z")));
+        world.transfer((C, "z"), (A, "x"));
+        world.segments_by_entry(random);
+
+        // This run starts from the first copy. Those below start from the newest that they can.
+        let batches = world.fed(Some(position_of(&first)), true).unwrap();
+        assert!(batches[0] == first && batches.len() > 20);
+        let mut values = BTreeMap::new();
+        for (number, batch) in batches.iter().enumerate() {
+            consume(&mut values, batch);
+            assert_eq!(values.values().sum::<i64>(), 30, "{batch}");
+            if number % 5 == seed as usize {
+                let (again, mut all) = (world.fed(Some(position_of(batch)), true).unwrap(), BTreeMap::new());
+                consume(&mut all, &again[0]);
+                assert_eq!((&all, &again[1..]), (&values, &batches[number + 1..]), "seed {seed}, batch {number}");
+            }
+        }
+        let restored = world.restored(None).unwrap();
+        assert!(values.iter().all(|(key, value)| read(&restored, &format!("GET {key}")) == value.to_string()));
+    }
+}
+
+#[test]
+fn a_write_that_a_lock_has_refused_stays_refused_after_a_cut() {
+    let mut world = World::with_accounts([0; 3]);
+    world.copy(|_| ()).unwrap();
+    let first = world.fed(None, true).unwrap().remove(0);
+    let name = LockName { coordinator: A, term: Term(1), attempt: 1, part: 0 };
+    world.txn(B, TxnStep::Lock { lock: 1, name, slots: SlotList::new(&[Slot::of_key(b"y")], &mut Vec::new()) });
+    world.segment().unwrap();
+    world.write(B, "INCR y");
+    world.txn(B, TxnStep::Finish { lock: 1, work: &[] });
+    world.segment().unwrap();
+    let batches = world.fed(Some(position_of(&first)), false).unwrap();
+    assert!(batches.len() == 2 && !batches.concat().contains("key"), "{batches:?}");
+}
+
+#[test]
+fn a_gap_is_one_batch_and_a_position_that_is_gone_names_the_cure() {
+    let mut world = World::with_accounts([0; 3]);
+    world.copy(|_| ()).unwrap();
+    let first = world.fed(None, true).unwrap().remove(0);
+    world.write(B, "DEL y");
+    world.write(A, "INCR x");
+    world.shards.values_mut().for_each(|shard| (shard.stored, shard.entries) = (shard.last, Vec::new()));
+    world.manifest.spans.push(BackupSpan { copies: Vec::new(), until_ms: 0, end_segment: 0 });
+    world.copy(|_| ()).unwrap();
+    let position = position_of(&first);
+    let [batch] = &world.fed(Some(position), false).unwrap()[..] else { panic!("not one batch") };
+    assert!(batch.lines().count() == 3 && batch.contains(r#""y","removed""#) && batch.contains(r#""11""#), "{batch}");
+
+    let refusal = |world: &World, position: &str| world.fed(Some(position), false).unwrap_err().to_string();
+    assert!(
+        refusal(&world, &position.replacen('0', "f", 1)).contains("is of another backup: start over with `--from now`")
+    );
+    assert!(refusal(&world, &position.replace("-0000000000-", "-0000000009-")).contains("is not in this backup"));
+    world.manifest.keep_from(u64::MAX);
+    world.manifest.replace(&world.archive).unwrap();
+    assert!(refusal(&world, position).contains("is older than the backup's --keep"));
+}
+
+#[test]
+fn a_damaged_segment_ends_a_feed_and_a_standby_keeps_its_cut_until_the_next_full_copy() {
+    let mut world = World::with_accounts([0; 3]);
+    world.copy(|_| ()).unwrap();
+    let (first, archive) = (world.fed(None, true).unwrap().remove(0), world.archive.clone());
+    with_workspace(|workspace| {
+        let (mut skips, metrics) = (Skips::default(), FollowerMetrics::new(Clock::system(), false));
+        let mut standby = Standby::new(Follower::new(&archive, workspace, &mut skips).unwrap(), &metrics);
+        let mut value = || {
+            standby.catch_up().unwrap();
+            let slots = standby.newest().unwrap().cut.slots().iter().map(|slot| (slot.clone(), Epoch(1))).collect();
+            read(&Keyspace::of_slots(SEED, slots, LogTime(0)), "GET y")
+        };
+        assert_eq!(value(), "10");
+        for _ in 0..3 {
+            world.write(B, "INCR y");
+            world.segment().unwrap();
+        }
+        world.machine.flip(&Path::new("/backup").join(world.manifest.segment_name(2)), 30, 4);
+        assert_eq!([value(), value()], ["11", "11"]);
+        assert!(world.fed(Some(position_of(&first)), false).unwrap_err().to_string().contains("log-"));
+        world.copy(|_| ()).unwrap();
+        assert_eq!(value(), "13");
+        assert!(metrics.text().contains("pontoon_follower_reopens_total 1"));
+    });
+}
