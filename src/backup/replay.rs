@@ -6,11 +6,13 @@
 //! Tiered shards keep their keys in a [`Workspace`], from their snapshot on or from the entry that makes them tiered.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::dependencies::{Dependencies, ShardProgress};
 use super::manifest::{BackupSpan, FullCopy, Manifest};
+use super::objects::segment_number;
 use super::restore_points::RestorePoint;
 use super::segment::{self, EntryRun, SegmentHead};
 use super::skip::NotReplayed;
@@ -22,6 +24,8 @@ use crate::protocol::internal::txn::TxnStep;
 use crate::protocol::wire::Wire;
 use crate::topology::{Epoch, LogIndex, SLOT_COUNT, ShardId, Slot};
 use crate::workspace::{WorkError, Workspace};
+
+const NO_SEGMENT: &str = "it is not a segment";
 
 /// The data of a cluster at one point in time.
 #[derive(Debug)]
@@ -67,6 +71,14 @@ struct Replayed {
     applied: LogIndex,
     /// The entries after `applied` that have been read.
     waiting: VecDeque<Bytes>,
+    /// The segments with its entries after those, which were left in the store to save memory.
+    deferred: VecDeque<Arc<str>>,
+}
+
+impl Replayed {
+    const fn new(keyspace: Keyspace, applied: LogIndex) -> Self {
+        Self { keyspace, applied, waiting: VecDeque::new(), deferred: VecDeque::new() }
+    }
 }
 
 /// Whether a replay goes on after its slots are taken. Its locks must then stay, or entries that they refuse would execute.
@@ -89,6 +101,11 @@ pub struct Replay<'a> {
     collects_keys: bool,
     /// How many entries of clients were applied while they did.
     client_entries: u64,
+    /// The size of the entries that wait in all shards. Above the limit, further entries are read again when they are due.
+    waiting_bytes: usize,
+    pub waiting_bytes_max: usize,
+    /// Whether the last object in `read` could not be read. All other errors are about its contents, or the workspace.
+    pub has_read_failed: bool,
     /// The names of the objects requested so far, in order.
     pub read: Vec<String>,
     /// The latest time up to which the backup has been found complete.
@@ -107,6 +124,9 @@ impl<'a> Replay<'a> {
             dependencies: Dependencies::default(),
             collects_keys: false,
             client_entries: 0,
+            waiting_bytes: 0,
+            waiting_bytes_max: usize::MAX,
+            has_read_failed: false,
             read: Vec::new(),
             reached_ms: 0,
         }
@@ -154,13 +174,22 @@ impl<'a> Replay<'a> {
 
     /// Applies the entries up to a restore point, and no others.
     pub fn apply_to(&mut self, point: &RestorePoint) -> Result<(), BackupError> {
-        self.apply_while(|shard, it| it.applied < point.position(shard))
+        let belongs = |shard, it: &Replayed| it.applied < point.position(shard);
+        loop {
+            self.apply_while(belongs)?;
+            // The shards advance together, so that each segment is read again only once.
+            let lacking = self.shards.iter().filter(|(shard, it)| belongs(**shard, it) && !it.deferred.is_empty());
+            let Some((&shard, _)) = lacking.min_by_key(|(_, it)| segment_number(&it.deferred[0])) else {
+                return Ok(());
+            };
+            self.read_deferred(shard)?;
+        }
     }
 
     /// Applies the entries that those applied so far depend on.
     pub fn meet_dependencies(&mut self) -> Result<(), BackupError> {
         while let Some(shard) = self.unmet() {
-            if !self.apply_next(shard)? {
+            if !self.apply_next(shard)? && !self.read_deferred(shard)? {
                 return Err(self.damaged(format!("the log of shard {shard} ends before what other shards depend on")));
             }
         }
@@ -172,6 +201,7 @@ impl<'a> Replay<'a> {
         self.shards.clear();
         self.dependencies = Dependencies::default();
         self.collects_keys = false;
+        self.waiting_bytes = 0;
     }
 
     /// Starts over from the snapshots of a full copy.
@@ -180,20 +210,39 @@ impl<'a> Replay<'a> {
         self.copy = copy.clone();
         self.seed = manifest.seed;
         for (shard, state) in &copy.states {
-            let parts = copy.parts(*shard).map(|name| read(self.archive, name, &mut self.read));
+            let parts =
+                copy.parts(*shard).map(|name| read(self.archive, name, &mut self.read, &mut self.has_read_failed));
             let keyspace = self.workspace.load(parts)?.map_err(|error| self.damaged(error))?;
             self.dependencies.begin_with(&keyspace);
-            self.shards.insert(*shard, Replayed { keyspace, applied: state.index, waiting: VecDeque::new() });
+            self.shards.insert(*shard, Replayed::new(keyspace, state.index));
         }
         Ok(())
     }
 
     /// Reads a segment and queues its entries. After an error, it may be read again.
     pub fn read_segment(&mut self, name: String) -> Result<SegmentHead, BackupError> {
-        let bytes = Bytes::from(read(self.archive, name, &mut self.read)?);
-        let (head, runs) = segment::decode(&bytes).ok_or_else(|| self.damaged("it is not a segment"))?;
-        runs.into_iter().try_for_each(|run| self.add(run, &bytes))?;
+        let shared_name = Arc::from(name.as_str());
+        let bytes = Bytes::from(read(self.archive, name, &mut self.read, &mut self.has_read_failed)?);
+        let (head, runs) = segment::decode(&bytes).ok_or_else(|| self.damaged(NO_SEGMENT))?;
+        runs.into_iter().try_for_each(|run| self.add(run, &shared_name, &bytes))?;
         Ok(head)
+    }
+
+    /// Reads a shard's next deferred segment, also for the other shards that have room. Returns `false` if it has none.
+    fn read_deferred(&mut self, needy: ShardId) -> Result<bool, BackupError> {
+        let Some(name) = self.shards.get(&needy).and_then(|it| it.deferred.front()).cloned() else { return Ok(false) };
+        let bytes = Bytes::from(read(self.archive, name.to_string(), &mut self.read, &mut self.has_read_failed)?);
+        let (_, mut runs) = segment::decode(&bytes).ok_or_else(|| self.damaged(NO_SEGMENT))?;
+        let has_room = self.waiting_bytes <= self.waiting_bytes_max;
+        let mut served = Vec::new();
+        for (shard, it) in self.shards.iter_mut().filter(|(shard, _)| has_room || **shard == needy) {
+            if it.deferred.pop_front_if(|next| *next == name).is_some() {
+                served.push(*shard);
+            }
+        }
+        runs.retain(|run| served.binary_search(&run.shard).is_ok());
+        runs.into_iter().try_for_each(|run| self.queue(run, &bytes))?;
+        Ok(true)
     }
 
     /// Reads segments up to the first sealed restore point that covers `at_ms`, and returns that restore point.
@@ -218,20 +267,34 @@ impl<'a> Replay<'a> {
         Err(self.damaged("the segments end earlier than the manifest says"))
     }
 
-    fn add(&mut self, run: EntryRun<'_>, segment: &Bytes) -> Result<(), BackupError> {
+    fn add(&mut self, run: EntryRun<'_>, name: &Arc<str>, segment: &Bytes) -> Result<(), BackupError> {
         if run.shard >= self.copy.next_shard {
             let born = || {
                 let mut keyspace = Keyspace::new(self.seed);
                 keyspace.collect_changed_keys(self.collects_keys);
-                Replayed { keyspace, applied: BIRTH_INDEX, waiting: VecDeque::new() }
+                Replayed::new(keyspace, BIRTH_INDEX)
             };
             self.shards.entry(run.shard).or_insert_with(born);
         }
         let Some(shard) = self.shards.get_mut(&run.shard) else { return Ok(()) };
+        if shard.deferred.is_empty() && self.waiting_bytes <= self.waiting_bytes_max {
+            return self.queue(run, segment);
+        }
+        if shard.deferred.back() != Some(name) {
+            shard.deferred.push_back(Arc::clone(name));
+        }
+        Ok(())
+    }
+
+    fn queue(&mut self, run: EntryRun<'_>, segment: &Bytes) -> Result<(), BackupError> {
+        let shard = self.shards.get_mut(&run.shard).expect("only known shards get entries");
         let Some(known) = (shard.applied.0 + shard.waiting.len() as u64).checked_sub(run.after.0) else {
             return Err(self.damaged(format!("entries of shard {} are missing before it", run.shard)));
         };
-        shard.waiting.extend(<&[u8]>::all_in(run.entries).skip(known as usize).map(|entry| segment.slice_ref(entry)));
+        for entry in <&[u8]>::all_in(run.entries).skip(known as usize) {
+            self.waiting_bytes += entry.len();
+            shard.waiting.push_back(segment.slice_ref(entry));
+        }
         Ok(())
     }
 
@@ -246,6 +309,7 @@ impl<'a> Replay<'a> {
     fn apply_next(&mut self, shard: ShardId) -> Result<bool, BackupError> {
         let Some(it) = self.shards.get_mut(&shard) else { return Ok(false) };
         let Some(entry) = it.waiting.pop_front() else { return Ok(false) };
+        self.waiting_bytes -= entry.len();
         it.applied = it.applied.next();
         let (index, is_settled) = (it.applied, it.applied <= self.copy.settled.position(shard));
         for (number, part) in (0..).zip(unpack(&entry)).filter(|_| !entry.is_empty()) {
@@ -351,8 +415,14 @@ fn is_from_client(part: &[u8]) -> bool {
 }
 
 /// Reads an object, and adds its name to `names`.
-fn read(archive: &Archive, name: String, names: &mut Vec<String>) -> Result<Vec<u8>, BackupError> {
+fn read(
+    archive: &Archive,
+    name: String,
+    names: &mut Vec<String>,
+    has_failed: &mut bool,
+) -> Result<Vec<u8>, BackupError> {
     let bytes = archive.read_or_blame(&name);
+    *has_failed = bytes.is_err();
     names.push(name);
     bytes
 }

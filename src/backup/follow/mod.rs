@@ -24,6 +24,10 @@ pub use position::CutPosition;
 
 /// How often a follower that has nothing to do reads the manifest.
 pub const POLL_PAUSE: Duration = Duration::from_millis(100);
+/// How often it retries an object that it cannot read.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// While one shard stalls the backup, no cut includes the entries of the others. Only this much of them stays in memory.
+const WAITING_BYTES_MAX: usize = 256 << 20;
 
 /// A cut, and what is known about it without taking it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,13 +101,21 @@ struct Place {
     mark: Option<CutMark>,
 }
 
+/// Damage that only a later full copy gets past.
+#[derive(Clone, Debug)]
+struct Damage {
+    backup: u64,
+    segment: u64,
+    /// The object, if it could not be read. It may return.
+    unreadable: Option<String>,
+}
+
 pub struct Follower<'a> {
     archive: &'a Archive,
     manifest: Arc<Manifest>,
     replay: Replay<'a>,
     place: Option<Place>,
-    /// The backup that was found damaged, and the last segment that only a later full copy gets past.
-    damaged: Option<(u64, u64)>,
+    damaged: Option<Damage>,
     /// The keys that differ between the last cut and the shards, because it had ended their locks.
     forked_keys: ChangedKeys,
     /// The replay's count of clients' entries at that cut.
@@ -121,16 +133,45 @@ impl<'a> Follower<'a> {
                 "there is no backup: start `pontoon backup URL --follow --every 1s` first".into(),
             ));
         };
+        let mut replay = Replay::new(archive, workspace, skips);
+        replay.waiting_bytes_max = WAITING_BYTES_MAX;
         Ok(Self {
             archive,
             manifest: Arc::new(manifest),
-            replay: Replay::new(archive, workspace, skips),
+            replay,
             place: None,
             damaged: None,
             forked_keys: ChangedKeys::default(),
             client_entries: 0,
             trouble: None,
         })
+    }
+
+    #[cfg(test)]
+    pub const fn limit_waiting(&mut self, bytes_max: usize) {
+        self.replay.waiting_bytes_max = bytes_max;
+    }
+
+    /// How long to wait when there is nothing to read.
+    pub fn pause(&self) -> Duration {
+        if self.unreadable().is_some() { RETRY_PAUSE } else { POLL_PAUSE }
+    }
+
+    fn unreadable(&self) -> Option<&str> {
+        self.damaged.as_ref()?.unreadable.as_deref()
+    }
+
+    /// Records the damage that the replay has just found.
+    fn note_damage(&mut self, segment: u64) {
+        let unreadable = self.replay.read.last().filter(|_| self.replay.has_read_failed).cloned();
+        self.damaged = Some(Damage { backup: self.manifest.backup, segment, unreadable });
+    }
+
+    /// The full copies of the last span that no known damage follows, newest first.
+    fn usable_copies<'m>(&self, manifest: &'m Manifest) -> Vec<&'m FullCopy> {
+        let damage = self.damaged.as_ref().filter(|damage| damage.backup == manifest.backup);
+        let newest = manifest.spans.last().into_iter().flat_map(|span| span.copies.iter().rev());
+        newest.filter(|copy| damage.is_none_or(|damage| damage.segment < copy.first_segment)).collect()
     }
 
     pub fn manifest(&self) -> &Manifest {
@@ -164,6 +205,8 @@ impl<'a> Follower<'a> {
     /// Keeps the last manifest if the store has none to offer.
     pub fn refresh(&mut self) {
         match Manifest::read(self.archive) {
+            // The manifest's two copies are not replaced at once, and either may have been read before.
+            Ok(older) if older.backup == self.manifest.backup && older.next_segment < self.manifest.next_segment => {}
             Ok(manifest) => self.manifest = Arc::new(manifest),
             Err(error) => self.outlast(error.to_string()),
         }
@@ -182,12 +225,10 @@ impl<'a> Follower<'a> {
                 copies.into_iter().find(|copy| copy.first_segment >= place.next.segment)
             }
             _ => {
-                let is_damaged = |copy: &FullCopy| {
-                    self.damaged.is_some_and(|it| it.0 == manifest.backup && copy.first_segment <= it.1)
-                };
-                let newest = manifest.spans.last().into_iter().flat_map(|span| span.copies.iter().rev());
-                let usable = Vec::from_iter(newest.filter(|copy| !is_damaged(copy)));
-                return self.load_any(&usable);
+                if self.unreadable().is_some_and(|name| self.archive.read(name).is_ok()) {
+                    self.damaged = None;
+                }
+                return self.load_any(&self.usable_copies(&manifest));
             }
         };
         copy.map_or(Ok(false), |copy| self.load(copy))
@@ -198,11 +239,15 @@ impl<'a> Follower<'a> {
         for copy in copies {
             match self.load(copy) {
                 Err(damage @ BackupError::Damaged { .. }) => tracing::warn!("a full copy is damaged: {damage}"),
-                loaded => return loaded,
+                Ok(true) => {
+                    self.damaged.iter_mut().for_each(|damage| damage.unreadable = None);
+                    return Ok(true);
+                }
+                other => return other,
             }
         }
         if let Some(newest) = copies.first() {
-            self.damaged = Some((self.manifest.backup, newest.first_segment));
+            self.note_damage(newest.first_segment);
         }
         self.outlast("the backup has no full copy to continue from; `pontoon backup --follow` stores one".to_owned());
         Ok(false)
@@ -213,7 +258,7 @@ impl<'a> Follower<'a> {
         self.place.iter_mut().for_each(|place| place.mark = None);
         self.replay.read.clear();
         match self.replay.load(&self.manifest, copy) {
-            Err(BackupError::Unavailable(trouble)) if self.archive.probe().is_err() => {
+            Err(BackupError::Unavailable(trouble)) if self.replay.has_read_failed => {
                 self.outlast(trouble);
                 return Ok(false);
             }
@@ -297,14 +342,18 @@ impl<'a> Follower<'a> {
             }
             match self.replay_segment(place) {
                 Ok(None) => {}
-                Ok(Some(progress)) => return Ok(progress),
+                Ok(Some(mark)) => return Ok(Progress::Cut(mark)),
+                Err(BackupError::Unavailable(trouble)) if self.replay.has_read_failed => {
+                    self.outlast(trouble);
+                    return Ok(Progress::Waiting);
+                }
                 Err(damage @ BackupError::Damaged { .. }) => {
                     // The backup removes what has expired, and the manifest may be old.
                     self.refresh();
                     if self.span_of(place).is_none() {
                         return Ok(Progress::Broken(Break::Expired));
                     }
-                    self.damaged = Some((place.next.backup, place.next.segment));
+                    self.note_damage(place.next.segment);
                     return Ok(Progress::Broken(Break::Damaged(damage)));
                 }
                 Err(error) => return Err(error),
@@ -312,18 +361,26 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Returns `None` if the segment seals no cut.
-    fn replay_segment(&mut self, place: Place) -> Result<Option<Progress>, BackupError> {
+    /// Like [`Self::advance`], but also waits for a segment that cannot be read, until a later full copy makes it unnecessary.
+    pub fn advance_patiently(&mut self) -> Result<Progress, BackupError> {
+        match self.advance()? {
+            Progress::Broken(Break::Damaged(damage))
+                if self.unreadable().is_some() && self.usable_copies(&self.manifest).is_empty() =>
+            {
+                self.outlast(damage.to_string());
+                Ok(Progress::Waiting)
+            }
+            progress => Ok(progress),
+        }
+    }
+
+    /// Returns `None` if the segment seals no cut. After a failed read, it can be called again.
+    fn replay_segment(&mut self, place: Place) -> Result<Option<CutMark>, BackupError> {
         let position = CutPosition::of(&self.manifest, place.next.segment);
         self.replay.read.clear();
-        let head = match self.replay.read_segment(self.manifest.segment_name(position.segment)) {
-            Err(BackupError::Unavailable(trouble)) => {
-                self.outlast(trouble);
-                return Ok(Some(Progress::Waiting));
-            }
-            head => head?,
-        };
+        let head = self.replay.read_segment(self.manifest.segment_name(position.segment))?;
         self.trouble = None;
+        self.damaged.take_if(|damage| damage.unreadable.is_some());
         let next = CutPosition { segment: position.segment + 1, ..position };
         let Some(sealed) = head.sealed else {
             self.place = Some(Place { next, ..place });
@@ -338,7 +395,7 @@ impl<'a> Follower<'a> {
             self.replay.meet_dependencies()?;
         }
         self.place = Some(Place { next, mark, ..place });
-        Ok(mark.map(Progress::Cut))
+        Ok(mark)
     }
 
     /// Takes the cut that the follower is [at](Self::mark). With `collects_keys`, the next cut will know what has changed since this one.

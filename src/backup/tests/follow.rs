@@ -28,10 +28,20 @@ impl World {
 
     /// The batches that a feed prints until it has to wait.
     fn fed(&self, position: Option<&str>, prints_all: bool) -> Result<Vec<String>, FeedError> {
+        self.fed_within(usize::MAX, position, prints_all)
+    }
+
+    fn fed_within(
+        &self,
+        waiting_bytes: usize,
+        position: Option<&str>,
+        prints_all: bool,
+    ) -> Result<Vec<String>, FeedError> {
         with_workspace(|workspace| {
             let (mut skips, metrics, mut out) =
                 (Skips::default(), FollowerMetrics::new(Clock::system(), false), Vec::new());
-            let follower = Follower::new(&self.archive, workspace, &mut skips)?;
+            let mut follower = Follower::new(&self.archive, workspace, &mut skips)?;
+            follower.limit_waiting(waiting_bytes);
             let start = FeedStart { position: position.map(|text| text.parse().unwrap()), prints_all };
             let mut feed = Feed::open(follower, start, LineFormat::default(), &metrics, &mut out)?;
             while feed.step()? {}
@@ -79,6 +89,7 @@ fn each_cut_is_the_same_from_any_full_copy_and_the_last_equals_a_restore() {
         // This run starts from the first copy. Those below start from the newest that they can.
         let batches = world.fed(Some(position_of(&first)), true).unwrap();
         assert!(batches[0] == first && batches.len() > 20);
+        assert_eq!(world.fed_within(0, Some(position_of(&first)), true).unwrap(), batches, "with deferred entries");
         let mut values = BTreeMap::new();
         for (number, batch) in batches.iter().enumerate() {
             consume(&mut values, batch);
@@ -156,6 +167,15 @@ fn a_damaged_segment_ends_a_feed_and_a_standby_keeps_its_cut_until_the_next_full
         assert!(world.fed(Some(position_of(&first)), false).unwrap_err().to_string().contains("log-"));
         world.copy(|_| ()).unwrap();
         assert_eq!(value(), "13");
+
+        // An object that can be read again needs no full copy.
+        world.write(B, "INCR y");
+        world.segment().unwrap();
+        let newest = Path::new("/backup").join(world.manifest.segment_name(world.manifest.next_segment - 1));
+        for expected in ["13", "14"] {
+            world.machine.flip(&newest, 30, 4);
+            assert_eq!(value(), expected);
+        }
         assert!(metrics.text().contains("pontoon_follower_reopens_total 1"));
     });
 }

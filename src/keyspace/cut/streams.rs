@@ -84,7 +84,9 @@ fn edit_group(
         commands.put(&[claim, options].concat());
     }
     commands.put_all(&[b"XACK", key, name], &acknowledged);
-    for consumer in changes.consumers.iter().copied() {
+    let had_released = base.group(name).is_some_and(|old| base.released(old).len() > 0);
+    let ends_release = had_released && new.released(group).len() == 0;
+    for consumer in changes.consumers.iter().copied().chain(ends_release.then_some(&b""[..])) {
         let is_needed = new.consumer(group, consumer).is_some() || consumer.is_empty() && new.released(group).len() > 0;
         commands.put(&[b"XGROUP", if is_needed { b"CREATECONSUMER" } else { b"DELCONSUMER" }, key, name, consumer]);
     }

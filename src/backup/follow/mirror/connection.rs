@@ -69,6 +69,8 @@ impl Mirror {
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(SILENCE_MAX))?;
         socket.set_write_timeout(Some(SILENCE_MAX))?;
+        // No timeout applies while a replica loads its snapshot.
+        crate::net::descriptors::notice_death(socket, SILENCE_MAX)?;
         let mut requests = Requests { socket, buffer: Vec::new() };
         let mut is_logged_in = self.password.is_none();
         loop {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::backlog::Backlog;
+use super::connection::SILENCE_MAX;
 use crate::backup::Manifest;
 use crate::backup::follow::{CutMark, FollowedCut, FollowerMetrics};
 use crate::net::lock;
@@ -148,12 +149,20 @@ impl Link {
 impl Link {
     /// Waits between two batches, because a replica acknowledges nothing inside one.
     pub fn wait_for_room(&self) {
-        self.wait(Duration::MAX, |state| (!state.is_full() || !state.is_streaming()).then_some(()));
-        self.change(|state| {
-            if state.is_full() && !state.is_streaming() {
-                state.end_backlog("it is not connected, and too much has changed");
+        loop {
+            self.wait(Duration::MAX, |state| (!state.is_full() || !state.is_streaming()).then_some(()));
+            // A replica whose connection has just broken gets time to resume.
+            self.wait(SILENCE_MAX, |state| (!state.is_full() || state.replica.is_some()).then_some(()));
+            let has_room = self.change(|state| {
+                if state.is_full() && !state.is_streaming() {
+                    state.end_backlog("it is not connected, and too much has changed");
+                }
+                !state.is_full()
+            });
+            if has_room {
+                return;
             }
-        });
+        }
     }
 
     /// Forgets the newest cut, unless a replica needs the batch that follows it. Returns whether it is forgotten.

@@ -79,11 +79,11 @@ impl Mirror {
             ReplicaTarget { dialect: self.dialect, marker: marker.as_bytes(), batch_bytes_max: BATCH_BYTES_MAX };
         loop {
             while !follower.reopen(Opening::Newest)? {
-                std::thread::sleep(POLL_PAUSE);
+                std::thread::sleep(follower.pause());
             }
             let reason = loop {
                 self.link.wait_for_room();
-                match follower.advance()? {
+                match follower.advance_patiently()? {
                     Progress::Cut(_) if follower.is_behind() && self.link.forget_unless_needed() => {
                         follower.forget_changes()
                     }
@@ -94,7 +94,7 @@ impl Mirror {
                             Err(BatchError::Read(error)) => Err(WorkError::from(error)),
                         }
                     })?,
-                    Progress::Waiting => std::thread::sleep(POLL_PAUSE),
+                    Progress::Waiting => std::thread::sleep(follower.pause()),
                     Progress::Broken(reason) => break reason.to_string(),
                 }
             };

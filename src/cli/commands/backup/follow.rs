@@ -118,11 +118,12 @@ pub(super) fn attend(
     exit_code: i32,
 ) -> anyhow::Result<Arc<AtomicBool>> {
     signals::ignore_harmless();
+    // Before the runtime exists, because the caller's own runtime would not let an error drop it.
+    let listener = admin_listen.map(|address| listen(address, "--admin-listen")).transpose()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let entered = runtime.enter();
     let mut wake = signal(SignalKind::user_defined1())?;
-    if let Some(address) = admin_listen {
-        let listener = listen(address, "--admin-listen")?;
+    if let Some(listener) = listener {
         listener.set_nonblocking(true)?;
         tracing::info!(address = %listener.local_addr()?, "metrics are served");
         let metrics = Arc::clone(metrics);

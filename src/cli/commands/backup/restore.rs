@@ -64,7 +64,8 @@ async fn create_cluster(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
     let (restored, skipped) = replay_as_asked(args, &archive, &manifest, &mut workspace, log)?;
     let sent = nodes.send(args, &manifest, restored).await?;
     drop(workspace);
-    SentCluster { skipped, ..sent }.create(args, log).await
+    sent.create().await?;
+    SentCluster { skipped, ..sent }.finish(args, log).await
 }
 
 /// The nodes of the new cluster, which run and belong to none yet.
@@ -75,7 +76,7 @@ pub(super) struct EmptyNodes {
     gathered: Gathered,
 }
 
-/// A cluster whose nodes have all their snapshots, but that does not exist yet.
+/// A cluster whose nodes have all their snapshots, and that exists once it is [created](Self::create).
 pub(super) struct SentCluster {
     nodes: EmptyNodes,
     catalog: Catalog,
@@ -135,7 +136,12 @@ impl EmptyNodes {
 }
 
 impl SentCluster {
-    pub async fn create(self, args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
+    pub async fn create(&self) -> anyhow::Result<()> {
+        init::create(&self.nodes.operator, &self.nodes.config, &self.catalog).await
+    }
+
+    /// Waits until the created cluster has loaded its data, and reports it.
+    pub async fn finish(self, args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
         let Self {
             nodes: EmptyNodes { config, operator, .. },
             catalog,
@@ -146,7 +152,6 @@ impl SentCluster {
             warnings,
             skipped,
         } = self;
-        init::create(&operator, &config, &catalog).await?;
         await_loaded(&operator, &config, (catalog.cluster, true), bytes, log).await?;
         let (cluster, shards) = (catalog.cluster, config.shard_count());
         let (at, bytes) = (date(at_ms), size(bytes));

@@ -9,7 +9,7 @@ use super::args::RestoreArgs;
 use super::follow::attend;
 use super::restore::{EmptyNodes, SentCluster, check_databases};
 use crate::backup::follow::standby::Standby;
-use crate::backup::follow::{FollowedCut, Follower, FollowerMetrics, POLL_PAUSE};
+use crate::backup::follow::{FollowedCut, Follower, FollowerMetrics};
 use crate::backup::{Archive, BackupStore, RestoredCluster};
 use crate::cli::process::logging::Log;
 use crate::cli::process::systemd;
@@ -32,7 +32,7 @@ pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
         let is_asked = is_ready && takes_over.swap(false, Relaxed);
         standby.catch_up().with_context(|| args.url.clone())?;
         match standby.newest() {
-            Some(cut) if is_asked => match send(args, cut).await {
+            Some(cut) if is_asked => match take_over(args, cut).await {
                 Ok(sent) => break sent,
                 // The backup may be gone, so this process may have the only copy.
                 Err(error) => {
@@ -48,18 +48,20 @@ pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
                 systemd::ready();
                 is_ready = true;
             }
-            _ => tokio::time::sleep(POLL_PAUSE).await,
+            _ => tokio::time::sleep(standby.pause()).await,
         }
     };
     drop(standby);
     drop(workspace);
     skips.lines().iter().for_each(|line| log.say(line));
     sent.skipped = skips.entries();
-    sent.create(args, log).await
+    sent.finish(args, log).await
 }
 
 /// Checks the nodes again, because they and the file may have changed since the start.
-async fn send(args: &RestoreArgs, cut: &FollowedCut) -> anyhow::Result<SentCluster> {
+async fn take_over(args: &RestoreArgs, cut: &FollowedCut) -> anyhow::Result<SentCluster> {
     let restored = RestoredCluster { at_ms: cut.mark.resolved_ms, slots: cut.cut.slots().to_vec() };
-    EmptyNodes::check(args).await?.send(args, &cut.manifest, restored).await
+    let sent = EmptyNodes::check(args).await?.send(args, &cut.manifest, restored).await?;
+    sent.create().await?;
+    Ok(sent)
 }
