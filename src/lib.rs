@@ -12,8 +12,12 @@
 //! - C (concurrency between a node's tasks): `threads.md`
 //! - D (data on disk): `disk.md`
 //! - A (automatic placement): `autopilot.md`
+//! - S (slots by size and load): `balance.md`
+//! - M (memory): `memory.md`
+//! - X (poison entries): `poison.md`
 //! - L (lost shards): `recovery.md`
 //! - B (backups): `backup.md`
+//! - F (followers of a backup): `followers.md`
 //!
 //! Folders are layers, and import only from those below them: `cli`, `dashboard`, `status` and `import`, `proxy` and `backup`, `workspace`,
 //! `node`, `frontend`, `admin_client`, `cluster_view`, `net` and `storage`, `consensus`, `keyspace`, `protocol`, `topology`, then `lua` and

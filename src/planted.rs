@@ -340,6 +340,14 @@ bugs! {
     FieldExpiryUnwatched,
     /// A planner's decision applies although the file or the shard has changed since.
     LateDecisionApplies,
+    /// A decision about slots applies although the file has changed since, or another decision came first.
+    LateRebalanceApplies,
+    /// A minute is measured without the work of a node that did not report.
+    SilentNodeLooksIdle,
+    /// Slots move without a daily limit.
+    SlotBudgetIgnored,
+    /// An edit resets measured shards to equal numbers of slots.
+    EditResetsSlots,
     /// A planner's decision applies during a pause.
     DecisionIgnoresPause,
     /// A planner's decision may remove a voter without replacing it.

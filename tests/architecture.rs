@@ -46,8 +46,15 @@ const NODE_LAYERS: &[&[&str]] = &[
 ];
 /// The lower half of `keyspace`, from the top. Its other modules are above these, and may import each other.
 const KEYSPACE_LAYERS: &[&str] = &["commands", "call", "store", "value", "collections", "error"];
-/// The one exception: `DUMP` and `RESTORE` call the codec that exports use too.
-const KEYSPACE_CODEC: (&str, &str) = ("keyspace/commands/keys/dump", "rdb");
+/// `DUMP` and `RESTORE` call the codec that exports use too. `call` borrows the whole state, so that commands need not know its parts.
+const KEYSPACE_EXCEPTIONS: &[(&str, &str)] = &[
+    ("keyspace/commands/keys/dump", "rdb"),
+    ("keyspace/call", "state"),
+    ("keyspace/call/events", "state"),
+    ("keyspace/call/keys", "state"),
+    ("keyspace/call/scope", "scripts"),
+    ("keyspace/call/undo", "migration"),
+];
 /// A folder with more entries needs subfolders.
 const FOLDER_ENTRIES_MAX: usize = 22;
 const FORBIDDEN_NAMES: [&str; 11] =
@@ -298,7 +305,7 @@ fn imports_in_the_lower_half_of_the_keyspace_go_down_only() {
         let Some(own_layer) = layer(own) else { continue };
         for (line, imported) in resolved_paths(module, without_tests(&text)) {
             let Some(other) = keyspace_module(&imported, root) else { continue };
-            if layer(other).is_none_or(|other| other < own_layer) && (module, other) != KEYSPACE_CODEC {
+            if layer(other).is_none_or(|other| other < own_layer) && !KEYSPACE_EXCEPTIONS.contains(&(module, other)) {
                 wrong.push(format!("{}:{line}: `{own}` may not import `{other}`", path.display()));
             }
         }

@@ -307,6 +307,15 @@ groups:
           summary: Automatic repair has been paused for over an hour
           page: docs/alerts/autopilot-paused.md
 
+      # Looks back five minutes, because a new leader of the catalog measures from the start.
+      - alert: uneven-shards
+        expr: max by (cluster) (max_over_time(pontoon_node_shards_uneven[5m])) > 0
+        for: 30m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: "Shards have far more than their share of the data or the load (shards affected: {{ $value }})"
+          page: docs/alerts/uneven-shards.md
+
       # The value is the time left, or 0 if it is not yet valid. A short-lived certificate gets less than 14 days of notice.
       - alert: certificate-ends
         expr: |

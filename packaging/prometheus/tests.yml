@@ -485,6 +485,23 @@ tests:
           - exp_labels: { service: pontoon, severity: warning, cluster: x }
             exp_annotations: { summary: Automatic repair has been paused for over an hour, page: docs/alerts/autopilot-paused.md }
 
+  - name: uneven shards are reported after half an hour, also if the catalog has had an election
+    interval: 1m
+    input_series:
+      - { series: 'pontoon_node_shards_uneven{cluster="x", instance="n1"}', values: 2x15 0x40 }
+      - { series: 'pontoon_node_shards_uneven{cluster="x", instance="n2"}', values: 0x18 2x20 0x15 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 25m }
+      - { expr: *firing, eval_time: 50m }
+    alert_rule_test:
+      - alertname: uneven-shards
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: { service: pontoon, severity: warning, cluster: x }
+            exp_annotations:
+              summary: "Shards have far more than their share of the data or the load (shards affected: 2)"
+              page: docs/alerts/uneven-shards.md
+
   - name: certificates expire in 13 days, in 15, and now, until they are renewed
     interval: 1m
     input_series:

@@ -137,6 +137,11 @@ impl FullCopy {
 }
 
 impl Manifest {
+    /// The number of shards in the newest full copy.
+    pub fn shard_count(&self) -> usize {
+        self.spans.last().and_then(|span| span.copies.last()).map_or(0, |copy| copy.states.len())
+    }
+
     /// The manifest of a backup without objects.
     pub(super) fn new(backup: u64, cluster: ClusterId, seed: u64, spread: Spread) -> Self {
         let (writers, spans, ends, config, lost, orphans_until_ms) = Default::default();

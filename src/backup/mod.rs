@@ -34,7 +34,6 @@ mod restore_points;
 pub mod segment;
 mod skip;
 mod store;
-mod tail;
 #[cfg(test)]
 mod tests;
 pub mod times;

@@ -19,6 +19,7 @@ use super::flags::keys::KeyFlags;
 use super::flags::node_admin::AdminAddress;
 use super::flags::output::OutputFlag;
 use super::flags::threads::ThreadsFlag;
+use crate::cluster_view::autopilot::WORK_FLOOR;
 use crate::import::args::ImportArgs;
 use crate::protocol::deadlines;
 use crate::protocol::internal::frame::ReadLevel;
@@ -264,6 +265,9 @@ pub struct NodeArgs {
     /// For tests: shortens all waits of automatic placement by this factor
     #[arg(long, hide = true, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=30))]
     pub autopilot_speed: u32,
+    /// For tests: the least work per second that counts as a shard's share
+    #[arg(long, hide = true, default_value_t = WORK_FLOOR, value_parser = clap::value_parser!(u32).range(1..))]
+    pub autopilot_work_floor: u32,
     /// For tests: an entry that takes this long to apply counts as endless
     #[arg(long, hide = true, value_parser = clap::value_parser!(u64).range(300..))]
     pub apply_timeout_ms: Option<u64>,

@@ -14,8 +14,9 @@
 //! Slot ownership is checked at apply time (judged at apply, R5): a request with a key in a slot that is not owned changes nothing.
 //!
 //! Layers, from the bottom: `collections` (copy-on-write map and counted tree) < `value` < `store` (records, tables, slots, and the
-//! [`Store`] that holds them) < `call` (what a command receives) < `commands`. These import only downward, which `tests/architecture.rs`
-//! checks. The folders above them may need each other: `apply`, `blocking`, `scripts`, `snapshot`, `migration` and `txn` (two-phase commit).
+//! [`Store`] that holds them) < `call` (what a command receives) < `commands`. These import only downward, except that `call` borrows
+//! the whole state. `tests/architecture.rs` checks that.
+//! The folders above them may need each other: `apply`, `blocking`, `scripts`, `snapshot`, `migration` and `txn` (two-phase commit).
 //! `stored` keeps keys on disk, for data that is larger than memory. `poison` limits the damage that a bug in a command can do.
 //! `cut` compares two states of a whole cluster, for those who follow a backup.
 //! `state` lists the parts of a [`Keyspace`], and `apply::context` explains which of them a function can change.
@@ -65,7 +66,7 @@ pub use commands::tasks::{OrphanCursor, OrphanQueue, QueueStep};
 pub use cut::{BatchError, Cut, Difference, LineFormat, ReplicaTarget};
 pub use error::{EntryError, SnapshotError};
 pub use eviction::{ColdReads, SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey, Victim};
-pub use fork::{SLOW_STEPS, SlowLimit};
+pub use fork::{SLOW_STEPS, SlotWork, SlowLimit};
 pub use migration::{
     BadCursor, DataSize, Export, ExportEndHow, ExportPhase, ExportReader, Import, Next, Past, Piece, Step,
 };

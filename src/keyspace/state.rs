@@ -42,6 +42,8 @@ pub struct Keyspace {
     pub(super) time_jump_ms: u64,
     /// Allocations that the next entry reuses.
     pub(super) buffers: Option<Box<ApplyBuffers>>,
+    /// The node's counters, if this is a replica's state.
+    pub(super) work: Option<super::SlotWork>,
 }
 
 impl Deref for Keyspace {
@@ -70,6 +72,7 @@ impl Keyspace {
             garbage: Garbage::default(),
             time_jump_ms: 0,
             buffers: None,
+            work: None,
         }
     }
 

@@ -163,6 +163,11 @@ impl Machine {
                     (CatalogCommand::Place { decision, .. }, CatalogOutcome::Accepted { .. }) => {
                         tracing::info!(target: AUDIT, "autopilot: {}", decision_text(decision));
                     }
+                    (CatalogCommand::Rebalance { decisions, .. }, CatalogOutcome::Accepted { .. }) => {
+                        for decision in decisions {
+                            tracing::info!(target: AUDIT, "autopilot: {}", decision_text(decision));
+                        }
+                    }
                     _ => {}
                 }
                 serde_json::to_writer(out, &ControlReply::Decided(outcome)).map_err(|e| unreadable(&e))?;

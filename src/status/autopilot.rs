@@ -13,7 +13,7 @@ use crate::topology::config::PlacementConfig;
 use crate::topology::{Catalog, NodeName, ShardId, ShardName};
 
 /// The most lines of one kind in `status` and `plan`.
-const LINES_MAX: usize = 12;
+pub(super) const LINES_MAX: usize = 12;
 /// How many of the latest decisions `status` has.
 const RECENT_MAX: usize = 5;
 
@@ -21,6 +21,8 @@ const RECENT_MAX: usize = 5;
 pub struct AutopilotStatus {
     #[serde(flatten)]
     settings: PlacementConfig,
+    /// With those that the cluster has added.
+    open_shards: usize,
     pub pauses: Vec<Pause>,
     /// The node that plans. `None` around an election of the catalog.
     planner: Option<NodeName>,
@@ -55,6 +57,7 @@ impl AutopilotStatus {
         let with_cause = |node: &NodeName| (node.clone(), gathered.report(node).is_some_and(|it| it.disk.is_full));
         Some(Self {
             settings: record.placement?,
+            open_shards: catalog.open_shard_count(),
             pauses: record.pauses_at(now_ms).cloned().collect(),
             planner: round.as_ref().and(leader).map(|report| report.node.clone()),
             missed: round.iter().flat_map(|round| round.silent_ms.keys()).filter(is_missed).map(with_cause).collect(),
@@ -87,7 +90,8 @@ impl AutopilotStatus {
     }
 
     pub fn lines(&self) -> Vec<String> {
-        let PlacementConfig { shards, replicas, repair_after_ms } = self.settings;
+        let PlacementConfig { replicas, repair_after_ms, .. } = self.settings;
+        let shards = self.open_shards;
         let repair =
             repair_after_ms.map_or_else(|| "no repair".to_owned(), |ms| format!("repair after {}", duration(ms)));
         let state = match (self.round.running.len(), self.round.queued) {
@@ -120,7 +124,7 @@ impl AutopilotStatus {
     }
 }
 
-fn at_most(lines: impl ExactSizeIterator<Item = String>, count: usize) -> impl Iterator<Item = String> {
+pub(super) fn at_most(lines: impl ExactSizeIterator<Item = String>, count: usize) -> impl Iterator<Item = String> {
     let more = lines.len().checked_sub(count).filter(|more| *more > 0).map(|more| format!("and {more} more"));
     lines.take(count).chain(more)
 }

@@ -17,6 +17,7 @@ pub mod progress;
 mod queues;
 pub mod redis;
 pub mod report;
+pub mod slots;
 mod subscribers;
 pub mod upgrade;
 pub mod users;

@@ -165,6 +165,8 @@ gates! {
         TERM_CHECKS_FROM,
         /// The log on disk has long entries in pieces.
         LOG_PIECES_FROM,
+        /// Slots are measured, and balanced by size and load.
+        MEASURED_SLOTS_FROM,
     }
 }
 

@@ -50,6 +50,8 @@ pub struct Site {
     is_in_leader_zone: bool,
     /// Its replicas of open data shards, including those that are placed by hand.
     pub replicas: u32,
+    /// The same, with each counted by its shard's [bulk](Catalog::bulk).
+    load: u32,
 }
 
 /// The nodes in the order of their names.
@@ -78,7 +80,7 @@ impl Layout {
     pub fn of(catalog: &Catalog) -> Self {
         let mut layout = Self::of_nodes(&catalog.nodes, &catalog.balance);
         for shard in catalog.data_shards().iter().filter(|shard| !shard.closing) {
-            layout.count(&layout.sites_of(&shard.replicas));
+            layout.count(&layout.sites_of(&shard.replicas), catalog.bulk(shard.id));
         }
         layout
     }
@@ -107,6 +109,7 @@ impl Layout {
                 capacity: if node.leaving { 0 } else { node.capacity },
                 is_in_leader_zone: balance.prefers_leaders_in(node.zone.as_deref()),
                 replicas: 0,
+                load: 0,
             });
         }
         Self { sites }
@@ -124,8 +127,21 @@ impl Layout {
         sites.iter().map(|site| self.sites[*site].name.clone()).collect()
     }
 
-    fn count(&mut self, sites: &[SiteIndex]) {
-        sites.iter().for_each(|site| self.sites[*site].replicas += 1);
+    fn count(&mut self, sites: &[SiteIndex], bulk: u32) {
+        sites.iter().for_each(|site| self.shift(None, Some(*site), bulk));
+    }
+
+    /// Counts the move of a replica of an open data shard.
+    pub fn shift(&mut self, from: Option<SiteIndex>, to: Option<SiteIndex>, bulk: u32) {
+        if let Some(from) = from {
+            let site = &mut self.sites[from];
+            site.replicas = site.replicas.saturating_sub(1);
+            site.load = site.load.saturating_sub(bulk);
+        }
+        if let Some(to) = to {
+            self.sites[to].replicas += 1;
+            self.sites[to].load += bulk;
+        }
     }
 
     pub fn eligible(&self) -> impl Iterator<Item = SiteIndex> + '_ {
@@ -177,18 +193,20 @@ impl Layout {
     }
 
     /// Whether a replica that moves between these nodes lowers the sum of replicas² / capacity. So balancing ends (A9).
-    pub fn is_evener(&self, from: SiteIndex, to: SiteIndex) -> bool {
-        self.cost(to) < self.relief(from)
+    pub fn is_evener(&self, from: SiteIndex, to: SiteIndex, bulk: u32) -> bool {
+        // The whole changes are `bulk` times these.
+        let (from, to) = (&self.sites[from], &self.sites[to]);
+        to.per_capacity(2 * to.load + bulk) < from.per_capacity((2 * from.load).saturating_sub(bulk))
     }
 
     /// How much that sum rises with one more replica on an eligible node, in fixed point.
     pub fn cost(&self, site: SiteIndex) -> u64 {
-        self.sites[site].step(self.sites[site].replicas + 1)
+        self.sites[site].per_capacity(2 * self.sites[site].load + 1)
     }
 
     /// How much it falls with one replica fewer.
     pub fn relief(&self, site: SiteIndex) -> u64 {
-        self.sites[site].step(self.sites[site].replicas)
+        self.sites[site].per_capacity((2 * self.sites[site].load).saturating_sub(1))
     }
 
     /// The voters of a new group. Avoided nodes are taken only if the spread needs them.
@@ -208,9 +226,9 @@ impl Layout {
 }
 
 impl Site {
-    /// What its `nth` replica adds to the sum.
-    fn step(&self, nth: u32) -> u64 {
-        ((2 * u64::from(nth)).saturating_sub(1) << 32).checked_div(u64::from(self.capacity)).unwrap_or(u64::MAX)
+    /// In fixed point.
+    fn per_capacity(&self, amount: u32) -> u64 {
+        (u64::from(amount) << 32).checked_div(u64::from(self.capacity)).unwrap_or(u64::MAX)
     }
 }
 
@@ -227,6 +245,7 @@ impl Catalog {
         let mut layout = Layout::of_file(file);
         let mut new = Vec::new();
         for shard in self.wanted_shards(file) {
+            let bulk = self.shard_named(&shard.name).map_or(1, |known| self.bulk(known.id));
             let nodes = match (shard.settings.automatic_voters, self.shard_named(&shard.name)) {
                 (None, _) => shard.nodes,
                 (Some(_), Some(known)) => known.replicas.iter().map(|replica| replica.node.clone()).collect(),
@@ -235,7 +254,7 @@ impl Catalog {
                     continue;
                 }
             };
-            layout.count(&Vec::from_iter(nodes.iter().filter_map(|node| layout.site(node))));
+            layout.count(&Vec::from_iter(nodes.iter().filter_map(|node| layout.site(node))), bulk);
         }
         let mut members = FirstMembers::new();
         let mut led: TiVec<SiteIndex, u32> = ti_vec![0; layout.sites.len()];
@@ -247,7 +266,7 @@ impl Catalog {
                 led[*leader] += 1;
             }
             sites.iter().for_each(|site| taken[*site] += 1);
-            layout.count(&sites);
+            layout.count(&sites, 1);
             members.insert(name, layout.names(&sites));
         }
         members

@@ -7,7 +7,11 @@ use pontoon::cluster_view::autopilot::{Facts, History, Round};
 use pontoon::net::Moment;
 use pontoon::node::replica::Replica;
 use pontoon::protocol::internal::control::NodeReport;
-use pontoon::topology::{CatalogCommand, CatalogOutcome};
+use pontoon::topology::assignment::TargetRange;
+use pontoon::topology::catalog::autopilot::{Decision, Motive};
+use pontoon::topology::catalog::slots::SlotChange;
+use pontoon::topology::gates::MEASURED_SLOTS_FROM;
+use pontoon::topology::{CatalogCommand, CatalogOutcome, SLOT_COUNT};
 use serde_json::json;
 
 use super::world::{Due, World};
@@ -27,8 +31,33 @@ impl World {
     /// The operator adds `[placement]` to the file.
     pub fn start_autopilot(&mut self) {
         let capacities = vec![1; self.members.len()];
+        self.draft.is_measured = self.catalog.level >= MEASURED_SLOTS_FROM;
         self.propose(|draft| draft.capacities = Some(capacities));
         self.schedule(ROUND_US, Due::Plan);
+    }
+
+    /// Stands in for the planner of slots, which would need minutes of load. Called before and after an edit, so that its proposal
+    /// arrives either too late, or while the edit's slots move.
+    pub fn propose_slot_moves(&mut self) {
+        let takers =
+            Vec::from_iter(self.catalog.data_shards().iter().filter(|it| !it.closing && it.settings.weight > 0));
+        if takers.is_empty() {
+            return;
+        }
+        let taker = takers[self.random.below(takers.len())];
+        let [one, other] = [(); 2].map(|()| self.random.below(SLOT_COUNT) as u16);
+        let moves = vec![TargetRange { first: one.min(other), last: one.max(other), shard: taker.id }];
+        let decision = Decision {
+            at_ms: self.now_us / 1000,
+            motive: Motive::Even,
+            shard: taker.name.clone(),
+            from: None,
+            to: None,
+            change: None,
+            bytes: 0,
+            reason: String::new(),
+        };
+        self.autopilot.late.push(self.catalog.rebalancing(SlotChange::Retarget(moves), vec![decision]));
     }
 
     pub fn plan_replicas(&mut self) {
@@ -48,7 +77,11 @@ impl World {
             if self.random.per_mille(400) {
                 self.autopilot.late.push(command);
             } else if matches!(self.decide(&command), CatalogOutcome::Accepted { .. }) {
-                self.count("replica placed");
+                self.count(if matches!(command, CatalogCommand::Place { .. }) {
+                    "replica placed"
+                } else {
+                    "slots retargeted"
+                });
             }
         }
     }

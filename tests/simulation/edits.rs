@@ -34,6 +34,8 @@ pub struct Draft {
     pub memory: Option<MemoryConfig>,
     /// Set if the file has `[placement]`. The nodes of a shard other than `s1` then give only its number of replicas.
     pub capacities: Option<Vec<u64>>,
+    /// Whether `[placement]` has `slots = "measured"`.
+    pub is_measured: bool,
     shards: Vec<Wanted>,
     /// The shard that an edit changed and its previous nodes, for reverting the edit.
     regretted: Option<(String, Vec<usize>)>,
@@ -60,6 +62,7 @@ impl Draft {
             has_databases: level > Level::FIRST,
             memory: None,
             capacities: None,
+            is_measured: false,
             shards,
             regretted: None,
         }
@@ -78,6 +81,7 @@ impl Draft {
         if eligible.is_some() {
             let shards = self.shards.len();
             text += &format!("[placement]\nshards = {shards}\nreplicas = 3\nrepair_after = \"1m\"\n");
+            text.extend(self.is_measured.then_some("slots = \"measured\"\n"));
             // The catalog's group is not simulated.
             text += "[catalog]\nnodes = [\"n1\", \"n2\", \"n3\"]\n";
         }
@@ -174,6 +178,9 @@ fn some_nodes(random: &mut Random, nodes: usize) -> Vec<usize> {
 impl World {
     /// The operator edits the file.
     pub fn edit(&mut self, what: Edit) {
+        if self.draft.is_measured {
+            self.propose_slot_moves();
+        }
         self.draft.change(&mut self.random, self.members.len(), what);
         self.hand_in();
     }
@@ -196,6 +203,9 @@ impl World {
         self.tell(|| format!("edited: {text}"));
         let outcome = self.decide(&self.catalog.proposal(text, "simulation"));
         assert!(matches!(outcome, CatalogOutcome::Accepted { .. }), "{outcome:?}");
+        if self.draft.is_measured {
+            self.propose_slot_moves();
+        }
     }
 
     /// Applies a command to the catalog.

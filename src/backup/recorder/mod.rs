@@ -6,6 +6,7 @@ mod expiry;
 mod recording;
 mod reporter;
 mod scrubber;
+mod tail;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -9,12 +9,12 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::tail::{LogTail, TailEvent};
 use super::{CLOCK_DISTANCE_MAX, Recorder, expiry};
 use crate::backup::copier::{CopiedSnapshots, Copier};
 use crate::backup::manifest::{BackupSpan, FullCopy, LogEnds, Manifest};
 use crate::backup::restore_points::{RestorePoint, RestorePoints, SealedRestorePoint};
 use crate::backup::segment::{self, EntryRun, SegmentHead};
-use crate::backup::tail::{LogTail, TailEvent};
 use crate::backup::{Archive, BackupError};
 use crate::consensus::{BIRTH_INDEX, BIRTH_TERM};
 use crate::keyspace::{Entry, Step, unpack};

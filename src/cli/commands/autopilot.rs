@@ -1,4 +1,4 @@
-//! `pontoon autopilot`: shows, previews, pauses and resumes the automatic placement of replicas.
+//! `pontoon autopilot`: shows, previews, pauses and resumes the automatic placement of replicas and slots.
 
 use std::time::Duration;
 
@@ -16,6 +16,8 @@ use crate::protocol::reports::autopilot::decision_text;
 use crate::status::autopilot::{AutopilotStatus, forecast, forecast_lines, loss_lines};
 use crate::status::cluster_files::ClusterFiles;
 use crate::status::gather::{Gathered, catalog_of};
+use crate::status::slots::SlotStatus;
+use crate::topology::catalog::autopilot::Decision;
 use crate::topology::config::edit::{Edit, edited};
 use crate::topology::flag_values::{duration, node_name};
 use crate::topology::gates::PLACEMENT_FROM;
@@ -74,6 +76,17 @@ struct Overview {
     #[serde(skip_serializing_if = "Option::is_none")]
     forecast: Option<Forecast>,
     losses: Vec<Loss>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    slot_balance: Option<SlotStatus>,
+}
+
+/// What `--json` prints for `plan`.
+#[derive(Serialize)]
+struct Preview<'a> {
+    #[serde(flatten)]
+    forecast: &'a Forecast,
+    /// The next decisions about slots and shards.
+    slot_decisions: &'a [Decision],
 }
 
 /// What `--json` prints for `pause` and `resume`.
@@ -97,9 +110,14 @@ pub async fn run(args: &AutopilotArgs) -> anyhow::Result<()> {
         Some(AutopilotAction::Plan { without }) => {
             ensure!(catalog.autopilot.placement.is_some(), NOT_AUTOMATIC);
             let forecast = forecast(&gathered, catalog, &after_removing(catalog, without)?);
-            let mut lines = Vec::from_iter(forecast.moves.is_empty().then(|| "nothing would move".to_owned()));
+            let slots = SlotStatus::of(catalog, &gathered);
+            let mut lines = slots.as_ref().map_or_else(Vec::new, SlotStatus::preview_lines);
+            if lines.is_empty() && forecast.moves.is_empty() {
+                lines.push("nothing would move".to_owned());
+            }
             lines.extend(forecast_lines(&forecast, true).into_iter().chain(loss_lines("in the end", &forecast.losses)));
-            args.output.show(&forecast, &lines.join("\n"))
+            let slot_decisions = slots.as_ref().map_or(&[][..], |it| &it.report.planned);
+            args.output.show(&Preview { forecast: &forecast, slot_decisions }, &lines.join("\n"))
         }
         Some(AutopilotAction::Pause { node, time }) => {
             ensure!(catalog.level >= PLACEMENT_FROM, "run `pontoon upgrade --finish` first");
@@ -117,8 +135,10 @@ fn show(output: OutputFlag, gathered: &Gathered, catalog: &Catalog) -> anyhow::R
     let losses = losses(catalog, &Facts::of(catalog, gathered.reports()));
     let mut lines = status.as_ref().map_or_else(|| vec![NOT_AUTOMATIC.to_owned()], AutopilotStatus::lines);
     lines.extend(forecast.iter().flat_map(|forecast| forecast_lines(forecast, false)));
+    let slot_balance = SlotStatus::of(catalog, gathered);
+    lines.extend(slot_balance.iter().flat_map(|it| [it.lines(), it.preview_lines()].concat()));
     lines.extend(loss_lines("now", &losses));
-    output.show(&Overview { automatic: status.is_some(), status, forecast, losses }, &lines.join("\n"))
+    output.show(&Overview { automatic: status.is_some(), status, forecast, losses, slot_balance }, &lines.join("\n"))
 }
 
 /// The catalog after `pontoon reshard remove-node` for each of the nodes.

@@ -68,7 +68,10 @@ impl<'a> Admission<'a> {
             return Verdict::Waits(Obstacle::Blocked(reason.to_owned()));
         }
         if motive == Motive::Balance
-            && !planned.from.zip(planned.to).is_some_and(|(from, to)| layout.is_evener(from, to))
+            && !planned
+                .from
+                .zip(planned.to)
+                .is_some_and(|(from, to)| layout.is_evener(from, to, self.planner.bulk(group)))
         {
             return Verdict::Later;
         }

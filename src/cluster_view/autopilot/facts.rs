@@ -153,6 +153,13 @@ impl Facts {
             let old = old.get(&shard.id);
             let bytes = match old {
                 Some(old) if !is_resharded => old.bytes,
+                // Slots may differ widely in size, so only those that it gains count as average.
+                Some(old) if before.measured_placement().is_some() => {
+                    let gained = after.target_count(shard.id).saturating_sub(before.target_count(shard.id));
+                    let kept = after.target_count(shard.id) - gained;
+                    old.bytes / u64::from(before.target_count(shard.id).max(1)) * u64::from(kept)
+                        + slot_bytes * u64::from(gained)
+                }
                 _ => slot_bytes * u64::from(after.target_count(shard.id)),
             };
             let leader = old.map_or_else(|| Some(shard.replicas[0].node.clone()), |old| old.leader.clone());

@@ -3,7 +3,7 @@
 //!
 //! `facts` condenses the nodes' reports, and `history` adds what only time can tell. `planner` turns them into moves, and a
 //! [`Round`] has those that `admission` lets start. The catalog's
-//! leader proposes its decisions (`node::shell::control::autopilot`), and dry runs call the same code.
+//! leader proposes its decisions (`node::shell::control::autopilot`), and dry runs call the same code. `slots` balances slots instead of replicas.
 
 mod admission;
 mod facts;
@@ -12,6 +12,7 @@ mod losses;
 mod new_shards;
 mod planner;
 mod round;
+mod slots;
 #[cfg(test)]
 mod tests;
 
@@ -20,3 +21,4 @@ pub use history::History;
 pub use losses::{Loss, losses};
 pub use new_shards::first_members;
 pub use round::{Forecast, Round};
+pub use slots::{SlotHistory, SlotRound, WORK_FLOOR};

@@ -107,16 +107,20 @@ fn decide(planner: &Planner<'_>, layout: &mut Layout, facts: &Facts, planned: &M
     };
     let reason = planned.copied_to().map_or_else(|| cause.clone(), |to| format!("{cause}; {}", has(to)));
     if shard.id != ShardId::CATALOG && !shard.closing {
-        if let Some(from) = from {
-            layout.sites[from].replicas = layout.sites[from].replicas.saturating_sub(1);
-        }
-        if let Some(to) = to {
-            layout.sites[to].replicas += 1;
-        }
+        layout.shift(from, to, planner.bulk(group));
     }
     let name = |site| planner.name(site).clone();
     let bytes = planned.copied_to().map_or(0, |_| facts.groups[group].bytes);
-    Decision { at_ms, motive, shard: shard.name.clone(), from: from.map(name), to: to.map(name), bytes, reason }
+    Decision {
+        at_ms,
+        motive,
+        shard: shard.name.clone(),
+        from: from.map(name),
+        to: to.map(name),
+        change: None,
+        bytes,
+        reason,
+    }
 }
 
 fn running(shard: &ShardRecord, facts: &GroupFacts) -> Option<RunningMove> {

@@ -17,6 +17,7 @@ use crate::protocol::resp::request::write_array;
 const RANGES_FROM_BYTES: usize = 64 << 10;
 /// Element commands may be this much longer than a value before it is sent whole instead.
 const SPARE_BYTES: usize = 4096;
+const DATE_MS_MAX: u64 = i64::MAX.unsigned_abs();
 /// Redis refuses a later expiry of a field. It is in the year 4199.
 const FIELD_DATE_MS_MAX: u64 = (1 << 46) - 1;
 /// The most elements in one command. It is even, so that pairs stay together.
@@ -90,7 +91,7 @@ impl KeyCommands<'_> {
     }
 
     fn date(&self, at: ExpireAt) -> Vec<u8> {
-        self.date_within(at, i64::MAX.unsigned_abs())
+        self.date_within(at, DATE_MS_MAX)
     }
 
     fn date_within(&self, at: ExpireAt, latest_ms: u64) -> Vec<u8> {
@@ -183,10 +184,11 @@ impl KeyCommands<'_> {
         if self.target.dialect == ExportDialect::Plain {
             return;
         }
+        let latest_ms = if self.target.dialect == ExportDialect::Redis74 { FIELD_DATE_MS_MAX } else { DATE_MS_MAX };
         let mut expiring = Vec::from_iter(fields.filter_map(|field| Some((field.expire_at?, field.name))));
         expiring.sort_unstable();
         for together in expiring.chunk_by(|one, other| one.0 == other.0).flat_map(|all| all.chunks(ELEMENTS_MAX)) {
-            let (date, count) = (self.date_within(together[0].0, FIELD_DATE_MS_MAX), together.len().to_string());
+            let (date, count) = (self.date_within(together[0].0, latest_ms), together.len().to_string());
             let names = Vec::from_iter(together.iter().map(|(_, name)| *name));
             self.put_all(&[b"HPEXPIREAT", self.key, &date, b"FIELDS", count.as_bytes()], &names);
         }

@@ -110,6 +110,7 @@ fn a_small_change_to_a_large_value_is_a_small_batch() {
             "HDEL hash f1|HPEXPIREAT hash 9000 FIELDS 1 f2",
             "HSET hash f2 v|HPEXPIREAT hash 9000 FIELDS 1 f2|HDEL hash f1",
         ),
+        ("HPEXPIREAT hash 80000000000000 FIELDS 1 f2", "HSET hash f2 v|HPEXPIREAT hash 70368744177663 FIELDS 1 f2"),
         ("HPERSIST hash FIELDS 1 f2", "HSET hash f2 v"),
         ("ZINCRBY zset 0.5 e1|ZPOPMIN zset", "ZADD zset 1.5 e1|ZREM zset e0"),
         ("APPEND text tail", "SETRANGE text 100000 tail"),

@@ -8,6 +8,7 @@
 
 use std::cell::{Cell, RefCell};
 
+use super::SlotWork;
 use super::cost::{self, of_bytes};
 use crate::keyspace::apply::REPLY_BYTES_MAX;
 use crate::keyspace::scripts::prices::{ITEM_STEPS, SEARCH_STEPS};
@@ -137,7 +138,8 @@ impl Keyspace {
 
     #[inline(never)]
     fn is_estimated_slow(&self, entry: &Entry<'_>, limit: &SlowLimit) -> bool {
-        let (mut estimate, spans) = (Estimate::new(self, limit.slow_steps()), &mut *limit.spans.borrow_mut());
+        let mut estimate = Estimate { work: self.work.as_ref(), ..Estimate::new(self, limit.slow_steps()) };
+        let spans = &mut *limit.spans.borrow_mut();
         let selection = entry.selection();
         match *entry {
             Entry::Write { request, .. } | Entry::Block { request, .. } => {
@@ -235,8 +237,14 @@ impl Keyspace {
     pub fn is_slow_read(&self, args: Args<'_>, at: ReadAt, slow_steps: u64) -> bool {
         let (Ok(spec), database) = (resolve(args), at.selection.database) else { return false };
         let is_unsettled = |position| self.is_unsettled(FullKey::new(database, args.get(position)), at.clock);
-        spec.route != Route::Script
-            && cost::of_command(self, database, spec, args).saturating_add(of_bytes(args.bytes().len())) >= slow_steps
+        if spec.route == Route::Script {
+            return false;
+        }
+        let steps = cost::of_command(self, database, spec, args);
+        if let Some(work) = &self.work {
+            work.add_steps(database, args, steps);
+        }
+        steps.saturating_add(of_bytes(args.bytes().len())) >= slow_steps
             && self.foreign_slot(spec, args, at.selection, u64::MAX).is_none()
             && !spec.key_positions(args).any(is_unsettled)
     }
@@ -264,11 +272,13 @@ struct Estimate<'a> {
     /// The cost of rebuilding the values that earlier commands have given another name, under which later ones may find them.
     renamed_steps: u64,
     has_script: bool,
+    /// Where the steps of commands are counted, if they are about to run.
+    work: Option<&'a SlotWork>,
 }
 
 impl<'a> Estimate<'a> {
     const fn new(store: &'a Store, slow_steps: u64) -> Self {
-        Self { store, slow_steps, steps: 0, renamed_steps: 0, has_script: false }
+        Self { store, slow_steps, steps: 0, renamed_steps: 0, has_script: false, work: None }
     }
 
     const fn is_slow(&self) -> bool {
@@ -293,7 +303,11 @@ impl<'a> Estimate<'a> {
     fn add_command(&mut self, database: Database, args: Args<'_>) {
         let Ok(spec) = resolve(args) else { return };
         self.has_script |= spec.route == Route::Script;
-        self.add(cost::of_command(self.store, database, spec, args));
+        let steps = cost::of_command(self.store, database, spec, args);
+        self.add(steps);
+        if let Some(work) = self.work {
+            work.add_steps(database, args, steps);
+        }
         match spec.cost() {
             Cost::Constant => {}
             Cost::Renames => self.renamed_steps += cost::of_contents(self.store, database, spec, args),

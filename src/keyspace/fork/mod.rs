@@ -1,7 +1,7 @@
 //! Forks: copy-on-write copies of a keyspace that execute slow commands on another thread (docs/internals/threads.md).
 //!
 //! A read gets a copy of the slots that it uses. A write gets a copy of the whole replicated state, which then replaces the original.
-//! `estimate` decides what is slow, from the prices in `cost`.
+//! `estimate` decides what is slow, from the prices in `cost`. `work` counts the same steps by slot.
 //!
 //! Invariant: whether a command runs on a fork changes neither its reply nor the replicated state. So each replica decides for itself.
 
@@ -9,9 +9,11 @@ mod cost;
 mod estimate;
 #[cfg(test)]
 mod tests;
+mod work;
 
 pub(super) use estimate::TurnWork;
 pub use estimate::{SLOW_STEPS, SlowLimit};
+pub use work::SlotWork;
 
 use super::commands::tasks::QueueNews;
 use super::store::garbage::Garbage;
@@ -38,6 +40,7 @@ impl Keyspace {
             queue_news: QueueNews::default(),
             garbage: Garbage::default(),
             buffers: None,
+            work: self.work.clone(),
             time_jump_ms: 0,
         }
     }
@@ -61,6 +64,7 @@ impl Keyspace {
             eviction: _,
             tiering: _,
             buffers: _,
+            work: _,
         } = fork;
         std::mem::swap(&mut self.store, store);
         std::mem::swap(&mut self.blocking, blocking);

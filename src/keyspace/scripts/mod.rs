@@ -512,6 +512,7 @@ fn run(
     out: &mut Vec<u8>,
 ) -> Result<(), ScriptStop> {
     let (before, start, end) = (*steps_left, out.len(), host.reply_end());
+    let database = host.at.selection.database;
     let withheld = steps_in_place.map_or(0, |steps| before.saturating_sub(steps));
     *steps_left -= withheld;
     let ran = match interpreter::run_call(&mut host, code, args, steps_left, out) {
@@ -522,6 +523,9 @@ fn run(
     *steps_left += withheld;
     std::mem::take(&mut host.trace).put_before(start, end, out);
     let buffers = std::mem::take(&mut host.buffers).kept();
+    if let Some(work) = &host.keyspace().work {
+        work.add_steps(database, args, before - *steps_left);
+    }
     let scripts = &host.keyspace().scripts;
     scripts.read_nothing.set(!host.has_read);
     scripts.buffers.replace(buffers);

@@ -9,7 +9,8 @@ use std::cmp::{Ordering, Reverse};
 use super::Store;
 use super::record::Record;
 use crate::protocol::reports::measures::{BIG_KEY_BYTES_MIN, BigKey, key_text};
-use crate::topology::{Database, ShardId};
+use crate::protocol::reports::slots::KeySample;
+use crate::topology::{Database, ShardId, Slot};
 
 /// The width of a size class.
 const GRADE_BYTES: u64 = 16 * 1024;
@@ -55,6 +56,23 @@ impl Store {
             bytes: record.bytes(),
         };
         self.big_records(most).into_iter().map(told).collect()
+    }
+
+    /// Keys that stand for most of a slot's data: its biggest, if that has over half, or else some of those in memory.
+    pub fn sample_by_size(&self, slot: Slot) -> Vec<KeySample> {
+        const SAMPLES_MAX: usize = 32;
+        let Some(data) = self.slot(slot) else { return Vec::new() };
+        let sample = |(database, record): (Database, &Record)| KeySample::new(database, record.key.as_bytes());
+        let mut biggest = data
+            .tables()
+            .filter_map(|(database, table)| Some((database, table.big_records_at(table.big_places().next()?).next()?)));
+        if let Some(dominant) = biggest.find(|(_, record)| 2 * record.bytes() > data.bytes()) {
+            return vec![sample(dominant)];
+        }
+        let Some((database, table)) = data.tables().max_by_key(|(_, table)| table.sums().held.bytes()) else {
+            return Vec::new();
+        };
+        table.records().iter().take(SAMPLES_MAX).map(|record| sample((database, record))).collect()
     }
 
     fn big_records(&self, most: usize) -> Vec<(Database, &Record)> {

@@ -23,6 +23,7 @@ mod removal;
 mod replicas;
 mod resources;
 mod run_queue;
+mod slot_work;
 mod snapshots;
 mod spools;
 mod summary;
@@ -37,7 +38,7 @@ use super::members;
 use super::migration::Waits;
 use super::replica::{REMOVALS_MAX, Replica, Shared, Tick, Turn, TurnBuffers};
 use crate::consensus::{GroupActions, Message, PendingMessages, snapshot_point};
-use crate::keyspace::{Keyspace, prefetch_whole};
+use crate::keyspace::{Keyspace, SlotWork, prefetch_whole};
 use crate::net::Moment;
 use crate::node::actions::{EngineAction, Job, NodeAction};
 use crate::node::limits::disk_room::Room;
@@ -103,6 +104,7 @@ pub struct Engine {
     removals: Removals,
     /// The snapshot scheduler.
     snapshots: Snapshots,
+    slot_work: SlotWork,
     random: Random,
 
     // What its worker asks for after a turn.
@@ -141,6 +143,7 @@ impl Engine {
             moves: MovePace::new(resources.moves.clone()),
             removals: Removals::default(),
             snapshots: Snapshots::new(resources.snapshots.clone()),
+            slot_work: resources.slot_work.clone(),
             random: Random::new(seed),
             actions: Vec::new(),
             is_active: false,
@@ -243,6 +246,7 @@ impl Engine {
         if is_busy {
             return answers.refuse(ticket, RefusalReason::Busy, None);
         }
+        slot_work::count(&self.slot_work, head, body, &mut self.buffers.spans);
         replica.request(head, body, ticket, &mut Turn { seed, ..self.buffers.turn(now, wall, answers) });
         self.run_queue.push(replica);
     }
@@ -339,6 +343,10 @@ impl Engine {
                 && replica.group().members().voters.iter().all(|id| self.peers.keeps_leases(id));
             let tick = Tick { catalog, spool_bytes, leases, checks, removals_max, probes, has_disk, apply_time_max };
             replica.tick(&tick, &mut turn);
+            // A snapshot may have replaced the keyspace.
+            if let Some(keyspace) = replica.log_mut().keyspace_mut() {
+                keyspace.count_work_in(&self.slot_work);
+            }
             if let Some(catalog) = catalog.filter(|_| reconciles) {
                 members::reconcile((replica.shard(), replica.id()), replica.group_mut(), catalog);
             }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::disk_space::{DiskSpace, LogLoad};
 use super::snapshots::SnapshotPermits;
+use crate::keyspace::SlotWork;
 use crate::node::limits::apply_watch::ApplyWatches;
 use crate::node::limits::disk_room::Room;
 use crate::node::limits::memory::Memory;
@@ -27,6 +28,7 @@ pub struct Resources {
     pub snapshots: SnapshotPermits,
     pub log: LogLoad,
     pub watches: ApplyWatches,
+    pub slot_work: SlotWork,
 }
 
 impl Resources {
@@ -40,6 +42,7 @@ impl Resources {
             snapshots: SnapshotPermits::default(),
             log: LogLoad::default(),
             watches: ApplyWatches::default(),
+            slot_work: SlotWork::default(),
         }
     }
 }

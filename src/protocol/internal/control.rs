@@ -179,6 +179,8 @@ pub enum ControlRequest {
     },
     /// Requests the key count and size of each slot of a shard. Any replica answers with [`ControlReply::SlotUsage`].
     SlotUsage { shard: ShardId },
+    /// Requests the node's measurements of all slots. Answered with [`ControlReply::SlotLoad`]. Requires feature level 4.
+    SlotLoad,
     /// Releases the locks of a lost coordinator without applying their write sets. The leader answers with [`ControlReply::Released`].
     ReleaseLocks {
         /// The participant that holds the locks.
@@ -230,6 +232,7 @@ pub enum ControlReply {
     Settled(Vec<bool>),
     /// The usage of each non-empty slot.
     SlotUsage(Vec<SlotUsage>),
+    SlotLoad(crate::protocol::reports::slots::SlotLoadReport),
     /// The locks on these slots are being released.
     Released(Vec<ReleasedSlot>),
     Done,

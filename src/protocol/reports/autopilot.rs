@@ -19,6 +19,9 @@ pub struct PlacementReport {
     pub received_bytes: Vec<(ShardId, u64)>,
     /// Present if it runs the planner.
     pub round: Option<RoundReport>,
+    /// Present if it measures the slots.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slots: Option<super::slots::SlotReport>,
 }
 
 /// The state after the planner's last round.
@@ -76,9 +79,10 @@ impl RunningMove {
 
 /// Like `repair s3: n4 -> n7, 1.9 GiB. n4 has been silent for 10 min`.
 pub fn decision_text(decision: &Decision) -> String {
-    let Decision { motive, shard, from, to, bytes, reason, .. } = decision;
+    let Decision { motive, shard, from, to, change, bytes, reason, .. } = decision;
+    let change = change.clone().unwrap_or_else(|| route(named(from), to.as_ref()));
     let copied = if *bytes > 0 { format!(", {}", size(*bytes)) } else { String::new() };
-    format!("{} {shard}: {}{copied}. {reason}", motive.name(), route(named(from), to.as_ref()))
+    format!("{} {shard}: {change}{copied}. {reason}", motive.name())
 }
 
 fn route(from: Option<String>, to: Option<&NodeName>) -> String {

@@ -10,6 +10,7 @@ pub mod memory;
 pub mod poison;
 pub mod queues;
 pub mod room;
+pub mod slots;
 pub mod store;
 pub mod tls;
 pub mod transactions;

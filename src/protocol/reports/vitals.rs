@@ -64,6 +64,8 @@ pub enum TroubleKind {
     RepairBlocked,
     /// Repair has been paused for long.
     AutopilotPaused,
+    /// A shard has far more than its share of the data or the load.
+    UnevenShards,
     /// A certificate expires soon, or is not valid.
     CertificateEnds,
     /// An upgrade was begun and not finished.
@@ -73,7 +75,7 @@ pub enum TroubleKind {
 }
 
 impl TroubleKind {
-    pub const ALL: [(Self, &'static str); 26] = [
+    pub const ALL: [(Self, &'static str); 27] = [
         (Self::ShardLost, "shard-lost"),
         (Self::PoisonEntry, "poison-entry"),
         (Self::ShardWithoutLeader, "shard-without-leader"),
@@ -97,6 +99,7 @@ impl TroubleKind {
         (Self::MovesStand, "moves-stand"),
         (Self::RepairBlocked, "repair-blocked"),
         (Self::AutopilotPaused, "autopilot-paused"),
+        (Self::UnevenShards, "uneven-shards"),
         (Self::CertificateEnds, "certificate-ends"),
         (Self::UpgradeOpen, "upgrade-open"),
         (Self::OpenToAll, "open-to-all"),
@@ -170,7 +173,7 @@ pub enum EventMark {
     Election,
     /// An edit of `shards.toml` was accepted.
     Edit,
-    /// The planner has decided to move a replica.
+    /// The planner has decided to move a replica or slots.
     Autopilot,
     /// A kind of a later release.
     #[serde(other)]

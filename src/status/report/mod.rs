@@ -17,6 +17,7 @@ use super::locks::LockStatus;
 use super::membership::{MemberInTransit, StoppedReplica, has_other_incarnation, is_lost};
 use super::memory::{MemoryStatus, store_line};
 use super::progress::ClusterProgress;
+use super::slots::SlotStatus;
 use super::users::UsersOverview;
 use crate::admin_client::reload::{FileStanding, standing};
 use crate::cluster_view::autopilot::{Facts, Loss, losses};
@@ -90,6 +91,9 @@ pub struct StatusReport {
     /// Present with `[placement]`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub autopilot: Option<AutopilotStatus>,
+    /// Present once the shards have been measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slot_balance: Option<SlotStatus>,
     /// What the loss of each zone and each host would stop.
     pub losses: Vec<Loss>,
     /// A note about an unfinished upgrade.
@@ -240,6 +244,7 @@ impl StatusReport {
             backups,
             balance: catalog.map_or_else(HostLeaders::default, |c| HostLeaders::of(c, gathered)),
             autopilot: catalog.and_then(|c| AutopilotStatus::of(c, gathered)),
+            slot_balance: catalog.and_then(|c| SlotStatus::of(c, gathered)),
             losses: catalog.map_or_else(Vec::new, |c| losses(c, &Facts::of(c, gathered.reports()))),
             upgrade: catalog.and_then(|c| super::upgrade::remark(gathered, c)),
         }
@@ -344,6 +349,7 @@ impl StatusReport {
             other_ports(&self.proxies),
             proxy_flags(&self.proxies),
             self.balance.lines(),
+            self.slot_balance.iter().flat_map(SlotStatus::lines).collect(),
             self.autopilot.iter().flat_map(AutopilotStatus::lines).chain(loss_lines("now", &self.losses)).collect(),
             self.cluster.map_or_else(Vec::new, |_| super::backup::lines(&self.backups, self.backup.as_ref())),
             self.logins.iter().flat_map(UsersOverview::lines).collect(),

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::planted::{self, Bug};
 use crate::topology::assignment::assign_keeping;
 use crate::topology::config::SCRIPT_STEPS_DEFAULT;
 use crate::topology::gates::DATABASES_FROM;
@@ -22,7 +23,12 @@ impl Catalog {
         self.config_text = wanted.text.to_string();
         self.access = wanted.access;
         self.balance = wanted.balance.clone();
+        let was_measured = self.measured_placement().is_some();
         self.autopilot.placement = wanted.placement;
+        let ends_measuring = was_measured && self.measured_placement().is_none();
+        if ends_measuring {
+            self.autopilot.bulks.clear();
+        }
         self.spread = wanted.spread;
         self.script_steps = wanted.script_steps;
         self.accept_nodes(wanted);
@@ -31,12 +37,18 @@ impl Catalog {
         self.accept_shards(shards);
         self.shards[0].settings.automatic_voters = wanted.automatic_catalog();
         self.set_replicas(ShardId::CATALOG, &self.catalog_nodes(wanted));
-        let wanted_shares = self.shares();
         // Keep the current targets, and so any moves in progress, unless the weights changed.
-        if wanted_shares != shares {
-            self.targets = assign_keeping(&self.slots, &wanted_shares, &self.homes());
+        if self.shares() != shares || ends_measuring {
+            self.divide_again(&shares);
         }
         self.drop_empty_nodes();
+    }
+
+    /// Computes the targets for the present weights. `before` has the earlier ones.
+    fn divide_again(&mut self, before: &[(ShardId, u32)]) {
+        let is_measured = self.measured_placement().is_some() && !planted::is(Bug::EditResetsSlots);
+        let shares = if is_measured { self.measured_shares(before) } else { self.shares() };
+        self.targets = assign_keeping(&self.slots, &shares, &self.homes());
     }
 
     /// The step limit of scripts, if the accepted file sets one. Catalogs do not store [`SCRIPT_STEPS_DEFAULT`], so this may parse the file.
@@ -52,7 +64,7 @@ impl Catalog {
     }
 
     /// The shards that slots are divided over, with their weights.
-    fn shares(&self) -> Vec<(ShardId, u32)> {
+    pub(super) fn shares(&self) -> Vec<(ShardId, u32)> {
         self.data_shards()
             .iter()
             .filter(|shard| !shard.closing)
@@ -79,13 +91,19 @@ impl Catalog {
         let mut others: Vec<&ShardName> = open.map(|it| &it.name).filter(|it| wanted.shard(it).is_none()).collect();
         // The last ones close first: those whose tables this edit deletes, and before them the newest.
         others.sort_by_key(|name| before.as_ref().is_some_and(|before| before.shard(name).is_some()));
-        let taken: BTreeSet<&ShardName> =
-            self.shards.iter().map(|it| &it.name).chain(wanted.shards.iter().map(|it| &it.name)).collect();
-        let fresh = (1..).map(|number| ShardName::new(&format!("s{number}"))).filter(|name| !taken.contains(name));
         let settings = ShardSettings { weight: 1, automatic_voters: Some(placement.replicas) };
-        let others = others.into_iter().cloned().chain(fresh);
+        // The shards that the cluster has added stay.
+        let count = placement.allowed_count(wanted.shards.len() + others.len());
+        let others = others.into_iter().cloned().chain(self.fresh_shard_names(&wanted.shards));
         let others = others.map(|name| ShardConfig { name, nodes: Vec::new(), settings: settings.clone() });
-        wanted.shards.iter().cloned().chain(others).take(placement.shards).collect()
+        wanted.shards.iter().cloned().chain(others).take(count).collect()
+    }
+
+    /// The names that neither a shard nor one of these tables has.
+    pub fn fresh_shard_names<'a>(&'a self, tables: &'a [ShardConfig]) -> impl Iterator<Item = ShardName> + 'a {
+        let taken: BTreeSet<&ShardName> =
+            self.shards.iter().map(|it| &it.name).chain(tables.iter().map(|it| &it.name)).collect();
+        (1..).map(|number| ShardName::new(&format!("s{number}"))).filter(move |name| !taken.contains(name))
     }
 
     /// All shards of a file with their nodes. An automatic shard keeps those that it has. `None` if a new one has no valid first members.

@@ -27,6 +27,9 @@ pub struct AutopilotRecord {
     pub log: VecDeque<Decision>,
     /// The number of decisions so far.
     pub decided: u64,
+    /// The shards whose replicas count as several each, because of an oversized slot.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub bulks: Vec<(ShardId, u32)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +42,7 @@ pub struct Pause {
     pub until_ms: Option<u64>,
 }
 
-/// Why a replica moves, from the most urgent to the least.
+/// Why a decision is taken, from the most urgent to the least.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Motive {
@@ -56,6 +59,12 @@ pub enum Motive {
     /// Takes data off a node that is nearly full.
     Relieve,
     Balance,
+    /// Moves slots from a shard with too much data or load.
+    Even,
+    /// Adds a shard.
+    Grow,
+    /// Changes how many replicas each of a shard's counts as.
+    Weigh,
 }
 
 impl Motive {
@@ -69,6 +78,9 @@ impl Motive {
             Self::Spread => "spread",
             Self::Relieve => "relieve",
             Self::Balance => "balance",
+            Self::Even => "even",
+            Self::Grow => "grow",
+            Self::Weigh => "weigh",
         }
     }
 
@@ -93,7 +105,7 @@ impl Motive {
     }
 }
 
-/// A change of one replica of one shard.
+/// A change of one replica of one shard, or of its slots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
     /// In Unix milliseconds, on the planner's clock.
@@ -105,6 +117,9 @@ pub struct Decision {
     pub from: Option<NodeName>,
     /// `None` removes a replica.
     pub to: Option<NodeName>,
+    /// What changes, if it is not a replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change: Option<String>,
     /// The size of the data to copy.
     pub bytes: u64,
     pub reason: String,
@@ -140,6 +155,12 @@ impl AutopilotRecord {
         self.pauses_at(now_ms).any(|pause| pause.node.as_ref() == node)
     }
 
+    pub(super) fn record(&mut self, decision: Decision) {
+        self.log.push_back(decision);
+        self.log.drain(..self.log.len().saturating_sub(LOGGED_MAX));
+        self.decided += 1;
+    }
+
     fn forbids(&self, decision: &Decision) -> bool {
         let is_paused = |node| self.is_paused(node, decision.at_ms);
         let touches = |node: &Option<NodeName>| node.is_some() && self.is_paused(node.as_ref(), decision.at_ms);
@@ -155,10 +176,7 @@ impl Catalog {
             Ok(nodes) => {
                 let outcome = self.changed();
                 self.set_replicas(premise.shard, &nodes);
-                let record = &mut self.autopilot;
-                record.log.push_back(decision.clone());
-                record.log.drain(..record.log.len().saturating_sub(LOGGED_MAX));
-                record.decided += 1;
+                self.autopilot.record(decision.clone());
                 outcome
             }
             Err(reason) => self.refused(format!("shard `{}`: {reason}", decision.shard)),

@@ -12,6 +12,7 @@ use super::autopilot::{Decision, Pause, Premise};
 use super::backups::BackupChange;
 use super::memory::MemoryChange;
 use super::recovery::RecoveryStep;
+use super::slots::{SlotChange, SlotPremise};
 use crate::topology::config::{REDO_ON_ACCEPTED, Risk, unconfirmed_opening};
 use crate::topology::gates::CONFIRMATIONS_FROM;
 use crate::topology::placement::{Avoidance, FirstMembers};
@@ -73,6 +74,8 @@ pub enum CatalogCommand {
     Recover { step: RecoveryStep },
     /// Moves, adds or removes a replica of an automatic shard. Requires feature level 3.
     Place { premise: Premise, decision: Decision },
+    /// Gives slots new targets, adds a shard, or weighs one. Requires feature level 4.
+    Rebalance { premise: SlotPremise, change: SlotChange, decisions: Vec<Decision> },
     /// Pauses or resumes automatic placement. Requires feature level 3.
     Pause { pause: Pause },
     /// Raises the cluster's feature level. The proposer must verify that all processes support it. The first release does not know this
@@ -139,6 +142,9 @@ impl Catalog {
             CatalogCommand::ChangeBackups { change } => self.apply_backup(change),
             CatalogCommand::Recover { step } => self.apply_recovery(step),
             CatalogCommand::Place { premise, decision } => self.apply_place(premise, decision),
+            CatalogCommand::Rebalance { premise, change, decisions } => {
+                self.apply_rebalance(*premise, change, decisions)
+            }
             CatalogCommand::Pause { pause } => self.apply_pause(pause),
             CatalogCommand::Raise { level, version } => self.apply_raise(*level, *version),
         }

@@ -68,6 +68,24 @@ impl Catalog {
         catalog
     }
 
+    /// Like [`found`](Self::found), for the data of a cluster that had grown to this many shards. It keeps them as far as `max_shards`
+    /// allows.
+    pub fn found_grown(
+        cluster: ClusterId,
+        seed: u64,
+        config: &ShardsConfig,
+        incarnations: &BTreeMap<NodeName, Incarnation>,
+        shards: usize,
+    ) -> Self {
+        let mut grown = config.clone();
+        if let Some(placement) = &mut grown.placement {
+            placement.shards = placement.allowed_count(shards);
+        }
+        let mut catalog = Self::found(cluster, seed, &grown, incarnations);
+        catalog.autopilot.placement = config.placement;
+        catalog
+    }
+
     /// Adds a shard without slots: a fresh id, and a fresh replica on each of the nodes.
     pub(in crate::topology) fn add_shard(&mut self, name: ShardName, settings: ShardSettings, nodes: &[NodeName]) {
         let replicas: Vec<_> = nodes.iter().map(|node| self.new_replica(node)).collect();

@@ -5,7 +5,7 @@
 //! and ID exists; every ID is below the next one to be allocated; a node holds at most one replica of a shard.
 //!
 //! `founding` creates the catalog. `decision` applies changes, which come from files (`acceptance`), shard leaders (`reports`), nodes
-//! (`registration`) and the planner (`autopilot`).
+//! (`registration`) and the planners (`autopilot`, `slots`).
 
 mod acceptance;
 pub mod autopilot;
@@ -16,6 +16,7 @@ pub(super) mod memory;
 pub mod recovery;
 mod registration;
 mod reports;
+pub mod slots;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -145,8 +145,7 @@ impl Document {
             Edit::AddShard(shard) if file.placement.is_some() => {
                 let is_there = file.shard(&shard.name).is_some() || unlisted(file, catalog).any(|it| *it == shard.name);
                 absent("shard", shard.name.as_str(), is_there)?;
-                self.set_placement("shards", file.shard_count() + 1)?;
-                self.add_shard(shard)
+                self.add_counted(file, catalog, shard)
             }
             Edit::AddShard(shard) => {
                 absent("shard", shard.name.as_str(), file.shard(&shard.name).is_some())?;

@@ -29,7 +29,24 @@ impl Document {
         if !unlisted(file, catalog).any(|other| other == name) {
             return Ok(());
         }
-        self.add_shard(&ShardConfig { name: name.clone(), nodes: Vec::new(), settings: ShardSettings::of_weight(1) })
+        self.add_shard(&ShardConfig { name: name.clone(), nodes: Vec::new(), settings: ShardSettings::of_weight(1) })?;
+        // The cluster may have added shards. `shards` must count all tables, and show that there are others.
+        let needed = open_count(file, catalog).min(self.shard_tables()?.len() + 1);
+        if needed > file.shard_count() { self.set_placement("shards", needed) } else { Ok(()) }
+    }
+
+    pub(super) fn add_counted(
+        &mut self,
+        file: &ShardsConfig,
+        catalog: Option<&Catalog>,
+        shard: &ShardConfig,
+    ) -> Result<(), EditError> {
+        let count = open_count(file, catalog) + 1;
+        if max_shards(file).is_some_and(|most| most < count) {
+            self.set_placement("max_shards", count)?;
+        }
+        self.set_placement("shards", file.shard_count() + 1)?;
+        self.add_shard(shard)
     }
 
     pub(super) fn remove_counted(
@@ -43,7 +60,13 @@ impl Document {
             _ if unlisted(file, catalog).any(|other| other == name) => return Err(EditError::Unlisted(name.clone())),
             _ => self.remove("shard", name.as_str())?,
         }
-        self.set_placement("shards", file.shard_count() - 1)
+        let count = open_count(file, catalog) - 1;
+        // Only `max_shards` closes a shard above `shards`.
+        if max_shards(file).is_some() {
+            catalog.ok_or(EditError::NoCluster)?;
+            self.set_placement("max_shards", count)?;
+        }
+        self.set_placement("shards", file.shard_count().min(count))
     }
 
     /// Writes down where these groups are now. Without names, it does so for all, and removes the keys of automatic placement
@@ -131,11 +154,21 @@ pub(super) fn unlisted<'a>(
     shards.filter(|shard| !shard.closing && file.shard(&shard.name).is_none()).map(|shard| &shard.name)
 }
 
+fn max_shards(file: &ShardsConfig) -> Option<usize> {
+    file.placement?.max_shards
+}
+
+/// The number of shards that the file stands for, with those that the cluster has added.
+fn open_count(file: &ShardsConfig, catalog: Option<&Catalog>) -> usize {
+    catalog.map_or_else(|| file.shard_count(), |catalog| catalog.wanted_shards(file).len())
+}
+
 /// Whether the file's keys of automatic placement say nothing beyond their defaults and the present replicas.
 fn has_only_defaults(file: &ShardsConfig, catalog: &Catalog) -> bool {
     let replicas = most_usual(catalog.data_shards().iter().filter(|it| !it.closing).map(|it| it.replicas.len()));
-    let is_default =
-        |it: PlacementConfig| it.replicas == replicas && it.repair_after_ms == Some(REPAIR_AFTER_MS_DEFAULT);
+    let is_default = |it: PlacementConfig| {
+        !it.is_measured() && it.replicas == replicas && it.repair_after_ms == Some(REPAIR_AFTER_MS_DEFAULT)
+    };
     file.placement.is_none_or(is_default) && file.nodes.iter().all(|node| node.capacity == 1)
 }
 

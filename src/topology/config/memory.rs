@@ -138,8 +138,8 @@ pub fn parse_bytes(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(factor)
 }
 
-/// Like [`parse_bytes`], and with `t` and `tb`. Redis and older releases reject those, so only `disk` has them.
-fn parse_disk_bytes(text: &str) -> Option<u64> {
+/// Like [`parse_bytes`], and with `t` and `tb`. Redis and older releases reject those, so `limit` lacks them.
+pub(super) fn parse_disk_bytes(text: &str) -> Option<u64> {
     let text = text.to_ascii_lowercase();
     let terabytes = |unit: &str, factor: u64| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(factor);
     parse_bytes(&text).or_else(|| terabytes("tb", 1 << 40)).or_else(|| terabytes("t", 1_000_000_000_000))

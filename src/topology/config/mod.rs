@@ -62,6 +62,7 @@ pub const REDO_ON_ACCEPTED: &str =
 
 /// A valid `shards.toml` of either kind.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a process has only a few files")]
 pub enum ShardsFile {
     /// Shards on Pontoon's own nodes.
     Cluster(ShardsConfig),

@@ -3,6 +3,7 @@
 mod autopilot;
 mod large;
 mod load;
+mod measured;
 
 use std::fmt::Write as _;
 use std::path::Path;

@@ -119,6 +119,7 @@ fn run(server: &RedisServer, dialect: ExportDialect, name: &str, mut next: impl 
         for (command, reply) in commands.iter().zip(client.exchange(&commands)) {
             assert!(!reply.starts_with(b"-"), "{}: {}\n{}", show(command), reply.escape_ascii(), story());
         }
+        client.ask("SELECT 0");
         let keys = crate::compare::elements(&apply(&mut keyspace, time, &[b"KEYS".into(), b"*".into()]));
         assert_eq!(client.ask("DBSIZE").trim_matches([':', '\r', '\n']), keys.len().to_string(), "{}", story());
         for key in keys.iter().map(|key| content(key).unwrap()) {
@@ -134,12 +135,23 @@ fn run(server: &RedisServer, dialect: ExportDialect, name: &str, mut next: impl 
     }
 }
 
+/// Whether a command may give a field a later expiry than Redis can store. Its replica would get the latest possible one.
+fn is_too_late(command: &Command) -> bool {
+    let is_in_seconds = |word: &Vec<u8>| {
+        ["HEXPIRE", "HEXPIREAT", "EX", "EXAT"].iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()))
+    };
+    let limit: u64 = if command.iter().any(is_in_seconds) { 1 << 35 } else { 1 << 45 };
+    command.iter().filter_map(|word| std::str::from_utf8(word).ok()?.parse::<u64>().ok()).any(|number| number > limit)
+}
+
 fn run_all(server: &RedisServer, dialect: ExportDialect) {
     let seed = setting("PONTOON_SEED").unwrap_or(1);
     let with_field_expiries = (dialect != ExportDialect::Plain).then_some(&generate::FIELD_EXPIRIES);
     for (number, mix) in MIXES.into_iter().chain(with_field_expiries).enumerate() {
         let mut generator = Generator::new(mix, seed, now_ms());
-        run(server, dialect, &format!("mix {number}"), || generator.command());
+        let is_capped = dialect == ExportDialect::Redis74 && number == MIXES.len();
+        let mut commands = std::iter::repeat_with(|| generator.command()).filter(|it| !(is_capped && is_too_late(it)));
+        run(server, dialect, &format!("mix {number}"), || commands.next().unwrap());
     }
     let mut random = StdRng::seed_from_u64(seed);
     run(server, dialect, "large values", || edit_large(&mut random));

@@ -254,4 +254,5 @@ fn a_connection_that_is_cut_inside_a_batch_resumes_without_a_full_sync() {
     assert_eq!((replica.connect().llen("list"), it.full_syncs()), (Ok(1002), Some(1)));
     assert!(it.cluster.log("mirror").contains("the replica continues"));
     assert_eq!(replica.info("unexpected_error_replies"), "0");
+    it.cluster.end();
 }

@@ -111,8 +111,9 @@ impl EmptyNodes {
             slot.skip_versions(LATER_RECOVERIES_MAX * VERSIONS_SKIPPED);
         }
         check_databases(&restored.slots, manifest.spread, config.spread)?;
+        let cluster = ClusterId(Entropy::system().next_u128());
         let mut catalog =
-            Catalog::found(ClusterId(Entropy::system().next_u128()), manifest.seed, config, &self.incarnations);
+            Catalog::found_grown(cluster, manifest.seed, config, &self.incarnations, manifest.shard_count());
         (catalog.level, catalog.restored_from) = (Level::NEWEST, Some(manifest.cluster));
         let (at_ms, states) = (restored.at_ms, states(&catalog, restored.slots, Clock::system().wall()));
         check_memory(&catalog, &states, &self.gathered)?;
@@ -153,7 +154,7 @@ impl SentCluster {
             skipped,
         } = self;
         await_loaded(&operator, &config, (catalog.cluster, true), bytes, log).await?;
-        let (cluster, shards) = (catalog.cluster, config.shard_count());
+        let (cluster, shards) = (catalog.cluster, catalog.open_shard_count());
         let (at, bytes) = (date(at_ms), size(bytes));
         let text = format!("created cluster {cluster} with the data of {at}: {keys} keys, {bytes}, {shards} shards");
         args.output.show(&Restored { cluster, restored_from, at_ms, keys, shards, warnings, skipped }, &text)

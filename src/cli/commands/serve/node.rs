@@ -58,6 +58,7 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
         admin_listen: args.admin_listen.map(|it| it.beside(port)).transpose()?,
         disk_lost: args.disk_lost,
         autopilot_speed: args.autopilot_speed,
+        autopilot_work_floor: args.autopilot_work_floor,
         keyring: args.keys.watch(&args.files, &config.clone().into())?,
         config,
         config_path: Some(args.files.config.clone()),

@@ -75,7 +75,7 @@ impl Planner<'_> {
             takers.sort_by_key(|site| (self.layout.cost(*site), self.fitness[*site]));
             givers.sort_by_key(|site| Reverse(self.layout.relief(*site)));
             let mut pairs = takers.iter().flat_map(|to| {
-                givers.iter().take_while(|from| self.layout.is_evener(**from, *to)).map(|from| (*from, *to))
+                givers.iter().take_while(|from| self.layout.is_evener(**from, *to, 1)).map(|from| (*from, *to))
             });
             let found = pairs.find_map(|(from, to)| {
                 let group = if is_spent[from][to] { None } else { self.cheapest(&movable[from], from, to) };
@@ -102,7 +102,9 @@ impl Planner<'_> {
     /// The group whose replica can move at the lowest cost.
     fn cheapest(&self, groups: &[GroupIndex], from: SiteIndex, to: SiteIndex) -> Option<GroupIndex> {
         let is_possible = |group: &GroupIndex| {
-            self.keeps_spread(*group, from, to) && self.has_room(to, *group, Motive::Balance, None)
+            self.layout.is_evener(from, to, self.bulk(*group))
+                && self.keeps_spread(*group, from, to)
+                && self.has_room(to, *group, Motive::Balance, None)
         };
         groups.iter().copied().filter(is_possible).min_by_key(|group| {
             let shard = &self.shards[*group];

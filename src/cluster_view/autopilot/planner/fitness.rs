@@ -25,13 +25,20 @@ pub(super) enum Fitness {
 impl Planner<'_> {
     /// The node's fitness, and the reason unless it is fit.
     pub(super) fn fitness_of(&self, site: SiteIndex) -> (Fitness, String) {
+        if !self.is_eligible(site) {
+            return (Fitness::Unfit, format!("{} takes no replicas", self.name(site)));
+        }
+        self.health_of(site)
+    }
+
+    /// The fitness that it would have if the file let it take replicas.
+    pub(super) fn health_of(&self, site: SiteIndex) -> (Fitness, String) {
         let record = self.records[site];
         let node = &self.facts.nodes[site];
         let expected_for = self.repair_after().unwrap_or(EXPECTED_FOR_MAX).min(EXPECTED_FOR_MAX);
         // No downtime is counted against a node that only the leaders of its shards hear, so it would be expected for ever.
         let absent = if node.downtime < expected_for && !node.is_heard { Fitness::Expected } else { Fitness::Unfit };
         let (fitness, reason) = match () {
-            () if !self.is_eligible(site) => (Fitness::Unfit, "takes no replicas".to_owned()),
             () if self.is_paused(Some(site)) => (Fitness::Unfit, "is paused".to_owned()),
             () if record.evicted => (Fitness::Unfit, "has its leaders evicted".to_owned()),
             () if record.incarnation.is_none() && !node.responds => (absent, "has not started".to_owned()),

@@ -123,6 +123,14 @@ impl<'a> Planner<'a> {
         &self.shards[group]
     }
 
+    pub fn bulk(&self, group: GroupIndex) -> u32 {
+        self.catalog.bulk(self.shards[group].id)
+    }
+
+    pub const fn layout(&self) -> &Layout {
+        &self.layout
+    }
+
     pub fn name(&self, site: SiteIndex) -> &NodeName {
         &self.layout.sites[site].name
     }
@@ -184,15 +192,15 @@ impl<'a> Planner<'a> {
     fn shift(&mut self, group: GroupIndex, from: Option<SiteIndex>, to: Option<SiteIndex>) {
         let shard = &self.shards[group];
         let bytes = self.facts.groups[group].bytes;
-        let counted = u32::from(shard.id != ShardId::CATALOG && !shard.closing);
+        if shard.id != ShardId::CATALOG && !shard.closing {
+            self.layout.shift(from, to, self.bulk(group));
+        }
         if let Some(from) = from {
             self.members[group].retain(|site| *site != from);
-            self.layout.sites[from].replicas -= counted;
             self.spaces[from].give(bytes);
         }
         if let Some(to) = to {
             self.members[group].push(to);
-            self.layout.sites[to].replicas += counted;
             self.spaces[to].take(bytes);
         }
     }

@@ -127,6 +127,13 @@ impl Planner<'_> {
         fits && facts.bytes < space.disk_room_bytes
     }
 
+    /// Whether a node's replicas may grow by this much. A node without capacity may, because it has replicas only if they are pinned.
+    pub fn can_take_slots(&self, site: SiteIndex, bytes: u64) -> bool {
+        let space = &self.spaces[site];
+        let fits = bytes == 0 || self.is_cache() || space.holds(space.peak_bytes + bytes, FILLED_PERCENT_MAX);
+        fits && bytes < space.disk_room_bytes && !self.records[site].leaving && self.health_of(site).0 == Fitness::Fit
+    }
+
     /// Whether a successor can take the group's replica.
     pub(super) fn has_room_as_successor(&self, site: SiteIndex, group: GroupIndex) -> bool {
         let bytes = self.facts.groups[group].bytes;
@@ -193,7 +200,7 @@ impl Planner<'_> {
     }
 
     /// Whether the nodes are expected to be full.
-    pub(super) fn is_cache(&self) -> bool {
+    pub fn is_cache(&self) -> bool {
         let policy = self.catalog.memory.config.policy;
         policy.evicts() && !policy.is_volatile()
     }

@@ -7,6 +7,7 @@ mod fitness;
 mod losses;
 mod random;
 mod repair;
+mod slots;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

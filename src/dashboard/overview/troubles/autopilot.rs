@@ -1,13 +1,38 @@
-//! Problems of automatic placement: moves that cannot go on, and pauses that may have been forgotten.
+//! Problems of automatic placement: moves that cannot go on, pauses that may have been forgotten, and uneven shards.
 
 use super::{CLUSTER, Trouble};
 use crate::dashboard::overview::ClusterFacts;
 use crate::protocol::prose::named;
+use crate::protocol::reports::slots::ShardShare;
 use crate::protocol::reports::vitals::TroubleKind;
+use crate::status::slots::{SlotStatus, uneven_text};
 
 const PAUSE_MS_MAX: u64 = 3_600_000;
 
 pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
+    let mut all = of_replicas(facts);
+    all.extend(facts.status.slot_balance.iter().flat_map(uneven));
+    all
+}
+
+/// Each oversized slot is a cause of its own. All other uneven shards have the same remedy.
+fn uneven(slots: &SlotStatus) -> Vec<Trouble> {
+    const SPLIT: &str = "split that key or hash tag, or list the database in `spread` under [databases]";
+    let (oversized, others): (Vec<_>, Vec<_>) = slots.report.uneven().partition(|share| share.oversized.is_some());
+    let of_slot = |share: &ShardShare| Trouble::new(TroubleKind::UnevenShards, &share.shard, uneven_text(share), SPLIT);
+    let mut all = Vec::from_iter(oversized.into_iter().map(of_slot));
+    if let Some(worst) = others.iter().max_by_key(|share| share.size_percent.max(share.load_percent)) {
+        let advice = match slots.measured {
+            None => "set `slots = \"measured\"` under [placement]",
+            Some(_) => "slots move by themselves; `pontoon autopilot` shows what they wait for",
+        };
+        let about = named(others.iter().map(|share| &share.shard)).unwrap_or_default();
+        all.push(Trouble::new(TroubleKind::UnevenShards, about, worst.text(), advice));
+    }
+    all
+}
+
+fn of_replicas(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
     let Some(autopilot) = &facts.status.autopilot else { return Vec::new() };
     let blocked = autopilot.round.blocked().map(|waiting| {
         let shards = named(&waiting.shards).unwrap_or_default();

@@ -8,6 +8,7 @@ use crate::dashboard::overview::figures::share;
 use crate::protocol::internal::control::NodeReport;
 use crate::protocol::prose::named;
 use crate::protocol::reports::cpu::CpuLimit;
+use crate::protocol::reports::slots::Measure;
 use crate::protocol::reports::vitals::TroubleKind;
 use crate::topology::{NodeName, ShardId};
 
@@ -15,6 +16,8 @@ use crate::topology::{NodeName, ShardId};
 enum Cause {
     /// One key gets at least half of the shard's requests. Holds its name and that share.
     HotKey(String, String),
+    /// One slot has over half of the shard's load. Holds a sentence that says so.
+    HotSlot(String),
     /// The shard needs more than one CPU.
     Shard { lacks_threads: bool },
     /// Several shards share the node's threads, of which there are this many.
@@ -47,7 +50,7 @@ pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
 fn cause(facts: &ClusterFacts<'_>, threads: usize, limit: &CpuLimit) -> Cause {
     let lacks_threads = limit.lacks_threads;
     match limit.shards[..] {
-        [shard] => hot_key(facts, shard).unwrap_or(Cause::Shard { lacks_threads }),
+        [shard] => hot_key(facts, shard).or_else(|| hot_slot(facts, shard)).unwrap_or(Cause::Shard { lacks_threads }),
         _ if lacks_threads => Cause::Threads(threads),
         _ => Cause::Shard { lacks_threads },
     }
@@ -59,6 +62,12 @@ fn hot_key(facts: &ClusterFacts<'_>, shard: ShardId) -> Option<Cause> {
     let (part, whole) =
         (key.reads_per_second + key.writes_per_second, facts.load.shards.get(name)?.requests_per_second);
     (2 * part >= whole).then(|| Cause::HotKey(key.key.clone(), share(part, whole)))
+}
+
+fn hot_slot(facts: &ClusterFacts<'_>, shard: ShardId) -> Option<Cause> {
+    let name = &facts.gathered.catalog.as_ref()?.shard(shard)?.name;
+    let share = facts.status.slot_balance.as_ref()?.report.shards.iter().find(|share| share.shard == *name)?;
+    share.oversized.as_ref().filter(|slot| slot.measure == Measure::Load).map(|slot| Cause::HotSlot(slot.text()))
 }
 
 /// Like `shard a is`.
@@ -75,6 +84,11 @@ fn limited(node: &NodeName, subject: &str, cause: Cause) -> Trouble {
         Cause::HotKey(key, share) => (
             format!("one CPU on {node}: key {key} gets {share} of its requests"),
             "more shards do not help: split that key, cache it in clients, or read it at read level `any`".to_owned(),
+        ),
+        Cause::HotSlot(slot) => (
+            format!("one CPU on {node}: {slot}"),
+            "more shards do not help: split that key or hash tag, or list the database in `spread` under [databases]"
+                .to_owned(),
         ),
         Cause::Shard { lacks_threads } => {
             let threads = format!("; also raise `--threads` of {node}, or put the new shards on other nodes");

@@ -13,21 +13,21 @@ use crate::net::Moment;
 use crate::node::shell::runtime::{Node, SharedNode};
 use crate::node::shell::telemetry::metrics::{AutopilotStats, NodeMetrics};
 use crate::protocol::internal::control::ControlRequest;
-use crate::topology::{Catalog, Term};
+use crate::topology::{Catalog, CatalogCommand, Term};
 
 /// How often it checks whether a round is due.
 const LOOK: Duration = Duration::from_millis(250);
 const ROUND_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval while replicas are moving. The end of a move also starts a round at once.
 const ROUND_INTERVAL_BUSY: Duration = Duration::from_secs(1);
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs forever. The planner's clock runs `speed` times as fast as real time.
 pub async fn run(shared: SharedNode, metrics: Arc<NodeMetrics>, speed: u32) {
     loop {
         let idle_sleep = shared.borrow().idle_sleep();
         idle_sleep.pause(LOOK).await;
-        let term = leads(&shared.borrow()).map(|(term, _)| term);
+        let term = leads(&shared.borrow(), has_placement).map(|(term, _)| term);
         if let Some(term) = term {
             plan_during(&shared, &metrics, term, speed).await;
             metrics.autopilot.store(None);
@@ -35,17 +35,21 @@ pub async fn run(shared: SharedNode, metrics: Arc<NodeMetrics>, speed: u32) {
     }
 }
 
-/// The term and the catalog, if this node leads a catalog with `[placement]`.
-fn leads(node: &Node) -> Option<(Term, Arc<Catalog>)> {
+const fn has_placement(catalog: &Catalog) -> bool {
+    catalog.autopilot.placement.is_some()
+}
+
+/// The term and the catalog, if this node leads a catalog that needs a planner.
+pub(super) fn leads(node: &Node, needs_planner: fn(&Catalog) -> bool) -> Option<(Term, Arc<Catalog>)> {
     let group =
         node.supervisor().catalog_replica().map(|replica| replica.group()).filter(|group| group.leads_surely())?;
-    let catalog = node.supervisor().catalog().filter(|catalog| catalog.autopilot.placement.is_some())?;
+    let catalog = node.supervisor().catalog().filter(|catalog| needs_planner(catalog))?;
     Some((group.term(), Arc::clone(catalog)))
 }
 
 async fn plan_during(shared: &SharedNode, metrics: &NodeMetrics, term: Term, speed: u32) {
     let (clock, idle_sleep) = (shared.borrow().clock().clone(), shared.borrow().idle_sleep());
-    let current = || leads(&shared.borrow()).filter(|(now, _)| *now == term).map(|(_, catalog)| catalog);
+    let current = || leads(&shared.borrow(), has_placement).filter(|(now, _)| *now == term).map(|(_, catalog)| catalog);
     let (began, mut history) = (clock.now(), History::default());
     let (mut due, mut planned): (Moment, Option<Arc<Catalog>>) = (began, None);
     while let Some(catalog) = current() {
@@ -75,12 +79,17 @@ async fn plan_during(shared: &SharedNode, metrics: &NodeMetrics, term: Term, spe
         metrics.autopilot.store(Some(Arc::new(stats)));
         (history, planned) = (kept, Some(catalog));
         if !commands.is_empty() && current().is_some() {
-            let name = shared.borrow().name().clone();
-            let own = Vec::from_iter(targets.into_iter().filter(|target| target.node == name));
-            if let Err(error) = operator.ask_leader(&own, &ControlRequest::Report { commands }).await {
-                tracing::warn!("cannot propose moves of replicas: {error}");
-            }
+            propose(shared, commands).await;
         }
         idle_sleep.pause(LOOK).await;
+    }
+}
+
+/// Proposes decisions to this node's own replica of the catalog.
+pub(super) async fn propose(shared: &SharedNode, commands: Vec<CatalogCommand>) {
+    let (operator, name) = (shared.borrow().operator(), shared.borrow().name().clone());
+    let own = Vec::from_iter(shared.borrow().target(&name));
+    if let Err(error) = operator.ask_leader(&own, &ControlRequest::Report { commands }).await {
+        tracing::warn!("cannot propose the autopilot's decisions: {error}");
     }
 }

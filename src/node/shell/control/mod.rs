@@ -11,6 +11,7 @@ mod preflight;
 mod registration;
 mod removal;
 mod reporting;
+mod slots;
 mod status;
 mod upgrade;
 
@@ -32,7 +33,7 @@ use crate::protocol::internal::control::{ControlReply, ControlRequest, ReleasedS
 use crate::protocol::internal::frame::{FrameError, Kind, RefusalReason, put_numbered, split_numbered};
 use crate::protocol::reports::verification::SlotKeys;
 use crate::topology::catalog::autopilot::Pause;
-use crate::topology::gates::{BACKUP_RECORDS_FROM, PLACEMENT_FROM, RECOVERY_FROM};
+use crate::topology::gates::{BACKUP_RECORDS_FROM, MEASURED_SLOTS_FROM, PLACEMENT_FROM, RECOVERY_FROM};
 use crate::topology::{Catalog, CatalogCommand, LogIndex, Release, ReplicaId, ShardId};
 use backup::UploadLock;
 use marks::Marks;
@@ -114,7 +115,7 @@ impl ControlPlane {
     }
 
     /// Starts the tasks that run for as long as the node does.
-    pub fn start(&self, autopilot_speed: u32) {
+    pub fn start(&self, autopilot_speed: u32, work_floor: u32) {
         let node = || Rc::clone(&self.node);
         let metrics = || Arc::clone(self.telemetry.metrics());
         spawn_local(catalog::follow(node(), self.removals.clone(), self.disk_lost));
@@ -122,6 +123,7 @@ impl ControlPlane {
         spawn_local(self.orphans.clone().offer(node()));
         spawn_local(balance::spread(node(), metrics()));
         spawn_local(autopilot::run(node(), metrics(), autopilot_speed));
+        spawn_local(slots::run(node(), metrics(), autopilot_speed, work_floor));
         spawn_local(catalog::hear(node()));
     }
 
@@ -255,6 +257,12 @@ impl ControlPlane {
                 from.reply_in(node, shard, move |it| orphans::handle_offer(it, shard, &results));
             }
             ControlRequest::SlotUsage { shard } => from.reply_in(node, shard, move |it| slot_usage(&it, shard)),
+            ControlRequest::SlotLoad => {
+                let uptime = self.telemetry.uptime(node.now());
+                from.reply_later(shared, async move |shared| {
+                    ControlReply::SlotLoad(slots::report(shared, uptime).await)
+                });
+            }
             ControlRequest::ReleaseLocks { shard, coordinator } => {
                 from.reply_later(shared, async move |shared| release_locks(shared, shard, coordinator).await);
             }
@@ -321,6 +329,7 @@ fn is_report(command: &CatalogCommand, node: &Node) -> bool {
         | CatalogCommand::RecordMembers { .. }
         | CatalogCommand::RetireShard { .. } => true,
         CatalogCommand::Place { .. } => node.supervisor().level() >= PLACEMENT_FROM,
+        CatalogCommand::Rebalance { .. } => node.supervisor().level() >= MEASURED_SLOTS_FROM,
         _ => false,
     }
 }

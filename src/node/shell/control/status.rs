@@ -75,6 +75,7 @@ pub async fn report(shared: &SharedNode, telemetry: &Telemetry) -> NodeReport {
             machine_memory_bytes: cgroup::machine_memory_bytes(),
             received_bytes: node.arrivals().received_bytes(),
             round: telemetry.metrics().autopilot.load().as_ref().map(|stats| stats.round.clone()),
+            slots: telemetry.metrics().slots.load().as_deref().cloned(),
         },
         proxies: proxies(node),
         backups: node.supervisor().backup_reports(now),

@@ -56,6 +56,8 @@ pub struct NodeOptions {
     pub disk_lost: bool,
     /// How many times as fast as real time the planner's clock runs. Only tests raise it above 1.
     pub autopilot_speed: u32,
+    /// The least work per second that counts as a shard's share. Only tests lower it.
+    pub autopilot_work_floor: u32,
     /// `shards.toml` as it was read.
     pub config: ShardsConfig,
     /// The path of `shards.toml`, which is watched for changes. `None` disables watching.
@@ -207,7 +209,7 @@ async fn run(
     }
     spawn_local(Rc::clone(&server).accept(listener));
     spawn_local(forget_leases(Rc::clone(&shared)));
-    server.control.start(options.autopilot_speed);
+    server.control.start(options.autopilot_speed, options.autopilot_work_floor);
     if let Some(path) = options.config_path {
         let (name, node) = (format!("node {}", options.name), Rc::clone(&shared));
         let catalog = move || node.borrow().supervisor().catalog().cloned();

@@ -38,10 +38,11 @@ use crate::protocol::internal::control::DatabaseReport;
 use crate::protocol::reports::autopilot::RoundReport;
 use crate::protocol::reports::backups::BackupSummary;
 use crate::protocol::reports::poison::{EntrySummary, PoisonEntry};
+use crate::protocol::reports::slots::SlotReport;
 use crate::topology::ShardId;
 use rows::{
     AUTOPILOT_GAUGES, BALANCE_GAUGES, LOAD_COUNTERS, LOAD_GAUGES, NODE_GAUGES, OfNode, OfReplica, REPLICA_COUNTERS,
-    REPLICA_GAUGES,
+    REPLICA_GAUGES, SLOT_GAUGES,
 };
 
 type Labels = Vec<(&'static str, String)>;
@@ -75,6 +76,8 @@ pub struct NodeMetrics {
     pub balance: ArcSwapOption<BalanceStats>,
     /// Present if this node runs the planner of automatic placement.
     pub autopilot: ArcSwapOption<AutopilotStats>,
+    /// Present if this node measures the slots.
+    pub slots: ArcSwapOption<SlotReport>,
     /// How many lines of the process's log were lost.
     pub lost_lines: LostLines,
     keyring: Keyring,
@@ -256,6 +259,10 @@ impl MetricsSource for NodeMetrics {
         let autopilot = self.autopilot.load();
         for (name, help, value) in AUTOPILOT_GAUGES {
             registry.register(*name, *help, ConstGauge::new(signed(autopilot.as_deref().map_or(0, value))));
+        }
+        let slots = self.slots.load();
+        for (name, help, value) in SLOT_GAUGES {
+            registry.register(*name, *help, ConstGauge::new(signed(slots.as_deref().map_or(0, value))));
         }
         let mut gauges = Vec::new();
         let mut counters = Vec::new();

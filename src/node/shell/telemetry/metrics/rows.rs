@@ -12,6 +12,7 @@ use crate::node::tier::TierStats;
 use crate::protocol::internal::control::LockReport;
 use crate::protocol::internal::frame::{ReplicaStatus, Role};
 use crate::protocol::reports::backups::{BackupState, BackupSummary};
+use crate::protocol::reports::slots::SlotReport;
 use crate::protocol::reports::verification::Verdict;
 use crate::topology::{Catalog, Level, LogIndex, LogTime, ReplicaId, ReplicaRecord, ShardRecord};
 
@@ -28,6 +29,9 @@ pub type LoadRow = (&'static str, &'static str, fn(&ReplicaLoad) -> u64);
 
 /// A metric of the autopilot.
 pub type AutopilotRow = (&'static str, &'static str, fn(&AutopilotStats) -> u64);
+
+/// A metric of the balance by size and load.
+pub type SlotRow = (&'static str, &'static str, fn(&SlotReport) -> u64);
 
 /// A leader balancing metric. The argument is `None` if another node is the balancer.
 pub type BalanceRow = (&'static str, &'static str, fn(Option<&BalanceStats>) -> u64);
@@ -166,6 +170,18 @@ pub const AUTOPILOT_GAUGES: &[AutopilotRow] = &[
     ("autopilot_repairs_blocked", "Shards whose repair or other required move needs an operator, or a node that returns",
         |of| of.round.blocked().map(|it| it.shards.len() as u64).sum()),
     ("autopilot_paused_seconds", "Age of the oldest pause", |of| of.paused_ms / 1000),
+];
+
+/// All are zero on the other nodes.
+#[rustfmt::skip]
+pub const SLOT_GAUGES: &[SlotRow] = &[
+    ("shards_uneven", "Shards with over 120% of their share of the data or the load", |of| of.uneven().count() as u64),
+    ("shards_with_oversized_slot", "Uneven shards in which one slot has over half of the data or the load",
+        |of| of.uneven().filter(|it| it.oversized.is_some()).count() as u64),
+    ("shard_size_percent_max", "The data of the largest shard, in percent of its share",
+        |of| of.shards.iter().map(|it| it.size_percent).max().unwrap_or(0)),
+    ("shard_load_percent_max", "The load of the busiest shard, in percent of its share",
+        |of| of.shards.iter().map(|it| it.load_percent).max().unwrap_or(0)),
 ];
 
 #[rustfmt::skip]
@@ -354,7 +370,8 @@ mod tests {
     #[test]
     fn each_metric_is_in_the_documentation() {
         let of_node = NODE_GAUGES.iter().map(|row| row.0).chain(BALANCE_GAUGES.iter().map(|row| row.0));
-        let of_node = of_node.chain(AUTOPILOT_GAUGES.iter().map(|row| row.0));
+        let of_node =
+            of_node.chain(AUTOPILOT_GAUGES.iter().map(|row| row.0)).chain(SLOT_GAUGES.iter().map(|row| row.0));
         let gauges = of_node.chain(REPLICA_GAUGES.iter().map(|row| row.0)).chain(LOAD_GAUGES.iter().map(|row| row.0));
         let counters = REPLICA_COUNTERS.iter().map(|row| row.0).chain(LOAD_COUNTERS.iter().map(|row| row.0));
         let all = gauges.map(str::to_owned).chain(counters.map(|name| format!("{name}_total")));

@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::link::{BackupLink, RETRY, ReadCluster, UNEXPECTED};
 use crate::admin_client::operator::Target;
+use crate::backup::link::{BackupLink, RETRY, ReadCluster, UNEXPECTED};
 use crate::net::Moment;
 use crate::protocol::internal::backup::{ANSWERED_BYTES, BackupAnswer, BackupRequest, EntryId};
 use crate::topology::ShardId;

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures and draws the plots of docs/performance.md: `benches/cluster/plots.py [DIRECTORY]` (docs/plots).
+"""Measures and draws the plots of docs/performance.md: `benches/cluster/scenarios/plots.py [DIRECTORY]` (docs/plots).
 
 Three single-threaded nodes, a proxy and the clients share the machine. PONTOON names the program
 (target/release/pontoon). It needs redis-benchmark, redis-cli and matplotlib (Debian: python3-matplotlib).

@@ -25,10 +25,10 @@ class LocalCluster:
 
     def __init__(self, stack: ExitStack, node_count: int, tables: str, node_flags: list[str]) -> None:
         self._stack = stack
-        self._directory = stack.enter_context(tempfile.TemporaryDirectory())
+        self.directory = stack.enter_context(tempfile.TemporaryDirectory())
         self.port = free_port()
         names = [f"n{number}" for number in range(1, node_count + 1)]
-        with open(f"{self._directory}/shards.toml", "w", encoding="utf-8") as file:
+        with open(f"{self.directory}/shards.toml", "w", encoding="utf-8") as file:
             file.write(f"version = 1\n{tables}")
             file.writelines(f'[[node]]\nname = "{name}"\naddr = "127.0.0.1:{free_port()}"\n' for name in names)
         self.nodes = {name: self.start(PROGRAM, "node", "--name", name, "--data", name, *node_flags) for name in names}
@@ -37,13 +37,13 @@ class LocalCluster:
         self.wait_until(lambda: "OK" in self.run("redis-cli", "-p", str(self.port), "set", "ready", "1"))
 
     def start(self, *command: str) -> subprocess.Popen[bytes]:
-        process = subprocess.Popen(command, cwd=self._directory, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        process = subprocess.Popen(command, cwd=self.directory, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         self._stack.enter_context(process)
         self._stack.callback(process.kill)
         return process
 
     def run(self, *command: str) -> str:
-        return subprocess.run(command, cwd=self._directory, capture_output=True, text=True, check=False).stdout
+        return subprocess.run(command, cwd=self.directory, capture_output=True, text=True, check=False).stdout
 
     def ask(self, *command: str) -> Any:
         """Runs a `pontoon` command, and returns its JSON."""

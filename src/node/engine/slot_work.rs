@@ -1,0 +1,32 @@
+//! Counts each request against the slot of its first key. The keyspace adds the steps of costly commands and of scripts.
+
+use crate::keyspace::SlotWork;
+use crate::protocol::internal::frame::RequestHead;
+use crate::protocol::internal::request_body::RequestBody;
+use crate::protocol::internal::request_kind::RequestKind;
+use crate::protocol::resp::request::Span;
+
+const READ_WORK: u64 = 1;
+/// All replicas log and apply a write.
+const WRITE_WORK: u64 = 4;
+
+#[inline]
+pub(super) fn count(work: &SlotWork, head: &RequestHead, body: &[u8], spans: &mut Vec<Span>) {
+    let amount = if head.kind.is_write() { WRITE_WORK } else { READ_WORK };
+    if head.slot.is_some_and(|slot| work.add(slot, amount)) {
+        sample(work, head, body, spans);
+    }
+}
+
+#[cold]
+fn sample(work: &SlotWork, head: &RequestHead, body: &[u8], spans: &mut Vec<Span>) {
+    let body = match &head.kind {
+        RequestKind::Read(_) | RequestKind::Listen => RequestBody::Command(body),
+        RequestKind::Write(kind) => kind.body(body),
+        RequestKind::CrossShard(kind) => kind.body(body),
+    };
+    body.any_selected(head.selection, spans, |args, selection| {
+        work.sample(selection.database, args);
+        true
+    });
+}
