@@ -6,7 +6,11 @@
 Each batch is one transaction, which also saves the feed's position. A value is stored as the feed's JSON, and is NULL for a stream or a
 value above 256 KiB.
 """
-import base64, json, sqlite3, subprocess, sys
+import base64
+import json
+import sqlite3
+import subprocess
+import sys
 
 SCHEMA = """
 PRAGMA journal_mode = WAL;
