@@ -502,6 +502,9 @@ impl Engine {
         replica.follow_quarantine(&mut self.actions, now);
         if !replica.log().quarantine().is_active() {
             replica.group_mut().compact(self.options.window_bytes_max);
+        } else if let Some(state) = replica.log_mut().take_unwritten_hard_state() {
+            // After a restart, there may be no leader to tell it that its poison entry is committed.
+            self.log.records_of(shard).state(shard.0, &state.encode());
         }
         self.start_spool_jobs(&mut replica);
         self.start_forks(&mut replica);

@@ -475,6 +475,13 @@ impl AppliedLog {
         self.needs_reset
     }
 
+    /// The hard state that was waiting for the next entries, if any. The caller must write it.
+    pub(in crate::node) fn take_unwritten_hard_state(&mut self) -> Option<HardState> {
+        let state = self.unwritten.take()?;
+        self.written = Some(state);
+        Some(state)
+    }
+
     /// The hard state to write now, if any. A higher commit index alone is not worth a sync, so it is written with the next entries.
     pub(in crate::node) fn hard_state_to_write(
         &mut self,

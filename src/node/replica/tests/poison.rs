@@ -69,6 +69,13 @@ fn x1_a_panic_stops_each_replica_at_its_part_in_place_and_on_a_fork() {
 }
 
 #[test]
+fn a_stopped_replica_stores_its_commit_index_so_that_it_reaches_the_entry_without_a_leader() {
+    for engine in &mut stopped(SLOW_STEPS).engines {
+        assert_eq!(engine.replica_mut(SHARD).unwrap().log_mut().take_unwritten_hard_state(), None);
+    }
+}
+
+#[test]
 fn x1_a_leader_that_panics_alone_is_repaired_by_its_successor() {
     let mut trio = with_threshold(SLOW_STEPS);
     failpoint::fail_next_entry(true);
