@@ -29,6 +29,8 @@ pub struct Limits {
     pub spool_bytes: u64,
     /// The probability, in thousandths, that a spool read finds damaged files.
     pub spool_damage_per_mille: u64,
+    /// The size of the log pieces on the nodes that do not use the usual one.
+    pub short_piece_bytes: usize,
     /// How much longer than usual a snapshot takes to arrive.
     pub transfer_us: u64,
     /// Whether tasks and forks may have to wait for a thread.
@@ -59,7 +61,7 @@ impl Concurrency {
         let is_usual = slow_steps == usual_steps;
         Self {
             data_engines,
-            log_piece_bytes: if is_usual { EngineOptions::default().log_piece_bytes } else { SHORT_PIECE_BYTES },
+            log_piece_bytes: if is_usual { EngineOptions::default().log_piece_bytes } else { limits.short_piece_bytes },
             threads: if data_engines == 1 { 1 } else { [2, 8][random.below(2)] },
             snapshots_at_once: random.within(1, 2) as usize,
             slow_steps: number_from("PONTOON_SLOW_STEPS").unwrap_or(slow_steps),
@@ -114,6 +116,7 @@ impl Setting {
                 window_bytes: random.within(300, 20_000) as usize,
                 spool_bytes: [0, 4_000, 20_000, 200_000][random.below(4)],
                 spool_damage_per_mille: [0, 0, 30][random.below(3)],
+                short_piece_bytes: SHORT_PIECE_BYTES,
                 transfer_us: [0, 0, 400_000][random.below(3)],
                 delays_tasks: true,
                 slack_bytes: SLACK_BYTES,
@@ -148,6 +151,7 @@ impl Setting {
                 window_bytes: 4_000,
                 spool_bytes: 8_000,
                 spool_damage_per_mille: 0,
+                short_piece_bytes: SHORT_PIECE_BYTES,
                 transfer_us: 0,
                 delays_tasks: true,
                 slack_bytes: SLACK_BYTES,

@@ -176,6 +176,8 @@ impl Story {
             snapshot_entries: 2_000,
             window_bytes: 16_000,
             spool_bytes: 600_000,
+            // The bulk writer would be slow if each of its entries took many syncs.
+            short_piece_bytes: 16_000,
             transfer_us,
             ..setting.limits
         };
@@ -287,7 +289,7 @@ fn a_follower_that_was_away_gets_its_entries_from_the_next_leader() {
 #[test]
 fn a_catch_up_ends_although_the_writers_would_fill_the_spool_during_the_transfer() {
     for seed in 0..2 {
-        let mut story = Story::new(seed, 3_000_000);
+        let mut story = Story { value_bytes: 4_000, ..Story::new(seed, 3_000_000) };
         let (away, id) = story.stop_follower();
         let began_us = story.world.now_us;
         story.until("the spool overflows", 10, |it| {
