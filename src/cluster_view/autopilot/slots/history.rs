@@ -268,8 +268,5 @@ fn sizes(catalog: &Catalog, reports: &BTreeMap<NodeName, SlotLoadReport>) -> Opt
 }
 
 pub(super) fn slots_move(catalog: &Catalog) -> bool {
-    let targets = catalog.targets_by_slot();
-    catalog.slots.iter().any(|range| {
-        targets[usize::from(range.first)..=usize::from(range.last)].iter().any(|target| *target != range.owner)
-    })
+    catalog.data_shards().iter().any(|shard| !catalog.moves_wanted(shard.id).is_empty())
 }

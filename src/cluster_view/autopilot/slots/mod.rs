@@ -84,21 +84,25 @@ impl SlotRound {
 impl Inputs<'_> {
     /// A new shard takes slots from all others, so growth by size comes before any moves.
     fn decide(&self, bulks: &[(ShardId, f64)]) -> Outcome {
-        let steps: [&dyn Fn() -> Outcome; 4] =
-            [&|| self.grow_by_size(), &|| self.move_slots(), &|| self.grow_by_load(), &|| Ok(self.weigh(bulks))];
-        let mut obstacle = None;
-        for step in steps {
-            match step() {
-                Ok(None) => {}
-                // Moves may soon be enough, and a new shard would stay.
-                Err(moves::SLOTS_REST) => {
-                    return self.weigh(bulks).map(Some).ok_or(obstacle.unwrap_or(moves::SLOTS_REST));
-                }
-                Err(reason) => obstacle = obstacle.or(Some(reason)),
-                found => return found,
-            }
+        let by_size = self.grow_by_size();
+        if let Ok(Some(_)) = by_size {
+            return by_size;
         }
-        obstacle.map_or(Ok(None), Err)
+        let by_moves = self.move_slots();
+        let by_load = match by_moves {
+            Ok(Some(_)) => return by_moves,
+            // Moves may soon be enough, and a new shard would stay.
+            Err(moves::SLOTS_REST) => Ok(None),
+            _ => self.grow_by_load(),
+        };
+        if let Ok(Some(_)) = by_load {
+            return by_load;
+        }
+        match self.weigh(bulks) {
+            Some(proposal) => Ok(Some(proposal)),
+            // The first obstacle, if any.
+            None => by_size.and(by_moves).and(by_load),
+        }
     }
 
     fn decision(&self, motive: Motive, shard: &ShardName, change: String, bytes: u64, reason: String) -> Decision {
