@@ -1,7 +1,7 @@
 //! What many shards cost: the same load on 1, 64 and 512 shards of three nodes, in this build and in an earlier release.
 //!
 //! `RELEASE=0.4.0 cargo bench --bench cluster -- shards` fails if a ratio of this build misses its floor. The nodes have their default
-//! threads, and no process is pinned. In each of `ROUNDS` (3), every cluster is started anew and runs alone.
+//! threads, and no process is pinned. In each of `ROUNDS` (3), every cluster is new and runs alone.
 
 use std::process::ExitCode;
 use std::time::Duration;

@@ -74,7 +74,7 @@ pub enum Break {
     Gap,
     #[error("the next segment is older than the backup's --keep")]
     Expired,
-    #[error("the backup was started anew, or `spread` under [databases] has changed")]
+    #[error("a new backup has replaced this one, or `spread` under [databases] has changed")]
     Replaced,
     #[error(transparent)]
     Damaged(BackupError),

@@ -67,7 +67,7 @@ impl CatchUp {
 
     fn is_met_by(&mut self, cut: &FollowedCut) -> bool {
         if cut.manifest.backup != self.backup {
-            // A backup that was started anew has other numbers.
+            // A new backup has its own segment numbers.
             *self = Self::new(&cut.manifest);
         }
         if cut.mark.position.segment > self.segment {
