@@ -203,7 +203,22 @@ impl Keyspace {
     }
 
     /// The first slot of a request that this shard cannot serve, if any.
+    #[inline]
     pub(super) fn foreign_slot(
+        &self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        selection: Selection,
+        seen: u64,
+    ) -> Option<Slot> {
+        match spec.single_slot(args, selection.database) {
+            Some(slot) => (!self.admits(slot, seen)).then_some(slot),
+            None => self.foreign_slot_of_several(spec, args, selection, seen),
+        }
+    }
+
+    #[inline(never)]
+    fn foreign_slot_of_several(
         &self,
         spec: &CommandSpec,
         args: Args<'_>,

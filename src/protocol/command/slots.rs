@@ -30,12 +30,26 @@ impl CommandSpec {
     /// The slots of a request. Empty for a command [over all slots](Self::is_about_all_slots).
     #[inline]
     pub fn slots<'a>(&self, args: Args<'a>, selection: Selection) -> KeySlots<'a> {
-        let is_plain = !selection.database.is_whole()
-            && !matches!(self.id, CommandId::Copy | CommandId::Move | CommandId::SwapDb)
-            && !matches!(self.route, Route::Script | Route::Connection);
+        let is_plain = self.is_placed_by_keys(selection.database);
         let (keys, [home, later_home]) =
             if is_plain { (self.keys, [None; 2]) } else { self.keys_and_homes(args, selection) };
         KeySlots { positions: KeyPositions::new(keys, args), home, later_home }
+    }
+
+    /// A shortcut for [`Self::slots`]: the slot of a command that always has exactly one key.
+    #[inline(always)]
+    pub fn single_slot(&self, args: Args<'_>, database: Database) -> Option<Slot> {
+        let [KeySpec { place: KeyPlace::Run { first, last: 0, .. }, .. }] = *self.keys else { return None };
+        let has_key = usize::from(first) < args.len() && self.is_placed_by_keys(database);
+        has_key.then(|| Slot::of_key(args.get(first.into())))
+    }
+
+    /// Whether its slots are those of its keys' hash tags.
+    #[inline(always)]
+    const fn is_placed_by_keys(&self, database: Database) -> bool {
+        !database.is_whole()
+            && !matches!(self.id, CommandId::Copy | CommandId::Move | CommandId::SwapDb)
+            && !matches!(self.route, Route::Script | Route::Connection)
     }
 
     /// Whether it is about all keys of a database that lies in one slot, so that one shard answers it.
