@@ -474,7 +474,7 @@ impl<'a> ScriptHost<'a> {
                 let caller = Caller { is_script: true, ..apply.scope.caller };
                 let scope = Scope { selection: at.selection, caller, reply_end, reply_spare: 0, ..apply.scope };
                 keep_changed_bytes(&mut apply.entry.journal, &apply.state.store, at.selection.database, spec, args);
-                let applied = apply.with(scope).apply_command(spec, args, self.seeds.next(), at.resp3, out);
+                let applied = apply.with(scope).apply_measured_first(spec, args, self.seeds.next(), at.resp3, out);
                 apply.entry.journal.end_command();
                 if let Applied::NotOwner(slot) = applied { Some(slot) } else { None }
             }

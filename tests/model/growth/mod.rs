@@ -72,7 +72,7 @@ fn is_valid(shard: &Shard, case: &Case) -> bool {
         return false;
     }
     let outcome = shard.copy().run(&command);
-    let limits = [errors::KEY_REPEATED, errors::REPLY_TOO_LONG, "ERR the result of SORT"];
+    let limits = [errors::KEY_REPEATED, errors::REPLY_TOO_LONG, "ERR the result of SORT", "ERR the JSON"];
     !outcome.is_error() || limits.iter().any(|limit| outcome.reply.contains(limit))
 }
 
@@ -257,6 +257,16 @@ fn commands_that_once_copied_or_walked_too_much_across_shards_stay_cheap() {
         let case = Case { spec: cases::specs().find(|spec| spec.name == name).unwrap(), form, key };
         check_loops(&shard, &case).unwrap_or_else(|fault| panic!("{case}: {fault}"));
     }
+}
+
+#[test]
+fn a_script_does_not_build_a_reply_that_would_stop_it() {
+    let mut shard = cases::filled();
+    let case = Case { spec: cases::specs().find(|spec| spec.name == "mget").unwrap(), form: "K*", key: "b" };
+    check_loops(&shard, &case).unwrap();
+    let script = vec![b"EVAL".to_vec(), b"return #redis.call('MGET', unpack(KEYS))[170]".to_vec()];
+    let long = shard.exec(&[[script, words(&format!("170{}", " {a}b".repeat(170)))].concat()]);
+    assert!(long.reply.contains(&VALUE_BYTES.to_string()), "{long:?}");
 }
 
 #[test]

@@ -21,6 +21,8 @@ use crate::topology::gates::REQUEST_BOUNDS_FROM;
 
 /// A reply is first only measured beyond this size, so that one that would be too long is never built. Any single value fits.
 pub(in crate::keyspace) const UNMEASURED_REPLY_BYTES_MAX: usize = 80 << 20;
+/// The same for the reply to a script's read. A script is charged for both runs of a read with a longer one.
+const UNMEASURED_CALL_BYTES_MAX: usize = 32 << 20;
 /// So many values of the largest size fit into a transaction's reply.
 const UNBOUNDED_COMMANDS_MAX: usize = 7;
 /// A command with so few arguments cannot repeat one often enough to matter.
@@ -171,6 +173,30 @@ impl Apply<'_> {
         }
         self.entry.omitted_bytes = 0;
         self.with_undo(request, out, |apply, out| run(apply, out))
+    }
+
+    /// Applies a script's command. A read with a long reply runs twice, so that one that would be too long is never built.
+    pub(in crate::keyspace) fn apply_measured_first(
+        &mut self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        seed: u64,
+        resp3: bool,
+        out: &mut Vec<u8>,
+    ) -> Applied {
+        let start = out.len();
+        let reply_spare = self.scope.reply_end.saturating_sub(start + UNMEASURED_CALL_BYTES_MAX);
+        if reply_spare > 0 && !spec.is_write() && self.level() >= REQUEST_BOUNDS_FROM {
+            let omitted_before = self.entry.omitted_bytes;
+            let measuring = Scope { reply_end: self.scope.reply_end - reply_spare, reply_spare, ..self.scope };
+            let applied = self.with(measuring).apply_command(spec, args, seed, resp3, out);
+            if !(1..=reply_spare).contains(&(self.entry.omitted_bytes - omitted_before)) {
+                return applied;
+            }
+            self.entry.omitted_bytes = omitted_before;
+            out.truncate(start);
+        }
+        self.apply_command(spec, args, seed, resp3, out)
     }
 
     /// Stops the request if its reply would be too long.
