@@ -145,6 +145,25 @@ fn a_gap_is_one_batch_and_a_position_that_is_gone_names_the_cure() {
 }
 
 #[test]
+fn a_follower_ignores_a_manifest_that_is_older_than_the_one_it_has() {
+    let mut world = World::with_accounts([0; 3]);
+    world.copy(|_| ()).unwrap();
+    let older = objects::MANIFESTS.map(|name| world.archive.store().get(name).unwrap().unwrap());
+    world.write(B, "INCR y");
+    world.segment().unwrap();
+    with_workspace(|workspace| {
+        let mut skips = Skips::default();
+        let mut follower = Follower::new(&world.archive, workspace, &mut skips).unwrap();
+        for (name, bytes) in objects::MANIFESTS.into_iter().zip(older) {
+            world.archive.store().put(name, bytes.to_vec()).unwrap();
+        }
+        assert!(Manifest::read(&world.archive).unwrap().next_segment < world.manifest.next_segment);
+        follower.refresh();
+        assert_eq!(follower.manifest().next_segment, world.manifest.next_segment);
+    });
+}
+
+#[test]
 fn a_damaged_segment_ends_a_feed_and_a_standby_keeps_its_cut_until_the_next_full_copy() {
     let mut world = World::with_accounts([0; 3]);
     world.copy(|_| ()).unwrap();

@@ -92,6 +92,10 @@ fn bad_flags_and_positions_name_the_cure() {
         "choose another address with --listen",
     );
     refused(
+        &run(&format!("feed backup --admin-listen {}", cluster.proxies[0].address)),
+        "choose another address with --admin-listen",
+    );
+    refused(
         &run("feed backup --after 0000000000000001-0000000000-00000001-0001"),
         "another backup: start over with `--from now`",
     );
