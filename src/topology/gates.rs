@@ -167,6 +167,8 @@ gates! {
         LOG_PIECES_FROM,
         /// Slots are measured, and balanced by size and load.
         MEASURED_SLOTS_FROM,
+        /// JSON documents and Bloom filters.
+        MODULE_TYPES_FROM,
     }
 }
 

@@ -9,6 +9,7 @@ mod backup;
 mod clients;
 mod disk;
 mod failures;
+mod modules;
 mod operations;
 mod proxies;
 mod reshard;

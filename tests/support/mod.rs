@@ -13,6 +13,7 @@ mod cluster;
 mod config;
 pub mod dashboard;
 pub mod fake_cluster;
+pub mod line;
 mod load;
 mod machine;
 pub mod memcached;

@@ -71,8 +71,8 @@ impl MarkCut {
         if let Some((_, name)) = skipped.first().filter(|_| !may_skip || leaders.is_empty()) {
             return Err(format!("shard {name} {NO_LEADER}"));
         }
-        let Exporter { dialect, functions_only, .. } = *exporter;
-        let plan = ExportPlan { dialect, spread: catalog.spread, functions_only };
+        let Exporter { dialect, modules, functions_only, .. } = *exporter;
+        let plan = ExportPlan { dialect, modules, spread: catalog.spread, functions_only };
         let (id, proof) = (MarkId(exporter.entropy.next()), MarkId(exporter.entropy.next()));
         let mut cut = Self { operator: exporter.operator.clone(), plan, shards: Vec::new(), skipped, id, nodes };
         cut.step(&mut leaders, CutStep::Connect).await?;

@@ -18,7 +18,9 @@ use self::cut::{CutShard, MarkCut};
 use super::operator::{Operator, OperatorError, Target};
 use crate::keyspace::rdb::RdbFrame;
 use crate::net::{Clock, Entropy, Moment};
-use crate::protocol::internal::export::{ExportAnswer, ExportCounts, ExportDialect, ExportPlan, ExportRequest};
+use crate::protocol::internal::export::{
+    ExportAnswer, ExportCounts, ExportDialect, ExportPlan, ExportRequest, LoadedModules,
+};
 use crate::protocol::prose::os_reason;
 use crate::topology::{ShardName, Slot};
 
@@ -77,6 +79,7 @@ pub struct Exporter {
     pub targets: Vec<Target>,
     /// The kind of server that will load the file.
     pub dialect: ExportDialect,
+    pub modules: LoadedModules,
     /// Whether to export only the function libraries.
     pub functions_only: bool,
     /// Whether to leave out the shards that have no leader.

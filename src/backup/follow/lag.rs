@@ -22,15 +22,27 @@ pub struct FollowerMetrics {
     pub(super) replicas: Gauge,
     pub(super) full_syncs: Counter,
     pub(super) sent_bytes: Counter,
+    pub(super) module_keys_left_out: Gauge,
 }
 
 impl FollowerMetrics {
     pub fn new(clock: Clock, is_mirror: bool) -> Self {
-        let (lag_seconds, batches, reopens, replicas, full_syncs, sent_bytes) = Default::default();
+        let (lag_seconds, batches, reopens, replicas, full_syncs, sent_bytes, module_keys_left_out) =
+            Default::default();
         let resolved_ms = AtomicU64::new(clock.wall().get());
         let registry = Registry::with_prefix("pontoon_follower");
-        let mut it =
-            Self { clock, resolved_ms, registry, lag_seconds, batches, reopens, replicas, full_syncs, sent_bytes };
+        let mut it = Self {
+            clock,
+            resolved_ms,
+            registry,
+            lag_seconds,
+            batches,
+            reopens,
+            replicas,
+            full_syncs,
+            sent_bytes,
+            module_keys_left_out,
+        };
         let registry = &mut it.registry;
         registry.register(
             "lag_seconds",
@@ -43,6 +55,11 @@ impl FollowerMetrics {
             registry.register("replicas", "Whether a replica is connected", it.replicas.clone());
             registry.register("full_syncs", "Full syncs that were started", it.full_syncs.clone());
             registry.register("sent_bytes", "Bytes of commands that were sent to the replica", it.sent_bytes.clone());
+            registry.register(
+                "module_keys_left_out",
+                "JSON documents and Bloom filters that the replica does not get",
+                it.module_keys_left_out.clone(),
+            );
         }
         it
     }

@@ -15,7 +15,7 @@ use crate::admin_client::export::{ExportError, Exporter, FrozenCluster, MissingD
 use crate::cli::flags::output::OutputFlag;
 use crate::cli::{print, print_json};
 use crate::net::{Clock, Entropy};
-use crate::protocol::internal::export::{ExportCounts, ExportDialect};
+use crate::protocol::internal::export::{ExportCounts, ExportDialect, LoadedModules};
 use crate::protocol::prose::{joined, size};
 use crate::status::cluster_files::ClusterFiles;
 use crate::status::gather::catalog_of;
@@ -29,6 +29,8 @@ pub struct ExportArgs {
     /// Servers that must be able to load the file
     #[arg(long = "for", value_enum, default_value_t = Loaders::Any)]
     loaders: Loaders,
+    #[command(flatten)]
+    modules: ModulesFlag,
     /// Leave out the shards that have no leader, and list what is missing
     #[arg(long)]
     skip_lost: bool,
@@ -63,6 +65,30 @@ impl Loaders {
     }
 }
 
+#[derive(Clone, Debug, Args)]
+pub struct ModulesFlag {
+    /// Modules that those servers have, separated by commas. Keys of the other module types are left out
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "MODULES")]
+    with_modules: Vec<Module>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Module {
+    /// JSON documents: Redis 8, Redis Stack, or Valkey with its JSON module
+    Json,
+    /// Bloom filters: Redis 8 or Redis Stack
+    Bloom,
+}
+
+impl ModulesFlag {
+    pub fn loaded(&self) -> LoadedModules {
+        LoadedModules {
+            json: self.with_modules.contains(&Module::Json),
+            bloom: self.with_modules.contains(&Module::Bloom),
+        }
+    }
+}
+
 /// What `--json` prints.
 #[derive(Debug, Serialize)]
 struct Exported {
@@ -92,8 +118,16 @@ pub async fn run(args: &ExportArgs) -> anyhow::Result<()> {
         Loaders::Valkey9 => "Valkey 9 and later",
     };
     let (targets, clock, entropy) = (gathered.targets(), Clock::system(), Entropy::system());
-    let exporter =
-        Exporter { operator, targets, dialect, functions_only: false, skips_lost: args.skip_lost, clock, entropy };
+    let exporter = Exporter {
+        operator,
+        targets,
+        dialect,
+        modules: args.modules.loaded(),
+        functions_only: false,
+        skips_lost: args.skip_lost,
+        clock,
+        entropy,
+    };
     let mut frozen = match exporter.freeze(Duration::from_millis(args.timeout_ms)).await {
         Err(error) if error.lacks_leader() && args.skip_lost => bail!("{error}; `pontoon recover DIR` needs no leader"),
         Err(error) if error.lacks_leader() => bail!("{error}; --skip-lost exports the other shards"),
@@ -128,13 +162,25 @@ async fn write(frozen: &mut FrozenCluster, whole: Option<WholeFile>) -> Result<(
 
 impl Exported {
     fn text(&self) -> String {
-        let ExportCounts { keys, libraries, without_field_expiries, without_flags, queues_left_out } = self.counts;
+        let ExportCounts {
+            keys,
+            libraries,
+            without_field_expiries,
+            without_flags,
+            queues_left_out,
+            module_keys_left_out,
+        } = self.counts;
         let mut lines = vec![format!("keys: {keys}, in {}; for {}", size(self.bytes), self.loaded_by)];
         let others = [
             (libraries, "libraries of functions", ""),
             (without_field_expiries, "hashes whose fields lost their expiry", "; --for redis-7.4 or valkey-9 keeps it"),
             (without_flags, "strings that lost memcached's flags", "; RDB cannot store them"),
             (queues_left_out, "queues and groups that were left out", "; RDB cannot store them, but a backup can"),
+            (
+                module_keys_left_out,
+                "JSON documents and Bloom filters that were left out",
+                "; --with-modules json,bloom keeps them",
+            ),
         ];
         let others = others.into_iter().filter(|(count, ..)| *count > 0);
         lines.extend(others.map(|(count, what, advice)| format!("{what}: {count}{advice}")));

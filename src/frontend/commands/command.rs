@@ -54,7 +54,10 @@ impl Call<'_, '_> {
         let matcher = glob::Matcher::new(args.get(args.len() - 1)).ignoring_case();
         let wanted: Box<dyn Fn(&CommandSpec) -> bool + '_> = match args.len() {
             2 => Box::new(|_| true),
-            5 if args.is(2, "filterby") && args.is(3, "module") => Box::new(|_| false),
+            5 if args.is(2, "filterby") && args.is(3, "module") => {
+                let module = self.modules().iter().find(|(name, _)| name.as_bytes() == args.get(4));
+                Box::new(move |spec| module.is_some_and(|(_, group)| spec.group == *group))
+            }
             5 if args.is(2, "filterby") && args.is(3, "aclcat") => {
                 let category = Category::named(args.get(4));
                 Box::new(move |spec| category.is_some_and(|category| spec.categories.has(category)))

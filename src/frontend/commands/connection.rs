@@ -113,7 +113,7 @@ impl<'a> Call<'a, '_> {
         };
         ["mode", mode, "role", role].iter().for_each(|word| self.reply.bulk(word.as_bytes()));
         self.reply.bulk(b"modules");
-        self.reply.array(0);
+        self.write_modules();
     }
 
     /// Parses the options after the protocol version. Returns `None` after writing an error reply.

@@ -97,6 +97,8 @@ pub(super) const LATENCY: Help = &[
     ("RESET [<event> ...]", "Clear the recorded latency spikes."),
 ];
 
+pub(super) const JSON_DEBUG: Help = &[("MEMORY <key> [<path>]", "Return the size of the text of each match.")];
+
 pub(super) const MEMORY: Help = &[
     ("DOCTOR", "Explain memory problems."),
     ("MALLOC-STATS", "Return the statistics of the allocator."),
@@ -105,7 +107,7 @@ pub(super) const MEMORY: Help = &[
     ("USAGE <key> [SAMPLES <count>]", "Estimate the memory of a key and its value."),
 ];
 
-pub(super) const MODULE: Help = &[("LIST", "Return all modules, of which there are none.")];
+pub(super) const MODULE: Help = &[("LIST", "Return the built-in modules.")];
 
 pub(super) const OBJECT: Help = &[
     ("ENCODING <key>", "Return how the value of a key is stored."),

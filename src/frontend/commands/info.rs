@@ -6,6 +6,7 @@ use std::fmt::{Display, Write};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use super::server::{MODULE_VERSION, built_in_modules};
 use super::{Behind, Call, ServerStats};
 use crate::frontend::PortRole;
 use crate::frontend::access::audit::REASONS;
@@ -41,7 +42,7 @@ const SECTIONS: &[Section] = &[
     Section { name: "stats", heading: "Stats", shown: Shown::Always, write: stats },
     Section { name: "replication", heading: "Replication", shown: Shown::Always, write: replication },
     Section { name: "cpu", heading: "CPU", shown: Shown::Always, write: cpu },
-    Section { name: "modules", heading: "Modules", shown: Shown::Always, write: |_, _| {} },
+    Section { name: "modules", heading: "Modules", shown: Shown::Always, write: module_list },
     Section { name: "commandstats", heading: "Commandstats", shown: Shown::WithAll, write: command_stats },
     Section { name: "errorstats", heading: "Errorstats", shown: Shown::Always, write: error_stats },
     Section { name: "latencystats", heading: "Latencystats", shown: Shown::WithAll, write: latency_stats },
@@ -271,6 +272,15 @@ fn cpu(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put("used_cpu_user", format_args!("{:.6}", server_stats.user_seconds));
     lines.put("used_cpu_sys_children", "0.000000");
     lines.put("used_cpu_user_children", "0.000000");
+}
+
+fn module_list(lines: &mut Lines, _: &ServerStats) {
+    for (name, _) in built_in_modules(lines.behind.as_deref(), lines.level) {
+        lines.put(
+            "module",
+            format_args!("name={name},ver={MODULE_VERSION},api=1,filters=0,usedby=[],using=[],options=[]"),
+        );
+    }
 }
 
 fn command_stats(lines: &mut Lines, server_stats: &ServerStats) {

@@ -234,6 +234,7 @@ impl Call<'_, '_> {
             CommandId::Function | CommandId::Script => self.scripting(),
             CommandId::Hello => return self.hello().err().unwrap_or(ConnectionAction::None),
             CommandId::Info => self.info(),
+            CommandId::JsonDebug => self.help(help::JSON_DEBUG),
             CommandId::LastSave => self.last_save(),
             CommandId::Latency => self.latency(),
             CommandId::Lolwut => self.lolwut(),

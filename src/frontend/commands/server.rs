@@ -4,7 +4,19 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Behind, Call, ConnectionAction, help};
 use crate::frontend::PortRole;
+use crate::protocol::command::CommandGroup;
 use crate::protocol::errors;
+use crate::topology::Level;
+use crate::topology::gates::MODULE_TYPES_FROM;
+
+/// The version of the modules that come with Redis 8.8.
+pub(super) const MODULE_VERSION: i64 = 80800;
+
+/// The modules whose commands are built in, by the names that clients look for. Redis servers have modules of their own, which only they can list.
+pub(super) fn built_in_modules(behind: Option<&Behind>, level: Level) -> &'static [(&'static str, CommandGroup)] {
+    const ALL: &[(&str, CommandGroup)] = &[("ReJSON", CommandGroup::Json), ("bf", CommandGroup::Bloom)];
+    if behind.is_none() && level >= MODULE_TYPES_FROM { ALL } else { &[] }
+}
 
 impl Call<'_, '_> {
     pub(super) fn time(&mut self) {
@@ -64,8 +76,29 @@ impl Call<'_, '_> {
     pub(super) fn module(&mut self) {
         match self.spec.own_name() {
             "help" => self.help(help::MODULE),
-            "list" => self.reply.array(0),
+            "list" => self.write_modules(),
             _ => self.reply.error("ERR modules are not supported"),
+        }
+    }
+
+    pub(super) fn modules(&self) -> &'static [(&'static str, CommandGroup)] {
+        built_in_modules(self.context.server_state.behind.load().as_deref(), self.context.process_info.level())
+    }
+
+    /// Writes the list that `MODULE LIST` and `HELLO` return.
+    pub(super) fn write_modules(&mut self) {
+        let modules = self.modules();
+        self.reply.array(modules.len());
+        for (name, _) in modules {
+            self.reply.map(4);
+            self.reply.bulk(b"name");
+            self.reply.bulk(name.as_bytes());
+            self.reply.bulk(b"ver");
+            self.reply.integer(MODULE_VERSION);
+            self.reply.bulk(b"path");
+            self.reply.bulk(b"");
+            self.reply.bulk(b"args");
+            self.reply.array(0);
         }
     }
 

@@ -217,7 +217,7 @@ impl<B: Backend> Frontend<B> {
         let (body, mut spans) = (self.requests[whole].body().to_vec(), Vec::new());
         let (spec, args) = command_of(&body, &mut spans).expect("it has been accepted");
         let is_split = spec.id == CommandId::Watch || spec.route != Route::OneShard;
-        let cut = is_split.then(|| Cut::new(args, 1, database, |slot| self.backend.owner(slot)));
+        let cut = is_split.then(|| Cut::new(spec, args, database, |slot| self.backend.owner(slot)));
         let places = match &cut {
             Some(cut) => cut.as_ref().map(|cut| cut.parts.clone()),
             None => self.backend.place(spec, args, self.selection(id)).ok().map(|place| vec![place]),

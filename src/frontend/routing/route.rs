@@ -247,7 +247,8 @@ impl<B: Backend> Frontend<B> {
         merge: Merge,
         large: Option<Bytes>,
     ) -> Taken {
-        let is_split = args.len() > 1 + spec.key_step() && !self.clients[id].order.is_batching();
+        let is_split =
+            args.len() > 1 + spec.key_step() + spec.trailing_arguments() && !self.clients[id].order.is_batching();
         let Some(fan_out) = B::FanOut::SUPPORT.filter(|_| is_split) else {
             return self.take_one_shard(id, spec, args, large);
         };
@@ -255,7 +256,7 @@ impl<B: Backend> Frontend<B> {
             return self.take_by_key(id, spec, args);
         }
         let database = self.selection(id).database;
-        let Some(cut) = Cut::new(args, spec.key_step(), database, |slot| self.backend.owner(slot)) else {
+        let Some(cut) = Cut::new(spec, args, database, |slot| self.backend.owner(slot)) else {
             return self.refuse_without_owner(id);
         };
         let many = !cut.is_of_one_slot();

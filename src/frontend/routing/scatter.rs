@@ -9,7 +9,7 @@ use super::route::Place;
 use super::scan::Scan;
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::transaction::ReplyPlan;
-use crate::protocol::command::Merge;
+use crate::protocol::command::{CommandSpec, Merge};
 use crate::protocol::errors;
 use crate::protocol::internal::split::put_ordinal;
 use crate::protocol::numbers::parse_i64;
@@ -79,21 +79,25 @@ pub struct Cut {
     pub part_of_key: Vec<u16>,
     /// Arguments per key.
     pub step: usize,
+    /// Arguments after the last key, which every part gets.
+    trailing: usize,
     slots: Vec<Slot>,
 }
 
 impl Cut {
-    /// Splits a request whose keys start at argument 1 and are `step` apart. Returns `None` if `owner` does not know a slot's owner.
+    /// Splits a request whose keys start at argument 1 and are evenly spaced. Returns `None` if `owner` does not know a slot's owner.
     pub fn new(
+        spec: &CommandSpec,
         args: Args<'_>,
-        step: usize,
         database: Database,
         owner: impl Fn(Slot) -> Option<ShardIndex>,
     ) -> Option<Self> {
-        let keys = (args.len() - 1).div_ceil(step);
+        let step = spec.key_step();
+        let trailing = spec.trailing_arguments();
+        let keys = (args.len() - 1 - trailing).div_ceil(step);
         let (part_of_key, slots) = (Vec::with_capacity(keys), Vec::with_capacity(keys));
-        let mut cut = Self { step, part_of_key, slots, ..Self::default() };
-        for position in (1..args.len()).step_by(step) {
+        let mut cut = Self { step, trailing, part_of_key, slots, ..Self::default() };
+        for position in (1..args.len() - trailing).step_by(step) {
             let slot = database.slot(args.get(position));
             let shard = owner(slot)?;
             let part = match cut.parts.iter().position(|p| p.shard == shard) {
@@ -149,12 +153,13 @@ impl Cut {
 
     fn write_request(&self, args: Args<'_>, keys: &[usize], out: &mut Vec<u8>) {
         let mut request = ReplyWriter::new(out, false);
-        request.array(1 + keys.len() * self.step);
+        request.array(1 + keys.len() * self.step + self.trailing);
         request.bulk(args.name());
         for key in keys {
             let first = 1 + key * self.step;
             (first..first + self.step).for_each(|at| request.bulk(args.get(at)));
         }
+        args.from(args.len() - self.trailing).for_each(|word| request.bulk(word));
     }
 }
 

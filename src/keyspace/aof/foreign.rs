@@ -34,7 +34,7 @@ impl<'a> ForeignEffect<'a> {
             names.split(' ').any(|name| module.unwrap_or(args.name()).eq_ignore_ascii_case(name.as_bytes()))
         };
         let slots = |from: usize, step| slot_ranges(args.from(from), step).map_or(Self::AnyKey, Self::FlushSlots);
-        if args.is(0, "JSON.MSET") || args.is(0, "TS.MADD") {
+        if args.is(0, "TS.MADD") {
             Self::Keys(args.from(1).step_by(3).collect())
         } else if args.is(0, "CLUSTER") && args.is(1, "FLUSHSLOT") {
             slots(2, 1)

@@ -25,8 +25,9 @@ use super::stored::BlockingError;
 use super::value::{Collection, Stream, StreamId, Value};
 use crate::keyspace::store::cold::{Depth, ReadError, Reader};
 use crate::keyspace::value::ExpireAt;
+use crate::keyspace::value::bloom::BloomError;
 use crate::keyspace::{ImportedAdd, KeyWriter, Keyspace, imported_add};
-use crate::protocol::command::{CommandId, CommandSpec, KeyFlag, resolve};
+use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, KeyFlag, resolve};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::{Args, request_of};
 use crate::protocol::script::{CallHead, ScriptFlags, Sha, registry_slot};
@@ -279,7 +280,13 @@ impl AofReplay {
     /// Applies a request. If it fails, the keys that it was to change are spoiled.
     fn write(&mut self, database: u32, spec: &CommandSpec, args: Args<'_>, request: &[u8]) -> Result<(), AofError> {
         let (now, mut reply) = (self.now, std::mem::take(&mut self.reply));
-        let error = apply(self.open(database)?, now, request, &mut reply)?;
+        let mut error = apply(self.open(database)?, now, request, &mut reply)?;
+        if spec.group == CommandGroup::Bloom {
+            // An item's error ends an array. The server has had the same one only if the filter does not scale.
+            let last =
+                String::from_utf8_lossy(&reply).lines().last().and_then(|it| it.strip_prefix('-').map(String::from));
+            error = last.or(error).filter(|error| *error != BloomError::Full.to_string());
+        }
         self.reply = reply;
         error.map_or(Ok(()), |error| self.fail(database, spec, args, &error))
     }

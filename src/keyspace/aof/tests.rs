@@ -132,9 +132,23 @@ fn no_old_or_partial_value_survives_an_unknown_command() {
 
 #[test]
 fn commands_with_known_keys_leave_their_other_arguments_alone() {
-    let lines = ["0 SET v kept", "0 JSON.MSET a $ v b $ v", "0 BF.ADD c v", "0 VADD d VALUES 1 1 v", "0 FT.CREATE v"];
+    let lines =
+        ["0 SET v kept", "0 TS.MADD a 1 v b 1 v", "0 BF.LOADCHUNK c 1 v", "0 VADD d VALUES 1 1 v", "0 FT.CREATE v"];
     let names: Vec<String> = keys_after(&lines).iter().map(|line| line[..4].to_owned()).collect();
     assert_eq!(names, ["0 a!", "0 b!", "0 c!", "0 d!", "0 v:", "the "]);
+}
+
+#[test]
+fn documents_and_filters_are_replayed() {
+    let lines = ["0 JSON.MSET a $ [1] b $ 2", "0 JSON.ARRAPPEND a $ 2", "0 JSON.DEL b", "0 BF.MADD c v w"];
+    assert_eq!(keys_after(&lines), ["0 a: ReJSON-RL [1,2]", "0 c: MBbloom-- 2"]);
+    let items: String = (0..3000).map(|item| format!(" {item}")).collect();
+    for (growth, expected) in
+        [("NONSCALING", "0 f: MBbloom-- 2000"), ("EXPANSION 32768", "0 f! BF.MADD of the AOF failed")]
+    {
+        let keys = keys_after(&[&format!("0 BF.RESERVE f 0.01 2000 {growth}"), &format!("0 BF.MADD f{items}")]);
+        assert!(keys[0].starts_with(expected), "{keys:?}");
+    }
 }
 
 #[test]

@@ -8,17 +8,20 @@ use super::transaction;
 use crate::keyspace::blocking;
 use crate::keyspace::call::{BlockingCommand, CommandResult, Commands, Handler, NOT_OF_A_SHARD, ReadCall, WriteCall};
 use crate::keyspace::commands::{
-    bits, geo, groups, hashes, hyperloglog, keys, lists, memcached, sets, sorted_sets, streams, strings, tasks,
+    bits, bloom, geo, groups, hashes, hyperloglog, json, keys, lists, memcached, sets, sorted_sets, streams, strings,
+    tasks,
 };
 use crate::protocol::command::{CommandId, CommandSpec};
 
 const FAMILIES: &[&[Commands]] = &[
     bits::COMMANDS,
     &[blocking::COMMANDS],
+    &[bloom::COMMANDS],
     geo::COMMANDS,
     &[groups::COMMANDS],
     hashes::COMMANDS,
     hyperloglog::COMMANDS,
+    json::COMMANDS,
     keys::COMMANDS,
     lists::COMMANDS,
     memcached::COMMANDS,

@@ -1,15 +1,16 @@
 //! Predicts from the current state how large a short write will make a value. The leader needs this before it proposes many such writes at
 //! once, because apply must execute everything in the log.
 //!
-//! The prediction covers commands that take an offset, and those whose result is at least as large as one of their inputs. Other results
+//! The prediction covers commands that take an offset or a capacity, and those whose result is at least as large as one of their inputs. Other results
 //! (`SINTERSTORE`, `SORT` with `STORE` and so on) are counted only once they exist.
 
 use crate::keyspace::Store;
 use crate::keyspace::call::{integer, text_of};
-use crate::keyspace::commands::bits;
+use crate::keyspace::commands::{bits, bloom};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::Record;
-use crate::protocol::command::{CommandId, resolve};
+use crate::keyspace::value::{Bloom, Collection};
+use crate::protocol::command::{CommandGroup, CommandId, resolve};
 use crate::protocol::resp::request::Args;
 use crate::topology::Database;
 
@@ -44,6 +45,10 @@ impl Store {
             C::Copy => (2, bytes_of(args.get(1))),
             C::PfMerge | C::SUnionStore => (1, args.from(2).map(bytes_of).max()?),
             C::ZUnionStore => (1, spec.key_positions(args).skip(1).map(|at| bytes_of(args.get(at))).max()?),
+            _ if spec.group == CommandGroup::Bloom && spec.is_write() => {
+                let present = self.resident(FullKey::new(database, args.get(1)));
+                (1, bloom::reach(spec, args, present.and_then(|record| Bloom::of(&record.value)))?)
+            }
             _ => return None,
         };
         let key = args.get(place);
@@ -85,6 +90,11 @@ mod tests {
             ("SUNIONSTORE new:6 set large", true),
             ("ZUNIONSTORE new:7 2 sorted none", true),
             ("PFMERGE new:9 none dense", true),
+            ("BF.RESERVE new:10 0.01 100000", true),
+            ("BF.ADD new:10 a", false),
+            ("BF.INSERT new:11 CAPACITY 1 EXPANSION 30000 ITEMS a", true),
+            ("BF.ADD new:11 b", true),
+            ("BF.RESERVE new 0.01 1000000000", false),
             ("SET new:8 x", false),
         ] {
             let (mut request, mut spans) = (Vec::new(), Vec::new());

@@ -13,7 +13,7 @@ use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_data::{Changed, Expired, Removal, SlotData};
 use crate::keyspace::store::slot_holds::SlotHolds;
-use crate::keyspace::value::{Collection, ExpireAt, Hash, RangeEditor, Text, Value};
+use crate::keyspace::value::{Collection, ExpireAt, Hash, RangeEditor, Text, Value, bloom};
 use crate::keyspace::{Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::topology::{Database, EvictionPolicy, Selection, Slot};
@@ -162,7 +162,11 @@ impl KeyWriter<'_> {
         let is_string = matches!(now, Value::String(_));
         let bytes = EDIT_BYTES + items * if is_string { 1 } else { ITEM_BYTES };
         // Count a request's bytes once, however many commands it contains.
-        let request = std::mem::take(&mut self.entry.request_bytes) as u64;
+        let mut request = std::mem::take(&mut self.entry.request_bytes) as u64;
+        // An item changes about as many pages of a filter as it has bytes in the request.
+        if let Value::Bloom(filter) = &now {
+            request = filter.heap_bytes().min(request * bloom::PAGE_BYTES as u64);
+        }
         if let Some(changed) = self.state.moves.changed_mut(slot) {
             changed.note_patch(key, bytes + request, &now);
         }

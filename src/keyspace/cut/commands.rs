@@ -9,7 +9,7 @@ use crate::keyspace::store::cold::ReadError;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_time::SlotTime;
 use crate::keyspace::value::{ExpireAt, Field, Hash, Value, changed_ranges};
-use crate::protocol::internal::export::ExportDialect;
+use crate::protocol::internal::export::{ExportDialect, LoadedModules};
 use crate::protocol::numbers::format_double;
 use crate::protocol::resp::request::write_array;
 
@@ -27,6 +27,7 @@ const ELEMENTS_MAX: usize = 4096;
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaTarget<'a> {
     pub dialect: ExportDialect,
+    pub modules: LoadedModules,
     /// A random string that no list contains. It marks elements for `LINSERT` and `LREM`, which take no index.
     pub marker: &'a [u8],
     pub batch_bytes_max: usize,
@@ -59,6 +60,12 @@ impl Difference<'_> {
             put(&mut out, &[b"FUNCTION", b"RESTORE", &dump_libraries(libraries.into_iter()), b"FLUSH"]);
         }
         self.visit(&|_, _| true, &mut |change| {
+            let is_sent = |record: &&Record| !record.value.value_type().needs_other_than(target.modules);
+            let change =
+                &KeyChange { before: change.before.filter(is_sent), after: change.after.filter(is_sent), ..*change };
+            if change.before.is_none() && change.after.is_none() {
+                return Ok(());
+            }
             if selected.replace(change.database) != Some(change.database) {
                 put(&mut out, &[b"SELECT", change.database.to_string().as_bytes()]);
             }
@@ -134,7 +141,7 @@ impl KeyCommands<'_> {
     /// Writes element commands. Returns `None` if there are none for this change.
     fn edit(&mut self, new: &Value, base: &Value) -> Option<()> {
         match (new, base) {
-            (Value::String(_), _) if new.has_same_contents(base) => {}
+            (Value::String(_) | Value::Json(_) | Value::Bloom(_), _) if new.has_same_contents(base) => {}
             (Value::String(new), Value::String(base)) if (RANGES_FROM_BYTES..=new.len()).contains(&base.len()) => {
                 new.with_bytes(|new| {
                     for range in base.with_bytes(|base| changed_ranges(new, base)) {
@@ -145,7 +152,7 @@ impl KeyCommands<'_> {
             _ if !new.has_patch_from(base) => return None,
             (Value::List(new), Value::List(base)) => lists::edit(self, new, base)?,
             (Value::Stream(new), Value::Stream(base)) => streams::edit(self, new, base)?,
-            (Value::Hash(hash), _) => self.edit_hash(hash, new.changed_names(base)),
+            (Value::Hash(new), Value::Hash(base)) => self.edit_hash(new, base),
             (Value::Set(set), _) => {
                 let (added, removed): (Vec<_>, Vec<_>) =
                     new.changed_names(base).into_iter().partition(|it| set.contains(it));
@@ -172,12 +179,11 @@ impl KeyCommands<'_> {
     }
 
     /// `HSET` also clears a field's expiry. A Redis 8.8 replica would ignore `HPERSIST` of a field whose time has passed.
-    fn edit_hash(&mut self, hash: &Hash, mut names: Vec<&[u8]>) {
-        let fields = Vec::from_iter(names.iter().filter_map(|name| hash.get(name)));
+    fn edit_hash(&mut self, new: &Hash, base: &Hash) {
+        let (fields, removed) = new.changes_from(base);
         self.put_all(&[b"HSET", self.key], &Vec::from_iter(fields.iter().flat_map(|field| [field.name, field.value])));
         self.expire_fields(fields.into_iter());
-        names.retain(|name| hash.get(name).is_none());
-        self.put_all(&[b"HDEL", self.key], &names);
+        self.put_all(&[b"HDEL", self.key], &removed);
     }
 
     fn expire_fields<'f>(&mut self, fields: impl Iterator<Item = Field<'f>>) {

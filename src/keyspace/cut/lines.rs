@@ -104,7 +104,7 @@ fn line<'a>(change: &KeyChange<'a>, format: &LineFormat, at: &'a str) -> Line<'a
     line
 }
 
-/// `None` for a stream, or a value that is too large.
+/// `None` for a stream, a filter, or a value that is too large.
 fn json_of(value: &Value) -> Option<Json> {
     let mut bytes_left = VALUE_BYTES_MAX;
     let mut text = |bytes: &[u8]| {
@@ -125,6 +125,7 @@ fn json_of(value: &Value) -> Option<Json> {
             };
             set.iter().map(pair).collect()
         }
-        Value::Stream(_) | Value::Queue(_) | Value::Head(_) => None,
+        Value::Json(document) => text(document.text()),
+        Value::Stream(_) | Value::Bloom(_) | Value::Queue(_) | Value::Head(_) => None,
     }
 }

@@ -26,6 +26,7 @@ use super::store::table::Table;
 use super::value::{Value, ValueType};
 use super::{Frozen, Keyspace, RestoredSlot};
 use crate::planted::{self, Bug};
+use crate::protocol::internal::export::LoadedModules;
 use crate::topology::{Database, LogTime, SLOT_COUNT, Slot, Spread};
 
 pub use commands::{BatchError, ReplicaTarget};
@@ -77,11 +78,19 @@ impl Cut {
         &self.slots
     }
 
-    /// Whether it has no key that a Redis server could hold.
-    pub fn is_empty(&self) -> bool {
+    /// Whether it has no key that a Redis server with these modules could hold.
+    pub fn is_empty(&self, modules: LoadedModules) -> bool {
+        self.count_keys(|it| it != ValueType::Queue && !it.needs_other_than(modules)) == 0
+    }
+
+    pub fn keys_needing_other_than(&self, modules: LoadedModules) -> u64 {
+        self.count_keys(|it| it.needs_other_than(modules))
+    }
+
+    fn count_keys(&self, counts: impl Fn(ValueType) -> bool) -> u64 {
         let tables = self.slots.iter().flat_map(|slot| slot.data().tables());
-        let mut sums = tables.filter(|(database, _)| self.spread.shows(*database)).map(|(_, table)| table.sums());
-        sums.all(|sums| sums.keys == sums.held.of(ValueType::Queue).keys)
+        let held = tables.filter(|(database, _)| self.spread.shows(*database)).map(|(_, table)| table.sums().held);
+        held.map(|held| held.iter().filter(|(it, _)| counts(*it)).map(|(_, holding)| holding.keys).sum::<u64>()).sum()
     }
 
     /// Whether an import is still filling a database.

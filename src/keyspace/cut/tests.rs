@@ -3,12 +3,16 @@
 use super::*;
 use crate::keyspace::rdb::RdbCursor;
 use crate::keyspace::tests::{SEED, apply, tick, whole};
-use crate::protocol::internal::export::{ExportDialect, ExportPlan};
+use crate::protocol::internal::export::{ExportDialect, ExportPlan, LoadedModules};
 use crate::protocol::resp::request::{Args, parse_first};
 use crate::topology::Level;
 
-const TARGET: ReplicaTarget<'static> =
-    ReplicaTarget { dialect: ExportDialect::Redis74, marker: b"marker", batch_bytes_max: 1 << 20 };
+const TARGET: ReplicaTarget<'static> = ReplicaTarget {
+    dialect: ExportDialect::Redis74,
+    modules: LoadedModules::NONE,
+    marker: b"marker",
+    batch_bytes_max: 1 << 20,
+};
 
 struct Cuts {
     keyspace: Keyspace,
@@ -67,13 +71,36 @@ fn numbered(head: &str, count: usize, word: impl Fn(usize) -> String) -> String 
 }
 
 #[test]
+fn module_types_reach_only_a_replica_that_has_their_modules() {
+    let mut cuts = Cuts::new();
+    assert_eq!(cuts.commands(1, "JSON.SET d $ [1]|BF.ADD f x|SET s v"), "SET s v");
+    assert_eq!(cuts.commands(1, "JSON.CLEAR d|DEL f|RENAME d s"), "UNLINK s");
+    let with_json = LoadedModules { json: true, bloom: false };
+    assert_eq!(
+        [LoadedModules::NONE, with_json].map(|it| (cuts.after.is_empty(it), cuts.after.keys_needing_other_than(it))),
+        [(true, 1), (false, 0)]
+    );
+    for (lines, command) in
+        [("JSON.ARRAPPEND s $ 1", "RESTORE"), ("BF.ADD f x", "RESTORE"), ("PEXPIRE s 9", "PEXPIREAT")]
+    {
+        let batch = cuts.write(1, lines).commands(ReplicaTarget { modules: LoadedModules::ALL, ..TARGET }).unwrap();
+        assert!(String::from_utf8_lossy(&batch).contains(command), "{lines}");
+    }
+}
+
+#[test]
 fn a_key_stays_until_its_shard_removes_it() {
     let mut cuts = Cuts::new();
     apply(&mut cuts.keyspace, 1000, "SET k v PX 500");
     tick(&mut cuts.keyspace, 2000);
     assert_eq!(cuts.commands(2000, ""), "SET k v PXAT 1500");
     let frozen = cuts.after.freeze();
-    let plan = ExportPlan { dialect: ExportDialect::Plain, spread: Spread::DEFAULT, functions_only: false };
+    let plan = ExportPlan {
+        dialect: ExportDialect::Plain,
+        modules: LoadedModules::NONE,
+        spread: Spread::DEFAULT,
+        functions_only: false,
+    };
     let mut cursor = RdbCursor::new(&frozen, plan);
     assert!(cursor.piece(&frozen, 1000).windows(8).any(|bytes| bytes == 1500_u64.to_le_bytes()));
     assert_eq!(cuts.commands(2000, "DEL k"), "UNLINK k");
@@ -87,7 +114,7 @@ fn only_the_net_difference_is_sent() {
     assert_eq!(cuts.commands(1000, "PEXPIREAT k 5000"), "PEXPIREAT k 5000");
     assert_eq!(cuts.commands(1000, "PERSIST k"), "PERSIST k");
     assert_eq!(cuts.commands(1000, "DEL k|TASK.PUT k data"), "UNLINK k", "a queue counts as absent");
-    assert!(cuts.after.is_empty());
+    assert!(cuts.after.is_empty(LoadedModules::ALL));
     assert_eq!(cuts.commands(1000, "SET other 1"), "SET other 1");
     assert_eq!(cuts.commands(1000, "FLUSHALL"), "UNLINK other");
 }
@@ -142,6 +169,8 @@ fn lines_show_each_type_and_why_a_key_is_gone() {
         ("SADD s 2 1", r#"{"key":"s","type":"set","value":["1","2"],"expires":null}"#),
         ("HSET h f v", r#"{"key":"h","type":"hash","value":[["f","v"]],"expires":null}"#),
         ("ZADD z inf m 1.5 n", r#"{"key":"z","type":"zset","value":[["n","1.5"],["m","inf"]],"expires":null}"#),
+        (r#"JSON.SET j $ {"a":1}"#, r#"{"key":"j","type":"ReJSON-RL","value":"{\"a\":1}","expires":null}"#),
+        ("BF.ADD f x", r#"{"key":"f","type":"MBbloom--","expires":null}"#),
         ("XADD x 1-1 f v", r#"{"key":"x","type":"stream","expires":null}"#),
         ("SETRANGE large 262144 x", r#"{"key":"large","type":"string","expires":null}"#),
         ("DEL l", r#"{"key":"l","removed":"deleted"}"#),

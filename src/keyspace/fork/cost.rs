@@ -6,10 +6,10 @@
 use crate::keyspace::Store;
 use crate::keyspace::call::meter;
 use crate::keyspace::commands::arguments::index_range;
-use crate::keyspace::commands::{geo, sorted_sets, streams};
+use crate::keyspace::commands::{bloom, geo, json, sorted_sets, streams};
 use crate::keyspace::scripts::prices::{self, ITEM_STEPS, PLACE_STEPS, SEARCH_STEPS, items};
 use crate::keyspace::store::full_key::FullKey;
-use crate::keyspace::value::{Collection, List, SortedSet, Stream, Value};
+use crate::keyspace::value::{Bloom, Collection, Json, List, SortedSet, Stream, Value};
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Cost};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
@@ -39,6 +39,21 @@ pub fn of_contents(store: &Store, database: Database, spec: &CommandSpec, args: 
     Command { store, database, spec, args }.values().flatten().map(|value| of_all(value, BUILD_STEPS)).sum()
 }
 
+/// The cost of a `JSON.` command whose documents may have `written_bytes`, whatever is stored now. Also returns that bound for the next.
+pub fn of_documents(
+    store: &Store,
+    database: Database,
+    spec: &CommandSpec,
+    args: Args<'_>,
+    written_bytes: usize,
+) -> (u64, usize) {
+    let command = Command { store, database, spec, args };
+    let length_at = |at| command.value(at).and_then(Json::of).map_or(0, |it| it.text().len()).max(written_bytes);
+    let longest = spec.key_positions(args).map(length_at).max().unwrap_or(0);
+    let after = if spec.is_write() { json::length_after(spec, args, longest) } else { 0 };
+    (json::worst_steps(spec, args, length_at), after.max(written_bytes))
+}
+
 pub fn of_command(store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
     let command = Command { store, database, spec, args };
     let find = |key: &[u8]| Stream::of(&store.resident(FullKey::new(database, key))?.value);
@@ -63,6 +78,8 @@ pub fn of_command(store: &Store, database: Database, spec: &CommandSpec, args: A
             let searches = streams::searches(spec, args, store.level(), find).saturating_mul(SEARCH_STEPS);
             Some(searches.saturating_add(streams::listing_steps(spec, args, find).unwrap_or(0)))
         }
+        Cost::Documents => Some(of_documents(store, database, spec, args, 0).0),
+        Cost::Filters => Some(bloom::worst_steps(args, command.value(1).and_then(Bloom::of))),
         Cost::Prepaid => return store.price_in_advance(database, spec, args),
         Cost::Priced => return prices::of_command(store, database, spec, args),
     };

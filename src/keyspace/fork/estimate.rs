@@ -271,6 +271,8 @@ struct Estimate<'a> {
     steps: u64,
     /// The cost of rebuilding the values that earlier commands have given another name, under which later ones may find them.
     renamed_steps: u64,
+    /// How long the documents that earlier commands have written may be.
+    document_bytes: usize,
     has_script: bool,
     /// Where the steps of commands are counted, if they are about to run.
     work: Option<&'a SlotWork>,
@@ -278,7 +280,7 @@ struct Estimate<'a> {
 
 impl<'a> Estimate<'a> {
     const fn new(store: &'a Store, slow_steps: u64) -> Self {
-        Self { store, slow_steps, steps: 0, renamed_steps: 0, has_script: false, work: None }
+        Self { store, slow_steps, steps: 0, renamed_steps: 0, document_bytes: 0, has_script: false, work: None }
     }
 
     const fn is_slow(&self) -> bool {
@@ -311,6 +313,12 @@ impl<'a> Estimate<'a> {
         match spec.cost() {
             Cost::Constant => {}
             Cost::Renames => self.renamed_steps += cost::of_contents(self.store, database, spec, args),
+            Cost::Documents => {
+                let (in_turn, document_bytes) =
+                    cost::of_documents(self.store, database, spec, args, self.document_bytes);
+                self.document_bytes = document_bytes;
+                self.add(in_turn.saturating_sub(steps).saturating_add(self.renamed_steps));
+            }
             _ => self.add(self.renamed_steps),
         }
     }

@@ -105,6 +105,7 @@ const FORMS: &[&str] = &[
     "d K frommember 1 byradius 100 km", "not d K", "2 K K", "d 2 K K", "1 K left count 99999", "1 K min count 99999",
     "1 1 K left count 99999", "1 1 K min count 99999", "streams K 0", "group gg cc streams K 0", "K lease 100",
     "d", "d aa 1", "d aa 1 1", "d 0 1", "d shares 1",
+    "K $", "K $[-3]", "K $ 1", "K $..* 1", "K $..* \"aa\"", "K $..* 0 1", "K $[?@==$[9]]", "d 0.01 99999", "K items aa",
 ];
 
 /// Values of each type with [`ITEMS`] items, in one slot.
@@ -121,6 +122,8 @@ fn of_every_type() -> Keyspace {
         format!("SETRANGE b {} xx", ITEMS * 64),
         "SET n 1".into(),
         "PFADD p 1".into(),
+        format!("JSON.SET j $ [{}0]", all(|n| format!(r#"{n},[{n}],"",true,"#))),
+        "BF.RESERVE f 0.01 100000".into(),
     ];
     lines.extend((1..=ITEMS).flat_map(|n| [format!("XADD x {n} aa 1"), "TASK.PUT q aa".into()]));
     lines.extend(["XGROUP CREATE x gg 0".into(), "XREADGROUP GROUP gg cc STREAMS x >".into()]);
@@ -152,7 +155,7 @@ fn every_command_on_a_large_key_forks_or_stays_within_ten_thresholds() {
     for spec in specs.filter(|spec| !spec.keys.is_empty() && !matches!(spec.route, Route::Script | Route::Connection)) {
         let (name, mut is_tried) = (spec.name.replace('|', " "), false);
         for form in FORMS {
-            for key in ["l", "s", "h", "z", "b", "n", "p", "x", "q"] {
+            for key in ["l", "s", "h", "z", "b", "n", "p", "x", "q", "j", "f"] {
                 let line = format!("{name} {}", form.replace('K', key));
                 let request = encoded(&line);
                 parse_array(&request, &mut spans).unwrap();
@@ -255,4 +258,22 @@ fn a_transaction_that_could_not_start_over_starts_on_a_fork() {
         let entry = Entry::Exec { seen: 0, time, seed: 0, selection, resp3: false, identity: None, body: &body };
         assert_eq!(keyspace.is_slow(&entry, &SlowLimit::default()), is_slow);
     }
+}
+
+#[test]
+fn a_transaction_that_builds_a_document_and_then_searches_it_is_slow() {
+    let keyspace = of_every_type();
+    for (elements, is_slow) in [(1, false), (5000, true)] {
+        let mut lines = vec![format!("JSON.SET d $ [{}0]", "0,".repeat(elements))];
+        lines.extend(vec!["JSON.ARRINDEX d $ 1".to_owned(); 10]);
+        let mut body = Vec::new();
+        let commands = Vec::from_iter(lines.iter().flat_map(|line| encoded(line)));
+        crate::protocol::internal::transaction::put(&mut body, std::iter::empty(), &commands);
+        let (time, selection) = (LogTime(2), Selection::DEFAULT);
+        let entry = Entry::Exec { seen: 0, time, seed: 0, selection, resp3: false, identity: None, body: &body };
+        assert_eq!(keyspace.is_slow(&entry, &SlowLimit::default()), is_slow);
+    }
+    let items = " aa".repeat(10);
+    assert!(is_slow_write(&keyspace, &format!("BF.INSERT d ERROR 1e-300 ITEMS{items}")));
+    assert!(!is_slow_write(&keyspace, &format!("BF.INSERT d ITEMS{items}")));
 }

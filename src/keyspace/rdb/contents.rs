@@ -2,7 +2,7 @@
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::super::value::{Collection, Stream, StreamHead, StreamId, Value};
+use super::super::value::{Collection, Stream, StreamHead, StreamId, Value, json};
 use super::input::Input;
 use super::{RdbError, dump, read, unseal};
 use crate::keyspace::store::limits::ValueLimits;
@@ -49,7 +49,8 @@ impl ValueContents {
     }
 
     /// A digest that is equal for equal values, regardless of encoding. It excludes what may differ between a Redis replica and its master:
-    /// the cached count of a HyperLogLog, and the times, counts and idle consumers of a stream's groups.
+    /// the cached count of a HyperLogLog, and the times, counts and idle consumers of a stream's groups; and the order of a
+    /// document's members.
     pub fn digest(&self) -> u128 {
         match &self.0 {
             Value::String(text) => text.with_bytes(|bytes| match bytes.get(CACHED_COUNT.end..) {
@@ -66,6 +67,8 @@ impl ValueContents {
                 sum(set.iter().map(|(member, score)| digest_of([member, &(score + 0.0).to_le_bytes()])))
             }
             Value::Stream(stream) => digest_of_stream(stream),
+            Value::Json(document) => json::unordered_digest(document.root()),
+            Value::Bloom(_) => digest_of([&dump(&self.0, SlotTime::default())[..]]),
             Value::Queue(_) | Value::Head(_) => unreachable!("no payload is a queue or a head"),
         }
     }
@@ -88,6 +91,8 @@ impl ValueContents {
                 expiring.try_for_each(|(field, at)| send(&[b"HPEXPIREAT", name, at.as_bytes(), b"FIELDS", b"1", field]))
             }
             Value::Stream(stream) => rebuild_stream(stream, name, send),
+            Value::Json(document) => send(&[b"JSON.SET", name, b"$", document.text()]),
+            Value::Bloom(_) => send(&[b"RESTORE", name, b"0", &dump(&self.0, SlotTime::default())]),
         }
     }
 }

@@ -191,6 +191,10 @@ impl RdbCursor {
             self.counts.queues_left_out += 1;
             return;
         }
+        if record.value.value_type().needs_other_than(self.plan.modules) {
+            self.counts.module_keys_left_out += 1;
+            return;
+        }
         let out = &mut self.written;
         if self.selected.replace(database.number()) != Some(database.number()) {
             out.push(opcode::SELECT);
@@ -243,7 +247,10 @@ mod tests {
     use super::*;
 
     fn exported(state: &Frozen, dialect: ExportDialect, piece_bytes: usize) -> (Vec<u8>, ExportCounts) {
-        let mut cursor = RdbCursor::new(state, ExportPlan { dialect, spread: Spread::DEFAULT, functions_only: false });
+        let mut cursor = RdbCursor::new(
+            state,
+            ExportPlan { dialect, modules: Default::default(), spread: Spread::DEFAULT, functions_only: false },
+        );
         let pieces = std::iter::from_fn(|| Some(cursor.piece(state, piece_bytes)).filter(|piece| !piece.is_empty()));
         let pieces: Vec<Vec<u8>> = pieces.collect();
         assert!(pieces.iter().all(|piece| piece.len() <= piece_bytes));

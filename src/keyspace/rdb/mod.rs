@@ -9,8 +9,10 @@
 //! Invariants: no input makes the decoder panic; memory use is bounded by the bytes received, except for compressed strings, which expand
 //! to at most [`EXPANDED_BYTES_MAX`] in total; duplicate items and surplus data are errors.
 //!
-//! `file` reads whole RDB files, and transcodes the formats of Redis 7.4 and later. Module types are deliberately unsupported.
+//! `file` reads whole RDB files, and transcodes the formats of Redis 7.4 and later. `modules` has JSON documents and Bloom filters.
+//! Other module types are deliberately unsupported.
 
+mod cbor;
 mod contents;
 mod crc64;
 mod element;
@@ -21,6 +23,7 @@ mod input;
 mod intset;
 mod listpack;
 mod lzf;
+mod modules;
 mod read;
 mod stream;
 mod write;
@@ -82,6 +85,7 @@ mod form {
     pub const SORTED_SET_TEXT: u8 = 3;
     pub const HASH: u8 = 4;
     pub const SORTED_SET: u8 = 5;
+    pub const MODULE: u8 = 7;
     pub const HASH_ZIPMAP: u8 = 9;
     pub const LIST_ZIPLIST: u8 = 10;
     pub const SET_INTSET: u8 = 11;

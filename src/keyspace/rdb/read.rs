@@ -7,11 +7,11 @@ use super::intset::intset;
 use super::listpack::Listpack;
 use super::ziplist::Ziplist;
 use super::zipmap::Zipmap;
-use super::{EXPANDED_BYTES_MAX, NO_EXPIRY, RdbError, SCORE_HIGHEST, SCORE_LOWEST, SCORE_NONE, form, stream};
+use super::{EXPANDED_BYTES_MAX, NO_EXPIRY, RdbError, SCORE_HIGHEST, SCORE_LOWEST, SCORE_NONE, form, modules, stream};
 use crate::keyspace::call::meter::{self, BUILD_STEPS, ITEM_STEPS};
 use crate::keyspace::value::ExpireAt;
 use crate::topology::Level;
-use crate::topology::gates::STREAMS_FROM;
+use crate::topology::gates::{MODULE_TYPES_FROM, STREAMS_FROM};
 
 const TWICE: RdbError = RdbError::Malformed("a duplicate item");
 /// A quicklist node that holds a single element.
@@ -56,6 +56,7 @@ fn value(input: &mut Input<'_>, level: Level) -> Result<Value, RdbError> {
         form @ (form::STREAM | form::STREAM_2 | form::STREAM_3) if level >= STREAMS_FROM => {
             stream::read(input, form)?.into_value()
         }
+        form::MODULE if level >= MODULE_TYPES_FROM => modules::read(input)?,
         _ => return Err(RdbError::Malformed("an object of unknown form")),
     };
     Ok(value)

@@ -1,7 +1,9 @@
 //! Encodes values as RDB objects with footers.
 
 use super::super::value::{Hash, SortedSet, Value};
-use super::{NO_EXPIRY, VERSION_OF_REDIS_4_0, VERSION_OF_REDIS_7_0, VERSION_OF_VALKEY_9, form, length, seal, stream};
+use super::{
+    NO_EXPIRY, VERSION_OF_REDIS_4_0, VERSION_OF_REDIS_7_0, VERSION_OF_VALKEY_9, form, length, modules, seal, stream,
+};
 use crate::keyspace::store::slot_time::SlotTime;
 use crate::protocol::numbers::parse_i64;
 
@@ -62,6 +64,14 @@ pub(super) fn write_object(out: &mut Vec<u8>, value: &Value, time: SlotTime) -> 
         Value::Stream(it) => {
             stream::write(out, it);
             form::STREAM_2
+        }
+        Value::Json(document) => {
+            modules::write_document(out, document);
+            form::MODULE
+        }
+        Value::Bloom(filter) => {
+            modules::write_filter(out, filter);
+            form::MODULE
         }
         Value::Queue(_) => unreachable!("a queue has no form, and callers leave it out"),
         Value::Head(_) => crate::keyspace::value::Head::not_fetched(),

@@ -61,8 +61,10 @@ mod tests {
     use super::super::slot_data::{Changed, SlotData};
     use super::*;
     use crate::keyspace::store::full_key::FullKey;
+    use crate::keyspace::value::bloom::{Growth, Layer};
+    use crate::keyspace::value::json::Budget;
     use crate::keyspace::value::{
-        Collection, End, Hash, List, Queue, Set, SortedSet, Stream, StreamId, Task, TaskId, Text, Value,
+        Bloom, Collection, End, Hash, Json, List, Queue, Set, SortedSet, Stream, StreamId, Task, TaskId, Text, Value,
     };
     use crate::topology::{Database, Epoch};
 
@@ -84,7 +86,15 @@ mod tests {
             sorted.put(&item, f64::from(score));
         }
         let text = Text::raw(items().flatten().collect());
+        let array = format!("[{}0]", "1,".repeat((ITEMS * ITEM_BYTES) as usize / 2));
+        let (document, _) = Json::parse(array.as_bytes(), &mut Budget::unmetered(0)).unwrap();
+        let mut filter = Bloom::default();
+        filter
+            .push_layer(&Layer::first(15_000, 0.01, Growth { is_scaling: true, expansion: 2 }).unwrap(), b"")
+            .unwrap();
         vec![
+            document.into_value(),
+            filter.into_value(),
             Value::String(text),
             list.into_value(),
             set.into_value(),

@@ -1,11 +1,12 @@
 //! Decides whether a write would grow a value that has reached its size limit, by trying it on a copy of its slots.
 
 use crate::keyspace::commands::streams::approximation_position;
+use crate::keyspace::commands::{bloom, json};
 use crate::keyspace::poison::command_names;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::Value;
 use crate::keyspace::{Entry, Keyspace, SLOW_STEPS, contained};
-use crate::protocol::command::{CommandId, Flag, KeyFlag, Route, resolve};
+use crate::protocol::command::{CommandGroup, CommandId, Flag, KeyFlag, Route, resolve};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::txn::Operation;
 use crate::protocol::resp::request::{Args, request_of};
@@ -52,6 +53,7 @@ impl Keyspace {
         body.any_selected(selection, &mut Vec::new(), |args, selection| {
             trial
                 .lengthens_full_string(args, selection.database, limit_bytes)
+                .or_else(|| trial.grows_full_module_value(args, selection.database, limit_bytes))
                 .unwrap_or_else(|| !trial.try_write(args, selection))
         }) || full.iter().any(|(database, key)| {
             let [(elements, bytes), after] = [self, &trial].map(|it| it.size_at(*database, key));
@@ -70,6 +72,8 @@ impl Keyspace {
             Value::Hash(hash) => hash.len(),
             Value::SortedSet(set) => set.len(),
             Value::Stream(stream) => stream.length(),
+            Value::Json(_) => 1,
+            Value::Bloom(filter) => filter.layers().len(),
             Value::Queue(_) | Value::Head(_) => return (0, 0),
         };
         (elements, record.bytes())
@@ -81,6 +85,21 @@ impl Keyspace {
         let Value::String(text) = &record.value else { return None };
         let length = text.len() as u64;
         edit_end(args, length).filter(|_| record.bytes() >= limit_bytes).map(|end| end > length)
+    }
+
+    /// Judges a write to a full document or filter by its arguments, since a trial would be too slow. `None` if they do not settle it.
+    fn grows_full_module_value(&self, args: Args<'_>, database: Database, limit_bytes: u64) -> Option<bool> {
+        let spec = resolve(args).ok().filter(|spec| spec.is_of_modules() && spec.is_write() && spec.key_step() == 1)?;
+        let record = self.resident(FullKey::new(database, args.get(1))).filter(|it| it.bytes() >= limit_bytes)?;
+        match (&record.value, spec.group) {
+            (Value::Bloom(filter), CommandGroup::Bloom) => Some(bloom::reach(spec, args, Some(filter)).is_some()),
+            (Value::Json(document), CommandGroup::Json) => {
+                let length = document.text().len();
+                let after = json::length_after(spec, args, length);
+                (after <= length || after as u64 <= limit_bytes + limit_bytes / HEADROOM_ONE_IN).then_some(false)
+            }
+            _ => None,
+        }
     }
 
     /// Returns `false` if the command cannot be tried.
@@ -133,6 +152,26 @@ mod tests {
     use super::*;
     use crate::keyspace::tests::{apply, whole};
     use crate::topology::Level;
+
+    #[test]
+    fn a_full_document_or_filter_takes_writes_that_are_too_slow_to_try() {
+        let mut keyspace = crate::keyspace::tests::newest();
+        apply(&mut keyspace, 1000, &format!(r#"JSON.SET d $ {{"n":1,"s":"{}"}}"#, "x".repeat(1 << 20)));
+        apply(&mut keyspace, 1000, "BF.RESERVE f 1e-100 20000");
+        let add = |count| format!("BF.MADD f{}", " item".repeat(count));
+        let append = format!(r#"JSON.STRAPPEND d s "{}""#, "x".repeat(1 << 18));
+        for (line, grows) in [
+            ("JSON.SET d $ {}", false),
+            ("JSON.NUMINCRBY d n 1", false),
+            (&append, true),
+            (&add(500), false),
+            (&add(20_001), true),
+        ] {
+            let request = request_of(&Vec::from_iter(line.split(' ').map(str::as_bytes)));
+            let judged = keyspace.grows_full_value(RequestBody::Command(&request), Selection::DEFAULT, 1 << 20);
+            assert_eq!(judged, Some(grows), "{line:.30}");
+        }
+    }
 
     #[test]
     fn a_full_value_takes_every_write_but_those_that_grow_it() {

@@ -266,8 +266,9 @@ impl Needs {
 
 /// Whether a command uses only a few elements of its collections.
 fn is_frugal(spec: &CommandSpec) -> bool {
-    use CommandGroup::{Hash, List, Set, SortedSet, Stream};
-    spec.flags.has(Flag::Fast) && matches!(spec.group, Hash | List | Set | SortedSet | Stream) || spec.taking.is_some()
+    use CommandGroup::{Bloom, Hash, List, Set, SortedSet, Stream};
+    spec.flags.has(Flag::Fast) && matches!(spec.group, Hash | List | Set | SortedSet | Stream | Bloom)
+        || spec.taking.is_some()
 }
 
 fn depth_of(spec: &CommandSpec, args: Args<'_>) -> Depth {

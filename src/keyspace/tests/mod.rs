@@ -35,6 +35,28 @@ pub fn whole() -> Keyspace {
     keyspace
 }
 
+/// The same, at the newest feature level.
+pub fn newest() -> Keyspace {
+    let mut keyspace = whole();
+    keyspace.rise(crate::topology::Level::NEWEST);
+    keyspace
+}
+
+/// Applies lines of the form `request -> reply`, where spaces stand for the reply's line ends. Of an error, its start is enough.
+#[track_caller]
+pub fn converse(keyspace: &mut Keyspace, lines: &str) {
+    for (line, expected) in lines.trim().lines().map(|line| line.split_once(" -> ").expect("a reply")) {
+        let line = line.trim();
+        let is_write = crate::protocol::command::lookup(line.split(' ').next().unwrap().as_bytes()).unwrap().is_write();
+        let reply = if is_write { apply(keyspace, 1000, line) } else { read(keyspace, 1000, line) };
+        let reply = reply.trim_end().replace("\r\n", " ");
+        assert!(
+            reply == expected || expected.starts_with('-') && reply.starts_with(expected),
+            "{line:.200}: {reply:.200}"
+        );
+    }
+}
+
 fn request(line: &str) -> Vec<u8> {
     let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
     let mut out = Vec::new();

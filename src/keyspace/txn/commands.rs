@@ -193,8 +193,9 @@ impl TxnCall<'_> {
 
     fn split(&mut self, merge: Merge) -> Result<PendingReply, Halt> {
         let (spec, args) = (self.spec, self.args);
+        let trailing = args.from(args.len() - spec.trailing_arguments());
         let each = spec.key_positions(args).map(|at| {
-            let values: Vec<&[u8]> = args.from(at + 1).take(spec.key_step() - 1).collect();
+            let values: Vec<&[u8]> = args.from(at + 1).take(spec.key_step() - 1).chain(trailing.clone()).collect();
             self.of_key(self.purpose(), spec.name, at, &values)
         });
         Ok(PendingReply::Merged(merge, each.collect::<Result<_, _>>()?))

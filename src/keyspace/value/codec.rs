@@ -2,18 +2,19 @@
 //!
 //! A string is its bytes, followed by its [notes](super::Notes) if it has any. A collection is a sequence of items, with each part of an
 //! item encoded as `u32 length | bytes`, little endian. The items are: a list's elements; a set's members; a hash's fields, each with its
-//! value and its expiry (eight big-endian bytes, or empty); a sorted set's members, each with an eight-byte score; the rows of a [`Stream`]
-//! or a [`Queue`], each preceded by its prefix. The `form` identifies the type, encoding and order. The `size` is the number of bytes or
-//! items.
+//! value and its expiry (eight big-endian bytes, or empty); a sorted set's members, each with an eight-byte score; the rows of a [`Stream`],
+//! a [`Queue`] or a [`Bloom`] filter, each preceded by its prefix; the text of a [`Json`] document. The `form` identifies the type, encoding
+//! and order. The `size` is the number of bytes or items.
 //!
 //! Invariants: memory use is bounded by the bytes received, never by a claimed size; invalid input causes an error, never a panic.
 
 use std::sync::Arc;
 
 use super::{
-    Collection, Encoding, Hash, HashEncoding, Head, ItemOrder, List, ListEncoding, Queue, Set, SetEncoding, SortedSet,
-    SortedSetEncoding, Stream, Text, Value,
+    Bloom, Collection, Encoding, Hash, HashEncoding, Head, ItemOrder, Json, List, ListEncoding, Queue, Set,
+    SetEncoding, SortedSet, SortedSetEncoding, Stream, Text, Value,
 };
+use crate::keyspace::collections::packed::PackedItem;
 use crate::keyspace::value::ExpireAt;
 
 const FORM_INTEGER: u8 = 0;
@@ -27,6 +28,9 @@ const FORM_HASH: u8 = 0x30;
 const FORM_SORTED_SET: u8 = 0x40;
 const FORM_STREAM: u8 = 0x50;
 const FORM_QUEUE: u8 = 0x60;
+/// The module types (feature level 4).
+const FORM_JSON: u8 = 0x70;
+const FORM_BLOOM: u8 = 0x80;
 /// The forms of a `listpack` in insertion order (feature level 1).
 const FORM_INSERTED_SET: u8 = 0x29;
 const FORM_INSERTED_HASH: u8 = 0x38;
@@ -71,6 +75,8 @@ impl Value {
             Self::SortedSet(set) => FORM_SORTED_SET | set.encoding() as u8,
             Self::Stream(_) => FORM_STREAM,
             Self::Queue(_) => FORM_QUEUE,
+            Self::Json(_) => FORM_JSON,
+            Self::Bloom(_) => FORM_BLOOM,
             Self::Head(head) => head.form,
         }
     }
@@ -102,6 +108,7 @@ impl Value {
         match (self, form & 0xf0) {
             (Self::String(_), 0) if form <= FORM_NOTED => {}
             (Self::Stream(_), FORM_STREAM) | (Self::Queue(_), FORM_QUEUE) if low == 0 => {}
+            (Self::Json(_), FORM_JSON) | (Self::Bloom(_), FORM_BLOOM) if low == 0 => {}
             (Self::List(list), FORM_LIST) => {
                 Arc::make_mut(list).set_encoding(word(&[ListEncoding::ListPack, ListEncoding::QuickList], low)?);
             }
@@ -140,6 +147,8 @@ impl Value {
             Self::SortedSet(set) => set.len() as u64,
             Self::Stream(stream) => stream.len() as u64,
             Self::Queue(queue) => queue.len() as u64,
+            Self::Json(document) => document.len() as u64,
+            Self::Bloom(filter) => filter.len() as u64,
             Self::Head(head) => head.size,
         }
     }
@@ -154,10 +163,9 @@ impl Value {
             Self::Set(set) => !set.tree().iter_from(from.item).all(|item| writer.item(item.parts::<1>())),
             Self::Hash(hash) => !hash.tree().iter_from(from.item).all(|item| writer.item(item.parts::<3>())),
             Self::SortedSet(set) => !set.tree().iter_from(from.item).all(|item| writer.item(item.parts::<2>())),
-            Self::Stream(stream) => {
-                let mut rows = stream.tree().iter_from(from.item);
-                !rows.all(|row| writer.item([&row.prefix().to_be_bytes(), row.part(0), row.part(1)]))
-            }
+            Self::Stream(stream) => !stream.tree().iter_from(from.item).all(|row| writer.row(&row)),
+            Self::Bloom(filter) => !filter.tree().iter_from(from.item).all(|row| writer.row(&row)),
+            Self::Json(document) => from.item < document.len() && !writer.item([document.text()]),
             Self::Queue(queue) => {
                 let mut rows = queue.tree().iter_from(from.item);
                 !rows.all(|row| writer.item([&row.prefix().to_be_bytes(), row.part(0), row.part(1), row.part(2)]))
@@ -201,6 +209,16 @@ impl Value {
                 Arc::make_mut(queue).insert_item(at, row)?;
                 (length, true)
             }
+            Self::Json(document) => {
+                let Some(([text], length)) = item(bytes) else { return Ok(None) };
+                Arc::make_mut(document).insert_item(text)?;
+                (length, true)
+            }
+            Self::Bloom(filter) => {
+                let Some((row, length)) = item(bytes) else { return Ok(None) };
+                Arc::make_mut(filter).insert_item(at, row)?;
+                (length, true)
+            }
         };
         if is_new { Ok(Some(length)) } else { Err("an item that is there twice") }
     }
@@ -224,6 +242,11 @@ impl StreamWriter<'_> {
         }
         self.place = StreamPlace { item: self.place.item + 1, byte: 0 };
         true
+    }
+
+    /// Like `item`, for a row of two parts and its prefix.
+    fn row<const PREFIX: usize>(&mut self, row: &PackedItem<'_, PREFIX>) -> bool {
+        self.item([&row.prefix().to_be_bytes(), row.part(0), row.part(1)])
     }
 
     /// Writes the bytes that remain after `skip`. Returns whether they all fit.
@@ -353,6 +376,8 @@ fn empty_collection(form: u8) -> Result<Value, &'static str> {
         FORM_SORTED_SET => SortedSet::default().into_value(),
         FORM_STREAM => Stream::without_items().into_value(),
         FORM_QUEUE => Queue::default().into_value(),
+        FORM_JSON => Json::default().into_value(),
+        FORM_BLOOM => Bloom::default().into_value(),
         _ => return Err("a value of unknown form"),
     })
 }
@@ -487,7 +512,7 @@ mod tests {
     #[test]
     fn an_invalid_stream_is_an_error() {
         assert!(ValueBuilder::new(4, 1).is_err());
-        assert!(ValueBuilder::new(0x70, 1).is_err());
+        assert!(ValueBuilder::new(0x90, 1).is_err());
         assert!(ValueBuilder::new(FORM_LIST, 0).is_err());
         let build = |form, size, bytes: &[u8]| {
             let mut builder = ValueBuilder::new(form, size)?;

@@ -134,6 +134,18 @@ impl Hash {
         self.order.find(&self.fields, name).map(Field::of)
     }
 
+    /// The fields that were added or changed since `base`, and the names of those that were removed. Both must be in hash order.
+    pub fn changes_from<'a>(&'a self, base: &'a Self) -> (Vec<Field<'a>>, Vec<&'a [u8]>) {
+        let (mut written, mut removed) = (Vec::new(), Vec::new());
+        for change in super::patch::changed_items(self.tree(), base.tree()) {
+            match change {
+                (_, Some(after)) => written.push(Field::of(after)),
+                (before, None) => removed.extend(before.map(|item| item.part(0))),
+            }
+        }
+        (written, removed)
+    }
+
     /// The field at `index`, expired or not.
     pub fn nth(&self, index: usize) -> Option<Field<'_>> {
         self.fields.get(index).map(Field::of)

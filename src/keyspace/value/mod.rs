@@ -9,11 +9,14 @@
 //! Invariants: a stored collection is never empty; everything that a command can observe follows from the items and the encoding, which are
 //! both part of the stream.
 
+pub mod bloom;
 mod codec;
 mod expiry;
 mod hash;
 mod head;
+pub mod json;
 mod list;
+mod murmur;
 mod order;
 mod overlay;
 mod patch;
@@ -27,11 +30,14 @@ mod text;
 
 use std::sync::Arc;
 
+pub use bloom::Bloom;
 pub use codec::{StreamPlace, ValueBuilder};
 pub use expiry::{ExpireAt, shifted};
 pub use hash::{Field, FieldExpiry, Hash, HashEncoding};
 pub use head::Head;
+pub use json::Json;
 pub use list::{End, List, ListEncoding};
+pub use murmur::murmur_64a;
 pub use order::ItemOrder;
 pub use overlay::RangeEditor;
 pub use patch::{ListGap, PatchPlace, changed_ranges};
@@ -46,6 +52,8 @@ pub use stream::{
 };
 pub use text::{Encoding, INTEGER_TEXT_BYTES_MAX, Notes, Text};
 
+use crate::protocol::internal::export::LoadedModules;
+
 #[derive(Clone, Debug)]
 pub enum Value {
     String(Text),
@@ -58,6 +66,8 @@ pub enum Value {
     Stream(Arc<Stream>),
     /// Tasks that workers take, or the members of a group.
     Queue(Arc<Queue>),
+    Json(Arc<Json>),
+    Bloom(Arc<Bloom>),
     /// Stands in for a large value that is on disk.
     Head(Box<Head>),
 }
@@ -73,11 +83,22 @@ pub enum ValueType {
     Stream = 5,
     /// A queue, or a group.
     Queue = 6,
+    Json = 7,
+    Bloom = 8,
 }
 
 impl ValueType {
-    pub const ALL: [Self; 7] =
-        [Self::String, Self::List, Self::Set, Self::Hash, Self::SortedSet, Self::Stream, Self::Queue];
+    pub const ALL: [Self; 9] = [
+        Self::String,
+        Self::List,
+        Self::Set,
+        Self::Hash,
+        Self::SortedSet,
+        Self::Stream,
+        Self::Queue,
+        Self::Json,
+        Self::Bloom,
+    ];
 
     /// The name that `TYPE` returns.
     pub const fn name(self) -> &'static str {
@@ -89,6 +110,17 @@ impl ValueType {
             Self::SortedSet => "zset",
             Self::Stream => "stream",
             Self::Queue => "queue",
+            Self::Json => "ReJSON-RL",
+            Self::Bloom => "MBbloom--",
+        }
+    }
+
+    /// Whether it is a module type that a server with these modules cannot load.
+    pub const fn needs_other_than(self, modules: LoadedModules) -> bool {
+        match self {
+            Self::Json => !modules.json,
+            Self::Bloom => !modules.bloom,
+            _ => false,
         }
     }
 }
@@ -133,6 +165,8 @@ collection!(Hash);
 collection!(SortedSet);
 collection!(Stream);
 collection!(Queue);
+collection!(Json);
+collection!(Bloom);
 
 impl Value {
     pub const fn is_head(&self) -> bool {
@@ -149,6 +183,8 @@ impl Value {
             Self::SortedSet(set) => set.heap_bytes() as usize,
             Self::Stream(stream) => stream.heap_bytes() as usize,
             Self::Queue(queue) => queue.heap_bytes() as usize,
+            Self::Json(document) => document.heap_bytes() as usize,
+            Self::Bloom(filter) => filter.heap_bytes() as usize,
             Self::Head(head) => head.heap_bytes as usize,
         }
     }
@@ -162,6 +198,8 @@ impl Value {
             (Self::SortedSet(set), Self::SortedSet(other)) => set.unshared_bytes(other),
             (Self::Stream(stream), Self::Stream(other)) => stream.tree().unshared_bytes(other.tree()),
             (Self::Queue(queue), Self::Queue(other)) => queue.tree().unshared_bytes(other.tree()),
+            (Self::Bloom(filter), Self::Bloom(other)) => filter.tree().unshared_bytes(other.tree()),
+            (Self::Json(document), Self::Json(other)) if Arc::ptr_eq(document, other) => 0,
             _ => self.heap_bytes() as u64,
         }
     }
@@ -175,6 +213,8 @@ impl Value {
             Self::SortedSet(_) => ValueType::SortedSet,
             Self::Stream(_) => ValueType::Stream,
             Self::Queue(_) => ValueType::Queue,
+            Self::Json(_) => ValueType::Json,
+            Self::Bloom(_) => ValueType::Bloom,
             Self::Head(head) => head.value_type(),
         }
     }
@@ -197,6 +237,7 @@ impl Value {
             Self::SortedSet(set) => set.encoding().name(),
             Self::Stream(_) => "stream",
             Self::Queue(_) => "queue",
+            Self::Json(_) | Self::Bloom(_) => "raw",
             Self::Head(_) => Head::not_fetched(),
         }
     }

@@ -167,6 +167,8 @@ impl Patcher {
             Value::List(list) => Arc::make_mut(list).remove_range(at..at + count),
             Value::Stream(stream) => Arc::make_mut(stream).remove_items(at..at + count),
             Value::Queue(queue) => Arc::make_mut(queue).remove_items(at..at + count),
+            Value::Bloom(filter) => Arc::make_mut(filter).remove_items(at..at + count),
+            Value::Json(_) => return Err("a patch of a document"),
             Value::Set(set) => {
                 let set = Arc::make_mut(set);
                 for _ in 0..count {

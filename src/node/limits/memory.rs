@@ -427,9 +427,10 @@ fn may_reach_far(request: &[u8]) -> bool {
     let name = match &request[at + 1..] {
         [length, b'\r', b'\n', first, ..] => (*length, first.to_ascii_uppercase()),
         [b'1', b'1', b'\r', b'\n', first, ..] => (b'+', first.to_ascii_uppercase()),
+        [b'1', b'0', b'\r', b'\n', b'B' | b'b', ..] => return true,
         _ => return false,
     };
-    matches!(name, (b'4', b'C') | (b'5', b'B') | (b'6', b'S') | (b'8', b'S' | b'B') | (b'+', b'S' | b'Z'))
+    matches!(name, (b'4', b'C') | (b'5'..=b'9', b'B') | (b'6' | b'8', b'S') | (b'+', b'S' | b'Z'))
 }
 
 /// Whether a write adds data, and so is rejected while memory is full. `spans` is a scratch buffer.

@@ -70,6 +70,10 @@ pub enum Cost {
     Combines,
     Searches,
     Streams,
+    /// It applies paths to JSON documents.
+    Documents,
+    /// It tests the bits of a Bloom filter.
+    Filters,
     /// What a script pays in advance covers it.
     Prepaid,
     /// The price of feature level 1 covers it.

@@ -103,6 +103,8 @@ words! {
         Connection "connection"
         Transaction "transaction"
         Scripting "scripting"
+        Json "json"
+        Bloom "bloom"
     }
 }
 

@@ -54,6 +54,8 @@ impl CommandId {
     pub const ImportHolder: Self = Self::named("import.holder");
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const ImportRelease: Self = Self::named("import.release");
+    #[allow(non_upper_case_globals, reason = "as the names below")]
+    pub const JsonDebug: Self = Self::named("json.debug");
     /// beanstalkd's `reserve`, where it may wait.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const BsReserve: Self = Self::named("bs.reserve");

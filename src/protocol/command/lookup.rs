@@ -121,6 +121,7 @@ pub fn resolve_with_foreign(args: Args<'_>) -> Result<&'static CommandSpec, Comm
         Some(spec) if is_left_to_servers(spec.id) || spec.is_of_queues() || spec.id == CommandId::SwapDb => {
             resolve_at(args, Level::FIRST)
         }
+        Some(spec) if spec.is_of_modules() => Err(CommandError::UnknownCommand),
         Some(spec) => checked(spec, args),
         None => checked(lookup_foreign(args.name()).ok_or(CommandError::UnknownCommand)?, args),
     }
@@ -164,7 +165,7 @@ fn checked(mut spec: &'static CommandSpec, args: Args<'_>) -> Result<&'static Co
 
 /// A name is compared as one integer: its lower-case bytes, padded with zeros.
 const NAME_BYTES_MAX: usize = 16;
-const PLACES: usize = 2048;
+const PLACES: usize = 4096;
 const FREE: u16 = u16::MAX;
 
 struct Index {

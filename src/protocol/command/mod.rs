@@ -184,6 +184,11 @@ impl CommandSpec {
         matches!(self.group, CommandGroup::Task | CommandGroup::Group)
     }
 
+    /// Whether Redis implements it in a module.
+    pub const fn is_of_modules(&self) -> bool {
+        matches!(self.group, CommandGroup::Json | CommandGroup::Bloom)
+    }
+
     /// Whether a wait that times out returns an empty array instead of null, because task workers iterate over the result.
     pub fn times_out_empty(&self) -> bool {
         self.queue == Some(QueueHandling::TakesInTurn)
@@ -235,6 +240,14 @@ impl CommandSpec {
         }
     }
 
+    /// The number of arguments that follow such a run and apply to all its keys, like the path of `JSON.MGET`.
+    pub fn trailing_arguments(&self) -> usize {
+        match self.keys.first().map(|spec| spec.place) {
+            Some(KeyPlace::Run { last: last @ ..0, .. }) => usize::from(last.unsigned_abs()) - 1,
+            _ => 0,
+        }
+    }
+
     /// Where the keys are in a request, in order. Positions are never past the end.
     pub const fn key_positions<'a>(&self, args: Args<'a>) -> KeyPositions<'a> {
         KeyPositions::new(self.keys, args)
@@ -245,6 +258,7 @@ impl CommandSpec {
 #[allow(missing_docs, reason = "the words are Redis's")]
 pub enum CommandGroup {
     Bitmap,
+    Bloom,
     Cluster,
     Connection,
     Generic,
@@ -252,6 +266,7 @@ pub enum CommandGroup {
     Group,
     Hash,
     HyperLogLog,
+    Json,
     List,
     PubSub,
     Scripting,
@@ -269,6 +284,7 @@ impl CommandGroup {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Bitmap => "bitmap",
+            Self::Bloom => "bf",
             Self::Cluster => "cluster",
             Self::Connection => "connection",
             Self::Generic => "generic",
@@ -276,6 +292,7 @@ impl CommandGroup {
             Self::Group => "group",
             Self::Hash => "hash",
             Self::HyperLogLog => "hyperloglog",
+            Self::Json => "json",
             Self::List => "list",
             Self::PubSub => "pubsub",
             Self::Scripting => "scripting",

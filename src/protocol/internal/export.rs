@@ -19,10 +19,24 @@ pub enum ExportDialect {
     Valkey9,
 }
 
+/// The module types that a server can load. Keys of the others are left out, because one of them would make it refuse the whole file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoadedModules {
+    pub json: bool,
+    pub bloom: bool,
+}
+
+impl LoadedModules {
+    pub const NONE: Self = Self { json: false, bloom: false };
+    pub const ALL: Self = Self { json: true, bloom: true };
+}
+
 /// What goes into a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportPlan {
     pub dialect: ExportDialect,
+    #[serde(default)]
+    pub modules: LoadedModules,
     /// Which databases clients see.
     pub spread: Spread,
     /// Whether to export only function libraries.
@@ -86,6 +100,9 @@ pub struct ExportCounts {
     pub without_flags: u64,
     /// Queues and groups, which are not exported.
     pub queues_left_out: u64,
+    /// JSON documents and Bloom filters that the target cannot load.
+    #[serde(default)]
+    pub module_keys_left_out: u64,
 }
 
 impl std::ops::AddAssign for ExportCounts {
@@ -95,5 +112,6 @@ impl std::ops::AddAssign for ExportCounts {
         self.without_field_expiries += other.without_field_expiries;
         self.without_flags += other.without_flags;
         self.queues_left_out += other.queues_left_out;
+        self.module_keys_left_out += other.module_keys_left_out;
     }
 }

@@ -116,7 +116,7 @@ impl Frontend<RaftShards> {
         }
         let (spec, args) = command_of(request.body(), &mut spans)?;
         let Route::Split(merge) = spec.route else { return None };
-        let cut = Cut::new(args, spec.key_step(), request.selection.database, |slot| self.backend.routing.owner(slot))?;
+        let cut = Cut::new(spec, args, request.selection.database, |slot| self.backend.routing.owner(slot))?;
         let pieces = cut.parts.iter().enumerate().map(|(index, part)| {
             let mut body = Vec::new();
             cut.write_part(args, index, &mut body);

@@ -18,7 +18,7 @@ use crate::admin_client::operator::{Operator, Target};
 use crate::frontend::ClientRef;
 use crate::frontend::connection::sync::{SyncNews, SyncWish};
 use crate::net::Entropy;
-use crate::protocol::internal::export::{ExportCounts, ExportDialect};
+use crate::protocol::internal::export::{ExportCounts, ExportDialect, LoadedModules};
 use crate::proxy::links::BackendLinks;
 
 const PIECES_MAX: usize = 4;
@@ -63,6 +63,8 @@ impl<B: BackendLinks> Worker<B> {
             operator: Operator { cluster, keyring, ..Operator::new("proxy") },
             targets: catalog.nodes.iter().map(|(node, it)| Target::at(node.clone(), it.addr.clone())).collect(),
             dialect: ExportDialect::Plain,
+            // The client could not be told that keys are missing, and a Redis 8 server would send them too.
+            modules: LoadedModules::ALL,
             functions_only: wish.functions_only,
             skips_lost: false,
             clock: self.clock.clone(),

@@ -422,6 +422,11 @@ impl Reader<'_> {
         Some(word.text)
     }
 
+    /// Notes that the file uses something that releases below this feature level do not understand.
+    pub(super) fn needs_level(&mut self, level: Level) {
+        self.level = self.level.max(level);
+    }
+
     pub(super) fn check_keys(&mut self, section: &Section<'_>) {
         let later = section.known.later.iter().filter(|(name, _)| section.get(name).is_some());
         self.level = later.map(|(_, level)| *level).fold(self.level, Level::max);

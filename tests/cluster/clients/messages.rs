@@ -1,60 +1,11 @@
 //! Pub/sub messages, keyspace events and invalidations across proxies.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::io::{Read, Write};
 
-use crate::support::{Cluster, PATIENCE, until};
+use crate::support::line::Line;
+use crate::support::{Cluster, until};
 
 const ALL: &[usize] = &[1, 2, 3];
-
-/// A connection that reads replies and pushes as short texts: `[message news 1]`, `>[invalidate [k]]`.
-struct Line(BufReader<TcpStream>);
-
-impl Line {
-    fn to(address: &str) -> Self {
-        let socket = TcpStream::connect(address).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
-        Self(BufReader::new(socket))
-    }
-
-    fn resp3(address: &str) -> Self {
-        let mut line = Self::to(address);
-        line.send("HELLO 3").read();
-        line
-    }
-
-    /// Sends requests with `;` between them in one packet.
-    fn send(&mut self, requests: &str) -> &mut Self {
-        self.0.get_mut().write_all(format!("{}\r\n", requests.replace(';', "\r\n")).as_bytes()).unwrap();
-        self
-    }
-
-    fn read(&mut self) -> String {
-        let line = (&mut self.0).lines().next().expect("the connection is open").unwrap();
-        match line.split_at(1) {
-            ("_", _) | ("$" | "*", "-1") => "nil".to_owned(),
-            ("$", _) => (&mut self.0).lines().next().unwrap().unwrap(),
-            (kind @ ("*" | ">" | "%" | "~"), count) => {
-                let count = count.parse::<usize>().unwrap() * if kind == "%" { 2 } else { 1 };
-                let items: Vec<String> = (0..count).map(|_| self.read()).collect();
-                format!("{}[{}]", if kind == ">" { ">" } else { "" }, items.join(" "))
-            }
-            (_, text) => text.to_owned(),
-        }
-    }
-
-    /// Reads what has `; ` between; of an error its beginning is enough.
-    #[track_caller]
-    fn gets(&mut self, expected: &str) {
-        for expected in expected.split("; ") {
-            let got = self.read();
-            assert!(
-                got == expected || expected.starts_with("ERR") && got.starts_with(expected),
-                "{got}, not {expected}"
-            );
-        }
-    }
-}
 
 fn two_proxies() -> (Cluster, [String; 2]) {
     let mut cluster = Cluster::start(3, &[ALL, ALL], &[]);

@@ -89,8 +89,8 @@ fn colliding_keys() -> [String; 2] {
     keys.find_map(|key| Some([seen.insert(position(&key), key.clone())?, key])).unwrap()
 }
 
-/// Commands on large values, with `K` for a key and `L` for a large argument.
-const LINES: [&str; 37] = [
+/// Commands on large values, with `K` for a key, `L` for a large argument, and `J` for a large document.
+const LINES: [&str; 45] = [
     "SET K L",
     "SET K L PX 40",
     "SET K 1 PX 40",
@@ -121,6 +121,14 @@ const LINES: [&str; 37] = [
     "TASK.PUT K L",
     "TASK.TAKE K",
     "GROUP.JOIN K a 100",
+    "JSON.SET K $ J",
+    "JSON.MSET K $ J K $ [1]",
+    "JSON.ARRAPPEND K $ J",
+    "JSON.MGET K K $[0]",
+    "JSON.DEL K",
+    "BF.INSERT K CAPACITY 5000 ITEMS L",
+    "BF.ADD K L",
+    "BF.EXISTS K L",
     "MC.TOUCH K 1",
     "MC.GETS K K",
     "SCAN 0 COUNT 2",
@@ -151,6 +159,7 @@ impl LargeValues {
         let fill = |word: Vec<u8>| match &word[..] {
             b"K" => self.key(),
             b"L" => vec![b'a' + self.random.below(26) as u8; [1100, 5000, 70_000][self.random.below(3)]],
+            b"J" => format!("[{}0]", "1,".repeat(600 << self.random.below(6))).into(),
             _ => word,
         };
         words(line).into_iter().map(fill).collect()

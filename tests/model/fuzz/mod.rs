@@ -3,8 +3,9 @@
 mod targets;
 
 use pontoon::backup::{framing, segment};
-use pontoon::keyspace::{Entry, Keyspace, read_keys};
-use pontoon::protocol::resp::request::request_of;
+use pontoon::keyspace::{Entry, Keyspace, ReadAt, rdb, read_keys};
+use pontoon::protocol::resp::reply_scan::bulk;
+use pontoon::protocol::resp::request::{Args, parse_array, request_of};
 use pontoon::protocol::wire::Wire;
 use pontoon::random::Random;
 use pontoon::topology::{Epoch, Level, LogIndex, LogTime, Selection, ShardId, Slot};
@@ -68,7 +69,8 @@ fn filled_keyspace() -> Keyspace {
     keyspace.own(Slot::of_key(b"t"), Epoch(1));
     keyspace.apply(&Entry::Tier { time: LogTime(1), working_set_bytes: 1 << 20 }, &mut Vec::new()).unwrap();
     let lines = "SET {t}s text PX 9000;RPUSH {t}l a 1;HSET {t}h f v g 2;HPEXPIRE {t}h 9000 FIELDS 1 f;SADD {t}e a 1;ZADD {t}z 1.5 a;\
-        XADD {t}x IDMP p m * f v;XGROUP CREATE {t}x g 0;XREADGROUP GROUP g c CLAIM 1 STREAMS {t}x >;TASK.PUT {t}q data ID job";
+        XADD {t}x IDMP p m * f v;XGROUP CREATE {t}x g 0;XREADGROUP GROUP g c CLAIM 1 STREAMS {t}x >;TASK.PUT {t}q data ID job;\
+        JSON.SET {t}j $ [1,{\"a\":null}];BF.MADD {t}f a b";
     for line in lines.split(';') {
         let mut reply = Vec::new();
         keyspace.apply(&write(&request(line)), &mut reply).unwrap();
@@ -121,6 +123,29 @@ fn json_and_msgpack() {
             b"\x82\xa1a\x92\x01\xcb12345678\xa1b\xc0",
         ],
     );
+}
+
+#[test]
+fn json_documents_and_paths() {
+    let document = r#"[1, {"a": [-2.5e3, null, true], "\ud83d\ude00": {"b": "\n", "b": 18446744073709551615}}]"#;
+    fuzz("json_document", targets::json_document, &[document]);
+    let paths =
+        ["$..*", "$.a[0,-1,1:9:2,::-1]", "b.a['b']", "$..[?(@.a && !(@.b >= -7.5 || $.b.c == \"\"))]", "$..a.new"];
+    fuzz("json_path", targets::json_path, &paths);
+}
+
+#[test]
+fn module_payloads() {
+    let document = b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c";
+    let as_text = [document, &b"\x03\x05\x09{\"a\":[1]}\0"[..]].concat();
+    let as_cbor = [document, &b"\x04\x05\x0d\xa1\x61a\x83\xd8\x54\x42\x00\x3e\xf5\x39\x03\xe7\0"[..]].concat();
+    let mut dumped = Vec::new();
+    let (request, mut spans) = (request("DUMP {t}f"), Vec::new());
+    parse_array(&request, &mut spans).unwrap();
+    let at = ReadAt { clock: LogTime(1), selection: Selection::DEFAULT, resp3: false };
+    filled_keyspace().read(Args::new(&request, &spans), at, &mut dumped);
+    let filter = rdb::unseal(bulk(&dumped).unwrap()).unwrap().to_vec();
+    fuzz("module_payload", targets::module_payload, &[as_text, as_cbor, filter]);
 }
 
 #[test]

@@ -2,14 +2,16 @@
 
 use pontoon::backup::{Manifest, framing, segment};
 use pontoon::import::files::{aof, manifest};
-use pontoon::keyspace::{AofReplay, Entry, Loader, read_keys, read_root, unpack};
+use pontoon::keyspace::{AofReplay, Entry, Keyspace, Loader, ReadAt, rdb, read_keys, read_root, unpack};
 use pontoon::lua::{Lua, LuaHost, LuaLimits, LuaResult, LuaValue, compile};
 use pontoon::protocol::beanstalk::BeanstalkParser;
 use pontoon::protocol::command::resolve;
 use pontoon::protocol::cron::Cron;
 use pontoon::protocol::memcached::{Demand, MemcachedParser, Permissions};
-use pontoon::protocol::resp::request::{Args, parse_array};
+use pontoon::protocol::resp::reply_scan::bulk;
+use pontoon::protocol::resp::request::{Args, parse_array, request_of};
 use pontoon::protocol::wire::Wire;
+use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot};
 
 const DATA_BYTES_MAX: usize = 1000;
 const LUA_LIMITS: LuaLimits = LuaLimits { steps: 100_000, memory_bytes: 1 << 20 };
@@ -143,4 +145,83 @@ pub fn backup(bytes: &[u8]) {
 pub fn stored(bytes: &[u8]) {
     drop(read_keys(&[0; 16], bytes));
     let _ = read_root(Some(bytes));
+}
+
+/// A shard with the one key `k`.
+struct OneKey(Keyspace);
+
+impl OneKey {
+    fn new() -> Self {
+        let mut keyspace = Keyspace::new(1);
+        keyspace.rise(Level::NEWEST);
+        keyspace.own(Slot::of_key(b"k"), Epoch(1));
+        Self(keyspace)
+    }
+
+    fn ask(&mut self, name: &str, words: &[&[u8]]) -> Vec<u8> {
+        let request = &request_of(&[&[name.as_bytes(), b"k"], words].concat());
+        let (time, selection) = (LogTime(1), Selection::DEFAULT);
+        let (mut spans, mut reply) = (Vec::new(), Vec::new());
+        parse_array(request, &mut spans).unwrap();
+        let args = Args::new(request, &spans);
+        if resolve(args).unwrap().is_write() {
+            let entry =
+                Entry::Write { time, seed: 0, resp3: false, identity: None, seen: u64::MAX, selection, request };
+            self.0.apply(&entry, &mut reply).unwrap();
+        } else {
+            self.0.read(args, ReadAt { clock: time, selection, resp3: false }, &mut reply);
+        }
+        assert!(!reply.is_empty());
+        reply
+    }
+
+    /// Whatever a command leaves is canonical JSON: storing it again changes nothing.
+    fn check_document(&mut self) {
+        let stored = self.ask("JSON.GET", &[]);
+        if let Some(text) = bulk(&stored) {
+            assert_eq!(self.ask("JSON.SET", &[b"$", text]), b"+OK\r\n");
+            assert_eq!(self.ask("JSON.GET", &[]), stored);
+        }
+    }
+}
+
+/// A JSON document, which is also merged into itself and read in every form.
+pub fn json_document(bytes: &[u8]) {
+    let mut shard = OneKey::new();
+    for name in ["JSON.SET", "JSON.MERGE"] {
+        shard.ask(name, &[b"$", bytes]);
+        shard.check_document();
+        shard.ask("JSON.RESP", &[b"$..*"]);
+        shard.ask("JSON.GET", &[b"INDENT", b" ", b"$..[?@>0||@==$[0]]"]);
+    }
+}
+
+/// A JSON path, with each kind of write.
+pub fn json_path(bytes: &[u8]) {
+    const DOCUMENT: &[u8] = br#"{"a":[1,2.5,"x\n",[true,[]],{"a":null}],"b":{"a":{"b":-7},"c":""}}"#;
+    let writes = "SET {\"a\":[]};MERGE {\"a\":null,\"d\":1};DEL;CLEAR;TOGGLE;NUMMULTBY 1e9;STRAPPEND \"y\";ARRINSERT 0 1 2;ARRPOP 0;ARRTRIM 1 1";
+    let mut shard = OneKey::new();
+    for write in writes.split(';') {
+        let mut words = write.split(' ');
+        let name = format!("JSON.{}", words.next().unwrap());
+        shard.ask("JSON.SET", &[b"$", DOCUMENT]);
+        shard.ask(&name, &Vec::from_iter([bytes].into_iter().chain(words.map(str::as_bytes))));
+        shard.check_document();
+    }
+}
+
+/// The object in a payload. If it restores, its value can be used, and comes back from its own dump.
+pub fn module_payload(bytes: &[u8]) {
+    let mut shard = OneKey::new();
+    let mut payload = bytes.to_vec();
+    rdb::seal(&mut payload, 13);
+    if shard.ask("RESTORE", &[b"0", &payload]).starts_with(b"+") {
+        shard.check_document();
+        shard.ask("BF.MADD", &[b"a", b"b", b"c"]);
+        shard.ask("BF.INFO", &[]);
+        let dumped = shard.ask("DUMP", &[]);
+        assert!(
+            bulk(&dumped).is_none_or(|payload| shard.ask("RESTORE", &[b"0", payload, b"REPLACE"]).starts_with(b"+"))
+        );
+    }
 }

@@ -14,7 +14,8 @@ const FEW: usize = 2;
 const REPEATED: usize = 5000;
 
 /// The keys, one for each type and shape. Capitals have a few large items.
-const KEYS: [&str; 16] = ["l", "s", "h", "z", "x", "q", "L", "S", "H", "Z", "X", "Q", "b", "n", "p", "g"];
+#[rustfmt::skip]
+const KEYS: [&str; 19] = ["l", "s", "h", "z", "x", "q", "L", "S", "H", "Z", "X", "Q", "b", "n", "p", "g", "j", "J", "f"];
 
 /// The arguments that each command is tried with. `K` is each of the keys, and `d` a new key for each request. `#` is the number of
 /// repeats, and a word that ends in a star is repeated, with `_` for a space.
@@ -33,6 +34,8 @@ const FORMS: &[&str] = &[
     "d", "d aa 1", "d aa 1 1", "d 0 1", "d shares 1", "d 4000000 1", "d 500000 aa", "d set u8 4000000 1", "1 d aa", "todense K",
     "d 0 DUMP", "K 0 0 aa", "K set 0 0 aa", "K 1 aa bb", "K v", "K T9", "K N9", "K aa aa",
     "{a} K 0 0 1 aa", "{a} K 1 0", "{a} 1", "{a} K", "K 1 1 0 0", "K 1 1 0", "K ready",
+    "K $", "K $..[*]", "K $..[*] 1", "K $..[*] \"aa\"", "K $..[*] 0 1", "K $[?@!=0]", "K $ {\"aa\":1}", "K $[0] 1", "d $ 1", "d 0.01 400000",
+    "K items aa", "d capacity 400000 items aa", "K $[0]*", "K $ 1*", "K* $", "K* $..[*]", "K_$[0]_1*",
     "K*", "d K*", "# K*", "d # K*", "K* 1", "or d K*", "and d K none*", "K 1*", "K fields # 1*", "K ex 100 fields # 1*", "K_1*",
     "streams K* 0*", "group gg cc streams K* 0*", "K gg cc 0 1-0*", "K by nosort get_#*", "K by nosort get_{a}b*", "d # K none*",
 ];
@@ -77,6 +80,11 @@ pub fn filled() -> Shard {
     }
     lines.extend((0..100).map(|number| format!("GROUP.JOIN {{a}}g m{number} 1000 DATA {}", &large[..1000])));
     lines.extend([format!("SETRANGE {{a}}b {} x", VALUE_BYTES - 1), "SET {a}n 1".into(), "PFADD {a}p 1".into()]);
+    let small = r#"{"n":1,"s":"v","b":true,"a":[1,2]}"#;
+    lines.push(format!("JSON.SET {{a}}j $ [{}]", [small; MANY].join(",")));
+    lines.push(format!(r#"JSON.SET {{a}}J $ ["{large}",["{large}"]]"#));
+    lines.push("BF.RESERVE {a}f 0.01 300000".into());
+    lines.extend((0..MANY).map(|number| format!("BF.ADD {{a}}f {number}")));
     for line in lines {
         assert!(!shard.run(&words(&line)).is_error(), "{line:.40}");
     }

@@ -100,7 +100,8 @@ fn run(server: &RedisServer, dialect: ExportDialect, name: &str, mut next: impl 
         written.iter().for_each(|command| drop(apply(&mut keyspace, time, command)));
         let after = Cut::new(SEED, Spread::DEFAULT, keyspace.restored_slots());
         let changed = keyspace.collect_changed_keys(true);
-        let target = ReplicaTarget { dialect, marker: b"marker", batch_bytes_max: usize::MAX };
+        let target =
+            ReplicaTarget { dialect, modules: Default::default(), marker: b"marker", batch_bytes_max: usize::MAX };
         let batch =
             Difference { before: before.as_ref(), after: &after, changed: Some(&changed) }.commands(target).unwrap();
         before = Some(after);

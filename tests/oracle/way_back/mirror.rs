@@ -256,3 +256,20 @@ fn a_connection_that_is_cut_inside_a_batch_resumes_without_a_full_sync() {
     assert_eq!(replica.info("unexpected_error_replies"), "0");
     it.cluster.end();
 }
+
+#[test]
+fn a_server_without_modules_gets_all_other_keys_and_the_mirror_says_so() {
+    let mirrored = Mirrored::start(Cluster::start(1, &[&[1]], &[]), &[]);
+    let client = &mut mirrored.cluster.connect();
+    redis::pipe().cmd("JSON.SET").arg(&["early", "$", "[]"]).set("replaced", 1).exec(client).unwrap();
+    let replica = RedisServer::start(&[]);
+    mirrored.attach(&replica);
+    mirrored.await_replica(&replica);
+    redis::pipe().del("replaced").cmd("BF.ADD").arg(&["replaced", "x"]).exec(client).unwrap();
+    mirrored.await_replica(&replica);
+    assert_eq!(replica.connect().keys("*"), Ok(vec!["mark".to_owned()]));
+    assert_eq!(metric(&mirrored.address(1), "pontoon_follower_module_keys_left_out "), Some(2));
+    assert!(mirrored.cluster.log("mirror").contains("pass --with-modules json,bloom"));
+    client.del::<_, ()>(&["early", "replaced"]).unwrap();
+    mirrored.switch(&replica);
+}

@@ -1,6 +1,7 @@
 //! Clients that make numbered payments with `ONCE`, and resend each through any proxy until they have its reply.
 //!
 //! Each has its own counter, so the reply to payment `n` must be `n` however often it was sent, and the counter ends at the last one.
+//! A payment also counts in a JSON document, and is noted in a Bloom filter that keeps gaining layers.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +16,8 @@ pub const FIRST: usize = 4_800;
 const PAYERS: usize = 3;
 /// Longer than any jump of a clock.
 const KEPT_MS: &str = "100000000000000";
-/// The replies to `MULTI`, the two queued commands, and `EXEC`.
-const REPLIES: usize = 4;
+/// The replies to `MULTI`, the five queued commands, and `EXEC`.
+const REPLIES: usize = 7;
 
 #[derive(Default)]
 struct Payer {
@@ -25,6 +26,13 @@ struct Payer {
     tag: String,
     paid: i64,
     attempt: Option<Attempt>,
+}
+
+impl Payer {
+    /// The keys of its document and of its filter.
+    fn copies(&self) -> [String; 2] {
+        [format!("{}:document", self.counter), format!("{{{}}}:filter:{}", self.tag, self.counter)]
+    }
 }
 
 struct Attempt {
@@ -58,7 +66,16 @@ impl Payers {
         let proxy = world.random.below(world.proxies.len());
         if world.proxies[proxy].running.is_some() {
             let record = format!("{{{}}}:once{client}:{}", payer.tag, payer.paid + 1);
-            let requests = [&["MULTI"][..], &["ONCE", &record, KEPT_MS], &["INCR", &payer.counter], &["EXEC"]];
+            let [document, filter] = payer.copies();
+            let requests = [
+                &["MULTI"][..],
+                &["ONCE", &record, KEPT_MS],
+                &["INCR", &payer.counter],
+                &["JSON.MERGE", &document, "$", if payer.paid == 0 { r#"{"paid":0}"# } else { "{}" }],
+                &["JSON.NUMINCRBY", &document, "paid", "1"],
+                &["BF.INSERT", &filter, "ERROR", "1e-15", "CAPACITY", "8", "ITEMS", &record],
+                &["EXEC"],
+            ];
             let stream = world.open_stream(Host::Client(client), Host::Proxy(proxy));
             world.tell(|| format!("client {client} pays {record} at proxy {proxy}"));
             world.send_bytes(stream, 0, requests.map(command).concat());
@@ -77,16 +94,21 @@ impl Payers {
             world.tell(|| format!("client {client} receives {answer:?}"));
             if let (0, Answer::Value(reply)) = (attempt.missing, answer) {
                 payer.paid += 1;
-                assert_eq!(reply, Reply::List(vec![Reply::text("OK"), Reply::Number(payer.paid)]), "{}", payer.counter);
+                let (ok, is_new) = (Reply::text("OK"), Reply::List(vec![Reply::Number(1)]));
+                let expected = vec![ok.clone(), Reply::Number(payer.paid), ok, Reply::text(payer.paid), is_new];
+                assert_eq!(reply, Reply::List(expected), "{}", payer.counter);
             }
         }
     }
 
     /// `ask` reads the final state. The last payment may have taken effect without a reply.
     pub fn check(&self, ask: impl Fn(&[&str]) -> Reply) {
-        for Payer { counter, paid, .. } in self.0.values() {
+        for payer @ Payer { counter, paid, .. } in self.0.values() {
             let count = ask(&["GET", counter]).value().unwrap_or(0) as i64;
             assert!((*paid..=paid + 1).contains(&count), "{counter} is {count} after {paid} payments");
+            let [document, filter] = payer.copies();
+            let copies = [ask(&["JSON.GET", &document, "paid"]), ask(&["BF.CARD", &filter])];
+            assert_eq!(copies.map(|copy| copy.number().unwrap_or(0)), [count; 2], "{counter}");
         }
     }
 }

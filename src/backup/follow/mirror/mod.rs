@@ -14,9 +14,9 @@ use std::sync::Arc;
 use self::link::Link;
 use super::{Follower, FollowerMetrics, Opening, POLL_PAUSE, Progress};
 use crate::backup::{Archive, BackupError};
-use crate::keyspace::{BatchError, ReplicaTarget};
+use crate::keyspace::{BatchError, Cut, ReplicaTarget};
 use crate::net::{Clock, Entropy};
-use crate::protocol::internal::export::ExportDialect;
+use crate::protocol::internal::export::{ExportDialect, LoadedModules};
 use crate::topology::password::PasswordHash;
 use crate::workspace::WorkError;
 
@@ -27,6 +27,7 @@ const CONNECTIONS_MAX: usize = 64;
 pub struct Mirror {
     archive: Archive,
     dialect: ExportDialect,
+    modules: LoadedModules,
     password: Option<PasswordHash>,
     link: Link,
     clock: Clock,
@@ -37,12 +38,14 @@ impl Mirror {
     pub fn new(
         archive: Archive,
         dialect: ExportDialect,
+        modules: LoadedModules,
         password: Option<PasswordHash>,
         metrics: Arc<FollowerMetrics>,
     ) -> Self {
         Self {
             archive,
             dialect,
+            modules,
             password,
             link: Link::new(metrics),
             clock: Clock::system(),
@@ -69,14 +72,29 @@ impl Mirror {
         }
     }
 
+    /// Counts the keys that the replica does not get, and warns when there begin to be any.
+    fn report_left_out(&self, cut: &Cut) {
+        let keys = cut.keys_needing_other_than(self.modules).cast_signed();
+        if self.link.metrics.module_keys_left_out.set(keys) == 0 && keys > 0 {
+            tracing::warn!(
+                keys,
+                "JSON documents or Bloom filters are left out; if the replica has their modules, pass --with-modules json,bloom"
+            );
+        }
+    }
+
     /// Follows the backup, and makes a batch of each cut that a replica needs.
     ///
     /// # Errors
     /// The working directory has failed, or an entry cannot be applied.
     pub fn follow(&self, mut follower: Follower<'_>) -> Result<Infallible, BackupError> {
         let marker = format!("pontoon-mirror-{}", self.entropy.hex(128));
-        let target =
-            ReplicaTarget { dialect: self.dialect, marker: marker.as_bytes(), batch_bytes_max: BATCH_BYTES_MAX };
+        let target = ReplicaTarget {
+            dialect: self.dialect,
+            modules: self.modules,
+            marker: marker.as_bytes(),
+            batch_bytes_max: BATCH_BYTES_MAX,
+        };
         loop {
             while !follower.reopen(Opening::Newest)? {
                 std::thread::sleep(follower.pause());
@@ -88,6 +106,7 @@ impl Mirror {
                         follower.forget_changes()
                     }
                     Progress::Cut(_) => self.link.publish(follower.take_cut(true)?, |cut, before| {
+                        self.report_left_out(&cut.cut);
                         match cut.since(Some(before)).commands(target) {
                             Ok(commands) => Ok(Some(commands)),
                             Err(BatchError::TooLarge) => Ok(None),

@@ -72,7 +72,7 @@ impl Mirror {
                     "an import is still filling the cluster: finish it with `pontoon import --switch`",
                 ));
             }
-            if cut.cut.is_empty() {
+            if cut.cut.is_empty(self.modules) {
                 return Ok(FullSync::Refused(
                     "the cluster is empty, and would erase the replica's data: write a key first",
                 ));
@@ -88,10 +88,16 @@ impl Mirror {
     }
 
     fn send_snapshot(&self, mut socket: &TcpStream, cut: std::sync::Arc<FollowedCut>) -> io::Result<()> {
+        self.report_left_out(&cut.cut);
         let (mut frozen, mark) = (cut.cut.freeze(), cut.mark);
         drop(cut);
         frozen.release_clean_records();
-        let plan = ExportPlan { dialect: self.dialect, spread: mark.position.spread, functions_only: false };
+        let plan = ExportPlan {
+            dialect: self.dialect,
+            modules: self.modules,
+            spread: mark.position.spread,
+            functions_only: false,
+        };
         let (mut cursor, mut frame) = (RdbCursor::new(&frozen, plan), RdbFrame::default());
         let end_marker = self.entropy.hex(ID_BITS);
         socket.write_all(format!("$EOF:{end_marker}\r\n").as_bytes())?;
@@ -108,6 +114,7 @@ impl Mirror {
             position = %mark.position,
             keys = counts.keys,
             queues_left_out = counts.queues_left_out,
+            module_keys_left_out = counts.module_keys_left_out,
             hashes_without_field_expiries = counts.without_field_expiries,
             strings_without_flags = counts.without_flags,
             "the full sync is sent"

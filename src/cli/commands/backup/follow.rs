@@ -21,7 +21,7 @@ use crate::backup::follow::{CutPosition, Follower, FollowerMetrics, POLL_PAUSE};
 use crate::backup::{Archive, BackupStore};
 use crate::cli::announce;
 use crate::cli::args::listen_address;
-use crate::cli::commands::export::Loaders;
+use crate::cli::commands::export::{Loaders, ModulesFlag};
 use crate::cli::flags::store::StoreFlags;
 use crate::cli::process::{signals, systemd};
 use crate::cluster_view::admin::METRICS;
@@ -66,6 +66,8 @@ pub struct MirrorArgs {
     /// Servers that must be able to replicate; `any` means Redis 7.0 and later here
     #[arg(long = "for", value_enum, default_value_t = Loaders::Any)]
     loaders: Loaders,
+    #[command(flatten)]
+    modules: ModulesFlag,
     /// File with the password that the replica must send (its `masterauth`); required unless --listen is a loopback address
     #[arg(long, env = "PONTOON_MIRROR_PASSWORD_FILE", hide_env_values = true, value_name = "FILE")]
     password_file: Option<PathBuf>,
@@ -185,7 +187,13 @@ pub fn mirror(args: &MirrorArgs) -> anyhow::Result<()> {
         let listener = listen(args.listen, "--listen")?;
         let address = listener.local_addr()?;
         let password = password.as_deref().map(PasswordHash::of);
-        let mirror = Arc::new(Mirror::new(archive.clone(), args.loaders.dialect(), password, Arc::clone(metrics)));
+        let mirror = Arc::new(Mirror::new(
+            archive.clone(),
+            args.loaders.dialect(),
+            args.modules.loaded(),
+            password,
+            Arc::clone(metrics),
+        ));
         let accepting = Arc::clone(&mirror);
         std::thread::Builder::new().name("pontoon-accept".to_owned()).spawn(move || accepting.accept(&listener))?;
         let host = if address.ip().is_unspecified() { "HOST".to_owned() } else { address.ip().to_string() };

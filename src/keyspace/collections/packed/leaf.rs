@@ -193,16 +193,16 @@ impl Leaf {
         self.ends[at + 1..].iter_mut().for_each(|end| *end += added as u16);
     }
 
-    /// Overwrites a part with bytes of the same length.
-    pub fn overwrite<const PREFIX: usize>(&mut self, at: usize, part: usize, bytes: &[u8]) {
+    /// The bytes of an inline part.
+    pub fn part_mut<const PREFIX: usize>(&mut self, at: usize, part: usize) -> &mut [u8] {
         let mut from = self.start(at) + PREFIX;
         for _ in 0..part {
             let (head, next) = read_varint(&self.bytes, from);
             from = if head & 1 == 1 { next } else { next + (head >> 1) };
         }
         let (head, start) = read_varint(&self.bytes, from);
-        assert!(head == bytes.len() << 1, "a part is overwritten by one of its length");
-        self.bytes[start..start + bytes.len()].copy_from_slice(bytes);
+        assert!(head & 1 == 0, "only an inline part is changed in place");
+        &mut self.bytes[start..start + (head >> 1)]
     }
 
     pub fn set_prefix<const PREFIX: usize>(&mut self, at: usize, prefix: u64) {

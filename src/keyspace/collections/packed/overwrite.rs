@@ -3,13 +3,31 @@
 use std::sync::Arc;
 
 use super::leaf::Leaf;
-use super::{Node, Packed, child_at};
+use super::{Node, Packed, child_at, child_of};
 
 impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
     /// Overwrites an inline part with bytes of the same length.
     pub fn overwrite(&mut self, index: usize, part: usize, bytes: &[u8]) {
         let (leaf, at) = self.leaf_mut(index);
-        leaf.overwrite::<PREFIX>(at, part, bytes);
+        leaf.part_mut::<PREFIX>(at, part).copy_from_slice(bytes);
+    }
+
+    /// In a sorted tree, an inline part of the wanted item. It must not be the first, by which the tree is sorted.
+    pub fn find_mut(&mut self, prefix: u64, first: &[u8], part: usize) -> Option<&mut [u8]> {
+        debug_assert!(part > 0);
+        let mut node = self.root.as_mut()?;
+        loop {
+            match node {
+                Node::Leaf(leaf) => {
+                    let (at, found) = leaf.search::<PREFIX>(prefix, first);
+                    return found.then(|| Arc::make_mut(leaf).part_mut::<PREFIX>(at, part));
+                }
+                Node::Inner(children) => {
+                    let child = child_of::<PREFIX>(children, prefix, first);
+                    node = &mut Arc::make_mut(children)[child].node;
+                }
+            }
+        }
     }
 
     /// In a sorted tree, changes an item's prefix if it stays between its two neighbors in the same leaf. Returns false, changing nothing,

@@ -3,6 +3,8 @@
 //! The estimator is the improved raw one of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017). It needs
 //! only operations that IEEE 754 rounds exactly, so all replicas agree.
 
+use crate::keyspace::value::murmur_64a;
+
 /// How many bits of a hash select the register.
 const INDEX_BITS: u32 = 14;
 pub const REGISTERS: usize = 1 << INDEX_BITS;
@@ -28,7 +30,7 @@ pub struct Observation {
 
 impl Observation {
     pub fn of(element: &[u8]) -> Self {
-        let hash = murmur_64a(element);
+        let hash = murmur_64a(element, SEED);
         let rest = hash >> INDEX_BITS | 1 << (RANK_MAX - 1);
         Self { index: hash as usize % REGISTERS, rank: rest.trailing_zeros() as u8 + 1 }
     }
@@ -79,20 +81,4 @@ fn tau(mut share: f64) -> f64 {
         }
         (sum, weight) = (next, weight * 0.5);
     }
-}
-
-/// Austin Appleby's `MurmurHash64A`.
-fn murmur_64a(bytes: &[u8]) -> u64 {
-    const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
-    let fold = |word: u64| word ^ word >> 47;
-    let (words, tail) = bytes.as_chunks::<8>();
-    let mut hash = SEED ^ (bytes.len() as u64).wrapping_mul(FACTOR);
-    for word in words {
-        let mixed = fold(u64::from_le_bytes(*word).wrapping_mul(FACTOR)).wrapping_mul(FACTOR);
-        hash = (hash ^ mixed).wrapping_mul(FACTOR);
-    }
-    if !tail.is_empty() {
-        hash = (hash ^ tail.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte))).wrapping_mul(FACTOR);
-    }
-    fold(fold(hash).wrapping_mul(FACTOR))
 }

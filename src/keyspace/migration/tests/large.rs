@@ -130,6 +130,33 @@ fn digest_of(data: &std::sync::Arc<crate::keyspace::store::slot_data::SlotData>)
 }
 
 #[test]
+fn documents_and_filters_move_while_they_change_and_both_sides_restart() {
+    let (mut source, mut target) = pair();
+    [&mut source, &mut target].into_iter().for_each(|keyspace| keyspace.rise(crate::topology::Level::NEWEST));
+    let items = |from: usize, count: usize| (from..from + count).map(|item| format!(" {item}")).collect::<String>();
+    for key in ["idle", "busy"] {
+        apply(&mut source, 1000, &format!("JSON.SET {{t}}{key} $ [{}0]", "12345,".repeat(5000)));
+    }
+    apply(&mut source, 1000, &format!("BF.INSERT {{t}}filter CAPACITY 100000 ITEMS{}", items(0, 2000)));
+    let number = export(&mut source, TARGET, &[slot("t")]);
+    import(&source, &mut target, number);
+    let mut sent = Vec::new();
+    for turn in 0..3 {
+        sent.push(send_counted(&mut source, &mut target, (number, 4 * PIECE_BYTES), |it| *it = restored(it)));
+        for line in [format!("BF.MADD {{t}}filter{}", items(5000 + turn, 1)), "JSON.ARRPOP {t}busy".into()] {
+            apply(&mut source, 1000, &line);
+        }
+        apply(&mut source, 1000, "PEXPIRE {t}idle 900000");
+        target = restored(&target);
+        if turn < 2 { round(&mut source, number) } else { freeze(&mut source, number) }
+    }
+    let digest = source.moves.frozen(source.export(number).unwrap()).next().map(|(_, data)| digest_of(data));
+    sent.push(send_counted(&mut source, &mut target, (number, 4 * PIECE_BYTES), |_| ()));
+    assert!(sent[0] > 200_000 && sent[3] < 40_000, "only the busy document is sent again: {sent:?}");
+    check_moved(&mut source, &mut target, number, digest);
+}
+
+#[test]
 fn a_restored_source_resumes_in_the_middle_of_a_patch() {
     let (mut source, mut target) = pair();
     fill_large(&mut source);

@@ -8,8 +8,8 @@ use super::super::element::Element;
 use super::super::listpack::Listpack;
 use super::super::write::{write_length, write_raw};
 use super::super::{
-    NO_EXPIRY, RdbError, SCORE_NONE, VERSION_OF_REDIS_7_2, VERSION_OF_REDIS_8_10, VERSION_OF_VALKEY_9, form, open,
-    seal, version_of,
+    NO_EXPIRY, RdbError, SCORE_NONE, VERSION_OF_REDIS_7_2, VERSION_OF_REDIS_8_10, VERSION_OF_VALKEY_9, form, modules,
+    open, seal, version_of,
 };
 use super::source::RdbBytes;
 use super::{RdbFault, Untaken, opcode};
@@ -20,7 +20,6 @@ const TIME_BYTES: u64 = 8;
 /// Type bytes that are never passed to RESTORE. The first two Redis hash formats come from release candidates.
 mod foreign {
     pub const MODULE_BEFORE_4_0: u8 = 6;
-    pub const MODULE: u8 = 7;
     pub const HASH_WITH_DATES: u8 = 22;
     pub const HASH_LISTPACK_WITH_DATES: u8 = 23;
     pub const HASH_FROM_EARLIEST: u8 = 24;
@@ -73,7 +72,7 @@ impl RdbOrigin {
             form::SORTED_SET => ObjectLayout::Items(0, 1, 8),
             form::SORTED_SET_TEXT => ObjectLayout::TextScores,
             form::STREAM | form::STREAM_2 | form::STREAM_3 => ObjectLayout::Stream,
-            foreign::MODULE => ObjectLayout::Module,
+            form::MODULE => ObjectLayout::Module,
             foreign::MODULE_BEFORE_4_0 => ObjectLayout::OldModule,
             form::HASH_WITH_EXPIRIES if self.is_valkey_9() => ObjectLayout::Items(0, 2, TIME_BYTES),
             _ if !self.is_after_redis_7_2() => return Err(RdbFault::UnknownForm(form)),
@@ -121,7 +120,7 @@ pub fn payload<R: Read>(
     note: &mut dyn FnMut(&str),
 ) -> Result<Result<Vec<u8>, Untaken>, RdbFault> {
     let written = match anatomy {
-        ObjectLayout::Module => return Ok(Err(Untaken::Module(pass_module(source)?))),
+        ObjectLayout::Module => return module(source, origin),
         ObjectLayout::OldModule => return Err(RdbFault::OldModule(module_name(source.length()?))),
         ObjectLayout::Array => return pass_array(source).map(|()| Err(Untaken::Array)),
         ObjectLayout::RedisHash | ObjectLayout::RedisHashListpack => form::HASH_WITH_EXPIRIES,
@@ -150,6 +149,22 @@ pub fn payload<R: Read>(
     let expires = written == form::HASH_WITH_EXPIRIES;
     seal(&mut payload, if expires { VERSION_OF_VALKEY_9 } else { origin.version.min(VERSION_OF_REDIS_7_2) });
     Ok(Ok(payload))
+}
+
+/// Copies the object of a module type that Pontoon implements, and skips any other.
+fn module<R: Read>(source: &mut RdbBytes<R>, origin: RdbOrigin) -> Result<Result<Vec<u8>, Untaken>, RdbFault> {
+    let id = source.length()?;
+    source.kept = modules::is_known(id).then(|| vec![form::MODULE]);
+    source.keep(|kept| write_length(kept, id));
+    pass_module_values(source)?;
+    Ok(match source.kept.take() {
+        Some(mut payload) if modules::is_supported(&payload[1..]) => {
+            seal(&mut payload, origin.version.min(VERSION_OF_REDIS_7_2));
+            Ok(payload)
+        }
+        None if modules::is_known(id) => Err(Untaken::TooLarge),
+        _ => Err(Untaken::Module(module_name(id))),
+    })
 }
 
 /// Reads a count and that many items. Each item takes at least one byte, so a corrupt count fails when the input ends.
@@ -266,8 +281,7 @@ fn pass_module_values<R: Read>(source: &mut RdbBytes<R>) -> Result<(), RdbFault>
 
 /// A module ID is nine 6-bit characters, followed by a 10-bit version.
 fn module_name(id: u64) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    (0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at)) as usize % LETTERS.len()])).collect()
+    (0..9).map(|at| char::from(modules::NAME_LETTERS[(id >> (58 - 6 * at)) as usize % 64])).collect()
 }
 
 /// Skips the metadata that modules attached to a key. Each record starts with a four-byte identifier.

@@ -106,7 +106,13 @@ fn optional_sections_of_a_file_are_read() {
     let cases: &[(&str, Pieces<'_>, &[&str])] = &[
         ("REDIS0006", &[b"\xfd\x10\0\0\0\0\x01k\x01v\0\x01n\x01v"], &["0 k@16000: string v", "0 n: string v"]),
         ("REDIS0009", &[b"\xfc\0\0\0\0\0\0\0\0\xf8\x41\0\x6b\x05\xf9\x07\0\x01k\x01v"], &["0 k@1: string v"]),
-        ("REDIS0009", &[b"\x07\x01j", module, values], &["0 j: a value of the module type ReJSON-RL"]),
+        ("REDIS0009", &[b"\x07\x01j", module, b"\x05\x02{}\0"], &["0 j: ReJSON-RL {}"]),
+        ("REDIS0009", &[b"\x07\x01j", &module[..8], b"\x00", values], &["0 j: a value of the module type ReJSON-RL"]),
+        (
+            "REDIS0009",
+            &[b"\x07\x01f\x81\x30\x16\xe5\xa2\x89\xbe\xf8\x04\x02\x00\x02\x01\x02\x00\x02\x02\0"],
+            &["0 f: a value of the module type MBbloom--"],
+        ),
         (
             "REDIS0009",
             &[b"\xf7", module, b"\x02\x01", values, b"\xf7", module, b"\x02\x02\0"],

@@ -64,16 +64,17 @@ impl Value {
             (Self::Hash(new), Self::Hash(base)) => has_same_items(new.tree(), base.tree()),
             (Self::SortedSet(new), Self::SortedSet(base)) => has_same_items(new.tree(), base.tree()),
             (Self::Stream(new), Self::Stream(base)) => has_same_items(new.tree(), base.tree()),
+            (Self::Bloom(new), Self::Bloom(base)) => has_same_items(new.tree(), base.tree()),
+            (Self::Json(new), Self::Json(base)) => new == base,
             _ => false,
         }
     }
 
-    /// The members or fields that were added, changed or removed. Requires [`Self::has_patch_from`], and a set, hash or sorted set.
+    /// The members that were added, changed or removed. Requires [`Self::has_patch_from`], and a set or sorted set.
     pub fn changed_names<'a>(&'a self, base: &'a Self) -> Vec<&'a [u8]> {
         debug_assert!(self.has_patch_from(base), "only sorted items can be matched");
         match (self, base) {
             (Self::Set(new), Self::Set(base)) => changed_names(new.tree(), base.tree()),
-            (Self::Hash(new), Self::Hash(base)) => changed_names(new.tree(), base.tree()),
             (Self::SortedSet(new), Self::SortedSet(base)) => changed_names(new.tree(), base.tree()),
             _ => unreachable!("other types have no named items"),
         }

@@ -48,7 +48,11 @@ pub struct PatchPlace {
 
 impl Value {
     /// Whether a patch can turn `base` into this value. Collections in insertion order cannot be matched by order, and are small anyway.
+    /// A document is one item, so it is either the same or sent again.
     pub fn has_patch_from(&self, base: &Self) -> bool {
+        if let (Self::Json(new), Self::Json(base)) = (self, base) {
+            return new == base;
+        }
         self.value_type() == base.value_type() && !self.is_in_insertion_order() && !base.is_in_insertion_order()
     }
 
@@ -62,7 +66,7 @@ impl Value {
         visits: &mut usize,
         out: &mut Vec<u8>,
     ) -> Option<PatchPlace> {
-        let sends_prefix = matches!(self, Self::Stream(_) | Self::Queue(_));
+        let sends_prefix = matches!(self, Self::Stream(_) | Self::Queue(_) | Self::Bloom(_));
         let mut writer = PatchWriter { place: from, end: out.len() + room.max(1), sends_prefix, visits, out };
         let is_over = match (self, base) {
             (Self::String(new), Self::String(base)) => {
@@ -74,6 +78,7 @@ impl Value {
             (Self::SortedSet(new), Self::SortedSet(base)) => writer.write_items(new.tree(), base.tree()),
             (Self::Stream(new), Self::Stream(base)) => writer.write_items(new.tree(), base.tree()),
             (Self::Queue(new), Self::Queue(base)) => writer.write_items(new.tree(), base.tree()),
+            (Self::Bloom(new), Self::Bloom(base)) => writer.write_items(new.tree(), base.tree()),
             _ => true,
         };
         if is_over {

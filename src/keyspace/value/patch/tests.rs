@@ -1,8 +1,9 @@
 //! Patches of random values: however a copy was changed, patching the original must reproduce it.
 
+use super::super::bloom::{Growth, ItemHash, Layer};
 use super::super::{
-    Collection, End, FieldExpiry, Hash, LastDelivery, List, Notes, Patcher, Patching, Queue, Set, SortedSet, Stream,
-    StreamHead, StreamId, StreamPlace, Task, TaskId, Text, ValueBuilder,
+    Bloom, Collection, End, FieldExpiry, Hash, LastDelivery, List, Notes, Patcher, Patching, Queue, Set, SortedSet,
+    Stream, StreamHead, StreamId, StreamPlace, Task, TaskId, Text, ValueBuilder,
 };
 use super::*;
 use crate::keyspace::value::ExpireAt;
@@ -65,6 +66,11 @@ impl Changer {
         match value {
             Value::String(text) => self.change_string(text),
             Value::Head(_) => unreachable!("heads are never patched"),
+            Value::Json(_) => unreachable!("a document that has changed has no patch"),
+            Value::Bloom(_) => {
+                let item = ItemHash::of(&self.item());
+                Bloom::of_mut(value).unwrap().add(item, &mut 0).unwrap();
+            }
             Value::List(_) => self.change_list(List::of_mut(value).unwrap()),
             Value::Stream(_) => self.change_stream(Stream::of_mut(value).unwrap()),
             Value::Queue(_) => {
@@ -233,6 +239,24 @@ fn few_changes_of_a_large_value_are_a_small_patch() {
         let longer = patch(&apart(&new), &base, 4096, 16_384);
         assert!(longer <= whole + 3000, "{longer} of {whole}");
     }
+}
+
+#[test]
+fn a_filter_is_patched_by_page_even_as_it_gains_layers() {
+    let mut changer = Changer(Random::new(1));
+    let mut filter = Bloom::default();
+    filter.push_layer(&Layer::first(300, 0.01, Growth { is_scaling: true, expansion: 100 }).unwrap(), b"").unwrap();
+    let mut base = filter.into_value();
+    for changes in [0, 1, 200, 200, 2000, 1] {
+        let mut new = base.clone();
+        (0..changes).for_each(|_| changer.change(&mut new));
+        for new in [&new, &apart(&new)] {
+            let bytes = patch(new, &base, 100, 50);
+            assert!(changes > 1 || bytes < 4000, "{bytes}");
+        }
+        base = new;
+    }
+    assert!(stream(&base).len() > 40_000);
 }
 
 #[test]

@@ -60,6 +60,8 @@ const TABLES: &[&[CommandSpec]] = &[
     replication::REPLICATION,
     replication::SENTINEL,
     transactions::TRANSACTIONS,
+    extensions::modules::JSON,
+    extensions::modules::BLOOM,
 ];
 
 /// A command that needs no shard, unless the row says otherwise.
@@ -300,7 +302,7 @@ mod tests {
         let (known, mut checked) = (|| [REDIS, VALKEY, REDIS_8].into_iter().flat_map(str::lines), 0);
         for spec in specs
             .filter(|spec| !NOT_REDIS.contains(&spec.name) && spec.id != CommandId::Sentinel)
-            .filter(|spec| !spec.name.starts_with("mc.") && !spec.is_of_queues())
+            .filter(|spec| !spec.name.starts_with("mc.") && !spec.is_of_queues() && !spec.is_of_modules())
         {
             let expected = known().find(|line| line.split(' ').next() == Some(spec.name));
             let expected = expected.map(|line| match spec.name {

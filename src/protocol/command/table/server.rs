@@ -148,19 +148,19 @@ pub(super) const SERVER: &[CommandSpec] = &[
                     "Estimates the memory of a key."),
         ]).does(Work::Little).costs(Cost::Constant),
     command("module", -2)
-        .docs(CommandGroup::Server, "4.0.0", "Depends on subcommand.", "Modules, of which there are none.")
+        .docs(CommandGroup::Server, "4.0.0", "Depends on subcommand.", "Lists the modules.")
         .subcommands(&[
             command("module|help", 2).flags(&[Loading, Stale]).level(Level(1))
                 .docs(CommandGroup::Server, "5.0.0", "O(1)", "Lists the subcommands."),
             command("module|list", 2).flags(&[Admin, NoScript])
                 .tips(&["nondeterministic_output_order"])
-                .docs(CommandGroup::Server, "4.0.0", "O(N)", "Returns all modules, of which there are none."),
+                .docs(CommandGroup::Server, "4.0.0", "O(N)", "Returns the built-in modules."),
             command("module|load", -3).flags(&[Admin, NoScript, NoAsyncLoading]).level(Level(1))
-                .docs(CommandGroup::Server, "4.0.0", "O(1)", "Not supported: there are no modules."),
+                .docs(CommandGroup::Server, "4.0.0", "O(1)", "Not supported: all modules are built in."),
             command("module|loadex", -3).flags(&[Admin, NoScript, NoAsyncLoading]).level(Level(1))
-                .docs(CommandGroup::Server, "7.0.0", "O(1)", "Not supported: there are no modules."),
+                .docs(CommandGroup::Server, "7.0.0", "O(1)", "Not supported: all modules are built in."),
             command("module|unload", 3).flags(&[Admin, NoScript, NoAsyncLoading]).level(Level(1))
-                .docs(CommandGroup::Server, "4.0.0", "O(1)", "Not supported: there are no modules."),
+                .docs(CommandGroup::Server, "4.0.0", "O(1)", "Not supported: all modules are built in."),
         ]),
     command("monitor", 1).flags(&[Admin, NoScript, Loading, Stale]).level(Level(1))
         .docs(CommandGroup::Server, "1.0.0", "", "Shows the requests that the clients of this process send."),

@@ -35,6 +35,7 @@ wire_enum! {
         Evicted = b'e',
         Stream = b't',
         New = b'n',
+        Module = b'd',
     }
 }
 

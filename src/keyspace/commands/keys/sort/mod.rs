@@ -119,7 +119,9 @@ fn sort_locally<'a>(
         Some(Value::List(list)) => list.iter().collect(),
         Some(Value::Set(set)) => set.iter().collect(),
         Some(Value::SortedSet(set)) => set.iter().map(|member| member.0).collect(),
-        Some(Value::String(_) | Value::Hash(_) | Value::Stream(_) | Value::Queue(_)) => {
+        Some(
+            Value::String(_) | Value::Hash(_) | Value::Stream(_) | Value::Queue(_) | Value::Json(_) | Value::Bloom(_),
+        ) => {
             return Err(errors::WRONG_TYPE.into());
         }
         Some(Value::Head(_)) => Head::not_fetched(),
@@ -135,7 +137,9 @@ fn elements_as_they_are<'a>(options: &SortOptions<'_>, value: Option<&'a Value>)
         Some(Value::List(list)) => list.len(),
         Some(Value::Set(set)) => set.len(),
         Some(Value::SortedSet(set)) => set.len(),
-        Some(Value::String(_) | Value::Hash(_) | Value::Stream(_) | Value::Queue(_)) => {
+        Some(
+            Value::String(_) | Value::Hash(_) | Value::Stream(_) | Value::Queue(_) | Value::Json(_) | Value::Bloom(_),
+        ) => {
             return Err(errors::WRONG_TYPE.into());
         }
         Some(Value::Head(_)) => Head::not_fetched(),

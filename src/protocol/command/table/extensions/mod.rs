@@ -1,6 +1,7 @@
-//! Commands that Redis does not have.
+//! Commands that the core of Redis does not have.
 
 pub(super) mod beanstalk;
 pub(super) mod groups;
 pub(super) mod memcached;
+pub(super) mod modules;
 pub(super) mod tasks;

@@ -1,0 +1,150 @@
+//! The replies of the `JSON.` commands, and their limits. redis-py's tests define the usual cases (docs/internals/testing.md).
+
+use crate::keyspace::tests::{apply, converse, newest, whole};
+use crate::topology::gates::REDIS_8_FROM;
+
+#[test]
+fn documents_are_set_and_read_whole_or_by_path() {
+    converse(
+        &mut newest(),
+        r#"
+        JSON.SET d $.a 1                         -> -ERR new objects must be created at the root
+        JSON.SET d $ 1 XX                        -> $-1
+        JSON.SET d . {"b":[1,2.50],"a-1":{}}     -> +OK
+        JSON.SET d $ 1 NX                        -> $-1
+        PEXPIRE d 5000                           -> :1
+        JSON.SET d a-1.c "x" NX FPHA fp32        -> +OK
+        JSON.SET d $.none.c 1                    -> $-1
+        JSON.SET d $.b[2] 1                      -> -ERR array index out of range
+        JSON.SET d $..none 1                     -> -ERR wrong static path
+        JSON.SET d $.b 1 NX XX                   -> -ERR syntax error
+        JSON.SET d $.b {                         -> -ERR invalid JSON at byte 1
+        PTTL d                                   -> :5000
+        TYPE d                                   -> +ReJSON-RL
+        JSON.GET d                               -> $29 {"b":[1,2.5],"a-1":{"c":"x"}}
+        JSON.GET d $.b[::-1]                     -> $7 [2.5,1]
+        JSON.GET d .b[0] b[1] .b[0]              -> $22 {".b[0]":1,"b[1]":2.5}
+        JSON.GET d $.none .b[0]                  -> $25 {"$.none":[],".b[0]":[1]}
+        JSON.GET d INDENT _ NEWLINE | SPACE ~ $.a-1 -> $20 [|_{|__"c":~"x"|_}|]
+        JSON.GET d .none                         -> -ERR Path does not exist
+        JSON.GET d FORMAT EXPAND $               -> -ERR the option FORMAT
+        JSON.GET d $[?@[*]>2&&@.*!=7]            -> $9 [[1,2.5]]
+        JSON.GET d $[?@[-1]==2.5][0]             -> $3 [1]
+        JSON.TOGGLE d .b                         -> -ERR Path does not exist or not a bool
+        JSON.DEBUG MEMORY d $.*                  -> *2 :7 :9
+        SET s text                               -> +OK
+        JSON.GET s                               -> -WRONGTYPE
+        JSON.SET s $ 1                           -> -WRONGTYPE
+        GET d                                    -> -WRONGTYPE
+        JSON.MGET d s none d $.b[0]              -> *4 $3 [1] $-1 $-1 $3 [1]
+        JSON.MGET d .none                        -> *1 $-1
+    "#,
+    );
+}
+
+#[test]
+fn nested_and_repeated_matches_change_once() {
+    converse(
+        &mut newest(),
+        r#"
+        JSON.SET d $ {"a":{"a":1},"b":[[1],2,3]} -> +OK
+        JSON.SET d $..a 5                        -> +OK
+        JSON.NUMINCRBY d $['a','a','b'] 1        -> $10 [6,6,null]
+        JSON.ARRAPPEND d $..* 0                  -> *6 $-1 :4 :2 $-1 $-1 $-1
+        JSON.ARRINSERT d $..* 1 8 9              -> *8 $-1 :6 :4 $-1 $-1 $-1 $-1 $-1
+        JSON.GET d                               -> $33 {"a":6,"b":[[1,8,9,0],8,9,2,3,0]}
+        JSON.ARRINSERT d $..* 5 7                -> -ERR index out of bounds
+        JSON.ARRTRIM d $.b 0 -3                  -> *1 :4
+        JSON.ARRPOP d ..* 0                      -> $1 1
+        JSON.DEL d $.b[0,0,-1]                   -> :2
+        JSON.GET d                               -> $15 {"a":6,"b":[9]}
+        JSON.DEL d $..*                          -> :2
+        EXISTS d                                 -> :0
+    "#,
+    );
+}
+
+#[test]
+fn numbers_are_exact_and_never_overflow() {
+    converse(&mut newest(), "
+        JSON.SET d $ [1,9223372036854775807]     -> +OK
+        JSON.NUMINCRBY d $[*] 1                  -> $23 [2,9223372036854775808]
+        JSON.NUMMULTBY d $[*] 2                  -> -ERR numeric overflow
+        JSON.NUMMULTBY d $[*] 1e308              -> -ERR numeric overflow
+        JSON.NUMINCRBY d [0] true                -> -WRONGTYPE wrong type of path value - expected number but found boolean
+        JSON.GET d $[?@>9223372036854775807]     -> $21 [9223372036854775808]
+        JSON.NUMMULTBY d [0] 1.5                 -> $3 3.0
+        JSON.RESP d                              -> *3 +[ $1 3 $19 9223372036854775808
+    ");
+}
+
+#[test]
+fn several_documents_change_together_or_not_at_all() {
+    converse(
+        &mut newest(),
+        r#"
+        JSON.MSET a $ {} b $ [] a $.x 1          -> +OK
+        JSON.MSET a $.x 2 c $.x 2                -> -ERR new objects must be created at the root
+        JSON.MSET a $.x 2 b $                    -> -ERR wrong number of arguments for 'json.mset' command
+        JSON.MERGE a $ {"x":null,"y":{"z":null}} -> +OK
+        JSON.MERGE a $.w {"v":1,"u":null}        -> +OK
+        JSON.MGET a b c .                        -> *3 $20 {"y":{},"w":{"v":1}} $2 [] $-1
+    "#,
+    );
+}
+
+#[test]
+fn a_command_beyond_a_limit_changes_nothing() {
+    let deep = |depth: usize| "[".repeat(depth) + &"]".repeat(depth);
+    let zeros = format!("[{}0]", "0,".repeat(999));
+    let long = format!(r#""{}""#, "x".repeat(2 << 20));
+    let selectors = |count: usize| format!("$[{}0]", "0,".repeat(count - 1));
+    converse(
+        &mut newest(),
+        &format!(
+            "
+        JSON.SET d $ {{}}                         -> +OK
+        JSON.SET d $.a {}                        -> -ERR the JSON document would nest
+        JSON.SET d $.a {}                        -> +OK
+        JSON.ARRAPPEND d $..* []                 -> -ERR the JSON document would nest
+        JSON.GET d $..*..*..*..*                 -> -ERR the JSON path costs too much
+        JSON.SET z $ {zeros}                     -> +OK
+        JSON.SET z $[*] {long}                   -> -ERR the JSON document would exceed 64 MiB
+        JSON.DEBUG MEMORY z                      -> :2001
+        JSON.SET l $ [{long}]                    -> +OK
+        JSON.DEL l {}                            -> -ERR the JSON path costs too much
+        JSON.DEL l {}                            -> :1
+    ",
+            deep(128),
+            deep(127),
+            selectors(65),
+            selectors(63)
+        ),
+    );
+}
+
+#[test]
+fn each_key_of_a_command_may_have_the_most_matches() {
+    let mut keyspace = newest();
+    apply(&mut keyspace, 1, &format!("JSON.SET z $ [{}0]", "0,".repeat(1_500_000)));
+    converse(&mut keyspace, "COPY z y -> :1\n COPY z x -> :1\n JSON.MGET x y z [*] -> *3 $1 0 $1 0 $1 0");
+}
+
+#[test]
+fn payloads_restore_only_where_all_replicas_know_the_type() {
+    use crate::keyspace::rdb::{decode, dump, unseal};
+    let mut keyspace = newest();
+    apply(&mut keyspace, 1, r#"JSON.SET d $ {"a":[1]}"#);
+    let key = crate::keyspace::store::full_key::FullKey::new(crate::topology::Database::FIRST, b"d");
+    let payload = dump(&keyspace.record(key).unwrap().value, Default::default());
+    let object = unseal(&payload).unwrap();
+    assert_eq!(object, b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x09{\"a\":[1]}\0");
+    assert!(decode(object, 0, keyspace.level()).is_ok() && decode(object, 0, REDIS_8_FROM).is_err());
+    let as_cbor =
+        decode(b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c\x04\x05\x07\xa1\x61a\xd8\x40\x41\x01\0", 0, keyspace.level());
+    assert_eq!(dump(&as_cbor.unwrap(), Default::default()), payload);
+
+    let mut older = whole();
+    older.rise(REDIS_8_FROM);
+    assert!(apply(&mut older, 1, "JSON.SET d $ 1").starts_with("-ERR"));
+}

@@ -1,0 +1,231 @@
+//! Evaluates paths, as RFC 9535 defines. Applying a selector to a value costs that value's length.
+
+use std::cmp::Ordering;
+
+use super::compare::{NumberEquality, are_equal, order};
+use super::path::{Comparison, Operand, Query, Segment, Selector, Slice, Test};
+use super::{Budget, JsonError, Kind, Node};
+
+/// The matches of a query, starting at `start`. The budget holds them.
+pub fn all<'a>(
+    query: &Query<'_>,
+    start: Node<'a>,
+    root: Node<'a>,
+    budget: &mut Budget,
+) -> Result<Vec<Node<'a>>, JsonError> {
+    let mut selection = Selection { root, found: Vec::new(), budget };
+    if query.is_singular {
+        if let Some(node) = one(&query.segments, start, selection.budget)? {
+            selection.add(node)?;
+        }
+        return Ok(selection.found);
+    }
+    selection.add(start)?;
+    for segment in &query.segments {
+        let inputs = std::mem::take(&mut selection.found);
+        for node in &inputs {
+            selection.apply_segment(segment, *node)?;
+        }
+        selection.budget.release_matches(inputs.len());
+        if selection.found.is_empty() {
+            break;
+        }
+    }
+    Ok(selection.found)
+}
+
+/// The match of singular segments.
+pub fn one<'a>(
+    segments: &[Segment<'_>],
+    mut node: Node<'a>,
+    budget: &mut Budget,
+) -> Result<Option<Node<'a>>, JsonError> {
+    for segment in segments {
+        budget.scan(node.text().len())?;
+        let Some(child) = child(node, &segment.selectors[0]) else { return Ok(None) };
+        node = child;
+    }
+    Ok(Some(node))
+}
+
+/// The child with a name or an index.
+fn child<'a>(node: Node<'a>, selector: &Selector<'_>) -> Option<Node<'a>> {
+    match (selector, node.kind()) {
+        (Selector::Name(name), Kind::Object) => node.children().find(|member| member.name() == &name[..]),
+        (&Selector::Index(index), Kind::Array) => {
+            let from_start = if index < 0 { index + node.children().count() as i64 } else { index };
+            node.children().nth(usize::try_from(from_start).ok()?)
+        }
+        _ => None,
+    }
+}
+
+struct Selection<'a, 'b> {
+    root: Node<'a>,
+    found: Vec<Node<'a>>,
+    budget: &'b mut Budget,
+}
+
+impl<'a> Selection<'a, '_> {
+    fn add(&mut self, node: Node<'a>) -> Result<(), JsonError> {
+        self.budget.hold_match()?;
+        self.found.push(node);
+        Ok(())
+    }
+
+    fn apply_segment(&mut self, segment: &Segment<'_>, node: Node<'a>) -> Result<(), JsonError> {
+        self.apply(&segment.selectors, node)?;
+        if !segment.is_descendant {
+            return Ok(());
+        }
+        // Not recursive, because the depth of the document would multiply that of the filters.
+        let mut open = vec![node.children()];
+        while let Some(children) = open.last_mut() {
+            match children.find(|child| child.is_container()) {
+                Some(child) => {
+                    self.apply(&segment.selectors, child)?;
+                    open.push(child.children());
+                }
+                None => drop(open.pop()),
+            }
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, selectors: &[Selector<'_>], node: Node<'a>) -> Result<(), JsonError> {
+        for selector in selectors {
+            self.budget.scan(node.text().len())?;
+            match selector {
+                Selector::Name(_) | Selector::Index(_) => child(node, selector).map_or(Ok(()), |it| self.add(it))?,
+                Selector::Wildcard => node.children().try_for_each(|child| self.add(child))?,
+                Selector::Slice(slice) if node.kind() == Kind::Array => self.apply_slice(*slice, node)?,
+                Selector::Slice(_) => {}
+                Selector::Filter(test) => {
+                    for child in node.children() {
+                        if self.passes(test, child)? {
+                            self.add(child)?;
+                        }
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_slice(&mut self, Slice { start, end, step }: Slice, array: Node<'a>) -> Result<(), JsonError> {
+        let length = array.children().count() as i64;
+        let bound = |index: Option<i64>, default: i64, least: i64| {
+            index.map_or(default, |index| if index < 0 { index + length } else { index }.clamp(least, length + least))
+        };
+        let (first, indexes) = match step.cmp(&0) {
+            Ordering::Equal => return Ok(()),
+            Ordering::Greater => (bound(start, 0, 0), bound(start, 0, 0)..bound(end, length, 0)),
+            Ordering::Less => (bound(start, length - 1, -1), bound(end, -1, -1) + 1..bound(start, length - 1, -1) + 1),
+        };
+        let before = self.found.len();
+        for (index, element) in (0..indexes.end).zip(array.children()) {
+            if index >= indexes.start && index.abs_diff(first).is_multiple_of(step.unsigned_abs()) {
+                self.add(element)?;
+            }
+        }
+        if step < 0 {
+            self.found[before..].reverse();
+        }
+        Ok(())
+    }
+
+    fn passes(&mut self, test: &Test<'_>, node: Node<'a>) -> Result<bool, JsonError> {
+        self.budget.scan(0)?;
+        match test {
+            Test::Any(tests) => self.has_one_that(true, tests, node),
+            Test::All(tests) => Ok(!self.has_one_that(false, tests, node)?),
+            Test::Not(test) => Ok(!self.passes(test, node)?),
+            Test::Exists(query) => {
+                let count = all(query, self.start_of(query, node), self.root, self.budget)?.len();
+                self.budget.release_matches(count);
+                Ok(count > 0)
+            }
+            Test::Compare(left, comparison, right) => {
+                let left = self.values_of(left, node)?;
+                let right = self.values_of(right, node)?;
+                self.budget.release_matches(left.held() + right.held());
+                let is_negated = matches!(comparison, Comparison::NotEqual);
+                Ok(holds_for_any(left.as_slice(), *comparison, right.as_slice(), self.budget)? != is_negated)
+            }
+        }
+    }
+
+    /// Whether any of the tests has this outcome.
+    fn has_one_that(&mut self, outcome: bool, tests: &[Test<'_>], node: Node<'a>) -> Result<bool, JsonError> {
+        for test in tests {
+            if self.passes(test, node)? == outcome {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    const fn start_of(&self, query: &Query<'_>, node: Node<'a>) -> Node<'a> {
+        if query.is_absolute { self.root } else { node }
+    }
+
+    fn values_of<'v>(&mut self, operand: &'v Operand<'_>, node: Node<'a>) -> Result<Values<'v>, JsonError>
+    where
+        'a: 'v,
+    {
+        Ok(match operand {
+            Operand::Literal(text) => Values::One(Some(Node::root(text))),
+            Operand::Query(query) if query.is_singular => {
+                Values::One(one(&query.segments, self.start_of(query, node), self.budget)?)
+            }
+            Operand::Query(query) => Values::Several(all(query, self.start_of(query, node), self.root, self.budget)?),
+        })
+    }
+}
+
+/// One side of a comparison. Most have at most one value, and allocate nothing.
+enum Values<'a> {
+    One(Option<Node<'a>>),
+    Several(Vec<Node<'a>>),
+}
+
+impl<'a> Values<'a> {
+    fn as_slice(&self) -> &[Node<'a>] {
+        match self {
+            Self::One(node) => node.as_slice(),
+            Self::Several(nodes) => nodes,
+        }
+    }
+
+    /// How many of them the budget holds.
+    const fn held(&self) -> usize {
+        if let Self::Several(nodes) = self { nodes.len() } else { 0 }
+    }
+}
+
+/// Whether any pair of values passes a comparison, with `!=` taken for `==`. A side without values equals only another such side.
+fn holds_for_any(
+    left: &[Node<'_>],
+    comparison: Comparison,
+    right: &[Node<'_>],
+    budget: &mut Budget,
+) -> Result<bool, JsonError> {
+    let holds = match comparison {
+        Comparison::Equal | Comparison::NotEqual => Ordering::is_eq,
+        Comparison::Less => Ordering::is_lt,
+        Comparison::LessOrEqual => Ordering::is_le,
+        Comparison::Greater => Ordering::is_gt,
+        Comparison::GreaterOrEqual => Ordering::is_ge,
+    };
+    for (one, other) in left.iter().flat_map(|one| right.iter().map(move |other| (*one, *other))) {
+        let ordering = if one.is_container() {
+            are_equal(one, other, NumberEquality::ByValue, budget)?.then_some(Ordering::Equal)
+        } else {
+            order(one, other, budget)?
+        };
+        if ordering.is_some_and(holds) {
+            return Ok(true);
+        }
+    }
+    Ok(left.is_empty() && right.is_empty() && holds(Ordering::Equal))
+}
