@@ -1,5 +1,7 @@
 //! Formats frames as text, for tracing a run with `PONTOON_TELL`.
 
+use bytes::Bytes;
+use pontoon::consensus::decode_message;
 use pontoon::protocol::internal::frame::{Kind, PREAMBLE, Refusal, ReplyHead, RequestHead, split_frame};
 use pontoon::protocol::internal::pubsub::{FromHub, ToHub};
 
@@ -25,4 +27,17 @@ pub fn frames(bytes: &[u8]) -> Vec<String> {
         }
     }
     told
+}
+
+/// Formats a Raft message about the log or a snapshot. Heartbeats and votes would drown these.
+pub fn replication(bytes: &[u8]) -> Option<String> {
+    let frame = split_frame(bytes).ok()?.filter(|frame| frame.kind == Kind::Raft)?;
+    let (shard, encoded) = frame.payload.split_first_chunk::<8>()?;
+    let message = decode_message(Bytes::copy_from_slice(encoded)).ok()?;
+    let kind = format!("{:?}", message.msg_type);
+    let refusal = if message.reject { format!(", rejected with hint {}", message.reject_hint) } else { String::new() };
+    let (shard, count) = (u64::from_le_bytes(*shard), message.entries.len());
+    (kind.contains("Append") || kind.contains("Snap")).then(|| {
+        format!("{kind} of shard {shard}, term {}, index {}, {count} entries{refusal}", message.term, message.index)
+    })
 }

@@ -171,6 +171,19 @@ impl Group {
         self.raw.mut_store().spool.fetch(&wanted);
     }
 
+    /// Whether an acknowledgment is of compacted entries, and its sender is being probed after them, as it is after a snapshot. raft-rs
+    /// would resume after the acknowledged entry, and so send a second snapshot. The entries are committed, so nothing depends on it.
+    #[inline]
+    pub(super) fn is_overtaken_by_snapshot(&self, response: &Message) -> bool {
+        let (raft, start) = (&self.raw.raft, self.raw.store().log_start().0);
+        let is_probed_after = |it: &Progress| it.state == ProgressState::Probe && resumes_after(it) >= start;
+        response.index < start
+            && !response.reject
+            && response.term == raft.term
+            && raft.state == StateRole::Leader
+            && raft.prs().get(response.from).is_some_and(is_probed_after)
+    }
+
     /// Handles a heartbeat response. A follower whose next block is not in memory is sent an empty append, which it rejects if
     /// earlier ones were lost. Otherwise the leader would wait for their acknowledgment forever.
     pub(super) fn step_heartbeat_response(&mut self, message: Message) {

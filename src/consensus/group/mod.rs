@@ -222,6 +222,7 @@ impl Group {
             // This would start an election immediately, so the restriction in `tick` applies.
             MessageType::MsgTimeoutNow => self.installing.is_some() || self.declines,
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => self.quiet_ticks > 0,
+            MessageType::MsgAppendResponse if self.is_overtaken_by_snapshot(&message) => true,
             MessageType::MsgRequestVoteResponse
             | MessageType::MsgRequestPreVoteResponse
             | MessageType::MsgAppendResponse

@@ -16,7 +16,7 @@ use super::scheduler::Task;
 use super::{Happening, LOSS_HEARD_MAX_US};
 use crate::setting::INCARNATION;
 use crate::streams::{Host, Parcel, StreamId};
-use crate::telling::frames;
+use crate::telling::{frames, replication};
 use crate::world::{Block, World};
 
 /// The other end of a connection. A link is identified by its [epoch](crate::world::Link::epoch).
@@ -275,6 +275,9 @@ impl World {
         }
         link.last_arrival_us = (self.now_us + delay).max(link.last_arrival_us);
         let delay = link.last_arrival_us - self.now_us;
+        if let Some(told) = self.tells.then(|| replication(&payload)).flatten() {
+            self.tell(|| format!("node {from} sends node {to} {told}"));
+        }
         self.note_vote(from, to, &payload);
         self.send_to(to, delay, Happening::Message { from, epoch, payload });
     }

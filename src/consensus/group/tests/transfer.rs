@@ -47,6 +47,22 @@ fn a_new_leader_waits_for_the_transfer_that_its_predecessor_began() {
 }
 
 #[test]
+fn a_late_acknowledgment_from_before_a_snapshot_causes_no_second_one() {
+    let (mut trio, snapshot) = transferring();
+    // A slow disk has held back the acknowledgment of the follower's last entry.
+    let index = trio.of(3).last_index().0;
+    trio.of(1).raw.raft.mut_prs().get_mut(3).unwrap().matched = index - 1;
+    let mut late = Message { from: 3, to: 1, term: snapshot.term, index, ..Message::default() };
+    late.set_msg_type(MessageType::MsgAppendResponse);
+    trio.of(1).raw.report_snapshot(3, raft::SnapshotStatus::Finish);
+    trio.of(1).step(late);
+    deliver(&mut trio, snapshot);
+    assert!(offers(&mut trio).is_empty());
+    let last = write(&mut trio, 1);
+    assert_eq!(trio.of(3).last_index(), last);
+}
+
+#[test]
 fn a_snapshot_is_installed_while_no_leader_is_known() {
     let (mut trio, snapshot) = transferring();
     let index = LogIndex(snapshot.get_snapshot().get_metadata().index);
