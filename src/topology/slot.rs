@@ -77,6 +77,10 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
     {
         return key;
     }
+    // `memchr` takes longer to start than to search so few bytes.
+    if key.len() < 8 && key.iter().all(|byte| *byte != b'{') {
+        return key;
+    }
     let Some(open) = memchr::memchr(b'{', key) else { return key };
     match memchr::memchr(b'}', &key[open + 1..]) {
         None | Some(0) => key,

@@ -47,6 +47,7 @@ impl Holdings {
     }
 
     /// Subtracts `gone` and adds `come`.
+    #[inline(always)]
     pub fn exchange(&mut self, gone: &Self, come: &Self) {
         for ((total, gone), come) in self.0.iter_mut().zip(&gone.0).zip(&come.0) {
             total.keys = total.keys - gone.keys + come.keys;
