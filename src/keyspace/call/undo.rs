@@ -1,7 +1,8 @@
 //! An undo log that rolls back an entry's changes, so that an aborted script has no effect.
 //!
 //! While the journal is open, the `KeyWriter` saves each key's record before its first change. Collections are copy-on-write, so
-//! this costs only as much as is changed. A long string would be copied whole, so only its modified bytes are saved.
+//! this costs only as much as is changed. A long string would be copied whole, so only its modified bytes are saved. Of a
+//! Bloom filter, only the bits that an insertion sets are.
 //!
 //! Versions are restored too, so `WATCH` does not notice. A migrating slot resends the affected keys, unless the entry will be run
 //! again: that attempt leaves no trace, because other replicas have not made it (docs/internals/disk.md, D2).
@@ -20,7 +21,8 @@ use crate::keyspace::store::garbage::Garbage;
 use crate::keyspace::store::recent_removals::RecentRemovals;
 use crate::keyspace::store::record::{Key, Record};
 use crate::keyspace::store::slot_data::SlotData;
-use crate::keyspace::value::{ExpireAt, Value};
+use crate::keyspace::value::bloom::BeforeInsertion;
+use crate::keyspace::value::{Bloom, Collection, ExpireAt, Value};
 use crate::topology::{Database, Slot};
 
 /// For strings of at least this length, only the modified ranges are saved.
@@ -80,6 +82,7 @@ pub enum Outcome {
 enum Before {
     Whole(Option<Record>),
     Parts { version: u64, expire_at: Option<ExpireAt>, length: usize, parts: Vec<(usize, Box<[u8]>)> },
+    Bits { version: u64, bits: BeforeInsertion },
 }
 
 impl Journal {
@@ -149,6 +152,15 @@ impl Journal {
     /// Call before a command that modifies only these bytes of a string, or appends to it. If the string is long, only they are saved.
     pub fn keep_ranges(&mut self, store: &Store, key: FullKey<'_>, ranges: &[Range<u64>]) {
         self.is_covered = self.keep_parts(store, key, ranges);
+    }
+
+    /// Call before a command that adds these items to a filter. If they are few, only their bits are saved.
+    pub fn keep_bits<'a>(&mut self, store: &Store, key: FullKey<'_>, items: impl ExactSizeIterator<Item = &'a [u8]>) {
+        let Some(record) = store.record(key) else { return };
+        if let Some(bits) = Bloom::of(&record.value).and_then(|filter| filter.before_insertion(items)) {
+            self.keep(store, key, Before::Bits { version: record.version, bits });
+            self.is_covered = true;
+        }
     }
 
     #[inline(never)]
@@ -229,6 +241,13 @@ impl Rollback<'_> {
                         bytes.truncate(length);
                         parts.iter().for_each(|(at, part)| bytes[*at..][..part.len()].copy_from_slice(part));
                     });
+                }
+                record
+            }),
+            Before::Bits { version, bits } => now.take().map(|mut record| {
+                record.version = version;
+                if let Some(filter) = Bloom::of_mut(&mut record.value) {
+                    filter.undo_insertion(&bits);
                 }
                 record
             }),

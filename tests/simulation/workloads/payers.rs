@@ -25,10 +25,16 @@ struct Payer {
     /// The hash tag of its records. Unless it is that of the counter, a payment may span shards.
     tag: String,
     paid: i64,
+    /// The payments that were new to its filter. The others were false positives.
+    noted: i64,
     attempt: Option<Attempt>,
 }
 
 impl Payer {
+    fn record(&self, client: usize, payment: i64) -> String {
+        format!("{{{}}}:once{client}:{payment}", self.tag)
+    }
+
     /// The keys of its document and of its filter.
     fn copies(&self) -> [String; 2] {
         [format!("{}:document", self.counter), format!("{{{}}}:filter:{}", self.tag, self.counter)]
@@ -65,7 +71,7 @@ impl Payers {
         world.schedule(pause_us, Due::Client { client });
         let proxy = world.random.below(world.proxies.len());
         if world.proxies[proxy].running.is_some() {
-            let record = format!("{{{}}}:once{client}:{}", payer.tag, payer.paid + 1);
+            let record = payer.record(client, payer.paid + 1);
             let [document, filter] = payer.copies();
             let requests = [
                 &["MULTI"][..],
@@ -94,8 +100,12 @@ impl Payers {
             world.tell(|| format!("client {client} receives {answer:?}"));
             if let (0, Answer::Value(reply)) = (attempt.missing, answer) {
                 payer.paid += 1;
-                let (ok, is_new) = (Reply::text("OK"), Reply::List(vec![Reply::Number(1)]));
-                let expected = vec![ok.clone(), Reply::Number(payer.paid), ok, Reply::text(payer.paid), is_new];
+                let ok = Reply::text("OK");
+                let [is_new, is_known] = [1, 0].map(|added| Reply::List(vec![Reply::Number(added)]));
+                let was_known = matches!(&reply, Reply::List(replies) if replies.last() == Some(&is_known));
+                payer.noted += i64::from(!was_known);
+                let added = if was_known { is_known } else { is_new };
+                let expected = vec![ok.clone(), Reply::Number(payer.paid), ok, Reply::text(payer.paid), added];
                 assert_eq!(reply, Reply::List(expected), "{}", payer.counter);
             }
         }
@@ -103,12 +113,16 @@ impl Payers {
 
     /// `ask` reads the final state. The last payment may have taken effect without a reply.
     pub fn check(&self, ask: impl Fn(&[&str]) -> Reply) {
-        for payer @ Payer { counter, paid, .. } in self.0.values() {
+        for (client, payer @ Payer { counter, paid, noted, .. }) in &self.0 {
             let count = ask(&["GET", counter]).value().unwrap_or(0) as i64;
             assert!((*paid..=paid + 1).contains(&count), "{counter} is {count} after {paid} payments");
             let [document, filter] = payer.copies();
-            let copies = [ask(&["JSON.GET", &document, "paid"]), ask(&["BF.CARD", &filter])];
-            assert_eq!(copies.map(|copy| copy.number().unwrap_or(0)), [count; 2], "{counter}");
+            assert_eq!(ask(&["JSON.GET", &document, "paid"]).number().unwrap_or(0), count, "{document}");
+            let items = ask(&["BF.CARD", &filter]).number().expect("a count");
+            assert!((*noted..=noted + count - paid).contains(&items), "{filter} has {items} items instead of {noted}");
+            for payment in 1..=count {
+                assert_eq!(ask(&["BF.EXISTS", &filter, &payer.record(*client, payment)]), Reply::Number(1), "{filter}");
+            }
         }
     }
 }

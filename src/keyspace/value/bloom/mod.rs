@@ -9,10 +9,12 @@
 mod layer;
 #[cfg(test)]
 mod tests;
+mod undo;
 
 use std::ops::Range;
 
 pub use layer::{Growth, ItemHash, Layer};
+pub use undo::BeforeInsertion;
 
 use crate::keyspace::collections::packed::{Packed, PackedPart};
 
@@ -138,10 +140,15 @@ impl Bloom {
         self.layers().enumerate().rev().any(|(index, layer)| {
             layer.bits_of(item).all(|bit| {
                 *tested += 1;
-                let (page, byte, mask) = place_of(bit);
-                self.rows.find(page_prefix(index, page), b"").is_some_and(|page| page.part(1)[byte] & mask != 0)
+                self.has_bit(index, bit)
             })
         })
+    }
+
+    #[inline]
+    fn has_bit(&self, layer: usize, bit: u64) -> bool {
+        let (page, byte, mask) = place_of(bit);
+        self.rows.find(page_prefix(layer, page), b"").is_some_and(|page| page.part(1)[byte] & mask != 0)
     }
 
     /// Adds an item unless it seems to be there, and returns whether it did. Counts the bits that it tests or sets.

@@ -48,6 +48,21 @@ fn growth_ends_at_the_limits_without_a_change() {
 }
 
 #[test]
+fn an_insertion_is_taken_back_exactly() {
+    let rows = |filter: &Bloom| Vec::from_iter(filter.rows.iter().map(|row| (row.prefix(), row.part(1).to_vec())));
+    let mut filter = filter(5000, 0.01, 2);
+    for number in (0..300_u32).step_by(3) {
+        let items = [number, number + 1, number, number / 2].map(u32::to_le_bytes);
+        let before = filter.before_insertion(items.iter().map(|item| &item[..])).unwrap();
+        let expected = rows(&filter);
+        items.iter().for_each(|item| _ = filter.add(ItemHash::of(item), &mut 0).unwrap());
+        filter.undo_insertion(&before);
+        assert_eq!(rows(&filter), expected);
+        filter.add(item(number), &mut 0).unwrap();
+    }
+}
+
+#[test]
 fn invalid_rows_are_refused() {
     let mut filter = filter(100, 0.01, 2);
     let layer = filter.layers().next().unwrap();
