@@ -186,10 +186,12 @@ fn check_jumping_hot_spot(shards: usize, minutes: u64) {
         let first = cluster.random.next() as usize % (SLOT_COUNT - 500);
         cluster.heat(first..first + 500, 0.3);
         decisions.extend(cluster.pass(15));
+        // Checked in each round, because a planner without a limit soon makes the model slow.
+        assert!(cluster.copied(&decisions) <= 0.26, "{shards} shards: {}", cluster.copied(&decisions));
     }
     let copied = cluster.copied(&decisions);
     println!("a jumping hot spot, {shards} shards: copying {copied:.3}");
-    assert!(copied > 0.0 && copied <= 0.26, "{shards} shards: {copied}");
+    assert!(copied > 0.0, "{shards} shards");
 }
 
 #[test]
