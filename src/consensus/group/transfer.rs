@@ -139,6 +139,9 @@ impl Group {
         if arriving == 0 && self.transfers.is_inherited(from) {
             self.transfers.inherited.retain(|other| *other != from);
             self.raw.report_snapshot(from.0, SnapshotStatus::Finish);
+            if message.get_msg_type() == MessageType::MsgAppendResponse && self.is_overtaken_by_snapshot(&message) {
+                return;
+            }
         }
         self.step_raw(message);
         // Without the entries after it, that snapshot is of no use.

@@ -185,10 +185,12 @@ impl Apply<'_> {
         out: &mut Vec<u8>,
     ) -> Applied {
         let start = out.len();
-        let reply_spare = self.scope.reply_end.saturating_sub(start + UNMEASURED_CALL_BYTES_MAX);
-        if reply_spare > 0 && !spec.is_write() && self.level() >= REQUEST_BOUNDS_FROM {
+        let reply_end = start + UNMEASURED_CALL_BYTES_MAX;
+        if self.scope.reply_end > reply_end && !spec.is_write() && self.level() >= REQUEST_BOUNDS_FROM {
             let omitted_before = self.entry.omitted_bytes;
-            let measuring = Scope { reply_end: self.scope.reply_end - reply_spare, reply_spare, ..self.scope };
+            // A long string is left out whole, so all of a reply that fits may be.
+            let reply_spare = self.scope.reply_end - start;
+            let measuring = Scope { reply_end, reply_spare, ..self.scope };
             let applied = self.with(measuring).apply_command(spec, args, seed, resp3, out);
             if !(1..=reply_spare).contains(&(self.entry.omitted_bytes - omitted_before)) {
                 return applied;

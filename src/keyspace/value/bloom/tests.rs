@@ -60,6 +60,7 @@ fn an_insertion_is_taken_back_exactly() {
         assert_eq!(rows(&filter), expected);
         filter.add(item(number), &mut 0).unwrap();
     }
+    assert!(self::filter(5000, 1e-100, 2).before_insertion([&b"item"[..]].into_iter()).is_none());
 }
 
 #[test]

@@ -4,6 +4,8 @@ use super::{Bloom, ItemHash, PAGE_BYTES, page_prefix, place_of};
 
 /// With more bits, the copy is soon the cheaper way.
 const BITS_MAX: u64 = 4096;
+/// A script does not pay for saving bits, so each item may have only a few.
+const HASHES_MAX: u64 = 32;
 
 /// What some items may change in a filter's last layer.
 #[derive(Debug)]
@@ -15,11 +17,11 @@ pub struct BeforeInsertion {
 }
 
 impl Bloom {
-    /// Returns `None` if the items are many, or may need a new layer.
+    /// Returns `None` if the items have many bits, or may need a new layer.
     pub fn before_insertion<'a>(&self, items: impl ExactSizeIterator<Item = &'a [u8]>) -> Option<BeforeInsertion> {
         let layer = self.layers().next_back()?;
         let count = items.len() as u64;
-        if count * layer.hashes > BITS_MAX || layer.items + count > layer.capacity {
+        if layer.hashes > HASHES_MAX || count * layer.hashes > BITS_MAX || layer.items + count > layer.capacity {
             return None;
         }
         let layers = self.totals.layers;
