@@ -61,7 +61,11 @@ impl Maker {
             5 => format!("{sign}{}", spec.name.to_uppercase()),
             6 => format!("{sign}{}", spec.name.split('|').next().unwrap()),
             7 | 8 => format!("{sign}@{}", self.pick(&spec.categories.names().collect::<Vec<_>>())),
-            9 => format!("{sign}@{}", self.pick(&Category::names().collect::<Vec<_>>())),
+            9 => {
+                // The oracle has no modules, and so lacks their categories.
+                let known = Category::names().filter(|name| !matches!(*name, "json" | "bloom"));
+                format!("{sign}@{}", self.pick(&known.collect::<Vec<_>>()))
+            }
             _ => self.pick(&OTHER_RULES.split(' ').collect::<Vec<_>>()).to_owned(),
         }
     }
