@@ -39,19 +39,29 @@ pub fn of_contents(store: &Store, database: Database, spec: &CommandSpec, args: 
     Command { store, database, spec, args }.values().flatten().map(|value| of_all(value, BUILD_STEPS)).sum()
 }
 
-/// The cost of a `JSON.` command whose documents may have `written_bytes`, whatever is stored now. Also returns that bound for the next.
+/// An upper bound on the length of a `JSON.` command's documents afterward, if they may have `written_bytes` before.
+pub fn document_bytes_after(
+    store: &Store,
+    database: Database,
+    spec: &CommandSpec,
+    args: Args<'_>,
+    written_bytes: usize,
+) -> usize {
+    let command = Command { store, database, spec, args };
+    let longest = spec.key_positions(args).map(|at| command.document_bytes(at)).fold(written_bytes, usize::max);
+    json::length_after(spec, args, longest).max(written_bytes)
+}
+
+/// The cost of a `JSON.` command whose documents may have `written_bytes`, whatever is stored now.
 pub fn of_documents(
     store: &Store,
     database: Database,
     spec: &CommandSpec,
     args: Args<'_>,
     written_bytes: usize,
-) -> (u64, usize) {
+) -> u64 {
     let command = Command { store, database, spec, args };
-    let length_at = |at| command.value(at).and_then(Json::of).map_or(0, |it| it.text().len()).max(written_bytes);
-    let longest = spec.key_positions(args).map(length_at).max().unwrap_or(0);
-    let after = if spec.is_write() { json::length_after(spec, args, longest) } else { 0 };
-    (json::worst_steps(spec, args, length_at), after.max(written_bytes))
+    json::worst_steps(spec, args, |at| command.document_bytes(at).max(written_bytes))
 }
 
 pub fn of_command(store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
@@ -78,7 +88,7 @@ pub fn of_command(store: &Store, database: Database, spec: &CommandSpec, args: A
             let searches = streams::searches(spec, args, store.level(), find).saturating_mul(SEARCH_STEPS);
             Some(searches.saturating_add(streams::listing_steps(spec, args, find).unwrap_or(0)))
         }
-        Cost::Documents => Some(of_documents(store, database, spec, args, 0).0),
+        Cost::Documents => Some(of_documents(store, database, spec, args, 0)),
         Cost::Filters => Some(bloom::worst_steps(args, command.value(1).and_then(Bloom::of))),
         Cost::Prepaid => return store.price_in_advance(database, spec, args),
         Cost::Priced => return prices::of_command(store, database, spec, args),
@@ -103,6 +113,10 @@ impl<'a> Command<'a> {
 
     fn values(self) -> impl Iterator<Item = Option<&'a Value>> {
         self.spec.key_positions(self.args).map(move |at| self.value(at))
+    }
+
+    fn document_bytes(self, at: usize) -> usize {
+        self.value(at).and_then(Json::of).map_or(0, |document| document.text().len())
     }
 
     fn number(self, at: usize) -> Option<i64> {

@@ -314,10 +314,15 @@ impl<'a> Estimate<'a> {
             Cost::Constant => {}
             Cost::Renames => self.renamed_steps += cost::of_contents(self.store, database, spec, args),
             Cost::Documents => {
-                let (in_turn, document_bytes) =
-                    cost::of_documents(self.store, database, spec, args, self.document_bytes);
-                self.document_bytes = document_bytes;
-                self.add(in_turn.saturating_sub(steps).saturating_add(self.renamed_steps));
+                self.add(self.renamed_steps);
+                if self.document_bytes > 0 {
+                    let in_turn = cost::of_documents(self.store, database, spec, args, self.document_bytes);
+                    self.add(in_turn.saturating_sub(steps));
+                }
+                if spec.is_write() {
+                    self.document_bytes =
+                        cost::document_bytes_after(self.store, database, spec, args, self.document_bytes);
+                }
             }
             _ => self.add(self.renamed_steps),
         }
