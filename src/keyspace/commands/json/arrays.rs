@@ -2,10 +2,10 @@
 
 use super::answer::Answer;
 use super::update::Update;
-use super::{budget_for, check_at_most, check_depth, path_at};
+use super::{budget_for, check_at_most, check_depth, child_count, path_at};
 use crate::keyspace::call::{CommandResult, Commands, Write, WriteCall, integer};
 use crate::keyspace::value::Json;
-use crate::keyspace::value::json::{Budget, JsonError, Kind, Node};
+use crate::keyspace::value::json::{Kind, Node};
 
 pub const COMMANDS: Commands = &[
     ("json.arrappend", Write(|call| insert(call, None, 3, "json.arrappend"))),
@@ -15,11 +15,6 @@ pub const COMMANDS: Commands = &[
 ];
 
 const OUT_OF_BOUNDS: &str = "ERR index out of bounds";
-
-fn length_of(array: Node<'_>, budget: &mut Budget) -> Result<i64, JsonError> {
-    budget.scan(array.text().len())?;
-    Ok(array.children().count() as i64)
-}
 
 fn element(array: Node<'_>, index: i64) -> Node<'_> {
     array.children().nth(index as usize).expect("the index is within the array")
@@ -45,7 +40,7 @@ fn insert(call: &mut WriteCall<'_>, index: Option<i64>, values_at: usize, event:
     elements.pop();
     Update::new(args.get(2), Kind::Array, event).run(call, |array, edits, budget| {
         check_depth(array.depth() + 1, depth)?;
-        let length = length_of(array, budget)?;
+        let length = child_count(array, budget)?;
         match index.map_or(length, |index| if index < 0 { index + length } else { index }) {
             index if index == length => edits.append(array, &elements, budget)?,
             index if (0..length).contains(&index) => edits.insert_before(element(array, index), &elements, budget)?,
@@ -60,7 +55,7 @@ fn pop(call: &mut WriteCall<'_>) -> CommandResult {
     check_at_most(args, 4)?;
     let index = if args.len() == 4 { integer(args, 3)? } else { -1 };
     Update::new(path_at(args, 2), Kind::Array, "json.arrpop").run(call, |array, edits, budget| {
-        let length = length_of(array, budget)?;
+        let length = child_count(array, budget)?;
         if length == 0 {
             return Ok(Answer::Null);
         }
@@ -76,7 +71,7 @@ fn trim(call: &mut WriteCall<'_>) -> CommandResult {
     let start = integer(call.args, 3)?;
     let stop = integer(call.args, 4)?;
     Update::new(call.args.get(2), Kind::Array, "json.arrtrim").run(call, |array, edits, budget| {
-        let length = length_of(array, budget)?;
+        let length = child_count(array, budget)?;
         if length == 0 {
             return Ok(Answer::Integer(0));
         }

@@ -1,7 +1,9 @@
 //! The reads that describe each match. They differ, as in Redis, in what they return for a missing key or path.
 
 use super::answer::{Answer, write_all};
-use super::{NO_KEY, NO_PATH, budget_for, check_at_most, document_of, length_of, no_match_of, path_at, wrong_kind};
+use super::{
+    NO_KEY, NO_PATH, budget_for, check_at_most, child_count, document_of, length_of, no_match_of, path_at, wrong_kind,
+};
 use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, integer};
 use crate::keyspace::value::Json;
 use crate::keyspace::value::json::{Budget, JsonError, Kind, Node, NumberEquality, Path, are_equal, unescape};
@@ -114,19 +116,16 @@ impl Answers<'_> {
     }
 }
 
-fn child_count<'a>(node: Node<'a>, budget: &mut Budget) -> Result<Answer<'a>, JsonError> {
-    budget.scan(node.text().len())?;
-    Ok(Answer::count(node.children().count()))
+fn length<'a>(node: Node<'a>, budget: &mut Budget) -> Result<Answer<'a>, JsonError> {
+    child_count(node, budget).map(Answer::Integer)
 }
 
 fn array_length(call: &mut ReadCall<'_>) -> CommandResult {
-    Inspection::new(Some(Kind::Array), NoKey::NullIfLegacy, NoMatch::Error)
-        .ignoring_other_types()
-        .run(call, child_count)
+    Inspection::new(Some(Kind::Array), NoKey::NullIfLegacy, NoMatch::Error).ignoring_other_types().run(call, length)
 }
 
 fn object_length(call: &mut ReadCall<'_>) -> CommandResult {
-    Inspection::new(Some(Kind::Object), NoKey::NullIfLegacy, NoMatch::Null).run(call, child_count)
+    Inspection::new(Some(Kind::Object), NoKey::NullIfLegacy, NoMatch::Null).run(call, length)
 }
 
 fn object_names(call: &mut ReadCall<'_>) -> CommandResult {
@@ -172,8 +171,7 @@ fn array_index(call: &mut ReadCall<'_>) -> CommandResult {
     let inspection =
         Inspection { arguments_max: 6, ..Inspection::new(Some(Kind::Array), NoKey::Error, NoMatch::Error) };
     inspection.run(call, |array, budget| {
-        budget.scan(array.text().len())?;
-        let length = array.children().count() as i64;
+        let length = child_count(array, budget)?;
         let start = if start < 0 { start + length } else { start.min(length - 1) };
         let end = if end <= 0 { end + length } else { end };
         for (index, element) in (0..end).zip(array.children()).filter(|(index, _)| *index >= start) {

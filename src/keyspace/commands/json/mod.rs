@@ -50,6 +50,12 @@ fn length_of(document: Option<&Json>) -> usize {
     document.map_or(0, |document| document.text().len())
 }
 
+/// Counts the elements of an array or the members of an object, which scans it.
+fn child_count(node: Node<'_>, budget: &mut Budget) -> Result<i64, JsonError> {
+    budget.scan(node.text().len())?;
+    Ok(node.children().count() as i64)
+}
+
 /// The total size of the documents at some keys. A repeated key counts once.
 fn distinct_length<'k, 'd>(documents: impl Iterator<Item = (&'k [u8], Option<&'d Json>)>) -> usize {
     let mut lengths = Vec::from_iter(documents.map(|(key, document)| (key, length_of(document))));
