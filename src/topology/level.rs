@@ -14,7 +14,7 @@ pub struct Level(pub u8);
 impl Level {
     pub const FIRST: Self = Self(0);
     /// The highest feature level that this release supports.
-    pub const NEWEST: Self = Self(4);
+    pub const NEWEST: Self = Self(5);
 
     /// The release that introduced this feature level.
     pub const fn came_with(self) -> &'static str {
@@ -23,7 +23,8 @@ impl Level {
             1 => "0.2.0",
             2 => "0.3.0",
             3 => "0.4.0",
-            _ => "0.5.0",
+            4 => "0.5.0",
+            _ => "0.6.0",
         }
     }
 
