@@ -18,18 +18,18 @@
 //! the whole state. `tests/architecture.rs` checks that.
 //! The folders above them may need each other: `apply`, `blocking`, `scripts`, `snapshot`, `migration` and `txn` (two-phase commit).
 //! `stored` keeps keys on disk, for data that is larger than memory. `poison` limits the damage that a bug in a command can do.
-//! `cut` compares two states of a whole cluster, for those who follow a backup.
+//! `cost` prices commands. `cut` compares two states of a whole cluster, for those who follow a backup.
 //! `state` lists the parts of a [`Keyspace`], and `apply::context` explains which of them a function can change.
 //!
 //! This module has no clocks, files or sockets. It does not know the memory limit either: the leader checks that before it proposes,
 //! and logs a [`Ceiling`] for the growth that it cannot foresee.
 
-mod aof;
 mod apply;
 mod blocking;
 mod call;
 mod collections;
 mod commands;
+mod cost;
 mod cut;
 mod error;
 mod eviction;
@@ -47,7 +47,6 @@ mod tests;
 mod txn;
 mod value;
 
-pub use aof::{AofError, AofReplay, ForeignEffect, ReplayedKey};
 pub use apply::entry::{Entry, level_of, put_rejected};
 pub use apply::exactly_once::record_slot;
 pub use apply::pack::{Pack, unpack};
@@ -71,6 +70,7 @@ pub use migration::{
     BadCursor, DataSize, Export, ExportEndHow, ExportPhase, ExportReader, Import, Next, Past, Piece, Step,
 };
 pub use poison::{Panic, SkipEffect, contained, failpoint, note_contained_panic, request_panics};
+pub use rdb::aof::{AofError, AofReplay, ForeignEffect, ReplayedKey};
 pub use scripts::{ScriptCounts, SourceKind, SourcePin, is_panic_caught};
 pub use snapshot::restore::{RestoredSlot, VERSIONS_SKIPPED};
 pub use snapshot::{Frozen, Loader, PIECE_BYTES_MAX, PIECE_BYTES_MIN, Pieces};

@@ -19,6 +19,12 @@ pub const TASK_STEPS: usize = 100;
 /// The bytes that are compared, hashed or copied in one step.
 const BYTES_PER_STEP: usize = 64;
 
+/// The same costs, in the type of step budgets.
+pub mod as_u64 {
+    pub const ITEM_STEPS: u64 = super::ITEM_STEPS as u64;
+    pub const BUILD_STEPS: u64 = super::BUILD_STEPS as u64;
+}
+
 /// Clients never see this, since the script is stopped.
 pub const CUT_SHORT: &str = "ERR Script ran for too long and was stopped; it has changed nothing";
 

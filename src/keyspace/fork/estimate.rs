@@ -9,9 +9,10 @@
 use std::cell::{Cell, RefCell};
 
 use super::SlotWork;
-use super::cost::{self, Written, of_bytes};
 use crate::keyspace::apply::REPLY_BYTES_MAX;
-use crate::keyspace::scripts::prices::{ITEM_STEPS, SEARCH_STEPS};
+use crate::keyspace::call::meter::as_u64::ITEM_STEPS;
+use crate::keyspace::cost::prices::SEARCH_STEPS;
+use crate::keyspace::cost::worst_case::{self, Written, of_bytes};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::{Applied, Entry, EntryError, Keyspace, Read, ReadAt, Store};
 use crate::protocol::command::{CommandSpec, Cost, Route, lookup, resolve};
@@ -207,7 +208,7 @@ impl Keyspace {
     pub(in crate::keyspace) fn is_slow_call(&self, database: Database, spec: &CommandSpec, args: Args<'_>) -> bool {
         spec.cost() != Cost::Constant
             && self.script_steps_in_place().is_some()
-            && needs_fork(&self.scripts.work, cost::of_command(self, database, spec, args))
+            && needs_fork(&self.scripts.work, worst_case::of_command(self, database, spec, args))
     }
 
     #[inline(never)]
@@ -240,7 +241,7 @@ impl Keyspace {
         if spec.route == Route::Script {
             return false;
         }
-        let steps = cost::of_command(self, database, spec, args);
+        let steps = worst_case::of_command(self, database, spec, args);
         if let Some(work) = &self.work {
             work.add_steps(database, args, steps);
         }
@@ -312,14 +313,14 @@ impl<'a> Estimate<'a> {
     fn add_command(&mut self, database: Database, args: Args<'_>) {
         let Ok(spec) = resolve(args) else { return };
         self.has_script |= spec.route == Route::Script;
-        let steps = cost::of_command(self.store, database, spec, args);
+        let steps = worst_case::of_command(self.store, database, spec, args);
         self.add(steps);
         if let Some(work) = self.work {
             work.add_steps(database, args, steps);
         }
         match spec.cost() {
             Cost::Constant => {}
-            Cost::Renames => self.renamed_steps += cost::of_contents(self.store, database, spec, args),
+            Cost::Renames => self.renamed_steps += worst_case::of_contents(self.store, database, spec, args),
             _ => self.add(self.renamed_steps),
         }
         let in_turn = self.written.follow(self.store, database, spec, args);
@@ -359,7 +360,9 @@ impl<'a> Estimate<'a> {
                 self.add(guests.len() as u64 * ITEM_STEPS);
                 RequestBody::Command(request).any_command(spans, |args| {
                     self.add_command(selection.database, args);
-                    self.add(resolve(args).map_or(0, |spec| cost::of_contents(store, selection.database, spec, args)));
+                    self.add(
+                        resolve(args).map_or(0, |spec| worst_case::of_contents(store, selection.database, spec, args)),
+                    );
                     true
                 });
             }

@@ -1,11 +1,10 @@
 //! Forks: copy-on-write copies of a keyspace that execute slow commands on another thread (docs/internals/threads.md).
 //!
 //! A read gets a copy of the slots that it uses. A write gets a copy of the whole replicated state, which then replaces the original.
-//! `estimate` decides what is slow, from the prices in `cost`. `work` counts the same steps by slot.
+//! `estimate` decides what is slow, from the prices in `cost::worst_case`. `work` counts the same steps by slot.
 //!
 //! Invariant: whether a command runs on a fork changes neither its reply nor the replicated state. So each replica decides for itself.
 
-mod cost;
 mod estimate;
 #[cfg(test)]
 mod tests;

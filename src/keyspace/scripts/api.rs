@@ -1,7 +1,7 @@
 //! Builds the Lua `redis` table for scripts, functions and library loading, and implements its stateless functions.
 
 use super::convert::{error_table, tagged, text};
-use super::prices;
+use crate::keyspace::cost::prices;
 use crate::lua::{Lua, LuaResult, LuaTable, LuaValue, Raised};
 use crate::protocol::redis_version;
 use crate::protocol::script::Sha;

@@ -6,7 +6,8 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Span;
 use crate::protocol::script::{ScriptError, c_text, write_line};
 
-use super::prices::{self, ITEM_STEPS};
+use crate::keyspace::call::meter::as_u64::ITEM_STEPS;
+use crate::keyspace::cost::prices;
 
 /// The maximum nesting depth of a reply. Tables can be cyclic.
 const DEPTH_MAX: usize = 200;

@@ -11,10 +11,12 @@ use super::ScriptStop;
 use super::api::{self, ApiFunction, raise};
 use super::convert::{error_table, take_arguments, value_of_reply};
 use super::fault::uncaught;
-use super::prices::{self, CALL_STEPS, KEPT_KEY_STEPS, MATCHED_BYTES, MEMORY_BYTES_MAX, MEMORY_BYTES_ON_FORK};
-use super::work::{self, CommandPrices, PricedCommand};
 use crate::keyspace::call::scope::{Caller, Scope};
 use crate::keyspace::commands::changed_bytes::keep_changed_bytes;
+use crate::keyspace::cost::prices::{
+    self, CALL_STEPS, KEPT_KEY_STEPS, MATCHED_BYTES, MEMORY_BYTES_MAX, MEMORY_BYTES_ON_FORK,
+};
+use crate::keyspace::cost::work::{self, CommandPrices, PricedCommand};
 use crate::keyspace::store::cold::Depth;
 use crate::keyspace::stored::{Needs, WorkingSet};
 use crate::keyspace::{Apply, Keyspace};

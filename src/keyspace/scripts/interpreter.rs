@@ -13,7 +13,7 @@ use super::fault::caught;
 use super::host::ScriptHost;
 use super::library::run_body;
 use super::loaded::with_library;
-use super::prices::{MEMORY_BYTES_MAX, RESULT_BYTES_MAX};
+use crate::keyspace::cost::prices::{MEMORY_BYTES_MAX, RESULT_BYTES_MAX};
 use crate::lua::{Bytecode, Lua, LuaFailure, LuaLimits, LuaResult, LuaValue};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use super::api::{self, ApiFunction, LibraryTables, raise};
-use super::prices::{self, CALL_STEPS};
+use crate::keyspace::call::meter::as_u64::ITEM_STEPS;
+use crate::keyspace::cost::prices::CALL_STEPS;
 use crate::lua::{Bytecode, Lua, LuaFailure, LuaHost, LuaResult, LuaString, LuaTable, LuaValue};
 use crate::protocol::script::{BAD_NAME, FunctionRecord, ScriptFlags, is_name};
 
@@ -133,7 +134,7 @@ fn flags_of(lua: &mut Lua, value: LuaValue) -> LuaResult<ScriptFlags> {
 
 fn string(lua: &mut Lua, value: LuaValue, error: &str) -> LuaResult<LuaString> {
     let string = lua.to_text(value)?.ok_or_else(|| raise(lua, error))?;
-    lua.charge(prices::ITEM_STEPS + string.len() as u64)?;
+    lua.charge(ITEM_STEPS + string.len() as u64)?;
     Ok(string)
 }
 

@@ -12,7 +12,7 @@ use super::api::Dialect;
 use super::fault::caught;
 use super::interpreter::interpreter;
 use super::library::run_body;
-use super::prices::MEMORY_BYTES_MAX;
+use crate::keyspace::cost::prices::MEMORY_BYTES_MAX;
 use crate::lua::{Bytecode, Lua, LuaFailure, LuaLimits, LuaValue};
 use crate::protocol::script::Sha;
 

@@ -1,7 +1,7 @@
 //! Lua scripts and functions in a shard (docs/internals/scripts.md).
 //!
 //! A call that may write is logged, and runs on every replica at apply. It is deterministic: it sees only the entry and the state, and is
-//! limited by a step budget, never by a clock (`budget`, `prices`, `work`). A read-only call runs on one replica, like any read.
+//! limited by a step budget, never by a clock (`budget`, `keyspace::cost`). A read-only call runs on one replica, like any read.
 //!
 //! As in Redis, a script that raises an error keeps its earlier writes. A script that is [stopped](ScriptStop) is rolled back, together
 //! with the rest of its transaction (`call::undo`).
@@ -19,14 +19,12 @@ mod interpreter;
 mod library;
 mod loaded;
 mod pins;
-pub(super) mod prices;
 mod registry;
 mod shared;
 mod sources;
 mod state;
 #[cfg(test)]
 mod tests;
-mod work;
 #[cfg(test)]
 mod work_tests;
 
@@ -41,14 +39,13 @@ pub use pins::SourcePin;
 pub use registry::library_sources;
 pub use sources::SourceKind;
 pub use state::{ScriptItems, ScriptState, ScriptStateLoader};
-pub use work::{CommandPrices, PricedCommand, SLOT_SET_STEPS};
 
 use self::budget::StepLimit;
 use self::host::{CallBuffers, RemoteCall, ScriptHost, StateAccess};
 use self::pins::PinnedSources;
-use self::prices::{RUN_STEPS, STEPS_MAX};
 use self::sources::CompiledCache;
 use super::apply::{Applied, Read, ReadAt};
+use super::cost::prices::{self, RUN_STEPS, STEPS_MAX};
 use super::fork::TurnWork;
 use crate::keyspace::call::undo::Outcome;
 use crate::keyspace::{Apply, Keyspace};

@@ -4,6 +4,7 @@ use super::super::Loader;
 use super::super::tests::{apply, tick};
 use super::tests::{NOW, ask, at_level_2, begins, call, eval, exec, head, log, of_all_slots, shown};
 use super::*;
+use crate::keyspace::cost::work;
 use crate::topology::config::SCRIPT_STEPS_MAX;
 
 const TOO_LONG: &str = "-ERR Script ran for too long";

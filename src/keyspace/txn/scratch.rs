@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use super::scan::ScanStreak;
 use crate::keyspace::apply::bounds::RequestCost;
+use crate::keyspace::cost::work::{CommandPrices, PricedCommand};
 use crate::keyspace::poison::command_names;
-use crate::keyspace::scripts::{CommandPrices, PricedCommand};
 use crate::keyspace::store::StoreHeader;
 use crate::keyspace::store::cold::Reader;
 use crate::keyspace::store::full_key::FullKey;

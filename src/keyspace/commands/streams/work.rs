@@ -1,4 +1,4 @@
-//! Estimates the work of a stream command that its request and reply sizes do not show. Scripts pay for it (`scripts/prices.rs`),
+//! Estimates the work of a stream command that its request and reply sizes do not show. Scripts pay for it (`cost/prices.rs`),
 //! and it decides whether the command runs on a fork.
 
 use super::add::trim_steps;

@@ -33,7 +33,7 @@ use self::mirror::Mirror;
 use super::part::AttemptPart;
 use super::parts::Asked;
 use crate::keyspace::Keyspace;
-use crate::keyspace::scripts::SLOT_SET_STEPS;
+use crate::keyspace::cost::work::SLOT_SET_STEPS;
 use crate::protocol::internal::txn::{Operation, OperationAnswer};
 use crate::protocol::resp::reply_scan::is_error;
 use crate::protocol::wire::Wire;

@@ -4,8 +4,9 @@
 //! command itself ([`meter`]). A command that is neither `fast` nor known here pays its [worst case](prices::of_command), as all do at
 //! feature level 1.
 
-use super::prices::{self, ITEM_STEPS, MATCHED_BYTES, PLACE_STEPS, SEARCH_STEPS, items, of_stored_bytes};
+use super::prices::{self, MATCHED_BYTES, PLACE_STEPS, SEARCH_STEPS, items, of_stored_bytes};
 use crate::keyspace::call::meter;
+use crate::keyspace::call::meter::as_u64::ITEM_STEPS;
 use crate::keyspace::commands::streams;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{Collection, Stream, Value};

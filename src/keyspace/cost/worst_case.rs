@@ -3,11 +3,12 @@
 //! The [prices] of scripts do not suffice. They leave out ranges and counts, which a script pays for
 //! afterward, and they charge some quick commands for all of a large key.
 
+use super::prices::{self, PLACE_STEPS, SEARCH_STEPS, items};
 use crate::keyspace::Store;
 use crate::keyspace::call::meter;
+use crate::keyspace::call::meter::as_u64::{BUILD_STEPS, ITEM_STEPS};
 use crate::keyspace::commands::arguments::index_range;
 use crate::keyspace::commands::{bloom, geo, json, sorted_sets, streams};
-use crate::keyspace::scripts::prices::{self, ITEM_STEPS, PLACE_STEPS, SEARCH_STEPS, items};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::json::DOCUMENT_BYTES_MAX;
 use crate::keyspace::value::{Bloom, Collection, Json, List, SortedSet, Stream, Value};
@@ -16,7 +17,6 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::topology::Database;
 
-const BUILD_STEPS: u64 = meter::BUILD_STEPS as u64;
 /// A search in a list is tried on this many elements, because most end early.
 const PROBED_MAX: usize = 256;
 /// The most that the length of a pattern multiplies the cost of matching a key.

@@ -1,6 +1,6 @@
 //! Commands in, keys out.
 
-use super::super::rdb::tests::{describe, load};
+use super::super::tests::{describe, load};
 use super::*;
 use crate::protocol::resp::request::{parse_array, split_words};
 

@@ -16,16 +16,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::apply::entry::Entry;
-use super::rdb::file::RdbKey;
-use super::rdb::{ValueContents, decode_libraries, dump};
-use super::store::record::Record;
-use super::store::slot_time::SlotTime;
-use super::stored::BlockingError;
-use super::value::{Collection, Stream, StreamId, Value};
+use super::file::RdbKey;
+use super::{ValueContents, decode_libraries, dump};
+use crate::keyspace::apply::entry::Entry;
 use crate::keyspace::store::cold::{Depth, ReadError, Reader};
+use crate::keyspace::store::record::Record;
+use crate::keyspace::store::slot_time::SlotTime;
+use crate::keyspace::stored::BlockingError;
 use crate::keyspace::value::ExpireAt;
 use crate::keyspace::value::bloom::BloomError;
+use crate::keyspace::value::{Collection, Stream, StreamId, Value};
 use crate::keyspace::{ImportedAdd, KeyWriter, Keyspace, imported_add};
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, KeyFlag, resolve};
 use crate::protocol::numbers::parse_i64;

@@ -7,10 +7,11 @@
 //! is neither `fast` nor given a kind of work in the command table is charged for the full contents of its keys. These are the prices of feature level 1, and estimates of
 //! the worst case. From level 2 on, a script pays for the work that is actually done (`work`).
 
-use super::super::value::{Collection, Stream, Value};
 use crate::keyspace::Store;
+use crate::keyspace::call::meter::as_u64::{BUILD_STEPS, ITEM_STEPS};
 use crate::keyspace::commands::{geo, hyperloglog, streams};
 use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::value::{Collection, Stream, Value};
 use crate::protocol::command::{CommandId, CommandSpec, Work};
 use crate::protocol::numbers::{digits_written_out, parse_i64};
 use crate::protocol::resp::reply_scan::integer;
@@ -29,12 +30,8 @@ pub const RESULT_BYTES_MAX: usize = crate::topology::config::SCRIPT_STEPS_MAX as
 pub const RUN_STEPS: u64 = 100;
 /// The base cost of a command.
 pub const CALL_STEPS: u64 = 30;
-/// The cost of converting a value or iterating over an item.
-pub const ITEM_STEPS: u64 = 4;
 /// The cost of looking up an item.
 pub const SEARCH_STEPS: u64 = 20;
-/// The cost of inserting or removing a collection item.
-const BUILD_STEPS: u64 = 40;
 /// The cost of computing a geo member's distance or formatting its coordinates.
 pub const PLACE_STEPS: u64 = 100;
 /// The cost of reading or writing all registers of a HyperLogLog.
