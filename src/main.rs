@@ -1,7 +1,29 @@
-//! The binary: what the command line says is in `cli`.
+//! The program. It embeds pages of the manual, and leaves everything else to `cli`.
 
 use std::process::ExitCode;
 
+use pontoon::cli::{Manual, ManualPage};
+
+macro_rules! pages {
+    ($($name:literal)*) => {
+        &[$(ManualPage { name: $name, text: include_str!(concat!("../docs/", $name, ".md")) }),*]
+    };
+}
+
+/// The pages that the dashboard serves: the runbooks, and those that they link to.
+const PAGES: &[ManualPage] = pages! {
+    "alerts/README" "alerts/shard-lost" "alerts/shard-without-leader" "alerts/replicas-differ" "alerts/process-gone"
+    "alerts/requests-fail" "alerts/one-failure-left" "alerts/disk-fills" "alerts/memory-fills" "alerts/slow-disk"
+    "alerts/slow-answers" "alerts/clock-off" "alerts/file-refused" "alerts/moves-stand" "alerts/certificate-ends"
+    "alerts/upgrade-open" "alerts/open-to-all" "alerts/backup-fails" "alerts/cpu-limit" "alerts/shard-stalls"
+    "alerts/store-damaged" "alerts/store-behind" "alerts/thrashing" "alerts/cache-small" "guides/larger-than-memory"
+    "alerts/poison-entry" "alerts/repair-blocked" "alerts/autopilot-paused" "operations/autopilot"
+    "alerts/uneven-shards" "operations/balance"
+    "guarantees" "guides/eviction" "guides/redis-shards" "guides/transactions" "reference/errors"
+    "operations/backup" "operations/dashboard" "operations/load" "operations/recovery" "operations/resharding"
+    "operations/restarts" "operations/security" "operations/upgrade" "operations/users"
+};
+
 fn main() -> ExitCode {
-    pontoon::cli::run(std::env::args_os())
+    pontoon::cli::run(std::env::args_os(), Manual(PAGES))
 }

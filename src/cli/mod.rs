@@ -24,8 +24,10 @@ use std::process::ExitCode;
 use args::{Command, CommandLine};
 use process::logging::Log;
 
+pub use crate::dashboard::web::runbooks::{Manual, ManualPage};
+
 /// Runs the command line that the process was started with.
-pub fn run(command_line: impl IntoIterator<Item = OsString>) -> ExitCode {
+pub fn run(command_line: impl IntoIterator<Item = OsString>, manual: Manual) -> ExitCode {
     let command_line: Vec<OsString> = command_line.into_iter().collect();
     let mut parsed = match CommandLine::read(command_line.clone()) {
         Ok(parsed) => parsed,
@@ -54,7 +56,7 @@ pub fn run(command_line: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::Verify(_) => ExitCode::from(commands::verify::INCOMPLETE),
         _ => ExitCode::FAILURE,
     };
-    let code = dispatch(parsed.command, &log).unwrap_or_else(|error| {
+    let code = dispatch(parsed.command, &log, manual).unwrap_or_else(|error| {
         log.say(&redact::message(advice::message(&error, parsed.has_default_config), &command_line));
         failure
     });
@@ -62,15 +64,15 @@ pub fn run(command_line: impl IntoIterator<Item = OsString>) -> ExitCode {
     code
 }
 
-fn dispatch(command: Command, log: &Log) -> anyhow::Result<ExitCode> {
+fn dispatch(command: Command, log: &Log, manual: Manual) -> anyhow::Result<ExitCode> {
     let done = match command {
         Command::Dev(args) => block_on(commands::serve::dev::run(&args, log)),
         Command::Node(args) => block_on(commands::serve::node::run(&args, log)),
         Command::Init(args) => block_on(commands::init::run(&args, log)),
         Command::Proxy(args) => block_on(commands::serve::proxy::run(args, log)),
         Command::Status(args) => block_on(commands::status::run(&args)),
-        Command::Dashboard(args) => block_on(commands::serve::dashboard::run("dashboard", &args)),
-        Command::Page(args) => block_on(commands::serve::dashboard::run("page", &args)),
+        Command::Dashboard(args) => block_on(commands::serve::dashboard::run("dashboard", &args, manual)),
+        Command::Page(args) => block_on(commands::serve::dashboard::run("page", &args, manual)),
         Command::Top(args) => block_on(commands::top::run(&args)),
         Command::Check(args) => commands::check::run(&args),
         Command::Where(args) => block_on(commands::locate::run(&args)),

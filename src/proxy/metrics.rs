@@ -259,7 +259,7 @@ mod tests {
         let text = text(&Arc::new(process));
         let kinds = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
         let names = kinds.map(|(name, kind)| format!("`{name}{}`", if kind == "counter" { "_total" } else { "" }));
-        let documentation = include_str!("../../docs/reference/metrics.md");
+        let documentation = std::fs::read_to_string("docs/reference/metrics.md").unwrap();
         let missing: Vec<_> = names.filter(|name| !documentation.contains(name)).collect();
         assert!(missing.is_empty() && text.contains("# TYPE pontoon_proxy_ready gauge"), "{missing:?}");
     }

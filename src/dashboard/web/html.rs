@@ -5,7 +5,7 @@
 use maud::{DOCTYPE, Markup, html};
 
 use super::preview::{self, EditPreview, ProposedEdit};
-use super::runbooks::ManualPage;
+use super::runbooks::{Manual, ManualPage};
 use super::{graphs, map};
 use crate::dashboard::overview::figures::{age, time};
 use crate::dashboard::overview::poller::SeenCluster;
@@ -175,8 +175,8 @@ pub fn history(events: &TextTable) -> Markup {
 }
 
 /// A runbook or another page of the manual.
-pub fn manual(page: &ManualPage) -> Markup {
-    frame(page.title(), page.top(), &html! {}, &html! { main.manual { (page.markup()) } })
+pub fn manual(page: &ManualPage, manual: Manual) -> Markup {
+    frame(page.title(), page.top(), &html! {}, &html! { main.manual { (page.markup(manual)) } })
 }
 
 /// The page with the accepted file, and the preview of an edit.

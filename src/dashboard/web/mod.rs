@@ -9,4 +9,4 @@ mod html;
 mod map;
 mod preview;
 pub mod routes;
-mod runbooks;
+pub mod runbooks;

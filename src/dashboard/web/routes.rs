@@ -13,8 +13,9 @@ use serde_json::json;
 use tokio::sync::Mutex;
 
 use super::gate::DashboardAuth;
+use super::html;
 use super::preview::{self, ProposedEdit};
-use super::{html, runbooks};
+use super::runbooks::Manual;
 use crate::dashboard::overview::poller::{ClusterPoller, ClusterSnapshot};
 use crate::dashboard::overview::tables;
 use crate::dashboard::overview::text::{TextSheet, WIDTH_DEFAULT};
@@ -52,11 +53,12 @@ pub struct Site {
     gate: DashboardAuth,
     /// A request that arrives during a poll waits for that poll's result.
     poller: Mutex<ClusterPoller>,
+    manual: Manual,
 }
 
 impl Site {
-    pub fn new(gate: DashboardAuth, poller: ClusterPoller) -> Self {
-        Self { gate, poller: Mutex::new(poller) }
+    pub fn new(gate: DashboardAuth, poller: ClusterPoller, manual: Manual) -> Self {
+        Self { gate, poller: Mutex::new(poller), manual }
     }
 
     /// Authenticates a request and routes it.
@@ -129,9 +131,9 @@ impl Site {
                 Ok(text) => answer(StatusCode::OK, TEXT, text),
                 Err(error) => answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{error:#}\n")),
             },
-            _ => match (ASSETS.iter().find(|(known, ..)| *known == path), runbooks::find(path)) {
+            _ => match (ASSETS.iter().find(|(known, ..)| *known == path), self.manual.find(path)) {
                 (Some((_, kind, content)), _) => answer(StatusCode::OK, kind, *content),
-                (_, Some(found)) if is_browser => page(html::manual(found)),
+                (_, Some(found)) if is_browser => page(html::manual(found, self.manual)),
                 (_, Some(found)) => answer(StatusCode::OK, TEXT, found.text),
                 (None, None) => answer(StatusCode::NOT_FOUND, TEXT, "try / or /api/cluster\n"),
             },

@@ -11,33 +11,22 @@ pub struct ManualPage {
     pub text: &'static str,
 }
 
-macro_rules! pages {
-    ($($name:literal)*) => {
-        &[$(ManualPage { name: $name, text: include_str!(concat!("../../../docs/", $name, ".md")) }),*]
-    };
-}
+/// The embedded pages. The program supplies them, so that editing a page does not recompile the library.
+#[derive(Clone, Copy)]
+pub struct Manual(pub &'static [ManualPage]);
 
-const PAGES: &[ManualPage] = pages! {
-    "alerts/README" "alerts/shard-lost" "alerts/shard-without-leader" "alerts/replicas-differ" "alerts/process-gone"
-    "alerts/requests-fail" "alerts/one-failure-left" "alerts/disk-fills" "alerts/memory-fills" "alerts/slow-disk"
-    "alerts/slow-answers" "alerts/clock-off" "alerts/file-refused" "alerts/moves-stand" "alerts/certificate-ends"
-    "alerts/upgrade-open" "alerts/open-to-all" "alerts/backup-fails" "alerts/cpu-limit" "alerts/shard-stalls"
-    "alerts/store-damaged" "alerts/store-behind" "alerts/thrashing" "alerts/cache-small" "guides/larger-than-memory"
-    "alerts/poison-entry" "alerts/repair-blocked" "alerts/autopilot-paused" "operations/autopilot"
-    "alerts/uneven-shards" "operations/balance"
-    "guarantees" "guides/eviction" "guides/redis-shards" "guides/transactions" "reference/errors"
-    "operations/backup" "operations/dashboard" "operations/load" "operations/recovery" "operations/resharding"
-    "operations/restarts" "operations/security" "operations/upgrade" "operations/users"
-};
-
-/// The page at a path, with or without `.md`. Release 0.2.0 served the manual without its folders, and those paths work too.
-pub fn find(path: &str) -> Option<&'static ManualPage> {
-    let name = path.strip_prefix('/')?.trim_end_matches(".md");
-    let name = if name == "page" { "dashboard" } else { name };
-    let is_it = |page: &&ManualPage| {
-        page.name == name || page.name.split_once('/').is_some_and(|(folder, file)| folder != "alerts" && file == name)
-    };
-    PAGES.iter().find(is_it)
+impl Manual {
+    /// The page at a path, with or without `.md`. Release 0.2.0 served the manual without its folders, and those paths
+    /// work too.
+    pub fn find(self, path: &str) -> Option<&'static ManualPage> {
+        let name = path.strip_prefix('/')?.trim_end_matches(".md");
+        let name = if name == "page" { "dashboard" } else { name };
+        let is_it = |page: &&ManualPage| {
+            page.name == name
+                || page.name.split_once('/').is_some_and(|(folder, file)| folder != "alerts" && file == name)
+        };
+        self.0.iter().find(is_it)
+    }
 }
 
 impl ManualPage {
@@ -52,7 +41,7 @@ impl ManualPage {
     }
 
     /// Renders the page as HTML. Links to pages that are not embedded become plain text.
-    pub fn markup(&self) -> Markup {
+    pub fn markup(&self, manual: Manual) -> Markup {
         let mut events: Vec<Event<'_>> = Parser::new_ext(self.text, Options::ENABLE_TABLES).collect();
         for at in 0..events.len() {
             let (event, rest) = events[at..].split_first_mut().expect("it is one of them");
@@ -63,7 +52,7 @@ impl ManualPage {
         let mut is_kept = true;
         events.retain(|event| match event {
             Event::Start(Tag::Link { dest_url, .. }) => {
-                is_kept = self.leads_to_page(dest_url);
+                is_kept = self.leads_to_page(dest_url, manual);
                 is_kept
             }
             Event::End(TagEnd::Link) => is_kept,
@@ -74,14 +63,14 @@ impl ManualPage {
         PreEscaped(html)
     }
 
-    fn leads_to_page(&self, link: &str) -> bool {
+    fn leads_to_page(&self, link: &str, manual: Manual) -> bool {
         let path = link.split('#').next().unwrap_or_default();
         let folder = self.name.rsplit_once('/').map_or("", |(folder, _)| folder);
         let whole = match path.strip_prefix("../") {
             Some(above) if !folder.is_empty() => format!("/{above}"),
             _ => format!("/{folder}/{path}").replace("//", "/"),
         };
-        path.is_empty() || find(&whole).is_some()
+        path.is_empty() || manual.find(&whole).is_some()
     }
 }
 
@@ -99,9 +88,24 @@ mod tests {
     use super::*;
     use crate::protocol::reports::vitals::TroubleKind;
 
+    fn read(path: &str) -> &'static str {
+        std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{path}: {error}")).leak()
+    }
+
+    /// The pages that the program embeds, as they are on disk.
+    fn manual() -> Manual {
+        let (_, rest) = read("src/main.rs").split_once("pages! {").unwrap();
+        let (list, _) = rest.split_once('}').unwrap();
+        let names = list.split_whitespace().map(|name| name.trim_matches('"'));
+        let pages = names.map(|name| ManualPage { name, text: read(&format!("docs/{name}.md")) });
+        Manual(Vec::from_iter(pages).leak())
+    }
+
     #[test]
     fn each_trouble_has_its_page_and_its_alert_and_the_links_there_lead_somewhere() {
-        let rules = include_str!("../../../packaging/prometheus/alerts.yml");
+        let manual = manual();
+        let find = |path: &str| manual.find(path);
+        let rules = read("packaging/prometheus/alerts.yml");
         assert_eq!(rules.matches("- alert: ").count(), TroubleKind::ALL.len());
         for (kind, name) in TroubleKind::ALL {
             let (_, rule) =
@@ -111,14 +115,18 @@ mod tests {
             let page = find(&format!("/alerts/{name}")).unwrap_or_else(|| panic!("no page of {name}"));
             for event in Parser::new(page.text) {
                 let Event::Start(Tag::Link { dest_url, .. }) = event else { continue };
-                assert!(page.leads_to_page(&dest_url), "{name}: {dest_url}");
+                assert!(page.leads_to_page(&dest_url, manual), "{name}: {dest_url}");
             }
         }
         for (released, today) in [("/page", "/operations/dashboard"), ("/errors.md", "/reference/errors.md")] {
             assert_eq!(find(released).map(|page| page.name), Some(find(today).expect("it is served").name));
         }
         assert!(
-            find("/recovery.md").expect("it is linked to").markup().0.contains(r#"<h2 id="a-disk-that-fills-up">"#)
+            find("/recovery.md")
+                .expect("it is linked to")
+                .markup(manual)
+                .0
+                .contains(r#"<h2 id="a-disk-that-fills-up">"#)
         );
     }
 }

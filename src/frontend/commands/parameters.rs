@@ -292,7 +292,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_every_parameter() {
-        let manual = include_str!("../../../docs/reference/parameters.md");
+        let manual = std::fs::read_to_string("docs/reference/parameters.md").unwrap();
         for (name, ..) in TABLE {
             assert!(manual.contains(&format!("`{name}`")), "{name}");
         }

@@ -15,6 +15,7 @@ use crate::cli::process::{signals, systemd};
 use crate::dashboard::overview::poller::ClusterPoller;
 use crate::dashboard::web::gate::DashboardAuth;
 use crate::dashboard::web::routes::Site;
+use crate::dashboard::web::runbooks::Manual;
 use crate::net::Entropy;
 use crate::net::http::{self, HttpLimits};
 use crate::protocol::prose::os_reason;
@@ -38,7 +39,7 @@ pub struct DashboardArgs {
 }
 
 /// `name` is the subcommand as typed, which scripts look for in the first line of output.
-pub async fn run(name: &str, args: &DashboardArgs) -> anyhow::Result<()> {
+pub async fn run(name: &str, args: &DashboardArgs, manual: Manual) -> anyhow::Result<()> {
     let poller = ClusterPoller::new(name, args.files.clone())?;
     let listening = TcpListener::bind(args.listen).await;
     let listener = listening.map_err(|error| {
@@ -60,7 +61,7 @@ pub async fn run(name: &str, args: &DashboardArgs) -> anyhow::Result<()> {
     let local = if address.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, address.port()).into() } else { address };
     announce(format!("{name} listens on {address}\nopen http://{local}/?key={shown}"));
     systemd::ready();
-    let site = Arc::new(Site::new(DashboardAuth::new(&key, address.port()), poller));
+    let site = Arc::new(Site::new(DashboardAuth::new(&key, address.port()), poller, manual));
     tokio::select! {
         () = http::serve(listener, LIMITS, move |request| Arc::clone(&site).answer(request)) => {}
         () = signals::stop() => {}

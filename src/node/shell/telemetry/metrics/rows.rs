@@ -375,7 +375,7 @@ mod tests {
         let gauges = of_node.chain(REPLICA_GAUGES.iter().map(|row| row.0)).chain(LOAD_GAUGES.iter().map(|row| row.0));
         let counters = REPLICA_COUNTERS.iter().map(|row| row.0).chain(LOAD_COUNTERS.iter().map(|row| row.0));
         let all = gauges.map(str::to_owned).chain(counters.map(|name| format!("{name}_total")));
-        let text = include_str!("../../../../../docs/reference/metrics.md");
+        let text = std::fs::read_to_string("docs/reference/metrics.md").unwrap();
         let missing: Vec<_> = all.filter(|name| !text.contains(&format!("`pontoon_node_{name}`"))).collect();
         assert!(missing.is_empty(), "{missing:?}");
     }
