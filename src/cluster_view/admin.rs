@@ -51,11 +51,15 @@ pub const METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=
 
 /// Serves the endpoints until the future is dropped.
 pub async fn serve(listener: TcpListener, process: Arc<dyn MetricsSource>) {
+    serve_with_limits(listener, LIMITS, process).await;
+}
+
+async fn serve_with_limits(listener: TcpListener, limits: HttpLimits, process: Arc<dyn MetricsSource>) {
     let answer = move |request: hyper::Request<_>| {
         let (head, process) = (request.into_parts().0, Arc::clone(&process));
         async move { answer(&head.method, head.uri.path(), &*process).await }
     };
-    http::serve(listener, LIMITS, answer).await;
+    http::serve(listener, limits, answer).await;
 }
 
 async fn answer(method: &Method, path: &str, process: &dyn MetricsSource) -> HttpAnswer {
@@ -108,7 +112,9 @@ mod tests {
     async fn serving(process: Process) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        tokio::spawn(serve(listener, Arc::new(process)));
+        // No connection expires during a test, so expiry cannot be what closes one or frees its place.
+        let limits = HttpLimits { exchange_max: Duration::from_secs(3600), ..LIMITS };
+        tokio::spawn(serve_with_limits(listener, limits, Arc::new(process)));
         address
     }
 
@@ -118,7 +124,7 @@ mod tests {
         asking.write_all(format!("{line}\r\n\r\n").as_bytes()).await.unwrap();
         asking.shutdown().await.unwrap();
         let mut answer = String::new();
-        timeout(LIMITS.exchange_max / 2, asking.read_to_string(&mut answer)).await.expect("it is closed").unwrap();
+        timeout(Duration::from_secs(30), asking.read_to_string(&mut answer)).await.expect("it is closed").unwrap();
         answer
     }
 

@@ -94,3 +94,30 @@ impl TimeSource for System {
         LogTime(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
     }
 }
+
+#[cfg(test)]
+pub mod tests {
+    use std::sync::Mutex;
+
+    use super::*;
+
+    /// Time that passes only when a test advances it.
+    #[derive(Debug, Default)]
+    pub struct ManualTime(Mutex<Duration>);
+
+    impl ManualTime {
+        pub fn advance(&self, span: Duration) {
+            *self.0.lock().unwrap() += span;
+        }
+    }
+
+    impl TimeSource for ManualTime {
+        fn now(&self) -> Moment {
+            Moment(*self.0.lock().unwrap())
+        }
+
+        fn wall(&self) -> LogTime {
+            LogTime(0)
+        }
+    }
+}

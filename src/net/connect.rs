@@ -70,7 +70,9 @@ pub mod tests {
         let (silent, _full) = silent();
         let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let there = listener.local_addr().unwrap();
-        let connected = timeout(Duration::from_secs(1), connect(&[silent, closed, silent, there])).await;
+        assert!(HEAD_START * 10 <= Duration::from_secs(1), "ten addresses fit in the connect timeout");
+        // The kernel takes over a minute to give up on a silent address.
+        let connected = timeout(Duration::from_secs(20), connect(&[silent, closed, silent, there])).await;
         assert_eq!(connected.unwrap().unwrap().peer_addr().unwrap(), there);
         assert_eq!(connect(&[closed, closed]).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
         assert_eq!(connect(&[]).await.unwrap_err().kind(), io::ErrorKind::NotFound);

@@ -101,7 +101,9 @@ impl Resolver {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
     use std::sync::mpsc;
+    use std::task::{Context, Poll, Waker};
 
     use super::*;
 
@@ -109,10 +111,21 @@ mod tests {
         SocketAddr::from(([10, 0, 0, 1], port))
     }
 
+    /// Polls a lookup without yielding to the test's single-threaded runtime, so that its timeout cannot fire.
+    fn without_timeout<T>(lookup: impl Future<Output = T>) -> T {
+        let mut lookup = pin!(lookup);
+        loop {
+            match lookup.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(found) => return found,
+                Poll::Pending => std::thread::yield_now(),
+            }
+        }
+    }
+
     #[tokio::test]
     async fn the_last_answer_counts_while_the_next_one_is_late_or_fails() {
         let names = Resolver::default();
-        let found = names.look_up_by("n1:1", |_| Ok(vec![addr(1)])).await;
+        let found = without_timeout(names.look_up_by("n1:1", |_| Ok(vec![addr(1)])));
         assert_eq!(found.unwrap(), [addr(1)]);
         let (answer, answered) = mpsc::channel::<()>();
         let slow = move |_: &str| {
@@ -122,17 +135,18 @@ mod tests {
         assert_eq!(names.look_up_by("n1:1", slow).await.unwrap(), [addr(1)]);
         // It is asked once at a time: this one waits for the same answer.
         let same = names.look_up_by("n1:1", |_| panic!("one thread is enough"));
-        let (found, ()) = tokio::join!(same, async { answer.send(()).unwrap() });
+        let (found, ()) = without_timeout(async { tokio::join!(same, async { answer.send(()).unwrap() }) });
         assert_eq!(found.unwrap(), [addr(2)]);
-        assert_eq!(names.look_up_by("n1:1", |_| Err(io::ErrorKind::NotFound.into())).await.unwrap(), [addr(2)]);
-        assert_eq!(names.look_up_by("n1:1", |_| Ok(Vec::new())).await.unwrap(), [addr(2)]);
+        let failing = names.look_up_by("n1:1", |_| Err(io::ErrorKind::NotFound.into()));
+        assert_eq!(without_timeout(failing).unwrap(), [addr(2)]);
+        assert_eq!(without_timeout(names.look_up_by("n1:1", |_| Ok(Vec::new()))).unwrap(), [addr(2)]);
     }
 
     #[tokio::test]
     async fn a_name_that_leads_nowhere_is_an_error_and_a_number_is_no_name() {
         let names = Resolver::default();
-        assert!(names.look_up_by("n1:1", |_| Ok(Vec::new())).await.is_err());
-        assert!(names.look_up_by("n1:1", |_| Err(io::ErrorKind::NotFound.into())).await.is_err());
+        assert!(without_timeout(names.look_up_by("n1:1", |_| Ok(Vec::new()))).is_err());
+        assert!(without_timeout(names.look_up_by("n1:1", |_| Err(io::ErrorKind::NotFound.into()))).is_err());
         assert_eq!(names.look_up("10.0.0.1:7").await.unwrap(), [addr(7)]);
         assert!(names.0.lock().unwrap().values().all(|known| known.awaited.is_none() && known.last.is_none()));
     }

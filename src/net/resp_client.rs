@@ -354,8 +354,10 @@ mod tests {
             ("$5\r\nab", "no answer within 1 s"),
         ] {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-            let (second, address) = (Duration::from_secs(1), listener.local_addr().unwrap().to_string());
-            let limits = Limits { connect: second, silence: second, reply_time: second, reply_bytes: 16 };
+            let address = listener.local_addr().unwrap().to_string();
+            let minute = Duration::from_secs(60);
+            let limits =
+                Limits { connect: minute, silence: Duration::from_secs(1), reply_time: minute, reply_bytes: 16 };
             let sent = format!("+OK\r\n*2\r\n:1\r\n$1\r\na\r\n{sent}");
             let talk = move |connection: &mut RespConnection| {
                 let (mut server, _) = listener.accept()?;

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::io::BufReader;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use redis::Value as Reply;
@@ -32,9 +33,12 @@ fn listed(name: &str) -> Vec<String> {
 
 /// Takes the lock on the nodes' ports, 17101 to 17103, which are stored in the data. The lock is the port below them, so it also holds against
 /// other test processes.
-fn lock_ports() -> TcpListener {
+fn lock_ports() -> (TcpListener, MutexGuard<'static, ()>) {
+    // This process's tests queue without a timeout, because each may have to wait for all the others.
+    static QUEUE: Mutex<()> = Mutex::new(());
+    let turn = QUEUE.lock().unwrap_or_else(PoisonError::into_inner);
     let bind = || TcpListener::bind("127.0.0.1:17100").map_err(|error| error.to_string());
-    until_within(Duration::from_secs(600), "port 17100", bind).unwrap()
+    (until_within(Duration::from_secs(600), "port 17100", bind).unwrap(), turn)
 }
 
 /// The processes over a copy of stored data.
@@ -57,7 +61,9 @@ impl Revived {
         let node =
             |(name, admin): (&&str, &String)| start(&["node", "--name", name, "--data", &path(name)], name, admin);
         let mut processes: Vec<Process> = NODES.iter().zip(&admin).map(node).collect();
-        processes.push(start(&["proxy", "--listen", "127.0.0.1:0", "--workers", "1"], "proxy", &admin[3]));
+        // The first requests wait until the nodes have loaded their data and elected leaders.
+        let proxy = ["proxy", "--listen", "127.0.0.1:0", "--workers", "1", "--deadline-ms", "30000"];
+        processes.push(start(&proxy, "proxy", &admin[3]));
         Self { processes, admin }
     }
 

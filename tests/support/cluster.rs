@@ -14,6 +14,9 @@ use serde_json::Value;
 
 use super::{Process, config_text, free_ports, pontoon, program, until};
 
+/// The flag that gives a proxy's requests as much time as it allows.
+pub const LONGEST_DEADLINE: &str = "--deadline-ms=30000";
+
 /// A cluster.
 pub struct Cluster {
     /// The directory that holds all of the cluster's files.
@@ -53,6 +56,14 @@ impl Cluster {
         let mut cluster = Self::before_init(program, nodes, text, node_args);
         cluster.init();
         cluster.start_proxy(&[]);
+        cluster
+    }
+
+    /// Like `start`, with the longest deadline, for requests that need seconds of CPU time.
+    pub fn start_patient(nodes: usize, shards: &[&[usize]], node_args: &[&str]) -> Self {
+        let mut cluster = Self::before_init(program(), nodes, &config_text(1, &free_ports(nodes), shards), node_args);
+        cluster.init();
+        cluster.start_proxy(&[LONGEST_DEADLINE]);
         cluster
     }
 
@@ -195,11 +206,9 @@ impl Cluster {
         self.verified = true;
     }
 
-    /// A connection to a proxy. A request may wait as long as a failover may take.
+    /// A connection to a proxy. Its read timeout outlasts the longest deadline.
     pub fn connect_to(&self, proxy: usize) -> redis::Connection {
-        let connection = connect(&self.proxies[proxy].address);
-        connection.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-        connection
+        connect(&self.proxies[proxy].address)
     }
 
     /// A connection to the first proxy.

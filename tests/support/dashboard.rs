@@ -84,6 +84,7 @@ pub fn beside_client<T>(address: &str, commands: &redis::Pipeline, story: impl F
     })
 }
 
+/// Only the second tier checks this, because `cargo test` must not depend on the machine's speed.
 pub const APPEARS_WITHIN: Duration = Duration::from_secs(3);
 
 /// A machine that runs all tests at once can stall for seconds, so only one of this many attempts has to meet the
@@ -112,6 +113,7 @@ impl Scene {
         cause: impl Fn(&mut Cluster) -> T,
         cure: impl Fn(&mut Cluster, T),
     ) -> Value {
+        let is_timed = env!("CARGO_CRATE_NAME") == "system";
         let mut times = Vec::new();
         while times.len() < TRIES {
             let fault = cause(&mut self.cluster);
@@ -121,7 +123,7 @@ impl Scene {
             cure(&mut self.cluster, fault);
             self.await_troubles(expected, false);
             println!("{:?} appeared after {times:?}", expected.iter().map(|it| it.0).collect::<Vec<_>>());
-            if times.last() <= Some(&APPEARS_WITHIN) {
+            if !is_timed || times.last() <= Some(&APPEARS_WITHIN) {
                 return seen;
             }
         }

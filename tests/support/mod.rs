@@ -26,7 +26,7 @@ mod threads;
 mod wait;
 
 pub use admin::{await_unready, metric, metrics, probe};
-pub use cluster::{Cluster, await_rebuilt, connect, newest, replica, verify, wipe};
+pub use cluster::{Cluster, LONGEST_DEADLINE, await_rebuilt, connect, newest, replica, verify, wipe};
 pub use config::{ConfigFile, NO_BALANCE, config_text, free_ports};
 pub use load::{check_all, under_load, while_counting, write_during};
 pub use machine::Alone;
@@ -34,7 +34,7 @@ pub use process::{Process, pontoon, printed, program};
 pub use redis_server::RedisServer;
 pub use stores::{await_stored, files_below, store_bytes};
 pub use threads::thread_count;
-pub use wait::{PATIENCE, Stop, await_text, until, until_true, until_within};
+pub use wait::{BULK_PATIENCE, PATIENCE, Stop, await_above, await_text, until, until_bulk, until_true, until_within};
 
 /// The part of `shards.toml` with which nearly all keys are cold.
 pub const TINY_MEMORY: &str = "[memory]\nlimit = \"4kb\"\ndisk = \"1gb\"\n";

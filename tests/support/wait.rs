@@ -1,10 +1,12 @@
 //! Waiting for conditions. No test sleeps and hopes: it polls, and fails with what it saw last.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// How long a cluster may take for anything that it does automatically.
 pub const PATIENCE: Duration = Duration::from_secs(30);
+/// How long bulk work may take on a busy machine, such as a move of thousands of slots.
+pub const BULK_PATIENCE: Duration = Duration::from_secs(150);
 
 /// Polls until `look` succeeds.
 #[track_caller]
@@ -13,6 +15,24 @@ pub fn until<T>(what: &str, look: impl FnMut() -> Result<T, String>) -> T {
         Ok(found) => found,
         Err(error) => panic!("{error}"),
     }
+}
+
+/// Like [`until`], for the end of bulk work.
+#[track_caller]
+pub fn until_bulk<T>(what: &str, look: impl FnMut() -> Result<T, String>) -> T {
+    match until_within(BULK_PATIENCE, what, look) {
+        Ok(found) => found,
+        Err(error) => panic!("{error}"),
+    }
+}
+
+/// Waits until a counter that other threads raise exceeds `bound`.
+#[track_caller]
+pub fn await_above(what: &str, counter: &AtomicU64, bound: u64) {
+    until(what, || {
+        let count = counter.load(Ordering::Relaxed);
+        if count > bound { Ok(()) } else { Err(format!("{count}, which is not above {bound}")) }
+    });
 }
 
 /// Polls until a condition holds.

@@ -4,6 +4,8 @@
 
 #[path = "../model/checkers/mod.rs"]
 mod checkers;
+#[path = "../cluster/operations/problems.rs"]
+mod cluster_problems;
 #[path = "../support/mod.rs"]
 mod support;
 #[path = "../model/workers.rs"]

@@ -9,6 +9,7 @@ use super::*;
 use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::limits::WorkerLimits;
 use crate::frontend::scripted::{Scripted, parts};
+use crate::net::clock::tests::ManualTime;
 use crate::net::connect;
 use crate::proxy::links::Upstreams;
 
@@ -121,13 +122,23 @@ fn the_silent_addresses_of_a_name_are_passed_over() {
     worker.links.push(links::LinkSocket::default());
     worker.resolved(NODE, 0, Ok(vec![silent, closed, silent, there_at]));
     let began = worker.now;
-    turn_until(&mut worker, |worker| worker.engine.backend.links.connected == [NODE]);
+    // From here on, each turn counts as one tick, however long it takes.
+    let time = Arc::new(ManualTime::default());
+    time.advance(began.since(Moment::default()));
+    worker.clock = Clock::of(time.clone());
+    turn_until(&mut worker, |worker| {
+        time.advance(TICK_SOON);
+        worker.engine.backend.links.connected == [NODE]
+    });
     assert!(worker.now.since(began) < Duration::from_secs(1));
     assert_eq!(worker.links[0].stream.as_ref().unwrap().peer_addr().unwrap(), there_at);
     // All but one fail, and that one is silent: the engine gives up.
     worker.links[0] = links::LinkSocket::default();
     worker.resolved(NODE, 0, Ok(vec![silent, closed]));
-    turn_until(&mut worker, |worker| worker.now.since(began) > Duration::from_secs(1));
+    turn_until(&mut worker, |worker| {
+        time.advance(TICK);
+        worker.now.since(began) > Duration::from_secs(1)
+    });
     assert_eq!((worker.engine.backend.links.connected.len(), worker.engine.backend.links.lost.len()), (1, 0));
 }
 

@@ -8,6 +8,12 @@ use std::collections::VecDeque;
 /// The distance of an unreachable vertex.
 const FAR: i64 = i64::MAX;
 
+#[cfg(test)]
+thread_local! {
+    /// The solver's work on this thread.
+    pub static EDGES_SCANNED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 pub type Vertex = usize;
 /// An edge index.
 pub type Way = usize;
@@ -79,6 +85,8 @@ impl Network {
         let mut queue = VecDeque::from([source]);
         while let Some(vertex) = queue.pop_front() {
             waits[vertex] = false;
+            #[cfg(test)]
+            EDGES_SCANNED.set(EDGES_SCANNED.get() + self.out[vertex].len());
             for way in &self.out[vertex] {
                 let edge = self.edges[*way];
                 let distance = distances[vertex] + edge.cost;
@@ -99,6 +107,8 @@ impl Network {
         levels[source] = 0;
         let mut queue = VecDeque::from([source]);
         while let Some(vertex) = queue.pop_front() {
+            #[cfg(test)]
+            EDGES_SCANNED.set(EDGES_SCANNED.get() + self.out[vertex].len());
             for way in &self.out[vertex] {
                 let edge = &self.edges[*way];
                 if edge.room > 0 && levels[edge.to] == usize::MAX && fits(edge, vertex) {
@@ -128,6 +138,8 @@ impl<F: Fn(&Edge, Vertex) -> bool> Push<'_, F> {
         }
         let mut sent = 0;
         while self.next[vertex] < self.network.out[vertex].len() && sent < limit {
+            #[cfg(test)]
+            EDGES_SCANNED.set(EDGES_SCANNED.get() + 1);
             let way = self.network.out[vertex][self.next[vertex]];
             let edge = self.network.edges[way];
             let goes_on = edge.room > 0 && self.levels[edge.to] == self.levels[vertex] + 1;

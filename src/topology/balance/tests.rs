@@ -186,12 +186,10 @@ fn large(hosts: usize, shards: usize) -> Situation {
 }
 
 #[test]
-fn a_large_cluster_takes_no_time() {
+fn a_large_cluster_takes_little_work() {
     let situation = large(100, 1_000);
-    #[expect(clippy::disallowed_methods, reason = "how long it takes is what is tested")]
-    let began = std::time::Instant::now();
     let placement = Placement::of(&situation, Weigh::Leaders);
-    let took = began.elapsed();
+    let scanned = flow::EDGES_SCANNED.take();
     let island = &placement.islands[0];
     assert_eq!((placement.islands.len(), island.hosts.len()), (1, 100));
     assert!(island.excess > 600 && island.hosts.iter().all(|host| host.leaders_after <= host.share), "{island:?}");
@@ -201,9 +199,10 @@ fn a_large_cluster_takes_no_time() {
     halves.candidates.iter_mut().enumerate().for_each(|(number, node)| node.host = format!("h{}", number / 2));
     let placement = Placement::of(&halves, Weigh::Leaders);
     assert!(nodes_after(&halves, &placement).iter().all(|leads| *leads <= 10));
-    let took = took.max(began.elapsed() - took);
-    // Without optimization; `benches/micro/balance.rs` has the real figure.
-    assert!(took < std::time::Duration::from_secs(2), "{took:?}");
+    let scanned = scanned.max(flow::EDGES_SCANNED.take());
+    // `benches/micro/balance.rs` measures the time.
+    println!("{scanned} edges were scanned");
+    assert!((1..100_000_000).contains(&scanned));
 }
 
 /// All assignments of leaders, each as the host of each shard.

@@ -3,13 +3,15 @@
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Stdio;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use redis::{Commands, cmd};
 use serde_json::Value;
 
 use super::{Follower, empty_nodes, now_ms, refused};
-use crate::support::{Cluster, Process, Stop, await_text, config_text, free_ports, pontoon, printed, program};
+use crate::support::{
+    Cluster, Process, Stop, await_above, await_text, config_text, free_ports, pontoon, printed, program,
+};
 
 /// Runs a feed until `is_enough` holds for a line, and kills it. Returns its lines.
 fn feed(dir: &Path, flags: &[&str], mut is_enough: impl FnMut(&Value) -> bool) -> Vec<Value> {
@@ -35,6 +37,7 @@ fn a_feed_that_is_killed_again_and_again_prints_the_same_batches_while_slots_mov
     let (dir, stopped) = (cluster.data("backup"), AtomicBool::new(false));
     let backup = Follower::start(&cluster, &dir, &["--full-every", "1s"]);
     let first = feed(&dir, &[], |_| true).remove(0);
+    let transfers = AtomicU64::new(0);
     std::thread::scope(|scope| {
         let _stop = Stop(&stopped);
         scope.spawn(|| {
@@ -42,10 +45,14 @@ fn a_feed_that_is_killed_again_and_again_prints_the_same_batches_while_slots_mov
             for turn in (0..).take_while(|_| !stopped.load(Relaxed)) {
                 let [from, to] = [turn % 9, turn % 7].map(|number: u64| format!("account:{number}"));
                 redis::pipe().atomic().decr(from, 1).incr(to, 1).pset_ex("short", 0, 1).exec(&mut client).unwrap();
+                transfers.fetch_add(1, Relaxed);
             }
         });
         std::fs::write(cluster.config(), config_text(2, &ports, &[&[1], &[1], &[1]])).unwrap();
-        (0..5).for_each(|_| backup.catch_up(&cluster));
+        for _ in 0..5 {
+            await_above("transfers", &transfers, transfers.load(Relaxed) + 9);
+            backup.catch_up(&cluster);
+        }
     });
     let end_ms = now_ms();
     let is_last = |line: &Value| line["resolved"].as_u64() >= Some(end_ms);

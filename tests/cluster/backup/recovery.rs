@@ -4,7 +4,9 @@ use redis::{Commands, Connection};
 use serde_json::{Value, json};
 
 use super::{Follower, done, empty_nodes, refused};
-use crate::support::{Cluster, TINY_MEMORY, await_text, config_text, free_ports, printed, program, until_true, wipe};
+use crate::support::{
+    Cluster, TINY_MEMORY, await_text, config_text, free_ports, printed, program, until_bulk, until_true, wipe,
+};
 
 const KEYS: usize = 200;
 
@@ -215,7 +217,10 @@ fn a_restore_creates_the_shards_that_the_cluster_may_have_added() {
     let follower = Follower::start(&old, &followed, &[]);
     // The only full copy has one shard.
     std::fs::write(old.config(), file(2, 2, port)).unwrap();
-    until_true("the second shard is filled", || old.status()["shards"][1]["slots"].as_u64() > Some(8000));
+    until_bulk("the second shard is filled", || {
+        let slots = old.status()["shards"][1]["slots"].as_u64();
+        if slots > Some(8000) { Ok(()) } else { Err(format!("{slots:?} slots")) }
+    });
     follower.catch_up(&old);
     follower.stop();
     let rescued = old.data("rescued");

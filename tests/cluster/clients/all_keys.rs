@@ -19,7 +19,7 @@ fn eval<T: FromRedisValue>(connection: &mut Connection, command: &str, script: &
 
 #[test]
 fn three_shards_have_one_set_of_keys() {
-    let cluster = Cluster::start(1, &[&[1], &[1], &[1]], &[]);
+    let cluster = Cluster::start_patient(1, &[&[1], &[1], &[1]], &[]);
     let client = &mut cluster.connect();
     ask::<()>(client, "MSET w1 30 w2 20 w3 10 n1 one n2 two n3 three");
     ask::<()>(client, "RPUSH list 1 2 3");

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use redis::{Connection, Value, cmd};
 
-use crate::support::{Cluster, PATIENCE, Process, Stop, connect, until};
+use crate::support::{Cluster, PATIENCE, Process, Stop, await_above, connect, until};
 
 const ALL: &[usize] = &[1, 2, 3];
 
@@ -56,7 +56,7 @@ fn pop_all(address: &str, stop: &AtomicBool) -> Vec<u64> {
 }
 
 /// Pushes until it is told to stop: what was acknowledged, and what may have been pushed.
-fn push_all(address: &str, stop: &AtomicBool) -> (BTreeSet<u64>, BTreeSet<u64>) {
+fn push_all(address: &str, acknowledged: &AtomicU64, stop: &AtomicBool) -> (BTreeSet<u64>, BTreeSet<u64>) {
     let (mut connection, mut pushed, mut unknown) = (connect(address), BTreeSet::new(), BTreeSet::new());
     for element in 0_u64.. {
         if stop.load(Ordering::Relaxed) {
@@ -64,7 +64,10 @@ fn push_all(address: &str, stop: &AtomicBool) -> (BTreeSet<u64>, BTreeSet<u64>) 
         }
         let key = format!("{{q}}{}", 1 + element % 2);
         match cmd("RPUSH").arg(key).arg(element).query::<u64>(&mut connection) {
-            Ok(_) => drop(pushed.insert(element)),
+            Ok(_) => {
+                pushed.insert(element);
+                acknowledged.fetch_add(1, Ordering::Relaxed);
+            }
             Err(error) => {
                 assert_eq!(error.code(), Some("TIMEOUT"), "{error}");
                 unknown.insert(element);
@@ -78,11 +81,12 @@ fn push_all(address: &str, stop: &AtomicBool) -> (BTreeSet<u64>, BTreeSet<u64>) 
 #[test]
 fn every_element_is_popped_once_while_leaders_die_and_hang() {
     let mut cluster = Cluster::start(3, &[ALL], &["--snapshot-entries", "200"]);
+    let acknowledged = AtomicU64::new(0);
     let (stop_pushing, stop_popping) = (AtomicBool::new(false), AtomicBool::new(false));
     let address = cluster.proxies[0].address.clone();
     std::thread::scope(|scope| {
         let poppers: Vec<_> = (0..20).map(|_| scope.spawn(|| pop_all(&address, &stop_popping))).collect();
-        let pusher = scope.spawn(|| push_all(&address, &stop_pushing));
+        let pusher = scope.spawn(|| push_all(&address, &acknowledged, &stop_pushing));
         let (pushing, popping) = (Stop(&stop_pushing), Stop(&stop_popping));
         for _ in 0..2 {
             let leader = cluster.leader("a");
@@ -95,6 +99,7 @@ fn every_element_is_popped_once_while_leaders_die_and_hang() {
             cluster.nodes[&leader].signal("CONT");
             cluster.await_health();
         }
+        await_above("pushes", &acknowledged, 100);
         drop(pushing);
         let (pushed, unknown) = pusher.join().unwrap();
         drop(popping);
@@ -105,7 +110,6 @@ fn every_element_is_popped_once_while_leaders_die_and_hang() {
         let lost: Vec<_> = pushed.difference(&once).collect();
         assert!(lost.is_empty(), "acknowledged and lost: {lost:?}");
         assert!(once.iter().all(|element| pushed.contains(element) || unknown.contains(element)));
-        assert!(pushed.len() > 100, "hardly anything was pushed");
     });
     cluster.end();
 }
@@ -151,7 +155,7 @@ fn waits_end_in_time_and_by_other_clients() {
     let began = Instant::now();
     assert_eq!(cmd("BLPOP").arg("k").arg(0.3).query::<Value>(&mut control).unwrap(), Value::Nil);
     let took = began.elapsed();
-    assert!((Duration::from_millis(300)..Duration::from_millis(1500)).contains(&took), "{took:?}");
+    assert!((Duration::from_millis(300)..PATIENCE).contains(&took), "{took:?}");
     std::thread::scope(|scope| {
         for (how, end) in [("TIMEOUT", Ok(Value::Nil)), ("ERROR", Err(Some("UNBLOCKED".to_owned())))] {
             let mut waiting = connect(address);

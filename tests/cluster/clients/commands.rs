@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use redis::{RedisResult, Value};
 
-use crate::support::Cluster;
+use crate::support::{Cluster, PATIENCE};
 
 const ALL: &[usize] = &[1, 2, 3];
 
@@ -184,7 +184,7 @@ fn malformed_input_gets_redis_errors_and_a_closed_connection() {
         ("SET \"a b\r\n", "-ERR Protocol error: unbalanced quotes in request\r\n"),
     ] {
         let mut socket = TcpStream::connect(&cluster.proxies[0].address).unwrap();
-        socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
         socket.write_all(sent.as_bytes()).unwrap();
         let mut found = String::new();
         socket.read_to_string(&mut found).unwrap();

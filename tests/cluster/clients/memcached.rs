@@ -4,7 +4,7 @@ use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use crate::support::memcached::{Client, start_proxy};
-use crate::support::{Cluster, Stop, config_text, free_ports, until};
+use crate::support::{Cluster, LONGEST_DEADLINE, Stop, config_text, free_ports, until};
 
 fn redis(connection: &mut redis::Connection, words: &[&str]) -> String {
     redis::Cmd::new().arg(words).query(connection).unwrap_or_else(|error| error.to_string())
@@ -16,8 +16,8 @@ fn await_reply(client: &mut Client, line: &str, wanted: &str) {
 
 #[test]
 fn both_protocols_see_the_same_strings() {
-    let mut cluster = Cluster::start(1, &[&[1], &[1]], &[]);
-    let mut client = Client::connect(&start_proxy(&mut cluster, &[]));
+    let mut cluster = Cluster::start_patient(1, &[&[1], &[1]], &[]);
+    let mut client = Client::connect(&start_proxy(&mut cluster, &[LONGEST_DEADLINE]));
     let mut connection = cluster.connect();
     let mut say = |line: &str| redis(&mut connection, &line.split(' ').collect::<Vec<_>>());
     assert_eq!(client.ask("set k 7 0 2|10|decr k 1"), "STORED|9");

@@ -3,7 +3,7 @@
 use redis::{Connection, RedisResult};
 
 use crate::support::resp::Client;
-use crate::support::{Cluster, PATIENCE, config_text, free_ports, until, until_true};
+use crate::support::{Cluster, LONGEST_DEADLINE, PATIENCE, config_text, free_ports, program, until, until_true};
 
 fn shard_of(cluster: &Cluster, key: &str) -> String {
     let found: serde_json::Value = serde_json::from_slice(&cluster.run(&["where", key, "--json"]).stdout).unwrap();
@@ -97,7 +97,9 @@ fn client_of(address: &str) -> Client {
 /// Two shards on the same nodes, and a set of 1 MiB. The tags `{a}` and `{d}` belong to different shards.
 fn with_large_set(memory: &str) -> (Cluster, Client) {
     let text = config_text(1, &free_ports(3), &[&[1, 2, 3], &[1, 2, 3]]) + memory;
-    let cluster = Cluster::start_with(3, &text, &[]);
+    let mut cluster = Cluster::before_init(program(), 3, &text, &[]);
+    cluster.init();
+    cluster.start_proxy(&[LONGEST_DEADLINE]);
     let mut client = client_of(&cluster.proxies[0].address);
     for member in 0..64 {
         assert_eq!(client.ask(&format!("SADD {{a}}set {member:x<16000}")), ":1");

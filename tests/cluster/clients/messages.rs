@@ -8,7 +8,7 @@ use crate::support::{Cluster, until};
 const ALL: &[usize] = &[1, 2, 3];
 
 fn two_proxies() -> (Cluster, [String; 2]) {
-    let mut cluster = Cluster::start(3, &[ALL, ALL], &[]);
+    let mut cluster = Cluster::start_patient(3, &[ALL, ALL], &[]);
     cluster.start_proxy(&["--workers", "3"]);
     let addresses = [0, 1].map(|proxy| cluster.proxies[proxy].address.clone());
     (cluster, addresses)

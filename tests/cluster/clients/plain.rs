@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use crate::support::Cluster;
+use crate::support::{Alone, Cluster};
 
 fn connect(cluster: &Cluster) -> TcpStream {
     TcpStream::connect(&cluster.nodes[&cluster.leader("a")].address).unwrap()
@@ -18,6 +18,7 @@ fn expect(stream: &mut TcpStream, expected: &[u8]) {
 
 #[test]
 fn who_asks_for_much_at_once_is_answered_and_keeps_nobody_waiting() {
+    let _alone = Alone::wait();
     let cluster = Cluster::start(1, &[&[1]], &[]);
 
     // All that was asked for before QUIT is answered, though the disk takes its time.

@@ -142,7 +142,10 @@ fn a_blocked_consumer_claims_released_and_idle_entries_also_under_a_new_leader()
     assert!(released.contains(&id) && released.ends_with(":1"), "{released}");
 
     claimer.send("xreadgroup group g third claim 2000 block 0 streams s >");
-    await_blocked(&mut main, 2);
+    // On a busy machine, the entry may have been idle for long enough already.
+    until_true("it is blocked or has claimed the entry", || {
+        main.ask("info clients").contains("blocked_clients:2 ") || main.ask("xpending s g - + 1 third").contains(&id)
+    });
     let leader = cluster.leader("a");
     cluster.nodes.remove(&leader).unwrap().kill();
     let idle = claimer.reply();

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use redis::{Connection, FromRedisValue, cmd};
 
-use crate::support::{Cluster, config_text, free_ports, until};
+use crate::support::{Cluster, config_text, free_ports, until, until_bulk};
 
 /// Queue, id, token, data, tries, due.
 type Taken = Vec<(String, String, u64, String, u64, u64)>;
@@ -48,7 +48,7 @@ fn workers_wait_for_what_comes_due_and_keep_their_leases() {
     let moved = config_text(2, &ports[..3], &[&[1, 2, 3]]).replace("name = \"a\"\n", "name = \"a\"\nweight = 0\n");
     std::fs::write(cluster.config(), format!("{moved}[[shard]]\nname = \"b\"\nnodes = [\"{leader}\"]\n")).unwrap();
     ask::<String>(other, "TASK.PUT mail next");
-    until("all slots have moved", || {
+    until_bulk("all slots have moved", || {
         let status = cluster.status();
         (status["shards"][1]["slots"] == 16384).then_some(()).ok_or_else(|| status.to_string())
     });

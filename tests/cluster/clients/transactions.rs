@@ -2,10 +2,10 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::support::{Cluster, Stop, until};
+use crate::support::{Cluster, Stop, await_above, until, until_true};
 
 const ALL: &[usize] = &[1, 2, 3];
 
@@ -54,12 +54,18 @@ fn a_whole_conversation_in_one_packet_is_answered_in_order() {
     // An expired key is one that was changed.
     talk(
         &cluster.proxies[0].address,
-        "SET e 1 PX 40\r\nWATCH e\r\nMULTI\r\nPING\r\nEXEC\r\n",
+        "SET e 1 PX 60000\r\nWATCH e\r\nMULTI\r\nPING\r\nEXEC\r\n",
         "+OK\r\n+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n+PONG\r\n",
     );
     let mut connection = cluster.connect();
-    redis::pipe().cmd("SET").arg("e").arg(1).arg("PX").arg(40).cmd("WATCH").arg("e").exec(&mut connection).unwrap();
-    std::thread::sleep(Duration::from_millis(60));
+    let mut ttl_ms: u64 = 20;
+    until_true("the key is watched before it expires", || {
+        ttl_ms *= 2;
+        redis::pipe().cmd("UNWATCH").pset_ex("e", 1, ttl_ms).cmd("WATCH").arg("e").exec(&mut connection).unwrap();
+        redis::cmd("EXISTS").arg("e").query::<bool>(&mut connection).unwrap()
+    });
+    // No polling: `EXEC` must notice the expiry although no client has read the key since.
+    std::thread::sleep(Duration::from_millis(ttl_ms + 20));
     let done: Option<Vec<String>> = redis::pipe().atomic().cmd("PING").query(&mut connection).unwrap();
     assert_eq!(done, None);
     cluster.end();
@@ -73,14 +79,16 @@ fn while_leaders_die(
     work: impl Fn(&mut redis::Connection) -> redis::RedisResult<bool> + Sync,
 ) -> (u64, u64) {
     let stop = AtomicBool::new(false);
+    let finished = AtomicU64::new(0);
+    let await_more = || await_above("finished transactions", &finished, finished.load(Ordering::Relaxed) + 20);
     let client = redis::Client::open(format!("redis://{}/", cluster.proxies[0].address)).unwrap();
     let one = || {
         let mut connection = client.get_connection().unwrap();
         connection.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-        let (mut done, mut unknown) = (0, 0);
+        let mut unknown = 0_u64;
         while !stop.load(Ordering::Relaxed) {
             match work(&mut connection) {
-                Ok(did) => done += u64::from(did),
+                Ok(did) => _ = finished.fetch_add(u64::from(did), Ordering::Relaxed),
                 Err(error) => {
                     let code = error.code().map(str::to_owned);
                     assert!(matches!(code.as_deref(), Some("TIMEOUT" | "EXECABORT")), "{error}");
@@ -89,13 +97,13 @@ fn while_leaders_die(
                 }
             }
         }
-        (done, unknown)
+        unknown
     };
-    let results = std::thread::scope(|scope| {
+    let unknown = std::thread::scope(|scope| {
         let workers: Vec<_> = (0..3).map(|_| scope.spawn(one)).collect();
         let stopped = Stop(&stop);
         for _ in 0..2 {
-            std::thread::sleep(Duration::from_millis(500));
+            await_more();
             let leader = cluster.leader("a");
             cluster.nodes.get_mut(&leader).unwrap().kill();
             until("another leader", || {
@@ -103,14 +111,14 @@ fn while_leaders_die(
                 let other = found["leader"].is_string() && found["leader"] != leader.as_str();
                 if other { Ok(()) } else { Err(found.to_string()) }
             });
-            std::thread::sleep(Duration::from_millis(300));
+            await_more();
             cluster.start_node(&leader);
             cluster.await_health();
         }
         drop(stopped);
-        workers.into_iter().map(|worker| worker.join().unwrap()).collect::<Vec<_>>()
+        workers.into_iter().map(|worker| worker.join().unwrap()).sum::<u64>()
     });
-    results.into_iter().fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
+    (finished.load(Ordering::Relaxed), unknown)
 }
 
 #[test]
@@ -128,7 +136,6 @@ fn both_or_none_take_effect_and_nobody_sees_one_alone() {
     assert_eq!(a, b);
     // A read of unknown outcome counts one that was done.
     assert!((done..=done + unknown).contains(&a), "{a} increments, {done} acknowledged, {unknown} unknown");
-    assert!(done > 20, "hardly any transaction was acknowledged: {done}");
     cluster.end();
 }
 
@@ -144,6 +151,5 @@ fn no_update_is_lost_between_watch_and_exec() {
     let mut connection = cluster.connect();
     let (counted,): (u64,) = exec(&mut connection, &["GET n"]).unwrap();
     assert!((done..=done + unknown).contains(&counted), "{counted} of {done} acknowledged, {unknown} unknown");
-    assert!(done > 20, "hardly any transaction was acknowledged: {done}");
     cluster.end();
 }

@@ -107,7 +107,7 @@ fn a_value_as_long_as_may_be_costs_no_shard_its_leader() {
     // cluster can stretch that beyond the election timeout.
     let _alone = Alone::wait();
     // Led by two nodes from the start, so that nothing is to be spread.
-    let cluster = Cluster::start(3, &[ALL, &[2, 3, 1]], &[]);
+    let cluster = Cluster::start_patient(3, &[ALL, &[2, 3, 1]], &[]);
     let mut connection = cluster.connect();
     cluster.await_health();
     let terms = || ["a", "b"].map(|shard| cluster.shard(shard)["term"].clone());

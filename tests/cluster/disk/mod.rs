@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::support::{
     Cluster, ConfigFile, Process, await_rebuilt, await_stored, check_all, config_text, connect, files_below,
-    free_ports, pontoon, printed, store_bytes, under_load, until, write_during,
+    free_ports, pontoon, printed, store_bytes, under_load, until, until_bulk, write_during,
 };
 use sample::{BYTES, KEYS};
 
@@ -86,7 +86,7 @@ fn cold_keys_move_to_a_new_shard_and_a_new_node_and_are_exported() {
         file.shards.push(("b", vec![2, 3, 1]));
         file.save(cluster);
         file.await_done(cluster);
-        until("the wanted slots in each shard", || {
+        until_bulk("the wanted slots in each shard", || {
             let status = cluster.status();
             let is_even =
                 status["shards"].as_array().unwrap().iter().all(|shard| shard["slots"] == shard["slots_wanted"]);

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use crate::support::{Cluster, ConfigFile, PATIENCE, Stop, connect, until};
+use crate::support::{BULK_PATIENCE, Cluster, ConfigFile, Stop, connect, until};
 
 const VALUE: [u8; 1000] = [b'v'; 1000];
 const PIPELINE: u64 = 32;
@@ -112,7 +112,7 @@ fn add_a_replica_under_writes(keys: u64, writers: usize, patience: Duration, fla
 
 #[test]
 fn a_busy_shard_gets_a_new_replica_with_one_snapshot() {
-    add_a_replica_under_writes(20_000, 2, PATIENCE, &["--log-window-bytes", "128kb", "--spool-bytes", "8mb"], &[]);
+    add_a_replica_under_writes(20_000, 2, BULK_PATIENCE, &["--log-window-bytes", "128kb", "--spool-bytes", "8mb"], &[]);
 }
 
 #[test]

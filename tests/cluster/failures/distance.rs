@@ -1,36 +1,104 @@
 //! A cluster whose nodes, proxy and operator are all a fixed round trip apart.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::mpsc;
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use pontoon::protocol::deadlines;
+use pontoon::protocol::internal::frame::{Assembler, Kind, PREAMBLE, split_frame};
+use pontoon::protocol::internal::txn::{LockName, TxnBody, TxnMessage};
+use pontoon::protocol::wire::Wire;
+use pontoon::topology::ShardId;
 use redis::{Connection, FromRedisValue, Value, cmd};
 
-use crate::support::{Cluster, config_text, free_ports, program, until};
+use crate::support::{Cluster, LONGEST_DEADLINE, config_text, free_ports, program, until};
 
 const ROUND_TRIP: Duration = Duration::from_millis(200);
 
+/// A participant, the lock's name, and the number of the first operation. A lock request has no number.
+type Prepare = (ShardId, LockName, Option<u32>);
+
+/// The lock and prepare requests that have passed the relays. A retransmission equals its original.
+#[derive(Clone, Default)]
+struct Prepares(Arc<Mutex<BTreeSet<Prepare>>>);
+
+impl Prepares {
+    /// Returns a function that records the requests in the bytes that one connection sends to a node.
+    fn recorder(self) -> impl FnMut(&[u8]) + Send + 'static {
+        let mut unread = Vec::new();
+        let mut start = PREAMBLE.len();
+        let mut assembler = Assembler::new(usize::MAX);
+        move |bytes: &[u8]| {
+            unread.extend_from_slice(bytes);
+            while let Some(frame) = unread.get(start..).and_then(|rest| split_frame(rest).unwrap()) {
+                let end = start + frame.consumed;
+                if frame.kind == Kind::CrossShard
+                    && let Some(message) = assembler.push(frame).unwrap()
+                {
+                    self.record(message.payload);
+                }
+                unread.drain(..end);
+                start = 0;
+            }
+        }
+    }
+
+    fn record(&self, payload: &[u8]) {
+        let message = TxnMessage::decoded(payload).unwrap();
+        let prepare = match message.body {
+            TxnBody::Lock { name, .. } => (message.to, name, None),
+            TxnBody::Try { name, from, .. } => (message.to, name, Some(from)),
+            _ => return,
+        };
+        self.0.lock().unwrap().insert(prepare);
+    }
+
+    /// The most round trips between one attempt and one participant since the last call, plus one for each other
+    /// attempt. Those do not count in full, because a busy machine causes restarts.
+    fn take_round_trips(&self) -> usize {
+        let prepares = std::mem::take(&mut *self.0.lock().unwrap());
+        let mut attempts = BTreeSet::new();
+        let mut counts: BTreeMap<(LockName, ShardId), usize> = BTreeMap::new();
+        for (participant, name, _) in prepares {
+            let attempt = LockName { part: 0, ..name };
+            attempts.insert(attempt);
+            *counts.entry((attempt, participant)).or_default() += 1;
+        }
+        counts.into_values().max().map_or(0, |most| most + attempts.len() - 1)
+    }
+}
+
 /// Passes connections from one port to another, with half a round trip of delay in each direction.
-fn relay(from: u16, to: u16, round_trip: Duration) {
+fn relay(from: u16, to: u16, round_trip: Duration, prepares: Prepares) {
     let listener = TcpListener::bind(("127.0.0.1", from)).unwrap();
     thread::spawn(move || {
         for caller in listener.incoming().flatten() {
             let Ok(node) = TcpStream::connect(("127.0.0.1", to)) else { continue };
             // The first bytes also wait for the round trip that TCP's handshake would take.
-            delay(caller.try_clone().unwrap(), node.try_clone().unwrap(), Instant::now() + round_trip, round_trip);
-            delay(node, caller, Instant::now(), round_trip);
+            let open_at = Instant::now() + round_trip;
+            let record = prepares.clone().recorder();
+            delay(caller.try_clone().unwrap(), node.try_clone().unwrap(), open_at, round_trip, record);
+            delay(node, caller, Instant::now(), round_trip, |_| {});
         }
     });
 }
 
-fn delay(mut from: TcpStream, mut to: TcpStream, open_at: Instant, round_trip: Duration) {
+fn delay(
+    mut from: TcpStream,
+    mut to: TcpStream,
+    open_at: Instant,
+    round_trip: Duration,
+    mut inspect: impl FnMut(&[u8]) + Send + 'static,
+) {
     let (sender, on_way) = mpsc::channel();
     to.set_nodelay(true).unwrap();
     thread::spawn(move || {
         let mut buffer = vec![0; 64 << 10];
         while let Ok(count @ 1..) = from.read(&mut buffer) {
+            inspect(&buffer[..count]);
             if sender.send((Instant::now().max(open_at) + round_trip / 2, buffer[..count].to_vec())).is_err() {
                 return;
             }
@@ -53,27 +121,28 @@ fn ask<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
 }
 
 /// Shards on three nodes, each of which is reached through a relay.
-fn start_far(shards: &[&[usize]], round_trip: Duration) -> Cluster {
+fn start_far(shards: &[&[usize]], round_trip: Duration) -> (Cluster, Prepares) {
+    let prepares = Prepares::default();
     let (public, own) = (free_ports(3), free_ports(3));
     let mut cluster = Cluster::before_init(program(), 0, &config_text(1, &public, shards), &[]);
     for (number, (public, own)) in (1..).zip(public.into_iter().zip(own)) {
         cluster.start_node_with(&format!("n{number}"), &format!("--listen=127.0.0.1:{own}"));
-        relay(public, own, round_trip);
+        relay(public, own, round_trip, prepares.clone());
     }
     cluster.init();
-    cluster.start_proxy(&[]);
-    cluster
+    cluster.start_proxy(&[LONGEST_DEADLINE]);
+    (cluster, prepares)
 }
 
 #[test]
 fn clients_and_operators_are_served_over_long_links() {
-    let cluster = start_far(&[&[1, 2, 3], &[2, 3, 1]], ROUND_TRIP);
+    let (cluster, _) = start_far(&[&[1, 2, 3], &[2, 3, 1]], ROUND_TRIP);
     let client = &mut cluster.connect();
     let keys = "k1 k2 k3 k4 k5 k6";
     until("a leader of each shard", || cmd("DBSIZE").exec(client).map_err(|error| error.to_string()));
     thread::scope(|scope| {
         scope.spawn(|| {
-            let popped: (String, String) = ask(&mut cluster.connect(), "BLPOP l1 l2 l3 l4 l5 l6 15");
+            let popped: (String, String) = ask(&mut cluster.connect(), "BLPOP l1 l2 l3 l4 l5 l6 30");
             assert_eq!(popped, ("l4".to_owned(), "job".to_owned()));
         });
         scope.spawn(|| {
@@ -103,11 +172,19 @@ fn clients_and_operators_are_served_over_long_links() {
 
 #[test]
 fn scripts_with_ten_thousand_calls_on_undeclared_keys_meet_the_deadline() {
-    let cluster = start_far(&[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]], Duration::from_millis(4));
+    let round_trip = Duration::from_millis(4);
+    // As many as fit in the default deadline. One for each call would be over 3,000 for each shard.
+    let round_trips_max = (deadlines::SHORT.as_millis() / round_trip.as_millis()) as usize;
+    // No node can lead all shards, so each script has a participant behind a relay.
+    let (cluster, prepares) = start_far(&[&[1, 2], &[2, 3], &[3, 1]], round_trip);
     let client = &mut cluster.connect();
     until("a leader of each shard", || cmd("DBSIZE").exec(client).map_err(|error| error.to_string()));
     let mut eval = |source: &str| -> u64 {
-        cmd("EVAL").arg(source).arg(1).arg("jobs").query(client).unwrap_or_else(|error| panic!("{source}: {error}"))
+        let reply = cmd("EVAL").arg(source).arg(1).arg("jobs").query::<u64>(client);
+        let round_trips = prepares.take_round_trips();
+        println!("{round_trips} round trips: {source}");
+        assert!((1..=round_trips_max).contains(&round_trips), "{round_trips} round trips, {reply:?}: {source}");
+        reply.unwrap_or_else(|error| panic!("{source}: {error}"))
     };
     let fill = "for i = 1, 10000 do redis.call('HSET', 'job:' .. i, 'next', i + 1) redis.call('ZADD', KEYS[1], i, i) end \
                 return redis.call('ZCARD', KEYS[1])";

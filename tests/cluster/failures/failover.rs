@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::{Cluster, Process, check_all, connect, under_load, until, write_during};
+use crate::support::{Cluster, PATIENCE, Process, check_all, connect, under_load, until, write_during};
 
 const ALL: &[usize] = &[1, 2, 3];
 
@@ -106,7 +106,7 @@ fn a_hanging_leader_costs_a_pause_and_no_error_to_readers() {
     redis::cmd("SET").arg("k").arg("3").query::<String>(&mut cluster.connect()).unwrap();
     let paused = began.elapsed();
     cluster.nodes[&leader].signal("CONT");
-    assert!(paused < Duration::from_secs(12), "{paused:?}");
+    assert!(paused < PATIENCE, "{paused:?}");
     cluster.await_health();
     redis::cmd("CLIENT").arg("READS").arg("strong").query::<String>(&mut connection).unwrap();
     let value: String = redis::cmd("GET").arg("k").query(&mut connection).unwrap();

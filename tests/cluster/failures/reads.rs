@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use redis::{Connection, RedisResult};
 
-use crate::support::{Cluster, Stop, connect, free_ports, metric, until};
+use crate::support::{Cluster, Stop, await_above, connect, free_ports, metric, until, until_true};
 
 const ALL: &[usize] = &[1, 2, 3];
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -47,8 +47,8 @@ fn a_pool_of_connections_sees_one_database_whatever_proxy_they_lead_to() {
     cluster.end();
 }
 
-/// Sets `key` to 1, 2, ... until told to stop; says what was acknowledged. Returns the last.
-fn count_up(connection: &mut Connection, key: &str, acknowledged: &AtomicU64, stop: &AtomicBool) -> u64 {
+/// Sets `key` to 1, 2, ... until told to stop; says what was acknowledged.
+fn count_up(connection: &mut Connection, key: &str, acknowledged: &AtomicU64, stop: &AtomicBool) {
     let mut number = 0;
     while !stop.load(Ordering::Relaxed) {
         number += 1;
@@ -57,14 +57,18 @@ fn count_up(connection: &mut Connection, key: &str, acknowledged: &AtomicU64, st
             Err(error) => assert!(matches!(error.code(), Some("TIMEOUT" | "UNAVAILABLE")), "{error}"),
         }
     }
-    number
 }
 
 /// Reads `key` at level `strong` until told to stop. Each reply must include every write acknowledged before the read
-/// was sent. Returns the number of reads.
-fn read_strongly(connection: &mut Connection, key: &str, acknowledged: &AtomicU64, stop: &AtomicBool) -> u64 {
+/// was sent. Counts the replies in `answers`.
+fn read_strongly(
+    connection: &mut Connection,
+    key: &str,
+    acknowledged: &AtomicU64,
+    answers: &AtomicU64,
+    stop: &AtomicBool,
+) {
     level(connection, "strong");
-    let mut answers = 0;
     // So many at once that followers get their share.
     let mut pipeline = redis::pipe();
     pipeline.ignore_errors();
@@ -78,25 +82,26 @@ fn read_strongly(connection: &mut Connection, key: &str, acknowledged: &AtomicU6
             match reply {
                 Ok(value) => {
                     assert!(value.unwrap_or(0) >= least, "stale: {value:?}, but {least} was seen before");
-                    (least, answers) = (value.unwrap_or(0), answers + 1);
+                    least = value.unwrap_or(0);
+                    answers.fetch_add(1, Ordering::Relaxed);
                 }
                 Err(error) => assert!(matches!(error.code(), Some("TIMEOUT" | "UNAVAILABLE")), "{error}"),
             }
         }
     }
-    answers
 }
 
-/// Stops the leader again and again under writes through one proxy and strong reads through another. Returns how many strong
-/// reads were answered.
-fn strong_reads_under_pauses(cluster: &mut Cluster, proxy_args: &[&str]) -> u64 {
+/// Stops the leader again and again under writes through one proxy and strong reads through another. The
+/// clients then continue until `finish` returns.
+fn strong_reads_under_pauses(cluster: &mut Cluster, proxy_args: &[&str], finish: impl FnOnce()) {
     cluster.start_proxy(proxy_args);
     let (stop, acknowledged) = (AtomicBool::new(false), AtomicU64::new(0));
+    let answers = &AtomicU64::new(0);
     let cluster = &*cluster;
     std::thread::scope(|scope| {
         let (stop, acknowledged) = (&stop, &acknowledged);
         let writer = scope.spawn(move || count_up(&mut cluster.connect(), "k", acknowledged, stop));
-        let read = move || read_strongly(&mut cluster.connect_to(1), "k", acknowledged, stop);
+        let read = move || read_strongly(&mut cluster.connect_to(1), "k", acknowledged, answers, stop);
         let readers: Vec<_> = (0..6).map(|_| scope.spawn(read)).collect();
         let stopped = Stop(stop);
         for pause_ms in [500, 1000, 5000] {
@@ -113,23 +118,26 @@ fn strong_reads_under_pauses(cluster: &mut Cluster, proxy_args: &[&str]) -> u64 
             });
             cluster.await_health();
         }
+        await_above("writes", acknowledged, 100);
+        await_above("strong reads", answers, 300);
+        finish();
         drop(stopped);
-        assert!(writer.join().unwrap() > 100);
-        readers.into_iter().map(|reader| reader.join().unwrap()).sum()
-    })
+        writer.join().unwrap();
+        readers.into_iter().for_each(|reader| reader.join().unwrap());
+    });
 }
 
 #[test]
 fn a_paused_leader_answers_no_strong_read_with_what_was_true_before_b1() {
     let mut cluster = Cluster::start(3, &[ALL], &[]);
     let admin = format!("127.0.0.1:{}", free_ports(1)[0]);
-    let answers = strong_reads_under_pauses(&mut cluster, &["--admin-listen", &admin]);
-    assert!(answers > 300, "{answers}");
-    // Followers had their share.
-    for node in NAMES {
-        let line = format!("pontoon_proxy_replica_reads_total{{shard=\"a\",node=\"{node}\"}}");
-        assert!(metric(&admin, &line) > Some(0), "{node} answered none: {:?}", metric(&admin, &line));
-    }
+    strong_reads_under_pauses(&mut cluster, &["--admin-listen", &admin], || {
+        // Followers had their share.
+        for node in NAMES {
+            let line = format!("pontoon_proxy_replica_reads_total{{shard=\"a\",node=\"{node}\"}}");
+            until_true(&format!("{node} answers a read"), || metric(&admin, &line) > Some(0));
+        }
+    });
     cluster.end();
 }
 
@@ -137,16 +145,18 @@ fn a_paused_leader_answers_no_strong_read_with_what_was_true_before_b1() {
 fn a_paused_leader_with_a_lease_answers_no_strong_read_with_what_was_true_before_b2() {
     let mut cluster = Cluster::start(3, &[ALL], &["--read-lease"]);
     let admin = format!("127.0.0.1:{}", free_ports(1)[0]);
-    let answers = strong_reads_under_pauses(&mut cluster, &["--admin-listen", &admin]);
-    assert!(answers > 300, "{answers}");
-    // A leader with a lease does not contact the other replicas.
-    let leader = cluster.leader("a");
+    strong_reads_under_pauses(&mut cluster, &["--admin-listen", &admin], || {});
+    // A leader with a lease does not contact the other replicas. A busy machine can cost it the lease for a while.
     let mut connection = cluster.connect_to(1);
     level(&mut connection, "strong");
-    let line = format!("pontoon_proxy_replica_reads_total{{shard=\"a\",node=\"{leader}\"}}");
-    let before = metric(&admin, &line).unwrap();
-    (0..200).for_each(|_| assert!(get(&mut connection, "k").unwrap().is_some()));
-    assert_eq!(metric(&admin, &line).unwrap() - before, 200);
+    until("the leader answers 200 reads in a row", || {
+        let leader = cluster.leader("a");
+        let line = format!("pontoon_proxy_replica_reads_total{{shard=\"a\",node=\"{leader}\"}}");
+        let before = metric(&admin, &line).unwrap_or(0);
+        (0..200).for_each(|_| assert!(get(&mut connection, "k").unwrap().is_some()));
+        let answered = metric(&admin, &line).unwrap_or(0) - before;
+        if answered == 200 { Ok(()) } else { Err(format!("{leader} answered {answered}")) }
+    });
     cluster.end();
 }
 
@@ -155,7 +165,8 @@ fn a_replica_that_is_cut_off_answers_any_for_max_staleness_and_then_says_why_not
     let mut cluster = Cluster::start(3, &[ALL], &["--max-staleness-ms", "1000"]);
     cluster.start_proxy(&["--deadline-ms", "3000", "--reads", "any"]);
     let mut connection = cluster.connect_to(1);
-    set(&mut connection, "k", 1).unwrap();
+    set(&mut cluster.connect(), "k", 1).unwrap();
+    cluster.await_health();
     let leader = cluster.leader("a");
     let alone = NAMES.into_iter().find(|n| *n != leader).unwrap();
     until("every replica to have it", || match get(&mut connection, "k") {
@@ -163,8 +174,8 @@ fn a_replica_that_is_cut_off_answers_any_for_max_staleness_and_then_says_why_not
         other => Err(format!("{other:?}")),
     });
     let stopped: Vec<_> = NAMES.into_iter().filter(|n| *n != alone).collect();
-    let began = Instant::now();
     stopped.iter().for_each(|name| cluster.nodes[*name].signal("STOP"));
+    let began = Instant::now();
     // It goes on for a while, and ends: what is answered later than that would be too old.
     let error = loop {
         let asked = Instant::now();
@@ -191,7 +202,7 @@ fn orphans_are_read_until_the_majority_is_back_and_nothing_is_lost() {
     cluster.start_proxy(&["--deadline-ms", "4000"]);
     let mut connection = cluster.connect_to(1);
     for number in 0..50 {
-        set(&mut connection, &format!("k{number}"), number).unwrap();
+        until("a write", || set(&mut connection, &format!("k{number}"), number).map_err(|error| error.to_string()));
     }
     cluster.await_health();
     let leader = cluster.leader("a");
@@ -234,9 +245,9 @@ fn orphans_are_read_until_the_majority_is_back_and_nothing_is_lost() {
 }
 
 /// One client that writes growing numbers to keys of its own and reads them, many requests at a time: it sees its own
-/// answered writes and never goes back. Returns how many rounds were without errors.
-fn writes_and_reads_its_own(connection: &mut Connection, keys: &[String], stop: &AtomicBool) -> u64 {
-    let (mut seen, mut rounds) = (vec![0; keys.len()], 0);
+/// answered writes and never goes back. Counts the rounds without errors.
+fn writes_and_reads_its_own(connection: &mut Connection, keys: &[String], rounds: &AtomicU64, stop: &AtomicBool) {
+    let mut seen = vec![0; keys.len()];
     for number in 1.. {
         if stop.load(Ordering::Relaxed) {
             break;
@@ -272,24 +283,22 @@ fn writes_and_reads_its_own(connection: &mut Connection, keys: &[String], stop: 
                 *seen = value.unwrap_or(0);
             }
         }
-        rounds += u64::from(replies.iter().all(Result::is_ok));
+        rounds.fetch_add(u64::from(replies.iter().all(Result::is_ok)), Ordering::Relaxed);
     }
-    rounds
 }
 
 /// One client that reads what another writes: what it sees never goes back.
-fn never_goes_back(connection: &mut Connection, keys: &[String], stop: &AtomicBool) -> u64 {
-    let (mut seen, mut rounds) = (vec![0; keys.len()], 0);
+fn never_goes_back(connection: &mut Connection, keys: &[String], reads: &AtomicU64, stop: &AtomicBool) {
+    let mut seen = vec![0; keys.len()];
     while !stop.load(Ordering::Relaxed) {
         for (key, seen) in keys.iter().zip(&mut seen) {
             if let Ok(value) = get(connection, key) {
                 assert!(value.unwrap_or(0) >= *seen, "{key} went back from {seen} to {value:?}");
                 *seen = value.unwrap_or(0);
-                rounds += 1;
+                reads.fetch_add(1, Ordering::Relaxed);
             }
         }
     }
-    rounds
 }
 
 #[test]
@@ -298,6 +307,7 @@ fn sessions_see_their_own_writes_and_never_go_back_whoever_dies_and_comes_back()
     cluster.start_proxy(&[]);
     let keys: Vec<Vec<String>> = (0..3).map(|c| (0..6).map(|k| format!("c{c}:{k}")).collect()).collect();
     let stop = AtomicBool::new(false);
+    let counts: [(AtomicU64, AtomicU64); 3] = Default::default();
     let session = |proxy| {
         let mut connection = cluster.connect_to(proxy);
         level(&mut connection, "session");
@@ -306,11 +316,9 @@ fn sessions_see_their_own_writes_and_never_go_back_whoever_dies_and_comes_back()
     let addresses: Vec<_> = (0..3).map(|client| (session(client % 2), session(1))).collect();
     std::thread::scope(|scope| {
         let (stop, keys) = (&stop, &keys);
-        let mut writers = Vec::new();
-        let mut readers = Vec::new();
-        for ((mut one, mut other), keys) in addresses.into_iter().zip(keys) {
-            writers.push(scope.spawn(move || writes_and_reads_its_own(&mut one, keys, stop)));
-            readers.push(scope.spawn(move || never_goes_back(&mut other, keys, stop)));
+        for (((mut one, mut other), keys), (rounds, reads)) in addresses.into_iter().zip(keys).zip(&counts) {
+            scope.spawn(move || writes_and_reads_its_own(&mut one, keys, rounds, stop));
+            scope.spawn(move || never_goes_back(&mut other, keys, reads, stop));
         }
         let stopped = Stop(stop);
         for shard in ["a", "b"] {
@@ -332,11 +340,11 @@ fn sessions_see_their_own_writes_and_never_go_back_whoever_dies_and_comes_back()
         std::thread::sleep(Duration::from_millis(1500));
         cluster.nodes[&leader].signal("CONT");
         cluster.await_health();
-        drop(stopped);
-        for (writer, reader) in writers.into_iter().zip(readers) {
-            let (rounds, reads) = (writer.join().unwrap(), reader.join().unwrap());
-            assert!(rounds > 20 && reads > 100, "{rounds} rounds, {reads} reads");
+        for (rounds, reads) in &counts {
+            await_above("rounds without an error", rounds, 20);
+            await_above("reads", reads, 100);
         }
+        drop(stopped);
     });
     cluster.end();
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use crate::support::{
-    Cluster, PATIENCE, Process, Stop, await_text, await_unready, connect, free_ports, metric, probe, until,
+    Cluster, PATIENCE, Process, Stop, await_text, await_unready, connect, free_ports, metric, probe, until, until_true,
     while_counting,
 };
 
@@ -150,7 +150,9 @@ fn proxies_behind_one_address_end_between_requests_and_lose_no_reply() {
             let stream = TcpStream::connect(listen).unwrap();
             // What it has not read stays in the proxy's socket.
             socket2::SockRef::from(&stream).set_recv_buffer_size(64 << 10).unwrap();
+            let mut observer = cluster.connect();
             let flooder = scope.spawn(|| flood(stream));
+            until_true("the flood has begun", || redis::cmd("EXISTS").arg("flood").query(&mut observer) == Ok(true));
             until("the proxy ends", || {
                 process.signal("TERM");
                 process.ended().ok_or_else(String::new)

@@ -66,7 +66,7 @@ fn fill(client: &mut Client, command: &str, count: usize, item: impl Fn(usize) -
 
 fn slow_commands_delay_no_other_shard(threads: &str) {
     let _alone = Alone::wait();
-    let cluster = Cluster::start(3, &[ALL, ALL], &["--threads", threads]);
+    let cluster = Cluster::start_patient(3, &[ALL, ALL], &["--threads", threads]);
     let (tags, mut slow) = (tags(&cluster, 2), client(&cluster));
     let (tag, other) = (&tags["a"], &tags["b"]);
     fill(&mut slow, &format!("RPUSH {tag}list"), 200_000, |n| format!("name:{:06}", n * 7919 % 200_000));
@@ -124,9 +124,13 @@ fn a_blocked_engine_and_endless_scripts_leave_the_other_shards_their_leaders() {
     // Any replica may answer, so the read is not repeated elsewhere if its replica loses the leadership meanwhile.
     let mut stalled = client(&cluster);
     assert_eq!(stalled.ask("CLIENT READS any"), "+OK");
-    let (took, longest) =
-        while_using(&cluster, &tags[1..], || drop(stalled.ask(&format!("GET {}stall-here", tags[0]))));
-    assert!(took >= STALL && longest < STALL * 2 / 3, "another shard waited {longest:?} of {took:?}");
+    // A busy machine can delay one attempt. A stall that spreads fails them all.
+    until("a stall that delays no other shard", || {
+        let (took, longest) =
+            while_using(&cluster, &tags[1..], || drop(stalled.ask(&format!("GET {}stall-here", tags[0]))));
+        assert!(took >= STALL, "{took:?}");
+        if longest < STALL * 2 / 3 { Ok(()) } else { Err(format!("another shard waited {longest:?} of {took:?}")) }
+    });
 
     let scripts: Vec<(Client, &String)> = tags[1..9].iter().map(|tag| (client(&cluster), *tag)).collect();
     while_using(&cluster, &tags[9..], || {

@@ -5,7 +5,7 @@ mod copies;
 use redis::{Commands, Connection, cmd};
 
 use crate::support::line::Line;
-use crate::support::{Cluster, await_stored, config_text, free_ports, until_true};
+use crate::support::{Cluster, await_stored, config_text, free_ports, until_bulk, until_true};
 
 const ALL: &[usize] = &[1, 2, 3];
 
@@ -34,7 +34,7 @@ fn check(client: &mut Connection, count: usize, bytes: usize) {
 
 #[test]
 fn they_work_across_shards_in_transactions_and_scripts_and_with_caches() {
-    let cluster = Cluster::start(2, &[&[1], &[2]], &[]);
+    let cluster = Cluster::start_patient(2, &[&[1], &[2]], &[]);
     let address = &cluster.proxies[0].address;
     let [mut client, mut other] = [(); 2].map(|()| Line::to(address));
     client.send("MODULE LIST").gets("[[name ReJSON ver 80800 path  args []] [name bf ver 80800 path  args []]]");
@@ -83,8 +83,9 @@ fn they_work_across_shards_in_transactions_and_scripts_and_with_caches() {
     client.send(&format!("JSON.SET deep $ {deepest};JSON.RESP deep $")).gets("OK");
     assert_eq!(client.read().matches(']').count(), 129);
 
-    client.send("PEXPIRE {a}j 100;PEXPIRE {a}f 100;JSON.NUMINCRBY {a}j . 1;BF.ADD {a}f v");
-    client.gets("1; 1");
+    // One transaction, because a `BF.ADD` after the expiry would create a lasting key.
+    client.send("MULTI;PEXPIRE {a}j 100;PEXPIRE {a}f 100;JSON.NUMINCRBY {a}j . 1;BF.ADD {a}f v;EXEC");
+    client.gets("OK; QUEUED; QUEUED; QUEUED; QUEUED; [1 1 2 1]");
     until_true("both have expired", || cluster.connect().exists(&["{a}j", "{a}f"]) == Ok(0));
     cluster.end();
 }
@@ -121,7 +122,7 @@ fn they_survive_the_disk_a_slot_move_and_kills_while_they_are_written() {
 
     std::fs::write(cluster.config(), text(2, &[ALL, ALL])).unwrap();
     let mut rounds = 0;
-    until_true("the new shard has its half of the slots", || {
+    until_bulk("the new shard has its half of the slots", || {
         for tag in ["{a}", "{d}"] {
             cmd("JSON.SET").arg(format!("{tag}log")).arg(&["$", "[]", "NX"]).exec(client).unwrap();
             cmd("JSON.ARRAPPEND").arg(format!("{tag}log")).arg("$").arg(rounds).exec(client).unwrap();
@@ -129,11 +130,13 @@ fn they_survive_the_disk_a_slot_move_and_kills_while_they_are_written() {
             cmd("BF.MADD").arg(format!("{tag}filter")).arg(items).exec(client).unwrap();
         }
         rounds += 1;
-        cluster.status()["shards"]
+        let status = cluster.status();
+        let has_half = status["shards"]
             .as_array()
             .unwrap()
             .iter()
-            .any(|shard| shard["name"] == "b" && shard["slots"].as_u64() >= Some(8191))
+            .any(|shard| shard["name"] == "b" && shard["slots"].as_u64() >= Some(8191));
+        if has_half { Ok(()) } else { Err(status.to_string()) }
     });
     for name in ["n1", "n2", "n3"] {
         cluster.nodes.get_mut(name).unwrap().kill();

@@ -1,4 +1,6 @@
-//! Provokes each problem for real. It must appear with its advice within 3 s, and clear when its cause does.
+//! Provokes each problem for real. It must appear with its advice, and clear when its cause does.
+//!
+//! The second tier also runs this file, and requires each problem to appear within 3 s.
 
 use std::fs;
 

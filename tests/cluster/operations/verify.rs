@@ -27,11 +27,12 @@ fn replicas_are_compared_while_writes_go_on_and_let_go_of_afterwards() {
                     return;
                 }
                 let key = format!("k{}", number % 500);
-                redis::cmd("SET").arg(key).arg(number).arg("PX").arg(300).query::<String>(&mut writer).unwrap();
+                // Half of the keys last, so that there are some to compare however slow the writer is.
+                let ttl_ms = if number % 2 == 0 { 300 } else { 3_600_000 };
+                redis::cmd("SET").arg(key).arg(number).arg("PX").arg(ttl_ms).query::<String>(&mut writer).unwrap();
             }
         });
         let _stopped = Stop(stop);
-        // As many as are written in 300 ms, which are few where much else goes on.
         until("some keys", || match cluster.shard("a")["keys"].as_u64() {
             Some(keys) if keys > 5 => Ok(()),
             other => Err(format!("{other:?}")),

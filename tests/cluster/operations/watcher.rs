@@ -127,10 +127,10 @@ async fn written_through_another_name() {
     fs::write(&other, text(1)).unwrap();
     // As where the file alone is mounted: its directory hears nothing.
     let mut file = Watched::start(|home| fs::hard_link(&other, home.join("shards.toml")).unwrap());
-    let began = Instant::now();
     fs::write(&other, text(2)).unwrap();
-    assert_eq!(file.next().await, "version 2");
-    assert!(began.elapsed() < REST, "it was told by the kernel");
+    // A draft shows that the kernel reported the write. An edit that only polling finds is reported once it is final.
+    let event = file.event().await;
+    assert!(matches!(&event, WatchEvent::Draft(config) if config.version() == 2), "{event:?}");
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use pontoon::topology::Slot;
 
 use crate::support::resp::Client;
-use crate::support::{Cluster, PATIENCE, Stop, TINY_MEMORY, config_text, free_ports, until_true};
+use crate::support::{Cluster, LONGEST_DEADLINE, PATIENCE, Stop, TINY_MEMORY, config_text, free_ports, until_true};
 
 /// Two shards with different leaders, and this many proxies with three workers each.
 fn start(settings: &str, proxies: usize, flags: &[&str]) -> Cluster {
@@ -152,7 +152,7 @@ fn info_memory_describes_the_data_without_a_limit() {
 
 #[test]
 fn a_heavy_script_in_one_shard_also_runs_in_a_batch() {
-    let cluster = start("", 1, &["--order", "all"]);
+    let cluster = start("", 1, &["--order", "all", LONGEST_DEADLINE]);
     let (mut client, a, b) = (client(&cluster, 0), key(0, "a"), key(1, "b"));
     let script = "redis.call('incr', KEYS[1]) for i = 1, 3e7 do end return redis.call('incr', KEYS[#KEYS])";
     let increments = [vec!["incr", &a], vec!["incr", &b]];

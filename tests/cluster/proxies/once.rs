@@ -91,7 +91,7 @@ fn a_named_task_reports_an_expiry_once_with_the_last_value() {
     keep("cart:8", "cancelled", 600_000);
     keep("cart:7", "new", 100);
     assert_eq!(exec(&mut client, &["del cart:8", "task.del expired cart:8"]), "*2 :1 :1");
-    let task = client.ask("task.take expired lease 60000 block 10000");
+    let task = client.ask("task.take expired lease 60000 block 0");
     assert!(task.contains(" cart:7 ") && task.contains(" new"), "{task}");
     until_true("the key has expired", || client.ask("pttl cart:7") == ":-2");
     assert_eq!(client.ask("task.take expired lease 60000"), "*0");

@@ -12,12 +12,14 @@ use std::time::{Duration, Instant};
 use redis::cmd;
 use serde_json::Value;
 
-use crate::support::{Cluster, NO_BALANCE, Process, connect, free_ports, pontoon, until, verify};
+use crate::support::{
+    BULK_PATIENCE, Cluster, NO_BALANCE, Process, connect, free_ports, pontoon, until, until_bulk, verify,
+};
 use load::{fill, is_filled, under_load};
 
 const ALL: &[usize] = &[1, 2, 3];
 /// How long a rebalancing may take under load, on a machine that does other things, too.
-const PATIENCE: Duration = Duration::from_secs(150);
+const PATIENCE: Duration = BULK_PATIENCE;
 
 /// The file of a cluster as it is edited: weights by name, on three nodes each.
 #[derive(Clone)]
@@ -281,7 +283,7 @@ fn a_development_cluster_follows_its_file() {
         .output()
         .unwrap();
     assert!(settled.status.success(), "{settled:?}");
-    until("the new shard's slots", || {
+    until_bulk("the new shard's slots", || {
         let output = pontoon().args(["status", "--json", "--config", file.to_str().unwrap()]).output().unwrap();
         let status: Value = serde_json::from_slice(&output.stdout).map_err(|error| error.to_string())?;
         let slots: Vec<&Value> = status["shards"].as_array().unwrap().iter().map(|shard| &shard["slots"]).collect();

@@ -54,18 +54,28 @@ impl Deadline {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::net::clock::tests::ManualTime;
 
     #[tokio::test]
     async fn work_may_outlast_the_timeout_while_it_makes_progress() {
-        let deadline = Deadline::after(Duration::from_millis(50), Clock::system());
+        let time = Arc::new(ManualTime::default());
+        let step = Duration::from_millis(10);
+        let deadline = Deadline::after(step * 5, Clock::of(time.clone()));
         let progressing = async {
             for _ in 0..10 {
-                sleep(Duration::from_millis(10)).await;
+                // The real sleep lets the deadline's timer fire.
+                sleep(step).await;
+                time.advance(step);
                 deadline.renew();
             }
         };
         assert_eq!(deadline.run(progressing).await, Some(()));
         assert!(deadline.is_in_overtime());
-        assert_eq!(deadline.run(std::future::pending::<()>()).await, None);
+        let stalled = async {
+            sleep(step).await;
+            time.advance(step * 5);
+            std::future::pending::<()>().await;
+        };
+        assert_eq!(deadline.run(stalled).await, None);
     }
 }

@@ -202,9 +202,10 @@ mod tests {
                 }
             });
         }
-        let seed =
-            Endpoint { address: format!("127.0.0.1:{}", ports[0]), login: Vec::new(), tls: None, limits: LIMITS };
-        Failovers { seed, timeout: Duration::from_secs(5), clock: Clock::system() }
+        let timeout = Duration::from_secs(60);
+        let limits = Limits { connect: timeout, silence: timeout, reply_time: timeout, ..LIMITS };
+        let seed = Endpoint { address: format!("127.0.0.1:{}", ports[0]), login: Vec::new(), tls: None, limits };
+        Failovers { seed, timeout, clock: Clock::system() }
     }
 
     /// Both masters are on the first host, and their replicas on the second.
