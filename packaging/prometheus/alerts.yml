@@ -9,13 +9,13 @@ groups:
       # A pod without an address is not a target, so nodes are counted too. If none is left, the last hour's count stands in.
       - alert: process-gone
         expr: |
-          max by (cluster, instance) (up{job=~".*pontoon.*"}) == 0
+          max by (cluster, instance) (up{job=~".*pontoon.*", job!~".*pontoon-followers.*"}) == 0
           or (
             (
               count by (cluster) (pontoon_node_catalog_revision) < max by (cluster) (pontoon_node_cluster_nodes)
               or max by (cluster) (last_over_time(pontoon_node_cluster_nodes[1h])) unless on (cluster) pontoon_node_cluster_nodes
             )
-            unless on (cluster) up{job=~".*pontoon.*"} == 0
+            unless on (cluster) up{job=~".*pontoon.*", job!~".*pontoon-followers.*"} == 0
           )
         for: 1m
         labels: { service: pontoon, severity: critical }

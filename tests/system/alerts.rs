@@ -12,8 +12,9 @@ use crate::support::certificates::Authority;
 use crate::support::{Cluster, Process, config_text, free_ports, metric, metrics, program, until};
 
 const RULES: &str = include_str!("../../packaging/prometheus/alerts.yml");
+const FOLLOWER_RULES: &str = include_str!("../../packaging/prometheus/followers.yml");
 const BOARD: &str = include_str!("../../packaging/grafana/pontoon.json");
-const TESTS: [&str; 2] = ["tests.yml", "tests-of-days.yml"];
+const TESTS: [&str; 3] = ["tests.yml", "tests-of-days.yml", "tests-of-followers.yml"];
 
 fn path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
@@ -56,7 +57,7 @@ fn each_alert_has_its_page_and_its_test() {
     let read = |name: &str| fs::read_to_string(path(name)).unwrap();
     let (table, tests) =
         (read("docs/alerts/README.md"), TESTS.map(|it| read(&format!("packaging/prometheus/{it}"))).concat());
-    let mut pages = BTreeSet::from(["README.md".to_owned()]);
+    let mut pages = BTreeSet::from(["README.md".to_owned(), "followers.md".to_owned()]);
     for rule in RULES.split("- alert: ").skip(1) {
         let name = rule.lines().next().unwrap();
         assert!(rule.contains(&format!("page: docs/alerts/{name}.md\n")), "{name} names another page");
@@ -66,6 +67,13 @@ fn each_alert_has_its_page_and_its_test() {
             [format!("alertname: {name}\n"), format!("alertname=\"{name}\"")].iter().any(|it| tests.contains(it));
         assert!(is_expected, "{name} fires in no test");
         pages.insert(format!("{name}.md"));
+    }
+    for rule in FOLLOWER_RULES.split("- alert: ").skip(1) {
+        let name = rule.lines().next().unwrap();
+        assert!(rule.contains(&format!("page: docs/alerts/followers.md#{name}\n")), "{name} names another page");
+        assert!(read("docs/alerts/followers.md").contains(&format!("## {name}\n")), "{name} has no runbook");
+        assert!(table.contains(&format!("| [{name}](followers.md#{name}) |")), "{name} is not in the table");
+        assert!(tests.contains(&format!("alertname: {name}\n")), "{name} fires in no test");
     }
     let files =
         fs::read_dir(path("docs/alerts")).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
