@@ -14,8 +14,8 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: backup}
     spec:
-      # After SIGTERM it stores the last writes.
-      terminationGracePeriodSeconds: 60
+      # After SIGTERM it stores the last writes, and gives up by itself after 20 s without progress.
+      terminationGracePeriodSeconds: 3600
       automountServiceAccountToken: false
       # Service links would add variables that begin with PONTOON_, which are read as flags.
       enableServiceLinks: false

@@ -109,7 +109,8 @@ fn the_package_runs_a_closed_cluster_and_never_takes_its_data() {
         sh(&install);
         check_manuals();
         assert!(sh("dpkg-query -W -f '${Depends}' pontoon").contains("ca-certificates"));
-        let units = "pontoon-node@n1.service pontoon-proxy.service pontoon-page.service pontoon-backup.service";
+        let units = "pontoon-node@n1.service pontoon-proxy.service pontoon-page.service pontoon-backup.service \
+                     pontoon-mirror.service pontoon-standby.service";
         let remarks = sh(&format!("systemd-analyze verify --man=no {units} 2>&1"));
         assert!(!remarks.contains("pontoon"), "{remarks}");
 

@@ -13,8 +13,8 @@ spec:
   template:
     metadata: {{- include "pontoon.podMetadata" (list "backup" .Values.backup) | nindent 6 }}
     spec:
-      # After SIGTERM it stores the last writes.
-      terminationGracePeriodSeconds: 60
+      # After SIGTERM it stores the last writes, and gives up by itself after 20 s without progress.
+      terminationGracePeriodSeconds: 3600
       {{- include "pontoon.pod" (list . .Values.backup "pontoon") | nindent 6 }}
         - name: key
           secret: {secretName: {{ quote .Values.backup.keySecret }}, defaultMode: 0440, optional: true}
