@@ -1,4 +1,4 @@
-# Objects have fixed names, so install one release per namespace. docs/operations/install.md has the steps.
+# Objects have fixed names, so install one release per namespace. docs/operations/kubernetes.md has the steps.
 
 # For a parent chart's `condition: pontoon.enabled`. This chart does not read it.
 enabled: true
