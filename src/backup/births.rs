@@ -2,12 +2,12 @@
 
 use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
 
 use super::BackupError;
 use super::link::{BackupLink, UNEXPECTED};
 use crate::admin_client::operator::{Operator, Target};
 use crate::keyspace::Keyspace;
+use crate::net::spawn_blocking;
 use crate::protocol::internal::backup::{BackupAnswer, BackupRequest, SENT_BYTES_MAX};
 use crate::topology::{Catalog, ShardId};
 use crate::workspace::WorkError;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::manifest::LogEnds;
 use crate::net::Moment;
 use crate::protocol::internal::backup::LogPositions;
+use crate::topology::compact::CollectMap;
 use crate::topology::{LogIndex, LogTime, ShardId};
 
 /// A position in each log. Its times are Unix milliseconds on the backup process's clock.
@@ -72,7 +73,7 @@ impl RestorePoints {
         let least_ms = self.unsealed.as_ref().map_or(self.last_ms, |(before, _)| before.point.noted_ms);
         let noted_ms = self.date_ms(wall);
         let complete_ms = noted_ms.saturating_sub(now.since(complete).as_millis() as u64 + 1).max(least_ms);
-        let positions = ends.last.iter().map(|(shard, last)| (*shard, last.index)).collect();
+        let positions = ends.last.iter().map(|(shard, last)| (*shard, last.index)).collect_map();
         let point = RestorePoint { complete_ms, noted_ms, positions, next_shard: ends.next_shard };
         self.unsealed.replace((SealedRestorePoint { point, complete }, now)).map(|(sealed, _)| sealed)
     }

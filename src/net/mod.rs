@@ -29,5 +29,5 @@ pub use connect::connect;
 pub use entropy::Entropy;
 pub use resolver::Resolver;
 pub use round_trip::RoundTrip;
-pub use tasks::{concurrently, lock};
+pub use tasks::{concurrently, lock, spawn_blocking, spawn_local};
 pub use watchdog::Watchdog;

@@ -19,6 +19,7 @@ use crate::frontend::stats::metrics::{
 use crate::frontend::stats::process::Process;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::reports::users::UserUsage;
+use crate::topology::compact::CollectMap;
 
 /// The source of a proxy's metrics and readiness. It shares the process state with the collector of each scrape.
 #[derive(Debug)]
@@ -79,7 +80,7 @@ impl ProxyCollector {
             let count = self.0.workers.iter().map(|w| w.retries(*reason).get()).sum();
             (vec![("reason", reason.name().to_owned())], count)
         });
-        family(encoder, "refusals", "Requests that a replica refused", retries.collect())?;
+        family(encoder, "refusals", "Requests that a replica refused", retries.collect_map())?;
         let totals = self.0.command_totals();
         let mut commands: BTreeMap<Labels, u64> = BTreeMap::new();
         for counted in totals.commands() {
@@ -87,7 +88,7 @@ impl ProxyCollector {
         }
         family(encoder, "commands", "Requests by command", commands)?;
         let errors = totals.errors().map(|(code, count)| (vec![("code", code.to_owned())], count));
-        family(encoder, "error_replies", "Error replies to clients, by code", errors.collect())?;
+        family(encoder, "error_replies", "Error replies to clients, by code", errors.collect_map())?;
         let mut reads: BTreeMap<Labels, u64> = BTreeMap::new();
         for stats in self.0.workers.iter().flat_map(|w| w.reads()) {
             let labels = vec![("shard", stats.shard.to_string()), ("node", stats.node.to_string())];
@@ -116,7 +117,7 @@ impl ProxyCollector {
     fn users(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
         let users = self.0.access.users();
         let by_user = |count: fn(UserUsage) -> u64| -> BTreeMap<Labels, u64> {
-            users.iter().map(|user| (vec![("user", user.config.name.clone())], count(user.usage()))).collect()
+            users.iter().map(|user| (vec![("user", user.config.name.clone())], count(user.usage()))).collect_map()
         };
         gauge_family(encoder, "user_connections", "Connections of a user", &by_user(|it| it.connections))?;
         let help = "Connections authenticated with a password other than the user's newest";

@@ -40,6 +40,7 @@ use crate::protocol::internal::roster::{ProxyEndpoint, SENTINEL_PORT};
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::prose::os_reason;
 use crate::protocol::resp::request::Limits;
+use crate::topology::compact::CollectMap;
 use crate::topology::{Catalog, HostPort, SessionId, ShardsFile};
 
 /// How long a graceful shutdown waits for outstanding requests.
@@ -310,7 +311,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
         (SENTINEL_PORT, sentinel_address),
         ("replica", replica_address),
     ];
-    process.other_ports = others.into_iter().filter_map(|(name, at)| Some((name.to_owned(), at?.port()))).collect();
+    process.other_ports = others.into_iter().filter_map(|(name, at)| Some((name.to_owned(), at?.port()))).collect_map();
     let is_exposed = [Some(address), memcached_address, beanstalk_address, replica_address]
         .iter()
         .flatten()

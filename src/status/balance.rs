@@ -7,6 +7,7 @@ use crate::cluster_view::leaders::Leaders;
 use crate::protocol::prose::{count_of, joined, table};
 use crate::topology::Catalog;
 use crate::topology::balance::{Candidate, HostShare, Island, Placement, Situation, Transfer, Unfit, Weigh};
+use crate::topology::compact::CollectMap;
 
 /// What `--json` prints.
 #[derive(Debug, Serialize)]
@@ -126,7 +127,7 @@ pub struct HostLeaders {
 impl HostLeaders {
     pub fn of(catalog: &Catalog, gathered: &Gathered) -> Self {
         let reports = gathered.reports().map(|report| (report.node.clone(), report.leaders.clone()));
-        let leaders = Leaders::of(catalog, &reports.collect());
+        let leaders = Leaders::of(catalog, &reports.collect_map());
         let placement = Placement::of(&leaders.situation, catalog.balance.weigh);
         let (imbalance, transfers) = (placement.excess(), placement.transfers.len());
         Self { islands: placement.islands, imbalance, transfers, auto: catalog.balance.auto }

@@ -7,6 +7,7 @@ use serde::Serialize;
 use crate::protocol::internal::control::{NodeReport, ReplicaReport};
 use crate::protocol::prose::{count_of, named};
 use crate::protocol::reports::cpu::ReplicaCpu;
+use crate::topology::compact::CompactSort;
 use crate::topology::{NodeName, ShardName};
 
 /// Fields of a node in `pontoon status --json`.
@@ -27,7 +28,7 @@ impl NodeCpu {
         let cpu = report.cpu.as_ref()?;
         let shares = report.replicas.iter().filter_map(|it| Some((it.activity.cpu?.cpu_percent, it.name.clone())));
         let mut busiest: Vec<_> = shares.filter(|(percent, _)| *percent > 0).collect();
-        busiest.sort_by_key(|(percent, _)| Reverse(*percent));
+        busiest.compact_sort_by_key(|(percent, _)| Reverse(*percent));
         Some(Self { threads: cpu.threads, longest_turn_us: cpu.longest_turn_us, lacks_cpus: cpu.lacks_cpus, busiest })
     }
 
@@ -55,7 +56,7 @@ pub fn of_shard<'a>(replicas: impl Iterator<Item = &'a ReplicaReport>) -> Option
 /// One line about the shards that have had slow commands, those with the most first.
 pub fn slow_commands<'a>(shards: impl Iterator<Item = (&'a ShardName, ReplicaCpu)>) -> Option<String> {
     let mut shards: Vec<_> = shards.filter(|(_, cpu)| cpu.slow_reads + cpu.slow_writes > 0).collect();
-    shards.sort_by_key(|(_, cpu)| Reverse(cpu.slow_reads + cpu.slow_writes));
+    shards.compact_sort_by_key(|(_, cpu)| Reverse(cpu.slow_reads + cpu.slow_writes));
     let counts = shards.iter().map(|(shard, cpu)| {
         format!(
             "{shard} ({}, {})",

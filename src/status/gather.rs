@@ -16,6 +16,7 @@ use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeRepor
 use crate::protocol::internal::frame::Role;
 use crate::protocol::reports::measures::MeasuresReport;
 use crate::protocol::reports::vitals::VitalsReport;
+use crate::topology::compact::CompactSort;
 use crate::topology::{Catalog, CatalogOutcome, ClusterId, NodeName, Revision, ShardId, ShardRecord, ShardsConfig};
 
 /// A node that takes longer to accept a connection, or to report its status, counts as down.
@@ -185,7 +186,7 @@ impl ClusterQuery<'_> {
         insights.retain(|node, _| answers.iter().any(|answer| answer.target.node == *node));
         let (later, newer) = ClusterQuery { known: Some(&known), ..self }.ask(unasked, &mut insights).await;
         answers.extend(later);
-        answers.sort_by(|a, b| a.target.node.cmp(&b.target.node));
+        answers.compact_sort_by(|a, b| a.target.node.cmp(&b.target.node));
         (Gathered { catalog: newest(Some(known), newer), answers }, insights)
     }
 

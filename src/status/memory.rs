@@ -9,6 +9,7 @@ use crate::protocol::prose::{count_of, joined, size};
 use crate::protocol::reports::memory::CgroupShare;
 use crate::protocol::reports::store::StoreReport;
 use crate::topology::NodeName;
+use crate::topology::compact::CollectMap;
 use crate::topology::config::MemoryConfig;
 
 /// `memory` of `pontoon status --json`.
@@ -43,7 +44,7 @@ impl MemoryStatus {
             gathered.reports().filter(|report| report.own_limits.and_then(|it| it.cgroup).is_some_and(is_too_small));
         Self {
             above_cgroup: above.map(|report| report.node.clone()).collect(),
-            cgroups: cgroups.collect(),
+            cgroups: cgroups.collect_map(),
             config: record.config,
             set_by_client: record.config != record.filed,
             evicted_keys: gathered.reports().map(|report| report.evicted_keys).sum(),

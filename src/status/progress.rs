@@ -10,6 +10,7 @@ use serde::Serialize;
 use super::gather::Gathered;
 use crate::protocol::internal::control::{MoveDirection, MovesReport, StallReport};
 use crate::protocol::prose::{duration, joined, size};
+use crate::topology::compact::CollectMap;
 use crate::topology::{Catalog, NodeName, ShardId, ShardName};
 
 /// All ongoing changes except membership changes.
@@ -184,7 +185,7 @@ fn moves(catalog: &Catalog, gathered: &Gathered) -> Vec<MoveStatus> {
         let reports = gathered.leader(source.id).map_or(&[][..], |(_, replica)| &replica.moves);
         let out = |report: &&MovesReport| report.direction == MoveDirection::Out;
         let reports: BTreeMap<ShardId, &MovesReport> =
-            reports.iter().filter(out).map(|report| (report.peer, report)).collect();
+            reports.iter().filter(out).map(|report| (report.peer, report)).collect_map();
         for target in reports.keys().chain(left.keys()).copied().collect::<BTreeSet<_>>() {
             let report = reports.get(&target);
             let slots_left = left.get(&target).copied().unwrap_or(0);

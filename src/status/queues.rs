@@ -3,6 +3,7 @@
 use super::gather::Gathered;
 use crate::protocol::prose::table;
 use crate::protocol::reports::queues::{QueueCounts, QueueReport, summed};
+use crate::topology::compact::CompactSort;
 
 /// The maximum number of table rows. `--json` includes every queue that the nodes report.
 const SHOWN_MAX: usize = 20;
@@ -11,7 +12,7 @@ const SHOWN_MAX: usize = 20;
 pub fn all(gathered: &Gathered) -> Vec<QueueReport> {
     let shards = gathered.catalog.iter().flat_map(|catalog| catalog.data_shards());
     let mut all = summed(shards.filter_map(|shard| gathered.leader(shard.id)).flat_map(|(_, it)| &it.activity.queues));
-    all.sort_by_key(|queue| std::cmp::Reverse(queue.counts.waiting));
+    all.compact_sort_by_key(|queue| std::cmp::Reverse(queue.counts.waiting));
     all
 }
 

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{ShardId, Slot, SlotRange};
+use crate::topology::compact::{CollectMap, CompactSort};
 
 /// A range of slots and their target owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +39,7 @@ pub fn assign(actual: &[SlotRange], shards: &[(ShardId, u32)]) -> Vec<TargetRang
 /// Like [`assign`], but owners give away the `heavy` slots last. Each heavy slot may add two ranges.
 pub fn assign_keeping(actual: &[SlotRange], shards: &[(ShardId, u32)], heavy: &[Slot]) -> Vec<TargetRange> {
     let mut map = Map::of(actual);
-    let weights: BTreeMap<ShardId, u32> = shards.iter().copied().collect();
+    let weights: BTreeMap<ShardId, u32> = shards.iter().copied().collect_map();
     if weights.values().any(|weight| *weight > 0) {
         let counts = map.counts();
         let wanted = wanted_counts(&counts, &weights);
@@ -46,7 +47,7 @@ pub fn assign_keeping(actual: &[SlotRange], shards: &[(ShardId, u32)], heavy: &[
             let lack = wanted.saturating_sub(counts.get(shard).copied().unwrap_or(0));
             (lack > 0).then_some((*shard, lack))
         });
-        let mut lacking: BTreeMap<ShardId, u32> = lacking.collect();
+        let mut lacking: BTreeMap<ShardId, u32> = lacking.collect_map();
         map.release(&counts, &wanted, &lacking);
         map.take_back(&Map::of(actual), heavy);
         map.hand_to_neighbours(&mut lacking);
@@ -172,9 +173,9 @@ impl Map {
     ) {
         let too_many = |shard: &ShardId, count: u32| count - count.min(wanted.get(shard).copied().unwrap_or(0));
         let mut left: BTreeMap<ShardId, usize> =
-            counts.iter().map(|(shard, count)| (*shard, too_many(shard, *count) as usize)).collect();
+            counts.iter().map(|(shard, count)| (*shard, too_many(shard, *count) as usize)).collect_map();
         let mut runs = self.runs();
-        runs.sort_by_key(|(_, run)| (run.1 - run.0, run.0));
+        runs.compact_sort_by_key(|(_, run)| (run.1 - run.0, run.0));
         for (holder, run) in runs {
             let Holder::Shard(shard) = holder else { continue };
             let left = left.get_mut(&shard).expect("every shard is counted");
@@ -221,7 +222,7 @@ impl Map {
         let mut free: BTreeSet<(usize, usize)> = self.free_runs().map(|run| (run.1 - run.0, run.0)).collect();
         let mut order: Vec<(ShardId, usize)> =
             lacking.into_iter().map(|(shard, lack)| (shard, lack as usize)).collect();
-        order.sort_by_key(|(shard, lack)| (std::cmp::Reverse(*lack), *shard));
+        order.compact_sort_by_key(|(shard, lack)| (std::cmp::Reverse(*lack), *shard));
         for (shard, mut lack) in order {
             while lack > 0 {
                 let fits = free.range(..=(lack, usize::MAX)).next_back().copied();
@@ -272,7 +273,7 @@ pub fn apportion(total: u32, weights: &[u32]) -> Vec<u32> {
     let mut parts: Vec<u32> = weights.iter().map(|w| (product(*w) / sum) as u32).collect();
     let left = total - parts.iter().sum::<u32>();
     let mut by_remainder: Vec<usize> = (0..weights.len()).collect();
-    by_remainder.sort_by_key(|&i| std::cmp::Reverse(product(weights[i]) % sum));
+    by_remainder.compact_sort_by_key(|&i| std::cmp::Reverse(product(weights[i]) % sum));
     for &i in by_remainder.iter().take(left as usize) {
         parts[i] += 1;
     }

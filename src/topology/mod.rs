@@ -4,6 +4,7 @@ pub mod address;
 pub mod assignment;
 pub mod balance;
 pub mod catalog;
+pub mod compact;
 pub mod config;
 mod database;
 pub mod flag_values;

@@ -9,6 +9,7 @@ use typed_index_collections::{TiVec, ti_vec};
 
 use super::config::BalanceConfig;
 use super::{Catalog, NodeName, NodeRecord, ReplicaRecord, ShardName, ShardsConfig};
+use crate::topology::compact::{CollectMap, CompactSort};
 
 /// The first members of new automatic shards. The first node of each list leads first.
 pub type FirstMembers = BTreeMap<ShardName, Vec<NodeName>>;
@@ -88,7 +89,7 @@ impl Layout {
     /// The file's nodes, without replicas.
     pub fn of_file(file: &ShardsConfig) -> Self {
         let nodes = file.nodes.iter().map(|node| (node.name.clone(), NodeRecord::of(node)));
-        Self::of_nodes(&nodes.collect(), &file.balance)
+        Self::of_nodes(&nodes.collect_map(), &file.balance)
     }
 
     fn of_nodes(nodes: &BTreeMap<NodeName, NodeRecord>, balance: &BalanceConfig) -> Self {
@@ -261,7 +262,7 @@ impl Catalog {
         let mut taken = led.clone();
         for (seed, (name, voters)) in (self.next_shard.0..).zip(new) {
             let mut sites = layout.choose(voters, seed, |site| avoidance(&layout.sites[site].name, taken[site] + 1));
-            sites.sort_by_key(|site| (!layout.sites[*site].is_in_leader_zone, led[*site]));
+            sites.compact_sort_by_key(|site| (!layout.sites[*site].is_in_leader_zone, led[*site]));
             if let Some(leader) = sites.first() {
                 led[*leader] += 1;
             }

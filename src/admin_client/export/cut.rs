@@ -17,6 +17,7 @@ use super::{ASK_INTERVAL, Exporter, NO_LEADER};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::protocol::internal::export::{ExportAnswer, ExportContents, ExportPlan, ExportRequest};
 use crate::protocol::reports::verification::MarkId;
+use crate::topology::compact::CompactSort;
 use crate::topology::{Catalog, SLOT_COUNT, ShardId, ShardName, Term};
 
 /// The timeout for asking a node which shards it leads, or telling it which snapshots to retain.
@@ -131,7 +132,7 @@ impl MarkCut {
         }
         let (outcomes, back): (Vec<_>, Vec<_>) = steps.join_all().await.into_iter().unzip();
         *leaders = back;
-        leaders.sort_by_key(|leader| leader.shard);
+        leaders.compact_sort_by_key(|leader| leader.shard);
         outcomes.into_iter().collect::<Result<(), OperatorError>>().map_err(|error| error.to_string())
     }
 

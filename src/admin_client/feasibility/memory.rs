@@ -10,6 +10,7 @@ use super::{SlotUsages, best_replica};
 use crate::protocol::internal::control::NodeReport;
 use crate::protocol::prose::size;
 use crate::protocol::reports::memory::{OwnLimits, lower_limit};
+use crate::topology::compact::CollectMap;
 use crate::topology::plan::runs;
 use crate::topology::{Catalog, NodeName, ShardId};
 
@@ -86,8 +87,8 @@ pub fn excesses(before: &Catalog, after: &Catalog, reports: &[NodeReport], usage
 /// The size of each shard once all slots are at their targets. Reports of different times can make one slightly negative, which must be
 /// kept so that slots which stay on a node cancel out.
 fn final_sizes(catalog: &Catalog, present: impl Fn(ShardId) -> u64, usage: &SlotUsages) -> BTreeMap<ShardId, i64> {
-    let present: BTreeMap<ShardId, u64> = catalog.data_shards().iter().map(|it| (it.id, present(it.id))).collect();
-    let mut sizes: BTreeMap<ShardId, i64> = present.iter().map(|(id, bytes)| (*id, *bytes as i64)).collect();
+    let present: BTreeMap<ShardId, u64> = catalog.data_shards().iter().map(|it| (it.id, present(it.id))).collect_map();
+    let mut sizes: BTreeMap<ShardId, i64> = present.iter().map(|(id, bytes)| (*id, *bytes as i64)).collect_map();
     runs(catalog, |from, to, (first, last)| {
         if from == to {
             return;

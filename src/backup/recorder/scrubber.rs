@@ -18,6 +18,7 @@ use crate::backup::objects;
 use crate::backup::{Archive, BackupError};
 use crate::net::{Clock, Moment};
 use crate::protocol::prose::named;
+use crate::topology::compact::CollectMap;
 
 /// The pause between listings is this many segment intervals, up to [`LISTING_PAUSE_MAX`], and between reads twice as long.
 const LISTING_INTERVALS: u32 = 5;
@@ -67,7 +68,7 @@ impl Scrubber {
             clock,
             manifest,
             losses,
-            damaged: known.lost.objects(&known).into_iter().map(|name| (name, None)).collect(),
+            damaged: known.lost.objects(&known).into_iter().map(|name| (name, None)).collect_map(),
             is_changed: false,
             unread: Vec::new(),
             cost: Duration::ZERO,

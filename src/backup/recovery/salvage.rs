@@ -10,6 +10,7 @@ use crate::keyspace::{Keyspace, RestoredSlot, VERSIONS_SKIPPED, unpack};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::backup::{OrphanedLock, ShardSummary};
 use crate::topology::catalog::recovery::EPOCHS_SKIPPED;
+use crate::topology::compact::CollectMap;
 use crate::topology::{Catalog, Epoch, LogIndex, ShardId, Slot};
 use crate::workspace::Workspace;
 
@@ -237,7 +238,7 @@ impl ShardCopy {
         // The target of a frozen slot may have served it at any time since the move began.
         let frozen = keyspace.exports().filter(|export| export.is_frozen());
         let frozen: BTreeMap<Slot, u64> =
-            frozen.flat_map(|it| it.slots.iter().map(|moved| (moved.slot, keyspace.date_ms(it.started)))).collect();
+            frozen.flat_map(|it| it.slots.iter().map(|moved| (moved.slot, keyspace.date_ms(it.started)))).collect_map();
         keyspace.restored_slots().into_iter().map(move |data| {
             let moved_ms = frozen.get(&data.slot);
             let complete_ms = moved_ms.map_or(complete_ms, |moved_ms| complete_ms.min(*moved_ms));

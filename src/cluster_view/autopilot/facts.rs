@@ -8,6 +8,7 @@ use typed_index_collections::TiVec;
 use crate::cluster_view::routing::LAG_ENTRIES_MAX;
 use crate::protocol::internal::control::{NodeReport, ReplicaReport};
 use crate::protocol::internal::frame::Role;
+use crate::topology::compact::CollectMap;
 use crate::topology::placement::SiteIndex;
 use crate::topology::{Catalog, NodeName, ReplicaId, ReplicaRecord, ShardId, ShardRecord};
 
@@ -91,7 +92,7 @@ impl Facts {
             record.is_some_and(|record| record.incarnation == report.incarnation)
         };
         let reports: BTreeMap<&NodeName, &NodeReport> =
-            reports.into_iter().filter(is_known).map(|report| (&report.node, report)).collect();
+            reports.into_iter().filter(is_known).map(|report| (&report.node, report)).collect_map();
         let replicas: Replicas<'_> =
             reports.values().flat_map(|node| node.replicas.iter().map(move |it| (it.replica, (*node, it)))).collect();
         let leading = reports.values().flat_map(|report| &report.leaders.leading);
@@ -140,13 +141,13 @@ impl Facts {
 
     /// The facts once an edit's own changes are complete: new nodes run, and every group has its desired replicas and slots.
     pub fn after_edit(&self, before: &Catalog, after: &Catalog) -> Self {
-        let known: BTreeMap<&NodeName, &NodeFacts> = before.nodes.keys().zip(&self.nodes).collect();
+        let known: BTreeMap<&NodeName, &NodeFacts> = before.nodes.keys().zip(&self.nodes).collect_map();
         let limit_bytes = self.nodes.iter().map(|node| node.limit_bytes).max().unwrap_or(0);
         let fresh = NodeFacts { responds: true, is_heard: true, limit_bytes, ..NodeFacts::default() };
         let has_run = |name: &NodeName| before.nodes.get(name).is_some_and(|node| node.incarnation.is_some());
         let node = |name: &NodeName| if has_run(name) { known[name].clone() } else { fresh.clone() };
         let mut facts = Self { nodes: after.nodes.keys().map(node).collect(), groups: TiVec::new(), ..*self };
-        let old: BTreeMap<ShardId, &GroupFacts> = before.shards.iter().map(|it| it.id).zip(&self.groups).collect();
+        let old: BTreeMap<ShardId, &GroupFacts> = before.shards.iter().map(|it| it.id).zip(&self.groups).collect_map();
         let is_resharded = before.targets != after.targets;
         let slot_bytes = self.groups.iter().map(|it| it.bytes).sum::<u64>() / crate::topology::SLOT_COUNT as u64;
         for shard in &after.shards {
@@ -172,7 +173,7 @@ impl Facts {
     /// Assumes that every group has exactly its desired replicas.
     pub(super) fn settle(&mut self, catalog: &Catalog) {
         let is_heard: BTreeMap<&NodeName, bool> =
-            catalog.nodes.keys().zip(self.nodes.iter().map(|node| node.is_heard)).collect();
+            catalog.nodes.keys().zip(self.nodes.iter().map(|node| node.is_heard)).collect_map();
         for (shard, group) in catalog.shards.iter().zip(&mut self.groups) {
             group.quorums = vec![shard.replicas.iter().map(|replica| replica.id).collect()];
             group.able = shard.replicas.iter().filter(|it| is_heard[&it.node]).map(|it| it.id).collect();

@@ -11,6 +11,7 @@ use super::planner::{Move, Obstacle, Plan, Planner};
 use crate::protocol::prose::{count_of, size};
 use crate::protocol::reports::autopilot::{RoundReport, RunningMove, Waiting};
 use crate::topology::catalog::autopilot::{Decision, Motive, Premise};
+use crate::topology::compact::CollectMap;
 use crate::topology::placement::{Layout, SiteIndex};
 use crate::topology::{Catalog, CatalogCommand, NodeName, ShardId, ShardName, ShardRecord};
 
@@ -87,7 +88,7 @@ fn report(catalog: &Catalog, facts: &Facts, queued: usize, waits: Waits) -> Roun
     let down = catalog.nodes.keys().zip(&facts.nodes).filter(|(_, node)| !node.works() || !node.downtime.is_zero());
     RoundReport {
         version: catalog.version,
-        silent_ms: down.map(|(name, node)| (name.clone(), node.downtime.as_millis() as u64)).collect(),
+        silent_ms: down.map(|(name, node)| (name.clone(), node.downtime.as_millis() as u64)).collect_map(),
         running: catalog.shards.iter().zip(&facts.groups).filter_map(|(shard, it)| running(shard, it)).collect(),
         queued,
         waiting: waits.into_list(),

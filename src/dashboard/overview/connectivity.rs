@@ -7,6 +7,7 @@ use crate::protocol::internal::control::NodeReport;
 use crate::protocol::reports::vitals::{ProxySign, ProxyState, TroubleKind};
 use crate::status::gather::{Gathered, Insights};
 use crate::status::membership::has_other_incarnation;
+use crate::topology::compact::CollectMap;
 use crate::topology::{NodeName, ShardId};
 
 /// A link that has been down for less time than this is assumed to be reconnecting.
@@ -35,7 +36,7 @@ impl<'a> Connectivity<'a> {
     pub fn of(gathered: &'a Gathered, insights: &'a Insights) -> Self {
         let is_member =
             |report: &&NodeReport| gathered.catalog.as_ref().is_none_or(|it| !has_other_incarnation(it, report));
-        let members = gathered.reports().filter(is_member).map(|report| (&report.node, report)).collect();
+        let members = gathered.reports().filter(is_member).map(|report| (&report.node, report)).collect_map();
         let strangers = gathered.reports().filter(|it| !is_member(it)).map(|report| &report.node).collect();
         let mut connectivity = Self { members, strangers, ..Self::default() };
         for answer in gathered.answers.iter().filter(|answer| answer.report.is_err()) {

@@ -7,6 +7,7 @@ use serde::Serialize;
 use crate::protocol::reports::vitals::{EventMark, EventReport};
 use crate::status::gather::Insights;
 use crate::topology::NodeName;
+use crate::topology::compact::CompactSort;
 
 /// Identical events from different nodes within this interval are merged.
 const SAME_WITHIN_MS: u64 = 3000;
@@ -30,7 +31,7 @@ pub fn merged(insights: &Insights) -> Vec<ClusterEvent> {
         insight.vitals.events.iter().rev().map(move |it| (insight.at_ms.saturating_sub(it.ago_ms), node, it))
     });
     let mut told: Vec<(u64, &NodeName, &EventReport)> = of_nodes.collect();
-    told.sort_by_key(|(at_ms, ..)| *at_ms);
+    told.compact_sort_by_key(|(at_ms, ..)| *at_ms);
     // `all` has each event with the nodes that saw it. `last` has the index of the latest event with each text.
     let mut all: Vec<(u64, &EventReport, Vec<&NodeName>)> = Vec::new();
     let mut last: BTreeMap<&str, usize> = BTreeMap::new();

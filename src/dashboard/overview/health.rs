@@ -7,6 +7,7 @@ use crate::protocol::internal::control::ReplicaReport;
 use crate::protocol::internal::frame::Role;
 use crate::status::gather::Gathered;
 use crate::status::report::{ShardStatus, StatusReport};
+use crate::topology::compact::CollectMap;
 use crate::topology::{NodeName, ReplicaId, ReplicaRecord, ShardId, ShardRecord};
 
 /// The health of one Raft group.
@@ -39,7 +40,7 @@ impl<'a> ShardHealth<'a> {
             .values()
             .flat_map(|node| &node.replicas)
             .map(|replica| (replica.replica, replica))
-            .collect();
+            .collect_map();
         let statuses = status.catalog.iter().chain(&status.shards);
         catalog
             .shards

@@ -7,6 +7,7 @@ use serde::{Serialize, Serializer};
 
 use crate::protocol::reports::measures::{BUCKETS_US, BigKey, HotKey, LoadReport, SlowReport, Tally};
 use crate::status::gather::Insights;
+use crate::topology::compact::{CollectMap, CompactSort};
 use crate::topology::{Catalog, ShardName};
 
 /// A p99 latency above this counts as slow.
@@ -254,7 +255,7 @@ fn counts_by(reports: &[&LoadReport], part: fn(&LoadReport) -> &BTreeMap<String,
             .iter()
             .for_each(|(name, count)| *sums.entry(name).or_default() += *count as f64 * per_second(report));
     }
-    sums.into_iter().map(|(name, sum)| (name.clone(), whole(sum))).collect()
+    sums.into_iter().map(|(name, sum)| (name.clone(), whole(sum))).collect_map()
 }
 
 fn hot_keys(reports: &[&LoadReport], catalog: Option<&Catalog>) -> Vec<PlacedHotKey> {
@@ -267,7 +268,7 @@ fn hot_keys(reports: &[&LoadReport], catalog: Option<&Catalog>) -> Vec<PlacedHot
         sum.writes_per_second += key.writes_per_second;
     }
     let mut keys: Vec<HotKey> = sums.into_values().collect();
-    keys.sort_by_key(|key| Reverse(key.reads_per_second + key.writes_per_second));
+    keys.compact_sort_by_key(|key| Reverse(key.reads_per_second + key.writes_per_second));
     let placed = |key: HotKey| PlacedHotKey { shard: catalog.map(|it| it.owner(key.slot).name.clone()), key };
     keys.into_iter().take(LISTED_MAX).map(placed).collect()
 }
@@ -275,7 +276,7 @@ fn hot_keys(reports: &[&LoadReport], catalog: Option<&Catalog>) -> Vec<PlacedHot
 fn big_keys(insights: &Insights, catalog: Option<&Catalog>) -> Vec<PlacedBigKey> {
     let mut keys: Vec<&BigKey> = insights.values().flat_map(|insight| &insight.measures.big_keys).collect();
     // Deduplicate: when a shard has no leader, all its replicas report.
-    keys.sort_by_key(|key| (Reverse(key.bytes), key.shard, key.database, &key.key));
+    keys.compact_sort_by_key(|key| (Reverse(key.bytes), key.shard, key.database, &key.key));
     keys.dedup();
     let placed = |key: &BigKey| PlacedBigKey {
         key: key.key.clone(),
@@ -290,7 +291,7 @@ fn big_keys(insights: &Insights, catalog: Option<&Catalog>) -> Vec<PlacedBigKey>
 fn slow(reports: &[&LoadReport]) -> Vec<ProxiedSlow> {
     let mut all: Vec<_> =
         reports.iter().flat_map(|report| report.slow.iter().map(move |it| (it, &report.name))).collect();
-    all.sort_by_key(|(request, _)| Reverse(request.at_ms));
+    all.compact_sort_by_key(|(request, _)| Reverse(request.at_ms));
     let proxied =
         |(request, proxy): (&SlowReport, &String)| ProxiedSlow { request: request.clone(), proxy: proxy.clone() };
     all.into_iter().take(LISTED_MAX).map(proxied).collect()

@@ -33,6 +33,7 @@ use crate::status::gather::{Gathered, Insights};
 use crate::status::progress::MoveStatus;
 use crate::status::report::{ReplicaView, StatusReport};
 use crate::topology::ShardName;
+use crate::topology::compact::CompactSort;
 use connectivity::Connectivity;
 use events::ClusterEvent;
 use figures::{age, grouped, grouped_if_known, latency};
@@ -288,7 +289,7 @@ fn shard_lines(facts: &ClusterFacts<'_>) -> Vec<ShardLine> {
     let mut lines: Vec<ShardLine> = facts.shards.iter().map(line).collect();
     // Rates change with every poll, so sort by them only if the table is truncated. Otherwise rows would jump around needlessly.
     let are_many = lines.len() > tables::SHARDS_SHOWN;
-    lines.sort_by_key(|line| {
+    lines.compact_sort_by_key(|line| {
         let is_slow = line.rates.is_some_and(|rates| rates.is_slow());
         let load = line.rates.filter(|_| are_many).map_or(0, |rates| rates.requests_per_second);
         let is_notable = (is_slow, are_many && line.lag > LAG_NOTABLE, are_many && !line.moves.is_empty());
@@ -354,7 +355,7 @@ fn process_lines(facts: &ClusterFacts<'_>) -> Vec<ProcessLine> {
         ..ProcessLine::default()
     });
     let mut lines: Vec<ProcessLine> = nodes.chain(connected).chain(missed).collect();
-    lines.sort_by_key(|line| std::cmp::Reverse(line.severity));
+    lines.compact_sort_by_key(|line| std::cmp::Reverse(line.severity));
     lines
 }
 

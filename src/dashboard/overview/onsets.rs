@@ -6,6 +6,7 @@ use super::connectivity::Connectivity;
 use super::troubles::Trouble;
 use crate::protocol::reports::vitals::TroubleKind;
 use crate::status::gather::Insights;
+use crate::topology::compact::CompactSort;
 
 /// A problem that a node detects this soon after starting is assumed to predate the start.
 const FOUND_AT_START_MS: u64 = 1000;
@@ -58,6 +59,6 @@ impl Onsets {
                 self.seen.push((trouble, seen_ms));
             }
         }
-        troubles.sort_by_key(Trouble::rank);
+        troubles.compact_sort_by_key(Trouble::rank);
     }
 }

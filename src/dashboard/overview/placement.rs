@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{ClusterFacts, Severity};
 use crate::topology::NodeName;
+use crate::topology::compact::CompactSort;
 
 /// A row of the placement table.
 #[derive(Debug, Default)]
@@ -33,6 +34,6 @@ pub(super) fn lines(facts: &ClusterFacts<'_>) -> Vec<PlacementLine> {
         }
     }
     let mut lines = Vec::from_iter(lines.into_values());
-    lines.sort_by(|one, other| (&one.zone, &one.host).cmp(&(&other.zone, &other.host)));
+    lines.compact_sort_by(|one, other| (&one.zone, &one.host).cmp(&(&other.zone, &other.host)));
     lines
 }

@@ -9,6 +9,7 @@ use crate::protocol::prose::{count_of, joined, named};
 use crate::protocol::reports::vitals::TroubleKind;
 use crate::proxy::redis::group::roles::ServerRole;
 use crate::status::redis::{GroupStatus, PROMISE, RedisStatus, ServerStatus};
+use crate::topology::compact::CompactSort;
 use crate::topology::{RedisConfig, SLOT_COUNT};
 
 impl RedisStatus {
@@ -19,7 +20,7 @@ impl RedisStatus {
             let says = format!("the file is refused, and version {} is followed: {reason}", self.version);
             Trouble::new(TroubleKind::FileRefused, "this file", says, "clients are not affected. Correct the file")
         }));
-        all.sort_by_key(Trouble::rank);
+        all.compact_sort_by_key(Trouble::rank);
         all
     }
 }
@@ -94,9 +95,9 @@ impl Overview {
         let names = |is: fn(&GroupStatus) -> bool| named(groups.iter().filter(|it| is(it)).map(|it| &it.share.name));
         let waiting = groups.iter().filter(|group| group.leader.is_none()).map(slot_count).sum();
         let mut shards: Vec<ShardLine> = groups.iter().map(shard_line).collect();
-        shards.sort_by_key(|line| std::cmp::Reverse(line.severity));
+        shards.compact_sort_by_key(|line| std::cmp::Reverse(line.severity));
         let mut processes: Vec<ProcessLine> = groups.iter().flat_map(process_lines).collect();
-        processes.sort_by_key(|line| std::cmp::Reverse(line.severity));
+        processes.compact_sort_by_key(|line| std::cmp::Reverse(line.severity));
         Self {
             heading: format!("{} of Redis servers, version {}", count_of(groups.len(), "shard"), status.version),
             at_ms: now_ms,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
+use crate::topology::compact::CollectMap;
 use crate::topology::{Catalog, RedisConfig, SLOT_COUNT, ShardId, ShardName};
 
 /// All slots in order. Empty if there is no cluster.
@@ -49,7 +50,7 @@ impl SlotMap {
         let mapped = |shard: &crate::topology::ShardRecord| {
             (shard.id, MappedShard { name: shard.name.clone(), number: shard.id.0.saturating_sub(1) as usize })
         };
-        let shards: BTreeMap<ShardId, MappedShard> = catalog.shards.iter().map(mapped).collect();
+        let shards: BTreeMap<ShardId, MappedShard> = catalog.shards.iter().map(mapped).collect_map();
         let mut map = Self::default();
         crate::topology::plan::runs(catalog, |owner, target, (first, last)| {
             let (shard, to) = (shards[&owner].clone(), (target != owner).then(|| shards[&target].clone()));

@@ -8,6 +8,7 @@ use super::load::{ClusterLoad, PlacedHotKey, ProxiedSlow, Rates};
 use super::placement::PlacementLine;
 use super::{Overview, ProcessLine, Severity, ShardLine};
 use crate::protocol::prose::{count_of, size};
+use crate::topology::compact::CompactSort;
 
 /// The maximum number of shards or processes shown. Others can be found by searching for their names.
 pub const SHARDS_SHOWN: usize = 50;
@@ -131,7 +132,7 @@ const fn or_unknown(load: &ClusterLoad, note: &'static str) -> &'static str {
 
 fn busiest<'a, K>(all: impl Iterator<Item = (K, &'a Rates)>) -> Vec<(K, &'a Rates)> {
     let mut all: Vec<_> = all.collect();
-    all.sort_by_key(|(_, rates)| Reverse(rates.requests_per_second));
+    all.compact_sort_by_key(|(_, rates)| Reverse(rates.requests_per_second));
     all
 }
 
@@ -156,7 +157,7 @@ fn rate_cells(rates: Option<Rates>) -> [String; 4] {
 fn shards(lines: &[ShardLine], find: &str, has_disk: bool) -> TextTable {
     let is_on = |line: &ShardLine| line.replicas.split(", ").any(|replica| replica.split(' ').next() == Some(find));
     let mut found: Vec<&ShardLine> = lines.iter().filter(|line| line.name.contains(find) || is_on(line)).collect();
-    found.sort_by_key(|line| line.name != find);
+    found.compact_sort_by_key(|line| line.name != find);
     let row = |line: &&ShardLine| {
         let [requests, p50, p99, errors] = rate_cells(line.rates);
         let (keys, bytes) = line.holds.map(|(keys, bytes)| (grouped(keys), size(bytes))).unwrap_or_default();
@@ -207,7 +208,7 @@ fn placement(lines: &[PlacementLine], find: &str) -> TextTable {
     let mut found =
         Vec::from_iter(lines.iter().filter(|line| line.node.contains(find) || line.zone == find || has_shard(line)));
     if found.len() > SHARDS_SHOWN {
-        found.sort_by_key(|line| Reverse(line.severity));
+        found.compact_sort_by_key(|line| Reverse(line.severity));
     }
     let listed = |names: &[String]| match names.split_at_checked(SHARDS_SHOWN) {
         Some((shown, rest @ [_, ..])) => format!("{} and {} more", shown.join(", "), rest.len()),
@@ -327,7 +328,7 @@ fn commands(load: &ClusterLoad) -> TextTable {
 
 fn users(load: &ClusterLoad) -> TextTable {
     let mut users: Vec<_> = load.users.iter().collect();
-    users.sort_by_key(|(_, rate)| Reverse(**rate));
+    users.compact_sort_by_key(|(_, rate)| Reverse(**rate));
     let rows = users
         .into_iter()
         .map(|(name, rate)| [name.clone(), grouped(*rate), share(*rate, load.all.requests_per_second)]);

@@ -12,6 +12,7 @@ use crate::dashboard::overview::load::Rates;
 use crate::dashboard::overview::timeline::{KEPT_MS, NodeSample, Timeline};
 use crate::protocol::prose::size;
 use crate::protocol::reports::vitals::{EventMark, SAMPLE_MS};
+use crate::topology::compact::CollectMap;
 
 /// The size of a graph in its own units.
 const WIDTH: u64 = 720;
@@ -71,13 +72,13 @@ struct Graph {
 
 fn load_line(timeline: &Timeline, name: &str, value: fn(&Rates) -> Option<u64>) -> Line {
     let points = timeline.load.iter().filter_map(|(at_ms, rates)| Some((*at_ms, value(rates)?)));
-    Line { name: name.to_owned(), points: points.collect() }
+    Line { name: name.to_owned(), points: points.collect_map() }
 }
 
 /// A line for each node. If there are more nodes than colours: the highest and the lowest value at each time.
 fn node_lines(timeline: &Timeline, value: fn(&NodeSample) -> Option<u64>) -> Vec<Line> {
     let points = |samples: &BTreeMap<u64, NodeSample>| {
-        samples.iter().filter_map(|(at_ms, sample)| Some((*at_ms, value(sample)?))).collect()
+        samples.iter().filter_map(|(at_ms, sample)| Some((*at_ms, value(sample)?))).collect_map()
     };
     let lines = Vec::from_iter(
         timeline.nodes.iter().map(|(node, samples)| Line { name: node.to_string(), points: points(samples) }),

@@ -10,6 +10,7 @@ use crate::frontend::stats::metrics::UserStats;
 use crate::net::Moment;
 use crate::protocol::access::Rights;
 use crate::protocol::reports::users::UserUsage;
+use crate::topology::compact::CollectMap;
 use crate::topology::config::{DEFAULT_USER, UserConfig, UserList};
 use crate::topology::password::PasswordHash;
 
@@ -84,7 +85,7 @@ impl Users {
         let configs = list.into_iter().flat_map(UserList::iter).chain(&implied);
         let by_name = configs.filter_map(|config| Some((config.name.clone().into_bytes(), self.renewed(config)?)));
         let source = if implied.is_some() { UsersSource::Implied } else { UsersSource::Listed };
-        let mut next = Self { version, source, needs_login: true, by_name: by_name.collect() };
+        let mut next = Self { version, source, needs_login: true, by_name: by_name.collect_map() };
         next.needs_login = next.admit(DEFAULT_USER.as_bytes(), None).is_none();
         next
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::net::Moment;
 use crate::net::lock;
 use crate::protocol::reports::users::LastSeen;
+use crate::topology::compact::CollectMap;
 
 const REMEMBERED: Duration = Duration::from_secs(3600);
 /// Beyond this many addresses, the least recently seen are dropped.
@@ -38,7 +39,7 @@ impl Visitors {
     pub fn recent(&self, now: Moment) -> LastSeen {
         let mut seen = lock(&self.0);
         seen.retain(|_, at| now.since(*at) < REMEMBERED);
-        seen.iter().map(|(address, at)| (*address, now.since(*at).as_secs() / 60)).collect()
+        seen.iter().map(|(address, at)| (*address, now.since(*at).as_secs() / 60)).collect_map()
     }
 }
 

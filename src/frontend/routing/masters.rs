@@ -7,6 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
 use crate::protocol::internal::roster::{ProxyEndpoint, RosterEntry};
+use crate::topology::compact::CompactSort;
 use crate::topology::slot::SLOT_COUNT;
 
 /// Which proxies are advertised to Redis Cluster clients.
@@ -90,7 +91,7 @@ impl ClusterPresence {
             Some(me) => {
                 // Sort by address, so that a restarted proxy keeps its slots.
                 let mut roster: Vec<&RosterEntry> = roster.iter().collect();
-                roster.sort_by_key(|it| {
+                roster.compact_sort_by_key(|it| {
                     (&it.endpoint.host, is_anywhere(&it.endpoint).then_some(it.from), it.endpoint.port)
                 });
                 for entry in roster {

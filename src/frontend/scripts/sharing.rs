@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::Callee;
 use crate::net::{Moment, RoundTrip};
 use crate::protocol::script::{ScriptOffer, Sha, ShareOutcome};
+use crate::topology::compact::CompactSort;
 
 /// The longest that the reply to an `EVAL` waits for the registry, plus three times what an offer usually takes.
 const HOLD_MAX: Duration = Duration::from_millis(750);
@@ -77,7 +78,7 @@ impl ShareQueue {
         let is_due = |offer: &&QueuedOffer| !offer.held.is_empty() || now.since(self.sent_at) >= BACKGROUND_PAUSE;
         let mut due: Vec<&QueuedOffer> = self.offers.values().filter(is_due).collect();
         // The order of offers is the order of uses.
-        due.sort_by_key(|offer| (offer.held.is_empty(), offer.date_ms));
+        due.compact_sort_by_key(|offer| (offer.held.is_empty(), offer.date_ms));
         let (mut offers, mut bytes) = (Vec::new(), 0);
         for offer in due {
             let upload = offer.upload_date_ms.filter(|_| offer.needs_source).map(|date| (date, &*offer.script.source));

@@ -18,6 +18,7 @@ use super::writer::ClusterWriter;
 use crate::keyspace::Frozen;
 use crate::keyspace::rdb::DumpedValue;
 use crate::net::resp_client::RespConnection;
+use crate::topology::compact::CompactSort;
 use crate::topology::{SLOT_COUNT, Slot, Spread};
 use crate::workspace::WorkError;
 
@@ -138,7 +139,7 @@ impl<'a> PutBack<'a> {
         let (job, mut batch) = (self.job, std::mem::take(&mut self.batch));
         self.batch_bytes = 0;
         job.check()?;
-        batch.sort_by_key(|it| it.key.database);
+        batch.compact_sort_by_key(|it| it.key.database);
         let needs_sizes = self.room.is_some() && !job.args.keeps_existing();
         for keys in batch.chunk_by(|one, other| one.key.database == other.key.database) {
             let found = job.persist(&job.target, &mut self.connection, |it| look_up(it, keys, needs_sizes))?;

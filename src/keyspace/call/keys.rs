@@ -122,6 +122,19 @@ impl KeyWriter<'_> {
     /// Modifies a value in place. Returns `None` if the key does not exist.
     #[inline]
     pub fn edit<R>(&mut self, key: &[u8], change: impl FnOnce(&mut Value) -> (Changed, R)) -> Option<R> {
+        let mut change = Some(change);
+        let mut result = None;
+        self.edit_value(key, &mut |value| {
+            let (changed, returned) = change.take().expect("a value is edited once")(value);
+            result = Some(returned);
+            changed
+        });
+        result
+    }
+
+    /// The body of [`Self::edit`]. It is not generic, so that its many callers share one copy.
+    fn edit_value(&mut self, key: &[u8], change: &mut dyn FnMut(&mut Value) -> Changed) -> Option<()> {
+        let change = |value: &mut Value| (change(value), ());
         let key = self.selected(key);
         let (slot, position, now_ms) = (key.slot(), self.position(key.bytes), self.log_time().get());
         // Avoid a copy-on-write of an empty slot.

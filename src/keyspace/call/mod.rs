@@ -173,7 +173,7 @@ impl WriteCall<'_> {
         if let Some(result) = self.keyspace.edit_present(key, &mut once)? {
             return Ok(result);
         }
-        Ok(self.keyspace.edit_collection(key, once))
+        Ok(self.keyspace.edit_collection(key, &mut once as &mut dyn FnMut(&mut C) -> (Changed, R)))
     }
 
     /// Signals that a key modified in place may now satisfy blocked clients.

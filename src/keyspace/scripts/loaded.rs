@@ -15,6 +15,7 @@ use super::library::run_body;
 use crate::keyspace::cost::prices::MEMORY_BYTES_MAX;
 use crate::lua::{Bytecode, Lua, LuaFailure, LuaLimits, LuaValue};
 use crate::protocol::script::Sha;
+use crate::topology::compact::CollectMap;
 
 /// Beyond either limit, the least recently used library is dropped.
 const LIBRARIES_MAX: usize = 256;
@@ -57,7 +58,7 @@ impl LoadedLibrary {
             // `FUNCTION LOAD` has run the same body without a failure.
             _ => ScriptStop::Fault,
         })?;
-        let callbacks = functions.iter().map(|it| (lua.bytes(it.name).to_vec(), it.callback)).collect();
+        let callbacks = functions.iter().map(|it| (lua.bytes(it.name).to_vec(), it.callback)).collect_map();
         let (steps, bytes) = (steps_max - lua.steps_left(), lua.memory_bytes() + code.size_bytes());
         lua.checkpoint();
         Ok(Self { lua, callbacks, steps, bytes, used_at: 0 })

@@ -23,6 +23,7 @@ use crate::protocol::script::{
     library_name,
 };
 use crate::protocol::{errors, glob};
+use crate::topology::compact::CollectMap;
 use crate::topology::gates::{REGISTRY_LIMITS_FROM, SHARING_FROM};
 use crate::topology::{Database, Level};
 
@@ -122,7 +123,7 @@ impl<'a> Registry<'a> {
     }
 
     fn libraries(self) -> BTreeMap<&'a [u8], LibraryRecord<'a>> {
-        self.encoded_libraries().filter_map(|(name, library)| Some((name, LibraryRecord::read(library)?))).collect()
+        self.encoded_libraries().filter_map(|(name, library)| Some((name, LibraryRecord::read(library)?))).collect_map()
     }
 }
 

@@ -10,6 +10,7 @@ use super::Store;
 use super::record::Record;
 use crate::protocol::reports::measures::{BIG_KEY_BYTES_MIN, BigKey, key_text};
 use crate::protocol::reports::slots::KeySample;
+use crate::topology::compact::CompactSort;
 use crate::topology::{Database, ShardId, Slot};
 
 /// The width of a size class.
@@ -83,12 +84,12 @@ impl Store {
             let Some(table) = self.slot(slot).and_then(|data| data.table(database)) else { continue };
             places.extend(table.big_places().take(most).map(|place| (place, database, table)));
         }
-        places.sort_by_key(|((grade, _), ..)| *grade);
+        places.compact_sort_by_key(|((grade, _), ..)| *grade);
         let mut records = Vec::new();
         for (place, database, table) in places.into_iter().take(most) {
             records.extend(table.big_records_at(place).map(|record| (database, record)));
         }
-        records.sort_by_key(|(_, record)| Reverse(record.bytes()));
+        records.compact_sort_by_key(|(_, record)| Reverse(record.bytes()));
         records.truncate(most);
         records
     }

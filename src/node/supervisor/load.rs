@@ -9,6 +9,7 @@ use crate::net::Moment;
 use crate::node::workers::Engines;
 use crate::protocol::reports::cpu::CpuLimit;
 use crate::topology::ShardId;
+use crate::topology::compact::CompactSort;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// An engine is limited if it was busy for more than [`BUSY_MAX`] of this time, while at least [`IDLE_MIN`] CPUs were idle.
@@ -200,7 +201,7 @@ impl Load {
 /// The shards that cause most of the load of these engines, busiest first.
 fn causes(engines: &[EngineLoad]) -> Vec<ShardId> {
     let mut shards: Vec<_> = engines.iter().flat_map(|engine| &engine.shards).collect();
-    shards.sort_by(|(_, one), (_, other)| other.cpus.total_cmp(&one.cpus));
+    shards.compact_sort_by(|(_, one), (_, other)| other.cpus.total_cmp(&one.cpus));
     let least = shards.first().map_or(0.0, |(_, busiest)| busiest.cpus * CAUSE_MIN);
     shards.into_iter().filter(|(_, load)| load.cpus >= least).map(|(shard, _)| *shard).collect()
 }

@@ -20,6 +20,7 @@ use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::txn::{DecidedWrite, LockDecision, LockName, TxnBody, TxnMessage, TxnStep};
 use crate::protocol::script::calls_max;
 use crate::protocol::wire::Wire;
+use crate::topology::compact::CollectMap;
 use crate::topology::gates::GROUPS_FROM;
 use crate::topology::{ShardId, Slot, SlotLocation};
 
@@ -130,7 +131,7 @@ impl Coordinator {
 
     /// Takes over the decisions of earlier leaders.
     pub fn inherit(&mut self, context: &TxnContext<'_>) {
-        self.unfinished = context.keyspace.ledger().decisions().keys().map(|lock| (*lock, context.now)).collect();
+        self.unfinished = context.keyspace.ledger().decisions().keys().map(|lock| (*lock, context.now)).collect_map();
     }
 
     pub fn arrive(&mut self, mut request: TxnRequest) {

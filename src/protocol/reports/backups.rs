@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::topology::compact::CompactSort;
 use crate::topology::gates::BACKUP_RECORDS_FROM;
 use crate::topology::{Catalog, Level, Release};
 
@@ -73,7 +74,7 @@ impl BackupReport {
     /// The newest report of each backup that still runs an older release.
     pub fn outdated<'a>(reports: impl IntoIterator<Item = &'a Self>) -> Vec<&'a Self> {
         let mut newest = Vec::from_iter(reports);
-        newest.sort_by_key(|report| (report.id, report.ago_ms));
+        newest.compact_sort_by_key(|report| (report.id, report.ago_ms));
         newest.dedup_by_key(|report| report.id);
         newest.retain(|report| report.newest_release().level < Level::NEWEST && report.ago_ms < OUTDATED_SILENT_MS);
         newest

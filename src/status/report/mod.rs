@@ -29,6 +29,7 @@ use crate::protocol::reports::cpu::ReplicaCpu;
 use crate::protocol::reports::poison::RequestPanics;
 use crate::protocol::reports::store::StoreReport;
 use crate::protocol::reports::transactions::TransactionsReport;
+use crate::topology::compact::{CollectMap, CompactSort};
 use crate::topology::config::{SCRIPT_STEPS_DEFAULT, SCRIPT_STEPS_ON_FORK};
 use crate::topology::gates::HEAVY_SCRIPTS_FROM;
 use crate::topology::{
@@ -231,7 +232,7 @@ impl StatusReport {
             request_panics: gathered
                 .reports()
                 .filter_map(|it| Some((it.node.clone(), it.request_panics.clone()?)))
-                .collect(),
+                .collect_map(),
             progress: catalog.map_or_else(ClusterProgress::default, |c| ClusterProgress::of(c, gathered)),
             proxies: proxies(gathered),
             unheard: super::subscribers::unheard(gathered),
@@ -469,8 +470,8 @@ fn nodes(gathered: &Gathered) -> Vec<NodeSummary> {
 pub fn proxies(gathered: &Gathered) -> Vec<ProxyReport> {
     let all =
         gathered.reports().flat_map(|report| report.proxies.iter().map(|proxy| (proxy.run_id.clone(), proxy.clone())));
-    let mut found: Vec<ProxyReport> = all.collect::<BTreeMap<_, _>>().into_values().collect();
-    found.sort_by(|a, b| (&a.name, &a.from, a.port).cmp(&(&b.name, &b.from, b.port)));
+    let mut found: Vec<ProxyReport> = all.collect_map().into_values().collect();
+    found.compact_sort_by(|a, b| (&a.name, &a.from, a.port).cmp(&(&b.name, &b.from, b.port)));
     found
 }
 

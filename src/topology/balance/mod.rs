@@ -31,6 +31,8 @@ use serde::{Deserialize, Serialize};
 
 use shares::IslandLoads;
 
+use crate::topology::compact::CollectMap;
+
 /// A process that may lead: a node, or an instance of a Redis Cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
@@ -343,7 +345,7 @@ impl IslandParts {
                 host: hosts.names[*host].clone(),
                 zones,
                 nodes: candidates.iter().map(|candidate| candidate.name.clone()).collect(),
-                unfit: unfit.collect(),
+                unfit: unfit.collect_map(),
                 share: network.share(*host),
                 leaders: 0,
                 leaders_after: 0,

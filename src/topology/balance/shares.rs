@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Hosts, Situation, Transfer, flow};
+use crate::topology::compact::CollectMap;
 
 pub(super) type Bin = usize;
 
@@ -61,7 +62,7 @@ impl Groups {
 
     /// The hosts that have reached their share.
     fn crowded(&self, loads: &[i64]) -> BTreeSet<usize> {
-        let mut room: BTreeMap<usize, i64> = self.caps.iter().map(|(host, cap)| (*host, *cap as i64)).collect();
+        let mut room: BTreeMap<usize, i64> = self.caps.iter().map(|(host, cap)| (*host, *cap as i64)).collect_map();
         self.of_bin.iter().zip(loads).for_each(|(host, load)| *room.entry(*host).or_default() -= load);
         room.into_iter().filter(|(_, room)| *room <= 0).map(|(host, _)| host).collect()
     }
@@ -71,7 +72,7 @@ impl IslandLoads {
     pub fn new(situation: &Situation, hosts: &Hosts, shards: &[usize]) -> Self {
         let weights = weights(situation, hosts, shards);
         let mut bins: Vec<(usize, u64)> = weights.iter().map(|(host, weight)| (*host, *weight)).collect();
-        let real: BTreeMap<usize, Bin> = weights.keys().copied().zip(0..).collect();
+        let real: BTreeMap<usize, Bin> = weights.keys().copied().zip(0..).collect_map();
         let mut homeless: BTreeMap<usize, Bin> = BTreeMap::new();
         let (mut movable, mut fixed) = (Vec::new(), Vec::new());
         for number in shards {
@@ -116,7 +117,7 @@ impl IslandLoads {
     pub fn of_nodes(&self, situation: &Situation, hosts: &Hosts, nodes: &Hosts, shards: &[usize]) -> Option<Self> {
         let mut network = Self::new(situation, nodes, shards);
         let of_bin: Vec<usize> = network.bins.iter().map(|(node, _)| hosts.of_candidate[*node]).collect();
-        let caps = of_bin.iter().map(|host| (*host, self.share(*host))).collect();
+        let caps = of_bin.iter().map(|host| (*host, self.share(*host))).collect_map();
         let groups = Groups { of_bin, caps };
         if !groups.has_several() {
             return None;

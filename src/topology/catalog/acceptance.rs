@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use crate::planted::{self, Bug};
 use crate::topology::assignment::assign_keeping;
+use crate::topology::compact::CompactSort;
 use crate::topology::config::SCRIPT_STEPS_DEFAULT;
 use crate::topology::gates::DATABASES_FROM;
 use crate::topology::placement::FirstMembers;
@@ -90,7 +91,7 @@ impl Catalog {
         let (before, open) = (self.accepted(), self.data_shards().iter().filter(|shard| !shard.closing));
         let mut others: Vec<&ShardName> = open.map(|it| &it.name).filter(|it| wanted.shard(it).is_none()).collect();
         // The last ones close first: those whose tables this edit deletes, and before them the newest.
-        others.sort_by_key(|name| before.as_ref().is_some_and(|before| before.shard(name).is_some()));
+        others.compact_sort_by_key(|name| before.as_ref().is_some_and(|before| before.shard(name).is_some()));
         let settings = ShardSettings { weight: 1, automatic_voters: Some(placement.replicas) };
         // The shards that the cluster has added stay.
         let count = placement.allowed_count(wanted.shards.len() + others.len());

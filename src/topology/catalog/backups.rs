@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::topology::compact::CompactSort;
 use crate::topology::{Catalog, CatalogOutcome};
 
 /// The most continuous backups of one cluster. Of the one-off backups, only the newest is recorded.
@@ -62,7 +63,7 @@ impl Catalog {
                 let is_continuous = record.is_continuous || backups.iter().any(|it| is_same(it) && it.is_continuous);
                 backups.retain(|it| !is_same(it) && (is_continuous || it.is_continuous));
                 backups.push(BackupRecord { is_continuous, ..record.clone() });
-                backups.sort_by(|a, b| (&a.destination, a.id).cmp(&(&b.destination, b.id)));
+                backups.compact_sort_by(|a, b| (&a.destination, a.id).cmp(&(&b.destination, b.id)));
             }
         }
         if backups.iter().filter(|it| it.is_continuous).count() > BACKUPS_MAX {

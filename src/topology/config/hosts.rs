@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::{CATALOG_NAME, NodeConfig, REPLICAS_SAFE, ShardsConfig, check_name};
+use crate::topology::compact::{CollectMap, CompactSort};
 use crate::topology::placement::{Avoidance, Layout};
 use crate::topology::{NodeName, ShardName};
 
@@ -98,7 +99,7 @@ impl ShardsConfig {
         for node in &self.nodes {
             nodes.push((*seen.entry(node.host()).and_modify(|before| *before += 1).or_default(), &node.name));
         }
-        nodes.sort_by_key(|(before, _)| *before);
+        nodes.compact_sort_by_key(|(before, _)| *before);
         nodes.into_iter().take(self.catalog_members().len()).map(|(_, name)| name.clone()).collect()
     }
 
@@ -116,7 +117,7 @@ impl ShardsConfig {
     /// Returns a warning for each host with several replicas of one shard or of the catalog, whose nodes are given. Loopback hosts are
     /// exempt, since the operator knows that they are one machine.
     pub fn crowded_hosts(&self, catalog: &[NodeName]) -> Vec<String> {
-        let hosts: BTreeMap<&NodeName, String> = self.nodes.iter().map(|node| (&node.name, node.host())).collect();
+        let hosts: BTreeMap<&NodeName, String> = self.nodes.iter().map(|node| (&node.name, node.host())).collect_map();
         let shards = self.shards.iter().map(|shard| (format!("shard {}", shard.name), &shard.nodes[..]));
         let mut crowded = BTreeMap::<&str, Vec<String>>::new();
         for (what, nodes) in std::iter::once(("the catalog".to_owned(), catalog)).chain(shards) {

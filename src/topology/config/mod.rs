@@ -42,6 +42,7 @@ pub use shard::ShardSettings;
 pub use user::{DEFAULT_USER, UserConfig, UserList};
 
 use super::{HostPort, Level, NodeName, ShardName, Spread};
+use crate::topology::compact::CollectMap;
 
 pub const FILE_BYTES_MAX: usize = 1024 * 1024;
 pub const NAME_BYTES_MAX: usize = 64;
@@ -239,13 +240,13 @@ impl ShardsConfig {
 
     /// Describes the first semantic difference.
     pub fn difference(&self, other: &Self) -> Option<String> {
-        let ours: BTreeMap<_, _> = self.nodes.iter().map(|n| (&n.name, n)).collect();
-        let theirs: BTreeMap<_, _> = other.nodes.iter().map(|n| (&n.name, n)).collect();
+        let ours: BTreeMap<_, _> = self.nodes.iter().map(|n| (&n.name, n)).collect_map();
+        let theirs: BTreeMap<_, _> = other.nodes.iter().map(|n| (&n.name, n)).collect_map();
         if let Some(name) = first_difference(&ours, &theirs, |a, b| a == b) {
             return Some(format!("node `{name}` differs"));
         }
-        let ours: BTreeMap<_, _> = self.shards.iter().map(|s| (&s.name, s)).collect();
-        let theirs: BTreeMap<_, _> = other.shards.iter().map(|s| (&s.name, s)).collect();
+        let ours: BTreeMap<_, _> = self.shards.iter().map(|s| (&s.name, s)).collect_map();
+        let theirs: BTreeMap<_, _> = other.shards.iter().map(|s| (&s.name, s)).collect_map();
         if let Some(name) = first_difference(&ours, &theirs, |a, b| a.same_meaning(b)) {
             return Some(format!("shard `{name}` differs"));
         }

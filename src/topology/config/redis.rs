@@ -17,6 +17,7 @@ use toml::de::{DeTable, DeValue};
 use super::parse::{Definitions, Keys, Reader, Section};
 use super::{AccessConfig, Confirmations, LineColumn, Risk, SHARDS_MAX, UserList, unconfirmed_opening};
 use crate::topology::assignment::apportion;
+use crate::topology::compact::CompactSort;
 use crate::topology::{HostPort, Level, SLOT_COUNT, ShardName};
 
 /// The maximum number of servers in a group, and of sentinels.
@@ -213,7 +214,7 @@ impl RedisConfig {
         }
         let each = counts.into_iter().map(|((from, to), slots)| Remapped { from: from.clone(), to: to.clone(), slots });
         let mut remapped: Vec<_> = each.collect();
-        remapped.sort_by_key(|remapped| std::cmp::Reverse(remapped.slots));
+        remapped.compact_sort_by_key(|remapped| std::cmp::Reverse(remapped.slots));
         remapped
     }
 

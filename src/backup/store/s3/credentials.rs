@@ -17,7 +17,7 @@ use super::failure::{Failure, Remedy, element};
 use super::settings::{AwsSettings, Environment};
 use super::source::{Role, Source, keys};
 use super::transport::Transport;
-use crate::net::Clock;
+use crate::net::{Clock, spawn_blocking};
 
 /// How long before their expiry credentials are renewed.
 const RENEW_AHEAD_MS: u64 = 5 * 60 * 1000;
@@ -181,7 +181,7 @@ async fn run(command: &str) -> Result<Vec<u8>, Failure> {
     shell.args(["-c", command]).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut child = shell.spawn().map_err(|error| failed(&error))?;
     let stdout = child.stdout.take().expect("it is piped");
-    let printed = tokio::time::timeout(PROCESS_MAX, tokio::task::spawn_blocking(|| std::io::read_to_string(stdout)));
+    let printed = tokio::time::timeout(PROCESS_MAX, spawn_blocking(|| std::io::read_to_string(stdout)));
     let Ok(Ok(Ok(printed))) = printed.await else {
         drop(child.kill().and_then(|()| child.wait()));
         return Err(failed(&"it printed no credentials in time"));

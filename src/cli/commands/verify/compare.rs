@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use crate::protocol::reports::verification::{KeyDigest, SlotKeys, StateDigest};
+use crate::topology::compact::CollectMap;
 use crate::topology::{NodeName, Slot};
 
 /// The maximum number of differing keys reported per slot.
@@ -95,7 +96,7 @@ pub fn differences_of_slot(slot: Slot, reports: &[FromNode<Option<SlotKeys>>]) -
     }
     let by_name: Vec<BTreeMap<&str, &KeyDigest>> = reports
         .iter()
-        .map(|(_, keys)| keys.iter().flat_map(|k| &k.keys).map(|k| (k.key.as_str(), k)).collect())
+        .map(|(_, keys)| keys.iter().flat_map(|k| &k.keys).map(|k| (k.key.as_str(), k)).collect_map())
         .collect();
     let names: BTreeSet<&str> = by_name.iter().flat_map(|keys| keys.keys().copied()).collect();
     let of_key = |name: &str| {

@@ -11,6 +11,7 @@ use super::room::FULL_PERCENT;
 use super::{Fitness, Obstacle, Planner};
 use crate::protocol::prose::count_of;
 use crate::topology::catalog::autopilot::Motive;
+use crate::topology::compact::CompactSort;
 use crate::topology::placement::{SiteIndex, shuffled};
 
 /// The groups whose replicas may leave each node.
@@ -41,7 +42,7 @@ impl Planner<'_> {
             // The smallest replica that is enough, or else the largest.
             let mut groups = movable[from].clone();
             groups.retain(|group| self.facts.groups[*group].bytes > 0);
-            groups.sort_by_key(|group| {
+            groups.compact_sort_by_key(|group| {
                 (self.facts.groups[*group].bytes < excess, self.facts.groups[*group].bytes.abs_diff(excess))
             });
             let Some(&best) = groups.first() else { return };
@@ -72,8 +73,8 @@ impl Planner<'_> {
         let mut is_spent: TiVec<SiteIndex, TiVec<SiteIndex, bool>> =
             ti_vec![ti_vec![false; movable.len()]; movable.len()];
         loop {
-            takers.sort_by_key(|site| (self.layout.cost(*site), self.fitness[*site]));
-            givers.sort_by_key(|site| Reverse(self.layout.relief(*site)));
+            takers.compact_sort_by_key(|site| (self.layout.cost(*site), self.fitness[*site]));
+            givers.compact_sort_by_key(|site| Reverse(self.layout.relief(*site)));
             let mut pairs = takers.iter().flat_map(|to| {
                 givers.iter().take_while(|from| self.layout.is_evener(**from, *to, 1)).map(|from| (*from, *to))
             });

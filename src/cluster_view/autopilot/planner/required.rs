@@ -8,6 +8,7 @@ use super::{Fitness, Obstacle, Planner};
 use crate::planted::{self, Bug};
 use crate::protocol::prose::{count_of, named, size};
 use crate::topology::catalog::autopilot::Motive;
+use crate::topology::compact::CompactSort;
 use crate::topology::placement::{Breach, SiteIndex, shuffled};
 
 /// Repairs.
@@ -15,7 +16,7 @@ impl Planner<'_> {
     /// Replaces the replicas of dead nodes, and the targets of stalled moves.
     pub(super) fn repair(&mut self) {
         let mut groups: Vec<GroupIndex> = self.automatic().map(|(group, _)| group).collect();
-        groups.sort_by_key(|group| (*group != GroupIndex::CATALOG, self.facts.groups[*group].able.len()));
+        groups.compact_sort_by_key(|group| (*group != GroupIndex::CATALOG, self.facts.groups[*group].able.len()));
         let outage = self.outage();
         for group in groups {
             self.abandon_ineligible_target(group);
@@ -36,7 +37,7 @@ impl Planner<'_> {
             () => is_stalled(site).then_some((site, Motive::Retry)),
         };
         let mut failed = Vec::from_iter(self.members[group].iter().copied().filter_map(failure));
-        failed.sort_by_key(|(site, _)| !self.is_joiner(group, *site));
+        failed.compact_sort_by_key(|(site, _)| !self.is_joiner(group, *site));
         failed
     }
 
@@ -147,7 +148,7 @@ impl Planner<'_> {
             let is_closing = self.shards[group].closing;
             let mut drained = self.members[group].clone();
             drained.retain(|site| !(self.is_eligible(*site) || is_closing && self.facts.nodes[*site].works()));
-            drained.sort_by_key(|site| (!self.is_joiner(group, *site), self.facts.nodes[*site].works()));
+            drained.compact_sort_by_key(|site| (!self.is_joiner(group, *site), self.facts.nodes[*site].works()));
             for site in drained {
                 self.replace(group, Motive::Drain, Some(site), self.cause_of_drain(site));
             }

@@ -9,6 +9,7 @@ use super::super::facts::{GroupIndex, NodeFacts};
 use super::{Fitness, Planner};
 use crate::planted::{self, Bug};
 use crate::topology::catalog::autopilot::Motive;
+use crate::topology::compact::CompactSort;
 use crate::topology::config::CATALOG_NAME;
 use crate::topology::placement::{Avoidance, SiteIndex};
 use crate::topology::{NodeName, ReplicaId, ShardId};
@@ -161,8 +162,9 @@ impl Planner<'_> {
             let space = &self.spaces[*site];
             space.limit_bytes >= limit_needed && space.oldest.is_none_or(|oldest| Some(oldest) > newest)
         });
-        staying
-            .sort_by_key(|site| (!targets.contains(site), self.fitness[*site], self.spaces[*site].oldest.map(Reverse)));
+        staying.compact_sort_by_key(|site| {
+            (!targets.contains(site), self.fitness[*site], self.spaces[*site].oldest.map(Reverse))
+        });
         staying.truncate(departing.len());
         let bytes: u64 = staying.iter().chain(&departing).map(|site| self.spaces[*site].assigned_bytes).sum();
         let limit_bytes = staying.iter().map(|site| self.spaces[*site].limit_bytes).sum();

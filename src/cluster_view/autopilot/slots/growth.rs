@@ -13,6 +13,7 @@ use crate::protocol::reports::slots::Measure;
 use crate::topology::assignment::TargetRange;
 use crate::topology::catalog::autopilot::Motive;
 use crate::topology::catalog::slots::SlotChange;
+use crate::topology::compact::CompactSort;
 use crate::topology::config::PlacementConfig;
 use crate::topology::placement::{Avoidance, SiteIndex};
 use crate::topology::{SLOT_COUNT, ShardId};
@@ -93,7 +94,7 @@ impl Inputs<'_> {
     /// The slots that a shard gives to a new one, from the ends of its longest ranges. It keeps its hot and huge ones.
     fn contribution(&self, share: &Share<'_>, weights_after: u64) -> Vec<TargetRange> {
         let mut ranges = share.ranges.clone();
-        ranges.sort_by_key(|range| Reverse(range.slot_count()));
+        ranges.compact_sort_by_key(|range| Reverse(range.slot_count()));
         let count = u64::from(ranges.iter().map(TargetRange::slot_count).sum::<u32>()) / weights_after;
         let part_max = (PIECE / weights_after as f64).max(2.0 / SLOT_COUNT as f64);
         let is_small = |slot: &u16| {

@@ -10,6 +10,7 @@ use crate::planted::{self, Bug};
 use crate::protocol::reports::slots::{KeySample, SlotLoadReport};
 use crate::topology::assignment::TargetRange;
 use crate::topology::catalog::autopilot::Motive;
+use crate::topology::compact::CollectMap;
 use crate::topology::{Catalog, NodeName, SLOT_COUNT, ShardId, Slot};
 
 /// A shard's share of the work is at least this much per second, so an idle cluster ignores load.
@@ -197,7 +198,7 @@ impl SlotHistory {
     pub(super) fn observe_bulks(&mut self, catalog: &Catalog, bulks: &[(ShardId, f64)]) {
         let wrong = bulks.iter().filter(|(shard, bulk)| is_far_off(catalog, *shard, *bulk));
         let since = |shard: ShardId| (shard, self.bulk_wrong_since.get(&shard).copied().unwrap_or(self.now));
-        self.bulk_wrong_since = wrong.map(|(shard, _)| since(*shard)).collect();
+        self.bulk_wrong_since = wrong.map(|(shard, _)| since(*shard)).collect_map();
     }
 
     pub(super) fn is_bulk_due(&self, catalog: &Catalog, shard: ShardId, bulk: f64) -> bool {

@@ -14,6 +14,7 @@ use crate::topology::ShardId;
 use crate::topology::assignment::TargetRange;
 use crate::topology::catalog::autopilot::{Decision, Motive};
 use crate::topology::catalog::slots::SlotChange;
+use crate::topology::compact::CompactSort;
 use crate::topology::placement::SiteIndex;
 
 /// The size of a piece, and the margin of a move, in multiples of a shard's share.
@@ -71,7 +72,7 @@ impl Inputs<'_> {
         if uneven.is_empty() {
             return Ok(None);
         }
-        uneven.sort_by(|one, other| excess(other).total_cmp(&excess(one)));
+        uneven.compact_sort_by(|one, other| excess(other).total_cmp(&excess(one)));
         let mut balancer = Balancer::new(self);
         let mut givers = Vec::from_iter(uneven.into_iter().map(|at| balancer.giver(at)));
         balancer.run(&mut givers);

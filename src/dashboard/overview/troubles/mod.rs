@@ -18,6 +18,7 @@ use serde::Serialize;
 
 use super::{ClusterFacts, Severity};
 use crate::protocol::reports::vitals::TroubleKind;
+use crate::topology::compact::CompactSort;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct Trouble {
@@ -70,7 +71,7 @@ impl ClusterFacts<'_> {
         for trouble in all.iter_mut().filter(|trouble| trouble.since_ms.is_none()) {
             trouble.since_ms = self.onset(trouble.kind, &trouble.about);
         }
-        all.sort_by_key(Trouble::rank);
+        all.compact_sort_by_key(Trouble::rank);
         all
     }
 

@@ -8,6 +8,7 @@ use crate::dashboard::overview::health::ShardHealth;
 use crate::protocol::prose::named;
 use crate::protocol::reports::vitals::TroubleKind;
 use crate::topology::NodeName;
+use crate::topology::compact::CollectMap;
 use crate::topology::gates::RECOVERY_FROM;
 
 /// An election among available voters is not a problem until it has taken this long.
@@ -213,7 +214,7 @@ fn differing(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
 
 fn standing(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
     let waiting = facts.shards.iter().filter(|shard| facts.is_leaderless(shard));
-    let waiting: BTreeMap<_, _> = waiting.map(|shard| (&shard.record.name, shard)).collect();
+    let waiting: BTreeMap<_, _> = waiting.map(|shard| (&shard.record.name, shard)).collect_map();
     let mut groups: BTreeMap<_, (Vec<String>, Option<u64>)> = BTreeMap::new();
     for moving in facts.status.progress.moves.iter().filter(|moving| moving.slots_left > 0) {
         let stall = moving.stall.as_ref().filter(|stall| stall.for_ms >= STALL_MS);

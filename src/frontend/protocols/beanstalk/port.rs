@@ -11,6 +11,7 @@ use crate::frontend::stats::server_stats::ServerStats;
 use crate::net::lock;
 use crate::protocol::beanstalk::reply::{TubeReport, Yaml};
 use crate::protocol::beanstalk::{DEFAULT_TUBE, JobVerb};
+use crate::topology::compact::CompactSort;
 
 /// The commands that `stats` counts, in its order.
 const COUNTED: [JobVerb; 22] = {
@@ -155,7 +156,7 @@ impl BeanstalkPort {
         let tubes = self.tubes();
         let others = reports.iter().map(|report| self.name_of(report.key)).filter(|name| !tubes.contains_key(*name));
         let mut open: Vec<_> = tubes.values().collect();
-        open.sort_by_key(|tube| tube.rank);
+        open.compact_sort_by_key(|tube| tube.rank);
         let names = open.into_iter().map(|tube| tube.name.as_str()).chain(others).filter(|name| *name != DEFAULT_TUBE);
         std::iter::once(DEFAULT_TUBE).chain(names).map(str::to_owned).collect()
     }

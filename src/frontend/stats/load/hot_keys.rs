@@ -16,6 +16,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::net::lock;
 use crate::protocol::reports::measures::{HotKey, KEY_CHARS_MAX, key_text};
+use crate::topology::compact::CompactSort;
 use crate::topology::{Database, Slot};
 
 /// On average, one request in this many is sampled.
@@ -112,7 +113,7 @@ impl HotKeys {
         }
         self.followed.retain(|_, key| key.seconds[..SILENT_SECONDS_MAX].iter().any(|second| *second != [0, 0]));
         let mut ranks: Vec<_> = self.followed.iter().map(|(hash, key)| (key.rates(&self.spans_ms), *hash)).collect();
-        ranks.sort_by_key(|(rates, _)| Reverse(rates.reads + rates.writes));
+        ranks.compact_sort_by_key(|(rates, _)| Reverse(rates.reads + rates.writes));
         ranks.iter().skip(FOLLOWED_MAX).for_each(|(_, hash)| drop(self.followed.remove(hash)));
         let known = ranks.iter().take(FOLLOWED_MAX).filter(|(rates, _)| rates.samples >= SAMPLES_MIN);
         let told = |(rates, hash): &(Rates, u64)| HotKey {

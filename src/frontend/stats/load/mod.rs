@@ -26,6 +26,7 @@ use crate::frontend::ServerState;
 use crate::net::Moment;
 use crate::protocol::reports::measures::{LoadReport, SlowReport, Tally};
 use crate::topology::ShardName;
+use crate::topology::compact::{CollectMap, CompactSort};
 
 /// The reporting interval.
 pub const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -140,12 +141,12 @@ impl LoadMeter {
             all.add(&counts);
             commands.push((it.name, counts));
         }
-        report.failures = new.failures().map(|(code, count)| (code.to_owned(), count)).collect();
+        report.failures = new.failures().map(|(code, count)| (code.to_owned(), count)).collect_map();
         // Some requests fail before they are routed to a shard, and are not counted under their command.
         all.failed = report.failures.values().sum();
         report.all = all.tally();
         let commands = greatest(commands, COMMANDS_MAX, |counts| counts.requests.max(counts.failed));
-        report.commands = commands.map(|(name, counts)| (name.to_owned(), counts.tally())).collect();
+        report.commands = commands.map(|(name, counts)| (name.to_owned(), counts.tally())).collect_map();
     }
 
     fn count_shards(&mut self) -> BTreeMap<ShardName, Tally> {
@@ -166,7 +167,7 @@ impl LoadMeter {
         let new = self.shards.iter().map(|(name, total)| (name, total.since(before.get(name))));
         let busy = new.filter(|(_, counts)| counts.requests + counts.failed > 0).collect();
         let busiest = greatest(busy, SHARDS_MAX, |counts| (counts.failed, counts.requests));
-        busiest.map(|(name, counts)| (name.clone(), counts.tally())).collect()
+        busiest.map(|(name, counts)| (name.clone(), counts.tally())).collect_map()
     }
 
     fn count_users(&mut self) -> BTreeMap<String, u64> {
@@ -177,7 +178,7 @@ impl LoadMeter {
         let before = std::mem::replace(&mut self.users, totals);
         let new = self.users.iter().map(|(name, total)| (name, total - before.get(name).unwrap_or(&0)));
         let busy = new.filter(|(_, requests)| *requests > 0).collect();
-        greatest(busy, USERS_MAX, |requests| *requests).map(|(name, requests)| (name.clone(), requests)).collect()
+        greatest(busy, USERS_MAX, |requests| *requests).map(|(name, requests)| (name.clone(), requests)).collect_map()
     }
 
     fn newest_slow(&mut self) -> Vec<SlowReport> {
@@ -215,6 +216,6 @@ impl Counts {
 
 /// Up to `most` entries with the greatest weight.
 fn greatest<N, C, W: Ord>(mut all: Vec<(N, C)>, most: usize, weight: impl Fn(&C) -> W) -> impl Iterator<Item = (N, C)> {
-    all.sort_by_key(|(_, counts)| Reverse(weight(counts)));
+    all.compact_sort_by_key(|(_, counts)| Reverse(weight(counts)));
     all.into_iter().take(most)
 }

@@ -11,6 +11,7 @@ use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{NAME_BYTES_MAX, Task, TaskId, TaskState};
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
+use crate::topology::compact::CompactSort;
 
 pub const COMMANDS: Commands = &[
     ("group.join", Block(&BlockingCommand { attempt: join, awaited: AwaitedType::Place, moves: false })),
@@ -144,7 +145,7 @@ fn members(call: &mut ReadCall<'_>) -> CommandResult {
     let now_ms = group.map_or(0, |group| call.keyspace.slot_clocks(key, call.clock).of(group).lease_ms);
     let mut members: Vec<(Task, &[u8])> = group.into_iter().flat_map(|group| group.tasks()).collect();
     meter::charge(members.len() * meter::BUILD_STEPS)?;
-    members.sort_by_key(|(member, _)| member.token);
+    members.compact_sort_by_key(|(member, _)| member.token);
     call.reply.array(1 + members.len());
     call.reply.integer(round.cast_signed());
     for (member, data) in members {

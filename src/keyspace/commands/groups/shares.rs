@@ -9,6 +9,7 @@ use super::GroupHead;
 use crate::keyspace::call::meter;
 use crate::keyspace::value::{Queue, Task};
 use crate::planted::{self, Bug};
+use crate::topology::compact::CompactSort;
 
 pub const SHARES_MAX: u64 = 16_384;
 const LEAVING_BYTES: usize = 10;
@@ -60,7 +61,7 @@ pub fn divide(group: &mut Queue, is_new_round: bool) {
     }
     let mut members: Vec<(Task, MemberShares)> =
         group.tasks().map(|(member, _)| (member.clone(), MemberShares::of(&member))).collect();
-    members.sort_by_key(|(member, _)| member.number);
+    members.compact_sort_by_key(|(member, _)| member.number);
     let quotas = quotas(&members, shares.into());
     for ((_, holding), quota) in members.iter_mut().zip(&quotas).filter(|_| is_new_round) {
         let too_many = holding.own.split_off(holding.own.len().min(*quota));
@@ -95,7 +96,7 @@ fn quotas(members: &[(Task, MemberShares)], shares: u64) -> Vec<usize> {
     let part = |at: usize| shares * u64::from(members[at].0.priority);
     let mut quotas: Vec<usize> = (0..members.len()).map(|at| (part(at) / total) as usize).collect();
     let mut rounded: Vec<usize> = (0..members.len()).filter(|at| part(*at) % total > 0).collect();
-    rounded.sort_by_key(|at| (members[*at].1.own.len() <= quotas[*at], std::cmp::Reverse(part(*at) % total)));
+    rounded.compact_sort_by_key(|at| (members[*at].1.own.len() <= quotas[*at], std::cmp::Reverse(part(*at) % total)));
     let left = shares as usize - quotas.iter().sum::<usize>();
     rounded.into_iter().take(left).for_each(|at| quotas[at] += 1);
     quotas

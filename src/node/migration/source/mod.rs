@@ -16,6 +16,7 @@ use crate::keyspace::{DataSize, Keyspace, Step};
 use crate::net::Moment;
 use crate::protocol::internal::control::{MoveDirection, MovesReport};
 use crate::protocol::internal::migration::{MoveBody, MoveMessage};
+use crate::topology::compact::CompactSort;
 use crate::topology::{Catalog, ReplicaId, ShardId, Slot, SlotLocation};
 pub use ahead::{ExportPieces, ExportPosition};
 use attempt::Attempt;
@@ -127,7 +128,7 @@ impl Source {
         let (left, mut frozen) = (left.len(), going.len());
         let mut order: Vec<u64> = self.attempts.keys().copied().collect();
         // Frozen attempts go first, since requests wait for them.
-        order.sort_by_key(|number| (!self.attempts[number].is_frozen(), *number));
+        order.compact_sort_by_key(|number| (!self.attempts[number].is_frozen(), *number));
         for number in order {
             let Some(attempt) = self.attempts.get_mut(&number) else { continue };
             let contact = self.contacts.entry(attempt.to()).or_default();

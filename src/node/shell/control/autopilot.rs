@@ -5,11 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
-
 use crate::admin_client::feasibility::reports_in;
 use crate::cluster_view::autopilot::{Facts, History, Round};
-use crate::net::Moment;
+use crate::net::{Moment, spawn_blocking};
 use crate::node::shell::runtime::{Node, SharedNode};
 use crate::node::shell::telemetry::metrics::{AutopilotStats, NodeMetrics};
 use crate::protocol::internal::control::ControlRequest;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::backup;
 use super::removal::Removals;
 use crate::admin_client::operator::Target;
+use crate::net::{spawn_blocking, spawn_local};
 use crate::node::replica::Replica;
 use crate::node::shell::data_dir::NodeDataError;
 use crate::node::shell::runtime::dial::{self, Reached};
@@ -118,7 +119,7 @@ async fn act(shared: &SharedNode, catalog: &Catalog, removals: &Removals, disk_l
                 if is_kept { create_replicas(shared, catalog, removals).await } else { (Vec::new(), false) };
             let node = &mut *shared.borrow_mut();
             for (shard, id) in first_of {
-                tokio::task::spawn_local(stand(Rc::clone(shared), shard, id));
+                spawn_local(stand(Rc::clone(shared), shard, id));
             }
             node.reconcile_links(shared);
             node.wake();
@@ -211,7 +212,7 @@ fn forget_births(node: &Node) {
         Ok(shards) if shards.is_empty() => {}
         Ok(shards) => {
             let files = node.data().snapshots();
-            tokio::task::spawn_blocking(move || shards.into_iter().for_each(|shard| files.remove_unused_stores(shard)));
+            spawn_blocking(move || shards.into_iter().for_each(|shard| files.remove_unused_stores(shard)));
         }
         Err(error) => tracing::warn!("cannot remove the snapshots sent by a restore: {error}"),
     }

@@ -19,12 +19,10 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use tokio::task::{spawn_blocking, spawn_local};
-
 use super::data_dir::{NodeDataError, OrphanResults};
 use super::telemetry::Telemetry;
-use crate::net::Moment;
 use crate::net::tls::Stream;
+use crate::net::{Moment, spawn_blocking, spawn_local};
 use crate::node::answers::{Answers, Ticket};
 use crate::node::machine::Marked;
 use crate::node::shell::runtime::{Node, SharedNode};

@@ -8,11 +8,9 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::task::{spawn_blocking, spawn_local};
-
 use super::Requester;
 use crate::keyspace::{OrphanCursor, OrphanQueue};
-use crate::net::lock;
+use crate::net::{lock, spawn_blocking, spawn_local};
 use crate::node::shell::data_dir::OrphanResults;
 use crate::node::shell::runtime::{Node, SharedNode};
 use crate::node::workers::{ConnectionId, Scope};
@@ -24,6 +22,7 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::wire::Wire;
+use crate::topology::compact::{CollectMap, CompactSort};
 use crate::topology::{Database, LogIndex, ShardId};
 
 const OFFER_INTERVAL: Duration = Duration::from_millis(250);
@@ -201,7 +200,7 @@ async fn ask_engines(
     };
     if let Some(catalog) = shared.borrow().supervisor().catalog() {
         let (node, owner) = (shared.borrow(), catalog.range_of(question.database.slot(key)).owner);
-        shards.sort_by_key(|shard| node.engines().index_of(*shard) != node.engines().index_of(owner));
+        shards.compact_sort_by_key(|shard| node.engines().index_of(*shard) != node.engines().index_of(owner));
     }
     for shard in shards {
         let (question, key, tasks) = (Arc::clone(question), key.to_vec(), Arc::clone(tasks));
@@ -283,7 +282,7 @@ fn offers(node: &Node, tasks: &Tasks) -> BTreeMap<ShardId, Vec<OrphanResult>> {
             offer.push(result.clone());
         }
     }
-    offers.into_iter().map(|(shard, (_, results))| (shard, results)).collect()
+    offers.into_iter().map(|(shard, (_, results))| (shard, results)).collect_map()
 }
 
 /// On a shard's leader: logs the offered results that would change something. Reports for each whether it is settled.

@@ -14,9 +14,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::spawn_local;
-
 use crate::admin_client::operator::{Operator, Target};
+use crate::net::spawn_local;
 use crate::node::answers::Ticket;
 use crate::node::shell::runtime::{Node, SharedNode};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};

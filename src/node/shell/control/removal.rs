@@ -9,9 +9,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::sync::oneshot::error::RecvError;
-use tokio::task::spawn_local;
 use tokio::time::sleep;
 
+use crate::net::spawn_local;
 use crate::node::shell::data_dir::NodeDataError;
 use crate::node::shell::runtime::{Node, SharedNode, background};
 use crate::storage::StorageError;

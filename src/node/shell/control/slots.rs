@@ -6,18 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
-
 use super::autopilot::{RESPONSE_TIMEOUT, leads, propose};
 use crate::admin_client::feasibility::reports_in;
 use crate::cluster_view::autopilot::{Facts, SlotHistory, SlotRound};
-use crate::net::Moment;
+use crate::net::{Moment, spawn_blocking};
 use crate::node::shell::runtime::SharedNode;
 use crate::node::shell::telemetry::metrics::NodeMetrics;
 use crate::node::shell::telemetry::survey::Survey;
 use crate::node::workers::Scope;
 use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport};
 use crate::protocol::reports::slots::SlotLoadReport;
+use crate::topology::compact::CollectMap;
 use crate::topology::gates::MEASURED_SLOTS_FROM;
 use crate::topology::{Catalog, NodeName, ShardId, Term};
 
@@ -84,7 +83,7 @@ async fn poll(shared: &SharedNode) -> (BTreeMap<NodeName, SlotLoadReport>, Vec<N
         Ok(ControlReply::SlotLoad(load)) => Some((target.node.clone(), load)),
         _ => None,
     });
-    (loads.collect(), reports_in(reports))
+    (loads.collect_map(), reports_in(reports))
 }
 
 /// The shards that another shard could relieve, because their nodes have idle threads.

@@ -20,6 +20,7 @@ use crate::protocol::internal::control::{
 use crate::protocol::reports::autopilot::PlacementReport;
 use crate::protocol::reports::backups::BackupSummary;
 use crate::protocol::reports::cpu::ReplicaCpu;
+use crate::topology::compact::{CollectMap, CompactSort};
 use crate::topology::{Catalog, LogTime, Release, ShardId, ShardName, ShardRecord};
 
 pub async fn report(shared: &SharedNode, telemetry: &Telemetry) -> NodeReport {
@@ -38,7 +39,7 @@ pub async fn report(shared: &SharedNode, telemetry: &Telemetry) -> NodeReport {
     let (catalog, now) = (node.supervisor().catalog().map(|catalog| &**catalog), node.now());
     let silent = silent.iter().filter_map(|(_, summary)| Some(of_summary(summary.as_ref()?, catalog)));
     let mut replicas: Vec<ReplicaReport> = replicas.into_iter().flatten().chain(silent).collect();
-    replicas.sort_by_key(|replica| replica.shard);
+    replicas.compact_sort_by_key(|replica| replica.shard);
     for replica in &mut replicas {
         let percent = ReplicaLoad::of(node.supervisor(), replica.shard).load.percent();
         replica.activity.cpu.get_or_insert_default().cpu_percent = percent;
@@ -94,7 +95,7 @@ pub async fn leaders(shared: &SharedNode) -> LeadersReport {
 
 fn leaders_report(node: &Node, leading: impl Iterator<Item = LeaderReport>) -> LeadersReport {
     let mut leading: Vec<LeaderReport> = leading.collect();
-    leading.sort_by_key(|leader| leader.shard);
+    leading.compact_sort_by_key(|leader| leader.shard);
     LeadersReport {
         clock_is_far: node.supervisor().clocks().is_far(),
         disk_is_full: node.supervisor().disks().room() < Room::Enough,
@@ -132,7 +133,7 @@ fn of_replica(
         committed: status.committed,
         keys: usage.keys,
         bytes: usage.bytes,
-        types: types.collect(),
+        types: types.collect_map(),
         databases: replica.machine().databases(),
         activity: replica.keyspace().map_or(stateless.clone(), |keyspace| ActivityReport {
             clients_blocked: keyspace.attached_count() + replica.txn().listeners.count() as u64,

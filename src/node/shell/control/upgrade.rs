@@ -7,11 +7,10 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::task::spawn_local;
-
 use super::registration;
 use crate::admin_client::operator::{OperatorError, Target};
 use crate::cluster_view::upgrade::hindrances;
+use crate::net::spawn_local;
 use crate::node::answers::Ticket;
 use crate::node::shell::runtime::{Node, SharedNode};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport};

@@ -16,6 +16,7 @@ use crate::node::machine::{Machine, MachineError, MachineLoader};
 use crate::node::tier::{ReplicaFiles, ReplicaStore};
 use crate::storage::snapshot::{self, Replaced};
 use crate::storage::{Disk, SnapshotReader, SnapshotWriter, StorageError, parallel};
+use crate::topology::compact::CompactSort;
 use crate::topology::{ClusterId, ReplicaId, ShardId};
 
 /// Free space that an incoming snapshot leaves for the log, whose segments are short on a nearly full disk. With less, the node's other
@@ -235,7 +236,7 @@ impl SnapshotDir {
         if threads > 1
             && let Ok(sizes) = snapshot::sizes(&self.disk, &self.dir)
         {
-            order.sort_by_key(|(_, shard)| Reverse(sizes.get(&shard.0).copied()));
+            order.compact_sort_by_key(|(_, shard)| Reverse(sizes.get(&shard.0).copied()));
         }
         let mut loaded = parallel::map(threads, order.into_iter(), |(at, shard)| (at, self.read(*shard)));
         loaded.sort_unstable_by_key(|(at, _)| *at);

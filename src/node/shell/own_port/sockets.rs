@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use tokio::sync::Notify;
-use tokio::task::spawn_local;
 
 use super::{Clients, NodeFacts, new_clients};
 use crate::frontend::access::AccessControl;
@@ -14,7 +13,7 @@ use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::stats::load::LoadMeter;
 use crate::frontend::{Action, ClientId, ClientRef, Parameters, ServerState, Session};
 use crate::net::tls::Stream;
-use crate::net::{Entropy, Moment};
+use crate::net::{Entropy, Moment, spawn_local};
 use crate::node::shell::runtime::{Node, SharedNode, handshake};
 use crate::node::workers::{Batches, Outlet, Scope};
 use crate::protocol::internal::frame::{Assembler, ReadLevel, split_frame};

@@ -7,6 +7,7 @@ use crate::net::Moment;
 use crate::node::workers::ConnectionId;
 use crate::protocol::internal::frame::{FrameError, split_numbered};
 use crate::protocol::reports::measures::LoadReport;
+use crate::topology::compact::CompactSort;
 
 /// A busy proxy reports its load every second. A report expires after this long.
 const CURRENT_FOR: Duration = Duration::from_secs(3);
@@ -37,7 +38,7 @@ pub fn current(connections: &Connections, now: Moment) -> Vec<LoadReport> {
     let current = told.filter(|load| load.until.is_none_or(|until| now < until));
     let mut loads: Vec<LoadReport> = current.filter_map(|load| serde_json::from_slice(&load.json).ok()).collect();
     // A proxy may have reconnected before the loss of its old connection was noticed.
-    loads.sort_by(|a, b| (&a.name, &a.run_id, b.number).cmp(&(&b.name, &b.run_id, a.number)));
+    loads.compact_sort_by(|a, b| (&a.name, &a.run_id, b.number).cmp(&(&b.name, &b.run_id, a.number)));
     loads.dedup_by(|older, newest| older.run_id == newest.run_id);
     loads
 }

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::task::spawn_local;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::connection_task::{ConnectionTask, Transfer};
@@ -21,6 +20,7 @@ use super::dial::{self, Reached};
 use super::security::LinkTable;
 use super::{SharedNode, handshake};
 use crate::admin_client::operator::Target;
+use crate::net::spawn_local;
 use crate::net::tls::Stream;
 use crate::node::workers::{Dialect, Engines, LinkState, Outlet};
 use crate::protocol::internal::control::PeerRole;

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
-use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{sleep, timeout};
 
 use super::background::{self, Pace};
@@ -21,6 +20,7 @@ use super::{Node, SharedNode, handshake};
 use crate::admin_client::operator::Target;
 use crate::consensus::{Message, SnapshotPoint, decode_message, encode_message, snapshot_point};
 use crate::net::tls::Stream;
+use crate::net::{spawn_blocking, spawn_local};
 use crate::node::machine::{FrozenMachine, Machine};
 use crate::node::shell::data_dir::{ReceiveError, SnapshotDir};
 use crate::protocol::internal::control::PeerRole;

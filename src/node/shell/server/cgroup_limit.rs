@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::net::cgroup::Cgroups;
+use crate::net::spawn_blocking;
 use crate::node::limits::memory::Memory;
 use crate::node::shell::runtime::SharedNode;
 use crate::protocol::prose::size;
@@ -58,7 +59,7 @@ impl CgroupLimit {
         async move {
             loop {
                 tokio::time::sleep(POLL_INTERVAL).await;
-                let Ok((share, this)) = tokio::task::spawn_blocking(move || (self.measure(), self)).await else {
+                let Ok((share, this)) = spawn_blocking(move || (self.measure(), self)).await else {
                     return;
                 };
                 self = this;

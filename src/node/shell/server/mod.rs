@@ -11,7 +11,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::spawn_local;
 
 use super::control::ControlPlane;
 use super::own_port::OwnPort;
@@ -20,7 +19,7 @@ use super::runtime::security::{Admitted, Entrance};
 use super::runtime::threads::Yields;
 use super::runtime::{Node, SharedNode, Transfer, serve_link, snapshot_transfer};
 use super::telemetry::Telemetry;
-use crate::net::{Moment, descriptors, scheduling};
+use crate::net::{Moment, descriptors, scheduling, spawn_local};
 use crate::node::actions::NodeAction;
 use crate::node::supervisor::{DISK_LOOK_TICKS, Duty};
 use crate::node::workers::{ConnectionId, Engines};

@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
-use tokio::task::{LocalSet, spawn_local};
+use tokio::task::LocalSet;
 
 use super::cgroup_limit::{CgroupLimit, THREAD_PREFIX};
 use super::{Server, watchdog};
 use crate::admin_client::reload::Reload;
 use crate::cluster_view::admin::{self, LostLines};
 use crate::net::tls::Keyring;
-use crate::net::{Allocator, Clock, Entropy, descriptors};
+use crate::net::{Allocator, Clock, Entropy, descriptors, spawn_local};
 use crate::node::TICK;
 use crate::node::options::EngineOptions;
 use crate::node::shell::control::ControlPlane;

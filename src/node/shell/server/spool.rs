@@ -2,8 +2,7 @@
 
 use std::rc::Rc;
 
-use tokio::task::{spawn_blocking, spawn_local};
-
+use crate::net::{spawn_blocking, spawn_local};
 use crate::node::shell::runtime::{Node, SharedNode};
 use crate::node::spool::SpoolJob;
 

@@ -7,6 +7,7 @@ use super::survey::Survey;
 use crate::node::shell::runtime::load_reports;
 use crate::node::workers::Scope;
 use crate::protocol::reports::measures::{BigKey, MeasuresReport};
+use crate::topology::compact::CompactSort;
 
 /// Maximum big keys reported per shard.
 const BIG_KEYS_OF_SHARD_MAX: usize = 64;
@@ -33,7 +34,7 @@ fn big_keys(Scope { engine, .. }: Scope<'_>) -> Vec<BigKey> {
 }
 
 fn biggest(mut keys: Vec<BigKey>) -> Vec<BigKey> {
-    keys.sort_by_key(|key| Reverse(key.bytes));
+    keys.compact_sort_by_key(|key| Reverse(key.bytes));
     keys.truncate(BIG_KEYS_MAX);
     keys
 }

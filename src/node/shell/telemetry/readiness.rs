@@ -14,6 +14,7 @@ use crate::net::Moment;
 use crate::node::replica::Replica;
 use crate::node::shell::runtime::SharedNode;
 use crate::node::workers::Scope;
+use crate::topology::compact::CompactSort;
 use crate::topology::{Catalog, ShardId};
 
 /// How long a starting replica may take to discover an existing leader.
@@ -73,7 +74,7 @@ impl NodeReadiness {
         };
         let Survey { answers, silent } = Survey::of(shared, Progress::of_engine).await;
         let mut replicas: Vec<Progress> = answers.into_iter().flatten().collect();
-        replicas.sort_by_key(|replica| replica.shard);
+        replicas.compact_sort_by_key(|replica| replica.shard);
         let has_data = replicas.iter().any(|replica| replica.shard != ShardId::CATALOG);
         let is_connected = replicas.iter().any(|it| it.is_led && (it.shard != ShardId::CATALOG || !has_data));
         let silent = silent.first().map(|(shard, _)| Self::CatchesUp(about(&catalog, *shard, "is not responding")));

@@ -9,6 +9,7 @@ use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{Queue, Task, TaskLine, TaskSpot};
 use crate::protocol::beanstalk::reply::{TubeReport, Yaml};
 use crate::protocol::resp::reply::ReplyWriter;
+use crate::topology::compact::CompactSort;
 
 pub const COMMANDS: Commands =
     &[("bs.peek", Read(peek)), ("bs.first", Read(first)), ("bs.job", Read(job)), ("bs.tubes", Read(tubes))];
@@ -80,7 +81,7 @@ fn tubes(call: &mut ReadCall<'_>) -> CommandResult {
     let most = call.keyspace.batch_limit(DUE_MAX);
     let mut reports: Vec<_> =
         wanted.filter(|tube| !tube.queue.is_idle(tube.clock)).map(|tube| report(tube, most)).collect();
-    reports.sort_by_key(|report| report.key);
+    reports.compact_sort_by_key(|report| report.key);
     call.reply.array(reports.len());
     reports.iter().for_each(|report| report.write(&mut call.reply));
     Ok(())

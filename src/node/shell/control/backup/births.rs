@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Mutex, OwnedMutexGuard};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use crate::net::spawn_blocking;
 use crate::node::shell::data_dir::BirthWriter;
 use crate::node::shell::runtime::{Node, SharedNode};
 use crate::topology::{ClusterId, ShardId};

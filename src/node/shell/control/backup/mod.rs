@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use self::births::Arriving;
@@ -22,8 +21,8 @@ pub use self::recovery::seed_replica;
 use super::{NO_REPLICA, registration};
 use crate::consensus::{LogEntry, SpoolOutcome, SpoolTask};
 use crate::keyspace::ReadError;
-use crate::net::Moment;
 use crate::net::tls::Stream;
+use crate::net::{Moment, spawn_blocking};
 use crate::node::answers::Ticket;
 use crate::node::replica::Replica;
 use crate::node::shell::runtime::{Node, SharedNode, background, handshake, snapshot_transfer};

@@ -1,8 +1,7 @@
 //! A node's part in `pontoon recover` (docs/internals/recovery.md).
 
-use tokio::task::spawn_blocking;
-
 use super::with_replica;
+use crate::net::spawn_blocking;
 use crate::node::replica::Replica;
 use crate::node::shell::data_dir::NodeDataError;
 use crate::node::shell::runtime::SharedNode;

@@ -16,6 +16,7 @@ use crate::cluster_view::leaders::Leaders;
 use crate::net::Moment;
 use crate::node::shell::telemetry::metrics::BalanceStats;
 use crate::topology::balance::{Placement, Unfit, Weigh};
+use crate::topology::compact::CollectMap;
 use crate::topology::{Catalog, NodeName, ReplicaId, ShardId, Term};
 
 /// How long the cluster must be stable before a transfer starts.
@@ -170,7 +171,7 @@ impl Spreader {
             }
         });
         let nodes = leaders.nodes.iter().zip(&leaders.situation.candidates);
-        Sight { leaders: led.collect(), nodes: nodes.map(|(name, node)| (name.clone(), node.unfit)).collect() }
+        Sight { leaders: led.collect_map(), nodes: nodes.map(|(name, node)| (name.clone(), node.unfit)).collect_map() }
     }
 
     /// The expected leaders once all running transfers complete. Nodes in backoff are removed from the candidates.

@@ -16,18 +16,17 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::task::spawn_local;
-
 use super::{answer, registration};
 use crate::admin_client::feasibility::{Feasibility, Transition, reports_in};
 use crate::admin_client::operator::Target;
 use crate::cluster_view::config_file::check_edit;
 use crate::cluster_view::security::TlsSurvey;
-use crate::net::Moment;
+use crate::net::{Moment, spawn_local};
 use crate::node::answers::Ticket;
 use crate::node::shell::runtime::{Node, SharedNode};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, Hindrance, NodeReport};
 use crate::protocol::internal::frame::RefusalReason;
+use crate::topology::compact::CollectMap;
 use crate::topology::config::{AccessConfig, CATALOG_NAME};
 use crate::topology::gates::CONFIRMATIONS_FROM;
 use crate::topology::placement::{Avoidance, FirstMembers};
@@ -197,7 +196,7 @@ pub fn start_checks(preflight: &Rc<RefCell<Preflight>>, node: &Node, shared: &Sh
             let known = shared.borrow().supervisor().catalog().cloned();
             let found = targets.into_iter().zip(answers);
             let found = found.map(|(target, answer)| ((target.node, target.addr), Found::of(known.as_deref(), answer)));
-            let answers: FoundNodes = found.collect();
+            let answers: FoundNodes = found.collect_map();
             let silent = preflight.borrow().silent(&text, &answers);
             let assessed = if checks_data { assess(&shared, &text, reports, &silent).await } else { None };
             let (first_members, feasibility) = assessed.unzip();

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::admin_client::operator::OperatorError;
 use crate::protocol::internal::control::{ControlReply, Hindrance, Welcome};
+use crate::topology::compact::CollectMap;
 use crate::topology::config::{AccessConfig, CATALOG_NAME};
 use crate::topology::placement::FirstMembers;
 use crate::topology::{Catalog, Database, NodeName, ReplicaRecord, ShardName};
@@ -145,7 +146,7 @@ impl Needs {
             Found::Other(reason) | Found::Nobody(reason) => Some((node.clone(), reason.clone())),
             Found::Here | Found::Another => None,
         };
-        absent.filter_map(reason).collect()
+        absent.filter_map(reason).collect_map()
     }
 }
 

@@ -18,7 +18,6 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::{MetricType, TypedMetric};
 use prometheus_client::registry::Registry;
-use tokio::task::spawn_local;
 
 use super::cpu::ReplicaLoad;
 use super::on_demand::OnDemand;
@@ -27,6 +26,7 @@ use super::survey::Survey;
 use crate::cluster_view::admin::{LOST_LINES, LostLines, MetricsSource, Refreshing};
 use crate::cluster_view::{security, upgrade};
 use crate::keyspace::{Holdings, request_panics};
+use crate::net::spawn_local;
 use crate::net::tls::Keyring;
 use crate::node::engine::ReplicaSummary;
 use crate::node::replica::TransferCounts;

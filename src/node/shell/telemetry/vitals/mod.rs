@@ -23,6 +23,7 @@ use crate::node::supervisor::Supervisor;
 use crate::protocol::prose::named;
 use crate::protocol::reports::store::StoreReport;
 use crate::protocol::reports::vitals::{CLOCK_OFF_MS, EventMark, TroubleKind, VitalsReport};
+use crate::topology::compact::CollectMap;
 use crate::topology::{Catalog, NodeName, Release, ShardId};
 use chronicle::{Chronicle, NodeCondition};
 use proxies::KnownProxies;
@@ -177,8 +178,11 @@ fn conditions(vitals: &Vitals, node: &Node, now: Moment) -> BTreeMap<NodeConditi
         (TroubleKind::ClockOff, supervisor.clocks().off_ms().unsigned_abs() > CLOCK_OFF_MS),
         (TroubleKind::FileRefused, node.file_trouble().is_some()),
     ];
-    let mut present: BTreeMap<NodeCondition, Moment> =
-        own.into_iter().filter(|(_, holds)| *holds).map(|(kind, _)| ((kind, node.name().to_string()), now)).collect();
+    let mut present: BTreeMap<NodeCondition, Moment> = own
+        .into_iter()
+        .filter(|(_, holds)| *holds)
+        .map(|(kind, _)| ((kind, node.name().to_string()), now))
+        .collect_map();
     for replica in supervisor.views().replicas() {
         let of_shard = [
             (TroubleKind::ShardWithoutLeader, replica.status.leader.is_none()),
