@@ -37,12 +37,17 @@ struct Hindrance {
 }
 
 pub async fn run(args: &EvictArgs) -> anyhow::Result<()> {
-    let (operator, _, gathered) = args.files.gather("evict-leaders").await?;
+    let (operator, config, gathered) = args.files.gather("evict-leaders").await?;
     let catalog = catalog_of(&gathered)?;
     let (node, evicted) = (args.node.clone(), !args.undo);
     let request = ControlRequest::EvictLeaders { node: node.clone(), evicted };
     gathered.commit(&operator, &request, "refused").await?;
-    let left = if evicted { wait(args, &operator, catalog.clone(), gathered).await } else { Vec::new() };
+    // The node may have become a leader since the reports from before the commit.
+    let left = if evicted {
+        wait(args, &operator, catalog.clone(), gather(&operator, &config).await).await
+    } else {
+        Vec::new()
+    };
     let result = Evicted { node: node.clone(), evicted, left };
     if args.output.json {
         print_json(&result)?;

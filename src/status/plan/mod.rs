@@ -21,6 +21,7 @@ use crate::admin_client::operator::Operator;
 use crate::cluster_view::autopilot::Forecast;
 use crate::protocol::internal::control::{Hindrance, SlotUsage};
 use crate::protocol::prose::{count_of, joined, size};
+use crate::topology::compact::CollectMap;
 use crate::topology::config::REDO_ON_ACCEPTED;
 use crate::topology::gates::CROSS_SHARD_FROM;
 use crate::topology::plan::{Fate, Placed, Plan, PlannedMove, PlannedNode, PlannedShard};
@@ -109,11 +110,13 @@ impl PlanEstimate {
             leaves.then(|| MovingLeader { shard: shard.name.clone(), node: node.clone() })
         });
         let replicas = gathered.catalog.iter().flat_map(|it| &it.shards).flat_map(|shard| shard.all_replicas());
+        // A shard without a leader reports no keys, which does not mean that it has none.
+        let is_uncounted = |shard| !usage.contains_key(&shard) && (total.keys > 0 || gathered.leader(shard).is_none());
         Self {
             replica_bytes: changed().map(copied).sum(),
             seconds_min: seconds(&plan, &load, gathered),
             leaders: leaving.collect(),
-            estimated: total.keys > 0 && plan.moves.iter().any(|planned| !usage.contains_key(&planned.from_id)),
+            estimated: plan.moves.iter().any(|planned| is_uncounted(planned.from_id)),
             unforeseen: foreseen.as_ref().err().cloned(),
             waits: foreseen.ok(),
             stalls: stalls(&plan, gathered),
@@ -294,7 +297,7 @@ fn stalls(plan: &Plan, gathered: &Gathered) -> Vec<Hindrance> {
     let is_new = |id| plan.shards.iter().any(|shard| shard.id == id && shard.fate == Fate::Comes);
     let ends = plan.moves.iter().flat_map(|m| [(m.from_id, &m.from), (m.to_id, &m.to)]);
     let stuck: BTreeMap<ShardId, &ShardName> =
-        ends.filter(|(id, _)| !is_new(*id) && gathered.leader(*id).is_none()).collect();
+        ends.filter(|(id, _)| !is_new(*id) && gathered.leader(*id).is_none()).collect_map();
     let reason = "it has no reachable leader, so no slots can move in or out until it has one";
     stuck.into_values().map(|shard| Hindrance { shard: shard.clone(), node: None, reason: reason.to_owned() }).collect()
 }

@@ -218,6 +218,48 @@ fn reshard_without_a_cluster_edits_only_when_told_to() {
     let made = run(&[&edit[..], &["--offline", "--json"]].concat());
     assert_eq!(json_of(&made)["version"], 6, "{made:?}");
     assert!(std::fs::read_to_string(&config).unwrap().contains("weight = 3"));
+
+    let unwatched = run(&["reshard", "set-weight", "a", "4", "--yes", "--offline", "--watch", "--config", &config]);
+    assert!(
+        unwatched.status.code() == Some(1) && err(&unwatched).contains("no cluster has accepted it"),
+        "{unwatched:?}"
+    );
+}
+
+#[test]
+fn an_empty_node_does_not_prove_that_a_silent_one_has_no_cluster() {
+    let (_cluster, nodes) = FakeCluster::start(1);
+    let text = file(5, &[nodes[0], "127.0.0.1:9".parse().unwrap()]);
+    let home = ConfigDir::with(&text);
+    let run = |line: &str| run(&Vec::from_iter(line.split(' ').chain(["--config", &home.config()])));
+    for line in ["reshard set-weight a 3 --yes", "user add shop"] {
+        let refused = run(line);
+        assert!(refused.status.code() == Some(1) && err(&refused).contains("may belong to a cluster"), "{refused:?}");
+    }
+    assert_eq!(std::fs::read_to_string(home.config()).unwrap(), text);
+    assert!(err(&run("user list")).contains("may not be the cluster's"));
+}
+
+#[test]
+fn a_watched_removal_fails_if_a_later_edit_keeps_the_node() {
+    let (cluster, home) = founded();
+    let mut undone = cluster.0.lock().unwrap().catalog.clone().unwrap();
+    undone.version = 7;
+    std::thread::scope(|scope| {
+        let removal =
+            scope.spawn(|| run(&["reshard", "remove-node", "n2", "--yes", "--watch", "--config", &home.config()]));
+        crate::support::until_true("the edit is accepted", || cluster.version() == 6 || removal.is_finished());
+        cluster.0.lock().unwrap().catalog = Some(undone);
+        let failed = removal.join().unwrap();
+        assert!(failed.status.code() == Some(1) && err(&failed).contains("do not switch it off"), "{failed:?}");
+    });
+}
+
+#[test]
+fn leaders_that_no_node_reports_are_not_balanced() {
+    let (_cluster, home) = founded();
+    let failed = run(&["balance", "--config", &home.config()]);
+    assert!(failed.status.code() == Some(1) && err(&failed).contains("has no leader that answers"), "{failed:?}");
 }
 
 #[test]

@@ -18,7 +18,8 @@ use crate::net::{Clock, Moment};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, LeadersReport};
 use crate::status::balance::{BalanceView, TransferOutcome, TransferView};
 use crate::status::gather::catalog_of;
-use crate::topology::balance::{Placement, Transfer, Weigh};
+use crate::topology::balance::{Placement, Situation, Transfer, Weigh};
+use crate::topology::compact::CollectMap;
 use crate::topology::{Catalog, NodeName};
 
 /// The polling interval while waiting for a transfer to take effect.
@@ -44,13 +45,21 @@ pub async fn run(args: &BalanceArgs) -> anyhow::Result<()> {
     if !args.output.json {
         print(&view.text())?;
     }
-    let failed = if args.dry_run || placement.transfers.is_empty() {
+    let failed = if args.dry_run {
         None
+    } else if placement.transfers.is_empty() {
+        unknown_leader(&leaders.situation)
     } else {
         view.transfers.clear();
         hands.carry_out((leaders, placement), &mut view.transfers, args.output.json).await?
     };
     conclude(args, &view, failed, "leaders")
+}
+
+/// A silent node leads nothing in a plan, so a plan without transfers shows balance only if all leaders are known.
+fn unknown_leader(situation: &Situation) -> Option<String> {
+    let shard = situation.shards.iter().find(|shard| shard.leader.is_none())?;
+    Some(format!("shard {} has no leader that answers", shard.name))
 }
 
 /// Prints the result. `what` names the things that were balanced, and `stopped` is the reason for an early stop.
@@ -82,7 +91,7 @@ impl Transfers {
             Ok(ControlReply::Leaders(report)) => Some((target.node.clone(), report)),
             _ => None,
         });
-        let reports: BTreeMap<NodeName, LeadersReport> = reports.collect();
+        let reports: BTreeMap<NodeName, LeadersReport> = reports.collect_map();
         let leaders = Leaders::of(&self.catalog, &reports);
         let placement = Placement::of(&leaders.situation, self.weigh);
         (leaders, placement)
@@ -139,7 +148,8 @@ impl Transfers {
             }
             (leaders, placement) = self.poll_settled().await;
         }
-        Ok(None)
+        let unsettled = leaders.has_new().then(|| "a new leader has not reported its followers in time".to_owned());
+        Ok(unknown_leader(&leaders.situation).or(unsettled))
     }
 
     async fn ask(&self, leaders: &Leaders, transfer: Transfer, placement: &Placement) -> Result<(), String> {

@@ -147,10 +147,29 @@ async fn make(
             gathered.catalog.as_ref().map_or_else(|| wanted.catalog_members(), |it| it.catalog_nodes(&wanted));
         tell(&cores::next_steps(nodes, &wanted, &catalog))?;
     }
-    if go_on && outcome.is_some() && options.watch {
+    if go_on && options.watch {
+        ensure!(
+            outcome.is_some(),
+            "the file was edited, but no cluster has accepted it: `pontoon status` shows when one has"
+        );
         watch::until_settled(operator, &wanted, options.output.json).await?;
+        confirm_removals(operator, file, &wanted).await?;
     }
     handout.map_or(Ok(()), |handout| handout.end(&options.files.config))
+}
+
+/// A cluster also settles after a later edit has undone this one.
+async fn confirm_removals(operator: &Operator, before: &ShardsConfig, after: &ShardsConfig) -> anyhow::Result<()> {
+    let removed = Vec::from_iter(before.nodes.iter().map(|node| &node.name).filter(|name| after.node(name).is_none()));
+    if removed.is_empty() {
+        return Ok(());
+    }
+    let settled = gather(operator, after).await;
+    let catalog = catalog_of(&settled)?;
+    for name in removed {
+        ensure!(!catalog.nodes.contains_key(name), "node `{name}` is still in the cluster: do not switch it off");
+    }
+    Ok(())
 }
 
 fn without_cluster(file: &ShardsConfig) -> String {
@@ -169,7 +188,12 @@ pub fn base(gathered: &Gathered, file: &ShardsConfig, offline: bool) -> anyhow::
         let problem = gathered.first_problem().unwrap_or("the file has no node");
         bail!("no node answered: {problem}; `--offline` edits the file anyway");
     }
-    let Some(catalog) = &gathered.catalog else { return Ok(file.version) };
+    let Some(catalog) = &gathered.catalog else {
+        if let Some(problem) = gathered.first_problem() {
+            bail!("a node that may belong to a cluster did not answer: {problem}; `--offline` edits the file anyway");
+        }
+        return Ok(file.version);
+    };
     let version = file.version;
     match standing(catalog, file) {
         FileStanding::Propose => bail!(

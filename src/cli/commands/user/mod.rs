@@ -47,6 +47,13 @@ pub async fn run(args: &UserArgs, log: &Log) -> anyhow::Result<()> {
         _ => Gathered { catalog: None, answers: Vec::new() },
     };
     if matches!(args.action, UserAction::List) {
+        if let Some(problem) = gathered.first_problem() {
+            let doubt = match gathered.catalog {
+                Some(_) => "the counts may be too low",
+                None => "these are the file's users, which may not be the cluster's",
+            };
+            log.say(&format!("warning: {doubt}, because a node did not answer: {problem}"));
+        }
         let overview = UsersOverview::accepted(&gathered).unwrap_or_else(|| UsersOverview::of(file.users(), None));
         return args.output.show(&overview, &overview.lines().join("\n"));
     }

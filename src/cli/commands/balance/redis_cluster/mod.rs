@@ -51,7 +51,7 @@ pub async fn run(args: &BalanceArgs, seed: &HostPort) -> anyhow::Result<()> {
     if !args.output.json {
         print(&shown.text())?;
     }
-    let stopped = if args.dry_run || plan.placement.transfers.is_empty() {
+    let stopped = if args.dry_run {
         None
     } else {
         shown.transfers.clear();
@@ -117,7 +117,7 @@ impl Failovers {
             }
             plan = self.look().await.map_err(anyhow::Error::msg)?;
         }
-        Ok(None)
+        Ok(super::unknown_leader(&plan.situation))
     }
 
     /// Swaps a master with its replica, and waits until all instances agree.
