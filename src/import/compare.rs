@@ -1,4 +1,4 @@
-//! `--compare`: compares the keys of a source with those of the cluster, by decoded content and expiry.
+//! `--compare`: compares the keys of a source with those of the cluster, by decoded content and expiry, and their function libraries.
 //!
 //! The source may be live, with the cluster slightly behind it, so keys that differ are rechecked. A key that keeps changing in the source
 //! is counted as *changing*, not as different. An expired key counts as absent on both sides.
@@ -13,15 +13,17 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::account::key_text;
 use super::args::SourceAddress;
+use super::connection::is_refusal;
 use super::job::ImportJob;
 use super::meter::ImportPhase;
-use super::redis::scan::{DumpReader, scan_page};
+use super::redis::scan::{DumpReader, LIST_LIBRARIES, library_sources, scan_page};
 use super::source::{KeySink, KeySource, Reread, SourceKey};
 use crate::keyspace::rdb::ValueContents;
 use crate::keyspace::rdb::file::translate;
 use crate::net::lock;
 use crate::net::resp_client::{ErrorReply, RespConnection, RespValue};
 use crate::protocol::errors;
+use crate::protocol::script::library_name;
 use crate::workspace::SpillingSet;
 
 const BATCH_KEYS: usize = 256;
@@ -43,6 +45,11 @@ pub struct ImportComparison {
     types: BTreeMap<&'static str, [u64; 2]>,
     pub different: u64,
     changing: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    pub different_libraries: u64,
+    /// Why the libraries were not compared, if a server has refused to list them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    libraries_unknown: Option<String>,
     /// The cluster's queues and groups, which no source can have.
     #[serde(skip_serializing_if = "is_zero")]
     queues_left_out: u64,
@@ -87,6 +94,8 @@ struct Comparer<'a> {
     batch: Vec<SourceKey>,
     batch_bytes: usize,
     suspects: Vec<Suspect>,
+    /// The code of the source's libraries.
+    libraries: Vec<Vec<u8>>,
     /// The number of missing keys that were attributed to evictions.
     excused: u64,
     found: ImportComparison,
@@ -106,6 +115,7 @@ pub fn run(job: &ImportJob, source: &mut dyn KeySource, keys_max: Option<u64>) -
         batch,
         batch_bytes: 0,
         suspects,
+        libraries: Vec::new(),
         excused: 0,
         found,
     };
@@ -117,6 +127,10 @@ pub fn run(job: &ImportJob, source: &mut dyn KeySource, keys_max: Option<u64>) -
     comparer.compare_batch()?;
     if comparer.found.is_whole && !job.args.merge {
         comparer.find_others()?;
+    }
+    let has_libraries = matches!(job.args.source, Some(SourceAddress::Redis { .. } | SourceAddress::Path(_)));
+    if comparer.found.is_whole && has_libraries && job.wants_libraries() && !job.args.switch {
+        comparer.compare_libraries()?;
     }
     for look in 1..=RECHECKS {
         if !comparer.suspects.is_empty() {
@@ -205,6 +219,37 @@ impl Comparer<'_> {
         Ok(())
     }
 
+    fn compare_libraries(&mut self) -> Result<()> {
+        let ours = match library_sources(self.job.ask(0, &LIST_LIBRARIES)) {
+            _ if self.found.libraries_unknown.is_some() => return Ok(()),
+            Err(error) if is_refusal(&error) => {
+                return self.libraries_unknown(&format!("the cluster's libraries: {error:#}"));
+            }
+            sources => sources?,
+        };
+        let mut by_name: BTreeMap<Vec<u8>, [Option<&[u8]>; 2]> = BTreeMap::new();
+        for (side, sources) in [&self.libraries, &ours].into_iter().enumerate() {
+            for code in sources {
+                // A library for another engine goes by its first line.
+                let first_line = || code.iter().copied().take_while(|byte| *byte != b'\n').collect();
+                by_name.entry(library_name(code).unwrap_or_else(|_| first_line())).or_default()[side] = Some(code);
+            }
+        }
+        for (name, sides) in by_name {
+            let difference = match sides {
+                [Some(theirs), Some(ours)] if theirs != ours => "has other code",
+                [Some(_), None] => "is missing",
+                [None, _] if !self.job.args.merge => "is not in the source",
+                _ => continue,
+            };
+            self.found.different_libraries += 1;
+            if self.found.examples.len() < NAMED_MAX {
+                self.found.examples.push(format!("library {} {difference}", name.escape_ascii()));
+            }
+        }
+        Ok(())
+    }
+
     fn judge(&mut self, key: Suspect, ours: Option<Summary>) {
         if ours.is_none() && lock(&self.job.account).explains(key.database, &key.name) {
             return;
@@ -280,7 +325,13 @@ impl KeySink for Comparer<'_> {
         Ok(())
     }
 
-    fn library(&mut self, _: &[u8]) -> Result<()> {
+    fn library(&mut self, code: &[u8]) -> Result<()> {
+        self.libraries.push(code.to_vec());
+        Ok(())
+    }
+
+    fn libraries_unknown(&mut self, reason: &str) -> Result<()> {
+        self.found.libraries_unknown = Some(reason.to_owned());
         Ok(())
     }
 
@@ -302,12 +353,15 @@ impl ImportComparison {
         lines.extend((self.changing > 0).then(|| format!("{} keys change too often to be compared", self.changing)));
         let queues = self.queues_left_out;
         lines.extend((queues > 0).then(|| format!("queues and groups of the cluster that were left out: {queues}")));
+        lines.extend(self.libraries_unknown.iter().map(|reason| format!("not compared: {reason}")));
         let keys: u64 = self.types.values().map(|[theirs, _]| theirs).sum();
-        lines.push(match (self.different, self.is_whole) {
+        lines.push(match (self.different, self.is_whole && self.changing == 0) {
             (0, true) => format!("all {keys} keys are equal"),
             (0, false) => format!("the {keys} keys that were compared are equal"),
             (different, _) => format!("{different} keys differ"),
         });
+        let libraries = self.different_libraries;
+        lines.extend((libraries > 0).then(|| format!("libraries that differ: {libraries}")));
         lines
     }
 }

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::connection::is_refusal;
 use super::job::ImportJob;
-use super::redis::server::ServerInfo;
 use crate::net::lock;
+use crate::net::resp_client::server_info::ServerInfo;
 
 /// The file in the import's directory.
 pub const EVICTIONS_FILE: &str = "evictions.json";

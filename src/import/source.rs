@@ -54,6 +54,10 @@ pub trait KeySink {
 
     /// Accepts the source code of a function library.
     fn library(&mut self, code: &[u8]) -> Result<()>;
+    /// Notes that the source has refused to list its libraries.
+    fn libraries_unknown(&mut self, reason: &str) -> Result<()> {
+        self.left_out(0, None, reason)
+    }
 
     /// Records a key that cannot be imported or, without a name, any other item. Items are grouped by `reason`, so it must not name the
     /// key.

@@ -65,7 +65,9 @@ pub async fn run(args: ImportArgs) -> Result<ExitCode> {
     }
     Ok(match result {
         Ending::Stopped if !meter.is_following() || job.args.switch => ExitCode::FAILURE,
-        _ if outcome.comparison.is_some_and(|found| found.different > 0) => ExitCode::FAILURE,
+        _ if outcome.comparison.is_some_and(|found| found.different + found.different_libraries > 0) => {
+            ExitCode::FAILURE
+        }
         _ if !outcome.left_out.is_empty() => ExitCode::from(EXIT_LEFT_OUT),
         _ => ExitCode::SUCCESS,
     })

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::import::connection::is_refusal;
 use crate::import::job::ImportJob;
-use crate::import::redis::server::ServerInfo;
+use crate::net::resp_client::server_info::ServerInfo;
 use crate::protocol::prose::size;
 use crate::protocol::reports::room::NodeRoom;
 use crate::topology::{SLOT_COUNT, Slot};

@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::server::{RedisMaster, ServerInfo};
+use super::server::RedisMaster;
 use super::spool::MasterSpool;
 use super::switch::min_replicas;
 use crate::net::Moment;
+use crate::net::resp_client::server_info::ServerInfo;
 use crate::net::resp_client::{Endpoint, ErrorReply, Limits, RespConnection};
 
 /// What every `REPLCONF ACK` reports. No stream is ever this long, while a new master's offset is 0.

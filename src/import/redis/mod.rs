@@ -18,8 +18,9 @@ use anyhow::Result;
 use super::compare::ImportComparison;
 use super::job::{ImportJob, StopRequested};
 use super::meter::ImportPhase;
+use crate::net::resp_client::server_info::ServerInfo;
 pub use receiver::ReplicaRefused;
-use server::{RedisMaster, ServerInfo};
+use server::RedisMaster;
 use spool::MasterSpool;
 pub use switch::way_back;
 

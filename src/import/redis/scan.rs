@@ -9,10 +9,13 @@ use serde::{Deserialize, Serialize};
 use super::super::connection::is_refusal;
 use super::super::job::ImportJob;
 use super::super::source::{KeySink, KeySource, Reread, SourceKey};
-use super::server::{RedisMaster, ServerInfo};
+use super::server::RedisMaster;
 use crate::net::Clock;
+use crate::net::resp_client::server_info::ServerInfo;
 use crate::net::resp_client::{RespConnection, RespValue};
+use crate::topology::compact::CollectMap;
 
+pub const LIST_LIBRARIES: [&str; 3] = ["FUNCTION", "LIST", "WITHCODE"];
 /// The `COUNT` of each `SCAN`. The source's clients wait while a page's `DUMP`s run.
 const PAGE_KEYS: &str = "256";
 /// The size of the values that are requested at once. Their replies count toward the source's memory limit, and could make it evict keys.
@@ -113,7 +116,7 @@ impl<'a> RedisScan<'a> {
         let text = self.ask(master, |connection| connection.ask(&["INFO", "keyspace"])?.into_text())?;
         let lines = text.lines().filter(|line| line.starts_with("db")).count();
         let has_section = text.to_ascii_lowercase().contains("# keyspace");
-        let mut databases: BTreeMap<_, _> = ServerInfo::of(RespValue::Text(text.into()))?.databases().collect();
+        let mut databases: BTreeMap<_, _> = ServerInfo::of(RespValue::Text(text.into()))?.databases().collect_map();
         // Other implementations of the protocol report their keys late, differently, or not at all.
         let is_listed = databases.len() == lines && (has_section || lines > 0);
         databases.entry(self.job.args.db.filter(|_| !is_listed).unwrap_or(0)).or_default();
@@ -126,19 +129,13 @@ impl<'a> RedisScan<'a> {
 
     /// Delivers a server's libraries, except those in `seen`. The masters of a Redis Cluster need not have the same ones.
     fn read_libraries(&mut self, master: usize, seen: &mut BTreeSet<Vec<u8>>, to: &mut dyn KeySink) -> Result<()> {
-        let libraries = match self.ask(master, |connection| connection.ask(&["FUNCTION", "LIST", "WITHCODE"])) {
-            Ok(libraries) => libraries.into_list()?,
-            // Servers before Redis 7 have no functions.
-            Err(error) if is_refusal(&error) && error.root_cause().to_string().contains("unknown") => return Ok(()),
+        let sources = match library_sources(self.ask(master, |connection| connection.ask(&LIST_LIBRARIES))) {
             Err(error) if is_refusal(&error) => {
-                return to.left_out(0, None, &format!("libraries of functions, if there are any: {error:#}"));
+                return to.libraries_unknown(&format!("libraries of functions, if there are any: {error:#}"));
             }
-            Err(error) => return Err(error),
+            sources => sources?,
         };
-        for library in libraries {
-            let mut fields = library.into_list()?.into_iter();
-            fields.find(|field| *field == RespValue::Text(b"library_code".to_vec()));
-            let code = fields.next().context("a library has no code")?.into_bytes()?;
+        for code in sources {
             if seen.insert(code.clone()) {
                 to.library(&code)?;
             }
@@ -192,12 +189,12 @@ impl KeySource for RedisScan<'_> {
             "slots of the Redis Cluster have moved while it was read, so keys may have been missed: run the same \
              command again"
         );
-        if !self.job.wants_libraries() || self.job.args.compare.is_some() || self.job.args.switch {
+        if !self.job.wants_libraries() || self.job.args.switch {
             return Ok(());
         }
         let mut seen = BTreeSet::new();
         (0..self.masters.len()).try_for_each(|master| self.read_libraries(master, &mut seen, to))?;
-        self.report_modules(to)
+        if self.job.args.compare.is_some() { Ok(()) } else { self.report_modules(to) }
     }
 
     fn reread(&mut self, database: u32, name: &[u8]) -> Result<Reread> {
@@ -289,4 +286,19 @@ pub fn small_batches<'k, K>(
     }
     batches.push(&keys[start..]);
     Ok(batches)
+}
+
+/// The sources in a server's reply to [`LIST_LIBRARIES`].
+pub fn library_sources(reply: Result<RespValue>) -> Result<Vec<Vec<u8>>> {
+    let libraries = match reply {
+        // Servers before Redis 7 have no functions.
+        Err(error) if is_refusal(&error) && error.root_cause().to_string().contains("unknown") => return Ok(Vec::new()),
+        reply => reply?.into_list()?,
+    };
+    let source_of = |library: RespValue| {
+        let mut fields = library.into_list()?.into_iter();
+        fields.find(|field| *field == RespValue::Text(b"library_code".to_vec()));
+        fields.next().context("a library has no code")?.into_bytes()
+    };
+    libraries.into_iter().map(source_of).collect()
 }

@@ -16,9 +16,10 @@ use super::super::compare::{self, ImportComparison};
 use super::super::job::{ImportJob, POLL_INTERVAL, RETRY_PAUSE};
 use super::guard::MinReplicas;
 use super::scan::RedisScan;
-use super::server::{RedisMaster, SLOTS_MOVED, ServerInfo};
+use super::server::{RedisMaster, SLOTS_MOVED};
 use super::spool::MasterSpool;
 use crate::net::lock;
+use crate::net::resp_client::server_info::ServerInfo;
 
 use crate::net::resp_client::{Endpoint, RespConnection, RespValue};
 

@@ -1,6 +1,8 @@
 //! A blocking RESP2 client, with optional authentication and TLS. The importer uses it on its own threads; `status` and `balance` reach it
 //! through [`Endpoint::run`].
 
+pub mod server_info;
+
 use std::io::{self, BufRead, BufReader, Read, Take, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Arc;
