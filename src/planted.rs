@@ -35,6 +35,10 @@ bugs! {
     CutEndsLocks,
     /// A cut lacks the keys whose time has passed, although their shards have not removed them.
     CutDropsExpired,
+    /// A follower loads whichever cluster's backup it finds at its location.
+    FollowsAnyCluster,
+    /// A stopped backup reports success without a restore point from after the signal.
+    BackupStopsEarly,
     /// Leases keep running while a shard has no leader.
     LeasesByLogTime,
     /// The jump of a new shard's clock at its first slot counts against leases.

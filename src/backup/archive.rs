@@ -3,6 +3,7 @@
 use super::objects::{self, MANIFESTS};
 use super::store::{ObjectVersion, Place};
 use super::{BackupError, BackupKey, BackupStore, framing};
+use crate::net::spawn_blocking;
 use crate::topology::Level;
 use crate::topology::gates::COMPRESSED_BACKUPS_FROM;
 
@@ -36,7 +37,12 @@ impl Archive {
 
     /// Reads and verifies an object. Returns `None` if it does not exist.
     pub(super) fn find(&self, name: &str) -> Result<Option<Vec<u8>>, BackupError> {
-        self.store().get(name)?.map(|bytes| framing::unseal(name, bytes, self.key.as_ref())).transpose()
+        self.store().get(name)?.map(|bytes| self.unseal(name, bytes)).transpose()
+    }
+
+    /// Verifies an object as the store has returned it, and returns its content.
+    pub(super) fn unseal(&self, name: &str, stored: Vec<u8>) -> Result<Vec<u8>, BackupError> {
+        framing::unseal(name, stored, self.key.as_ref())
     }
 
     /// Like `find`, but a missing object counts as damage.
@@ -102,7 +108,7 @@ impl Archive {
         work: impl FnOnce(&Self) -> Result<T, BackupError> + Send + 'static,
     ) -> Result<T, BackupError> {
         let archive = self.clone();
-        let done = tokio::task::spawn_blocking(move || work(&archive)).await;
+        let done = spawn_blocking(move || work(&archive)).await;
         done.map_err(|error| BackupError::Unavailable(error.to_string()))?
     }
 }

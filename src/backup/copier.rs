@@ -1,6 +1,8 @@
 //! Takes the snapshots of a full copy at a limited rate. It copies one shard at a time, so that only one replica has to retain a snapshot.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -25,6 +27,7 @@ pub struct Copier {
     pub archive: Archive,
     pub first_segment: u64,
     pub bytes_per_second: u64,
+    pub parts_stored: Arc<AtomicU64>,
 }
 
 /// The snapshots that were stored.
@@ -108,7 +111,12 @@ impl Copier {
                 let name = objects::part_name(self.first_segment, shard, state.parts, state.taken);
                 let (archive, part) = (self.archive.clone(), std::mem::take(&mut part));
                 stored(&mut storing).await?;
-                storing.spawn(async move { archive.run(move |archive| archive.write(&name, &part)).await });
+                let parts_stored = Arc::clone(&self.parts_stored);
+                storing.spawn(async move {
+                    archive.run(move |archive| archive.write(&name, &part)).await?;
+                    parts_stored.fetch_add(1, Relaxed);
+                    Ok(())
+                });
                 state.parts += 1;
             }
             if bytes.is_empty() {

@@ -3,11 +3,11 @@
 //! Logs are cut by time, and clocks differ, so one shard may show an effect whose cause is past another shard's cut. That shard's log is
 //! then replayed further. This terminates, because each dependency was committed before the entry that depends on it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{BackupError, SkipTarget, Skips};
-use crate::keyspace::{Entry, ExportEndHow, Keyspace, Step};
+use crate::keyspace::{Entry, ExportEndHow, Keyspace, RestoredSlot, Step};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::migration::ImportState;
 use crate::protocol::internal::txn::{LockDecision, TxnStep};
@@ -64,7 +64,7 @@ impl Dependencies {
         {
             self.undecided.insert((shard, lock), held.name.coordinator);
         }
-        let Some(Ok(Entry::Move { step, .. })) = Entry::is_move(entry).then(|| Entry::decode(entry)) else { return };
+        let Some(step) = move_step(entry) else { return };
         match step {
             Step::ImportFinish { id, .. } => self.open.push((id.source, Dependency::Frozen(id.number))),
             Step::ExportEnd { number, how: ExportEndHow::Gone } => {
@@ -131,6 +131,19 @@ impl Dependencies {
         }
         Ok(())
     }
+}
+
+fn move_step(entry: &[u8]) -> Option<Step<'_>> {
+    let Ok(Entry::Move { step, .. }) = Entry::is_move(entry).then(|| Entry::decode(entry))? else { return None };
+    Some(step)
+}
+
+/// The slots that this entry is about to release, because another shard has taken them.
+pub fn released_slots(keyspace: &Keyspace, entry: &[u8]) -> Vec<RestoredSlot> {
+    let Some(Step::ExportEnd { number, how: ExportEndHow::Gone }) = move_step(entry) else { return Vec::new() };
+    let exported = keyspace.export(number).into_iter().flat_map(|export| &export.slots);
+    let exported = BTreeSet::from_iter(exported.map(|it| it.slot));
+    keyspace.restored_slots().into_iter().filter(|it| exported.contains(&it.slot)).collect()
 }
 
 /// How far a shard is replayed.

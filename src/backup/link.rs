@@ -11,10 +11,11 @@ use crate::admin_client::operator::{Operator, OperatorConnection, STORE_TIMEOUT,
 use crate::admin_client::reload::outdated;
 use crate::cluster_view::config_file;
 use crate::net::Clock;
-use crate::protocol::internal::backup::{BackupAnswer, BackupRequest};
+use crate::protocol::internal::backup::{BackupAnswer, BackupRequest, LogPositions};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::protocol::internal::frame::{Kind, Role};
 use crate::protocol::wire::Wire;
+use crate::topology::compact::CompactSort;
 use crate::topology::{Catalog, NodeName, ShardId, ShardsConfig};
 
 /// The timeout for a node's status report.
@@ -93,6 +94,18 @@ impl ReadCluster {
         dates.get(dates.len() / 2).map(|median| Duration::from_millis(median.abs_diff(self.clock.wall().get())))
     }
 
+    /// The commit index of each shard whose leader responds.
+    pub async fn committed(&self) -> LogPositions {
+        let answers = self.operator.ask_all_within(&self.nodes(), &ControlRequest::Status, PATIENCE).await;
+        let reports = reports_in(answers);
+        let mut positions = LogPositions::new();
+        for leader in reports.iter().flat_map(|report| &report.replicas).filter(|it| it.role == Role::Leader) {
+            let position = positions.entry(leader.shard).or_default();
+            *position = leader.committed.max(*position);
+        }
+        positions
+    }
+
     /// The responding nodes with a readable replica of the shard. Followers come first, to keep load off the leader.
     /// Fails if there is none.
     pub async fn replicas(&self, shard: ShardId) -> Result<Vec<Target>, String> {
@@ -111,7 +124,7 @@ impl ReadCluster {
                 Err(error) => trouble = error.to_string(),
             }
         }
-        found.sort_by_key(|(rank, _)| *rank);
+        found.compact_sort_by_key(|(rank, _)| *rank);
         if found.is_empty() { Err(trouble) } else { Ok(found.into_iter().map(|(_, target)| target).collect()) }
     }
 }

@@ -252,7 +252,26 @@ impl Manifest {
 
     /// Whether new segments extend what can be restored.
     pub(super) fn is_current(&self) -> bool {
-        self.open_span().is_some_and(|span| span.copies.iter().any(|copy| self.lost.spares(copy)))
+        self.current_copy().is_some()
+    }
+
+    /// The newest full copy that new segments extend.
+    fn current_copy(&self) -> Option<&FullCopy> {
+        self.open_span()?.copies.iter().rfind(|copy| self.lost.spares(copy))
+    }
+
+    /// Whether the store has every object that a restore of the latest time needs.
+    pub(super) fn is_latest_stored(&self, archive: &Archive) -> Result<bool, BackupError> {
+        let Some(copy) = self.current_copy() else { return Ok(false) };
+        let listed = BTreeSet::from_iter(archive.store().list_since(copy.first_segment)?);
+        let segments = (copy.first_segment..self.next_segment).map(|number| self.segment_name(number));
+        for name in copy.all_parts().chain(segments).filter(|name| !listed.contains(name)) {
+            // Some stores list an object only after a while.
+            if archive.store().get(&name)?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     pub(super) fn writer(&self) -> Option<u32> {

@@ -45,8 +45,8 @@ pub use births::send_snapshot;
 pub use check::{BackupCheck, check};
 pub use key::BackupKey;
 pub use manifest::{Manifest, TimeSpan};
-pub use recorder::{BackupOptions, Recorded, record};
-pub use replay::{RestoredCluster, restore};
+pub use recorder::{BackupOptions, Recorded, StopSignals, record};
+pub use replay::{RestoreTarget, RestoredCluster, restore};
 pub use skip::{Position, SkipTarget, SkippedEntry, Skips};
 pub use store::BackupStore;
 

@@ -6,7 +6,7 @@
 //! | 1 | refused, invalid, or not possible now; the reason is on standard error |
 //! | 2 | the command line itself is wrong |
 //!
-//! `verify` and `import` have codes of their own.
+//! `verify`, `import` and `restore` have codes of their own.
 
 mod advice;
 pub mod args;
@@ -89,7 +89,7 @@ fn dispatch(command: Command, log: &Log, manual: Manual) -> anyhow::Result<ExitC
         Command::Man(args) => commands::manual::man(&args),
         Command::Import(args) => return block_on(commands::import::run(*args)),
         Command::Export(args) => block_on(commands::export::run(&args)),
-        Command::Backup(args) => block_on(commands::backup::run(&args)),
+        Command::Backup(args) => block_on_and_leave(commands::backup::run(&args)),
         Command::Restore(args) => return block_on(commands::backup::restore::run(&args, log)),
         Command::Mirror(args) => commands::backup::follow::mirror(&args),
         Command::Feed(args) => commands::backup::follow::feed(&args),
@@ -101,6 +101,14 @@ fn dispatch(command: Command, log: &Log, manual: Manual) -> anyhow::Result<ExitC
 
 fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(command)
+}
+
+/// Like [`block_on`], but does not wait for blocking tasks that the command has abandoned, such as an upload that hangs.
+fn block_on_and_leave(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let done = runtime.block_on(command);
+    runtime.shutdown_background();
+    done
 }
 
 /// Prints a server's startup message from a separate thread, so that a blocked standard output cannot stall the server.

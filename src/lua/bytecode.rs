@@ -138,6 +138,13 @@ pub enum Opcode {
 }
 
 impl Bytecode {
+    /// Whether a function may be too large for C Lua. That jumps over at most 131,071 instructions, and may need two for one of ours.
+    pub fn may_exceed_c_limits(&self) -> bool {
+        const INSTRUCTIONS_MAX: usize = 65_000;
+        const LOCALS_MAX: usize = 32_000;
+        self.prototypes.iter().any(|it| it.code.len() > INSTRUCTIONS_MAX || it.locals.len() > LOCALS_MAX)
+    }
+
     /// Approximate memory usage, computed identically on every machine.
     pub fn size_bytes(&self) -> usize {
         let of =

@@ -3,11 +3,18 @@
 //! Invariant: it keeps no state, and the lines after a position are the same in every run.
 
 use std::io::{self, Write};
+use std::time::Duration;
 
-use super::{Break, CutPosition, FollowedCut, Follower, FollowerMetrics, Opening, POLL_PAUSE, Progress};
+use super::{
+    AfterBreak, Break, ClusterRule, CutPosition, FollowSettings, FollowedCut, Follower, FollowerMetrics, Progress,
+};
 use crate::backup::BackupError;
 use crate::keyspace::{LineFormat, ReadError};
 use crate::workspace::WorkError;
+
+/// A feed ends at any other backup, of whichever cluster.
+pub const FEED_SETTINGS: FollowSettings =
+    FollowSettings { after_break: AfterBreak::BridgeGap, cluster: ClusterRule::Any };
 
 #[derive(Clone, Copy, Debug)]
 pub struct FeedStart {
@@ -50,9 +57,20 @@ impl<'a, W: Write> Feed<'a, W> {
         metrics: &'a FollowerMetrics,
         out: W,
     ) -> Result<Self, FeedError> {
-        match start.position {
-            Some(position) => follower.open_at(position)?,
-            None => open_newest(&mut follower)?,
+        if let Some(position) = start.position {
+            follower.start_at(position)?;
+        }
+        let is_at_start = |follower: &Follower<'_>| match start.position {
+            Some(position) => follower.mark().is_some_and(|mark| mark.position.segment >= position.segment),
+            None => follower.mark().is_some() && !follower.is_behind(),
+        };
+        while !is_at_start(&follower) {
+            match follower.poll()? {
+                Progress::Cut(_) => {}
+                Progress::Wait(pause) => std::thread::sleep(pause),
+                Progress::Broken(Break::Damaged(damage)) => return Err(damage.into()),
+                Progress::Broken(reason) => return Err(FeedError::Broken(reason)),
+            }
         }
         let last = follower.take_cut(true)?;
         let mut feed = Self { follower, format, metrics, out, last };
@@ -62,22 +80,16 @@ impl<'a, W: Write> Feed<'a, W> {
         Ok(feed)
     }
 
-    /// Prints the next batch. Returns `false` if there is none yet.
-    pub fn step(&mut self) -> Result<bool, FeedError> {
-        loop {
-            match self.follower.advance()? {
-                Progress::Cut(_) => break,
-                Progress::Waiting => return Ok(false),
-                Progress::Broken(Break::Gap) if self.follower.reopen(Opening::AfterGap)? => {
-                    _ = self.metrics.reopens.inc()
-                }
-                Progress::Broken(Break::Gap) => return Ok(false),
-                Progress::Broken(reason) => return Err(FeedError::Broken(reason)),
-            }
+    /// Prints the next batch. If there is none yet, returns how long to wait.
+    pub fn step(&mut self) -> Result<Option<Duration>, FeedError> {
+        match self.follower.poll()? {
+            Progress::Cut(_) => {}
+            Progress::Wait(pause) => return Ok(Some(pause)),
+            Progress::Broken(reason) => return Err(FeedError::Broken(reason)),
         }
         let before = std::mem::replace(&mut self.last, self.follower.take_cut(true)?);
         self.print(Some(&before))?;
-        Ok(true)
+        Ok(None)
     }
 
     fn print(&mut self, before: Option<&FollowedCut>) -> Result<(), FeedError> {
@@ -88,26 +100,4 @@ impl<'a, W: Write> Feed<'a, W> {
         self.metrics.note_delivered(resolved_ms);
         Ok(())
     }
-}
-
-/// Replays up to the newest cut that the backup has when it is opened.
-fn open_newest(follower: &mut Follower<'_>) -> Result<(), FeedError> {
-    while !follower.reopen(Opening::Newest)? {
-        if follower.damaged.is_some() {
-            return Err(BackupError::Refused(
-                "all recent full copies are damaged: see `pontoon backup --check`".into(),
-            )
-            .into());
-        }
-        std::thread::sleep(POLL_PAUSE);
-    }
-    while follower.is_behind() || follower.mark().is_none() {
-        match follower.advance()? {
-            Progress::Cut(_) => {}
-            Progress::Waiting => std::thread::sleep(POLL_PAUSE),
-            Progress::Broken(Break::Damaged(damage)) => return Err(damage.into()),
-            Progress::Broken(_) => return open_newest(follower),
-        }
-    }
-    Ok(())
 }

@@ -4,13 +4,28 @@
 
 use std::time::Duration;
 
-use super::{FollowedCut, Follower, FollowerMetrics, Opening, Progress};
+use super::manifests::Doubt;
+use super::{FollowedCut, Follower, FollowerMetrics, Progress};
 use crate::backup::BackupError;
+use crate::protocol::prose::date;
+
+/// How often a standby whose replay has failed reads the manifest.
+const FAILED_PAUSE: Duration = Duration::from_secs(1);
+
+/// Why the standby's cut may not be the last of its backup.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Shortfall {
+    /// The backup has, or may have, data that a later attempt could get.
+    #[error("the end of the backup could not be read: {0}")]
+    Unread(String),
+    /// The store answers, and has nothing newer.
+    #[error("the backup is gone: {0}")]
+    Gone(String),
+}
 
 pub struct Standby<'a> {
     follower: Follower<'a>,
     metrics: &'a FollowerMetrics,
-    is_open: bool,
     /// Whether the replay has failed for good.
     has_failed: bool,
     newest: Option<FollowedCut>,
@@ -18,25 +33,24 @@ pub struct Standby<'a> {
 
 impl<'a> Standby<'a> {
     pub const fn new(follower: Follower<'a>, metrics: &'a FollowerMetrics) -> Self {
-        Self { follower, metrics, is_open: false, has_failed: false, newest: None }
+        Self { follower, metrics, has_failed: false, newest: None }
     }
 
     pub const fn newest(&self) -> Option<&FollowedCut> {
         self.newest.as_ref()
     }
 
-    /// How long to wait before the next [`Self::catch_up`].
-    pub fn pause(&self) -> Duration {
-        self.follower.pause()
-    }
-
-    /// Reads all that the backup has now, as far as it can be read.
+    /// Reads all that the backup has now, as far as it can be read. Returns how long to wait before the next call.
     ///
     /// # Errors
     /// The replay has failed before its first cut.
-    pub fn catch_up(&mut self) -> Result<(), BackupError> {
+    pub fn catch_up(&mut self) -> Result<Duration, BackupError> {
+        // Otherwise the follower reads the manifest itself.
+        if self.has_failed || self.follower.is_behind() {
+            self.follower.refresh();
+        }
         if self.has_failed {
-            return Ok(());
+            return Ok(FAILED_PAUSE);
         }
         match self.follow() {
             Err(error) if self.newest.is_some() => {
@@ -44,30 +58,40 @@ impl<'a> Standby<'a> {
                     "the standby has stopped following, and can only take over with the data that it has: {error}"
                 );
                 self.has_failed = true;
-                Ok(())
+                Ok(FAILED_PAUSE)
             }
             followed => followed,
         }
     }
 
-    fn follow(&mut self) -> Result<(), BackupError> {
-        self.follower.refresh();
+    /// `None` proves that the cut has all that the backup could restore when [`Self::catch_up`] was last called.
+    pub fn shortfall(&self) -> Option<Shortfall> {
+        let kept = self.newest.as_ref().expect("the standby has a cut").mark;
+        let manifest = self.follower.manifest();
+        let until_ms = manifest.spans.last().map_or(0, |span| span.until_ms);
+        match self.follower.doubt() {
+            Some(Doubt::Unreadable(error)) => Some(Shortfall::Unread(error.to_string())),
+            _ if until_ms > kept.resolved_ms => Some(Shortfall::Unread(format!("it extends to {}", date(until_ms)))),
+            Some(doubt) => Some(Shortfall::Gone(doubt.to_string())),
+            None if manifest.backup != kept.position.backup => Some(Shortfall::Gone("another has replaced it".into())),
+            None => None,
+        }
+    }
+
+    fn follow(&mut self) -> Result<Duration, BackupError> {
         loop {
-            if !self.is_open {
-                self.is_open = self.follower.reopen(Opening::Newest)?;
-                if !self.is_open {
-                    return Ok(());
-                }
-                self.metrics.reopens.inc_by(self.newest.is_some().into());
-            }
-            let progress = self.follower.advance_patiently()?;
+            let progress = self.follower.poll()?;
             if matches!(progress, Progress::Cut(_)) && self.follower.is_behind() {
                 continue;
             }
             self.keep_cut()?;
-            let Progress::Broken(reason) = progress else { return Ok(()) };
-            tracing::warn!("the standby keeps its data until it has loaded a later full copy: {reason}");
-            self.is_open = false;
+            match progress {
+                Progress::Cut(_) => return Ok(Duration::ZERO),
+                Progress::Wait(pause) => return Ok(pause),
+                Progress::Broken(reason) => {
+                    tracing::warn!("the standby keeps its data until it has loaded a later full copy: {reason}");
+                }
+            }
         }
     }
 

@@ -6,25 +6,27 @@ mod expiry;
 mod recording;
 mod reporter;
 mod scrubber;
+mod shutdown;
 mod tail;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 use self::recording::{SpanEnd, SpanRecording};
 use self::reporter::Reporter;
 use self::scrubber::Scrubber;
+use self::shutdown::Shutdown;
+pub use self::shutdown::StopSignals;
 use super::link::ReadCluster;
 use super::losses::Losses;
 use super::manifest::{CONFLICTS_MAX, CONTENDED, Manifest, ManifestVersions, TimeSpan};
 use super::{Archive, BackupError, objects};
 use crate::admin_client::operator::Operator;
-use crate::net::Entropy;
+use crate::net::{Entropy, lock};
 use crate::protocol::reports::backups::BackupState;
 use crate::topology::gates::BACKUPS_FROM;
 use crate::topology::{Catalog, ClusterId, ShardId, ShardsConfig};
@@ -81,7 +83,7 @@ struct Recorder {
     committed: watch::Sender<Arc<Manifest>>,
     /// What the scrubber has found.
     losses: watch::Sender<Losses>,
-    stop: CancellationToken,
+    shutdown: Arc<Mutex<Shutdown>>,
     /// The shards that a recovery reads in another way.
     skipped: Vec<ShardId>,
 }
@@ -89,13 +91,14 @@ struct Recorder {
 /// Starts or resumes a backup of this catalog's cluster, and runs until it is complete or stopped. The cluster knows it as `destination`.
 ///
 /// # Errors
-/// The backup cannot start, a one-off backup cannot continue, or another process has taken over the store.
+/// The backup cannot start, a one-off backup cannot continue, another process has taken over the store, or the backup
+/// was stopped and may lack a write that was acknowledged before that.
 pub async fn record(
     (archive, destination): (Archive, String),
     operator: Operator,
     (path, file, catalog): (&std::path::Path, ShardsConfig, Catalog),
     options: BackupOptions,
-    stop: CancellationToken,
+    stop: StopSignals,
 ) -> Result<Recorded, BackupError> {
     if catalog.level < BACKUPS_FROM {
         return Err(BackupError::Refused(format!(
@@ -113,7 +116,7 @@ pub(super) async fn record_except(
     (archive, destination): (Archive, Option<String>),
     cluster: ReadCluster,
     options: BackupOptions,
-    stop: CancellationToken,
+    stop: StopSignals,
 ) -> Result<Recorded, BackupError> {
     let catalog = cluster.catalog();
     let empty = Manifest::new(0, catalog.cluster, catalog.seed, catalog.spread);
@@ -122,13 +125,34 @@ pub(super) async fn record_except(
     let (reporter, committed) =
         (Reporter::new(cluster.clone(), destination, options), watch::Sender::new(empty.into()));
     let (writers, found, losses) = Default::default();
-    let mut recorder =
-        Recorder { archive, cluster, options, writers, found, reporter, committed, losses, stop, skipped };
-    let mut manifest = recorder.take_over(None).await?;
-    tasks.spawn(recorder.check_objects(&mut manifest).await?.run());
-    recorder.reporter.stored(&manifest, None);
-    recorder.reporter.start(&mut tasks).await;
-    let recorded = recorder.record_spans(&mut manifest).await;
+    let shutdown = Arc::<Mutex<Shutdown>>::default();
+    let mut recorder = Recorder {
+        archive,
+        cluster: cluster.clone(),
+        options,
+        writers,
+        found,
+        reporter,
+        committed,
+        losses,
+        shutdown: Arc::clone(&shutdown),
+        skipped,
+    };
+    let mut gives_up = std::pin::pin!(async {
+        if options.follows {
+            return shutdown::supervise(&shutdown, &stop, &cluster).await;
+        }
+        stop.finish.cancelled().await;
+        BackupError::Refused("stopped before its full copy was complete".to_owned())
+    });
+    let mut manifest = tokio::select! {
+        started = recorder.start(&mut tasks) => started?,
+        error = &mut gives_up => return Err(error),
+    };
+    let recorded = tokio::select! {
+        recorded = recorder.record_spans(&mut manifest) => recorded,
+        error = gives_up => Err(error),
+    };
     tasks.shutdown().await;
     if let Err(error) = &recorded {
         recorder.reporter.stall(BackupState::Stopped, &error.to_string());
@@ -143,6 +167,15 @@ impl Recorder {
     /// The archive, for writing.
     fn archive(&self) -> Archive {
         self.archive.at_level(self.cluster.catalog().level)
+    }
+
+    /// Takes over the store, and starts the background tasks.
+    async fn start(&mut self, tasks: &mut JoinSet<()>) -> Result<Manifest, BackupError> {
+        let mut manifest = self.take_over(None).await?;
+        tasks.spawn(self.check_objects(&mut manifest).await?.run());
+        self.reporter.stored(&manifest, None);
+        self.reporter.start(tasks).await;
+        Ok(manifest)
     }
 
     /// Looks for missing objects before any restore point is reported. Returns the scrubber, which continues from there.
@@ -183,16 +216,16 @@ impl Recorder {
 
     /// Retries the takeover until the store is writable again.
     async fn outlast(&mut self, mut trouble: String, last: &Manifest) -> Result<Manifest, BackupError> {
-        while !self.stop.is_cancelled() {
+        loop {
             tracing::error!("the backup is stalled, and is retrying: {trouble}");
             self.reporter.stall(BackupState::Failing, &trouble);
-            self.stop.run_until_cancelled(sleep(TROUBLE_PAUSE)).await;
+            lock(&self.shutdown).set_failure(Some(trouble));
+            sleep(TROUBLE_PAUSE).await;
             match self.take_over(Some(last)).await {
                 Err(BackupError::Unavailable(again)) => trouble = again,
                 taken => return taken,
             }
         }
-        Err(BackupError::Unavailable(trouble))
     }
 
     /// Reads the manifest, or makes one. `last` is the one that this process wrote last.

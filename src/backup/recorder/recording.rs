@@ -4,11 +4,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::shutdown::StoredLog;
 use super::tail::{LogTail, TailEvent};
 use super::{CLOCK_DISTANCE_MAX, Recorder, expiry};
 use crate::backup::copier::{CopiedSnapshots, Copier};
@@ -18,11 +20,13 @@ use crate::backup::segment::{self, EntryRun, SegmentHead};
 use crate::backup::{Archive, BackupError};
 use crate::consensus::{BIRTH_INDEX, BIRTH_TERM};
 use crate::keyspace::{Entry, Step, unpack};
-use crate::net::Moment;
+use crate::net::{Moment, lock};
+use crate::planted::{self, Bug};
 use crate::protocol::internal::backup::EntryId;
 use crate::protocol::reports::backups::BackupState;
 use crate::protocol::wire::Wire;
 use crate::topology::ShardId;
+use crate::topology::compact::CollectMap;
 
 /// A segment is stored once it reaches this size. Nodes keep unstored entries in memory.
 const SEGMENT_BYTES: usize = 4 << 20;
@@ -30,8 +34,10 @@ const SEGMENT_BYTES: usize = 4 << 20;
 const NEWS_MAX: usize = 64;
 /// To bound replay time, a full copy is taken once the segments since the last one exceed both this size and four times that copy's size.
 const REPLAYED_BYTES_MIN: u64 = 1 << 30;
-/// How long a stopping backup waits for the last writes.
-const LAST_WRITES: Duration = Duration::from_secs(3);
+/// A segment grows beyond [`SEGMENT_BYTES`] only as far as the store can take in this time, so that slow progress is still visible.
+const UPLOAD_TIME: Duration = Duration::from_secs(5);
+/// The maximum interval between segments while the backup stops.
+const LAST_WRITES_EVERY: Duration = Duration::from_secs(1);
 /// The interval between warnings about an unreadable log.
 const WARN_PAUSE: Duration = Duration::from_secs(10);
 const POLL_PAUSE: Duration = Duration::from_millis(100);
@@ -55,6 +61,7 @@ struct ReadLog {
 struct Copying {
     first_segment: u64,
     next_shard: ShardId,
+    parts_stored: Arc<AtomicU64>,
     /// The snapshots, with the time at which the last one was stored.
     states: Option<(CopiedSnapshots, Moment)>,
     /// The restore points sealed since then that are complete up to that time: the copy's `settled`, its `floor`, and a restorable one.
@@ -74,10 +81,13 @@ pub struct SpanRecording<'a> {
     news: mpsc::Receiver<(ShardId, TailEvent)>,
     /// The entries of the next segment.
     runs: Vec<u8>,
+    runs_bytes_max: usize,
     points: RestorePoints,
     sealed: Option<SealedRestorePoint>,
     copier: JoinSet<Result<CopiedSnapshots, BackupError>>,
     copying: Option<Copying>,
+    /// Whether the final check has missed an object, so that only a new full copy can end the backup.
+    has_lost_objects: bool,
     /// Bytes of segments since the last full copy began.
     logged_bytes: u64,
     began: Moment,
@@ -97,10 +107,12 @@ impl<'a> SpanRecording<'a> {
             sender,
             news,
             runs: Vec::new(),
+            runs_bytes_max: SEGMENT_BYTES,
             points: RestorePoints::after(manifest.spans.last().map_or(0, |span| span.until_ms)),
             sealed: None,
             copier: JoinSet::new(),
             copying: None,
+            has_lost_objects: false,
             logged_bytes: 0,
             began: now,
             stored: now,
@@ -112,7 +124,7 @@ impl<'a> SpanRecording<'a> {
 
     pub async fn run(mut self) -> Result<SpanEnd, BackupError> {
         self.begin();
-        let (follows, mut stopped) = (self.recorder.options.follows, None);
+        let follows = self.recorder.options.follows;
         let clock = &self.recorder.cluster.clock;
         let (began, began_ms) = (clock.now(), clock.wall().get());
         loop {
@@ -128,12 +140,8 @@ impl<'a> SpanRecording<'a> {
             }
             self.seal(now);
             self.look_for_trouble(now)?;
-            if self.recorder.stop.is_cancelled() {
-                let stopped = *stopped.get_or_insert(now);
-                let has_all = self.sealed.as_ref().is_some_and(|sealed| sealed.complete >= stopped);
-                if !follows || has_all || now.since(stopped) > LAST_WRITES {
-                    return self.end_early().await;
-                }
+            if self.try_to_finish().await? {
+                return Ok(SpanEnd::Done);
             }
             if let Some(copy) = self.take_finished_copy() {
                 let stored = self.store(Some(copy)).await;
@@ -200,17 +208,32 @@ impl<'a> SpanRecording<'a> {
         Ok(None)
     }
 
-    /// Adds everything that arrived while a segment was being stored to the next one, so a slower store gets larger segments.
+    /// Adds what arrived while a segment was being stored to the next one, so a distant store gets larger segments.
     fn take_waiting(&mut self) -> Option<String> {
-        (0..self.news.len()).find_map(|_| self.news.try_recv().ok().and_then(|(shard, news)| self.take(shard, news)))
+        for _ in 0..self.news.len() {
+            if self.runs.len() >= self.runs_bytes_max {
+                break;
+            }
+            let (shard, news) = self.news.try_recv().ok()?;
+            if let Some(gap) = self.take(shard, news) {
+                return Some(gap);
+            }
+        }
+        None
     }
 
     fn take(&mut self, shard: ShardId, news: TailEvent) -> Option<String> {
         let log = self.logs.get_mut(&shard)?;
         match news {
             TailEvent::Gap(reason) => return Some(format!("{}: {reason}", self.recorder.cluster.name(shard))),
-            TailEvent::Trouble(trouble) => log.trouble = Some(trouble),
+            TailEvent::Trouble(trouble) => {
+                lock(&self.recorder.shutdown).set_trouble(shard, Some(trouble.clone()));
+                log.trouble = Some(trouble);
+            }
             TailEvent::Entries { bytes, last, complete, is_drained } => {
+                if complete > log.complete {
+                    lock(&self.recorder.shutdown).set_trouble(shard, None);
+                }
                 log.complete = log.complete.max(complete);
                 if let Some(before) = self.ends.last.insert(shard, last).filter(|_| !bytes.is_empty()) {
                     EntryRun { shard, after: before.index, entries: &bytes }.put(&mut self.runs);
@@ -278,6 +301,7 @@ impl<'a> SpanRecording<'a> {
         let is_awaited = |stored: &LogEnds| stored.last.keys().any(|shard| !self.ends.last.contains_key(shard));
         self.runs.len() >= SEGMENT_BYTES
             || now.since(self.stored) >= self.recorder.options.every
+            || now.since(self.stored) >= LAST_WRITES_EVERY && self.signalled().is_some()
             || self.manifest.ends.as_ref().is_some_and(is_awaited)
             || self.is_outdated(now)
     }
@@ -285,8 +309,13 @@ impl<'a> SpanRecording<'a> {
     fn is_copy_due(&self) -> bool {
         let (None, Some(sealed)) = (&self.copying, &self.sealed) else { return false };
         let options = self.recorder.options;
+        // An optional copy would compete with the last writes.
+        if self.signalled().is_some() && self.is_restorable() {
+            return false;
+        }
         self.manifest.open_span().and_then(|span| span.copies.last()).filter(|_| options.follows).is_none_or(|last| {
             !self.manifest.lost.spares(last)
+                || self.has_lost_objects
                 || self.recorder.reporter.has_failed_copy()
                 || Duration::from_millis(sealed.point.noted_ms.saturating_sub(last.first_ms())) >= options.full_every
                 || self.logged_bytes > REPLAYED_BYTES_MIN.max(4 * last.bytes())
@@ -297,14 +326,16 @@ impl<'a> SpanRecording<'a> {
         let (first_segment, next_shard) = (self.manifest.next_segment, self.ends.next_shard);
         let Recorder { cluster, options, .. } = self.recorder;
         let (cluster, archive, bytes_per_second) = (cluster.clone(), self.recorder.archive(), options.bytes_per_second);
-        let positions = self.ends.last.iter().map(|(shard, last)| (*shard, last.index)).collect();
-        self.copier.spawn(Copier { cluster, archive, first_segment, bytes_per_second }.run(positions));
-        self.copying = Some(Copying { first_segment, next_shard, states: None, points: Vec::new() });
+        let positions = self.ends.last.iter().map(|(shard, last)| (*shard, last.index)).collect_map();
+        let copier = Copier { cluster, archive, first_segment, bytes_per_second, parts_stored: Arc::default() };
+        let parts_stored = Arc::clone(&copier.parts_stored);
+        self.copier.spawn(copier.run(positions));
+        self.copying = Some(Copying { first_segment, next_shard, parts_stored, states: None, points: Vec::new() });
         self.logged_bytes = 0;
     }
 
     fn take_finished_copy(&mut self) -> Option<FullCopy> {
-        let Copying { first_segment, next_shard, states, points } =
+        let Copying { first_segment, next_shard, states, points, .. } =
             self.copying.take_if(|copying| copying.points.len() >= 3)?;
         let (states, mut points) = (states?.0.states, points.into_iter());
         Some(FullCopy { first_segment, next_shard, states, settled: points.next()?, floor: points.next()? })
@@ -337,8 +368,10 @@ impl<'a> SpanRecording<'a> {
         if copied_bytes.is_some() {
             next.keep_from(until_ms.saturating_sub(self.recorder.options.keep.as_millis() as u64));
         }
-        self.recorder.archive().run(move |archive| archive.write(&name, &bytes)).await?;
+        self.upload(name, bytes).await?;
+        self.has_lost_objects &= copied_bytes.is_none();
         self.commit(next, copied_bytes.is_some()).await?;
+        lock(&self.recorder.shutdown).set_failure(None);
         if is_caught_up {
             self.recorder.reporter.resume();
         }
@@ -346,6 +379,16 @@ impl<'a> SpanRecording<'a> {
             tracing::info!(bytes, "a full copy is stored");
         }
         self.stored = self.now();
+        Ok(())
+    }
+
+    /// Stores a segment, and sizes the next one by the time that this took.
+    async fn upload(&mut self, name: String, segment: Vec<u8>) -> Result<(), BackupError> {
+        let bytes = segment.len();
+        let began = self.now();
+        self.recorder.archive().run(move |archive| archive.write(&name, &segment)).await?;
+        let possible_bytes = bytes as f64 * UPLOAD_TIME.div_duration_f64(self.now().since(began));
+        self.runs_bytes_max = (possible_bytes as usize).min(2 * bytes).max(SEGMENT_BYTES);
         Ok(())
     }
 
@@ -373,6 +416,12 @@ impl<'a> SpanRecording<'a> {
     /// Publishes how far the logs are stored. Call this only when `runs` is empty.
     fn tell(&self) {
         self.recorder.reporter.stored(self.manifest, Some(&self.ends));
+        let logs = self.ends.last.iter().map(|(shard, last)| {
+            (*shard, StoredLog { last: last.index, complete: self.logs.get(shard).and_then(|log| log.complete) })
+        });
+        let restorable_ms =
+            if self.is_restorable() { self.manifest.open_span().map(|span| span.until_ms) } else { None };
+        lock(&self.recorder.shutdown).note_stored(logs.collect_map(), restorable_ms, self.now());
     }
 
     async fn end_at_gap(mut self, reason: String) -> Result<SpanEnd, BackupError> {
@@ -383,17 +432,41 @@ impl<'a> SpanRecording<'a> {
         Ok(SpanEnd::Gap(reason))
     }
 
-    async fn end_early(mut self) -> Result<SpanEnd, BackupError> {
-        let Recorder { cluster, options, .. } = self.recorder;
-        if options.follows && self.manifest.open_span().is_some() {
-            // The file may have been edited a moment ago.
-            cluster.refresh(&cluster.nodes()).await;
-            self.store(None).await?;
-            if self.manifest.is_current() {
-                return Ok(SpanEnd::Done);
-            }
+    fn signalled(&self) -> Option<Moment> {
+        lock(&self.recorder.shutdown).signalled()
+    }
+
+    /// Whether new segments extend an intact full copy, as far as known.
+    fn is_restorable(&self) -> bool {
+        self.manifest.is_current() && !self.has_lost_objects
+    }
+
+    /// Returns `true` once the backup was told to stop, and can restore every write that was acknowledged before that.
+    async fn try_to_finish(&mut self) -> Result<bool, BackupError> {
+        let Recorder { cluster, shutdown, .. } = self.recorder;
+        let Some(signalled) = self.signalled() else { return Ok(false) };
+        if let Some(copying) = &self.copying {
+            lock(shutdown).note_parts(copying.parts_stored.load(Relaxed), self.now());
         }
-        Err(BackupError::Refused("stopped before its full copy was complete".to_owned()))
+        let has_all = self.sealed.as_ref().is_some_and(|sealed| sealed.complete >= signalled);
+        if !self.is_restorable() || !has_all && !planted::is(Bug::BackupStopsEarly) {
+            return Ok(false);
+        }
+        // The file may have been edited a moment ago.
+        cluster.refresh(&cluster.nodes()).await;
+        self.store(None).await?;
+
+        // The store may have been emptied since the scrubber's last listing.
+        let manifest = self.manifest.clone();
+        lock(shutdown).set_listing(true);
+        let is_stored = self.recorder.archive().run(move |archive| manifest.is_latest_stored(archive)).await;
+        lock(shutdown).set_listing(false);
+        self.has_lost_objects = !is_stored?;
+        if self.has_lost_objects {
+            tracing::warn!("objects of the backup are missing, so it takes a new full copy before it stops");
+            self.tell();
+        }
+        Ok(!self.has_lost_objects)
     }
 }
 

@@ -13,8 +13,6 @@ mod survivors;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio_util::sync::CancellationToken;
-
 pub use self::in_place::{Summaries, lost_shards};
 pub use self::rescue::Rescue;
 pub use self::salvage::{Decision, Salvage, Salvaged, ShardSalvage, check_moves};
@@ -23,7 +21,7 @@ pub use self::survivors::Survivors;
 use super::link::ReadCluster;
 use super::recorder::record_except;
 use super::replay::Replay;
-use super::{Archive, BackupError, BackupOptions, BackupStore, Manifest, Skips};
+use super::{Archive, BackupError, BackupOptions, BackupStore, Manifest, Skips, StopSignals};
 use crate::admin_client::operator::Operator;
 use crate::storage::Disk;
 use crate::topology::{Catalog, ShardId, ShardsConfig};
@@ -64,7 +62,7 @@ impl Recovery {
             patience: self.patience,
         };
         let (lost, cluster) = (self.lost.clone(), self.cluster.clone());
-        record_except(lost, (scratch.clone(), None), cluster, options, CancellationToken::new()).await?;
+        record_except(lost, (scratch.clone(), None), cluster, options, StopSignals::default()).await?;
         let manifest = Manifest::read(&scratch)?;
         let span = manifest.spans.last().expect("a complete recording has a span");
         let (shards, decisions) = Replay::new(&scratch, workspace, skips).into_shards(&manifest, span)?;

@@ -103,8 +103,13 @@ impl Survivors {
         let Some(Survivor { target, .. }) = self.newest_state() else { return Ok(()) };
         let Some(Survivor { target: logger, last: Some(last), .. }) = self.newest_log() else { return Ok(()) };
         let failed = |reason| BackupError::Unavailable(format!("{} cannot be read: {reason}", cluster.name(shard)));
-        let copier =
-            Copier { cluster: cluster.clone(), archive: scratch.clone(), first_segment: 0, bytes_per_second: u64::MAX };
+        let copier = Copier {
+            cluster: cluster.clone(),
+            archive: scratch.clone(),
+            first_segment: 0,
+            bytes_per_second: u64::MAX,
+            parts_stored: Default::default(),
+        };
         let (state, _) = copier.take_from(target, shard, LogIndex(0)).await.map_err(|error| match error {
             NotTaken::Replica(reason) => failed(reason),
             NotTaken::Store(error) => error,

@@ -35,6 +35,11 @@ impl Place for Directory {
         }
     }
 
+    fn try_get(&self, name: &str, bytes_max: usize) -> Option<Vec<u8>> {
+        let bytes = std::fs::metadata(self.path.join(name)).ok()?.len();
+        if bytes > bytes_max as u64 { None } else { self.get(name).ok()? }
+    }
+
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), BackupError> {
         Ok(self.disk.replace(&self.path.join(name), &bytes)?)
     }

@@ -24,6 +24,9 @@ pub(super) enum ObjectVersion {
 pub(super) trait Place: Send + Sync {
     /// Reads an object, or returns `None` if it does not exist.
     fn get(&self, name: &str) -> Result<Option<Vec<u8>>, BackupError>;
+    /// Makes one attempt to read an object, and gives up on one that is larger than `bytes_max`. The calling thread must
+    /// not belong to a runtime.
+    fn try_get(&self, name: &str, bytes_max: usize) -> Option<Vec<u8>>;
     /// Creates or replaces an object. It is durable when this returns.
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), BackupError>;
     /// The version of an object, for `put_over`. A destination that `claim` locks needs none.
@@ -37,6 +40,10 @@ pub(super) trait Place: Send + Sync {
     fn remove(&self, name: &str) -> Result<(), BackupError>;
     /// The names of all segments and parts, and perhaps others.
     fn list(&self) -> Result<Vec<String>, BackupError>;
+    /// Like `list`, but may leave out the segments before this one, and the full copies that began before it.
+    fn list_since(&self, _segment: u64) -> Result<Vec<String>, BackupError> {
+        self.list()
+    }
     /// Prepares the destination for writing, and locks out other processes if possible.
     fn claim(&self) -> Result<(), BackupError>;
 }

@@ -1,12 +1,14 @@
 //! Followers of made-up backups, whose restore points fall into the middle of transactions and slot moves.
 
 use super::*;
-use crate::backup::follow::feed::{Feed, FeedError, FeedStart};
-use crate::backup::follow::standby::Standby;
-use crate::backup::follow::{Follower, FollowerMetrics};
+use crate::backup::follow::feed::{FEED_SETTINGS, Feed, FeedError, FeedStart};
+use crate::backup::follow::standby::{Shortfall, Standby};
+use crate::backup::follow::{AfterBreak, ClusterRule, FollowSettings, Follower, FollowerKind, FollowerMetrics};
 use crate::keyspace::{LineFormat, failpoint};
 use crate::net::Clock;
 use crate::random::Random;
+
+const STANDBY: FollowSettings = FollowSettings { after_break: AfterBreak::LoadNewest, cluster: ClusterRule::First };
 
 impl World {
     /// Stores all entries, and then segments whose restore points approach the ends of the logs, one shard and one entry at a time.
@@ -39,12 +41,12 @@ impl World {
     ) -> Result<Vec<String>, FeedError> {
         with_workspace(|workspace| {
             let (mut skips, metrics, mut out) =
-                (Skips::default(), FollowerMetrics::new(Clock::system(), false), Vec::new());
-            let mut follower = Follower::new(&self.archive, workspace, &mut skips)?;
+                (Skips::default(), FollowerMetrics::new(Clock::system(), FollowerKind::Feed), Vec::new());
+            let mut follower = Follower::new(&self.archive, workspace, &mut skips, FEED_SETTINGS, &metrics)?;
             follower.limit_waiting(waiting_bytes);
             let start = FeedStart { position: position.map(|text| text.parse().unwrap()), prints_all };
             let mut feed = Feed::open(follower, start, LineFormat::default(), &metrics, &mut out)?;
-            while feed.step()? {}
+            while feed.step()?.is_none() {}
             drop(feed);
             let mut batches = vec![String::new()];
             for line in String::from_utf8(out).unwrap().split_inclusive('\n') {
@@ -55,6 +57,13 @@ impl World {
             Ok(batches)
         })
     }
+}
+
+/// Lets a standby catch up, and returns its value of `y`.
+fn newest_y(standby: &mut Standby<'_>) -> String {
+    standby.catch_up().unwrap();
+    let slots = standby.newest().unwrap().cut.slots().iter().map(|slot| (slot.clone(), Epoch(1))).collect();
+    read(&Keyspace::of_slots(SEED, slots, LogTime(0)), "GET y")
 }
 
 fn position_of(batch: &str) -> &str {
@@ -153,7 +162,8 @@ fn a_follower_ignores_a_manifest_that_is_older_than_the_one_it_has() {
     world.segment().unwrap();
     with_workspace(|workspace| {
         let mut skips = Skips::default();
-        let mut follower = Follower::new(&world.archive, workspace, &mut skips).unwrap();
+        let metrics = FollowerMetrics::new(Clock::system(), FollowerKind::Standby);
+        let mut follower = Follower::new(&world.archive, workspace, &mut skips, STANDBY, &metrics).unwrap();
         for (name, bytes) in objects::MANIFESTS.into_iter().zip(older) {
             world.archive.store().put(name, bytes.to_vec()).unwrap();
         }
@@ -169,13 +179,10 @@ fn a_damaged_segment_ends_a_feed_and_a_standby_keeps_its_cut_until_the_next_full
     world.copy(|_| ()).unwrap();
     let (first, archive) = (world.fed(None, true).unwrap().remove(0), world.archive.clone());
     with_workspace(|workspace| {
-        let (mut skips, metrics) = (Skips::default(), FollowerMetrics::new(Clock::system(), false));
-        let mut standby = Standby::new(Follower::new(&archive, workspace, &mut skips).unwrap(), &metrics);
-        let mut value = || {
-            standby.catch_up().unwrap();
-            let slots = standby.newest().unwrap().cut.slots().iter().map(|slot| (slot.clone(), Epoch(1))).collect();
-            read(&Keyspace::of_slots(SEED, slots, LogTime(0)), "GET y")
-        };
+        let (mut skips, metrics) = (Skips::default(), FollowerMetrics::new(Clock::system(), FollowerKind::Standby));
+        let mut standby =
+            Standby::new(Follower::new(&archive, workspace, &mut skips, STANDBY, &metrics).unwrap(), &metrics);
+        let mut value = || newest_y(&mut standby);
         assert_eq!(value(), "10");
         for _ in 0..3 {
             world.write(B, "INCR y");
@@ -206,8 +213,9 @@ fn a_standby_keeps_its_cut_after_an_entry_has_panicked() {
     let archive = world.archive.clone();
     with_workspace(|workspace| {
         let mut skips = Skips::default();
-        let metrics = FollowerMetrics::new(Clock::system(), false);
-        let mut standby = Standby::new(Follower::new(&archive, workspace, &mut skips).unwrap(), &metrics);
+        let metrics = FollowerMetrics::new(Clock::system(), FollowerKind::Standby);
+        let mut standby =
+            Standby::new(Follower::new(&archive, workspace, &mut skips, STANDBY, &metrics).unwrap(), &metrics);
         standby.catch_up().unwrap();
         let kept = standby.newest().unwrap().mark;
 
@@ -219,11 +227,40 @@ fn a_standby_keeps_its_cut_after_an_entry_has_panicked() {
         failpoint::arm(None);
         world.write(B, "SET y 12");
         world.segment().unwrap();
-        standby.catch_up().unwrap();
-
-        let newest = standby.newest().unwrap();
-        let slots = newest.cut.slots().iter().map(|slot| (slot.clone(), Epoch(1))).collect();
-        assert_eq!(newest.mark, kept);
-        assert_eq!(read(&Keyspace::of_slots(SEED, slots, LogTime(0)), "GET y"), "10");
+        assert_eq!(newest_y(&mut standby), "10");
+        assert_eq!(standby.newest().unwrap().mark, kept);
+        assert!(matches!(standby.shortfall(), Some(Shortfall::Unread(_))));
     });
+}
+
+#[test]
+fn a_standby_takes_a_new_backup_of_its_own_cluster_and_that_of_another_only_if_asked() {
+    for (rule, cluster, is_taken) in
+        [(ClusterRule::First, 1, true), (ClusterRule::First, 2, false), (ClusterRule::Any, 2, true)]
+    {
+        let mut world = World::with_accounts([0; 3]);
+        world.copy(|_| ()).unwrap();
+        let archive = world.archive.clone();
+        with_workspace(|workspace| {
+            let mut skips = Skips::default();
+            let metrics = FollowerMetrics::new(Clock::system(), FollowerKind::Standby);
+            let settings = FollowSettings { cluster: rule, ..STANDBY };
+            let mut standby =
+                Standby::new(Follower::new(&archive, workspace, &mut skips, settings, &metrics).unwrap(), &metrics);
+            assert_eq!(newest_y(&mut standby), "10");
+            assert_eq!(standby.shortfall(), None);
+
+            archive.store().list().unwrap().iter().for_each(|name| archive.store().remove(name).unwrap());
+            assert_eq!(newest_y(&mut standby), "10");
+            assert!(matches!(standby.shortfall(), Some(Shortfall::Gone(_))));
+
+            world.manifest =
+                Manifest { writers: vec![(0, 2)], ..Manifest::new(2, ClusterId(cluster), SEED, Spread::DEFAULT) };
+            world.write(B, "SET y new");
+            world.copy(|_| ()).unwrap();
+            assert_eq!(newest_y(&mut standby), if is_taken { "new" } else { "10" }, "{rule:?}");
+            assert_eq!(standby.shortfall().is_none(), is_taken);
+            assert_eq!(metrics.text().contains("pontoon_follower_other_cluster 0"), is_taken);
+        });
+    }
 }

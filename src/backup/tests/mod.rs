@@ -223,8 +223,12 @@ impl World {
     }
 
     fn restored_with(&self, at_ms: Option<u64>, skips: &mut Skips) -> Result<Keyspace, BackupError> {
+        self.restored_to(at_ms.map_or(RestoreTarget::Latest, RestoreTarget::At), skips)
+    }
+
+    fn restored_to(&self, target: RestoreTarget, skips: &mut Skips) -> Result<Keyspace, BackupError> {
         with_workspace(|workspace| {
-            let restored = restore(&self.archive, &Manifest::read(&self.archive)?, at_ms, workspace, skips)?;
+            let restored = restore(&self.archive, &Manifest::read(&self.archive)?, target, workspace, skips)?;
             let slots = restored.slots.into_iter().map(|slot| (slot, Epoch(1))).collect();
             let keyspace = Keyspace::of_slots(SEED, slots, LogTime(restored.at_ms));
             if keyspace.view().is_none() {
@@ -291,6 +295,26 @@ fn cold_keys_are_restored_from_several_stores_whenever_their_shards_became_tiere
         assert_eq!(world.trade_and_restore(70).last(), Some(&[10, 9, 11]), "{ahead_ms:?}");
         assert_eq!(read(&world.restored(None).unwrap(), "GET {y}large"), large + "tail");
         assert_eq!(checked(&world).keys, Some(4));
+    }
+}
+
+#[test]
+fn a_partial_restore_has_what_the_other_shards_stored_while_one_was_unreadable() {
+    for is_tiered in [false, true] {
+        let mut world = World::with_accounts([0; 3]);
+        if is_tiered {
+            world.tier(A);
+        }
+        world.copy(|_| ()).unwrap();
+        let point = world.restore_point();
+        world.transfer((A, "x"), (B, "y"));
+        world.move_slot("z", A, B, |world| world.write(A, "INCR z"));
+        let unreadable = world.shards.get_mut(&B).unwrap();
+        unreadable.last = unreadable.stored;
+        world.segment_at(point).unwrap();
+
+        let restored = world.restored_to(RestoreTarget::EndOfLogs, &mut Skips::default()).unwrap();
+        assert_eq!(["GET x", "GET y", "GET z"].map(|line| read(&restored, line)), ["9", "10", "11"]);
     }
 }
 
@@ -379,7 +403,14 @@ fn the_manifest_a_check_and_a_restore_agree_on_what_is_left_after_any_two_losses
         let (found, is_current) = (checked(&world), world.manifest.is_current());
         assert_eq!(found.spans, world.manifest.times(), "{lost:?}");
         assert_eq!(
-            with_workspace(|it| restore(&world.archive, &world.manifest, None, it, &mut Skips::default())).is_ok(),
+            with_workspace(|it| restore(
+                &world.archive,
+                &world.manifest,
+                RestoreTarget::Latest,
+                it,
+                &mut Skips::default()
+            ))
+            .is_ok(),
             is_current,
             "{lost:?}"
         );
@@ -448,7 +479,7 @@ fn an_unreadable_object_is_damage_and_an_unreadable_store_is_not() {
     assert!(matches!(Manifest::find(&world.archive), Err(BackupError::Unavailable(_))));
     make_unreadable("manifest-2");
     assert!(matches!(
-        with_workspace(|it| restore(&world.archive, &world.manifest, None, it, &mut Skips::default())),
+        with_workspace(|it| restore(&world.archive, &world.manifest, RestoreTarget::Latest, it, &mut Skips::default())),
         Err(BackupError::Unavailable(_))
     ));
 }

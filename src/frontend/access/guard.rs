@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::audit::{Incident, tell_incident};
-use super::rate::RateLimiter;
+use super::rate::FailedLogins;
 use super::{AccessControl, Users, UsersSource};
 use crate::cluster_view::AUDIT;
 use crate::frontend::connection::client::Client;
@@ -16,8 +16,6 @@ use crate::protocol::access::denial_in_script;
 use crate::protocol::command::{CommandSpec, Flag};
 use crate::topology::config::UserList;
 
-/// Above this rate, a connection whose login failed is throttled. Other connections are not affected.
-const FAILED_LOGINS_PER_SECOND: u64 = 2_000;
 /// How often the addresses of clients that are still connected without a login are recorded.
 const VISITOR_SCAN: Duration = Duration::from_secs(30);
 
@@ -26,13 +24,13 @@ pub struct Guard {
     users: Arc<Users>,
     /// Each with the time at which it may resume.
     throttled: BTreeMap<ClientRef, Moment>,
-    failed_logins: RateLimiter,
+    failed_logins: FailedLogins,
     next_visitor_scan: Moment,
 }
 
 impl Guard {
     pub fn new(users: Arc<Users>, now: Moment) -> Self {
-        Self { users, throttled: BTreeMap::new(), failed_logins: RateLimiter::default(), next_visitor_scan: now }
+        Self { users, throttled: BTreeMap::new(), failed_logins: FailedLogins::default(), next_visitor_scan: now }
     }
 
     #[inline]
@@ -66,10 +64,9 @@ impl Guard {
     pub fn login_failed<B: Backend>(&mut self, id: ClientId, client: &Client<B>, incident: Incident, env: &Env) {
         self.record(client, incident, env);
         if client.session.seat().is_none()
-            && let Some(turn) = self.failed_logins.reserve(FAILED_LOGINS_PER_SECOND, env.now)
+            && let Some(turn) = self.failed_logins.count(env.now)
         {
-            // Cap the delay: connections that close instead of waiting would push the reservations far into the future.
-            self.throttle(client.reference(id), turn.min(env.now + Duration::from_secs(1)));
+            self.throttle(client.reference(id), turn);
         }
     }
 

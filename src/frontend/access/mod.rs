@@ -20,12 +20,14 @@ pub mod visitors;
 
 use std::sync::{Arc, Mutex};
 
+pub use rate::FailedLogins;
 pub use users::{Seat, User, Users, UsersSource};
 
 use self::audit::AclLog;
 use self::visitors::Visitors;
 use crate::net::{Entropy, Moment, lock};
 use crate::protocol::reports::users::UsersReport;
+use crate::topology::compact::CollectMap;
 use crate::topology::config::UserList;
 
 /// The access control state that a process's workers share. By default no users are configured.
@@ -85,7 +87,7 @@ impl AccessControl {
         let usage = users.listed().map(|user| (user.config.name.clone(), user.usage()));
         UsersReport {
             version: users.version,
-            usage: usage.filter(|(_, usage)| !usage.is_nothing()).collect(),
+            usage: usage.filter(|(_, usage)| !usage.is_nothing()).collect_map(),
             without_login: self.without_login.recent(now),
         }
     }

@@ -24,3 +24,18 @@ impl RateLimiter {
         Some(Moment::at(Duration::from_nanos(due_ns).saturating_sub(BURST))).filter(|turn| *turn > now)
     }
 }
+
+/// Throttles connections whose logins fail too often. Other connections are not affected.
+#[derive(Debug, Default)]
+pub struct FailedLogins(RateLimiter);
+
+impl FailedLogins {
+    const PER_SECOND: u64 = 2_000;
+    /// Connections that close instead of waiting would otherwise push the reservations far into the future.
+    const DELAY_MAX: Duration = Duration::from_secs(1);
+
+    /// Counts a failed login. Returns the time until which its connection must wait, if it must.
+    pub fn count(&self, now: Moment) -> Option<Moment> {
+        self.0.reserve(Self::PER_SECOND, now).map(|turn| turn.min(now + Self::DELAY_MAX))
+    }
+}

@@ -4,6 +4,7 @@
 //! expiry.
 
 use super::{Difference, KeyChange, lists, streams};
+use crate::keyspace::rdb::loadable::{field_date, suits_modules};
 use crate::keyspace::rdb::{dump_libraries, dump_without_field_expiries};
 use crate::keyspace::store::cold::ReadError;
 use crate::keyspace::store::record::Record;
@@ -18,8 +19,6 @@ const RANGES_FROM_BYTES: usize = 64 << 10;
 /// Element commands may be this much longer than a value before it is sent whole instead.
 const SPARE_BYTES: usize = 4096;
 const DATE_MS_MAX: u64 = i64::MAX.unsigned_abs();
-/// Redis refuses a later expiry of a field. It is in the year 4199.
-const FIELD_DATE_MS_MAX: u64 = (1 << 46) - 1;
 /// The most elements in one command. It is even, so that pairs stay together.
 const ELEMENTS_MAX: usize = 4096;
 
@@ -55,12 +54,12 @@ impl Difference<'_> {
         let (mut out, mut selected) = (Vec::new(), None);
         put(&mut out, &[b"MULTI"]);
         let empty_bytes = out.len();
-        let libraries = self.after.libraries();
-        if libraries != self.before.map(super::Cut::libraries).unwrap_or_default() {
+        if self.changes_libraries() {
+            let libraries = self.after.libraries_for(target.dialect).loadable;
             put(&mut out, &[b"FUNCTION", b"RESTORE", &dump_libraries(libraries.into_iter()), b"FLUSH"]);
         }
         self.visit(&|_, _| true, &mut |change| {
-            let is_sent = |record: &&Record| !record.value.value_type().needs_other_than(target.modules);
+            let is_sent = |record: &&Record| suits_modules(record, target.modules);
             let change =
                 &KeyChange { before: change.before.filter(is_sent), after: change.after.filter(is_sent), ..*change };
             if change.before.is_none() && change.after.is_none() {
@@ -98,11 +97,7 @@ impl KeyCommands<'_> {
     }
 
     fn date(&self, at: ExpireAt) -> Vec<u8> {
-        self.date_within(at, DATE_MS_MAX)
-    }
-
-    fn date_within(&self, at: ExpireAt, latest_ms: u64) -> Vec<u8> {
-        self.time.date_of(at).clamp(1, latest_ms).to_string().into_bytes()
+        self.time.date_of(at).clamp(1, DATE_MS_MAX).to_string().into_bytes()
     }
 
     fn change(&mut self, change: &KeyChange<'_>) {
@@ -190,13 +185,13 @@ impl KeyCommands<'_> {
         if self.target.dialect == ExportDialect::Plain {
             return;
         }
-        let latest_ms = if self.target.dialect == ExportDialect::Redis74 { FIELD_DATE_MS_MAX } else { DATE_MS_MAX };
         let mut expiring = Vec::from_iter(fields.filter_map(|field| Some((field.expire_at?, field.name))));
         expiring.sort_unstable();
         for together in expiring.chunk_by(|one, other| one.0 == other.0).flat_map(|all| all.chunks(ELEMENTS_MAX)) {
-            let (date, count) = (self.date_within(together[0].0, latest_ms), together.len().to_string());
+            let date = field_date(together[0].0, self.time, self.target.dialect).to_string();
+            let count = together.len().to_string();
             let names = Vec::from_iter(together.iter().map(|(_, name)| *name));
-            self.put_all(&[b"HPEXPIREAT", self.key, &date, b"FIELDS", count.as_bytes()], &names);
+            self.put_all(&[b"HPEXPIREAT", self.key, date.as_bytes(), b"FIELDS", count.as_bytes()], &names);
         }
     }
 }

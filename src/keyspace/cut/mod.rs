@@ -18,6 +18,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use super::call::changed_keys::{ChangedKeys, ChangedTable};
+use super::rdb::loadable::Libraries;
 use super::scripts::library_sources;
 use super::store::cold::{Depth, ReadError, Reader};
 use super::store::record::{HashPosition, Record};
@@ -26,7 +27,7 @@ use super::store::table::Table;
 use super::value::{Value, ValueType};
 use super::{Frozen, Keyspace, RestoredSlot};
 use crate::planted::{self, Bug};
-use crate::protocol::internal::export::LoadedModules;
+use crate::protocol::internal::export::{ExportDialect, LoadedModules};
 use crate::topology::{Database, LogTime, SLOT_COUNT, Slot, Spread};
 
 pub use commands::{BatchError, ReplicaTarget};
@@ -93,6 +94,12 @@ impl Cut {
         held.map(|held| held.iter().filter(|(it, _)| counts(*it)).map(|(_, holding)| holding.keys).sum::<u64>()).sum()
     }
 
+    /// The highest database number that has keys, or zero.
+    pub fn highest_database(&self) -> u8 {
+        let used = self.slots.iter().flat_map(RestoredSlot::databases).filter(|it| self.spread.shows(*it));
+        used.map(Database::number).max().unwrap_or(0)
+    }
+
     /// Whether an import is still filling a database.
     pub fn has_import_hold(&self) -> bool {
         self.slots.iter().any(|slot| slot.data().holds.any())
@@ -106,6 +113,10 @@ impl Cut {
             frozen.hold_expiry();
         }
         frozen
+    }
+
+    pub fn libraries_for(&self, dialect: ExportDialect) -> Libraries<'_> {
+        Libraries::of(self.libraries(), dialect)
     }
 
     fn libraries(&self) -> Vec<&[u8]> {
@@ -137,6 +148,10 @@ impl CutTable<'_> {
 }
 
 impl Difference<'_> {
+    pub fn changes_libraries(&self) -> bool {
+        self.after.libraries() != self.before.map(Cut::libraries).unwrap_or_default()
+    }
+
     /// Visits the keys that differ, among those that `wants` selects by database number and name.
     fn visit<E: From<ReadError>>(
         &self,

@@ -2,9 +2,13 @@
 //!
 //! Their order matters: `XCLAIM` needs the entry to exist, `XSETID` needs the final length, and a group's count of read entries needs the
 //! stream's final count of added ones.
+//!
+//! An entry may be added, delivered and deleted between two cuts, and still be pending. A placeholder stands in for it until it is claimed.
+
+use std::collections::BTreeSet;
 
 use super::commands::KeyCommands;
-use crate::keyspace::value::{ConsumerGroup, GroupChanges, Stream, StreamId};
+use crate::keyspace::value::{ConsumerGroup, GroupChanges, Stream, StreamEntry, StreamId};
 
 fn text(id: StreamId) -> Vec<u8> {
     id.with_text(<[u8]>::to_vec)
@@ -14,8 +18,12 @@ fn text(id: StreamId) -> Vec<u8> {
 pub(super) fn edit(commands: &mut KeyCommands<'_>, new: &Stream, base: &Stream) -> Option<()> {
     let (key, changes) = (commands.key, new.changes_from(base));
     let (head, old_head) = (new.head(), base.head());
-    let trimmed = changes.removed.partition_point(|id| new.length() == 0 || *id < new.first_id());
-    let deleted = &changes.removed[trimmed..];
+    let mut placeholders = BTreeSet::new();
+    placeholders
+        .extend(changes.pending_ids().filter(|id| old_head.last < *id && *id <= head.last && new.entry(*id).is_none()));
+    let removed = Vec::from_iter(changes.removed.iter().chain(&placeholders).copied());
+    let trimmed = removed.partition_point(|id| new.length() == 0 || *id < new.first_id());
+    let deleted = &removed[trimmed..];
     let goes_back = head.last < old_head.last
         || head.deleted < old_head.deleted
         || changes.added.first().is_some_and(|entry| entry.id <= old_head.last)
@@ -25,10 +33,7 @@ pub(super) fn edit(commands: &mut KeyCommands<'_>, new: &Stream, base: &Stream) 
     if goes_back || !is_settable {
         return None;
     }
-    for entry in &changes.added {
-        let id = text(entry.id);
-        commands.put(&Vec::from_iter([b"XADD", key, &id].into_iter().chain(entry.fields)));
-    }
+    add_entries(commands, &changes.added, &placeholders);
     for (name, _) in base.groups().filter(|(name, _)| new.group(name).is_none()) {
         commands.put(&[b"XGROUP", b"DESTROY", key, name]);
     }
@@ -46,6 +51,10 @@ pub(super) fn edit(commands: &mut KeyCommands<'_>, new: &Stream, base: &Stream) 
             commands.put(&[b"XGROUP", b"CREATE", key, name, b"0"]);
             new.whole_group(group)
         });
+        let exists = |id: StreamId| placeholders.contains(&id) || new.entry(id).or(base.entry(id)).is_some();
+        if changes.pending.iter().any(|id| !exists(*id) && new.delivery(group, *id).is_some()) {
+            return None;
+        }
         edit_group(commands, (new, base), (name, group), &changes)?;
     }
     commands.put_all(&[b"XDEL", key], &Vec::from_iter(deleted.iter().copied().map(text)));
@@ -63,6 +72,21 @@ pub(super) fn edit(commands: &mut KeyCommands<'_>, new: &Stream, base: &Stream) 
     Some(())
 }
 
+/// Adds entries and placeholders in the order of their IDs.
+fn add_entries(commands: &mut KeyCommands<'_>, entries: &[StreamEntry<'_>], placeholders: &BTreeSet<StreamId>) {
+    let key = commands.key;
+    let mut placeholders = placeholders.iter().copied().peekable();
+    for entry in entries.iter().map(Some).chain([None]) {
+        while let Some(id) = placeholders.next_if(|id| entry.is_none_or(|entry| *id < entry.id)) {
+            commands.put(&[b"XADD", key, &text(id), b"-", b"-"]);
+        }
+        if let Some(entry) = entry {
+            let id = text(entry.id);
+            commands.put(&Vec::from_iter([b"XADD", key, &id].into_iter().chain(entry.fields)));
+        }
+    }
+}
+
 /// As in an export, released entries belong to the consumer with the empty name.
 fn edit_group(
     commands: &mut KeyCommands<'_>,
@@ -76,7 +100,6 @@ fn edit_group(
             acknowledged.push(text(id));
             continue;
         };
-        new.entry(id).or(base.entry(id))?;
         let date = i64::try_from(delivery.date_ms()).ok()?.to_string();
         let count = i64::try_from(delivery.count).ok()?.to_string();
         let claim: [&[u8]; 6] = [b"XCLAIM", key, name, new.recipient(group, delivery), b"0", &text(id)];

@@ -101,7 +101,7 @@ fn a_key_stays_until_its_shard_removes_it() {
         spread: Spread::DEFAULT,
         functions_only: false,
     };
-    let mut cursor = RdbCursor::new(&frozen, plan);
+    let mut cursor = RdbCursor::new(plan);
     assert!(cursor.piece(&frozen, 1000).windows(8).any(|bytes| bytes == 1500_u64.to_le_bytes()));
     assert_eq!(cuts.commands(2000, "DEL k"), "UNLINK k");
 }
@@ -198,4 +198,25 @@ fn lines_show_each_type_and_why_a_key_is_gone() {
     );
     assert!(cuts.lines(&chosen, 2000, "SET h 1").ends_with(r#""expires":null,"before":null}"#));
     assert_eq!(cuts.lines(&LineFormat { database: Some(1), ..plain }, 2000, "SET k 1"), "");
+}
+
+#[test]
+fn a_pending_entry_that_is_already_deleted_travels_as_a_placeholder() {
+    let mut cuts = Cuts::new();
+    cuts.write(1000, "XADD s 1-1 f v|XGROUP CREATE s g $|XGROUP CREATECONSUMER s g c");
+    let commands = cuts.commands(1000, "XADD s 2-1 f v|XREADGROUP GROUP g c STREAMS s >|XDEL s 2-1|XADD s 3-1 f v");
+    assert!(commands.starts_with("XADD s 2-1 - -|XADD s 3-1 f v|XCLAIM s g c 0 2-1 "), "{commands}");
+    assert!(commands.contains("|XDEL s 2-1|"), "{commands}");
+    let commands = cuts.commands(1000, "XADD s 4-1 f v|XREADGROUP GROUP g c STREAMS s >|XTRIM s MAXLEN 0");
+    assert!(commands.starts_with("XADD s 4-1 - -|") && commands.contains("|XTRIM s MAXLEN 0|"), "{commands}");
+}
+
+#[test]
+fn a_document_that_is_too_deep_for_redis_counts_as_absent() {
+    let mut cuts = Cuts::new();
+    for (depth, command) in [(127, "RESTORE"), (128, "UNLINK")] {
+        let line = format!(r#"JSON.SET d $ {}"\"["{}"#, "[".repeat(depth), "]".repeat(depth));
+        let batch = cuts.write(1, &line).commands(ReplicaTarget { modules: LoadedModules::ALL, ..TARGET }).unwrap();
+        assert!(String::from_utf8_lossy(&batch).contains(command), "{depth}");
+    }
 }

@@ -4,10 +4,11 @@
 
 use super::super::scripts::library_sources;
 use super::super::snapshot::Frozen;
-use super::super::value::{Hash, Value, ValueType};
+use super::super::value::{ExpireAt, Hash, Value, ValueType};
 use super::crc64::crc64_from;
 use super::file::opcode;
-use super::write::{write_length, write_object, write_plain_hash, write_string};
+use super::loadable::{Libraries, field_date, suits_modules};
+use super::write::{write_hash, write_length, write_object, write_plain_hash, write_string};
 use super::{VERSION_OF_REDIS_4_0, VERSION_OF_REDIS_7_0, form, functions};
 use crate::keyspace::store::cold::Depth;
 use crate::keyspace::store::record::{HashPosition, Record};
@@ -31,10 +32,15 @@ impl RdbFrame {
             ExportDialect::Redis74 => b"REDIS0012".to_vec(),
             ExportDialect::Valkey9 => b"VALKEY080".to_vec(),
         };
-        out.push(opcode::AUX);
-        write_string(&mut out, b"ctime");
-        write_string(&mut out, unix_seconds.to_string().as_bytes());
+        Self::add_field(&mut out, "ctime", &unix_seconds.to_string());
         out
+    }
+
+    /// Appends an auxiliary field to a header.
+    pub fn add_field(head: &mut Vec<u8>, name: &str, value: &str) {
+        head.push(opcode::AUX);
+        write_string(head, name.as_bytes());
+        write_string(head, value.as_bytes());
     }
 
     /// Adds the next bytes of the file to the checksum, starting with the header.
@@ -119,6 +125,7 @@ impl DumpedValue {
 #[derive(Debug)]
 pub struct RdbCursor {
     plan: ExportPlan,
+    has_written_libraries: bool,
     /// The first key that is not encoded yet, or `None` when all are.
     next: Option<(Slot, Database, HashPosition)>,
     selected: Option<u8>,
@@ -129,15 +136,18 @@ pub struct RdbCursor {
 }
 
 impl RdbCursor {
-    pub fn new(state: &Frozen, plan: ExportPlan) -> Self {
-        let (mut written, mut counts) = (Vec::new(), ExportCounts::default());
-        for source in state.library_sources() {
-            functions::write_library(&mut written, source);
-            counts.libraries += 1;
-        }
+    pub fn new(plan: ExportPlan) -> Self {
         let first = Slot::all().next().filter(|_| !plan.functions_only);
         let next = first.map(|slot| (slot, Database::FIRST, HashPosition(0)));
-        Self { plan, next, selected: None, written, handed: 0, counts }
+        Self {
+            plan,
+            has_written_libraries: false,
+            next,
+            selected: None,
+            written: Vec::new(),
+            handed: 0,
+            counts: ExportCounts::default(),
+        }
     }
 
     /// Counts of what has been written so far.
@@ -148,6 +158,9 @@ impl RdbCursor {
     /// Returns the next piece of at most `bytes_max` bytes. An empty piece marks the end, which counts only if
     /// [`Frozen::check_reads`] succeeds.
     pub fn piece(&mut self, state: &Frozen, bytes_max: usize) -> Vec<u8> {
+        if !self.has_written_libraries {
+            self.write_libraries(state);
+        }
         if self.written.len() - self.handed < bytes_max {
             self.written = self.written.split_off(std::mem::take(&mut self.handed));
             self.next = self.next.and_then(|from| self.write_from(state, from, bytes_max));
@@ -155,6 +168,15 @@ impl RdbCursor {
         let from = self.handed;
         self.handed = self.written.len().min(from + bytes_max);
         self.written[from..self.handed].to_vec()
+    }
+
+    fn write_libraries(&mut self, state: &Frozen) {
+        let libraries = Libraries::of(state.library_sources(), self.plan.dialect);
+        libraries.log_left_out();
+        libraries.loadable.iter().for_each(|source| functions::write_library(&mut self.written, source));
+        self.counts.libraries = libraries.loadable.len() as u64;
+        self.counts.libraries_left_out = libraries.left_out.len() as u64;
+        self.has_written_libraries = true;
     }
 
     /// Encodes keys until the buffer reaches `bytes`. Returns the position at which to resume.
@@ -191,7 +213,7 @@ impl RdbCursor {
             self.counts.queues_left_out += 1;
             return;
         }
-        if record.value.value_type().needs_other_than(self.plan.modules) {
+        if !suits_modules(record, self.plan.modules) {
             self.counts.module_keys_left_out += 1;
             return;
         }
@@ -214,6 +236,9 @@ impl RdbCursor {
                 write_plain_hash(out, hash, time)
             }
             (Value::Hash(hash), ExportDialect::Redis74) => write_hash_of_redis(out, hash, time),
+            (Value::Hash(hash), dialect @ ExportDialect::Valkey9) if first_expiry(hash, time).is_some() => {
+                write_hash(out, hash, time, Some(&|at| field_date(at, time, dialect)))
+            }
             (value, _) => write_object(out, value, time),
         };
         self.counts.keys += 1;
@@ -221,20 +246,21 @@ impl RdbCursor {
     }
 }
 
-/// The earliest expiry among the live fields, as wall-clock time.
-fn first_expiry(hash: &Hash, time: SlotTime) -> Option<u64> {
+/// The earliest expiry among the live fields.
+fn first_expiry(hash: &Hash, time: SlotTime) -> Option<ExpireAt> {
     hash.next_expiry()?;
     let live = hash.iter().filter(|field| !field.is_expired(time.now_ms));
-    live.filter_map(|field| field.expire_at).min().map(|at| time.date_of(at))
+    live.filter_map(|field| field.expire_at).min()
 }
 
 /// Writes the earliest expiry, then the fields. Each is preceded by its expiry's offset from the earliest plus one, or zero for none.
 fn write_hash_of_redis(out: &mut Vec<u8>, hash: &Hash, time: SlotTime) -> u8 {
-    let Some(first) = first_expiry(hash, time) else { return write_plain_hash(out, hash, time) };
+    let date_of = |at| field_date(at, time, ExportDialect::Redis74);
+    let Some(first) = first_expiry(hash, time).map(date_of) else { return write_plain_hash(out, hash, time) };
     out.extend_from_slice(&first.to_le_bytes());
     write_length(out, hash.live_len(time.now_ms) as u64);
     for field in hash.iter().filter(|field| !field.is_expired(time.now_ms)) {
-        write_length(out, field.expire_at.map_or(0, |at| time.date_of(at) - first + 1));
+        write_length(out, field.expire_at.map_or(0, |at| date_of(at) - first + 1));
         write_string(out, field.name);
         write_string(out, field.value);
     }
@@ -247,10 +273,12 @@ mod tests {
     use super::*;
 
     fn exported(state: &Frozen, dialect: ExportDialect, piece_bytes: usize) -> (Vec<u8>, ExportCounts) {
-        let mut cursor = RdbCursor::new(
-            state,
-            ExportPlan { dialect, modules: Default::default(), spread: Spread::DEFAULT, functions_only: false },
-        );
+        let mut cursor = RdbCursor::new(ExportPlan {
+            dialect,
+            modules: Default::default(),
+            spread: Spread::DEFAULT,
+            functions_only: false,
+        });
         let pieces = std::iter::from_fn(|| Some(cursor.piece(state, piece_bytes)).filter(|piece| !piece.is_empty()));
         let pieces: Vec<Vec<u8>> = pieces.collect();
         assert!(pieces.iter().all(|piece| piece.len() <= piece_bytes));

@@ -23,6 +23,7 @@ mod functions;
 mod input;
 mod intset;
 mod listpack;
+pub(super) mod loadable;
 mod lzf;
 mod modules;
 mod read;

@@ -1,6 +1,6 @@
 //! Encodes values as RDB objects with footers.
 
-use super::super::value::{Hash, SortedSet, Value};
+use super::super::value::{ExpireAt, Hash, SortedSet, Value};
 use super::{
     NO_EXPIRY, VERSION_OF_REDIS_4_0, VERSION_OF_REDIS_7_0, VERSION_OF_VALKEY_9, form, length, modules, seal, stream,
 };
@@ -59,7 +59,7 @@ pub(super) fn write_object(out: &mut Vec<u8>, value: &Value, time: SlotTime) -> 
         }
         Value::Hash(hash) => {
             let expire = hash.iter().any(|field| field.expire_at.is_some() && !field.is_expired(time.now_ms));
-            write_hash(out, hash, time, expire)
+            write_hash(out, hash, time, expire.then_some(&|at| time.date_of(at)))
         }
         Value::Stream(it) => {
             stream::write(out, it);
@@ -80,20 +80,26 @@ pub(super) fn write_object(out: &mut Vec<u8>, value: &Value, time: SlotTime) -> 
 
 /// Like `write_object` for a hash, but without field expiries.
 pub(super) fn write_plain_hash(out: &mut Vec<u8>, hash: &Hash, time: SlotTime) -> u8 {
-    write_hash(out, hash, time, false)
+    write_hash(out, hash, time, None)
 }
 
-fn write_hash(out: &mut Vec<u8>, hash: &Hash, time: SlotTime, with_expiries: bool) -> u8 {
+/// With `date_of`, the hash has its field expiries, in Valkey's format.
+pub(super) fn write_hash(
+    out: &mut Vec<u8>,
+    hash: &Hash,
+    time: SlotTime,
+    date_of: Option<&dyn Fn(ExpireAt) -> u64>,
+) -> u8 {
     write_length(out, hash.live_len(time.now_ms) as u64);
     for field in hash.iter().filter(|field| !field.is_expired(time.now_ms)) {
         write_string(out, field.name);
         write_string(out, field.value);
-        if with_expiries {
-            let ms = field.expire_at.map_or(NO_EXPIRY, |at| i64::try_from(time.date_of(at)).unwrap_or(i64::MAX));
+        if let Some(date_of) = date_of {
+            let ms = field.expire_at.map_or(NO_EXPIRY, |at| i64::try_from(date_of(at)).unwrap_or(i64::MAX));
             out.extend_from_slice(&ms.to_le_bytes());
         }
     }
-    if with_expiries { form::HASH_WITH_EXPIRIES } else { form::HASH }
+    if date_of.is_some() { form::HASH_WITH_EXPIRIES } else { form::HASH }
 }
 
 fn write_sorted_set(out: &mut Vec<u8>, set: &SortedSet) {

@@ -90,7 +90,7 @@ impl Dialect {
         }
     }
 
-    fn version(self) -> &'static str {
+    pub fn version(self) -> &'static str {
         redis_version(if self >= Self::Redis8 { REDIS_8_FROM } else { Level::FIRST })
     }
 }
@@ -106,26 +106,25 @@ pub struct LibraryTables {
 }
 
 /// Installs the script globals in a new interpreter.
-pub fn install(lua: &mut Lua, dialect: Dialect) -> LuaResult<LibraryTables> {
+pub fn install(lua: &mut Lua, dialect: Dialect, version: &str) -> LuaResult<LibraryTables> {
     let os = (dialect < Dialect::Redis8_8).then_some("os");
     for absent in os.into_iter().chain(["setfenv", "getfenv"]) {
         lua.set_global(absent, LuaValue::Nil)?;
     }
-    let of_scripts = table_for(lua, Viewer::Script, dialect)?;
+    let of_scripts = table_for(lua, Viewer::Script, version)?;
     dialect.names().iter().try_for_each(|name| lua.set_global(name, of_scripts.into()))?;
-    let of_loading = table_for(lua, Viewer::Loading, dialect)?;
+    let of_loading = table_for(lua, Viewer::Loading, version)?;
     let loading = tagged(lua, "redis", of_loading.into())?;
     dialect.names()[1..].iter().try_for_each(|name| lua.set_field(loading, name, of_loading.into()))?;
     lua.guard(of_loading);
     lua.guard(loading);
-    Ok(LibraryTables { loading, redis: table_for(lua, Viewer::Function, dialect)?.into(), dialect })
+    Ok(LibraryTables { loading, redis: table_for(lua, Viewer::Function, version)?.into(), dialect })
 }
 
-fn table_for(lua: &mut Lua, viewer: Viewer, dialect: Dialect) -> LuaResult<LuaTable> {
-    let version = lua.string(dialect.version().as_bytes())?;
-    let table = tagged(lua, "REDIS_VERSION", version)?;
-    let number =
-        dialect.version().split('.').flat_map(str::parse::<f64>).fold(0.0, |number, part| number * 256.0 + part);
+fn table_for(lua: &mut Lua, viewer: Viewer, version: &str) -> LuaResult<LuaTable> {
+    let text = lua.string(version.as_bytes())?;
+    let table = tagged(lua, "REDIS_VERSION", text)?;
+    let number = version.split('.').flat_map(str::parse::<f64>).fold(0.0, |number, part| number * 256.0 + part);
     lua.set_field(table, "REDIS_VERSION_NUM", number.into())?;
     for (name, number) in LOG_LEVELS.iter().chain(REPLICATION.iter().filter(|_| viewer != Viewer::Loading)) {
         lua.set_field(table, name, f64::from(*number).into())?;

@@ -37,6 +37,11 @@ impl RunSetup {
 }
 
 pub fn interpreter(dialect: Dialect) -> (Lua, LibraryTables) {
+    interpreter_of_version(dialect, dialect.version())
+}
+
+/// An interpreter that reports this version of Redis.
+pub fn interpreter_of_version(dialect: Dialect, version: &str) -> (Lua, LibraryTables) {
     let mut lua = Lua::new();
     if dialect == Dialect::Redis7 {
         lua.tolerate_nil_keys();
@@ -44,7 +49,7 @@ pub fn interpreter(dialect: Dialect) -> (Lua, LibraryTables) {
     if dialect >= Dialect::Redis8_8 {
         lua.add_json_arrays().expect("no limits hold before the first run");
     }
-    let tables = api::install(&mut lua, dialect).expect("no limits hold before the first run");
+    let tables = api::install(&mut lua, dialect, version).expect("no limits hold before the first run");
     lua.seal();
     (lua, tables)
 }

@@ -30,6 +30,16 @@ impl Registered {
 
 /// Runs the body of a library, and leaves the globals as functions see them.
 pub fn run_body(lua: &mut Lua, tables: LibraryTables, code: &Arc<Bytecode>) -> Result<Vec<Registered>, LuaFailure> {
+    run_as(lua, tables, code, Logging::Written).map(|host| host.functions)
+}
+
+/// Runs a body without writing to the log. Returns whether it has tried to, or `None` if the library does not load.
+pub fn rehearse_body(lua: &mut Lua, tables: LibraryTables, code: &Arc<Bytecode>) -> Option<bool> {
+    let host = run_as(lua, tables, code, Logging::Muted { was_called: false }).ok()?;
+    (!host.functions.is_empty()).then_some(host.logging == Logging::Muted { was_called: true })
+}
+
+fn run_as(lua: &mut Lua, tables: LibraryTables, code: &Arc<Bytecode>, logging: Logging) -> Result<Loading, LuaFailure> {
     let globals = lua.globals();
     let named = tables.dialect.names().iter().try_for_each(|name| lua.set_global(name, tables.redis));
     let prepared = named.and_then(|()| {
@@ -37,16 +47,23 @@ pub fn run_body(lua: &mut Lua, tables: LibraryTables, code: &Arc<Bytecode>) -> R
         Ok((lua.load(code)?, lua.table(0, 0)?))
     });
     let (body, names) = prepared.map_err(|raised| lua.failure(raised))?;
-    let mut host = Loading { functions: Vec::new(), names };
+    let mut host = Loading { functions: Vec::new(), names, logging };
     lua.run(&mut host, body, &[])?;
     lua.use_globals(globals);
-    Ok(host.functions)
+    Ok(host)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Logging {
+    Written,
+    Muted { was_called: bool },
 }
 
 struct Loading {
     functions: Vec<Registered>,
     /// Their names, as a set.
     names: LuaTable,
+    logging: Logging,
 }
 
 impl LuaHost for Loading {
@@ -54,7 +71,15 @@ impl LuaHost for Loading {
         match ApiFunction::of(id) {
             ApiFunction::RegisterFunction => self.register(lua)?,
             // `redis.log` is the only other function available during loading.
-            _ => api::log(lua, false)?,
+            _ if self.logging == Logging::Written => api::log(lua, false)?,
+            _ => {
+                self.logging = Logging::Muted { was_called: true };
+                // Pontoon reads such a log level as zero.
+                if lua.arguments().first().and_then(|level| lua.to_number(*level)).is_some_and(f64::is_nan) {
+                    return Err(raise(lua, "ERR Invalid debug level."));
+                }
+                api::log(lua, true)?;
+            }
         }
         Ok(None)
     }

@@ -13,6 +13,11 @@ const STACK_GROWTH_VALUES: usize = 16;
 const STACK_GROWTH_FRAMES: usize = 4;
 
 impl Lua {
+    /// At least the deepest nesting of calls in this run, outside coroutines.
+    pub const fn deepest_calls(&self) -> usize {
+        self.thread.frames_paid
+    }
+
     /// The arguments of the running native function.
     #[inline]
     pub fn arguments(&self) -> &[LuaValue] {

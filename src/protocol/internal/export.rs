@@ -103,6 +103,9 @@ pub struct ExportCounts {
     /// JSON documents and Bloom filters that the target cannot load.
     #[serde(default)]
     pub module_keys_left_out: u64,
+    /// Function libraries that the target cannot load.
+    #[serde(default)]
+    pub libraries_left_out: u64,
 }
 
 impl std::ops::AddAssign for ExportCounts {
@@ -113,5 +116,6 @@ impl std::ops::AddAssign for ExportCounts {
         self.without_flags += other.without_flags;
         self.queues_left_out += other.queues_left_out;
         self.module_keys_left_out += other.module_keys_left_out;
+        self.libraries_left_out += other.libraries_left_out;
     }
 }

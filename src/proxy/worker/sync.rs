@@ -98,7 +98,15 @@ impl SyncRoute {
         let sent = self.send_file(&mut frozen, wish.takes_mark.then_some(mark)).await;
         frozen.end().await;
         match sent {
-            Ok(ExportCounts { keys, without_field_expiries: 0, without_flags: 0, queues_left_out: 0, .. }) => {
+            Ok(ExportCounts {
+                keys,
+                without_field_expiries: 0,
+                without_flags: 0,
+                queues_left_out: 0,
+                module_keys_left_out: 0,
+                libraries_left_out: 0,
+                ..
+            }) => {
                 tracing::info!(client = self.client.serial, keys, "an RDB file was sent");
             }
             Ok(counts) => tracing::warn!(client = self.client.serial, ?counts, "sent an RDB file that omits some data"),

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::refusals::{Counters, Refusals};
 use crate::backup::follow::CutMark;
 
 /// Makes the replica acknowledge at once, instead of within a second.
@@ -28,12 +29,21 @@ pub struct Backlog {
     cuts: VecDeque<(u64, CutMark)>,
     /// The newest cut that the replica has acknowledged.
     pub delivered: Option<CutMark>,
+    pub refusals: Refusals,
 }
 
 impl Backlog {
-    /// `first` is the cut of the full sync.
-    pub fn new(id: String, first: CutMark) -> Self {
-        Self { id, chunks: VecDeque::new(), end: 0, acknowledged: 0, cuts: [(0, first)].into(), delivered: None }
+    /// `first` is the cut of the full sync, and `counters` are the replica's from before it.
+    pub fn new(id: String, first: CutMark, counters: Option<Counters>) -> Self {
+        Self {
+            id,
+            chunks: VecDeque::new(),
+            end: 0,
+            acknowledged: 0,
+            cuts: [(0, first)].into(),
+            delivered: None,
+            refusals: Refusals::new(counters),
+        }
     }
 
     fn push(&mut self, bytes: Bytes) {
@@ -45,6 +55,9 @@ impl Backlog {
     }
 
     pub fn add_batch(&mut self, commands: Vec<u8>, mark: CutMark) {
+        if !commands.is_empty() {
+            self.refusals.note_batch(self.end + commands.len() as u64);
+        }
         self.push(commands.into());
         self.cuts.push_back((self.end, mark));
         self.push(Bytes::from_static(ASK_FOR_ACK));
@@ -95,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_replica_resumes_anywhere_after_its_last_acknowledgment() {
-        let mut backlog = Backlog::new("id".to_owned(), mark(1));
+        let mut backlog = Backlog::new("id".to_owned(), mark(1), None);
         assert_eq!((backlog.read(0), backlog.acknowledge(0)), (None, vec![mark(1)]));
         backlog.add_batch(b"first".to_vec(), mark(2));
         backlog.add_batch(Vec::new(), mark(3));

@@ -5,21 +5,17 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use super::Mirror;
-use super::link::CatchUp;
-use crate::backup::Manifest;
-use crate::backup::follow::CutPosition;
+use super::logins::Admission;
+use super::probe::Probe;
 use crate::protocol::errors;
-use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Form, Limits, Parsed, RequestParser};
-use crate::topology::password::PasswordHash;
+use crate::topology::address::join_host_port;
 
 /// A connection is closed after a read or a write has blocked for this long.
 pub const SILENCE_MAX: Duration = Duration::from_secs(60);
 const LIMITS: Limits = Limits { args_max: 32, ..Limits::BEFORE_LOGIN };
 const READ_BYTES: usize = 4096;
-/// A day.
-const DRAIN_MS_MAX: i64 = 86_400_000;
 
 const NOT_A_SERVER: &str = "ERR a mirror serves only PSYNC and MIRROR.DRAIN: send other commands to its replica";
 
@@ -64,15 +60,40 @@ impl<'a> Requests<'a> {
     }
 }
 
+/// Where a replica serves its own clients, according to its handshake.
+struct Announced {
+    host: String,
+    port: Option<u16>,
+}
+
+impl Announced {
+    /// Takes the options of a `REPLCONF`.
+    fn note(&mut self, options: &[Vec<u8>]) {
+        for [name, value] in options.as_chunks().0 {
+            let value = String::from_utf8_lossy(value);
+            match &name.to_ascii_lowercase()[..] {
+                b"ip-address" => self.host = value.into_owned(),
+                b"listening-port" => self.port = value.parse().ok(),
+                _ => {}
+            }
+        }
+    }
+
+    fn address(&self) -> Option<String> {
+        self.port.map(|port| join_host_port(&self.host, port))
+    }
+}
+
 impl Mirror {
-    pub(super) fn serve(&self, mut socket: &TcpStream) -> io::Result<()> {
+    pub(super) fn serve(&self, mut socket: &TcpStream, mut admission: Admission) -> io::Result<()> {
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(SILENCE_MAX))?;
         socket.set_write_timeout(Some(SILENCE_MAX))?;
         // No timeout applies while a replica loads its snapshot.
         crate::net::descriptors::notice_death(socket, SILENCE_MAX)?;
         let mut requests = Requests { socket, buffer: Vec::new() };
-        let mut is_logged_in = self.password.is_none();
+        let client = socket.peer_addr()?;
+        let mut announced = Announced { host: client.ip().to_canonical().to_string(), port: None };
         loop {
             let words = requests.next()?;
             let mut bytes = Vec::new();
@@ -80,16 +101,24 @@ impl Mirror {
             match (&words[0].to_ascii_lowercase()[..], &words[1..]) {
                 // A replica may still have the user and password of its earlier master.
                 (b"auth", [password] | [_, password]) => {
-                    is_logged_in = self.password.is_none_or(|own| own == PasswordHash::of(password));
-                    if is_logged_in { reply.ok() } else { reply.error(errors::WRONG_PASSWORD) }
+                    if admission.log_in(password, client) {
+                        reply.ok();
+                    } else {
+                        self.link.metrics.failed_logins.inc();
+                        reply.error(errors::WRONG_PASSWORD);
+                    }
                 }
-                _ if !is_logged_in => reply.error(errors::NO_AUTH),
+                _ if !admission.allows_request() => reply.error(errors::NO_AUTH),
                 (b"ping", _) => reply.simple("PONG"),
-                (b"replconf", _) => reply.ok(),
+                (b"replconf", options) => {
+                    announced.note(options);
+                    reply.ok();
+                }
                 (b"psync", [id, offset]) => {
-                    let replica = socket.peer_addr()?;
-                    let served = self.serve_replica(&mut requests, id, offset);
-                    return served.inspect_err(|error| tracing::warn!(%replica, "a replica is disconnected: {error}"));
+                    let probe = Probe::new(announced.address(), &self.options.replica_login);
+                    let served = self.serve_replica(&mut requests, &probe, id, offset);
+                    return served
+                        .inspect_err(|error| tracing::warn!(replica = %client, "a replica is disconnected: {error}"));
                 }
                 (b"mirror.drain", arguments) => match self.drain(arguments) {
                     Ok(position) => reply.bulk(position.to_string().as_bytes()),
@@ -98,29 +127,6 @@ impl Mirror {
                 _ => reply.error(NOT_A_SERVER),
             }
             socket.write_all(&bytes)?;
-        }
-    }
-
-    /// Waits until the replica has every write that was acknowledged before now, and checks that no more are coming.
-    fn drain(&self, arguments: &[Vec<u8>]) -> Result<CutPosition, &'static str> {
-        const STALLED: &str =
-            "ERR the mirror has not caught up in time: check that the backup runs, or allow more milliseconds";
-        let patience_ms = if let [text] = arguments { parse_i64(text) } else { None };
-        let patience_ms = patience_ms.filter(|ms| (1..=DRAIN_MS_MAX).contains(ms));
-        let patience_ms =
-            patience_ms.ok_or("ERR MIRROR.DRAIN takes the milliseconds to wait, like MIRROR.DRAIN 30000")?;
-        let deadline = self.clock.now() + Duration::from_millis(patience_ms.unsigned_abs());
-        let left = || deadline.since(self.clock.now());
-        let manifest = Manifest::read(&self.archive).map_err(|_| STALLED)?;
-        let caught_up = self.link.wait_for_cut(&mut CatchUp::new(&manifest), left()).ok_or(STALLED)?.mark;
-        let (last, was_written) = self.link.wait_for_later_cut(caught_up, left()).ok_or(STALLED)?;
-        if was_written {
-            return Err("ERR clients still write to the cluster: stop their proxies, and try again");
-        }
-        match self.link.wait_for_replica(last, left()) {
-            Ok(()) => Ok(last.position),
-            Err(true) => Err("ERR the replica has not acknowledged all batches in time: allow more milliseconds"),
-            Err(false) => Err("ERR no replica is connected to the mirror: run REPLICAOF on the Redis server"),
         }
     }
 }

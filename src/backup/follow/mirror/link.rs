@@ -12,6 +12,8 @@ use bytes::Bytes;
 
 use super::backlog::Backlog;
 use super::connection::SILENCE_MAX;
+use super::probe::Probe;
+use super::refusals::{Counters, Refusals};
 use crate::backup::Manifest;
 use crate::backup::follow::{CutMark, FollowedCut, FollowerMetrics};
 use crate::net::lock;
@@ -37,9 +39,22 @@ struct State {
 
 struct Replica {
     ticket: Ticket,
-    socket: TcpStream,
+    peer: Peer,
     /// Whether it reads the backlog, rather than waiting for a full sync.
     is_streaming: bool,
+}
+
+/// The two ways to a replica.
+pub struct Peer {
+    pub socket: TcpStream,
+    pub probe: Probe,
+}
+
+/// Why a cut has not reached the replica in time.
+#[derive(Clone, Copy, Debug)]
+pub enum Undelivered {
+    Unacknowledged,
+    NoReplica,
 }
 
 /// Identifies the connection of a replica.
@@ -98,14 +113,14 @@ impl State {
     fn set_replica(&mut self, replica: Option<Replica>) {
         if let Some(old) = std::mem::replace(&mut self.replica, replica) {
             // It may be closed already.
-            let _ = old.socket.shutdown(Shutdown::Both);
+            let _ = old.peer.socket.shutdown(Shutdown::Both);
         }
     }
 
-    fn admit(&mut self, socket: TcpStream, is_streaming: bool) -> Ticket {
+    fn admit(&mut self, peer: Peer, is_streaming: bool) -> Ticket {
         self.connections += 1;
         let ticket = Ticket(self.connections);
-        self.set_replica(Some(Replica { ticket, socket, is_streaming }));
+        self.set_replica(Some(Replica { ticket, peer, is_streaming }));
         ticket
     }
 
@@ -216,16 +231,22 @@ impl Link {
 /// The side of a replica's connection.
 impl Link {
     /// Lets a replica continue that has `offset` bytes of the stream `id`. Its earlier connection may not have been noticed to be dead.
-    pub fn resume(&self, id: &[u8], offset: u64, socket: TcpStream) -> Option<Ticket> {
+    pub fn resume(&self, id: &[u8], offset: u64, peer: Peer) -> Option<Ticket> {
         self.change(|state| {
-            state.backlog.as_ref().filter(|backlog| backlog.id.as_bytes() == id && backlog.has(offset))?;
-            Some(state.admit(socket, true))
+            let backlog =
+                state.backlog.as_mut().filter(|backlog| backlog.id.as_bytes() == id && backlog.has(offset))?;
+            if backlog.refusals.errors() > 0 {
+                state.end_backlog("it has refused commands");
+                return None;
+            }
+            backlog.refusals.note_resume(offset);
+            Some(state.admit(peer, true))
         })
     }
 
     /// Reserves the mirror for a full sync, unless another replica is connected.
-    pub fn reserve(&self, socket: TcpStream) -> Option<Ticket> {
-        self.change(|state| state.replica.is_none().then(|| state.admit(socket, false)))
+    pub fn reserve(&self, peer: Peer) -> Option<Ticket> {
+        self.change(|state| state.replica.is_none().then(|| state.admit(peer, false)))
     }
 
     pub fn release(&self, ticket: Ticket) {
@@ -242,12 +263,12 @@ impl Link {
     }
 
     /// Starts a new stream with this cut. Returns `false` if it is no longer the newest.
-    pub fn begin_stream(&self, ticket: Ticket, id: &str, cut: &Arc<FollowedCut>) -> Result<bool, Dismissed> {
+    pub fn begin_stream(&self, ticket: Ticket, backlog: Backlog, cut: &Arc<FollowedCut>) -> Result<bool, Dismissed> {
         self.change(|state| {
             state.is_replica(ticket)?;
             let is_newest = state.newest.as_ref().is_some_and(|newest| Arc::ptr_eq(newest, cut));
             if is_newest {
-                state.backlog = Some(Backlog::new(id.to_owned(), cut.mark));
+                state.backlog = Some(backlog);
                 state.replica.iter_mut().for_each(|replica| replica.is_streaming = true);
             }
             Ok(is_newest)
@@ -280,6 +301,34 @@ impl Link {
     }
 }
 
+/// The check of the replica's errors.
+impl Link {
+    /// The replica's probe, and the ID of its stream.
+    pub fn probe_of(&self, ticket: Ticket) -> Result<(Probe, String), Dismissed> {
+        let mut state = lock(&self.state);
+        let id = state.backlog_of(ticket)?.id.clone();
+        Ok((state.replica.as_ref().ok_or(Dismissed)?.peer.probe.clone(), id))
+    }
+
+    pub fn note_counters(&self, ticket: Ticket, counters: Counters) -> Result<(), Dismissed> {
+        self.change(|state| {
+            if state.backlog_of(ticket)?.refusals.update(counters).is_err() {
+                state.end_backlog("its count of errors was reset before the mirror had read it");
+            }
+            state.is_replica(ticket)
+        })
+    }
+
+    pub fn with_refusals<R>(&self, ticket: Ticket, read: impl FnOnce(&Refusals) -> R) -> Result<R, Dismissed> {
+        Ok(read(&lock(&self.state).backlog_of(ticket)?.refusals))
+    }
+
+    /// Waits for this long, unless the connection ends first.
+    pub fn pause(&self, ticket: Ticket, time: Duration) -> Result<(), Dismissed> {
+        self.wait(time, |state| state.is_replica(ticket).err()).map_or(Ok(()), Err)
+    }
+}
+
 /// The side of an operator's connection.
 impl Link {
     /// Waits for a cut that is resolved later than `after`. Also returns whether clients have written since `after`.
@@ -290,13 +339,16 @@ impl Link {
         })
     }
 
-    /// Waits until a connected replica has acknowledged a cut. The error says whether one is connected.
-    pub fn wait_for_replica(&self, mark: CutMark, patience: Duration) -> Result<(), bool> {
+    /// Waits until a connected replica has acknowledged a cut.
+    pub fn wait_for_replica(&self, mark: CutMark, patience: Duration) -> Result<Ticket, Undelivered> {
         let has_it = |state: &mut State| {
             let delivered = state.backlog.as_ref().filter(|_| state.is_streaming())?.delivered?;
-            (delivered.resolved_ms >= mark.resolved_ms).then_some(())
+            (delivered.resolved_ms >= mark.resolved_ms).then_some(state.replica.as_ref()?.ticket)
         };
-        self.wait(patience, has_it).ok_or_else(|| lock(&self.state).replica.is_some())
+        self.wait(patience, has_it).ok_or_else(|| match lock(&self.state).replica {
+            Some(_) => Undelivered::Unacknowledged,
+            None => Undelivered::NoReplica,
+        })
     }
 }
 
@@ -306,6 +358,7 @@ mod tests {
     use std::sync::mpsc::{RecvTimeoutError, channel};
 
     use super::*;
+    use crate::backup::follow::FollowerKind;
     use crate::net::Clock;
 
     const BATCH_BYTES: u64 = UNACKNOWLEDGED_BYTES_MAX + 1;
@@ -314,16 +367,16 @@ mod tests {
     fn full_link() -> Link {
         let position = "0000000000000001-0000000001-00000001-0001".parse().unwrap();
         let mark = CutMark { position, resolved_ms: 1, written_ms: 1 };
-        let mut backlog = Backlog::new("id".to_owned(), mark);
+        let mut backlog = Backlog::new("id".to_owned(), mark, None);
         backlog.add_batch(vec![0; BATCH_BYTES as usize], mark);
-        let link = Link::new(Arc::new(FollowerMetrics::new(Clock::system(), true)));
+        let link = Link::new(Arc::new(FollowerMetrics::new(Clock::system(), FollowerKind::Mirror)));
         link.change(|state| state.backlog = Some(backlog));
         link
     }
 
-    fn socket() -> TcpStream {
+    fn peer() -> Peer {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        TcpStream::connect(listener.local_addr().unwrap()).unwrap()
+        Peer { socket: TcpStream::connect(listener.local_addr().unwrap()).unwrap(), probe: Probe::new(None, &[]) }
     }
 
     #[test]
@@ -336,7 +389,7 @@ mod tests {
                 has_room.send(()).unwrap();
             });
             assert_eq!(room.recv_timeout(Duration::from_millis(100)), Err(RecvTimeoutError::Timeout));
-            let ticket = link.resume(b"id", 0, socket()).expect("the backlog is kept");
+            let ticket = link.resume(b"id", 0, peer()).expect("the backlog is kept");
             link.acknowledge(ticket, BATCH_BYTES).unwrap();
         });
         assert!(lock(&link.state).backlog.is_some());
@@ -345,8 +398,8 @@ mod tests {
     #[test]
     fn a_request_for_a_full_sync_ends_the_wait_and_the_backlog() {
         let link = full_link();
-        link.reserve(socket()).unwrap();
+        link.reserve(peer()).unwrap();
         link.wait_for_room();
-        assert_eq!(link.resume(b"id", 0, socket()), None);
+        assert_eq!(link.resume(b"id", 0, peer()), None);
     }
 }

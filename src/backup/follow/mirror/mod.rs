@@ -4,15 +4,22 @@
 
 mod backlog;
 mod connection;
+mod drain;
 mod link;
+mod logins;
+mod probe;
+mod refusals;
 mod replica;
+mod stream_id;
 
 use std::convert::Infallible;
 use std::net::TcpListener;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use self::link::Link;
-use super::{Follower, FollowerMetrics, Opening, POLL_PAUSE, Progress};
+use self::logins::Logins;
+use super::{Follower, FollowerMetrics, Progress};
 use crate::backup::{Archive, BackupError};
 use crate::keyspace::{BatchError, Cut, ReplicaTarget};
 use crate::net::{Clock, Entropy};
@@ -22,33 +29,41 @@ use crate::workspace::WorkError;
 
 /// A replica buffers a whole transaction, and by default accepts no more than this.
 const BATCH_BYTES_MAX: usize = 1 << 30;
-const CONNECTIONS_MAX: usize = 64;
+/// The pause after a connection could not be accepted.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+pub struct MirrorOptions {
+    pub dialect: ExportDialect,
+    pub modules: LoadedModules,
+    /// The password of the mirror's own port.
+    pub password: Option<PasswordHash>,
+    /// The arguments of `AUTH` at the replica, if any.
+    pub replica_login: Vec<Vec<u8>>,
+    /// Whether a full sync may replace data that a mirror of another cluster has sent.
+    pub allows_other_cluster: bool,
+}
 
 pub struct Mirror {
     archive: Archive,
-    dialect: ExportDialect,
-    modules: LoadedModules,
-    password: Option<PasswordHash>,
+    options: MirrorOptions,
+    logins: Arc<Logins>,
     link: Link,
+    /// Held during a check of the replica, so that readings of its counters stay in order.
+    checking: Mutex<()>,
     clock: Clock,
     entropy: Entropy,
 }
 
 impl Mirror {
-    pub fn new(
-        archive: Archive,
-        dialect: ExportDialect,
-        modules: LoadedModules,
-        password: Option<PasswordHash>,
-        metrics: Arc<FollowerMetrics>,
-    ) -> Self {
+    pub fn new(archive: Archive, options: MirrorOptions, metrics: Arc<FollowerMetrics>) -> Self {
+        let clock = Clock::system();
         Self {
             archive,
-            dialect,
-            modules,
-            password,
+            logins: Arc::new(Logins::new(options.password, clock.clone())),
+            options,
             link: Link::new(metrics),
-            clock: Clock::system(),
+            checking: Mutex::default(),
+            clock,
             entropy: Entropy::system(),
         }
     }
@@ -57,30 +72,39 @@ impl Mirror {
     pub fn accept(self: Arc<Self>, listener: &TcpListener) {
         loop {
             let Ok((socket, _)) = listener.accept() else {
-                std::thread::sleep(POLL_PAUSE);
+                std::thread::sleep(ACCEPT_PAUSE);
                 continue;
             };
-            // Each connection's thread has a reference.
-            if Arc::strong_count(&self) > CONNECTIONS_MAX {
-                continue;
-            }
+            let Some(admission) = self.logins.admit(&socket) else { continue };
             let mirror = Arc::clone(&self);
             let thread = std::thread::Builder::new().name("pontoon-mirror".to_owned());
-            if let Err(error) = thread.spawn(move || mirror.serve(&socket)) {
+            if let Err(error) = thread.spawn(move || mirror.serve(&socket, admission)) {
                 tracing::warn!("a connection is closed, because no thread could be started: {error}");
             }
         }
     }
 
+    /// Whether the follower refuses the backup that is in the store now.
+    fn sees_other_cluster(&self) -> bool {
+        self.link.metrics.other_cluster.get() != 0
+    }
+
     /// Counts the keys that the replica does not get, and warns when there begin to be any.
     fn report_left_out(&self, cut: &Cut) {
-        let keys = cut.keys_needing_other_than(self.modules).cast_signed();
+        let keys = cut.keys_needing_other_than(self.options.modules).cast_signed();
         if self.link.metrics.module_keys_left_out.set(keys) == 0 && keys > 0 {
             tracing::warn!(
                 keys,
                 "JSON documents or Bloom filters are left out; if the replica has their modules, pass --with-modules json,bloom"
             );
         }
+    }
+
+    /// Counts and names the libraries that the replica does not get.
+    fn report_libraries(&self, cut: &Cut) {
+        let libraries = cut.libraries_for(self.options.dialect);
+        self.link.metrics.libraries_left_out.set(libraries.left_out.len() as i64);
+        libraries.log_left_out();
     }
 
     /// Follows the backup, and makes a batch of each cut that a replica needs.
@@ -90,38 +114,37 @@ impl Mirror {
     pub fn follow(&self, mut follower: Follower<'_>) -> Result<Infallible, BackupError> {
         let marker = format!("pontoon-mirror-{}", self.entropy.hex(128));
         let target = ReplicaTarget {
-            dialect: self.dialect,
-            modules: self.modules,
+            dialect: self.options.dialect,
+            modules: self.options.modules,
             marker: marker.as_bytes(),
             batch_bytes_max: BATCH_BYTES_MAX,
         };
         loop {
-            while !follower.reopen(Opening::Newest)? {
-                std::thread::sleep(follower.pause());
-            }
-            let reason = loop {
-                self.link.wait_for_room();
-                match follower.advance_patiently()? {
-                    Progress::Cut(_) if follower.is_behind() && self.link.forget_unless_needed() => {
-                        follower.forget_changes()
-                    }
-                    Progress::Cut(_) => self.link.publish(follower.take_cut(true)?, |cut, before| {
-                        self.report_left_out(&cut.cut);
-                        match cut.since(Some(before)).commands(target) {
-                            Ok(commands) => Ok(Some(commands)),
-                            Err(BatchError::TooLarge) => Ok(None),
-                            Err(BatchError::Read(error)) => Err(WorkError::from(error)),
-                        }
-                    })?,
-                    Progress::Waiting => std::thread::sleep(follower.pause()),
-                    Progress::Broken(reason) => break reason.to_string(),
+            self.link.wait_for_room();
+            match follower.poll()? {
+                Progress::Cut(_) if follower.is_behind() && self.link.forget_unless_needed() => {
+                    follower.forget_changes()
                 }
-            };
-            tracing::warn!(
-                "the mirror starts over from a later full copy, and its replica keeps its data until then: {reason}"
-            );
-            self.link.forget(&reason);
-            self.link.metrics.reopens.inc();
+                Progress::Cut(_) => self.link.publish(follower.take_cut(true)?, |cut, before| {
+                    let difference = cut.since(Some(before));
+                    self.report_left_out(&cut.cut);
+                    if difference.changes_libraries() {
+                        self.report_libraries(&cut.cut);
+                    }
+                    match difference.commands(target) {
+                        Ok(commands) => Ok(Some(commands)),
+                        Err(BatchError::TooLarge) => Ok(None),
+                        Err(BatchError::Read(error)) => Err(WorkError::from(error)),
+                    }
+                })?,
+                Progress::Wait(pause) => std::thread::sleep(pause),
+                Progress::Broken(reason) => {
+                    tracing::warn!(
+                        "the mirror starts over from a later full copy, and its replica keeps its data until then: {reason}"
+                    );
+                    self.link.forget(&reason.to_string());
+                }
+            }
         }
     }
 }

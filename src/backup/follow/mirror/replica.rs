@@ -4,9 +4,11 @@ use std::io::{self, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use super::Mirror;
+use super::backlog::Backlog;
 use super::connection::{Requests, SILENCE_MAX};
-use super::link::{CatchUp, Dismissed, Ticket};
+use super::link::{CatchUp, Dismissed, Peer, Ticket};
+use super::probe::{Applicant, Probe};
+use super::{Mirror, stream_id};
 use crate::backup::Manifest;
 use crate::backup::follow::FollowedCut;
 use crate::keyspace::rdb::{RdbCursor, RdbFrame};
@@ -15,8 +17,8 @@ use crate::protocol::numbers::parse_i64;
 
 /// A replica is sent something at least this often, so that it does not time out.
 const KEEPALIVE: Duration = Duration::from_secs(1);
-/// Replication IDs and the marker at the end of a snapshot have 40 hexadecimal digits.
-const ID_BITS: usize = 160;
+/// The marker at the end of a snapshot has 40 hexadecimal digits.
+const MARKER_BITS: usize = 160;
 const PIECE_BYTES: usize = 256 << 10;
 
 impl From<Dismissed> for io::Error {
@@ -33,10 +35,17 @@ enum FullSync {
 
 impl Mirror {
     /// Serves the replica until its connection ends. `wanted` is the offset of the first byte that it lacks, counted from one.
-    pub(super) fn serve_replica(&self, requests: &mut Requests<'_>, id: &[u8], wanted: &[u8]) -> io::Result<()> {
+    pub(super) fn serve_replica(
+        &self,
+        requests: &mut Requests<'_>,
+        probe: &Probe,
+        id: &[u8],
+        wanted: &[u8],
+    ) -> io::Result<()> {
         let mut socket = requests.socket();
         let offset = parse_i64(wanted).and_then(|wanted| u64::try_from(wanted).ok()?.checked_sub(1));
-        let copy = socket.try_clone()?;
+        let peer = move || socket.try_clone().map(|socket| Peer { socket, probe: probe.clone() });
+        let copy = peer()?;
         if let Some((offset, ticket)) = offset.and_then(|offset| Some((offset, self.link.resume(id, offset, copy)?))) {
             tracing::info!(offset, "the replica continues");
             let served = socket.write_all(&[b"+CONTINUE ", id, b"\r\n"].concat());
@@ -44,10 +53,10 @@ impl Mirror {
             self.link.release(ticket);
             return served;
         }
-        let Some(ticket) = self.link.reserve(socket.try_clone()?) else {
+        let Some(ticket) = self.link.reserve(peer()?) else {
             return refuse(socket, "another replica is connected: attach this one to it");
         };
-        let served = self.sync_fully(socket, ticket).and_then(|sync| match sync {
+        let served = self.sync_fully(socket, ticket, probe, id).and_then(|sync| match sync {
             FullSync::Sent => self.stream(requests, ticket, None),
             FullSync::Refused(reason) => refuse(socket, reason),
         });
@@ -56,52 +65,74 @@ impl Mirror {
     }
 
     /// Only a cut from after the request may replace the replica's data. So a backup that has stopped never does.
-    fn sync_fully(&self, mut socket: &TcpStream, ticket: Ticket) -> io::Result<FullSync> {
+    fn sync_fully(&self, mut socket: &TcpStream, ticket: Ticket, probe: &Probe, old_id: &[u8]) -> io::Result<FullSync> {
         let Ok(manifest) = Manifest::read(&self.archive) else {
             return Ok(FullSync::Refused("the backup cannot be read: see the mirror's log"));
         };
         tracing::info!("a replica asks for a full sync, which starts when the mirror has caught up");
-        let (mut catch_up, id) = (CatchUp::new(&manifest), self.entropy.hex(ID_BITS));
-        let cut = loop {
-            let Some(cut) = self.link.wait_for_cut(&mut catch_up, KEEPALIVE) else {
+        let mut catch_up = CatchUp::new(&manifest);
+        let (cut, id) = loop {
+            if self.sees_other_cluster() {
+                return Ok(FullSync::Refused("the backup is of another cluster now: see the mirror's log"));
+            }
+            if self.link.wait_for_cut(&mut catch_up, KEEPALIVE).is_none() {
                 socket.write_all(b"\n")?;
                 continue;
-            };
-            if cut.cut.has_import_hold() {
-                return Ok(FullSync::Refused(
-                    "an import is still filling the cluster: finish it with `pontoon import --switch`",
-                ));
             }
-            if cut.cut.is_empty(self.modules) {
-                return Ok(FullSync::Refused(
-                    "the cluster is empty, and would erase the replica's data: write a key first",
-                ));
+            // The probe may take longer than a cut stays the newest, so the cut is chosen after it.
+            let applicant = probe.applicant();
+            let Some(cut) = self.link.wait_for_cut(&mut catch_up, KEEPALIVE) else { continue };
+            if let Some(reason) = self.obstacle(&cut, old_id, applicant.as_ref()) {
+                return Ok(FullSync::Refused(reason));
             }
-            if self.link.begin_stream(ticket, &id, &cut)? {
-                break cut;
+            let id = stream_id::generate(cut.manifest.cluster, &self.entropy);
+            let backlog = Backlog::new(id.clone(), cut.mark, applicant.and_then(|it| it.counters()));
+            if self.link.begin_stream(ticket, backlog, &cut)? {
+                break (cut, id);
             }
         };
         self.link.metrics.full_syncs.inc();
         socket.write_all(format!("+FULLRESYNC {id} 0\r\n").as_bytes())?;
-        self.send_snapshot(socket, cut)?;
+        self.send_snapshot(socket, &id, cut)?;
         Ok(FullSync::Sent)
     }
 
-    fn send_snapshot(&self, mut socket: &TcpStream, cut: std::sync::Arc<FollowedCut>) -> io::Result<()> {
+    /// Why this cut must not replace the data of a replica that has followed the stream `old_id`.
+    fn obstacle(&self, cut: &FollowedCut, old_id: &[u8], applicant: Option<&Applicant>) -> Option<&'static str> {
+        let old_ids = [old_id, applicant.map_or("", Applicant::stream_id).as_bytes()];
+        let is_foreign = !self.options.allows_other_cluster
+            && old_ids.iter().any(|id| stream_id::names_other_than(id, cut.manifest.cluster));
+        self.link.metrics.replica_of_other_cluster.set(is_foreign.into());
+        if is_foreign {
+            Some("the replica has the data of another cluster: to replace it, pass --allow-other-cluster")
+        } else if cut.cut.has_import_hold() {
+            Some("an import is still filling the cluster: finish it with `pontoon import --switch`")
+        } else if cut.cut.is_empty(self.options.modules) {
+            Some("the cluster is empty, and would erase the replica's data: write a key first")
+        } else {
+            applicant?.obstacle(&cut.cut, self.options.dialect, self.options.modules)
+        }
+    }
+
+    fn send_snapshot(&self, mut socket: &TcpStream, id: &str, cut: std::sync::Arc<FollowedCut>) -> io::Result<()> {
         self.report_left_out(&cut.cut);
         let (mut frozen, mark) = (cut.cut.freeze(), cut.mark);
         drop(cut);
         frozen.release_clean_records();
         let plan = ExportPlan {
-            dialect: self.dialect,
-            modules: self.modules,
+            dialect: self.options.dialect,
+            modules: self.options.modules,
             spread: mark.position.spread,
             functions_only: false,
         };
-        let (mut cursor, mut frame) = (RdbCursor::new(&frozen, plan), RdbFrame::default());
-        let end_marker = self.entropy.hex(ID_BITS);
+        let (mut cursor, mut frame) = (RdbCursor::new(plan), RdbFrame::default());
+        let end_marker = self.entropy.hex(MARKER_BITS);
         socket.write_all(format!("$EOF:{end_marker}\r\n").as_bytes())?;
-        let mut piece = RdbFrame::head(self.dialect, true, mark.resolved_ms / 1000);
+        let mut piece = RdbFrame::head(self.options.dialect, true, mark.resolved_ms / 1000);
+        // A replica that restarts from this very file then still knows whose data it has.
+        for (name, value) in [("repl-stream-db", "0"), ("repl-id", id), ("repl-offset", "0")] {
+            RdbFrame::add_field(&mut piece, name, value);
+        }
         while !piece.is_empty() {
             frame.note(&piece);
             socket.write_all(&piece)?;
@@ -110,11 +141,13 @@ impl Mirror {
         frozen.check_reads().map_err(io::Error::other)?;
         socket.write_all(&[frame.tail(), end_marker.into_bytes()].concat())?;
         let counts = cursor.counts();
+        self.link.metrics.libraries_left_out.set(counts.libraries_left_out.cast_signed());
         tracing::info!(
             position = %mark.position,
             keys = counts.keys,
             queues_left_out = counts.queues_left_out,
             module_keys_left_out = counts.module_keys_left_out,
+            libraries_left_out = counts.libraries_left_out,
             hashes_without_field_expiries = counts.without_field_expiries,
             strings_without_flags = counts.without_flags,
             "the full sync is sent"
@@ -133,7 +166,9 @@ impl Mirror {
                 self.link.release(ticket);
                 sent
             })?;
-            let heard = self.hear_acknowledgments(requests, ticket);
+            let checker = std::thread::Builder::new().name("pontoon-mirror".to_owned());
+            let checking = checker.spawn_scoped(scope, || self.keep_checking(ticket));
+            let heard = checking.and_then(|_| self.hear_acknowledgments(requests, ticket));
             self.link.release(ticket);
             heard.and(sender.join().expect("the sender does not panic"))
         })

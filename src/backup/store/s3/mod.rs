@@ -162,7 +162,7 @@ impl S3Bucket {
         // The refusal that made this upload try the other choice of checksum.
         let mut first_refusal = None;
         loop {
-            let done = match self.client(&dialect).await {
+            let done = match self.client(&dialect, self.transport.clone()).await {
                 Ok(client) => request(client).await.map_err(|error| Failure::of_library(&error)),
                 Err(failure) => Err(failure),
             };
@@ -195,7 +195,7 @@ impl S3Bucket {
     }
 
     /// A client for one attempt. It is cheap, because the transport owns the connections.
-    async fn client(&self, dialect: &Dialect) -> Result<AmazonS3, Failure> {
+    async fn client(&self, dialect: &Dialect, transport: Transport) -> Result<AmazonS3, Failure> {
         let (address, keys) = (&dialect.address, self.credentials.get().await?);
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(&address.bucket)
@@ -205,7 +205,7 @@ impl S3Bucket {
             .with_endpoint(address.url().map_err(Failure::fatal)?.as_str().trim_end_matches('/'))
             .with_access_key_id(&keys.key_id)
             .with_secret_access_key(&keys.secret_key)
-            .with_http_connector(self.transport.clone())
+            .with_http_connector(transport)
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
             .with_disable_bulk_delete(true);
         if let Some(token) = &keys.token {
@@ -217,11 +217,12 @@ impl S3Bucket {
         builder.build().map_err(|error| Failure::fatal(error.to_string()))
     }
 
-    /// Adds the names of the objects that start with `start`.
-    fn list_from(&self, start: &str, names: &mut Vec<String>) -> Result<(), BackupError> {
+    /// Adds the names of the objects that start with `start`, from those that are numbered `segment` on.
+    fn list_from(&self, start: &str, segment: u64, names: &mut Vec<String>) -> Result<(), BackupError> {
         let prefix = format!("{}{start}", self.prefix);
         // The delimiter leaves out whatever others keep in folders under the prefix.
         let mut options = PaginatedListOptions { delimiter: Some("/".into()), ..PaginatedListOptions::default() };
+        options.offset = (segment > 0).then(|| format!("{prefix}{segment:010}"));
         let mut tokens = BTreeSet::new();
         for _ in 0..PAGES_MAX {
             let list = async |client: AmazonS3| client.list_paginated(Some(&prefix), options.clone()).await;
@@ -262,6 +263,15 @@ impl Place for S3Bucket {
     fn get(&self, name: &str) -> Result<Option<Vec<u8>>, BackupError> {
         let path = self.path(name);
         self.request("GET", name, async |client: AmazonS3| client.get(&path).await?.bytes().await.map(Vec::from))
+    }
+
+    fn try_get(&self, name: &str, bytes_max: usize) -> Option<Vec<u8>> {
+        let dialect = self.dialect.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        self.runtime.as_ref()?.block_on(async {
+            let client = self.client(&dialect, self.transport.limited_to(bytes_max)).await.ok()?;
+            let found = client.get(&self.path(name)).await.ok()?;
+            found.bytes().await.ok().map(Vec::from)
+        })
     }
 
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), BackupError> {
@@ -322,8 +332,12 @@ impl Place for S3Bucket {
     }
 
     fn list(&self) -> Result<Vec<String>, BackupError> {
+        self.list_since(0)
+    }
+
+    fn list_since(&self, segment: u64) -> Result<Vec<String>, BackupError> {
         let mut names = Vec::new();
-        DATA_PREFIXES.into_iter().try_for_each(|start| self.list_from(start, &mut names))?;
+        DATA_PREFIXES.into_iter().try_for_each(|start| self.list_from(start, segment, &mut names))?;
         Ok(names)
     }
 

@@ -43,6 +43,7 @@ pub struct Transport {
     client: Client,
     /// `None` if all connections are direct.
     proxies: Option<WebProxies>,
+    response_bytes_max: usize,
 }
 
 impl Transport {
@@ -74,7 +75,13 @@ impl Transport {
     ) -> Result<Self, String> {
         let builder = builder.tls_backend_preconfigured(tls_config(settings)?).redirect(redirect::Policy::none());
         let builder = builder.user_agent(concat!("pontoon/", env!("CARGO_PKG_VERSION"))).pool_idle_timeout(IDLE_MAX);
-        Ok(Self { client: builder.build().map_err(|error| error.to_string())?, proxies })
+        let client = builder.build().map_err(|error| error.to_string())?;
+        Ok(Self { client, proxies, response_bytes_max: OBJECT_BYTES_MAX })
+    }
+
+    /// A transport over the same connections that refuses longer responses.
+    pub fn limited_to(&self, response_bytes_max: usize) -> Self {
+        Self { response_bytes_max, ..self.clone() }
     }
 
     /// Returns the body of a successful response. `server` names the other side in errors, which never quote `secret`.
@@ -108,7 +115,7 @@ impl Transport {
         let (mut pieces, mut body) = (body.bytes_stream(), Vec::new());
         while let Some(piece) = timeout(SILENCE_MAX, pieces.next()).await.map_err(|_| lost("the response stalled"))? {
             body.extend_from_slice(&piece.map_err(broken)?);
-            if body.len() > OBJECT_BYTES_MAX {
+            if body.len() > self.response_bytes_max {
                 return Err(Failure::fatal(lost("the response is too large").text));
             }
         }

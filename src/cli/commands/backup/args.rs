@@ -6,17 +6,22 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::Resettable;
 
-use crate::backup::{BackupError, BackupKey, SkipTarget, Skips, times};
+use crate::backup::follow::{AfterBreak, ClusterRule, FollowSettings};
+use crate::backup::{BackupError, BackupKey, RestoreTarget, SkipTarget, Skips, times};
 use crate::cli::args::listen_address;
 use crate::cli::flags::output::OutputFlag;
 use crate::cli::flags::store::StoreFlags;
 use crate::import::args::{ProxyAddress, ProxyLogin, proxy};
 use crate::status::cluster_files::ClusterFiles;
-use crate::topology::DATABASE_NUMBERS;
 use crate::topology::flag_values::duration;
 use crate::topology::flag_values::rate;
+use crate::topology::{ClusterId, DATABASE_NUMBERS};
 use crate::workspace::WorkFlags;
+
+const PARTIAL_HELP: &str = "Accept that a cross-shard transaction takes effect on only some of its shards. Without --skip, \
+    also restore the writes that were stored after the latest restore point";
 
 /// `pontoon backup`.
 #[derive(Clone, Debug, Args)]
@@ -72,6 +77,8 @@ pub struct BackupArgs {
 /// `pontoon restore`.
 #[derive(Clone, Debug, Args)]
 #[command(mut_arg("config", |arg| arg.help("The shards.toml of the new cluster, whose nodes must be running with empty data directories")))]
+#[command(mut_arg("partial", |arg| arg.requires(Resettable::Reset).help(PARTIAL_HELP)))]
+#[command(mut_arg("cluster", |arg| arg.requires("standby")), mut_arg("allow_other_cluster", |arg| arg.requires("standby")))]
 pub struct RestoreArgs {
     /// Backup location: a directory, or s3://BUCKET/PREFIX
     #[arg(env = "PONTOON_BACKUP_URL")]
@@ -86,6 +93,8 @@ pub struct RestoreArgs {
     #[arg(long, requires = "standby", value_parser = listen_address)]
     pub admin_listen: Option<SocketAddr>,
     #[command(flatten)]
+    pub followed: FollowedCluster,
+    #[command(flatten)]
     pub skip: SkipFlags,
     #[command(flatten)]
     pub key: KeyFlag,
@@ -99,6 +108,41 @@ pub struct RestoreArgs {
     pub output: OutputFlag,
     #[command(flatten)]
     pub live: LiveFlags,
+}
+
+impl RestoreArgs {
+    pub fn target(&self) -> anyhow::Result<RestoreTarget> {
+        if !self.skip.partial || !self.skip.skip.is_empty() {
+            return Ok(self.at.map_or(RestoreTarget::Latest, RestoreTarget::At));
+        }
+        anyhow::ensure!(
+            self.at.is_none() && !self.standby,
+            "without --skip, --partial restores everything that is stored: leave out --at and --standby"
+        );
+        Ok(RestoreTarget::EndOfLogs)
+    }
+}
+
+/// The flags that decide whose data a mirror or a standby takes.
+#[derive(Clone, Debug, Args)]
+pub struct FollowedCluster {
+    /// Follow only the cluster with this ID, which `pontoon status` shows [default: the first whose data is loaded]
+    #[arg(long, value_name = "ID")]
+    cluster: Option<ClusterId>,
+    /// Replace the data with that of another cluster, if the location has its backup
+    #[arg(long)]
+    pub allow_other_cluster: bool,
+}
+
+impl FollowedCluster {
+    pub const fn settings(&self) -> FollowSettings {
+        let cluster = match self.cluster {
+            Some(id) => ClusterRule::Only(id),
+            None if self.allow_other_cluster => ClusterRule::Any,
+            None => ClusterRule::First,
+        };
+        FollowSettings { after_break: AfterBreak::LoadNewest, cluster }
+    }
 }
 
 /// The flags of `pontoon restore --to`.

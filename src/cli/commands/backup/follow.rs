@@ -14,10 +14,10 @@ use clap::Args;
 use hyper::StatusCode;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::args::{KeyFlag, SkipFlags};
-use crate::backup::follow::feed::{Feed, FeedError, FeedStart};
-use crate::backup::follow::mirror::Mirror;
-use crate::backup::follow::{CutPosition, Follower, FollowerMetrics, POLL_PAUSE};
+use super::args::{FollowedCluster, KeyFlag, SkipFlags};
+use crate::backup::follow::feed::{FEED_SETTINGS, Feed, FeedError, FeedStart};
+use crate::backup::follow::mirror::{Mirror, MirrorOptions};
+use crate::backup::follow::{CutPosition, FollowSettings, Follower, FollowerKind, FollowerMetrics};
 use crate::backup::{Archive, BackupStore};
 use crate::cli::announce;
 use crate::cli::args::listen_address;
@@ -71,6 +71,14 @@ pub struct MirrorArgs {
     /// File with the password that the replica must send (its `masterauth`); required unless --listen is a loopback address
     #[arg(long, env = "PONTOON_MIRROR_PASSWORD_FILE", hide_env_values = true, value_name = "FILE")]
     password_file: Option<PathBuf>,
+    /// User with which the mirror logs in to the replica, to check that it has refused no command
+    #[arg(long, env = "PONTOON_REPLICA_USER", value_name = "NAME", requires = "replica_password_file")]
+    replica_user: Option<String>,
+    /// File with the password for that login
+    #[arg(long, env = "PONTOON_REPLICA_PASSWORD_FILE", hide_env_values = true, value_name = "FILE")]
+    replica_password_file: Option<PathBuf>,
+    #[command(flatten)]
+    followed: FollowedCluster,
     #[command(flatten)]
     follow: FollowFlags,
 }
@@ -162,17 +170,18 @@ impl FollowFlags {
     /// Runs `work` with a follower that has not loaded anything yet.
     fn run(
         &self,
-        is_mirror: bool,
+        kind: FollowerKind,
+        settings: FollowSettings,
         work: impl FnOnce(Follower<'_>, &Archive, &Arc<FollowerMetrics>) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let archive = Archive::new(BackupStore::open(&self.url, self.store.cloud_credentials)?, self.key.read()?);
         let mut workspace = Workspace::new(&self.work.options());
-        let metrics = Arc::new(FollowerMetrics::new(Clock::system(), is_mirror));
+        let metrics = Arc::new(FollowerMetrics::new(Clock::system(), kind));
         attend(&workspace, &metrics, self.admin_listen, 0)?;
         let mut skips = self.skip.skips();
         let _watchdog = skips.watch();
-        let follower = Follower::new(&archive, &mut workspace, &mut skips).with_context(|| self.url.clone())?;
-        work(follower, &archive, &metrics)
+        let follower = Follower::new(&archive, &mut workspace, &mut skips, settings, &metrics);
+        work(follower.with_context(|| self.url.clone())?, &archive, &metrics)
     }
 }
 
@@ -182,18 +191,19 @@ pub fn mirror(args: &MirrorArgs) -> anyhow::Result<()> {
         "anyone who can reach {} could read all data: add --password-file, or listen on 127.0.0.1",
         args.listen
     );
-    let password = args.password_file.as_deref().map(read_password).transpose().map_err(anyhow::Error::msg)?;
-    args.follow.run(true, |follower, archive, metrics| {
+    let read = |file: &Option<PathBuf>| file.as_deref().map(read_password).transpose().map_err(anyhow::Error::msg);
+    let replica_user = args.replica_user.clone().map(Vec::from);
+    let options = MirrorOptions {
+        dialect: args.loaders.dialect(),
+        modules: args.modules.loaded(),
+        password: read(&args.password_file)?.as_deref().map(PasswordHash::of),
+        replica_login: replica_user.into_iter().chain(read(&args.replica_password_file)?).collect(),
+        allows_other_cluster: args.followed.allow_other_cluster,
+    };
+    args.follow.run(FollowerKind::Mirror, args.followed.settings(), |follower, archive, metrics| {
         let listener = listen(args.listen, "--listen")?;
         let address = listener.local_addr()?;
-        let password = password.as_deref().map(PasswordHash::of);
-        let mirror = Arc::new(Mirror::new(
-            archive.clone(),
-            args.loaders.dialect(),
-            args.modules.loaded(),
-            password,
-            Arc::clone(metrics),
-        ));
+        let mirror = Arc::new(Mirror::new(archive.clone(), options, Arc::clone(metrics)));
         let accepting = Arc::clone(&mirror);
         std::thread::Builder::new().name("pontoon-accept".to_owned()).spawn(move || accepting.accept(&listener))?;
         let host = if address.ip().is_unspecified() { "HOST".to_owned() } else { address.ip().to_string() };
@@ -211,12 +221,12 @@ pub fn feed(args: &FeedArgs) -> anyhow::Result<()> {
     let start = FeedStart { position: args.from.or(args.after).and_then(|it| it.0), prints_all: args.after.is_none() };
     let pattern = args.pattern.clone().map(OsString::into_vec);
     let format = LineFormat { pattern, database: args.db, shows_before: args.before };
-    args.follow.run(false, |follower, _, metrics| {
+    args.follow.run(FollowerKind::Feed, FEED_SETTINGS, |follower, _, metrics| {
         let out = BufWriter::with_capacity(OUTPUT_BUFFER_BYTES, std::io::stdout().lock());
         let ended = Feed::open(follower, start, format, metrics, out).and_then(|mut feed| {
             loop {
-                if !feed.step()? {
-                    std::thread::sleep(POLL_PAUSE);
+                if let Some(pause) = feed.step()? {
+                    std::thread::sleep(pause);
                 }
             }
         });

@@ -14,11 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use tokio_util::sync::CancellationToken;
 
 use self::args::BackupArgs;
 use crate::backup::times::span_lines;
-use crate::backup::{self, Archive, BackupOptions, BackupStore, Manifest};
+use crate::backup::{self, Archive, BackupOptions, BackupStore, Manifest, StopSignals};
 use crate::cli::process::signals;
 use crate::cluster_view::config_file;
 use crate::cluster_view::security::KeyFiles;
@@ -58,11 +57,13 @@ async fn use_store(args: &BackupArgs) -> anyhow::Result<()> {
     if args.follow {
         signals::ignore_harmless();
     }
-    let stop = CancellationToken::new();
+    let stop = StopSignals::default();
     let stopper = stop.clone();
     tokio::spawn(async move {
         signals::stop().await;
-        stopper.cancel();
+        stopper.finish.cancel();
+        signals::stop().await;
+        stopper.abort.cancel();
     });
     let recorded = backup::record(
         (archive, destination(&args.url)),

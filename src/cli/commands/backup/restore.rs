@@ -11,7 +11,9 @@ use serde::Serialize;
 use super::args::RestoreArgs;
 use super::{put_back, settings, standby, workspace};
 use crate::admin_client::operator::{Operator, Target};
-use crate::backup::{self, Archive, BackupError, BackupStore, Manifest, RestoredCluster, SkippedEntry, Skips, times};
+use crate::backup::{
+    self, Archive, BackupError, BackupStore, Manifest, RestoreTarget, RestoredCluster, SkippedEntry, Skips, times,
+};
 use crate::cli::commands::init;
 use crate::cli::print;
 use crate::cli::process::logging::Log;
@@ -20,6 +22,7 @@ use crate::keyspace::{Keyspace, RestoredSlot, VERSIONS_SKIPPED};
 use crate::net::{Clock, Entropy};
 use crate::protocol::prose::{count_of, date, size};
 use crate::status::gather::{Gathered, gather};
+use crate::topology::compact::CollectMap;
 use crate::topology::{
     Catalog, ClusterId, Database, Incarnation, Level, LogTime, NodeName, ShardId, ShardsConfig, Spread,
 };
@@ -38,16 +41,17 @@ struct Restored {
     at_ms: u64,
     keys: u64,
     shards: usize,
-    /// The users and settings of the old cluster that the new one lacks.
+    /// The users and settings of the old cluster that the new one lacks, and the data that it may lack.
     warnings: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     skipped: Vec<SkippedEntry>,
 }
 
 pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<ExitCode> {
+    args.target()?;
     match &args.live.to {
         Some(proxy) => put_back::run(args, proxy, log).await,
-        None if args.standby => standby::run(args, log).await.map(|()| ExitCode::SUCCESS),
+        None if args.standby => standby::run(args, log).await,
         None => create_cluster(args, log).await.map(|()| ExitCode::SUCCESS),
     }
 }
@@ -83,7 +87,7 @@ pub(super) struct SentCluster {
     at_ms: u64,
     keys: u64,
     bytes: u64,
-    warnings: Vec<String>,
+    pub warnings: Vec<String>,
     pub skipped: Vec<SkippedEntry>,
 }
 
@@ -99,6 +103,35 @@ impl EmptyNodes {
         Ok(Self { config, operator, incarnations, gathered })
     }
 
+    /// Lays out the new cluster, and checks that it can hold the data. Changes nothing.
+    fn plan(
+        &self,
+        manifest: &Manifest,
+        slots: Vec<RestoredSlot>,
+    ) -> anyhow::Result<(Catalog, BTreeMap<ShardId, Keyspace>)> {
+        check_databases(&slots, manifest.spread, self.config.spread)?;
+        let cluster = ClusterId(Entropy::system().next_u128());
+        let mut catalog =
+            Catalog::found_grown(cluster, manifest.seed, &self.config, &self.incarnations, manifest.shard_count());
+        catalog.level = Level::NEWEST;
+        catalog.restored_from = Some(manifest.cluster);
+        let states = states(&catalog, slots, Clock::system().wall());
+        check_memory(&catalog, &states, &self.gathered)?;
+        Ok((catalog, states))
+    }
+
+    /// Runs the checks of [`Self::send`], and also fails if a node may be unable to store its snapshots. Returns the warnings about limits.
+    pub fn rehearse(&self, manifest: &Manifest, slots: Vec<RestoredSlot>) -> anyhow::Result<Vec<String>> {
+        let (catalog, states) = self.plan(manifest, slots)?;
+        for report in self.gathered.reports() {
+            let needed = bytes_on(&report.node, &catalog, &states) + report.disk.wanted_bytes;
+            if let Some(free) = report.disk.free_bytes.filter(|free| *free < needed) {
+                bail!("node `{}` may need {} of disk space, and has {}", report.node, size(needed), size(free));
+            }
+        }
+        Ok(limit_warnings(&catalog, &states, &self.gathered))
+    }
+
     pub async fn send(
         self,
         args: &RestoreArgs,
@@ -109,13 +142,8 @@ impl EmptyNodes {
         for slot in &mut restored.slots {
             slot.skip_versions(LATER_RECOVERIES_MAX * VERSIONS_SKIPPED);
         }
-        check_databases(&restored.slots, manifest.spread, config.spread)?;
-        let cluster = ClusterId(Entropy::system().next_u128());
-        let mut catalog =
-            Catalog::found_grown(cluster, manifest.seed, config, &self.incarnations, manifest.shard_count());
-        (catalog.level, catalog.restored_from) = (Level::NEWEST, Some(manifest.cluster));
-        let (at_ms, states) = (restored.at_ms, states(&catalog, restored.slots, Clock::system().wall()));
-        check_memory(&catalog, &states, &self.gathered)?;
+        let at_ms = restored.at_ms;
+        let (catalog, states) = self.plan(manifest, restored.slots)?;
         let [keys, bytes] =
             states.values().fold([0, 0], |sum, it| [sum[0] + it.usage().keys, sum[1] + it.usage().bytes]);
         // Warn first: the command may fail or be interrupted after the cluster exists.
@@ -175,7 +203,14 @@ pub(super) fn replay_as_asked(
 ) -> anyhow::Result<(RestoredCluster, Vec<SkippedEntry>)> {
     let mut skips = args.skip.skips();
     let _watchdog = skips.watch();
-    let restored = replay((archive, &args.url), manifest, args.at, workspace, &mut skips)?;
+    let target = args.target()?;
+    let restored = replay((archive, &args.url), manifest, target, workspace, &mut skips)?;
+    if target == RestoreTarget::EndOfLogs {
+        log.say(&format!(
+            "all shards are complete up to {}. Later writes are restored as far as each shard's log was stored",
+            date(restored.at_ms)
+        ));
+    }
     skips.lines().iter().for_each(|line| log.say(line));
     Ok((restored, skips.entries()))
 }
@@ -184,11 +219,11 @@ pub(super) fn replay_as_asked(
 pub(super) fn replay(
     (archive, url): (&Archive, &str),
     manifest: &Manifest,
-    at_ms: Option<u64>,
+    target: RestoreTarget,
     workspace: &mut Workspace,
     skips: &mut Skips,
 ) -> anyhow::Result<RestoredCluster> {
-    backup::restore(archive, manifest, at_ms, workspace, skips).map_err(|error| match error {
+    backup::restore(archive, manifest, target, workspace, skips).map_err(|error| match error {
         BackupError::Refused(_) => anyhow::anyhow!("{url}: {error}\n{}", times::span_lines(&manifest.times())),
         BackupError::Damaged { .. } => {
             anyhow::anyhow!("{url}: {error}; `pontoon backup --check` shows what can still be restored")
@@ -265,7 +300,7 @@ pub(super) fn states(catalog: &Catalog, slots: Vec<RestoredSlot>, wall: LogTime)
         }
         (shard, state)
     };
-    of_shards.into_iter().map(build).collect()
+    of_shards.into_iter().map(build).collect_map()
 }
 
 /// Rejects a restore that exceeds a node's limit: the node would evict the restored keys, or refuse writes.

@@ -74,6 +74,25 @@ impl Json {
         &self.0
     }
 
+    /// The number of levels of containers. This reads the whole text.
+    pub fn depth(&self) -> usize {
+        let mut bytes = self.text().iter();
+        let mut is_in_string = false;
+        let mut depth = 0;
+        let mut deepest = 0;
+        while let Some(byte) = bytes.next() {
+            match byte {
+                b'\\' => _ = bytes.next(),
+                b'"' => is_in_string = !is_in_string,
+                b'[' | b'{' if !is_in_string => depth += 1,
+                b']' | b'}' if !is_in_string => depth -= 1,
+                _ => {}
+            }
+            deepest = deepest.max(depth);
+        }
+        deepest
+    }
+
     pub fn root(&self) -> Node<'_> {
         debug_assert!(!self.0.is_empty(), "no key holds an empty document");
         Node::root(&self.0)

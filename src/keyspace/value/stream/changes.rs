@@ -28,6 +28,11 @@ pub struct GroupChanges<'a> {
 }
 
 impl<'a> StreamChanges<'a> {
+    /// The IDs whose delivery has changed in any group.
+    pub fn pending_ids(&self) -> impl Iterator<Item = StreamId> {
+        self.groups.values().flat_map(|group| group.pending.iter().copied())
+    }
+
     /// The changes between two groups of the same name, or `None` if they cannot be compared.
     pub fn of_group(&self, new: ConsumerGroup, base: ConsumerGroup) -> Option<GroupChanges<'a>> {
         let changes = self.groups.get(&new.number).cloned().unwrap_or_default();

@@ -15,13 +15,12 @@ use std::thread;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::task::spawn_local;
 
 use super::{NO_REPLICA, Requester, json};
 use crate::keyspace::Frozen;
 use crate::keyspace::rdb::RdbCursor;
-use crate::net::Moment;
 use crate::net::scheduling::yield_to_others;
+use crate::net::{Moment, spawn_local};
 use crate::node::machine::Marked;
 use crate::node::shell::runtime::SharedNode;
 use crate::protocol::internal::control::ControlReply;
@@ -189,7 +188,7 @@ impl Marks {
             Reading::Ready(..) if kept.state.check_reads().is_err() => return Some(NextPiece::Unreadable),
             Reading::Ready(cursor, piece) if piece.is_empty() => return Some(NextPiece::End(cursor.counts())),
             Reading::Ready(cursor, piece) => (Some(cursor), NextPiece::Bytes(piece)),
-            Reading::Begun(plan) => (Some(Box::new(RdbCursor::new(&kept.state, plan))), NextPiece::Pending),
+            Reading::Begun(plan) => (Some(Box::new(RdbCursor::new(plan))), NextPiece::Pending),
             Reading::Working => (None, NextPiece::Pending),
         };
         kept.reading = Reading::Working;

@@ -16,7 +16,7 @@ use super::{restore, workspace};
 use crate::admin_client::feasibility::is_lost;
 use crate::admin_client::operator::Operator;
 use crate::backup::recovery::{Recovery, Rescue, Salvage, Salvaged, Survivors, is_stopped, lost_shards};
-use crate::backup::{Archive, BackupError, BackupStore, Manifest, Skips};
+use crate::backup::{Archive, BackupError, BackupStore, Manifest, RestoreTarget, Skips};
 use crate::cli::process::logging::Log;
 use crate::cli::{confirm, print};
 use crate::keyspace::Keyspace;
@@ -139,7 +139,7 @@ impl<'a> Run<'a> {
         let survivors = recovery.copy_survivors(&mut salvage, workspace, skips, |text| self.log.say(text)).await?;
         if let Some(((archive, manifest), url)) = backup.zip(self.args.from.as_deref()) {
             self.log.say(&format!("replaying {url}"));
-            salvage.add_backup(restore::replay((&archive, url), &manifest, None, workspace, skips)?);
+            salvage.add_backup(restore::replay((&archive, url), &manifest, RestoreTarget::Latest, workspace, skips)?);
         }
         let salvaged = salvage.finish(&self.catalog, wanted, self.now_ms(), skips)?;
         let report = RecoveryReport::new(&self.catalog, wanted, &survivors, &salvaged, skips);

@@ -5,12 +5,16 @@
 //!
 //! Tiered shards keep their keys in a [`Workspace`], from their snapshot on or from the entry that makes them tiered.
 
+mod read_ahead;
+
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::dependencies::{Dependencies, ShardProgress};
+use self::read_ahead::ReadAhead;
+use super::dependencies::{Dependencies, ShardProgress, released_slots};
 use super::manifest::{BackupSpan, FullCopy, Manifest};
 use super::objects::segment_number;
 use super::restore_points::RestorePoint;
@@ -22,6 +26,7 @@ use crate::keyspace::{ChangedKeys, Entry, Keyspace, RestoredSlot, unpack};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::txn::TxnStep;
 use crate::protocol::wire::Wire;
+use crate::topology::compact::CompactSort;
 use crate::topology::{Epoch, LogIndex, SLOT_COUNT, ShardId, Slot};
 use crate::workspace::{WorkError, Workspace};
 
@@ -36,27 +41,71 @@ pub struct RestoredCluster {
     pub slots: Vec<RestoredSlot>,
 }
 
-/// Restores the data at `at_ms`, or by default at the backup's latest time. If a full copy is damaged or unreadable, falls back to the previous one.
+/// How far a restore replays.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RestoreTarget {
+    /// Up to this time, in Unix milliseconds.
+    At(u64),
+    /// Up to the latest restore point.
+    Latest,
+    /// Each log as far as it is stored. Past the latest restore point, a transaction may lack a shard's part.
+    EndOfLogs,
+}
+
+#[derive(Debug)]
+pub enum ReplayError {
+    /// The store did not return this object intact. The step may be repeated.
+    Unreadable { object: String, cause: BackupError },
+    /// The contents of an object are wrong, an entry cannot be applied, or the workspace has failed.
+    Failed(BackupError),
+}
+
+impl From<BackupError> for ReplayError {
+    fn from(error: BackupError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl From<WorkError> for ReplayError {
+    fn from(error: WorkError) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+impl From<ReplayError> for BackupError {
+    fn from(error: ReplayError) -> Self {
+        let (ReplayError::Unreadable { cause, .. } | ReplayError::Failed(cause)) = error;
+        cause
+    }
+}
+
+/// Restores the data. If a full copy is damaged or unreadable, falls back to the previous one.
 ///
 /// # Errors
 /// The backup does not cover that time, a required object is damaged, or an entry cannot be applied.
 pub fn restore(
     archive: &Archive,
     manifest: &Manifest,
-    at_ms: Option<u64>,
+    target: RestoreTarget,
     workspace: &mut Workspace,
     skips: &mut Skips,
 ) -> Result<RestoredCluster, BackupError> {
+    let at_ms = if let RestoreTarget::At(at_ms) = target { Some(at_ms) } else { None };
     let mut failed = None;
     for span in manifest.spans.iter().rev().take(if at_ms.is_some() { usize::MAX } else { 1 }) {
         let moment_ms = at_ms.unwrap_or(span.until_ms);
         let covers = |copy: &&FullCopy| (copy.first_ms()..=span.until_ms).contains(&moment_ms);
         let mut copies = Vec::from_iter(span.copies.iter().rev().filter(covers));
         // A copy that was found lost may have been put back, so it is still tried, but last.
-        copies.sort_by_key(|copy| manifest.lost.has(copy));
+        copies.compact_sort_by_key(|copy| manifest.lost.has(copy));
         for copy in copies {
             failed.iter().for_each(|error| tracing::warn!("trying another full copy: {error}"));
-            match Replay::new(archive, workspace, skips).run(manifest, span, copy, moment_ms) {
+            let mut replay = Replay::new(archive, workspace, skips);
+            let restored = match target {
+                RestoreTarget::EndOfLogs => replay.run_to_end_of_logs(manifest, span, copy),
+                RestoreTarget::At(_) | RestoreTarget::Latest => replay.run(manifest, span, copy, moment_ms),
+            };
+            match restored {
                 Err(error @ BackupError::Damaged { .. }) => failed = failed.or(Some(error)),
                 restored => return restored,
             }
@@ -90,6 +139,7 @@ pub enum Finality {
 
 pub struct Replay<'a> {
     archive: &'a Archive,
+    ahead: ReadAhead<'a>,
     workspace: &'a mut Workspace,
     skips: &'a mut Skips,
     /// The full copy that was loaded, and the seed of its cluster.
@@ -104,8 +154,8 @@ pub struct Replay<'a> {
     /// The size of the entries that wait in all shards. Above the limit, further entries are read again when they are due.
     waiting_bytes: usize,
     pub waiting_bytes_max: usize,
-    /// Whether the last object in `read` could not be read. All other errors are about its contents, or the workspace.
-    pub has_read_failed: bool,
+    /// If the replay may end with unmet dependencies: the slots that were released, until their targets have taken them.
+    released: Option<Vec<RestoredSlot>>,
     /// The names of the objects requested so far, in order.
     pub read: Vec<String>,
     /// The latest time up to which the backup has been found complete.
@@ -116,6 +166,7 @@ impl<'a> Replay<'a> {
     pub fn new(archive: &'a Archive, workspace: &'a mut Workspace, skips: &'a mut Skips) -> Self {
         Self {
             archive,
+            ahead: ReadAhead::new(archive),
             workspace,
             skips,
             copy: FullCopy::default(),
@@ -126,7 +177,7 @@ impl<'a> Replay<'a> {
             client_entries: 0,
             waiting_bytes: 0,
             waiting_bytes_max: usize::MAX,
-            has_read_failed: false,
+            released: None,
             read: Vec::new(),
             reached_ms: 0,
         }
@@ -143,6 +194,28 @@ impl<'a> Replay<'a> {
         let (slots, _) = self.slots(Finality::Final)?;
         self.unload();
         Ok(RestoredCluster { at_ms, slots })
+    }
+
+    fn run_to_end_of_logs(
+        &mut self,
+        manifest: &Manifest,
+        span: &BackupSpan,
+        copy: &FullCopy,
+    ) -> Result<RestoredCluster, BackupError> {
+        self.load(manifest, copy)?;
+        self.released = Some(Vec::new());
+        for number in copy.first_segment..span.end_segment {
+            self.read_segment(manifest, number..span.end_segment)?;
+            self.apply_while(|_, _| true)?;
+            if self.unmet().is_none() {
+                self.released = Some(Vec::new());
+            }
+        }
+        if let Some(shard) = self.unmet() {
+            tracing::warn!(%shard, "this shard's log ends within a cross-shard transaction or a slot move");
+        }
+        let (slots, _) = self.slots(Finality::Final)?;
+        Ok(RestoredCluster { at_ms: span.until_ms, slots })
     }
 
     /// Replays a whole span from its first copy. Returns the shards with their locks still held, and the known commit decisions.
@@ -169,11 +242,11 @@ impl<'a> Replay<'a> {
         self.apply_while(|shard, it| {
             it.applied < floor.position(shard) || it.applied < ceiling.position(shard) && it.next_date_ms() <= dated_ms
         })?;
-        self.meet_dependencies()
+        Ok(self.meet_dependencies()?)
     }
 
     /// Applies the entries up to a restore point, and no others.
-    pub fn apply_to(&mut self, point: &RestorePoint) -> Result<(), BackupError> {
+    pub fn apply_to(&mut self, point: &RestorePoint) -> Result<(), ReplayError> {
         let belongs = |shard, it: &Replayed| it.applied < point.position(shard);
         loop {
             self.apply_while(belongs)?;
@@ -187,10 +260,12 @@ impl<'a> Replay<'a> {
     }
 
     /// Applies the entries that those applied so far depend on.
-    pub fn meet_dependencies(&mut self) -> Result<(), BackupError> {
+    pub fn meet_dependencies(&mut self) -> Result<(), ReplayError> {
         while let Some(shard) = self.unmet() {
             if !self.apply_next(shard)? && !self.read_deferred(shard)? {
-                return Err(self.damaged(format!("the log of shard {shard} ends before what other shards depend on")));
+                return Err(self
+                    .damaged(format!("the log of shard {shard} ends before what other shards depend on"))
+                    .into());
             }
         }
         Ok(())
@@ -205,13 +280,17 @@ impl<'a> Replay<'a> {
     }
 
     /// Starts over from the snapshots of a full copy.
-    pub fn load(&mut self, manifest: &Manifest, copy: &FullCopy) -> Result<(), BackupError> {
+    pub fn load(&mut self, manifest: &Manifest, copy: &FullCopy) -> Result<(), ReplayError> {
         self.unload();
         self.copy = copy.clone();
         self.seed = manifest.seed;
+        let mut unread = VecDeque::from_iter(copy.all_parts());
         for (shard, state) in &copy.states {
-            let parts =
-                copy.parts(*shard).map(|name| read(self.archive, name, &mut self.read, &mut self.has_read_failed));
+            let parts = copy.parts(*shard).map(|name| {
+                unread.pop_front();
+                let content = self.ahead.read(&name, &mut unread.iter().cloned());
+                note_read(name, content, &mut self.read)
+            });
             let keyspace = self.workspace.load(parts)?.map_err(|error| self.damaged(error))?;
             self.dependencies.begin_with(&keyspace);
             self.shards.insert(*shard, Replayed::new(keyspace, state.index));
@@ -219,19 +298,22 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Reads a segment and queues its entries. After an error, it may be read again.
-    pub fn read_segment(&mut self, name: String) -> Result<SegmentHead, BackupError> {
+    /// Reads the first of these segments and queues its entries. After an error, it may be read again.
+    pub fn read_segment(&mut self, manifest: &Manifest, numbers: Range<u64>) -> Result<SegmentHead, ReplayError> {
+        let mut names = numbers.map(|number| manifest.segment_name(number));
+        let name = names.next().expect("there is a segment to read");
         let shared_name = Arc::from(name.as_str());
-        let bytes = Bytes::from(read(self.archive, name, &mut self.read, &mut self.has_read_failed)?);
+        let content = self.ahead.read(&name, &mut names);
+        let bytes = Bytes::from(note_read(name, content, &mut self.read)?);
         let (head, runs) = segment::decode(&bytes).ok_or_else(|| self.damaged(NO_SEGMENT))?;
         runs.into_iter().try_for_each(|run| self.add(run, &shared_name, &bytes))?;
         Ok(head)
     }
 
     /// Reads a shard's next deferred segment, also for the other shards that have room. Returns `false` if it has none.
-    fn read_deferred(&mut self, needy: ShardId) -> Result<bool, BackupError> {
+    fn read_deferred(&mut self, needy: ShardId) -> Result<bool, ReplayError> {
         let Some(name) = self.shards.get(&needy).and_then(|it| it.deferred.front()).cloned() else { return Ok(false) };
-        let bytes = Bytes::from(read(self.archive, name.to_string(), &mut self.read, &mut self.has_read_failed)?);
+        let bytes = Bytes::from(note_read(name.to_string(), self.archive.read_or_blame(&name), &mut self.read)?);
         let (_, mut runs) = segment::decode(&bytes).ok_or_else(|| self.damaged(NO_SEGMENT))?;
         let has_room = self.waiting_bytes <= self.waiting_bytes_max;
         let mut served = Vec::new();
@@ -253,7 +335,7 @@ impl<'a> Replay<'a> {
         at_ms: u64,
     ) -> Result<RestorePoint, BackupError> {
         for number in self.copy.first_segment..span.end_segment {
-            let head = self.read_segment(manifest.segment_name(number))?;
+            let head = self.read_segment(manifest, number..span.end_segment)?;
             if head.written_ms < at_ms {
                 self.apply_while(|_, _| true)?;
                 self.unmet();
@@ -325,6 +407,9 @@ impl<'a> Replay<'a> {
     fn apply_part(&mut self, target: SkipTarget, part: &[u8], is_settled: bool) -> Result<(), NotReplayed> {
         let it = self.shards.get_mut(&target.shard).expect("it has an entry");
         self.client_entries += u64::from(self.collects_keys && is_from_client(part));
+        if let Some(released) = &mut self.released {
+            released.extend(released_slots(&it.keyspace, part));
+        }
         // This also holds for a write set that is skipped: the other shards keep their parts.
         self.dependencies.before(target.shard, &it.keyspace, part, is_settled);
         if self.skips.replay(&mut it.keyspace, target, part)? {
@@ -370,6 +455,12 @@ impl<'a> Replay<'a> {
         let has_ended = |(shard, lock)| self.shards.get(&shard).is_some_and(|it| it.keyspace.ledger().has_ended(lock));
         self.dependencies.check_skipped(self.skips, has_ended)?;
         let mut forked_keys = ChangedKeys::default();
+        let mut keep_newest = |found: RestoredSlot| {
+            let best = &mut slots[found.slot.index()];
+            if best.as_ref().is_none_or(|best| best.epoch() < found.epoch()) {
+                *best = Some(found);
+            }
+        };
         for (shard, Replayed { keyspace, .. }) in &mut self.shards {
             let has_locks = !keyspace.ledger().locks().is_empty();
             let forks = has_locks && finality == Finality::Continues && !planted::is(Bug::CutEndsLocks);
@@ -383,12 +474,12 @@ impl<'a> Replay<'a> {
             for (slot, past) in keyspace.past() {
                 gone[slot.index()] = gone[slot.index()].max(past.gone.map_or(Epoch(0), |(_, epoch)| epoch));
             }
-            for found in keyspace.restored_slots() {
-                let best = &mut slots[found.slot.index()];
-                if best.as_ref().is_none_or(|best| best.epoch() < found.epoch()) {
-                    *best = Some(found);
-                }
-            }
+            keyspace.restored_slots().into_iter().for_each(&mut keep_newest);
+        }
+        // If a target's log ends before it has taken a slot, the source's last copy is the newest.
+        for released in self.released.take().unwrap_or_default() {
+            gone[released.slot.index()] = released.epoch();
+            keep_newest(released);
         }
         let newest = |(slot, found): (Slot, Option<RestoredSlot>)| {
             let found = found.filter(|found| found.epoch() >= gone[slot.index()]);
@@ -414,17 +505,14 @@ fn is_from_client(part: &[u8]) -> bool {
     }
 }
 
-/// Reads an object, and adds its name to `names`.
-fn read(
-    archive: &Archive,
-    name: String,
+/// Adds an object to the `names` of those that were requested, and names it in the error.
+fn note_read(
+    object: String,
+    content: Result<Vec<u8>, BackupError>,
     names: &mut Vec<String>,
-    has_failed: &mut bool,
-) -> Result<Vec<u8>, BackupError> {
-    let bytes = archive.read_or_blame(&name);
-    *has_failed = bytes.is_err();
-    names.push(name);
-    bytes
+) -> Result<Vec<u8>, ReplayError> {
+    names.push(object.clone());
+    content.map_err(|cause| ReplayError::Unreadable { object, cause })
 }
 
 impl Replayed {
