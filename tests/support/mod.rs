@@ -12,6 +12,7 @@ pub mod cli;
 mod cluster;
 mod config;
 pub mod dashboard;
+pub mod drill;
 pub mod fake_cluster;
 pub mod line;
 mod load;

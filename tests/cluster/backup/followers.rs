@@ -4,13 +4,15 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Instant;
 
 use redis::{Commands, cmd};
 use serde_json::Value;
 
 use super::{Follower, empty_nodes, now_ms, refused};
+use crate::support::resp::Client;
 use crate::support::{
-    Cluster, Process, Stop, await_above, await_text, config_text, free_ports, pontoon, printed, program,
+    Cluster, PATIENCE, Process, Stop, await_above, await_text, config_text, free_ports, pontoon, printed, program,
 };
 
 /// Runs a feed until `is_enough` holds for a line, and kills it. Returns its lines.
@@ -106,6 +108,8 @@ fn bad_flags_and_positions_name_the_cure() {
         &run("feed backup --after 0000000000000001-0000000000-00000001-0001"),
         "another backup: start over with `--from now`",
     );
+    refused(&run("restore backup --partial --at @1772375400"), "leave out --at");
+    refused(&run(&format!("mirror backup --cluster {:032}", 1)), "the backup of another cluster");
     refused(&run("restore backup --standby"), "already belongs to cluster");
     for (line, cure) in
         [("feed backup --from 17", "copy the whole `at`"), ("restore backup --standby --at @1", "cannot be used with")]
@@ -113,6 +117,29 @@ fn bad_flags_and_positions_name_the_cure() {
         let output = run(line);
         assert!(output.status.code() == Some(2) && printed(&output).contains(cure), "{}", printed(&output));
     }
+    cluster.end();
+}
+
+#[test]
+fn connections_without_a_login_give_way_and_wrong_passwords_are_throttled_and_logged() {
+    let cluster = Cluster::start(1, &[&[1]], &[]);
+    assert!(cluster.run(&["backup", cluster.data("backup").to_str().unwrap()]).status.success());
+    std::fs::write(cluster.data("password"), "sesame").unwrap();
+    let mut command = pontoon();
+    command.args(["mirror", "backup", "--listen", "127.0.0.1:0", "--password-file", "./password"]);
+    let mirror = Process::start_command(command.current_dir(&cluster.dir), &cluster.data("mirror.log")).unwrap();
+    let connect = || Client::open(&mirror.address, PATIENCE).unwrap();
+    let mut operator = connect();
+    assert_eq!(operator.ask("AUTH sesame"), "+OK");
+    let mut strangers = Vec::from_iter((0..64).map(|_| connect()));
+    assert_eq!(connect().ask("AUTH sesame"), "+OK");
+    assert_eq!(operator.ask("PING"), "+PONG");
+    assert_eq!(strangers[0].read().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+
+    let began = Instant::now();
+    let replies = connect().exchange(&vec![vec![b"AUTH".to_vec(), b"guess".to_vec()]; 3000]);
+    assert!(replies.iter().all(|reply| reply.starts_with(b"-WRONGPASS")) && began.elapsed().as_secs() >= 1);
+    assert!(!await_text(&["login failed"], || cluster.log("mirror")).contains("guess"));
     cluster.end();
 }
 

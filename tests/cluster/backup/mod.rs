@@ -9,6 +9,8 @@ mod moments;
 mod poison;
 mod recovery;
 mod secrets;
+mod stopping;
+mod takeover;
 mod watched;
 
 use std::path::{Path, PathBuf};

@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use redis::{Commands, cmd};
@@ -16,17 +16,17 @@ use crate::support::{
 const ACCOUNTS: usize = 50;
 
 /// A cluster with its backup and a mirror.
-struct Mirrored {
-    cluster: Cluster,
+pub struct Mirrored {
+    pub cluster: Cluster,
     backup: Option<Process>,
     mirror: Option<Process>,
     /// The mirror's own port and that of its metrics.
-    ports: Vec<u16>,
-    flags: Vec<String>,
+    pub ports: Vec<u16>,
+    pub flags: Vec<String>,
 }
 
 impl Mirrored {
-    fn start(cluster: Cluster, flags: &[&str]) -> Self {
+    pub fn start(cluster: Cluster, flags: &[&str]) -> Self {
         let key = cluster.data("backup.key");
         std::fs::write(&key, "ab".repeat(32)).unwrap();
         let flags = flags.iter().map(|flag| flag.to_string()).collect();
@@ -37,7 +37,7 @@ impl Mirrored {
         it
     }
 
-    fn start_backup(&mut self) {
+    pub fn start_backup(&mut self) {
         self.backup = None;
         let mut command = pontoon();
         command.args(["backup", "backup", "--follow", "--every", "200ms", "--key-file", "backup.key"]);
@@ -45,7 +45,7 @@ impl Mirrored {
         self.backup = Some(Process::spawn(command.current_dir(&self.cluster.dir).stdout(Stdio::null()).stderr(log)));
     }
 
-    fn start_mirror(&mut self) {
+    pub fn start_mirror(&mut self) {
         self.mirror = None;
         let mut command = pontoon();
         command.args(["mirror", "backup", "--key-file", "backup.key", "--work-memory", "1mb", "--work-dir", "."]);
@@ -54,24 +54,24 @@ impl Mirrored {
         self.mirror = Some(Process::start_command(command.current_dir(&self.cluster.dir), &log).unwrap());
     }
 
-    fn address(&self, number: usize) -> String {
+    pub fn address(&self, number: usize) -> String {
         format!("127.0.0.1:{}", self.ports[number])
     }
 
-    fn attach(&self, replica: &RedisServer) {
+    pub fn attach(&self, replica: &RedisServer) {
         replica.client().ask(&format!("REPLICAOF 127.0.0.1 {}", self.ports[0]));
     }
 
-    fn ask(&self, line: &str) -> String {
+    pub fn ask(&self, line: &str) -> String {
         Client::open(&self.address(0), 2 * PATIENCE).unwrap().ask(line)
     }
 
-    fn full_syncs(&self) -> Option<u64> {
+    pub fn full_syncs(&self) -> Option<u64> {
         metric(&self.address(1), "pontoon_follower_full_syncs_total ")
     }
 
     /// Waits until a new write has reached the replica.
-    fn await_replica(&self, replica: &RedisServer) {
+    pub fn await_replica(&self, replica: &RedisServer) {
         let mark: u64 = self.cluster.connect().incr("mark", 1).unwrap();
         until("the replica has the newest write", || match replica.connect().get("mark") {
             Ok(Some::<u64>(found)) if found >= mark => Ok(()),
@@ -79,13 +79,17 @@ impl Mirrored {
         });
     }
 
-    /// The documented switch.
-    fn switch(self, replica: &RedisServer) -> String {
-        let drained = self.ask("MIRROR.DRAIN 30000");
-        assert!(!drained.contains("ERR"), "{drained}");
+    pub fn compare(&self, replica: &RedisServer) -> Output {
         let mut compare = pontoon();
         compare.args(["import", &replica.url(), "--to", &self.cluster.proxies[0].address, "--compare"]);
-        let compared = compare.current_dir(&self.cluster.dir).output().unwrap();
+        compare.current_dir(&self.cluster.dir).output().unwrap()
+    }
+
+    /// The documented switch.
+    pub fn switch(self, replica: &RedisServer) -> String {
+        let drained = self.ask("MIRROR.DRAIN 30000");
+        assert!(!drained.contains("ERR"), "{drained}");
+        let compared = self.compare(replica);
         assert!(compared.status.success() && printed(&compared).contains("keys are equal"), "{}", printed(&compared));
         assert_eq!(replica.info("unexpected_error_replies"), "0");
         drop((self.mirror, self.backup));

@@ -3,3 +3,4 @@
 mod batches;
 mod export;
 mod mirror;
+mod mirror_safety;

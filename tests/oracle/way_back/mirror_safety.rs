@@ -1,0 +1,173 @@
+//! A mirror neither harms its replica, nor vouches for one that lacks writes.
+
+use redis::{Commands, cmd};
+
+use super::mirror::Mirrored;
+use crate::support::drill::{Drill, URL, for_seeds};
+use crate::support::resp::Client;
+use crate::support::{Cluster, RedisServer, await_text, free_ports, metric, printed, until_true};
+
+fn mirrored(flags: &[&str]) -> Mirrored {
+    Mirrored::start(Cluster::start(1, &[&[1]], &[]), flags)
+}
+
+#[test]
+fn a_drill_loses_no_write_unless_the_drain_fails() {
+    for_seeds(2, |random| {
+        let mut drill = Drill::start();
+        let port = free_ports(1)[0];
+        let start_mirror = |drill: &Drill| {
+            let address = format!("127.0.0.1:{port}");
+            let args = ["mirror", URL, "--listen", &address, "--admin-listen", &drill.admin];
+            let mut mirror = drill.spawn(&drill.cluster, &args);
+            until_true("the mirror listens or has failed", || {
+                std::net::TcpStream::connect(&address).is_ok() || mirror.ended().is_some()
+            });
+            mirror
+        };
+        let mut mirror = start_mirror(&drill);
+        let replica = RedisServer::start(&["--replicaof", "127.0.0.1", &port.to_string()]);
+        until_true("a full sync", || metric(&drill.admin, "pontoon_follower_batches_total ") > Some(0));
+        drill.inject_at_random(random, &mirror);
+        if random.next().is_multiple_of(2) {
+            mirror.kill();
+            mirror = start_mirror(&drill);
+        }
+
+        let drain = if drill.is_healthy() { "MIRROR.DRAIN 50000" } else { "MIRROR.DRAIN 5000" };
+        let reply = if mirror.ended().is_some() { "-".to_owned() } else { Client::connect(port).ask(drain) };
+        until_true("a promotion", || replica.client().ask("REPLICAOF NO ONE") == "+OK");
+        let log = drill.cluster.log("mirror") + &reply;
+        drill.judge(!reply.starts_with('-'), &mut replica.connect(), &log);
+    });
+}
+
+#[test]
+fn a_drain_fails_after_a_refused_command_if_the_mirror_can_log_in() {
+    let mut it = mirrored(&[]);
+    let replica = RedisServer::configured(
+        "rename-command RESTORE ''\nuser default on nopass ~* +@all -info\nuser check on >secret +info",
+    );
+    it.attach(&replica);
+    it.await_replica(&replica);
+    assert!(it.ask("MIRROR.DRAIN 30000").starts_with('$'));
+    await_text(&["the drain is unchecked"], || it.cluster.log("mirror"));
+
+    std::fs::write(it.cluster.data("password"), "secret\n").unwrap();
+    it.flags = ["--replica-user=check", "--replica-password-file=./password"].map(String::from).into();
+    it.start_mirror();
+    it.await_replica(&replica);
+    it.cluster.connect().hset::<_, _, _, ()>("hash", "f", "v").unwrap();
+    assert!(it.ask("MIRROR.DRAIN 30000").contains("has refused commands"));
+    assert_eq!(replica.client().ask("EXISTS hash"), ":0");
+    assert!(metric(&it.address(1), "pontoon_follower_replica_errors ") > Some(0));
+
+    // A full sync repairs the replica, although its counter keeps the old errors.
+    replica.client().ask("CLIENT KILL TYPE master");
+    until_true("a second full sync", || it.full_syncs() == Some(2));
+    assert!(it.ask("MIRROR.DRAIN 30000").starts_with('$'));
+    assert_eq!(replica.client().ask("EXISTS hash"), ":1");
+    it.cluster.end();
+}
+
+#[test]
+fn a_restarted_replica_gets_the_data_of_another_cluster_only_if_asked() {
+    let first = mirrored(&[]);
+    first.cluster.connect().set::<_, _, ()>("order", 1).unwrap();
+    let mut replica = RedisServer::redis_8(&["--replicaof", "127.0.0.1", &first.ports[0].to_string()]);
+    first.await_replica(&replica);
+    let ports = first.ports.clone();
+    first.switch(&replica);
+
+    replica.restart();
+    let mut second = mirrored(&[]);
+    second.cluster.connect().set::<_, _, ()>("other", 1).unwrap();
+    second.ports = ports;
+    second.start_mirror();
+    await_text(&["the replica has the data of another cluster"], || second.cluster.log("mirror"));
+    assert_eq!(metric(&second.address(1), "pontoon_follower_replica_of_other_cluster "), Some(1));
+    assert_eq!(replica.client().ask("MGET order other"), "*2 $1 1 $-1");
+
+    second.flags.push("--allow-other-cluster".to_owned());
+    second.start_mirror();
+    second.switch(&replica);
+}
+
+#[test]
+fn a_replica_that_could_not_load_a_full_sync_does_not_get_one() {
+    let mut it = mirrored(&[]);
+    let client = &mut it.cluster.connect();
+    redis::pipe().cmd("JSON.SET").arg(&["document", "$", "1"]).cmd("SELECT").arg(4).set("key", 1).exec(client).unwrap();
+    for (flag, databases, reason) in [
+        ("--for=any", "4", "too few databases"),
+        ("--for=valkey-9", "5", "cannot load the dialect"),
+        ("--with-modules=json", "5", "lacks a module"),
+    ] {
+        it.flags = vec![flag.to_owned()];
+        it.start_mirror();
+        let replica = RedisServer::start(&["--databases", databases]);
+        replica.client().ask("SET own 1");
+        it.attach(&replica);
+        await_text(&[reason], || it.cluster.log("mirror"));
+        assert_eq!(replica.client().ask("EXISTS own"), ":1");
+    }
+    it.cluster.end();
+}
+
+/// Stores what some server cannot load as it is. All names end with `round`.
+fn store_oddities(client: &mut redis::Connection, round: u32) {
+    let locals = "do local a end ".repeat(33_000);
+    for (name, body) in [
+        ("plain", ""),
+        ("server", "local s = server"),
+        ("log", "redis.log(0, 'loaded')"),
+        ("version", "if redis.REDIS_VERSION_NUM < 0x80000 then no() end"),
+        ("deep", "local function f(n) return n > 0 and f(n - 1) + 1 or 0 end f(17000)"),
+        ("locals", &locals),
+    ] {
+        let code = format!("#!lua name={name}{round}\n{body} redis.register_function('{name}{round}', function() end)");
+        cmd("FUNCTION").arg("LOAD").arg(code).exec(client).unwrap();
+    }
+    let mut fields = redis::pipe();
+    for field in 0..200 {
+        fields
+            .hset(round, field, 1)
+            .cmd("HPEXPIREAT")
+            .arg(round)
+            .arg(i64::MAX - 1000 - field)
+            .arg("FIELDS")
+            .arg(1)
+            .arg(field);
+    }
+    fields.exec(client).unwrap();
+}
+
+#[test]
+fn what_a_server_cannot_load_is_converted_or_left_out_in_full_syncs_and_batches() {
+    for (replica, dialect, loaded) in [
+        (RedisServer::start(&[]), "any", &["plain"][..]),
+        (RedisServer::redis_8(&[]), "redis-7.4", &["plain", "log"]),
+        (RedisServer::valkey(&[]), "valkey-9", &["plain", "server"]),
+    ] {
+        let it = mirrored(&["--for", dialect]);
+        for round in 1..=2 {
+            store_oddities(&mut it.cluster.connect(), round);
+            it.attach(&replica);
+            it.await_replica(&replica);
+            let listed = replica.client().ask("FUNCTION LIST");
+            assert!(loaded.iter().all(|name| listed.contains(&format!("{name}{round}"))), "{dialect}: {listed}");
+            let left_out = u64::from(round) * (6 - loaded.len() as u64);
+            assert_eq!(metric(&it.address(1), "pontoon_follower_libraries_left_out "), Some(left_out));
+            assert_eq!(replica.connect().hlen(round), Ok(200));
+        }
+        assert_eq!(it.full_syncs(), Some(1));
+        assert_eq!(replica.info("unexpected_error_replies"), "0");
+
+        it.cluster.connect().del::<_, ()>(&[1, 2]).unwrap();
+        it.await_replica(&replica);
+        let compared = it.compare(&replica);
+        assert_eq!(compared.status.code(), Some(1));
+        assert!(printed(&compared).contains("library deep1 is not in the source"), "{}", printed(&compared));
+        it.cluster.end();
+    }
+}
