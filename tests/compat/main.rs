@@ -3,7 +3,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "black-box tests live in real time and on a real disk")]
 
-mod costs;
 #[path = "../support/mod.rs"]
 mod support;
 

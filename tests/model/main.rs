@@ -6,6 +6,7 @@ mod catalog;
 mod catalog_edits;
 mod checkers;
 mod cold;
+mod command_costs;
 mod fuzz;
 mod growth;
 mod known_bad;

@@ -3,9 +3,11 @@
 
 use pontoon::protocol::command::{self, CommandSpec, Cost, Flag};
 
-use crate::listed;
+const LIST: &str = "tests/compat/command-costs.txt";
 
-const LIST: &str = "command-costs.txt";
+fn recorded_lines() -> Vec<String> {
+    std::fs::read_to_string(LIST).unwrap().lines().map(str::to_owned).collect()
+}
 
 fn line_of(spec: &CommandSpec) -> String {
     let cost = match spec.cost() {
@@ -30,7 +32,7 @@ fn current_lines() -> Vec<String> {
 fn the_costs_of_released_commands_are_unchanged() {
     let current = current_lines();
     let mut changes = String::new();
-    for recorded in listed(LIST).iter().filter(|line| !current.contains(line)) {
+    for recorded in recorded_lines().iter().filter(|line| !current.contains(line)) {
         let now = current.iter().find(|line| name_in(line) == name_in(recorded));
         changes += &format!("\nrecorded: {recorded}\n     now: {}", now.map_or("no such command", String::as_str));
     }
@@ -43,8 +45,8 @@ fn the_costs_of_released_commands_are_unchanged() {
 
 #[test]
 fn the_costs_of_every_command_are_recorded() {
-    let recorded = listed(LIST);
+    let recorded = recorded_lines();
     let mut missing = current_lines();
     missing.retain(|line| recorded.iter().all(|other| name_in(other) != name_in(line)));
-    assert!(missing.is_empty(), "add these lines to tests/compat/{LIST}:\n{}", missing.join("\n"));
+    assert!(missing.is_empty(), "add these lines to {LIST}:\n{}", missing.join("\n"));
 }
