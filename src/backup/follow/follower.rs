@@ -108,6 +108,8 @@ impl Target {
 struct Place {
     /// Names the backup, and the next segment.
     next: CutPosition,
+    /// Who wrote the last segment that it has read, or else the first of its full copy.
+    writer: u32,
     /// The first segment of its full copy, and the earliest time that can be restored from that.
     first_segment: u64,
     first_ms: u64,
@@ -367,7 +369,7 @@ impl Follower<'_> {
         self.manifests.bind_to_cluster();
         self.metrics.reopens.inc_by(self.has_taken_cut.into());
         let next = CutPosition::of(self.manifest(), copy.first_segment);
-        Ok(Place { next, first_segment: copy.first_segment, first_ms: copy.first_ms() })
+        Ok(Place { next, writer: next.writer, first_segment: copy.first_segment, first_ms: copy.first_ms() })
     }
 
     fn seek(&mut self, mut place: Place, target: Target) -> Result<Option<Progress>, BackupError> {
@@ -427,6 +429,7 @@ impl Follower<'_> {
         };
         let error = match self.replay_segment(*place, end_segment) {
             Ok(mark) => {
+                place.writer = self.manifest().writer_of(place.next.segment);
                 place.next.segment += 1;
                 return Ok(mark.map(Progress::Cut));
             }
@@ -493,7 +496,13 @@ impl Follower<'_> {
         }
         // The next span may start with the number after the end of this one.
         let known = place.next.segment.saturating_sub(1).max(place.first_segment);
-        self.manifest().spans.iter().find(|span| span.segments().contains(&known)).ok_or(Break::Expired)
+        let manifest = self.manifest();
+        match manifest.spans.iter().find(|span| span.segments().contains(&known)) {
+            Some(span) if manifest.writer_of(known) == place.writer => Ok(span),
+            None if known < manifest.next_segment => Err(Break::Expired),
+            // The store was rolled back, and another process has continued from there with the same numbers.
+            _ => Err(Break::Replaced),
+        }
     }
 
     /// Logs a condition that the follower waits out, once.

@@ -30,6 +30,8 @@ use crate::topology::compact::CollectMap;
 
 /// A segment is stored once it reaches this size. Nodes keep unstored entries in memory.
 const SEGMENT_BYTES: usize = 4 << 20;
+/// The same for a store that has needed more than [`UPLOAD_TIME`] for the last one.
+const SLOW_SEGMENT_BYTES: usize = 512 << 10;
 /// The number of replica responses that can queue up while a segment is being stored.
 const NEWS_MAX: usize = 64;
 /// To bound replay time, a full copy is taken once the segments since the last one exceed both this size and four times that copy's size.
@@ -291,15 +293,17 @@ impl<'a> SpanRecording<'a> {
         let Recorder { cluster, options, reporter, losses, .. } = self.recorder;
         let behind_ms = self.manifest.open_span().zip(self.sealed.as_ref());
         let behind_ms = behind_ms.map_or(0, |(span, sealed)| sealed.point.complete_ms.saturating_sub(span.until_ms));
+        // A slow store is always behind, and storing after each restore point would only delay the last one.
+        let is_behind = Duration::from_millis(behind_ms / 2) > options.every && self.signalled().is_none();
         *losses.borrow() != self.manifest.lost
             || self.manifest.config.as_ref() != Some(&cluster.catalog().config_text)
-            || self.is_caught_up(now) && (reporter.is_stalled() || Duration::from_millis(behind_ms / 2) > options.every)
+            || self.is_caught_up(now) && (reporter.is_stalled() || is_behind)
     }
 
     fn is_segment_due(&self, now: Moment) -> bool {
         // A drained shard is not removed until the end of its log is stored.
         let is_awaited = |stored: &LogEnds| stored.last.keys().any(|shard| !self.ends.last.contains_key(shard));
-        self.runs.len() >= SEGMENT_BYTES
+        self.runs.len() >= SEGMENT_BYTES.min(self.runs_bytes_max)
             || now.since(self.stored) >= self.recorder.options.every
             || now.since(self.stored) >= LAST_WRITES_EVERY && self.signalled().is_some()
             || self.manifest.ends.as_ref().is_some_and(is_awaited)
@@ -388,7 +392,8 @@ impl<'a> SpanRecording<'a> {
         let began = self.now();
         self.recorder.archive().run(move |archive| archive.write(&name, &segment)).await?;
         let possible_bytes = bytes as f64 * UPLOAD_TIME.div_duration_f64(self.now().since(began));
-        self.runs_bytes_max = (possible_bytes as usize).min(2 * bytes).max(SEGMENT_BYTES);
+        let least = if possible_bytes < bytes as f64 { SLOW_SEGMENT_BYTES } else { SEGMENT_BYTES.min(2 * self.runs_bytes_max) };
+        self.runs_bytes_max = (possible_bytes as usize).min(2 * bytes).max(least);
         Ok(())
     }
 
@@ -464,6 +469,7 @@ impl<'a> SpanRecording<'a> {
         self.has_lost_objects = !is_stored?;
         if self.has_lost_objects {
             tracing::warn!("objects of the backup are missing, so it takes a new full copy before it stops");
+            lock(shutdown).note_loss(self.now());
             self.tell();
         }
         Ok(!self.has_lost_objects)

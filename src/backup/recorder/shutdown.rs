@@ -72,7 +72,8 @@ impl Shutdown {
             // Writes from after the signal do not count, or the other shards would hide one that is down.
             let was_lacking =
                 old.complete < self.signalled && self.committed.get(shard).is_none_or(|end| old.last < *end);
-            if was_lacking && log.last > old.last {
+            let is_completed = old.complete < self.signalled && log.complete >= self.signalled;
+            if was_lacking && log.last > old.last || is_completed {
                 self.progressed = now;
             }
             log.complete = log.complete.max(old.complete);
@@ -86,6 +87,11 @@ impl Shutdown {
             self.parts = parts;
             self.progressed = now;
         }
+    }
+
+    /// Gives the backup time to replace what the final listing has found missing.
+    pub const fn note_loss(&mut self, now: Moment) {
+        self.progressed = now;
     }
 
     pub fn set_trouble(&mut self, shard: ShardId, trouble: Option<String>) {
@@ -111,6 +117,10 @@ impl Shutdown {
     /// What the backup lacks, one line for each finding.
     fn findings(&self, name_of: impl Fn(ShardId) -> String) -> Vec<String> {
         let mut lines = Vec::from_iter(self.failure.iter().map(|failure| format!("the last error: {failure}")));
+        if self.logs.is_empty() {
+            lines.push("it has stored nothing of any shard since it started".to_owned());
+            return lines;
+        }
         let Some(restorable_ms) = self.restorable_ms else {
             lines.push("all shards lack a full copy: it was stopped before its full copy was complete".to_owned());
             return lines;
@@ -183,7 +193,8 @@ mod tests {
 
         store(&mut shutdown, [(40, 1), (10, 1)], 130);
         store(&mut shutdown, [(50, 139), (10, 1)], 140);
-        assert!(!shutdown.is_stalled(at(149)) && shutdown.is_stalled(at(150)));
+        store(&mut shutdown, [(60, 149), (10, 1)], 150);
+        assert!(!shutdown.is_stalled(at(159)) && shutdown.is_stalled(at(160)));
         assert!(shutdown.findings(|shard| shard.to_string())[0].starts_with("2 may lack"));
     }
 

@@ -34,17 +34,21 @@ impl<'a> ReadAhead<'a> {
 
     /// Reads an object like [`Archive::read_or_blame`], and starts to fetch the first of those that follow it.
     pub fn read(&mut self, name: &str, following: &mut dyn Iterator<Item = String>) -> Result<Vec<u8>, BackupError> {
+        if self.fetches.front().is_some_and(|fetch| fetch.name != name) {
+            self.discard_all();
+        }
         let content = match self.take(name) {
             Some(content) => content,
-            None => {
-                // The other fetches are of the wrong objects, or have probably failed in the same way.
-                self.fetches.drain(..).for_each(|fetch| drop(fetch.thread.join()));
-                self.archive.read_or_blame(name)?
-            }
+            // If this fails too, the other fetches have probably failed in the same way.
+            None => self.archive.read_or_blame(name).inspect_err(|_| self.discard_all())?,
         };
         self.recent_bytes = content.len().max(self.recent_bytes - self.recent_bytes / 8);
         self.fetch(following);
         Ok(content)
+    }
+
+    fn discard_all(&mut self) {
+        self.fetches.drain(..).for_each(|fetch| drop(fetch.thread.join()));
     }
 
     fn take(&mut self, name: &str) -> Option<Vec<u8>> {
@@ -96,8 +100,8 @@ mod tests {
         };
         assert_eq!(read(0), Ok((10, FETCHES_MAX)));
         assert_eq!(read(1), Ok((11, FETCHES_MAX)));
-        assert_eq!(read(2), Ok((LARGE, 4)));
-        assert_eq!(read(3), Ok((13, 4)));
+        assert_eq!(read(2), Ok((LARGE, FETCHES_MAX - 1)));
+        assert_eq!(read(3), Ok((13, FETCHES_MAX - 2)));
         assert_eq!(read(4), Err(BackupError::damaged("4", "it is missing")));
     }
 }

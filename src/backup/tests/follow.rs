@@ -264,3 +264,34 @@ fn a_standby_takes_a_new_backup_of_its_own_cluster_and_that_of_another_only_if_a
         });
     }
 }
+
+#[test]
+fn a_standby_follows_a_backup_that_has_continued_from_an_older_state_of_its_store() {
+    for later_segments in [1, 9] {
+        let mut world = World::with_accounts([0; 3]);
+        world.copy(|_| ()).unwrap();
+        let mut rolled_back = world.manifest.clone();
+        let add_segments = |world: &mut World, count| {
+            for _ in 0..count {
+                let point = world.restore_point();
+                world.segment_at(point).unwrap();
+            }
+        };
+        add_segments(&mut world, 5);
+        let archive = world.archive.clone();
+        with_workspace(|workspace| {
+            let mut skips = Skips::default();
+            let metrics = FollowerMetrics::new(Clock::system(), FollowerKind::Standby);
+            let follower = Follower::new(&archive, workspace, &mut skips, STANDBY, &metrics).unwrap();
+            let mut standby = Standby::new(follower, &metrics);
+            assert_eq!(newest_y(&mut standby), "10");
+
+            rolled_back.writers.push((rolled_back.next_segment, 2));
+            world.manifest = rolled_back;
+            world.write(B, "SET y new");
+            add_segments(&mut world, later_segments);
+            assert_eq!(newest_y(&mut standby), "new", "after {later_segments} segments");
+            assert_eq!(standby.shortfall(), None);
+        });
+    }
+}

@@ -40,7 +40,7 @@ pub(super) fn edit(commands: &mut KeyCommands<'_>, new: &Stream, base: &Stream) 
     let mut advanced = Vec::new();
     for (name, group) in new.groups() {
         let old = base.group(name);
-        let known = old.and_then(|old| changes.of_group(group, old));
+        let known = old.and_then(|old| changes.of_group(new, group, old));
         if known.is_none() || old.is_some_and(|old| (old.last, old.read) != (group.last, group.read)) {
             advanced.push((name, group));
         }

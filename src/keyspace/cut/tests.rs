@@ -209,6 +209,10 @@ fn a_pending_entry_that_is_already_deleted_travels_as_a_placeholder() {
     assert!(commands.contains("|XDEL s 2-1|"), "{commands}");
     let commands = cuts.commands(1000, "XADD s 4-1 f v|XREADGROUP GROUP g c STREAMS s >|XTRIM s MAXLEN 0");
     assert!(commands.starts_with("XADD s 4-1 - -|") && commands.contains("|XTRIM s MAXLEN 0|"), "{commands}");
+
+    cuts.write(1000, "XGROUP CREATECONSUMER s g old");
+    let commands = cuts.commands(1000, "XGROUP DELCONSUMER s g old|XGROUP CREATECONSUMER s g new");
+    assert!(commands.contains("CREATECONSUMER s g new") && !commands.contains("RESTORE"), "{commands}");
 }
 
 #[test]

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::Mirror;
 use super::link::{CatchUp, Dismissed, Ticket, Undelivered};
-use super::probe::is_denial;
 use crate::backup::Manifest;
 use crate::backup::follow::CutPosition;
 use crate::net::lock;
@@ -113,8 +112,8 @@ impl Mirror {
         Ok(match reading {
             _ if errors > 0 => Verdict::Refused,
             Ok(_) => Verdict::Intact,
-            Err(error) if is_readable && !is_denial(&error) => Verdict::Unanswered(error),
-            Err(error) => Verdict::Unchecked(error),
+            Err(error) if probe.is_futile(&error, is_readable) => Verdict::Unchecked(error),
+            Err(error) => Verdict::Unanswered(error),
         })
     }
 }

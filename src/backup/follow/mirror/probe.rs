@@ -45,6 +45,13 @@ impl Probe {
         counters_in(&info).context("its INFO has no count of errors")
     }
 
+    /// Whether a failure shows that the mirror has no means to check the replica. A login that is refused must be corrected instead.
+    pub fn is_futile(&self, error: &anyhow::Error, has_worked: bool) -> bool {
+        let Some(ErrorReply(text)) = error.downcast_ref() else { return !has_worked };
+        let is_transient = text.starts_with("BUSY") || text.contains("max number of clients");
+        !is_transient && self.0.as_ref().is_none_or(|endpoint| endpoint.login.is_empty())
+    }
+
     pub fn applicant(&self) -> Option<Applicant> {
         let (mut connection, info) = self.ask().ok()?;
         if info.text("master_link_status") != "down" {
@@ -59,12 +66,6 @@ impl Probe {
             (1..DATABASE_NUMBERS).rev().take_while(|number| lacks(*number)).min().unwrap_or(DATABASE_NUMBERS);
         Some(Applicant { info, databases, modules })
     }
-}
-
-/// Whether the replica has answered, but does not let the mirror in.
-pub fn is_denial(error: &anyhow::Error) -> bool {
-    let is_transient = |text: &str| text.starts_with("BUSY") || text.contains("max number of clients");
-    error.downcast_ref().is_some_and(|ErrorReply(text)| !is_transient(text))
 }
 
 fn counters_in(info: &ServerInfo) -> Option<Counters> {

@@ -28,22 +28,21 @@ pub struct Refusals {
     /// Covers the end offsets of all batches that no reading has included yet.
     unread: Option<RangeInclusive<u64>>,
     resumed_at: u64,
-    was_read: bool,
 }
 
 impl Refusals {
     /// `before` was read before the full sync. Without it, all of the replica's errors count.
     pub const fn new(before: Option<Counters>) -> Self {
-        Self { last: before, errors: 0, unread: None, resumed_at: 0, was_read: false }
+        Self { last: before, errors: 0, unread: None, resumed_at: 0 }
     }
 
     pub const fn errors(&self) -> u64 {
         self.errors
     }
 
-    /// Whether the counters have been read since the full sync, which shows that they can be.
+    /// Whether the counters have ever been read, which shows that they can be.
     pub const fn is_readable(&self) -> bool {
-        self.was_read
+        self.last.is_some()
     }
 
     pub fn note_batch(&mut self, end: u64) {
@@ -71,7 +70,6 @@ impl Refusals {
         let rest = |unread: RangeInclusive<u64>| now.offset.saturating_add(1).max(*unread.start())..=*unread.end();
         self.unread = self.unread.take().map(rest).filter(|unread| !unread.is_empty());
         self.last = Some(now);
-        self.was_read = true;
         Ok(())
     }
 }

@@ -42,9 +42,9 @@ pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<ExitCode> {
     }
     check_databases(cut_of(&standby).cut.slots(), cut_of(&standby).manifest.spread, nodes.config.spread)?;
 
-    let mut readiness = Readiness { clock: Clock::system(), due: Moment::default(), reported: None };
+    let mut readiness = Readiness { clock: Clock::system(), due: Moment::default(), was_unread: false, reported: None };
     let mut sent = loop {
-        readiness.update(args, cut_of(&standby), &metrics, log).await;
+        readiness.update(args, &standby, &metrics, log).await;
         if !takes_over.swap(false, Relaxed) {
             sleep(standby.catch_up()?).await;
             continue;
@@ -95,17 +95,25 @@ async fn read_the_rest(standby: &mut Standby<'_>) -> Result<(), BackupError> {
 struct Readiness {
     clock: Clock,
     due: Moment,
+    /// Whether the last rehearsal could not read the end of the backup. A takeover waits out a shorter outage.
+    was_unread: bool,
     /// The number of warnings, or the obstacle.
     reported: Option<Result<usize, String>>,
 }
 
 impl Readiness {
-    async fn update(&mut self, args: &RestoreArgs, cut: &FollowedCut, metrics: &FollowerMetrics, log: &Log) {
+    async fn update(&mut self, args: &RestoreArgs, standby: &Standby<'_>, metrics: &FollowerMetrics, log: &Log) {
         if self.clock.now() < self.due {
             return;
         }
+        let cut = cut_of(standby);
         let nodes = EmptyNodes::check(args).await;
-        let rehearsed = nodes.and_then(|nodes| nodes.rehearse(&cut.manifest, cut.cut.slots().to_vec()));
+        let mut rehearsed = nodes.and_then(|nodes| nodes.rehearse(&cut.manifest, cut.cut.slots().to_vec()));
+        let is_unread = matches!(standby.shortfall(), Some(Shortfall::Unread(_)));
+        if rehearsed.is_ok() && is_unread && (self.was_unread || self.reported.is_none()) {
+            rehearsed = Err(anyhow::anyhow!("it cannot read the end of the backup, so a takeover may lack writes"));
+        }
+        self.was_unread = is_unread;
         self.due = self.clock.now() + REHEARSAL_PAUSE;
         metrics.standby_ready.set(rehearsed.is_ok().into());
 

@@ -23,8 +23,8 @@ pub struct GroupChanges<'a> {
     pub consumers: Vec<&'a [u8]>,
     /// The IDs that became pending, were delivered again or were acknowledged.
     pub pending: Vec<StreamId>,
-    /// Whether a consumer's number went to another name, so that equal rows may mean different things.
-    has_renamed: bool,
+    /// The consumers that have taken over another's number, so that equal rows may mean different things.
+    successors: Vec<&'a [u8]>,
 }
 
 impl<'a> StreamChanges<'a> {
@@ -34,9 +34,19 @@ impl<'a> StreamChanges<'a> {
     }
 
     /// The changes between two groups of the same name, or `None` if they cannot be compared.
-    pub fn of_group(&self, new: ConsumerGroup, base: ConsumerGroup) -> Option<GroupChanges<'a>> {
-        let changes = self.groups.get(&new.number).cloned().unwrap_or_default();
-        (new.number == base.number && !changes.has_renamed).then_some(changes)
+    pub fn of_group(&self, stream: &Stream, new: ConsumerGroup, base: ConsumerGroup) -> Option<GroupChanges<'a>> {
+        if new.number != base.number {
+            return None;
+        }
+        let mut changes = self.groups.get(&new.number).cloned().unwrap_or_default();
+        for name in &changes.successors {
+            let consumer = stream.consumer(new, name)?;
+            let held = stream.pending_ids(new, Some(consumer), Stream::ALL);
+            changes.pending.extend(held);
+        }
+        changes.pending.sort_unstable();
+        changes.pending.dedup();
+        Some(changes)
     }
 }
 
@@ -53,7 +63,7 @@ impl Stream {
                 PENDING => changes.groups.entry(number).or_default().pending.push(id_of(row)),
                 CONSUMER if !is_in_both => changes.groups.entry(number).or_default().consumers.push(row.part(0)),
                 NAME if is_in_both && row.prefix() as u32 != RELEASED => {
-                    changes.groups.entry(number).or_default().has_renamed = true;
+                    changes.groups.entry(number).or_default().successors.push(row.part(1));
                 }
                 _ => {}
             }
@@ -66,7 +76,7 @@ impl Stream {
         GroupChanges {
             consumers: self.consumers(group).map(|(name, _)| name).collect(),
             pending: self.pending_ids(group, None, Self::ALL).collect(),
-            has_renamed: false,
+            successors: Vec::new(),
         }
     }
 }
