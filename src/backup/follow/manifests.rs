@@ -94,7 +94,9 @@ impl<'a> ManifestView<'a> {
         let found = Manifest::find(self.archive).map_err(Doubt::Unreadable)?.ok_or(Doubt::Gone)?;
         self.rule.check(found.cluster)?;
         let until_ms = |manifest: &Manifest| manifest.spans.last().map(|span| span.until_ms);
-        let is_older = found.backup == self.newest.backup && found.next_segment < self.newest.next_segment && until_ms(&found) <= until_ms(&self.newest);
+        let is_older = found.backup == self.newest.backup
+            && found.next_segment < self.newest.next_segment
+            && until_ms(&found) <= until_ms(&self.newest);
         if is_older { Err(Doubt::Older) } else { Ok(found) }
     }
 }

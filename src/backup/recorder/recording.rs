@@ -392,7 +392,8 @@ impl<'a> SpanRecording<'a> {
         let began = self.now();
         self.recorder.archive().run(move |archive| archive.write(&name, &segment)).await?;
         let possible_bytes = bytes as f64 * UPLOAD_TIME.div_duration_f64(self.now().since(began));
-        let least = if possible_bytes < bytes as f64 { SLOW_SEGMENT_BYTES } else { SEGMENT_BYTES.min(2 * self.runs_bytes_max) };
+        let least =
+            if possible_bytes < bytes as f64 { SLOW_SEGMENT_BYTES } else { SEGMENT_BYTES.min(2 * self.runs_bytes_max) };
         self.runs_bytes_max = (possible_bytes as usize).min(2 * bytes).max(least);
         Ok(())
     }

@@ -4,6 +4,7 @@ use super::*;
 use crate::backup::follow::feed::{FEED_SETTINGS, Feed, FeedError, FeedStart};
 use crate::backup::follow::standby::{Shortfall, Standby};
 use crate::backup::follow::{AfterBreak, ClusterRule, FollowSettings, Follower, FollowerKind, FollowerMetrics};
+use crate::backup::manifest::ManifestVersions;
 use crate::keyspace::{LineFormat, failpoint};
 use crate::net::Clock;
 use crate::random::Random;
@@ -287,6 +288,7 @@ fn a_standby_follows_a_backup_that_has_continued_from_an_older_state_of_its_stor
             assert_eq!(newest_y(&mut standby), "10");
 
             rolled_back.writers.push((rolled_back.next_segment, 2));
+            rolled_back.write_over(&archive, &ManifestVersions::read(&archive).unwrap()).unwrap();
             world.manifest = rolled_back;
             world.write(B, "SET y new");
             add_segments(&mut world, later_segments);

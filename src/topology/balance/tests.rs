@@ -202,7 +202,7 @@ fn a_large_cluster_takes_little_work() {
     let scanned = scanned.max(flow::EDGES_SCANNED.take());
     // `benches/micro/balance.rs` measures the time.
     println!("{scanned} edges were scanned");
-    assert!((1..100_000_000).contains(&scanned));
+    assert!((1..4_000_000).contains(&scanned));
 }
 
 /// All assignments of leaders, each as the host of each shard.

@@ -245,9 +245,11 @@ fn a_watched_removal_fails_if_a_later_edit_keeps_the_node() {
     let (cluster, home) = founded();
     let mut undone = cluster.0.lock().unwrap().catalog.clone().unwrap();
     undone.version = 7;
+    undone.config_text = undone.config_text.replace("version = 5", "version = 7");
     std::thread::scope(|scope| {
-        let removal =
-            scope.spawn(|| run(&["reshard", "remove-node", "n2", "--yes", "--watch", "--config", &home.config()]));
+        let removal = scope.spawn(|| {
+            run(&["reshard", "remove-node", "n2", "--shrink", "--yes", "--watch", "--config", &home.config()])
+        });
         crate::support::until_true("the edit is accepted", || cluster.version() == 6 || removal.is_finished());
         cluster.0.lock().unwrap().catalog = Some(undone);
         let failed = removal.join().unwrap();

@@ -136,12 +136,13 @@ fn run(server: &RedisServer, dialect: ExportDialect, name: &str, mut next: impl 
     }
 }
 
-/// Whether a command may give a field a later expiry than Redis can store. Its replica would get the latest possible one.
-fn is_too_late(command: &Command) -> bool {
+/// Whether a command may give a field a later expiry than the server can store. Its replica would get the latest possible one.
+fn is_too_late(command: &Command, dialect: ExportDialect) -> bool {
     let is_in_seconds = |word: &Vec<u8>| {
         ["HEXPIRE", "HEXPIREAT", "EX", "EXAT"].iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()))
     };
-    let limit: u64 = if command.iter().any(is_in_seconds) { 1 << 35 } else { 1 << 45 };
+    let limit_ms: u64 = if dialect == ExportDialect::Valkey9 { 1 << 61 } else { 1 << 45 };
+    let limit = if command.iter().any(is_in_seconds) { limit_ms >> 10 } else { limit_ms };
     command.iter().filter_map(|word| std::str::from_utf8(word).ok()?.parse::<u64>().ok()).any(|number| number > limit)
 }
 
@@ -150,8 +151,9 @@ fn run_all(server: &RedisServer, dialect: ExportDialect) {
     let with_field_expiries = (dialect != ExportDialect::Plain).then_some(&generate::FIELD_EXPIRIES);
     for (number, mix) in MIXES.into_iter().chain(with_field_expiries).enumerate() {
         let mut generator = Generator::new(mix, seed, now_ms());
-        let is_capped = dialect == ExportDialect::Redis74 && number == MIXES.len();
-        let mut commands = std::iter::repeat_with(|| generator.command()).filter(|it| !(is_capped && is_too_late(it)));
+        let is_capped = number == MIXES.len();
+        let mut commands =
+            std::iter::repeat_with(|| generator.command()).filter(|it| !(is_capped && is_too_late(it, dialect)));
         run(server, dialect, &format!("mix {number}"), || commands.next().unwrap());
     }
     let mut random = StdRng::seed_from_u64(seed);
