@@ -170,6 +170,14 @@ gates! {
         /// JSON documents and Bloom filters.
         MODULE_TYPES_FROM,
     }
+    5 => {
+        /// The arguments of a script's command may total no more than a request.
+        ARGUMENTS_BOUNDED_FROM,
+        /// In scripts, `JSON.DEBUG MEMORY` needs read access, and `ONCE` the right to another write command.
+        STRICT_RIGHTS_FROM,
+        /// The work of a transaction is counted from its second costly command on.
+        WORK_COUNTED_FROM,
+    }
 }
 
 #[cfg(test)]

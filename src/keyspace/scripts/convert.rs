@@ -16,6 +16,11 @@ const TABLE_STEPS: u64 = 12;
 /// The cost of formatting a number.
 const NUMBER_STEPS: u64 = 12;
 
+/// The total length of the strings among the host function's arguments.
+pub fn argument_bytes(lua: &Lua) -> usize {
+    lua.arguments().iter().map(|argument| if let LuaValue::String(string) = argument { string.len() } else { 0 }).sum()
+}
+
 /// Copies the host function's arguments into `bytes` and `spans`. Returns false if one is neither a string nor a number.
 pub fn take_arguments(lua: &Lua, bytes: &mut Vec<u8>, spans: &mut Vec<Span>) -> LuaResult<bool> {
     bytes.clear();

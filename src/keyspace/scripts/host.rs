@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::super::apply::{Applied, Read, ReadAt};
 use super::ScriptStop;
 use super::api::{self, ApiFunction, raise};
-use super::convert::{error_table, take_arguments, value_of_reply};
+use super::convert::{argument_bytes, error_table, take_arguments, value_of_reply};
 use super::fault::uncaught;
 use crate::keyspace::call::scope::{Caller, Scope};
 use crate::keyspace::commands::changed_bytes::keep_changed_bytes;
@@ -33,13 +33,16 @@ use crate::protocol::script::{CallHead, ScriptError, ScriptFlags, ScriptTrace};
 use crate::protocol::{errors, glob, redis_version};
 use crate::random::Random;
 use crate::topology::gates::{
-    ALL_KEYS_FROM, GLOB_BOUNDED_FROM, HEAVY_SCRIPTS_FROM, LUA_8_8_FROM, SCRIPT_HELP_FROM, SCRIPTS_FROM,
+    ALL_KEYS_FROM, ARGUMENTS_BOUNDED_FROM, GLOB_BOUNDED_FROM, HEAVY_SCRIPTS_FROM, LUA_8_8_FROM, SCRIPT_HELP_FROM,
+    SCRIPTS_FROM,
 };
 use crate::topology::{Level, Selection};
 
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
 const WRONG_ARITY: &str = "ERR Wrong number of args calling Redis command from script";
+/// The size limit of a client's request. Lua holds a repeated argument only once.
+const ARGUMENT_BYTES_MAX: usize = 256 << 20;
 /// A buffer that grew past this is not kept for the next run.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
@@ -229,6 +232,9 @@ impl<'a> ScriptHost<'a> {
     fn with_command(&mut self, lua: &mut Lua, function: ApiFunction, buffers: &mut CallBuffers) -> LuaResult<LuaValue> {
         let CallBuffers { request, spans, reply } = buffers;
         lua.charge(CALL_STEPS + self.head.rights.len() as u64 / MATCHED_BYTES)?;
+        if argument_bytes(lua) > ARGUMENT_BYTES_MAX && self.level() >= ARGUMENTS_BOUNDED_FROM {
+            return Err(self.halt(lua, ScriptStop::Memory));
+        }
         let (value, is_error) = if !take_arguments(lua, request, spans)? {
             (error_table(lua, b"ERR Lua redis lib command arguments must be strings or integers")?.into(), true)
         } else if spans.is_empty() {
@@ -288,7 +294,7 @@ impl<'a> ScriptHost<'a> {
     }
 
     fn denial(&self, rights: &Rights, spec: &CommandSpec, args: Args<'_>) -> Option<Denial> {
-        let check = || rights.check(spec, args).err();
+        let check = || rights.check_at(self.level(), spec, args).err();
         if self.level() >= GLOB_BOUNDED_FROM { check() } else { glob::metered(u64::MAX, check).0 }
     }
 

@@ -96,6 +96,11 @@ impl KeyRights {
         })
     }
 
+    /// Whether the user has any permission for a key.
+    pub(super) fn covers(&self, key: &[u8]) -> bool {
+        self.allows(key, KeyFlags::of(&[]))
+    }
+
     fn allows_all(&self, flags: KeyFlags) -> bool {
         self.letting(flags).any(|pattern| *pattern.glob == *b"*")
     }

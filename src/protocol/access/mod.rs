@@ -10,12 +10,16 @@ mod names;
 #[cfg(test)]
 mod tests;
 
+use std::sync::OnceLock;
+
 pub use names::check_names;
 
 use self::keys::KeyRights;
 use super::command::{self, Category, CommandId, CommandSpec, Flag};
 use super::glob;
 use super::resp::request::Args;
+use crate::topology::Level;
+use crate::topology::gates::STRICT_RIGHTS_FROM;
 use crate::topology::rules::{Selector, UserRules, is_or_is_under};
 
 /// The prefix of an ACL error inside a script.
@@ -25,6 +29,7 @@ const IN_SCRIPT: &str = "ERR ACL failure in script: ";
 pub struct Rights {
     user: String,
     grants: Vec<Grant>,
+    is_writer: OnceLock<bool>,
 }
 
 /// Why a request is denied. If selectors give different reasons, the greatest is reported.
@@ -65,7 +70,11 @@ enum Subject {
 impl Rights {
     /// The rights of a user; none if the rules name a category that this release does not know.
     pub fn new(user: &str, rules: &UserRules) -> Option<Self> {
-        Some(Self { user: user.to_owned(), grants: rules.all_selectors().map(Grant::new).collect::<Option<_>>()? })
+        Some(Self::of(user, rules.all_selectors().map(Grant::new).collect::<Option<_>>()?))
+    }
+
+    fn of(user: &str, grants: Vec<Grant>) -> Self {
+        Self { user: user.to_owned(), grants, is_writer: OnceLock::new() }
     }
 
     /// Builds an index that speeds up checks. It pays off after a few hundred requests.
@@ -84,7 +93,7 @@ impl Rights {
     pub fn decode(bytes: &[u8]) -> Self {
         let (user, rules) = std::str::from_utf8(bytes).ok().and_then(|text| text.split_once(' ')).unwrap_or_default();
         let rights = UserRules::parse(rules).ok().and_then(|rules| Self::new(user, &rules));
-        rights.unwrap_or_else(|| Self { user: user.to_owned(), grants: Vec::new() })
+        rights.unwrap_or_else(|| Self::of(user, Vec::new()))
     }
 
     /// Whether every request is allowed, so that checks can be skipped.
@@ -98,9 +107,41 @@ impl Rights {
     /// Checks a request for this command. The request may have any number of arguments.
     #[inline]
     pub fn check(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), Denial> {
+        // `ONCE` creates a key, but belongs to `@transaction`, which readers have too.
+        if spec.id == CommandId::Once && !self.is_writer() {
+            return Err(Denial::Command);
+        }
+        self.check_any(|grant| grant.check(spec, args))
+    }
+
+    /// Checks a script's command, as all releases with this feature level do.
+    pub fn check_at(&self, level: Level, spec: &CommandSpec, args: Args<'_>) -> Result<(), Denial> {
+        if level >= STRICT_RIGHTS_FROM {
+            return self.check(spec, args);
+        }
+        self.check_any(|grant| match (grant.check(spec, args), &grant.keys) {
+            (Err(Denial::Key(at)), Some(keys)) if spec.name == "json.debug|memory" && keys.covers(args.get(at)) => {
+                Ok(())
+            }
+            (verdict, _) => verdict,
+        })
+    }
+
+    /// Whether the user may run a write command other than `ONCE`.
+    #[cold]
+    fn is_writer(&self) -> bool {
+        *self.is_writer.get_or_init(|| {
+            let specs = command::all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
+            let mut writes = specs.filter(|spec| spec.is_write() && spec.id != CommandId::Once);
+            writes.any(|spec| self.grants.iter().any(|grant| grant.allows_command(spec, None)))
+        })
+    }
+
+    #[inline]
+    fn check_any(&self, check: impl Fn(&Grant) -> Result<(), Denial>) -> Result<(), Denial> {
         let mut greatest = Denial::Command;
         for grant in &self.grants {
-            match grant.check(spec, args) {
+            match check(grant) {
                 Ok(()) => return Ok(()),
                 Err(denial) => greatest = greatest.max(denial),
             }

@@ -68,6 +68,52 @@ fn no_command_reaches_keys_for_a_user_without_any() {
     }
 }
 
+/// The rows that a user with these rules may run.
+fn allowed_rows(rules: &str) -> impl Iterator<Item = &'static CommandSpec> {
+    let rows = command::all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
+    rows.filter(move |spec| {
+        let line = format!("{} 1 1 1 1 streams 1 1", spec.name.replace('|', " "));
+        spec.subcommands.is_empty() && verdict_on(Some(spec), rules, &line).is_ok()
+    })
+}
+
+/// The key flags of Redis's own commands are compared with a server's. Any other must be reviewed before it is listed here.
+#[test]
+fn a_user_without_read_access_runs_no_command_that_reveals_contents() {
+    const BLIND_WRITES: &str = "bs.delete bs.put group.beat group.join group.leave group.set mc.add mc.delete mc.md mc.ms \
+        mc.store mc.touch mc.win task.ack task.del task.fail task.put task.release task.retry task.set task.touch";
+    let is_own = |spec: &&CommandSpec| spec.name.contains('.') || spec.id == CommandId::Once;
+    let rows = allowed_rows("%W~* +@all -@admin").filter(is_own).filter(|spec| !spec.keys.is_empty());
+    let mut names = Vec::from_iter(rows.map(|spec| spec.name));
+    names.sort_unstable();
+    assert_eq!(names.join(" "), BLIND_WRITES);
+}
+
+#[test]
+fn a_reader_runs_no_command_that_changes_keys() {
+    const READER: &str = "~* &* +@read +@connection +@transaction";
+    let writes = |rules| Vec::from_iter(allowed_rows(rules).filter(|spec| spec.is_write()).map(|spec| spec.name));
+    assert_eq!(writes(READER), [""; 0]);
+    // As in Redis, these need write access only for the target of `STORE`.
+    assert_eq!(writes("%R~* +@all -@admin -@scripting"), ["georadius", "georadiusbymember", "xreadgroup", "sort"]);
+    for more in ["+incr", "+xgroup|create", "(~other +set)"] {
+        assert_eq!(verdict_on(command::lookup(b"once"), &format!("{READER} {more}"), "ONCE k 1"), Ok(()), "{more}");
+    }
+}
+
+#[test]
+fn scripts_keep_their_rights_until_all_replicas_are_stricter() {
+    let rights = Rights::decode(b"u %W~w ~k +@read +@transaction");
+    for (line, was_allowed) in [("JSON.DEBUG MEMORY w", true), ("JSON.DEBUG MEMORY x", false), ("ONCE k 1", true)] {
+        let request = crate::protocol::resp::request::request_of(&Vec::from_iter(line.split(' ').map(str::as_bytes)));
+        let mut spans = Vec::new();
+        parse_array(&request, &mut spans).unwrap();
+        let args = Args::new(&request, &spans);
+        let allows = |level| rights.check_at(Level(level), command::resolve(args).unwrap(), args).is_ok();
+        assert_eq!([4, 5].map(allows), [was_allowed, false], "{line}");
+    }
+}
+
 #[test]
 fn commands_that_servers_describe_are_judged_by_that() {
     let first = KeyPlace::Run { first: 1, last: 0, step: 1 };

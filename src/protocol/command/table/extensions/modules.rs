@@ -65,7 +65,7 @@ pub(in crate::protocol::command::table) const JSON: &[CommandSpec] = &[
         .subcommands(&[
             command("json.debug|help", 2).flags(&[Loading, Stale]).categories(&[Json]).level(MODULE_TYPES_FROM)
                 .docs(CommandGroup::Json, "8.0.0", "O(1)", "Lists the subcommands."),
-            json("json.debug|memory", -3, &[Read], &[key(2, &[Ro])], "Returns the sizes of values."),
+            json("json.debug|memory", -3, &[Read], &[key(2, &[Ro, Access])], "Returns the sizes of values."),
         ]),
     json("json.del", -2, &[Write], DELETES, "Removes values."),
     json("json.forget", -2, &[Write], DELETES, "Removes values."),
