@@ -110,3 +110,21 @@ fn in_a_pause_requests_wait_and_come_after_it_in_order() {
         assert_eq!(side.frontend.backend.launched.len(), count, "after {ms} ms");
     }
 }
+
+#[test]
+fn arguments_that_would_be_multiplied_or_refused_later_are_refused_at_once() {
+    let name = "n".repeat((64 << 10) + 1);
+    for (line, error) in [
+        (format!("CLIENT SETNAME {name}"), "-ERR the name is larger"),
+        (format!("CLIENT SETINFO lib-ver {name}"), "-ERR the name is larger"),
+        (format!("HELLO 2 SETNAME {name}"), "-ERR the name is larger"),
+        (format!("JSON.MGET{} {name}", " a b".repeat(512)), "-ERR the path for so many keys is larger"),
+        (format!("SET key {}", name.repeat(1024)), "-ERR string exceeds maximum"),
+    ] {
+        let mut side = Side::new(WorkerLimits::default());
+        let words = Vec::from_iter(line.split(' ').map(str::as_bytes));
+        side.frontend.client_data(side.client, &crate::protocol::resp::request::request_of(&words));
+        let heard = side.heard();
+        assert!(heard.starts_with(error) && side.frontend.backend.launched.is_empty(), "{line:.30}: {heard}");
+    }
+}

@@ -3,6 +3,8 @@
 use super::errors;
 use super::wire::{Wire, wire_enum};
 
+/// The size limit of a string, or of an item in a collection.
+pub const VALUE_BYTES_MAX: u32 = 64 << 20;
 /// The most that a script or transaction may add to one shard, not counting its largest command.
 pub const GROWTH_BYTES_MAX: u64 = 256 << 20;
 /// The most that it may add while memory is full. As in Redis, a script is not refused once it has written, so that it can free memory.

@@ -9,10 +9,14 @@ use anyhow::Context;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 
 use super::log_output::LogOutput;
+use super::script_log::ScriptLogLimit;
 use crate::cli::args::{LogFormat, LoggingArgs};
 use crate::cluster_view::admin::LostLines;
+use crate::net::Clock;
 
 /// How long an exiting process waits for its last lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,9 +42,10 @@ impl Log {
             .with_writer(move || writer.clone())
             // The subscriber would print them to standard error, and panic if that is not writable.
             .log_internal_errors(false);
+        let limit = ScriptLogLimit::new(Clock::system());
         let started = match format {
-            LogFormat::Text => builder.with_ansi(stderr.is_terminal()).try_init(),
-            LogFormat::Json => builder.json().flatten_event(true).try_init(),
+            LogFormat::Text => builder.with_ansi(stderr.is_terminal()).finish().with(limit).try_init(),
+            LogFormat::Json => builder.json().flatten_event(true).finish().with(limit).try_init(),
         };
         started.map_err(|error| anyhow::anyhow!("logging cannot be started: {error}"))?;
         let log = Self(output);

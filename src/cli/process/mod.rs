@@ -2,6 +2,7 @@
 
 mod log_output;
 pub mod logging;
+mod script_log;
 pub mod signals;
 pub mod systemd;
 pub mod terminal;

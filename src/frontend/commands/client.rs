@@ -74,8 +74,21 @@ impl Call<'_, '_> {
         }
     }
 
+    /// Replies with an error if a client's name, or that of its library, is too long. Logs copy it into each of their entries.
+    pub(super) fn refuses_long_label(&mut self, label: &[u8]) -> bool {
+        const BYTES_MAX: usize = 64 << 10;
+        let is_too_long = label.len() > BYTES_MAX;
+        if is_too_long {
+            self.reply.error(&errors::too_large("the name", BYTES_MAX));
+        }
+        is_too_long
+    }
+
     fn client_set_name(&mut self) {
         let name = self.args.get(2);
+        if self.refuses_long_label(name) {
+            return;
+        }
         if !is_label(name) {
             return self.reply.error(errors::CLIENT_NAME);
         }
@@ -90,6 +103,9 @@ impl Call<'_, '_> {
         let is_name = self.args.is(2, "lib-name");
         if !is_name && !self.args.is(2, "lib-ver") {
             return self.error_quoting("ERR Unrecognized option '", option, "'");
+        }
+        if self.refuses_long_label(value) {
+            return;
         }
         if !is_label(value) {
             return self.error_quoting("ERR ", option, " cannot contain spaces, newlines or special characters.");

@@ -128,6 +128,9 @@ impl<'a> Call<'a, '_> {
                 at += 3;
             } else if args.is(at, "setname") && behind >= 1 {
                 options.name = Some(args.get(at + 1));
+                if self.refuses_long_label(args.get(at + 1)) {
+                    return None;
+                }
                 if !is_label(args.get(at + 1)) {
                     self.reply.error(errors::CLIENT_NAME);
                     return None;

@@ -3,6 +3,7 @@
 mod chain;
 pub mod cross_shard;
 pub mod masters;
+mod oversize;
 mod queues;
 pub mod request;
 pub mod route;

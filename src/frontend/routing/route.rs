@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::oversize;
 use super::request::{Answer, Deadline, Request, RequestKey, State};
 use super::scatter::{Cut, Scatter};
 use crate::cluster_view::routing::ShardIndex;
@@ -59,6 +60,12 @@ impl<B: Backend> Frontend<B> {
             && let Some(taken) = self.intercept(id, spec, args).or_else(|| self.intercept_subscriber(id, spec))
         {
             return taken;
+        }
+        if args.bytes().len() > oversize::CHECKED_BYTES_MIN {
+            let checks_values = !B::HAS_EXTERNAL_SERVERS && self.clients[id].session.transaction().is_none();
+            if let Some(error) = oversize::refusal(spec, args, checks_values) {
+                return self.refuse_known(id, &error);
+            }
         }
         if self.pause.holds_request(self.env.now, spec, || &self.clients[id].session) {
             return self.clients.hold_for_pause(id, &self.env.stats);

@@ -8,6 +8,8 @@ use crate::protocol::script::Sha;
 use crate::topology::Level;
 use crate::topology::gates::{LUA_8_8_FROM, REDIS_8_FROM};
 
+/// The target of the log lines that scripts write.
+pub const SCRIPT_LOG_TARGET: &str = module_path!();
 /// Longer `redis.log` lines are truncated.
 const LOG_BYTES_MAX: usize = 1024;
 /// The cost of a log line, which limits one entry to a few thousand lines.

@@ -34,6 +34,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+pub use api::SCRIPT_LOG_TARGET;
 pub use budget::Budget;
 pub use fault::is_panic_caught;
 pub use pins::SourcePin;
@@ -175,7 +176,7 @@ pub struct Scripts {
     pinned: RefCell<PinnedSources>,
     buffers: RefCell<CallBuffers>,
     counts: Cell<ScriptCounts>,
-    /// Limits the scripts of the running entry or read, if it occupies an engine.
+    /// Limits the running entry or read, if it occupies an engine.
     pub(super) work: Cell<TurnWork>,
 }
 
@@ -364,7 +365,7 @@ fn read_call(mut state: StateAccess<'_>, args: Args<'_>, at: ReadAt, out: &mut V
     let loaded = keyspace.scripts.load(&head, (source, true), (keyspace.level(), limit), &mut budget)?;
     let ran = loaded.and_then(|code| {
         let buffers = state.keyspace().scripts.buffers.take();
-        let steps_in_place = state.keyspace().script_steps_in_place();
+        let steps_in_place = state.keyspace().steps_in_place();
         let host = ScriptHost::new(state.for_read(), head, at, seed, buffers);
         run(host, &code, args, &mut budget.left(limit), steps_in_place, out)
     });
@@ -390,7 +391,7 @@ impl Apply<'_> {
     ) -> Applied {
         let (start, noticed) = (out.len(), self.recorder.batch().len());
         let numbers_before = (self.scripts.state.sum, self.scripts.state.last_time_us);
-        let may_miss = self.view().is_some() || self.script_steps_in_place().is_some() || self.scope.reply_spare > 0;
+        let may_miss = self.view().is_some() || self.steps_in_place().is_some() || self.scope.reply_spare > 0;
         let moves_before = (may_miss && self.exports().next().is_some()).then(|| self.moves.clone());
         self.entry.journal.open();
         carry_out(self, out);
@@ -490,7 +491,7 @@ impl Apply<'_> {
         };
         let allowed = budget.left(limit);
         let mut steps_left = allowed;
-        let steps_in_place = self.state.script_steps_in_place().map(|steps| budget.left(StepLimit::InPlace(steps)));
+        let steps_in_place = self.state.steps_in_place().map(|steps| budget.left(StepLimit::InPlace(steps)));
         let (reply_end, buffers) = (self.scope.reply_limit(), self.scripts.buffers.take());
         let host = ScriptHost::new(StateAccess::Logged(self.with(self.scope)), head, at, seed, buffers);
         let ran = run(host, &code, args, &mut steps_left, steps_in_place, out);

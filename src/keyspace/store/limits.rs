@@ -1,6 +1,8 @@
 //! Size limits that affect replies. They are replicated state rather than process settings, and change only through the log
 //! (docs/internals/consistency.md: pure apply, R6).
 
+use crate::protocol::excess::VALUE_BYTES_MAX;
+
 /// The size limits that apply enforces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ValueLimits {
@@ -10,6 +12,6 @@ pub struct ValueLimits {
 
 impl Default for ValueLimits {
     fn default() -> Self {
-        Self { key_bytes_max: 64 * 1024, value_bytes_max: 64 * 1024 * 1024 }
+        Self { key_bytes_max: 64 * 1024, value_bytes_max: VALUE_BYTES_MAX }
     }
 }
