@@ -57,6 +57,18 @@ bugs! {
     NewcomerVotesEarly,
     /// A lower `replicas` drops members whether they work or not.
     WorkingReplicaDropped,
+    /// The commands of a transaction or write set are not estimated by the state that they find.
+    EstimatedBeforeRequest,
+    /// A command keeps its engine beyond the allowance.
+    AllowanceIgnored,
+    /// A read that was cut short is answered.
+    CutReplyKept,
+    /// A commit that moves to a fork leaves its slots unlocked.
+    MissedCommitUnlocks,
+    /// The undo log saves the same bytes of a string any number of times.
+    UndoKeepsEveryPart,
+    /// The undo log leaves out the steps that save no bytes, so that scripts pay less.
+    UndoDropsSteps,
     /// Apply executes writes although the shard has outgrown its ceiling.
     CeilingIgnored,
     /// A new ceiling ends the pause of writes, so that later writes overtake those that were refused.

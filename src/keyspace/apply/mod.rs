@@ -19,8 +19,10 @@ pub(super) mod reply_cache;
 mod transaction;
 pub(super) mod watch;
 
+use super::commands::changed_bytes::keep_changed_bytes;
 use super::commands::keys::scan_slot;
 use super::error::EntryError;
+use super::fork::Attempt;
 use super::poison::failpoint::{self, Site};
 use super::scripts::Undoable;
 use super::store::full_key::FullKey;
@@ -110,9 +112,7 @@ impl Keyspace {
             self.store.pause_leases_until(step, *time, &mut self.ledger);
         }
         self.store.advance_time(entry.time());
-        if self.reply_cache.has_old(self.log_time()) {
-            self.reply_cache.drop_old(self.store.log_time());
-        }
+        self.reply_cache.begin_entry(self.store.log_time());
         if self.pauses(entry) {
             self.store.set_writes_paused(true);
             return Ok(Applied::Paused);
@@ -131,6 +131,9 @@ impl Keyspace {
                 ..Scope::INTERNAL
             };
             let result = apply.with(scope).apply_one(entry, spans, out);
+            if matches!(result, Ok(Applied::Missed)) {
+                apply.state.reply_cache.expect_repeat();
+            }
             if apply.blocking.has_ready() {
                 apply.serve_waiters(spans);
             }
@@ -361,9 +364,31 @@ impl Apply<'_> {
                 let may_fork = true;
                 apply.apply_bounded(spec, args, seed, resp3, may_fork, out)
             }
+            Some(spec) if apply.wants_attempt() => apply.attempt_command(spec, args, seed, resp3, out),
             Some(spec) if spec.level <= apply.level() => apply.apply_command(spec, args, seed, resp3, out),
             _ => apply.apply_parsed(args, seed, resp3, out),
         }))
+    }
+
+    /// Applies a command that may be slower than its estimate.
+    #[cold]
+    fn attempt_command(
+        &mut self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        seed: u64,
+        resp3: bool,
+        out: &mut Vec<u8>,
+    ) -> Applied {
+        let database = self.scope.selection.database;
+        if spec.level > self.level() || self.foreign_slot(spec, args).is_some() {
+            return self.apply_parsed(args, seed, resp3, out);
+        }
+        self.attempt(out, |apply, attempt, out| {
+            keep_changed_bytes(&mut apply.entry.journal, &apply.state.store, database, spec, args);
+            attempt.run(apply, (database, spec, args), |apply| _ = apply.apply_parsed(args, seed, resp3, out));
+            apply.entry.journal.end_command();
+        })
     }
 
     /// Applies a command whose reply may be too long. If it is, the command has no effect.
@@ -381,7 +406,16 @@ impl Apply<'_> {
             return Applied::NotOwner(slot);
         }
         let request = Undoable { is_transaction: false, has_scripts: false };
-        self.within_bounds(request, may_fork, out, |apply, out| _ = apply.apply_parsed(args, seed, resp3, out))
+        let database = self.scope.selection.database;
+        self.within_bounds(request, may_fork, out, |apply, out| {
+            let mut run = |apply: &mut Apply<'_>| _ = apply.apply_parsed(args, seed, resp3, out);
+            if !apply.wants_attempt() {
+                return run(apply);
+            }
+            let mut attempt = Attempt::default();
+            attempt.run(apply, (database, spec, args), run);
+            attempt.end(apply);
+        })
     }
 
     /// Applies one request, either standalone or within a transaction.

@@ -13,6 +13,7 @@ use crate::keyspace::call::{CommandResult, Commands, Read, Write, WriteCall};
 use crate::keyspace::commands::changed_bytes::keep_changed_bytes;
 use crate::keyspace::cost::work::{CommandPrices, PricedCommand};
 use crate::keyspace::error::EntryError;
+use crate::keyspace::fork::Attempt;
 use crate::keyspace::scripts::{ScriptStop, Undoable};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::Value;
@@ -87,27 +88,35 @@ impl Apply<'_> {
             reply.null_array();
             return Applied::Reply;
         }
-        let is_bounded = self.level() >= REQUEST_BOUNDS_FROM && (has_scripts || risk.needs_bounds());
+        let is_bounded = self.level() >= REQUEST_BOUNDS_FROM && (has_scripts || risk.needs_bounds(self.level()));
         let mut apply_all = |apply: &mut Apply<'_>, out: &mut Vec<u8>| {
             let mut seeds = Random::new(seed);
+            let mut attempt = Attempt::default();
             let (mut prices, start) = (CommandPrices::default(), out.len());
             ReplyWriter::new(out, resp3).array(transaction.count());
             transaction.find_map(apply.scope.selection, spans, |args, selection| {
                 let mut apply = apply.with(Scope { selection, ..apply.scope });
-                let keeps_parts = apply.entry.journal.is_open() && apply.level() >= PARTS_KEPT_FROM;
-                let spec = if keeps_parts { resolve(args).ok() } else { None };
-                if let Some(spec) = spec {
-                    keep_changed_bytes(&mut apply.entry.journal, &apply.state.store, selection.database, spec, args);
-                }
+                let spec = if apply.entry.journal.is_open() { resolve(args).ok() } else { None };
                 let seed = seeds.next();
                 let run = |apply: &mut Apply<'_>, out: &mut Vec<u8>| _ = apply.apply_parsed(args, seed, resp3, out);
-                match spec.filter(|spec| is_bounded && spec.route != Route::Script) {
-                    Some(spec) => apply.count_command(&mut prices, spec, args, out, run),
-                    None => run(&mut apply, out),
+                let Some(spec) = spec else {
+                    run(&mut apply, out);
+                    return None;
+                };
+                if apply.level() >= PARTS_KEPT_FROM || !has_scripts && spec.level <= apply.level() {
+                    keep_changed_bytes(&mut apply.entry.journal, &apply.state.store, selection.database, spec, args);
                 }
+                attempt.run(&mut apply, (selection.database, spec, args), |apply| {
+                    if is_bounded && spec.route != Route::Script {
+                        apply.count_command(&mut prices, spec, args, out, run);
+                    } else {
+                        run(apply, out);
+                    }
+                });
                 apply.entry.journal.end_command();
                 apply.entry.budget.is_stopped().then_some(())
             });
+            attempt.end(apply);
             if let Some(once) = once.filter(|_| !apply.entry.budget.is_stopped()) {
                 apply.store_record(once, &out[start..], resp3, spans);
             }
@@ -118,7 +127,7 @@ impl Apply<'_> {
             let may_fork = transaction.watched().next().is_none();
             return self.within_bounds(request, may_fork, out, apply_all);
         }
-        if has_scripts {
+        if has_scripts || risk.may_be_slow() && self.steps_in_place().is_some() {
             return self.with_undo(request, out, |apply, out| apply_all(apply, out));
         }
         apply_all(self, out);

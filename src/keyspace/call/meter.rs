@@ -1,7 +1,7 @@
-//! Meters the work of a command that a script has called, and cuts the command short once the script's budget is spent.
+//! Meters the work of a command, and cuts the command short once its script's budget or its engine's allowance is spent.
 //!
 //! A command whose work depends on the data reports it here, before or while it does the work. Outside of [`metered`] that has no effect.
-//! After a cut the reply and the keys may be in any valid state, because the script is stopped and rolled back.
+//! After a cut the reply and the keys may be in any valid state, because the request is stopped and rolled back.
 //!
 //! Invariant: a charge depends only on the request and on the items of values. It never depends on the shape of a tree, or on whether two
 //! values share memory, because those differ on a replica that was loaded from a snapshot. Changing a charge requires a new feature level.
@@ -34,11 +34,16 @@ thread_local! {
 }
 
 /// Runs a command, and returns the steps that it reported. They exceed `steps_max` if it was cut short.
+///
+/// An enclosing section counts the same steps, and may cut the command short earlier. Its caller must then discard all results.
 pub fn metered<R>(steps_max: u64, command: impl FnOnce() -> R) -> (R, u64) {
-    let given = steps_max.saturating_add(1);
+    let outer = LEFT.get();
+    let given = steps_max.saturating_add(1).min(outer.unwrap_or(u64::MAX));
     LEFT.set(Some(given));
     let result = command();
-    (result, given - LEFT.take().unwrap_or(0))
+    let steps = given - LEFT.get().unwrap_or(0);
+    LEFT.set(outer.map(|left| left - steps));
+    (result, steps)
 }
 
 /// Ends a [`metered`] section that has panicked.

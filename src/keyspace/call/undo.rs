@@ -4,10 +4,13 @@
 //! this costs only as much as is changed. A long string would be copied whole, so only its modified bytes are saved. Of a
 //! Bloom filter, only the bits that an insertion sets are.
 //!
+//! Invariant: the saved parts of a string total at most twice its length (docs/internals/memory.md, M6). Scripts pay by the number of
+//! steps, so a step that needs no bytes is still taken.
+//!
 //! Versions are restored too, so `WATCH` does not notice. A migrating slot resends the affected keys, unless the entry will be run
 //! again: that attempt leaves no trace, because other replicas have not made it (docs/internals/disk.md, D2).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -23,6 +26,7 @@ use crate::keyspace::store::record::{Key, Record};
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::value::bloom::BeforeInsertion;
 use crate::keyspace::value::{Bloom, Collection, ExpireAt, Value};
+use crate::planted::{self, Bug};
 use crate::topology::{Database, Slot};
 
 /// For strings of at least this length, only the modified ranges are saved.
@@ -41,13 +45,42 @@ pub struct Journal {
     later: BTreeSet<u128>,
     /// The slots that are saved whole.
     whole_slots: BTreeSet<Slot>,
+    /// The keys that are saved in parts, by hash.
+    in_parts: BTreeMap<u128, SavedParts>,
+}
+
+#[derive(Debug)]
+struct SavedParts {
+    /// Shared by all its steps, since a key may be long.
+    key: Arc<[u8]>,
+    /// How many bytes of its string those steps hold, or `None` if they restore all of it.
+    bytes: Option<usize>,
+}
+
+#[derive(Debug)]
+enum StepKey {
+    Own(Key),
+    Shared(Arc<[u8]>),
+}
+
+impl StepKey {
+    fn as_bytes(&self) -> &[u8] {
+        match self {
+            Self::Own(key) => key.as_bytes(),
+            Self::Shared(bytes) => bytes,
+        }
+    }
+}
+
+fn hash_of(key: FullKey<'_>, seed: u64) -> u128 {
+    xxh3_128_with_seed(key.bytes, seed) ^ u128::from(key.database.byte())
 }
 
 #[derive(Debug)]
 enum Kept {
     Key {
         database: Database,
-        key: Key,
+        key: StepKey,
         counters: Counters,
         before: Before,
     },
@@ -113,16 +146,27 @@ impl Journal {
     }
 
     /// Whether a key has yet to be saved whole. If so, the caller must save it.
-    fn wants(&mut self, wanted: FullKey<'_>, seed: u64) -> bool {
-        let keeps_it = |step: &Kept| match step {
+    fn wants(&mut self, key: FullKey<'_>, seed: u64) -> bool {
+        !self.is_whole_in_first_steps(key) && (self.steps.len() < SEARCHED_MAX || self.later.insert(hash_of(key, seed)))
+    }
+
+    fn is_whole_in_first_steps(&self, wanted: FullKey<'_>) -> bool {
+        self.steps.iter().take(SEARCHED_MAX).any(|step| match step {
             Kept::Key { database, key, before: Before::Whole(_), .. } => {
                 FullKey::new(*database, key.as_bytes()) == wanted
             }
             _ => false,
-        };
-        let hash = || xxh3_128_with_seed(wanted.bytes, seed) ^ u128::from(wanted.database.byte());
-        !self.steps.iter().take(SEARCHED_MAX).any(keeps_it)
-            && (self.steps.len() < SEARCHED_MAX || self.later.insert(hash()))
+        })
+    }
+
+    fn saved_parts(&mut self, key: FullKey<'_>, seed: u64) -> &mut SavedParts {
+        let hash = hash_of(key, seed);
+        let is_whole = self.is_whole_in_first_steps(key) || self.later.contains(&hash);
+        let saved = self.in_parts.entry(hash).or_insert_with(|| SavedParts { key: key.bytes.into(), bytes: Some(0) });
+        if is_whole {
+            saved.bytes = None;
+        }
+        saved
     }
 
     /// Call before replacing or removing a key.
@@ -158,7 +202,8 @@ impl Journal {
     pub fn keep_bits<'a>(&mut self, store: &Store, key: FullKey<'_>, items: impl ExactSizeIterator<Item = &'a [u8]>) {
         let Some(record) = store.record(key) else { return };
         if let Some(bits) = Bloom::of(&record.value).and_then(|filter| filter.before_insertion(items)) {
-            self.keep(store, key, Before::Bits { version: record.version, bits });
+            let name = StepKey::Shared(Arc::clone(&self.saved_parts(key, store.seed()).key));
+            self.keep(store, key, name, Before::Bits { version: record.version, bits });
             self.is_covered = true;
         }
     }
@@ -166,7 +211,7 @@ impl Journal {
     #[inline(never)]
     fn keep_whole(&mut self, store: &Store, key: FullKey<'_>) {
         if self.wants(key, store.seed()) {
-            self.keep(store, key, Before::Whole(store.record(key).cloned()));
+            self.keep(store, key, StepKey::Own(Key::new(key.bytes)), Before::Whole(store.record(key).cloned()));
         }
     }
 
@@ -179,20 +224,34 @@ impl Journal {
             _ => return false,
         };
         let within = |at: u64| at.min(bytes.len() as u64) as usize;
-        let parts =
-            ranges.iter().map(|range| (within(range.start), bytes[within(range.start)..within(range.end)].into()));
-        let (version, expire_at) = (record.version, record.expire_at);
-        self.keep(store, key, Before::Parts { version, expire_at, length: bytes.len(), parts: parts.collect() });
+        let ranges = ranges.iter().map(|range| within(range.start)..within(range.end));
+        let saved = self.saved_parts(key, store.seed());
+        if planted::is(Bug::UndoKeepsEveryPart) {
+            saved.bytes = Some(0);
+        }
+        // Each part also takes its own header.
+        let added: usize = ranges.clone().map(|range| range.len() + size_of::<(usize, Box<[u8]>)>()).sum();
+        let total = saved.bytes.map(|before| before + added);
+        saved.bytes = total.filter(|total| *total < bytes.len());
+        let parts = match total {
+            None if planted::is(Bug::UndoDropsSteps) => return true,
+            None => Vec::new(),
+            Some(total) if total >= bytes.len() => vec![(0, bytes[..].into())],
+            Some(_) => ranges.map(|range| (range.start, bytes[range].into())).collect(),
+        };
+        let name = StepKey::Shared(Arc::clone(&saved.key));
+        let before = Before::Parts { version: record.version, expire_at: record.expire_at, length: bytes.len(), parts };
+        self.keep(store, key, name, before);
         true
     }
 
-    fn keep(&mut self, store: &Store, key: FullKey<'_>, before: Before) {
+    fn keep(&mut self, store: &Store, key: FullKey<'_>, name: StepKey, before: Before) {
         let data = store.slot(key.slot()).expect("ownership is checked before anything changes");
         let absent = data.removals.as_ref().map(|removals| removals.version(store.position(key.bytes)));
         let is_listed = data.removals.as_ref().is_some_and(|removals| removals.lists(store.position(key.bytes)));
         let (last_removal, recent_removals) = (data.last_removal_version(), data.recent_removals.clone());
         let counters = Counters { version: data.version(), last_removal, absent, is_listed, recent_removals };
-        self.steps.push(Kept::Key { database: key.database, key: Key::new(key.bytes), counters, before });
+        self.steps.push(Kept::Key { database: key.database, key: name, counters, before });
     }
 
     pub fn close(&mut self, outcome: Outcome, store: &mut Store, moves: &mut Moves, garbage: &mut Garbage) {
@@ -212,6 +271,7 @@ impl Journal {
         self.steps.shrink_to(4 * SEARCHED_MAX);
         self.later.clear();
         self.whole_slots.clear();
+        self.in_parts.clear();
     }
 }
 

@@ -158,7 +158,7 @@ const fn bit_steps(pages: u64) -> usize {
 }
 
 /// The estimated steps of adding one item, once a filter has so many more.
-pub fn item_steps(filter: &Bloom, more_items: u64) -> u64 {
+fn item_steps(filter: &Bloom, more_items: u64) -> u64 {
     let Shape { hashes, last_hashes, pages } = filter.shape_after(more_items);
     // A lookup rarely tests more than a few bits of a layer, so the lowest price covers all of them.
     hashes * BIT_STEPS as u64 + 2 * last_hashes * bit_steps(pages) as u64

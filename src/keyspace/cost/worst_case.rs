@@ -10,9 +10,8 @@ use crate::keyspace::call::meter::as_u64::{BUILD_STEPS, ITEM_STEPS};
 use crate::keyspace::commands::arguments::index_range;
 use crate::keyspace::commands::{bloom, geo, json, sorted_sets, streams};
 use crate::keyspace::store::full_key::FullKey;
-use crate::keyspace::value::json::DOCUMENT_BYTES_MAX;
 use crate::keyspace::value::{Bloom, Collection, Json, List, SortedSet, Stream, Value};
-use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Cost, Flag, Route};
+use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Cost};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::topology::Database;
@@ -40,55 +39,6 @@ pub fn of_contents(store: &Store, database: Database, spec: &CommandSpec, args: 
     Command { store, database, spec, args }.values().flatten().map(|value| of_all(value, BUILD_STEPS)).sum()
 }
 
-/// The documents and filters that earlier commands of a request may have left. A later command may find them under any name.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Written {
-    document_bytes: usize,
-    /// What an item costs in the costliest filter.
-    item_steps: u64,
-}
-
-impl Written {
-    /// Notes the next command. Returns what it costs if it finds those values instead of the stored ones.
-    pub fn follow(&mut self, store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
-        let command = Command { store, database, spec, args };
-        let before = *self;
-        match spec.cost() {
-            Cost::Renames => {
-                let item_steps = command.filter().map_or(0, |filter| bloom::item_steps(filter, 0));
-                self.document_bytes = before.document_bytes.max(command.document_bytes(1));
-                self.item_steps = before.item_steps.max(item_steps);
-            }
-            Cost::Documents => {
-                if spec.is_write() {
-                    self.document_bytes = command.document_bytes_after(before.document_bytes);
-                }
-                if before.document_bytes > 0 {
-                    return command.documents(before.document_bytes);
-                }
-            }
-            Cost::Filters => {
-                if spec.is_write() {
-                    self.item_steps = before.item_steps.max(command.item_steps());
-                }
-                return command.items().saturating_mul(before.item_steps);
-            }
-            // A short payload may hold a long document, and a script may rename any.
-            _ if spec.name.starts_with("restore") || spec.route == Route::Script && !spec.flags.has(Flag::Read) => {
-                self.note_unknown(DOCUMENT_BYTES_MAX);
-            }
-            _ => {}
-        }
-        0
-    }
-
-    /// Notes values of which only the size is known. Even a small filter may have many hashes.
-    pub fn note_unknown(&mut self, bytes: usize) {
-        self.document_bytes = self.document_bytes.max(bytes);
-        self.item_steps = u64::MAX;
-    }
-}
-
 pub fn of_command(store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
     let command = Command { store, database, spec, args };
     let find = |key: &[u8]| Stream::of(&store.resident(FullKey::new(database, key))?.value);
@@ -113,7 +63,7 @@ pub fn of_command(store: &Store, database: Database, spec: &CommandSpec, args: A
             let searches = streams::searches(spec, args, store.level(), find).saturating_mul(SEARCH_STEPS);
             Some(searches.saturating_add(streams::listing_steps(spec, args, find).unwrap_or(0)))
         }
-        Cost::Documents => Some(command.documents(0)),
+        Cost::Documents => Some(json::worst_steps(spec, args, |at| command.document_bytes(at))),
         Cost::Filters => Some(command.items() * command.item_steps()),
         Cost::Prepaid => return store.price_in_advance(database, spec, args),
         Cost::Priced => return prices::of_command(store, database, spec, args),
@@ -142,17 +92,6 @@ impl<'a> Command<'a> {
 
     fn document_bytes(self, at: usize) -> usize {
         self.value(at).and_then(Json::of).map_or(0, |document| document.text().len())
-    }
-
-    /// The cost of a `JSON.` command whose documents may have `written_bytes`, whatever is stored now.
-    fn documents(self, written_bytes: usize) -> u64 {
-        json::worst_steps(self.spec, self.args, |at| self.document_bytes(at).max(written_bytes))
-    }
-
-    /// The estimated length of the longest document after such a command.
-    fn document_bytes_after(self, written_bytes: usize) -> usize {
-        let lengths = self.spec.key_positions(self.args).map(|at| self.document_bytes(at));
-        json::length_after(self.spec, self.args, lengths.fold(written_bytes, usize::max)).max(written_bytes)
     }
 
     fn filter(self) -> Option<&'a Bloom> {

@@ -1,21 +1,23 @@
 //! Decides whether a read, a log entry or an operation of a cross-shard transaction is slow, before it runs.
 //!
 //! Estimates are in the steps of [scripts](crate::keyspace::scripts), of about 20 ns. No result depends on them, so they need no feature
-//! level. One that is too high costs a fork, and one that is too low stalls the engine.
+//! level. One that is too high costs a fork. An [`Attempt`] catches one that is too low, and judges the costly commands of transactions and
+//! write sets, whose work depends on the commands before them.
 //!
 //! A script starts in place. Before its first slow command, or once it has run for long, it is undone like one that misses a cold key, and
 //! runs again on a fork.
 
 use std::cell::{Cell, RefCell};
 
-use super::SlotWork;
+use super::{Attempt, SlotWork, TurnWork};
 use crate::keyspace::apply::REPLY_BYTES_MAX;
 use crate::keyspace::call::meter::as_u64::ITEM_STEPS;
 use crate::keyspace::cost::prices::SEARCH_STEPS;
-use crate::keyspace::cost::worst_case::{self, Written, of_bytes};
+use crate::keyspace::cost::worst_case::{self, of_bytes};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::{Applied, Entry, EntryError, Keyspace, Read, ReadAt, Store};
-use crate::protocol::command::{CommandSpec, Cost, Route, lookup, resolve};
+use crate::planted::{self, Bug};
+use crate::protocol::command::{CommandSpec, Cost, Flag, Route, lookup, resolve};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::transaction;
 use crate::protocol::internal::txn::{LockDecision, Operation, TxnStep};
@@ -27,10 +29,6 @@ use crate::topology::{Database, Selection};
 pub const SLOW_STEPS: u64 = 100_000;
 /// The most that a byte of a request costs, if the command's work follows from its arguments alone.
 const STEPS_PER_BYTE_MAX: u64 = 4;
-/// In one turn, the entries below the threshold may take this many times the threshold. The next one then counts as slow.
-const TURN_THRESHOLDS: u64 = 5;
-/// An entry counts toward that only if it takes at least one in this many of the threshold's steps.
-const COUNTED_ONE_IN: u64 = 100;
 /// The cost of an operation, apart from its command or value.
 const OPERATION_STEPS: u64 = 50;
 /// The cost of a key in a database that is copied between shards.
@@ -38,40 +36,9 @@ const SWAPPED_KEY_STEPS: u64 = 150;
 /// Scratch space for more arguments than this is not kept.
 const KEPT_SPANS_MAX: usize = 1024;
 
-/// A threshold for slow commands, and the work that has been done below it in this turn.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::keyspace) struct TurnWork {
-    slow_steps: u64,
-    spent: u64,
-}
-
-impl Default for TurnWork {
-    /// Nothing is slow, as on a fork.
-    fn default() -> Self {
-        Self::new(u64::MAX)
-    }
-}
-
-impl TurnWork {
-    const fn new(slow_steps: u64) -> Self {
-        Self { slow_steps, spent: 0 }
-    }
-
-    const fn steps_max(self) -> u64 {
-        self.slow_steps.saturating_mul(TURN_THRESHOLDS)
-    }
-}
-
-/// Counts work that is about to be done, and returns whether it needs a fork. A fork ends the replica's turn, so a long pipeline of nearly
-/// slow writes cannot delay heartbeats either.
+/// Counts work that is about to be done, and returns whether it needs a fork.
 fn needs_fork(work: &Cell<TurnWork>, steps: u64) -> bool {
-    let before = work.get();
-    if steps < before.slow_steps / COUNTED_ONE_IN {
-        return false;
-    }
-    let spent = before.spent.saturating_add(steps);
-    work.set(TurnWork { spent, ..before });
-    steps >= before.slow_steps || spent >= before.steps_max()
+    work.replace(work.get().after(steps)).needs_fork(steps)
 }
 
 /// A replica's threshold for slow commands, and the work that its entries have done below it in this turn.
@@ -94,7 +61,7 @@ impl SlowLimit {
     }
 
     pub const fn slow_steps(&self) -> u64 {
-        self.work.get().slow_steps
+        self.work.get().slow_steps()
     }
 
     /// Begins the next turn.
@@ -116,6 +83,11 @@ fn is_quick(request: &[u8], slow_steps: u64) -> bool {
     is_short(request, slow_steps) && (is_set || command_of(request).is_some_and(|spec| spec.cost() == Cost::Constant))
 }
 
+/// Whether the work of a request depends on more than its arguments and the length of a string.
+pub(in crate::keyspace) fn may_exceed_estimate(request: &[u8]) -> bool {
+    command_of(request).is_some_and(|spec| !matches!(spec.cost(), Cost::Constant | Cost::Edits))
+}
+
 /// Looks up the command of a request without parsing its arguments.
 fn command_of(request: &[u8]) -> Option<&'static CommandSpec> {
     let (length, rest) = match &request[request.iter().position(|byte| *byte == b'$')?..] {
@@ -128,7 +100,7 @@ fn command_of(request: &[u8]) -> Option<&'static CommandSpec> {
 
 impl Keyspace {
     /// Whether to apply an entry on a [fork](Self::fork). Only commands and the commits of cross-shard transactions can be slow, since
-    /// leaders bound the work of all other entries. A script turns out to be slow only [as it runs](Self::apply_in_place).
+    /// leaders bound the work of all other entries. Others turn out to be slow only [as they run](Self::apply_in_place).
     #[inline]
     pub fn is_slow(&self, entry: &Entry<'_>, limit: &SlowLimit) -> bool {
         match entry {
@@ -139,7 +111,12 @@ impl Keyspace {
 
     #[inline(never)]
     fn is_estimated_slow(&self, entry: &Entry<'_>, limit: &SlowLimit) -> bool {
-        let mut estimate = Estimate { work: self.work.as_ref(), ..Estimate::new(self, limit.slow_steps()) };
+        let attempted = match entry {
+            Entry::Exec { .. } | Entry::CrossShard { .. } => Attempted::Always,
+            Entry::Write { .. } => Attempted::IfNotable,
+            _ => Attempted::Never,
+        };
+        let mut estimate = Estimate { work: self.work.as_ref(), attempted, ..Estimate::new(self, limit.slow_steps()) };
         let spans = &mut *limit.spans.borrow_mut();
         let selection = entry.selection();
         match *entry {
@@ -151,9 +128,10 @@ impl Keyspace {
             Entry::Split { body, .. } => estimate.add_body(RequestBody::Split(body), body, selection, spans),
             Entry::Exec { body, time, .. } => {
                 estimate.add_body(RequestBody::Transaction(body), body, selection, spans);
-                // Its script could not start over, so it starts on a fork.
+                // It could not start over, so it starts on a fork.
                 let is_due = |(database, key, _)| self.is_watched_key_due(FullKey::new(database, key), time);
-                if estimate.has_script && transaction::split(body, spans).is_ok_and(|it| it.watched().any(is_due)) {
+                let may_miss = estimate.has_script || estimate.needs_attempt;
+                if may_miss && transaction::split(body, spans).is_ok_and(|it| it.watched().any(is_due)) {
                     return true;
                 }
             }
@@ -175,10 +153,18 @@ impl Keyspace {
         if spans.capacity() > KEPT_SPANS_MAX {
             *spans = Vec::new();
         }
-        !(estimate.has_script && matches!(entry, Entry::Write { .. })) && needs_fork(&limit.work, estimate.steps)
+        let is_slow = match entry {
+            Entry::Write { .. } if estimate.has_script => false,
+            // A script in a write set has an undo log of its own.
+            Entry::CrossShard { .. } if estimate.has_script && estimate.needs_attempt => true,
+            _ => needs_fork(&limit.work, estimate.steps),
+        };
+        limit.work.update(|turn| turn.with_attempt(estimate.needs_attempt && !is_slow));
+        is_slow
     }
 
-    /// Like [`Self::apply`], but returns [`Applied::Missed`] for a script that turns out to be slow.
+    /// Like [`Self::apply`], for an entry that has just proved not to be [slow](Self::is_slow). Returns [`Applied::Missed`] if it turns
+    /// out to be.
     #[inline]
     pub fn apply_in_place(
         &mut self,
@@ -186,28 +172,27 @@ impl Keyspace {
         limit: &SlowLimit,
         out: &mut Vec<u8>,
     ) -> Result<Applied, EntryError> {
-        // The operations of a cross-shard transaction cannot be repeated.
-        let may_repeat = matches!(entry, Entry::Write { .. } | Entry::Exec { .. });
+        let may_repeat = matches!(entry, Entry::Write { .. } | Entry::Exec { .. }) || limit.work.get().wants_attempt();
         if may_repeat {
             self.scripts.work.set(limit.work.get());
         }
         let applied = self.apply(entry, out);
         if may_repeat {
-            limit.work.set(self.scripts.work.take());
+            limit.work.set(self.scripts.work.take().with_attempt(false));
         }
         applied
     }
 
-    /// The steps for which the running entry's or read's scripts may occupy this thread. `None` on a fork.
-    pub(in crate::keyspace) fn script_steps_in_place(&self) -> Option<u64> {
-        Some(self.scripts.work.get().steps_max()).filter(|steps| *steps < u64::MAX)
+    /// The steps for which the running entry or read may occupy this thread. `None` on a fork.
+    pub(in crate::keyspace) fn steps_in_place(&self) -> Option<u64> {
+        Some(self.scripts.work.get().allowance()).filter(|steps| *steps < u64::MAX)
     }
 
     /// Whether a script must move to a fork before it calls this command.
     #[inline]
     pub(in crate::keyspace) fn is_slow_call(&self, database: Database, spec: &CommandSpec, args: Args<'_>) -> bool {
         spec.cost() != Cost::Constant
-            && self.script_steps_in_place().is_some()
+            && self.steps_in_place().is_some()
             && needs_fork(&self.scripts.work, worst_case::of_command(self, database, spec, args))
     }
 
@@ -219,18 +204,39 @@ impl Keyspace {
         read
     }
 
-    /// Like [`Self::read`], but returns `None` without executing a slow read, and [`Read::Missed`] for a script that turns out to be slow.
+    /// Like [`Self::read`], but returns `None` without executing a slow read, and [`Read::Missed`] for one that turns out to be slow.
     #[inline]
     pub fn read_unless_slow(&self, args: Args<'_>, at: ReadAt, slow_steps: u64, out: &mut Vec<u8>) -> Option<Read> {
         let Ok(spec) = resolve(args) else { return Some(self.read(args, at, out)) };
         if spec.route == Route::Script {
             return Some(self.read_script_in_place(args, at, slow_steps, out));
         }
-        let is_quick = spec.cost() == Cost::Constant && is_short(args.bytes(), slow_steps);
-        if !is_quick && self.is_slow_read(args, at, slow_steps) {
-            return None;
+        if spec.cost() != Cost::Constant || !is_short(args.bytes(), slow_steps) {
+            return self.attempt_read(spec, args, at, slow_steps, out);
         }
         Some(self.read_command(spec, args, at, false, REPLY_BYTES_MAX, out))
+    }
+
+    #[inline(never)]
+    fn attempt_read(
+        &self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        at: ReadAt,
+        slow_steps: u64,
+        out: &mut Vec<u8>,
+    ) -> Option<Read> {
+        if self.is_slow_read(args, at, slow_steps) {
+            return None;
+        }
+        let start = out.len();
+        let mut read = Read::Missed;
+        let run = || read = self.read_command(spec, args, at, false, REPLY_BYTES_MAX, out);
+        if TurnWork::new(slow_steps).measure(0, run).is_none() && !planted::is(Bug::CutReplyKept) {
+            out.truncate(start);
+            return Some(Read::Missed);
+        }
+        Some(read)
     }
 
     /// Whether to execute a read on a [fork](Self::fork_for_read). If so, it is [answered](Read::Answered) there.
@@ -252,40 +258,48 @@ impl Keyspace {
 }
 
 impl Store {
-    /// Whether to prepare an operation on a fork. `spans` is scratch space.
-    pub(in crate::keyspace) fn is_slow_operation(
+    /// The steps of preparing an operation, or any number from `slow_steps` on. `spans` is scratch space.
+    pub(in crate::keyspace) fn estimate_operation(
         &self,
         operation: Operation<'_>,
         slow_steps: u64,
         spans: &mut Vec<Span>,
-    ) -> bool {
+    ) -> u64 {
         let mut estimate = Estimate::new(self, slow_steps);
         estimate.add_operation(operation, spans);
-        estimate.is_slow()
+        estimate.steps
     }
 }
 
-/// The sum over consecutive commands, each judged by the state before the first.
+/// Which costly commands an estimate leaves to an attempt.
+#[derive(Clone, Copy)]
+enum Attempted {
+    Never,
+    /// Those that are notable but not slow.
+    IfNotable,
+    Always,
+}
+
+/// The work of a request, without that of the commands that are left to an attempt.
 struct Estimate<'a> {
     store: &'a Store,
     slow_steps: u64,
     steps: u64,
-    /// The cost of rebuilding the values that earlier commands have given another name, under which later ones may find them.
-    renamed_steps: u64,
-    written: Written,
+    attempted: Attempted,
+    needs_attempt: bool,
     has_script: bool,
     /// Where the steps of commands are counted, if they are about to run.
     work: Option<&'a SlotWork>,
 }
 
 impl<'a> Estimate<'a> {
-    fn new(store: &'a Store, slow_steps: u64) -> Self {
+    const fn new(store: &'a Store, slow_steps: u64) -> Self {
         Self {
             store,
             slow_steps,
             steps: 0,
-            renamed_steps: 0,
-            written: Written::default(),
+            attempted: Attempted::Never,
+            needs_attempt: false,
             has_script: false,
             work: None,
         }
@@ -313,18 +327,23 @@ impl<'a> Estimate<'a> {
     fn add_command(&mut self, database: Database, args: Args<'_>) {
         let Ok(spec) = resolve(args) else { return };
         self.has_script |= spec.route == Route::Script;
+        if matches!(self.attempted, Attempted::Always) && Attempt::judges(spec) {
+            self.needs_attempt = true;
+            return;
+        }
         let steps = worst_case::of_command(self.store, database, spec, args);
+        let total = self.steps.saturating_add(steps);
+        let is_notable = total < self.slow_steps && TurnWork::new(self.slow_steps).is_notable(total);
+        // The undo log covers only the commands that transactions may contain.
+        let can_attempt = Attempt::judges(spec) && !spec.flags.has(Flag::NoMulti);
+        if matches!(self.attempted, Attempted::IfNotable) && is_notable && can_attempt {
+            self.needs_attempt = true;
+            return;
+        }
         self.add(steps);
         if let Some(work) = self.work {
             work.add_steps(database, args, steps);
         }
-        match spec.cost() {
-            Cost::Constant => {}
-            Cost::Renames => self.renamed_steps += worst_case::of_contents(self.store, database, spec, args),
-            _ => self.add(self.renamed_steps),
-        }
-        let in_turn = self.written.follow(self.store, database, spec, args);
-        self.add(in_turn.saturating_sub(steps));
     }
 
     fn add_work(&mut self, work: &[u8], spans: &mut Vec<Span>) {
@@ -370,17 +389,13 @@ impl<'a> Estimate<'a> {
                 let bytes = store.resident(FullKey::new(database, key)).map_or(0, |record| record.bytes());
                 self.add(bytes.min(bytes_max.into()) / ITEM_STEPS);
             }
-            Operation::Put { value, .. } => {
-                self.add(value.len() as u64);
-                self.written.note_unknown(value.len());
-            }
+            Operation::Put { value, .. } => self.add(value.len() as u64),
             Operation::LendDatabase { database } => {
                 let bytes = store.slot(database.slot(b"")).map_or(0, |data| data.sums(database).held.bytes());
                 self.add(keys_of(database) * SWAPPED_KEY_STEPS + bytes / ITEM_STEPS);
             }
             Operation::PutDatabase { database, copy } => {
                 self.add(copy.len() as u64 * ITEM_STEPS + keys_of(database) * SEARCH_STEPS);
-                self.written.note_unknown(copy.len());
             }
             Operation::Flush { .. } => self.add(store.occupied().len() as u64 * SEARCH_STEPS),
             Operation::Version { .. }

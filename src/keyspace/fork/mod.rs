@@ -1,17 +1,22 @@
 //! Forks: copy-on-write copies of a keyspace that execute slow commands on another thread (docs/internals/threads.md).
 //!
 //! A read gets a copy of the slots that it uses. A write gets a copy of the whole replicated state, which then replaces the original.
-//! `estimate` decides what is slow, from the prices in `cost::worst_case`. `work` counts the same steps by slot.
+//! `estimate` predicts what is slow, from the prices in `cost::worst_case`, and `attempt` measures the rest as it runs. `turn` limits
+//! their sum. `work` counts the same steps by slot.
 //!
 //! Invariant: whether a command runs on a fork changes neither its reply nor the replicated state. So each replica decides for itself.
 
+mod attempt;
 mod estimate;
 #[cfg(test)]
 mod tests;
+mod turn;
 mod work;
 
-pub(super) use estimate::TurnWork;
+pub(super) use attempt::Attempt;
+pub(super) use estimate::may_exceed_estimate;
 pub use estimate::{SLOW_STEPS, SlowLimit};
+pub(super) use turn::TurnWork;
 pub use work::SlotWork;
 
 use super::commands::tasks::QueueNews;

@@ -62,6 +62,11 @@ impl Budget {
         self.stop.get_or_insert(stop);
     }
 
+    /// Has the entry repeated on a fork. This replaces any other stop, which may stem from a command that was cut short.
+    pub const fn miss(&mut self) {
+        self.stop = Some(ScriptStop::Missed);
+    }
+
     /// The steps that remain for running under this limit.
     pub(super) fn left(&self, limit: StepLimit) -> u64 {
         match limit {

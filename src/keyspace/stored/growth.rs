@@ -117,12 +117,9 @@ impl Keyspace {
         }
         let (request, time, resp3, seed) = (&request_of(&words), self.log_time(), false, 0);
         let entry = Entry::Write { time, seed, resp3, identity: None, seen: u64::MAX, selection, request };
+        let operation = Operation::Command { selection, resp3, seed, request };
         self.needs(&entry).is_ready()
-            && !self.is_slow_operation(
-                Operation::Command { selection, resp3, seed, request },
-                SLOW_STEPS,
-                &mut Vec::new(),
-            )
+            && self.estimate_operation(operation, SLOW_STEPS, &mut Vec::new()) < SLOW_STEPS
             && self.apply(&entry, &mut Vec::new()).is_ok()
     }
 }

@@ -22,7 +22,7 @@ impl Apply<'_> {
     pub(super) fn decide_group(&mut self, members: &[u8], decisions: &[u8]) -> Applied {
         let own = self.take_own_locks(decisions);
         let applied = self.commit_group(members, &own, decisions);
-        self.finish_own_locks(own);
+        self.finish_locks(own.locks, applied);
         applied
     }
 
@@ -41,7 +41,9 @@ impl Apply<'_> {
         if !own.are_all_held || !are_new {
             return Applied::Nothing;
         }
-        self.commit(own, decisions);
+        if !self.commit(own, decisions) {
+            return Applied::Missed;
+        }
         for DecidedWrite { identity, slot, reply } in members() {
             // A full cache may have moved past this write ID to make room for an earlier member.
             if self.reply_cache.judge(identity, now) == CacheLookup::New {

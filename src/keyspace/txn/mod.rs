@@ -2,7 +2,7 @@
 //! (docs/internals/transactions.md).
 //!
 //! A locked slot is closed: it is not read, written, swept, evicted or frozen, and its clock is paused. So the write set applied at commit
-//! has exactly the effect that it had on a copy of the slot in the prepare phase (`prepare`), and no rollback is ever needed.
+//! has exactly the effect that it had on a copy of the slot in the prepare phase (`prepare`). It is erased only to be repeated on a fork.
 //!
 //! The other submodules run on leaders and hold no replicated state. `execution` runs each `member` of a group as [operations](Operation)
 //! on `parts`, with `prediction` for missing answers. `commands` translates each command into operations, `scratch` holds a participant's
@@ -42,16 +42,19 @@ pub(super) use scratch::take_if_present;
 pub use scratch::{ForkedPrepare, Prepared, ScratchKeyspace};
 
 use super::apply::Applied;
+use super::commands::changed_bytes::keep_changed_bytes;
 use super::error::EntryError;
+use super::fork::Attempt;
 use super::store::slot_set::SlotSet;
 use super::store::slot_time::ShardClock;
 use crate::keyspace::call::scope::Scope;
 use crate::keyspace::{Apply, Keyspace};
 use crate::planted::{self, Bug};
+use crate::protocol::command::resolve_at;
 use crate::protocol::internal::control::LockReport;
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::txn::{LockDecision, LockName, Operation, TRAVEL_BYTES_MAX, TxnStep};
-use crate::protocol::resp::request::{Args, parse_array};
+use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::wire::Wire;
 use crate::topology::gates::DETACHING_FROM;
 use crate::topology::{LogTime, ShardId, Slot};
@@ -171,9 +174,9 @@ impl LockLedger {
     }
 }
 
-/// The locks that a decision has released on the coordinator's own shard, each with its write set.
+/// The locks that a decision has released on the coordinator's own shard, each with its number and write set.
 struct OwnLocks<'a> {
-    locks: Vec<(SlotLock, &'a [u8])>,
+    locks: Vec<(u64, SlotLock, &'a [u8])>,
     /// Whether the shard held every lock that the decision names. If not, the transaction must not commit.
     are_all_held: bool,
 }
@@ -194,10 +197,11 @@ impl Apply<'_> {
             }
             TxnStep::DecideGroup { members, decisions, .. } => return Ok(self.decide_group(members, decisions)),
             TxnStep::Finish { lock, work } => {
-                if let Some(lock) = self.state.ledger.take_lock(lock) {
-                    self.work(lock.moment, work);
-                    self.pause_leases_of(&lock);
-                }
+                let Some(held) = self.state.ledger.take_lock(lock) else { return Ok(Applied::Nothing) };
+                let locks = [(lock, held, work)];
+                let applied = if self.apply_write_sets(&locks) { Applied::Nothing } else { Applied::Missed };
+                self.finish_locks(locks, applied);
+                return Ok(applied);
             }
             TxnStep::Forget { decisions } => {
                 for decision in LockDecision::all_in(decisions) {
@@ -228,21 +232,23 @@ impl Apply<'_> {
             if !own.are_all_held {
                 return Applied::NotOwner(slot);
             }
-            apply.commit(&own, decisions);
+            if !apply.commit(&own, decisions) {
+                return Applied::Missed;
+            }
             out.extend_from_slice(reply);
             Applied::Reply
         });
-        self.finish_own_locks(own);
+        self.finish_locks(own.locks, applied);
         applied
     }
 
-    /// Releases the coordinator's own locks. Pass them to [`Self::finish_own_locks`], whether or not the transaction commits.
+    /// Releases the coordinator's own locks. Pass them to [`Self::finish_locks`], whether or not the transaction commits.
     fn take_own_locks<'d>(&mut self, decisions: &'d [u8]) -> OwnLocks<'d> {
         let mut own = OwnLocks { locks: Vec::new(), are_all_held: true };
         for decision in LockDecision::all_in(decisions) {
             if let LockDecision::Here { lock, work } = decision {
                 match self.state.ledger.take_lock(lock) {
-                    Some(lock) => own.locks.push((lock, work)),
+                    Some(held) => own.locks.push((lock, held, work)),
                     None => own.are_all_held = false,
                 }
             }
@@ -250,9 +256,14 @@ impl Apply<'_> {
         own
     }
 
-    fn finish_own_locks(&mut self, own: OwnLocks<'_>) {
-        for (lock, _) in own.locks {
-            self.pause_leases_of(&lock);
+    /// Completes the release of locks, or puts them back if the entry will be repeated.
+    fn finish_locks<'w>(&mut self, locks: impl IntoIterator<Item = (u64, SlotLock, &'w [u8])>, applied: Applied) {
+        for (number, lock, _) in locks {
+            if applied == Applied::Missed && !planted::is(Bug::MissedCommitUnlocks) {
+                self.state.ledger.add_lock(number, lock);
+            } else {
+                self.pause_leases_of(&lock);
+            }
         }
     }
 
@@ -263,10 +274,10 @@ impl Apply<'_> {
         }
     }
 
-    /// Applies the coordinator's own write sets, and stores those of the other participants.
-    fn commit(&mut self, own: &OwnLocks<'_>, decisions: &[u8]) {
-        for (lock, work) in &own.locks {
-            self.work(lock.moment, work);
+    /// Applies the coordinator's own write sets, and stores those of the other participants. Returns `false` if that needs a fork.
+    fn commit(&mut self, own: &OwnLocks<'_>, decisions: &[u8]) -> bool {
+        if !self.apply_write_sets(&own.locks) {
+            return false;
         }
         for decision in LockDecision::all_in(decisions) {
             if let LockDecision::There { shard, lock, work } = decision {
@@ -276,10 +287,27 @@ impl Apply<'_> {
                 }
             }
         }
+        true
+    }
+
+    /// Returns `false` if they have turned out to be slow, and were erased.
+    fn apply_write_sets(&mut self, locks: &[(u64, SlotLock, &[u8])]) -> bool {
+        if !self.wants_attempt() {
+            for (_, lock, work) in locks {
+                self.work(lock.moment, work, None);
+            }
+            return true;
+        }
+        let applied = self.attempt(&mut Vec::new(), |apply, attempt, _| {
+            for (_, lock, work) in locks {
+                apply.work(lock.moment, work, Some(&mut *attempt));
+            }
+        });
+        applied != Applied::Missed
     }
 
     /// Applies the write set of a released lock, as of the time when the lock was taken.
-    fn work(&mut self, moment: ShardClock, work: &[u8]) {
+    fn work(&mut self, moment: ShardClock, work: &[u8], mut attempt: Option<&mut Attempt>) {
         let now = self.clock();
         self.state.store.set_clock(moment);
         if planted::is(Bug::WorkAtLaterTime) {
@@ -287,11 +315,36 @@ impl Apply<'_> {
         }
         let scope = Scope { hides_waiters: self.level() >= DETACHING_FROM, is_memory_full: false, ..self.scope };
         let mut reply = Vec::new();
+        let mut spans = Vec::new();
         for operation in Operation::all_in(work) {
             reply.clear();
-            self.with(scope).operate(operation, &mut reply);
+            match &mut attempt {
+                Some(_) if self.entry.budget.is_stopped() => break,
+                Some(attempt) => self.with(scope).attempt_operation(attempt, operation, &mut spans, &mut reply),
+                None => self.with(scope).operate(operation, &mut reply),
+            }
         }
         self.state.store.set_clock(now);
+    }
+
+    fn attempt_operation(
+        &mut self,
+        attempt: &mut Attempt,
+        operation: Operation<'_>,
+        spans: &mut Vec<Span>,
+        reply: &mut Vec<u8>,
+    ) {
+        if let Operation::Command { selection, request, .. } = operation
+            && parse_array(request, spans).is_ok()
+            && let args = Args::new(request, spans)
+            && let Ok(spec) = resolve_at(args, self.level())
+        {
+            keep_changed_bytes(&mut self.entry.journal, &self.state.store, selection.database, spec, args);
+            attempt.run(self, (selection.database, spec, args), |apply| apply.operate(operation, reply));
+            self.entry.journal.end_command();
+        } else {
+            self.operate(operation, reply);
+        }
     }
 
     /// Executes an operation that can be part of a write set. Only a command produces a reply.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::scan::ScanStreak;
 use crate::keyspace::apply::bounds::RequestCost;
 use crate::keyspace::cost::work::{CommandPrices, PricedCommand};
+use crate::keyspace::fork::{TurnWork, may_exceed_estimate};
 use crate::keyspace::poison::command_names;
 use crate::keyspace::store::StoreHeader;
 use crate::keyspace::store::cold::Reader;
@@ -300,12 +301,43 @@ impl Prepared {
         answers: &mut Vec<u8>,
     ) -> Option<u32> {
         let is_ready = !scratch.is_tiered() || self.fetch_for(operation, steps_max.is_some(), scratch);
-        let mut is_slow = |most| self.refusal.is_none() && scratch.is_slow_operation(operation, most, spans);
-        if slow_steps.is_some_and(|most| !is_ready || is_slow(most)) {
-            return None;
+        if let Some(slow_steps) = slow_steps.filter(|_| !is_ready || self.refusal.is_none()) {
+            let estimate = if is_ready { scratch.estimate_operation(operation, slow_steps, spans) } else { u64::MAX };
+            let turn = TurnWork::new(slow_steps);
+            if estimate >= slow_steps {
+                return None;
+            }
+            if turn.is_notable(estimate) && operation.request().is_some_and(may_exceed_estimate) {
+                return self.attempt(operation, (steps_max, turn), scratch, answers);
+            }
         }
         self.refusal = self.refusal.or((!is_ready).then_some(OperationAnswer::NoRoom));
         Some(self.prepare(operation, steps_max, scratch, answers))
+    }
+
+    /// Like [`Self::prepare`], but restores everything and returns `None` if the operation exceeds the allowance.
+    fn attempt(
+        &mut self,
+        operation: Operation<'_>,
+        (steps_max, turn): (Option<u32>, TurnWork),
+        scratch: &mut Keyspace,
+        answers: &mut Vec<u8>,
+    ) -> Option<u32> {
+        let copy = |slot: Slot| Some((slot, scratch.slots()[slot.index()].clone()?));
+        let slots = Vec::from_iter(scratch.owned().iter().filter_map(copy));
+        let before = self.clone();
+        let start = answers.len();
+        let mut cost = 0;
+        if turn.measure(0, || cost = self.prepare(operation, steps_max, scratch, answers)).is_some() {
+            return Some(cost);
+        }
+        answers.truncate(start);
+        *self = before;
+        drop(scratch.vacate());
+        for (slot, data) in slots {
+            scratch.store.install(slot, data);
+        }
+        None
     }
 
     /// Replaces the scratch keyspace that a panic has left half changed. Returns the answer to that operation and to all later ones.

@@ -185,6 +185,28 @@ fn check_loops(original: &Shard, case: &Case) -> Verdict {
     Ok(())
 }
 
+/// Whatever has brought a command's value into place, a replica does little of its work on the engine, and ends up like one that forks.
+fn check_as_replica(original: &Shard, case: &Case) -> Verdict {
+    let key = format!("{{a}}{}", case.key);
+    let mut shard = original.copy();
+    shard.run(&words(&format!("RENAME {key} {{a}}aside")));
+    let by_script = vec![b"EVAL".to_vec(), b"redis.call('RENAME', KEYS[1], KEYS[2])".to_vec()];
+    let is_slow_alone = original.is_slow(&case.command("{a}d"), 2 * SLOW_STEPS);
+    for arrival in [
+        words(&format!("RENAME {{a}}aside {key}")),
+        words(&format!("COPY {{a}}aside {key}")),
+        [by_script, words(&format!("2 {{a}}aside {key}"))].concat(),
+    ] {
+        let commands = [arrival, case.command("{a}d")];
+        if shard.compare_attempt(&commands, SLOW_STEPS)? && is_slow_alone {
+            return Err(format!("it is slow, but runs in place after {}", commands[0][0].escape_ascii()));
+        }
+    }
+    // With this threshold most cases run in place, and are erased for the last command.
+    let erased = [case.command("{a}d"), words("SETRANGE {a}far 4000000 x")];
+    original.compare_attempt(&erased, 50 * SLOW_STEPS).map(drop)
+}
+
 fn check(shard: &Shard, case: &Case) -> Verdict {
     if case.repeats_arguments() {
         check_repeats(shard, case)?;
@@ -192,7 +214,13 @@ fn check(shard: &Shard, case: &Case) -> Verdict {
         check_pipeline(shard, case)?;
     }
     check_while_full(shard, case)?;
-    if case.spec.flags.has(Flag::NoMulti) { Ok(()) } else { check_loops(shard, case) }
+    if case.spec.flags.has(Flag::NoMulti) {
+        return Ok(());
+    }
+    if !case.repeats_arguments() {
+        check_as_replica(shard, case)?;
+    }
+    check_loops(shard, case)
 }
 
 /// Checks all cases of these commands, on all cores.
@@ -302,6 +330,36 @@ fn a_write_in_a_script_may_return_the_values_of_many_large_keys() {
     let read = run("local rest = {unpack(KEYS)} for i = 7, 12 do rest[i] = '>' end \
                     return #redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'STREAMS', unpack(rest))");
     assert!(read.contains(":6"), "{read}");
+}
+
+#[test]
+fn m6_more_rounds_on_one_string_take_little_memory_and_the_same_steps_each() {
+    for (key, command) in [
+        ("'{a}b'", "'SETRANGE', key, 0, patch"),
+        ("'{a}' .. patch", "'SETBIT', key, 9, 1"),
+        ("'{a}' .. patch", "'EXPIRE', key, 99"),
+    ] {
+        let run = |rounds: u32| {
+            let mut shard = Shard::new();
+            let mut eval = |body: &str| {
+                let source = format!("local patch = ('y'):rep(60000) local key = {key} {body}");
+                shard.exec(&[[vec![b"EVAL".to_vec(), source.into()], words("1 {a}b")].concat()])
+            };
+            eval("redis.call('SETRANGE', key, 200000, 'x')");
+            eval(&format!("for i = 1, {rounds:03} do redis.call({command}) end"))
+        };
+        let [one, two, some, many] = [1, 2, 100, 500].map(run);
+        assert!(many.allocated.peak_bytes - some.allocated.peak_bytes < 400 << 10, "{some:?} {many:?}");
+        assert!(((many.steps - some.steps) / 400).abs_diff(two.steps - one.steps) <= 1, "{command}");
+    }
+}
+
+#[test]
+fn a_script_does_not_build_a_command_beyond_the_size_of_a_request() {
+    let source =
+        "local all = {('x'):rep(2^20)} for i = 2, 900 do all[i] = all[1] end redis.call('SADD', KEYS[1], unpack(all))";
+    let outcome = Shard::new().exec(&[[vec![b"EVAL".to_vec(), source.into()], words("1 {a}s")].concat()]);
+    assert!(outcome.reply.contains("MiB of memory") && outcome.allocated.peak_bytes < 16 << 20, "{outcome:?}");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use pontoon::protocol::internal::txn::{LockName, SlotList, TxnStep};
 use pontoon::protocol::resp::request::{Args, parse_array, write_array};
 use pontoon::protocol::script::{CallHead, Sha};
 use pontoon::protocol::wire::Wire;
-use pontoon::topology::{Epoch, Level, LogTime, Selection, SessionId, ShardId, Slot, Term, WriteId};
+use pontoon::topology::{Epoch, Level, LogIndex, LogTime, Selection, SessionId, ShardId, Slot, Term, WriteId};
 
 pub type Command = Vec<Vec<u8>>;
 
@@ -129,6 +129,26 @@ impl Shard {
         let entry =
             Entry::Exec { time: TIME, seed: 0, resp3: false, identity: None, seen: 0, selection: SELECTION, body };
         self.measure(body.len(), |keyspace, out| keyspace.apply_blocking(&entry, out).unwrap())
+    }
+
+    /// Applies a transaction to two copies: as an engine would, and on a fork. Returns whether the former finished it in place.
+    pub fn compare_attempt(&self, commands: &[Command], slow_steps: u64) -> Result<bool, String> {
+        let body = &transaction_of(commands);
+        let entry =
+            Entry::Exec { time: TIME, seed: 0, resp3: false, identity: None, seen: 0, selection: SELECTION, body };
+        let limit = SlowLimit::new(slow_steps);
+        let [(is_in_place, attempted), (_, forked)] = [true, false].map(|attempts| {
+            let mut keyspace = self.keyspace.fork();
+            let mut reply = Vec::new();
+            let is_in_place = attempts
+                && !keyspace.is_slow(&entry, &limit)
+                && keyspace.apply_in_place(&entry, &limit, &mut reply).unwrap() != Applied::Missed;
+            if !is_in_place {
+                keyspace.apply_blocking(&entry, &mut reply).unwrap();
+            }
+            (is_in_place, (reply, keyspace.freeze().digest(LogIndex(0))))
+        });
+        if attempted == forked { Ok(is_in_place) } else { Err("an attempt has changed the result".to_owned()) }
     }
 
     /// Runs a transaction by two-phase commit.

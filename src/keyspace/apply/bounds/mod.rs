@@ -16,8 +16,8 @@ use crate::protocol::command::{CommandId, CommandSpec, Cost, Flag, Route};
 use crate::protocol::errors;
 use crate::protocol::excess::{Excess, GROWTH_BYTES_MAX, GROWTH_WHILE_FULL_BYTES_MAX};
 use crate::protocol::resp::request::Args;
-use crate::topology::Database;
-use crate::topology::gates::REQUEST_BOUNDS_FROM;
+use crate::topology::gates::{REQUEST_BOUNDS_FROM, WORK_COUNTED_FROM};
+use crate::topology::{Database, Level};
 
 /// A reply is first only measured beyond this size, so that one that would be too long is never built. Any single value fits.
 pub(in crate::keyspace) const UNMEASURED_REPLY_BYTES_MAX: usize = 80 << 20;
@@ -82,6 +82,8 @@ impl RequestCost {
 pub(super) struct TransactionRisk {
     /// The commands whose work or reply may be far larger than their request.
     costly: usize,
+    /// Those of them whose work may be.
+    variable: usize,
     /// Those of them that may also add far more than that.
     amplifying: usize,
     has_repeats: bool,
@@ -91,12 +93,18 @@ impl TransactionRisk {
     pub fn add(&mut self, spec: &CommandSpec, args: Args<'_>) {
         let is_constant = spec.cost() == Cost::Constant;
         self.costly += usize::from(!is_constant || returns_values(spec));
+        self.variable += usize::from(!is_constant);
         self.amplifying += usize::from(!is_constant && spec.flags.has(Flag::DenyOom));
         self.has_repeats |= may_repeat_values(spec, args);
     }
 
-    pub const fn needs_bounds(&self) -> bool {
-        self.costly > UNBOUNDED_COMMANDS_MAX || self.amplifying > 1 || self.has_repeats
+    pub fn needs_bounds(&self, level: Level) -> bool {
+        let may_work_too_long = self.variable > 1 && level >= WORK_COUNTED_FROM;
+        self.costly > UNBOUNDED_COMMANDS_MAX || self.amplifying > 1 || self.has_repeats || may_work_too_long
+    }
+
+    pub const fn may_be_slow(&self) -> bool {
+        self.variable > 0
     }
 }
 
@@ -186,7 +194,7 @@ impl Apply<'_> {
                 apply.entry.budget.halt(ScriptStop::Missed);
             }
         });
-        if !is_incomplete || may_fork && self.script_steps_in_place().is_some() {
+        if !is_incomplete || may_fork && self.steps_in_place().is_some() {
             return applied;
         }
         self.entry.omitted_bytes = 0;

@@ -179,3 +179,26 @@ fn a_bit_field_cannot_end_past_the_size_limit() {
     assert_eq!(apply(&mut shard(Level::NEWEST, 1), 1, &line), format!("-{}\r\n", errors::STRING_TOO_LONG));
     assert_eq!(apply(&mut shard(Level(3), 1), 1, &line), "*1\r\n:0\r\n", "level 3 is frozen");
 }
+
+#[test]
+fn the_work_of_a_few_commands_is_counted_from_level_5_on() {
+    let costly = request(&format!("JSON.DEL doc $[{}]", ["0"; 60].join(",")));
+    let body = transaction_of(std::iter::repeat_n(costly, 7));
+    for (level, is_stopped) in [(4, false), (5, true)] {
+        let mut keyspace = shard(Level(level), 1);
+        apply(&mut keyspace, 1, &format!(r#"JSON.SET doc $ {{"text":"{}"}}"#, "x".repeat(16 * MIB)));
+        assert_eq!(outcome(&mut keyspace, &exec_entry(&body)).contains(Excess::Work.error()), is_stopped);
+    }
+}
+
+#[test]
+fn a_string_that_a_script_has_overwritten_many_times_is_restored() {
+    for between in ["", "redis.call('APPEND', 'big', 'more')", "redis.call('SET', 'big', ('z'):rep(9000))"] {
+        let mut keyspace = shard(Level::NEWEST, 8000);
+        let before = read(&keyspace, 1, "GET big");
+        let overwrite = "for i = 1, 20 do redis.call('SETRANGE', 'big', i * 300, ('y'):rep(1000)) end";
+        let source = format!("{overwrite} {between} {overwrite} return ('x'):rep(1e9)");
+        assert!(outcome(&mut keyspace, &write_entry(&script(&source))).contains("it has changed nothing"));
+        assert!(read(&keyspace, 1, "GET big") == before, "{between}");
+    }
+}

@@ -91,6 +91,8 @@ pub struct ReplyCache {
     usage: ReplyCacheUsage,
     /// The latest first-sent time of any write of a forgotten session.
     forgotten_until: LogTime,
+    /// Whether the next entry is the repeat of an erased attempt. Not replicated.
+    expects_repeat: bool,
 }
 
 impl Default for ReplyCache {
@@ -101,6 +103,7 @@ impl Default for ReplyCache {
             loaded: BTreeSet::new(),
             usage: ReplyCacheUsage::default(),
             forgotten_until: LogTime(0),
+            expects_repeat: false,
         }
     }
 }
@@ -171,6 +174,19 @@ impl ReplyCache {
                 session.evict(1);
             });
         }
+    }
+
+    /// Drops some old sessions, exactly once for each entry.
+    #[inline]
+    pub fn begin_entry(&mut self, now: LogTime) {
+        if !std::mem::take(&mut self.expects_repeat) && self.has_old(now) {
+            self.drop_old(now);
+        }
+    }
+
+    /// Notes that the current entry will begin again.
+    pub const fn expect_repeat(&mut self) {
+        self.expects_repeat = true;
     }
 
     /// Whether any session is due to be dropped.
