@@ -31,18 +31,14 @@ pub mod consensus;
 mod dashboard;
 pub mod frontend;
 pub mod import;
-pub mod keyspace;
-pub mod lua;
 pub mod net;
 pub mod node;
-pub mod planted;
-pub mod protocol;
 pub mod proxy;
-pub mod random;
 mod status;
 pub mod storage;
-pub mod topology;
 pub mod workspace;
+
+pub use pontoon_core::{keyspace, lua, planted, protocol, random, topology};
 
 /// Tests and benches of this crate get it too: they measure what runs.
 #[global_allocator]

@@ -114,9 +114,9 @@ fn sources(folder: &str) -> Vec<(PathBuf, String)> {
     found
 }
 
-/// The folder of `src/` that a file belongs to; none for `main.rs` and `lib.rs`.
+/// The folder of `src/` or `src/core/` that a file belongs to; none for `main.rs` and `lib.rs`.
 fn folder_of(path: &Path) -> Option<&str> {
-    let mut parts = path.iter().skip(1);
+    let mut parts = path.iter().skip(1).skip_while(|part| *part == "core");
     let folder = parts.next()?.to_str()?;
     (parts.next().is_some() || layer(folder).is_some()).then_some(folder)
 }
@@ -295,12 +295,13 @@ fn keyspace_module<'a>(path: &'a str, root: &'a str) -> Option<&'a str> {
 #[test]
 fn imports_in_the_lower_half_of_the_keyspace_go_down_only() {
     let layer = |module: &str| KEYSPACE_LAYERS.iter().position(|name| *name == module);
-    let root = include_str!("../src/keyspace/mod.rs");
+    let root = include_str!("../src/core/keyspace/mod.rs");
     assert_eq!(keyspace_module("keyspace/Store", root), Some("store"));
     assert_eq!(keyspace_module("keyspace/Keyspace", root), Some("state"));
     let mut wrong = Vec::new();
-    for (path, text) in sources("src/keyspace").into_iter().filter(|(path, _)| !is_test(path)) {
-        let module = path.to_str().unwrap().trim_start_matches("src/").trim_end_matches(".rs").trim_end_matches("/mod");
+    for (path, text) in sources("src/core/keyspace").into_iter().filter(|(path, _)| !is_test(path)) {
+        let module =
+            path.to_str().unwrap().trim_start_matches("src/core/").trim_end_matches(".rs").trim_end_matches("/mod");
         let Some(own) = keyspace_module(module, root) else { continue };
         let Some(own_layer) = layer(own) else { continue };
         for (line, imported) in resolved_paths(module, without_tests(&text)) {
@@ -338,6 +339,7 @@ fn imports_are_found_in_all_their_forms() {
     let found: Vec<_> = imports(text).into_iter().map(|(line, name)| format!("{line} {name}")).collect();
     assert_eq!(found, ["1 net", "2 proxy", "2 cli", "4 node"]);
     assert_eq!(folder_of(Path::new("src/net/clock.rs")), Some("net"));
+    assert_eq!(folder_of(Path::new("src/core/lua/mod.rs")), Some("lua"));
     assert_eq!(folder_of(Path::new("src/main.rs")), None);
     let text = "a\n#[cfg(test)]\nmod tests;\nb\n#[cfg(test)]\nmod more {\nc\n}\n";
     assert_eq!(without_tests(text), "a\n#[cfg(test)]\nmod tests;\nb");

@@ -39,7 +39,7 @@ fn the_costs_of_released_commands_are_unchanged() {
     assert!(
         changes.is_empty(),
         "these costs decide the result of a log entry, so changing a released one needs a feature level. Keep the \
-         command's row, and apply the new cost behind a gate (src/topology/gates.rs):{changes}"
+         command's row, and apply the new cost behind a gate (src/core/topology/gates.rs):{changes}"
     );
 }
 

@@ -84,7 +84,7 @@ pub fn main() {
     }
 
     println!("\n{:28}{:>9}{:>9}  ended by", "endless", "ms", "ns/step");
-    for (name, source) in programs(include_str!("../../../src/lua/tests/endless.lua")) {
+    for (name, source) in programs(include_str!("../../../src/core/lua/tests/endless.lua")) {
         let Measured { seconds, steps, failure } = measure(&mut lua, source, LIMITS, 1);
         println!(
             "{name:28}{:9.1}{:9.1}  {:?}",

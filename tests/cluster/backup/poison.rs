@@ -135,7 +135,7 @@ fn a_panic_stops_one_shard_and_an_operator_skips_its_entry() {
             assert!(report.contains("shard b serves 8192 slots again") && !report.contains("panics too"), "{report}");
             let texts = NODES.map(|node| cluster.log(node)).into_iter().chain([status, report]);
             texts.for_each(|text| assert!(!text.contains(BAD), "{text}"));
-            assert!(cluster.log("n1").contains("caused a panic: panic at src/keyspace/poison/failpoint.rs"));
+            assert!(cluster.log("n1").contains("caused a panic: panic at src/core/keyspace/poison/failpoint.rs"));
 
             assert_eq!(client.recv_response(), Ok(redis::Value::Int(1)));
             assert!(

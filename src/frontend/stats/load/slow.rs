@@ -119,7 +119,7 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Adds an answered request to the logs if it was slow or large. Its record must still hold the request, which `bytes` extracts.
-    #[inline]
+    #[inline(always)]
     pub fn note_if_slow<'a>(
         &'a self,
         key: RequestKey,

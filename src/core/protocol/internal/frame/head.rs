@@ -275,6 +275,7 @@ impl ReplyHead {
     }
 
     /// Splits a reply's payload into head and RESP bytes.
+    #[inline]
     pub fn decode(payload: &[u8]) -> Result<(Self, &[u8]), FrameError> {
         let split = payload.split_first_chunk::<REPLY_HEAD_BYTES>();
         let (head, body) = split.ok_or(FrameError::Malformed("reply"))?;

@@ -88,7 +88,12 @@ impl Panic {
         let count = panics.as_ref().map_or(0, |panics| panics.count) + 1;
         let is_new = panics.as_ref().is_none_or(|panics| panics.command != command);
         if count.is_power_of_two() || is_new && count <= EARLY_PANICS {
-            tracing::error!(command, count, "{step} has failed because of a bug; please report it: {self:#}");
+            tracing::error!(
+                target: "pontoon::keyspace::poison::containment",
+                command,
+                count,
+                "{step} has failed because of a bug; please report it: {self:#}"
+            );
         }
         *panics = Some(RequestPanics { count, command });
     }

@@ -39,7 +39,7 @@ impl Garbage {
         self.is_immediate = is_immediate;
     }
 
-    #[inline]
+    #[inline(always)]
     pub(in crate::keyspace) fn discard(&mut self, value: Value) {
         if value.heap_bytes() >= VALUE_BYTES_MIN && !self.is_immediate {
             self.values.push(value);

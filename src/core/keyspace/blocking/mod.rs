@@ -87,7 +87,14 @@ impl BlockedClients {
     /// Marks a key as ready, if any client waits for it.
     #[inline]
     pub fn note_ready(&mut self, key: FullKey<'_>) {
-        if !self.waiting.is_empty() && self.waiting.has_key(key) && self.ready_set.insert(key.into()) {
+        if !self.waiting.is_empty() {
+            self.note_if_awaited(key);
+        }
+    }
+
+    #[inline(never)]
+    fn note_if_awaited(&mut self, key: FullKey<'_>) {
+        if self.waiting.has_key(key) && self.ready_set.insert(key.into()) {
             self.ready.push(key.into());
         }
     }

@@ -14,6 +14,7 @@ pub struct RawFrame<'a> {
 }
 
 /// Parses the first frame in `buffer`. Returns `None` if it is incomplete. An invalid header fails at once.
+#[inline]
 pub fn split_frame(buffer: &[u8]) -> Result<Option<RawFrame<'_>>, FrameError> {
     let Some(header) = buffer.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
     let length = u32::from_le_bytes([header[0], header[1], header[2], header[3]]) as usize;

@@ -9,7 +9,7 @@ use crate::topology::Level;
 use crate::topology::gates::{LUA_8_8_FROM, REDIS_8_FROM};
 
 /// The target of the log lines that scripts write.
-pub const SCRIPT_LOG_TARGET: &str = module_path!();
+pub const SCRIPT_LOG_TARGET: &str = "pontoon::keyspace::scripts::api";
 /// Longer `redis.log` lines are truncated.
 const LOG_BYTES_MAX: usize = 1024;
 /// The cost of a log line, which limits one entry to a few thousand lines.
@@ -208,9 +208,9 @@ pub fn log(lua: &mut Lua, is_muted: bool) -> LuaResult<()> {
     let text = String::from_utf8_lossy(line.trim_ascii_end());
     match level {
         _ if is_muted => {}
-        3 => tracing::warn!(?text, "script log message"),
-        2 => tracing::info!(?text, "script log message"),
-        _ => tracing::debug!(?text, "script log message"),
+        3 => tracing::warn!(target: SCRIPT_LOG_TARGET, ?text, "script log message"),
+        2 => tracing::info!(target: SCRIPT_LOG_TARGET, ?text, "script log message"),
+        _ => tracing::debug!(target: SCRIPT_LOG_TARGET, ?text, "script log message"),
     }
     Ok(())
 }

@@ -51,8 +51,8 @@ pub fn all_with_foreign() -> impl Iterator<Item = &'static CommandSpec> {
     all().chain(FOREIGN).flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
 }
 
-/// Looks up a command, ignoring case.
-#[inline]
+/// Looks up a command, ignoring case. A copy in the other crate, which is optimized less, would take three times as long.
+#[inline(never)]
 pub fn lookup(name: &[u8]) -> Option<&'static CommandSpec> {
     let Some(folded) = fold(name) else { return lookup_long(name) };
     let mut place = place_of(folded);
@@ -152,10 +152,16 @@ fn lookup_foreign(name: &[u8]) -> Option<&'static CommandSpec> {
     FOREIGN.binary_search_by_key(&&name[..], |spec| spec.name.as_bytes()).ok().map(|at| &FOREIGN[at])
 }
 
-#[inline]
+#[cold]
+#[inline(never)]
+fn subcommand_of(spec: &'static CommandSpec, args: Args<'_>) -> Option<&'static CommandSpec> {
+    spec.subcommand(args.get(1))
+}
+
+#[inline(always)]
 fn checked(mut spec: &'static CommandSpec, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
     if !spec.subcommands.is_empty() && args.len() > 1 {
-        spec = spec.subcommand(args.get(1)).ok_or(CommandError::UnknownSubcommand)?;
+        spec = subcommand_of(spec, args).ok_or(CommandError::UnknownSubcommand)?;
     }
     if !spec.accepts(args.len()) || spec.takes_pairs && args.len().is_multiple_of(2) {
         return Err(CommandError::WrongArity(spec));

@@ -14,6 +14,7 @@ pub struct BadReply {
 }
 
 /// Where the value that `bytes` starts with ends, or `None` when not all of it is there.
+#[inline]
 pub fn reply_end(bytes: &[u8]) -> Result<Option<usize>, BadReply> {
     ReplyScan::default().end(bytes)
 }

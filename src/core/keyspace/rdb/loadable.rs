@@ -8,6 +8,7 @@ use crate::keyspace::value::{ExpireAt, Value};
 use crate::protocol::internal::export::{ExportDialect, LoadedModules};
 use crate::protocol::script::library_name;
 
+const LOG_TARGET: &str = "pontoon::keyspace::rdb::loadable";
 /// Redis refuses a later expiry of a field. It is in the year 4199.
 const REDIS_FIELD_DATE_MS_MAX: u64 = (1 << 46) - 1;
 /// Valkey rounds the expiries of fields up, and aborts if that overflows.
@@ -29,7 +30,7 @@ pub fn suits_modules(record: &Record, modules: LoadedModules) -> bool {
     let is_too_deep = matches!(&record.value, Value::Json(document) if document.depth() > DOCUMENT_DEPTH_MAX);
     if is_too_deep {
         let key = record.key.as_bytes().escape_ascii();
-        tracing::warn!(%key, "a JSON document is left out, because it has more than {DOCUMENT_DEPTH_MAX} levels");
+        tracing::warn!(target: LOG_TARGET, %key, "a JSON document is left out, because it has more than {DOCUMENT_DEPTH_MAX} levels");
     }
     !is_too_deep
 }
@@ -58,7 +59,7 @@ impl<'a> Libraries<'a> {
     pub fn log_left_out(&self) {
         for (source, reason) in &self.left_out {
             let name = library_name(source).unwrap_or_default();
-            tracing::warn!(library = %name.escape_ascii(), "a function library is left out for the server of --for: {reason}");
+            tracing::warn!(target: LOG_TARGET, library = %name.escape_ascii(), "a function library is left out for the server of --for: {reason}");
         }
     }
 }

@@ -159,6 +159,7 @@ impl<'a, T: Wire<'a>> Wire<'a> for Option<T> {
 }
 
 /// Defines an enum together with its encoding, so that the two cannot diverge.
+#[macro_export]
 macro_rules! wire_enum {
     (
         $(#[$doc:meta])* pub enum $name:ident $(<$life:lifetime>)? {
@@ -199,9 +200,10 @@ macro_rules! wire_enum {
         }
     };
 }
-pub(crate) use wire_enum;
+pub use wire_enum;
 
 /// Defines a struct together with its encoding.
+#[macro_export]
 macro_rules! wire_struct {
     (
         $(#[$doc:meta])* pub struct $name:ident $(<$life:lifetime>)? {
@@ -225,7 +227,7 @@ macro_rules! wire_struct {
         }
     };
 }
-pub(crate) use wire_struct;
+pub use wire_struct;
 
 /// Appends a number in LEB128: seven bits per byte, the lowest first.
 pub fn put_varint(out: &mut Vec<u8>, mut number: u64) {

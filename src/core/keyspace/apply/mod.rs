@@ -206,7 +206,7 @@ impl Keyspace {
     }
 
     /// The first slot of a request that this shard cannot serve, if any.
-    #[inline]
+    #[inline(always)]
     pub(super) fn foreign_slot(
         &self,
         spec: &CommandSpec,

@@ -231,7 +231,22 @@ impl<'a> ReplyWriter<'a> {
         self.out.extend_from_slice(b"\r\n");
     }
 
+    /// Most lengths and counts are short, and a line of known length is appended without a call.
     fn number(&mut self, kind: u8, number: i64) {
+        let digit = |unit: u16| b'0' + (number as u16 / unit % 10) as u8;
+        match number {
+            0..10 => self.out.extend_from_slice(&[kind, digit(1), b'\r', b'\n']),
+            10..100 => self.out.extend_from_slice(&[kind, digit(10), digit(1), b'\r', b'\n']),
+            100..1000 => self.out.extend_from_slice(&[kind, digit(100), digit(10), digit(1), b'\r', b'\n']),
+            1000..10_000 => {
+                self.out.extend_from_slice(&[kind, digit(1000), digit(100), digit(10), digit(1), b'\r', b'\n'])
+            }
+            _ => self.long_number(kind, number),
+        }
+    }
+
+    #[inline(never)]
+    fn long_number(&mut self, kind: u8, number: i64) {
         // Digits are produced from the right.
         let mut line = [0; LINE_BYTES_MAX];
         line[LINE_BYTES_MAX - 2..].copy_from_slice(b"\r\n");
