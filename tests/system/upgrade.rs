@@ -141,6 +141,8 @@ fn a_cluster_of_0_5_0_is_upgraded_and_gets_disk_under_load_without_a_client_erro
 
 fn upgrade_under_load(version: &str) {
     let old = releases::program_of(version);
+    // `replace` asks for this release, and building it then would time out the clients.
+    drop(releases::first());
     let text = config_text(1, &free_ports(3), &[&[1, 2, 3], &[2, 3, 1]]);
     let mut cluster = Cluster::start_by(&old, 3, &text, &[]);
     program().clone_into(&mut cluster.program);
