@@ -41,7 +41,7 @@ spec:
           # No probes: the nodes watch the backup, and `pontoon status` reports its problems.
           args: [backup, --follow]
           env:
-            - {name: PONTOON_CONFIG, value: /etc/pontoon/shards.toml}
+            - {name: PONTOON_CONFIG, value: "/etc/pontoon/shards.toml"}
           envFrom:
             - secretRef: {name: "pontoon-backup"}
           resources:

@@ -43,7 +43,7 @@ spec:
           image: pontoon
           args: [dashboard, --listen, "0.0.0.0:7379"]
           env:
-            - {name: PONTOON_CONFIG, value: /etc/pontoon/shards.toml}
+            - {name: PONTOON_CONFIG, value: "/etc/pontoon/shards.toml"}
           ports:
             - {name: http, containerPort: 7379}
           # An HTTP probe would need the key.

@@ -33,7 +33,7 @@ spec:
           image: pontoon
           args: [init, --if-new]
           env:
-            - {name: PONTOON_CONFIG, value: /etc/pontoon/shards.toml}
+            - {name: PONTOON_CONFIG, value: "/etc/pontoon/shards.toml"}
           resources:
             requests:
               cpu: 50m

@@ -76,7 +76,7 @@ spec:
           image: pontoon
           args: [node, --data, /var/lib/pontoon/data, --listen, "0.0.0.0:7001", --admin-listen, "0.0.0.0:9001"]
           env:
-            - {name: PONTOON_CONFIG, value: /etc/pontoon/shards.toml}
+            - {name: PONTOON_CONFIG, value: "/etc/pontoon/shards.toml"}
             - name: PONTOON_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - {name: PONTOON_MAX_MEMORY, value: "1gb"}

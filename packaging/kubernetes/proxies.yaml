@@ -13,6 +13,8 @@ kind: Service
 metadata:
   name: pontoon
 spec:
+  # Connects clients to a proxy in their own zone, if one is ready. Needs Kubernetes 1.34; from 1.31, use PreferClose.
+  # trafficDistribution: PreferSameZone
   selector: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: proxy}
   ports:
     - {name: redis, port: 6379}
@@ -55,14 +57,36 @@ spec:
           nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: proxy}
+          # Ignores the pods that a rolling update is about to delete.
+          matchLabelKeys: [pod-template-hash]
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: proxy}
+          # Ignores the pods that a rolling update is about to delete.
+          matchLabelKeys: [pod-template-hash]
+      # The scheduler applies neither constraint to machines without a zone label. This keeps the proxies apart there.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 1
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: proxy}
       containers:
         - name: proxy
           image: pontoon
           args: [proxy, --listen, "0.0.0.0:6379", --admin-listen, "0.0.0.0:9379"]
           env:
-            - {name: PONTOON_CONFIG, value: /etc/pontoon/shards.toml}
+            - {name: PONTOON_CONFIG, value: "/etc/pontoon/shards.toml"}
             - name: PONTOON_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+              valueFrom: {fieldRef: {fieldPath: "metadata.name"}}
+            # Kubernetes 1.35 and later copy this label from the machine. Without it, the variable is empty and counts as unset.
+            - name: PONTOON_ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             - {name: PONTOON_WORKERS, value: "2"}
             # A pod gets SIGTERM while some machines still send new connections to it.
             - {name: PONTOON_DRAIN_DELAY_MS, value: "10000"}

@@ -39,7 +39,7 @@ spec:
           # For an earlier point in time: [restore, --at, "2026-03-01T14:30:00Z"]
           args: [restore]
           env:
-            - {name: PONTOON_CONFIG, value: /etc/pontoon/shards.toml}
+            - {name: PONTOON_CONFIG, value: "/etc/pontoon/shards.toml"}
           envFrom:
             - secretRef: {name: "pontoon-restore"}
           # Unless the old cluster had `disk`, it needs memory for one copy of all the data.

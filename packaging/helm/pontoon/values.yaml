@@ -45,7 +45,8 @@ nodes:
   shareMachines: false
   # The zone of each pod's volume, starting with pontoon-0. The cluster spreads replicas over zones only if they are listed.
   zones: []
-  # Flags as variables, like PONTOON_THREADS: 4. The other components accept these keys too, down to priorityClassName.
+  # Flags as variables, like PONTOON_THREADS: 4. They override the chart's own.
+  # The other components accept these keys too, down to priorityClassName.
   env: {}
   podAnnotations: {}
   podLabels: {}
@@ -81,7 +82,11 @@ config:
   extra: ""
 
 proxies:
+  # With `zones`, the number in each zone.
   count: 2
+  # Runs one Deployment in each of these zones. If empty, one Deployment spreads over all zones, and its proxies learn their
+  # zone only on Kubernetes 1.35 and later. Either way, reads stay in the zone only with nodes.zones.
+  zones: []
   workers: 2
   # A Secret with tls.crt and tls.key, such as cert-manager creates.
   tlsSecret: ""
@@ -89,6 +94,9 @@ proxies:
   service:
     type: ""
     annotations: {}
+    # PreferSameZone connects clients to a proxy in their own zone, if one is ready. Like PreferSameNode, it needs
+    # Kubernetes 1.34. Its older name, PreferClose, works from 1.31. The Service `pontoon-sentinel` gets this too.
+    trafficDistribution: ""
   # A port for Sentinel clients, at the Service `pontoon-sentinel`. It needs no login, and returns the addresses of pods.
   sentinel:
     enabled: false

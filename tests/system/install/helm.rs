@@ -3,9 +3,9 @@
 use std::fs;
 use std::process::{Command, Output};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{PACKAGING, sh, text, yaml};
+use super::{PACKAGING, list, sh, text, yaml};
 use crate::support::{pontoon, printed};
 
 /// Values for more nodes than replicas, with the optional workloads.
@@ -14,8 +14,14 @@ pub(super) const LARGER: &str = "nodes.count=5,backup.enabled=true,dashboard.ena
 /// Values for the branches of the templates that [`LARGER`] leaves out.
 const UNUSUAL: &str = "nodes.zones={a,b,c},nodes.shareMachines=true,nodes.env.PONTOON_THREADS=4,\
     nodes.storage.className=fast,nodes.storage.whenScaled=Delete,image.pullSecrets={registry},\
+    proxies.zones={a,b},proxies.service.trafficDistribution=PreferClose,\
     config.clients=tls,proxies.tlsSecret=tls,dashboard.enabled=true,dashboard.keySecret=key,\
     restore.enabled=true,restore.at=2026-03-01T14:30:00Z,users.shop.rules=off,users.shop.requestsPerSecond=2000000";
+
+const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+
+/// The pod's zone in the downward API.
+pub(super) const ZONE_FIELD: &str = "metadata.labels['topology.kubernetes.io/zone']";
 
 /// Runs a command on the chart, with values in the format of `--set`.
 fn helm(command: &[&str], values: &str) -> Output {
@@ -40,6 +46,17 @@ pub(super) fn find<'a>(objects: &'a [Value], kind: &str, name: &str) -> &'a Valu
 pub(super) fn secret_file(objects: &[Value], secret: &str, file: &str) -> String {
     let encoded = text(&find(objects, "Secret", secret)["data"][file]);
     format!("{}\n", sh(&format!("echo '{encoded}' | base64 -d")))
+}
+
+fn container(workload: &Value) -> &Value {
+    &workload["spec"]["template"]["spec"]["containers"][0]
+}
+
+/// A workload's entry for a variable, which must be the only one of that name.
+fn variable<'a>(workload: &'a Value, name: &str) -> &'a Value {
+    let entries: Vec<&Value> = list(&container(workload)["env"]).iter().filter(|it| it["name"] == name).collect();
+    assert_eq!(entries.len(), 1, "{name} in {}", workload["metadata"]["name"]);
+    entries[0]
 }
 
 #[test]
@@ -91,6 +108,13 @@ fn bad_values_are_refused_by_name() {
         ("nodes.count=many", "count"),
         ("nodes.cuont=4", "cuont"),
         ("nodes.zones={a,b}", "a zone for each of the 3 nodes"),
+        ("proxies.zones={eu_1,EU-1}", "list each zone once"),
+        ("proxies.zones={eu 1}", "zones"),
+        (r"proxies.zones={a},proxies.nodeSelector.topology\.kubernetes\.io/zone=b", "from proxies.nodeSelector"),
+        ("proxies.service.trafficDistribution=Nearby", "trafficDistribution"),
+        ("proxies.env.PONTOON_LISTEN=0.0.0.0:7000", "must end in :6379"),
+        ("nodes.env.PONTOON_NAME=n1", "remove nodes.env.PONTOON_NAME"),
+        ("nodes.env.PONTOON_DATA=/var/tmp", "remove nodes.env.PONTOON_DATA"),
         ("users.shop.rules=on >password", "rules"),
         ("config.clients=tls", "set proxies.tlsSecret"),
         ("backup.enabled=true,restore.enabled=true", "restore.enabled excludes backup.enabled"),
@@ -110,4 +134,87 @@ fn the_chart_fits_as_a_dependency_with_assigned_ids_and_has_a_sentinel_port() {
     find(&objects, "Service", "pontoon-sentinel");
     assert!(Value::from(objects).to_string().contains("--sentinel-listen"));
     assert!(printed(&helm(&["template", "pontoon"], "restore.manual=true")).contains("needs restore.enabled"));
+}
+
+#[test]
+fn proxies_spread_over_zones_and_read_their_zone_from_the_pod() {
+    let objects = render("proxies.count=3");
+    let proxies = find(&objects, "Deployment", "pontoon-proxy");
+    assert_eq!(variable(proxies, "PONTOON_ZONE")["valueFrom"]["fieldRef"]["fieldPath"], ZONE_FIELD);
+    let pod = &proxies["spec"]["template"]["spec"];
+    assert_eq!(pod["topologySpreadConstraints"][1]["topologyKey"], ZONE_LABEL);
+    // Machines without a zone label must still get proxies, and keep them apart.
+    assert_eq!(pod["topologySpreadConstraints"][1]["whenUnsatisfiable"], "ScheduleAnyway");
+    assert!(pod["affinity"]["podAntiAffinity"].is_object());
+    // Selectors are immutable, so any other would fail the upgrade of an existing release.
+    let released = json!({"app.kubernetes.io/name": "pontoon", "app.kubernetes.io/component": "proxy"});
+    assert_eq!(proxies["spec"]["selector"]["matchLabels"], released);
+}
+
+#[test]
+fn each_listed_zone_gets_a_deployment_behind_the_same_service() {
+    let objects = render("proxies.zones={eu-1a,EU_1b},proxies.nodeSelector.pool=cache");
+    assert_eq!(objects.iter().filter(|object| object["kind"] == "Deployment").count(), 2);
+    for (name, zone) in [("pontoon-proxy-eu-1a", "eu-1a"), ("pontoon-proxy-eu-1b", "EU_1b")] {
+        let proxies = find(&objects, "Deployment", name);
+        assert_eq!(variable(proxies, "PONTOON_ZONE")["value"], zone);
+        let template = &proxies["spec"]["template"];
+        assert_eq!(template["spec"]["nodeSelector"][ZONE_LABEL], zone);
+        assert_eq!(template["spec"]["nodeSelector"]["pool"], "cache");
+        let mut labels = find(&objects, "Service", "pontoon")["spec"]["selector"].clone();
+        labels[ZONE_LABEL] = json!(zone);
+        assert_eq!(template["metadata"]["labels"], labels);
+        assert_eq!(proxies["spec"]["selector"]["matchLabels"], labels);
+    }
+}
+
+#[test]
+fn traffic_distribution_is_optional_and_applies_to_both_services() {
+    let unset = render("proxies.sentinel.enabled=true");
+    let local = render("proxies.sentinel.enabled=true,proxies.service.trafficDistribution=PreferSameZone");
+    for name in ["pontoon", "pontoon-sentinel"] {
+        assert!(find(&unset, "Service", name)["spec"]["trafficDistribution"].is_null());
+        assert_eq!(find(&local, "Service", name)["spec"]["trafficDistribution"], "PreferSameZone");
+    }
+}
+
+#[test]
+fn env_overrides_the_variables_of_every_container() {
+    for values in [LARGER, UNUSUAL] {
+        for (index, workload) in render(values).iter().enumerate() {
+            for entry in list(&container(workload)["env"]) {
+                let name = text(&entry["name"]);
+                let component = match text(&container(workload)["name"]) {
+                    // The chart refuses this one.
+                    "node" if name == "PONTOON_NAME" => continue,
+                    "node" => "nodes",
+                    "proxy" => "proxies",
+                    "init" | "prepare" => "jobs",
+                    other => other,
+                };
+                let changed = render(&format!("{values},{component}.env.{name}=mine"));
+                assert_eq!(*variable(&changed[index], name), json!({"name": name, "value": "mine"}));
+            }
+        }
+    }
+}
+
+#[test]
+fn env_replaces_the_flag_that_would_hide_it() {
+    let values = "dashboard.enabled=true,proxies.sentinel.enabled=true,proxies.replicaPort.enabled=true";
+    let count = |objects: Vec<Value>, flag: &str| Value::from(objects).to_string().matches(flag).count();
+    let defaults = render(values);
+    for (setting, flag) in [
+        ("nodes.env.PONTOON_LISTEN=[::]:7001", "--listen"),
+        ("nodes.env.PONTOON_ADMIN_LISTEN=[::]:9001", "--admin-listen"),
+        ("dashboard.env.PONTOON_LISTEN=[::]:7379", "--listen"),
+        ("proxies.env.PONTOON_LISTEN=[::]:6379", "--listen"),
+        ("proxies.env.PONTOON_ADMIN_LISTEN=[::]:9379", "--admin-listen"),
+        ("proxies.env.PONTOON_SENTINEL_LISTEN=[::]:26379", "--sentinel-listen"),
+        ("proxies.env.PONTOON_SENTINEL_NAME=orders", "--sentinel-name"),
+        ("proxies.env.PONTOON_REPLICA_LISTEN=[::]:6380", "--replica-listen"),
+    ] {
+        let changed = render(&format!("{values},{setting}"));
+        assert_eq!(count(changed, flag) + 1, count(defaults.clone(), flag), "{setting}");
+    }
 }

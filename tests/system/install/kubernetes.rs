@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use super::helm::{LARGER, find, render, secret_file};
+use super::helm::{LARGER, ZONE_FIELD, find, render, secret_file};
 use super::{PACKAGING, Running, await_backup, list, log_in, on_own_machine, package, sh, text, yaml};
 use crate::network::Host;
 use crate::support::{await_text, await_unready, probe, until, while_counting};
@@ -206,8 +206,14 @@ impl Kubernetes {
             command.envs(variables.lines().map(|line| line.split_once('=').unwrap()));
         }
         for variable in list(&container["env"]) {
-            let is_name = variable["valueFrom"]["fieldRef"]["fieldPath"] == "metadata.name";
-            command.env(text(&variable["name"]), if is_name { name } else { text(&variable["value"]) });
+            let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
+                None => text(&variable["value"]),
+                Some("metadata.name") => name,
+                // As on a cluster that does not label pods with their zone.
+                Some(ZONE_FIELD) => "",
+                Some(field) => panic!("unknown field {field}"),
+            };
+            command.env(text(&variable["name"]), value);
         }
         command
     }

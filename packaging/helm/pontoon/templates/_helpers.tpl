@@ -92,9 +92,42 @@ volumes:
     emptyDir: {}
 {{- end }}
 
-{{/* Takes the component's values. */}}
+{{/*
+A variable that the component's `env` overrides. A name must not appear twice: server-side apply refuses that.
+Takes the component's values, the name, and either a string or a dict with a `fieldPath`.
+*/}}
+{{- define "pontoon.defaultVariable" -}}
+{{- $name := index . 1 -}}
+{{- $value := last . -}}
+{{- if not (hasKey ((first .).env | default dict) $name) -}}
+{{- if kindIs "map" $value -}}
+- name: {{ $name }}
+  valueFrom: {fieldRef: {fieldPath: {{ quote $value.fieldPath }}}}
+{{- else -}}
+- {name: {{ $name }}, value: {{ quote $value }}}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/*
+Continues `args` with a listen address. A flag takes precedence over its variable, so it is left out if `env` has that.
+Takes the component's values, the flag's name, and the port.
+*/}}
+{{- define "pontoon.listenFlag" -}}
+{{- $env := (first .).env | default dict -}}
+{{- $flag := index . 1 -}}
+{{- $port := int (last .) -}}
+{{- $name := printf "PONTOON_%s" ($flag | upper | replace "-" "_") -}}
+{{- if not (hasKey $env $name) -}}
+, --{{ $flag }}, "0.0.0.0:{{ $port }}"
+{{- else if not (get $env $name | toString | hasSuffix (printf ":%d" $port)) -}}
+{{- fail (printf "env.%s is '%v', but must end in :%d, the port that Services and probes use" $name (get $env $name) $port) -}}
+{{- end }}
+{{- end }}
+
+{{/* The start of every container's variables. Add others with pontoon.defaultVariable. Takes the component's values. */}}
 {{- define "pontoon.env" -}}
-- {name: PONTOON_CONFIG, value: /etc/pontoon/shards.toml}
+{{- include "pontoon.defaultVariable" (list . "PONTOON_CONFIG" "/etc/pontoon/shards.toml") }}
 {{- range $name, $value := .env }}
 - {name: {{ $name }}, value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}}
 {{- end }}
@@ -117,6 +150,11 @@ volumeMounts:
 {{ if not (first .).Values.kustomize }}-{{ last . | sha256sum | trunc 8 }}{{ end }}
 {{- end }}
 
+{{/* The name of a Deployment of proxies. Takes its zone, which may be empty. */}}
+{{- define "pontoon.proxyName" -}}
+pontoon-proxy{{ with . }}-{{ regexReplaceAll "[_.]" (lower .) "-" }}{{ end }}
+{{- end }}
+
 {{/* The rules that values.schema.json cannot express. */}}
 {{- define "pontoon.validate" -}}
 {{- $count := int .Values.nodes.count }}
@@ -126,6 +164,22 @@ volumeMounts:
 {{- end }}
 {{- if and .Values.nodes.zones (lt (len .Values.nodes.zones) $count) }}
 {{- fail (printf "nodes.zones must be empty, or list a zone for each of the %d nodes" $count) }}
+{{- end }}
+{{- $deployments := list }}
+{{- range .Values.proxies.zones }}
+{{- $name := include "pontoon.proxyName" . }}
+{{- if has $name $deployments }}
+{{- fail (printf "proxies.zones has two entries for the Deployment %s: list each zone once" $name) }}
+{{- end }}
+{{- $deployments = append $deployments $name }}
+{{- end }}
+{{- if and .Values.proxies.zones (hasKey (.Values.proxies.nodeSelector | default dict) "topology.kubernetes.io/zone") }}
+{{- fail "proxies.zones selects the zones, so remove topology.kubernetes.io/zone from proxies.nodeSelector" }}
+{{- end }}
+{{- range $name := list "PONTOON_NAME" "PONTOON_DATA" }}
+{{- if hasKey ($.Values.nodes.env | default dict) $name }}
+{{- fail (printf "remove nodes.env.%s: each node must keep its pod's name and the data directory on its volume" $name) }}
+{{- end }}
 {{- end }}
 {{- if and (ne .Values.config.clients "any") (not .Values.proxies.tlsSecret) }}
 {{- fail "config.clients requires TLS, so set proxies.tlsSecret" }}

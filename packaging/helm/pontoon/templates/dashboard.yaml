@@ -28,11 +28,12 @@ spec:
       containers:
         - name: dashboard
           {{- include "pontoon.containerImage" . | nindent 10 }}
-          args: [dashboard, --listen, "0.0.0.0:7379"]
+          args: [dashboard
+            {{- include "pontoon.listenFlag" (list .Values.dashboard "listen" 7379) }}]
           env:
             {{- include "pontoon.env" .Values.dashboard | nindent 12 }}
             {{- if .Values.dashboard.keySecret }}
-            - {name: PONTOON_KEY, value: /etc/pontoon-dashboard/key}
+            {{- include "pontoon.defaultVariable" (list .Values.dashboard "PONTOON_KEY" "/etc/pontoon-dashboard/key") | nindent 12 }}
             {{- end }}
           ports:
             - {name: http, containerPort: 7379}

@@ -51,12 +51,14 @@ spec:
       containers:
         - name: node
           {{- include "pontoon.containerImage" . | nindent 10 }}
-          args: [node, --data, /var/lib/pontoon/data, --listen, "0.0.0.0:7001", --admin-listen, "0.0.0.0:9001"]
+          args: [node, --data, /var/lib/pontoon/data
+            {{- include "pontoon.listenFlag" (list .Values.nodes "listen" 7001) }}
+            {{- include "pontoon.listenFlag" (list .Values.nodes "admin-listen" 9001) }}]
           env:
             {{- include "pontoon.env" .Values.nodes | nindent 12 }}
             - name: PONTOON_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - {name: PONTOON_MAX_MEMORY, value: {{ quote .Values.nodes.maxMemory }}}
+            {{- include "pontoon.defaultVariable" (list .Values.nodes "PONTOON_MAX_MEMORY" .Values.nodes.maxMemory) | nindent 12 }}
           ports:
             - {name: links, containerPort: 7001}
             - {name: admin, containerPort: 9001}

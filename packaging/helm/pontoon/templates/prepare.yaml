@@ -40,11 +40,11 @@ spec:
             {{- include "pontoon.env" $.Values.jobs | nindent 12 }}
             {{- if ne $.Values.config.clients "any" }}
             # The cluster requires a certificate of every proxy, including the one that the script starts.
-            - {name: PONTOON_TLS, value: /etc/pontoon-tls}
+            {{- include "pontoon.defaultVariable" (list $.Values.jobs "PONTOON_TLS" "/etc/pontoon-tls") | nindent 12 }}
             {{- end }}
-            - {name: PONTOON_WORKERS, value: "1"}
+            {{- include "pontoon.defaultVariable" (list $.Values.jobs "PONTOON_WORKERS" "1") | nindent 12 }}
             # Bash may need temporary files for here-strings.
-            - {name: TMPDIR, value: /var/tmp}
+            {{- include "pontoon.defaultVariable" (list $.Values.jobs "TMPDIR" "/var/tmp") | nindent 12 }}
           {{- include "pontoon.container" $.Values.jobs | nindent 10 }}
             {{- if ne $.Values.config.clients "any" }}
             - {name: tls, mountPath: /etc/pontoon-tls, readOnly: true}

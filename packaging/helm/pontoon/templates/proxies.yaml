@@ -1,3 +1,4 @@
+{{- $zoneKey := "topology.kubernetes.io/zone" -}}
 {{- $service := .Values.proxies.service | default dict -}}
 {{- $sentinel := .Values.proxies.sentinel | default dict -}}
 {{- $replica := .Values.proxies.replicaPort | default dict -}}
@@ -11,6 +12,13 @@ metadata:
 spec:
   {{- with $service.type }}
   type: {{ . }}
+  {{- end }}
+  {{- with $service.trafficDistribution }}
+  trafficDistribution: {{ . }}
+  {{- end }}
+  {{- if .Values.kustomize }}
+  # Connects clients to a proxy in their own zone, if one is ready. Needs Kubernetes 1.34; from 1.31, use PreferClose.
+  # trafficDistribution: PreferSameZone
   {{- end }}
   selector: {{ include "pontoon.labels" "proxy" }}
   ports:
@@ -26,51 +34,89 @@ kind: Service
 metadata:
   name: pontoon-sentinel
 spec:
+  {{- with $service.trafficDistribution }}
+  trafficDistribution: {{ . }}
+  {{- end }}
   selector: {{ include "pontoon.labels" "proxy" }}
   ports:
     - {name: sentinel, port: {{ int $sentinel.port }}}
+{{- end }}
+{{- /* One Deployment for each listed zone, or a single one for all zones. */}}
+{{- range $zone := .Values.proxies.zones | default (list "") }}
+{{- $proxies := deepCopy $.Values.proxies }}
+{{- $selector := include "pontoon.labels" "proxy" }}
+{{- if $zone }}
+{{- $selector = set (fromYaml $selector) $zoneKey $zone | toJson }}
+{{- $proxies = mergeOverwrite $proxies (dict "podLabels" (dict $zoneKey $zone) "nodeSelector" (dict $zoneKey $zone)) }}
 {{- end }}
 ---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: pontoon-proxy
+  name: {{ include "pontoon.proxyName" $zone }}
 spec:
-  replicas: {{ int .Values.proxies.count }}
+  replicas: {{ int $proxies.count }}
   strategy:
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   selector:
-    matchLabels: {{ include "pontoon.labels" "proxy" }}
+    matchLabels: {{ $selector }}
   template:
-    metadata: {{- include "pontoon.podMetadata" (list "proxy" .Values.proxies) | nindent 6 }}
+    metadata: {{- include "pontoon.podMetadata" (list "proxy" $proxies) | nindent 6 }}
     spec:
-      {{- include "pontoon.pod" (list . .Values.proxies "pontoon") | nindent 6 }}
-        {{- with .Values.proxies.tlsSecret }}
+      {{- include "pontoon.pod" (list $ $proxies "pontoon") | nindent 6 }}
+        {{- with $proxies.tlsSecret }}
         - name: tls
           secret: {secretName: {{ quote . }}, defaultMode: 0440}
         {{- end }}
       topologySpreadConstraints:
-        - topologyKey: kubernetes.io/hostname
+        {{- range $key := $zone | empty | ternary (list "kubernetes.io/hostname" $zoneKey) (list "kubernetes.io/hostname") }}
+        - topologyKey: {{ $key }}
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {{ include "pontoon.labels" "proxy" }}
+          # Ignores the pods that a rolling update is about to delete.
+          matchLabelKeys: [pod-template-hash]
+        {{- end }}
+      {{- if not (or $zone $.Values.nodes.zones) }}
+      # The scheduler applies neither constraint to machines without a zone label. This keeps the proxies apart there.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 1
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {{ include "pontoon.labels" "proxy" }}
+      {{- end }}
       containers:
         - name: proxy
-          {{- include "pontoon.containerImage" . | nindent 10 }}
-          args: [proxy, --listen, "0.0.0.0:6379", --admin-listen, "0.0.0.0:9379"
-            {{- if $sentinel.enabled }}, --sentinel-listen, "0.0.0.0:{{ int $sentinel.port }}", --sentinel-name, {{ join "," $sentinel.names | quote }}{{ end }}
-            {{- if $replica.enabled }}, --replica-listen, "0.0.0.0:{{ int $replica.port }}"{{ end }}]
+          {{- include "pontoon.containerImage" $ | nindent 10 }}
+          args: [proxy
+            {{- include "pontoon.listenFlag" (list $proxies "listen" 6379) }}
+            {{- include "pontoon.listenFlag" (list $proxies "admin-listen" 9379) }}
+            {{- if $sentinel.enabled }}
+            {{- include "pontoon.listenFlag" (list $proxies "sentinel-listen" $sentinel.port) }}
+            {{- if not (hasKey ($proxies.env | default dict) "PONTOON_SENTINEL_NAME") }}, --sentinel-name, {{ join "," $sentinel.names | quote }}{{ end }}
+            {{- end }}
+            {{- if $replica.enabled }}
+            {{- include "pontoon.listenFlag" (list $proxies "replica-listen" $replica.port) }}
+            {{- end }}]
           env:
-            {{- include "pontoon.env" .Values.proxies | nindent 12 }}
-            - name: PONTOON_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - {name: PONTOON_WORKERS, value: "{{ int .Values.proxies.workers }}"}
+            {{- include "pontoon.env" $proxies | nindent 12 }}
+            {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_NAME" (dict "fieldPath" "metadata.name")) | nindent 12 }}
+            {{- if $zone }}
+            {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_ZONE" $zone) | nindent 12 }}
+            {{- else }}
+            # Kubernetes 1.35 and later copy this label from the machine. Without it, the variable is empty and counts as unset.
+            {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_ZONE" (dict "fieldPath" (printf "metadata.labels['%s']" $zoneKey))) | nindent 12 }}
+            {{- end }}
+            {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_WORKERS" (int $proxies.workers | toString)) | nindent 12 }}
             # A pod gets SIGTERM while some machines still send new connections to it.
-            - {name: PONTOON_DRAIN_DELAY_MS, value: "10000"}
-            {{- if .Values.proxies.tlsSecret }}
-            - {name: PONTOON_TLS, value: /etc/pontoon-tls}
+            {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_DRAIN_DELAY_MS" "10000") | nindent 12 }}
+            {{- if $proxies.tlsSecret }}
+            {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_TLS" "/etc/pontoon-tls") | nindent 12 }}
             {{- end }}
           ports:
             - {name: redis, containerPort: 6379}
@@ -94,10 +140,11 @@ spec:
             httpGet: {path: /healthz, port: admin}
             timeoutSeconds: 5
             failureThreshold: 6
-          {{- include "pontoon.container" .Values.proxies | nindent 10 }}
-            {{- if .Values.proxies.tlsSecret }}
+          {{- include "pontoon.container" $proxies | nindent 10 }}
+            {{- if $proxies.tlsSecret }}
             - {name: tls, mountPath: /etc/pontoon-tls, readOnly: true}
             {{- end }}
+{{- end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
