@@ -21,7 +21,7 @@ const PAGES: &[ManualPage] = pages! {
     "alerts/uneven-shards" "alerts/followers" "operations/balance"
     "guarantees" "guides/eviction" "guides/redis-shards" "guides/transactions" "reference/errors"
     "operations/backup" "operations/dashboard" "operations/load" "operations/recovery" "operations/resharding"
-    "operations/restarts" "operations/security" "operations/upgrade" "operations/users"
+    "operations/restarts" "operations/secure-cluster" "operations/security" "operations/upgrade" "operations/users"
 };
 
 fn main() -> ExitCode {

@@ -70,3 +70,8 @@ fn run(page: &str) {
         }
     }
 }
+
+#[test]
+fn the_secure_cluster_needs_tls_and_a_login() {
+    run(&include_str!("../../docs/operations/secure-cluster.md").replace("10.0.0.", "127.0.0."));
+}
