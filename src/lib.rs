@@ -38,7 +38,7 @@ mod status;
 pub mod storage;
 pub mod workspace;
 
-pub use pontoon_core::{keyspace, lua, planted, protocol, random, topology};
+pub use pontoon_core::{keyspace, lua, memory_hook, planted, protocol, random, topology};
 
 /// Tests and benches of this crate get it too: they measure what runs.
 #[global_allocator]

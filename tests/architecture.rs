@@ -22,7 +22,7 @@ const LAYERS: &[&[&str]] = &[
     &["protocol"],
     &["topology"],
     &["lua", "random"],
-    &["planted"],
+    &["planted", "memory_hook"],
 ];
 /// The same for the modules of `node`, with its shell on top.
 const NODE_LAYERS: &[&[&str]] = &[

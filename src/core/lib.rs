@@ -5,6 +5,7 @@
 
 pub mod keyspace;
 pub mod lua;
+pub mod memory_hook;
 pub mod planted;
 pub mod protocol;
 pub mod random;

@@ -19,6 +19,14 @@ macro_rules! bugs {
 }
 
 bugs! {
+    /// Any number of forks may overfill their pool.
+    PoolIgnored,
+    /// Scripts may keep adding data however far the node is above its limit.
+    FullGrantKept,
+    /// Each shard may reserve all of its node's free memory.
+    ReservationPerShard,
+    /// Apply keeps a request that has exceeded its grant.
+    GrantIgnored,
     /// A voter responds to a term check although it has reached a later term.
     TermCheckAlwaysPasses,
     /// One response to a term check confirms a leader, however many voters there are.

@@ -18,9 +18,6 @@ use crate::protocol::outage::OutageErrors;
 use crate::protocol::resp::request::Args;
 use crate::topology::{SLOT_COUNT, ShardName, Slot};
 
-/// Each has half of the slots.
-const SHARDS: u32 = 2;
-
 /// Records the requests that it receives. `L` is extra state for tests of shard connections.
 #[derive(Debug)]
 pub struct Scripted<L = ()> {
@@ -31,13 +28,20 @@ pub struct Scripted<L = ()> {
     names: Vec<ShardName>,
 }
 
+impl<L> Scripted<L> {
+    /// Divides the slots among more shards.
+    pub fn set_shards(&mut self, count: usize) {
+        self.names = (0..count).map(|number| ShardName::new(&format!("s{number}"))).collect();
+    }
+}
+
 impl<L> ShardMap for Scripted<L> {
     fn owner(&self, slot: Slot) -> Option<ShardIndex> {
-        Some(ShardIndex(slot.index() as u32 * SHARDS / SLOT_COUNT as u32))
+        Some(ShardIndex(slot.index() as u32 * self.names.len() as u32 / SLOT_COUNT as u32))
     }
 
     fn shards(&self) -> impl Iterator<Item = ShardIndex> {
-        (0..SHARDS).map(ShardIndex)
+        (0..self.names.len() as u32).map(ShardIndex)
     }
 
     fn shard_name(&self, shard: ShardIndex) -> &ShardName {

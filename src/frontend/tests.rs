@@ -128,3 +128,29 @@ fn arguments_that_would_be_multiplied_or_refused_later_are_refused_at_once() {
         assert!(heard.starts_with(error) && side.frontend.backend.launched.is_empty(), "{line:.30}: {heard}");
     }
 }
+
+#[test]
+#[cfg(debug_assertions)]
+fn no_command_multiplies_a_long_argument() {
+    use crate::protocol::resp::request::request_of;
+    const LONG_BYTES: usize = 1 << 20;
+    let long = vec![b'x'; LONG_BYTES];
+    let keys: Vec<String> = (0..300).map(|number| number.to_string()).collect();
+    let rows = crate::protocol::command::all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
+    for spec in rows.filter(|spec| spec.subcommands.is_empty() && !spec.is_blocking()) {
+        let name: Vec<&[u8]> = spec.name.split('|').map(str::as_bytes).collect();
+        let Some(count) = (1..=keys.len()).rfind(|count| spec.accepts(name.len() + count)) else { continue };
+        for at in (0..count).filter(|at| *at < 2 || *at == count - 1) {
+            let mut arguments: Vec<&[u8]> = keys[..count].iter().map(String::as_bytes).collect();
+            arguments[at] = &long;
+            let request = request_of(&[&name[..], &arguments].concat());
+            let mut side = Side::new(WorkerLimits::default());
+            side.frontend.backend.set_shards(64);
+            let ((), allocated) = crate::net::Allocations::of(|| {
+                side.frontend.client_data(side.client, &request);
+                side.say(&"CLIENT INFO\r\nGET a\r\n".repeat(20));
+            });
+            assert!(allocated.peak_bytes < 8 * LONG_BYTES as i64, "argument {at} of {}: {allocated:?}", spec.name);
+        }
+    }
+}

@@ -17,6 +17,11 @@ const LARGE_BYTES: usize = 8 << 20;
 pub struct Allocator;
 
 impl Allocator {
+    /// What this thread has allocated, less what it has freed. The count wraps, so only differences have a meaning.
+    pub fn thread_net_bytes() -> usize {
+        NET_BYTES.get()
+    }
+
     /// Enables jemalloc's background threads, which release memory that has been free for ten seconds. Without them, later allocations do
     /// that work, which slows requests and rarely happens in an idle process. Returns `false` if this system has no such threads.
     pub fn purge_in_background() -> bool {
@@ -41,6 +46,7 @@ pub struct Allocations {
 
 thread_local! {
     static COUNTED: Cell<Option<Allocations>> = const { Cell::new(None) };
+    static NET_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
 impl Allocations {
@@ -54,6 +60,7 @@ impl Allocations {
 
 #[inline]
 fn count(allocated: usize, freed: usize) {
+    NET_BYTES.set(NET_BYTES.get().wrapping_add(allocated).wrapping_sub(freed));
     if cfg!(debug_assertions)
         && let Some(mut counted) = COUNTED.get()
     {

@@ -6,6 +6,7 @@
 use std::cell::Cell;
 
 use super::{LuaResult, Raised};
+use crate::memory_hook::{self, Occasion};
 
 /// Costs in steps. An instruction costs 1, and no step should take more than 20 ns, which `benches/micro/lua/mod.rs` measures.
 pub mod price {
@@ -52,6 +53,7 @@ const MEMORY_BYTES_MAX: usize = 1 << 31;
 /// A run that uses at most this much memory is assumed to fit in the CPU caches.
 const CACHED_BYTES_MAX: usize = 2 << 20;
 const CACHE_BITS: u32 = 12;
+const HOOK_STEP_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub struct LuaLimits {
@@ -84,6 +86,8 @@ pub struct StepMeter {
     steps_left: Cell<i64>,
     memory_bytes: usize,
     memory_bytes_max: usize,
+    /// Growth beyond this size starts the cache model, and calls the memory hook.
+    noted_bytes: usize,
     end: Option<RunEnd>,
     /// The cache model: the most recently used areas. Empty while the run is small.
     recent: Vec<Cell<u32>>,
@@ -103,6 +107,7 @@ impl StepMeter {
             steps_left: Cell::new(steps),
             memory_bytes: 0,
             memory_bytes_max: limits.memory_bytes.min(MEMORY_BYTES_MAX),
+            noted_bytes: CACHED_BYTES_MAX,
             end: None,
             recent: Vec::new(),
         }
@@ -132,10 +137,17 @@ impl StepMeter {
             return Err(self.finish(RunEnd::Memory));
         }
         self.memory_bytes += bytes;
-        if self.memory_bytes > CACHED_BYTES_MAX && self.recent.is_empty() {
-            self.recent = vec![Cell::new(0); 1 << CACHE_BITS];
+        if self.memory_bytes > self.noted_bytes {
+            self.note_large(bytes);
         }
         self.charge(1 + bytes / price::NEW_BYTES_PER_STEP)
+    }
+
+    #[cold]
+    fn note_large(&mut self, added_bytes: usize) {
+        self.recent.resize(1 << CACHE_BITS, Cell::new(0));
+        self.noted_bytes = self.memory_bytes + HOOK_STEP_BYTES;
+        memory_hook::call(Occasion::Allocation(added_bytes));
     }
 
     pub fn release(&mut self, bytes: usize) {

@@ -171,6 +171,8 @@ gates! {
         MODULE_TYPES_FROM,
     }
     5 => {
+        /// A ceiling limits what one request may add.
+        GRANTS_FROM,
         /// The arguments of a script's command may total no more than a request.
         ARGUMENTS_BOUNDED_FROM,
         /// In scripts, `JSON.DEBUG MEMORY` needs read access, and `ONCE` the right to another write command.

@@ -15,6 +15,7 @@ use bytes::Bytes;
 pub(super) use queue::ForkQueue;
 pub(super) use reads::{BehindSlowRead, ForkedRead, ReadResult, SlowReads, parse_read};
 
+use super::limits::fork_pool::ForkPool;
 use super::machine::{EntryOutcome, Machine, MachineError};
 use super::txn::TxnFork;
 use crate::keyspace::{Keyspace, Panic, unpack};
@@ -27,6 +28,7 @@ pub struct ForkJob {
     /// Identifies the replica, among all that this process has had for the shard.
     owner: u64,
     task: Task,
+    pool: ForkPool,
 }
 
 enum Task {
@@ -102,12 +104,12 @@ impl ForkJob {
 
     /// Does the work, which may take seconds, and frees what is no longer needed.
     pub fn run(self) -> ForkDone {
-        let outcome = match self.task {
+        let outcome = self.pool.run(self.is_write().then_some(self.shard), || match self.task {
             Task::Read(read) => Outcome::Read(read.run()),
             Task::Write(write) => Outcome::Write(Box::new(write.run())),
             Task::Retry(retry) => Outcome::Retry(retry.run()),
             Task::Txn(fork) => Outcome::Txn(fork.run()),
-        };
+        });
         ForkDone { shard: self.shard, owner: self.owner, outcome }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use super::{ForkDone, ForkJob, ForkedRetry, ForkedWrite, Outcome, SlowReads, Task};
 use crate::keyspace::Garbage;
+use crate::node::limits::fork_pool::ForkPool;
 use crate::node::txn::TxnFork;
 use crate::topology::ShardId;
 
@@ -61,9 +62,15 @@ impl ForkQueue {
 
     /// Passes the jobs that may start now to `run`. Returns what must be freed on another thread.
     #[cold]
-    pub fn start(&mut self, shard: ShardId, reads: &mut SlowReads, mut run: impl FnMut(ForkJob)) -> Option<Garbage> {
+    pub fn start(
+        &mut self,
+        shard: ShardId,
+        reads: &mut SlowReads,
+        pool: &ForkPool,
+        mut run: impl FnMut(ForkJob),
+    ) -> Option<Garbage> {
         let owner = self.owner;
-        let mut start = |task| run(ForkJob { shard, owner, task });
+        let mut start = |task| run(ForkJob { shard, owner, task, pool: pool.clone() });
         if let Some(task) = self.entry.take() {
             start(task);
         }

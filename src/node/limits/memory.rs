@@ -27,15 +27,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 
 use super::counter::Counter;
+use super::fork_pool::ForkPool;
+use super::reservations::{Reservation, Reservations};
 use super::weight::Weight;
 use crate::keyspace::{Keyspace, Reach, put_rejected, record_slot};
 use crate::net::lock;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{Flag, resolve};
+use crate::protocol::excess::{GROWTH_WHILE_FULL_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::request_kind::WriteKind;
 use crate::protocol::internal::split::next_part;
-use crate::protocol::reports::memory::{CgroupShare, MemoryReport, OwnLimits};
+use crate::protocol::reports::memory::{CgroupShare, MemoryReport, OwnLimits, lower_limit};
 use crate::protocol::resp::request::{Args, Span};
 use crate::topology::{EvictionPolicy, Level, MemoryRecord, Revision, Selection, Slot};
 
@@ -50,6 +53,9 @@ const IN_FLIGHT_ONE_IN: u64 = 64;
 const SLACK_ONE_IN: u64 = 16;
 /// The least that one shard may grow in that way. Less would pause ordinary writes, whose records are a little larger than their requests.
 const SLACK_BYTES_MIN: u64 = 64 << 10;
+
+/// On a full node, nothing may grow once the excess is over both 1/N of the limit and the size of one value.
+const EXCESS_ONE_IN: u64 = 4;
 
 /// The largest change that an engine keeps to itself.
 const STEP_BYTES: u64 = 64 << 10;
@@ -90,6 +96,8 @@ struct OfNode {
     data_bytes: AtomicU64,
     in_flight_bytes: AtomicU64,
     replicas: AtomicU64,
+    reservations: Arc<Reservations>,
+    fork_pool: ForkPool,
 }
 
 /// What a node with a memory limit can still take.
@@ -101,6 +109,9 @@ pub struct Headroom {
     pub slack_bytes: u64,
     /// Whether keys can be evicted, so that writes must wait instead of being rejected.
     pub is_evicting: bool,
+    pub is_full: bool,
+    /// What one request may add without a reservation.
+    pub grant_bytes: u64,
 }
 
 /// Counts a replica among those that share a node's headroom, until it is dropped.
@@ -180,6 +191,7 @@ impl Memory {
             let resident = settings.own_limits().limit_bytes(config.limit_bytes);
             let limit = if config.disk_bytes > 0 { config.disk_bytes } else { resident };
             node.resident_limit_bytes.store(resident, Relaxed);
+            node.fork_pool.follow_limit(resident);
             node.has_disk.store(config.disk_bytes > 0, Relaxed);
             node.baseline_bytes.store(limit.max(self.data_bytes()), Relaxed);
             node.limit_bytes.store(limit, Relaxed);
@@ -312,15 +324,46 @@ impl Memory {
         if limit == 0 {
             return None;
         }
-        let is_evicting = self.evicts() && !self.is_full();
+        let is_full = self.is_full();
+        let is_evicting = self.evicts() && !is_full;
         let room_bytes = limit.cast_signed().saturating_sub(self.data_bytes().cast_signed());
         let room_bytes = if is_evicting { room_bytes.max(0) + OVERSHOOT_BYTES_MAX.cast_signed() } else { room_bytes };
-        // With `disk`, new data is in memory until a checkpoint has stored it.
-        let resident = self.resident_limit_bytes();
-        let smaller_limit = if resident == 0 { limit } else { limit.min(resident) };
-        let shared_bytes = u64::try_from(room_bytes).unwrap_or(0).min(smaller_limit / SLACK_ONE_IN);
+        let free_bytes = self.free_bytes(room_bytes);
         let replicas = self.0.node.replicas.load(Relaxed).max(1);
-        Some(Headroom { room_bytes, slack_bytes: (shared_bytes / replicas).max(SLACK_BYTES_MIN), is_evicting })
+        let share = |bytes: u64| (bytes / replicas).max(SLACK_BYTES_MIN);
+        let slack_bytes = share(free_bytes.min(lower_limit(limit, self.resident_limit_bytes()) / SLACK_ONE_IN));
+        let grant_bytes = if is_full {
+            self.grant_while_full()
+        } else {
+            share(free_bytes.saturating_sub(self.0.node.reservations.total_bytes()))
+        };
+        Some(Headroom { room_bytes, slack_bytes, is_evicting, is_full, grant_bytes })
+    }
+
+    /// The part of the room that can be filled at once. With `disk`, new data is in memory until a checkpoint has stored it.
+    fn free_bytes(&self, room_bytes: i64) -> u64 {
+        let room_bytes = u64::try_from(room_bytes).unwrap_or(0);
+        room_bytes.min(lower_limit(self.limit_bytes(), self.resident_limit_bytes()))
+    }
+
+    /// Workers need a little memory to drain a queue, but growth on a full node must end (M8).
+    fn grant_while_full(&self) -> u64 {
+        let limit = self.limit_bytes();
+        let is_far_above =
+            self.data_bytes().saturating_sub(limit) > (limit / EXCESS_ONE_IN).max(VALUE_BYTES_MAX.into());
+        if is_far_above && !planted::is(Bug::FullGrantKept) { 0 } else { GROWTH_WHILE_FULL_BYTES_MAX }
+    }
+
+    pub fn reserve(&self, bytes: u64) -> Reservation {
+        self.0.node.reservations.request(bytes)
+    }
+
+    pub fn grants(&self, reservation: &Reservation) -> bool {
+        reservation.is_granted(|| self.headroom().map_or(u64::MAX, |it| self.free_bytes(it.room_bytes)))
+    }
+
+    pub fn fork_pool(&self) -> &ForkPool {
+        &self.0.node.fork_pool
     }
 
     /// What cannot be evicted.
@@ -552,6 +595,17 @@ mod tests {
             transaction::put(&mut body, std::iter::empty(), &queued);
             let adds = request_adds(&WriteKind::Transaction(None), &body, &mut spans);
             assert_eq!(adds, expected, "{}", queued.escape_ascii());
+        }
+    }
+
+    #[test]
+    fn m8_the_grant_is_a_share_of_what_is_free_and_ends_far_above_the_limit() {
+        let memory = Memory::new(400 << 20);
+        let _tenants = [(); 4].map(|()| memory.add_tenant());
+        let _reservation = memory.reserve(100 << 20);
+        for (used_mib, grant_bytes) in [(100, 50 << 20), (350, 64 << 10), (500, 64 << 10), (501, 0)] {
+            memory.account(memory.used_bytes(), used_mib << 20);
+            assert_eq!(memory.headroom().unwrap().grant_bytes, grant_bytes, "{used_mib}");
         }
     }
 }

@@ -3,6 +3,8 @@
 pub mod apply_watch;
 pub mod counter;
 pub mod disk_room;
+pub mod fork_pool;
 pub mod memory;
+pub mod reservations;
 pub mod script_pace;
 pub mod weight;

@@ -78,7 +78,8 @@ impl Replica {
     pub(in crate::node) fn start_forks(&mut self, actions: &mut Vec<EngineAction>) {
         if self.forks.has_work(self.reads.slow()) {
             let run = |job| actions.push(Job::Fork(job).into());
-            let garbage = self.forks.start(self.log.shard(), self.reads.slow_mut(), run);
+            let garbage =
+                self.forks.start(self.log.shard(), self.reads.slow_mut(), self.admission.memory().fork_pool(), run);
             actions.extend(garbage.map(|garbage| Job::Free(garbage).into()));
         }
     }

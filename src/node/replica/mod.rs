@@ -472,7 +472,7 @@ impl Replica {
             self.sweeping.resume(&mut self.tier.expired, context!(self, turn));
         }
         self.account();
-        writing::ceiling::resume_if_paused(context!(self, turn));
+        writing::ceiling::resume_if_paused(self.admission.memory(), context!(self, turn));
         self.log.backlog().steps().renew();
         self.reads.answer_ready(&mut self.migration, context!(self, turn));
     }
@@ -514,12 +514,15 @@ impl Replica {
         if tick.checks {
             self.tick_quarantine(tick.apply_time_max, turn.now);
             self.follow_time(tick.removals_max, turn);
-            self.proposals.ceiling().retry_resume();
-            writing::ceiling::resume_if_paused(context!(self, turn));
+            writing::ceiling::review(self.admission.memory(), context!(self, turn));
             if let Some(entry) = self.log.check_divergence(turn) {
                 context!(self, turn).propose(&entry);
             }
         }
+        if self.proposals.ceiling().has_reservation() {
+            self.account();
+        }
+        writing::ceiling::resume_if_paused(self.admission.memory(), context!(self, turn));
         self.alarms.tick(&mut self.log, &mut self.proposals, turn);
         if tick.checks {
             let (grace, cx) = (self.delay.grace(turn.now), context!(self, turn));

@@ -32,7 +32,7 @@ const FORMS: &[&str] = &[
     "1 1 K left count 99999", "1 1 K min count 99999", "streams K 0", "group gg cc streams K 0", "group new cc streams K >", "K lease 100",
     "K gg ids 1 1-0", "K gg fail ids 1 1-0", "K ids 1 1-0", "K idmp-duration 9", "K producer message 1-0", "K ifeq none", "K aa 1 1",
     "d", "d aa 1", "d aa 1 1", "d 0 1", "d shares 1", "d 4000000 1", "d 500000 aa", "d set u8 4000000 1", "1 d aa", "todense K",
-    "d 0 DUMP", "K 0 0 aa", "K set 0 0 aa", "K 1 aa bb", "K v", "K T9", "K N9", "K aa aa",
+    "d 0 DUMP", "d 0 LISTDUMP", "K 0 0 aa", "K set 0 0 aa", "K 1 aa bb", "K v", "K T9", "K N9", "K aa aa",
     "{a} K 0 0 1 aa", "{a} K 1 0", "{a} 1", "{a} K", "K 1 1 0 0", "K 1 1 0", "K ready",
     "K $", "K $..[*]", "K $..[*] 1", "K $..[*] \"aa\"", "K $..[*] 0 1", "K $[?@!=0]", "K $ {\"aa\":1}", "K $[0] 1", "d $ 1", "d 0.01 400000",
     "K items aa", "d capacity 400000 items aa", "K $[0]*", "K $ 1*", "K* $", "K* $..[*]", "K_$[0]_1*",
@@ -60,10 +60,16 @@ pub fn specs() -> impl Iterator<Item = &'static CommandSpec> {
 
 /// A shard with all the keys, under the hash tag `a`.
 pub fn filled() -> Shard {
+    filled_with(MANY, 0)
+}
+
+/// The same with `many` items in the long collections, each padded by `padding_bytes`.
+pub fn filled_with(many: usize, padding_bytes: usize) -> Shard {
+    let padding = "v".repeat(padding_bytes);
     let mut shard = Shard::new();
     let large = "v".repeat(VALUE_BYTES / FEW);
     let mut lines = Vec::new();
-    for (keys, count, suffix) in [(&KEYS[..6], MANY, ""), (&KEYS[6..12], FEW, &large[..])] {
+    for (keys, count, suffix) in [(&KEYS[..6], many, &padding[..]), (&KEYS[6..12], FEW, &large[..])] {
         let [list, set, hash, sorted, stream, queue] = keys else { unreachable!("there are six collections") };
         for number in 1..=count {
             let item = format!("{number}{suffix}");
@@ -80,8 +86,8 @@ pub fn filled() -> Shard {
     }
     lines.extend((0..100).map(|number| format!("GROUP.JOIN {{a}}g m{number} 1000 DATA {}", &large[..1000])));
     lines.extend([format!("SETRANGE {{a}}b {} x", VALUE_BYTES - 1), "SET {a}n 1".into(), "PFADD {a}p 1".into()]);
-    let small = r#"{"n":1,"s":"v","b":true,"a":[1,2]}"#;
-    lines.push(format!("JSON.SET {{a}}j $ [{}]", [small; MANY].join(",")));
+    let small = format!(r#"{{"n":1,"s":"v{padding}","b":true,"a":[1,2]}}"#);
+    lines.push(format!("JSON.SET {{a}}j $ [{}]", vec![small; many].join(",")));
     lines.push(format!(r#"JSON.SET {{a}}J $ ["{large}",["{large}"]]"#));
     lines.push("BF.RESERVE {a}f 0.01 300000".into());
     lines.extend((0..MANY).map(|number| format!("BF.ADD {{a}}f {number}")));
@@ -124,6 +130,11 @@ impl Case {
 
     /// The request, with `target` for the new key.
     pub fn command(&self, target: &str) -> Command {
+        self.scaled(target, 1)
+    }
+
+    /// The request with its large lengths and counts multiplied.
+    pub fn scaled(&self, target: &str, factor: u32) -> Command {
         let mut command = words(&self.spec.name.replace('|', " "));
         for word in self.form.split_whitespace() {
             let repeated = word.strip_suffix('*').filter(|word| !word.is_empty());
@@ -132,8 +143,12 @@ impl Case {
                 "none" => b"{a}none".to_vec(),
                 "d" => target.into(),
                 "#" if repeated.is_none() => REPEATED.to_string().into_bytes(),
-                "DUMP" => compressed_payload(),
-                _ => word.into(),
+                "DUMP" => compressed_string(1000 * factor),
+                "LISTDUMP" => compressed_list(100 * factor),
+                _ => match word.parse::<i64>() {
+                    Ok(number) if number.abs() >= 999 => (number * i64::from(factor)).to_string().into_bytes(),
+                    _ => word.into(),
+                },
             });
             let group: Command = group.collect();
             for _ in 0..repeated.map_or(1, |_| REPEATED) {
@@ -150,16 +165,29 @@ impl std::fmt::Display for Case {
     }
 }
 
-/// A `DUMP` payload of a string that LZF has compressed to a hundredth.
-fn compressed_payload() -> Vec<u8> {
-    const RUNS: u32 = 1000;
-    const RUN_BYTES: u32 = 264;
+/// The longest reference of LZF, which takes three bytes.
+const RUN_BYTES: u32 = 264;
+
+fn compressed_string(runs: u32) -> Vec<u8> {
     // One literal byte, and then references to it.
-    let compressed = [vec![0, b'x'], [0xe0, 0xff, 0].repeat(RUNS as usize)].concat();
+    let compressed = [vec![0, b'x'], [0xe0, 0xff, 0].repeat(runs as usize)].concat();
+    compressed_payload(&[0], compressed, 1 + runs * RUN_BYTES)
+}
+
+/// A list of ones in a single listpack.
+fn compressed_list(runs: u32) -> Vec<u8> {
+    let bytes = 9 + runs * RUN_BYTES;
+    let start = [&[7][..], &bytes.to_le_bytes(), &[0xff, 0xff, 1, 1]].concat();
+    let compressed = [start, [0xe0, 0xff, 0].repeat(runs as usize), vec![0, 0xff]].concat();
+    compressed_payload(&[18, 1, 2], compressed, bytes)
+}
+
+/// A `DUMP` payload whose last string LZF has compressed from `bytes`.
+fn compressed_payload(head: &[u8], compressed: Vec<u8>, bytes: u32) -> Vec<u8> {
     let length = |bytes: u32| [&[0x80][..], &bytes.to_be_bytes()].concat();
-    let version = vec![9, 0];
+    let version = vec![10, 0];
     let mut payload =
-        [vec![0, 0xc3], length(compressed.len() as u32), length(1 + RUNS * RUN_BYTES), compressed, version].concat();
+        [head.to_vec(), vec![0xc3], length(compressed.len() as u32), length(bytes), compressed, version].concat();
     payload.extend(crc::Crc::<u64>::new(&crc::CRC_64_REDIS).checksum(&payload).to_le_bytes());
     payload
 }

@@ -2,7 +2,7 @@
 //!
 //! Every row of the command table runs on large values: in a pipeline, in a transaction and in a script's loop, in one shard and across
 //! two, and with repeated arguments. Work is measured in allocated bytes, which no other load on the machine changes. So work that
-//! allocates nothing is not seen here: `keyspace/fork/tests.rs` compares that with the estimates.
+//! allocates nothing is not seen here: `expansion` finds that by its CPU time.
 //!
 //! `cargo test` runs a sample of the cases, which `PONTOON_SEED` selects. `PONTOON_COMMAND` selects all cases of one command instead, and
 //! `tests/long-runs growth` runs everything.
@@ -10,6 +10,7 @@
 #![cfg(debug_assertions)]
 
 mod cases;
+mod expansion;
 mod shard;
 
 use std::sync::Mutex;
@@ -21,7 +22,7 @@ use pontoon::random::Random;
 use pontoon::topology::SLOT_COUNT;
 
 use self::cases::{Case, FAR_FORMS, VALUE_BYTES};
-use self::shard::{Command, Outcome, Shard, words};
+use self::shard::{Command, Outcome, Shard, script_of, words};
 
 /// How many cases `cargo test` runs.
 const SAMPLED: usize = 40;
@@ -207,6 +208,50 @@ fn check_as_replica(original: &Shard, case: &Case) -> Verdict {
     original.compare_attempt(&erased, 50 * SLOW_STEPS).map(drop)
 }
 
+/// Alone, in a transaction or in a script, a request adds no more than its grant or nothing at all, and does so on every replica.
+fn check_grant(original: &Shard, case: &Case) -> Verdict {
+    if !case.spec.flags.has(Flag::DenyOom) {
+        return Ok(());
+    }
+    let mut shard = original.copy();
+    shard.set_ceiling(Ceiling { grant_bytes: SLACK_BYTES, ..Ceiling::NONE });
+    let commands = [case.command("{a}d")];
+    for outcome in
+        [shard.copy().run(&commands[0]), shard.copy().exec(&commands), shard.copy().run(&script_of(&commands, 1))]
+    {
+        let most = if outcome.is_paused { 0 } else { SLACK_BYTES + outcome.request_bytes };
+        at_most("growth under a grant", outcome.grown_bytes, most, &outcome)?;
+    }
+    shard.compare_attempt(&commands, 50 * SLOW_STEPS).map(drop)
+}
+
+/// Further rounds of a script hold little more, apart from the data that they add and the replies that Lua keeps.
+fn check_peak(original: &Shard, case: &Case) -> Verdict {
+    const ROUND_BYTES: u64 = 1 << 10;
+    let plain = case.command("{a}d");
+    let padded = [&plain[..plain.len() - 1], &[vec![b'v'; 32 << 10]]].concat();
+    for command in [plain, padded].into_iter().filter(|_| case.spec.is_write() && !case.spec.keys.is_empty()) {
+        // A second run may return what the first has stored.
+        let mut shard = original.copy();
+        let alone = std::cmp::max_by_key(shard.run(&command), shard.run(&command), |it| it.reply_bytes);
+        let [few, many] =
+            [1, 4].map(|factor| original.copy().run(&script_of(std::slice::from_ref(&command), factor * RUNS)));
+        if alone.is_error() || many.is_error() {
+            continue;
+        }
+        let rounds_bytes = 3 * RUNS as u64 * (ROUND_BYTES + 4 * FACTOR * alone.reply_bytes);
+        let most = rounds_bytes + FACTOR * many.grown_bytes.unsigned_abs() + 2 * VALUE_BYTES as u64;
+        at_most("memory of more rounds", many.allocated.peak_bytes - few.allocated.peak_bytes, most, &many)?;
+    }
+    Ok(())
+}
+
+fn seeded() -> Random {
+    let seed = std::env::var("PONTOON_SEED").map_or(1, |seed| seed.parse().expect("PONTOON_SEED must be a number"));
+    println!("PONTOON_SEED={seed}");
+    Random::new(seed)
+}
+
 fn check(shard: &Shard, case: &Case) -> Verdict {
     if case.repeats_arguments() {
         check_repeats(shard, case)?;
@@ -219,6 +264,8 @@ fn check(shard: &Shard, case: &Case) -> Verdict {
     }
     if !case.repeats_arguments() {
         check_as_replica(shard, case)?;
+        check_grant(shard, case)?;
+        check_peak(shard, case)?;
     }
     check_loops(shard, case)
 }
@@ -251,9 +298,7 @@ fn a_sample_of_commands_costs_what_it_is_charged() {
     if let Ok(name) = std::env::var("PONTOON_COMMAND") {
         return check_all_of(cases::specs().filter(|spec| spec.name == name).collect());
     }
-    let seed = std::env::var("PONTOON_SEED").map_or(1, |seed| seed.parse().expect("PONTOON_SEED must be a number"));
-    println!("PONTOON_SEED={seed}");
-    let mut random = Random::new(seed);
+    let mut random = seeded();
     let shard = cases::filled();
     let all: Vec<Case> = cases::specs().flat_map(Case::all_of).collect();
     let drawn = std::iter::repeat_with(|| all[random.below(all.len())]);
@@ -266,6 +311,18 @@ fn a_sample_of_commands_costs_what_it_is_charged() {
 #[ignore = "a long run: tests/long-runs growth"]
 fn every_command_costs_what_it_is_charged() {
     check_all_of(cases::specs().collect());
+}
+
+#[test]
+fn requests_that_add_data_keep_to_their_grant_and_free_what_they_overwrite() {
+    let shard = cases::filled();
+    let adding = cases::specs().filter(|spec| spec.flags.has(Flag::DenyOom) && !spec.flags.has(Flag::NoMulti));
+    let of_string = adding.flat_map(Case::all_of).filter(|case| case.key == "b" && !case.repeats_arguments());
+    for case in of_string.filter(|case| is_valid(&shard, case)) {
+        check_grant(&shard, &case)
+            .and_then(|()| check_peak(&shard, &case))
+            .unwrap_or_else(|fault| panic!("{case}: {fault}"));
+    }
 }
 
 #[test]

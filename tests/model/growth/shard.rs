@@ -1,9 +1,13 @@
 //! Runs requests on a keyspace as its leader would, in one shard or across two, and measures them.
 
+use std::time::Duration;
+
 use pontoon::keyspace::{
-    Applied, Ceiling, Entry, Execution, ExecutionStart, Keyspace, Prepared, Read, ReadAt, ScratchKeyspace, SlowLimit,
+    Applied, Ceiling, Entry, Execution, ExecutionStart, Keyspace, Prepared, Read, ReadAt, SLOW_STEPS, ScratchKeyspace,
+    SlowLimit,
 };
 use pontoon::net::Allocations;
+use pontoon::net::usage::thread_time;
 use pontoon::protocol::internal::identity::Identity;
 use pontoon::protocol::internal::transaction;
 use pontoon::protocol::internal::txn::{LockName, SlotList, TxnStep};
@@ -19,6 +23,18 @@ const SELECTION: Selection = Selection::DEFAULT;
 
 pub fn words(line: &str) -> Command {
     line.split(' ').map(Vec::from).collect()
+}
+
+/// A script that runs these commands `rounds` times.
+pub fn script_of(commands: &[Command], rounds: usize) -> Command {
+    let mut calls = Vec::new();
+    let mut end = 0;
+    for command in commands {
+        calls.push(format!("redis.pcall(unpack(ARGV, {}, {}))", end + 1, end + command.len()));
+        end += command.len();
+    }
+    let source = format!("for i = 1, {rounds} do {} end", calls.join(" "));
+    [vec![b"EVAL".to_vec(), source.into()], words("1 {a}b"), commands.concat()].concat()
 }
 
 /// Encodes a request. `EVAL` becomes the call that a shard gets.
@@ -103,13 +119,31 @@ impl Shard {
 
     /// Applies a command as a proxy's write, whose earlier replies have arrived.
     pub fn run(&mut self, command: &Command) -> Outcome {
-        self.sequence += 1;
-        let id = WriteId { session: SessionId(1), sequence: self.sequence };
-        let identity = Some(Identity { id, low: self.sequence, born: TIME });
+        let identity = Some(self.next_identity());
         let request = encoded(command);
         self.measure(request.len(), |keyspace, out| {
             keyspace.apply_blocking(&write_entry(&request, identity), out).unwrap()
         })
+    }
+
+    const fn next_identity(&mut self) -> Identity {
+        self.sequence += 1;
+        let id = WriteId { session: SessionId(1), sequence: self.sequence };
+        Identity { id, low: self.sequence, born: TIME }
+    }
+
+    /// The CPU time that an engine spends on a command or a transaction before it has finished it, or passed it to a fork.
+    pub fn time_in_place(&self, commands: &[Command]) -> Duration {
+        let request = encoded(&commands[0]);
+        let body = transaction_of(commands);
+        let entry = if commands.len() == 1 { write_entry(&request, None) } else { exec_entry(&body, None) };
+        let limit = SlowLimit::new(SLOW_STEPS);
+        let mut keyspace = self.keyspace.fork();
+        let start = thread_time();
+        if !keyspace.is_slow(&entry, &limit) {
+            keyspace.apply_in_place(&entry, &limit, &mut Vec::new()).unwrap();
+        }
+        thread_time().saturating_sub(start)
     }
 
     /// Answers a command without the log.
@@ -126,16 +160,14 @@ impl Shard {
 
     pub fn exec(&mut self, commands: &[Command]) -> Outcome {
         let body = &transaction_of(commands);
-        let entry =
-            Entry::Exec { time: TIME, seed: 0, resp3: false, identity: None, seen: 0, selection: SELECTION, body };
+        let entry = exec_entry(body, self.keyspace.ceiling().has_grant().then(|| self.next_identity()));
         self.measure(body.len(), |keyspace, out| keyspace.apply_blocking(&entry, out).unwrap())
     }
 
     /// Applies a transaction to two copies: as an engine would, and on a fork. Returns whether the former finished it in place.
     pub fn compare_attempt(&self, commands: &[Command], slow_steps: u64) -> Result<bool, String> {
         let body = &transaction_of(commands);
-        let entry =
-            Entry::Exec { time: TIME, seed: 0, resp3: false, identity: None, seen: 0, selection: SELECTION, body };
+        let entry = exec_entry(body, Some(self.copy().next_identity()));
         let limit = SlowLimit::new(slow_steps);
         let [(is_in_place, attempted), (_, forked)] = [true, false].map(|attempts| {
             let mut keyspace = self.keyspace.fork();
@@ -193,6 +225,10 @@ impl Shard {
 
 const fn write_entry(request: &[u8], identity: Option<Identity>) -> Entry<'_> {
     Entry::Write { time: TIME, seed: 0, resp3: false, identity, seen: 0, selection: SELECTION, request }
+}
+
+const fn exec_entry(body: &[u8], identity: Option<Identity>) -> Entry<'_> {
+    Entry::Exec { time: TIME, seed: 0, resp3: false, identity, seen: 0, selection: SELECTION, body }
 }
 
 /// Does what the coordinator and the participants do, and returns the reply.

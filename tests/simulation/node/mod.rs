@@ -16,7 +16,7 @@ use pontoon::node::machine::FrozenMachine;
 use pontoon::node::spool::SpoolJob;
 use pontoon::node::tier::{TierDone, TierJob};
 use pontoon::node::workers::Scope;
-use pontoon::topology::gates::CEILINGS_FROM;
+use pontoon::topology::gates::{CEILINGS_FROM, GRANTS_FROM};
 use pontoon::topology::{LogTime, ReplicaId, ShardId, Term};
 
 use self::scheduler::Task;
@@ -228,7 +228,7 @@ impl World {
         });
     }
 
-    /// Makes the shard's next write pause all writes, as if an earlier one had added far more than its size. The workloads' values are
+    /// Makes the shard's next write pause all writes, as if it or an earlier one had added far more than its size. The workloads' values are
     /// too small for that.
     pub fn lower_ceiling(&mut self, shard: ShardId) {
         let Some(node) = self.leader(shard) else { return };
@@ -236,7 +236,11 @@ impl World {
             let Some(replica) = it.engine.replica_mut(shard) else { return };
             let Some(keyspace) = replica.keyspace().filter(|it| it.level() >= CEILINGS_FROM) else { return };
             let mut entry = Vec::new();
-            let ceiling = Ceiling { pause_bytes: 0, ..keyspace.ceiling() };
+            let ceiling = if keyspace.level() >= GRANTS_FROM && keyspace.log_time().get() % 2 == 0 {
+                Ceiling { grant_bytes: 0, ..keyspace.ceiling() }
+            } else {
+                Ceiling { pause_bytes: 0, ..keyspace.ceiling() }
+            };
             Entry::Ceiling { time: keyspace.log_time(), ceiling }.encode(keyspace.level(), &mut entry);
             // It may no longer lead.
             _ = replica.group_mut().propose([entry.into()]);

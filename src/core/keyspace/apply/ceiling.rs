@@ -1,19 +1,22 @@
 //! What apply does when a shard has outgrown its [`Ceiling`] (docs/internals/memory.md).
 //!
 //! The leader admits a write by the size of its request, but the result may be far larger. So the first write that finds the shard above
-//! the ceiling is refused, and its proxy retries it. The leader then admits it or rejects it by what is really in memory.
+//! the ceiling is refused, and its proxy retries it. The leader then admits it or rejects it by what is really in memory. A
+//! request that adds more than the ceiling's grant is rolled back, and refused in the same way.
 //!
 //! Invariant: from that write until the next [`Entry::Resume`], every write with a write ID is refused, even if the shard shrinks or the
 //! ceiling rises. Otherwise a client's later write could overtake its refused one (docs/internals/consistency.md: in order, R1).
 
-use crate::keyspace::{Ceiling, Entry, Keyspace};
+use crate::keyspace::scripts::ScriptStop;
+use crate::keyspace::{Apply, Ceiling, Entry, Keyspace};
 use crate::planted::{self, Bug};
-use crate::protocol::command::{Flag, resolve};
+use crate::protocol::command::{CommandGroup, CommandSpec, Cost, Flag, Route, resolve};
 use crate::protocol::errors::SizeLimit;
+use crate::protocol::excess::GROWTH_WHILE_FULL_BYTES_MAX;
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Span;
-use crate::topology::gates::CEILINGS_FROM;
+use crate::topology::gates::{CEILINGS_FROM, GRANTS_FROM};
 
 impl Keyspace {
     /// Whether applying the entry would only refuse it as [paused](super::Applied::Paused).
@@ -25,11 +28,44 @@ impl Keyspace {
     }
 
     pub(super) fn apply_ceiling(&mut self, ceiling: Ceiling) {
-        self.rise(CEILINGS_FROM);
-        self.store.set_ceiling(ceiling);
+        self.rise(if ceiling.has_grant() { GRANTS_FROM } else { CEILINGS_FROM });
+        self.store.gate_mut().set_ceiling(ceiling);
         if planted::is(Bug::CeilingResumesWrites) {
-            self.store.set_writes_paused(false);
+            self.store.gate_mut().resume();
         }
+    }
+}
+
+/// Whether a command may add far more than its own length. Scripts are always held to the grant.
+#[inline]
+pub(super) fn needs_grant(spec: &CommandSpec) -> bool {
+    spec.cost() != Cost::Constant
+        && spec.flags.has(Flag::DenyOom)
+        && spec.group != CommandGroup::Stream
+        && !matches!(spec.route, Route::Split(_) | Route::Script)
+}
+
+impl Apply<'_> {
+    /// Holds a request that has just run to the grant (M7, M8). Returns why it must be rolled back, if so.
+    pub(in crate::keyspace) fn check_grant(&mut self, request_bytes: usize, bytes_before: u64) -> Option<ScriptStop> {
+        if !self.ceiling().has_grant() || planted::is(Bug::GrantIgnored) {
+            return None;
+        }
+        let grant_bytes = self.ceiling().grant_bytes;
+        let grown_bytes = self.usage().bytes.saturating_sub(bytes_before);
+        if self.scope.is_memory_full {
+            return (grown_bytes > grant_bytes.min(GROWTH_WHILE_FULL_BYTES_MAX)).then_some(ScriptStop::MemoryFull);
+        }
+        // A request without a write ID would not be retried.
+        self.scope.writer?;
+        let beyond_bytes = grown_bytes.saturating_sub(request_bytes as u64);
+        let gate = self.state.store.gate_mut();
+        if beyond_bytes > grant_bytes {
+            gate.pause_for(beyond_bytes);
+            return Some(ScriptStop::Paused);
+        }
+        gate.note_growth(beyond_bytes);
+        None
     }
 }
 
@@ -67,7 +103,7 @@ mod tests {
     }
 
     fn set_ceiling(keyspace: &mut Keyspace, pause_bytes: u64, full_bytes: u64) {
-        log(keyspace, &Entry::Ceiling { time: TIME, ceiling: Ceiling { pause_bytes, full_bytes } });
+        log(keyspace, &Entry::Ceiling { time: TIME, ceiling: Ceiling { pause_bytes, full_bytes, ..Ceiling::NONE } });
     }
 
     fn write(keyspace: &mut Keyspace, sequence: u64, line: &str) -> Applied {
@@ -127,5 +163,37 @@ mod tests {
         set_ceiling(&mut keyspace, u64::MAX, u64::MAX);
         apply(&mut keyspace, 1, "XREADGROUP GROUP g c STREAMS s >");
         assert!(read(&keyspace, 1, "XPENDING s g").starts_with("*4\r\n:3000\r\n"));
+    }
+
+    fn grant(keyspace: &mut Keyspace, grant_bytes: u64) {
+        log(keyspace, &Entry::Ceiling { time: TIME, ceiling: Ceiling { grant_bytes, ..Ceiling::NONE } });
+    }
+
+    #[test]
+    fn m7_a_request_above_its_grant_is_rolled_back_until_the_grant_is_raised() {
+        let mut keyspace = whole();
+        grant(&mut keyspace, 1000);
+        assert_eq!(write(&mut keyspace, 0, &format!("APPEND a {}", "x".repeat(5000))), Applied::Reply);
+        keyspace = reloaded(&keyspace);
+        assert_eq!(write(&mut keyspace, 1, "SETRANGE a 8999 x"), Applied::Paused);
+        assert_eq!(read(&keyspace, 1, "STRLEN a"), ":5000\r\n");
+
+        grant(&mut keyspace, 2000);
+        keyspace = reloaded(&keyspace);
+        assert!((3900..4000).contains(&keyspace.wanted_bytes()), "{}", keyspace.wanted_bytes());
+        assert_eq!(write(&mut keyspace, 2, "DEL a"), Applied::Paused);
+
+        log(&mut keyspace, &Entry::Resume { time: TIME });
+        grant(&mut keyspace, 4000);
+        assert_eq!(write(&mut keyspace, 1, "SETRANGE a 8999 x"), Applied::Reply);
+        assert_eq!(keyspace.wanted_bytes(), 0);
+    }
+
+    #[test]
+    fn a_ceiling_of_level_4_has_no_grant() {
+        let mut bytes = Vec::new();
+        Ceiling { pause_bytes: 1, full_bytes: 2, grant_bytes: 3 }.put(CEILINGS_FROM, &mut bytes);
+        assert_eq!(bytes, [1_u64, 2].map(u64::to_le_bytes).concat());
+        assert!(!Ceiling::take(CEILINGS_FROM, &mut &bytes[..]).unwrap().has_grant());
     }
 }

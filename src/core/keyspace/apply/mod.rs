@@ -42,6 +42,7 @@ use crate::random::Random;
 use crate::topology::gates::{DATABASES_FROM, REQUEST_BOUNDS_FROM, TIERED_FROM};
 use crate::topology::{LogTime, Selection, Slot, Spread, WriteId};
 use bounds::{UNMEASURED_REPLY_BYTES_MAX, may_repeat_values};
+use ceiling::needs_grant;
 use entry::Entry;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +63,7 @@ pub enum Applied {
     Forgotten,
     /// A blocking command whose client was presumed disconnected. It consumed nothing.
     Cancelled,
-    /// The shard has outgrown its [ceiling](super::Ceiling). Nothing changed, and the write must be retried.
+    /// The shard has outgrown its [ceiling](super::Ceiling), or would have. Nothing changed, and the write must be retried.
     Paused,
     /// A script used a cold key, or a request turned out to be slow, and was undone. Pass the entry to [`Keyspace::apply_blocking`] on a fork, before any other entry.
     Missed,
@@ -98,6 +99,12 @@ pub(super) const REPLY_BYTES_MAX: usize = 960 << 20;
 /// The maximum reply size for a logged request. Its reply is cached, and must fit in one message between nodes when its slot moves.
 const WRITTEN_REPLY_BYTES_MAX: usize = 512 << 20;
 
+impl Undoable {
+    fn command(spec: &CommandSpec, args: Args<'_>) -> Self {
+        Self { granted_beyond: needs_grant(spec).then_some(args.bytes().len()), ..Self::default() }
+    }
+}
+
 impl Store {
     /// The maximum reply size for an entry at the current feature level.
     pub(super) const fn written_reply_bytes_max(&self) -> usize {
@@ -114,7 +121,7 @@ impl Keyspace {
         self.store.advance_time(entry.time());
         self.reply_cache.begin_entry(self.store.log_time());
         if self.pauses(entry) {
-            self.store.set_writes_paused(true);
+            self.store.gate_mut().pause();
             return Ok(Applied::Paused);
         }
         self.with_context(|apply, spans| {
@@ -303,7 +310,7 @@ impl Apply<'_> {
                 Ok(Applied::Nothing)
             }
             Entry::Resume { .. } => {
-                self.state.store.set_writes_paused(false);
+                self.state.store.gate_mut().resume();
                 Ok(Applied::Nothing)
             }
             Entry::Expire { addresses, .. } => {
@@ -364,14 +371,16 @@ impl Apply<'_> {
                 let may_fork = true;
                 apply.apply_bounded(spec, args, seed, resp3, may_fork, out)
             }
-            Some(spec) if apply.wants_attempt() => apply.attempt_command(spec, args, seed, resp3, out),
+            Some(spec) if apply.wants_attempt() || apply.ceiling().has_grant() && needs_grant(spec) => {
+                apply.attempt_command(spec, args, seed, resp3, out)
+            }
             Some(spec) if spec.level <= apply.level() => apply.apply_command(spec, args, seed, resp3, out),
             _ => apply.apply_parsed(args, seed, resp3, out),
         }))
     }
 
-    /// Applies a command that may be slower than its estimate.
-    #[cold]
+    /// Applies a command that may be slower than its estimate, or exceed its grant.
+    #[inline(never)]
     fn attempt_command(
         &mut self,
         spec: &CommandSpec,
@@ -384,9 +393,9 @@ impl Apply<'_> {
         if spec.level > self.level() || self.foreign_slot(spec, args).is_some() {
             return self.apply_parsed(args, seed, resp3, out);
         }
-        self.attempt(out, |apply, attempt, out| {
+        self.with_undo(Undoable::command(spec, args), out, |apply, out| {
             keep_changed_bytes(&mut apply.entry.journal, &apply.state.store, database, spec, args);
-            attempt.run(apply, (database, spec, args), |apply| _ = apply.apply_parsed(args, seed, resp3, out));
+            apply.apply_undoably(spec, args, seed, resp3, out);
             apply.entry.journal.end_command();
         })
     }
@@ -405,17 +414,20 @@ impl Apply<'_> {
         if let Some(slot) = self.foreign_slot(spec, args) {
             return Applied::NotOwner(slot);
         }
-        let request = Undoable { is_transaction: false, has_scripts: false };
-        let database = self.scope.selection.database;
-        self.within_bounds(request, may_fork, out, |apply, out| {
-            let mut run = |apply: &mut Apply<'_>| _ = apply.apply_parsed(args, seed, resp3, out);
-            if !apply.wants_attempt() {
-                return run(apply);
-            }
-            let mut attempt = Attempt::default();
-            attempt.run(apply, (database, spec, args), run);
-            attempt.end(apply);
+        self.within_bounds(Undoable::command(spec, args), may_fork, out, |apply, out| {
+            apply.apply_undoably(spec, args, seed, resp3, out);
         })
+    }
+
+    /// Applies a standalone command while the undo log is open, as an attempt if its estimate asks for one.
+    fn apply_undoably(&mut self, spec: &CommandSpec, args: Args<'_>, seed: u64, resp3: bool, out: &mut Vec<u8>) {
+        let mut run = |apply: &mut Apply<'_>| _ = apply.apply_parsed(args, seed, resp3, out);
+        if !self.wants_attempt() {
+            return run(self);
+        }
+        let mut attempt = Attempt::default();
+        attempt.run(self, (self.scope.selection.database, spec, args), run);
+        attempt.end(self);
     }
 
     /// Applies one request, either standalone or within a transaction.

@@ -17,6 +17,7 @@ use crate::keyspace::fork::Attempt;
 use crate::keyspace::scripts::{ScriptStop, Undoable};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::Value;
+use crate::memory_hook::{self, Occasion};
 use crate::protocol::command::{CommandId, CommandSpec, Route, resolve, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::excess::TRANSACTION_STEPS_MAX;
@@ -95,6 +96,7 @@ impl Apply<'_> {
             let (mut prices, start) = (CommandPrices::default(), out.len());
             ReplyWriter::new(out, resp3).array(transaction.count());
             transaction.find_map(apply.scope.selection, spans, |args, selection| {
+                memory_hook::call(Occasion::BeforeCommand);
                 let mut apply = apply.with(Scope { selection, ..apply.scope });
                 let spec = if apply.entry.journal.is_open() { resolve(args).ok() } else { None };
                 let seed = seeds.next();
@@ -121,13 +123,15 @@ impl Apply<'_> {
                 apply.store_record(once, &out[start..], resp3, spans);
             }
         };
-        let request = Undoable { is_transaction: true, has_scripts };
+        let has_grant = self.ceiling().has_grant() && (has_scripts || risk.needs_grant());
+        let granted_beyond = has_grant.then(|| transaction.requests().len());
+        let request = Undoable { is_transaction: true, has_scripts, granted_beyond };
         if is_bounded {
             // Settling the watched keys cannot be undone, so a fork could not start over.
             let may_fork = transaction.watched().next().is_none();
             return self.within_bounds(request, may_fork, out, apply_all);
         }
-        if has_scripts || risk.may_be_slow() && self.steps_in_place().is_some() {
+        if has_scripts || has_grant || risk.may_be_slow() && self.steps_in_place().is_some() {
             return self.with_undo(request, out, |apply, out| apply_all(apply, out));
         }
         apply_all(self, out);

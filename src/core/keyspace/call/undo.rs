@@ -299,6 +299,7 @@ impl Rollback<'_> {
                 {
                     text.edit(|bytes| {
                         bytes.truncate(length);
+                        bytes.shrink_to(2 * length);
                         parts.iter().for_each(|(at, part)| bytes[*at..][..part.len()].copy_from_slice(part));
                     });
                 }

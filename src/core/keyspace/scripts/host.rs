@@ -21,6 +21,7 @@ use crate::keyspace::store::cold::Depth;
 use crate::keyspace::stored::{Needs, WorkingSet};
 use crate::keyspace::{Apply, Keyspace};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
+use crate::memory_hook::{self, Occasion};
 use crate::protocol::access::{Denial, Rights};
 use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route, lookup, resolve_at};
 use crate::protocol::excess::Excess;
@@ -426,6 +427,7 @@ impl<'a> ScriptHost<'a> {
         if self.keyspace().has_cold_keys() && !uncaught(|| self.state.fetch_for(args, self.at.selection)) {
             return Err(self.halt(lua, ScriptStop::Missed));
         }
+        uncaught(|| memory_hook::call(Occasion::BeforeCommand));
         let keyspace = self.keyspace();
         if uncaught(|| keyspace.is_slow_call(database, spec, args)) {
             return Err(self.halt(lua, ScriptStop::Missed));

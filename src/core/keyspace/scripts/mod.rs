@@ -81,6 +81,10 @@ pub enum ScriptStop {
     WorkingSet,
     /// Its request has exceeded a limit that also holds without scripts.
     Exceeds(Excess),
+    /// It has added more than its grant while memory is full.
+    MemoryFull,
+    /// It has added more than its grant, and will be retried. No client sees this.
+    Paused,
     /// The interpreter panicked.
     Fault,
     /// It used a key that is not served here.
@@ -108,6 +112,7 @@ impl ScriptStop {
             Self::WorkingSet => {
                 "OOM Script used values that exceed the working set limit and was stopped; it has changed nothing"
             }
+            Self::MemoryFull | Self::Paused => errors::OUT_OF_MEMORY,
             Self::Exceeds(excess) => excess.error(),
             Self::Fault => "ERR Script met a fault of the interpreter and was stopped; it has changed nothing",
             Self::AllKeys => {
@@ -129,10 +134,12 @@ impl ScriptStop {
 }
 
 /// A request that runs under the undo log.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Undoable {
     pub is_transaction: bool,
     pub has_scripts: bool,
+    /// Its length, if it is held to the grant. Every replica must then run it under the undo log.
+    pub granted_beyond: Option<usize>,
 }
 
 /// Script metrics of one replica, including reads, since its state was created or loaded. Not replicated.
@@ -385,17 +392,20 @@ impl Apply<'_> {
     /// error. If it needs a fork, the attempt is erased (docs/internals/disk.md, D2).
     pub(super) fn with_undo(
         &mut self,
-        Undoable { is_transaction, has_scripts }: Undoable,
+        Undoable { is_transaction, has_scripts, granted_beyond }: Undoable,
         out: &mut Vec<u8>,
         carry_out: impl FnOnce(&mut Self, &mut Vec<u8>),
     ) -> Applied {
         let (start, noticed) = (out.len(), self.recorder.batch().len());
         let numbers_before = (self.scripts.state.sum, self.scripts.state.last_time_us);
-        let may_miss = self.view().is_some() || self.steps_in_place().is_some() || self.scope.reply_spare > 0;
+        let bytes_before = self.usage().bytes;
+        let is_attempt = self.steps_in_place().is_some() && (is_transaction || has_scripts || self.wants_attempt());
+        let may_miss = self.view().is_some() || is_attempt || self.scope.reply_spare > 0;
         let moves_before = (may_miss && self.exports().next().is_some()).then(|| self.moves.clone());
         self.entry.journal.open();
         carry_out(self, out);
         let stop = std::mem::take(&mut self.entry.budget).stop;
+        let stop = stop.or_else(|| self.check_grant(granted_beyond?, bytes_before));
         let outcome = match stop {
             None => Outcome::Keep,
             Some(ScriptStop::Missed) => Outcome::Erase,
@@ -418,6 +428,9 @@ impl Apply<'_> {
             out.truncate(start);
             out.shrink_to(start * 2);
             self.state.recorder.truncate(noticed);
+            if stop == ScriptStop::Paused {
+                return Applied::Paused;
+            }
             if is_transaction && stop != ScriptStop::NeedsLocks {
                 ReplyWriter::new(out, false).error(&errors::exec_abort(stop.error()));
             } else {
@@ -458,7 +471,13 @@ impl Apply<'_> {
             done.unwrap_or_else(|error| error.write(out));
         };
         if !is_queued {
-            return self.with_undo(Undoable { is_transaction: false, has_scripts: true }, out, carry_out);
+            // The registry has limits of its own.
+            let granted_beyond = (!spec.keys.is_empty()).then_some(args.bytes().len());
+            return self.with_undo(
+                Undoable { is_transaction: false, has_scripts: true, granted_beyond },
+                out,
+                carry_out,
+            );
         }
         carry_out(self, out);
         Applied::Reply

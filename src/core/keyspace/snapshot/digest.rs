@@ -12,7 +12,6 @@ use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::value::{StreamPlace, Value};
 use crate::protocol::reports::verification::{KeyDigest, SlotDigest, SlotKeys, StateDigest};
-use crate::protocol::wire::Wire;
 use crate::topology::gates::CEILINGS_FROM;
 use crate::topology::{Database, LogIndex, Slot};
 
@@ -103,8 +102,9 @@ fn digest_of_remembered(frozen: &Frozen) -> u64 {
         piece.clear();
     }
     if frozen.header.level >= CEILINGS_FROM {
-        hash.update(&frozen.header.ceiling.encoded());
-        hash.update(&[u8::from(frozen.header.are_writes_paused)]);
+        piece.clear();
+        frozen.header.gate.put(frozen.header.level, &mut piece);
+        hash.update(&piece);
     }
     hash.digest()
 }

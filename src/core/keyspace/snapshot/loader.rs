@@ -14,6 +14,7 @@ use super::{
 };
 use crate::keyspace::Keyspace;
 use crate::keyspace::migration::{Aside, MovesLoader};
+use crate::keyspace::store::ceiling::WriteGate;
 use crate::keyspace::store::fields::{Fault, Fields, KeyHead};
 use crate::keyspace::store::full_key::OwnedKey;
 use crate::keyspace::store::recent_removals::RecentRemovals;
@@ -227,8 +228,7 @@ fn header(payload: &mut Fields<'_>) -> Result<Loading, LoadFault> {
         header.level = Level(level);
         header.clock.distance_ms = payload.get()?;
         if header.level >= CEILINGS_FROM {
-            header.ceiling = payload.get()?;
-            header.are_writes_paused = payload.array()? != [0];
+            header.gate = WriteGate::take(header.level, &mut payload.0).ok_or("a header without a ceiling")?;
         }
         header.working_set_bytes = (!payload.0.is_empty()).then(|| payload.get()).transpose()?;
     }

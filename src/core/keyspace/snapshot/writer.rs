@@ -117,8 +117,7 @@ impl Pieces {
         if !self.is_root {
             self.frozen.release_clean_records();
         }
-        let StoreHeader { seed, clock, level, limits, working_set_bytes, ceiling, are_writes_paused } =
-            self.frozen.header;
+        let StoreHeader { seed, clock, level, limits, working_set_bytes, gate } = self.frozen.header;
         let slots = self.frozen.slots.iter().flatten().count() as u32;
         let format = if level.is_first() { FORMAT_FIRST } else { FORMAT_LEVELS };
         self.record(piece, KIND_HEADER, |out| {
@@ -133,8 +132,7 @@ impl Pieces {
                 out.push(level.0);
                 clock.distance_ms.put(out);
                 if level >= CEILINGS_FROM {
-                    ceiling.put(out);
-                    out.push(u8::from(are_writes_paused));
+                    gate.put(level, out);
                 }
                 working_set_bytes.iter().for_each(|bytes| bytes.put(out));
             }

@@ -3,19 +3,113 @@
 //! Apply cannot read the memory limit (docs/internals/consistency.md: pure apply, R6), so the leader translates it into sizes of the
 //! shard's data, which are equal on all replicas, and logs those.
 
-use crate::protocol::wire::{Wire, wire_struct};
+use crate::protocol::wire::Wire;
+use crate::topology::Level;
+use crate::topology::gates::GRANTS_FROM;
 
-wire_struct! {
-    /// The payload of [`Entry::Ceiling`](crate::keyspace::Entry::Ceiling). Both numbers refer to [`Usage::bytes`](super::totals::Usage).
-    pub struct Ceiling {
-        /// A write that finds the shard larger than this pauses all writes that a proxy can retry.
-        pub pause_bytes: u64,
-        /// Above this size, the leader's node is full.
-        pub full_bytes: u64,
-    }
+/// The payload of [`Entry::Ceiling`](crate::keyspace::Entry::Ceiling). Its numbers refer to [`Usage::bytes`](super::totals::Usage).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ceiling {
+    /// A write that finds the shard larger than this pauses all writes that a proxy can retry.
+    pub pause_bytes: u64,
+    /// Above this size, the leader's node is full. Zero means that it is full whatever the shard's size.
+    pub full_bytes: u64,
+    /// What one request may add beyond its own length.
+    pub grant_bytes: u64,
 }
 
 impl Ceiling {
     /// For a node without a memory limit.
-    pub const NONE: Self = Self { pause_bytes: u64::MAX, full_bytes: u64::MAX };
+    pub const NONE: Self = Self { pause_bytes: u64::MAX, full_bytes: u64::MAX, grant_bytes: u64::MAX };
+
+    #[inline]
+    pub const fn has_grant(self) -> bool {
+        self.grant_bytes != u64::MAX
+    }
+
+    pub fn put(self, level: Level, out: &mut Vec<u8>) {
+        self.pause_bytes.put(out);
+        self.full_bytes.put(out);
+        if level >= GRANTS_FROM {
+            self.grant_bytes.put(out);
+        }
+    }
+
+    pub fn take(level: Level, rest: &mut &[u8]) -> Option<Self> {
+        Some(Self {
+            pause_bytes: u64::take(rest)?,
+            full_bytes: u64::take(rest)?,
+            grant_bytes: if level >= GRANTS_FROM { u64::take(rest)? } else { u64::MAX },
+        })
+    }
+}
+
+/// A shard's ceiling, and what its writes wait for. This is replicated state.
+#[derive(Clone, Copy, Debug)]
+pub struct WriteGate {
+    ceiling: Ceiling,
+    is_paused: bool,
+    wanted_bytes: u64,
+}
+
+impl WriteGate {
+    pub const OPEN: Self = Self { ceiling: Ceiling::NONE, is_paused: false, wanted_bytes: 0 };
+
+    pub const fn ceiling(&self) -> Ceiling {
+        self.ceiling
+    }
+
+    /// Whether a write has been refused since the last [`Entry::Resume`](crate::keyspace::Entry::Resume).
+    pub const fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    /// The growth of the last request that exceeded its grant. Zero once its retry has succeeded, or the leader has stopped waiting for it.
+    pub const fn wanted_bytes(&self) -> u64 {
+        self.wanted_bytes
+    }
+
+    pub const fn set_ceiling(&mut self, ceiling: Ceiling) {
+        self.ceiling = ceiling;
+        if !self.is_paused && ceiling.grant_bytes < self.wanted_bytes {
+            self.wanted_bytes = 0;
+        }
+    }
+
+    pub const fn pause(&mut self) {
+        self.is_paused = true;
+    }
+
+    /// Pauses writes for a request that was rolled back after adding `bytes`.
+    pub const fn pause_for(&mut self, bytes: u64) {
+        self.pause();
+        self.wanted_bytes = bytes;
+    }
+
+    pub const fn resume(&mut self) {
+        self.is_paused = false;
+    }
+
+    /// Notes a request that has stayed within its grant. A retry need not add exactly what its first run did.
+    pub const fn note_growth(&mut self, bytes: u64) {
+        if bytes >= self.wanted_bytes / 2 {
+            self.wanted_bytes = 0;
+        }
+    }
+
+    pub fn put(&self, level: Level, out: &mut Vec<u8>) {
+        self.ceiling.put(level, out);
+        out.push(u8::from(self.is_paused));
+        if level >= GRANTS_FROM {
+            self.wanted_bytes.put(out);
+        }
+    }
+
+    pub fn take(level: Level, rest: &mut &[u8]) -> Option<Self> {
+        Some(Self {
+            ceiling: Ceiling::take(level, rest)?,
+            is_paused: u8::take(rest)? != 0,
+            wanted_bytes: if level >= GRANTS_FROM { u64::take(rest)? } else { 0 },
+        })
+    }
 }

@@ -33,7 +33,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use crate::protocol::reports::key_counts::KeyCounts;
 use crate::topology::{Database, Epoch, Level, LogTime, SLOT_COUNT, Slot};
 use cache_usage::CacheUsage;
-use ceiling::Ceiling;
+use ceiling::{Ceiling, WriteGate};
 use cold::{Reader, View};
 use full_key::FullKey;
 use limits::ValueLimits;
@@ -70,23 +70,14 @@ pub(super) struct StoreHeader {
     /// Set if replicas may keep keys on disk: the most that the values of one script may total. Apply depends on this, and never on what
     /// is resident.
     pub working_set_bytes: Option<u64>,
-    pub ceiling: Ceiling,
-    /// Set from the first write that finds the shard above its ceiling until the next [`Entry::Resume`](super::Entry::Resume).
-    pub are_writes_paused: bool,
+    pub gate: WriteGate,
 }
 
 impl Store {
     pub(super) fn new(seed: u64) -> Self {
         let (clock, limits) = Default::default();
-        let header = StoreHeader {
-            seed,
-            clock,
-            level: Level::FIRST,
-            limits,
-            working_set_bytes: None,
-            ceiling: Ceiling::NONE,
-            are_writes_paused: false,
-        };
+        let header =
+            StoreHeader { seed, clock, level: Level::FIRST, limits, working_set_bytes: None, gate: WriteGate::OPEN };
         Self {
             header,
             slots: vec![None; SLOT_COUNT].into(),
@@ -158,33 +149,35 @@ impl Store {
         }
     }
 
+    #[inline]
     pub const fn ceiling(&self) -> Ceiling {
-        self.header.ceiling
-    }
-
-    pub(super) const fn set_ceiling(&mut self, ceiling: Ceiling) {
-        self.header.ceiling = ceiling;
+        self.header.gate.ceiling()
     }
 
     #[inline]
     pub const fn are_writes_paused(&self) -> bool {
-        self.header.are_writes_paused
+        self.header.gate.is_paused()
     }
 
-    pub(super) const fn set_writes_paused(&mut self, are_paused: bool) {
-        self.header.are_writes_paused = are_paused;
+    /// The grant that a request is waiting for, or zero.
+    pub const fn wanted_bytes(&self) -> u64 {
+        self.header.gate.wanted_bytes()
+    }
+
+    pub(super) const fn gate_mut(&mut self) -> &mut WriteGate {
+        &mut self.header.gate
     }
 
     /// Whether the shard has grown past what its leader has allowed for the writes in the log.
     #[inline]
     pub(super) const fn is_above_ceiling(&self) -> bool {
-        self.totals.usage.bytes > self.header.ceiling.pause_bytes
+        self.totals.usage.bytes > self.ceiling().pause_bytes
     }
 
     /// Whether the memory of the leader's node is full, according to the log.
     #[inline]
-    pub(super) const fn is_memory_full(&self) -> bool {
-        self.totals.usage.bytes > self.header.ceiling.full_bytes
+    pub const fn is_memory_full(&self) -> bool {
+        self.totals.usage.bytes > self.ceiling().full_bytes || self.ceiling().full_bytes == 0
     }
 
     /// Whether any key or value of a served slot is only on disk.

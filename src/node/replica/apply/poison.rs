@@ -101,6 +101,9 @@ impl Replica {
             self.log.backlog_mut().cut();
         }
         let on_fork = self.log.backlog().next_place().filter(|_| self.log.backlog().is_on_fork());
+        if on_fork.is_some() && self.admission.memory().fork_pool().holds_up(self.shard()) {
+            self.log.quarantine_mut().skip_time(now);
+        }
         let Some(place) = self.log.quarantine_mut().tick(on_fork, limit, now) else { return };
         let (summary, is_starting) = (self.log.summarize_part(place.part), self.reads.is_starting());
         let what = summary.as_ref().map(ToString::to_string).unwrap_or_default();

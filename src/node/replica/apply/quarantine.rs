@@ -152,6 +152,13 @@ impl Quarantine {
         self.is_sealed = true;
     }
 
+    /// Leaves the time since the last tick out of the fork's running time.
+    pub const fn skip_time(&mut self, now: Moment) {
+        if let Some(timer) = &mut self.fork {
+            timer.ticked = now;
+        }
+    }
+
     /// Times the part that is being retried, or is `on_fork`. Returns it at the tick at which it exceeds the limit.
     pub fn tick(&mut self, on_fork: Option<EntryPlace>, limit: Duration, now: Moment) -> Option<EntryPlace> {
         let retried = self.entry.as_ref().filter(|_| self.stage == PoisonStage::Retrying).map(|entry| entry.place);

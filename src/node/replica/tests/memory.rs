@@ -104,16 +104,14 @@ fn a_pipeline_overshoots_the_limit_by_one_request_whatever_its_results_are() {
         let mut trio = with_large_set();
         let mut replies = Vec::new();
         // Like a proxy, resend everything from the first refusal on.
-        while replies.len() < 20 {
+        for _ in 0..10 {
             let asked: Vec<u64> = (replies.len() as u64..20).map(|it| store_result(&mut trio, it, retried)).collect();
             trio.exchange();
             let answered = asked.iter().map_while(|id| trio.reply(*id)).map(|reply| reply[..4].to_owned());
-            let before = replies.len();
             replies.extend(answered);
-            assert!(replies.len() > before, "every round makes progress");
         }
         assert_eq!(replies, [vec![":1\r\n"; 4], vec!["-OOM"; 16]].concat());
-        assert_eq!(trio.replica(0).counts().write_pauses, 4);
+        assert_eq!(trio.replica(0).counts().write_pauses, 5, "the last one also exceeds its grant");
     }
 }
 

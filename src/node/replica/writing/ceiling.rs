@@ -6,11 +6,12 @@
 //! Invariant: no write that can be retried is proposed while the applied state is paused. So every write that apply refuses has been
 //! answered before a later write of its client is accepted (docs/internals/consistency.md: in order, R1).
 
+use super::raised_grant::RaisedGrant;
 use crate::keyspace::{Ceiling, Entry};
 use crate::node::limits::memory::{Headroom, Memory};
 use crate::node::replica::Context;
 use crate::topology::Term;
-use crate::topology::gates::CEILINGS_FROM;
+use crate::topology::gates::{CEILINGS_FROM, GRANTS_FROM};
 
 /// What a write may add to the shard besides the bytes of its request.
 const RECORD_BYTES: u64 = 64;
@@ -23,6 +24,7 @@ pub struct LoggedCeiling {
     /// How many more bytes of writes this batch may take before the ceiling is checked again.
     credit_bytes: u64,
     is_resuming: bool,
+    raised: Option<RaisedGrant>,
 }
 
 impl LoggedCeiling {
@@ -31,14 +33,13 @@ impl LoggedCeiling {
         self.credit_bytes = 0;
     }
 
+    pub const fn has_reservation(&self) -> bool {
+        self.raised.is_some()
+    }
+
     /// Stops relying on the last proposed ceiling, as when its batch was dropped.
     pub const fn forget(&mut self) {
         self.last = None;
-    }
-
-    /// Has `Resume` proposed again if writes are still paused, since the last one may have been dropped. A duplicate does no harm.
-    pub const fn retry_resume(&mut self) {
-        self.is_resuming = false;
     }
 }
 
@@ -59,17 +60,26 @@ fn renew(memory: &Memory, bytes: u64, cx: &mut Context<'_, '_>) {
         cx.proposals.ceiling().credit_bytes = u64::MAX;
         return;
     };
+    let has_grants = cx.log.entry_level() >= GRANTS_FROM;
     let group = cx.log.group();
     let own = cx.proposals.ceiling().last.filter(|(term, _)| *term == group.term());
     let current = own.map_or(keyspace.ceiling(), |(_, ceiling)| ceiling);
     let (ceiling, credit_bytes) = match memory.headroom() {
         Some(headroom) => {
             let unapplied_bytes = group.log_bytes(cx.log.applied(), group.last_index()) + cx.proposals.bytes() + bytes;
+            let headroom = if has_grants {
+                let raised = cx.proposals.ceiling().raised.as_ref().and_then(RaisedGrant::open_bytes);
+                let raised_bytes = raised.filter(|_| !headroom.is_full).unwrap_or(0);
+                Headroom { grant_bytes: headroom.grant_bytes.max(raised_bytes), ..headroom }
+            } else {
+                Headroom { grant_bytes: u64::MAX, is_full: false, ..headroom }
+            };
             fit(current, keyspace.usage().bytes, unapplied_bytes, headroom)
         }
         None => (Ceiling::NONE, u64::MAX),
     };
-    if ceiling != current {
+    // The unapplied part of the log may have a grant that an earlier leader has raised.
+    if ceiling != current || own.is_none() && ceiling.has_grant() {
         cx.proposals.pack(&Entry::Ceiling { time: cx.clock(), ceiling }, cx.log.entry_level(), |_| None);
         cx.proposals.ceiling().last = Some((group.term(), ceiling));
     }
@@ -84,17 +94,41 @@ fn fit(current: Ceiling, data_bytes: u64, unapplied_bytes: u64, headroom: Headro
     let full = data_bytes.saturating_add_signed(headroom.room_bytes);
     // No write that apply executes may then find memory full.
     let full = if headroom.is_evicting { full.max(foreseen + 2 * slack) } else { full };
+    let (full, full_slack) = if headroom.is_full { (0, 0) } else { (full, slack) };
+    let grant_bytes = headroom.grant_bytes;
+    // A raised grant is a quarter above what its request needs.
+    let grants = grant_bytes - grant_bytes / 8..=grant_bytes.saturating_add(grant_bytes / 8);
     let fits = (foreseen + slack / 2..=foreseen + 2 * slack).contains(&current.pause_bytes)
-        && (full..=full.saturating_add(2 * slack)).contains(&current.full_bytes);
-    let ceiling =
-        if fits { current } else { Ceiling { pause_bytes: foreseen + slack, full_bytes: full.saturating_add(slack) } };
+        && (full..=full.saturating_add(2 * full_slack)).contains(&current.full_bytes)
+        && (current.full_bytes == 0) == headroom.is_full
+        && grants.contains(&current.grant_bytes);
+    let needed = Ceiling { pause_bytes: foreseen + slack, full_bytes: full.saturating_add(full_slack), grant_bytes };
+    let ceiling = if fits { current } else { needed };
     (ceiling, ceiling.pause_bytes - foreseen - slack / 4)
 }
 
-/// On a leader: proposes to resume writes if apply has paused them. Call it after applying entries.
+/// Repeats `Resume`, since the last one may have been dropped, and replaces a ceiling that wrongly says that memory is full. Cross-shard
+/// transactions obey that ceiling, but do not renew it.
+pub fn review(memory: &Memory, cx: &mut Context<'_, '_>) {
+    cx.proposals.ceiling().is_resuming = false;
+    if cx.log.led_keyspace().is_some_and(|keyspace| keyspace.is_memory_full()) && !memory.is_full() {
+        renew(memory, 0, cx);
+        cx.proposals.ceiling().end_batch();
+    }
+}
+
+/// On a leader: proposes to resume writes if apply has paused them, once their memory is reserved. Call it after applied entries have
+/// been counted in `memory`.
 #[inline]
-pub fn resume_if_paused(cx: &mut Context<'_, '_>) {
+pub fn resume_if_paused(memory: &Memory, cx: &mut Context<'_, '_>) {
     let is_paused = cx.log.led_keyspace().is_some_and(|keyspace| keyspace.are_writes_paused());
+    if is_paused || cx.proposals.ceiling().raised.is_some() {
+        follow_reservation(memory, is_paused, cx);
+        if cx.proposals.ceiling().raised.as_ref().is_some_and(RaisedGrant::is_queued) {
+            cx.proposals.ceiling().is_resuming = false;
+            return;
+        }
+    }
     let was_resuming = std::mem::replace(&mut cx.proposals.ceiling().is_resuming, is_paused);
     if is_paused && !was_resuming {
         cx.counts.write_pauses += 1;
@@ -104,15 +138,36 @@ pub fn resume_if_paused(cx: &mut Context<'_, '_>) {
     }
 }
 
+#[cold]
+fn follow_reservation(memory: &Memory, is_paused: bool, cx: &mut Context<'_, '_>) {
+    // The next reservation must see what this one has added.
+    memory.publish();
+    let wanted_bytes = cx.log.led_keyspace().map_or(0, |keyspace| keyspace.wanted_bytes());
+    let last = cx.proposals.is_empty().then(|| cx.log.group().last_index());
+    let logged = cx.proposals.ceiling();
+    logged.end_batch();
+    if wanted_bytes == 0 {
+        logged.raised = None;
+    } else if memory.is_full() {
+        logged.raised.take_if(|raised| raised.is_queued());
+    } else if is_paused && !logged.raised.as_ref().is_some_and(|raised| raised.covers(wanted_bytes)) {
+        logged.raised = Some(RaisedGrant::request(memory, wanted_bytes));
+    }
+    logged.raised.take_if(|raised| !raised.advance(memory, cx.log.applied(), last, cx.turn.now));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const UNGRANTED: Headroom =
+        Headroom { room_bytes: 0, slack_bytes: 0, is_evicting: false, is_full: false, grant_bytes: u64::MAX };
+
     #[test]
     fn a_ceiling_is_kept_while_it_is_close_to_what_the_shard_needs() {
-        let headroom = |room_bytes| Headroom { room_bytes, slack_bytes: 100, is_evicting: false };
+        let headroom = |room_bytes| Headroom { room_bytes, slack_bytes: 100, is_evicting: false, ..UNGRANTED };
         let (first, credit) = fit(Ceiling::NONE, 1000, 50, headroom(5000));
-        assert_eq!((first, credit), (Ceiling { pause_bytes: 1150, full_bytes: 6100 }, 75));
+        assert_eq!((first, credit), (Ceiling { pause_bytes: 1150, full_bytes: 6100, ..Ceiling::NONE }, 75));
         for (data_bytes, room_bytes, is_kept) in [
             (1050, 4950, true),
             (1051, 4949, false),
@@ -134,8 +189,20 @@ mod tests {
 
     #[test]
     fn while_keys_can_be_evicted_writes_pause_before_memory_is_full() {
-        let headroom = Headroom { room_bytes: 500, slack_bytes: 100, is_evicting: true };
+        let headroom = Headroom { room_bytes: 500, slack_bytes: 100, is_evicting: true, ..UNGRANTED };
         let (ceiling, _) = fit(Ceiling::NONE, 1000, 9000, headroom);
         assert!(ceiling.pause_bytes <= ceiling.full_bytes, "{ceiling:?}");
+    }
+
+    #[test]
+    fn a_raised_grant_and_a_full_node_are_logged_at_once_and_so_is_their_end() {
+        let usual = Headroom { room_bytes: 0, slack_bytes: 100, grant_bytes: 100, ..UNGRANTED };
+        let mut ceiling = Ceiling::NONE;
+        for headroom in
+            [usual, Headroom { grant_bytes: 126, ..usual }, usual, Headroom { is_full: true, ..usual }, usual]
+        {
+            ceiling = fit(ceiling, 0, 0, headroom).0;
+            assert_eq!((ceiling.grant_bytes, ceiling.full_bytes == 0), (headroom.grant_bytes, headroom.is_full));
+        }
     }
 }

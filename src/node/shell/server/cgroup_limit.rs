@@ -13,7 +13,7 @@ use crate::net::spawn_blocking;
 use crate::node::limits::memory::Memory;
 use crate::node::shell::runtime::SharedNode;
 use crate::protocol::prose::size;
-use crate::protocol::reports::memory::CgroupShare;
+use crate::protocol::reports::memory::{CgroupShare, lower_limit};
 
 /// The start of the name of a node's main thread.
 pub const THREAD_PREFIX: &str = "node-";
@@ -55,7 +55,8 @@ impl CgroupLimit {
     /// Applies the limit now, and returns the task that keeps it up to date.
     pub(super) fn follow(mut self, shared: &SharedNode) -> impl Future<Output = ()> + use<> {
         let memory = shared.borrow().supervisor().memory().clone();
-        apply(&memory, self.measure());
+        let share = self.measure();
+        self.apply(&memory, share);
         async move {
             loop {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -63,16 +64,21 @@ impl CgroupLimit {
                     return;
                 };
                 self = this;
-                apply(&memory, share);
+                self.apply(&memory, share);
             }
+        }
+    }
+
+    fn apply(&self, memory: &Memory, share: Option<CgroupShare>) {
+        let process_bytes = share.map_or(0, |share| share.bytes() * self.nodes_in_process as u64);
+        memory.fork_pool().set_process_bytes(lower_limit(process_bytes, crate::net::cgroup::machine_memory_bytes()));
+        if memory.share_cgroup(share) {
+            log_change(share);
         }
     }
 }
 
-fn apply(memory: &Memory, share: Option<CgroupShare>) {
-    if !memory.share_cgroup(share) {
-        return;
-    }
+fn log_change(share: Option<CgroupShare>) {
     match share {
         Some(share) => {
             tracing::info!(

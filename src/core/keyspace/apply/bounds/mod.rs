@@ -6,6 +6,7 @@
 //! Invariant: every count is the same on all replicas, because it decides the result of an entry.
 
 use super::Applied;
+use super::ceiling::needs_grant;
 use crate::keyspace::call::CommandResult;
 use crate::keyspace::call::scope::Scope;
 use crate::keyspace::scripts::{ScriptStop, Undoable};
@@ -87,6 +88,7 @@ pub(super) struct TransactionRisk {
     /// Those of them that may also add far more than that.
     amplifying: usize,
     has_repeats: bool,
+    needs_grant: bool,
 }
 
 impl TransactionRisk {
@@ -95,12 +97,17 @@ impl TransactionRisk {
         self.costly += usize::from(!is_constant || returns_values(spec));
         self.variable += usize::from(!is_constant);
         self.amplifying += usize::from(!is_constant && spec.flags.has(Flag::DenyOom));
+        self.needs_grant |= needs_grant(spec);
         self.has_repeats |= may_repeat_values(spec, args);
     }
 
     pub fn needs_bounds(&self, level: Level) -> bool {
         let may_work_too_long = self.variable > 1 && level >= WORK_COUNTED_FROM;
         self.costly > UNBOUNDED_COMMANDS_MAX || self.amplifying > 1 || self.has_repeats || may_work_too_long
+    }
+
+    pub const fn needs_grant(&self) -> bool {
+        self.needs_grant
     }
 
     pub const fn may_be_slow(&self) -> bool {

@@ -23,7 +23,7 @@
 //! | 23 guard | `u64 sequence number`, `u16 slot`, identity; from level 2 on |
 //! | 24 tier | nothing; from level 2 on |
 //! | 25 expire | [addresses](crate::keyspace::Address); from level 2 on |
-//! | 26 ceiling | a [`Ceiling`]; from level 4 on |
+//! | 26 ceiling | a [`Ceiling`]; from level 4 on, and with its grant from level 5 on |
 //! | 27 resume | nothing; from level 4 on |
 //! | 32 to 40 | [slot migration steps](crate::keyspace::migration::Step) |
 //!
@@ -44,7 +44,6 @@ use crate::protocol::errors::SizeLimit;
 use crate::protocol::internal::identity::{CancelHow, IDENTITY_BYTES, Identity};
 use crate::protocol::internal::request_kind::{Named, WriteKind};
 use crate::protocol::reports::verification::MarkId;
-use crate::protocol::wire::Wire;
 use crate::topology::gates::{CEILINGS_FROM, DETACHING_FROM, TIERED_FROM};
 use crate::topology::{Level, LogIndex, LogTime, Selection, Slot};
 
@@ -353,7 +352,7 @@ impl<'a> Entry<'a> {
             }
             Self::Move { step, .. } => step.encode(out),
             Self::Tick { .. } | Self::Resume { .. } => {}
-            Self::Ceiling { ceiling, .. } => ceiling.put(out),
+            Self::Ceiling { ceiling, .. } => ceiling.put(level, out),
             Self::Tier { working_set_bytes, .. } => out.extend_from_slice(&working_set_bytes.to_le_bytes()),
             Self::Clock { distance_ms, .. } => out.extend_from_slice(&distance_ms.to_le_bytes()),
             Self::Sweep { slot, keys_max, .. } => {
@@ -472,8 +471,9 @@ impl<'a> Entry<'a> {
                 false => Err(EntryError::Malformed("no such address")),
             },
             KIND_CEILING if level >= CEILINGS_FROM => {
-                let ceiling = Ceiling::decoded(rest).ok_or(EntryError::Malformed("not a ceiling"))?;
-                Ok(Self::Ceiling { time, ceiling })
+                let mut rest = rest;
+                let ceiling = Ceiling::take(level, &mut rest).ok_or(EntryError::Malformed("not a ceiling"))?;
+                end(rest, Self::Ceiling { time, ceiling })
             }
             KIND_RESUME if level >= CEILINGS_FROM => end(rest, Self::Resume { time }),
             KIND_MARK => {

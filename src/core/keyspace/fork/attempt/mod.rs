@@ -84,13 +84,13 @@ impl Apply<'_> {
         self.scripts.work.get().wants_attempt()
     }
 
-    /// Runs a request without scripts under the undo log. Returns [`Applied::Missed`] if it was erased.
+    /// Runs write sets under the undo log. Returns [`Applied::Missed`] if it was erased.
     pub(in crate::keyspace) fn attempt(
         &mut self,
         out: &mut Vec<u8>,
         run: impl FnOnce(&mut Self, &mut Attempt, &mut Vec<u8>),
     ) -> Applied {
-        self.with_undo(Undoable { is_transaction: false, has_scripts: false }, out, |apply, out| {
+        self.with_undo(Undoable::default(), out, |apply, out| {
             let mut attempt = Attempt::default();
             run(apply, &mut attempt, out);
             attempt.end(apply);

@@ -1,5 +1,7 @@
 //! A node with a memory limit.
 
+mod growth;
+
 use redis::{Connection, RedisResult};
 
 use crate::support::resp::Client;

@@ -1,0 +1,260 @@
+//! Bounds the memory that a node's running forks hold together (docs/internals/memory.md).
+//!
+//! A fork holds what its thread has allocated since it began. It reports that through the [`memory_hook`], where it may have to wait.
+//!
+//! Invariant (M9): of the large forks, only the first in the queue grows beyond the pool. It keeps that place until it ends, or has made
+//! others wait for [`TURN_TIME_MAX`], so that one that never ends cannot stop the rest.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::Duration;
+
+use crate::memory_hook::{self, Occasion};
+use crate::net::usage::resident_bytes;
+use crate::net::{Allocator, Clock, Moment, lock};
+use crate::planted::{self, Bug};
+use crate::protocol::prose::size;
+use crate::topology::ShardId;
+
+/// The pool is 1/N of the node's memory limit.
+const POOL_ONE_IN: u64 = 4;
+/// What one script may use in Lua. The pool is never smaller, and a fork that holds more checks the memory of the process.
+const SCRIPT_BYTES: u64 = 256 << 20;
+/// A fork that holds no more than this never waits.
+const SMALL_BYTES_MAX: u64 = 16 << 20;
+/// The smallest change that a fork reports.
+const REPORT_STEP_BYTES: u64 = 1 << 20;
+const CHECK_STEP_BYTES: u64 = 16 << 20;
+const RESIDENT_PERCENT_MAX: u64 = 90;
+const TURN_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// Clones share the same state.
+#[derive(Clone, Debug, Default)]
+pub struct ForkPool(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// `None` without a memory limit.
+    pool_bytes: Option<u64>,
+    /// The memory that the process can get, if it is known.
+    process_bytes: Option<u64>,
+    held_bytes: u64,
+    /// The forks that have needed more than the pool.
+    queue: VecDeque<Member>,
+    /// Since when other forks have been waiting for the first.
+    contended_since: Option<Moment>,
+    last_number: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Member {
+    number: u64,
+    /// The shard whose log entry it applies, if any.
+    writes_to: Option<ShardId>,
+}
+
+/// A running fork's part of the pool.
+struct Tenancy {
+    pool: ForkPool,
+    member: Member,
+    base_bytes: usize,
+    reported_bytes: u64,
+    checked_bytes: u64,
+    has_had_turn: bool,
+}
+
+thread_local! {
+    static TENANCY: RefCell<Option<Tenancy>> = const { RefCell::new(None) };
+}
+
+impl ForkPool {
+    /// `limit_bytes` is the node's limit on what is in memory, or zero.
+    pub fn follow_limit(&self, limit_bytes: u64) {
+        lock(&self.0.state).pool_bytes = (limit_bytes > 0).then(|| (limit_bytes / POOL_ONE_IN).max(SCRIPT_BYTES));
+        self.0.changed.notify_all();
+    }
+
+    /// Sets the memory that the process can get. Zero means that it is unknown.
+    pub fn set_process_bytes(&self, bytes: u64) {
+        lock(&self.0.state).process_bytes = (bytes > 0).then_some(bytes);
+    }
+
+    pub fn held_bytes(&self) -> u64 {
+        lock(&self.0.state).held_bytes
+    }
+
+    pub fn waiting(&self) -> usize {
+        lock(&self.0.state).queue.len().saturating_sub(1)
+    }
+
+    /// Whether the fork that applies this shard's entry is waiting for memory.
+    pub fn holds_up(&self, shard: ShardId) -> bool {
+        lock(&self.0.state).queue.iter().skip(1).any(|member| member.writes_to == Some(shard))
+    }
+
+    /// Runs a fork's work on this thread.
+    pub fn run<R>(&self, writes_to: Option<ShardId>, work: impl FnOnce() -> R) -> R {
+        let member = lock(&self.0.state).new_member(writes_to);
+        TENANCY.set(Some(Tenancy {
+            pool: self.clone(),
+            member,
+            base_bytes: Allocator::thread_net_bytes(),
+            reported_bytes: 0,
+            checked_bytes: SCRIPT_BYTES,
+            has_had_turn: false,
+        }));
+        memory_hook::set(Some(|occasion| {
+            TENANCY.with_borrow_mut(|tenancy| tenancy.as_mut().expect("it is set with the hook").follow(occasion));
+        }));
+        let result = work();
+        memory_hook::set(None);
+        TENANCY.set(None);
+        result
+    }
+}
+
+impl State {
+    const fn new_member(&mut self, writes_to: Option<ShardId>) -> Member {
+        self.last_number += 1;
+        Member { number: self.last_number, writes_to }
+    }
+
+    fn has_room_for(&self, added_bytes: u64) -> bool {
+        self.pool_bytes.is_none_or(|pool| self.held_bytes + added_bytes <= pool) || planted::is(Bug::PoolIgnored)
+    }
+
+    /// Queues a fork. Returns how long it should wait before it asks again, or `None` if it is the first.
+    fn ask_for_turn(&mut self, member: Member, now: Moment) -> Option<Duration> {
+        if !self.queue.contains(&member) {
+            self.queue.push_back(member);
+        }
+        if self.contended_since.is_some_and(|since| now.since(since) >= TURN_TIME_MAX) && self.queue[0] != member {
+            self.leave_queue(self.queue[0]);
+        }
+        (self.queue[0] != member)
+            .then(|| TURN_TIME_MAX.saturating_sub(now.since(*self.contended_since.get_or_insert(now))))
+    }
+
+    fn leave_queue(&mut self, member: Member) {
+        if self.queue.front() == Some(&member) {
+            self.contended_since = None;
+        }
+        self.queue.retain(|other| *other != member);
+    }
+}
+
+impl Tenancy {
+    fn follow(&mut self, occasion: Occasion) {
+        let net_bytes = Allocator::thread_net_bytes().wrapping_sub(self.base_bytes).cast_signed();
+        let coming_bytes = if let Occasion::Allocation(bytes) = occasion { bytes as u64 } else { 0 };
+        let bytes = u64::try_from(net_bytes).unwrap_or(0) + coming_bytes;
+        if bytes.abs_diff(self.reported_bytes) >= REPORT_STEP_BYTES {
+            self.report(bytes);
+        }
+        if occasion == Occasion::BeforeCommand && bytes > self.checked_bytes {
+            self.checked_bytes = bytes + CHECK_STEP_BYTES;
+            self.check_process(bytes);
+        }
+    }
+
+    /// Waits until the fork may hold `bytes`.
+    fn report(&mut self, bytes: u64) {
+        static CLOCK: std::sync::LazyLock<Clock> = std::sync::LazyLock::new(Clock::system);
+        let Shared { state, changed } = &*self.pool.0;
+        let mut state = lock(state);
+        let is_growing = bytes > self.reported_bytes.max(SMALL_BYTES_MAX);
+        while is_growing && !self.has_had_turn && !state.has_room_for(bytes - self.reported_bytes) {
+            match state.ask_for_turn(self.member, CLOCK.now()) {
+                Some(time) => state = changed.wait_timeout(state, time).expect("no thread panics with the lock").0,
+                None => self.has_had_turn = true,
+            }
+        }
+        if !self.has_had_turn {
+            state.leave_queue(self.member);
+        }
+        state.held_bytes = state.held_bytes + bytes - self.reported_bytes;
+        self.reported_bytes = bytes;
+        changed.notify_all();
+    }
+
+    /// A panic ends only this request, or stops its replica. The kernel would end the whole node.
+    fn check_process(&self, bytes: u64) {
+        let Some(process_bytes) = lock(&self.pool.0.state).process_bytes else { return };
+        let (resident, _) = resident_bytes();
+        assert!(
+            resident <= process_bytes / 100 * RESIDENT_PERCENT_MAX,
+            "a request holds {}, and the process uses {} of the {} that it can get; give the node more memory",
+            size(bytes),
+            size(resident),
+            size(process_bytes)
+        );
+    }
+}
+
+impl Drop for Tenancy {
+    fn drop(&mut self) {
+        let mut state = lock(&self.pool.0.state);
+        state.held_bytes -= self.reported_bytes;
+        state.leave_queue(self.member);
+        self.pool.0.changed.notify_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::contained;
+
+    fn hold_mib(mib: usize) {
+        memory_hook::call(Occasion::Allocation(mib << 20));
+    }
+
+    #[test]
+    fn m9_one_large_fork_at_a_time_overfills_the_pool() {
+        let pool = ForkPool::default();
+        pool.follow_limit(1);
+        std::thread::scope(|scope| {
+            pool.run(None, || {
+                hold_mib(300);
+                scope.spawn(|| pool.run(None, || hold_mib(15))).join().unwrap();
+                let large = scope.spawn(|| pool.run(Some(ShardId(1)), || hold_mib(300)));
+                while !pool.holds_up(ShardId(1)) {
+                    assert!(!large.is_finished());
+                    std::thread::yield_now();
+                }
+                assert_eq!(pool.held_bytes() >> 20, 300);
+            });
+        });
+        assert_eq!((pool.held_bytes(), pool.waiting()), (0, 0));
+    }
+
+    #[test]
+    fn a_fork_that_never_ends_lets_the_others_pass_one_by_one() {
+        let mut state = State::default();
+        let [stuck, second, third] = [(); 3].map(|()| state.new_member(None));
+        let start = Moment::default();
+        assert_eq!([stuck, second, third].map(|it| state.ask_for_turn(it, start).is_none()), [true, false, false]);
+        assert_eq!(
+            [third, second].map(|it| state.ask_for_turn(it, start + TURN_TIME_MAX)),
+            [Some(TURN_TIME_MAX), None]
+        );
+    }
+
+    #[test]
+    fn a_huge_fork_panics_before_the_process_runs_out_of_memory() {
+        let pool = ForkPool::default();
+        pool.set_process_bytes(1 << 20);
+        let hold = |mib: usize| {
+            let _held = std::hint::black_box(Vec::<u8>::with_capacity(mib << 20));
+            contained(|| memory_hook::call(Occasion::BeforeCommand)).is_ok()
+        };
+        assert_eq!([200, 300].map(|mib| pool.run(None, || hold(mib))), [true, false]);
+    }
+}

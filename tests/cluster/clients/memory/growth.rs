@@ -1,0 +1,82 @@
+//! The costliest kinds of request, sent to all shards of a node at once, and again and again when it is full.
+
+use crate::support::resp::Client;
+use crate::support::{Cluster, PATIENCE};
+
+const SHARDS: usize = 16;
+
+fn node_with(limit: &str) -> Cluster {
+    Cluster::start_patient(1, &[&[1][..]; SHARDS], &["--max-memory", limit])
+}
+
+fn client_of(cluster: &Cluster) -> Client {
+    Client::open(&cluster.proxies[0].address, 4 * PATIENCE).unwrap()
+}
+
+/// Sends some lines from each of `clients` at once, with its number for `#`. Returns their last replies.
+fn from_all(cluster: &Cluster, clients: usize, lines: &[&str]) -> Vec<String> {
+    let send = |number: usize, mut client: Client| {
+        let mut replies: Vec<_> =
+            lines.iter().map(|line| client.ask(&line.replace('#', &number.to_string()))).collect();
+        replies.pop().unwrap()
+    };
+    std::thread::scope(|scope| {
+        let connected = (0..clients).map(|number| (number, client_of(cluster)));
+        let senders: Vec<_> = connected.map(|(number, client)| scope.spawn(move || send(number, client))).collect();
+        senders.into_iter().map(|sender| sender.join().unwrap()).collect()
+    })
+}
+
+#[test]
+fn m7_all_shards_together_overshoot_by_one_request_also_after_a_crash() {
+    let mut cluster = node_with("10mb");
+    for lines in [
+        &["SETRANGE key:# 8000000 x"][..],
+        &["MULTI", "SETBIT key:# 64000000 1", "EXEC"],
+        &["EVAL return(redis.call('SET',KEYS[1],('x'):rep(8e6))) 1 key:#"],
+    ] {
+        assert_eq!(client_of(&cluster).ask("FLUSHALL"), "+OK");
+        let replies = from_all(&cluster, 32, lines);
+        assert_eq!(replies.iter().filter(|reply| reply.contains("OOM ")).count(), 30, "{lines:?}: {replies:?}");
+    }
+    cluster.nodes.get_mut("n1").unwrap().kill();
+    cluster.start_node("n1");
+    cluster.await_health();
+    assert_eq!(client_of(&cluster).ask("DBSIZE"), ":2");
+    cluster.end();
+}
+
+#[test]
+fn a_cache_takes_large_results_in_all_shards() {
+    let cluster = node_with("10mb");
+    assert_eq!(client_of(&cluster).ask("CONFIG SET maxmemory-policy allkeys-lru"), "+OK");
+    assert_eq!(from_all(&cluster, 32, &["SETRANGE key:# 3999999 x"]), [":4000000"; 32]);
+    cluster.end();
+}
+
+#[test]
+fn m8_scripts_that_begin_by_deleting_stop_growing_a_full_node() {
+    let cluster = node_with("1mb");
+    let mut client = client_of(&cluster);
+    assert_eq!(client.ask("SETRANGE large 65000000 x"), ":65000001");
+    let script = "redis.call('DEL', KEYS[1]) return redis.call('SETRANGE', KEYS[1], ARGV[1] - 1, 'x')";
+    let mut add = |number: usize, bytes| client.ask_words(&["EVAL", script, "1", &number.to_string(), bytes]);
+    let stored = (0..200).take_while(|number| add(*number, "60000") == ":60000").count();
+    assert!((40..60).contains(&stored), "{stored}");
+    assert!(add(stored, "1").starts_with("-OOM "));
+    assert_eq!(add(0, "50000"), ":50000", "a script may still free memory");
+    cluster.end();
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn m9_scripts_in_all_shards_share_one_pool() {
+    let cluster = node_with("20mb");
+    let script =
+        "EVAL local\tall={}for\ti=1,100\tdo\tall[i]=(i..''):rep(5e5)end;for\ti=1,1e7\tdo\tend;return(1) 1 key:#";
+    assert_eq!(from_all(&cluster, 24, &[script]), [":1"; 24]);
+    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.nodes["n1"].id())).unwrap();
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB")).unwrap();
+    assert!(peak.trim().parse::<u64>().unwrap() < 900 << 10, "{peak} KiB");
+    cluster.end();
+}
