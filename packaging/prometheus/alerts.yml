@@ -172,6 +172,15 @@ groups:
           summary: "Shard {{ $labels.shard }} is not responding on {{ $labels.instance }}"
           page: docs/alerts/shard-stalls.md
 
+      # Only the catalog's leader reports it. Looks back a minute, because a suspect gives up that leadership too.
+      - alert: suspect-node
+        expr: max by (cluster) (max_over_time(pontoon_node_balance_suspects[1m])) > 0
+        for: 5m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: "A node runs, but cannot serve well (nodes affected: {{ $value }})"
+          page: docs/alerts/suspect-node.md
+
       # A sync that hangs is not counted until it ends.
       - alert: slow-disk
         expr: |

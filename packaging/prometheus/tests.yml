@@ -485,6 +485,24 @@ tests:
           - exp_labels: { service: pontoon, severity: warning, cluster: x }
             exp_annotations: { summary: Automatic repair has been paused for over an hour, page: docs/alerts/autopilot-paused.md }
 
+  - name: a lasting suspect is reported, also if the catalog has had an election, and a brief one is not
+    interval: 30s
+    input_series:
+      - { series: 'pontoon_node_balance_suspects{cluster="x", instance="n1"}', values: 1x4 0x20 }
+      - { series: 'pontoon_node_balance_suspects{cluster="x", instance="n2"}', values: 0x5 1x9 0x9 }
+      - { series: 'pontoon_node_balance_suspects{cluster="y", instance="m1"}', values: 0 1x5 0x18 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 4m }
+      - { expr: *firing, eval_time: 10m }
+    alert_rule_test:
+      - alertname: suspect-node
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { service: pontoon, severity: warning, cluster: x }
+            exp_annotations:
+              summary: "A node runs, but cannot serve well (nodes affected: 1)"
+              page: docs/alerts/suspect-node.md
+
   - name: uneven shards are reported after half an hour, also if the catalog has had an election
     interval: 1m
     input_series:

@@ -64,6 +64,8 @@ pub struct Health {
     phase: Phase,
     failures: u32,
     heard: Moment,
+    /// When it last showed that it receives, too.
+    responded: Moment,
     /// The earliest time for the next heartbeat.
     next_heartbeat: Moment,
     rests: bool,
@@ -82,6 +84,7 @@ impl Health {
             phase: Phase::Down(now),
             failures: 0,
             heard: now,
+            responded: now,
             next_heartbeat: now,
             rests: false,
             sequence: 0,
@@ -127,7 +130,7 @@ impl Health {
                 Due::GiveUp
             }
             Phase::Connecting(_) => Due::Nothing,
-            Phase::Up if now.since(self.heard) >= self.times.silence_max => Due::GiveUp,
+            Phase::Up if self.silence(now) >= self.times.silence_max => Due::GiveUp,
             Phase::Up if now >= self.next_heartbeat => {
                 self.next_heartbeat =
                     now + if self.rests { self.times.heartbeat_at_rest } else { self.times.heartbeat };
@@ -157,7 +160,7 @@ impl Health {
         self.phase = Phase::Up;
         self.failures = 0;
         self.timed = None;
-        self.heard = now;
+        self.heard(now);
         self.next_heartbeat = now;
     }
 
@@ -179,12 +182,23 @@ impl Health {
 
     /// How long the silence has lasted beyond `silence_max`.
     pub fn overdue(&self, now: Moment) -> Duration {
-        now.since(self.heard).saturating_sub(self.times.silence_max)
+        self.silence(now).saturating_sub(self.times.silence_max)
     }
 
-    /// Records that something was received.
+    /// A node that receives nothing may keep sending notifications. Those only double the time that it may leave heartbeats unanswered.
+    fn silence(&self, now: Moment) -> Duration {
+        now.since(self.heard).max(now.since(self.responded).saturating_sub(self.times.silence_max))
+    }
+
+    /// Records that something was received, which the node may have sent by itself.
+    pub fn heard_anything(&mut self, now: Moment) {
+        self.heard = now;
+    }
+
+    /// Records that a response was received.
     pub fn heard(&mut self, now: Moment) {
         self.heard = now;
+        self.responded = now;
     }
 
     /// Records the status that answers the heartbeat with this sequence number.

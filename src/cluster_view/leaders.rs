@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::suspects::Suspects;
 use crate::protocol::internal::control::{LeaderReport, LeadersReport};
 use crate::topology::balance::{Candidate, LedShard, Situation, Unfit};
 use crate::topology::{Catalog, NodeName, NodeRecord, ReplicaId, ShardId, ShardRecord};
@@ -19,17 +20,18 @@ pub struct Leaders {
     pub shards: Vec<ShardId>,
     /// The report of each shard's leader, if known.
     pub reports: Vec<Option<LeaderReport>>,
+    pub suspects: Suspects,
 }
 
 impl Leaders {
     /// Builds the view from the nodes' reports. A node without a report did not answer.
     pub fn of(catalog: &Catalog, reports: &BTreeMap<NodeName, LeadersReport>) -> Self {
-        let mut leaders = Self::default();
+        let mut leaders = Self { suspects: Suspects::of(reports), ..Self::default() };
         let mut numbers: BTreeMap<&NodeName, usize> = BTreeMap::new();
         for (number, (name, record)) in catalog.nodes.iter().enumerate() {
             numbers.insert(name, number);
             leaders.nodes.push(name.clone());
-            leaders.situation.candidates.push(candidate(name, record, reports.get(name)));
+            leaders.situation.candidates.push(candidate(name, record, reports.get(name), &leaders.suspects));
         }
         prefer_leader_zones(catalog, &mut leaders.situation.candidates);
         let moves = |shard: &ShardRecord| {
@@ -85,10 +87,11 @@ impl Leaders {
     }
 }
 
-fn candidate(name: &NodeName, record: &NodeRecord, report: Option<&LeadersReport>) -> Candidate {
+fn candidate(name: &NodeName, record: &NodeRecord, report: Option<&LeadersReport>, suspects: &Suspects) -> Candidate {
     let unfit = match report {
         _ if record.evicted => Some(Unfit::Evicted),
         _ if record.leaving => Some(Unfit::Leaving),
+        _ if suspects.get(name).is_some() => Some(Unfit::Suspect),
         None => Some(Unfit::Silent),
         Some(report) if report.clock_is_far => Some(Unfit::WrongClock),
         Some(report) if report.disk_is_full => Some(Unfit::FullDisk),

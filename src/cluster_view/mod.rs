@@ -3,6 +3,8 @@
 pub mod accepted;
 pub mod admin;
 pub mod autopilot;
+pub mod balancer;
+pub mod caught_up;
 pub mod config_file;
 pub mod follow;
 pub mod health;
@@ -11,6 +13,7 @@ pub mod leaders;
 pub mod readiness;
 pub mod routing;
 pub mod security;
+pub mod suspects;
 pub mod upgrade;
 pub mod watcher;
 

@@ -5,7 +5,7 @@
 //! group's own membership.
 //!
 //! Invariants:
-//! - A new replica joins as a learner, and votes only when it has nearly all committed entries.
+//! - A new replica joins as a learner, and votes only when it has all that was committed a moment ago.
 //! - An outgoing voter leaves in the same joint consensus change that promotes its replacement, so the number of voters never
 //!   drops. Without a replacement, it leaves only when all other members vote.
 //! - After every step, the recently active members are a majority of the voters.
@@ -15,9 +15,6 @@
 use super::{MemberChange, Members};
 use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, ReplicaId};
-
-/// A learner that lags by at most this many entries may vote, because it catches up before a quorum needs it.
-const VOTER_LAG_ENTRIES_MAX: u64 = 256;
 
 /// What the leader knows of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,9 +27,9 @@ pub struct MemberProgress {
 }
 
 impl MemberProgress {
-    /// Whether it has nearly all committed entries.
+    /// Whether it has all entries up to a recent commit index.
     pub(super) const fn is_in_step(&self, committed: LogIndex) -> bool {
-        self.matched.0 + VOTER_LAG_ENTRIES_MAX >= committed.0
+        self.matched.0 >= committed.0
     }
 }
 
@@ -340,7 +337,6 @@ mod tests {
         assert_eq!(world.story(&[1, 2, 9]), "", "without the state");
         world.empty.clear();
         assert_eq!(world.story(&[1, 2, 9]), "9 for 3, leave");
-        // A log shorter than the lag that is let pass.
         let members = Members { learners: ids(&[9]), ..Members::of_voters(ids(&[1])) };
         let progress = [MemberProgress { id: ReplicaId(9), matched: LogIndex(0), active: true }];
         let now = LeaderView { me: ReplicaId(1), members: &members, progress: &progress, committed: LogIndex(7) };

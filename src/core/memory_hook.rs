@@ -9,7 +9,7 @@ use std::cell::Cell;
 pub enum Occasion {
     /// Before a command of a script or transaction. Only here may the hook panic.
     BeforeCommand,
-    /// Before Lua allocates so many bytes, about once per MiB.
+    /// Before a script allocates so many bytes: for the arguments of a call, and about once per MiB in Lua.
     Allocation(usize),
 }
 

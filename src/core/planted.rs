@@ -19,6 +19,32 @@ macro_rules! bugs {
 }
 
 bugs! {
+    /// A proxy that is cut off does not tell its clients that they miss notifications.
+    SilentFeed,
+    /// All proxies become unready when none reaches a leader.
+    UnreadyTogether,
+    /// A voter slows the writers however little it replays.
+    HopelessVoterThrottles,
+    /// Reads stay with a slow follower.
+    ReadsStick,
+    /// A drained node gets leaders as soon as it looks healthy.
+    DrainedLeaderReturns,
+    /// A suspect keeps leading the catalog.
+    SuspectKeepsCatalog,
+    /// A suspect keeps its leaders unless a node in the leader zones can take them.
+    DrainObeysZones,
+    /// A suspect keeps the shards whose slots are moving.
+    DrainObeysHeld,
+    /// Each late message of one outage counts as a strike.
+    OneStrikeIsBad,
+    /// A node is a suspect as soon as one proxy lacks it.
+    OneProxyDecides,
+    /// Any number of nodes may be suspects.
+    AllSuspect,
+    /// A voter counts as caught up although it cannot reach another.
+    CutVoterCounts,
+    /// A follower that lacks few entries counts as caught up, however old they are.
+    CaughtUpByEntries,
     /// Any number of forks may overfill their pool.
     PoolIgnored,
     /// Scripts may keep adding data however far the node is above its limit.

@@ -11,6 +11,7 @@ use super::plan::SlotUsages;
 use crate::admin_client::operator::{Operator, OperatorConnection, OperatorError, Target, awaiting_election};
 use crate::admin_client::reload::REPLACED_NODES;
 use crate::cluster_view::security::TlsSurvey;
+use crate::cluster_view::suspects::Suspects;
 use crate::net::{Clock, concurrently};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport, ReplicaReport};
 use crate::protocol::internal::frame::Role;
@@ -59,6 +60,10 @@ impl Gathered {
 
     pub fn reports(&self) -> impl Iterator<Item = &NodeReport> {
         self.answers.iter().flat_map(|answer| &answer.report)
+    }
+
+    pub fn suspects(&self) -> Suspects {
+        Suspects::of(self.reports().map(|report| (&report.node, &report.leaders)))
     }
 
     /// The report of one node, if it answered.

@@ -1,15 +1,14 @@
 //! The state of a rolling upgrade: which processes lag, what to do next, and which nodes may be stopped.
 
 use super::gather::Gathered;
+use crate::cluster_view::caught_up::is_caught_up;
+use crate::cluster_view::suspects::Suspects;
 use crate::cluster_view::upgrade::hindrances;
 use crate::protocol::internal::frame::Role;
 use crate::protocol::prose::date;
 use crate::protocol::reports::backups::BackupReport;
 use crate::topology::config::CATALOG_NAME;
-use crate::topology::{Catalog, Level, NodeName, Release, ShardRecord};
-
-/// A replica within this many entries counts as caught up, since nodes report at slightly different times.
-const LAG_MAX: u64 = 1_000;
+use crate::topology::{Catalog, Level, NodeName, Release, ReplicaRecord, ShardRecord};
 
 /// How long after the last node start `status` reminds the operator to finish an upgrade.
 const OPEN_LONG_MS: u64 = 3 * 24 * 60 * 60 * 1_000;
@@ -60,12 +59,22 @@ pub struct Needed {
 }
 
 pub fn needed(gathered: &Gathered, catalog: &Catalog, node: &NodeName) -> Option<Needed> {
+    let suspects = gathered.suspects();
     // Prefer a temporary reason to a permanent one.
-    catalog.shards.iter().filter_map(|shard| needed_by(gathered, shard, node)).min_by_key(|it| it.is_permanent)
+    catalog
+        .shards
+        .iter()
+        .filter_map(|shard| needed_by(gathered, &suspects, shard, node))
+        .min_by_key(|it| it.is_permanent)
 }
 
 /// Why a shard cannot do without its replica on a node.
-pub(super) fn needed_by(gathered: &Gathered, shard: &ShardRecord, node: &NodeName) -> Option<Needed> {
+pub(super) fn needed_by(
+    gathered: &Gathered,
+    suspects: &Suspects,
+    shard: &ShardRecord,
+    node: &NodeName,
+) -> Option<Needed> {
     let here = shard.any_replica_on(node)?;
     let what =
         if shard.name.as_str() == CATALOG_NAME { "the catalog".to_owned() } else { format!("shard {}", shard.name) };
@@ -82,12 +91,14 @@ pub(super) fn needed_by(gathered: &Gathered, shard: &ShardRecord, node: &NodeNam
     if !leader.joint_voters.is_empty() || has_new_voters && leader.change.is_some() {
         return Some(is_changing());
     }
-    let is_in_step = |applied: u64| applied + LAG_MAX >= leader.committed.0;
-    // A replica on a full disk accepts no writes that add data, even if it is caught up now.
-    let reports = gathered.reports().filter(|it| !it.disk.is_full);
-    let reports = reports.flat_map(|report| &report.replicas).filter(|replica| replica.shard == shard.id);
-    let others = reports.filter(|r| r.replica != here.id && leader.voters.contains(&r.replica) && r.failed.is_none());
-    let in_step = others.filter(|replica| replica.role != Role::Learner && is_in_step(replica.applied.0)).count();
+    let is_able = |replica: &&ReplicaRecord| {
+        // A replica on a full disk accepts no writes that add data, even if it is caught up now.
+        let node = gathered.report(&replica.node).filter(|it| !it.disk.is_full);
+        let report = node.and_then(|node| node.replicas.iter().find(|it| it.replica == replica.id));
+        report.is_some_and(|it| it.role != Role::Learner) && is_caught_up(replica, report, leader, suspects)
+    };
+    let others = shard.all_replicas().filter(|it| it.id != here.id && leader.voters.contains(&it.id));
+    let in_step = others.filter(is_able).count();
     let (reason, is_permanent) = match leader.voters.len() {
         voters if in_step * 2 > voters => return None,
         1 | 2 => (format!("{what} has too few replicas to be served without it"), true),

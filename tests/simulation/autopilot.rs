@@ -99,7 +99,7 @@ impl World {
         };
         let report = json!({
             "node": member.name, "incarnation": self.catalog.nodes[&member.name].incarnation, "revision": 1, "version": 1,
-            "replicas": Vec::from_iter(running.replicas().map(replica)), "leaders": running.leaders_report(),
+            "replicas": Vec::from_iter(running.replicas().map(replica)), "leaders": running.leaders_report(member.clock.now(self.now_us)),
         });
         Some(serde_json::from_str(&report.to_string()).expect("a report"))
     }

@@ -74,7 +74,7 @@ pub struct Clients {
     pub pipelines: Pipelines,
     pub payers: Payers,
     pub housekeepers: Housekeepers,
-    /// The unread input of each connection of [`SCRIPTED`].
+    /// The unread input of each open connection of [`SCRIPTED`].
     pub scripted: BTreeMap<StreamId, Vec<u8>>,
     clients: Vec<Option<Connection>>,
     /// By id, from one on.
@@ -257,7 +257,7 @@ impl Clients {
     /// Handles input on a client's connection.
     pub fn hear(&mut self, world: &mut World, client: usize, stream: StreamId, parcel: Parcel) {
         if client == SCRIPTED {
-            let Parcel::Bytes(bytes) = parcel else { panic!("a proxy closes a scenario's connection") };
+            let Parcel::Bytes(bytes) = parcel else { return drop(self.scripted.remove(&stream)) };
             return self.scripted.entry(stream).or_default().extend(bytes);
         }
         if client >= housekeepers::FIRST {

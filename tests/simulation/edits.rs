@@ -36,6 +36,8 @@ pub struct Draft {
     pub capacities: Option<Vec<u64>>,
     /// Whether `[placement]` has `slots = "measured"`.
     pub is_measured: bool,
+    /// The node whose zone should have the leaders.
+    pub leader_zone: Option<usize>,
     shards: Vec<Wanted>,
     /// The shard that an edit changed and its previous nodes, for reverting the edit.
     regretted: Option<(String, Vec<usize>)>,
@@ -63,6 +65,7 @@ impl Draft {
             memory: None,
             capacities: None,
             is_measured: false,
+            leader_zone: None,
             shards,
             regretted: None,
         }
@@ -93,6 +96,7 @@ impl Draft {
             };
             text += &format!("[[shard]]\nname = \"{name}\"\n{placed}\nweight = {weight}\n");
         }
+        text.extend(self.leader_zone.map(|node| format!("[balance]\nleader_zones = [\"n{}\"]\n", node + 1)));
         if self.has_databases {
             text += "[databases]\nspread = [0, 2]\n";
         }

@@ -581,7 +581,9 @@ pub fn transfer(world: &mut World) {
 /// targets may have fallen behind.
 fn spread(world: &mut World) {
     let told = world.members.iter().filter(|member| member.is_responsive());
-    let told = told.filter_map(|member| Some((member.name.clone(), member.running.as_ref()?.leaders_report())));
+    let told = told.filter_map(|member| {
+        Some((member.name.clone(), member.running.as_ref()?.leaders_report(member.clock.now(world.now_us))))
+    });
     let told: BTreeMap<_, _> = told.collect();
     let catalog = std::sync::Arc::clone(&world.catalog);
     let leaders = Leaders::of(&catalog, &told);
@@ -589,7 +591,7 @@ fn spread(world: &mut World) {
     for transfer in planned.into_iter().take(GIVING_WAY_MAX) {
         let from = world.members.iter().position(|member| member.name == leaders.nodes[transfer.from]);
         if let (Some(from), Some((to, leader))) = (from, leaders.place(&catalog, transfer.shard, transfer.to)) {
-            world.give_way(from, leader.shard, to, leader.term);
+            world.give_way(from, leader.shard, to, leader.term, false);
         }
     }
 }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use pontoon::net::Entropy;
 use pontoon::node::engine::Engine;
-use pontoon::node::limits::disk_room::Room;
 use pontoon::node::options::{EngineOptions, ReadOptions};
 use pontoon::node::replica::Replica;
 use pontoon::node::shell::data_dir::{NodeData, NodeDataError};
@@ -46,6 +45,7 @@ pub struct Member {
     pub backlog: VecDeque<Happening>,
     /// Extra latency added to each sync.
     pub sync_extra_us: u64,
+    pub sync_min_us: u64,
     /// Extra latency added to each fetch of cold keys.
     pub fetch_extra_us: u64,
     /// Its own memory limit, which it gets once the cluster has `disk`.
@@ -65,6 +65,9 @@ pub struct Running {
     pub commit: GroupCommit,
     /// The batch that the disk is working on.
     pub batch: Option<WriteBatch>,
+    pub batch_began_us: u64,
+    /// The number and the total time of its syncs.
+    pub syncs: (u64, std::time::Duration),
     /// Incoming snapshots by number, and whether their engines accept them.
     pub incoming: BTreeMap<u64, Transfer>,
     pub verdicts: Arc<Mailbox<Vec<(u64, bool)>>>,
@@ -103,12 +106,9 @@ impl Running {
         self.data_engines().flat_map(Engine::replicas)
     }
 
-    pub fn leaders_report(&self) -> LeadersReport {
-        LeadersReport {
-            clock_is_far: self.supervisor.clocks().is_far(),
-            disk_is_full: self.supervisor.disks().room() < Room::Enough,
-            leading: self.data_engines().flat_map(Engine::leader_reports).collect(),
-        }
+    pub fn leaders_report(&self, now: pontoon::net::Moment) -> LeadersReport {
+        let leading = self.data_engines().flat_map(Engine::leader_reports).collect();
+        pontoon::node::shell::leaders_report(&self.supervisor, &self.connections, leading, now)
     }
 
     /// Destroys what is left of a shard that has no replica here.
@@ -133,6 +133,7 @@ impl Member {
             paused: false,
             backlog: VecDeque::new(),
             sync_extra_us: 0,
+            sync_min_us: 0,
             fetch_extra_us: 0,
             memory_bytes: 0,
         }
@@ -196,6 +197,8 @@ impl Member {
             home,
             log,
             batch: None,
+            batch_began_us: 0,
+            syncs: Default::default(),
             incoming: BTreeMap::new(),
             verdicts: Arc::default(),
             sockets: Sockets::default(),

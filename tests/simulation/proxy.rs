@@ -41,6 +41,8 @@ pub struct Proxy {
     pub life: u64,
     pub running: Option<Running>,
     pub paused: bool,
+    /// The node whose zone it is in. Otherwise each start draws one.
+    pub near: Option<usize>,
     /// When it was last unable to run.
     pub hindered_us: u64,
     backlog: VecDeque<ProxyHappening>,
@@ -49,6 +51,7 @@ pub struct Proxy {
 /// What a process has in memory.
 pub struct Running {
     engine: RaftFrontend,
+    process: Arc<Process>,
     links: BTreeMap<u32, Link>,
     clients: BTreeMap<ClientId, ClientSocket>,
     /// What each connection is for.
@@ -80,9 +83,13 @@ struct ClientSocket {
 }
 
 impl Proxy {
+    pub fn is_ready(&self) -> bool {
+        self.running.as_ref().is_some_and(|running| running.process.not_ready().is_none())
+    }
+
     pub fn new() -> Self {
         let (clock, backlog) = (MachineClock::new(), VecDeque::new());
-        Self { clock, life: 0, running: None, paused: false, hindered_us: 0, backlog }
+        Self { clock, life: 0, running: None, paused: false, near: None, hindered_us: 0, backlog }
     }
 }
 
@@ -99,7 +106,7 @@ impl World {
         };
         // Strong reads go to followers where one is near and the leader is not.
         let near = self.random.below(2 * self.catalog.nodes.len());
-        let zone = self.catalog.nodes.keys().nth(near).map(ToString::to_string);
+        let zone = self.catalog.nodes.keys().nth(self.proxies[proxy].near.unwrap_or(near)).map(ToString::to_string);
         let settings = Settings {
             limits,
             request_limits: Limits::default(),
@@ -113,8 +120,10 @@ impl World {
             session: SessionId(u128::from(self.random.next()) << 64 | u128::from(self.random.next())),
         };
         let stats = Arc::new(WorkerStats::default());
-        let process = Arc::new(Process::new(vec![stats.clone()], ServerStats::default(), standing()));
-        let shared = Shared { stats, process, server_state: Arc::new(ServerState::default()) };
+        let constant =
+            ServerStats { run_id: format!("p{proxy}-{}", self.proxies[proxy].life), ..ServerStats::default() };
+        let process = Arc::new(Process::new(vec![stats.clone()], constant, standing()));
+        let shared = Shared { stats, process: Arc::clone(&process), server_state: Arc::new(ServerState::default()) };
         let (now, wall) = self.proxy_now(proxy);
         let mut engine = RaftFrontend::new(settings, shared, now);
         engine.tick(now, wall);
@@ -123,6 +132,7 @@ impl World {
         engine.seed_nodes(nodes.map(|(name, _)| (name.clone(), addr(name), None)));
         self.proxies[proxy].running = Some(Running {
             engine,
+            process,
             links: BTreeMap::new(),
             clients: BTreeMap::new(),
             places: BTreeMap::new(),

@@ -166,8 +166,11 @@ impl Setting {
 
     /// Two shards that share no node.
     pub fn of_separate_shards() -> Self {
-        let shards = vec![vec![0, 1, 2], vec![3, 4, 5]];
-        Self { catalog: catalog(6, &shards, Level::NEWEST), shards, ..Self::of_two_shards_at(6, Level::NEWEST) }
+        Self::of_shards(6, vec![vec![0, 1, 2], vec![3, 4, 5]])
+    }
+
+    pub fn of_shards(nodes: usize, shards: Vec<Vec<usize>>) -> Self {
+        Self { catalog: catalog(nodes, &shards, Level::NEWEST), shards, ..Self::of_two_shards_at(nodes, Level::NEWEST) }
     }
 
     /// Two shards that own all slots, for commands that lock them all.

@@ -101,6 +101,7 @@ impl World {
         let now_us = self.now_us;
         let Some(stream) = self.streams.get_mut(&id) else { return };
         delay += self.distance.one_way_us(stream.ends[0], stream.ends[1]);
+        delay += self.bad_links.delay_us(stream.ends[0], stream.ends[1], &mut self.random);
         let way = &mut stream.ways[1 - end];
         if let Parcel::Bytes(bytes) = &parcel {
             way.under_way_bytes += bytes.len();

@@ -15,6 +15,7 @@ use super::node::tasks::TaskCounts;
 use super::proxy::{Proxy, ProxyHappening};
 use super::random::{Random, mixed};
 use super::scenarios::distance::Distance;
+use super::scenarios::gray::links::BadLinks;
 use super::scenarios::voter::Voter;
 use super::setting::{Limits, Setting};
 use super::streams::{Host, Parcel, Stream, StreamId};
@@ -116,6 +117,7 @@ pub struct World {
     pub delayed_us: Option<u64>,
     pub weather: Weather,
     pub distance: Distance,
+    pub bad_links: BadLinks,
     pub invariants: Invariants,
     /// When the machines' clocks began to disagree.
     pub clocks: Clocks,
@@ -166,6 +168,7 @@ impl World {
             delayed_us: None,
             weather: FAIR,
             distance: Distance::default(),
+            bad_links: BadLinks::default(),
             invariants: Invariants::default(),
             clocks: Clocks { true_until_us: u64::MAX, inexact_us: 0, set_during_start: false },
             faults: BTreeMap::new(),

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use typed_index_collections::TiVec;
 
-use crate::cluster_view::routing::LAG_ENTRIES_MAX;
+use crate::cluster_view::caught_up::is_caught_up;
+use crate::cluster_view::suspects::Suspects;
 use crate::protocol::internal::control::{NodeReport, ReplicaReport};
 use crate::protocol::internal::frame::Role;
 use crate::topology::compact::CollectMap;
@@ -108,10 +109,15 @@ impl Facts {
             Some(report) => NodeFacts::of(report, on_host[&record.host()]),
             None => NodeFacts { is_heard: heard.binary_search(&name).is_ok(), ..NodeFacts::default() },
         });
+        let suspects = Suspects::of(reports.iter().map(|(node, report)| (*node, &report.leaders)));
         let mut releases = reports.values().map(|report| &report.release.version);
         Self {
             nodes: nodes.collect(),
-            groups: catalog.shards.iter().map(|shard| GroupFacts::of(shard, &replicas, &followers)).collect(),
+            groups: catalog
+                .shards
+                .iter()
+                .map(|shard| GroupFacts::of(shard, &replicas, &followers, &suspects))
+                .collect(),
             releases_differ: releases.next().is_some_and(|first| releases.any(|other| other != first)),
         }
     }
@@ -210,7 +216,7 @@ impl NodeFacts {
 }
 
 impl GroupFacts {
-    fn of(shard: &ShardRecord, replicas: &Replicas<'_>, followers: &[ReplicaId]) -> Self {
+    fn of(shard: &ShardRecord, replicas: &Replicas<'_>, followers: &[ReplicaId], suspects: &Suspects) -> Self {
         let reported = shard.all_replicas().filter_map(|replica| replicas.get(&replica.id).copied());
         let Some((node, best)) = reported.max_by_key(|(_, it)| (it.role == Role::Leader, it.term, it.applied)) else {
             return Self { quorums: vec![shard.replicas.iter().map(|it| it.id).collect()], ..Self::default() };
@@ -218,9 +224,11 @@ impl GroupFacts {
         let lag_of = |report: &ReplicaReport| {
             (report.applied.0 > 0 && report.failed.is_none()).then(|| best.committed.0.saturating_sub(report.applied.0))
         };
-        let is_able = |id: &ReplicaId| {
-            let lag = replicas.get(id).and_then(|(_, report)| lag_of(report));
-            followers.binary_search(id).is_ok() || lag.is_some_and(|lag| lag <= LAG_ENTRIES_MAX)
+        let is_able = |replica: &&ReplicaRecord| {
+            let report = replicas.get(&replica.id).map(|(_, report)| *report);
+            let is_known =
+                report.is_some() || best.activity.in_step.is_some() || followers.binary_search(&replica.id).is_ok();
+            is_known && is_caught_up(replica, report, best, suspects)
         };
         let joiner = |replica: &ReplicaRecord| {
             let found = replicas.get(&replica.id);
@@ -236,7 +244,7 @@ impl GroupFacts {
         Self {
             leader: (best.role == Role::Leader).then(|| node.node.clone()),
             quorums: if best.joint_voters.is_empty() { vec![best.voters.clone()] } else { best.joint_voters.clone() },
-            able: shard.all_replicas().map(|replica| replica.id).filter(is_able).collect(),
+            able: shard.all_replicas().filter(is_able).map(|replica| replica.id).collect(),
             bytes: if shard.id == ShardId::CATALOG { 0 } else { best.bytes },
             joiners: shard.replicas.iter().filter(|it| !best.voters.contains(&it.id)).map(joiner).collect(),
         }

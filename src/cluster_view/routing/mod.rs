@@ -114,6 +114,15 @@ pub struct ShardRoute {
     pub replicas: Vec<ReplicaRoute>,
     /// Requests that its replicas have not answered.
     in_flight: u32,
+    avoided: Option<Avoided>,
+}
+
+/// A follower that has been slow to answer. A shard has only one, so that overload cannot push all reads to the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Avoided {
+    pub node: NodeIndex,
+    /// The read level of the slow read. A follower that only lags is slow at no other than `strong`.
+    pub level: ReadLevel,
 }
 
 /// A shard's status in the known catalog.
@@ -152,6 +161,8 @@ pub enum NodeChange {
 #[derive(Debug, Default)]
 pub struct RoutingTable {
     zone: Option<String>,
+    /// Whether a listed node is in that zone.
+    has_near_node: bool,
     cluster: Option<ClusterId>,
     revision: Revision,
     doubts: u64,
@@ -331,6 +342,7 @@ impl RoutingTable {
                 changes.push(NodeChange::Removed(NodeIndex(index)));
             }
         }
+        self.has_near_node = self.zone.is_some() && self.nodes.iter().any(|node| node.listed && node.zone == self.zone);
         changes
     }
 
@@ -383,6 +395,7 @@ impl RoutingTable {
                 leader: None,
                 replicas: Vec::new(),
                 in_flight: 0,
+                avoided: None,
             });
             ShardIndex(shards.len() as u32 - 1)
         })
@@ -479,6 +492,28 @@ impl RoutingTable {
         catalog.data_shards().iter().filter_map(of_shard).min().unwrap_or(0)
     }
 
+    pub fn set_avoided(&mut self, shard: ShardIndex, avoided: Option<Avoided>) {
+        self.shards[shard.at()].avoided = avoided;
+    }
+
+    /// Whether reads should stay away from a follower. Without a leader to turn to, a slow answer is better than none.
+    #[inline]
+    pub fn avoids(&self, shard: ShardIndex, node: NodeIndex, level: ReadLevel) -> bool {
+        let applies = |it: Avoided| it.node == node && (level == ReadLevel::Strong || it.level != ReadLevel::Strong);
+        self.shard(shard).avoided.is_some_and(applies) && self.leader_node(shard).is_some()
+    }
+
+    /// The nodes that lead a shard with slots, as far as known.
+    pub fn leader_names(&self) -> impl Iterator<Item = &NodeName> {
+        let leaders = self.owners().map(|it| self.shard(it)).filter_map(|shard| shard.replica(shard.leader?));
+        leaders.map(|leader| &self.node(leader.node).name)
+    }
+
+    /// The nodes that this table's owner has no connection to.
+    pub fn lacking(&self) -> impl Iterator<Item = &NodeName> {
+        self.nodes.iter().filter(|node| node.listed && !node.up).map(|node| &node.name)
+    }
+
     /// Picks the node for a read: the less loaded of two random replicas that satisfy the read level (power of two choices), preferring the
     /// local zone. Falls back to the leader. `random` is any random number.
     pub fn reader(&self, shard: ShardIndex, level: ReadLevel, floor: LogIndex, random: u64) -> Option<NodeIndex> {
@@ -489,7 +524,8 @@ impl RoutingTable {
         {
             let at_node = self.node(node).in_flight;
             let is_small = route.in_flight < STRONG_TOGETHER_MAX.min(at_node / SMALL_SHARE_ONE_IN);
-            let has_time = (at_node < STRONG_TOGETHER_MAX || is_small) && self.is_near(node);
+            let has_time =
+                (at_node < STRONG_TOGETHER_MAX || is_small) && (self.is_near(node) || route.avoided.is_some());
             // A follower would need a ReadIndex request to the leader, while a leader with a lease needs no round trip.
             if has_time || leader.is_some_and(|r| r.leases) {
                 return Some(node);
@@ -499,6 +535,7 @@ impl RoutingTable {
         let is_near = |r: &ReplicaRoute| newest.0 <= r.applied.0 + LAG_ENTRIES_MAX;
         let keeps = |r: &ReplicaRoute| match level {
             _ if Some(r.id) == route.leader => true,
+            _ if self.avoids(shard, r.node, level) => false,
             // A follower sends ReadIndex to its leader. If it follows a different leader or none, the read would stall.
             ReadLevel::Strong => r.follows.is_some() && r.follows == route.leader && is_near(r),
             ReadLevel::Session => r.applied >= floor && is_near(r),
@@ -509,13 +546,13 @@ impl RoutingTable {
         kept.or_else(|| self.pick(route, |r| level == ReadLevel::Any && r.orphan, random))
     }
 
-    /// Whether a node is in the local zone. Always true if no zone is set.
+    /// Whether a node is in the local zone. Always true if no node is.
     fn is_near(&self, node: NodeIndex) -> bool {
-        self.zone.is_none() || self.nodes[node.at()].zone == self.zone
+        !self.has_near_node || self.nodes[node.at()].zone == self.zone
     }
 
     fn pick(&self, route: &ShardRoute, keeps: impl Fn(&ReplicaRoute) -> bool, random: u64) -> Option<NodeIndex> {
-        let near = |r: &ReplicaRoute| self.zone.is_some() && self.is_near(r.node);
+        let near = |r: &ReplicaRoute| self.has_near_node && self.is_near(r.node);
         let able = |r: &&ReplicaRoute| keeps(r) && r.readable && self.nodes[r.node.at()].up;
         let near_count = route.replicas.iter().filter(able).filter(|r| near(r)).count();
         let only_near = near_count > 0;

@@ -46,8 +46,17 @@ impl Group {
         }
         // A single-voter group elects itself without messages, so nothing else orders its election after its pending writes.
         if self.unpersisted.is_empty() || !self.votes_alone() || self.raw.raft.state == StateRole::Leader {
+            let awaited =
+                self.raw.raft.lead_transferee.filter(|to| self.succession.insists() && self.lacks_entries(*to));
             self.raw.tick();
+            if let Some(to) = awaited.filter(|_| self.leads()) {
+                self.transfer(ReplicaId(to));
+            }
         }
+    }
+
+    fn lacks_entries(&self, member: u64) -> bool {
+        self.raw.raft.prs().get(member).is_some_and(|progress| progress.matched < self.last_index().0)
     }
 
     /// Inspects a vote or pre-vote request before raft-rs handles it.

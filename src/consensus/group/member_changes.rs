@@ -46,7 +46,7 @@ impl Group {
         }
     }
 
-    /// The commit index that a member must be close to in order to count as caught up, however distant it is.
+    /// The commit index that a member must have in order to count as caught up, however distant it is.
     pub(super) fn earlier_commit(&self) -> LogIndex {
         self.succession.earlier_commit().unwrap_or_else(|| self.committed())
     }

@@ -303,6 +303,12 @@ impl Group {
         self.note_transfer();
     }
 
+    /// Keeps up the transfer that has just started, if its target needs longer than an election timeout to acknowledge the whole log.
+    /// Over a slow link, new writes would otherwise defeat every attempt.
+    pub const fn insist_on_transfer(&mut self) {
+        self.succession.insist();
+    }
+
     /// If this replica leads, transfers leadership to the active, caught-up voter in `among` with the longest log. No proposals are
     /// accepted until the target has the whole log.
     pub fn hand_over(&mut self, among: &[ReplicaId]) -> Option<ReplicaId> {

@@ -11,6 +11,8 @@ const COMMIT_AGE_TICKS: usize = 12;
 /// Ticks until a voter that did not take the leadership is tried again. The group takes no writes during an attempt.
 const OFFER_PAUSE_TICKS: u32 = 120;
 
+const INSISTING_TICKS: u32 = 80;
+
 /// Recent commit indexes and leadership transfers of one replica.
 #[derive(Debug, Default)]
 pub(super) struct Succession {
@@ -18,6 +20,8 @@ pub(super) struct Succession {
     commits: VecDeque<LogIndex>,
     /// The voters that recently failed to take this leadership, each with the ticks until it is tried again.
     offered: Vec<(ReplicaId, u32)>,
+    /// For how many more ticks the present transfer is renewed when it times out.
+    insisting_ticks: u32,
 }
 
 impl Succession {
@@ -27,6 +31,7 @@ impl Succession {
             self.commits.pop_front();
         }
         self.commits.push_back(committed);
+        self.insisting_ticks = if transferee.is_some() { self.insisting_ticks.saturating_sub(1) } else { 0 };
         self.offered.retain_mut(|(voter, ticks)| {
             *ticks -= 1;
             leads && *ticks > 0 && Some(*voter) != transferee
@@ -34,9 +39,17 @@ impl Succession {
         self.offered.extend(transferee.map(|to| (to, OFFER_PAUSE_TICKS)));
     }
 
-    /// The commit index that a member must be close to in order to count as caught up. None before the first tick.
+    /// The commit index that a member must have in order to count as caught up. None before the first tick.
     pub(super) fn earlier_commit(&self) -> Option<LogIndex> {
         self.commits.front().copied()
+    }
+
+    pub(super) const fn insist(&mut self) {
+        self.insisting_ticks = INSISTING_TICKS;
+    }
+
+    pub(super) const fn insists(&self) -> bool {
+        self.insisting_ticks > 0
     }
 
     /// Whether a transfer to this voter has been tried recently.

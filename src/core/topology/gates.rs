@@ -171,6 +171,8 @@ gates! {
         MODULE_TYPES_FROM,
     }
     5 => {
+        /// Proxies learn which nodes the other proxies lack.
+        REACH_FROM,
         /// A ceiling limits what one request may add.
         GRANTS_FROM,
         /// The arguments of a script's command may total no more than a request.

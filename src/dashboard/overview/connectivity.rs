@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::cluster_view::suspects::{Suspect, Suspects};
 use crate::protocol::internal::control::NodeReport;
 use crate::protocol::reports::vitals::{ProxySign, ProxyState, TroubleKind};
 use crate::status::gather::{Gathered, Insights};
@@ -30,6 +31,7 @@ pub struct Connectivity<'a> {
     pub missed_proxies: Vec<(&'a ProxySign, u64)>,
     /// The proxies that only some nodes hear from, by name, each with the nodes that do not.
     pub cut_proxies: BTreeMap<&'a str, Vec<&'a NodeName>>,
+    pub suspects: Suspects,
 }
 
 impl<'a> Connectivity<'a> {
@@ -38,7 +40,7 @@ impl<'a> Connectivity<'a> {
             |report: &&NodeReport| gathered.catalog.as_ref().is_none_or(|it| !has_other_incarnation(it, report));
         let members = gathered.reports().filter(is_member).map(|report| (&report.node, report)).collect_map();
         let strangers = gathered.reports().filter(|it| !is_member(it)).map(|report| &report.node).collect();
-        let mut connectivity = Self { members, strangers, ..Self::default() };
+        let mut connectivity = Self { members, strangers, suspects: gathered.suspects(), ..Self::default() };
         for answer in gathered.answers.iter().filter(|answer| answer.report.is_err()) {
             let node = &answer.target.node;
             for (hearer, _) in insights.iter().filter(|(_, insight)| insight.vitals.heard.contains(node)) {
@@ -92,6 +94,11 @@ impl<'a> Connectivity<'a> {
                 }
             }
         }
+    }
+
+    /// The suspects, except those that may still be connecting.
+    pub fn settled_suspects(&self) -> impl Iterator<Item = (&NodeName, &Suspect)> {
+        self.suspects.iter().filter(|(node, _)| self.members.get(node).is_none_or(|it| it.up_ms >= STARTING_MS))
     }
 
     /// Whether no node hears from the proxy with this run ID.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::connectivity::Connectivity;
+use crate::cluster_view::caught_up::is_caught_up;
 use crate::protocol::internal::control::ReplicaReport;
 use crate::protocol::internal::frame::Role;
 use crate::status::gather::Gathered;
@@ -27,6 +28,8 @@ pub struct ShardHealth<'a> {
     pub full: Vec<&'a NodeName>,
     /// The nodes of the remaining replicas that do not count as working: they stopped, have no leader, or are not initialized yet.
     pub idle: Vec<&'a NodeName>,
+    /// The nodes of the replicas that are not caught up.
+    pub behind: Vec<&'a NodeName>,
     /// Whether so many voters' disks were declared lost or replaced that the rest cannot form a majority.
     pub is_unrecoverable: bool,
 }
@@ -71,9 +74,24 @@ impl<'a> ShardHealth<'a> {
         let all_told = kept().all(|replica| replicas.contains_key(&replica.id));
         let left = kept().filter(|replica| voters.contains(&replica.id)).count();
         let is_unrecoverable = status.lost || leader.is_none() && all_told && left <= voters.len() / 2;
+        let is_behind = |it: &&ReplicaRecord| {
+            best.is_some_and(|best| !is_caught_up(it, replicas.get(&it.id).copied(), best, &connectivity.suspects))
+        };
+        let behind = record.all_replicas().filter(is_behind).map(|replica| &replica.node).collect();
         let (living, working, away, full, idle) = Default::default();
-        let mut health =
-            Self { record, status, leader, voters: voters.len(), living, working, away, full, idle, is_unrecoverable };
+        let mut health = Self {
+            record,
+            status,
+            leader,
+            voters: voters.len(),
+            living,
+            working,
+            away,
+            full,
+            idle,
+            behind,
+            is_unrecoverable,
+        };
         for replica in record.all_replicas() {
             health.count(&replica.node, voters.contains(&replica.id), replicas.get(&replica.id).copied(), connectivity);
         }

@@ -7,10 +7,9 @@ use std::collections::BTreeMap;
 
 use super::health::ShardHealth;
 use super::troubles::subject;
-use crate::cluster_view::routing::LAG_ENTRIES_MAX;
 use crate::topology::config::REPLICAS_SAFE;
 use crate::topology::config::hosts::is_loopback;
-use crate::topology::{Catalog, NodeName, NodeRecord};
+use crate::topology::{Catalog, NodeRecord};
 
 /// Why one failure would stop a group.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,12 +24,9 @@ enum Weakness {
 
 impl Weakness {
     fn of(shard: &ShardHealth<'_>, catalog: &Catalog) -> Option<Self> {
-        let lags = |node: &NodeName| {
-            shard.status.replicas.iter().any(|it| it.node == *node && it.lag.is_some_and(|lag| lag > LAG_ENTRIES_MAX))
-        };
         // During an election no replica has a leader, so count the live voters instead.
         let voters = if shard.leader.is_some() { &shard.working } else { &shard.living };
-        let able = voters.iter().filter(|node| !lags(node) && !shard.full.contains(node));
+        let able = voters.iter().filter(|node| !shard.behind.contains(node) && !shard.full.contains(node));
         let able: Vec<&NodeRecord> = able.filter_map(|node| catalog.nodes.get(*node)).collect();
         let spare = able.len().saturating_sub(shard.majority());
         if spare == 0 {

@@ -128,10 +128,18 @@ impl Engine {
     }
 
     /// Starts a leadership transfer to another voter, if this node leads the shard in `term`. Heartbeats show whether it succeeded.
+    /// An urgent one does not wait for other operations, which a broken link could hold up forever.
     ///
     /// # Errors
     /// A human-readable reason why the transfer was not started.
-    pub fn give_leadership(&mut self, shard: ShardId, to: ReplicaId, term: Term, why: &str) -> Result<(), String> {
+    pub fn give_leadership(
+        &mut self,
+        shard: ShardId,
+        to: ReplicaId,
+        term: Term,
+        why: &str,
+        is_urgent: bool,
+    ) -> Result<(), String> {
         let (catalog, node) = (self.catalog.clone(), self.peers.homes().get(&to).cloned());
         let Some(replica) = self.replicas.get_mut(&shard) else {
             return Err("it has no replica of the shard".to_owned());
@@ -139,7 +147,7 @@ impl Engine {
         if !replica.group().leads_surely() || replica.group().term() != term {
             return Err(format!("it does not lead the shard in term {term}"));
         }
-        if let Some(reason) = replica.holds_leader(catalog.as_deref()) {
+        if let Some(reason) = replica.holds_leader(catalog.as_deref()).filter(|_| !is_urgent) {
             return Err(reason);
         }
         if !replica.successors().any(|successor| successor == to) {
@@ -149,7 +157,10 @@ impl Engine {
         if replica.group().leads() {
             return Err(format!("the group does not accept replica {to} as its next leader"));
         }
-        replica.count_hand_over(TransferReason::Balance);
+        if is_urgent {
+            replica.group_mut().insist_on_transfer();
+        }
+        replica.count_hand_over(if is_urgent { TransferReason::Suspect } else { TransferReason::Balance });
         let to_node = node.map_or_else(|| "?".to_owned(), |node| node.to_string());
         tracing::info!(%shard, replica = %to, node = to_node, "transferring leadership: {why}");
         self.mark(shard);
@@ -170,7 +181,7 @@ impl Replica {
     }
 
     /// The voters that could take over now.
-    pub(super) fn successors(&self) -> impl Iterator<Item = ReplicaId> + '_ {
+    pub(in crate::node) fn successors(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         let voters = &self.group().members().voters;
         self.pulse().in_step().filter(move |id| *id != self.id() && voters.contains(id))
     }

@@ -54,6 +54,8 @@ const SLACK_ONE_IN: u64 = 16;
 /// The least that one shard may grow in that way. Less would pause ordinary writes, whose records are a little larger than their requests.
 const SLACK_BYTES_MIN: u64 = 64 << 10;
 
+/// Ordinary grants total at most 1/N of the limit, because other shards may take the free memory before a slow request uses its grant.
+const GRANTS_ONE_IN: u64 = 8;
 /// On a full node, nothing may grow once the excess is over both 1/N of the limit and the size of one value.
 const EXCESS_ONE_IN: u64 = 4;
 
@@ -331,11 +333,12 @@ impl Memory {
         let free_bytes = self.free_bytes(room_bytes);
         let replicas = self.0.node.replicas.load(Relaxed).max(1);
         let share = |bytes: u64| (bytes / replicas).max(SLACK_BYTES_MIN);
-        let slack_bytes = share(free_bytes.min(lower_limit(limit, self.resident_limit_bytes()) / SLACK_ONE_IN));
+        let smaller_limit = lower_limit(limit, self.resident_limit_bytes());
+        let slack_bytes = share(free_bytes.min(smaller_limit / SLACK_ONE_IN));
         let grant_bytes = if is_full {
             self.grant_while_full()
         } else {
-            share(free_bytes.saturating_sub(self.0.node.reservations.total_bytes()))
+            share(free_bytes.saturating_sub(self.0.node.reservations.total_bytes()).min(smaller_limit / GRANTS_ONE_IN))
         };
         Some(Headroom { room_bytes, slack_bytes, is_evicting, is_full, grant_bytes })
     }
@@ -603,7 +606,7 @@ mod tests {
         let memory = Memory::new(400 << 20);
         let _tenants = [(); 4].map(|()| memory.add_tenant());
         let _reservation = memory.reserve(100 << 20);
-        for (used_mib, grant_bytes) in [(100, 50 << 20), (350, 64 << 10), (500, 64 << 10), (501, 0)] {
+        for (used_mib, grant_bytes) in [(100, 25 << 19), (280, 5 << 20), (350, 64 << 10), (500, 64 << 10), (501, 0)] {
             memory.account(memory.used_bytes(), used_mib << 20);
             assert_eq!(memory.headroom().unwrap().grant_bytes, grant_bytes, "{used_mib}");
         }

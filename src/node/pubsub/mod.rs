@@ -11,6 +11,8 @@ mod relay;
 #[cfg(test)]
 mod tests;
 
+pub use self::feed::KEPT;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -176,6 +176,8 @@ pub enum TransferReason {
     Stop,
     /// The replica's scripts ran differently than the previous leader's.
     Divergence,
+    /// The balancer has found that the node cannot serve well.
+    Suspect,
 }
 
 impl TransferReason {
@@ -188,6 +190,7 @@ impl TransferReason {
             Self::Disk => "disk",
             Self::Stop => "stop",
             Self::Divergence => "divergence",
+            Self::Suspect => "suspect",
         }
     }
 }

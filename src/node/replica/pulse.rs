@@ -56,7 +56,8 @@ impl Pulse {
     /// Takes a sample.
     pub fn look(&mut self, now: Moment, reigning: Option<Reigning<'_>>) {
         let count = f64::from(std::mem::take(&mut self.applied));
-        if let Some(before) = self.looked.replace(now) {
+        let previous = self.looked.replace(now);
+        if let Some(before) = previous {
             let passed = now.since(before).as_secs_f64();
             let part = (passed / AVERAGED.as_secs_f64()).min(1.0);
             if passed > 0.0 {
@@ -83,7 +84,8 @@ impl Pulse {
             }
         }
         self.commits.push_back((now, committed));
-        self.in_step.retain(|_, seen| now.since(*seen) <= IN_STEP);
+        // The samples of a sleeping node are further apart than that.
+        self.in_step.retain(|_, seen| now.since(*seen) <= IN_STEP || Some(*seen) == previous);
     }
 
     /// The followers that are caught up.

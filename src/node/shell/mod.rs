@@ -15,3 +15,5 @@ mod own_port;
 pub mod runtime;
 pub(super) mod server;
 pub mod telemetry;
+
+pub use control::status::{leaders_report, replica_report};

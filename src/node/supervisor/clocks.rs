@@ -22,6 +22,7 @@ use crate::topology::{LogTime, NodeName};
 
 /// Ticks between two clock messages.
 pub(super) const TELL_TICKS: u64 = 40;
+const OVERDUE: Duration = Duration::from_millis(1100);
 /// How long a clock sample stays valid.
 const FRESH: Duration = Duration::from_secs(5);
 /// The number of samples from which the least delayed is used.
@@ -82,6 +83,7 @@ pub struct Clocks {
     median_ms: i64,
     far_since: Option<Moment>,
     is_far: bool,
+    sent: Option<Moment>,
 }
 
 impl Clocks {
@@ -99,14 +101,14 @@ impl Clocks {
         told.at = now;
     }
 
-    /// Records the stamps of the message that was just passed to `hear`.
-    fn hear_stamps(&mut self, node: &NodeName, stamps: Stamps, now: Moment) {
-        let Some(told) = self.told.get_mut(node) else { return };
+    /// Records the stamps of the message that was just passed to `hear`. Returns the round trip that they show.
+    fn hear_stamps(&mut self, node: &NodeName, stamps: Stamps, now: Moment) -> Option<Duration> {
+        let told = self.told.get_mut(node)?;
         told.unechoed_us = Some(stamps.sent_us);
         // An echo from the future is meant for an earlier run of this process.
-        if (1..=micros(now)).contains(&stamps.echo_us) {
-            told.round_trip.note(Duration::from_micros(micros(now) - stamps.echo_us));
-        }
+        let round_trip = Duration::from_micros(micros(now).checked_sub(stamps.echo_us).filter(|_| stamps.echo_us > 0)?);
+        told.round_trip.note(round_trip);
+        Some(round_trip)
     }
 
     /// The stamps of a message that is sent to a node now.
@@ -164,22 +166,32 @@ impl Clocks {
         self.is_far.then(|| self.told.keys().filter(|node| self.is_right(node, limit)).cloned().collect())
     }
 
-    /// Handles a clock message from another node.
-    pub(super) fn receive(&mut self, payload: &[u8], peers: &Peers, now: Moment, wall: LogTime) {
-        let Some((clock, rest)) = payload.split_first_chunk::<8>() else { return };
+    /// Handles a clock message. Returns its sender, and the round trip that it has completed, if any.
+    pub(super) fn receive(
+        &mut self,
+        payload: &[u8],
+        peers: &Peers,
+        now: Moment,
+        wall: LogTime,
+    ) -> Option<(NodeName, Option<Duration>)> {
+        let (clock, rest) = payload.split_first_chunk::<8>()?;
         let (name, stamps) = rest.split_at(memchr::memchr(0, rest).unwrap_or(rest.len()));
-        let Ok(name) = std::str::from_utf8(name) else { return };
-        let node = NodeName::new(name);
+        let node = NodeName::new(std::str::from_utf8(name).ok()?);
         if peers.contains(&node) {
             self.hear(node.clone(), LogTime(u64::from_le_bytes(*clock)), now, wall);
-            if let Some(stamps) = Stamps::read(stamps) {
-                self.hear_stamps(&node, stamps, now);
-            }
         }
+        let round_trip = Stamps::read(stamps).and_then(|stamps| self.hear_stamps(&node, stamps, now));
+        Some((node, round_trip))
+    }
+
+    /// Whether the next message must be sent before its tick. A busy node ticks late, which must not look like a silent link.
+    pub(super) fn is_overdue(&self, now: Moment) -> bool {
+        self.sent.is_some_and(|sent| now.since(sent) >= OVERDUE)
     }
 
     /// Sends the clock of this node, which is called `own`, to its peers.
     pub(super) fn send(&mut self, own: &NodeName, peers: &Peers, now: Moment, wall: LogTime) {
+        self.sent = Some(now);
         for (node, link) in peers.links() {
             let stamps = (link.level >= STAMPS_FROM).then(|| self.stamps_for(node, now));
             link.send(|out| {

@@ -8,8 +8,10 @@ mod backups;
 mod clocks;
 mod disks;
 mod eviction;
+mod health;
 mod load;
 mod peers;
+mod syncs;
 mod usage;
 mod views;
 
@@ -18,6 +20,7 @@ use std::sync::Arc;
 
 pub use self::clocks::Clocks;
 pub use self::disks::Disks;
+pub use self::health::{Health, Readings};
 pub use self::load::{CpuReading, Load, ShardLoad};
 pub use self::views::{EngineView, Views};
 use super::engine::{Conditions, Engine, Resources};
@@ -66,6 +69,7 @@ pub struct Supervisor {
     peers: peers::Peers,
     clocks: Clocks,
     disks: Disks,
+    health: Health,
     eviction: eviction::EvictionRounds,
     backups: backups::BackupReports,
 }
@@ -101,6 +105,7 @@ impl Supervisor {
             peers: peers::Peers::default(),
             clocks: Clocks::default(),
             disks: Disks::default(),
+            health: Health::default(),
             eviction: eviction::EvictionRounds::default(),
             backups: backups::BackupReports::default(),
         };
@@ -148,6 +153,14 @@ impl Supervisor {
 
     pub const fn disks(&self) -> &Disks {
         &self.disks
+    }
+
+    pub const fn health(&self) -> &Health {
+        &self.health
+    }
+
+    pub const fn health_mut(&mut self) -> &mut Health {
+        &mut self.health
     }
 
     pub const fn catalog_engine(&self) -> &Engine {
@@ -294,7 +307,7 @@ impl Supervisor {
                 from.dequeued(NOTE_BYTES + payload.len());
                 match kind {
                     _ if from.is_closing() => {}
-                    Kind::Clock => self.clocks.receive(&payload, &self.peers, now, wall),
+                    Kind::Clock => return self.receive_clock(&payload, now, wall),
                     // Engines learn of it at the next tick, which must not be a sleep away.
                     Kind::Room if self.disks.receive(&payload, &self.peers) => self.engines.note_activity(),
                     Kind::Room => {}
@@ -329,6 +342,14 @@ impl Supervisor {
         None
     }
 
+    /// A node of the cluster that sends clock messages becomes a peer. It expects them too, or its link would look cut.
+    fn receive_clock(&mut self, payload: &[u8], now: Moment, wall: LogTime) -> Option<Duty> {
+        let (node, round_trip) = self.clocks.receive(payload, &self.peers, now, wall)?;
+        self.health.hear(&node, round_trip, now);
+        let is_new = self.catalog()?.nodes.contains_key(&node) && node != self.node && self.peers.meet(&node);
+        is_new.then(|| Duty::Action(Box::new(NodeAction::Meet(node))))
+    }
+
     /// Whether a replica's status has changed in a way that proxies must be told at once.
     pub fn take_status_change(&mut self) -> bool {
         std::mem::take(&mut self.has_new_status)
@@ -351,7 +372,10 @@ impl Supervisor {
         let due = |every: u64| ticks / every != before / every;
         self.ticks = ticks;
         self.post_catalog();
-        if due(clocks::TELL_TICKS) {
+        if due(clocks::TELL_TICKS) || self.clocks.is_overdue(now) {
+            if let Some(catalog) = self.catalog.worker.engine().catalog() {
+                self.health.expect(self.peers.names().filter(|peer| catalog.nodes.contains_key(peer)), now);
+            }
             self.clocks.send(&self.node, &self.peers, now, wall);
             self.clocks.judge(self.options.clock_off_max, now);
         }

@@ -70,6 +70,9 @@ impl Frontend<RaftShards> {
         request.backend.refused = Some(refusal.reason);
         let (client_id, shard, write) = (request.client, request.shard, request.write);
         request.backend.maybe_taken |= write && refusal.reason == RefusalReason::Unknown;
+        if refusal.reason == RefusalReason::Behind {
+            self.backend.slow_followers.note_behind(request, &mut self.backend.routing, self.env.now());
+        }
         let mut goes_on = false;
         match refusal.reason {
             RefusalReason::NotOwner => {
@@ -468,6 +471,8 @@ pub(super) fn target(
     }
     match queue.node() {
         None => routing.reader(queue.shard(), level, queue.floor(), rng.next()),
+        // The queue drains first. A client that always has a read in flight would otherwise never leave.
+        Some(node) if routing.avoids(queue.shard(), node, level) => routing.leader_node(queue.shard()),
         // Stay on the node that has the queue's requests. It answers them in order, which keeps reads monotonic.
         Some(node) => routing.node(node).up.then_some(node),
     }
@@ -491,7 +496,7 @@ pub(super) fn head(
         generation: queue.generation(),
         resp3: request.resp3,
         selection: request.selection,
-        level: if request.backend.read.strong { ReadLevel::Strong } else { request.level },
+        level: request.sent_level(),
         slot: request.slot,
         epoch: request.slot.map_or(Epoch(0), |s| routing.epoch(s)),
         remaining_ms: u32::try_from(request.deadline.remaining(now).as_millis()).unwrap_or(u32::MAX),

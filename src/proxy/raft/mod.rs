@@ -94,6 +94,8 @@ pub struct RaftShards {
     last_report: nodes::report::LastReport,
     load: nodes::report::LoadForwarder,
     links: Links,
+    isolation: nodes::isolation::Isolation,
+    slow_followers: nodes::slow_followers::SlowFollowers,
     local_addresses: nodes::addresses::LocalAddresses,
     node_stats: Vec<Arc<NodeStats>>,
     shard_stats: Vec<Arc<ShardStats>>,
@@ -178,11 +180,12 @@ impl BackendStats for RaftShards {
     }
 
     fn reach(&self) -> Reach {
-        self.routing.reach()
+        self.isolation.reach(&self.routing)
     }
 
     fn report(&self, stats: &WorkerStats) {
         stats.names_open.set(self.write_ids.span() as u64);
+        stats.avoided_followers.set(self.slow_followers.count() as u64);
         stats.revision.set(self.routing.revision().0);
         stats.config_version.set(self.catalog.as_ref().map_or(0, |catalog| catalog.version));
         stats.ready.set(u64::from(self.routing.is_ready()));
@@ -218,6 +221,8 @@ impl Backend for RaftShards {
             last_report: nodes::report::LastReport::default(),
             load: nodes::report::LoadForwarder::default(),
             links: Links::default(),
+            isolation: nodes::isolation::Isolation::default(),
+            slow_followers: nodes::slow_followers::SlowFollowers::default(),
             local_addresses: nodes::addresses::LocalAddresses::new(),
             node_stats: Vec::new(),
             shard_stats: Vec::new(),
@@ -403,6 +408,7 @@ impl Backend for RaftShards {
     fn expire(frontend: &mut RaftFrontend) {
         frontend.extend_deadlines();
         frontend.expire_requests();
+        frontend.review_nodes();
         let RaftShards { orphan_requests, routing, links, rng, .. } = &mut frontend.backend;
         orphan_requests.send(&frontend.requests, &frontend.clients, routing, links, rng, frontend.env.now());
         let level = frontend.backend.level();

@@ -211,6 +211,10 @@ impl RequestQueue {
     /// Starts or extends the backoff after a refusal. There is none if the retry goes to another replica.
     pub fn back_off(&mut self, reason: RefusalReason, is_write: bool, now: Moment) {
         use RefusalReason::{Behind, Dropped, ExpiryUnsettled, NotLeader, NotOwner};
+        // A paused shard refuses each write of a pipeline, which is one refusal of the round.
+        if reason == RefusalReason::Busy && self.is_backing_off(now) {
+            return;
+        }
         self.refusals += 1;
         let is_cured_elsewhere =
             matches!(reason, NotLeader | Behind | ExpiryUnsettled | Dropped) || !is_write && reason != NotOwner;

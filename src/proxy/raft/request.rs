@@ -9,6 +9,7 @@ use super::write_ids::WriteIds;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::protocol::command::{Flag, Merge, resolve};
+use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::identity::{CancelHow, Identity};
 use crate::protocol::internal::request_body::RequestBody;
@@ -279,5 +280,11 @@ impl Request {
     /// Whether it was dispatched as a request that only a leader can answer.
     pub const fn needs_leader(&self) -> bool {
         self.write || self.backend.read.after_writes || self.backend.leader_only
+    }
+
+    /// The read level with which it goes to its node.
+    #[inline]
+    pub const fn sent_level(&self) -> ReadLevel {
+        if self.backend.read.strong { ReadLevel::Strong } else { self.level }
     }
 }

@@ -352,6 +352,8 @@ fn what_leaves_or_is_kept_away_is_told() {
     gathered.answers[0].report.as_mut().unwrap().file_trouble = Some("version 5 is refused: so it is".to_owned());
     let (name, run_id, from) = ("proxy".to_owned(), "77".to_owned(), Some("10.0.0.9".to_owned()));
     let proxy = ProxyReport {
+        lacks: Vec::new(),
+        zone: None,
         endpoint: None,
         order: Default::default(),
         outage_errors: Default::default(),
@@ -463,7 +465,13 @@ fn no_node_may_stop_while_a_new_replica_depends_on_the_old_members() {
         let leader = &mut answers[0].report.as_mut().unwrap().replicas[0];
         leader.joint_voters = if is_joint { vec![leader.voters.clone(); 2] } else { Vec::new() };
         let gathered = Gathered { answers, catalog: Some(catalog.clone()) };
-        crate::status::upgrade::needed_by(&gathered, &catalog.data_shards()[0], &NodeName::new("n2")).is_some()
+        crate::status::upgrade::needed_by(
+            &gathered,
+            &gathered.suspects(),
+            &catalog.data_shards()[0],
+            &NodeName::new("n2"),
+        )
+        .is_some()
     };
     assert_eq!(
         [needed(Role::Follower, false), needed(Role::Learner, false), needed(Role::Follower, true)],

@@ -248,9 +248,11 @@ impl World {
     }
 
     /// Asks a leader to transfer leadership to another replica. It may decline.
-    pub fn give_way(&mut self, node: usize, shard: ShardId, to: ReplicaId, term: Term) {
+    pub fn give_way(&mut self, node: usize, shard: ShardId, to: ReplicaId, term: Term, is_urgent: bool) {
         self.tell(|| format!("shard {shard}: node {node} is asked to give way to {to}"));
-        self.call(node, shard, move |it| drop(it.engine.give_leadership(shard, to, term, "they are spread")));
+        self.call(node, shard, move |it| {
+            drop(it.engine.give_leadership(shard, to, term, "they are spread", is_urgent))
+        });
     }
 
     /// Delivers an event to a node, unless it predates a restart.
@@ -345,6 +347,8 @@ impl World {
         let (now, wall) = self.node_now(node);
         // Half of all process starts simulate a shortage of CPUs.
         let is_crowded = self.members[node].life.is_multiple_of(2);
+        let readings = self.readings(node);
+        self.running(node).supervisor.health_mut().tick(readings, now);
         self.running(node).supervisor.tick(1, is_crowded, now, wall);
         let next = self.members[node].clock.takes_us(TICK.as_micros() as u64);
         self.send_to(node, next, Happening::Tick);

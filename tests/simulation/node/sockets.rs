@@ -267,6 +267,8 @@ impl World {
 
     fn carry_message(&mut self, from: usize, to: usize, epoch: u64, payload: Vec<u8>) {
         let delay = self.delay() + self.distance.one_way_us(Host::Node(from), Host::Node(to));
+        let Some(queued_us) = self.bad_links.carry(from, to, payload.len(), self.now_us) else { return };
+        let delay = delay + queued_us + self.bad_links.delay_us(Host::Node(from), Host::Node(to), &mut self.random);
         let is_blocked = self.blocks.get(&(Host::Node(from), Host::Node(to))) == Some(&Block::Lose);
         let is_lost = (self.random.per_mille(self.weather.loss_per_mille) || is_blocked) && may_be_lost(&payload);
         let link = &mut self.links[from][to];

@@ -3,8 +3,8 @@
 use pontoon::node::actions::{Job, NodeAction};
 use pontoon::node::forks::{ForkDone, ForkJob};
 use pontoon::node::shell::data_dir::NodeDataError;
-use pontoon::node::shell::runtime::proxy_link;
-use pontoon::node::supervisor::Duty;
+use pontoon::node::shell::runtime::{proxy_link, roster};
+use pontoon::node::supervisor::{Duty, Readings};
 use pontoon::node::workers::Engines;
 use pontoon::protocol::internal::frame::{Heartbeat, Kind};
 
@@ -163,11 +163,25 @@ impl World {
         self.task_counts.merged_batches += u64::from(is_merged);
         let extra = self.members[node].sync_extra_us;
         let took = self.random.within(100, 2_000) + if extra > 0 { self.random.within(1_000, extra) } else { 0 };
+        let took = took + self.members[node].sync_min_us;
+        self.running(node).batch_began_us = self.now_us;
         self.send_to(node, took, Happening::BatchDone);
     }
 
+    pub(super) fn readings(&self, node: usize) -> Readings {
+        let running = self.members[node].running.as_ref().expect("the node runs");
+        let under_way_us = if running.batch.is_some() { self.now_us - running.batch_began_us } else { 0 };
+        Readings {
+            syncs: running.syncs,
+            sync_under_way: std::time::Duration::from_micros(under_way_us),
+            ..Readings::default()
+        }
+    }
+
     pub(super) fn write_batch(&mut self, node: usize) {
+        let readings = self.readings(node);
         let running = self.running(node);
+        running.syncs = (readings.syncs.0 + 1, readings.syncs.1 + readings.sync_under_way);
         let mut batch = running.batch.take().expect("one is being written");
         if let Err(error) = running.log.write(&mut batch).and_then(|()| running.log.sync()) {
             return self.died(node, &error.to_string());
@@ -191,6 +205,7 @@ impl World {
                 Duty::Frame(key, Kind::Proxy, payload) => {
                     proxy_link::handle_report(connections, key, &payload).expect("a proxy's report");
                 }
+                Duty::Frame(key, Kind::Reach, _) => roster::tell_reach(connections, key, now),
                 // Nodes learn from the catalog itself, and no queue here continues without a majority.
                 Duty::Frame(_, Kind::Catalog | Kind::Orphan, _) => {}
                 Duty::Frame(_, other, _) => panic!("node {node} receives {other:?}"),

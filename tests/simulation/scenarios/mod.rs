@@ -6,6 +6,7 @@ pub mod cold_keys;
 pub mod contention;
 pub mod distance;
 pub mod expiry;
+pub mod gray;
 pub mod handoff;
 mod lost_shard;
 mod story;

@@ -39,6 +39,10 @@ pub enum Fault {
     Deaf,
     /// The leader and a follower do not see each other; the third sees both.
     Bridge,
+    /// The same, until the leaders have left one of the two.
+    LastingBridge,
+    /// No proxy reaches the leader, until its leaders have left it.
+    Unreached,
     Loss,
     Delay,
     ThinLink,
@@ -96,6 +100,9 @@ pub const ALL: &[Fault] = &[
     Fault::DiskFullFiles,
 ];
 
+/// Faults that stay until the cluster has worked around them, which it promises only for one fault at a time.
+pub const LASTING: [Fault; 2] = [Fault::Unreached, Fault::LastingBridge];
+
 impl Fault {
     pub fn needs_clocks(self) -> bool {
         matches!(self, Self::ClockJump | Self::ClockRate)
@@ -109,11 +116,11 @@ impl Fault {
         matches!(self, Self::DamagedLog | Self::DamagedSnapshot)
     }
 
-    /// Whether it restarts a node, which discards that node's spool, or takes away the disk space for a spool.
+    /// Whether it restarts a node, which discards that node's spool, outlasts a spool, or takes away the disk space for a spool.
     pub fn loses_spool(self) -> bool {
         self.kills_one_node()
             || self.loses_files()
-            || matches!(self, Self::KillAll | Self::SyncFails)
+            || matches!(self, Self::KillAll | Self::SyncFails | Self::LastingBridge)
             || matches!(self, Self::DiskFullLeader | Self::DiskFullTwo | Self::DiskFullFiles)
     }
 
@@ -175,6 +182,11 @@ pub fn begin(cluster: &mut Cluster, fault: Fault, number: u64, random: &mut StdR
             cut(cluster, fault, number, leader, follower);
             Undo::Rules
         }
+        Fault::LastingBridge | Fault::Unreached => {
+            cut(cluster, fault, number, leader, follower);
+            await_drain(cluster, &[leader, follower].map(name))?;
+            Undo::Rules
+        }
         Fault::Loss => {
             lose(cluster, number, 20);
             Undo::Rules
@@ -225,6 +237,23 @@ pub fn begin(cluster: &mut Cluster, fault: Fault, number: u64, random: &mut StdR
         }
     };
     Ok(Standing { told, number, undo })
+}
+
+/// Waits until one of these nodes is a suspect, and leads no shard that has a healthy majority without it.
+fn await_drain(cluster: &Cluster, nodes: &[String]) -> Result<(), String> {
+    until("a drained suspect", || {
+        let status = cluster.status()?;
+        let all = |field: &str| status[field].as_array().into_iter().flatten();
+        let is_drained = |node: &String| {
+            let can_leave = |shard: &Value| {
+                let replicas = shard["replicas"].as_array().into_iter().flatten();
+                replicas.filter(|it| it["role"] == "follower" && it["leaving"] == false).count() > 1
+            };
+            all("troubles").any(|it| it["kind"] == "suspect-node" && it["about"] == **node)
+                && !all("shards").any(|shard| shard["leader"] == **node && can_leave(shard))
+        };
+        if nodes.iter().any(is_drained) { Ok(()) } else { Err(status.to_string()) }
+    })
 }
 
 /// A shard, the node of its leader, and one of a follower (of the shard, if it has any): rather one whose slots move.
@@ -346,7 +375,8 @@ pub fn cut(cluster: &mut Cluster, fault: Fault, number: u64, leader: usize, foll
     let (to_leader, from_leader): (Vec<usize>, Vec<usize>) = match fault {
         Fault::Mute => (vec![], peers().collect()),
         Fault::Deaf => (peers().collect(), vec![]),
-        Fault::Bridge => (vec![follower], vec![follower]),
+        Fault::Unreached => (vec![], vec![]),
+        Fault::Bridge | Fault::LastingBridge => (vec![follower], vec![follower]),
         _ => (peers().collect(), peers().collect()),
     };
     let drop_from = |address: std::net::Ipv4Addr| format!("ip saddr {address} drop");
@@ -357,7 +387,7 @@ pub fn cut(cluster: &mut Cluster, fault: Fault, number: u64, leader: usize, foll
         cluster.nodes[to].host.add_rule(number, drop_from(addresses[leader]));
     }
     for (proxy, address) in proxies.into_iter().enumerate() {
-        if matches!(fault, Fault::IsolateFromAll | Fault::Deaf) {
+        if matches!(fault, Fault::IsolateFromAll | Fault::Deaf | Fault::Unreached) {
             cluster.nodes[leader].host.add_rule(number, drop_from(address));
         }
         if matches!(fault, Fault::IsolateFromAll | Fault::Mute) {

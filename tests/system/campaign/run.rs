@@ -64,6 +64,9 @@ impl Plan {
         // These can take a voter away, and a shard that also has a full disk rightly answers MISCONF, which clients do not accept.
         let fills = |b: Fault| matches!(b, Fault::Loss | Fault::ThinLink) && faults.contains(&Fault::DiskFullFiles);
         let background = background.filter(|b| !faults.contains(b) && !waits(*b) && !fills(*b));
+        if seed % 8 >= 6 && background.is_none() && underway != Underway::Members {
+            faults.insert(0, faults::LASTING[seed as usize % faults::LASTING.len()]);
+        }
         let any = |of: fn(Fault) -> bool| faults.iter().chain(&background).any(|fault| of(*fault));
         // The first release cannot keep data on disk.
         let disk = crate::support::has_disk();

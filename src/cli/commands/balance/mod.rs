@@ -158,7 +158,7 @@ impl Transfers {
             leaders.place(&self.catalog, transfer.shard, transfer.to).ok_or("the node has no replica of it")?;
         let target = self.targets.iter().find(|target| target.node == *from).ok_or("its leader's node is not known")?;
         let reason = placement.reason(&leaders.situation, transfer);
-        let request = ControlRequest::GiveLeadership { shard, to, term: leader.term, reason };
+        let request = ControlRequest::GiveLeadership { shard, to, term: leader.term, reason, is_urgent: false };
         match self.operator.ask(target, &request).await {
             Ok(ControlReply::Done) => Ok(()),
             Ok(other) => Err(format!("unexpected response: {other:?}")),

@@ -8,6 +8,7 @@
 //! ceiling rises. Otherwise a client's later write could overtake its refused one (docs/internals/consistency.md: in order, R1).
 
 use crate::keyspace::scripts::ScriptStop;
+use crate::keyspace::store::ceiling::Wanted;
 use crate::keyspace::{Apply, Ceiling, Entry, Keyspace};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandGroup, CommandSpec, Cost, Flag, Route, resolve};
@@ -15,8 +16,11 @@ use crate::protocol::errors::SizeLimit;
 use crate::protocol::excess::GROWTH_WHILE_FULL_BYTES_MAX;
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::request::Span;
+use crate::protocol::resp::request::{Args, Span};
 use crate::topology::gates::{CEILINGS_FROM, GRANTS_FROM};
+
+/// Each item takes some memory besides its bytes. For so many, that is within the smallest grant.
+const FEW_ARGUMENTS_MAX: usize = 1024;
 
 impl Keyspace {
     /// Whether applying the entry would only refuse it as [paused](super::Applied::Paused).
@@ -25,6 +29,11 @@ impl Keyspace {
         (self.are_writes_paused() || self.is_above_ceiling())
             && entry.is_retriable_write()
             && !planted::is(Bug::CeilingIgnored)
+    }
+
+    /// The grant that an unanswered request is waiting for, or zero.
+    pub fn wanted_bytes(&self) -> u64 {
+        self.header().gate.wanted().filter(|wanted| !self.knows_write(wanted.write)).map_or(0, |wanted| wanted.bytes)
     }
 
     pub(super) fn apply_ceiling(&mut self, ceiling: Ceiling) {
@@ -38,8 +47,8 @@ impl Keyspace {
 
 /// Whether a command may add far more than its own length. Scripts are always held to the grant.
 #[inline]
-pub(super) fn needs_grant(spec: &CommandSpec) -> bool {
-    spec.cost() != Cost::Constant
+pub(super) fn needs_grant(spec: &CommandSpec, args: Args<'_>) -> bool {
+    (spec.cost() != Cost::Constant || args.len() > FEW_ARGUMENTS_MAX)
         && spec.flags.has(Flag::DenyOom)
         && spec.group != CommandGroup::Stream
         && !matches!(spec.route, Route::Split(_) | Route::Script)
@@ -57,11 +66,11 @@ impl Apply<'_> {
             return (grown_bytes > grant_bytes.min(GROWTH_WHILE_FULL_BYTES_MAX)).then_some(ScriptStop::MemoryFull);
         }
         // A request without a write ID would not be retried.
-        self.scope.writer?;
+        let write = *self.scope.writer?;
         let beyond_bytes = grown_bytes.saturating_sub(request_bytes as u64);
         let gate = self.state.store.gate_mut();
         if beyond_bytes > grant_bytes {
-            gate.pause_for(beyond_bytes);
+            gate.pause_for(Wanted { write, bytes: beyond_bytes });
             return Some(ScriptStop::Paused);
         }
         gate.note_growth(beyond_bytes);
@@ -195,5 +204,17 @@ mod tests {
         Ceiling { pause_bytes: 1, full_bytes: 2, grant_bytes: 3 }.put(CEILINGS_FROM, &mut bytes);
         assert_eq!(bytes, [1_u64, 2].map(u64::to_le_bytes).concat());
         assert!(!Ceiling::take(CEILINGS_FROM, &mut &bytes[..]).unwrap().has_grant());
+    }
+
+    #[test]
+    fn a_retry_that_adds_nothing_no_longer_wants_a_grant() {
+        let mut keyspace = whole();
+        grant(&mut keyspace, 1000);
+        let many: String = (0..600).map(|number| format!(" 1 {number}")).collect();
+        assert_eq!(write(&mut keyspace, 0, &format!("ZADD a{many}")), Applied::Paused);
+        log(&mut keyspace, &Entry::Resume { time: TIME });
+        apply(&mut keyspace, 1, "SET a string");
+        assert_eq!(write(&mut keyspace, 0, &format!("ZADD a{many}")), Applied::Reply);
+        assert_eq!(keyspace.wanted_bytes(), 0);
     }
 }

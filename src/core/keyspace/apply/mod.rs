@@ -101,7 +101,7 @@ const WRITTEN_REPLY_BYTES_MAX: usize = 512 << 20;
 
 impl Undoable {
     fn command(spec: &CommandSpec, args: Args<'_>) -> Self {
-        Self { granted_beyond: needs_grant(spec).then_some(args.bytes().len()), ..Self::default() }
+        Self { granted_beyond: needs_grant(spec, args).then_some(args.bytes().len()), ..Self::default() }
     }
 }
 
@@ -371,7 +371,7 @@ impl Apply<'_> {
                 let may_fork = true;
                 apply.apply_bounded(spec, args, seed, resp3, may_fork, out)
             }
-            Some(spec) if apply.wants_attempt() || apply.ceiling().has_grant() && needs_grant(spec) => {
+            Some(spec) if apply.wants_attempt() || apply.ceiling().has_grant() && needs_grant(spec, args) => {
                 apply.attempt_command(spec, args, seed, resp3, out)
             }
             Some(spec) if spec.level <= apply.level() => apply.apply_command(spec, args, seed, resp3, out),

@@ -3,9 +3,9 @@
 //! Apply cannot read the memory limit (docs/internals/consistency.md: pure apply, R6), so the leader translates it into sizes of the
 //! shard's data, which are equal on all replicas, and logs those.
 
-use crate::protocol::wire::Wire;
-use crate::topology::Level;
+use crate::protocol::wire::{Wire, wire_struct};
 use crate::topology::gates::GRANTS_FROM;
+use crate::topology::{Level, WriteId};
 
 /// The payload of [`Entry::Ceiling`](crate::keyspace::Entry::Ceiling). Its numbers refer to [`Usage::bytes`](super::totals::Usage).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,11 +49,19 @@ impl Ceiling {
 pub struct WriteGate {
     ceiling: Ceiling,
     is_paused: bool,
-    wanted_bytes: u64,
+    wanted: Option<Wanted>,
+}
+
+wire_struct! {
+    /// A request that was rolled back after adding so much.
+    pub struct Wanted {
+        pub write: WriteId,
+        pub bytes: u64,
+    }
 }
 
 impl WriteGate {
-    pub const OPEN: Self = Self { ceiling: Ceiling::NONE, is_paused: false, wanted_bytes: 0 };
+    pub const OPEN: Self = Self { ceiling: Ceiling::NONE, is_paused: false, wanted: None };
 
     pub const fn ceiling(&self) -> Ceiling {
         self.ceiling
@@ -64,26 +72,23 @@ impl WriteGate {
         self.is_paused
     }
 
-    /// The growth of the last request that exceeded its grant. Zero once its retry has succeeded, or the leader has stopped waiting for it.
-    pub const fn wanted_bytes(&self) -> u64 {
-        self.wanted_bytes
+    /// The last request that exceeded its grant, until as much has been added, or the leader has stopped waiting for it.
+    pub const fn wanted(&self) -> Option<Wanted> {
+        self.wanted
     }
 
-    pub const fn set_ceiling(&mut self, ceiling: Ceiling) {
+    pub fn set_ceiling(&mut self, ceiling: Ceiling) {
         self.ceiling = ceiling;
-        if !self.is_paused && ceiling.grant_bytes < self.wanted_bytes {
-            self.wanted_bytes = 0;
-        }
+        self.wanted.take_if(|wanted| !self.is_paused && ceiling.grant_bytes < wanted.bytes);
     }
 
     pub const fn pause(&mut self) {
         self.is_paused = true;
     }
 
-    /// Pauses writes for a request that was rolled back after adding `bytes`.
-    pub const fn pause_for(&mut self, bytes: u64) {
+    pub const fn pause_for(&mut self, wanted: Wanted) {
         self.pause();
-        self.wanted_bytes = bytes;
+        self.wanted = Some(wanted);
     }
 
     pub const fn resume(&mut self) {
@@ -91,17 +96,15 @@ impl WriteGate {
     }
 
     /// Notes a request that has stayed within its grant. A retry need not add exactly what its first run did.
-    pub const fn note_growth(&mut self, bytes: u64) {
-        if bytes >= self.wanted_bytes / 2 {
-            self.wanted_bytes = 0;
-        }
+    pub fn note_growth(&mut self, bytes: u64) {
+        self.wanted.take_if(|wanted| bytes >= wanted.bytes / 2);
     }
 
     pub fn put(&self, level: Level, out: &mut Vec<u8>) {
         self.ceiling.put(level, out);
         out.push(u8::from(self.is_paused));
         if level >= GRANTS_FROM {
-            self.wanted_bytes.put(out);
+            self.wanted.put(out);
         }
     }
 
@@ -109,7 +112,7 @@ impl WriteGate {
         Some(Self {
             ceiling: Ceiling::take(level, rest)?,
             is_paused: u8::take(rest)? != 0,
-            wanted_bytes: if level >= GRANTS_FROM { u64::take(rest)? } else { 0 },
+            wanted: if level >= GRANTS_FROM { Wire::take(rest)? } else { None },
         })
     }
 }

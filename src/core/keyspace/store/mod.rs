@@ -159,11 +159,6 @@ impl Store {
         self.header.gate.is_paused()
     }
 
-    /// The grant that a request is waiting for, or zero.
-    pub const fn wanted_bytes(&self) -> u64 {
-        self.header.gate.wanted_bytes()
-    }
-
     pub(super) const fn gate_mut(&mut self) -> &mut WriteGate {
         &mut self.header.gate
     }

@@ -57,6 +57,8 @@ pub struct Prepared {
     cost: RequestCost,
     /// Whether memory was full when the lock was taken.
     is_memory_full: bool,
+    /// Whether memory is so full that no command may add anything (M8).
+    is_growth_over: bool,
 }
 
 /// What a lock's earlier operations mean for the next one.
@@ -89,6 +91,7 @@ impl Keyspace {
             working_set: WorkingSet::default(),
             cost: RequestCost::default(),
             is_memory_full: self.is_memory_full(),
+            is_growth_over: self.is_memory_full() && self.ceiling().grant_bytes == 0,
         })
     }
 
@@ -401,6 +404,13 @@ impl Prepared {
         {
             answers.truncate(start);
             prepared = Err(OperationAnswer::Exceeds { limit });
+        }
+        if self.is_growth_over
+            && matches!(operation, Operation::Command { .. })
+            && grown_bytes > (-self.grown_bytes).max(0)
+        {
+            answers.truncate(start);
+            prepared = Err(OperationAnswer::NoRoom);
         }
         self.refusal = prepared.err();
         self.refusal.iter().for_each(|refusal| refusal.put(answers));

@@ -133,6 +133,9 @@ pub enum ControlRequest {
         term: Term,
         /// The reason, for logging.
         reason: String,
+        /// Whether to transfer even during another operation, which then starts over.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_urgent: bool,
     },
     /// Forwards reports from a node's shard leaders to the catalog: slot owners, members and retired shards, or the planner's decisions.
     /// Answered with [`ControlReply::Decided`] for the last command.
@@ -427,6 +430,11 @@ pub struct ProxyReport {
     /// The feature level whose commands it offers to clients. Reported from level 2 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offered_level: Option<Level>,
+    /// The nodes that it has no connection to.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lacks: Vec<NodeName>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
     /// Its `--order`, unless that is the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub order: Option<String>,
@@ -454,6 +462,9 @@ pub struct LeadersReport {
     pub disk_is_full: bool,
     /// The shards that it leads, excluding the catalog.
     pub leading: Vec<LeaderReport>,
+    /// Releases before 0.6.0 do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<crate::protocol::reports::health::HealthReport>,
 }
 
 /// The state of one shard leader.
@@ -504,6 +515,9 @@ pub struct DatabaseReport {
 /// What a replica does besides reading and writing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActivityReport {
+    /// On a leader, the members that are known to have what it committed a moment ago. Releases before 0.6.0 do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_step: Option<Vec<ReplicaId>>,
     /// Clients that wait for its keys.
     #[serde(default)]
     pub clients_blocked: u64,

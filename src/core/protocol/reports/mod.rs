@@ -4,6 +4,7 @@ pub mod autopilot;
 pub mod backups;
 pub mod catch_up;
 pub mod cpu;
+pub mod health;
 pub mod key_counts;
 pub mod measures;
 pub mod memory;

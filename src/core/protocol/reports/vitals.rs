@@ -42,6 +42,8 @@ pub enum TroubleKind {
     MemoryFills,
     /// An engine does not respond, so its replicas serve nothing.
     ShardStalls,
+    /// A node runs, but cannot serve well.
+    SuspectNode,
     /// A disk syncs slowly, which delays every write.
     SlowDisk,
     /// Writes wait for checkpoints or compaction.
@@ -75,7 +77,7 @@ pub enum TroubleKind {
 }
 
 impl TroubleKind {
-    pub const ALL: [(Self, &'static str); 27] = [
+    pub const ALL: [(Self, &'static str); 28] = [
         (Self::ShardLost, "shard-lost"),
         (Self::PoisonEntry, "poison-entry"),
         (Self::ShardWithoutLeader, "shard-without-leader"),
@@ -88,6 +90,7 @@ impl TroubleKind {
         (Self::DiskFills, "disk-fills"),
         (Self::MemoryFills, "memory-fills"),
         (Self::ShardStalls, "shard-stalls"),
+        (Self::SuspectNode, "suspect-node"),
         (Self::SlowDisk, "slow-disk"),
         (Self::StoreBehind, "store-behind"),
         (Self::Thrashing, "thrashing"),

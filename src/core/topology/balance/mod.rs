@@ -63,6 +63,8 @@ pub enum Unfit {
     /// It is being removed.
     Leaving,
     OutsideLeaderZones,
+    /// It runs, but cannot serve well. Its leaders are drained by other rules than those of balance.
+    Suspect,
 }
 
 impl Unfit {
@@ -73,6 +75,7 @@ impl Unfit {
             Self::Evicted => "leaders are being evicted from it",
             Self::WrongClock => "its clock is wrong",
             Self::FullDisk => "its disk is nearly full",
+            Self::Suspect => "is a suspect",
             Self::Leaving => "is being removed",
             Self::OutsideLeaderZones => "is outside the leader zones",
         }
@@ -82,7 +85,8 @@ impl Unfit {
 impl Candidate {
     /// Whether it may keep its current leaders.
     fn keeps(&self) -> bool {
-        self.weight > 0 && matches!(self.unfit, None | Some(Unfit::Silent | Unfit::CatchingUp | Unfit::FullDisk))
+        self.weight > 0
+            && matches!(self.unfit, None | Some(Unfit::Silent | Unfit::CatchingUp | Unfit::FullDisk | Unfit::Suspect))
     }
 
     /// Whether it may lead more.

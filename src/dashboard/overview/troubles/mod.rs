@@ -11,6 +11,7 @@ mod processes;
 mod requests;
 mod settings;
 mod shards;
+mod suspects;
 
 pub(super) use shards::subject;
 
@@ -63,6 +64,7 @@ impl ClusterFacts<'_> {
         let mut all = shards::all(self);
         all.extend(poison::all(self));
         all.extend(processes::all(self));
+        all.extend(suspects::all(self));
         all.extend(engines::all(self));
         all.extend(requests::all(self));
         all.extend(autopilot::all(self));

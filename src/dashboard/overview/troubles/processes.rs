@@ -74,7 +74,10 @@ fn node_gone(facts: &ClusterFacts<'_>, node: &NodeName, addr: &str, reason: &str
         catalog.nodes.get(node).is_some_and(|it| it.incarnation.is_none()) && catalog.replicas_on(node).next().is_none()
     };
     if let Some(hearers) = facts.connectivity.unseen.get(node).and_then(named) {
-        let advice = format!("{node} is running: check this machine's route to it, config file and secret");
+        let advice = match facts.connectivity.suspects.cause_of(node) {
+            Some(cause) => format!("{node} is running: {}", super::suspects::remedy(cause, node.as_str())),
+            None => format!("{node} is running: check this machine's route to it, config file and secret"),
+        };
         warning(format!("{says}. But it is reachable from {hearers}"), advice)
     } else if facts.gathered.is_silent() {
         trouble(

@@ -1,6 +1,6 @@
 //! Problems that clients notice: failed requests and high latency.
 
-use super::{CLUSTER, Trouble};
+use super::{CLUSTER, Trouble, suspects};
 use crate::dashboard::overview::ClusterFacts;
 use crate::dashboard::overview::figures::{grouped, latency, share};
 use crate::dashboard::overview::load::Rates;
@@ -24,6 +24,7 @@ fn failing(facts: &ClusterFacts<'_>) -> Option<Trouble> {
     let (part, rate) = (share(all.errors_per_second, all.requests_per_second), grouped(all.errors_per_second));
     let says =
         format!("{part} of all requests fail, {rate} a second, most with {code}{}", place(facts, Rates::is_failing));
+    let blame = suspects::blame(facts);
     let advice = match code {
         "OOM" if facts.has_disk() => {
             "the data has reached `disk`, or values or queues are too large for `maxmemory`: delete keys, or raise the limit"
@@ -34,8 +35,10 @@ fn failing(facts: &ClusterFacts<'_>) -> Option<Trouble> {
         _ if facts.shards.iter().any(|shard| !shard.is_catalog() && facts.is_leaderless(shard)) => {
             "they wait for a leader: this ends when each shard has one"
         }
-        _ if !facts.connectivity.cut_proxies.is_empty() => "a proxy is cut off from nodes: send its clients to another",
-        _ => "see what the slow requests waited for",
+        _ if blame.is_none() && !facts.connectivity.cut_proxies.is_empty() => {
+            "a proxy is cut off from nodes: send its clients to another"
+        }
+        _ => blame.as_deref().unwrap_or("see what the slow requests waited for"),
     };
     Some(Trouble::new(TroubleKind::RequestsFail, CLUSTER, says, advice))
 }
@@ -50,5 +53,5 @@ fn slow(facts: &ClusterFacts<'_>) -> Option<Trouble> {
         }
         None => look.to_owned(),
     };
-    Some(Trouble::new(TroubleKind::SlowAnswers, CLUSTER, says, advice))
+    Some(Trouble::new(TroubleKind::SlowAnswers, CLUSTER, says, suspects::blame(facts).unwrap_or(advice)))
 }

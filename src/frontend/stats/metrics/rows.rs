@@ -40,6 +40,7 @@ worker_stats! {
         clients_blocked: "clients_blocked", "Clients waiting in a blocking command";
         stalled: "clients_stalled", "Clients from which reading is paused because of a limit";
         paused: "clients_paused", "Clients that wait for the end of CLIENT PAUSE";
+        avoided_followers: "avoided_followers", "Followers that get no reads for now because they were slow, summed over workers";
         names_open: "write_names_open", "Write IDs in use, from the oldest unanswered write to the newest";
         transaction_bytes: "transaction_bytes", "Size of clients' watched keys and queued commands";
         subscriptions: "subscriptions", "Channels and patterns with subscribers, counted once per worker";

@@ -104,20 +104,21 @@ fn a_pipeline_overshoots_the_limit_by_one_request_whatever_its_results_are() {
         let mut trio = with_large_set();
         let mut replies = Vec::new();
         // Like a proxy, resend everything from the first refusal on.
-        for _ in 0..10 {
+        for _ in 0..20 {
             let asked: Vec<u64> = (replies.len() as u64..20).map(|it| store_result(&mut trio, it, retried)).collect();
             trio.exchange();
             let answered = asked.iter().map_while(|id| trio.reply(*id)).map(|reply| reply[..4].to_owned());
             replies.extend(answered);
         }
         assert_eq!(replies, [vec![":1\r\n"; 4], vec!["-OOM"; 16]].concat());
-        assert_eq!(trio.replica(0).counts().write_pauses, 5, "the last one also exceeds its grant");
+        assert_eq!(trio.replica(0).counts().write_pauses, 8, "each exceeds its grant, and then the ceiling");
     }
 }
 
 #[test]
 fn a_retry_of_a_write_in_the_log_gets_its_reply_although_memory_is_full() {
     let mut trio = with_large_set();
+    trio.engines[0].memory().limit(100 * REACH_BYTES);
     let first = store_result(&mut trio, 0, false);
     trio.engines[0].memory().limit(1);
     let retry = store_result(&mut trio, 0, true);
@@ -139,7 +140,7 @@ fn r1_no_write_is_proposed_until_the_pause_has_ended() {
     let during = store_result(&mut trio, 2, false);
     assert_eq!(trio.refusal(during), Some(RefusalReason::Busy));
     trio.exchange();
-    let after = store_result(&mut trio, 1, false);
+    let after = store_result(&mut trio, 0, false);
     trio.exchange();
     assert_eq!(trio.reply(after), Some(":1\r\n"));
 }

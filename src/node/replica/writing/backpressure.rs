@@ -8,12 +8,13 @@
 //! Without credit the leader holds its proposals back. It refuses nothing and keeps their order, so to clients the log merely looks slow.
 //!
 //! Invariants:
-//! - A follower that makes no progress for [`STALL_MAX`] slows nobody.
+//! - A follower that makes no progress for [`STALL_MAX`] slows nobody. Nor does a voter without [`Prospects`].
 //! - A proposal is held for [`HOLD_MAX`] at most, and for no more than a quarter of the time until its deadline. Writers that keep enough
 //!   requests in flight can therefore exceed their credit. For them the spool may grow past its limit while writers are slowed.
 
 use std::time::Duration;
 
+use super::prospects::Prospects;
 use crate::consensus::{FollowerLag, LagStage};
 use crate::net::Moment;
 use crate::topology::{LogIndex, ReplicaId};
@@ -36,6 +37,7 @@ const BURST_SHARE: u64 = 32;
 /// The sizes of a shard at its leader.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardSizes {
+    pub committed: LogIndex,
     pub data_bytes: u64,
     pub window_bytes: u64,
     pub spool_limit_bytes: u64,
@@ -51,6 +53,7 @@ struct LaggingFollower {
     best: (u64, Moment),
     /// Bytes that writers may still propose. `None` if this follower does not slow them.
     credit: Option<i64>,
+    prospects: Prospects,
 }
 
 /// A leader's backpressure.
@@ -87,7 +90,7 @@ impl Throttle {
         for lag in lags {
             let known = before.iter().position(|it| it.replica == lag.replica).map(|place| before.swap_remove(place));
             let is_lagging = match lag.stage {
-                LagStage::NeedsSnapshot => false,
+                LagStage::NeedsSnapshot => known.as_ref().is_some_and(|it| it.prospects.is_hopeless()),
                 LagStage::Snapshot | LagStage::Spool => true,
                 LagStage::Window => lag.is_learner || known.is_some(),
                 // It may fall behind again before it is promoted.
@@ -96,6 +99,7 @@ impl Throttle {
             if is_lagging {
                 let mut follower = known.unwrap_or_else(|| LaggingFollower::new(&lag, now));
                 let after = follower.position;
+                follower.prospects.follow(&lag, sizes.committed, &log_bytes, now);
                 follower.observe(&lag, sizes, now);
                 follower.earn(&lag, || log_bytes(after, lag.position), sizes, elapsed);
                 self.lagging.push(follower);
@@ -136,13 +140,14 @@ impl Throttle {
 }
 
 impl LaggingFollower {
-    const fn new(lag: &FollowerLag, now: Moment) -> Self {
+    fn new(lag: &FollowerLag, now: Moment) -> Self {
         Self {
             replica: lag.replica,
             position: lag.position,
             progressed_at: now,
             best: (lag.entries, now),
             credit: None,
+            prospects: Prospects::default(),
         }
     }
 
@@ -162,7 +167,7 @@ impl LaggingFollower {
         let is_losing = lag.spooled_bytes > sizes.spool_limit_bytes / 2 || now.since(self.best.1) > GAIN_WITHIN;
         // Slowing writers cannot help if the entries after the snapshot are gone: a new snapshot must be sent.
         let is_futile = receives && lag.spooled_bytes == 0;
-        if stalls || is_futile || lag.stage == LagStage::CaughtUp {
+        if stalls || is_futile || self.prospects.is_hopeless() || lag.stage == LagStage::CaughtUp {
             self.credit = None;
         } else if progresses && is_losing {
             self.credit.get_or_insert(0);
@@ -202,14 +207,25 @@ mod tests {
         position: u64,
         longest_wait_ms: u64,
         proposed_ms: u64,
+        is_learner: bool,
     }
 
     impl Model {
         fn new(data_bytes: u64, batch: u64) -> Self {
             let spool_limit_bytes = (data_bytes / 4).max(256 * MIB);
-            let sizes = ShardSizes { data_bytes, window_bytes: 32 * MIB, spool_limit_bytes };
+            let sizes = ShardSizes { committed: LogIndex(0), data_bytes, window_bytes: 32 * MIB, spool_limit_bytes };
             let throttle = Throttle::default();
-            Self { throttle, sizes, batch, now_ms: 0, written: 0, position: 0, longest_wait_ms: 0, proposed_ms: 0 }
+            Self {
+                throttle,
+                sizes,
+                batch,
+                now_ms: 0,
+                written: 0,
+                position: 0,
+                longest_wait_ms: 0,
+                proposed_ms: 0,
+                is_learner: true,
+            }
         }
 
         fn entries_behind(&self) -> u64 {
@@ -227,7 +243,16 @@ mod tests {
                 Some(_) => LagStage::CaughtUp,
             };
             let (replica, position, entries) = (ReplicaId(2), LogIndex(self.position), self.entries_behind());
-            let lag = FollowerLag { replica, stage, position, entries, spooled_bytes, is_active, is_learner: true };
+            let lag = FollowerLag {
+                replica,
+                stage,
+                position,
+                entries,
+                spooled_bytes,
+                is_active,
+                is_learner: self.is_learner,
+            };
+            self.sizes.committed = LogIndex(self.written);
             let at = |ms| Moment::at(Duration::from_millis(ms));
             self.throttle.update([lag].into_iter(), |after, last| last.0 - after.0, self.sizes, at(self.now_ms));
             for _ in 0..TICK_MS {
@@ -303,6 +328,18 @@ mod tests {
             assert!(model.throttle.is_slowing());
             model.run(3, replays, is_active);
             assert!(!model.throttle.is_slowing() && !model.throttle.is_holding());
+        }
+    }
+
+    #[test]
+    fn a_voter_slows_writers_only_if_it_replays_half_of_what_they_write() {
+        for (mib_per_second, is_slowing) in [(6, true), (4, false)] {
+            let mut model = Model::new(400 * MIB, MIB / 100);
+            model.is_learner = false;
+            model.run(16, Some(mib_per_second * MIB), true);
+            assert_eq!((model.throttle.is_slowing(), model.longest_wait_ms > 1), (is_slowing, is_slowing));
+            model.run(20, None, true);
+            assert_eq!(model.throttle.is_slowing(), is_slowing, "the verdict holds during a snapshot");
         }
     }
 }

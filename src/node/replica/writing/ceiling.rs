@@ -107,11 +107,11 @@ fn fit(current: Ceiling, data_bytes: u64, unapplied_bytes: u64, headroom: Headro
     (ceiling, ceiling.pause_bytes - foreseen - slack / 4)
 }
 
-/// Repeats `Resume`, since the last one may have been dropped, and replaces a ceiling that wrongly says that memory is full. Cross-shard
-/// transactions obey that ceiling, but do not renew it.
+/// Repeats `Resume`, since the last one may have been dropped, and keeps the ceiling of a full node up to date. Cross-shard
+/// transactions obey it, but do not renew it.
 pub fn review(memory: &Memory, cx: &mut Context<'_, '_>) {
     cx.proposals.ceiling().is_resuming = false;
-    if cx.log.led_keyspace().is_some_and(|keyspace| keyspace.is_memory_full()) && !memory.is_full() {
+    if cx.log.led_keyspace().is_some_and(|keyspace| keyspace.is_memory_full() || memory.is_full()) {
         renew(memory, 0, cx);
         cx.proposals.ceiling().end_batch();
     }
@@ -150,8 +150,11 @@ fn follow_reservation(memory: &Memory, is_paused: bool, cx: &mut Context<'_, '_>
         logged.raised = None;
     } else if memory.is_full() {
         logged.raised.take_if(|raised| raised.is_queued());
-    } else if is_paused && !logged.raised.as_ref().is_some_and(|raised| raised.covers(wanted_bytes)) {
-        logged.raised = Some(RaisedGrant::request(memory, wanted_bytes));
+    } else if is_paused
+        && !logged.is_resuming
+        && !logged.raised.as_ref().is_some_and(|raised| raised.covers(wanted_bytes))
+    {
+        logged.raised = Some(RaisedGrant::request(memory, wanted_bytes, cx.turn.now));
     }
     logged.raised.take_if(|raised| !raised.advance(memory, cx.log.applied(), last, cx.turn.now));
 }

@@ -7,6 +7,7 @@
 mod backpressure;
 pub mod ceiling;
 pub mod pending;
+mod prospects;
 mod raised_grant;
 pub mod scripts;
 

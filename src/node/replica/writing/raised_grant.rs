@@ -15,7 +15,9 @@ use crate::node::limits::reservations::Reservation;
 use crate::topology::LogIndex;
 
 /// How long the grant stays raised for a retry that may never come.
-const OPEN_TIME: Duration = Duration::from_secs(2);
+const OPEN_TIME: Duration = Duration::from_secs(1);
+/// How long all writes of the shard wait for one request, whose client may be gone. If it is not, its retry queues again.
+const QUEUED_TIME_MAX: Duration = Duration::from_millis(500);
 const CLOSING_TIME_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -26,19 +28,22 @@ pub struct RaisedGrant {
 
 #[derive(Clone, Copy, Debug)]
 enum Stage {
-    Queued,
+    Queued { until: Moment },
     Open { until: Moment },
     Closing { last: LogIndex, until: Moment },
 }
 
 impl RaisedGrant {
     /// A retry may add a little more than its first run.
-    pub fn request(memory: &Memory, wanted_bytes: u64) -> Self {
-        Self { reservation: memory.reserve(wanted_bytes + wanted_bytes / 4), stage: Stage::Queued }
+    pub fn request(memory: &Memory, wanted_bytes: u64, now: Moment) -> Self {
+        Self {
+            reservation: memory.reserve(wanted_bytes + wanted_bytes / 4),
+            stage: Stage::Queued { until: now + QUEUED_TIME_MAX },
+        }
     }
 
     pub const fn is_queued(&self) -> bool {
-        matches!(self.stage, Stage::Queued)
+        matches!(self.stage, Stage::Queued { .. })
     }
 
     /// Whether a retry that adds so much can still use it.
@@ -54,7 +59,7 @@ impl RaisedGrant {
     /// Returns whether the reservation is still needed. `last` is the end of the log, or `None` if proposals are waiting to be appended.
     pub fn advance(&mut self, memory: &Memory, applied: LogIndex, last: Option<LogIndex>, now: Moment) -> bool {
         match (self.stage, last) {
-            (Stage::Queued, _) if memory.grants(&self.reservation) => {
+            (Stage::Queued { .. }, _) if memory.grants(&self.reservation) => {
                 self.stage = Stage::Open { until: now + OPEN_TIME }
             }
             (Stage::Open { until }, Some(last)) if now >= until => {
@@ -63,7 +68,7 @@ impl RaisedGrant {
             _ => {}
         }
         match self.stage {
-            Stage::Queued => true,
+            Stage::Queued { until } => now < until,
             Stage::Open { until } => now < until + CLOSING_TIME_MAX,
             Stage::Closing { last, until } => applied < last && now < until,
         }
@@ -77,14 +82,15 @@ mod tests {
     #[test]
     fn an_unused_reservation_ends_when_the_writes_under_it_are_applied() {
         let memory = Memory::new(1000);
-        let [mut first, mut second] = [(); 2].map(|()| RaisedGrant::request(&memory, 800));
+        let [mut first, mut second] = [(); 2].map(|()| RaisedGrant::request(&memory, 800, Moment::default()));
         let advance = |grant: &mut RaisedGrant, applied, elapsed| {
             let is_needed = grant.advance(&memory, LogIndex(applied), Some(LogIndex(9)), Moment::default() + elapsed);
             (is_needed, grant.open_bytes())
         };
         assert_eq!(advance(&mut first, 9, Duration::ZERO), (true, Some(1000)));
         assert_eq!(advance(&mut first, 8, OPEN_TIME), (true, None));
-        assert_eq!(advance(&mut second, 9, OPEN_TIME), (true, None));
+        assert_eq!(advance(&mut second, 9, Duration::ZERO), (true, None));
+        assert_eq!(advance(&mut second, 9, QUEUED_TIME_MAX), (false, None));
         assert_eq!(advance(&mut first, 9, OPEN_TIME), (false, None));
         assert_eq!(advance(&mut first, 8, OPEN_TIME + CLOSING_TIME_MAX), (false, None));
         drop(first);

@@ -12,7 +12,7 @@ mod registration;
 mod removal;
 mod reporting;
 mod slots;
-mod status;
+pub(super) mod status;
 mod upgrade;
 
 use std::cell::RefCell;
@@ -197,10 +197,12 @@ impl ControlPlane {
             ControlRequest::Vitals { events, samples } => {
                 from.reply(&ControlReply::Vitals(self.telemetry.vitals(node, events, samples)))
             }
-            ControlRequest::GiveLeadership { shard, to, term, reason } => from.reply_in(node, shard, move |it| {
-                let given = it.engine.give_leadership(shard, to, term, &reason);
-                given.map_or_else(ControlReply::Error, |()| ControlReply::Done)
-            }),
+            ControlRequest::GiveLeadership { shard, to, term, reason, is_urgent } => {
+                from.reply_in(node, shard, move |it| {
+                    let given = it.engine.give_leadership(shard, to, term, &reason, is_urgent);
+                    given.map_or_else(ControlReply::Error, |()| ControlReply::Done)
+                })
+            }
             ControlRequest::Catalog => {
                 from.reply(&ControlReply::Catalog(node.supervisor().catalog().map(|c| Box::new((**c).clone()))));
             }

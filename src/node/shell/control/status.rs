@@ -8,15 +8,18 @@ use crate::node::engine::ReplicaSummary;
 use crate::node::limits::disk_room::Room;
 use crate::node::members;
 use crate::node::replica::Replica;
+use crate::node::shell::runtime::connections::Connections;
 use crate::node::shell::runtime::{Node, SharedNode};
 use crate::node::shell::telemetry::Telemetry;
 use crate::node::shell::telemetry::cpu::{self, ReplicaLoad};
 use crate::node::shell::telemetry::survey::Survey;
+use crate::node::supervisor::Supervisor;
 use crate::node::workers::Scope;
 use crate::protocol::internal::control::{
     ActivityReport, ClockReport, DiskReport, LeaderReport, LeadersReport, NodeReport, ProxyReport, ReplicaReport,
     TypeReport,
 };
+use crate::protocol::internal::frame::Role;
 use crate::protocol::reports::autopilot::PlacementReport;
 use crate::protocol::reports::backups::BackupSummary;
 use crate::protocol::reports::cpu::ReplicaCpu;
@@ -30,7 +33,7 @@ pub async fn report(shared: &SharedNode, telemetry: &Telemetry) -> NodeReport {
     };
     let ask = move |Scope { engine, now, wall, .. }: Scope<'_>| {
         let catalog = engine.catalog().map(|catalog| &**catalog);
-        let replicas = engine.replicas().map(|replica| of_replica(replica, catalog, backup_until_ms, now, wall));
+        let replicas = engine.replicas().map(|replica| replica_report(replica, catalog, backup_until_ms, now, wall));
         (replicas.collect::<Vec<_>>(), engine.leader_reports())
     };
     let Survey { answers, silent } = Survey::of(shared, ask).await;
@@ -70,7 +73,7 @@ pub async fn report(shared: &SharedNode, telemetry: &Telemetry) -> NodeReport {
         },
         move_bytes_per_second: node.supervisor().options().moves.bytes_per_second,
         file_trouble: node.file_trouble(),
-        leaders: leaders_report(node, leading.into_iter().flatten()),
+        leaders: leaders_report(node.supervisor(), node.connections(), leading.concat(), now),
         placement: PlacementReport {
             disk_hangs: node.supervisor().disks().hangs(),
             machine_memory_bytes: cgroup::machine_memory_bytes(),
@@ -90,20 +93,27 @@ pub async fn report(shared: &SharedNode, telemetry: &Telemetry) -> NodeReport {
 /// The leaders of a stalled engine are omitted, because they lead nothing for now.
 pub async fn leaders(shared: &SharedNode) -> LeadersReport {
     let survey = Survey::of(shared, |it| it.engine.leader_reports()).await;
-    leaders_report(&shared.borrow(), survey.answers.into_iter().flatten())
+    let node = shared.borrow();
+    leaders_report(node.supervisor(), node.connections(), survey.answers.into_iter().flatten().collect(), node.now())
 }
 
-fn leaders_report(node: &Node, leading: impl Iterator<Item = LeaderReport>) -> LeadersReport {
-    let mut leading: Vec<LeaderReport> = leading.collect();
+pub fn leaders_report(
+    supervisor: &Supervisor,
+    connections: &Connections,
+    mut leading: Vec<LeaderReport>,
+    now: Moment,
+) -> LeadersReport {
     leading.compact_sort_by_key(|leader| leader.shard);
+    let proxies = connections.proxy_reports().iter().filter(|(connection, _)| !connection.is_silent(now)).count();
     LeadersReport {
-        clock_is_far: node.supervisor().clocks().is_far(),
-        disk_is_full: node.supervisor().disks().room() < Room::Enough,
+        clock_is_far: supervisor.clocks().is_far(),
+        disk_is_full: supervisor.disks().room() < Room::Enough,
         leading,
+        health: Some(supervisor.health().report(proxies as u64, now)),
     }
 }
 
-fn of_replica(
+pub fn replica_report(
     replica: &Replica,
     catalog: Option<&Catalog>,
     backup_until_ms: Option<u64>,
@@ -117,7 +127,8 @@ fn of_replica(
     let (status, is_damaged) = (replica.status(now, wall), replica.log().has_damaged_store());
     let poison = replica.poison_report();
     let poisoned = poison.as_ref().and_then(|report| report.reason(replica.shard()));
-    let stateless = ActivityReport { is_damaged, poison, ..ActivityReport::default() };
+    let in_step = (status.role == Role::Leader).then(|| replica.pulse().in_step().collect());
+    let stateless = ActivityReport { in_step, is_damaged, poison, ..ActivityReport::default() };
     let record = catalog.and_then(|c| c.shard(replica.shard()));
     let (usage, members) = (replica.machine().usage(), replica.group().members());
     let types = usage.by_type.iter().filter(|(_, held)| held.keys > 0);
@@ -184,7 +195,7 @@ fn of_summary(summary: &ReplicaSummary, catalog: Option<&Catalog>) -> ReplicaRep
         bytes: summary.bytes,
         types: BTreeMap::new(),
         databases: Vec::new(),
-        activity: ActivityReport::default(),
+        activity: ActivityReport { in_step: (status.role == Role::Leader).then(Vec::new), ..ActivityReport::default() },
         slots: catalog.map_or(0, |catalog| catalog.slot_count(status.shard)),
         readable: false,
         voters: record.map_or_else(Vec::new, |record| record.replicas.iter().map(|replica| replica.id).collect()),

@@ -63,6 +63,7 @@ pub struct Ticks {
     interval: Interval,
     /// Whether the next tick is delayed by sleep.
     sleeps: bool,
+    has_slept: bool,
     is_awake: bool,
     /// The time of its last activity.
     stirred: Moment,
@@ -75,7 +76,16 @@ impl Ticks {
         let mut interval = interval(TICK);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let others = idle_sleep.awake.as_ref().map_or_else(|| watch::channel(0).1, watch::Sender::subscribe);
-        Self { idle_sleep, others, interval, sleeps: false, is_awake: false, stirred: now, ticked: now }
+        Self {
+            idle_sleep,
+            others,
+            interval,
+            sleeps: false,
+            has_slept: false,
+            is_awake: false,
+            stirred: now,
+            ticked: now,
+        }
     }
 
     /// Waits for the next tick. Cancellation safe.
@@ -105,9 +115,18 @@ impl Ticks {
         self.idle_sleep.awake.is_some() && (!self.is_awake || now.since(self.stirred) >= AWAKE)
     }
 
+    /// Whether it has slept since the last call.
+    pub fn take_slept(&mut self) -> bool {
+        std::mem::take(&mut self.has_slept)
+    }
+
+    pub fn sleep_time(&self) -> Duration {
+        TICK * self.idle_sleep.slower
+    }
+
     /// How long a healthy sleeping node may be silent.
     pub fn silence_max(&self) -> Duration {
-        TICK * self.idle_sleep.slower + LATE
+        self.sleep_time() + LATE
     }
 
     /// Records whether the node is active, and lets it sleep if no node is.
@@ -122,6 +141,7 @@ impl Ticks {
         }
         if !is_awake && !self.sleeps && *awake.borrow() == 0 {
             self.sleeps = true;
+            self.has_slept = true;
             self.interval.reset_after(TICK * self.idle_sleep.slower);
         }
     }

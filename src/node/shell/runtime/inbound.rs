@@ -22,6 +22,7 @@ impl Node {
             Kind::Proxy => proxy_link::handle_report(&mut self.connections, key, payload)?,
             Kind::Load => load_reports::store(&mut self.connections, key, payload, now)?,
             Kind::Roster => roster::tell(&self.connections, key, now),
+            Kind::Reach => roster::tell_reach(&self.connections, key, now),
             Kind::Clients => roster::forward(&self.connections, key, payload, now)?,
             Kind::Memory => {
                 proxy_link::handle_memory_request(&mut self.supervisor, &self.connections, key, payload, now, wall)?

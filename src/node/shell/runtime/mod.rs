@@ -14,7 +14,7 @@ pub(super) mod load_reports;
 pub(super) mod log_thread;
 mod peer_link;
 pub mod proxy_link;
-mod roster;
+pub mod roster;
 pub(super) mod security;
 pub(super) mod snapshot_transfer;
 mod status_deltas;

@@ -30,6 +30,15 @@ pub fn tell(connections: &Connections, key: ConnectionId, now: Moment) {
     connections.send(key, |out| put_message(out, Kind::Roster, |out| out.extend_from_slice(&json)));
 }
 
+/// Sends on the connection `key` which nodes the other live proxies lack. Equal lists are sent once.
+pub fn tell_reach(connections: &Connections, key: ConnectionId, now: Moment) {
+    let live = other_proxies(connections, key).filter(|it| !it.is_silent(now)).flat_map(|it| &it.proxy);
+    let mut lists = std::collections::BTreeSet::new();
+    lists.extend(live.filter(|report| !report.is_ending).map(|report| &report.lacks));
+    let json = serde_json::to_vec(&lists).expect("names are plain data");
+    connections.send(key, |out| put_message(out, Kind::Reach, |out| out.extend_from_slice(&json)));
+}
+
 /// Passes on a `CLIENT` request from the connection `key`, or an answer to one.
 pub fn forward(connections: &Connections, key: ConnectionId, payload: &[u8], now: Moment) -> Result<(), FrameError> {
     let understands = |connection: &Connection| connection.is_proxy() && connection.outlet.level >= CLIENT_QUERIES_FROM;

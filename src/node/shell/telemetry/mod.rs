@@ -17,6 +17,8 @@ use std::time::Duration;
 use super::own_port::OwnPort;
 use super::runtime::{Node, SharedNode};
 use crate::net::Moment;
+use crate::node::shell::runtime::idle_sleep::Ticks;
+use crate::node::supervisor::Readings;
 use crate::node::workers::ConnectionId;
 use crate::protocol::internal::frame::split_numbered;
 use crate::protocol::reports::store::StoreReport;
@@ -44,6 +46,17 @@ impl Telemetry {
         &self.metrics
     }
 
+    pub fn readings(&self, ticks: &mut Ticks, now: Moment) -> Readings {
+        let times = &self.metrics.sync_times;
+        Readings {
+            syncs: times.totals(),
+            sync_under_way: times.under_way(now),
+            thread_time: crate::net::usage::thread_time(),
+            sleep_time: ticks.sleep_time(),
+            has_slept: ticks.take_slept(),
+        }
+    }
+
     pub fn own_port(&self) -> &OwnPort {
         &self.own_port
     }
@@ -51,7 +64,7 @@ impl Telemetry {
     /// Samples the node's health. The first call starts the tasks that collect its metrics and its readiness.
     pub fn tick(&self, node: &mut Node, now: Moment) {
         self.metrics.start_collecting(&self.node, &self.own_port);
-        vitals::sample(&mut self.vitals.borrow_mut(), node, &self.metrics, now);
+        vitals::sample(&mut self.vitals.borrow_mut(), node, now);
     }
 
     /// Called when a proxy has described itself on this connection.
@@ -70,7 +83,7 @@ impl Telemetry {
     /// The health report for an operator, with at most `events` events and `samples` samples.
     pub fn vitals(&self, node: &mut Node, events: usize, samples: usize) -> VitalsReport {
         let (vitals, now) = (&mut *self.vitals.borrow_mut(), node.now());
-        vitals::sample(vitals, node, &self.metrics, now);
+        vitals::sample(vitals, node, now);
         vitals::report(vitals, node, events, samples, now)
     }
 

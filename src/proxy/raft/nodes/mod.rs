@@ -4,11 +4,13 @@
 
 pub(super) mod addresses;
 pub(super) mod catalog_sync;
+pub(super) mod isolation;
 pub(super) mod link;
 pub(super) mod memory;
 pub(super) mod other_proxies;
 pub(super) mod report;
 pub(super) mod roster;
+pub(super) mod slow_followers;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +37,8 @@ use report::Reporter;
 
 /// The minimum rate at which an overloaded node processes a large request. It sends nothing meanwhile.
 const WORK_BYTES_PER_MS: usize = 16 * 1024;
+/// While a frame beyond this size is arriving, responses may be waiting behind it.
+const LONG_FRAME_BYTES: usize = 4096;
 
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
@@ -285,7 +289,7 @@ impl Frontend<RaftShards> {
         if self.backend.links[node].stage == Stage::Closed {
             return;
         }
-        self.backend.links[node].health.heard(self.env.now());
+        self.backend.links[node].health.heard_anything(self.env.now());
         let mut kept = self.backend.links[node].take_input();
         let taken = if kept.is_empty() {
             self.take_frames(node, bytes)
@@ -303,6 +307,9 @@ impl Frontend<RaftShards> {
                 };
                 debug_assert!(rest.len() < FRAME_BYTES_MAX);
                 let link = &mut self.backend.links[node];
+                if rest.len() > LONG_FRAME_BYTES {
+                    link.health.heard(self.env.now());
+                }
                 if !rest.is_empty() {
                     link.flow.note_received(self.env.now());
                 }
@@ -314,9 +321,14 @@ impl Frontend<RaftShards> {
 
     fn take_frames(&mut self, node: NodeIndex, buffer: &[u8]) -> Result<usize, LinkError> {
         let mut taken = 0;
+        let mut has_response = false;
         while let Some(frame) = split_frame(&buffer[taken..])? {
             taken += frame.consumed;
+            has_response |= !matches!(frame.kind, Kind::Messages | Kind::Status);
             self.take_frame(node, frame)?;
+        }
+        if has_response {
+            self.backend.links[node].health.heard(self.env.now());
         }
         self.backend.links.confirm_to_hub(node);
         Ok(taken)
@@ -367,6 +379,7 @@ impl Frontend<RaftShards> {
             Kind::Messages if open => self.take_from_hub(node, payload)?,
             Kind::Orphan if open => self.take_orphan_answer(payload)?,
             Kind::Clients if open => self.take_clients_message(node, payload)?,
+            Kind::Reach if open => self.backend.isolation.receive(payload, self.env.now())?,
             Kind::Roster if open => {
                 self.backend.links[node].roster.receive(payload, self.env.now())?;
                 self.clients.wake_postponed();
@@ -416,6 +429,9 @@ impl Frontend<RaftShards> {
     fn take_status(&mut self, node: NodeIndex, status: &NodeStatus) {
         let link = &mut self.backend.links[node];
         link.health.answered(status.sequence, self.env.now());
+        if status.sequence > 0 {
+            link.health.heard(self.env.now());
+        }
         link.flow.note_status(status.sequence);
         if let Some(round_trip) = link.health.round_trip() {
             self.backend.node_stats[node.at()].round_trip_us.set(round_trip.as_micros() as u64);
@@ -524,13 +540,22 @@ impl Frontend<RaftShards> {
 
     pub(super) fn reporter(&mut self) -> Reporter<'_> {
         let (settings, process, server_state) = (self.env.settings(), self.env.process(), self.env.server_state());
-        let RaftShards { last_report: last, links, offered, .. } = &mut self.backend;
-        Reporter { last, links, settings, process, server_state, offered: *offered, now: self.env.now() }
+        let RaftShards { last_report: last, links, routing, offered, .. } = &mut self.backend;
+        Reporter { last, links, routing, settings, process, server_state, offered: *offered, now: self.env.now() }
     }
 
     /// Reports to all nodes that this proxy is shutting down on request.
     pub(in crate::proxy) fn tell_end(&mut self) {
         self.reporter().announce_shutdown();
+    }
+
+    /// Reacts to nodes that are slow or out of reach.
+    pub(super) fn review_nodes(&mut self) {
+        let RaftShards { isolation, slow_followers, routing, links, offered, .. } = &mut self.backend;
+        slow_followers.scan(&self.requests, links, routing, self.env.now());
+        for kind in isolation.tick(*offered, routing, links, self.env.now()) {
+            self.take_gap(None, *kind, Duration::ZERO);
+        }
     }
 
     /// Replaces the load report with this frame, and sends it.

@@ -18,8 +18,8 @@ use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::reports::tls::TlsReport;
 use crate::protocol::reports::users::UsersReport;
-use crate::topology::gates::{LOAD_REPORTS_FROM, OFFER_REPORTED_FROM, SENTINEL_PORTS_FROM};
-use crate::topology::{Catalog, Level, Release};
+use crate::topology::gates::{LOAD_REPORTS_FROM, OFFER_REPORTED_FROM, REACH_FROM, SENTINEL_PORTS_FROM};
+use crate::topology::{Catalog, Level, NodeName, Release};
 
 /// How often the proxy recounts its users.
 const RECOUNT: Duration = Duration::from_millis(500);
@@ -34,6 +34,7 @@ pub struct LastReport {
     /// It is false from the first report on. Otherwise a starting proxy would be listed, and then seem to leave.
     is_ready: bool,
     offered: Level,
+    lacks: Vec<NodeName>,
     /// The users, and when they were counted.
     users: (UsersReport, Moment),
 }
@@ -42,6 +43,7 @@ pub struct LastReport {
 pub struct Reporter<'a> {
     pub last: &'a mut LastReport,
     pub links: &'a mut Links,
+    pub routing: &'a RoutingTable,
     pub settings: &'a Settings,
     pub process: &'a Process,
     pub server_state: &'a ServerState,
@@ -67,6 +69,8 @@ impl Reporter<'_> {
             is_ending: self.last.is_ending,
             is_unready: !self.last.is_ready,
             offered_level: Some(self.offered).filter(|level| *level >= OFFER_REPORTED_FROM),
+            lacks: self.last.lacks.clone(),
+            zone: self.settings.zone.clone(),
             order: (self.settings.order != OrderLimit::DEFAULT).then(|| self.settings.order.to_string()),
             outage_errors: Some(self.settings.outage_errors).filter(|style| *style != OutageErrors::default()),
             release: Release::own(),
@@ -107,8 +111,10 @@ impl Reporter<'_> {
         let has_new_counts = !level.is_first() && self.recount_users();
         let is_ready = self.process.not_ready().is_none() || self.last.is_ready && level < SENTINEL_PORTS_FROM;
         let has_new_readiness = std::mem::replace(&mut self.last.is_ready, is_ready) != is_ready;
-        if has_new_counts || has_new_readiness || is_raised || problem != self.last.file_problem || tls != self.last.tls
-        {
+        let lacks: Vec<NodeName> = self.routing.lacking().filter(|_| level >= REACH_FROM).cloned().collect();
+        let has_new_reach = std::mem::replace(&mut self.last.lacks, lacks) != self.last.lacks;
+        let has_news = has_new_counts || has_new_readiness || has_new_reach || is_raised;
+        if has_news || problem != self.last.file_problem || tls != self.last.tls {
             (self.last.file_problem, self.last.tls) = (problem, tls);
             self.broadcast();
         }

@@ -401,7 +401,7 @@ impl Frontend<RaftShards> {
 
     /// Handles lost notifications. Affected subscribers are disconnected, as if a Redis server had gone down, and client caches are
     /// flushed. There is no `node` if the shard has been removed.
-    fn take_gap(&mut self, node: Option<NodeIndex>, lost: NoticeKind, age: Duration) {
+    pub(super) fn take_gap(&mut self, node: Option<NodeIndex>, lost: NoticeKind, age: Duration) {
         let PubSubState { subscriptions, tracked, .. } = &mut *self.backend.pubsub;
         let ids = subscriptions.affected_by(lost, latest_time(age, self.env.now()));
         if ids.is_empty() {

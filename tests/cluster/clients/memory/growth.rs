@@ -65,6 +65,11 @@ fn m8_scripts_that_begin_by_deleting_stop_growing_a_full_node() {
     assert!((40..60).contains(&stored), "{stored}");
     assert!(add(stored, "1").starts_with("-OOM "));
     assert_eq!(add(0, "50000"), ":50000", "a script may still free memory");
+    let across = "redis.call('DEL', KEYS[1]) return redis.call('SET', KEYS[2], 1)";
+    crate::support::until_true("scripts across shards are refused too", || {
+        client.ask("DEL {d}");
+        client.ask_words(&["EVAL", across, "2", "{a}", "{d}"]).starts_with("-OOM ")
+    });
     cluster.end();
 }
 
@@ -75,6 +80,8 @@ fn m9_scripts_in_all_shards_share_one_pool() {
     let script =
         "EVAL local\tall={}for\ti=1,100\tdo\tall[i]=(i..''):rep(5e5)end;for\ti=1,1e7\tdo\tend;return(1) 1 key:#";
     assert_eq!(from_all(&cluster, 24, &[script]), [":1"; 24]);
+    let repeats = "EVAL local\tall={('x'):rep(1e6)}for\ti=2,100\tdo\tall[i]=all[1]end;return(redis.call('SMISMEMBER',KEYS[1],unpack(all))[1]) 1 key:#";
+    assert_eq!(from_all(&cluster, 24, &[repeats]), [":0"; 24]);
     let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.nodes["n1"].id())).unwrap();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB")).unwrap();
     assert!(peak.trim().parse::<u64>().unwrap() < 900 << 10, "{peak} KiB");

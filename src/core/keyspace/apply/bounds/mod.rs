@@ -97,7 +97,7 @@ impl TransactionRisk {
         self.costly += usize::from(!is_constant || returns_values(spec));
         self.variable += usize::from(!is_constant);
         self.amplifying += usize::from(!is_constant && spec.flags.has(Flag::DenyOom));
-        self.needs_grant |= needs_grant(spec);
+        self.needs_grant |= needs_grant(spec, args);
         self.has_repeats |= may_repeat_values(spec, args);
     }
 

@@ -68,6 +68,8 @@ pub enum Kind {
     Load = 41,
     /// Proxy to node and back (feature level 4): a [`CLIENT` request](super::clients) for other proxies, or an answer.
     Clients = 42,
+    /// Proxy to node (feature level 5): empty. The response is a JSON list with the nodes that each other live proxy lacks.
+    Reach = 43,
     /// Node to node: one message of one Raft group (`consensus::codec`).
     Raft = 48,
     /// Node to node, on a dedicated connection: a snapshot chunk. The first chunk describes the snapshot.
@@ -118,6 +120,7 @@ impl Kind {
             40 => Self::Orphan,
             41 => Self::Load,
             42 => Self::Clients,
+            43 => Self::Reach,
             48 => Self::Raft,
             49 => Self::Snapshot,
             50 => Self::Clock,

@@ -24,6 +24,7 @@ use super::on_demand::OnDemand;
 use super::readiness::NodeReadiness;
 use super::survey::Survey;
 use crate::cluster_view::admin::{LOST_LINES, LostLines, MetricsSource, Refreshing};
+use crate::cluster_view::balancer::BalanceStats;
 use crate::cluster_view::{security, upgrade};
 use crate::keyspace::{Holdings, request_panics};
 use crate::net::spawn_local;
@@ -54,17 +55,6 @@ pub struct AutopilotStats {
     pub decided: u64,
     /// The age of the oldest pause.
     pub paused_ms: u64,
-}
-
-/// The results of past transfers, and the remaining imbalance.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct BalanceStats {
-    /// Leaders in excess of their hosts' shares, at the last poll.
-    pub imbalance: u64,
-    /// The transfers needed to remove the imbalance.
-    pub wanted: u64,
-    pub done: u64,
-    pub failed: u64,
 }
 
 /// A node's metrics: one writer, any readers.

@@ -1,6 +1,7 @@
 //! A node's scalar metrics. To add one, add a row here and the code that counts it.
 
-use super::{AutopilotStats, BalanceStats};
+use super::AutopilotStats;
+use crate::cluster_view::balancer::BalanceStats;
 use crate::keyspace::{Keyspace, ReplyCacheUsage, ScriptCounts, Usage};
 use crate::net::Moment;
 use crate::node::engine::ReplicaSummary;
@@ -15,9 +16,6 @@ use crate::protocol::reports::backups::{BackupState, BackupSummary};
 use crate::protocol::reports::slots::SlotReport;
 use crate::protocol::reports::verification::Verdict;
 use crate::topology::{Catalog, Level, LogIndex, LogTime, ReplicaId, ReplicaRecord, ShardRecord};
-
-/// A responsive voter counts as caught up within this many entries, because a distant one never has the newest.
-const LAG_MAX: u64 = 1_000;
 
 /// A node metric: its name, its help text, and the function that reads its value.
 pub type NodeRow = (&'static str, &'static str, fn(&OfNode<'_>) -> u64);
@@ -79,12 +77,8 @@ impl<'a> OfReplica<'a> {
         if self.status.role == Role::Leader { &self.replica.group().members().voters } else { &[] }
     }
 
-    /// raft-rs periodically resets its activity flags, so this also counts the voters that the pulse remembers as caught up.
     fn voters_in_step(&self) -> u64 {
-        let followers = self.replica.group().matched();
-        let near =
-            followers.iter().filter(|(_, has, is_heard)| *is_heard && has.0 + LAG_MAX >= self.status.committed.0);
-        let in_step: Vec<_> = near.map(|(id, ..)| *id).chain(self.replica.pulse().in_step()).collect();
+        let in_step: Vec<_> = self.replica.pulse().in_step().collect();
         self.voters().iter().filter(|id| **id == self.replica.id() || in_step.contains(id)).count() as u64
     }
 
@@ -154,6 +148,9 @@ pub const BALANCE_GAUGES: &[BalanceRow] = &[
     ("balance_conducts", "Whether this node runs leader balancing; only one node does",
         |stats| u64::from(stats.is_some())),
     ("balance_imbalance", "Leaders in excess of their hosts' shares", |stats| stats.map_or(0, |it| it.imbalance)),
+    ("balance_suspects", "Nodes that run but cannot serve well", |stats| stats.map_or(0, |it| it.suspects)),
+    ("balance_leaders_drained", "Leaders moved off suspects since this node started balancing",
+        |stats| stats.map_or(0, |it| it.drained)),
     ("balance_transfers_wanted", "Leadership transfers needed to remove the imbalance",
         |stats| stats.map_or(0, |it| it.wanted)),
     ("balance_transfers_done", "Successful leadership transfers since this node started balancing",

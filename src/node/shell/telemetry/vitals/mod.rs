@@ -6,7 +6,6 @@
 mod chronicle;
 mod proxies;
 mod samples;
-mod syncs;
 mod trend;
 
 use std::collections::BTreeMap;
@@ -14,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::cpu::{self, CpuMeter};
-use super::metrics::NodeMetrics;
 use super::store::RecentStores;
 use crate::net::{Moment, usage};
 use crate::node::limits::disk_room::Room;
@@ -28,7 +26,6 @@ use crate::topology::{Catalog, NodeName, Release, ShardId};
 use chronicle::{Chronicle, NodeCondition};
 use proxies::KnownProxies;
 use samples::{Readings, Samples};
-use syncs::RecentSyncs;
 use trend::Trend;
 
 /// A live node sends something at least once a second.
@@ -54,7 +51,6 @@ pub struct Vitals {
     /// The shards that it led at the last sample, sorted.
     led: Vec<ShardId>,
     cpu: CpuMeter,
-    syncs: RecentSyncs,
     disk: Trend,
     memory: Trend,
 }
@@ -64,7 +60,7 @@ impl Vitals {
     pub fn new(name: &NodeName, supervisor: &Supervisor, is_exposed: bool, now: Moment) -> Self {
         let mut chronicle = Chronicle::default();
         chronicle.note(now, format!("{name} started, release {}", Release::own().version));
-        let (proxies, catalog, led, cpu, syncs, disk, memory) = Default::default();
+        let (proxies, catalog, led, cpu, disk, memory) = Default::default();
         let is_restarted = supervisor.catalog().is_some();
         Self {
             started: now,
@@ -78,7 +74,6 @@ impl Vitals {
             catalog,
             led,
             cpu,
-            syncs,
             disk,
             memory,
         }
@@ -117,7 +112,7 @@ impl Vitals {
 }
 
 /// Takes a sample, and records what has changed since the last one.
-pub fn sample(vitals: &mut Vitals, node: &mut Node, metrics: &NodeMetrics, now: Moment) {
+pub fn sample(vitals: &mut Vitals, node: &mut Node, now: Moment) {
     vitals.cpu.look(node.supervisor_mut(), now);
     let (supervisor, name) = (node.supervisor(), node.name());
     let pause = now.since(std::mem::replace(&mut vitals.looked, now));
@@ -138,7 +133,6 @@ pub fn sample(vitals: &mut Vitals, node: &mut Node, metrics: &NodeMetrics, now: 
     if let Some(totals) = supervisor.store_totals() {
         vitals.stores.follow(totals, now);
     }
-    vitals.syncs.follow(metrics.sync_times.totals(), metrics.sync_times.under_way(now), now);
     let is_news = now.since(vitals.started) > CATCHING_UP;
     vitals.proxies.follow(node.connections().proxies_heard(), (&mut vitals.chronicle, is_news), now);
     let present = conditions(vitals, node, now);
@@ -154,7 +148,7 @@ pub fn report(vitals: &Vitals, node: &Node, events: usize, samples: usize, now: 
         conditions: vitals.chronicle.conditions(now),
         heard: heard.map(|(peer, _)| peer.clone()).collect(),
         proxies: vitals.proxies.signs(now),
-        slow_sync_ms: vitals.syncs.slow().map(millis),
+        slow_sync_ms: node.supervisor().health().slow_sync().map(millis),
         disk_full_in_ms: vitals.disk.used_up_in().map(millis),
         memory_full_in_ms: vitals.memory.used_up_in().map(millis),
         is_memory_full: node.supervisor().memory().is_full(),
@@ -171,7 +165,7 @@ fn conditions(vitals: &Vitals, node: &Node, now: Moment) -> BTreeMap<NodeConditi
         (TroubleKind::MemoryFills, supervisor.memory().is_full() || vitals.memory.used_up_in().is_some()),
         (TroubleKind::ShardStalls, cpu::stalls(supervisor).next().is_some()),
         (TroubleKind::CpuLimit, !supervisor.load().limits().is_empty()),
-        (TroubleKind::SlowDisk, vitals.syncs.slow().is_some()),
+        (TroubleKind::SlowDisk, supervisor.health().slow_sync().is_some()),
         (TroubleKind::StoreBehind, stores.is_behind),
         (TroubleKind::Thrashing, stores.is_thrashing),
         (TroubleKind::CacheSmall, stores.is_cache_small()),

@@ -1,10 +1,8 @@
 //! Automatic leader balancing across hosts and their nodes. The catalog's leader polls all nodes for what they lead, and requests
-//! leadership transfers. `spreader` decides when and how fast, and `topology::balance` decides where to.
+//! leadership transfers. `cluster_view::balancer` decides when and how fast, and `topology::balance` decides where to.
 //!
 //! There is one balancer, or briefly two around an election. Each request names the leader's term as a fencing token, so the second
 //! of two has no effect. A leader checks for itself whether it may transfer (`engine::leaders`).
-
-pub mod spreader;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,12 +11,12 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 use crate::admin_client::operator::{Operator, OperatorConnection, OperatorError, Target};
+use crate::cluster_view::balancer::{CatalogHandover, LeaderTransfer, Spreader};
 use crate::cluster_view::leaders::Leaders;
 use crate::node::shell::runtime::{Node, SharedNode};
 use crate::node::shell::telemetry::metrics::NodeMetrics;
 use crate::protocol::internal::control::{ControlReply, ControlRequest, LeadersReport};
-use crate::topology::{Catalog, NodeName};
-use spreader::{LeaderTransfer, Spreader};
+use crate::topology::{Catalog, NodeName, ShardId};
 
 /// The polling interval.
 const LOOK: Duration = Duration::from_millis(500);
@@ -26,10 +24,13 @@ const LOOK: Duration = Duration::from_millis(500);
 const LOOK_BUSY: Duration = Duration::from_millis(100);
 /// The timeout for a node's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A secured connection takes several round trips, each of which a suspect may delay.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs forever, and balances leaders whenever this node leads the catalog.
 pub async fn spread(shared: SharedNode, metrics: Arc<NodeMetrics>) {
     let (mut spreader, mut lines) = (Spreader::default(), Lines::default());
+    let mut handover = CatalogHandover::default();
     loop {
         let idle_sleep = shared.borrow().idle_sleep();
         idle_sleep.pause(if spreader.is_busy() { LOOK_BUSY } else { LOOK }).await;
@@ -47,14 +48,26 @@ pub async fn spread(shared: SharedNode, metrics: Arc<NodeMetrics>) {
             continue;
         }
         let leaders = Leaders::of(&catalog, &reports);
-        for action in spreader.look(&catalog, &leaders, now) {
-            let name = catalog.label_of(action.shard);
-            let (shard, from, to) = (name.as_str(), &action.from, &action.to);
-            tracing::info!(shard, %from, %to, "requesting a leadership transfer: {}", action.reason);
-            if let Err(reason) = lines.give(&operator, &targets, &action).await {
-                tracing::info!(shard, %from, %to, "leadership transfer failed: {reason}");
-                let now = shared.borrow().now();
-                spreader.refused(action.shard, now);
+        let of_catalog = catalog_transfer(&mut handover, &shared.borrow(), &leaders);
+        let actions = of_catalog.map_or_else(|| spreader.look(&catalog, &leaders, now), |transfer| vec![transfer]);
+        // They are sent together, because a suspect may take long over each.
+        let mut requests = JoinSet::new();
+        for action in actions {
+            let shard = catalog.label_of(action.shard);
+            tracing::info!(shard, from = %action.from, to = %action.to, "requesting a leadership transfer: {}", action.reason);
+            let target = targets.iter().find(|target| target.node == action.from).cloned();
+            let line = target.as_ref().and_then(|target| lines.take(target));
+            let operator = operator.clone();
+            requests.spawn(async move { (give(&operator, target, line, &action).await, action) });
+        }
+        for (result, action) in requests.join_all().await {
+            match result {
+                Ok(line) => _ = lines.0.insert(action.from, line),
+                Err(reason) => {
+                    let shard = catalog.label_of(action.shard);
+                    tracing::info!(shard, from = %action.from, to = %action.to, "leadership transfer failed: {reason}");
+                    spreader.refused(action.shard, shared.borrow().now());
+                }
             }
         }
         metrics.balance.store(Some(Arc::new(spreader.stats())));
@@ -67,6 +80,23 @@ fn conducts(node: &Node) -> Option<Arc<Catalog>> {
     let catalog =
         node.supervisor().catalog().filter(|catalog| leads && catalog.balance.auto && catalog.nodes.len() > 1)?;
     Some(Arc::clone(catalog))
+}
+
+/// The transfer of the catalog's leadership, if this node is a suspect.
+fn catalog_transfer(handover: &mut CatalogHandover, node: &Node, leaders: &Leaders) -> Option<LeaderTransfer> {
+    let own = node.supervisor().catalog_replica()?;
+    let record = node.supervisor().catalog()?.catalog_shard();
+    let able = record.replicas.iter().filter(|replica| own.successors().any(|id| id == replica.id));
+    let to = handover.look(node.name(), &Vec::from_iter(able.map(|replica| &replica.node)), leaders, node.now())?;
+    Some(LeaderTransfer {
+        shard: ShardId::CATALOG,
+        from: node.name().clone(),
+        term: own.group().term(),
+        to: to.clone(),
+        replica: record.replica_on(to)?.id,
+        reason: format!("node {} {}", node.name(), leaders.suspects.get(node.name())?.evidence),
+        is_urgent: true,
+    })
 }
 
 /// Cached connections to the nodes, kept until they fail.
@@ -90,23 +120,25 @@ impl Lines {
         reports
     }
 
-    async fn give(&mut self, operator: &Operator, targets: &[Target], action: &LeaderTransfer) -> Result<(), String> {
-        let LeaderTransfer { shard, replica, term, .. } = *action;
-        let target = targets.iter().find(|target| target.node == action.from).ok_or("there is no such node")?;
-        let request = ControlRequest::GiveLeadership { shard, to: replica, term, reason: action.reason.clone() };
-        let line = self.take(target);
-        match ask(operator, target, line, &request).await {
-            Ok((ControlReply::Done, line)) => {
-                self.0.insert(target.node.clone(), (target.clone(), line));
-                Ok(())
-            }
-            Ok((other, _)) => Err(format!("a response to a different request: {other:?}")),
-            Err(error) => Err(error.to_string()),
-        }
-    }
-
     fn take(&mut self, target: &Target) -> Option<OperatorConnection> {
         self.0.remove(&target.node).filter(|(known, _)| known == target).map(|(_, line)| line)
+    }
+}
+
+/// Requests a transfer. Returns the connection for reuse.
+async fn give(
+    operator: &Operator,
+    target: Option<Target>,
+    line: Option<OperatorConnection>,
+    action: &LeaderTransfer,
+) -> Result<(Target, OperatorConnection), String> {
+    let LeaderTransfer { shard, replica, term, is_urgent, .. } = *action;
+    let target = target.ok_or("there is no such node")?;
+    let request = ControlRequest::GiveLeadership { shard, to: replica, term, reason: action.reason.clone(), is_urgent };
+    match ask(operator, &target, line, &request).await {
+        Ok((ControlReply::Done, line)) => Ok((target, line)),
+        Ok((other, _)) => Err(format!("a response to a different request: {other:?}")),
+        Err(error) => Err(error.to_string()),
     }
 }
 
@@ -118,7 +150,7 @@ async fn ask(
 ) -> Result<(ControlReply, OperatorConnection), OperatorError> {
     let mut line = match line {
         Some(line) => line,
-        None => target.within(RESPONSE_TIMEOUT, operator.connect(target)).await?,
+        None => target.within(CONNECT_TIMEOUT, operator.connect(target)).await?,
     };
     let reply = target.within(RESPONSE_TIMEOUT, line.ask(request)).await?;
     Ok((reply, line))

@@ -24,8 +24,8 @@ pub struct RecentSyncs {
 }
 
 impl RecentSyncs {
-    /// Records the totals, and how long the current batch has been in flight.
-    pub fn follow(&mut self, totals: SyncTotals, under_way: Duration, now: Moment) {
+    /// Records the totals, and how long the current batch has been in flight. Returns the sync time if that shows the disk to be slow.
+    pub fn follow(&mut self, totals: SyncTotals, under_way: Duration, now: Moment) -> Option<Duration> {
         self.oldest_first.push_back((now, totals));
         while self.oldest_first.get(1).is_some_and(|(at, _)| now.since(*at) >= WINDOW) {
             self.oldest_first.pop_front();
@@ -38,6 +38,7 @@ impl RecentSyncs {
             self.slow = Some((now, mean.max(under_way)));
         }
         self.slow = self.slow.filter(|(at, _)| now.since(*at) < KEPT);
+        self.slow.filter(|(at, _)| *at == now).map(|(_, took)| took)
     }
 
     /// The sync time, if the disk is slow.
