@@ -37,8 +37,8 @@ use std::time::Duration;
 
 pub use backend::{Backend, ShardMap, Taken, TickRate};
 pub use commands::{
-    Behind, ConnectionAction, Context, MemoryRequest, Parameters, ProcessInfo, ServerState, SlowRequest, answer,
-    needs_views,
+    Behind, ConnectionAction, Context, MemoryRequest, Parameters, Preset, ProcessInfo, ServerState, SlowRequest,
+    answer, needs_views,
 };
 pub use connection::client::{ClientId, ClientRef};
 pub use connection::session::{PortRole, Session};

@@ -5,6 +5,7 @@
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
+use std::ffi::CStr;
 use std::ptr::null_mut;
 
 use tikv_jemalloc_sys::mallctl;
@@ -22,6 +23,22 @@ impl Allocator {
         NET_BYTES.get()
     }
 
+    /// The allocator and its version, as Redis names them.
+    pub fn name() -> String {
+        // SAFETY: the version is a pointer to a static C string.
+        let version = unsafe { read(c"version").map(|text| CStr::from_ptr(text).to_string_lossy()) };
+        format!("jemalloc-{}", version.unwrap_or_default().split('-').next().unwrap_or_default())
+    }
+
+    /// The size of the process's live allocations.
+    pub fn allocated_bytes() -> u64 {
+        let mut epoch = 1_u64;
+        // SAFETY: the epoch is a `u64`, and writing it only refreshes the statistics.
+        unsafe { mallctl(c"epoch".as_ptr(), null_mut(), null_mut(), (&raw mut epoch).cast(), size_of::<u64>()) };
+        // SAFETY: the statistic is a `usize`.
+        unsafe { read::<usize>(c"stats.allocated") }.unwrap_or(0) as u64
+    }
+
     /// Enables jemalloc's background threads, which release memory that has been free for ten seconds. Without them, later allocations do
     /// that work, which slows requests and rarely happens in an idle process. Returns `false` if this system has no such threads.
     pub fn purge_in_background() -> bool {
@@ -31,6 +48,19 @@ impl Allocator {
         // SAFETY: the setting is a `bool`, and its old value is not requested.
         unsafe { mallctl(name, null_mut(), null_mut(), (&raw mut on).cast(), size_of::<bool>()) == 0 }
     }
+}
+
+/// Reads one of jemalloc's values.
+///
+/// # Safety
+/// The value must have the type `T`.
+unsafe fn read<T>(name: &CStr) -> Option<T> {
+    let mut value = std::mem::MaybeUninit::<T>::uninit();
+    let mut size = size_of::<T>();
+    // SAFETY: jemalloc writes at most `size` bytes.
+    let status = unsafe { mallctl(name.as_ptr(), value.as_mut_ptr().cast(), &raw mut size, null_mut(), 0) };
+    // SAFETY: it has written the value if it reports no error.
+    (status == 0).then(|| unsafe { value.assume_init() })
 }
 
 /// What one thread has allocated while it ran a function. Only debug builds count this, for tests that measure cost without a clock.

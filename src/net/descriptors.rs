@@ -51,6 +51,23 @@ pub fn notice_death(stream: &impl AsFd, within: Duration) -> std::io::Result<()>
     limit_silence(stream, within - interval)
 }
 
+/// Applies Redis's `tcp-keepalive`: an idle connection is probed at least this often. Zero turns the probes off.
+pub fn keep_alive(stream: &impl AsFd, period: Duration) -> std::io::Result<()> {
+    /// A shorter limit on silence would also disconnect a live client that reads nothing for that long.
+    const SILENCE_LIMIT_MIN: Duration = Duration::from_secs(300);
+    /// The most that Linux accepts.
+    const PERIOD_MAX: Duration = Duration::from_secs(32_767);
+    if period.is_zero() {
+        return Ok(());
+    }
+    if period >= SILENCE_LIMIT_MIN {
+        return notice_death(stream, period.min(PERIOD_MAX));
+    }
+    let interval = (period / 3).max(Duration::from_secs(1));
+    SockRef::from(stream)
+        .set_tcp_keepalive(&TcpKeepalive::new().with_time(period).with_interval(interval).with_retries(3))
+}
+
 /// Makes a connection fail if sent data stays unacknowledged for this long (`TCP_USER_TIMEOUT`). Outside Linux the system's default
 /// applies, which is minutes.
 #[cfg_attr(not(target_os = "linux"), allow(unused_variables, reason = "the limit cannot be set"))]
@@ -108,5 +125,14 @@ mod tests {
         assert_eq!(socket.tcp_keepalive_interval().expect("it stands"), Duration::from_secs(15));
         #[cfg(target_os = "linux")]
         assert_eq!(socket.tcp_user_timeout().expect("it stands"), Some(Duration::from_secs(285)));
+    }
+
+    #[test]
+    fn the_keepalive_period_bounds_the_idle_time() {
+        for (period, idle) in [(0, None), (1, Some(1)), (60, Some(60)), (300, Some(150)), (1 << 31, Some(16_383))] {
+            let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+            keep_alive(&socket, Duration::from_secs(period)).unwrap();
+            assert_eq!(socket.keepalive().unwrap().then(|| socket.tcp_keepalive_time().unwrap().as_secs()), idle);
+        }
     }
 }

@@ -26,12 +26,12 @@ use crate::frontend::access::AccessControl;
 use crate::frontend::connection::identity::client_id_base;
 use crate::frontend::limits::WorkerLimits;
 use crate::frontend::protocols::beanstalk::BeanstalkPort;
-use crate::frontend::routing::masters::{ClusterClients, ClusterPresence};
+use crate::frontend::routing::masters::{ClusterClients, ClusterPresence, SentinelMaster};
 use crate::frontend::stats::load::LoadMeter;
 use crate::frontend::stats::metrics::WorkerStats;
 use crate::frontend::stats::process::Process;
 use crate::frontend::{ClientProtocol, OrderLimit, PortRole};
-use crate::frontend::{Parameters, ServerState, ServerStats, Settings, Shared};
+use crate::frontend::{Parameters, Preset, ServerState, ServerStats, Settings, Shared};
 use crate::net::listen::{listen, listen_unix};
 use crate::net::tls::{Keyring, TlsCredentials};
 use crate::net::{Clock, Entropy, descriptors};
@@ -105,6 +105,9 @@ pub struct ProxyOptions {
     pub unix_sockets: Vec<UnixSocket>,
     /// The master names that Sentinel clients find in a list.
     pub sentinel_names: Vec<String>,
+    pub sentinel_master: SentinelMaster,
+    /// The initial values of `CONFIG` parameters.
+    pub parameters: Vec<Preset>,
     /// The address announced to Redis Cluster clients, if it is not the listen address.
     pub announce: Option<HostPort>,
     /// Which proxies are announced to Redis Cluster clients.
@@ -149,6 +152,8 @@ impl ProxyOptions {
             ports: OtherPorts::default(),
             unix_sockets: Vec::new(),
             sentinel_names: Vec::new(),
+            sentinel_master: SentinelMaster::default(),
+            parameters: Vec::new(),
             announce: None,
             cluster_clients: ClusterClients::Shared,
             cluster_enabled: false,
@@ -176,6 +181,8 @@ pub enum ProxyError {
     Listen { flag: &'static str, address: SocketAddr, reason: String },
     #[error("cannot listen on {}: {reason}; choose another path with {flag}", path.display())]
     ListenUnix { flag: &'static str, path: PathBuf, reason: String },
+    #[error("--parameter {0}")]
+    Parameter(String),
     #[error("cannot watch {file}: {reason}")]
     Watch { file: String, reason: String },
     /// The proxy lacks the credentials that `[access]` or a shard's `tls` requires.
@@ -204,6 +211,7 @@ pub struct Proxy {
     has_beanstalk: bool,
     admin_address: Option<SocketAddr>,
     process: Arc<Process>,
+    catalog: Arc<ArcSwapOption<Catalog>>,
     mail: Vec<Postbox>,
     workers: Vec<JoinHandle<()>>,
     /// Stops the background thread when dropped.
@@ -243,6 +251,15 @@ impl Proxy {
     /// Whether every shard has a leader that can be reached.
     pub fn is_ready(&self) -> bool {
         self.process.is_ready()
+    }
+
+    pub fn catalog(&self) -> Option<Arc<Catalog>> {
+        self.catalog.load_full()
+    }
+
+    /// Why its file is not the accepted one, if it is not.
+    pub fn file_trouble(&self) -> Option<String> {
+        self.process.file_trouble()
     }
 
     /// Waits until the cluster requires credentials that this proxy lacks. It cannot serve any client then.
@@ -328,7 +345,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     }
     let process = Arc::new(process);
     let server_state = Arc::new(ServerState {
-        parameters: parameters(&options, address, count),
+        parameters: parameters(&options, address, count)?,
         cluster: ClusterPresence { replica: replica_address, ..cluster_presence(&options, address) },
         sentinel_names: options.sentinel_names.clone(),
         lists_cluster: options.lists_cluster,
@@ -369,6 +386,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
         has_beanstalk: options.ports.beanstalk.is_some(),
         admin_address,
         process,
+        catalog,
         mail,
         workers,
         _supervised: supervised,
@@ -557,10 +575,16 @@ fn cluster_presence(options: &ProxyOptions, address: SocketAddr) -> ClusterPrese
         Some(announced) => ProxyEndpoint { host: announced.host(), port: announced.port(), is_announced: true },
         None => ProxyEndpoint { host: address.ip().to_string(), port: address.port(), is_announced: false },
     };
-    ClusterPresence { clients: options.cluster_clients, endpoint, says_enabled: options.cluster_enabled, replica: None }
+    ClusterPresence {
+        clients: options.cluster_clients,
+        endpoint,
+        says_enabled: options.cluster_enabled,
+        replica: None,
+        sentinel_master: options.sentinel_master,
+    }
 }
 
-fn parameters(options: &ProxyOptions, address: SocketAddr, workers: usize) -> Parameters {
+fn parameters(options: &ProxyOptions, address: SocketAddr, workers: usize) -> Result<Parameters, ProxyError> {
     let unix_socket = options.unix_sockets.iter().find(|socket| socket.protocol == ClientProtocol::Redis);
     let values = [
         ("port", address.port().to_string()),
@@ -569,7 +593,12 @@ fn parameters(options: &ProxyOptions, address: SocketAddr, workers: usize) -> Pa
         ("unixsocket", unix_socket.map(|socket| socket.path.display().to_string()).unwrap_or_default()),
         ("maxclients", (options.limits.connections_max * workers).to_string()),
     ];
-    Parameters::with(&values, &["maxclients", "timeout"])
+    let parameters = Parameters::with(&values, &["maxclients", "tcp-keepalive", "timeout"]);
+    let has_redis_shards = matches!(options.file, ShardsFile::Redis(_));
+    for preset in &options.parameters {
+        parameters.preset(preset, has_redis_shards).map_err(ProxyError::Parameter)?;
+    }
+    Ok(parameters)
 }
 
 fn refused(flag: &'static str, address: SocketAddr, error: &std::io::Error) -> ProxyError {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::gather::Gathered;
-use crate::protocol::prose::size;
+use crate::protocol::prose::{count_of, size};
 use crate::topology::{Database, ShardName};
 
 /// A whole (single-slot) database with this many keys gets a warning: migrating its slot causes a noticeable pause.
@@ -57,6 +57,17 @@ impl DatabaseStatus {
             None => format!("database {number}: {keys} keys, spread"),
         };
         if matches!(all, [Self { number: 0, shard: None, .. }]) { Vec::new() } else { all.iter().map(line).collect() }
+    }
+
+    /// Explains why the shards hold more keys than the databases, if they do.
+    pub fn internal_keys(all: &[Self], keys_of_shards: u64) -> Option<String> {
+        let internal = keys_of_shards.saturating_sub(all.iter().map(|database| database.keys).sum());
+        (internal > 0).then(|| {
+            format!(
+                "KEYS includes {}, such as the script cache, which DBSIZE leaves out",
+                count_of(internal as usize, "internal key")
+            )
+        })
     }
 
     fn trouble(&self, is_shown: bool, limit_bytes: u64) -> Option<String> {

@@ -10,7 +10,8 @@ use super::cluster_clients::ClusterClientFlags;
 use super::keys::KeyFlags;
 use super::memcached::MemcachedFlags;
 use crate::cli::args::{listen_address, read_level};
-use crate::frontend::{ClientProtocol, OrderLimit};
+use crate::frontend::routing::masters::SentinelMaster;
+use crate::frontend::{ClientProtocol, OrderLimit, Preset};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::prose::os_reason;
@@ -31,6 +32,9 @@ pub struct ClientFlags {
     /// Master names to list for Sentinel clients that search a list, such as redis-py, separated by commas
     #[arg(long, env = "PONTOON_SENTINEL_NAME", value_name = "NAME", default_value = "mymaster", value_delimiter = ',')]
     sentinel_name: Vec<String>,
+    /// Proxy to name as the master to Sentinel clients
+    #[arg(long, env = "PONTOON_SENTINEL_MASTER", value_name = "WHICH", value_enum, default_value_t)]
+    sentinel_master: SentinelMaster,
     /// Address to listen on for Sentinel clients, which need no login there [default: disabled]
     #[arg(long, env = "PONTOON_SENTINEL_LISTEN", value_name = "ADDRESS", value_parser = listen_address)]
     sentinel_listen: Option<SocketAddr>,
@@ -60,6 +64,9 @@ pub struct ClientFlags {
     /// Connections that CLIENT LIST shows
     #[arg(long, env = "PONTOON_CLIENT_LIST", value_name = "SCOPE", value_enum, default_value_t)]
     client_list: ClientListScope,
+    /// Initial value of a CONFIG parameter, such as timeout=300. Repeat the flag, or separate several by commas
+    #[arg(long, env = "PONTOON_PARAMETER", value_name = "NAME=VALUE", value_delimiter = ',')]
+    parameter: Vec<Preset>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -110,6 +117,8 @@ impl ClientFlags {
         options.outage_errors = self.outage_errors;
         options.lists_cluster = self.client_list == ClientListScope::Cluster;
         options.sentinel_names.clone_from(&self.sentinel_name);
+        options.sentinel_master = self.sentinel_master;
+        options.parameters.clone_from(&self.parameter);
         options.ports.sentinel = self.sentinel_listen;
         options.ports.replica = self.replica_listen;
         options.unix_sockets = self.unix_sockets().collect();

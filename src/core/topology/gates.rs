@@ -171,6 +171,12 @@ gates! {
         MODULE_TYPES_FROM,
     }
     5 => {
+        /// A proxy tells another that its part of `CLIENT LIST` is too long.
+        LONG_LISTS_FROM,
+        /// `CLIENT MAINT_NOTIFICATIONS`.
+        ARRIVALS_FROM,
+        /// Rosters list replica ports, and proxies can agree on a Sentinel master.
+        AGREED_MASTER_FROM,
         /// Proxies learn which nodes the other proxies lack.
         REACH_FROM,
         /// A ceiling limits what one request may add.

@@ -21,6 +21,7 @@ impl Call<'_, '_> {
             "info" => self.client_info(),
             "kill" => return self.client_kill(),
             "list" => self.client_list(),
+            "maint_notifications" => self.client_maintenance(),
             "no-evict" => {
                 if let Some(on) = self.switch() {
                     self.session.set_no_evict(on);
@@ -65,6 +66,15 @@ impl Call<'_, '_> {
         }
         self.reply.ok();
         Some(on)
+    }
+
+    /// The backend has already noted the request. Further options concern notifications that are never sent.
+    fn client_maintenance(&mut self) {
+        let state = self.context.server_state;
+        if state.cluster.shared_endpoint().is_none() || state.behind.load().is_some() {
+            return self.reply.error(errors::CLUSTER_DISABLED);
+        }
+        self.switch();
     }
 
     fn client_get_name(&mut self) {

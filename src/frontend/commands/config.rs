@@ -14,8 +14,9 @@ impl Call<'_, '_> {
             "get" => self.config_get(),
             "help" => self.help(help::CONFIG),
             "resetstat" => {
-                let evicted_keys = self.context.process_info.server_stats().memory.evicted_keys;
-                self.context.server_state.evicted_before.store(evicted_keys, Relaxed);
+                let memory = self.context.process_info.server_stats().memory;
+                self.context.server_state.evicted_before.store(memory.evicted_keys, Relaxed);
+                self.context.server_state.expired_before.store(memory.expired_keys, Relaxed);
                 self.reply.ok();
                 return ConnectionAction::ResetStatistics;
             }

@@ -28,6 +28,7 @@ pub(super) const CLIENT: Help = &[
          CAPA, each also with NOT- before it, and MAXAGE, IDLE and SKIPME (YES|NO).",
     ),
     ("LIST [<option> <value> [...]]", "Describe connections. The options are those of KILL."),
+    ("MAINT_NOTIFICATIONS (ON|OFF)", "Receive a push message when a proxy joins."),
     ("NO-EVICT (ON|OFF)", "Keep this connection when clients use too much memory."),
     ("NO-TOUCH (ON|OFF)", "Do not mark keys as used."),
     ("ORDER [<requests>|ALL]", "Return or set the longest pipeline that keeps its order across shards."),

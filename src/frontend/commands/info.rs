@@ -12,6 +12,7 @@ use crate::frontend::PortRole;
 use crate::frontend::access::audit::REASONS;
 use crate::frontend::connection::subscriptions::LISTENER_FIELDS;
 use crate::frontend::routing::masters::ClusterPresence;
+use crate::net::Allocator;
 use crate::protocol::command::lookup;
 use crate::protocol::reports::measures::HotKey;
 use crate::protocol::reports::room::NodeRoom;
@@ -94,6 +95,8 @@ impl Call<'_, '_> {
         // A restarted node counts from zero again.
         let evicted = &mut server_stats.memory.evicted_keys;
         *evicted = evicted.saturating_sub(self.context.server_state.evicted_before.load(Relaxed));
+        let expired = &mut server_stats.memory.expired_keys;
+        *expired = expired.saturating_sub(self.context.server_state.expired_before.load(Relaxed));
         server_stats.last_save = self.last_save_of(&server_stats);
         server_stats.clients_max = server_stats.clients_max.min(self.context.server_state.parameters.clients_max());
         server_stats.pontoon.push(("reads_of_this_connection".into(), self.session.reads().name().into()));
@@ -176,13 +179,14 @@ fn memory(lines: &mut Lines, server_stats: &ServerStats) {
     let (used_behind, system_behind) =
         lines.behind.as_ref().map_or((None, None), |it| (it.used_bytes, it.system_bytes));
     let used_bytes = used_behind.or(server_stats.accounted_bytes).unwrap_or(server_stats.resident_bytes);
-    let peak_bytes = server_stats.resident_bytes_peak.max(server_stats.accounted_bytes_peak).max(used_bytes);
+    let is_resident = used_behind.or(server_stats.accounted_bytes).is_none();
+    let peak_bytes = if is_resident { server_stats.resident_bytes_peak } else { server_stats.accounted_bytes_peak };
     // Applications divide by this, so it is never zero.
     let totals = [system_behind.unwrap_or(0), server_stats.memory.system_bytes(), server_stats.system_bytes];
     let system_bytes = totals.into_iter().find(|bytes| *bytes > 0).unwrap_or(UNKNOWN_SYSTEM_BYTES);
     lines.put_bytes("used_memory", used_bytes);
     lines.put_bytes("used_memory_rss", server_stats.resident_bytes);
-    lines.put_bytes("used_memory_peak", peak_bytes);
+    lines.put_bytes("used_memory_peak", peak_bytes.max(used_bytes));
     lines.put("used_memory_dataset", server_stats.data_bytes);
     lines.put_bytes("total_system_memory", system_bytes);
     if lines.behind.is_none() {
@@ -198,8 +202,9 @@ fn memory(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put_bytes("maxmemory", limit.unwrap_or(server_stats.memory.limit_bytes()));
     let policy = server_stats.memory.config.policy.name();
     lines.put("maxmemory_policy", behind.map_or(policy, |behind| behind.eviction.as_deref().unwrap_or("unknown")));
-    lines.put("mem_fragmentation_ratio", "1.00");
-    lines.put("mem_allocator", "libc");
+    let own_bytes = server_stats.own_used_bytes.unwrap_or_else(Allocator::allocated_bytes).max(1);
+    lines.put("mem_fragmentation_ratio", format_args!("{:.2}", server_stats.resident_bytes as f64 / own_bytes as f64));
+    lines.put("mem_allocator", Allocator::name());
     lines.put("lazyfree_pending_objects", 0);
     if let Some(store) = server_stats.memory.store {
         lines.put_bytes("data_size", store.data_bytes);
@@ -236,7 +241,7 @@ fn stats(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put("total_net_input_bytes", server_stats.input_bytes);
     lines.put("total_net_output_bytes", server_stats.output_bytes);
     lines.put("rejected_connections", server_stats.connections_rejected);
-    lines.put("expired_keys", server_stats.expired_keys);
+    lines.put("expired_keys", server_stats.memory.expired_keys);
     lines.put("evicted_keys", server_stats.memory.evicted_keys);
     lines.put("keyspace_hits", server_stats.keyspace_hits);
     lines.put("keyspace_misses", server_stats.keyspace_misses);

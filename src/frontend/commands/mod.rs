@@ -55,7 +55,7 @@ use crate::topology::{Level, LogTime};
 pub use behind::Behind;
 pub use client_filter::ClientFilter;
 pub use memory_request::MemoryRequest;
-pub use parameters::Parameters;
+pub use parameters::{Parameters, Preset};
 pub use slow_log::{SlowLog, SlowRequest};
 
 /// The state shared by all connections of a process, across threads.
@@ -65,6 +65,8 @@ pub struct ServerState {
     pub parameters: Parameters,
     /// The nodes' evicted key count at the last `CONFIG RESETSTAT`.
     pub evicted_before: AtomicU64,
+    /// Their expired key count at that time.
+    pub expired_before: AtomicU64,
     /// The Unix time, in seconds, of the last `SAVE` or `BGSAVE`.
     pub saved_at: AtomicU64,
     /// The number of connections in `MONITOR` mode.

@@ -66,7 +66,7 @@ const TABLE: &[(&str, &str, ParameterKind)] = &[
     (SLOW_LOG_MICROSECONDS, "10000", Number(-1, i64::MAX)), (SLOW_LOG_ENTRIES, "128", COUNT),
     ("stop-writes-on-bgsave-error", "yes", Switch), ("stream-node-max-bytes", "4096", Bytes(0)),
     ("stream-node-max-entries", "100", COUNT), ("supervised", "no", Fixed), ("tcp-backlog", "511", Fixed),
-    ("tcp-keepalive", "300", INT), (IDLE_SECONDS, "0", INT), ("tracking-table-max-keys", "1000000", COUNT),
+    (KEEPALIVE_SECONDS, "300", INT), (IDLE_SECONDS, "0", INT), ("tracking-table-max-keys", "1000000", COUNT),
     ("unixsocket", "", Fixed), ("zset-max-listpack-entries", "128", COUNT), ("zset-max-listpack-value", "64", Bytes(0)),
 ];
 
@@ -98,10 +98,19 @@ const LIMITS: &[(&str, &str)] = &[
     ("min-replicas-to-write", "how many replicas have a write is the shards' own rule here"),
     ("proto-max-bulk-len", "keys and values have limits of their own here"),
     ("protected-mode", "users are kept in shards.toml"),
-    ("tcp-keepalive", "clients that are silent are asked after 300 seconds here"),
+    (KEEPALIVE_SECONDS, "it is fixed on a node: set it on a proxy"),
     (IDLE_SECONDS, "a node does not disconnect idle clients: set it on a proxy"),
 ];
 
+/// The parameters that have an effect on one proxy.
+#[rustfmt::skip]
+const OF_A_PROXY: &[&str] = &[
+    "acllog-max-len", LARGE_ENTRIES[1], LARGE_ENTRIES[0], LARGE_BYTES[1], LARGE_BYTES[0], "latency-tracking",
+    "latency-tracking-info-percentiles", CLIENTS_MAX, "notify-keyspace-events", SLOW_LOG_MICROSECONDS, SLOW_LOG_ENTRIES,
+    KEEPALIVE_SECONDS, IDLE_SECONDS, "tracking-table-max-keys",
+];
+
+const KEEPALIVE_SECONDS: &str = "tcp-keepalive";
 const CLIENTS_MAX: &str = "maxclients";
 const IDLE_SECONDS: &str = "timeout";
 pub(super) const MEMORY_LIMIT: &str = "maxmemory";
@@ -128,6 +137,7 @@ pub struct Parameters {
     memory_limit_bytes: AtomicU64,
     clients_max: AtomicU64,
     idle_seconds: AtomicU64,
+    keepalive_seconds: AtomicU64,
     /// The [`LIMITS`] that this process enforces.
     followed: &'static [&'static str],
     /// The most clients that the process can support.
@@ -146,6 +156,7 @@ impl Default for Parameters {
             memory_limit_bytes: AtomicU64::new(0),
             clients_max: AtomicU64::new(u64::MAX),
             idle_seconds: AtomicU64::new(0),
+            keepalive_seconds: AtomicU64::new(300),
             followed: &[],
             clients_possible: u64::MAX,
         }
@@ -206,6 +217,24 @@ impl Parameters {
         Some(Duration::from_secs(self.idle_seconds.load(Ordering::Relaxed))).filter(|idle| !idle.is_zero())
     }
 
+    /// The value of `tcp-keepalive`; zero: no probes.
+    pub fn keepalive(&self) -> Duration {
+        Duration::from_secs(self.keepalive_seconds.load(Ordering::Relaxed))
+    }
+
+    /// Sets a parameter at a proxy's start, or returns why it cannot have that value.
+    pub fn preset(&self, Preset { name, value }: &Preset, has_redis_shards: bool) -> Result<(), String> {
+        let refusal = match has_redis_shards && !super::Behind::OWN.contains(name) {
+            true => Some("the servers behind this proxy have it: set it there".to_owned()),
+            false => self.refusal(name, value),
+        };
+        if let Some(reason) = refusal {
+            return Err(format!("{name}={value}: {reason}"));
+        }
+        self.put(name, value.clone());
+        Ok(())
+    }
+
     /// Whether this process enforces a limit itself.
     pub(super) fn follows(&self, name: &str) -> bool {
         self.followed.contains(&name)
@@ -257,11 +286,35 @@ impl Parameters {
             }
             (CLIENTS_MAX, Some(number)) => self.clients_max.store(number.unsigned_abs(), Ordering::Relaxed),
             (IDLE_SECONDS, Some(number)) => self.idle_seconds.store(number.unsigned_abs(), Ordering::Relaxed),
+            (KEEPALIVE_SECONDS, Some(number)) => self.keepalive_seconds.store(number.unsigned_abs(), Ordering::Relaxed),
             (MEMORY_LIMIT, _) => self.memory_limit_bytes.store(value.parse().unwrap_or(0), Ordering::Relaxed),
             _ => {}
         }
         self.changed.lock().expect("no panic while holding the lock").insert(name, value);
         self.changes.fetch_add(1, Ordering::Release);
+    }
+}
+
+/// A valid value of a parameter that has an effect on a proxy, from `--parameter NAME=VALUE`.
+#[derive(Clone, Debug)]
+pub struct Preset {
+    name: &'static str,
+    value: String,
+}
+
+impl std::str::FromStr for Preset {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let pair = text.split_once('=').or_else(|| text.trim().split_once(' '));
+        let (name, value) = pair.ok_or("expected NAME=VALUE, such as timeout=300")?;
+        match find(name.trim().as_bytes()) {
+            Some((name, kind)) if OF_A_PROXY.contains(&name) => {
+                Ok(Self { name, value: kind.fit(value.trim().as_bytes(), "").map_err(|bad| bad.0)? })
+            }
+            Some((MEMORY_LIMIT | EVICTION_POLICY, _)) => Err("set it under [memory] in shards.toml".to_owned()),
+            _ => Err(format!("`{name}` has no effect on a proxy; use one of {}", OF_A_PROXY.join(", "))),
+        }
     }
 }
 
@@ -317,5 +370,24 @@ mod tests {
         for (alias, name) in ALIASES {
             assert_eq!(find(alias.as_bytes()).map(|(found, _)| found), Some(*name));
         }
+    }
+
+    #[test]
+    fn exactly_the_parameters_with_an_effect_on_a_proxy_can_be_preset() {
+        let manual = std::fs::read_to_string("docs/reference/parameters.md").unwrap();
+        let working = manual.split("\n## ").find(|section| section.starts_with("What works")).unwrap();
+        for (name, value, _) in TABLE {
+            let has_effect = working.contains(&format!("`{name}`")) && ![MEMORY_LIMIT, EVICTION_POLICY].contains(name);
+            assert_eq!(format!("{name}={value}").parse::<Preset>().is_ok(), has_effect, "{name}");
+        }
+        let proxy = Parameters::with(&[(CLIENTS_MAX, "500".to_owned())], OF_A_PROXY);
+        for name in OF_A_PROXY {
+            let preset: Preset = ["7", "no", "xE"].iter().find_map(|it| format!("{name}={it}").parse().ok()).unwrap();
+            assert_ne!(proxy.value(name), preset.value, "{name}");
+            proxy.preset(&preset, false).unwrap();
+            assert_eq!(proxy.value(name), preset.value, "{name}");
+        }
+        assert!(proxy.preset(&"maxclients=501".parse().unwrap(), false).is_err());
+        assert!(proxy.preset(&"notify-keyspace-events=KA".parse().unwrap(), true).is_err());
     }
 }

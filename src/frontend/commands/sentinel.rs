@@ -1,15 +1,19 @@
 //! `SENTINEL`: lets clients that are configured for Sentinel find a proxy.
 //!
-//! Every proxy serves all keys, so each names itself as the master, whatever the master's name, and the other proxies as its fellow
-//! Sentinels. When a proxy stops, its clients ask the next one, and one that is not ready names no master. On the data port, only a user who
-//! may run `CLUSTER NODES` learns the other proxies' addresses.
+//! Every proxy serves all keys, so any can be the master, whatever the master's name. Each names itself or the agreed
+//! one, and the other proxies as its fellow Sentinels. One that is not ready names no master. On the data port, only a
+//! user who may run `CLUSTER NODES` learns the other proxies' addresses.
+
+use std::net::{Ipv4Addr, SocketAddr};
 
 use super::{Call, help};
 use crate::frontend::access::{Seat, Users};
 use crate::frontend::routing::masters::Master;
 use crate::frontend::{PortRole, Session};
 use crate::protocol::command::lookup;
+use crate::protocol::internal::roster::{ProxyEndpoint, RosterEntry};
 use crate::protocol::resp::request::{Args, parse_array, request_of};
+use crate::topology::gates::AGREED_MASTER_FROM;
 
 const NOT_A_PROXY: &str = "ERR SENTINEL needs a proxy with a TCP port; connect to one";
 const NO_MASTER: &str = "ERR No such master with that name";
@@ -41,6 +45,10 @@ impl Call<'_, '_> {
             others =
                 others.into_iter().filter_map(|other| Some(Master { port: port_of(other.id)?, ..other })).collect();
         }
+        let may_know = is_sentinel_port || self.session.may_know_proxies(self.context.users);
+        let may_agree = may_know && self.context.process_info.level() >= AGREED_MASTER_FROM;
+        let (master, replica) = self.choose_master(own, if may_agree { roster } else { &[] });
+        let replicas = replica.iter().len();
         let (args, count, is_ready) = (self.args, others.len(), self.context.process_info.is_ready());
         match self.spec.own_name() {
             "get-master-addr-by-name" | "get-primary-addr-by-name" if !is_ready => self.reply.null_array(),
@@ -49,23 +57,21 @@ impl Call<'_, '_> {
             "ckquorum" => self.reply.simple(&format!("OK {} usable Sentinels. No quorum is needed", count + 1)),
             "get-master-addr-by-name" | "get-primary-addr-by-name" => {
                 self.reply.array(2);
-                self.reply.bulk(own.host.as_bytes());
-                self.reply.bulk(own.port.to_string().as_bytes());
+                self.reply.bulk(master.host.as_bytes());
+                self.reply.bulk(master.port.to_string().as_bytes());
             }
-            "master" | "primary" => self.describe_master(args.get(2), &own, count),
+            "master" | "primary" => self.describe_master(args.get(2), &master, replicas, count),
             "masters" | "primaries" => {
                 let names = &self.context.server_state.sentinel_names;
                 self.reply.array(names.len());
-                names.iter().for_each(|name| self.describe_master(name.as_bytes(), &own, count));
+                names.iter().for_each(|name| self.describe_master(name.as_bytes(), &master, replicas, count));
             }
             "myid" => self.reply.bulk(id.as_bytes()),
             "replicas" | "slaves" => {
-                let replica = self.replica(&own);
-                self.reply.array(replica.iter().len());
-                replica.iter().for_each(|replica| self.describe_replica(replica, &own));
+                self.reply.array(replicas);
+                replica.iter().for_each(|replica| self.describe_replica(replica, &master));
             }
             "sentinels" => {
-                let may_know = is_sentinel_port || self.session.may_know_proxies(self.context.users);
                 others.retain(|_| may_know);
                 self.reply.array(others.len());
                 others.iter().for_each(|other| self.describe(other.id.as_bytes(), other, "sentinel", &[]));
@@ -74,13 +80,17 @@ impl Call<'_, '_> {
         }
     }
 
-    /// This proxy's `--replica-listen`, on the same host as its `master` unless it listens on another.
-    fn replica<'a>(&self, master: &Master<'a>) -> Option<Master<'a>> {
+    /// The master for this client, and its replica.
+    fn choose_master<'a>(&self, own: Master<'a>, roster: &'a [RosterEntry]) -> (Master<'a>, Option<Master<'a>>) {
         let presence = &self.context.server_state.cluster;
-        let address = presence.replica?;
-        let is_same_host = presence.endpoint.is_announced || address.ip().is_unspecified();
-        let host = if is_same_host { master.host.clone() } else { address.ip().to_string() };
-        Some(Master { id: master.id, host, port: address.port(), slots: 0..=0 })
+        let client = self.context.connection_info.address.parse::<SocketAddr>();
+        let client = client.map_or(Ipv4Addr::LOCALHOST.into(), |address| address.ip().to_canonical());
+        let (master, endpoint, replica) = match presence.agreed_master(own.id, self.local_ip(), client, roster) {
+            Some((master, entry)) => (master, &entry.endpoint, entry.replica),
+            None => (own, &presence.endpoint, presence.replica),
+        };
+        let replica = replica.map(|address| replica_of(&master, endpoint, address));
+        (master, replica)
     }
 
     fn describe_replica(&mut self, replica: &Master<'_>, master: &Master<'_>) {
@@ -101,11 +111,11 @@ impl Call<'_, '_> {
         (own.host, own.port)
     }
 
-    fn describe_master(&mut self, name: &[u8], proxy: &Master<'_>, others: usize) {
+    fn describe_master(&mut self, name: &[u8], proxy: &Master<'_>, replicas: usize, others: usize) {
         let more = [
             ("role-reported", "master"),
             ("config-epoch", "0"),
-            ("num-slaves", if self.context.server_state.cluster.replica.is_some() { "1" } else { "0" }),
+            ("num-slaves", &replicas.to_string()),
             ("num-other-sentinels", &others.to_string()),
             ("quorum", "1"),
         ];
@@ -123,4 +133,11 @@ impl Call<'_, '_> {
             self.reply.bulk(value.as_bytes());
         }
     }
+}
+
+/// A proxy's `--replica-listen`, on the same host as its `master` unless it listens on another.
+fn replica_of<'a>(master: &Master<'a>, endpoint: &ProxyEndpoint, address: SocketAddr) -> Master<'a> {
+    let is_same_host = endpoint.is_announced || address.ip().is_unspecified();
+    let host = if is_same_host { master.host.clone() } else { address.ip().to_string() };
+    Master { id: master.id, host, port: address.port(), slots: 0..=0 }
 }

@@ -88,11 +88,12 @@ impl<B: Backend> Frontend<B> {
         self.peer_views.forget(self.clients[id].serial);
     }
 
-    /// Executes another proxy's request on this process's connections. Returns those that it concerns, as they were before.
-    pub fn execute_query<'a>(&mut self, request: &[u8], views: &'a [ClientView]) -> Vec<&'a ClientView> {
+    /// Executes another proxy's request on this process's connections. Returns those that it concerns, as they were before,
+    /// and whether some were left out.
+    pub fn execute_query<'a>(&mut self, request: &[u8], views: &'a [ClientView]) -> (Vec<&'a ClientView>, bool) {
         let mut spans = Vec::new();
         let Some(query) = command_of(request, &mut spans).and_then(|(spec, args)| self.parse_query(spec, args)) else {
-            return Vec::new();
+            return (Vec::new(), false);
         };
         // No client has the ID 0.
         let matches = |view: &&ClientView| query.filter.matches(view, 0);
@@ -111,6 +112,7 @@ impl<B: Backend> Frontend<B> {
             bytes += view.line.len();
             bytes <= ANSWER_BYTES_MAX
         };
-        views.iter().filter(|view| matches(view) || is_named(view)).take_while(fits).collect()
+        let found = views.iter().filter(|view| matches(view) || is_named(view)).take_while(fits).collect();
+        (found, bytes > ANSWER_BYTES_MAX)
     }
 }

@@ -4,17 +4,22 @@
 //! subscriptions never reach a node, and receive no application's messages.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use crate::frontend::connection::subscriptions::write_change;
 use crate::frontend::routing::masters::Departure;
 use crate::frontend::{Backend, ClientId, Frontend, PortRole, Taken};
 use crate::protocol::command::{CommandError, CommandId, CommandSpec, resolve};
+use crate::protocol::internal::roster::SENTINEL_PORT;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, request_of};
 use crate::protocol::{errors, glob, redis_version};
+use crate::topology::gates::AGREED_MASTER_FROM;
 
 /// The channel on which Sentinels announce a new master.
 pub const SWITCH_CHANNEL: &[u8] = b"+switch-master";
+/// A proxy that can reach its cluster is ready within this time.
+const STARTING: Duration = Duration::from_millis(1500);
 /// The limits on the subscriptions of one connection.
 const SUBSCRIPTIONS_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 256;
@@ -59,7 +64,7 @@ impl<B: Backend> Frontend<B> {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) -> Taken {
-        if let Some(taken) = self.intercept_subscriber(id, spec) {
+        if let Some(taken) = self.close_unready_sentinel(id).or_else(|| self.intercept_subscriber(id, spec)) {
             return taken;
         }
         if spec.id == CommandId::Sentinel
@@ -88,6 +93,23 @@ impl<B: Backend> Frontend<B> {
         }
         self.clients.recycle(out);
         Taken::Yes
+    }
+
+    /// Closes a connection to the Sentinel port while the proxy is not ready. Lettuce and redis-rs try their next
+    /// Sentinel only if this one does not answer at all.
+    #[cold]
+    pub(in crate::frontend) fn close_unready_sentinel(&mut self, id: ClientId) -> Option<Taken> {
+        if self.clients[id].session.role() != PortRole::Sentinel || self.env.process.not_ready().is_none() {
+            return None;
+        }
+        self.postpone_while_starting(id).or_else(|| {
+            self.clients.close_after_replies(id);
+            Some(Taken::Yes)
+        })
+    }
+
+    pub fn postpone_while_starting(&mut self, id: ClientId) -> Option<Taken> {
+        if self.env.process.uptime() < STARTING { self.postpone_within(id, STARTING) } else { None }
     }
 
     /// Whether this is `SENTINEL` on the Sentinel port. A starting proxy must not call it unknown before it knows the feature level.
@@ -138,7 +160,7 @@ impl<B: Backend> Frontend<B> {
         let are_ready = [self.env.process.not_ready().is_none(), self.env.stats.readiness.reason().is_none()];
         let were_ready = std::mem::replace(&mut self.sentinel.were_ready, are_ready);
         let on_data_port = self.backend.channel_subscribers(SWITCH_CHANNEL);
-        let is_wanted = !on_data_port.is_empty() || !self.sentinel.names.is_empty();
+        let is_wanted = !on_data_port.is_empty() || self.env.process.other_ports.contains_key(SENTINEL_PORT);
         let departures = B::departed_proxies(self, is_wanted);
         let withdraws = were_ready.into_iter().zip(are_ready).any(|(was_ready, is_ready)| was_ready && !is_ready);
         if departures.is_empty() && !withdraws {
@@ -162,8 +184,13 @@ impl<B: Backend> Frontend<B> {
         let may_know =
             client.session.role() == PortRole::Sentinel || client.session.may_know_proxies(self.guard.users());
         let old = if may_know { format!("{} {}", old.host, old.port) } else { "0.0.0.0 0".to_owned() };
+        let may_agree = may_know && self.backend.command_level() >= AGREED_MASTER_FROM;
+        let roster = self.backend.roster(self.env.now).filter(|_| may_agree).unwrap_or_default();
+        let ip = client.ip().map_or(client.local_ip(), |ip| ip.to_canonical());
+        let agreed = state.cluster.agreed_master(&departure.own.run_id, client.local_ip(), ip, roster);
+        let (host, port) = agreed.map_or((own.host, own.port), |(master, _)| (master.host, master.port));
         for name in &state.sentinel_names {
-            let body = format!("{name} {old} {} {}", own.host, own.port);
+            let body = format!("{name} {old} {host} {port}");
             let message = match pattern {
                 Some(pattern) => request_of(&[b"pmessage", pattern, SWITCH_CHANNEL, body.as_bytes()]),
                 None => request_of(&[b"message", SWITCH_CHANNEL, body.as_bytes()]),

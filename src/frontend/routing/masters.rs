@@ -6,6 +6,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use crate::protocol::internal::roster::{ProxyEndpoint, RosterEntry};
 use crate::topology::compact::CompactSort;
 use crate::topology::slot::SLOT_COUNT;
@@ -22,6 +24,16 @@ pub enum ClusterClients {
     Off,
 }
 
+/// Which proxy is named as the master to Sentinel clients.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum SentinelMaster {
+    /// This proxy
+    #[default]
+    Own,
+    /// The proxy that all proxies choose for the client's IP address
+    Agreed,
+}
+
 /// How a process presents itself to Redis Cluster clients.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterPresence {
@@ -32,6 +44,7 @@ pub struct ClusterPresence {
     pub says_enabled: bool,
     /// The address of `--replica-listen`.
     pub replica: Option<SocketAddr>,
+    pub sentinel_master: SentinelMaster,
 }
 
 /// A proxy that no roster lists any more, and this proxy, as one node has listed them.
@@ -42,7 +55,7 @@ pub struct Departure {
 }
 
 /// A proxy with its slot range.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Master<'a> {
     pub id: &'a str,
     /// The host at which the requesting client can reach it.
@@ -74,6 +87,35 @@ impl ClusterPresence {
         Some([endpoint(gone)?, endpoint(own)?])
     }
 
+    /// The Sentinel master that all proxies name to the client at `client`, by rendezvous hashing. A proxy on the
+    /// client's machine is preferred. `None` if this proxy names itself.
+    pub fn agreed_master<'a>(
+        &self,
+        own: &'a str,
+        local: IpAddr,
+        client: IpAddr,
+        roster: &'a [RosterEntry],
+    ) -> Option<(Master<'a>, &'a RosterEntry)> {
+        if self.sentinel_master == SentinelMaster::Own {
+            return None;
+        }
+        let entry_of = |id: &str| roster.iter().find(|entry| entry.run_id == id);
+        let client = if client.is_loopback() { entry_of(own)?.from } else { client };
+        let rank = |entry: &RosterEntry| {
+            let (host, machine, port) = sort_key(entry);
+            let machine = machine.map(|ip| ip.to_string()).unwrap_or_default();
+            (entry.from == client, xxh3_64(format!("{client} {host} {machine} {port}").as_bytes()))
+        };
+        let masters = self.masters(own, local, roster);
+        // Several entries can have one master's address, as during a restart.
+        let master_of =
+            |entry| masters.iter().find(|master| entry_of(master.id).is_some_and(|it| it.is_same_as(entry)));
+        let ready = roster.iter().filter(|entry| !entry.is_unready);
+        let candidates = ready.filter_map(|entry| Some((master_of(entry)?, entry)));
+        let (master, entry) = candidates.max_by_key(|(_, entry)| rank(entry))?;
+        (master.id != own).then(|| (Master { id: &entry.run_id, ..master.clone() }, entry))
+    }
+
     /// The masters for a client that reached this proxy, whose id is `own`, at the address `local`. This one is always among them.
     pub fn masters<'a>(&self, own: &'a str, local: IpAddr, roster: &'a [RosterEntry]) -> Vec<Master<'a>> {
         let mut masters: Vec<Master<'_>> = Vec::new();
@@ -91,9 +133,7 @@ impl ClusterPresence {
             Some(me) => {
                 // Sort by address, so that a restarted proxy keeps its slots.
                 let mut roster: Vec<&RosterEntry> = roster.iter().collect();
-                roster.compact_sort_by_key(|it| {
-                    (&it.endpoint.host, is_anywhere(&it.endpoint).then_some(it.from), it.endpoint.port)
-                });
+                roster.compact_sort_by_key(|it| sort_key(it));
                 for entry in roster {
                     let is_here = entry.from == me.from;
                     let is_hidden = entry.endpoint.listening().is_some_and(|ip| ip.is_loopback());
@@ -110,6 +150,11 @@ impl ClusterPresence {
         }
         masters
     }
+}
+
+/// A proxy's address, which is the same for all clients and survives a restart.
+fn sort_key(entry: &RosterEntry) -> (&str, Option<IpAddr>, u16) {
+    (&entry.endpoint.host, is_anywhere(&entry.endpoint).then_some(entry.from), entry.endpoint.port)
 }
 
 /// Whether it listens on all addresses of its machine.
@@ -133,6 +178,7 @@ mod tests {
                 endpoint,
                 sentinel_port: None,
                 is_unready: false,
+                replica: None,
             }
         };
         lines.iter().map(entry).collect()
@@ -141,8 +187,7 @@ mod tests {
     /// What the first proxy tells a client that reached it at `local`.
     fn told(clients: ClusterClients, local: &str, lines: &[&str]) -> Vec<String> {
         let roster = roster(lines);
-        let view =
-            ClusterPresence { clients, endpoint: roster[0].endpoint.clone(), says_enabled: false, replica: None };
+        let view = ClusterPresence { clients, endpoint: roster[0].endpoint.clone(), ..ClusterPresence::default() };
         let masters = view.masters(&roster[0].run_id, local.parse().unwrap(), &roster);
         masters.iter().map(|it| format!("{} {}:{} {:?}", it.id, it.host, it.port, it.slots)).collect()
     }
@@ -174,12 +219,41 @@ mod tests {
         let view = ClusterPresence {
             clients: ClusterClients::Shared,
             endpoint: roster[0].endpoint.clone(),
-            says_enabled: false,
-            replica: None,
+            ..ClusterPresence::default()
         };
         for own in ["a", "b", "not heard yet"] {
             let masters = view.masters(own, roster[0].from, &roster);
             assert_eq!(masters, [Master { id: own, host: "cache".to_owned(), port: 1, slots: 0..=16383 }]);
         }
+    }
+
+    /// The Sentinel master of a client, on which all proxies must agree.
+    fn agreed(roster: &[RosterEntry], client: IpAddr) -> &str {
+        let mut answers = roster.iter().map(|own| {
+            let view = ClusterPresence {
+                clients: ClusterClients::Shared,
+                sentinel_master: SentinelMaster::Agreed,
+                ..ClusterPresence::default()
+            };
+            view.agreed_master(&own.run_id, own.from, client, roster).map_or(&own.run_id[..], |(master, _)| master.id)
+        });
+        let first = answers.next().unwrap();
+        assert!(answers.all(|answer| answer == first), "{client}");
+        first
+    }
+
+    #[test]
+    fn proxies_agree_on_evenly_spread_masters_and_only_a_newcomer_gains_clients() {
+        let mut four =
+            roster(&["a 10.0.0.1 0.0.0.0:1", "b 10.0.0.2 0.0.0.0:1", "c 10.0.0.3 cache:2!", "d 10.0.0.4 0.0.0.0:1"]);
+        let hosts = (0..1000_u32).map(|number| IpAddr::from((0xc0a8_0000 + number).to_be_bytes()));
+        for id in ["a", "b", "c"] {
+            let count = hosts.clone().filter(|host| agreed(&four[..3], *host) == id).count();
+            assert!((267..=400).contains(&count), "{id}: {count}");
+        }
+        assert!(hosts.clone().all(|host| ["d", agreed(&four[..3], host)].contains(&agreed(&four, host))));
+        assert!(four.iter().all(|entry| agreed(&four, entry.from) == entry.run_id));
+        four[3].is_unready = true;
+        assert!(hosts.clone().all(|host| agreed(&four, host) == agreed(&four[..3], host)));
     }
 }

@@ -46,6 +46,7 @@ impl<B: Backend> Frontend<B> {
     pub(in crate::frontend) fn take_request(&mut self, id: ClientId, args: Args<'_>, large: Option<Bytes>) -> Taken {
         let spec = match self.backend.resolve(args) {
             Ok(spec) => spec,
+            Err(_) if let Some(taken) = self.close_unready_sentinel(id) => return taken,
             // Never query a server about a command on behalf of an unauthenticated client.
             Err(error) if self.guard.lacks_login(&self.clients[id].session) && !self.is_discovery(id, args) => {
                 return self.refuse_unresolved(id, args, error);

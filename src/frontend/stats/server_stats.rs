@@ -25,7 +25,7 @@ pub struct ConnectionInfo {
 }
 
 /// A connection as `CLIENT LIST` and `CLIENT KILL` see it; made by [`Session::view`](crate::frontend::Session::view).
-#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct ClientView {
     pub id: u64,
     pub user: String,
@@ -75,6 +75,8 @@ pub struct ServerStats {
     /// Resident memory of the process.
     pub resident_bytes: u64,
     pub resident_bytes_peak: u64,
+    /// What the process uses of its resident memory, where that is not simply what it has allocated.
+    pub own_used_bytes: Option<u64>,
     /// The memory of this process's machine, or zero if it is unknown.
     pub system_bytes: u64,
     /// Connections since the start.
@@ -89,8 +91,6 @@ pub struct ServerStats {
     pub input_bytes: u64,
     /// Bytes to clients since the start.
     pub output_bytes: u64,
-    /// Keys that expired, as far as known.
-    pub expired_keys: u64,
     /// Reads that found their key.
     pub keyspace_hits: u64,
     /// Reads that did not.

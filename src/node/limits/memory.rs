@@ -95,6 +95,7 @@ struct OfNode {
     /// meanwhile.
     baseline_bytes: AtomicU64,
     evicted_keys: AtomicU64,
+    expired_keys: AtomicU64,
     data_bytes: AtomicU64,
     in_flight_bytes: AtomicU64,
     replicas: AtomicU64,
@@ -230,8 +231,14 @@ impl Memory {
             config,
             changed,
             evicted_keys,
+            expired_keys: self.0.node.expired_keys.load(Relaxed),
             store: None,
         }
+    }
+
+    /// Counts keys that expired in a shard that this node leads.
+    pub fn count_expired(&self, keys: u64) {
+        self.0.node.expired_keys.fetch_add(keys, Relaxed);
     }
 
     /// Counts keys evicted by a leader on this node.

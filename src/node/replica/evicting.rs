@@ -116,6 +116,14 @@ impl MemoryShare {
         }
     }
 
+    /// Only leaders count, so that the sum over all nodes has each key once.
+    pub(super) fn note_expired(&self, log: &mut AppliedLog) {
+        let keys = log.keyspace_mut().map_or(0, |keyspace| keyspace.take_expired_count());
+        if keys > 0 && log.is_leading() {
+            self.memory.count_expired(keys);
+        }
+    }
+
     /// Accounts for the eviction rounds that were applied.
     pub(super) fn note_evicted(&mut self, log: &mut AppliedLog, counts: &mut ReplicaCounts) {
         let Some(evicted) = log.keyspace_mut().and_then(|keyspace| keyspace.take_evicted()) else { return };

@@ -90,6 +90,7 @@ pub struct RaftShards {
     other_proxies: nodes::other_proxies::OtherProxies,
     /// Present while clients listen for proxies that leave.
     departures: Option<nodes::roster::Departures>,
+    arrivals: nodes::arrivals::Arrivals,
     catalog_fetch: nodes::catalog_sync::CatalogFetch,
     last_report: nodes::report::LastReport,
     load: nodes::report::LoadForwarder,
@@ -216,6 +217,7 @@ impl Backend for RaftShards {
             catalog_json: Vec::new(),
             script_steps: None,
             departures: None,
+            arrivals: nodes::arrivals::Arrivals::default(),
             other_proxies: nodes::other_proxies::OtherProxies::default(),
             catalog_fetch: nodes::catalog_sync::CatalogFetch::default(),
             last_report: nodes::report::LastReport::default(),
@@ -289,6 +291,10 @@ impl Backend for RaftShards {
             CommandId::Client if args.is(1, "tracking") && args.is(2, "on") => {
                 frontend.backend.offers(MESSAGES_FROM).is_none().then(|| frontend.refuse_without_owner(client))
             }
+            CommandId::Client if args.is(1, "maint_notifications") => {
+                frontend.backend.arrivals.configure(client, args);
+                None
+            }
             CommandId::Client => frontend.await_other_proxies(client, spec, args),
             CommandId::Sync if frontend.backend.offers(SYNC_FROM).is_none() => {
                 Some(frontend.refuse_without_owner(client))
@@ -361,6 +367,7 @@ impl Backend for RaftShards {
         frontend.abandon_wait(client);
         frontend.stop_listening(client);
         frontend.backend.other_proxies.forget(client);
+        frontend.backend.arrivals.forget(client);
     }
 
     fn departed_proxies(frontend: &mut RaftFrontend, is_wanted: bool) -> Vec<Departure> {
@@ -402,6 +409,7 @@ impl Backend for RaftShards {
         frontend.backend.offer_level();
         frontend.expire_waits();
         frontend.review_pubsub();
+        frontend.announce_arrivals();
         frontend.backend.recheck |= !frontend.backend.listed.is_empty();
     }
 

@@ -19,9 +19,6 @@ use crate::protocol::resp::request::Args;
 use crate::topology::gates::{REDIS_8_FROM, ROSTER_FROM};
 use crate::topology::slot::{CURSOR_SLOT_SHIFT, Slot};
 
-/// A proxy that can reach its cluster is ready within this time.
-const STARTING: std::time::Duration = std::time::Duration::from_millis(1500);
-
 /// A range is a run of slots with the same owner.
 impl CursorRanges for RaftShards {
     const POSITION_BITS: u32 = CURSOR_SLOT_SHIFT;
@@ -142,11 +139,9 @@ impl Frontend<RaftShards> {
 
     /// Makes `SENTINEL` wait for the roster, or briefly for a proxy that is starting, which would otherwise name no master.
     pub(super) fn await_readiness(&mut self, id: ClientId) -> Option<Taken> {
-        let process = self.env.process();
-        match process.not_ready() {
+        match self.env.process().not_ready() {
             None => self.await_roster(id),
-            Some(_) if process.uptime() < STARTING => self.postpone_within(id, STARTING),
-            Some(_) => None,
+            Some(_) => self.postpone_while_starting(id),
         }
     }
 

@@ -17,8 +17,6 @@ use crate::protocol::errors;
 use crate::proxy::links::BackendLinks;
 use crate::topology::config::ClientPolicy;
 
-/// The time within which TCP keepalive detects a dead client, which would otherwise pop elements that others wait for.
-const CLIENT_SILENT_MAX: Duration = Duration::from_secs(300);
 /// How long no connection is accepted after the process ran out of file descriptors.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);
 /// The maximum number of accepts per turn, so that a burst of new connections cannot stall existing ones.
@@ -95,7 +93,7 @@ impl<B: BackendLinks> Worker<B> {
                 return Ok(());
             }
             stream.set_nodelay(true)?;
-            descriptors::notice_death(&stream, CLIENT_SILENT_MAX)
+            descriptors::keep_alive(&stream, self.shared.server_state.parameters.keepalive())
         };
         if let Err(error) = set_up() {
             return tracing::debug!(%error, "a connection failed while being accepted");

@@ -3,6 +3,8 @@
 //! The reports are from slightly different times. If several replicas claim to lead, the highest term wins. Lag is measured from the
 //! highest commit index in any report.
 
+mod proxy_lines;
+
 use std::collections::BTreeMap;
 
 use serde::Serialize;
@@ -36,6 +38,7 @@ use crate::topology::{
     Catalog, CatalogOutcome, ClusterId, Epoch, Level, NodeName, ReplicaRecord, Revision, ShardId, ShardName,
     ShardRecord, ShardsConfig, Slot, Term,
 };
+use proxy_lines::{other_ports, proxy_flags, proxy_zones, unknown_zones};
 
 /// `pontoon status --json`.
 #[derive(Debug, Serialize)]
@@ -336,6 +339,7 @@ impl StatusReport {
         let spool = |it: &ShardStatus| Some(format!("spool of shard {}: {}", it.name, it.catch_up.as_ref()?));
         let cpus = self.nodes.iter().filter_map(|node| Some(node.cpu.as_ref()?.line(&node.name)));
         let slow = cpu::slow_commands(self.shards.iter().filter_map(|shard| Some((&shard.name, shard.cpu?))));
+        let led_keys = self.shards.iter().filter(|shard| shard.leader.is_some()).map(|shard| shard.keys).sum();
         let sections = [
             vec![title],
             nodes,
@@ -344,11 +348,14 @@ impl StatusReport {
             cpus.chain(slow).collect(),
             self.shards.iter().filter_map(spool).collect(),
             DatabaseStatus::lines(&self.databases),
+            Vec::from_iter(DatabaseStatus::internal_keys(&self.databases, led_keys)),
             super::queues::lines(&self.queues),
             self.shards.iter().filter_map(ShardStatus::contention).collect(),
             scripts.chain(steps).chain(super::subscribers::line(&self.proxies)).collect(),
             other_ports(&self.proxies),
             proxy_flags(&self.proxies),
+            proxy_zones(&self.proxies),
+            unknown_zones(&self.proxies, self.nodes.iter().filter_map(|node| node.zone.as_deref())),
             self.balance.lines(),
             self.slot_balance.iter().flat_map(SlotStatus::lines).collect(),
             self.autopilot.iter().flat_map(AutopilotStatus::lines).chain(loss_lines("now", &self.losses)).collect(),
@@ -473,32 +480,6 @@ pub fn proxies(gathered: &Gathered) -> Vec<ProxyReport> {
     let mut found: Vec<ProxyReport> = all.collect_map().into_values().collect();
     found.compact_sort_by(|a, b| (&a.name, &a.from, a.port).cmp(&(&b.name, &b.from, b.port)));
     found
-}
-
-/// One line for each flag with which proxies change what their clients see.
-fn proxy_flags(proxies: &[ProxyReport]) -> Vec<String> {
-    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-    for proxy in proxies {
-        let order = proxy.order.as_ref().map(|limit| format!("--order {limit}"));
-        for flag in order.into_iter().chain(proxy.outage_errors.map(|_| "--outage-errors redis".to_owned())) {
-            *counts.entry(flag).or_default() += 1;
-        }
-    }
-    counts.into_iter().map(|(flag, count)| format!("proxies with {flag}: {count} of {}", proxies.len())).collect()
-}
-
-/// One line for each non-Redis protocol that a proxy serves.
-fn other_ports(proxies: &[ProxyReport]) -> Vec<String> {
-    let mut places: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for proxy in proxies {
-        for (protocol, port) in &proxy.other_ports {
-            places.entry(protocol).or_default().push(format!("{}:{port}", proxy.from.as_deref().unwrap_or_default()));
-        }
-    }
-    places
-        .into_iter()
-        .filter_map(|(protocol, places)| Some(format!("clients of {protocol}: at {}", named(places)?)))
-        .collect()
 }
 
 /// The problems with the files that nodes and proxies watch.

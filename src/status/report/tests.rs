@@ -352,6 +352,7 @@ fn what_leaves_or_is_kept_away_is_told() {
     gathered.answers[0].report.as_mut().unwrap().file_trouble = Some("version 5 is refused: so it is".to_owned());
     let (name, run_id, from) = ("proxy".to_owned(), "77".to_owned(), Some("10.0.0.9".to_owned()));
     let proxy = ProxyReport {
+        replica: None,
         lacks: Vec::new(),
         zone: None,
         endpoint: None,

@@ -2,6 +2,7 @@
 
 mod once;
 mod sentinel;
+mod settings;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

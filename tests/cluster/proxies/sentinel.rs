@@ -14,6 +14,10 @@ struct Ports {
 }
 
 fn start(nodes: usize, proxies: usize) -> (Cluster, Vec<Ports>) {
+    start_naming("own", nodes, proxies)
+}
+
+fn start_naming(master: &str, nodes: usize, proxies: usize) -> (Cluster, Vec<Ports>) {
     let mut cluster = Cluster::start(nodes, &[&Vec::from_iter(1..=nodes)], &[]);
     cluster.proxies.clear();
     cluster.await_health();
@@ -21,7 +25,7 @@ fn start(nodes: usize, proxies: usize) -> (Cluster, Vec<Ports>) {
     for Ports { sentinel, replica } in &ports {
         let flags =
             [format!("--sentinel-listen=127.0.0.1:{sentinel}"), format!("--replica-listen=127.0.0.1:{replica}")];
-        cluster.start_proxy(&[&flags[0], &flags[1], "--workers", "2"]);
+        cluster.start_proxy(&[&flags[0], &flags[1], "--workers", "2", "--sentinel-master", master]);
     }
     (cluster, ports)
 }
@@ -103,7 +107,7 @@ fn the_replica_port_reads_and_refuses_writes() {
 }
 
 #[test]
-fn a_proxy_that_stops_dies_or_hangs_is_announced_and_a_restart_of_a_node_is_not() {
+fn a_proxy_that_stops_dies_or_hangs_is_announced_twice_and_a_restart_of_a_node_is_not() {
     let (mut cluster, ports) = start(3, 4);
     let (mut sentinel, mut on_data_port) = (open(ports[0].sentinel), client(&cluster, 0));
     until_true("all proxies are listed", || sentinel.ask("sentinel sentinels mymaster").starts_with("*3"));
@@ -120,8 +124,9 @@ fn a_proxy_that_stops_dies_or_hangs_is_announced_and_a_restart_of_a_node_is_not(
         cluster.proxies[proxy].signal(signal);
         let expected = format!(" mymaster {} {}", address(&cluster, proxy), address(&cluster, 0));
         for listener in [&mut sentinel, &mut on_data_port] {
-            let message = listener.reply();
-            assert!(message.contains("+switch-master") && message.ends_with(&expected), "{signal}: {message}");
+            for message in [listener.reply(), listener.reply()] {
+                assert!(message.contains("+switch-master") && message.ends_with(&expected), "{signal}: {message}");
+            }
         }
     }
     cluster.proxies[3].kill();
@@ -141,12 +146,46 @@ fn a_proxy_without_nodes_names_no_master_and_closes_its_listeners() {
     for mut listener in [listener, other] {
         assert_eq!(listener.read().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
     }
-    for mut client in [open(ports[0].sentinel), client(&cluster, 0)] {
-        let replies = ["get-master-addr-by-name m", "masters", "replicas m", "master m"];
-        let replies = replies.map(|line| client.ask(&format!("sentinel {line}")));
-        assert_eq!(replies, ["*-1", "*0", "*0", "-ERR No such master with that name"]);
+    for request in ["ping", "hello 3", "sentinel masters", "nonsense"] {
+        let mut refused = open(ports[0].sentinel);
+        refused.send(request);
+        assert_eq!(refused.read().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof, "{request}");
     }
+    let mut client = client(&cluster, 0);
+    let replies = ["get-master-addr-by-name m", "masters", "replicas m", "master m"];
+    let replies = replies.map(|line| client.ask(&format!("sentinel {line}")));
+    assert_eq!(replies, ["*-1", "*0", "*0", "-ERR No such master with that name"]);
     cluster.start_node("n1");
-    until_true("it names itself again", || sentinel.ask("sentinel masters").starts_with("*1"));
+    until_true("it names itself again", || client.ask("sentinel masters").starts_with("*1"));
+    assert!(sentinel.ask("sentinel masters").starts_with("*1"));
+    cluster.end();
+}
+
+#[test]
+fn proxies_agree_on_a_master_its_replica_and_its_successor() {
+    let (mut cluster, ports) = start_naming("agreed", 1, 3);
+    until_true("all proxies are ready", || !cluster.status()["proxies"].to_string().contains("is_unready"));
+    let answers = |request| Vec::from_iter(ports.iter().map(|it| open(it.sentinel).ask(request)));
+    let mut replicas = Vec::new();
+    until_true("all name one replica", || {
+        replicas = answers("sentinel replicas m");
+        replicas.iter().all(|reply| reply.starts_with("*1") && *reply == replicas[0])
+    });
+    let chosen = ports.iter().position(|it| replicas[0].contains(&format!(":{} ", it.replica))).unwrap();
+    let port_in = |text: &str| text.rsplit(' ').next().unwrap().to_owned();
+    for master in answers("sentinel get-master-addr-by-name m") {
+        assert_eq!(port_in(&master), port_in(&address(&cluster, chosen)));
+    }
+    let others = [1, 2].map(|step| ports[(chosen + step) % 3].sentinel);
+    let mut listeners = others.map(open);
+    for listener in &mut listeners {
+        listener.ask("subscribe +switch-master");
+    }
+    // A hang takes long enough for every worker to have listed the proxy.
+    cluster.proxies[chosen].signal("STOP");
+    let announced = listeners.map(|mut listener| port_in(&listener.reply()));
+    assert_eq!(announced[0], announced[1]);
+    assert_eq!(others.map(|port| port_in(&open(port).ask("sentinel get-master-addr-by-name m"))), announced);
+    cluster.proxies.remove(chosen).kill();
     cluster.end();
 }

@@ -65,7 +65,10 @@ pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
     let proxy = start_proxy(&config, &path, args, &keyring, log)?;
     crate::cli::flags::beanstalk::drain_on_signal(&proxy)?;
     announce(summary(&config, &path, &proxy, args)?);
-    let ended = stop_or_end(&mut nodes).await;
+    let ended = tokio::select! {
+        ended = stop_or_end(&mut nodes) => ended,
+        never = super::edits::report(&proxy) => match never {},
+    };
     tracing::info!("stopping: finishing open requests");
     proxy.drain().await;
     nodes.into_iter().for_each(NodeHandle::stop);

@@ -2,5 +2,6 @@
 
 pub mod dashboard;
 pub mod dev;
+mod edits;
 pub mod node;
 pub mod proxy;

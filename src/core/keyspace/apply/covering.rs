@@ -22,6 +22,13 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::topology::Database;
 
+/// Whether a reply may contain figures that differ between replicas.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Estimates {
+    Allowed,
+    Omitted,
+}
+
 impl Store {
     fn key_counts(&self, slots: &SlotRuns, database: Database) -> KeyCounts {
         if slots.len() == self.owned().len() {
@@ -29,14 +36,21 @@ impl Store {
         }
         let occupied = slots.slots().filter(|slot| self.occupied().contains(*slot));
         let sums = occupied.filter_map(|slot| self.slot(slot)).map(|data| data.sums(database));
-        sums.map(|sums| KeyCounts { all: sums.keys, expiring: sums.expiring }).sum()
+        sums.map(|sums| KeyCounts { all: sums.keys, expiring: sums.expiring, mean_ttl_ms: 0 }).sum()
     }
 }
 
 impl Keyspace {
     /// Runs a read-only command on the requested slots that are owned here. Appends the covered slots, then the reply.
     pub fn read_covering(&self, wanted: &SlotRuns, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Read {
-        self.read_covering_within(REPLY_BYTES_MAX, &self.covered(wanted, Caller::CURRENT), args, at, out)
+        self.read_covering_within(
+            REPLY_BYTES_MAX,
+            &self.covered(wanted, Caller::CURRENT),
+            args,
+            at,
+            Estimates::Allowed,
+            out,
+        )
     }
 
     fn read_covering_within(
@@ -45,6 +59,7 @@ impl Keyspace {
         covered: &SlotRuns,
         args: Args<'_>,
         at: ReadAt,
+        estimates: Estimates,
         out: &mut Vec<u8>,
     ) -> Read {
         coverage::put(out, covered);
@@ -74,8 +89,13 @@ impl Keyspace {
             }
             // Only the keyspace section. The proxy produces all others.
             CommandId::Info => {
-                let line =
-                    |database: Database| format!("db{}:{}", database.number(), self.key_counts(covered, database));
+                let line = |database: Database| {
+                    let mut counts = self.key_counts(covered, database);
+                    if estimates == Estimates::Allowed {
+                        counts.mean_ttl_ms = self.mean_ttl_ms(database, clock);
+                    }
+                    format!("db{}:{counts}", database.number())
+                };
                 let told = selection.spread.databases().filter(|it| it.is_first() || self.keys_of(*it).all > 0);
                 reply.bulk(told.map(line).collect::<Vec<_>>().join("\r\n").as_bytes());
                 Ok(())
@@ -136,7 +156,7 @@ impl Apply<'_> {
             let at = ReadAt { clock: self.log_time(), resp3, selection };
             // At the first feature level, the reply size was unlimited.
             let most = if self.level().is_first() { usize::MAX } else { self.written_reply_bytes_max() };
-            self.read_covering_within(most, &covered, args, at, out);
+            self.read_covering_within(most, &covered, args, at, Estimates::Omitted, out);
             return Applied::Reply;
         };
         coverage::put(out, &covered);
@@ -193,7 +213,7 @@ mod tests {
             (SlotRuns::of(Slot::all()), ReadAt { clock: LogTime(1), selection: Selection::DEFAULT, resp3: false });
         let reply_within = |most| {
             let mut out = Vec::new();
-            keyspace.read_covering_within(most, &all, Args::new(&request, &spans), at, &mut out);
+            keyspace.read_covering_within(most, &all, Args::new(&request, &spans), at, Estimates::Allowed, &mut out);
             let mut slots = Vec::new();
             coverage::put(&mut slots, &all);
             String::from_utf8(out.split_off(slots.len())).unwrap()

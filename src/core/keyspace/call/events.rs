@@ -42,6 +42,8 @@ pub struct Recorder {
     has_lost_events: bool,
     has_lost_changes: bool,
     has_flushed: bool,
+    /// The keys that have expired since the node last asked.
+    pub expired_keys: u64,
     /// In a follower, changes are collected here instead of the batch.
     collected: Option<Box<ChangedKeys>>,
 }
@@ -54,6 +56,7 @@ impl Recorder {
     /// Takes over the notices of a fork.
     pub fn adopt(&mut self, fork: &mut Self) {
         self.batch.append(&mut fork.batch);
+        self.expired_keys += std::mem::take(&mut fork.expired_keys);
     }
 
     #[inline]
@@ -180,6 +183,11 @@ impl Recorder {
 }
 
 impl Keyspace {
+    /// The number of keys that have expired since the last call.
+    pub fn take_expired_count(&mut self) -> u64 {
+        std::mem::take(&mut self.recorder.expired_keys)
+    }
+
     pub const fn set_recording(&mut self, recording: Recording) {
         self.recorder.recording = recording;
     }

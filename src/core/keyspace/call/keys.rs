@@ -416,10 +416,8 @@ impl KeyWriter<'_> {
 
     /// Raises the events for a key that expired, either itself or through its last hash field.
     pub fn notify_expired(&mut self, key: FullKey<'_>, expire_at: Option<ExpireAt>) {
-        if !self.state.recorder.recording().events {
-            return;
-        }
         if expire_at.is_some_and(|at| at.get() <= self.time_of(Some(key), self.log_time()).now_ms) {
+            self.state.recorder.expired_keys += 1;
             self.state.recorder.event(EventClass::Expired, "expired", key);
         } else {
             self.state.recorder.event(EventClass::Hash, "hexpired", key);

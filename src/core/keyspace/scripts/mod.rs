@@ -399,6 +399,7 @@ impl Apply<'_> {
         let (start, noticed) = (out.len(), self.recorder.batch().len());
         let numbers_before = (self.scripts.state.sum, self.scripts.state.last_time_us);
         let bytes_before = self.usage().bytes;
+        let expired_before = self.recorder.expired_keys;
         let is_attempt = self.steps_in_place().is_some() && (is_transaction || has_scripts || self.wants_attempt());
         let may_miss = self.view().is_some() || is_attempt || self.scope.reply_spare > 0;
         let moves_before = (may_miss && self.exports().next().is_some()).then(|| self.moves.clone());
@@ -413,6 +414,9 @@ impl Apply<'_> {
         };
         let Keyspace { store, moves, garbage, scripts, blocking, recorder, .. } = &mut *self.state;
         self.entry.journal.close(outcome, store, moves, garbage);
+        if outcome != Outcome::Keep {
+            recorder.expired_keys = expired_before;
+        }
         scripts.keys_read.take().put_before(start, out);
         if outcome == Outcome::Erase {
             out.truncate(start);

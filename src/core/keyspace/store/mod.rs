@@ -16,6 +16,7 @@ pub(super) mod garbage;
 pub(super) mod holdings;
 pub(super) mod last_access;
 pub(super) mod limits;
+mod mean_ttl;
 pub(super) mod recent_removals;
 pub(super) mod record;
 pub(super) mod removals;

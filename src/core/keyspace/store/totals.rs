@@ -66,7 +66,7 @@ impl Totals {
             return self.others[usize::from(database.byte())];
         }
         let others: KeyCounts = self.others.into_iter().sum();
-        KeyCounts { all: self.usage.keys - others.all, expiring: self.usage.expires - others.expiring }
+        KeyCounts { all: self.usage.keys - others.all, expiring: self.usage.expires - others.expiring, mean_ttl_ms: 0 }
     }
 
     /// Whether something is expired when log time is `clock`.

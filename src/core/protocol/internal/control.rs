@@ -406,6 +406,9 @@ pub struct ProxyReport {
     /// The address advertised to Redis Cluster clients, if the proxy takes a share of the slots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<super::roster::ProxyEndpoint>,
+    /// The address of its `--replica-listen`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica: Option<std::net::SocketAddr>,
     /// Its secrets and its certificate.
     #[serde(default, skip_serializing_if = "TlsReport::is_empty")]
     pub tls: TlsReport,

@@ -1,7 +1,7 @@
 //! Proxy discovery for Redis Cluster clients: the endpoint that a proxy advertises, and the JSON of
 //! [`Kind::Roster`](super::frame::Kind::Roster), in which a node lists the proxies that it hears from.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +37,9 @@ pub struct RosterEntry {
     /// Whether it fails its readiness check.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unready: bool,
+    /// The address of its `--replica-listen`, from feature level 5 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica: Option<SocketAddr>,
 }
 
 impl RosterEntry {

@@ -32,6 +32,9 @@ pub struct MemoryReport {
     pub changed: Revision,
     /// Keys that its leaders evicted since it started.
     pub evicted_keys: u64,
+    /// Keys that expired in shards that it led, since it started.
+    #[serde(default)]
+    pub expired_keys: u64,
     /// Present with `disk`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreReport>,
@@ -59,6 +62,7 @@ impl MemoryReport {
             machine_bytes: lower_limit(self.machine_bytes, other.machine_bytes),
             cgroup: self.cgroup.into_iter().chain(other.cgroup).min_by_key(|share| share.bytes()),
             evicted_keys: self.evicted_keys.saturating_add(other.evicted_keys),
+            expired_keys: self.expired_keys.saturating_add(other.expired_keys),
             store: self.store.into_iter().chain(other.store).reduce(StoreReport::merge),
             ..if other.changed > self.changed { other } else { self }
         }

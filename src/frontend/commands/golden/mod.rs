@@ -28,7 +28,7 @@ impl ProcessInfo for Process {
             process: "proxy".into(),
             port: 6379,
             clients: 2,
-            keys: [(0, KeyCounts { all: 3, expiring: 1 })].into_iter().collect(),
+            keys: [(0, KeyCounts { all: 3, expiring: 1, mean_ttl_ms: 0 })].into_iter().collect(),
             last_save: 1_700_000_000,
             resident_bytes: 2048,
             commands: vec![CommandCount { name: "get", calls: 4, microseconds: 10, ..Default::default() }],

@@ -67,6 +67,7 @@ worker_stats! {
         transactions: "transactions", "Transactions submitted for execution";
         once_transactions: "once_transactions", "Transactions that began with ONCE, including repeats";
         sentinel_requests: "sentinel_requests", "Requests on the Sentinel port";
+        arrival_notifications: "arrival_notifications", "Pushes that told a cluster client of a new proxy";
         sentinel_announcements: "sentinel_announcements", "Messages that told a Sentinel client that another proxy has left";
         transactions_aborted: "transactions_aborted",
             "Transactions aborted because a watched key changed or a command could not be queued";

@@ -88,6 +88,7 @@ impl Replica {
             return self.stop_after_panic(&panic, turn);
         }
         self.end_applying(turn);
+        self.share.note_expired(&mut self.log);
         self.share.note_evicted(&mut self.log, &mut self.counts);
         let cause = stop.map(|stop| stop.cause);
         let is_behind_scripts = match cause {

@@ -133,6 +133,7 @@ impl BackendStats for OwnReplicas {
             clients: facts.connections,
             data_bytes: facts.data_bytes,
             accounted_bytes: Some(facts.memory.used_bytes),
+            own_used_bytes: Some(facts.memory.used_bytes).filter(|bytes| *bytes > 0),
             memory: facts.memory,
             keys: facts.keys.clone(),
             ..stats

@@ -35,14 +35,22 @@ const PIPELINE_DEPTH_MAX: u32 = 16_384;
 /// Unread reply bytes above which a client is no longer read.
 const OUTPUT_BYTES_MAX: usize = 64 << 20;
 
-fn new_clients(server_state: Arc<ServerState>, access: AccessControl, clock: &Clock, session: SessionId) -> Clients {
+fn new_clients(
+    server_state: Arc<ServerState>,
+    access: AccessControl,
+    clock: &Clock,
+    session: SessionId,
+    constant: ServerStats,
+) -> Clients {
     let stats = Arc::new(WorkerStats::default());
     let constant = ServerStats {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         process: "node".to_owned(),
         process_id: std::process::id(),
         system_bytes: crate::net::cgroup::machine_memory_bytes(),
-        ..ServerStats::default()
+        executable: std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default(),
+        clients_max: crate::net::descriptors::limit().unwrap_or(u32::MAX.into()),
+        ..constant
     };
     let mut process = Process::new(vec![Arc::clone(&stats)], constant, clock.clone());
     process.access = access;

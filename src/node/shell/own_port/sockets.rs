@@ -11,7 +11,7 @@ use super::{Clients, NodeFacts, new_clients};
 use crate::frontend::access::AccessControl;
 use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::stats::load::LoadMeter;
-use crate::frontend::{Action, ClientId, ClientRef, Parameters, ServerState, Session};
+use crate::frontend::{Action, ClientId, ClientRef, Parameters, ServerState, ServerStats, Session};
 use crate::net::tls::Stream;
 use crate::net::{Entropy, Moment, spawn_local};
 use crate::node::shell::runtime::{Node, SharedNode, handshake};
@@ -20,7 +20,7 @@ use crate::protocol::internal::frame::{Assembler, ReadLevel, split_frame};
 use crate::protocol::reports::key_counts::KeyCounts;
 use crate::protocol::reports::measures::LoadReport;
 use crate::protocol::reports::users::UsersReport;
-use crate::topology::{SessionId, ShardId};
+use crate::topology::{Database, SessionId, ShardId};
 
 /// Maximum bytes per read, which are processed before the next client is served. Large requests are read in bigger chunks.
 const READ_BYTES: usize = 16 * 1024;
@@ -31,6 +31,7 @@ const KEEP_BYTES_MAX: usize = 1 << 20;
 pub struct OwnPort {
     node: SharedNode,
     server_state: Arc<ServerState>,
+    config_file: String,
     sockets: RefCell<Sockets>,
 }
 
@@ -68,10 +69,11 @@ struct Socket {
 }
 
 impl OwnPort {
-    pub fn new(node: &SharedNode, memory_bytes_max: u64) -> Self {
+    pub fn new(node: &SharedNode, memory_bytes_max: u64, config_path: Option<&std::path::Path>) -> Self {
+        let config_file = config_path.map(|path| path.display().to_string()).unwrap_or_default();
         let parameters = Parameters::with(&[("maxmemory", memory_bytes_max.to_string())], &["maxmemory"]);
         let server_state = Arc::new(ServerState { parameters, ..ServerState::default() });
-        Self { node: Rc::clone(node), server_state, sockets: RefCell::default() }
+        Self { node: Rc::clone(node), server_state, config_file, sockets: RefCell::default() }
     }
 
     /// The clients' load in the last second. `None` if there has never been a client.
@@ -210,8 +212,16 @@ fn open(own_port: &OwnPort, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> ClientRe
     let (server_state, clock) = (&own_port.server_state, node.clock());
     let port = sockets.port.get_or_insert_with(|| {
         let (access, engines) = (AccessControl::awaiting(&node.file().users, false), node.supervisor().engines());
-        let clients = new_clients(Arc::clone(server_state), access, clock, SessionId(Entropy::system().next_u128()));
-        let (name, run_id) = (node.name().to_string(), format!("{:032x}", Entropy::system().next_u128()));
+        let entropy = Entropy::system();
+        let run_id = format!("{:032x}{:08x}", entropy.next_u128(), entropy.next() as u32);
+        let constant = ServerStats {
+            run_id: run_id.clone(),
+            port: stream.socket().local_addr().map_or(0, |address| address.port()),
+            config_file: own_port.config_file.clone(),
+            ..ServerStats::default()
+        };
+        let clients = new_clients(Arc::clone(server_state), access, clock, SessionId(entropy.next_u128()), constant);
+        let name = node.name().to_string();
         Box::new(Port {
             meter: LoadMeter::new(name, run_id, Arc::clone(clients.env.process()), Arc::clone(server_state)),
             clients,
@@ -325,11 +335,18 @@ async fn collect_facts(own_port: Rc<OwnPort>, waiting: Vec<ClientRef>) {
     let databases: Vec<_> =
         shared.borrow().supervisor().catalog().map(|it| it.spread).unwrap_or_default().databases().collect();
     let asked = databases.clone();
-    let count = move |Scope { engine, .. }: Scope<'_>| {
+    let count = move |Scope { engine, now, wall, .. }: Scope<'_>| {
         let keyspaces = || engine.replicas().filter_map(|replica| replica.keyspace());
         let led = engine.replicas().filter(|replica| replica.shard() != ShardId::CATALOG && replica.group().leads());
-        let keys: Vec<KeyCounts> =
-            asked.iter().map(|it| keyspaces().map(|keyspace| keyspace.keys_of(*it)).sum()).collect();
+        let keys_of = |database: &Database| {
+            let counts = engine.replicas().filter_map(|replica| {
+                let keyspace = replica.keyspace()?;
+                let mean_ttl_ms = keyspace.mean_ttl_ms(*database, replica.log().clock_at(now, wall));
+                Some(KeyCounts { mean_ttl_ms, ..keyspace.keys_of(*database) })
+            });
+            counts.sum()
+        };
+        let keys: Vec<KeyCounts> = asked.iter().map(keys_of).collect();
         let bytes: u64 = keyspaces().map(|keyspace| keyspace.usage().bytes).sum();
         (keys, bytes, led.map(|replica| replica.group().members().acknowledging()).min())
     };

@@ -34,6 +34,7 @@ impl Port {
             crate::frontend::access::AccessControl::default(),
             &Clock::system(),
             SessionId(0),
+            crate::frontend::ServerStats::default(),
         );
         let client = clients.client_opened(Session::new(1, ReadLevel::Session, Moment::default()), None, None);
         Self { supervisor, clients, client }
@@ -49,7 +50,8 @@ impl Port {
 
     fn sent(&mut self) -> Vec<Sent> {
         let clients = &mut self.clients;
-        let (uptime, keys) = (Duration::from_secs(9), [(0, KeyCounts { all: 5, expiring: 1 })].into_iter().collect());
+        let (uptime, keys) =
+            (Duration::from_secs(9), [(0, KeyCounts { all: 5, expiring: 1, mean_ttl_ms: 0 })].into_iter().collect());
         let (connections, data_bytes, memory) = (3, 0, Default::default());
         clients.settle();
         let waiting = clients.take_awaiting_facts();

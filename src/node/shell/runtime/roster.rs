@@ -23,6 +23,7 @@ pub fn tell(connections: &Connections, key: ConnectionId, now: Moment) {
             endpoint: report.endpoint.clone()?,
             sentinel_port,
             is_unready,
+            replica: report.replica,
         })
     };
     let roster: Vec<RosterEntry> = connections.proxy_reports().into_iter().filter_map(entry).collect();

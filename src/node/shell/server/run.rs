@@ -307,7 +307,7 @@ async fn open(
         keyring: options.keyring.clone(),
         idle_sleep: options.idle_sleep.clone(),
     })));
-    let own_port = Rc::new(OwnPort::new(&node, options.engine.memory_bytes_max));
+    let own_port = Rc::new(OwnPort::new(&node, options.engine.memory_bytes_max, options.config_path.as_deref()));
     let telemetry = Rc::new(Telemetry::new(&node, &own_port, metrics, is_public));
     let control = ControlPlane::new(&node, &telemetry, orphan_results, options.disk_lost);
     control.destroy_leftovers(&leftovers);

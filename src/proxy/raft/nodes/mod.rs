@@ -3,6 +3,7 @@
 //! The submodules own their state and cannot reach the frontend. This file passes events to them.
 
 pub(super) mod addresses;
+pub(super) mod arrivals;
 pub(super) mod catalog_sync;
 pub(super) mod isolation;
 pub(super) mod link;

@@ -16,12 +16,14 @@ use crate::protocol::internal::clients::ClientsMessage;
 use crate::protocol::internal::frame::FrameError;
 use crate::protocol::resp::request::Args;
 use crate::proxy::raft::RaftShards;
-use crate::topology::gates::CLIENT_QUERIES_FROM;
+use crate::topology::gates::{CLIENT_QUERIES_FROM, LONG_LISTS_FROM};
 
 /// How long a client waits for the other proxies, plus two round trips.
 const TIMEOUT: Duration = Duration::from_millis(500);
 /// While this many requests of other proxies wait for this one's workers, further ones get no answer.
 const FORWARDED_MAX: usize = 1024;
+/// No client has this ID. In an answer, it means that the list was too long to send.
+const CUT_MARK: u64 = 0;
 
 /// The requests that a worker has sent to other proxies, and those that it has received.
 #[derive(Debug, Default)]
@@ -87,6 +89,10 @@ impl Frontend<RaftShards> {
         // An earlier request may have been refused while it waited.
         let sent = self.backend.other_proxies.sent.remove(&id).filter(|sent| sent.request == args.bytes());
         let sent = sent.unwrap_or_else(|| self.send_query(args));
+        if sent.views.contains_key(&CUT_MARK) {
+            self.forget_views(id);
+            return Some(self.refuse_known(id, errors::CLIENT_LIST_TOO_LONG));
+        }
         let lacks_any = self.foreign_ids(&query).any(|id| !sent.views.contains_key(&id));
         let has_found_all = !lacks_any && self.foreign_ids(&query).next().is_some();
         if !has_found_all && sent.missing != Some(0) && self.env.now() < sent.deadline {
@@ -162,7 +168,12 @@ impl Frontend<RaftShards> {
     pub(in crate::proxy::raft) fn answer_forwarded(&mut self, views: &[ClientView]) {
         for query in std::mem::take(&mut self.backend.other_proxies.collecting) {
             let ForwardedQuery { node, link, asker, number, request } = query;
-            let clients = &serde_json::to_vec(&self.execute_query(&request, views)).expect("views are plain data");
+            let cut = ClientView { id: CUT_MARK, ..ClientView::default() };
+            let (mut found, is_cut) = self.execute_query(&request, views);
+            if is_cut && self.backend.level() >= LONG_LISTS_FROM {
+                found = vec![&cut];
+            }
+            let clients = &serde_json::to_vec(&found).expect("views are plain data");
             let links = &mut self.backend.links;
             if links[node].is_open() && links[node].hub.number() == link {
                 links.send(node, |out| ClientsMessage::Answer { asker, number, clients }.frame(out));

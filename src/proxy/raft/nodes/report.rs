@@ -18,6 +18,7 @@ use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::reports::tls::TlsReport;
 use crate::protocol::reports::users::UsersReport;
+use crate::topology::gates::AGREED_MASTER_FROM;
 use crate::topology::gates::{LOAD_REPORTS_FROM, OFFER_REPORTED_FROM, REACH_FROM, SENTINEL_PORTS_FROM};
 use crate::topology::{Catalog, Level, NodeName, Release};
 
@@ -61,6 +62,7 @@ impl Reporter<'_> {
             port: self.process.constant.port,
             other_ports: self.process.other_ports.clone(),
             endpoint: self.server_state.cluster.shared_endpoint().cloned(),
+            replica: self.server_state.cluster.replica.filter(|_| self.offered >= AGREED_MASTER_FROM),
             tls: self.process.tls_report(self.now),
             users: self.last.users.0.clone(),
             listeners: Some(self.last.listeners).filter(|count| *count > 0),

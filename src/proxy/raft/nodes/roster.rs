@@ -20,7 +20,9 @@ pub const TIMEOUT: Duration = Duration::from_millis(500);
 const STALE: Duration = Duration::from_secs(2);
 
 /// How often all nodes are asked while clients listen for proxies that leave.
-const WATCH_EVERY: Duration = Duration::from_secs(1);
+pub(super) const WATCH_EVERY: Duration = Duration::from_secs(1);
+/// A departure is announced again after this time, for the clients that had listened to the departed proxy itself.
+const REPEAT_AFTER: Duration = Duration::from_secs(5);
 /// After this proxy has become ready, the others may need this long to do so too.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
 
@@ -69,13 +71,16 @@ pub fn refresh(links: &mut Links, routing: &RoutingTable, now: Moment) -> bool {
 pub struct Departures {
     /// The other proxies that are ready, each with what to report when it has left.
     listed: Vec<Departure>,
+    /// The departures that were reported once, and when.
+    to_repeat: Vec<(Moment, Departure)>,
     asked: Option<Moment>,
     /// When this proxy was last seen not to be ready again, after it had listed others.
     unready_at: Option<Moment>,
 }
 
 impl Departures {
-    /// Asks the nodes if that is due. Returns the proxies that were listed, and that no node lists as ready now.
+    /// Asks the nodes if that is due. Returns the proxies that were listed, and that no node lists as ready now. Each
+    /// is returned twice, unless it comes back in between.
     pub fn watch(&mut self, own_id: &str, is_ready: bool, links: &mut Links, now: Moment) -> Vec<Departure> {
         if self.asked.is_none_or(|at| now.since(at) >= WATCH_EVERY) {
             self.asked = Some(now);
@@ -99,7 +104,10 @@ impl Departures {
         }
         self.listed.retain(|known| present.iter().all(|other| !other.gone.is_same_as(&known.gone)));
         let is_settled = self.unready_at.is_none_or(|at| now.since(at) >= SETTLED_AFTER);
-        let gone = if is_conclusive && is_settled { std::mem::take(&mut self.listed) } else { Vec::new() };
+        let mut gone = if is_conclusive && is_settled { std::mem::take(&mut self.listed) } else { Vec::new() };
+        self.to_repeat.retain(|(_, known)| present.iter().all(|other| !other.gone.is_same_as(&known.gone)));
+        self.to_repeat.extend(gone.iter().map(|departure| (now, departure.clone())));
+        gone.extend(self.to_repeat.extract_if(.., |(at, _)| now.since(*at) >= REPEAT_AFTER).map(|(_, it)| it));
         self.listed.append(&mut present);
         gone
     }

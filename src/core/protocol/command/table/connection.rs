@@ -30,6 +30,9 @@ pub(super) const CONNECTION: &[CommandSpec] = &[
                 .tips(&["nondeterministic_output"])
                 .docs(CommandGroup::Connection, "2.4.0", "O(N) where N is the number of client connections",
                     "Describes all connections."),
+            command("client|maint_notifications", -3).flags(&[NoScript, Loading, Stale]).categories(&[Connection])
+                .level(crate::topology::gates::ARRIVALS_FROM)
+                .docs(CommandGroup::Connection, "8.0.0", "O(1)", "Asks for a push message when a proxy joins."),
             command("client|no-evict", 3).flags(&[Admin, NoScript, Loading, Stale]).categories(&[Connection])
                 .docs(CommandGroup::Connection, "7.0.0", "O(1)", "Keeps the connection from being closed for its memory."),
             command("client|no-touch", 3).flags(&[NoScript, Loading, Stale]).categories(&[Connection])

@@ -267,8 +267,16 @@ mod tests {
     /// What redis-server 8.8.0 says of its new commands.
     const REDIS_8: &str = include_str!("samples/redis_8_8.txt");
     /// Pontoon's own, besides those for memcached and `SENTINEL`, which a Redis server does not have.
-    const NOT_REDIS: [&str; 7] =
-        ["client|order", "client|reads", "import.held", "import.hold", "import.holder", "import.release", "once"];
+    const NOT_REDIS: [&str; 8] = [
+        "client|maint_notifications",
+        "client|order",
+        "client|reads",
+        "import.held",
+        "import.hold",
+        "import.holder",
+        "import.release",
+        "once",
+    ];
 
     fn row(spec: &CommandSpec) -> std::string::String {
         let joined = |words: Vec<&str>, separator: &str| {

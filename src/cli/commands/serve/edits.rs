@@ -1,0 +1,45 @@
+//! The lines that `pontoon dev` prints about edits of its `shards.toml`.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use crate::cli::announce;
+use crate::protocol::prose::count_of;
+use crate::proxy::Proxy;
+use crate::topology::Catalog;
+
+const POLL_EVERY: Duration = Duration::from_millis(250);
+
+/// Prints a line for each edit that is accepted or refused, and one when its slots have moved.
+pub async fn report(proxy: &Proxy) -> Infallible {
+    let mut known = None;
+    let mut trouble = None;
+    let mut is_moving = false;
+    loop {
+        if let Some(catalog) = proxy.catalog() {
+            let version = catalog.version;
+            if let Some(before) = known.replace(catalog.clone()).filter(|before| before.version != version) {
+                let slots = slots_to_move(&before, &catalog);
+                let moves = if slots == 0 { String::new() } else { format!(": moving {}", count_of(slots, "slot")) };
+                announce(format!("Accepted version {version} of shards.toml{moves}\n"));
+                is_moving |= slots > 0;
+            }
+            if is_moving && slots_to_move(&catalog, &catalog) == 0 {
+                is_moving = false;
+                let shards = catalog.data_shards().iter().filter(|shard| catalog.slot_count(shard.id) > 0).count();
+                announce(format!("The move is done: the keys are in {}\n", count_of(shards, "shard")));
+            }
+        }
+        let before = std::mem::replace(&mut trouble, proxy.file_trouble());
+        if let Some(reason) = trouble.as_ref().filter(|_| trouble != before) {
+            announce(format!("Refused the edit: {}\n", reason.lines().next().unwrap_or_default()));
+        }
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+}
+
+/// The slots whose owner in one catalog is not their target in another.
+fn slots_to_move(owners: &Catalog, targets: &Catalog) -> usize {
+    let slots = owners.slots.iter().flat_map(|range| range.slots());
+    slots.filter(|slot| owners.owner(*slot).id != targets.target(*slot)).count()
+}
