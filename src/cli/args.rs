@@ -285,7 +285,7 @@ pub struct MoveArgs {
     /// raised, and while this node or the target lags [default: 8 MiB, or 60,000 keys of 100 bytes]
     #[arg(long, env = "PONTOON_MOVE_BYTES_PER_SECOND", value_name = "BYTES", value_parser = rate)]
     pub move_bytes_per_second: Option<u64>,
-    /// Number of slot batches (up to 2 MiB each, or one larger slot) that a shard moves out concurrently [default: 2]
+    /// Number of slot batches (up to 2 MiB each, or one larger slot) that a shard moves out concurrently [default: 2, or 8 between distant nodes]
     #[arg(long, env = "PONTOON_MOVE_PARALLEL", value_parser = clap::value_parser!(u16).range(1..=64))]
     pub move_parallel: Option<u16>,
 }
@@ -296,7 +296,7 @@ impl MoveArgs {
         let defaults = crate::node::migration::MoveOptions::default();
         crate::node::migration::MoveOptions {
             bytes_per_second: self.move_bytes_per_second.unwrap_or(defaults.bytes_per_second),
-            parallel: self.move_parallel.map_or(defaults.parallel, usize::from),
+            parallel: self.move_parallel.map(usize::from),
         }
     }
 }

@@ -19,6 +19,10 @@ macro_rules! bugs {
 }
 
 bugs! {
+    /// A batch starts although one of the target's nodes has no room for it.
+    MoveRoomOfMajority,
+    /// A node grants the same free memory to several moves.
+    MoveRoomPerShard,
     /// A proxy that is cut off does not tell its clients that they miss notifications.
     SilentFeed,
     /// All proxies become unready when none reaches a leader.

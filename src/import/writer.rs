@@ -54,6 +54,8 @@ pub struct ClusterWriter<'a> {
     must_settle: bool,
     /// When the cluster began to reject items with `OOM`.
     full_since: Option<Moment>,
+    /// Whether keys wait for room in a full cluster. Items never do.
+    waits_for_room: bool,
     failed: Vec<FailedCommand>,
 }
 
@@ -99,8 +101,14 @@ impl<'a> ClusterWriter<'a> {
             may_repeat: false,
             must_settle: false,
             full_since: None,
+            waits_for_room: true,
             failed,
         }
+    }
+
+    /// A writer that fails once the cluster has stayed full for a moment.
+    pub fn until_full(job: &'a ImportJob) -> Self {
+        Self { waits_for_room: false, ..Self::new(job) }
     }
 
     /// Writes a key, if the import's filters select it.
@@ -343,11 +351,11 @@ impl<'a> ClusterWriter<'a> {
                     self.job.meter.kept.fetch_add(1, Relaxed);
                 }
                 Ok(_) => match sent.purpose {
-                    Purpose::Item => {
+                    Purpose::Item | Purpose::Key => {
                         self.full_since = None;
                         self.job.meter.keys.fetch_add(1, Relaxed);
                     }
-                    Purpose::Key => drop(self.job.meter.keys.fetch_add(1, Relaxed)),
+
                     Purpose::Command(_) => drop(self.job.meter.commands.fetch_add(1, Relaxed)),
                     _ => {}
                 },
@@ -365,7 +373,7 @@ impl<'a> ClusterWriter<'a> {
     }
 
     fn take_error(&mut self, sent: Sent, error: String) -> Result<()> {
-        if sent.purpose == Purpose::Item && error.starts_with("OOM") {
+        if (sent.purpose == Purpose::Item || !self.waits_for_room) && error.starts_with("OOM") {
             let now = self.job.clock.now();
             ensure!(
                 now.since(*self.full_since.get_or_insert(now)) < FULL_AFTER,

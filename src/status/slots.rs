@@ -40,8 +40,11 @@ impl SlotStatus {
                 size(placement.shard_bytes_max())
             ),
         };
+        let sizes = self.report.shards.iter().map(|share| share.size_percent);
+        let [least, most] = [sizes.clone().min(), sizes.max()].map(|percent| percent.unwrap_or(100));
         let state = match uneven.len() {
-            0 => "all shards are even".to_owned(),
+            0 if least >= 75 && most <= 120 => "all shards are even".to_owned(),
+            0 => format!("shards have {least}% to {most}% of their share of the data, which is not worth a move"),
             count => count_of(count, "uneven shard"),
         };
         let waiting = self.report.waiting.iter().map(|reason| format!("waiting: {reason}"));

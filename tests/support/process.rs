@@ -1,6 +1,6 @@
 //! Child processes that are killed when their handle is dropped.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::LazyLock;
@@ -67,7 +67,8 @@ impl Process {
             if let [.., "listens", "on", address] | ["redis", address] = words.as_slice() {
                 process.address = (*address).to_owned();
                 // Further output must not fill the pipe.
-                std::thread::spawn(move || lines.for_each(drop));
+                let mut rest = std::fs::File::create(log.with_extension("out")).unwrap();
+                std::thread::spawn(move || lines.map_while(Result::ok).for_each(|line| drop(writeln!(rest, "{line}"))));
                 return Ok(process);
             }
         }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::{SlotUsages, best_replica};
+use super::{Arrival, Bound, NodeCapacity, SlotUsages, best_replica};
 use crate::protocol::internal::control::NodeReport;
 use crate::protocol::prose::size;
 use crate::protocol::reports::memory::{OwnLimits, lower_limit};
@@ -40,7 +40,6 @@ impl fmt::Display for Excess {
 pub fn excesses(before: &Catalog, after: &Catalog, reports: &[NodeReport], usage: &SlotUsages) -> Vec<Excess> {
     let present = |shard: ShardId| best_replica(reports, shard).map_or(0, |(_, replica)| replica.bytes);
     let [old_sizes, new_sizes] = [before, after].map(|catalog| final_sizes(catalog, present, usage));
-    let policy = after.memory.config.policy;
     let limit_of = |node: &NodeName| {
         own_limits(reports.iter().find(|report| report.node == *node), before).data_limit_bytes(before.memory.config)
     };
@@ -71,14 +70,15 @@ pub fn excesses(before: &Catalog, after: &Catalog, reports: &[NodeReport], usage
         let peak = new + leaving.map(|(shard, _)| present(shard.id)).sum::<u64>();
         let (grows, is_lowered) = (peak > old.max(now), lower_limit(old_limit, limit_bytes) != old_limit);
         let is_transient = new <= limit_bytes;
-        (limit_bytes > 0 && peak > limit_bytes && (grows && !is_successor(node) || is_lowered)).then(|| Excess {
+        let overflow =
+            NodeCapacity::new(own, after.memory.config).overflow(peak, Arrival::Edit { gains_data: grows })?;
+        (grows && !is_successor(node) || is_lowered).then(|| Excess {
             node: node.clone(),
             bytes: if is_transient { peak } else { new },
             limit_bytes,
-            has_disk: after.memory.config.has_disk(),
+            has_disk: overflow.bound == Bound::Disk,
             is_transient,
-            // A volatile policy may find nothing to evict among the keys that arrive.
-            is_evicted: policy.evicts() && !(grows && policy.is_volatile()),
+            is_evicted: overflow.is_tolerated,
         })
     };
     after.nodes.keys().filter_map(excess).collect()

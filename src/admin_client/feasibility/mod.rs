@@ -2,6 +2,8 @@
 //!
 //! `pontoon plan` and `pontoon reshard` run these checks for their preview, and the catalog's leader runs them before it proposes a file.
 
+mod capacity;
+mod layout;
 mod lost;
 mod memory;
 #[cfg(test)]
@@ -10,6 +12,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+pub use self::capacity::{Arrival, Bound, NodeCapacity, Overflow};
+pub use self::layout::{OldSlot, restored_layout};
 pub use self::lost::is_lost;
 use super::operator::{Operator, Target};
 use crate::cluster_view::autopilot;

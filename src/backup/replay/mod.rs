@@ -474,7 +474,10 @@ impl<'a> Replay<'a> {
             for (slot, past) in keyspace.past() {
                 gone[slot.index()] = gone[slot.index()].max(past.gone.map_or(Epoch(0), |(_, epoch)| epoch));
             }
-            keyspace.restored_slots().into_iter().for_each(&mut keep_newest);
+            for mut found in keyspace.restored_slots() {
+                found.shard = Some(*shard);
+                keep_newest(found);
+            }
         }
         // If a target's log ends before it has taken a slot, the source's last copy is the newest.
         for released in self.released.take().unwrap_or_default() {

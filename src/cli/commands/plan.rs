@@ -39,7 +39,7 @@ pub async fn run(args: &PlanArgs) -> anyhow::Result<()> {
         (Some(_), false) => {}
     }
     match estimate.refusal() {
-        Some(reason) => bail!("version {} would be refused: {reason}", file.version),
+        Some(reason) => bail!("version {} {}: {reason}", file.version, estimate.verdict()),
         None => Ok(()),
     }
 }

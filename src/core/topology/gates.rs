@@ -171,6 +171,8 @@ gates! {
         MODULE_TYPES_FROM,
     }
     5 => {
+        /// A shard reserves room on the target's nodes before it moves a batch of slots.
+        MOVE_ROOM_FROM,
         /// A proxy tells another that its part of `CLIENT LIST` is too long.
         LONG_LISTS_FROM,
         /// `CLIENT MAINT_NOTIFICATIONS`.

@@ -231,7 +231,7 @@ fn outcome(trial: &EditPreview) -> Markup {
     html! {
         section #trial {
             @match &trial.says {
-                Err(reason) => { h2 { "It would be refused" } pre.critical { (reason) } }
+                Err(reason) => { h2 { "It cannot be applied now" } pre.critical { (reason) } }
                 Ok(plan) => {
                     h2 { "Before" } (map::picture("map-before", &trial.before))
                     h2 { "After" } (map::picture("map-after", &trial.after))

@@ -86,7 +86,7 @@ pub fn run(
         if let Some(shortfall) = shortfalls.first() {
             bail!(
                 "nothing was written, because {}. Raise the limit, delete keys, or restore fewer with --match. With --force, \
-                 other keys are evicted, or the command waits for room",
+                 other keys are evicted, or the command stops when the cluster is full",
                 shortfall.text()
             );
         }
@@ -94,7 +94,7 @@ pub fn run(
         job.meter.kept.store(0, Relaxed);
     }
     job.evictions.poll(job)?;
-    let counts = PutBack::new(job, Some(ClusterWriter::new(job)), None).pass(state, spread)?;
+    let counts = PutBack::new(job, Some(ClusterWriter::until_full(job)), None).pass(state, spread)?;
     job.evictions.settle(job)?;
     Ok((counts, Vec::new()))
 }

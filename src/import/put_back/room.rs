@@ -3,6 +3,7 @@
 use anyhow::Result;
 use serde::Serialize;
 
+use crate::admin_client::feasibility::{Arrival, NodeCapacity};
 use crate::import::connection::is_refusal;
 use crate::import::job::ImportJob;
 use crate::net::resp_client::server_info::ServerInfo;
@@ -64,7 +65,8 @@ impl Room {
             let added: i64 = slots.filter_map(|slot| self.added_bytes.get(usize::from(slot))).sum();
             let added_bytes = added.max(0).cast_unsigned();
             let NodeRoom { used_bytes, limit_bytes, .. } = *node;
-            let is_short = added_bytes > 0 && used_bytes + added_bytes > limit_bytes;
+            let overflow = NodeCapacity::of_limit(limit_bytes).overflow(used_bytes + added_bytes, Arrival::PutBack);
+            let is_short = added_bytes > 0 && overflow.is_some();
             is_short.then(|| Shortfall { node: node.name.clone(), used_bytes, added_bytes, limit_bytes })
         };
         self.nodes.iter().filter_map(shortfall).collect()

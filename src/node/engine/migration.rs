@@ -7,10 +7,10 @@ use crate::net::Moment;
 use crate::node::actions::{EngineAction, NodeAction};
 use crate::node::answers::Answers;
 use crate::node::limits::disk_room::Room;
-use crate::node::migration::{Bucket, Waits};
+use crate::node::migration::{Bucket, MoveRoom, RoomRequest, Waits, encoded};
 use crate::protocol::internal::frame::{Kind, split_numbered};
 use crate::protocol::internal::migration::{MoveBody, MoveMessage};
-use crate::topology::{LogTime, NodeName, ShardId};
+use crate::topology::{LogTime, NodeName, ReplicaId, ShardId};
 
 /// The most messages between two leaders on this node that are delivered in one batch.
 const LOCAL_MESSAGES_MAX: usize = 64;
@@ -21,13 +21,14 @@ pub(super) const LOOK_TICKS: u64 = 10;
 pub(super) struct MovePace {
     /// The rate limiter for outgoing slot migrations.
     bucket: Bucket,
+    room: MoveRoom,
     /// Whether a shard here had a migration in progress at the last check.
     slots_move: bool,
 }
 
 impl MovePace {
-    pub const fn new(bucket: Bucket) -> Self {
-        Self { bucket, slots_move: false }
+    pub const fn new(bucket: Bucket, room: MoveRoom) -> Self {
+        Self { bucket, room, slots_move: false }
     }
 
     pub const fn slots_move(&self) -> bool {
@@ -54,6 +55,18 @@ impl Engine {
         };
         let (shard, Some(catalog)) = (message.to, self.catalog.clone()) else { return };
         let Some(replica) = self.replicas.get_mut(&shard).filter(|r| r.failure().is_none()) else { return };
+        if let MoveBody::Reserve { held_bytes, more_bytes } = message.body {
+            let from = message.from;
+            let me = replica.log().id();
+            // The source may have finished a batch that this replica is still importing.
+            let imports = replica.keyspace().into_iter().flat_map(|keyspace| keyspace.imports());
+            let held_bytes = held_bytes.max(imports.filter(|it| it.id.source == from).map(|it| it.bytes()).sum());
+            let source = catalog.shard(from).zip(self.peers.homes().get(&me));
+            let is_local = source.is_some_and(|(source, node)| source.any_replica_on(node).is_some());
+            let request = RoomRequest { from, to: shard, held_bytes, more_bytes, is_local };
+            let answer = MoveBody::Room(self.moves.room.reserve(request, &self.shared.memory, now));
+            return self.post_moves(vec![(message.replica, encoded(from, (shard, me), message.id, answer))]);
+        }
         // Start no import on a nearly full disk, and pause those in progress on a full one. The source retries.
         let needed = match message.body {
             MoveBody::Start { .. } => Room::Enough,
@@ -65,8 +78,17 @@ impl Engine {
         }
         let mut turn = self.buffers.turn(now, wall, answers);
         let messages = replica.receive_move(&message, &catalog, &self.moves.bucket, &mut turn);
-        self.peers.post(Kind::Move, messages);
+        self.post_moves(messages);
         self.mark(shard);
+    }
+
+    fn post_moves(&mut self, messages: Vec<(ReplicaId, Vec<u8>)>) {
+        for (to, _) in &messages {
+            if let Some(node) = self.peers.homes().get(to).filter(|node| self.peers.is_unknown(node)).cloned() {
+                self.meet(&node);
+            }
+        }
+        self.peers.post(Kind::Move, messages);
     }
 
     /// Delivers messages between leaders on this node. Returns whether there were any.
@@ -92,7 +114,7 @@ impl Engine {
         }
         let Some(catalog) = &self.catalog else { return };
         let messages = replica.drive_moves(catalog, &self.moves.bucket, turn);
-        self.peers.post(Kind::Move, messages);
+        self.post_moves(messages);
     }
 
     /// Called periodically: updates statistics, and ensures that there are links to all migration peers.
@@ -109,7 +131,7 @@ impl Engine {
                 }
             }
         }
-        self.peers.post(Kind::Move, messages);
+        self.post_moves(messages);
         self.moves.slots_move = !partners.is_empty();
         let replicas = partners.iter().filter_map(|shard| catalog.shard(*shard)).flat_map(|it| it.all_replicas());
         replicas.for_each(|replica| self.meet(&replica.node));

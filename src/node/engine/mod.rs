@@ -140,7 +140,7 @@ impl Engine {
             },
             disk: DiskUse::new(resources.log.clone()),
             eviction: Eviction::default(),
-            moves: MovePace::new(resources.moves.clone()),
+            moves: MovePace::new(resources.moves.clone(), resources.move_room.clone()),
             removals: Removals::default(),
             snapshots: Snapshots::new(resources.snapshots.clone()),
             slot_work: resources.slot_work.clone(),

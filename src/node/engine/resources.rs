@@ -11,7 +11,7 @@ use crate::node::limits::apply_watch::ApplyWatches;
 use crate::node::limits::disk_room::Room;
 use crate::node::limits::memory::Memory;
 use crate::node::limits::script_pace::NodeScriptPace;
-use crate::node::migration::Bucket;
+use crate::node::migration::{Bucket, MoveRoom};
 use crate::node::options::EngineOptions;
 use crate::node::tier::Budget;
 use crate::topology::NodeName;
@@ -24,6 +24,7 @@ pub struct Resources {
     pub budget: Budget,
     /// The rate limiter for outgoing slot migrations.
     pub moves: Bucket,
+    pub move_room: MoveRoom,
     pub scripts: NodeScriptPace,
     pub snapshots: SnapshotPermits,
     pub log: LogLoad,
@@ -38,6 +39,7 @@ impl Resources {
             budget: Budget::new(memory.clone(), options.slack_bytes),
             memory,
             moves: Bucket::new(options.moves.bytes_per_second),
+            move_room: MoveRoom::default(),
             scripts: NodeScriptPace::new(options.threads),
             snapshots: SnapshotPermits::default(),
             log: LogLoad::default(),

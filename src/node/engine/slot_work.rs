@@ -1,4 +1,4 @@
-//! Counts each request against the slot of its first key. The keyspace adds the steps of costly commands and of scripts.
+//! Counts each request against the slot of its first key. The keyspace adds long replies, and the steps of costly commands and of scripts.
 
 use crate::keyspace::SlotWork;
 use crate::protocol::internal::frame::RequestHead;
@@ -13,6 +13,7 @@ const WRITE_WORK: u64 = 4;
 #[inline]
 pub(super) fn count(work: &SlotWork, head: &RequestHead, body: &[u8], spans: &mut Vec<Span>) {
     let amount = if head.kind.is_write() { WRITE_WORK } else { READ_WORK };
+    let amount = amount * (1 + body.len() / SlotWork::BYTES_PER_REQUEST) as u64;
     if head.slot.is_some_and(|slot| work.add(slot, amount)) {
         sample(work, head, body, spans);
     }

@@ -72,6 +72,7 @@ impl ForkedRead {
                 Ok(read) => outcome = read,
                 Err(panic) => self.state.fail_read(&panic, args, &mut reply, 0),
             }
+            self.state.count_reply(at.selection.database, args, reply.len());
         }
         let (accesses, has_read_nothing) = (self.state.take_reads(), self.state.take_read_nothing());
         let script_counts = self.state.script_counts();

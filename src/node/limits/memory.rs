@@ -217,6 +217,11 @@ impl Memory {
         self.0.node.evicts.load(Relaxed)
     }
 
+    /// Whether the policy evicts any key.
+    pub fn is_cache(&self) -> bool {
+        self.evicts() && !self.0.node.is_volatile.load(Relaxed)
+    }
+
     /// The memory status that the node reports.
     pub fn report(&self) -> MemoryReport {
         let settings = *lock(&self.0.node.settings);

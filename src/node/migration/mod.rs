@@ -27,6 +27,7 @@ mod pace;
 mod pending;
 mod plan;
 mod progress;
+mod room;
 mod source;
 mod target;
 #[cfg(test)]
@@ -35,11 +36,13 @@ mod waits;
 
 use crate::keyspace::Step;
 use crate::protocol::internal::migration::{MoveBody, MoveMessage};
-use crate::topology::{MoveId, ReplicaId, ShardId};
+use crate::topology::gates::MOVE_ROOM_FROM;
+use crate::topology::{Catalog, MoveId, ReplicaId, ShardId};
 
 pub use pace::Bucket;
 pub use pending::{PendingRequest, PendingRequests};
 pub use progress::TransferStats;
+pub use room::{MoveRoom, RoomRequest};
 pub use source::{ExportPieces, ExportPosition, Moved, Source, SourceContext};
 pub use target::{MoveTarget, TargetContext};
 pub use waits::Waits;
@@ -52,13 +55,13 @@ pub const PIECE_BYTES: usize = 16 * 1024;
 pub struct MoveOptions {
     /// The most bytes per second that a node's leaders together send to other shards.
     pub bytes_per_second: u64,
-    /// The most batches of slots that a leader moves concurrently.
-    pub parallel: usize,
+    /// The most batches of slots that a leader moves concurrently. By default, that depends on the round trip.
+    pub parallel: Option<usize>,
 }
 
 impl Default for MoveOptions {
     fn default() -> Self {
-        Self { bytes_per_second: 8 << 20, parallel: 2 }
+        Self { bytes_per_second: 8 << 20, parallel: None }
     }
 }
 
@@ -75,6 +78,11 @@ pub enum MoveAction {
         /// An encoded [`MoveMessage`].
         message: Vec<u8>,
     },
+}
+
+/// Whether batches reserve room. A cache is always full, and evicts keys instead.
+pub fn reserves_room(catalog: &Catalog) -> bool {
+    catalog.level >= MOVE_ROOM_FROM && !catalog.memory.config.policy.evicts_all_keys()
 }
 
 pub(super) fn encoded(to: ShardId, from: (ShardId, ReplicaId), id: MoveId, body: MoveBody<'_>) -> Vec<u8> {

@@ -111,7 +111,7 @@ impl MoveTarget {
             MoveBody::Finish { sequence, body, .. } => {
                 self.take(message, (true, *sequence, body.len()), context, actions);
             }
-            MoveBody::State { .. } | MoveBody::NotLeader { .. } => {}
+            MoveBody::State { .. } | MoveBody::NotLeader { .. } | MoveBody::Reserve { .. } | MoveBody::Room(_) => {}
         }
     }
 
@@ -339,6 +339,10 @@ fn step_of(message: &MoveMessage<'_>) -> Option<Step<'static>> {
             seals: seals.clone(),
             body: body.to_vec().into(),
         },
-        MoveBody::Ask { .. } | MoveBody::State { .. } | MoveBody::NotLeader { .. } => return None,
+        MoveBody::Ask { .. }
+        | MoveBody::State { .. }
+        | MoveBody::NotLeader { .. }
+        | MoveBody::Reserve { .. }
+        | MoveBody::Room(_) => return None,
     })
 }

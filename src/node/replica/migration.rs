@@ -299,6 +299,7 @@ impl Migration {
         let contexts = self.contexts(cx.log, catalog, bucket, cx.turn.now).filter(|_| cx.log.is_leading());
         let Some((source, target)) = contexts else { return Vec::new() };
         self.source.look(&source);
+        self.source.renew_claims(&source, &mut self.actions);
         self.target.look(&target, catalog, &mut self.actions);
         self.perform_actions(txn, cx)
     }

@@ -68,6 +68,7 @@ use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::internal::migration::MoveMessage;
 use crate::protocol::internal::request_kind::{RequestKind, WriteKind};
 use crate::protocol::reports::verification::MarkId;
+use crate::topology::gates::MOVE_ROOM_FROM;
 use crate::topology::{Catalog, CatalogCommand, LogIndex, ReplicaId, ShardId, Term};
 use apply::Part;
 use apply::backlog::Backlog;
@@ -479,7 +480,10 @@ impl Replica {
 
     fn account(&mut self) {
         let machine = self.log.machine();
-        self.share.account(machine.bytes() + self.migration.aside_bytes(machine));
+        let aside_bytes = self.migration.aside_bytes(machine);
+        // Outside caches, room was reserved for the copies of a move, and they must not make the node look full.
+        let is_reserved = aside_bytes > 0 && self.log.level() >= MOVE_ROOM_FROM && !self.admission.memory().is_cache();
+        self.share.account(machine.bytes() + if is_reserved { 0 } else { aside_bytes });
     }
 
     /// On a leader: drives this shard's migrations. Returns the messages to send.

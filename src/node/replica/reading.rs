@@ -688,6 +688,7 @@ fn execute(
         keyspace.fail_read(&panic, args, out, start);
         Some(Read::Answered)
     });
+    keyspace.count_reply(at.selection.database, args, out.len() - start);
     log.charge_script_steps();
     read.ok_or(NotRead::Slow)
 }

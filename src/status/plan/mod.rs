@@ -52,6 +52,9 @@ pub struct PlanEstimate {
     /// Whether the edit waits because a node lacks memory.
     #[serde(skip)]
     pub lacks_memory: bool,
+    /// Whether it waits for a higher feature level.
+    #[serde(skip)]
+    lacks_level: bool,
     /// Keys and bytes of each of the plan's moves.
     load: Vec<Load>,
     /// Slots, keys and bytes that would move.
@@ -128,6 +131,7 @@ impl PlanEstimate {
                 && gathered.catalog.as_ref().is_some_and(|catalog| !catalog.memory.config.has_disk()),
             memory_warnings: Vec::new(),
             lacks_memory: false,
+            lacks_level: false,
             crowded_hosts: Vec::new(),
             forecast: None,
             databases: DatabaseStatus::all(gathered).into_iter().filter_map(|database| database.warning).collect(),
@@ -151,6 +155,12 @@ impl PlanEstimate {
         }
     }
 
+    /// What becomes of a file that has a [refusal](Self::refusal).
+    pub const fn verdict(&self) -> &'static str {
+        let waits = self.lacks_level || matches!(self.plan.outcome, CatalogOutcome::Unready { .. });
+        if waits { "would wait" } else { "would be refused" }
+    }
+
     /// What would block the file, given the nodes' current state.
     pub fn waits(&self) -> &[Hindrance] {
         self.waits.as_deref().unwrap_or_default()
@@ -162,7 +172,7 @@ impl PlanEstimate {
         let mut line = |text: String| out += &(text + "\n");
         match self.refusal() {
             Some(reason) => {
-                line(format!("version {} would be refused: {reason}", plan.version));
+                line(format!("version {} {}: {reason}", plan.version, self.verdict()));
                 return out;
             }
             None if plan.version == plan.accepted => line(format!("version {} is already accepted", plan.accepted)),
@@ -337,6 +347,7 @@ pub async fn estimate_plan(
         _ => Ok(Vec::new()),
     };
     let mut estimate = PlanEstimate::of(plan, gathered, &usage, foreseen.map_err(|error| error.to_string()));
+    estimate.lacks_level = file.version > catalog.version && catalog.lacks_level_for(file).is_some();
     estimate.users = UsersPlan::of(&catalog.users().unwrap_or_default(), &file.users, users::usage(gathered));
     estimate.access = AccessPlan::of(catalog.access, file.access, Some(gathered.tls_survey().without_tls()));
     estimate.crowded_hosts = file.crowded_hosts(&catalog.catalog_nodes(file));

@@ -4,6 +4,7 @@ mod autopilot;
 mod large;
 mod load;
 mod measured;
+mod room;
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -295,4 +296,12 @@ fn a_development_cluster_follows_its_file() {
     });
     assert!(is_filled(&mut c, "key", 1_000, 0));
     verify(&file);
+    put(&file, "version = three");
+    let readme = std::fs::read_to_string("README.md").unwrap();
+    let shown = Vec::from_iter(readme.lines().skip_while(|line| !line.starts_with("Accepted version")).take(2));
+    until_bulk("the README's lines, and a refusal", || {
+        let printed = std::fs::read_to_string(log.with_extension("out")).unwrap();
+        let is_printed = |line: &&str| printed.matches(line).count() == 1;
+        if [shown[0], shown[1], "Refused the edit: "].iter().all(is_printed) { Ok(()) } else { Err(printed) }
+    });
 }

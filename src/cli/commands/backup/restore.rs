@@ -5,11 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use serde::Serialize;
 
 use super::args::RestoreArgs;
 use super::{put_back, settings, standby, workspace};
+use crate::admin_client::feasibility::{Arrival, Bound, NodeCapacity, OldSlot, Overflow, restored_layout};
 use crate::admin_client::operator::{Operator, Target};
 use crate::backup::{
     self, Archive, BackupError, BackupStore, Manifest, RestoreTarget, RestoredCluster, SkippedEntry, Skips, times,
@@ -20,6 +21,7 @@ use crate::cli::process::logging::Log;
 use crate::cluster_view::config_file;
 use crate::keyspace::{Keyspace, RestoredSlot, VERSIONS_SKIPPED};
 use crate::net::{Clock, Entropy};
+use crate::protocol::internal::control::NodeReport;
 use crate::protocol::prose::{count_of, date, size};
 use crate::status::gather::{Gathered, gather};
 use crate::topology::compact::CollectMap;
@@ -115,6 +117,9 @@ impl EmptyNodes {
             Catalog::found_grown(cluster, manifest.seed, &self.config, &self.incarnations, manifest.shard_count());
         catalog.level = Level::NEWEST;
         catalog.restored_from = Some(manifest.cluster);
+        let old = Vec::from_iter(slots.iter().map(|slot| OldSlot { bytes: slot.bytes(), shard: slot.shard }));
+        let capacities = self.gathered.reports().map(|it| (it.node.clone(), capacity_of(it, &catalog))).collect_map();
+        catalog.found_with_owners(&restored_layout(&catalog, &old, &capacities));
         let states = states(&catalog, slots, Clock::system().wall());
         check_memory(&catalog, &states, &self.gathered)?;
         Ok((catalog, states))
@@ -309,53 +314,43 @@ pub(super) fn check_memory(
     states: &BTreeMap<ShardId, Keyspace>,
     gathered: &Gathered,
 ) -> anyhow::Result<()> {
-    let (config, was_on_disk) = (catalog.memory.config, states.values().any(|state| state.view().is_some()));
+    let was_on_disk = states.values().any(|state| state.view().is_some());
     for report in gathered.reports() {
         let bytes = bytes_on(&report.node, catalog, states);
-        let own = report.own_limits.unwrap_or_default();
-        let (name, limit, advice) = if config.has_disk() {
-            ("`disk` in [memory]", config.disk_bytes, "")
-        } else if was_on_disk {
-            // The data may be many times too large. Otherwise an excess over `limit` gets only a warning.
-            let limit = own.limit_bytes(config.limit_bytes);
-            ("its memory limit", limit, ": set `disk` in [memory], as the old cluster did")
-        } else if own.deciding_share(0).is_some() {
-            let limit = own.load_limit_bytes(config.limit_bytes);
-            ("the limit derived from its container", limit, ": give the container more memory, or add shards and nodes")
-        } else {
-            ("its memory limit (--max-memory)", report.memory_limit_bytes, "")
+        let overflow = capacity_of(report, catalog).overflow(bytes, Arrival::Restore { was_on_disk });
+        let Some(Overflow { bound, limit_bytes, is_tolerated: false }) = overflow else { continue };
+        let (name, advice) = match bound {
+            Bound::Disk => ("`disk` in [memory]", ""),
+            _ if was_on_disk => ("its memory limit", ": set `disk` in [memory], as the old cluster did"),
+            Bound::Derived | Bound::Container => {
+                ("the limit derived from its container", ": give the container more memory, or add shards and nodes")
+            }
+            Bound::MaxMemory | Bound::FileLimit => ("its memory limit (--max-memory)", ""),
         };
-        ensure!(
-            limit == 0 || bytes <= limit,
-            "node `{}` would have {} of data, and {name} is {}{advice}",
-            report.node,
-            size(bytes),
-            size(limit)
-        );
+        bail!("node `{}` would have {} of data, and {name} is {}{advice}", report.node, size(bytes), size(limit_bytes));
     }
     Ok(())
 }
 
-/// Warns of the nodes that would exceed `limit` in `[memory]`. That must not stop a recovery: a full cluster is often slightly above its
-/// limit, expired keys count until they are removed, and an edit can raise the limit.
+/// Warns of the nodes that would exceed `limit` in `[memory]`, which [`check_memory`] tolerates.
 fn limit_warnings(catalog: &Catalog, states: &BTreeMap<ShardId, Keyspace>, gathered: &Gathered) -> Vec<String> {
-    let config = catalog.memory.config;
-    let effect = if config.policy.evicts() { "evict keys" } else { "refuse writes that add data" };
-    let mut warnings = Vec::new();
-    for report in gathered.reports() {
+    let effect = if catalog.memory.config.policy.evicts() { "evict keys" } else { "refuse writes that add data" };
+    let warning = |report: &NodeReport| {
         let bytes = bytes_on(&report.node, catalog, states);
-        let limit = report.own_limits.unwrap_or_default().limit_bytes(config.limit_bytes);
-        if !config.has_disk() && limit > 0 && bytes > limit {
-            warnings.push(format!(
-                "node `{}` gets {} of data, and its memory limit is {}, so it may {effect}: raise `limit` in [memory], set `disk`, \
-                 or add shards and nodes",
-                report.node,
-                size(bytes),
-                size(limit)
-            ));
-        }
-    }
-    warnings
+        let overflow = capacity_of(report, catalog).overflow(bytes, Arrival::Restore { was_on_disk: false })?;
+        Some(format!(
+            "node `{}` gets {} of data, and its memory limit is {}, so it may {effect}: raise `limit` in [memory], set `disk`, \
+             or add shards and nodes",
+            report.node,
+            size(bytes),
+            size(overflow.limit_bytes)
+        ))
+    };
+    gathered.reports().filter_map(warning).collect()
+}
+
+pub(super) fn capacity_of(report: &NodeReport, catalog: &Catalog) -> NodeCapacity {
+    NodeCapacity::new(report.own_limits.unwrap_or_default(), catalog.memory.config)
 }
 
 /// The size of the data that a node gets from these states.

@@ -32,7 +32,8 @@ pub async fn report(proxy: &Proxy) -> Infallible {
         }
         let before = std::mem::replace(&mut trouble, proxy.file_trouble());
         if let Some(reason) = trouble.as_ref().filter(|_| trouble != before) {
-            announce(format!("Refused the edit: {}\n", reason.lines().next().unwrap_or_default()));
+            let verdict = if reason.contains(" is waiting ") { "Not applied yet" } else { "Refused the edit" };
+            announce(format!("{verdict}: {}\n", reason.lines().next().unwrap_or_default()));
         }
         tokio::time::sleep(POLL_EVERY).await;
     }

@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use super::super::facts::{GroupIndex, NodeFacts};
 use super::{Fitness, Planner};
 use crate::planted::{self, Bug};
+use crate::protocol::internal::migration::FREE_COPY_BYTES;
 use crate::topology::catalog::autopilot::Motive;
 use crate::topology::compact::CompactSort;
 use crate::topology::config::CATALOG_NAME;
@@ -128,11 +129,17 @@ impl Planner<'_> {
         fits && facts.bytes < space.disk_room_bytes
     }
 
-    /// Whether a node's replicas may grow by this much. A node without capacity may, because it has replicas only if they are pinned.
-    pub fn can_take_slots(&self, site: SiteIndex, bytes: u64) -> bool {
+    /// Whether a node's replicas may grow by `bytes`, while it holds `doubled_bytes` twice.
+    /// A node without capacity may, because it has replicas only if they are pinned.
+    pub fn can_take_slots(&self, site: SiteIndex, bytes: u64, doubled_bytes: u64) -> bool {
         let space = &self.spaces[site];
-        let fits = bytes == 0 || self.is_cache() || space.holds(space.peak_bytes + bytes, FILLED_PERCENT_MAX);
-        fits && bytes < space.disk_room_bytes && !self.records[site].leaving && self.health_of(site).0 == Fitness::Fit
+        let end_bytes = space.peak_bytes + bytes;
+        let fits_at_end = bytes == 0 || space.holds(end_bytes, FILLED_PERCENT_MAX);
+        let fits_meanwhile = doubled_bytes <= FREE_COPY_BYTES || space.holds(end_bytes + doubled_bytes, FULL_PERCENT);
+        let fits = self.is_cache() || fits_at_end && fits_meanwhile;
+        fits && bytes + doubled_bytes < space.disk_room_bytes
+            && !self.records[site].leaving
+            && self.health_of(site).0 == Fitness::Fit
     }
 
     /// Whether a successor can take the group's replica.

@@ -76,8 +76,10 @@ impl Inputs<'_> {
             bytes += of_shard;
             slots.extend(given);
         }
+        let largest_bytes = slots.iter().map(|range| self.shares.largest_slot_bytes(range)).max().unwrap_or(0);
         let avoidance = |site| {
-            let can_take = self.planner.can_take_slots(site, bytes - given_bytes[site]);
+            let can_take =
+                self.planner.can_take_slots(site, bytes - given_bytes[site], largest_bytes.min(given_bytes[site]));
             if can_take { Avoidance::None } else { Avoidance::NoRoom }
         };
         let sites = layout.choose(placement.replicas, self.catalog.next_shard.0, avoidance);

@@ -5,22 +5,24 @@
 
 use typed_index_collections::{TiVec, ti_vec};
 
-use super::shares::{Amount, Share, UNEVEN_ABOVE};
+use super::shares::{Amount, EVEN_UP_TO, Share, UNDERFULL_BY, UNEVEN_ABOVE};
 use super::{Inputs, Outcome, Proposal};
 use crate::planted::{self, Bug};
 use crate::protocol::prose::{count_of, named};
 use crate::protocol::reports::slots::Measure;
-use crate::topology::ShardId;
 use crate::topology::assignment::TargetRange;
 use crate::topology::catalog::autopilot::{Decision, Motive};
 use crate::topology::catalog::slots::SlotChange;
 use crate::topology::compact::CompactSort;
 use crate::topology::placement::SiteIndex;
+use crate::topology::{SLOT_COUNT, ShardId};
 
 /// The size of a piece, and the margin of a move, in multiples of a shard's share.
 pub(super) const PIECE: f64 = 0.05;
-/// An uneven shard gives until it is down to this, so that the next small change does not make it uneven again.
-const EVEN_UP_TO: f64 = 1.1;
+/// An underfull shard takes until it lacks no more than this.
+const FILLED_WITHIN: f64 = 0.1;
+/// Slots with less than this part of the mean slot's size and load count as empty, and stay where they are.
+const EMPTY_BELOW: f64 = 0.02;
 const PIECES_MAX: usize = 256;
 /// Keeps a round's decisions in the catalog's log, from which the next leader learns what has been spent.
 const GIVERS_MAX: usize = 16;
@@ -37,6 +39,27 @@ struct Piece {
     range: TargetRange,
     amount: Amount,
     bytes: u64,
+    /// A slot is copied whole, so a node that has both shards holds this much twice.
+    largest_slot_bytes: u64,
+}
+
+impl Piece {
+    /// The effort of moving it, in bytes. Even an empty slot takes some.
+    fn cost(&self) -> f64 {
+        (self.bytes + u64::from(self.range.slot_count()) * (16 << 10)) as f64
+    }
+
+    fn is_empty(&self) -> bool {
+        let mean = f64::from(self.range.slot_count()) / SLOT_COUNT as f64;
+        self.amount.size.max(self.amount.mean_load()) < EMPTY_BELOW * mean
+    }
+}
+
+enum Goal {
+    /// Take slots from shards that have too much.
+    Relieve,
+    /// Give slots to these shards, which have too little.
+    Fill(Vec<usize>),
 }
 
 /// An uneven shard in this round.
@@ -61,22 +84,26 @@ struct Balancer<'a> {
     spent_bytes: u64,
     /// What each node gains.
     taken_bytes: TiVec<SiteIndex, u64>,
+    /// The largest slot that moves between two shards of each node.
+    doubled_bytes: TiVec<SiteIndex, u64>,
     /// What has prevented a move that was worth it.
     obstacle: Option<&'static str>,
 }
 
 impl Inputs<'_> {
     pub(super) fn move_slots(&self) -> Outcome {
-        let excess = |at: &usize| self.shares.all[*at].has.excess();
-        let mut uneven = Vec::from_iter((0..self.shares.all.len()).filter(|at| excess(at) > UNEVEN_ABOVE));
-        if uneven.is_empty() {
+        let shares = self.shares;
+        let all = 0..shares.all.len();
+        let overfull = Vec::from_iter(all.clone().filter(|at| shares.all[*at].has.excess() > UNEVEN_ABOVE));
+        let (underfull, others): (Vec<_>, Vec<_>) = all.partition(|at| shares.lack(&shares.all[*at]) > UNDERFULL_BY);
+        if overfull.is_empty() && underfull.is_empty() {
             return Ok(None);
         }
-        uneven.compact_sort_by(|one, other| excess(other).total_cmp(&excess(one)));
         let mut balancer = Balancer::new(self);
-        let mut givers = Vec::from_iter(uneven.into_iter().map(|at| balancer.giver(at)));
-        balancer.run(&mut givers);
-        givers.retain(|giver| !giver.given.is_empty());
+        let mut givers = balancer.run(overfull, &Goal::Relieve);
+        if givers.is_empty() && !underfull.is_empty() {
+            givers = balancer.run(others, &Goal::Fill(underfull));
+        }
         if givers.is_empty() {
             return balancer.obstacle.map_or(Ok(None), Err);
         }
@@ -108,6 +135,7 @@ impl<'a> Balancer<'a> {
             budget_bytes: (shares.total_bytes * DAILY_PART) as u64,
             spent_bytes,
             taken_bytes: ti_vec![0; planner.layout().sites.len()],
+            doubled_bytes: ti_vec![0; planner.layout().sites.len()],
             obstacle: None,
         }
     }
@@ -125,7 +153,8 @@ impl<'a> Balancer<'a> {
             }
             let adds = [Measure::Size, Measure::Load].map(|measure| shares.of_slot(slot, measure) / share.part);
             let grown = [held[0] + adds[0], held[1] + adds[1]];
-            match cut.last_mut().filter(|piece| piece.last + 1 == slot && grown[0].max(grown[1]) <= PIECE) {
+            let is_short = |piece: &TargetRange| f64::from(piece.slot_count()) < PIECE * share.part * SLOT_COUNT as f64;
+            match cut.last_mut().filter(|it| it.last + 1 == slot && grown[0].max(grown[1]) <= PIECE && is_short(it)) {
                 Some(piece) => {
                     piece.last = slot;
                     held = grown;
@@ -136,20 +165,42 @@ impl<'a> Balancer<'a> {
                 }
             }
         }
-        let piece = |range| Piece { range, amount: shares.amount(&range), bytes: shares.bytes.sum(&range) as u64 };
-        Giver { at, pieces: cut.into_iter().map(piece).collect(), is_spent: false, given: Vec::new(), given_bytes: 0 }
+        let piece = |range| Piece {
+            range,
+            amount: shares.amount(&range),
+            bytes: shares.bytes.sum(&range) as u64,
+            largest_slot_bytes: shares.largest_slot_bytes(&range),
+        };
+        Giver {
+            at,
+            pieces: cut.into_iter().map(piece).filter(|piece| !piece.is_empty()).collect(),
+            is_spent: false,
+            given: Vec::new(),
+            given_bytes: 0,
+        }
     }
 
-    /// The most uneven shard gives next.
-    fn run(&mut self, givers: &mut [Giver]) {
+    /// The fullest of these shards gives next. Returns those that have given.
+    fn run(&mut self, mut shards: Vec<usize>, goal: &Goal) -> Vec<Giver> {
+        shards.compact_sort_by(|a, b| self.shares[*b].has.excess().total_cmp(&self.shares[*a].has.excess()));
+        let mut givers = Vec::from_iter(shards.into_iter().map(|at| self.giver(at)));
         let mut moved = 0;
         while moved < PIECES_MAX {
+            let lacks = |at: &usize| self.inputs.shares.lack(&self.shares[*at]) > FILLED_WITHIN;
+            let (gives_above, takers) = match goal {
+                Goal::Relieve => (EVEN_UP_TO, Vec::from_iter(0..self.shares.len())),
+                Goal::Fill(underfull) => (0.0, underfull.iter().copied().filter(lacks).collect()),
+            };
             let may_start = givers.iter().filter(|giver| !giver.given.is_empty()).count() < GIVERS_MAX;
-            let excess = |giver: &Giver| self.shares[giver.at].has.excess();
+            let has = |giver: &Giver| &self.shares[giver.at].has;
+            let rank = |giver: &Giver| match goal {
+                Goal::Relieve => has(giver).excess(),
+                Goal::Fill(_) => has(giver).size + has(giver).mean_load(),
+            };
             let open = givers.iter_mut().filter(|it| !it.is_spent && (may_start || !it.given.is_empty()));
-            let next = open.filter(|it| excess(it) > EVEN_UP_TO).max_by(|a, b| excess(a).total_cmp(&excess(b)));
-            let Some(giver) = next else { return };
-            match self.best_move(giver) {
+            let next = open.filter(|it| rank(it) > gives_above).max_by(|a, b| rank(a).total_cmp(&rank(b)));
+            let Some(giver) = next else { break };
+            match self.best_move(giver, &takers) {
                 Some((piece, taker)) => {
                     self.make_move(giver, piece, taker);
                     moved += 1;
@@ -157,15 +208,17 @@ impl<'a> Balancer<'a> {
                 None => giver.is_spent = true,
             }
         }
+        givers.retain(|giver| !giver.given.is_empty());
+        givers
     }
 
     /// The piece and the taker with the greatest gain per byte.
-    fn best_move(&mut self, giver: &Giver) -> Option<(usize, usize)> {
+    fn best_move(&mut self, giver: &Giver, takers: &[usize]) -> Option<(usize, usize)> {
         let mut best = None;
         let mut best_rate = 0.0;
         for (number, piece) in giver.pieces.iter().enumerate() {
-            for taker in (0..self.shares.len()).filter(|taker| *taker != giver.at) {
-                let rate = gain(&self.shares[giver.at], &self.shares[taker], &piece.amount) / piece.amount.size;
+            for taker in takers.iter().copied().filter(|taker| *taker != giver.at) {
+                let rate = gain(&self.shares[giver.at], &self.shares[taker], &piece.amount) / piece.cost();
                 if rate <= best_rate || self.ranges >= RANGES_MAX && self.added_ranges(piece, taker) > 0 {
                     continue;
                 }
@@ -184,7 +237,9 @@ impl<'a> Balancer<'a> {
     fn hindrance(&self, piece: &Piece, giver: usize, taker: usize) -> Option<&'static str> {
         let can_take = |site: &SiteIndex| {
             let gained_bytes = if self.sites[giver].contains(site) { 0 } else { piece.bytes };
-            self.inputs.planner.can_take_slots(*site, self.taken_bytes[*site] + gained_bytes)
+            let doubled_bytes = if self.sites[giver].contains(site) { piece.largest_slot_bytes } else { 0 };
+            let doubled_bytes = doubled_bytes.max(self.doubled_bytes[*site]);
+            self.inputs.planner.can_take_slots(*site, self.taken_bytes[*site] + gained_bytes, doubled_bytes)
         };
         // A slot that is larger than the whole budget takes what is left of it.
         let needed_bytes = if piece.bytes > self.budget_bytes { 1 } else { piece.bytes };
@@ -211,8 +266,12 @@ impl<'a> Balancer<'a> {
             let share = &mut self.shares[at];
             share.has.add(&piece.amount, sign / share.part);
         }
-        for site in self.sites[taker].iter().filter(|site| !self.sites[giver.at].contains(site)) {
-            self.taken_bytes[*site] += piece.bytes;
+        for site in &self.sites[taker] {
+            if self.sites[giver.at].contains(site) {
+                self.doubled_bytes[*site] = self.doubled_bytes[*site].max(piece.largest_slot_bytes);
+            } else {
+                self.taken_bytes[*site] += piece.bytes;
+            }
         }
         self.spent_bytes += piece.bytes;
         giver.given.push(range);

@@ -6,10 +6,15 @@ use std::collections::BTreeMap;
 use super::history::{Profile, SlotHistory};
 use crate::protocol::reports::slots::{Measure, OversizedSlot, ShardShare};
 use crate::topology::assignment::TargetRange;
+use crate::topology::compact::CompactSort;
 use crate::topology::{Catalog, SLOT_COUNT, ShardId, ShardRecord, Slot};
 
-/// Each slot counts as this much larger, so a small cluster stays balanced by count.
-const SLOT_BYTES: f64 = 16.0 * 1024.0;
+/// Each shard counts as having its share of this much more data, so a small imbalance moves nothing. No move changes it.
+const DAMPING_BYTES: f64 = 256.0 * 1024.0 * 1024.0;
+/// A shard that lacks more than this part of its share, compared with the median shard, is underfull.
+pub(super) const UNDERFULL_BY: f64 = 0.25;
+/// An uneven shard gives until it is down to this, so that the next small change does not make it uneven again.
+pub(super) const EVEN_UP_TO: f64 = 1.1;
 /// A shard with more than this multiple of its share is uneven.
 pub(super) const UNEVEN_ABOVE: f64 = 1.2;
 /// Load is not called uneven from fewer measurements.
@@ -72,10 +77,12 @@ pub(super) struct Shares<'a> {
     history: &'a SlotHistory,
     /// In a cache, sizes follow the nodes' memory, and no move would even them out. So all slots count as equally large.
     is_cache: bool,
-    /// With [`SLOT_BYTES`].
+    /// With [`DAMPING_BYTES`].
     pub total_bytes: f64,
     /// With the floor.
     total_work: Vec<f64>,
+    /// The size and the load of the median shard, up to 1. One oversized slot leaves all other shards below their shares.
+    median: [f64; 2],
 }
 
 impl<'a> Shares<'a> {
@@ -90,7 +97,8 @@ impl<'a> Shares<'a> {
             bytes,
             history,
             is_cache,
-            total_bytes: bytes.total() + SLOT_BYTES * SLOT_COUNT as f64,
+            total_bytes: bytes.total() + DAMPING_BYTES,
+            median: [0.0; 2],
             total_work: history.measurements().iter().map(|it| it.work.total().max(floor)).collect(),
         };
         let mut ranges: BTreeMap<ShardId, Vec<TargetRange>> = BTreeMap::new();
@@ -100,13 +108,39 @@ impl<'a> Shares<'a> {
         for shard in open {
             let part = f64::from(shard.settings.weight) / weights;
             let ranges = ranges.remove(&shard.id).unwrap_or_default();
-            let mut has = Amount { size: 0.0, loads: vec![0.0; shares.total_work.len()] };
+            let mut has = Amount { size: shares.damping(), loads: vec![0.0; shares.total_work.len()] };
             for range in &ranges {
                 has.add(&shares.amount(range), 1.0 / part);
             }
             shares.all.push(Share { shard, part, ranges, has });
         }
+        shares.median = [shares.median_of(|has| has.size), shares.median_of(Amount::mean_load)];
         Some(shares)
+    }
+
+    fn damping(&self) -> f64 {
+        if self.is_cache { 0.0 } else { DAMPING_BYTES / self.total_bytes }
+    }
+
+    fn median_of(&self, measure: fn(&Amount) -> f64) -> f64 {
+        let mut all = Vec::from_iter(self.all.iter().map(|share| measure(&share.has)));
+        all.compact_sort_by(f64::total_cmp);
+        all.get(all.len().saturating_sub(1) / 2).map_or(0.0, |median| median.min(1.0))
+    }
+
+    /// How much of its share a shard lacks in size, or has lacked in load in all measurements. It is zero if the shard
+    /// has enough of the other.
+    pub fn lack(&self, share: &Share<'_>) -> f64 {
+        if share.highest() > EVEN_UP_TO {
+            return 0.0;
+        }
+        let loads = &share.has.loads;
+        let peak_load = if loads.len() < MEASUREMENTS_MIN { 1.0 } else { loads.iter().copied().fold(0.0, f64::max) };
+        (self.median[0] - share.has.size).max(self.median[1] - peak_load)
+    }
+
+    pub fn largest_slot_bytes(&self, range: &TargetRange) -> u64 {
+        (range.first..=range.last).map(|slot| self.bytes.at(slot) as u64).max().unwrap_or(0)
     }
 
     /// The part of the cluster's data and load that these slots have.
@@ -119,7 +153,7 @@ impl<'a> Shares<'a> {
     }
 
     fn size(&self, bytes: f64, slots: f64) -> f64 {
-        if self.is_cache { slots / SLOT_COUNT as f64 } else { (bytes + SLOT_BYTES * slots) / self.total_bytes }
+        if self.is_cache { slots / SLOT_COUNT as f64 } else { bytes / self.total_bytes }
     }
 
     /// One slot's part of the cluster's data, or its mean part of the load.
@@ -133,7 +167,8 @@ impl<'a> Shares<'a> {
 
     /// The slot that has over half of a shard's data or load, if any.
     pub fn dominant_slot(&self, share: &Share<'_>, measure: Measure) -> Option<OversizedSlot> {
-        let whole = share.part * if measure == Measure::Size { share.has.size } else { share.has.mean_load() };
+        let whole =
+            share.part * if measure == Measure::Size { share.has.size - self.damping() } else { share.has.mean_load() };
         let number = share.slots().find(|slot| 2.0 * self.of_slot(*slot, measure) > whole)?;
         let slot = Slot::new(number)?;
         let cause = match measure {
@@ -147,11 +182,13 @@ impl<'a> Shares<'a> {
         let is_busy = share.has.lasting_load() > UNEVEN_ABOVE || self.history.lacks_cpu_now(share.shard.id);
         let measures = [(Measure::Load, is_busy), (Measure::Size, share.has.size > UNEVEN_ABOVE)];
         let mut uneven = measures.into_iter().filter(|(_, is_too_much)| *is_too_much);
+        let bytes: f64 = share.ranges.iter().map(|range| self.bytes.sum(range)).sum();
+        let share_bytes = self.bytes.total() * share.part;
         ShardShare {
             shard: share.shard.name.clone(),
-            size_percent: percent(share.has.size),
+            size_percent: percent(if share_bytes > 0.0 { bytes / share_bytes } else { 1.0 }),
             load_percent: percent(share.has.mean_load()),
-            is_uneven: share.has.excess() > UNEVEN_ABOVE,
+            is_uneven: share.has.excess() > UNEVEN_ABOVE || self.lack(share) > UNDERFULL_BY,
             oversized: uneven.find_map(|(measure, _)| self.dominant_slot(share, measure)),
         }
     }

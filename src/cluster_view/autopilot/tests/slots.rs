@@ -103,11 +103,45 @@ impl Loaded {
             if let Some(command) = self.plan() {
                 self.model.apply(&command);
                 self.model.catalog.validate().unwrap();
+                self.check_peaks();
                 let CatalogCommand::Rebalance { decisions, .. } = command else { panic!("{command:?}") };
                 all.extend(decisions);
             }
         }
         all
+    }
+
+    /// No node may exceed its limit if it first gains all its slots, and then copies its largest between its own shards.
+    fn check_peaks(&self) {
+        let catalog = &self.model.catalog;
+        for name in catalog.nodes.keys().filter(|_| !catalog.memory.config.policy.evicts_all_keys()) {
+            let limit = self.model.limits.get(name).copied().unwrap_or(self.model.limit_bytes);
+            if limit == 0 {
+                continue;
+            }
+            let is_here = |shard| catalog.shard(shard).unwrap().replica_on(name).is_some();
+            let [mut held, mut gained, mut doubled] = [0; 3];
+            for (slot, bytes) in Slot::all().zip(&self.bytes) {
+                match [catalog.owner(slot).id, catalog.target(slot)] {
+                    [from, to] if is_here(from) => {
+                        held += bytes;
+                        doubled = doubled.max(if from != to && is_here(to) { *bytes } else { 0 });
+                    }
+                    [_, to] if is_here(to) => gained += bytes,
+                    _ => {}
+                }
+            }
+            assert!(held + gained + doubled <= limit.max(held), "{name}: {held} + {gained} + {doubled}");
+        }
+    }
+
+    /// Each shard's real bytes, in percent of the mean.
+    fn size_percents(&self) -> Vec<u64> {
+        let catalog = &self.model.catalog;
+        let mean = self.bytes.iter().sum::<u64>() as f64 / catalog.open_shard_count() as f64;
+        let targets = catalog.targets_by_slot();
+        let bytes_of = |id| targets.iter().zip(&self.bytes).filter(|it| *it.0 == id).map(|it| it.1).sum::<u64>();
+        catalog.data_shards().iter().map(|shard| (bytes_of(shard.id) as f64 * 100.0 / mean).round() as u64).collect()
     }
 
     fn finish_moves(&mut self) {
@@ -415,4 +449,47 @@ fn wrong_keys_name_their_cure() {
     }
     let level = |keys: &str| parsed(1, &(placement(4, 3) + keys), "1 2 3").unwrap().level;
     assert_eq!((level(""), level(MEASURED)), (Level(3), Level(4)));
+}
+
+#[test]
+fn a_few_large_slots_are_reported_as_they_are_and_no_empty_slot_moves() {
+    for (slot_bytes, expected) in [(MIB, [200, 0]), (20 * MIB, [113, 88])] {
+        let mut cluster = Loaded::new(2, MEASURED, "1 2 3");
+        cluster.work.fill(0.0);
+        cluster.bytes.fill(0);
+        (0..16).for_each(|number| cluster.bytes[number * 500] = slot_bytes);
+        cluster.pass(30);
+        assert_eq!(cluster.size_percents(), expected);
+        assert_eq!(Vec::from_iter(cluster.report.shards.iter().map(|it| it.size_percent)), expected);
+        assert!(cluster.counts()[1] <= 8192 + 8, "{:?}", cluster.counts());
+    }
+}
+
+#[test]
+fn a_shard_gets_slots_back_after_its_hot_key_has_cooled() {
+    for slot_bytes in [0, MIB] {
+        let mut cluster = Loaded::new(12, MEASURED, "1 2 3");
+        cluster.bytes.fill(slot_bytes);
+        cluster.heat(7..8, 0.3);
+        cluster.pass(30);
+        assert!(cluster.counts()[0] < 100, "{:?}", cluster.counts());
+        cluster.heat(7..8, 0.0);
+        cluster.pass(60);
+        assert!(cluster.counts().iter().all(|count| (1000..1650).contains(count)), "{:?}", cluster.counts());
+        assert_eq!(cluster.pass(70), []);
+    }
+}
+
+#[test]
+fn a_nearly_full_node_waits_for_room_to_hold_a_large_slot_twice() {
+    let mut cluster = Loaded::new(2, MEASURED, "1 2 3");
+    cluster.work.fill(0.0);
+    cluster.bytes.fill(0);
+    cluster.bytes[7..9].fill(15 * GIB);
+    cluster.model.limit_bytes = 40 * GIB;
+    assert_eq!(cluster.pass(20), []);
+    assert!(cluster.waiting().contains("no room"), "{}", cluster.waiting());
+    cluster.model.limit_bytes = 60 * GIB;
+    cluster.pass(5);
+    assert_eq!(cluster.size_percents(), [100, 100]);
 }

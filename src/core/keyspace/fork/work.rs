@@ -40,6 +40,9 @@ impl std::fmt::Debug for SlotWork {
 }
 
 impl SlotWork {
+    /// The bytes of a request or reply that cost as much as the request itself.
+    pub const BYTES_PER_REQUEST: usize = 2048;
+
     /// Returns whether to [sample](Self::sample) the request's key.
     ///
     /// It needs no atomic addition: two threads rarely work on one slot, and a lost count does no harm.
@@ -96,6 +99,16 @@ fn first_key(args: Args<'_>) -> Option<&[u8]> {
 }
 
 impl Keyspace {
+    /// Counts a long reply against the slot of its command's first key.
+    #[inline]
+    pub fn count_reply(&self, database: Database, args: Args<'_>, bytes: usize) {
+        if bytes >= SlotWork::BYTES_PER_REQUEST
+            && let Some(work) = &self.work
+        {
+            work.add_steps(database, args, (bytes / SlotWork::BYTES_PER_REQUEST) as u64 * STEPS_PER_WORK);
+        }
+    }
+
     /// From now on, this keyspace and its forks count the steps of costly commands and of scripts there.
     pub fn count_work_in(&mut self, work: &SlotWork) {
         self.work.get_or_insert_with(|| work.clone());

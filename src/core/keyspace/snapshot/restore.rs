@@ -28,6 +28,8 @@ pub const VERSIONS_SKIPPED: u64 = 1 << 32;
 #[derive(Clone, Debug)]
 pub struct RestoredSlot {
     pub slot: Slot,
+    /// Its shard in the old cluster, if that is known.
+    pub shard: Option<ShardId>,
     data: Arc<SlotData>,
     /// Where its cold keys are.
     view: Option<Arc<dyn View>>,
@@ -40,7 +42,7 @@ pub struct RestoredSlot {
 impl RestoredSlot {
     /// A stand-in for a slot of which no copy is left.
     pub fn empty(slot: Slot) -> Self {
-        Self { slot, data: Arc::new(SlotData::new(Epoch(0))), view: None, distance_ms: 0, date_ms: 0 }
+        Self { slot, shard: None, data: Arc::new(SlotData::new(Epoch(0))), view: None, distance_ms: 0, date_ms: 0 }
     }
 
     /// Its version counter, which is also the source of its fencing tokens.
@@ -61,6 +63,10 @@ impl RestoredSlot {
     /// The databases that have keys in it.
     pub fn databases(&self) -> impl Iterator<Item = Database> {
         self.data.tables().map(|(database, _)| database)
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.data.bytes()
     }
 
     pub fn keys(&self) -> u64 {
@@ -182,7 +188,14 @@ impl Keyspace {
         });
         let slots = owned.map(|(slot, data)| (slot, Arc::clone(data))).chain(frozen);
         slots
-            .map(|(slot, data)| RestoredSlot { slot, data, view: self.view().cloned(), distance_ms, date_ms })
+            .map(|(slot, data)| RestoredSlot {
+                slot,
+                shard: None,
+                data,
+                view: self.view().cloned(),
+                distance_ms,
+                date_ms,
+            })
             .collect()
     }
 

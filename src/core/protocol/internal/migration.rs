@@ -10,9 +10,11 @@
 //! | 3 piece | the target | `u8` whether requests wait for it, `u64 sequence`, `u32 length` and cursor, body |
 //! | 4 finish | the target | `u64 sequence`, `u64 log time`, `u32 length in bytes` and seals, body |
 //! | 5 refuse | the target | slots |
+//! | 6 reserve | the target | `u64` bytes being copied, `u64` further bytes |
 //! | 16 taken, 17 refused, 18 unknown | the source | `u8` whether the sender leads |
 //! | 19 importing | the source | `u8` whether the sender leads, `u64 next`, `u32 length` and cursor |
 //! | 20 not leader | the source | `u64` the leader's replica, or zero |
+//! | 21 reserved, 22 no room, 23 no limit | the source | nothing |
 //!
 //! where slots are `u16 count`, then `u16 slot | u64 epoch` each, in ascending order, and a seal is
 //! `u64 version | u64 last removal version | u64 digest`.
@@ -24,6 +26,8 @@ use crate::protocol::wire::Wire;
 use crate::topology::{Epoch, LogTime, MoveId, ReplicaId, ShardId, Slot, SlotEpoch};
 
 pub const MOVE_SLOTS_MAX: usize = 64;
+/// Even a full node copies this much at a time between its own shards, because such moves may be what relieves it.
+pub const FREE_COPY_BYTES: u64 = 4 << 20;
 /// The maximum size of a cursor (a position in a slot, which includes a key of any length), and of the list of seals.
 pub const CURSOR_BYTES_MAX: usize = 128 * 1024;
 
@@ -43,6 +47,14 @@ pub enum ImportState {
     },
     /// The target has no record of the attempt.
     Unknown,
+}
+
+/// Whether a node can take a further batch of slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RoomAnswer {
+    Reserved,
+    NoRoom,
+    NoLimit,
 }
 
 /// The counters and digest that a slot must have once all of it has arrived.
@@ -95,6 +107,11 @@ pub enum MoveBody<'a> {
     },
     /// To the target's leader: log that the move of these slots is aborted.
     Refuse { slots: Vec<SlotEpoch> },
+    /// To each replica of the target: keep room for the batches in flight, and for a further one if that fits. The
+    /// message's number identifies the request, since no attempt exists yet.
+    Reserve { held_bytes: u64, more_bytes: u64 },
+    /// To the source's leader: the answer to `Reserve`.
+    Room(RoomAnswer),
     /// To the source's leader: the state of the attempt at the target.
     State {
         /// Whether the sender is the leader, so that anything it does not know of did not happen.
@@ -117,11 +134,15 @@ const KIND_START: u8 = 2;
 const KIND_PIECE: u8 = 3;
 const KIND_FINISH: u8 = 4;
 const KIND_REFUSE: u8 = 5;
+const KIND_RESERVE: u8 = 6;
 const KIND_TAKEN: u8 = 16;
 const KIND_REFUSED: u8 = 17;
 const KIND_UNKNOWN: u8 = 18;
 const KIND_IMPORTING: u8 = 19;
 const KIND_NOT_LEADER: u8 = 20;
+const KIND_RESERVED: u8 = 21;
+const KIND_NO_ROOM: u8 = 22;
+const KIND_NO_LIMIT: u8 = 23;
 
 impl<'a> MoveMessage<'a> {
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -143,6 +164,11 @@ impl<'a> MoveMessage<'a> {
                 seals.iter().for_each(|seal| seal.put(out));
                 out.extend_from_slice(body);
             }
+            MoveBody::Reserve { held_bytes, more_bytes } => {
+                held_bytes.put(out);
+                more_bytes.put(out);
+            }
+            MoveBody::Room(_) => {}
             MoveBody::State { leads, state } => {
                 out.push(u8::from(*leads));
                 if let ImportState::Importing { next, cursor } = state {
@@ -189,6 +215,10 @@ impl<'a> MoveBody<'a> {
             Self::Piece { .. } => KIND_PIECE,
             Self::Finish { .. } => KIND_FINISH,
             Self::Refuse { .. } => KIND_REFUSE,
+            Self::Reserve { .. } => KIND_RESERVE,
+            Self::Room(RoomAnswer::Reserved) => KIND_RESERVED,
+            Self::Room(RoomAnswer::NoRoom) => KIND_NO_ROOM,
+            Self::Room(RoomAnswer::NoLimit) => KIND_NO_LIMIT,
             Self::State { state: ImportState::Taken, .. } => KIND_TAKEN,
             Self::State { state: ImportState::Refused, .. } => KIND_REFUSED,
             Self::State { state: ImportState::Unknown, .. } => KIND_UNKNOWN,
@@ -199,7 +229,7 @@ impl<'a> MoveBody<'a> {
 
     /// Whether the message is addressed to the source shard.
     pub const fn is_for_source(&self) -> bool {
-        matches!(self, Self::State { .. } | Self::NotLeader { .. })
+        matches!(self, Self::State { .. } | Self::NotLeader { .. } | Self::Room(_))
     }
 }
 
@@ -216,6 +246,10 @@ fn take_body<'a>(kind: u8, rest: &mut &'a [u8]) -> Result<MoveBody<'a>, Malforme
             let (sequence, log_time) = (take(rest)?, LogTime(take(rest)?));
             MoveBody::Finish { sequence, log_time, seals: take_seals(rest)?, body: std::mem::take(rest) }
         }
+        KIND_RESERVE => MoveBody::Reserve { held_bytes: take(rest)?, more_bytes: take(rest)? },
+        KIND_RESERVED => MoveBody::Room(RoomAnswer::Reserved),
+        KIND_NO_ROOM => MoveBody::Room(RoomAnswer::NoRoom),
+        KIND_NO_LIMIT => MoveBody::Room(RoomAnswer::NoLimit),
         KIND_TAKEN => MoveBody::State { leads: take_bool(rest)?, state: ImportState::Taken },
         KIND_REFUSED => MoveBody::State { leads: take_bool(rest)?, state: ImportState::Refused },
         KIND_UNKNOWN => MoveBody::State { leads: take_bool(rest)?, state: ImportState::Unknown },

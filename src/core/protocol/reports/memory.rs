@@ -90,15 +90,6 @@ impl OwnLimits {
         if config.has_disk() { config.disk_bytes } else { self.limit_bytes(config.limit_bytes) }
     }
 
-    /// The most data that an empty node may be given under this limit of the cluster, or zero for no limit. The cluster's limit itself is
-    /// no bound, because an edit can raise it.
-    pub fn load_limit_bytes(self, cluster_bytes: u64) -> u64 {
-        match self.deciding_share(0) {
-            Some(share) if cluster_bytes > share.limit_bytes() => share.data_bytes_max(),
-            _ => self.limit_bytes(0),
-        }
-    }
-
     /// The effective limit under this limit of the cluster, or zero for no limit.
     pub fn limit_bytes(self, cluster_bytes: u64) -> u64 {
         self.deciding_share(cluster_bytes).map_or(lower_limit(self.set_bytes, cluster_bytes), CgroupShare::limit_bytes)
@@ -144,15 +135,6 @@ pub fn lower_limit(one: u64, other: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_higher_limit_in_the_file_lets_a_restore_exceed_the_derived_one_but_not_the_container() {
-        let cgroup = Some(CgroupShare { cgroup_bytes: 2048 << 20, nodes: 2 });
-        for (own, cluster, expected) in [(0, 0, 480), (0, 100, 480), (0, 700, 960), (0, 4000, 960), (600, 700, 600)] {
-            assert_eq!(OwnLimits { set_bytes: own << 20, cgroup }.load_limit_bytes(cluster << 20), expected << 20);
-        }
-        assert_eq!(OwnLimits::default().load_limit_bytes(700 << 20), 0);
-    }
 
     #[test]
     fn a_configured_limit_wins_over_the_derived_one() {

@@ -83,7 +83,7 @@ pub struct ShardShare {
     pub size_percent: u64,
     /// The mean of the measurements.
     pub load_percent: u64,
-    /// Whether it has too much of either.
+    /// Whether it has too much of either, or too little, by enough to act on.
     pub is_uneven: bool,
     pub oversized: Option<OversizedSlot>,
 }

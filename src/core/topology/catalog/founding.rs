@@ -114,16 +114,23 @@ impl Catalog {
 
     fn divide_slots(&mut self) {
         let weights: Vec<u32> = self.shards.iter().map(|s| s.settings.weight).collect();
+        let counts = self.shards.iter().zip(apportion(SLOT_COUNT as u32, &weights));
+        let owners = Vec::from_iter(counts.flat_map(|(shard, count)| std::iter::repeat_n(shard.id, count as usize)));
+        self.found_with_owners(&owners);
+    }
+
+    /// Sets the first owner of each slot, in a cluster that does not exist yet.
+    pub fn found_with_owners(&mut self, owners: &[ShardId]) {
+        self.slots.clear();
         let mut first = 0;
-        for (shard, count) in self.shards.iter_mut().zip(apportion(SLOT_COUNT as u32, &weights)) {
-            if count == 0 {
-                continue;
-            }
-            let range = SlotRange { first, last: first + (count - 1) as u16, owner: shard.id, epoch: FIRST_EPOCH };
-            first += count as u16;
-            shard.birth_slots.push(range);
-            self.slots.push(range);
-            self.targets.push(range.as_target());
+        for run in owners.chunk_by(|one, next| one == next) {
+            let end = first + run.len() as u16;
+            self.slots.push(SlotRange { first, last: end - 1, owner: run[0], epoch: FIRST_EPOCH });
+            first = end;
+        }
+        self.targets = self.slots.iter().map(|range| range.as_target()).collect();
+        for shard in &mut self.shards {
+            shard.birth_slots = self.slots.iter().filter(|range| range.owner == shard.id).copied().collect();
         }
     }
 }

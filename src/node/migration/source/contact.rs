@@ -106,7 +106,7 @@ impl Contact {
     }
 }
 
-fn replicas(shard: ShardId, catalog: &Catalog) -> impl Iterator<Item = ReplicaId> + '_ {
+pub fn replicas(shard: ShardId, catalog: &Catalog) -> impl Iterator<Item = ReplicaId> + '_ {
     let record = catalog.shard(shard);
     record.into_iter().flat_map(|record| record.all_replicas()).map(|replica| replica.id)
 }

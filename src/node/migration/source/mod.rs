@@ -2,6 +2,7 @@
 
 mod ahead;
 mod attempt;
+mod claim;
 mod contact;
 
 use std::collections::btree_map::Entry::{Occupied, Vacant};
@@ -11,19 +12,25 @@ use std::time::Duration;
 use super::pace::Bucket;
 use super::plan::MovePlan;
 use super::progress::{Stall, TransferStats};
-use super::{MoveAction, MoveOptions};
+use super::{MoveAction, MoveOptions, encoded, reserves_room};
 use crate::keyspace::{DataSize, Keyspace, Step};
 use crate::net::Moment;
-use crate::protocol::internal::control::{MoveDirection, MovesReport};
+use crate::protocol::internal::control::{MoveDirection, MovesReport, StallReport};
 use crate::protocol::internal::migration::{MoveBody, MoveMessage};
+use crate::protocol::prose::size;
 use crate::topology::compact::CompactSort;
-use crate::topology::{Catalog, ReplicaId, ShardId, Slot, SlotLocation};
+use crate::topology::config::Risk;
+use crate::topology::{Catalog, MoveId, ReplicaId, ShardId, Slot, SlotLocation};
 pub use ahead::{ExportPieces, ExportPosition};
 use attempt::Attempt;
+use claim::{Admission, Inquiry, NO_ROOM, RoomClaim};
 use contact::Contact;
 
 /// The most bytes read from the keyspace in one turn, which bounds the delay for requests.
 const TURN_BYTES_MAX: usize = 64 * 1024;
+/// The batches in flight by default. One takes nine round trips, so distant nodes need more.
+const PARALLEL_NEAR: usize = 2;
+const PARALLEL_FAR: usize = 8;
 /// The most batches frozen at once.
 const FROZEN_MAX: usize = 2;
 /// The limit including batches that are stuck frozen because their target is unresponsive.
@@ -55,6 +62,9 @@ pub struct Source {
     followed: Option<u64>,
     attempts: BTreeMap<u64, Attempt>,
     contacts: BTreeMap<ShardId, Contact>,
+    claims: BTreeMap<ShardId, RoomClaim>,
+    /// A file version, and whether it confirms that nodes may exceed their limits.
+    forced: Option<(u64, bool)>,
     /// Batches whose `ExportStart` has been proposed but not applied.
     starting: Vec<(ShardId, Vec<Slot>, Moment)>,
     progress: BTreeMap<ShardId, Progress>,
@@ -97,6 +107,8 @@ impl Source {
             followed: None,
             attempts: BTreeMap::new(),
             contacts: BTreeMap::new(),
+            claims: BTreeMap::new(),
+            forced: None,
             starting: Vec::new(),
             progress: BTreeMap::new(),
             idle_since: Moment::default(),
@@ -152,6 +164,13 @@ impl Source {
                 let attempt = self.attempts.get_mut(&message.id.number);
                 if let Some(attempt) = attempt.filter(|a| a.to() == message.from && message.id.source == context.me.0) {
                     attempt.hear(*leads, state, context, contact, actions);
+                }
+            }
+            MoveBody::Room(answer) => {
+                let Some(claim) = self.claims.get_mut(&message.from) else { return };
+                self.may_start |= claim.is_asking(context.now);
+                if claim.hear(message.replica, message.id.number, *answer) {
+                    self.reserve(message.from, Inquiry::default(), context, actions);
                 }
             }
             _ => {}
@@ -244,9 +263,10 @@ impl Source {
         }
         let is_free = |to: &ShardId| !stuck.contains(to);
         let going = self.attempts.values().filter(|attempt| is_free(&attempt.to())).count();
-        while self.may_start
-            && going + self.starting.iter().filter(|(to, ..)| is_free(to)).count() < self.options.parallel
-        {
+        let parallel =
+            self.options.parallel.unwrap_or(if self.round_trip.is_zero() { PARALLEL_NEAR } else { PARALLEL_FAR });
+        let mut without_room = BTreeSet::new();
+        while self.may_start && going + self.starting.iter().filter(|(to, ..)| is_free(to)).count() < parallel {
             let mut under_way: BTreeMap<ShardId, usize> = BTreeMap::new();
             let targets = self.attempts.values().map(Attempt::to).chain(self.starting.iter().map(|s| s.0));
             targets.for_each(|to| *under_way.entry(to).or_default() += 1);
@@ -254,10 +274,15 @@ impl Source {
                 self.attempts.values().any(|attempt| attempt.has(slot))
                     || self.starting.iter().any(|(_, slots, _)| slots.contains(&slot))
             };
-            let Some((to, slots)) = self.plan.next_batch(context.keyspace, is_busy, is_free, &under_way) else {
+            let is_open = |to: &ShardId| is_free(to) && !without_room.contains(to);
+            let Some((to, slots)) = self.plan.next_batch(context.keyspace, is_busy, is_open, &under_way) else {
                 self.may_start = false;
                 return;
             };
+            if !self.has_room(to, &slots, context, actions) {
+                without_room.insert(to);
+                continue;
+            }
             actions.push(MoveAction::Log(Step::ExportStart {
                 to,
                 revision: self.plan.revision(),
@@ -265,6 +290,73 @@ impl Source {
             }));
             self.starting.push((to, slots, context.now));
         }
+    }
+
+    /// Whether the target's nodes have reserved room for a batch. If not, asks them to.
+    fn has_room(
+        &mut self,
+        to: ShardId,
+        slots: &[Slot],
+        context: &SourceContext<'_>,
+        actions: &mut Vec<MoveAction>,
+    ) -> bool {
+        let bytes = size_of(context.keyspace, slots.iter().copied()).bytes;
+        if bytes == 0 || !reserves_room(context.catalog) || self.is_forced(context.catalog) {
+            return true;
+        }
+        let replicas = Vec::from_iter(contact::replicas(to, context.catalog));
+        let admission = self.claims.entry(to).or_default().admit(bytes, &replicas, context.now);
+        if let Admission::Ask(inquiry) = admission {
+            self.reserve(to, inquiry, context, actions);
+        }
+        admission == Admission::Start
+    }
+
+    fn is_forced(&mut self, catalog: &Catalog) -> bool {
+        self.forced.take_if(|(version, _)| *version != catalog.version);
+        let confirms = || {
+            let file = catalog.accepted();
+            file.is_some_and(|it| it.confirms(Risk::OverLimit, catalog.version.saturating_sub(1), catalog.level))
+        };
+        self.forced.get_or_insert_with(|| (catalog.version, confirms())).1
+    }
+
+    fn reserve(&self, to: ShardId, inquiry: Inquiry, context: &SourceContext<'_>, actions: &mut Vec<MoveAction>) {
+        let starting = self.starting.iter().filter(|it| it.0 == to).flat_map(|it| it.1.iter().copied());
+        let running: u64 = self.attempts.values().filter(|it| it.to() == to).map(|it| it.size().bytes).sum();
+        let held_bytes = running + size_of(context.keyspace, starting).bytes;
+        let id = MoveId { source: context.me.0, number: inquiry.number };
+        let message = encoded(to, context.me, id, MoveBody::Reserve { held_bytes, more_bytes: inquiry.more_bytes });
+        let replicas = contact::replicas(to, context.catalog);
+        actions.extend(replicas.map(|to| MoveAction::Send { to, message: message.clone() }));
+    }
+
+    /// Called periodically: renews the room of the batches in flight, and releases that of finished moves.
+    pub fn renew_claims(&mut self, context: &SourceContext<'_>, actions: &mut Vec<MoveAction>) {
+        // An earlier leader may have started them.
+        for attempt in self.attempts.values().filter(|_| reserves_room(context.catalog)) {
+            self.claims.entry(attempt.to()).or_default();
+        }
+        for (to, _) in self.claims.iter().filter(|(_, claim)| !claim.is_asking(context.now)) {
+            self.reserve(*to, Inquiry::default(), context, actions);
+        }
+        self.claims.retain(|to, _| self.progress.get(to).is_some_and(|progress| progress.stats.is_running()));
+    }
+
+    /// The stall of the move to a shard, with the node that lacks room.
+    fn stall_report(&self, to: ShardId, stall: &Stall, context: &SourceContext<'_>) -> Option<StallReport> {
+        let mut report = stall.report(context.now)?;
+        if report.reason == NO_ROOM
+            && let Some((replica, bytes)) = self.claims.get(&to).and_then(RoomClaim::refusal)
+            && let Some(record) = context.catalog.shard(to).and_then(|it| it.all_replicas().find(|it| it.id == replica))
+        {
+            report.reason = format!(
+                "node {} has no room for a copy of the next {}: raise its memory limit, or delete keys",
+                record.node,
+                size(bytes)
+            );
+        }
+        Some(report)
     }
 
     /// Called periodically: updates statistics, and logs migrations that start, end or stall.
@@ -303,6 +395,8 @@ impl Source {
                 .filter(|a| a.to() == *to)
                 .filter_map(|a| a.stall(context, self.contacts.get(to)));
             let stall = of_attempts.min_by_key(|(_, since)| *since);
+            let obstacle = self.claims.get(to).and_then(RoomClaim::obstacle).filter(|_| runs);
+            let stall = stall.or(obstacle.map(|reason| (reason, self.idle_since)));
             let waits = runs && self.attempts.is_empty() && self.starting.is_empty();
             let stall = stall.or_else(|| {
                 waits.then_some((
@@ -340,7 +434,7 @@ impl Source {
                 eta_ms: stats.eta(slots_left, context.now).map(|eta| eta.as_millis() as u64),
                 copying: attempts().count() as u32 - frozen,
                 frozen,
-                stall: progress.stall.report(context.now),
+                stall: self.stall_report(*to, &progress.stall, context),
             }
         };
         let runs = |(_, progress): &(&ShardId, &Progress)| progress.stats.is_running();

@@ -82,7 +82,7 @@ fn give_away(
     hears: impl Fn(&MoveMessage<'_>) -> bool,
     mut look: impl FnMut(&Keyspace),
 ) -> Source {
-    let mut source = Source::new(MoveOptions { parallel: 2, ..MoveOptions::default() });
+    let mut source = Source::new(MoveOptions { parallel: Some(2), ..MoveOptions::default() });
     let bucket = &Bucket::new(bytes_per_second);
     let replica = |shard| catalog.shard(shard).unwrap().all_replicas().next().unwrap().id;
     let (me, mut steps) = ((A, replica(A)), 0);

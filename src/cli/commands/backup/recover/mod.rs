@@ -10,7 +10,6 @@ use anyhow::{Context, Result, bail, ensure};
 use tokio::time::sleep;
 
 use self::report::RecoveryReport;
-use self::room::Room;
 use super::args::RecoverArgs;
 use super::{restore, workspace};
 use crate::admin_client::feasibility::is_lost;
@@ -258,8 +257,8 @@ impl<'a> Run<'a> {
             if recovered <= replaced {
                 continue;
             }
-            let room = Room::new(report.data_limit_bytes(), report.own_limits.unwrap_or_default(), after.memory.config);
-            if let Some(warning) = room.check(&report.node, recovered, others).context(UNCHANGED)? {
+            let capacity = restore::capacity_of(report, after);
+            if let Some(warning) = room::check(capacity, &report.node, recovered, others).context(UNCHANGED)? {
                 tracing::warn!("{warning}");
             }
         }

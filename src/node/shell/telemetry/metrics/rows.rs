@@ -176,7 +176,7 @@ pub const AUTOPILOT_GAUGES: &[AutopilotRow] = &[
 /// All are zero on the other nodes.
 #[rustfmt::skip]
 pub const SLOT_GAUGES: &[SlotRow] = &[
-    ("shards_uneven", "Shards with over 120% of their share of the data or the load", |of| of.uneven().count() as u64),
+    ("shards_uneven", "Shards with far more or less than their share of the data or the load", |of| of.uneven().count() as u64),
     ("shards_with_oversized_slot", "Uneven shards in which one slot has over half of the data or the load",
         |of| of.uneven().filter(|it| it.oversized.is_some()).count() as u64),
     ("shard_size_percent_max", "The data of the largest shard, in percent of its share",

@@ -1,0 +1,153 @@
+//! Decides whether data fits a node. Callers only add up sizes, and turn the verdict into a refusal or a warning.
+
+use crate::protocol::reports::memory::{CgroupShare, OwnLimits};
+use crate::topology::config::MemoryConfig;
+
+/// What bounds a node's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bound {
+    /// `disk` in `[memory]`.
+    Disk,
+    /// `limit` in `[memory]`.
+    FileLimit,
+    /// `--max-memory`.
+    MaxMemory,
+    /// The limit that it derives from its container.
+    Derived,
+    /// The container itself. Keys are evicted only after they are loaded, so this bound holds under any policy.
+    Container,
+}
+
+/// How a node gets to a size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Arrival {
+    /// An edit. If the node gains no data, its limit is lowered.
+    Edit { gains_data: bool },
+    /// A restore to empty nodes. Data that was on disk may be many times too large for memory.
+    Restore { was_on_disk: bool },
+    /// A recovery beside healthy shards.
+    Recovery,
+    /// Keys that are put back into a live cluster.
+    PutBack,
+}
+
+/// A bound that a size exceeds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Overflow {
+    pub bound: Bound,
+    pub limit_bytes: u64,
+    /// Whether it deserves only a warning.
+    pub is_tolerated: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct NodeCapacity {
+    own: OwnLimits,
+    config: MemoryConfig,
+}
+
+impl NodeCapacity {
+    pub const fn new(own: OwnLimits, config: MemoryConfig) -> Self {
+        Self { own, config }
+    }
+
+    /// For a node of which only the effective limit is known.
+    pub fn of_limit(limit_bytes: u64) -> Self {
+        Self::new(OwnLimits::default(), MemoryConfig { limit_bytes, ..MemoryConfig::default() })
+    }
+
+    /// The size at which it refuses writes or evicts keys, or zero for no limit.
+    pub fn limit_bytes(&self) -> u64 {
+        self.own.data_limit_bytes(self.config)
+    }
+
+    /// `None` if this much data fits.
+    pub fn overflow(&self, bytes: u64, arrival: Arrival) -> Option<Overflow> {
+        let beyond = |(bound, limit_bytes): (Bound, u64), is_tolerated| {
+            (limit_bytes > 0 && bytes > limit_bytes).then_some(Overflow { bound, limit_bytes, is_tolerated })
+        };
+        let policy = self.config.policy;
+        let (hard_bound, is_tolerated) = match arrival {
+            // A volatile policy may find nothing to evict among the keys that arrive.
+            Arrival::Edit { gains_data } => (None, policy.evicts() && !(gains_data && policy.is_volatile())),
+            // A full cluster is often slightly above `limit`, and an edit can raise it. So that must not stop a restore.
+            Arrival::Restore { was_on_disk: false } if !self.config.has_disk() => (self.bound_beyond_file(), true),
+            Arrival::Restore { .. } | Arrival::PutBack => (None, false),
+            Arrival::Recovery => (self.container(), policy.evicts_all_keys()),
+        };
+        hard_bound.and_then(|bound| beyond(bound, false)).or_else(|| beyond(self.effective_bound(), is_tolerated))
+    }
+
+    fn effective_bound(&self) -> (Bound, u64) {
+        let bytes = self.limit_bytes();
+        let bound = match () {
+            () if self.config.has_disk() => Bound::Disk,
+            () if bytes == self.own.set_bytes => Bound::MaxMemory,
+            () if bytes == self.config.limit_bytes => Bound::FileLimit,
+            () => Bound::Derived,
+        };
+        (bound, bytes)
+    }
+
+    /// A higher `limit` in the file lifts the derived limit, but not the container's.
+    fn bound_beyond_file(&self) -> Option<(Bound, u64)> {
+        match self.own.deciding_share(0).map(CgroupShare::limit_bytes) {
+            Some(derived) if self.config.limit_bytes > derived => self.container(),
+            Some(derived) => Some((Bound::Derived, derived)),
+            None => Some((Bound::MaxMemory, self.own.set_bytes)),
+        }
+    }
+
+    fn container(&self) -> Option<(Bound, u64)> {
+        let share = self.own.cgroup.filter(|_| !self.config.has_disk())?;
+        Some((Bound::Container, share.data_bytes_max()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology::EvictionPolicy::{AllkeysLru, Noeviction, VolatileLru};
+
+    #[test]
+    fn every_arrival_meets_every_bound_under_every_kind_of_policy() {
+        let arrivals = [
+            Arrival::Edit { gains_data: true },
+            Arrival::Edit { gains_data: false },
+            Arrival::Restore { was_on_disk: false },
+            Arrival::Restore { was_on_disk: true },
+            Arrival::Recovery,
+            Arrival::PutBack,
+        ];
+        // In MiB: --max-memory, `limit`, `disk` and the size. The container holds 960, and the derived limit is 480.
+        // A question mark stands for a warning.
+        for (policy, sizes, expected) in [
+            (Noeviction, [0, 0, 0, 480], "- - - - - -"),
+            (Noeviction, [0, 700, 0, 700], "- - - - - -"),
+            (Noeviction, [100, 100, 4000, 4000], "- - - - - -"),
+            (Noeviction, [0, 0, 0, 481], "Derived Derived Derived Derived Derived Derived"),
+            (VolatileLru, [0, 0, 0, 481], "Derived Derived? Derived Derived Derived Derived"),
+            (AllkeysLru, [0, 0, 0, 481], "Derived? Derived? Derived Derived Derived? Derived"),
+            (Noeviction, [0, 700, 0, 701], "FileLimit FileLimit FileLimit? FileLimit FileLimit FileLimit"),
+            (VolatileLru, [0, 100, 0, 481], "FileLimit FileLimit? Derived FileLimit FileLimit FileLimit"),
+            (AllkeysLru, [0, 700, 0, 960], "FileLimit? FileLimit? FileLimit? FileLimit FileLimit? FileLimit"),
+            (Noeviction, [600, 700, 0, 601], "MaxMemory MaxMemory MaxMemory MaxMemory MaxMemory MaxMemory"),
+            (VolatileLru, [600, 0, 0, 601], "MaxMemory MaxMemory? MaxMemory MaxMemory MaxMemory MaxMemory"),
+            (AllkeysLru, [600, 0, 0, 601], "MaxMemory? MaxMemory? MaxMemory MaxMemory MaxMemory? MaxMemory"),
+            (Noeviction, [0, 4000, 0, 961], "- - Container - Container -"),
+            (VolatileLru, [0, 700, 0, 961], "FileLimit FileLimit? Container FileLimit Container FileLimit"),
+            (AllkeysLru, [0, 700, 0, 961], "FileLimit? FileLimit? Container FileLimit Container FileLimit"),
+            (Noeviction, [0, 100, 4000, 4001], "Disk Disk Disk Disk Disk Disk"),
+            (VolatileLru, [0, 100, 4000, 4001], "Disk Disk? Disk Disk Disk Disk"),
+            (AllkeysLru, [0, 100, 4000, 4001], "Disk? Disk? Disk Disk Disk? Disk"),
+        ] {
+            let [set_bytes, limit_bytes, disk_bytes, bytes] = sizes.map(|size: u64| size << 20);
+            let own = OwnLimits { set_bytes, cgroup: Some(CgroupShare { cgroup_bytes: 2048 << 20, nodes: 2 }) };
+            let capacity = NodeCapacity::new(own, MemoryConfig { policy, limit_bytes, disk_bytes });
+            let text = |it: Overflow| format!("{:?}{}", it.bound, if it.is_tolerated { "?" } else { "" });
+            let verdicts = arrivals.map(|arrival| capacity.overflow(bytes, arrival).map_or("-".to_owned(), text));
+            assert_eq!(verdicts.join(" "), expected, "{policy:?} {sizes:?}");
+        }
+        assert!(arrivals.iter().all(|arrival| NodeCapacity::of_limit(0).overflow(u64::MAX, *arrival).is_none()));
+    }
+}

@@ -1,0 +1,54 @@
+//! Moves and restores into nodes that are nearly full.
+
+use pontoon::topology::Slot;
+
+use super::{put, settle};
+use crate::support::resp::Client;
+use crate::support::{Cluster, PATIENCE, printed, until_true};
+
+fn fill(client: &mut Client, tag: &str, count: usize) {
+    let value = "v".repeat(100_000);
+    for number in 0..count {
+        assert_eq!(client.ask_words(&["set", &format!("{{{tag}}}{number}"), &value, "ex", "9000"]), "+OK");
+    }
+}
+
+#[test]
+fn a_large_slot_waits_for_room_on_every_node_and_evicts_nothing() {
+    let tables = "[placement]\nshards = 1\nreplicas = 3\n[memory]\nlimit = '20mb'\npolicy = 'volatile-lru'\n";
+    let mut cluster = Cluster::start_with(3, tables, &["--move-bytes-per-second", "200mb"]);
+    let mut client = Client::open(&cluster.proxies[0].address, PATIENCE).unwrap();
+    for is_high in [false, true] {
+        let mut tags = (0..).map(|number: u32| number.to_string());
+        fill(&mut client, &tags.find(|tag| (Slot::of_key(tag.as_bytes()).number() >= 8192) == is_high).unwrap(), 55);
+    }
+    let mut small = Client::open(&cluster.nodes["n3"].address, PATIENCE).unwrap();
+    assert_eq!(small.ask("config set maxmemory 15mb"), "+OK");
+    let text = std::fs::read_to_string(cluster.config()).unwrap();
+    put(&cluster.config(), &text.replace("version = 1", "version = 2").replace("shards = 1", "shards = 2"));
+    let says_why = |cluster: &Cluster| printed(&cluster.run(&["status"])).contains("node n3 has no room for a copy");
+    until_true("the move waits", || says_why(&cluster));
+    cluster.nodes.get_mut("n1").unwrap().kill();
+    cluster.start_node("n1");
+    until_true("it still waits", || says_why(&cluster));
+    assert_eq!(small.ask("config set maxmemory 0"), "+OK");
+    settle(&cluster, 2);
+    assert_eq!(client.ask("dbsize"), ":110");
+    cluster.end();
+}
+
+#[test]
+fn a_forced_restore_stops_when_the_cluster_is_full() {
+    let cluster = Cluster::start(1, &[&[1]], &["--max-memory", "8mb"]);
+    let proxy = &cluster.proxies[0].address;
+    let mut client = Client::open(proxy, PATIENCE).unwrap();
+    fill(&mut client, "old", 60);
+    let backup = cluster.data("backup");
+    assert!(cluster.run(&["backup", backup.to_str().unwrap()]).status.success());
+    client.ask("flushall");
+    fill(&mut client, "new", 60);
+    let mut restore = crate::support::pontoon();
+    let output = restore.arg("restore").arg(&backup).args(["--to", proxy, "--force"]).output().unwrap();
+    assert!(!output.status.success() && printed(&output).contains("the memory of the cluster is full"), "{output:?}");
+    cluster.end();
+}
