@@ -19,6 +19,10 @@ macro_rules! bugs {
 }
 
 bugs! {
+    /// Documents are equal only if their pieces are.
+    JsonEqualByPieces,
+    /// Finding a name in a large object is charged by the runs that it scans.
+    JsonChargePerRun,
     /// A batch starts although one of the target's nodes has no room for it.
     MoveRoomOfMajority,
     /// A node grants the same free memory to several moves.

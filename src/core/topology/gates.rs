@@ -171,6 +171,8 @@ gates! {
         MODULE_TYPES_FROM,
     }
     5 => {
+        /// JSON paths, writes and payloads have the results of Redis 8.8, and large documents have lower prices.
+        JSON_8_8_FROM,
         /// A shard reserves room on the target's nodes before it moves a batch of slots.
         MOVE_ROOM_FROM,
         /// A proxy tells another that its part of `CLIENT LIST` is too long.

@@ -29,6 +29,8 @@ pub const SWITCH_FILE: &str = "switch.json";
 const FENCE: [(&str, &str); 2] = [("min-slaves-max-lag", "10"), ("min-slaves-to-write", "65535")];
 /// The source is fenced once the cluster can catch up within this time.
 const NEAR: Duration = Duration::from_secs(1);
+/// It is also fenced at a lag up to this, once waiting no longer helps.
+const STEADY_LAG_MAX: Duration = Duration::from_secs(20);
 /// The fence is lifted if the last writes have not been applied within this time.
 const ARRIVAL_MAX: Duration = Duration::from_secs(30);
 const COMPARED_KEYS: u64 = 1000;
@@ -66,7 +68,7 @@ impl Switch<'_> {
     fn attempt(&mut self) -> Result<ImportComparison> {
         let job = self.job;
         self.servers()?;
-        while !self.catch_up(NEAR, false)? {}
+        self.approach()?;
         self.check_account()?;
         self.fence()?;
         ensure!(self.catch_up(ARRIVAL_MAX, true)?, "the last writes have not arrived within 30 s");
@@ -80,6 +82,20 @@ impl Switch<'_> {
             ensure!(is_fenced(&server)?, "{} has lost the settings that make it refuse writes", server.address);
         }
         Ok(comparison)
+    }
+
+    /// Waits until the cluster is as near to the source as it gets.
+    fn approach(&self) -> Result<()> {
+        let mut lags = Vec::new();
+        while !is_as_near_as_it_gets(&lags) {
+            let began = self.job.clock.now();
+            if self.catch_up(STEADY_LAG_MAX, false)? {
+                lags.push(self.job.clock.now().since(began));
+            } else {
+                lags.clear();
+            }
+        }
+        Ok(())
     }
 
     /// Whether the cluster reaches the source's current offsets within this time.
@@ -230,4 +246,28 @@ fn settings(connection: &mut RespConnection) -> Result<Vec<String>> {
         found.unwrap_or(RespValue::Nil).into_text().with_context(|| format!("it has no {name}"))
     };
     FENCE.iter().map(value).collect()
+}
+
+/// Judges the times that the cluster took to catch up, in a row. A large key that keeps changing is reread for ever,
+/// so the lag never falls below the time that this takes.
+fn is_as_near_as_it_gets(lags: &[Duration]) -> bool {
+    match lags {
+        [.., last] if *last <= NEAR => true,
+        // The first may include the end of the snapshot.
+        [_, .., before, last] => *last >= *before * 9 / 10,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_switch_waits_only_while_the_lag_shrinks() {
+        let is_due =
+            |seconds: &[u64]| is_as_near_as_it_gets(&Vec::from_iter(seconds.iter().copied().map(Duration::from_secs)));
+        assert!(is_due(&[1]) && is_due(&[9, 4, 4]) && is_due(&[9, 6, 3, 4]));
+        assert!(!is_due(&[]) && !is_due(&[4, 4]) && !is_due(&[16, 8, 4, 2]));
+    }
 }

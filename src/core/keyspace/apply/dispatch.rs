@@ -55,6 +55,12 @@ static HANDLERS: [Option<Handler>; CommandId::COUNT] = {
 
 pub fn write(spec: &CommandSpec, call: &mut WriteCall<'_>) -> CommandResult {
     match HANDLERS[spec.id.number()] {
+        Some(Handler::Write(carry_out)) if spec.returns_values => {
+            let start = call.reply.position();
+            let result = carry_out(call);
+            call.keyspace.count_own_reply(call.args, call.reply.position().saturating_sub(start));
+            result
+        }
         Some(Handler::Write(carry_out)) => carry_out(call),
         Some(Handler::Block(_)) => blocking::execute(spec, call),
         _ => Err(NOT_OF_A_SHARD.into()),

@@ -399,6 +399,12 @@ impl KeyWriter<'_> {
         }
     }
 
+    /// Counts a long reply as load.
+    #[inline]
+    pub fn count_own_reply(&self, args: crate::protocol::resp::request::Args<'_>, bytes: usize) {
+        self.state.count_reply(self.selected(b"").database, args, bytes);
+    }
+
     /// Raises a keyspace event for a key of the selected database.
     #[inline]
     pub fn notify(&mut self, class: EventClass, name: &str, key: &[u8]) {

@@ -63,7 +63,7 @@ pub fn of_command(store: &Store, database: Database, spec: &CommandSpec, args: A
             let searches = streams::searches(spec, args, store.level(), find).saturating_mul(SEARCH_STEPS);
             Some(searches.saturating_add(streams::listing_steps(spec, args, find).unwrap_or(0)))
         }
-        Cost::Documents => Some(json::worst_steps(spec, args, |at| command.document_bytes(at))),
+        Cost::Documents => Some(json::worst_steps(spec, args, |at| command.value(at).and_then(Json::of))),
         Cost::Filters => Some(command.items() * command.item_steps()),
         Cost::Prepaid => return store.price_in_advance(database, spec, args),
         Cost::Priced => return prices::of_command(store, database, spec, args),
@@ -88,10 +88,6 @@ impl<'a> Command<'a> {
 
     fn values(self) -> impl Iterator<Item = Option<&'a Value>> {
         self.spec.key_positions(self.args).map(move |at| self.value(at))
-    }
-
-    fn document_bytes(self, at: usize) -> usize {
-        self.value(at).and_then(Json::of).map_or(0, |document| document.text().len())
     }
 
     fn filter(self) -> Option<&'a Bloom> {

@@ -125,7 +125,7 @@ fn json_of(value: &Value) -> Option<Json> {
             };
             set.iter().map(pair).collect()
         }
-        Value::Json(document) => text(document.text()),
+        Value::Json(document) => text(&document.text()),
         Value::Stream(_) | Value::Bloom(_) | Value::Queue(_) | Value::Head(_) => None,
     }
 }

@@ -1,12 +1,14 @@
 //! Converts the CBOR (RFC 8949) in which Redis 8.8 stores a document to JSON text, which the caller validates.
 //!
-//! Redis writes arrays of numbers as little-endian typed arrays (RFC 8746). Narrow floats keep their exact values.
+//! Redis writes arrays of numbers as little-endian typed arrays (RFC 8746). Their narrow floats become what Redis prints.
 
 use super::RdbError;
 use super::input::Input;
 use super::read::charge;
 use crate::keyspace::call::meter::ITEM_STEPS;
-use crate::keyspace::value::json::{DEPTH_MAX, DOCUMENT_BYTES_MAX, Number, quote};
+use crate::keyspace::value::json::{DEPTH_MAX, DOCUMENT_BYTES_MAX, FloatType, Number, quote};
+use crate::topology::Level;
+use crate::topology::gates::JSON_8_8_FROM;
 
 const INVALID: RdbError = RdbError::Malformed("a document with invalid CBOR");
 
@@ -28,8 +30,8 @@ const BFLOAT_ARRAY: u64 = 65536;
 /// Makes a number of an element's bits and its width in bytes.
 type Decoder = fn(u64, usize) -> Option<Number>;
 
-pub fn to_json(cbor: &[u8]) -> Result<Vec<u8>, RdbError> {
-    let mut converter = Converter { input: Input::new(cbor, 0, 0), out: Vec::new() };
+pub fn to_json(cbor: &[u8], level: Level) -> Result<Vec<u8>, RdbError> {
+    let mut converter = Converter { input: Input::new(cbor, 0, 0), out: Vec::new(), level };
     let head = converter.input.byte()?;
     converter.value(head, 0)?;
     if converter.input.is_empty() { Ok(converter.out) } else { Err(INVALID) }
@@ -38,6 +40,7 @@ pub fn to_json(cbor: &[u8]) -> Result<Vec<u8>, RdbError> {
 struct Converter<'a> {
     input: Input<'a>,
     out: Vec<u8>,
+    level: Level,
 }
 
 impl<'a> Converter<'a> {
@@ -133,8 +136,20 @@ impl<'a> Converter<'a> {
             return Err(INVALID);
         }
         self.out.push(b'[');
+        let narrow = match tag {
+            _ if self.level < JSON_8_8_FROM => None,
+            84 => Some(FloatType::F16),
+            85 => Some(FloatType::F32),
+            BFLOAT_ARRAY => Some(FloatType::BF16),
+            _ => None,
+        };
         for element in bytes.chunks(width) {
-            self.number(number(element.iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte)), width))?;
+            let mut number = number(element.iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte)), width);
+            if let Some(narrow) = narrow {
+                charge(4 * ITEM_STEPS)?;
+                number = number.map(|exact| Number::Float(narrow.shortest(exact.as_float())));
+            }
+            self.number(number)?;
             self.out.push(b',');
         }
         self.out.pop_if(|byte| *byte == b',');
@@ -173,7 +188,7 @@ mod tests {
         let hex = hex.replace(' ', "");
         let cbor =
             Vec::from_iter((0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()));
-        to_json(&cbor).map(|text| String::from_utf8(text).unwrap())
+        to_json(&cbor, Level::NEWEST).map(|text| String::from_utf8(text).unwrap())
     }
 
     /// Most are from appendix A of RFC 8949.
@@ -199,11 +214,19 @@ mod tests {
             ("d84f 40", "[]"),
             ("d854 42 003e", "[1.5]"),
             ("d855 44 0000c03f", "[1.5]"),
+            ("d855 44 cdcccc3d", "[0.1]"),
+            ("d854 46 4842 ff7b 662e", "[3.14,65504.0,0.1]"),
+            ("da00010000 42 333f", "[0.7]"),
             ("d856 48 9a9999999999f13f", "[1.1]"),
             ("da00010000 44 c03f20c0", "[1.5,-2.5]"),
         ] {
             assert_eq!(converted(hex).as_deref(), Ok(json), "{hex}");
         }
+    }
+
+    #[test]
+    fn level_4_keeps_all_digits_of_a_narrow_float() {
+        assert_eq!(to_json(b"\xd8\x55\x44\xcd\xcc\xcc\x3d", Level(4)).unwrap(), b"[0.10000000149011612]");
     }
 
     #[test]

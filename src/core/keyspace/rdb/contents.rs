@@ -91,7 +91,7 @@ impl ValueContents {
                 expiring.try_for_each(|(field, at)| send(&[b"HPEXPIREAT", name, at.as_bytes(), b"FIELDS", b"1", field]))
             }
             Value::Stream(stream) => rebuild_stream(stream, name, send),
-            Value::Json(document) => send(&[b"JSON.SET", name, b"$", document.text()]),
+            Value::Json(document) => send(&[b"JSON.SET", name, b"$", &document.text()]),
             Value::Bloom(_) => send(&[b"RESTORE", name, b"0", &dump(&self.0, SlotTime::default())]),
         }
     }

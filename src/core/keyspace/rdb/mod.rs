@@ -77,6 +77,8 @@ pub enum RdbError {
     /// A string exceeds the value size limit, or the total exceeds the decompression limit.
     #[error("a value that is too large")]
     TooLarge,
+    #[error("a Bloom filter that exceeds the limit of 64 MiB")]
+    FilterTooLarge,
 }
 
 /// The type bytes of RDB objects.

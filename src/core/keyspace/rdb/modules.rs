@@ -9,9 +9,11 @@ use super::read::charge;
 use super::write::{write_length, write_raw};
 use super::{RdbError, cbor};
 use crate::keyspace::call::meter;
-use crate::keyspace::value::bloom::{Growth, Layer};
+use crate::keyspace::value::bloom::{FILTER_BYTES_MAX, Growth, Layer};
 use crate::keyspace::value::json::{Budget, JsonError};
 use crate::keyspace::value::{Bloom, Collection, Json, Value};
+use crate::topology::Level;
+use crate::topology::gates::JSON_8_8_FROM;
 
 /// The characters of a type's name. An ID is nine of them, of six bits each, followed by a version of ten bits.
 pub const NAME_LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
@@ -71,11 +73,11 @@ fn string<'a>(input: &mut Input<'a>) -> Result<Cow<'a, [u8]>, RdbError> {
     expect(input, STRING).and_then(|()| input.packed())
 }
 
-pub fn read(input: &mut Input<'_>) -> Result<Value, RdbError> {
+pub fn read(input: &mut Input<'_>, level: Level) -> Result<Value, RdbError> {
     let value = match input.length()? {
         JSON_AS_TEXT => document(&string(input)?)?.into_value(),
-        JSON_AS_CBOR => document(&cbor::to_json(&string(input)?)?)?.into_value(),
-        BLOOM => filter(input)?.into_value(),
+        JSON_AS_CBOR => document(&cbor::to_json(&string(input)?, level)?)?.into_value(),
+        BLOOM => filter(input, level)?.into_value(),
         _ => return Err(RdbError::Malformed("an object of unknown form")),
     };
     expect(input, END).map(|()| value)
@@ -101,8 +103,9 @@ fn filter_head(input: &mut Input<'_>) -> Result<(u64, u64, Growth), RdbError> {
     Ok((items, layers, Growth { is_scaling, expansion: unsigned(input)? }))
 }
 
-fn filter(input: &mut Input<'_>) -> Result<Bloom, RdbError> {
+fn filter(input: &mut Input<'_>, level: Level) -> Result<Bloom, RdbError> {
     let (items, layers, growth) = filter_head(input)?;
+    let too_large = if level >= JSON_8_8_FROM { RdbError::FilterTooLarge } else { RdbError::TooLarge };
     let mut filter = Bloom::default();
     for _ in 0..layers {
         let capacity = unsigned(input)?;
@@ -110,6 +113,9 @@ fn filter(input: &mut Input<'_>) -> Result<Bloom, RdbError> {
         let hashes = unsigned(input)?;
         let bits_per_item = double(input)?;
         let bits = unsigned(input)?;
+        if level >= JSON_8_8_FROM && bits / 8 > FILTER_BYTES_MAX {
+            return Err(too_large);
+        }
         let power_of_two = unsigned(input)?;
         let bytes = string(input)?;
         let layer = Layer { capacity, error, bits_per_item, hashes, bits, items: unsigned(input)?, growth };
@@ -117,7 +123,7 @@ fn filter(input: &mut Input<'_>) -> Result<Bloom, RdbError> {
             return Err(INVALID_FILTER);
         }
         charge(meter::BUILD_STEPS + meter::of_bytes(bytes.len()) * meter::ITEM_STEPS)?;
-        filter.push_layer(&layer, &bytes).map_err(|_| RdbError::TooLarge)?;
+        filter.push_layer(&layer, &bytes).map_err(|_| too_large)?;
     }
     if layers > 0 && filter.items() == items { Ok(filter) } else { Err(INVALID_FILTER) }
 }
@@ -125,7 +131,7 @@ fn filter(input: &mut Input<'_>) -> Result<Bloom, RdbError> {
 pub fn write_document(out: &mut Vec<u8>, document: &Json) {
     write_length(out, JSON_AS_TEXT);
     write_length(out, STRING);
-    write_raw(out, document.text());
+    write_raw(out, &document.text());
     write_length(out, END);
 }
 
@@ -160,4 +166,23 @@ pub fn write_filter(out: &mut Vec<u8>, filter: &Bloom) {
         write_unsigned(out, layer.items);
     }
     write_length(out, END);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_filter_above_the_limit_is_not_called_invalid() {
+        let mut object = Vec::new();
+        write_length(&mut object, BLOOM);
+        [0, 1, SCALING, 2, 60_000_000].into_iter().for_each(|number| write_unsigned(&mut object, number));
+        write_double(&mut object, 0.005);
+        write_unsigned(&mut object, 8);
+        write_double(&mut object, 11.03);
+        write_unsigned(&mut object, 8 * FILTER_BYTES_MAX + 64);
+        let error = |level| read(&mut Input::new(&object, 0, 0), level).unwrap_err();
+        assert_eq!(error(Level::NEWEST), RdbError::FilterTooLarge);
+        assert!(matches!(error(Level(4)), RdbError::Malformed(_)));
+    }
 }

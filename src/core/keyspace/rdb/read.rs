@@ -56,7 +56,7 @@ fn value(input: &mut Input<'_>, level: Level) -> Result<Value, RdbError> {
         form @ (form::STREAM | form::STREAM_2 | form::STREAM_3) if level >= STREAMS_FROM => {
             stream::read(input, form)?.into_value()
         }
-        form::MODULE if level >= MODULE_TYPES_FROM => modules::read(input)?,
+        form::MODULE if level >= MODULE_TYPES_FROM => modules::read(input, level)?,
         _ => return Err(RdbError::Malformed("an object of unknown form")),
     };
     Ok(value)

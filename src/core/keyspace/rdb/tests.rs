@@ -45,7 +45,7 @@ pub fn describe(value: &Value) -> String {
             .collect(),
         Value::SortedSet(set) => set.iter().map(|(member, score)| format!("{}={score}", word(member))).collect(),
         Value::Stream(stream) => vec![stream.length().to_string()],
-        Value::Json(document) => vec![word(document.text())],
+        Value::Json(document) => vec![word(&document.text())],
         Value::Bloom(filter) => vec![filter.items().to_string()],
         Value::Queue(_) | Value::Head(_) => unreachable!("no payload is a queue or a head"),
     };

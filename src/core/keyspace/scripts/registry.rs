@@ -228,7 +228,7 @@ impl KeyWriter<'_> {
         let sources = rdb::decode_libraries(args.get(2), LIBRARIES_BYTES_MAX).map_err(|error| match error {
             RdbError::Footer => "ERR DUMP payload version or checksum are wrong".into(),
             RdbError::Malformed(_) => "ERR given type is not a function".into(),
-            RdbError::TooLarge => too_large(),
+            RdbError::TooLarge | RdbError::FilterTooLarge => too_large(),
         })?;
         let mut new = Libraries::new();
         for source in &sources {

@@ -94,7 +94,7 @@ impl Keyspace {
         match (&record.value, spec.group) {
             (Value::Bloom(filter), CommandGroup::Bloom) => Some(bloom::reach(spec, args, Some(filter)).is_some()),
             (Value::Json(document), CommandGroup::Json) => {
-                let length = document.text().len();
+                let length = document.text_len();
                 let after = json::length_after(spec, args, length);
                 (after <= length || after as u64 <= limit_bytes + limit_bytes / HEADROOM_ONE_IN).then_some(false)
             }

@@ -165,7 +165,7 @@ impl Value {
             Self::SortedSet(set) => !set.tree().iter_from(from.item).all(|item| writer.item(item.parts::<2>())),
             Self::Stream(stream) => !stream.tree().iter_from(from.item).all(|row| writer.row(&row)),
             Self::Bloom(filter) => !filter.tree().iter_from(from.item).all(|row| writer.row(&row)),
-            Self::Json(document) => from.item < document.len() && !writer.item([document.text()]),
+            Self::Json(document) => from.item < document.len() && !writer.document(document),
             Self::Queue(queue) => {
                 let mut rows = queue.tree().iter_from(from.item);
                 !rows.all(|row| writer.item([&row.prefix().to_be_bytes(), row.part(0), row.part(1), row.part(2)]))
@@ -242,6 +242,13 @@ impl StreamWriter<'_> {
         }
         self.place = StreamPlace { item: self.place.item + 1, byte: 0 };
         true
+    }
+
+    /// Like `item`, without joining a long text.
+    fn document(&mut self, document: &Json) -> bool {
+        let mut skip = self.place.byte;
+        self.write(&mut skip, &(document.text_len() as u32).to_le_bytes())
+            && document.root().visit(skip, &mut |part| self.write(&mut 0, part))
     }
 
     /// Like `item`, for a row of two parts and its prefix.

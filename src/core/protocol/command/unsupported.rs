@@ -3,8 +3,8 @@
 const ARRAYS: &str = "arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop \
     arring arscan arseek arset";
 const VECTOR_SETS: &str = "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim";
-/// The prefixes of the modules that come with Redis 8. Most commands of `bf` and `json` exist, from feature level 4.
-const MODULES: &str = "bf cf cms ft json tdigest topk ts";
+/// The prefixes of the modules that come with Redis 8, apart from `bf` and `json`.
+const MODULES: &str = "cf cms ft tdigest topk ts";
 
 /// The commands of arrays and vector sets.
 pub fn names() -> impl Iterator<Item = &'static str> {

@@ -9,8 +9,10 @@ pub enum Answer<'a> {
     Integer(i64),
     Number(Number),
     Text(&'a [u8]),
+    /// The text of a value.
+    Value(Node<'a>),
     /// The text of an array with this one element.
-    Wrapped(&'a [u8]),
+    Wrapped(Node<'a>),
     Built(Vec<u8>),
     /// The names in an object.
     Names(Node<'a>),
@@ -24,13 +26,13 @@ impl<'a> Answer<'a> {
     }
 
     pub fn names(object: Node<'a>, budget: &mut Budget) -> Result<Self, JsonError> {
-        budget.output(object.text().len())?;
-        budget.handle(object.children().count())?;
+        budget.output(object.text_len())?;
+        budget.handle(object.count())?;
         Ok(Self::Names(object))
     }
 
     pub fn tree(node: Node<'a>, budget: &mut Budget) -> Result<Self, JsonError> {
-        budget.output(node.text().len())?;
+        budget.output(node.text_len())?;
         charge_for_tree(node, budget)?;
         Ok(Self::Tree(node))
     }
@@ -41,10 +43,15 @@ impl<'a> Answer<'a> {
             Self::Integer(integer) => reply.integer(*integer),
             Self::Number(number) => write_number(*number, reply),
             Self::Text(text) => reply.bulk(text),
-            Self::Wrapped(text) => reply.bulk_of(&[b"[", text, b"]"]),
+            Self::Value(node) if node.is_split() => reply.bulk_of(&node.parts()),
+            Self::Value(node) => reply.bulk(node.flat()),
+            Self::Wrapped(node) if node.is_split() => {
+                reply.bulk_of(&[&[&b"["[..]], &node.parts()[..], &[b"]"]].concat())
+            }
+            Self::Wrapped(node) => reply.bulk_of(&[b"[", node.flat(), b"]"]),
             Self::Built(text) => reply.bulk(text),
             Self::Names(object) => {
-                reply.array(object.children().count());
+                reply.array(object.count());
                 object.children().for_each(|member| reply.bulk(&unescape(member.name())));
             }
             Self::Tree(node) => write_tree(*node, reply),
@@ -72,23 +79,23 @@ fn charge_for_tree(node: Node<'_>, budget: &mut Budget) -> Result<(), JsonError>
     if !node.is_container() {
         return budget.handle(1);
     }
-    budget.scan(node.text().len())?;
+    budget.scan(node.text_len())?;
     node.children().try_for_each(|child| charge_for_tree(child, budget))
 }
 
 fn write_tree(node: Node<'_>, reply: &mut ReplyWriter<'_>) {
     match node.kind() {
         Kind::Null => reply.null(),
-        Kind::Boolean => reply.simple(if node.text() == b"true" { "true" } else { "false" }),
+        Kind::Boolean => reply.simple(if node.flat() == b"true" { "true" } else { "false" }),
         Kind::Number => node.number().map_or(Answer::Null, Answer::Number).write(reply),
         Kind::String => reply.bulk(&unescape(node.inside())),
         Kind::Array => {
-            reply.array(1 + node.children().count());
+            reply.array(1 + node.count());
             reply.simple("[");
             node.children().for_each(|element| write_tree(element, reply));
         }
         Kind::Object => {
-            reply.array(1 + 2 * node.children().count());
+            reply.array(1 + 2 * node.count());
             reply.simple("{");
             for member in node.children() {
                 reply.bulk(&unescape(member.name()));

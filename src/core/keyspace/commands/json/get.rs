@@ -14,7 +14,7 @@ pub const COMMANDS: Commands = &[("json.get", Read(get)), ("json.mget", Read(get
 pub const NO_FORMAT: &str = "ERR the option FORMAT is not supported; values are always JSON text";
 
 /// Separates the options from the paths, which may come in any order.
-fn options(args: Args<'_>) -> Result<(Layout<'_>, Vec<&[u8]>), ErrorReply> {
+pub fn options(args: Args<'_>) -> Result<(Layout<'_>, Vec<&[u8]>), ErrorReply> {
     let mut layout = Layout::default();
     let mut paths = Vec::new();
     let mut words = args.from(2);
@@ -40,12 +40,12 @@ fn get(call: &mut ReadCall<'_>) -> CommandResult {
     let args = call.args;
     let document = document_of(call.find(args.get(1)))?;
     if args.len() <= 3 && matches!(path_at(args, 2), b"." | b"$") {
-        let answer = if path_at(args, 2) == b"." { Answer::Text } else { Answer::Wrapped };
-        document.map_or(Answer::Null, |document| answer(document.text())).write(&mut call.reply);
+        let answer = if path_at(args, 2) == b"." { Answer::Value } else { Answer::Wrapped };
+        document.map_or(Answer::Null, |document| answer(document.root())).write(&mut call.reply);
         return Ok(());
     }
     let (layout, paths) = options(args)?;
-    let budget = &mut budget_for(args, length_of(document));
+    let budget = &mut budget_for(call.keyspace.level(), args, length_of(document));
     let Some(root) = document.map(Json::root) else {
         paths.iter().try_for_each(|path| Path::parse(path, budget).map(drop))?;
         call.reply.null();
@@ -54,7 +54,7 @@ fn get(call: &mut ReadCall<'_>) -> CommandResult {
     let mut text = Vec::new();
     match paths[..] {
         [] => write_matches(b".", true, root, &mut text, budget)?,
-        [path] => write_matches(path, !path.starts_with(b"$"), root, &mut text, budget)?,
+        [path] => write_matches(path, Path::looks_legacy(path, budget), root, &mut text, budget)?,
         _ => write_by_path(&paths, root, &mut text, budget)?,
     }
     if !layout.is_compact() {
@@ -66,7 +66,7 @@ fn get(call: &mut ReadCall<'_>) -> CommandResult {
 
 /// Writes an object with a member for each path. One path with a `$` turns all results into arrays.
 fn write_by_path(paths: &[&[u8]], root: Node<'_>, out: &mut Vec<u8>, budget: &mut Budget) -> CommandResult {
-    let is_legacy = paths.iter().all(|path| !path.starts_with(b"$"));
+    let is_legacy = paths.iter().all(|path| Path::looks_legacy(path, budget));
     let mut seen = BTreeSet::new();
     let mut separator = b'{';
     for path in paths.iter().filter(|path| seen.insert(**path)) {
@@ -93,18 +93,18 @@ fn write_matches(
         return Ok(write_array(&nodes, out, budget)?);
     }
     let first = nodes.first().ok_or(NO_PATH)?;
-    budget.output(first.text().len())?;
-    out.extend_from_slice(first.text());
+    budget.output(first.text_len())?;
+    first.write_to(out);
     Ok(())
 }
 
 fn write_array(nodes: &[Node<'_>], out: &mut Vec<u8>, budget: &mut Budget) -> Result<(), JsonError> {
-    let length = 2 + nodes.iter().map(|node| node.text().len() + 1).sum::<usize>();
+    let length = 2 + nodes.iter().map(|node| node.text_len() + 1).sum::<usize>();
     budget.output(length)?;
     out.reserve(length);
     out.push(b'[');
     for node in nodes {
-        out.extend_from_slice(node.text());
+        node.write_to(out);
         out.push(b',');
     }
     out.pop_if(|byte| *byte == b',');
@@ -117,7 +117,7 @@ fn get_several(call: &mut ReadCall<'_>) -> CommandResult {
     let args = call.args;
     let keys = || args.from(1).take(args.len() - 2);
     let documents = Vec::from_iter(keys().map(|key| Json::of(&call.find(key)?.value)));
-    let budget = &mut budget_for(args, distinct_length(keys().zip(documents.iter().copied())));
+    let budget = &mut budget_for(call.keyspace.level(), args, distinct_length(keys().zip(documents.iter().copied())));
     let path = Path::parse(args.get(args.len() - 1), budget)?;
     let answers = documents.into_iter().map(|document| answer_for(document, &path, budget));
     let answers = answers.collect::<Result<Vec<_>, _>>()?;
@@ -131,8 +131,8 @@ fn answer_for<'a>(document: Option<&'a Json>, path: &Path<'_>, budget: &mut Budg
     budget.release_matches(nodes.len());
     Ok(match nodes[..] {
         [] if path.is_legacy() => Answer::Null,
-        [first, ..] if path.is_legacy() => Answer::Text(first.text()),
-        [only] => Answer::Wrapped(only.text()),
+        [first, ..] if path.is_legacy() => Answer::Value(first),
+        [only] => Answer::Wrapped(only),
         ref nodes => {
             let mut text = Vec::new();
             write_array(nodes, &mut text, budget)?;

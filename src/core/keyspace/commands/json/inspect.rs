@@ -2,7 +2,7 @@
 
 use super::answer::{Answer, write_all};
 use super::{
-    NO_KEY, NO_PATH, budget_for, check_at_most, child_count, document_of, length_of, no_match_of, path_at, wrong_kind,
+    NO_KEY, NO_PATH, budget_for, check_surplus, child_count, document_of, length_of, no_match_of, path_at, wrong_kind,
 };
 use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, integer};
 use crate::keyspace::value::Json;
@@ -70,9 +70,9 @@ impl Inspection {
         call: &ReadCall<'a>,
         mut answer: impl FnMut(Node<'a>, &mut Budget) -> Result<Answer<'a>, JsonError>,
     ) -> Result<Answers<'a>, ErrorReply> {
-        check_at_most(call.args, self.arguments_max)?;
+        check_surplus(call.keyspace.level(), call.args, self.arguments_max)?;
         let document = document_of(call.find(call.args.get(self.key_at)))?;
-        let budget = &mut budget_for(call.args, length_of(document));
+        let budget = &mut budget_for(call.keyspace.level(), call.args, length_of(document));
         let path = Path::parse(path_at(call.args, self.key_at + 1), budget)?;
         let Some(document) = document else {
             return match (self.no_key, path.is_legacy()) {
@@ -136,7 +136,7 @@ fn object_names(call: &mut ReadCall<'_>) -> CommandResult {
 
 fn string_length(call: &mut ReadCall<'_>) -> CommandResult {
     Inspection::new(Some(Kind::String), NoKey::NullIfLegacy, NoMatch::Error).run(call, |node, budget| {
-        budget.scan(node.text().len())?;
+        budget.scan(node.text_len())?;
         Ok(Answer::count(unescape(node.inside()).len()))
     })
 }
@@ -148,7 +148,7 @@ fn as_resp(call: &mut ReadCall<'_>) -> CommandResult {
 fn memory(call: &mut ReadCall<'_>) -> CommandResult {
     let inspection =
         Inspection { key_at: 2, arguments_max: 4, ..Inspection::new(None, NoKey::Nothing, NoMatch::Error) };
-    inspection.run(call, |node, _| Ok(Answer::count(node.text().len())))
+    inspection.run(call, |node, _| Ok(Answer::count(node.text_len())))
 }
 
 fn type_names(call: &mut ReadCall<'_>) -> CommandResult {
@@ -164,14 +164,16 @@ fn type_names(call: &mut ReadCall<'_>) -> CommandResult {
 /// The end is exclusive, and zero stands for the array's length.
 fn array_index(call: &mut ReadCall<'_>) -> CommandResult {
     let args = call.args;
-    let (wanted, _) = Json::parse(args.get(3), &mut budget_for(args, 0))?;
+    let (wanted, _) = Json::parse(args.get(3), &mut budget_for(call.keyspace.level(), args, 0))?;
     let bound = |position| if position < args.len() { integer(args, position) } else { Ok(0) };
     let start = bound(4)?;
     let end = bound(5)?;
+    super::check_at_most(args, 6)?;
     let inspection =
         Inspection { arguments_max: 6, ..Inspection::new(Some(Kind::Array), NoKey::Error, NoMatch::Error) };
     inspection.run(call, |array, budget| {
-        let length = child_count(array, budget)?;
+        budget.scan(array.text_len())?;
+        let length = array.count() as i64;
         let start = if start < 0 { start + length } else { start.min(length - 1) };
         let end = if end <= 0 { end + length } else { end };
         for (index, element) in (0..end).zip(array.children()).filter(|(index, _)| *index >= start) {

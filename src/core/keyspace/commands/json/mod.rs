@@ -7,6 +7,7 @@
 
 mod answer;
 mod arrays;
+mod assignment;
 mod cost;
 mod get;
 mod inspect;
@@ -19,14 +20,17 @@ mod update;
 use std::sync::Arc;
 
 pub use cost::{length_after, worst_steps};
+pub use scalars::may_round_in_redis;
 
 use crate::keyspace::call::events::EventClass;
 use crate::keyspace::call::{Commands, ErrorReply, WriteCall, meter};
 use crate::keyspace::store::record::Record;
-use crate::keyspace::value::json::{Budget, DEPTH_MAX, JsonError, Kind, Node};
+use crate::keyspace::value::json::{Budget, JsonError, Kind, Node};
 use crate::keyspace::value::{Collection, Json, Value};
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
+use crate::topology::Level;
+use crate::topology::gates::JSON_8_8_FROM;
 
 pub const COMMANDS: &[Commands] =
     &[arrays::COMMANDS, get::COMMANDS, inspect::COMMANDS, scalars::COMMANDS, set::COMMANDS];
@@ -42,18 +46,18 @@ impl From<JsonError> for ErrorReply {
     }
 }
 
-fn budget_for(args: Args<'_>, document_bytes: usize) -> Budget {
-    Budget::new(document_bytes, args.bytes().len(), meter::spend)
+fn budget_for(level: Level, args: Args<'_>, document_bytes: usize) -> Budget {
+    Budget::new(document_bytes, args.bytes().len(), meter::spend).at_level(level)
 }
 
 fn length_of(document: Option<&Json>) -> usize {
-    document.map_or(0, |document| document.text().len())
+    document.map_or(0, Json::text_len)
 }
 
-/// Counts the elements of an array or the members of an object, which scans it.
+/// Counts the elements of an array or the members of an object.
 fn child_count(node: Node<'_>, budget: &mut Budget) -> Result<i64, JsonError> {
-    budget.scan(node.text().len())?;
-    Ok(node.children().count() as i64)
+    budget.pass(node)?;
+    Ok(node.count() as i64)
 }
 
 /// The total size of the documents at some keys. A repeated key counts once.
@@ -67,6 +71,11 @@ fn distinct_length<'k, 'd>(documents: impl Iterator<Item = (&'k [u8], Option<&'d
 /// The path at this position. The default is the legacy root.
 fn path_at(args: Args<'_>, position: usize) -> &[u8] {
     if position < args.len() { args.get(position) } else { b"." }
+}
+
+/// Redis ignores surplus arguments of most commands.
+fn check_surplus(level: Level, args: Args<'_>, count: usize) -> Result<(), ErrorReply> {
+    if level >= JSON_8_8_FROM { Ok(()) } else { check_at_most(args, count) }
 }
 
 fn check_at_most(args: Args<'_>, count: usize) -> Result<(), ErrorReply> {
@@ -95,11 +104,6 @@ fn document_of(record: Option<&Record>) -> Result<Option<&Json>, ErrorReply> {
 
 fn wrong_kind(expected: Kind, found: Node<'_>) -> ErrorReply {
     format!("WRONGTYPE wrong type of path value - expected {} but found {}", expected.name(), found.type_name()).into()
-}
-
-/// Fails if a value of this depth cannot be inside of so many arrays and objects.
-const fn check_depth(containers: usize, value_depth: usize) -> Result<(), JsonError> {
-    if containers + value_depth > DEPTH_MAX { Err(JsonError::TooDeep) } else { Ok(()) }
 }
 
 /// The document at a key, which stays usable while the key is replaced.

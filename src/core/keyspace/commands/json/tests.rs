@@ -2,7 +2,13 @@
 
 use crate::keyspace::call::meter;
 use crate::keyspace::tests::{apply, converse, newest, whole};
-use crate::topology::gates::REDIS_8_FROM;
+use crate::topology::gates::{MODULE_TYPES_FROM, REDIS_8_FROM};
+
+fn level_4() -> crate::keyspace::Keyspace {
+    let mut keyspace = whole();
+    keyspace.rise(MODULE_TYPES_FROM);
+    keyspace
+}
 
 #[test]
 fn documents_are_set_and_read_whole_or_by_path() {
@@ -44,9 +50,9 @@ fn documents_are_set_and_read_whole_or_by_path() {
 }
 
 #[test]
-fn nested_and_repeated_matches_change_once() {
+fn at_level_4_nested_and_repeated_matches_change_once() {
     converse(
-        &mut newest(),
+        &mut level_4(),
         r#"
         JSON.SET d $ {"a":{"a":1},"b":[[1],2,3]} -> +OK
         JSON.SET d $..a 5                        -> +OK
@@ -80,9 +86,9 @@ fn numbers_are_exact_and_never_overflow() {
 }
 
 #[test]
-fn several_documents_change_together_or_not_at_all() {
+fn at_level_4_several_documents_change_together_or_not_at_all() {
     converse(
-        &mut newest(),
+        &mut level_4(),
         r#"
         JSON.MSET a $ {} b $ [] a $.x 1          -> +OK
         JSON.MSET a $.x 2 c $.x 2                -> -ERR new objects must be created at the root
@@ -95,13 +101,13 @@ fn several_documents_change_together_or_not_at_all() {
 }
 
 #[test]
-fn a_command_beyond_a_limit_changes_nothing() {
+fn at_level_4_a_command_beyond_a_limit_changes_nothing() {
     let deep = |depth: usize| "[".repeat(depth) + &"]".repeat(depth);
     let zeros = format!("[{}0]", "0,".repeat(999));
     let long = format!(r#""{}""#, "x".repeat(2 << 20));
     let selectors = |count: usize| format!("$[{}0]", "0,".repeat(count - 1));
     converse(
-        &mut newest(),
+        &mut level_4(),
         &format!(
             "
         JSON.SET d $ {{}}                         -> +OK
@@ -125,11 +131,11 @@ fn a_command_beyond_a_limit_changes_nothing() {
 }
 
 #[test]
-fn a_path_pays_only_for_the_text_that_it_scans() {
+fn at_level_4_a_path_pays_only_for_the_text_that_it_scans() {
     let items = Vec::from_iter((0..2000).map(|price| format!(r#"{{"name":"an-item","price":{price}}}"#))).join(",");
     let first_hundred = Vec::from_iter((0..100).map(|index| index.to_string())).join(",");
     converse(
-        &mut newest(),
+        &mut level_4(),
         &format!(
             r#"
         JSON.SET d $ {{"items":[{items}],"limit":2}}        -> +OK
@@ -189,4 +195,101 @@ fn payloads_restore_only_where_all_replicas_know_the_type() {
     let mut older = whole();
     older.rise(REDIS_8_FROM);
     assert!(apply(&mut older, 1, "JSON.SET d $ 1").starts_with("-ERR"));
+}
+
+/// Each row has a document, a command, and the documents after it at levels 5 and 4. `=` stands for no change.
+#[test]
+fn redis_decides_where_it_departs_from_the_standards() {
+    let rows = r#"
+        [{"a":1},0] | DEL d $[?(@.x>=@.y)]       | = | -
+        [{"a":1},0] | DEL d $[?(@.x!=@.y)]       | - | =
+        [true,false] | DEL d $[?(@>false)]       | [false] | =
+        [[],1] | DEL d $[?(@<=$[0])]             | = | [1]
+        [9007199254740993,0] | DEL d $[?(@==9007199254740992.0)] | [0] | =
+        [{"n":1,"v":[{"x":1}]},0] | DEL d $[?(@.v[?(@.x==$.n)])] | [0] | =
+        [{"`":1},0] | DEL d $[?(@`==1&&false)]   | [0] | =
+        [1,2] | DEL d $[-99999999999999999999]   | [2] | =
+        [1,2,3] | DEL d $[0,0] surplus           | [3] | =
+        {"a":1,"b":2,"c":3,"d":4} | DEL d $['b','a'] | {"d":4,"c":3} | {"c":3,"d":4}
+        {"x":1,"b":2,"c":{"x":1,"y":2,"z":3}} | DEL d $..x | {"c":{"z":3,"y":2},"b":2} | {"b":2,"c":{"y":2,"z":3}}
+        {"a":1,"b":2,"c":3} | MERGE d $ {"a":null,"d":4} | {"c":3,"b":2,"d":4} | {"b":2,"c":3,"d":4}
+        {"a":1,"b":2} | MERGE d $ {"d":4,"a":null} | {"d":4,"b":2} | {"b":2,"d":4}
+        {} | MERGE d $.a {"x":null}              | {"a":{"x":null}} | {"a":{}}
+        {"a":{"a":{}}} | MERGE d $..a {"x":1}    | {"a":{"a":{"x":1},"x":1}} | {"a":{"a":{},"x":1}}
+        {"a":{"a":1}} | MERGE d $..a {"a":2}     | {"a":{"a":{"a":2}}} | {"a":{"a":2}}
+        {} | SET d $type 1                       | {"$type":1} | =
+        {} | MSET d $.a 1 d $.a 2                | {"a":1} | {"a":2}
+        {} | MSET d $.a {} d $.a.b 2             | {"a":{}} | {"a":{"b":2}}
+        {"a":1} | MSET d $ {"b":0,"a":0} d $.* 2 | {"b":0,"a":2} | {"b":2,"a":2}
+        {} | MSET d $.a 1 none $.a 1             | = | =
+        [1] | NUMINCRBY d $[0,0] 1               | [3] | [2]
+        [[1,2,3]] | ARRPOP d $[0,0]              | [[1]] | [[1,2]]
+        [[[0]]] | ARRINSERT d $..[0,0] 0 7       | [[7,7,[7,7,0]]] | [[7,[7,0]]]
+        [1,2] | ARRPOP d $ x                     | [1] | =
+        9223372036854775807 | NUMINCRBY d $ 1    | = | 9223372036854775808
+        9223372036854775808 | NUMINCRBY d $ 1    | 9.223372036854776e18 | 9223372036854775809
+        [3,390625.0] | NUMPOWBY d $[*] 3         | [27,5.960464477539062e16] | =
+        2 | NUMPOWBY d $ -1                      | = | =
+        0 | SET d $ [1,3.14159,0.3] FPHA FP16    | [1.0,3.14,0.3] | [1,3.14159,0.3]
+        0 | SET d $ [0.1,[0.7],1] FPHA FP32      | [0.10000000149011612,[0.7],1] | [0.1,[0.7],1]
+        0 | SET d $ [65520] FPHA FP16            | = | [65520]
+    "#;
+    for (column, mut keyspace) in [(2, newest()), (3, level_4())] {
+        for row in rows.trim().lines() {
+            let cells = Vec::from_iter(row.split(" | ").map(str::trim));
+            apply(&mut keyspace, 1, &format!("JSON.SET d $ {}", cells[0]));
+            let reply = apply(&mut keyspace, 1, &format!("JSON.{}", cells[1]));
+            let after = apply(&mut keyspace, 1, "JSON.GET d");
+            let expected = if cells[column] == "=" { cells[0] } else { cells[column] };
+            assert_eq!(after.lines().nth(1).unwrap_or("-"), expected, "column {column} of {row}: {reply}");
+        }
+    }
+}
+
+#[test]
+fn new_documents_have_127_levels_and_old_ones_of_128_stay_usable() {
+    use crate::keyspace::rdb::{decode, dump, unseal};
+    let [deep, too_deep] = [127, 128].map(|depth| "[".repeat(depth) + &"]".repeat(depth));
+    let mut keyspace = level_4();
+    apply(&mut keyspace, 1, &format!("JSON.SET old $ {too_deep}"));
+    keyspace.rise(crate::topology::Level::NEWEST);
+    let lines = format!(
+        "JSON.SET d $ {too_deep} -> -ERR recursion limit
+         JSON.SET d $ {deep} -> +OK
+         JSON.SET d $[0] {deep} -> $-1
+         JSON.ARRAPPEND d $ {deep} -> -ERR recursion limit
+         JSON.GET d $..*..*..*..* -> -ERR the JSON path costs too much
+         JSON.ARRAPPEND old $ 1 -> *1 :2"
+    );
+    converse(&mut keyspace, &lines);
+    let key = crate::keyspace::store::full_key::FullKey::first(b"old");
+    let payload = dump(&keyspace.record(key).unwrap().value, Default::default());
+    assert!(decode(unseal(&payload).unwrap(), 0, keyspace.level()).is_ok());
+}
+
+#[test]
+fn a_small_change_to_a_large_document_costs_little() {
+    let members = Vec::from_iter((0..30_000).map(|number| format!(r#""p{number}":{{"score":{number}}}"#))).join(",");
+    let mut keyspace = newest();
+    apply(
+        &mut keyspace,
+        1,
+        &format!(r#"JSON.SET d $ {{"v":0,"a":[{}0],"o":{{{members}}}}}"#, "12345,".repeat(100_000)),
+    );
+    for command in [
+        "ARRAPPEND d $.a 1",
+        "ARRINSERT d $.a 50000 1",
+        "ARRPOP d $.a 0",
+        "ARRTRIM d $.a 9 -9",
+        "NUMINCRBY d $.o.p29000.score 1",
+        "SET d $.o.new 1",
+        "MSET d $.o.p7 1 d $.a[-1] 2",
+        "DEL d $.o.p15000",
+        "DEL d $.v",
+    ] {
+        let (reply, steps) = meter::metered(1_000_000, || apply(&mut keyspace, 1, &format!("JSON.{command}")));
+        assert!(!reply.starts_with('-') && steps < 20_000, "{command}: {steps} steps, {reply}");
+    }
+    let paths = Vec::from_iter((29_500..30_000).map(|number| format!("$.o.p{number}.score"))).join(" ");
+    assert!(apply(&mut keyspace, 1, &format!("JSON.GET d {paths}")).contains(":[29999]}"));
 }

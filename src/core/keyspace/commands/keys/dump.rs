@@ -146,6 +146,7 @@ fn text_of(error: RdbError) -> ErrorReply {
     match error {
         RdbError::Footer => BAD_FOOTER.into(),
         RdbError::Malformed(_) => BAD_FORMAT.into(),
+        RdbError::FilterTooLarge => "ERR the payload has a Bloom filter that exceeds the limit of 64 MiB".into(),
         RdbError::TooLarge => errors::STRING_TOO_LONG.into(),
     }
 }

@@ -19,13 +19,14 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::file::RdbKey;
 use super::{ValueContents, decode_libraries, dump};
 use crate::keyspace::apply::entry::Entry;
+use crate::keyspace::commands::json::may_round_in_redis;
 use crate::keyspace::store::cold::{Depth, ReadError, Reader};
 use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_time::SlotTime;
 use crate::keyspace::stored::BlockingError;
 use crate::keyspace::value::ExpireAt;
 use crate::keyspace::value::bloom::BloomError;
-use crate::keyspace::value::{Collection, Stream, StreamId, Value};
+use crate::keyspace::value::{Collection, Json, Stream, StreamId, Value};
 use crate::keyspace::{ImportedAdd, KeyWriter, Keyspace, imported_add};
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, KeyFlag, resolve};
 use crate::protocol::numbers::parse_i64;
@@ -279,6 +280,9 @@ impl AofReplay {
 
     /// Applies a request. If it fails, the keys that it was to change are spoiled.
     fn write(&mut self, database: u32, spec: &CommandSpec, args: Args<'_>, request: &[u8]) -> Result<(), AofError> {
+        if spec.group == CommandGroup::Json && self.may_round(database, spec, args)? {
+            return self.fail(database, spec, args, "Redis may have rounded its result to a narrow float");
+        }
         let (now, mut reply) = (self.now, std::mem::take(&mut self.reply));
         let mut error = apply(self.open(database)?, now, request, &mut reply)?;
         if spec.group == CommandGroup::Bloom {
@@ -287,8 +291,24 @@ impl AofReplay {
                 String::from_utf8_lossy(&reply).lines().last().and_then(|it| it.strip_prefix('-').map(String::from));
             error = last.or(error).filter(|error| *error != BloomError::Full.to_string());
         }
+        // Redis logs these commands only if they change something.
+        let is_unchanged = match spec.name {
+            "json.set" | "json.merge" => reply == b"$-1\r\n",
+            "json.del" | "json.forget" | "json.clear" => reply == b":0\r\n",
+            _ => spec.group == CommandGroup::Json && matches!(&reply[..], b"*0\r\n"),
+        };
+        if is_unchanged && self.has(database, args.get(1))? {
+            error = Some("it has changed the server's document, but changes nothing here".to_owned());
+        }
         self.reply = reply;
         error.map_or(Ok(()), |error| self.fail(database, spec, args, &error))
+    }
+
+    fn may_round(&mut self, database: u32, spec: &CommandSpec, args: Args<'_>) -> Result<bool, AofError> {
+        self.with_key(database, args.get(1), |keys| {
+            let document = keys.peek(args.get(1)).and_then(|record| Json::of(&record.value));
+            document.is_some_and(|document| may_round_in_redis(spec.name, args, document))
+        })
     }
 
     fn fail(&mut self, database: u32, spec: &CommandSpec, args: Args<'_>, error: &str) -> Result<(), AofError> {

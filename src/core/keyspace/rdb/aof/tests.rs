@@ -167,3 +167,17 @@ fn libraries_reflect_the_end_of_the_file() {
     assert_eq!(replay.libraries(), [code("b").into_bytes()]);
     assert!(AofReplay::new(NOW).libraries().is_empty());
 }
+
+#[test]
+fn a_document_that_may_differ_on_the_server_is_reported() {
+    for (command, is_reported) in [
+        ("JSON.DEL d $[?(@.a>=@.b)]", true),
+        ("JSON.SET d $.a.b 1", true),
+        ("JSON.NUMINCRBY d $[0] 0.0001", true),
+        ("JSON.NUMINCRBY d $[0] 1", false),
+        ("JSON.DEL d $[-9]", false),
+    ] {
+        let keys = keys_after(&["0 JSON.SET d $ [1.5,2.5]", &format!("0 {command}")]);
+        assert_eq!(keys[0].starts_with("0 d!"), is_reported, "{command}: {keys:?}");
+    }
+}

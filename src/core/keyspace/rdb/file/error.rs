@@ -34,7 +34,7 @@ impl From<RdbError> for RdbFault {
     fn from(error: RdbError) -> Self {
         Self::Malformed(match error {
             RdbError::Malformed(what) => what,
-            RdbError::Footer | RdbError::TooLarge => "a string that is too long",
+            RdbError::Footer | RdbError::TooLarge | RdbError::FilterTooLarge => "a string that is too long",
         })
     }
 }

@@ -159,8 +159,9 @@ impl<R: Read> RdbReader<R> {
             opcode::SLOT_INFO => source.pass_lengths(3)?,
             opcode::KEY_META_OR_SLOT_IMPORT if origin.is_valkey_9() => self.slot_import()?,
             opcode::MODULE_AUX => {
-                let name = object::pass_module(source)?;
-                self.notes.add(&format!("the auxiliary data of module type {name} is left out"));
+                if let Some(name) = object::pass_module_aux(source)? {
+                    self.notes.add(&format!("the auxiliary data of module type {name} is left out"));
+                }
             }
             opcode::END => self.end(origin)?,
             first => return self.key(first, origin).map(Some),

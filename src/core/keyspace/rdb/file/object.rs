@@ -259,10 +259,24 @@ fn group<R: Read>(source: &mut RdbBytes<R>, form: u8) -> Result<(), RdbFault> {
     source.pass(released.saturating_mul(ID_BYTES))
 }
 
-/// Skips a module value, and returns the name of its type.
-pub fn pass_module<R: Read>(source: &mut RdbBytes<R>) -> Result<String, RdbFault> {
+/// Skips a module's auxiliary record. Returns the name of its type, unless it holds nothing but counts of zero, as
+/// those of an unused search module do.
+pub fn pass_module_aux<R: Read>(source: &mut RdbBytes<R>) -> Result<Option<String>, RdbFault> {
     let id = source.length()?;
-    pass_module_values(source).map(|()| module_name(id))
+    let mut has_data = false;
+    // The first number says whether the record comes before or after the keys.
+    let mut is_first = true;
+    loop {
+        match source.length()? {
+            0 => return Ok(has_data.then(|| module_name(id))),
+            1 | 2 => has_data |= source.length()? != 0 && !is_first,
+            kind => {
+                pass_module_value(source, kind)?;
+                has_data = true;
+            }
+        }
+        is_first = false;
+    }
 }
 
 /// Each value is preceded by its kind: signed or unsigned integer, float, double or string.
@@ -270,12 +284,18 @@ fn pass_module_values<R: Read>(source: &mut RdbBytes<R>) -> Result<(), RdbFault>
     loop {
         match source.length()? {
             0 => return Ok(()),
-            1 | 2 => source.pass_lengths(1),
-            3 => source.pass(4),
-            4 => source.pass(8),
-            5 => source.pass_strings(1),
-            _ => Err(RdbFault::Malformed("a module's value of unknown kind")),
-        }?;
+            kind => pass_module_value(source, kind)?,
+        }
+    }
+}
+
+fn pass_module_value<R: Read>(source: &mut RdbBytes<R>, kind: u64) -> Result<(), RdbFault> {
+    match kind {
+        1 | 2 => source.pass_lengths(1),
+        3 => source.pass(4),
+        4 => source.pass(8),
+        5 => source.pass_strings(1),
+        _ => Err(RdbFault::Malformed("a module's value of unknown kind")),
     }
 }
 

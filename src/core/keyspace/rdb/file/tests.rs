@@ -118,6 +118,7 @@ fn optional_sections_of_a_file_are_read() {
             &[b"\xf7", module, b"\x02\x01", values, b"\xf7", module, b"\x02\x02\0"],
             &["the auxiliary data of module type ReJSON-RL is left out"],
         ),
+        ("REDIS0009", &[b"\xf7", module, b"\x02\x01\x02\0\0\xf7", module, b"\x02\x02\0"], &[]),
         ("REDIS0010", &[b"\xf6\x03lib\x03LUA\x01\x02hi\x04code"], &["library #!LUA name=lib"]),
         ("REDIS0012", &[b"\xf4\x05\x01\0\x16\x01h\x02\x07\x01a\x01v\0\x01b\x01w"], &["0 h: hash a=v@7 b=w"]),
         ("REDIS0012", &[b"\x17\x01h\x0d\x0d\0\0\0\x03\0\x01\x01\x02\x01\x03\x01\xff"], &["0 h: hash 1=2@3"]),

@@ -18,7 +18,7 @@ pub use undo::BeforeInsertion;
 
 use crate::keyspace::collections::packed::{Packed, PackedPart};
 
-const FILTER_BYTES_MAX: u64 = 64 << 20;
+pub const FILTER_BYTES_MAX: u64 = 64 << 20;
 const LAYERS_MAX: usize = 1024;
 pub const PAGE_BYTES: usize = 256;
 /// A layer's row has its index as the prefix. A page's has its number in these low bits, below the layer's index plus one.

@@ -2,7 +2,10 @@
 //!
 //! Work is counted in bytes scanned. The counts decide results, so changing one requires a feature level.
 
-use super::{DOCUMENT_BYTES_MAX, JsonError};
+use super::pieces::SPLIT_BYTES;
+use super::{DEPTH_MAX, DOCUMENT_BYTES_MAX, JsonError, Node};
+use crate::topology::Level;
+use crate::topology::gates::JSON_8_8_FROM;
 
 /// A command may cost this much, plus `COST_FACTOR` times the size of its documents and request.
 const BASE_COST: usize = 256 << 10;
@@ -16,9 +19,15 @@ const MATCHES_MAX: usize = 1 << 22;
 /// The most text that a command returns from its matches. Any whole document fits.
 const RESULT_BYTES_MAX: usize = DOCUMENT_BYTES_MAX + (8 << 20);
 
-/// What a command may still spend.
+/// Going through the pieces of a split container costs 1/N of its length.
+const PIECES_ONE_IN: usize = 256;
+
+/// What a command may still spend, and the rules of its feature level.
 #[derive(Debug)]
 pub struct Budget {
+    follows_redis: bool,
+    /// What definite paths and copies use first. They are cheap each, but a command may have many.
+    allowance_left: usize,
     cost_left: usize,
     inserted_left: usize,
     result_left: usize,
@@ -28,8 +37,13 @@ pub struct Budget {
 }
 
 impl Budget {
+    pub const ALLOWANCE: usize = 64 << 20;
+
+    /// With the rules of feature level 4, under which every stored document is valid.
     pub const fn new(document_bytes: usize, request_bytes: usize, spend: fn(usize) -> bool) -> Self {
         Self {
+            follows_redis: false,
+            allowance_left: 0,
             cost_left: Self::cost_max(document_bytes + request_bytes),
             inserted_left: DOCUMENT_BYTES_MAX + request_bytes,
             result_left: RESULT_BYTES_MAX,
@@ -38,9 +52,38 @@ impl Budget {
         }
     }
 
+    #[must_use]
+    pub fn at_level(self, level: Level) -> Self {
+        if level < JSON_8_8_FROM { self } else { Self { follows_redis: true, allowance_left: Self::ALLOWANCE, ..self } }
+    }
+
+    /// Whether results are those of Redis 8.8 where it departs from the RFCs.
+    pub const fn follows_redis(&self) -> bool {
+        self.follows_redis
+    }
+
+    /// Fails if a new value would nest so many levels deep.
+    pub const fn check_depth(&self, depth: usize) -> Result<(), JsonError> {
+        match depth {
+            ..DEPTH_MAX => Ok(()),
+            _ if self.follows_redis => Err(JsonError::RecursionLimit),
+            DEPTH_MAX => Ok(()),
+            _ => Err(JsonError::TooDeep),
+        }
+    }
+
     /// For work outside of any command.
     pub const fn unmetered(bytes: usize) -> Self {
         Self::new(bytes, 0, |_| true)
+    }
+
+    /// For finding out what a path costs, up to a limit.
+    pub const fn for_estimate(cost_left: usize) -> Self {
+        Self { follows_redis: true, cost_left, ..Self::unmetered(0) }
+    }
+
+    pub const fn cost_left(&self) -> usize {
+        self.cost_left
     }
 
     /// The most that a command costs if its documents and request have this size.
@@ -61,9 +104,34 @@ impl Budget {
         if (self.spend)(Self::steps_of(cost)) { Ok(()) } else { Err(JsonError::TooCostly) }
     }
 
-    /// Charges for copying a document, which is much faster than scanning it.
-    pub(super) fn copy(&mut self, bytes: usize) -> Result<(), JsonError> {
-        self.scan(bytes / STEP_COST)
+    /// Like [`Self::scan`], but draws on the allowance first.
+    #[inline]
+    pub(super) fn seek(&mut self, bytes: usize) -> Result<(), JsonError> {
+        let allowed = self.allowance_left.min(bytes);
+        self.allowance_left -= allowed;
+        self.cost_left += allowed;
+        self.scan(bytes)
+    }
+
+    /// The cost of scanning so many runs of a split container.
+    pub fn cost_of_runs(container: Node<'_>, runs: usize) -> usize {
+        runs * SPLIT_BYTES + container.text_len() / PIECES_ONE_IN
+    }
+
+    /// The price of work that costs `bytes` on plain text, and so many `runs` in a split container.
+    #[inline]
+    pub(super) fn price(&self, value: Node<'_>, bytes: usize, runs: usize) -> usize {
+        if value.is_split() && self.follows_redis { bytes.min(Self::cost_of_runs(value, runs)) } else { bytes }
+    }
+
+    /// Charges for counting a container's children, or for finding one by its index.
+    pub fn pass(&mut self, container: Node<'_>) -> Result<(), JsonError> {
+        self.scan(self.price(container, container.text_len(), 1))
+    }
+
+    /// Charges for copying a value with so many edits, which is much faster than scanning it.
+    pub(super) fn copy(&mut self, value: Node<'_>, edits: usize) -> Result<(), JsonError> {
+        self.seek(self.price(value, value.text_len() / STEP_COST, edits))
     }
 
     /// Charges for parsing a path, at a step for each byte.

@@ -1,7 +1,7 @@
 //! JSON documents, stored as text instead of as trees (docs/internals/documents.md).
 //!
 //! `parse` turns input into the canonical text. A [`Path`] selects [`Node`]s, which are ranges of that text, and [`Edits`] builds the next
-//! text from them. All work is charged to a [`Budget`].
+//! text from them. A long text is held in `pieces`. All work is charged to a [`Budget`].
 //!
 //! The parsers are our own, because their results and errors are replicated state, which no update of a crate may change.
 //!
@@ -12,33 +12,67 @@ mod budget;
 mod compare;
 mod edit;
 mod merge;
+mod narrow;
 mod node;
 mod number;
 mod parse;
 mod path;
+mod pieces;
 mod pretty;
+mod relocate;
+mod removal;
 mod select;
 mod string;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
+
 pub use budget::Budget;
 pub use compare::{NumberEquality, are_equal, unordered_digest};
 pub use edit::{Edits, outermost};
-pub use merge::merge;
+pub use merge::{merge, merge_all};
+pub use narrow::FloatType;
 pub use node::{Kind, Node};
-pub use number::Number;
+pub use number::{Number, Operation};
 pub use path::{Addition, Path};
 pub use pretty::Layout;
+pub use relocate::relocate;
+pub use removal::remove_all;
 pub use string::{quote, unescape};
+
+use crate::planted::{self, Bug};
 
 pub const DOCUMENT_BYTES_MAX: usize = 64 << 20;
 /// How deep arrays and objects nest in a document, and parentheses and filters in a path.
 pub const DEPTH_MAX: usize = 128;
 
 /// A document. The default one is empty, and exists only while a value is being loaded.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Json(Vec<u8>);
+#[derive(Clone, Debug)]
+pub struct Json(Body);
+
+#[derive(Clone, Debug)]
+enum Body {
+    Text(Vec<u8>),
+    Split(Box<pieces::Split>),
+}
+
+impl Default for Json {
+    fn default() -> Self {
+        Self(Body::Text(Vec::new()))
+    }
+}
+
+impl PartialEq for Json {
+    fn eq(&self, other: &Self) -> bool {
+        if planted::is(Bug::JsonEqualByPieces) {
+            return self.root().parts() == other.root().parts();
+        }
+        std::ptr::eq(self, other) || self.root().has_text_of(other.root())
+    }
+}
+
+impl Eq for Json {}
 
 /// Each text is the error reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,6 +83,8 @@ pub enum JsonError {
     PathSyntax { at: usize, what: &'static str },
     #[error("ERR the JSON document would nest more than {DEPTH_MAX} levels deep")]
     TooDeep,
+    #[error("ERR recursion limit exceeded: a JSON document nests at most 127 levels deep")]
+    RecursionLimit,
     #[error("ERR the JSON document would exceed 64 MiB; split it into several keys")]
     TooLarge,
     #[error("ERR the JSON path costs too much; use fewer or more specific selectors")]
@@ -59,6 +95,10 @@ pub enum JsonError {
     ResultTooLong,
     #[error("ERR numeric overflow: the result is not a 64-bit integer or a finite number")]
     Overflow,
+    #[error("ERR result is not a number")]
+    NotANumber,
+    #[error("ERR value out of range for {0:?}")]
+    OutOfRange(FloatType),
 }
 
 /// The counts of an `Arc`, and the fields of a `Vec`.
@@ -67,16 +107,31 @@ const OVERHEAD_BYTES: u64 = 48;
 impl Json {
     /// Returns the canonical form of any JSON text, and how deep it nests.
     pub fn parse(text: &[u8], budget: &mut Budget) -> Result<(Self, usize), JsonError> {
-        parse::parse(text, budget).map(|(text, depth)| (Self(text), depth))
+        parse::parse(text, budget).map(|(text, depth)| (Self::of_text(text), depth))
     }
 
-    pub fn text(&self) -> &[u8] {
-        &self.0
+    /// Takes a canonical text.
+    fn of_text(mut text: Vec<u8>) -> Self {
+        if text.len() > pieces::SPLIT_BYTES && matches!(text[0], b'[' | b'{') {
+            return pieces::Split::of_children(&text[1..text.len() - 1], text[0] == b'{').finish();
+        }
+        text.shrink_to_fit();
+        Self(Body::Text(text))
+    }
+
+    /// This copies a long document.
+    pub fn text(&self) -> Cow<'_, [u8]> {
+        self.root().text()
+    }
+
+    pub fn text_len(&self) -> usize {
+        self.root().text_len()
     }
 
     /// The number of levels of containers. This reads the whole text.
     pub fn depth(&self) -> usize {
-        let mut bytes = self.text().iter();
+        let text = self.text();
+        let mut bytes = text.iter();
         let mut is_in_string = false;
         let mut depth = 0;
         let mut deepest = 0;
@@ -94,25 +149,27 @@ impl Json {
     }
 
     pub fn root(&self) -> Node<'_> {
-        debug_assert!(!self.0.is_empty(), "no key holds an empty document");
-        Node::root(&self.0)
+        match &self.0 {
+            Body::Text(text) => Node::root(text),
+            Body::Split(split) => Node::split_root(split),
+        }
     }
 
     /// The number of items in its stream.
-    pub(super) const fn len(&self) -> usize {
-        !self.0.is_empty() as usize
+    pub(super) fn len(&self) -> usize {
+        usize::from(self.text_len() > 0)
     }
 
-    pub const fn heap_bytes(&self) -> u64 {
-        OVERHEAD_BYTES + self.0.len() as u64
+    pub fn heap_bytes(&self) -> u64 {
+        OVERHEAD_BYTES + self.text_len() as u64
     }
 
     /// Loads the only item of its stream.
     pub(super) fn insert_item(&mut self, text: &[u8]) -> Result<(), &'static str> {
-        if !self.0.is_empty() {
+        if self.text_len() > 0 {
             return Err("a second text of a document");
         }
-        self.0 = parse::copy_if_compact(text).ok_or("a document that is not compact JSON")?;
+        *self = Self::of_text(parse::copy_if_compact(text).ok_or("a document that is not compact JSON")?);
         Ok(())
     }
 }

@@ -1,8 +1,11 @@
-//! The values within a canonical text. Nothing is indexed, so finding a child scans the children before it.
+//! The values within a canonical text. Finding a child scans the children before it, or those of one run in a split container.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
-use super::{Number, string};
+use super::pieces::{Piece, SPLIT_BYTES, Split, print_of, visit_part};
+use super::{Body, Json, Number, string};
+use crate::planted::{self, Bug};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -30,24 +33,101 @@ impl Kind {
 /// One value, and its place in its document.
 #[derive(Clone, Copy, Debug)]
 pub struct Node<'a> {
-    /// In an object, this starts with the member's name and colon.
+    /// In an object, this starts with the member's name and colon. A split value has no more here.
     whole: &'a [u8],
+    split: Option<&'a Split>,
     /// The offset of `whole` in the document.
     start: u32,
     /// The offset of the value in `whole`.
     value_at: u32,
     /// How many arrays and objects contain it.
     depth: u8,
+    is_element: bool,
 }
 
 impl<'a> Node<'a> {
     pub(super) const fn root(text: &'a [u8]) -> Self {
-        Self { whole: text, start: 0, value_at: 0, depth: 0 }
+        Self { whole: text, split: None, start: 0, value_at: 0, depth: 0, is_element: false }
+    }
+
+    pub(super) const fn split_root(split: &'a Split) -> Self {
+        Self { split: Some(split), ..Self::root(b"") }
+    }
+
+    /// The same value, as if it were in the place of `other`.
+    pub const fn in_place_of(self, other: Node<'_>) -> Self {
+        Self { depth: other.depth, is_element: other.is_element, ..self }
+    }
+
+    pub(super) const fn split(self) -> Option<&'a Split> {
+        self.split
+    }
+
+    pub const fn is_split(self) -> bool {
+        self.split.is_some()
+    }
+
+    /// The text of a value that is not split, such as any scalar.
+    #[inline]
+    pub fn flat(self) -> &'a [u8] {
+        debug_assert!(!self.is_split());
+        &self.whole[self.value_at as usize..]
+    }
+
+    /// This copies a split value, so call it only where the whole value is charged for or sent.
+    #[inline]
+    pub fn text(self) -> Cow<'a, [u8]> {
+        if self.is_split() { self.parts().concat().into() } else { self.flat().into() }
     }
 
     #[inline]
-    pub fn text(self) -> &'a [u8] {
-        &self.whole[self.value_at as usize..]
+    pub fn text_len(self) -> usize {
+        self.split.map_or(self.whole.len() - self.value_at as usize, Split::text_len)
+    }
+
+    pub fn has_text_of(self, other: Node<'_>) -> bool {
+        self.text_len() == other.text_len() && self.text() == other.text()
+    }
+
+    /// Passes on its text after the first `skip` bytes, in parts, while `take` returns true. Returns whether it did.
+    pub fn visit(self, mut skip: usize, take: &mut dyn FnMut(&'a [u8]) -> bool) -> bool {
+        match self.split {
+            Some(split) => split.visit(&mut skip, take),
+            None => visit_part(self.flat(), &mut skip, take),
+        }
+    }
+
+    pub fn parts(self) -> Vec<&'a [u8]> {
+        let mut parts = Vec::new();
+        self.visit(0, &mut |part| {
+            parts.push(part);
+            true
+        });
+        parts
+    }
+
+    #[inline]
+    pub fn write_to(self, out: &mut Vec<u8>) {
+        if !self.is_split() {
+            return out.extend_from_slice(self.flat());
+        }
+        out.reserve(self.text_len());
+        self.parts().into_iter().for_each(|part| out.extend_from_slice(part));
+    }
+
+    /// A document of this value, which shares its pieces.
+    pub(super) fn to_document(self) -> Json {
+        Json(self.split.map_or_else(|| Body::Text(self.flat().to_vec()), |split| Body::Split(Box::new(split.clone()))))
+    }
+
+    /// Whether it is in an array.
+    pub const fn is_element(self) -> bool {
+        self.is_element
+    }
+
+    /// Whether a string, array or object has nothing in it.
+    pub fn is_empty(self) -> bool {
+        self.text_len() == 2
     }
 
     /// A member's name as it is spelled between its quotes. It is empty for other values.
@@ -61,14 +141,16 @@ impl<'a> Node<'a> {
         &self.whole[..self.value_at as usize]
     }
 
-    /// What is between the quotes of a string, or the brackets of an array or object.
+    /// What is between the quotes of a string, or the brackets of a container that is not split.
     pub fn inside(self) -> &'a [u8] {
         &self.whole[self.value_at as usize + 1..self.whole.len() - 1]
     }
 
     /// The place of its text in the document.
-    pub(super) const fn range(self) -> Range<u32> {
-        self.start + self.value_at..self.start + self.whole.len() as u32
+    #[inline]
+    pub fn range(self) -> Range<u32> {
+        let start = self.start + self.value_at;
+        start..start + self.text_len() as u32
     }
 
     /// Where it starts in the document, with its name.
@@ -82,7 +164,10 @@ impl<'a> Node<'a> {
 
     #[inline]
     pub fn kind(self) -> Kind {
-        match self.text()[0] {
+        if let Some(split) = self.split {
+            return if split.is_object() { Kind::Object } else { Kind::Array };
+        }
+        match self.flat()[0] {
             b'n' => Kind::Null,
             b't' | b'f' => Kind::Boolean,
             b'"' => Kind::String,
@@ -102,23 +187,91 @@ impl<'a> Node<'a> {
     }
 
     pub fn number(self) -> Option<Number> {
-        if self.kind() == Kind::Number { Number::of_token(self.text()) } else { None }
+        if self.kind() == Kind::Number { Number::of_token(self.flat()) } else { None }
     }
 
     /// The elements of an array, or the members of an object. Other values have none.
     #[inline]
     pub fn children(self) -> Children<'a> {
-        let rest = if self.is_container() { self.inside() } else { b"" };
-        Children { rest, start: self.range().start + 1, has_names: self.kind() == Kind::Object, depth: self.depth + 1 }
+        Children {
+            rest: if self.is_container() && !self.is_split() { self.inside() } else { b"" },
+            pieces: self.split.map_or(&[], Split::pieces),
+            start: self.range().start + 1,
+            index: 0,
+            has_names: self.kind() == Kind::Object,
+            depth: self.depth + 1,
+        }
+    }
+
+    pub fn count(self) -> usize {
+        self.split.map_or_else(|| self.children().count(), Split::count)
+    }
+
+    /// An upper bound on the length of each child.
+    pub fn child_bytes_max(self) -> usize {
+        let lengths = self.split.into_iter().flat_map(Split::pieces).map(|piece| piece.length as usize);
+        lengths.fold(SPLIT_BYTES, usize::max)
+    }
+
+    /// Finds a member of an object. For a split one, also counts the members before it whose names have the same print.
+    #[inline]
+    pub(super) fn member(self, name: &[u8]) -> (Option<Self>, usize) {
+        let mut members = self.children();
+        if !self.is_split() {
+            return (members.find(|member| member.name() == name), 0);
+        }
+        let print = print_of(name);
+        let mut collisions = 0;
+        while let Some(piece) = members.pieces.first() {
+            collisions += usize::from(planted::is(Bug::JsonChargePerRun));
+            if !piece.data.prints.contains(&print) {
+                members.skip_piece();
+                continue;
+            }
+            for (_, member) in piece.data.prints.iter().zip(&mut members).filter(|(other, _)| **other == print) {
+                if member.name() == name {
+                    return (Some(member), collisions);
+                }
+                collisions += 1;
+            }
+        }
+        (None, collisions)
     }
 }
 
 #[derive(Clone, Debug)]
 pub struct Children<'a> {
+    /// What is left of the current run.
     rest: &'a [u8],
+    pieces: &'a [Piece],
     start: u32,
+    /// The index of the next child.
+    index: u32,
     has_names: bool,
     depth: u8,
+}
+
+impl<'a> Children<'a> {
+    /// Skips the next piece unread, between two runs.
+    pub(super) fn skip_piece(&mut self) {
+        debug_assert!(self.rest.is_empty());
+        let piece = self.pieces.split_off_first().expect("a piece is left");
+        self.start += piece.length + 1;
+        self.index += piece.count;
+    }
+
+    /// Advances to the child that contains an offset of the document, and returns it with its index.
+    pub(super) fn containing(&mut self, offset: u32) -> (usize, Node<'a>) {
+        loop {
+            while self.rest.is_empty() && self.pieces.first().is_some_and(|it| self.start + it.length <= offset) {
+                self.skip_piece();
+            }
+            let child = self.next().expect("a child contains the offset");
+            if offset < self.start {
+                return (self.index as usize - 1, child);
+            }
+        }
+    }
 }
 
 impl<'a> Iterator for Children<'a> {
@@ -126,15 +279,40 @@ impl<'a> Iterator for Children<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Node<'a>> {
+        let mut alone = None;
         if self.rest.is_empty() {
-            return None;
+            let piece = self.pieces.split_off_first()?;
+            self.rest = &piece.data.text;
+            alone = Some(piece).filter(|piece| piece.count == 1);
         }
         let value_at = if self.has_names { string::end_of(self.rest, 0) + 1 } else { 0 };
-        let end = end_of_value(self.rest, value_at);
-        let node = Node { whole: &self.rest[..end], start: self.start, value_at: value_at as u32, depth: self.depth };
+        let end = if alone.is_some() { self.rest.len() } else { end_of_value(self.rest, value_at) };
+        let split = alone.and_then(|piece| piece.data.child.as_ref());
+        let node = Node {
+            whole: &self.rest[..end],
+            split,
+            start: self.start,
+            value_at: value_at as u32,
+            depth: self.depth,
+            is_element: !self.has_names,
+        };
         self.rest = self.rest.get(end + 1..).unwrap_or_default();
-        self.start += end as u32 + 1;
+        self.start += alone.map_or(end as u32, |piece| piece.length) + 1;
+        self.index += 1;
         Some(node)
+    }
+
+    fn nth(&mut self, skipped: usize) -> Option<Node<'a>> {
+        let wanted = u32::try_from(skipped).ok()?.checked_add(self.index)?;
+        loop {
+            while self.rest.is_empty() && self.pieces.first().is_some_and(|it| self.index + it.count <= wanted) {
+                self.skip_piece();
+            }
+            let child = self.next()?;
+            if self.index > wanted {
+                return Some(child);
+            }
+        }
     }
 }
 

@@ -74,27 +74,14 @@ impl Number {
         }
     }
 
-    pub fn plus(self, other: Self) -> Result<Self, JsonError> {
-        self.combine(other, i128::checked_add, |one, other| one + other)
-    }
-
-    pub fn times(self, other: Self) -> Result<Self, JsonError> {
-        self.combine(other, i128::checked_mul, |one, other| one * other)
-    }
-
-    fn combine(
-        self,
-        other: Self,
-        of_integers: fn(i128, i128) -> Option<i128>,
-        of_floats: fn(f64, f64) -> f64,
-    ) -> Result<Self, JsonError> {
-        let result = match (self, other) {
-            (Self::Integer(one), Self::Integer(other)) => {
-                of_integers(one, other).filter(|result| INTEGERS.contains(result)).map(Self::Integer)
-            }
-            _ => Self::float(of_floats(self.as_float(), other.as_float())),
-        };
-        result.ok_or(JsonError::Overflow)
+    /// The number that Redis computes and compares with: a float, if it is an integer above `i64::MAX`.
+    #[must_use]
+    pub fn signed(self) -> Self {
+        if matches!(self, Self::Integer(integer) if integer > i64::MAX.into()) {
+            Self::Float(self.as_float())
+        } else {
+            self
+        }
     }
 
     /// Compares exact values, even if an integer has no equal float.
@@ -113,5 +100,39 @@ impl Number {
             Self::Integer(integer) => write!(out, "{integer}").expect("a Vec takes all bytes"),
             Self::Float(float) => out.extend_from_slice(ryu::Buffer::new().format_finite(float).as_bytes()),
         }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Operation {
+    Add,
+    Multiply,
+    Power,
+}
+
+impl Operation {
+    /// The result is an exact integer if both numbers are integers.
+    pub fn of(self, one: Number, other: Number) -> Result<Number, JsonError> {
+        if let (Number::Integer(one), Number::Integer(other)) = (one, other) {
+            let result = match self {
+                Self::Add => one.checked_add(other),
+                Self::Multiply => one.checked_mul(other),
+                Self::Power => u32::try_from(other).ok().and_then(|exponent| one.checked_pow(exponent)),
+            };
+            return result.filter(|result| INTEGERS.contains(result)).map(Number::Integer).ok_or(JsonError::Overflow);
+        }
+        let result = match self {
+            Self::Add => one.as_float() + other.as_float(),
+            Self::Multiply => one.as_float() * other.as_float(),
+            // The system's `pow` may differ between replicas.
+            Self::Power => libm::pow(one.as_float(), other.as_float()),
+        };
+        Number::float(result).ok_or(JsonError::NotANumber)
+    }
+
+    /// Like [`Self::of`], with signed integers only, as Redis computes outside of arrays.
+    pub fn of_signed(self, one: Number, other: Number) -> Result<Number, JsonError> {
+        let result = self.of(one.signed(), other.signed())?;
+        if result == result.signed() { Ok(result) } else { Err(JsonError::Overflow) }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Budget, DEPTH_MAX, DOCUMENT_BYTES_MAX, JsonError, Node, Number, number, string};
+use super::{Budget, DOCUMENT_BYTES_MAX, JsonError, Node, Number, number, string};
 
 /// The names of an object with more members are sorted to find repeats.
 const COMPARED_NAMES_MAX: usize = 24;
@@ -54,7 +54,6 @@ impl<'a> Parser<'a> {
             return Err(self.error("trailing characters"));
         }
         self.flush()?;
-        self.out.shrink_to_fit();
         Ok((self.out, self.depth_max))
     }
 
@@ -108,7 +107,7 @@ impl<'a> Parser<'a> {
         match self.peek() {
             Some(b'"') => self.string(),
             Some(b'-' | b'0'..=b'9') => self.number(),
-            Some(b'[' | b'{') if depth == DEPTH_MAX => Err(JsonError::TooDeep),
+            Some(b'[' | b'{') if let Err(error) = self.budget.check_depth(depth + 1) => Err(error),
             Some(b'[') => self.array(depth + 1),
             Some(b'{') => self.object(depth + 1),
             _ => {
@@ -222,7 +221,7 @@ impl<'a> Parser<'a> {
         let members = Node::root(&object).children();
         let mut values = BTreeMap::new();
         for member in members.clone() {
-            values.insert(member.name(), member.text());
+            values.insert(member.name(), member.flat());
         }
         let mut separator = b'{';
         for member in members {

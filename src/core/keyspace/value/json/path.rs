@@ -4,6 +4,7 @@
 //! match several values, and a *legacy* path has no leading `$`.
 
 use std::borrow::Cow;
+use std::num::IntErrorKind;
 
 use super::{Budget, DEPTH_MAX, JsonError, Node, Number, number, select, string};
 
@@ -98,8 +99,17 @@ pub enum Addition<'a> {
 }
 
 impl<'p> Path<'p> {
+    /// Whether a text would be parsed as a legacy path. In Redis, `$type` is one.
+    pub const fn looks_legacy(text: &[u8], budget: &Budget) -> bool {
+        match text {
+            [b'$'] | [b'$', b'.' | b'[', ..] => false,
+            [b'$', ..] => budget.follows_redis(),
+            _ => true,
+        }
+    }
+
     pub fn parse(text: &'p [u8], budget: &mut Budget) -> Result<Self, JsonError> {
-        let is_legacy = text.first() != Some(&b'$');
+        let is_legacy = Self::looks_legacy(text, budget);
         if matches!(text, b"$" | b".") {
             return Ok(Self { query: Query::new(true, Vec::new()), is_legacy });
         }
@@ -110,9 +120,9 @@ impl<'p> Path<'p> {
             return Err(JsonError::PathSyntax { at: error.valid_up_to(), what: "expected UTF-8" });
         }
         budget.parse_path(text.len())?;
-        let mut parser = Parser { text, at: usize::from(!is_legacy), depth: 0 };
+        let mut parser = Parser { text, at: usize::from(!is_legacy), depth: 0, follows_redis: budget.follows_redis() };
         let mut segments = Vec::new();
-        if !matches!(text.first(), Some(b'$' | b'.')) {
+        if is_legacy && !text.starts_with(b".") {
             segments.push(parser.after_dot(false)?);
         }
         parser.segments(&mut segments)?;
@@ -125,6 +135,11 @@ impl<'p> Path<'p> {
     /// Whether its reply is one value instead of an array.
     pub const fn is_legacy(&self) -> bool {
         self.is_legacy
+    }
+
+    /// The number of its names and indexes, if it is *definite*: it has nothing else.
+    pub const fn definite_length(&self) -> Option<usize> {
+        if self.query.is_singular { Some(self.query.segments.len()) } else { None }
     }
 
     pub const fn is_root(&self) -> bool {
@@ -141,7 +156,8 @@ impl<'p> Path<'p> {
             return Ok(Addition::Ambiguous);
         };
         let Selector::Name(name) = &last.selectors[0] else { return Ok(Addition::Element) };
-        let parent = select::one(parents, root, budget)?.filter(|parent| parent.kind() == super::Kind::Object);
+        let parent =
+            select::one(parents, root, budget, Budget::seek)?.filter(|parent| parent.kind() == super::Kind::Object);
         Ok(parent.map_or(Addition::NoParent, |parent| Addition::Member(parent, name)))
     }
 }
@@ -150,6 +166,7 @@ struct Parser<'p> {
     text: &'p [u8],
     at: usize,
     depth: usize,
+    follows_redis: bool,
 }
 
 impl<'p> Parser<'p> {
@@ -182,10 +199,18 @@ impl<'p> Parser<'p> {
         }
     }
 
+    fn is_of_name(&self, byte: u8) -> bool {
+        byte.is_ascii_alphanumeric()
+            || !byte.is_ascii()
+            || NAME_PUNCTUATION.contains(&byte)
+            || byte == b'`' && self.follows_redis
+    }
+
     fn after_dot(&mut self, is_descendant: bool) -> Result<Segment<'p>, JsonError> {
-        let is_of_name =
-            |byte: &&u8| byte.is_ascii_alphanumeric() || !byte.is_ascii() || NAME_PUNCTUATION.contains(byte);
-        let name = &self.rest()[..self.rest().iter().take_while(is_of_name).count()];
+        if self.follows_redis {
+            self.skip_spaces();
+        }
+        let name = &self.rest()[..self.rest().iter().take_while(|byte| self.is_of_name(**byte)).count()];
         let selectors = if !name.is_empty() {
             self.at += name.len();
             vec![Selector::Name(name.into())]
@@ -234,7 +259,11 @@ impl<'p> Parser<'p> {
         if length == 0 {
             return Ok(None);
         }
-        let integer = str::from_utf8(&self.rest()[..length]).ok().and_then(|digits| digits.parse().ok());
+        let integer = match String::from_utf8_lossy(&self.rest()[..length]).parse::<i64>() {
+            Err(error) if self.follows_redis && *error.kind() == IntErrorKind::PosOverflow => Some(i64::MAX),
+            Err(error) if self.follows_redis && *error.kind() == IntErrorKind::NegOverflow => Some(i64::MIN),
+            parsed => parsed.ok(),
+        };
         let integer = integer.ok_or(self.error("expected a 64-bit integer"))?;
         self.at += length;
         Ok(Some(integer))
@@ -309,8 +338,12 @@ impl<'p> Parser<'p> {
             return Err(self.error("the operator `=~` is not supported"));
         }
         let Some((_, comparison)) = OPERATORS.into_iter().find(|(token, _)| !is_negated && self.take(token)) else {
-            let Operand::Query(query) = left else { return Err(self.error("expected a comparison")) };
-            return Ok(Test::Exists(query));
+            return match left {
+                Operand::Query(query) => Ok(Test::Exists(query)),
+                // Any literal exists, even `false`.
+                Operand::Literal(_) if self.follows_redis => Ok(Test::All(Vec::new())),
+                Operand::Literal(_) => Err(self.error("expected a comparison")),
+            };
         };
         let right = self.operand()?;
         Ok(Test::Compare(left, comparison, right))
@@ -320,6 +353,9 @@ impl<'p> Parser<'p> {
         let is_absolute = self.take("$");
         if is_absolute || self.take("@") {
             let mut segments = Vec::new();
+            if self.follows_redis && self.rest().first().is_some_and(|byte| *byte == b'*' || self.is_of_name(*byte)) {
+                segments.push(self.after_dot(false)?);
+            }
             self.segments(&mut segments)?;
             return Ok(Operand::Query(Query::new(is_absolute, segments)));
         }

@@ -1,9 +1,11 @@
-//! Evaluates paths, as RFC 9535 defines. Applying a selector to a value costs the part of that value that is scanned.
+//! Evaluates paths, as Redis does, or below feature level 5 as RFC 9535 defines.
+//!
+//! Applying a selector to a value costs the part of that value that is scanned.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use super::compare::{NumberEquality, are_equal, order};
+use super::compare::{NumberEquality, are_equal, order, rounded_order};
 use super::path::{Comparison, Operand, Query, Segment, Selector, Slice, Test};
 use super::{Budget, JsonError, Kind, Node};
 
@@ -12,38 +14,41 @@ pub fn all<'a>(query: &Query<'_>, root: Node<'a>, budget: &mut Budget) -> Result
     Selection { root, found: Vec::new(), absolutes: BTreeMap::new(), budget }.matches(query, root)
 }
 
-/// The match of singular segments.
+/// The match of singular segments. `charge` takes the cost of each.
+#[inline]
 pub fn one<'a>(
     segments: &[Segment<'_>],
     mut node: Node<'a>,
     budget: &mut Budget,
+    charge: impl Fn(&mut Budget, usize) -> Result<(), JsonError>,
 ) -> Result<Option<Node<'a>>, JsonError> {
     for segment in segments {
-        let selector = &segment.selectors[0];
-        let child = child(node, selector);
-        budget.scan(scanned_bytes(node, selector, child))?;
+        let (child, cost) = child(node, &segment.selectors[0], budget);
+        charge(budget, cost)?;
         let Some(child) = child else { return Ok(None) };
         node = child;
     }
     Ok(Some(node))
 }
 
-/// The child with a name or an index. Other selectors have none.
-fn child<'a>(node: Node<'a>, selector: &Selector<'_>) -> Option<Node<'a>> {
-    match (selector, node.kind()) {
-        (Selector::Name(name), Kind::Object) => node.children().find(|member| member.name() == &name[..]),
+/// The child with a name or an index, and the selector's cost. Other selectors have no such child.
+fn child<'a>(node: Node<'a>, selector: &Selector<'_>, budget: &Budget) -> (Option<Node<'a>>, usize) {
+    let (child, collisions) = match (selector, node.kind()) {
+        (Selector::Name(name), Kind::Object) => node.member(name),
         (&Selector::Index(index), Kind::Array) => {
-            let from_start = if index < 0 { index + node.children().count() as i64 } else { index };
-            node.children().nth(usize::try_from(from_start).ok()?)
+            let from_start = if index < 0 { index + node.count() as i64 } else { index };
+            let from_start = if budget.follows_redis() { from_start.max(0) } else { from_start };
+            (usize::try_from(from_start).ok().and_then(|index| node.children().nth(index)), 0)
         }
-        _ => None,
-    }
+        _ => return (None, node.text_len()),
+    };
+    (child, budget.price(node, scanned_bytes(node, selector, child), 1 + collisions))
 }
 
 /// The search for a child ends with that child, unless it counts from the end.
 fn scanned_bytes(node: Node<'_>, selector: &Selector<'_>, child: Option<Node<'_>>) -> usize {
     match (child, selector) {
-        (None, _) | (_, Selector::Index(..0)) => node.text().len(),
+        (None, _) | (_, Selector::Index(..0)) => node.text_len(),
         (Some(child), _) => (child.range().end - node.range().start) as usize,
     }
 }
@@ -64,7 +69,7 @@ impl<'a> Selection<'a, '_> {
         if !query.is_singular {
             self.add(start)?;
             self.apply_segments(&query.segments)?;
-        } else if let Some(node) = one(&query.segments, start, self.budget)? {
+        } else if let Some(node) = one(&query.segments, start, self.budget, Budget::seek)? {
             self.add(node)?;
         }
         Ok(std::mem::replace(&mut self.found, outer))
@@ -111,9 +116,9 @@ impl<'a> Selection<'a, '_> {
 
     fn apply_selectors(&mut self, segment: &Segment<'_>, node: Node<'a>) -> Result<(), JsonError> {
         for selector in &segment.selectors {
-            let child = child(node, selector);
+            let (child, cost) = child(node, selector, self.budget);
             // The descent scans all of the value, wherever the match is.
-            let bytes = if segment.is_descendant { node.text().len() } else { scanned_bytes(node, selector, child) };
+            let bytes = if segment.is_descendant { node.text_len() } else { cost };
             self.budget.scan(bytes)?;
             match selector {
                 Selector::Name(_) | Selector::Index(_) => child.map_or(Ok(()), |it| self.add(it))?,
@@ -133,7 +138,7 @@ impl<'a> Selection<'a, '_> {
     }
 
     fn apply_slice(&mut self, Slice { start, end, step }: Slice, array: Node<'a>) -> Result<(), JsonError> {
-        let length = array.children().count() as i64;
+        let length = array.count() as i64;
         let bound = |index: Option<i64>, default: i64, least: i64| {
             index.map_or(default, |index| if index < 0 { index + length } else { index }.clamp(least, length + least))
         };
@@ -162,16 +167,18 @@ impl<'a> Selection<'a, '_> {
             Test::Not(test) => Ok(!self.passes(test, node)?),
             Test::Exists(query) if query.is_singular => Ok(self.only_match(query, node)?.is_some()),
             Test::Exists(query) => {
-                let count = self.matches(query, self.start_of(query, node))?.len();
+                let count = self.matches_in_filter(query, node)?.len();
                 self.budget.release_matches(count);
                 Ok(count > 0)
             }
             Test::Compare(left, comparison, right) => {
+                let has_literal = matches!(left, Operand::Literal(_)) || matches!(right, Operand::Literal(_));
                 let left = self.values_of(left, node)?;
                 let right = self.values_of(right, node)?;
                 self.budget.release_matches(left.held() + right.held());
                 let is_negated = matches!(comparison, Comparison::NotEqual);
-                Ok(holds_for_any(left.as_slice(), *comparison, right.as_slice(), self.budget)? != is_negated)
+                Ok(holds_for_any(left.as_slice(), *comparison, right.as_slice(), has_literal, self.budget)?
+                    != is_negated)
             }
         }
     }
@@ -186,21 +193,26 @@ impl<'a> Selection<'a, '_> {
         Ok(false)
     }
 
-    const fn start_of(&self, query: &Query<'_>, node: Node<'a>) -> Node<'a> {
-        if query.is_absolute { self.root } else { node }
+    fn matches_in_filter(&mut self, query: &Query<'_>, node: Node<'a>) -> Result<Vec<Node<'a>>, JsonError> {
+        match query.is_absolute {
+            true => self.matches(query, self.root),
+            // In the filters of such a path, Redis takes `$` for the value at which it starts.
+            false if self.budget.follows_redis() => all(query, node, self.budget),
+            false => self.matches(query, node),
+        }
     }
 
     /// The match of a singular path in a filter.
     fn only_match(&mut self, query: &Query<'_>, node: Node<'a>) -> Result<Option<Node<'a>>, JsonError> {
         if !query.is_absolute {
-            return one(&query.segments, node, self.budget);
+            return one(&query.segments, node, self.budget, Budget::scan);
         }
         self.budget.scan(0)?;
         let address = std::ptr::from_ref(query).addr();
         if let Some(known) = self.absolutes.get(&address) {
             return Ok(*known);
         }
-        let found = one(&query.segments, self.root, self.budget)?;
+        let found = one(&query.segments, self.root, self.budget, Budget::scan)?;
         self.absolutes.insert(address, found);
         Ok(found)
     }
@@ -212,7 +224,7 @@ impl<'a> Selection<'a, '_> {
         Ok(match operand {
             Operand::Literal(text) => Values::One(Some(Node::root(text))),
             Operand::Query(query) if query.is_singular => Values::One(self.only_match(query, node)?),
-            Operand::Query(query) => Values::Several(self.matches(query, self.start_of(query, node))?),
+            Operand::Query(query) => Values::Several(self.matches_in_filter(query, node)?),
         })
     }
 }
@@ -237,11 +249,12 @@ impl<'a> Values<'a> {
     }
 }
 
-/// Whether any pair of values passes a comparison, with `!=` taken for `==`. A side without values equals only another such side.
+/// Whether any pair of values passes a comparison, with `!=` taken for `==`.
 fn holds_for_any(
     left: &[Node<'_>],
     comparison: Comparison,
     right: &[Node<'_>],
+    has_literal: bool,
     budget: &mut Budget,
 ) -> Result<bool, JsonError> {
     let holds = match comparison {
@@ -251,15 +264,19 @@ fn holds_for_any(
         Comparison::Greater => Ordering::is_gt,
         Comparison::GreaterOrEqual => Ordering::is_ge,
     };
+    let is_equality = matches!(comparison, Comparison::Equal | Comparison::NotEqual);
+    let follows_redis = budget.follows_redis();
     for (one, other) in left.iter().flat_map(|one| right.iter().map(move |other| (*one, *other))) {
         let ordering = if one.is_container() {
-            are_equal(one, other, NumberEquality::ByValue, budget)?.then_some(Ordering::Equal)
+            let is_equal = are_equal(one, other, NumberEquality::ByValue, budget)?;
+            (is_equal && (is_equality || !follows_redis)).then_some(Ordering::Equal)
         } else {
-            order(one, other, budget)?
+            let exact = order(one, other, budget)?;
+            if follows_redis && (has_literal || !is_equality) { rounded_order(one, other).or(exact) } else { exact }
         };
         if ordering.is_some_and(holds) {
             return Ok(true);
         }
     }
-    Ok(left.is_empty() && right.is_empty() && holds(Ordering::Equal))
+    Ok(!follows_redis && left.is_empty() && right.is_empty() && holds(Ordering::Equal))
 }

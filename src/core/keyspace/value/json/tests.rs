@@ -3,7 +3,9 @@
 use serde_json::Value;
 
 use super::*;
+use crate::keyspace::value::Collection;
 use crate::random::Random;
+use crate::topology::Level;
 
 const SEEDS: u64 = 3000;
 
@@ -12,7 +14,8 @@ fn budget() -> Budget {
 }
 
 fn parsed(text: &str) -> Result<String, JsonError> {
-    Json::parse(text.as_bytes(), &mut budget()).map(|(document, _)| String::from_utf8(document.0).unwrap())
+    Json::parse(text.as_bytes(), &mut budget())
+        .map(|(document, _)| String::from_utf8(document.text().into_owned()).unwrap())
 }
 
 fn document(text: &str) -> Json {
@@ -107,16 +110,16 @@ fn documents_mean_what_they_mean_to_serde() {
         let ours = Json::parse(&text, &mut budget()).ok().map(|(document, _)| document);
         let shown = text.escape_ascii();
         assert_eq!(
-            ours.as_ref().map(|it| value_of(it.text())),
+            ours.as_ref().map(|it| value_of(&it.text())),
             serde_json::from_slice(&text).ok(),
             "seed {seed}: {shown}"
         );
         let Some(ours) = ours else { continue };
-        assert_eq!(parsed(str::from_utf8(ours.text()).unwrap()).unwrap().as_bytes(), ours.text(), "seed {seed}");
-        assert_eq!(parse::copy_if_compact(ours.text()).as_deref(), Some(ours.text()), "seed {seed}");
-        let pretty = Layout { indent: b"  ", newline: b"\n", space: b" " }.apply(ours.text(), &mut budget()).unwrap();
+        assert_eq!(parsed(str::from_utf8(&ours.text()).unwrap()).unwrap().as_bytes(), &*ours.text(), "seed {seed}");
+        assert_eq!(parse::copy_if_compact(&ours.text()).as_deref(), Some(&*ours.text()), "seed {seed}");
+        let pretty = Layout { indent: b"  ", newline: b"\n", space: b" " }.apply(&ours.text(), &mut budget()).unwrap();
         assert_eq!(document(str::from_utf8(&pretty).unwrap()), ours, "seed {seed}");
-        let sorted = document(&value_of(ours.text()).to_string());
+        let sorted = document(&value_of(&ours.text()).to_string());
         assert_eq!(unordered_digest(sorted.root()), unordered_digest(ours.root()), "seed {seed}");
         assert!(
             are_equal(sorted.root(), ours.root(), NumberEquality::BySpelling, &mut budget()).unwrap(),
@@ -133,8 +136,8 @@ fn paths_match_what_they_match_in_serde_json_path() {
         let document = document(&generator.value(4));
         let path = format!("${}", generator.segments(2));
         let ours = Path::parse(path.as_bytes(), &mut budget()).unwrap().select(document.root(), &mut budget()).unwrap();
-        let mut ours = Vec::from_iter(ours.iter().map(|node| value_of(node.text()).to_string()));
-        let value = value_of(document.text());
+        let mut ours = Vec::from_iter(ours.iter().map(|node| value_of(&node.text()).to_string()));
+        let value = value_of(&document.text());
         let theirs = serde_json_path::JsonPath::parse(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
         let mut theirs = Vec::from_iter(theirs.query(&value).iter().map(ToString::to_string));
         ours.sort();
@@ -157,8 +160,8 @@ fn removing_any_matches_leaves_a_document_without_them() {
         let nodes = Path::parse(path.as_bytes(), &mut budget()).unwrap().select(before.root(), &mut budget()).unwrap();
         let mut edits = Edits::default();
         nodes.iter().for_each(|node| edits.remove(*node, *node));
-        let after = edits.apply(&before, &mut budget()).unwrap();
-        assert!(parse::copy_if_compact(after.text()).is_some(), "seed {seed}: {}", after.text().escape_ascii());
+        let after = edits.apply(before.root(), &mut budget()).unwrap();
+        assert!(parse::copy_if_compact(&after.text()).is_some(), "seed {seed}: {}", after.text().escape_ascii());
         let removed: usize = outermost(nodes).into_iter().map(count).sum();
         assert_eq!(count(after.root()) + removed, count(before.root()), "seed {seed}");
     }
@@ -181,7 +184,7 @@ fn merges_follow_the_pseudocode_of_the_standard() {
         let mut generator = Generator(Random::new(seed));
         let [target, patch] = [(); 2].map(|()| document(&generator.value(3)));
         let ours = merge(Some(target.root()), patch.root(), &mut budget()).unwrap();
-        assert_eq!(value_of(ours.text()), merged(value_of(target.text()), value_of(patch.text())), "seed {seed}");
+        assert_eq!(value_of(&ours.text()), merged(value_of(&target.text()), value_of(&patch.text())), "seed {seed}");
     }
 }
 
@@ -255,5 +258,103 @@ fn the_deepest_path_runs_on_the_deepest_document() {
         let path = path(DEPTH_MAX);
         let found = Path::parse(path.as_bytes(), budget).unwrap().select(deepest.root(), budget);
         assert!(matches!(found, Ok(_) | Err(JsonError::TooCostly)));
+    }
+}
+
+thread_local! {
+    static STEPS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
+/// Changes all matches of a path in one of several ways. Returns the next version and its price.
+fn changed(before: &Json, path: &str, way: usize, value: &Json, level: Level) -> (Result<Json, JsonError>, usize) {
+    let count = |steps| {
+        STEPS.set(STEPS.get() + steps);
+        true
+    };
+    let budget = &mut Budget::new(1 << 24, 0, count).at_level(level);
+    let mut change = || {
+        let mut nodes = Path::parse(path.as_bytes(), budget)?.select(before.root(), budget)?;
+        nodes.truncate(8);
+        let mut edits = Edits::default();
+        for &node in &nodes {
+            let element = |third: usize| node.children().nth(node.count() * third / 3).unwrap();
+            match way {
+                0 => return remove_all(before.root(), nodes, budget).map(|(rest, _)| rest),
+                1 => return merge_all(before.root(), nodes, value.root(), budget),
+                2 => edits.replace(node, &value.text(), budget)?,
+                3 => edits.remove(node, node),
+                _ if node.kind() != Kind::Array || node.is_empty() => {}
+                4 => edits.append(node, &value.text(), budget)?,
+                5 => edits.insert_before(element(1), &value.text(), budget)?,
+                _ => edits.remove(element(way % 2), element(2)),
+            }
+        }
+        edits.apply(before.root(), budget)
+    };
+    (change(), STEPS.take())
+}
+
+fn check_form(node: Node<'_>) {
+    assert_eq!(node.is_split(), node.is_container() && node.text_len() > pieces::SPLIT_BYTES);
+    let Some(split) = node.split() else { return };
+    assert_eq!((node.count(), node.text_len()), (node.children().count(), node.text().len()));
+    assert!(split.pieces().iter().all(|it| it.count == 1 || it.length as usize <= pieces::SPLIT_BYTES));
+    assert!(split.pieces().windows(2).all(|it| (it[0].length + it[1].length) as usize >= pieces::SPLIT_BYTES));
+    node.children().for_each(check_form);
+}
+
+/// Loads a copy from short parts of its stream.
+fn reloaded(document: &Json) -> Json {
+    let value = document.clone().into_value();
+    let mut stream = Vec::new();
+    let mut next = Some(Default::default());
+    while let Some(place) = next {
+        next = value.write_stream(place, 999, &mut stream);
+    }
+    let mut copy = Json::default();
+    copy.insert_item(&stream[4..]).unwrap();
+    copy
+}
+
+#[test]
+fn pieces_change_no_result_and_their_borders_no_price() {
+    let mut split_changes = 0;
+    for seed in 0..150 {
+        let mut generator = Generator(Random::new(seed));
+        let long = |generator: &mut Generator, depth| {
+            let string = |length: usize| format!(r#""{}""#, "x".repeat(length));
+            let text = generator.value(depth).replace("true", &string(3000)).replace("false", &string(9000));
+            text.replace("2.50", &string(1500)).replace("1e2", &format!("[{}]", vec![string(900); 20].join(",")))
+        };
+        let members =
+            ["a", "b", "c", "d", "e", "f", "g"].map(|name| format!(r#""{name}":{}"#, long(&mut generator, 3)));
+        let mut ours = document(&format!("{{{}}}", members.join(",")));
+        for _ in 0..12 {
+            let path = generator.pick("$.a $.c $.g $.* $..* $..a $..[1] $..[-1] $.*.b $..[0,0] $..['c','b']");
+            let value = document(&long(&mut generator, 1));
+            let way = generator.0.below(8);
+            let change = |before: &Json, level| changed(before, &path, way, &value, level);
+            let plain = Json(Body::Text(ours.text().into_owned()));
+            assert!(change(&ours, Level(4)) == change(&plain, Level(4)), "seed {seed}: {path}, way {way}");
+            let next = change(&ours, Level(5));
+            assert!(next == change(&reloaded(&ours), Level(5)), "seed {seed}: {path}, way {way}");
+            let next = next.0.unwrap();
+            split_changes += usize::from(next.root().is_split() && next != ours);
+            ours = next;
+            check_form(ours.root());
+        }
+    }
+    assert!(split_changes > 500, "{split_changes}");
+}
+
+#[test]
+fn a_name_costs_a_run_for_each_earlier_one_with_its_print() {
+    let names = (0..).map(|number: u32| number.to_string());
+    let names = Vec::from_iter(names.filter(|name| pieces::print_of(name.as_bytes()) == 7).take(6));
+    let members = Vec::from_iter(names[..5].iter().map(|name| format!(r#""{name}":"{}""#, "x".repeat(3000))));
+    let object = document(&format!("{{{}}}", members.join(",")));
+    for (earlier, name) in names.iter().enumerate() {
+        let (member, collisions) = object.root().member(name.as_bytes());
+        assert_eq!((member.map(Node::name), collisions), ((earlier < 5).then_some(name.as_bytes()), earlier));
     }
 }

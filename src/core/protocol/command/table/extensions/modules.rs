@@ -2,7 +2,7 @@
 
 use crate::protocol::command::table::Category::{Bloom, Json};
 use crate::protocol::command::table::*;
-use crate::topology::gates::MODULE_TYPES_FROM;
+use crate::topology::gates::{JSON_8_8_FROM, MODULE_TYPES_FROM};
 
 const READS: &[KeySpec] = &[key(1, &[Ro, Access])];
 /// Every write depends on the present value, and most return something about it.
@@ -76,6 +76,7 @@ pub(in crate::protocol::command::table) const JSON: &[CommandSpec] = &[
     json("json.mset", -4, ADDS, &[key(1, &[Rw, Access, Update]).through(-1, 3)], "Sets values in several documents atomically."),
     json("json.numincrby", 4, ADDS, UPDATES, "Adds to numbers.").returns_values(),
     json("json.nummultby", 4, ADDS, UPDATES, "Multiplies numbers.").returns_values(),
+    json("json.numpowby", 4, ADDS, UPDATES, "Raises numbers to a power.").returns_values().level(JSON_8_8_FROM),
     json("json.objkeys", -2, &[Read], READS, "Returns the names in objects."),
     json("json.objlen", -2, &[Read], READS, "Returns the numbers of members in objects."),
     json("json.resp", -2, &[Read], READS, "Returns values as nested arrays."),
