@@ -98,6 +98,7 @@ proxies:
     # Kubernetes 1.34. Its older name, PreferClose, works from 1.31. The Service `pontoon-sentinel` gets this too.
     trafficDistribution: ""
   # A port for Sentinel clients, at the Service `pontoon-sentinel`. It needs no login, and returns the addresses of pods.
+  # PONTOON_SENTINEL_MASTER defaults to `agreed`, unless trafficDistribution is set.
   sentinel:
     enabled: false
     port: 26379

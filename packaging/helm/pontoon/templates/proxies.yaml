@@ -115,6 +115,10 @@ spec:
             {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_WORKERS" (int $proxies.workers | toString)) | nindent 12 }}
             # A pod gets SIGTERM while some machines still send new connections to it.
             {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_DRAIN_DELAY_MS" "10000") | nindent 12 }}
+            {{- /* An agreed master ignores zones, so it would undo trafficDistribution. */}}
+            {{- if and $sentinel.enabled (not $service.trafficDistribution) }}
+            {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_SENTINEL_MASTER" "agreed") | nindent 12 }}
+            {{- end }}
             {{- if $proxies.tlsSecret }}
             {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_TLS" "/etc/pontoon-tls") | nindent 12 }}
             {{- end }}
