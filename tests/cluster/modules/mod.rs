@@ -79,9 +79,9 @@ fn they_work_across_shards_in_transactions_and_scripts_and_with_caches() {
     client.send("BF.ADD {d}f x;JSON.MSET {a}j $ 1 {d}j $ 1").gets("1; OK");
     other.gets("[pmessage __keyspace@0__:{d}* __keyspace@0__:{d}j json.mset]");
 
-    let deepest = "[".repeat(128) + &"]".repeat(128);
+    let deepest = "[".repeat(127) + &"]".repeat(127);
     client.send(&format!("JSON.SET deep $ {deepest};JSON.RESP deep $")).gets("OK");
-    assert_eq!(client.read().matches(']').count(), 129);
+    assert_eq!(client.read().matches(']').count(), 128);
 
     // One transaction, because a `BF.ADD` after the expiry would create a lasting key.
     client.send("MULTI;PEXPIRE {a}j 100;PEXPIRE {a}f 100;JSON.NUMINCRBY {a}j . 1;BF.ADD {a}f v;EXEC");

@@ -23,8 +23,12 @@ struct Cuts {
 
 impl Cuts {
     fn new() -> Self {
+        Self::at(Level::NEWEST)
+    }
+
+    fn at(level: Level) -> Self {
         let mut keyspace = whole();
-        keyspace.rise(Level::NEWEST);
+        keyspace.rise(level);
         keyspace.collect_changed_keys(true);
         let after = Cut::new(SEED, Spread::DEFAULT, keyspace.restored_slots());
         Self { keyspace, before: None, after, changed: ChangedKeys::default() }
@@ -217,7 +221,7 @@ fn a_pending_entry_that_is_already_deleted_travels_as_a_placeholder() {
 
 #[test]
 fn a_document_that_is_too_deep_for_redis_counts_as_absent() {
-    let mut cuts = Cuts::new();
+    let mut cuts = Cuts::at(Level(4));
     for (depth, command) in [(127, "RESTORE"), (128, "UNLINK")] {
         let line = format!(r#"JSON.SET d $ {}"\"["{}"#, "[".repeat(depth), "]".repeat(depth));
         let batch = cuts.write(1, &line).commands(ReplicaTarget { modules: LoadedModules::ALL, ..TARGET }).unwrap();

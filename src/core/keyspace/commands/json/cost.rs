@@ -72,6 +72,12 @@ fn cost_in_pieces(spec: &CommandSpec, path: &[u8], root: Node<'_>, own_passes: u
         "json.get" | "json.mget" | "json.arrindex" | "json.merge" | "json.objkeys" | "json.resp" | "json.strappend"
         | "json.strlen" => match_bytes.saturating_mul(own_passes.max(1)),
         "json.arrpop" => found.map_or(0, Node::child_bytes_max),
+        // The last member takes the place of a removed one.
+        "json.del" | "json.forget" => {
+            let parent = found.filter(|it| !it.is_element() && !path.is_root()).map(|it| root.parent_of(it));
+            let last = parent.and_then(|it| it.children().nth(it.count() - 1));
+            last.filter(|it| !it.is_split()).map_or(0, Node::text_len)
+        }
         _ => 0,
     };
     // A write that adds a member searches twice, and any may count its match, find elements, and copy.

@@ -5,6 +5,7 @@ use super::update::Update;
 use super::{budget_for, check_surplus, path_at, wrong_kind};
 use crate::keyspace::call::{CommandResult, Commands, Write, WriteCall};
 use crate::keyspace::value::Json;
+use crate::keyspace::value::json::Node;
 use crate::keyspace::value::json::{Budget, FloatType, JsonError, Kind, Number, Operation, Path, unescape};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
@@ -38,8 +39,8 @@ fn calculate(call: &mut WriteCall<'_>, event: &'static str, operation: Operation
 }
 
 /// Whether Redis may store another result for this command. It packs an array in the narrowest floats that hold its
-/// numbers, and rounds the results of arithmetic to those.
-pub fn may_round_in_redis(command: &str, args: Args<'_>, document: &Json) -> bool {
+/// numbers, and rounds the results of arithmetic to those. The text does not show whether `FPHA` has narrowed it.
+pub fn may_round_in_redis(command: &str, args: Args<'_>, document: &Json, is_narrowed: bool) -> bool {
     let operation = match command {
         "json.numincrby" => Operation::Add,
         "json.nummultby" => Operation::Multiply,
@@ -50,9 +51,20 @@ pub fn may_round_in_redis(command: &str, args: Args<'_>, document: &Json) -> boo
     let operand = Json::parse(args.get(3), budget).ok().and_then(|(operand, _)| operand.root().number());
     let nodes = Path::parse(args.get(2), budget).and_then(|path| path.select(document.root(), budget));
     let holds = |width: FloatType, number: f64| width.round(number).to_bits() == number.to_bits();
+    let narrowest_of = |array: Node<'_>| {
+        let is_held =
+            |width, element: Node<'_>| matches!(element.number(), Some(Number::Float(it)) if holds(width, it));
+        let widths = [FloatType::F16, FloatType::BF16, FloatType::F32];
+        widths.into_iter().find(|width| array.children().all(|element| is_held(*width, element)))
+    };
+    let mut widths = std::collections::BTreeMap::new();
     nodes.unwrap_or_default().into_iter().filter(|node| node.is_element()).any(|node| {
         let Some((Number::Float(old), operand)) = node.number().zip(operand) else { return false };
-        let narrowest = [FloatType::F16, FloatType::BF16, FloatType::F32].into_iter().find(|it| holds(*it, old));
+        if is_narrowed {
+            return true;
+        }
+        let array = document.root().parent_of(node);
+        let narrowest = *widths.entry(array.range().start).or_insert_with(|| narrowest_of(array));
         narrowest
             .zip(operation.of(Number::Float(old), operand).ok())
             .is_some_and(|(it, new)| !holds(it, new.as_float()))

@@ -79,7 +79,7 @@ fn numbers_are_exact_and_never_overflow() {
         JSON.NUMMULTBY d $[*] 2                  -> -ERR numeric overflow
         JSON.NUMMULTBY d $[*] 1e308              -> -ERR numeric overflow
         JSON.NUMINCRBY d [0] true                -> -WRONGTYPE wrong type of path value - expected number but found boolean
-        JSON.GET d $[?@>9223372036854775807]     -> $21 [9223372036854775808]
+        JSON.GET d $[?@==9223372036854775807]    -> $21 [9223372036854775808]
         JSON.NUMMULTBY d [0] 1.5                 -> $3 3.0
         JSON.RESP d                              -> *3 +[ $1 3 $19 9223372036854775808
     ");
@@ -292,4 +292,13 @@ fn a_small_change_to_a_large_document_costs_little() {
     }
     let paths = Vec::from_iter((29_500..30_000).map(|number| format!("$.o.p{number}.score"))).join(" ");
     assert!(apply(&mut keyspace, 1, &format!("JSON.GET d {paths}")).contains(":[29999]}"));
+}
+
+#[test]
+fn nested_merges_count_a_large_value_once() {
+    let mut keyspace = newest();
+    let set = format!(r#"JSON.SET d $ {{"a":{{"a":{{"a":{{"v":"{}"}}}}}}}}"#, "x".repeat(25 << 20));
+    converse(&mut keyspace, &format!("{set} -> +OK"));
+    converse(&mut keyspace, r#"JSON.MERGE d $..a {"n":1} -> +OK"#);
+    converse(&mut keyspace, "JSON.GET d $..n -> $7 [1,1,1]");
 }

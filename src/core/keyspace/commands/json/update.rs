@@ -80,7 +80,7 @@ fn change_repeatedly(
         }
         let (inside, rest) = rest.split_at_mut(rest.partition_point(|it| it.0.range().start < node.range().end));
         let mut own = Edits::default();
-        change_repeatedly(inside, change, &mut own, budget)?;
+        budget.drafting(|budget| change_repeatedly(inside, change, &mut own, budget))?;
         let mut is_changed = !own.is_empty();
         let mut value = own.apply(node, budget)?;
         for (_, answer) in repeats {

@@ -58,6 +58,8 @@ pub struct AofReplay {
     scripts: BTreeMap<Sha, Vec<u8>>,
     notes: BTreeSet<String>,
     reply: Vec<u8>,
+    /// The documents that were written with `FPHA`, by database and name.
+    narrowed: std::collections::BTreeSet<(u32, Vec<u8>)>,
 }
 
 /// A key after the replay.
@@ -84,8 +86,8 @@ impl AofReplay {
         let mut registry = Keyspace::new(0);
         registry.rise(Level::NEWEST);
         registry.own(registry_slot(), Epoch(1));
-        let (databases, perhaps_created, scripts, notes, reply) = Default::default();
-        Self { now, databases, perhaps_created, registry, scripts, notes, reply }
+        let (databases, perhaps_created, scripts, notes, reply, narrowed) = Default::default();
+        Self { now, databases, perhaps_created, registry, scripts, notes, reply, narrowed }
     }
 
     /// Calls `each` with every key that a command reads or writes. Returns false if it may access other keys too.
@@ -295,19 +297,36 @@ impl AofReplay {
         let is_unchanged = match spec.name {
             "json.set" | "json.merge" => reply == b"$-1\r\n",
             "json.del" | "json.forget" | "json.clear" => reply == b":0\r\n",
-            _ => spec.group == CommandGroup::Json && matches!(&reply[..], b"*0\r\n"),
+            // With a legacy path, it returns the element.
+            "json.arrpop" if reply.starts_with(b"$") => false,
+            _ => spec.group == CommandGroup::Json && has_only_nulls(&reply),
         };
         if is_unchanged && self.has(database, args.get(1))? {
             error = Some("it has changed the server's document, but changes nothing here".to_owned());
+        }
+        let is_emptied = matches!(spec.name, "json.del" | "json.forget")
+            && args.len() > 2
+            && !matches!(args.get(2), b"$" | b".")
+            && !is_unchanged
+            && !self.has(database, args.get(1))?;
+        if is_emptied {
+            self.note(
+                "JSON.DEL has emptied a document: Redis 8 deletes it, as here, but RedisJSON 2 keeps it".to_owned(),
+            );
         }
         self.reply = reply;
         error.map_or(Ok(()), |error| self.fail(database, spec, args, &error))
     }
 
     fn may_round(&mut self, database: u32, spec: &CommandSpec, args: Args<'_>) -> Result<bool, AofError> {
+        let key = (database, args.get(1).to_vec());
+        let is_narrowed = self.narrowed.contains(&key);
+        if spec.name == "json.set" && (4..args.len()).any(|at| args.is(at, "fpha")) {
+            self.narrowed.insert(key);
+        }
         self.with_key(database, args.get(1), |keys| {
             let document = keys.peek(args.get(1)).and_then(|record| Json::of(&record.value));
-            document.is_some_and(|document| may_round_in_redis(spec.name, args, document))
+            document.is_some_and(|document| may_round_in_redis(spec.name, args, document, is_narrowed))
         })
     }
 
@@ -408,6 +427,17 @@ impl AofReplay {
         })?;
         found.map_or(Ok(()), |(value, expire_at)| self.put(target, to, value, expire_at))
     }
+}
+
+/// Whether a JSON command's reply lists no match that it has changed, as an array or as JSON text.
+fn has_only_nulls(reply: &[u8]) -> bool {
+    let reply = String::from_utf8_lossy(reply);
+    let mut rest = reply.lines().skip(1);
+    if reply.starts_with('*') {
+        return rest.all(|line| line == "$-1");
+    }
+    let listed = rest.next().and_then(|text| text.strip_prefix('[')?.strip_suffix(']'));
+    listed.is_some_and(|listed| listed.split_terminator(',').all(|it| it == "null"))
 }
 
 /// Applies a request, and returns its error reply, if any.

@@ -176,8 +176,14 @@ fn a_document_that_may_differ_on_the_server_is_reported() {
         ("JSON.NUMINCRBY d $[0] 0.0001", true),
         ("JSON.NUMINCRBY d $[0] 1", false),
         ("JSON.DEL d $[-9]", false),
+        ("JSON.NUMINCRBY d $.a 1", true),
+        ("JSON.TOGGLE d $[*]", true),
+        ("JSON.ARRAPPEND d $ 19.99; JSON.NUMINCRBY d $[0] 0.0001", false),
+        ("JSON.SET d $ [0.1] FPHA FP16; JSON.NUMINCRBY d $[0] 0.00001", true),
     ] {
-        let keys = keys_after(&["0 JSON.SET d $ [1.5,2.5]", &format!("0 {command}")]);
+        let lines = ["JSON.SET d $ [1.5,2.5]"].into_iter().chain(command.split("; "));
+        let lines = Vec::from_iter(lines.map(|line| format!("0 {line}")));
+        let keys = keys_after(&Vec::from_iter(lines.iter().map(String::as_str)));
         assert_eq!(keys[0].starts_with("0 d!"), is_reported, "{command}: {keys:?}");
     }
 }

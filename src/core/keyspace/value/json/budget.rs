@@ -161,6 +161,14 @@ impl Budget {
         self.scan(bytes)
     }
 
+    /// Runs the edits of a value that is then inserted as a whole, so that their text does not count twice.
+    pub fn drafting<T>(&mut self, edit: impl FnOnce(&mut Self) -> T) -> T {
+        let inserted_left = self.inserted_left;
+        let result = edit(self);
+        self.inserted_left = inserted_left;
+        result
+    }
+
     /// Charges for text that goes into the reply.
     pub fn output(&mut self, bytes: usize) -> Result<(), JsonError> {
         self.result_left = self.result_left.checked_sub(bytes).ok_or(JsonError::ResultTooLong)?;

@@ -32,7 +32,8 @@ pub fn merge_all(
         let inner = take_before(&mut rest, outer.range().end);
         let mut merged = merge(Some(outer), patch, budget)?;
         if !inner.is_empty() {
-            merged = merge_all(merged.root(), relocate(outer, inner, merged.root(), budget)?, patch, budget)?;
+            let inner = relocate(outer, inner, merged.root(), budget)?;
+            merged = budget.drafting(|budget| merge_all(merged.root(), inner, patch, budget))?;
         }
         edits.replace(outer, &merged.text(), budget)?;
     }

@@ -213,6 +213,14 @@ impl<'a> Node<'a> {
         lengths.fold(SPLIT_BYTES, usize::max)
     }
 
+    /// The container that a value below this one is directly in.
+    pub fn parent_of(mut self, inner: Self) -> Self {
+        while self.depth + 1 < inner.depth {
+            self = self.children().containing(inner.start).1;
+        }
+        self
+    }
+
     /// Finds a member of an object. For a split one, also counts the members before it whose names have the same print.
     #[inline]
     pub(super) fn member(self, name: &[u8]) -> (Option<Self>, usize) {
@@ -225,6 +233,13 @@ impl<'a> Node<'a> {
         while let Some(piece) = members.pieces.first() {
             collisions += usize::from(planted::is(Bug::JsonChargePerRun));
             if !piece.data.prints.contains(&print) {
+                members.skip_piece();
+                continue;
+            }
+            // A member on its own may have a name of any length, which must not be scanned.
+            let has_name = |text: &[u8]| text[1..].strip_prefix(name).is_some_and(|rest| rest.starts_with(b"\""));
+            if piece.count == 1 && !has_name(&piece.data.text) {
+                collisions += 1;
                 members.skip_piece();
                 continue;
             }

@@ -17,11 +17,20 @@ pub fn relocate<'a>(
     if matches.is_empty() || old.kind() != new.kind() {
         return Ok(found);
     }
+    if new.kind() == Kind::Object {
+        let (_, child) = old.children().containing(matches[0].start());
+        if matches.last().is_some_and(|last| last.start() < child.range().end) {
+            let (same, collisions) = new.member(child.name());
+            budget.seek(budget.price(new, new.text_len(), 1 + collisions))?;
+            found.extend(same.map(|same| relocate(child, matches, same, budget)).transpose()?.into_iter().flatten());
+            return Ok(found);
+        }
+    }
     let mut members = Vec::new();
     if new.kind() == Kind::Object {
         members = sorted_members(new, budget)?;
     } else {
-        budget.scan(new.text_len())?;
+        budget.seek(new.text_len())?;
     }
     let mut children = old.children();
     let mut elements = new.children().enumerate();
