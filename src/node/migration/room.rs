@@ -55,8 +55,11 @@ impl MoveRoom {
         }
         let wanted_bytes = held_bytes.saturating_add(more_bytes);
         let total_bytes = promises.values().map(|promise| promise.bytes).fold(wanted_bytes, u64::saturating_add);
-        let free_bytes = (limit_bytes - limit_bytes / SPARE_ONE_IN).saturating_sub(memory.used_bytes());
-        let fits = total_bytes <= free_bytes || is_local && total_bytes <= FREE_COPY_BYTES;
+        // A batch in flight is given up only if its arrival would take the node past the limit itself.
+        let is_renewal = more_bytes == 0;
+        let spare_bytes = if is_renewal { 0 } else { limit_bytes / SPARE_ONE_IN };
+        let free_bytes = (limit_bytes - spare_bytes).saturating_sub(memory.used_bytes());
+        let fits = total_bytes <= free_bytes || is_local && (is_renewal || total_bytes <= FREE_COPY_BYTES);
         let bytes = if fits { wanted_bytes } else { held_bytes };
         promises.insert((from, to), Promise { bytes, until: now + PROMISE_LASTS });
         if fits { RoomAnswer::Reserved } else { RoomAnswer::NoRoom }
@@ -83,5 +86,6 @@ mod tests {
         assert!(!fits(2, [8, 12], false, 4) && fits(2, [8, 12], false, 5), "the first source has fallen silent");
         memory.account(43 << 20, 65 << 20);
         assert!(!fits(2, [0, 1], false, 5) && fits(2, [2, 2], true, 5) && !fits(1, [0, 2], true, 5));
+        assert!(!fits(2, [20, 0], false, 5) && fits(2, [20, 0], true, 5), "clients have used the promised room");
     }
 }

@@ -38,6 +38,22 @@ fn a_large_slot_waits_for_room_on_every_node_and_evicts_nothing() {
 }
 
 #[test]
+fn a_copy_is_undone_when_clients_use_its_room() {
+    let cluster = Cluster::start(2, &[&[1], &[2]], &["--max-memory", "20mb", "--move-bytes-per-second", "100kb"]);
+    let mut client = Client::open(&cluster.proxies[0].address, PATIENCE).unwrap();
+    let tag_in = |slot: u16| (0_u32..).map(|it| it.to_string()).find(|it| Slot::of_key(it.as_bytes()).number() == slot);
+    fill(&mut client, &tag_in(0).unwrap(), 100);
+    let first = cluster.status()["shards"][0]["name"].as_str().unwrap().to_owned();
+    let edit = cluster.run(&["reshard", "remove-shard", &first]);
+    assert!(edit.status.success(), "{edit:?}");
+    until_true("the batches behind the large one move", || cluster.status()["shards"][1]["slots"] != 8192);
+    fill(&mut client, &tag_in(16_000).unwrap(), 140);
+    until_true("the move waits", || printed(&cluster.run(&["status"])).contains("node n2 has no room for a copy"));
+    assert_eq!(client.ask("dbsize"), ":240");
+    cluster.end();
+}
+
+#[test]
 fn a_forced_restore_stops_when_the_cluster_is_full() {
     let cluster = Cluster::start(1, &[&[1]], &["--max-memory", "8mb"]);
     let proxy = &cluster.proxies[0].address;

@@ -68,6 +68,8 @@ pub struct Attempt {
     doubted: Option<Moment>,
     /// Whether it is ready to freeze, but too many other attempts are frozen.
     waits_for_turn: bool,
+    /// Whether a node of the target no longer has room for its slots.
+    lacks_room: bool,
     /// The outcome that the target has reported.
     fate: Option<ExportEndHow>,
     /// When the target was last queried. `answered` is whether it has responded since.
@@ -115,6 +117,7 @@ impl Attempt {
             unknown: false,
             doubted: None,
             waits_for_turn: false,
+            lacks_room: false,
             fate: None,
             asked: None,
             answered: false,
@@ -163,6 +166,10 @@ impl Attempt {
     /// Whether a write may be accepted now. A stalled copy throttles no writes.
     pub fn admit(&mut self, bytes: usize, now: Moment) -> bool {
         now.since(self.moved) > STANDSTILL || self.rounds.admit(bytes, now)
+    }
+
+    pub const fn lose_room(&mut self) {
+        self.lacks_room = true;
     }
 
     pub const fn take_sent(&mut self) -> u64 {
@@ -249,7 +256,8 @@ impl Attempt {
             };
         }
         let is_unwanted = |s: &SlotEpoch| catalog.target(s.slot) != self.export.to;
-        (!self.is_frozen() && self.export.slots.iter().any(is_unwanted)).then_some(ExportEndHow::Undo)
+        (!self.is_frozen() && (self.lacks_room || self.export.slots.iter().any(is_unwanted)))
+            .then_some(ExportEndHow::Undo)
     }
 
     fn refuse(&self, context: &SourceContext<'_>, contact: &mut Contact, actions: &mut Vec<MoveAction>) {

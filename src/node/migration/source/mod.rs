@@ -16,6 +16,7 @@ use super::{MoveAction, MoveOptions, encoded, reserves_room};
 use crate::keyspace::{DataSize, Keyspace, Step};
 use crate::net::Moment;
 use crate::protocol::internal::control::{MoveDirection, MovesReport, StallReport};
+use crate::protocol::internal::migration::RoomAnswer;
 use crate::protocol::internal::migration::{MoveBody, MoveMessage};
 use crate::protocol::prose::size;
 use crate::topology::compact::CompactSort;
@@ -33,8 +34,8 @@ const PARALLEL_NEAR: usize = 2;
 const PARALLEL_FAR: usize = 8;
 /// The most batches frozen at once.
 const FROZEN_MAX: usize = 2;
-/// The limit including batches that are stuck frozen because their target is unresponsive.
-const FROZEN_IN_ALL_MAX: usize = 2 * FROZEN_MAX;
+/// The same between zones, where a batch is frozen for most of its round trips, so that this limit sets the rate.
+const FROZEN_FAR_MAX: usize = 6;
 /// A step that is not applied after this long is proposed again, since it was lost or is not committing.
 const LOG_AGAIN: Duration = Duration::from_secs(1);
 
@@ -138,6 +139,9 @@ impl Source {
         let all = self.attempts.values().filter(|attempt| attempt.is_frozen());
         let (left, going): (Vec<_>, Vec<_>) = all.partition(|attempt| stuck.contains(&attempt.to()));
         let (left, mut frozen) = (left.len(), going.len());
+        let frozen_max = if self.round_trip.is_zero() { FROZEN_MAX } else { FROZEN_FAR_MAX };
+        // Up to `FROZEN_MAX` batches that are stuck because their target is unresponsive do not count.
+        let frozen_max = frozen_max.saturating_sub(left.saturating_sub(FROZEN_MAX));
         let mut order: Vec<u64> = self.attempts.keys().copied().collect();
         // Frozen attempts go first, since requests wait for them.
         order.compact_sort_by_key(|number| (!self.attempts[number].is_frozen(), *number));
@@ -145,7 +149,7 @@ impl Source {
             let Some(attempt) = self.attempts.get_mut(&number) else { continue };
             let contact = self.contacts.entry(attempt.to()).or_default();
             contact.round_trip = self.round_trip;
-            let may_freeze = !stuck.contains(&attempt.to()) && frozen < FROZEN_MAX && frozen + left < FROZEN_IN_ALL_MAX;
+            let may_freeze = !stuck.contains(&attempt.to()) && frozen < frozen_max;
             frozen += usize::from(attempt.work(context, contact, may_freeze, &mut bytes, actions));
         }
         self.start(context, &stuck, actions);
@@ -167,6 +171,9 @@ impl Source {
                 }
             }
             MoveBody::Room(answer) => {
+                if *answer == RoomAnswer::NoRoom && message.id.number == Inquiry::default().number {
+                    self.give_up_copies(message.from, context.catalog);
+                }
                 let Some(claim) = self.claims.get_mut(&message.from) else { return };
                 self.may_start |= claim.is_asking(context.now);
                 if claim.hear(message.replica, message.id.number, *answer) {
@@ -310,6 +317,16 @@ impl Source {
             self.reserve(to, inquiry, context, actions);
         }
         admission == Admission::Start
+    }
+
+    /// Undoes the batches for a shard whose node no longer has their room, because clients have used it.
+    fn give_up_copies(&mut self, to: ShardId, catalog: &Catalog) {
+        // A frozen batch may have arrived, and then the node counts it twice.
+        let is_arriving = self.attempts.values().any(|attempt| attempt.to() == to && attempt.is_frozen());
+        if !is_arriving && !self.is_forced(catalog) {
+            let copies = self.attempts.values_mut().filter(|attempt| attempt.to() == to && attempt.size().bytes > 0);
+            copies.for_each(Attempt::lose_room);
+        }
     }
 
     fn is_forced(&mut self, catalog: &Catalog) -> bool {
