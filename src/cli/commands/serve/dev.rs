@@ -64,10 +64,11 @@ pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
     init::bootstrap_if_new(&Operator { keyring: keyring.clone(), ..Operator::new("init") }, &config, log).await?;
     let proxy = start_proxy(&config, &path, args, &keyring, log)?;
     crate::cli::flags::beanstalk::drain_on_signal(&proxy)?;
+    let catalog = super::edits::first_catalog(&proxy).await;
     announce(summary(&config, &path, &proxy, args)?);
     let ended = tokio::select! {
         ended = stop_or_end(&mut nodes) => ended,
-        never = super::edits::report(&proxy) => match never {},
+        never = super::edits::report(&proxy, catalog) => match never {},
     };
     tracing::info!("stopping: finishing open requests");
     proxy.drain().await;

@@ -1,6 +1,7 @@
 //! The lines that `pontoon dev` prints about edits of its `shards.toml`.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cli::announce;
@@ -9,10 +10,21 @@ use crate::proxy::Proxy;
 use crate::topology::Catalog;
 
 const POLL_EVERY: Duration = Duration::from_millis(250);
+const FIRST_CATALOG_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The catalog that the first edit is compared with. A proxy that has just started needs a moment to learn it.
+pub async fn first_catalog(proxy: &Proxy) -> Option<Arc<Catalog>> {
+    let learned = async {
+        while proxy.catalog().is_none() {
+            tokio::time::sleep(POLL_EVERY / 50).await;
+        }
+    };
+    tokio::time::timeout(FIRST_CATALOG_TIMEOUT, learned).await.ok()?;
+    proxy.catalog()
+}
 
 /// Prints a line for each edit that is accepted or refused, and one when its slots have moved.
-pub async fn report(proxy: &Proxy) -> Infallible {
-    let mut known = None;
+pub async fn report(proxy: &Proxy, mut known: Option<Arc<Catalog>>) -> Infallible {
     let mut trouble = None;
     let mut is_moving = false;
     loop {
