@@ -19,6 +19,22 @@ macro_rules! bugs {
 }
 
 bugs! {
+    /// Requests that need a silent shard share a lane with others.
+    SilentLaneMerged,
+    /// A command over all keys covers a locked slot.
+    LockedSlotCovered,
+    /// A grown page of `SCAN` loses its keys when it reaches another shard.
+    GrownPageDropped,
+    /// The last read of a transaction without locks is not validated.
+    LastReadUnvalidated,
+    /// A round is validated although a slot has moved meanwhile.
+    MovedRoundTrusted,
+    /// The second fetch of a round may return stale versions.
+    SecondFetchWeak,
+    /// A round sends its reads before the first fetch of versions is answered.
+    ReadsBeforeVersions,
+    /// A round sends its second fetch of versions ahead of its reads.
+    VersionsBeforeReads,
     /// Documents are equal only if their pieces are.
     JsonEqualByPieces,
     /// Finding a name in a large object is charged by the runs that it scans.

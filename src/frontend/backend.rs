@@ -62,6 +62,16 @@ pub trait ShardMap {
         Spread::ALL
     }
 
+    /// A number that grows whenever a slot's owner changes.
+    fn routing_changes(&self) -> u64 {
+        0
+    }
+
+    /// The round-trip time to the most distant node, or zero if all are near.
+    fn round_trip(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
+
     /// The step limit of scripts, unless it is the default.
     fn script_steps(&self) -> Option<u32> {
         None

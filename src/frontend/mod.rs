@@ -179,6 +179,7 @@ pub struct Frontend<B: Backend> {
     offers: scripts::ShareQueue,
     sampler: RequestSampler,
     holds: Holds,
+    hot_slots: routing::hot_slots::HotSlots,
     next_deadline_scan: Moment,
 }
 
@@ -201,6 +202,7 @@ impl<B: Backend> Frontend<B> {
             sentinel: SentinelListeners::default(),
             peer_views: PeerViews::default(),
             holds: Holds::default(),
+            hot_slots: routing::hot_slots::HotSlots::default(),
             offers: scripts::ShareQueue::default(),
             pause: ClientPause::default(),
             registry: scripts::RegistryView::default(),

@@ -18,6 +18,7 @@ use std::collections::HashMap;
 use slots::Slots;
 
 use super::readiness::Reach;
+use crate::protocol::internal::coverage::SlotRuns;
 use crate::protocol::internal::frame::{ReadLevel, ReplicaStatus, Role};
 use crate::topology::{
     Catalog, ClusterId, Epoch, LogIndex, LogTime, NodeName, ReplicaId, Revision, ShardId, ShardName, ShardRecord, Slot,
@@ -236,6 +237,10 @@ impl RoutingTable {
     /// The owner of a slot as far as known.
     pub fn owner(&self, slot: Slot) -> Option<ShardIndex> {
         self.slots.owner(slot)
+    }
+
+    pub fn slots_by_owner(&self) -> &[(ShardIndex, SlotRuns)] {
+        self.slots.by_owner()
     }
 
     /// The epoch of a slot's owner as far as known.

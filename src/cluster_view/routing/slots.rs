@@ -6,7 +6,10 @@
 //!
 //! Invariant: a slot's epoch never decreases.
 
+use std::sync::OnceLock;
+
 use super::ShardIndex;
+use crate::protocol::internal::coverage::SlotRuns;
 use crate::topology::{Epoch, SLOT_COUNT, Slot};
 
 /// The owner and the epoch of each slot.
@@ -16,6 +19,8 @@ pub struct Slots {
     owners: Box<[(ShardIndex, Epoch)]>,
     changed_at: Box<[u64]>,
     changes: u64,
+    /// Derived from `owners` on demand.
+    by_owner: OnceLock<Vec<(ShardIndex, SlotRuns)>>,
 }
 
 impl Default for Slots {
@@ -25,6 +30,7 @@ impl Default for Slots {
             owners: vec![(ShardIndex::NONE, Epoch(0)); SLOT_COUNT].into_boxed_slice(),
             changed_at: vec![0; SLOT_COUNT].into_boxed_slice(),
             changes: 0,
+            by_owner: OnceLock::new(),
         }
     }
 }
@@ -33,6 +39,21 @@ impl Slots {
     /// The owner of a slot as far as known.
     pub fn owner(&self, slot: Slot) -> Option<ShardIndex> {
         Some(self.owners[slot.index()].0).filter(|owner| *owner != ShardIndex::NONE)
+    }
+
+    /// The slots of each owner, in the order of their first slots.
+    pub fn by_owner(&self) -> &[(ShardIndex, SlotRuns)] {
+        self.by_owner.get_or_init(|| {
+            let mut all: Vec<(ShardIndex, SlotRuns)> = Vec::new();
+            for slot in Slot::all() {
+                let Some(owner) = self.owner(slot) else { continue };
+                match all.iter_mut().rfind(|(shard, _)| *shard == owner) {
+                    Some((_, runs)) => runs.push(slot.index()..slot.index() + 1),
+                    None => all.push((owner, SlotRuns::of([slot]))),
+                }
+            }
+            all
+        })
     }
 
     /// The epoch of its ownership.
@@ -63,6 +84,7 @@ impl Slots {
             return None;
         }
         self.owners[at] = (owner, epoch);
+        self.by_owner.take();
         if before.is_some() {
             self.changes += 1;
             self.changed_at[at] = self.changes;

@@ -421,7 +421,11 @@ fn data_is_safe_only_if_no_single_failure_costs_a_quorum() {
     stops("the catalog (only one replica", &|it| shrink(it, 0, 1, 1));
     stops("shard a (too few voters", &|it| shrink(it, 1, 2, 3));
     stops("shard a (too few voters", &|it| {
-        (0..2).for_each(|node| replica_of_a(it, node).applied = crate::topology::LogIndex(1_000_000));
+        for node in 0..2 {
+            let ahead = replica_of_a(it, node);
+            ahead.committed = crate::topology::LogIndex(1_000_000);
+            ahead.applied = ahead.committed;
+        }
     });
     let place = |gathered: &mut Gathered, hosts: [&str; 3], zones: [&str; 3]| {
         for (at, node) in gathered.catalog.as_mut().unwrap().nodes.values_mut().enumerate() {

@@ -264,6 +264,7 @@ impl<B: Backend> Frontend<B> {
         let needs_login = self.guard.users().needs_login || self.clients[id].session.role() == PortRole::Sentinel;
         let requests_before = self.env.stats.requests.get();
         let (mut taken, mut is_late) = (0, false);
+        let mut is_measured = false;
         B::begin_intake(&mut self.clients[id].backend);
         self.begin_ordering(id);
         while taken < buffer.len() {
@@ -301,6 +302,12 @@ impl<B: Backend> Frontend<B> {
             match parser.parse(rest, bounds, &mut spans, &mut scratch) {
                 Ok(Parsed::Request { consumed, form }) => {
                     let bytes = if form == Form::InPlace { &rest[..consumed] } else { &scratch };
+                    let begins_pipeline = taken == 0 && consumed < rest.len() && !is_measured && !lacks_login;
+                    if begins_pipeline && self.may_begin_run(id, Args::new(bytes, &spans)) {
+                        self.consider_run(id, rest, &mut spans, &mut scratch);
+                        is_measured = true;
+                        continue;
+                    }
                     let large = shared.filter(|_| form == Form::InPlace && consumed > COPY_BYTES_MAX);
                     let large = large.map(|shared| shared.slice(taken..taken + consumed));
                     if self.take_request(id, Args::new(bytes, &spans), large) == Taken::Yes {

@@ -188,7 +188,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Adds an accepted request to the batch or run that is forming, or starts a batch with a cross-shard request if it can.
     #[inline(never)]
-    pub(in crate::frontend) fn launch_batched(&mut self, key: RequestKey, destination: Destination<B::CrossShard>) {
+    pub(in crate::frontend) fn launch_batched(&mut self, key: RequestKey, mut destination: Destination<B::CrossShard>) {
         let request = &self.requests[key];
         let (id, body) = (request.client, request.body());
         if self.clients[id].order.stage == Stage::Reading {
@@ -197,7 +197,7 @@ impl<B: Backend> Frontend<B> {
         let is_first = !self.clients[id].order.is_batching();
         let is_plain = !request.delivery.awaited && (!is_transaction(request) || batch::watches_nothing(body));
         let changes_registry = matches!(&request.answer, Answer::Exec(plan) if plan.changes_registry);
-        if is_first && !(self.may_batch(id) && is_plain && !changes_registry && body.len() <= BYTES_MAX) {
+        if is_first && (changes_registry || body.len() > BYTES_MAX) {
             return self.launch_alone(key, destination);
         }
         let (Destination::Shard(place) | Destination::Coordinator(place, _)) = destination;
@@ -205,6 +205,16 @@ impl<B: Backend> Frontend<B> {
         let parsed = if is_transaction(request) { RequestBody::Transaction(body) } else { RequestBody::Command(body) };
         parsed.put_slots(request.selection, &mut Vec::new(), &mut slots);
         if is_first && slots.len() > SLOTS_MAX.into() {
+            return self.launch_alone(key, destination);
+        }
+        if let Destination::Coordinator(coordinator, _) = &mut destination
+            && let Some(hot) = self.hot_slots.choose(&slots)
+            && let Some(place) = self.backend.place_of(slots[hot])
+        {
+            *coordinator = place;
+            slots.swap(0, hot);
+        }
+        if is_first && !(self.may_batch(id) && is_plain) {
             return self.launch_alone(key, destination);
         }
         let is_cross_shard = matches!(destination, Destination::Coordinator(..));
@@ -278,13 +288,18 @@ impl<B: Backend> Frontend<B> {
         } else {
             Destination::Shard(Place { many: slots.iter().any(|slot| *slot != slots[0]), ..place })
         };
+        let request = &mut self.requests[key];
+        request.deadline.discount(self.env.now.since(request.born));
+        let is_last = self.clients[id].order.batch.as_ref().is_some_and(|batch| batch.items.is_empty());
+        if is_last && matches!(destination, Destination::Coordinator(..)) && self.begin_read_only(key, slots[0]) {
+            return;
+        }
         if let Some(batch) = &mut self.clients[id].order.batch {
             batch.single = Some((Item { key, slots, is_coordinated }, None));
         }
         let request = &mut self.requests[key];
         debug_assert_eq!(request.state, State::Scattered, "an item is neither in flight nor answered");
         request.state = State::Waiting;
-        request.deadline.discount(self.env.now.since(request.born));
         self.await_answer(key);
         self.launch_alone(key, destination);
     }

@@ -64,8 +64,14 @@ impl<B: Backend> Frontend<B> {
     fn note_failure(&mut self, id: ClientId, shard: Option<ShardIndex>) {
         let client = &mut self.clients[id];
         if client.session.order() == OrderLimit::ALL && !planted::is(Bug::PipelineOutlivesFailure) {
-            self.abort_pipeline(id);
-        } else if client.waits_for_order() {
+            return self.abort_pipeline(id);
+        }
+        if let Some(shard) = shard {
+            client.order.reads.note_failure(shard);
+        }
+        // Input that arrives during a run is not parsed until the run ends.
+        let waits_for_run = shard.is_some() && client.order.reads.has_run() && !client.input().is_empty();
+        if client.waits_for_order() || waits_for_run && client.order.stage == Stage::Comparing {
             client.order.stage = Stage::Released;
             client.order.failed_shard = shard;
         }

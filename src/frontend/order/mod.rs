@@ -13,7 +13,7 @@ mod reads;
 
 use self::batch::{Batch, BatchPacer};
 pub use self::limit::OrderLimit;
-use self::reads::{OrderedReads, READS_MIN};
+use self::reads::OrderedReads;
 use super::capabilities::{Capabilities, Capability};
 use super::connection::client::Client;
 use super::routing::request::{Request, Requests, State};
@@ -42,8 +42,6 @@ enum Stage {
     Waiting,
     /// It waits, and then starts a batch.
     WaitingToBatch,
-    /// It waits, and then starts a run if it is a read, or else a batch.
-    WaitingToRead,
     /// It joins the batch if it can.
     Batching,
     /// It joins the run of reads if it can.
@@ -98,7 +96,10 @@ impl<B: Backend> Client<B> {
 
     /// Whether it is read although its next request waits, because more requests would end the wait.
     pub(super) fn reads_ahead(&self) -> bool {
-        self.waits_for_order() && self.session.order() != OrderLimit::ALL && self.input().len() < LOOKAHEAD_BYTES_MAX
+        self.waits_for_order()
+            && self.session.order() != OrderLimit::ALL
+            && !self.order.reads.has_run()
+            && self.input().len() < LOOKAHEAD_BYTES_MAX
     }
 
     /// Whether its unanswered requests are few enough to be promised their order.
@@ -132,9 +133,8 @@ impl<B: Backend> Frontend<B> {
         match stage {
             Stage::Unordered => return None,
             Stage::Released | Stage::Aborted => return self.refuse_after_failure(id, spec, args),
-            Stage::WaitingToRead if self.open_run(id, spec, args) => {}
-            Stage::WaitingToRead | Stage::WaitingToBatch if self.may_batch(id) => self.open_batch(id),
-            Stage::WaitingToRead | Stage::WaitingToBatch | Stage::Waiting => {
+            Stage::WaitingToBatch if self.may_batch(id) => self.open_batch(id),
+            Stage::WaitingToBatch | Stage::Waiting => {
                 self.clients[id].order.stage = Stage::Comparing;
             }
             Stage::Comparing | Stage::Batching | Stage::Reading => {}
@@ -251,15 +251,16 @@ impl<B: Backend> Frontend<B> {
             return false;
         }
         let Some(limit) = client.session.order().requests() else {
-            if self.may_validate_reads(id) && self.begins_with_reads(id, behind, spans, scratch) {
-                self.clients[id].order.stage = Stage::WaitingToRead;
-            } else if self.may_batch(id) && self.has_buffered(id, behind, UNBATCHED_MAX, spans, scratch) {
+            if self.may_batch(id) && self.has_buffered(id, behind, UNBATCHED_MAX, spans, scratch) {
                 self.clients[id].order.stage = Stage::WaitingToBatch;
             }
             return false;
         };
         if client.order.has_batch() {
             self.clients[id].order.stage = Stage::Comparing;
+            return false;
+        }
+        if client.order.reads.has_run() {
             return false;
         }
         let missing = limit - client.count_unanswered(&self.requests, limit);
@@ -273,18 +274,6 @@ impl<B: Backend> Frontend<B> {
         client.order.has_skipped = true;
         client.draining = false;
         true
-    }
-
-    /// Whether `input` begins with enough reads to form a run with the request that waits.
-    fn begins_with_reads(&self, id: ClientId, mut input: &[u8], spans: &mut Vec<Span>, scratch: &mut Vec<u8>) -> bool {
-        let mut parser = RequestParser::default();
-        (1..READS_MIN).all(|_| {
-            let parsed = parser.parse(input, &self.env.settings.request_limits, spans, scratch);
-            let Ok(Parsed::Request { consumed, form }) = parsed else { return false };
-            let args = Args::new(if form == Form::InPlace { &input[..consumed] } else { scratch }, spans);
-            input = &input[consumed..];
-            self.backend.resolve(args).is_ok_and(|spec| self.is_read_for_run(id, spec, args))
-        })
     }
 
     /// Whether `input` has at least `count` complete requests. A transaction counts as one.

@@ -22,7 +22,7 @@ use crate::topology::Slot;
 pub enum Destination<C> {
     /// The shard that owns all of its keys.
     Shard(Place),
-    /// The shard of its first key, which coordinates the shards of the other keys. `C` is the backend's [`CrossShard`] capability.
+    /// The shard of its first key or of a hot one, which coordinates the shards of the other keys. `C` is the backend's [`CrossShard`] capability.
     Coordinator(Place, C),
 }
 

@@ -2,6 +2,7 @@
 
 mod chain;
 pub mod cross_shard;
+pub(super) mod hot_slots;
 pub mod masters;
 mod oversize;
 mod queues;

@@ -52,6 +52,8 @@ pub struct TxnRequest {
     pub is_light: bool,
     /// Whether it may have caused a group to fail, so that it joins no other.
     pub(super) is_alone: bool,
+    /// Whether it shares a group only with requests for the same shards.
+    pub(super) is_separate: bool,
     /// Its place in the order of arrival.
     pub(super) number: u64,
     /// The strategy of a group that it is the first member of.
@@ -77,6 +79,7 @@ impl TxnRequest {
             is_retry: false,
             is_light: false,
             is_alone: false,
+            is_separate: false,
             number: 0,
             approach,
             sure_slots: batch.as_ref().map(|batch| batch.first_slots().into()),
@@ -402,6 +405,12 @@ impl TxnAttempt {
             _ => {}
         }
         AttemptFate::GoesOn
+    }
+
+    /// Whether a shard has left it without a response for longer than its patience.
+    pub fn awaits_silent_shard(&self, now: Moment) -> bool {
+        let mut silences = self.parts.iter().filter_map(|part| part.inquiry?.silent_since);
+        silences.any(|since| now.since(since) >= self.approach.patience)
     }
 
     /// Resends unanswered requests.

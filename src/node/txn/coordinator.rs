@@ -338,12 +338,26 @@ impl Coordinator {
         self.dissolve(group, Approach::AT_ONCE, context);
     }
 
+    /// Aborts a group that a shard holds up, although not all members need that shard.
+    fn release_bystanders(&mut self, number: u64, context: &TxnContext<'_>, actions: &mut TxnActions) {
+        if !self.attempts[&number].group.is_merged {
+            return self.split(number, context, actions);
+        }
+        let mut group = self.give_up(number, actions).group;
+        self.counts.restarts += 1;
+        group.members.iter_mut().for_each(|member| member.is_separate = true);
+        self.dissolve(group, Approach::AT_ONCE, context);
+    }
+
     /// Handles a shard that has no disk space for a lock. Only requests that are known to need the shard are refused.
     fn refuse_or_avoid(&mut self, name: LockName, shard: ShardId, context: &TxnContext<'_>, actions: &mut TxnActions) {
         let Some(attempt) = self.attempts.get_mut(&name.attempt) else { return };
         let owner = &|slot| owner_of(slot, &self.moved, context);
-        if attempt.avoid_next_time(shard, name.part as usize, owner) || attempt.group.has_bystander(shard, owner) {
+        if attempt.avoid_next_time(shard, name.part as usize, owner) {
             return self.split(name.attempt, context, actions);
+        }
+        if attempt.group.has_bystander(shard, owner) {
+            return self.release_bystanders(name.attempt, context, actions);
         }
         let group = self.give_up(name.attempt, actions).group;
         group.members.iter().for_each(|member| actions.refuse(member.ticket, RefusalReason::DiskFull));
@@ -418,12 +432,13 @@ impl Coordinator {
         }
         if could_wait && attempt.group.has_bystander(shard, &|slot| owner_of(slot, &self.moved, context)) {
             // The shard may keep refusing for long.
-            return self.split(name.attempt, context, actions);
+            return self.release_bystanders(name.attempt, context, actions);
         }
         let is_news = matches!(message.body, TxnBody::Refused { moved: Some(moved), .. } if self.learn(moved));
         let (group, approach) = self.fail(name.attempt, shard, actions);
         if could_wait && !is_news {
             // A slot is migrating, or the shard is at capacity.
+            self.queue.note_held_up(group.id);
             self.paused.push((group, approach));
         } else if has_discovered && group.id > 0 && group.members.len() == 1 {
             // Others may be waiting for the slots that it has discovered, and it can join them.
@@ -565,6 +580,9 @@ impl Coordinator {
             if attempt.has_long_run(context.now) {
                 attempt.note_delay(context.now);
             }
+            if attempt.is_delayed(context.now) || attempt.awaits_silent_shard(context.now) {
+                self.queue.note_held_up(attempt.group.id);
+            }
             if attempt.is_delayed(context.now) {
                 actions.0.push(TxnAction::Delayed);
             }
@@ -576,12 +594,13 @@ impl Coordinator {
                     let all_need_it = attempt.group.members.iter().all(|member| member.needs(shard, owner));
                     self.silent.insert(shard);
                     if has_bystander {
-                        self.split(number, context, actions);
+                        self.release_bystanders(number, context, actions);
                     } else if !all_need_it && attempt.group.id > 0 {
                         // It needs other shards than the requests that wait for it.
                         let (group, approach) = self.fail(number, shard, actions);
                         self.dissolve(group, approach, context);
                     } else {
+                        self.queue.note_held_up(attempt.group.id);
                         again.push(self.fail(number, shard, actions));
                     }
                 }

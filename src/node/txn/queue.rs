@@ -4,7 +4,8 @@
 //! of the lane forms the next one. Requests without a conflict pass through a lane without a slot, which groups the light ones of a turn.
 //!
 //! Invariants:
-//! - Only requests for the same shards share a lane or a group, so a dead shard delays only the requests that need it.
+//! - Requests for different shards share a slot's lane only while their shards respond. Otherwise each set of shards
+//!   has its own lanes, so a dead shard delays only the requests that need it.
 //! - A lane with a slot is ready, or a running group holds its slot. No lane is empty.
 //! - A write ID appears at most once in a group.
 
@@ -32,9 +33,23 @@ const PACE_GROUPS: usize = 5;
 /// After a group was split for blocked clients, its lane runs this many requests alone, so that few attempts are wasted.
 const SINGLES_AFTER_SPLIT: u32 = 32;
 
+/// Requests for different shards share a group only up to this many shards, because a restart locks them one by one.
+const MERGED_SHARDS_MAX: usize = 8;
+/// A group that has that many passes over at most this many requests for other shards.
+const PASSED_MAX: usize = 4096;
+
 /// Identifies a set of shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct ShardSet(u64);
+
+impl ShardSet {
+    /// Stands for any set in the lanes that are merged.
+    const ANY: Self = Self(0);
+
+    fn of(shards: &[ShardId]) -> Self {
+        Self(shards.iter().fold(0, |set, shard| set ^ xxhash_rust::xxh3::xxh3_64(&shard.get().to_le_bytes())))
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct LaneKey {
@@ -52,14 +67,14 @@ pub struct ClusterState<'a> {
 }
 
 impl ClusterState<'_> {
-    fn shards_of(&self, request: &TxnRequest) -> ShardSet {
+    fn shards_of(&self, request: &TxnRequest) -> Vec<ShardId> {
         let mut shards = Vec::with_capacity(4);
         for shard in request.start.slots.iter().map(|slot| (self.owner)(*slot)) {
             if !shards.contains(&shard) {
                 shards.push(shard);
             }
         }
-        ShardSet(shards.iter().fold(0, |set, shard| set ^ xxhash_rust::xxh3::xxh3_64(&shard.get().to_le_bytes())))
+        shards
     }
 
     pub fn needs_silent_shard(&self, request: &TxnRequest) -> bool {
@@ -75,6 +90,8 @@ pub struct Group {
     pub members: Vec<TxnRequest>,
     /// Slots that earlier attempts needed, for members that are not known.
     pub discovered: Vec<Slot>,
+    /// Whether its members need different sets of shards.
+    pub is_merged: bool,
 }
 
 impl Group {
@@ -97,9 +114,16 @@ struct Forming {
     writes: BTreeSet<WriteId>,
     bytes: usize,
     is_closed: bool,
+    shards: Vec<ShardId>,
+    is_merged: bool,
 }
 
 impl Forming {
+    fn may_span(&self, shards: &[ShardId]) -> bool {
+        let added = shards.iter().filter(|shard| !self.shards.contains(shard)).count();
+        self.members.is_empty() || added == 0 || self.shards.len() + added <= MERGED_SHARDS_MAX
+    }
+
     fn has_room_for(&self, request: &TxnRequest, is_alone: bool) -> bool {
         let mut is_duplicate = self.writes.contains(&request.identity.id);
         if planted::is(Bug::DuplicateInGroup) {
@@ -109,7 +133,10 @@ impl Forming {
         self.members.is_empty() || !(self.is_closed || is_alone || is_full || is_duplicate)
     }
 
-    fn add(&mut self, request: TxnRequest, is_alone: bool) {
+    fn add(&mut self, request: TxnRequest, mut shards: Vec<ShardId>, is_alone: bool) {
+        self.is_merged |= !self.members.is_empty() && ShardSet::of(&shards) != ShardSet::of(&self.shards);
+        shards.retain(|shard| !self.shards.contains(shard));
+        self.shards.append(&mut shards);
         self.writes.insert(request.identity.id);
         self.bytes += request.start.body.len();
         self.is_closed = is_alone;
@@ -170,6 +197,10 @@ struct Holder {
 #[derive(Debug)]
 struct Running {
     lane: LaneKey,
+    /// The shards of its members.
+    shards: ShardSet,
+    /// The lanes that it holds its slots against: those of `shards`, or the merged ones.
+    scope: ShardSet,
     /// The slots whose holder it may be.
     slots: Vec<Slot>,
     since: Moment,
@@ -194,6 +225,8 @@ pub struct TxnQueue {
     running: BTreeMap<u64, Running>,
     /// For each set of shards, the number of running groups that started without a conflict.
     uncontended: BTreeMap<ShardSet, usize>,
+    /// The running groups that a shard holds up. Requests for the same shards wait behind them, unmerged.
+    held_up: BTreeSet<(ShardSet, u64)>,
     last_group: u64,
 }
 
@@ -251,8 +284,8 @@ impl TxnQueue {
 
     /// Notes that a running group has timed out, unless a stuck lock explains it. Fresh requests always stay outside the margin.
     pub fn note_timeout(&mut self, group: &Group) {
-        let Some(Running { lane, slots, .. }) = self.running.get(&group.id) else { return };
-        let holder_of = |slot: &Slot| self.holders.get(&LaneKey { slot: Some(*slot), ..*lane });
+        let Some(Running { lane, scope, slots, .. }) = self.running.get(&group.id) else { return };
+        let holder_of = |slot: &Slot| self.holders.get(&LaneKey { shards: *scope, slot: Some(*slot) });
         if slots.iter().filter_map(holder_of).any(|holder| holder.is_stuck) {
             return;
         }
@@ -292,13 +325,23 @@ impl TxnQueue {
     /// Of several contended slots, a stuck one delays the request longest, and the one with the longest lane is likely the hot key.
     fn lane_for(&self, request: &TxnRequest, cluster: &ClusterState<'_>) -> LaneKey {
         let shards = cluster.shards_of(request);
+        let scope = self.scope_of(request, &shards, cluster);
         let contended = checked_slots(request).filter_map(|slot| {
-            let key = LaneKey { shards, slot: Some(slot) };
+            let key = LaneKey { shards: scope, slot: Some(slot) };
             let waiting = self.waiting_in(key);
             let holder = self.holders.get(&key);
             (waiting > 0 || holder.is_some()).then(|| (holder.is_some_and(|it| it.is_stuck), waiting, key))
         });
-        contended.max().map_or(LaneKey { shards, slot: None }, |(.., key)| key)
+        contended.max().map_or_else(|| LaneKey { shards: ShardSet::of(&shards), slot: None }, |(.., key)| key)
+    }
+
+    /// Whether a request for these shards waits for a slot in the merged lanes, or in those of its own set.
+    fn scope_of(&self, request: &TxnRequest, shards: &[ShardId], cluster: &ClusterState<'_>) -> ShardSet {
+        let own = ShardSet::of(shards);
+        let is_held_up = self.held_up.range((own, 0)..=(own, u64::MAX)).next().is_some()
+            || shards.iter().any(|shard| cluster.silent.contains(shard));
+        let is_separate = request.is_separate || shards.len() > MERGED_SHARDS_MAX;
+        if is_separate || is_held_up && !planted::is(Bug::SilentLaneMerged) { own } else { ShardSet::ANY }
     }
 
     fn insert(&mut self, key: LaneKey, request: TxnRequest) {
@@ -364,7 +407,7 @@ impl TxnQueue {
                     self.fill(&mut forming, other, cluster, shed);
                 }
             }
-            return Some(self.start(forming, key, cluster.now));
+            return Some(self.start(forming, key, cluster));
         }
         None
     }
@@ -377,12 +420,21 @@ impl TxnQueue {
     }
 
     fn fill(&mut self, forming: &mut Forming, key: LaneKey, cluster: &ClusterState<'_>, shed: &mut Vec<TxnRequest>) {
-        while let Some(lane) = self.lanes.get(&key)
-            && let Some(request) = lane.values().next()
+        let mut from = 0;
+        let mut passed = 0;
+        while let Some(lane) = self.lanes.get(&key).filter(|_| passed < PASSED_MAX)
+            && let Some((_, request)) = lane.range(from..).next()
         {
+            let shards = cluster.shards_of(request);
+            if !forming.may_span(&shards) {
+                from = request.number + 1;
+                passed += 1;
+                continue;
+            }
+            let scope = self.scope_of(request, &shards, cluster);
             let to = self.lane_for(request, cluster);
             let is_stuck = self.holders.get(&to).is_some_and(|holder| holder.is_stuck);
-            let is_misplaced = to != key && (to.shards != key.shards || key.slot.is_none() || is_stuck);
+            let is_misplaced = to != key && (scope != key.shards || key.slot.is_none() || is_stuck);
             let is_late = self.is_late(request, key, 0, cluster.now) || self.is_within_margin(request, key, cluster);
             // Without a conflict, a slow member would delay requests that do not have to wait for it.
             let is_alone = request.is_alone
@@ -397,18 +449,22 @@ impl TxnQueue {
             } else if is_late {
                 shed.push(request);
             } else {
-                forming.add(request, is_alone);
+                forming.add(request, shards, is_alone);
             }
         }
     }
 
-    fn start(&mut self, forming: Forming, key: LaneKey, now: Moment) -> Group {
+    fn start(&mut self, forming: Forming, key: LaneKey, cluster: &ClusterState<'_>) -> Group {
+        let shards = ShardSet::of(&forming.shards);
+        let first = &forming.members[0];
+        let scope = if key.slot.is_some() { key.shards } else { self.scope_of(first, &forming.shards, cluster) };
         self.last_group += 1;
         let (slots, holder) = (forming.slots(), Holder { group: self.last_group, is_stuck: false });
         for slot in &slots {
-            self.holders.entry(LaneKey { slot: Some(*slot), ..key }).or_insert(holder);
+            self.holders.entry(LaneKey { shards: scope, slot: Some(*slot) }).or_insert(holder);
         }
-        let mut running = Running { lane: key, slots, since: now, is_limited: self.lanes.contains_key(&key) };
+        let mut running =
+            Running { lane: key, shards, scope, slots, since: cluster.now, is_limited: self.lanes.contains_key(&key) };
         if let Some(slot) = key.slot {
             self.holders.insert(key, holder);
             running.slots.push(slot);
@@ -416,16 +472,31 @@ impl TxnQueue {
             *self.uncontended.entry(key.shards).or_default() += 1;
         }
         self.running.insert(self.last_group, running);
-        Group { id: self.last_group, members: forming.members, discovered: Vec::new() }
+        Group { id: self.last_group, members: forming.members, discovered: Vec::new(), is_merged: forming.is_merged }
+    }
+
+    /// Notes that a shard holds up a running group. Only requests for the same shards keep waiting for the group.
+    pub fn note_held_up(&mut self, group: u64) {
+        let Some(running) = self.running.get_mut(&group) else { return };
+        let shards = running.shards;
+        self.held_up.insert((shards, group));
+        if std::mem::replace(&mut running.scope, shards) != ShardSet::ANY {
+            return;
+        }
+        let slots = running.slots.clone();
+        for slot in &slots {
+            self.holders.entry(LaneKey { shards, slot: Some(*slot) }).or_insert(Holder { group, is_stuck: false });
+        }
+        self.release(group, ShardSet::ANY, slots.into_iter());
     }
 
     /// Notes that a group cannot get these slots for now. Only requests that need one of them keep waiting for the group.
     pub fn note_stuck(&mut self, group: u64, stuck: &BTreeSet<Slot>) {
         let Some(running) = self.running.get_mut(&group) else { return };
-        let (lane, before) = (running.lane, std::mem::replace(&mut running.slots, stuck.iter().copied().collect()));
-        self.release(group, lane.shards, before.into_iter().filter(|slot| !stuck.contains(slot)));
+        let (scope, before) = (running.scope, std::mem::replace(&mut running.slots, stuck.iter().copied().collect()));
+        self.release(group, scope, before.into_iter().filter(|slot| !stuck.contains(slot)));
         for slot in stuck {
-            self.holders.insert(LaneKey { slot: Some(*slot), ..lane }, Holder { group, is_stuck: true });
+            self.holders.insert(LaneKey { shards: scope, slot: Some(*slot) }, Holder { group, is_stuck: true });
         }
     }
 
@@ -444,8 +515,9 @@ impl TxnQueue {
 
     /// Ends a group, so that the lanes that wait for it can proceed.
     pub fn end(&mut self, group: u64) {
-        let Some(Running { lane, slots, .. }) = self.running.remove(&group) else { return };
-        self.release(group, lane.shards, slots.into_iter());
+        let Some(Running { lane, shards, scope, slots, .. }) = self.running.remove(&group) else { return };
+        self.held_up.remove(&(shards, group));
+        self.release(group, scope, slots.into_iter());
         if lane.slot.is_none() {
             self.uncontended.entry(lane.shards).and_modify(|running| *running -= 1);
             self.uncontended.retain(|_, running| *running > 0);

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use super::request::PendingKind;
 use super::{Request, Requests};
-use crate::cluster_view::routing::{RoutingTable, ShardIndex};
+use crate::cluster_view::routing::RoutingTable;
 use crate::frontend::connection::replies::Merged;
 use crate::frontend::routing::request::{Answer, Deadline, RequestKey};
 use crate::frontend::routing::route::Place;
@@ -28,7 +28,7 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{is_error, is_null};
 use crate::protocol::resp::request::request_of;
-use crate::topology::{SLOT_COUNT, Selection, Slot};
+use crate::topology::{SLOT_COUNT, Selection};
 
 /// The maximum number of slots that are probed at once.
 const PROBES_MAX: usize = 256;
@@ -41,9 +41,8 @@ pub struct Cover {
     spec: &'static CommandSpec,
     request: Vec<u8>,
     deadline: Deadline,
-    /// Whether each slot remains to be covered.
-    left: Box<[bool]>,
-    left_count: usize,
+    /// The slots that remain to be covered.
+    left: SlotRuns,
     /// Rounds alternate between the command and probes that locate slots.
     probes_next: bool,
 }
@@ -51,16 +50,11 @@ pub struct Cover {
 impl Cover {
     /// A command that has covered no slot yet.
     pub fn new(spec: &'static CommandSpec, request: &[u8], deadline: Deadline) -> Self {
-        let left = vec![true; SLOT_COUNT].into_boxed_slice();
-        Self { spec, request: request.to_vec(), deadline, left, left_count: SLOT_COUNT, probes_next: false }
+        Self { spec, request: request.to_vec(), deadline, left: SlotRuns::all(), probes_next: false }
     }
 
-    pub const fn slots_left(&self) -> usize {
-        self.left_count
-    }
-
-    fn left(&self) -> impl Iterator<Item = Slot> {
-        Slot::all().filter(|slot| self.left[slot.index()])
+    pub fn slots_left(&self) -> usize {
+        self.left.len()
     }
 
     /// Plans the next round. Returns it with the destination and body of each part.
@@ -73,27 +67,21 @@ impl Cover {
 
     /// The command for the owners of all remaining slots.
     fn parts(&self, routing: &RoutingTable) -> Vec<(Place, Vec<u8>)> {
-        let mut shards: Vec<(ShardIndex, Vec<Slot>)> = Vec::new();
-        for slot in self.left() {
-            let Some(owner) = routing.owner(slot) else { continue };
-            match shards.iter_mut().find(|(shard, _)| *shard == owner) {
-                Some((_, slots)) => slots.push(slot),
-                None => shards.push((owner, vec![slot])),
-            }
-        }
-        let parts = shards.into_iter().map(|(shard, slots)| {
+        let covered = SlotRuns::all().without(&self.left);
+        let parts = routing.slots_by_owner().iter().filter_map(|(shard, owned)| {
+            let slots = owned.without(&covered);
+            let first = slots.slots().next()?;
             let mut body = Vec::new();
-            let slot = slots.first().copied().filter(|_| self.spec.is_write());
-            coverage::put(&mut body, &SlotRuns::of(slots));
+            coverage::put(&mut body, &slots);
             body.extend_from_slice(&self.request);
-            (Place { shard, slot, many: false }, body)
+            Some((Place { shard: *shard, slot: self.spec.is_write().then_some(first), many: false }, body))
         });
         parts.collect()
     }
 
     /// The reads that find the owners of the remaining slots.
     fn probes(&self, routing: &RoutingTable) -> Vec<(Place, Vec<u8>)> {
-        let probes = self.left().take(PROBES_MAX).filter_map(|slot| {
+        let probes = self.left.slots().take(PROBES_MAX).filter_map(|slot| {
             let body = request_of(&[b"SCAN", slot.cursor().to_string().as_bytes(), b"COUNT", b"1"]);
             Some((Place { shard: routing.owner(slot)?, slot: Some(slot), many: false }, body))
         });
@@ -128,9 +116,7 @@ pub fn note_covered(requests: &mut Requests, part: RequestKey, answer: &[u8]) ->
     if let Answer::Part(whole) = requests[part].answer
         && let Some(cover) = &mut requests[whole].backend.cover
     {
-        for slot in covered.slots() {
-            cover.left_count -= usize::from(std::mem::take(&mut cover.left[slot.index()]));
-        }
+        cover.left = cover.left.without(&covered);
     }
     Some(())
 }
@@ -142,7 +128,7 @@ pub fn needs_another_round(requests: &Requests, whole: RequestKey, now: Moment) 
     };
     let is_found = |part: &Request| scatter.merge == Merge::AnyOne && !part.backend.probe && !is_null(part.body());
     let mut parts = scatter.parts.iter().map(|part| &requests[*part]);
-    cover.left_count > 0
+    !cover.left.is_empty()
         && !cover.deadline.has_passed(now)
         && !parts.any(|part| is_error(part.body()) || is_found(part))
 }

@@ -136,6 +136,14 @@ impl ShardMap for RaftShards {
         self.catalog.as_ref().map_or(Spread::DEFAULT, |catalog| catalog.spread)
     }
 
+    fn routing_changes(&self) -> u64 {
+        self.routing.changes()
+    }
+
+    fn round_trip(&self) -> std::time::Duration {
+        self.links.round_trip()
+    }
+
     fn script_steps(&self) -> Option<u32> {
         self.script_steps
     }

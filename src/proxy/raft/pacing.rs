@@ -82,6 +82,7 @@ impl Frontend<RaftShards> {
     pub(super) fn extend_deadline(&mut self, key: RequestKey) {
         self.note_slow_commands(key);
         let now = self.env.now();
+        let phase_timeout = self.is_of_round(key).then(|| self.phase_timeout());
         let request = &mut self.requests[key];
         let Some(queue) = self.clients[request.client].backend.queue_mut(request.shard) else { return };
         if request.state == State::Handed && request.backend.previous_in_queue.some().is_none() {
@@ -90,7 +91,7 @@ impl Frontend<RaftShards> {
                 queue.progress().note_congestion(request.born, now);
             }
         }
-        let timeout = self.env.settings().limits.patience(request.body().len());
+        let timeout = phase_timeout.unwrap_or_else(|| self.env.settings().limits.patience(request.body().len()));
         request.deadline.follow(*queue.progress(), request.born, timeout);
     }
 

@@ -84,6 +84,7 @@ impl Frontend<RaftShards> {
         if is_exempt
             || self.backpressure.has_output_room(client, self.env.now())
                 && (matches!(request.answer, Answer::Batch(_))
+                    || self.is_of_round(key)
                     || pacing::is_in_window(client, request.shard, &self.requests))
         {
             return false;

@@ -230,6 +230,8 @@ SHARD    SLOTS  KEYS  BYTES  LEADER  TERM  VOTERS  REPLICAS (LAG)               
 catalog  0      ?     ?      none    ?     ? of 3  n1 down, n2 down, n3 down
 a        16384  100   1000   n2      5     3 of 3  n1 leader (11), n2 leader (1), n3 down  string (100, 1000)
 
+KEYS includes 100 internal keys, such as the script cache, which DBSIZE leaves out
+
 HOST  ISLAND  LEADERS  SHARE  WRITES/S  NODES
 h1    1       0        0      0         n1
 h2    1       0        0      0         n2

@@ -13,6 +13,7 @@ use crate::keyspace::call::{CommandResult, ErrorReply, NOT_OF_A_SHARD, ReadCall}
 use crate::keyspace::commands::keys;
 use crate::keyspace::error::EntryError;
 use crate::keyspace::{Apply, Keyspace, Store};
+use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, resolve, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::internal::coverage::{self, SlotRuns};
@@ -20,7 +21,7 @@ use crate::protocol::internal::identity::Identity;
 use crate::protocol::reports::key_counts::KeyCounts;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
-use crate::topology::Database;
+use crate::topology::{Database, Slot};
 
 /// Whether a reply may contain figures that differ between replicas.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -119,8 +120,22 @@ impl Keyspace {
     }
 
     /// The requested slots that this shard can serve.
-    fn covered(&self, wanted: &SlotRuns, caller: Caller) -> SlotRuns {
-        SlotRuns::of(wanted.slots().filter(|slot| self.admits(*slot, caller.seen)))
+    pub(in crate::keyspace) fn covered(&self, wanted: &SlotRuns, caller: Caller) -> SlotRuns {
+        if caller.seen < self.ownership() {
+            return SlotRuns::of(wanted.slots().filter(|slot| self.admits(*slot, caller.seen)));
+        }
+        let mut covered = SlotRuns::default();
+        for (first, last) in wanted.runs() {
+            let mut from = first.index();
+            while let Some(start) = self.owned().next_in(from).filter(|start| start <= last).map(Slot::index) {
+                let locked = self.ledger().next_closed(start).filter(|_| !planted::is(Bug::LockedSlotCovered));
+                let gaps = self.owned().next_out(start).into_iter().chain(locked);
+                let end = gaps.map(Slot::index).fold(last.index() + 1, usize::min);
+                covered.push(start..end);
+                from = end + 1;
+            }
+        }
+        covered
     }
 }
 
@@ -184,7 +199,7 @@ mod tests {
     use crate::keyspace::tests::{apply, whole};
     use crate::protocol::command::{Route, all};
     use crate::protocol::resp::request::write_array;
-    use crate::topology::{LogTime, Selection, Slot};
+    use crate::topology::{LogTime, Selection};
 
     #[test]
     fn every_command_on_all_shards_can_cover_slots() {

@@ -179,6 +179,15 @@ fn a_script_that_scans_everything_needs_few_rounds() {
 }
 
 #[test]
+fn the_pages_of_a_script_keep_growing_across_shards() {
+    let mut keyspace = numbered(8000);
+    let script = "local cursor, count, pages = '0', 0, 0 repeat local page = redis.call('scan', cursor) \
+        cursor, count, pages = page[1], count + #page[2], pages + 1 until cursor == '0' return {count, pages <= 16 + 20}";
+    let by_sixteenths = |slot: Slot| ShardId(1 + slot.index() as u64 / 1024);
+    assert_eq!(coordinate(&mut keyspace, by_sixteenths, call(script, true), false).reply, "*2\r\n:8000\r\n:1\r\n");
+}
+
+#[test]
 fn a_random_key_is_any_live_key_of_any_shard() {
     let mut keyspace = filled("MSET a 1 b 2 c 3; SET d 4 PX 5; SET e 5 PX 5");
     tick(&mut keyspace, NOW + 10);

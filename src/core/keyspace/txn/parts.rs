@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 pub(super) use super::part::Purpose;
 use super::part::{ANSWER_BYTES_MAX, AttemptPart};
 use super::prediction::{Predictor, Subject, ValueGuesses, reseeded};
+use super::scan::ScanStreak;
 use crate::keyspace::Keyspace;
 use crate::planted::{self, Bug};
 use crate::protocol::excess::Excess;
@@ -95,6 +96,8 @@ pub(super) struct Parts {
     seed: u64,
     predictor: Option<Box<Predictor>>,
     value_guesses: ValueGuesses,
+    /// The streak after each `SCAN` of the current run, with the position of its first operation.
+    scans: Vec<(usize, ScanStreak)>,
     /// Scratch space.
     encoded: Vec<u8>,
     spans: Vec<Span>,
@@ -125,6 +128,7 @@ impl Parts {
             seed,
             predictor: (level >= PREDICTION_FROM).then(|| Box::new(Predictor::new(seed))),
             value_guesses: ValueGuesses::default(),
+            scans: Vec::new(),
             encoded: Vec::new(),
             spans: Vec::new(),
         };
@@ -333,6 +337,14 @@ impl Parts {
         })
     }
 
+    pub fn scan_streak(&self) -> ScanStreak {
+        self.scans.last().map(|(_, streak)| *streak).unwrap_or_default()
+    }
+
+    pub fn note_scan(&mut self, first: Asked, streak: ScanStreak) {
+        self.scans.push((first.position, streak));
+    }
+
     pub fn are_locked(&self) -> bool {
         self.all.iter().all(|part| part.is_locked)
     }
@@ -362,6 +374,7 @@ impl Parts {
             self.bytes -= part.retract();
             self.work_bytes += part.work_bytes();
         }
+        self.scans.truncate(self.scans.partition_point(|(at, _)| *at < position));
         self.settled = self.settled.min(position);
         self.predictor.iter_mut().for_each(|predictor| predictor.back_to(position));
     }

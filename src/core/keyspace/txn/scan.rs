@@ -13,9 +13,10 @@ use crate::keyspace::commands::element_scan::{ScanOptions, begin_page};
 use crate::keyspace::commands::keys::scan_number;
 use crate::keyspace::store::cold::Depth;
 use crate::keyspace::store::record::{HashPosition, Record};
+use crate::planted::{self, Bug};
 use crate::protocol::internal::txn::{Operation, OperationAnswer, ScannedKey};
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::request::Args;
+use crate::protocol::resp::request::{Args, request_of};
 use crate::protocol::wire::Wire;
 use crate::protocol::{errors, glob};
 use crate::topology::{Database, Level, Slot};
@@ -30,6 +31,7 @@ const EXACT_PAGES: u32 = 8;
 const GROWN_COUNT_MAX: u64 = 1000;
 
 /// Recognizes a script that scans page after page. Each page costs it a round trip while all shards are locked, so the pages grow.
+/// The coordinator follows it across shards. Participants do so too, for coordinators of earlier releases.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ScanStreak {
     next: u64,
@@ -48,6 +50,16 @@ fn parse(args: Args<'_>, level: Level) -> Result<(u64, ScanOptions<'_>), ErrorRe
     Ok((scan_number(args.get(1)).ok_or(errors::INVALID_CURSOR)?, ScanOptions::parse(args, level)?))
 }
 
+/// The same `SCAN` with another cursor and count. The last `COUNT` applies.
+fn rewritten(args: Args<'_>, cursor: u64, count: u64) -> Vec<u8> {
+    let cursor = cursor.to_string();
+    let count = count.to_string();
+    let mut words = vec![args.name(), cursor.as_bytes()];
+    words.extend(args.from(2));
+    words.extend([b"COUNT", count.as_bytes()]);
+    request_of(&words)
+}
+
 impl TxnCall<'_> {
     pub(super) fn scan(&mut self) -> Result<PendingReply, Halt> {
         let (cursor, options) = match parse(self.args, self.parts.level) {
@@ -56,27 +68,51 @@ impl TxnCall<'_> {
         };
         let (database, request) = (self.selection.database, self.args.bytes());
         let first = Slot::of_cursor(cursor).map_or(0, |slot| self.parts.of(slot));
-        let alone = self.parts.ask(first, Purpose::Answer, Operation::Scan { database, is_alone: true, request })?;
+        let mut streak = self.parts.scan_streak();
+        let count = streak.page_size(cursor, options.count);
+        let grown = (count > options.count).then(|| rewritten(self.args, cursor, count));
+        let operation = Operation::Scan { database, is_alone: true, request: grown.as_deref().unwrap_or(request) };
+        let alone = self.parts.ask(first, Purpose::Answer, operation)?;
+        let mut each = Vec::new();
         if let OperationAnswer::Scanned { next, .. } = self.parts.answer(alone)?
             && Slot::of_cursor(next).is_some_and(|slot| self.parts.of(slot) != first)
         {
-            let each = self.ask_all(Operation::Scan { database, is_alone: false, request })?;
-            return self.merge_pages(&each, options.count);
+            // With the grown count, every shard would list that many keys.
+            let rest = grown.is_some().then(|| rewritten(self.args, next, options.count));
+            let request = rest.as_deref().unwrap_or(request);
+            each = self.ask_all(Operation::Scan { database, is_alone: false, request })?;
         }
-        self.merge_pages(&[alone], u64::MAX)
+        for asked in std::iter::once(&alone).chain(&each) {
+            if !matches!(self.parts.answer(*asked)?, OperationAnswer::Scanned { .. }) {
+                return self.parts.reply(*asked).map(|_| PendingReply::Of(*asked));
+            }
+        }
+        let mut found = Vec::new();
+        if each.is_empty() || grown.is_some() && !planted::is(Bug::GrownPageDropped) {
+            streak.next = self.merge_pages(&[alone], u64::MAX, &mut found);
+        }
+        if !each.is_empty() {
+            streak.next = self.merge_pages(&each, options.count, &mut found);
+        }
+        let mut reply = Vec::new();
+        let mut writer = ReplyWriter::new(&mut reply, self.resp3);
+        begin_page(&mut writer, if streak.next == END { 0 } else { streak.next }, found.len());
+        found.into_iter().for_each(|key| writer.bulk(key));
+        self.parts.note_scan(alone, streak);
+        Ok(PendingReply::Ready(reply))
     }
 
-    fn merge_pages(&self, each: &[Asked], count: u64) -> Result<PendingReply, Halt> {
+    /// Appends the keys of these answers in cursor order, until `count` is used up. Returns the cursor after them.
+    fn merge_pages<'a>(&'a self, each: &[Asked], count: u64, found: &mut Vec<&'a [u8]>) -> u64 {
         let (mut end, mut listed) = (END, Vec::new());
         for asked in each {
-            let OperationAnswer::Scanned { next, keys } = self.parts.answer(*asked)? else {
-                return self.parts.reply(*asked).map(|_| PendingReply::Of(*asked));
-            };
-            end = end.min(next);
-            listed.extend(ScannedKey::all_in(keys));
+            if let Ok(OperationAnswer::Scanned { next, keys }) = self.parts.answer(*asked) {
+                end = end.min(next);
+                listed.extend(ScannedKey::all_in(keys));
+            }
         }
         listed.sort_by_key(|it| it.cursor);
-        let (mut visited, mut last, mut found) = (0_u64, None, Vec::new());
+        let (mut visited, mut last) = (0_u64, None);
         for ScannedKey { cursor, weight, key } in listed {
             if cursor >= end || visited >= count && last != Some(cursor) {
                 end = end.min(cursor);
@@ -85,11 +121,7 @@ impl TxnCall<'_> {
             (visited, last) = (visited.saturating_add(weight.into()), Some(cursor));
             found.extend(key);
         }
-        let mut reply = Vec::new();
-        let mut writer = ReplyWriter::new(&mut reply, self.resp3);
-        begin_page(&mut writer, if end == END { 0 } else { end }, found.len());
-        found.into_iter().for_each(|key| writer.bulk(key));
-        Ok(PendingReply::Ready(reply))
+        end
     }
 }
 

@@ -473,3 +473,27 @@ fn leases_pause_during_an_outage_although_their_slot_is_locked() {
         assert!(apply(&mut k, LATER + 1000, "GROUP.JOIN a second 1000 MAX 1").starts_with(':'), "{ending}");
     }
 }
+
+#[test]
+fn covering_by_runs_agrees_with_testing_each_slot() {
+    use crate::keyspace::call::scope::Caller;
+    use crate::protocol::internal::coverage::SlotRuns;
+
+    let mut random = crate::random::Random::new(7);
+    for run_length in [1, 3, 64, 1000] {
+        let mut draw = |one_in: u64| {
+            let all = Vec::from_iter(Slot::all());
+            Vec::from_iter(all.chunks(run_length).filter(|_| random.next().is_multiple_of(one_in)).flatten().copied())
+        };
+        let mut keyspace = Keyspace::new(1);
+        draw(2).into_iter().for_each(|slot| keyspace.own(slot, crate::topology::Epoch(1)));
+        keyspace.rise(Level::NEWEST);
+        let locked = Vec::from_iter(keyspace.owned().iter().filter(|slot| slot.index() % 97 < 2));
+        lock(&mut keyspace, &locked);
+        assert!(keyspace.is_locked(locked[0]));
+        for wanted in [SlotRuns::all(), SlotRuns::of(draw(2))] {
+            let admitted = wanted.slots().filter(|slot| keyspace.admits(*slot, Caller::CURRENT.seen));
+            assert_eq!(keyspace.covered(&wanted, Caller::CURRENT), SlotRuns::of(admitted));
+        }
+    }
+}

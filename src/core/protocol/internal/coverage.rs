@@ -6,7 +6,9 @@
 //!
 //! Invariant: runs are ascending and never adjacent.
 
-use crate::topology::Slot;
+use std::ops::Range;
+
+use crate::topology::{SLOT_COUNT, Slot};
 
 const COUNT_BYTES: usize = 2;
 const RUN_BYTES: usize = 4;
@@ -21,19 +23,44 @@ pub struct SlotRuns(Vec<(Slot, Slot)>);
 
 impl SlotRuns {
     pub fn all() -> Self {
-        Self::of(Slot::all())
+        let mut all = Self::default();
+        all.push(0..SLOT_COUNT);
+        all
     }
 
     /// Builds a set from slots in ascending order.
     pub fn of(slots: impl IntoIterator<Item = Slot>) -> Self {
-        let mut runs: Vec<(Slot, Slot)> = Vec::new();
-        for slot in slots {
-            match runs.last_mut() {
-                Some((_, last)) if last.number() + 1 >= slot.number() => *last = slot,
-                _ => runs.push((slot, slot)),
-            }
+        let mut runs = Self::default();
+        slots.into_iter().for_each(|slot| runs.push(slot.index()..slot.index() + 1));
+        runs
+    }
+
+    /// Adds the slots with these indexes, none of which may be below the set's last slot.
+    pub fn push(&mut self, indexes: Range<usize>) {
+        if indexes.is_empty() {
+            return;
         }
-        Self(runs)
+        let slot = |index: usize| Slot::new(index as u16).expect("it is the index of a slot");
+        match self.0.last_mut() {
+            Some((_, last)) if last.index() + 1 >= indexes.start => *last = slot(indexes.end - 1),
+            _ => self.0.push((slot(indexes.start), slot(indexes.end - 1))),
+        }
+    }
+
+    /// The slots that are not in `other`.
+    #[must_use]
+    pub fn without(&self, other: &Self) -> Self {
+        let mut rest = Self::default();
+        for (first, last) in &self.0 {
+            let later = &other.0[other.0.partition_point(|(_, end)| end < first)..];
+            let mut from = first.index();
+            for (start, end) in later.iter().take_while(|(start, _)| start <= last) {
+                rest.push(from..start.index());
+                from = end.index() + 1;
+            }
+            rest.push(from..last.index() + 1);
+        }
+        rest
     }
 
     /// The slots in order.
@@ -115,5 +142,14 @@ mod tests {
             assert_eq!(split(bytes), Err(MalformedSlots), "{bytes:?}");
         }
         assert_eq!(split(&[2, 0, 1, 0, 2, 0, 3, 0, 3, 0]), Err(MalformedSlots), "runs that touch");
+    }
+
+    #[test]
+    fn subtracting_runs_equals_subtracting_slots() {
+        let of = |bits: u32| SlotRuns::of(Slot::all().take(7).filter(|slot| bits >> slot.index() & 1 == 1));
+        for one in 0..128 {
+            (0..128).for_each(|other| assert_eq!(of(one).without(&of(other)), of(one & !other)));
+        }
+        assert!(SlotRuns::of(Slot::all()).without(&SlotRuns::all()).is_empty());
     }
 }

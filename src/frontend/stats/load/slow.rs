@@ -163,9 +163,9 @@ impl<B: Backend> Frontend<B> {
     }
 }
 
-/// Whether its parts are those of `INFO`, which the client did not send.
+/// Whether its parts are those of `INFO` or of a round's own requests, which the client did not send.
 fn is_internal<B: Backend>(whole: &Request<B>) -> bool {
-    matches!(&whole.answer, Answer::Scatter(scatter) if scatter.info)
+    matches!(&whole.answer, Answer::Scatter(scatter) if scatter.info || scatter.is_of_round && whole.cost_bytes == 0)
 }
 
 fn lacks_one_part<B: Backend>(whole: &Request<B>) -> bool {

@@ -59,7 +59,7 @@ worker_stats! {
         unordered_pipelines: "unordered_pipelines", "Times that a pipeline changed slots without waiting, because it exceeded its order limit";
         batches: "batches", "Batches of pipelined requests sent to a coordinator";
         batched_requests: "batched_requests", "Requests that committed in a batch";
-        read_rounds: "read_rounds", "Rounds in which pipelined reads were sent together and validated";
+        read_rounds: "read_rounds", "Rounds in which the reads of a pipeline or transaction were sent together and validated";
         validated_reads: "validated_reads", "Reads that such a round answered";
         outage_disconnects: "outage_disconnects", "Connections closed because an outage failed one of their requests";
         logged_reads: "logged_reads", "Reads sent through the log because a conflicting write was pipelined behind them";

@@ -3,6 +3,7 @@
 mod batches;
 mod forks;
 mod groups;
+mod lanes;
 mod once;
 #[cfg(debug_assertions)]
 mod panics;

@@ -66,3 +66,20 @@ fn a_pop_that_is_sent_outlasts_the_time_out() {
     w.reply(0, &pop, 2, "*1\r\n*2\r\n+key\r\n+job\r\n");
     assert_eq!(w.read(c), "*2\r\n+key\r\n+job\r\n");
 }
+
+#[test]
+fn a_hot_key_selects_the_coordinator_but_a_retry_keeps_its_own() {
+    let (mut w, early, [a, hot]) = world();
+    w.send(early, &["RENAME", &a, &hot]);
+    let first = w.take(0);
+    let c = w.client();
+    for number in 2..20 {
+        let new = key_of(0, number);
+        w.send(c, &["RENAME", &new, &hot]);
+        let record = if number < 8 { &new } else { &hot };
+        assert_eq!(w.answer_all("+OK\r\n")[0].head.slot, Some(moves::slot_of(record)));
+    }
+    w.refuse(0, &first, RefusalReason::Busy, None);
+    w.tick(100);
+    assert_eq!(w.take(0).head.slot, first.head.slot);
+}

@@ -303,6 +303,8 @@ impl World {
         let mut bytes = Vec::new();
         write(&mut bytes);
         self.engine.at(self.now);
+        // These nodes respond to no heartbeat, so that tests decide when a status arrives.
+        self.engine.backend.links[NodeIndex(node as u32)].health.heard(self.now);
         self.engine.node_data(NodeIndex(node as u32), &bytes);
     }
 

@@ -35,7 +35,7 @@ impl World {
     }
 
     /// Somebody else's request teaches the worker where a key's slot is.
-    fn teach(&mut self, key: &str, owner: u64, epoch: u64) {
+    pub fn teach(&mut self, key: &str, owner: u64, epoch: u64) {
         let c = self.client();
         let shard = self.engine.routing().owner(slot_of(key)).unwrap();
         let node = self.leaders[shard.at()].0;

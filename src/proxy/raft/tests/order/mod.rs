@@ -1,5 +1,7 @@
 //! The order of a pipeline across shards: which requests wait, and what follows a failure or a disconnect.
 
+mod reads;
+
 use super::*;
 
 pub const OK: &str = "+OK\r\n";
@@ -184,119 +186,4 @@ fn no_blocking_pop_is_sent_for_a_client_that_has_gone() {
     assert_eq!(w.waves(), [1, 1]);
     assert_eq!(w.reply_codes(c), "+OK +OK");
     assert_eq!(w.closed, [c]);
-}
-
-/// Reads at the order limit `all`.
-mod reads {
-    use super::*;
-    use crate::protocol::resp::request::{Args, parse_array};
-    use crate::topology::Level;
-
-    /// A client that has sent one read, and then this many of different keys, which alternate between the shards.
-    fn sent(count: usize) -> (World, ClientId) {
-        let mut w = World::new();
-        w.change_catalog(|catalog| catalog.level = Level::NEWEST);
-        w.tick(1);
-        let c = w.ordered_client("all");
-        let reads = Vec::from_iter((0..=count).map(|number| format!("GET {}", key_of(number % 2, number))));
-        w.send_together(c, &reads.join(";"));
-        assert_eq!(w.answer_all(":0\r\n").len(), 1);
-        assert_eq!(w.read(c), ":0\r\n");
-        (w, c)
-    }
-
-    /// Answers the fetches of versions. The key of read number `changed` has a newer one.
-    fn versions(w: &mut World, changed: Option<usize>) {
-        let (changed, mut spans) = (changed.map(|number| key_of(number % 2, number)), Vec::new());
-        for (node, got) in [0, 1].map(|node| (node, w.take(node))) {
-            parse_array(&got.body, &mut spans).unwrap();
-            let args = Args::new(&got.body, &spans);
-            assert!(args.is(0, "watch"));
-            let is_changed = |key| changed.as_ref().is_some_and(|changed| changed.as_bytes() == key);
-            let all: String = args.from(1).map(|key| if is_changed(key) { ":8\r\n" } else { ":7\r\n" }).collect();
-            w.reply(node, &got, 10, &format!("*{}\r\n{all}", args.len() - 1));
-        }
-    }
-
-    /// Runs a round, whose reads all get this reply. Returns how many there were.
-    fn round(w: &mut World, c: ClientId, reply: &str, changed: Option<usize>) -> usize {
-        versions(w, None);
-        let count = w.answer_all(reply).len();
-        assert_eq!(w.read(c), "");
-        versions(w, changed);
-        count
-    }
-
-    #[test]
-    fn unchanged_reads_take_three_round_trips() {
-        for changed in [None, Some(1)] {
-            let (mut w, c) = sent(20);
-            assert_eq!(round(&mut w, c, ":1\r\n", changed), 20);
-            assert_eq!(w.read(c), ":1\r\n".repeat(20));
-            w.nothing_left();
-        }
-    }
-
-    #[test]
-    fn a_changed_read_is_sent_again_with_all_behind_it() {
-        let (mut w, c) = sent(20);
-        round(&mut w, c, ":1\r\n", Some(9));
-        assert_eq!(w.read(c), ":1\r\n".repeat(8));
-        assert_eq!(round(&mut w, c, ":2\r\n", Some(11)), 12);
-        assert_eq!(w.read(c), ":2\r\n".repeat(2));
-        assert_eq!(w.waves(), [1; 10]);
-        assert_eq!(w.read(c), OK.repeat(10));
-        w.nothing_left();
-    }
-
-    #[test]
-    fn a_round_takes_at_most_twice_what_the_previous_one_answered() {
-        let (mut w, c) = sent(100);
-        let mut sizes = Vec::new();
-        for changed in [Some(7), Some(13), None, None, None] {
-            sizes.push(round(&mut w, c, ":1\r\n", changed));
-            w.read(c);
-        }
-        assert_eq!(sizes, [100, 12, 12, 24, 48]);
-    }
-
-    #[test]
-    fn a_round_keeps_at_most_16_mib_of_replies() {
-        let (mut w, c) = sent(6);
-        let value = format!("$6000000\r\n{}\r\n", "v".repeat(6_000_000));
-        round(&mut w, c, &value, None);
-        let repeated = w.waves().len();
-        assert!(repeated >= 4 && w.read(c).matches('$').count() == 6 - repeated, "{repeated}");
-        w.nothing_left();
-    }
-
-    #[test]
-    fn a_round_that_times_out_fails_no_read() {
-        let (mut w, c) = sent(6);
-        let is_read = |got: &Got| got.body.starts_with(b"*2\r\n$3\r\nGET");
-        while !w.nodes[1].got.iter().any(is_read) {
-            w.tick(100);
-            (0..3).for_each(|node| w.push_status(node));
-        }
-        while w.engine.requests.used() > 0 {
-            w.answer_all(OK);
-        }
-        assert_eq!((w.read(c), &w.closed[..]), (OK.repeat(6), &[][..]));
-    }
-
-    #[test]
-    fn a_client_may_leave_at_any_step() {
-        for steps in 0..3 {
-            let (mut w, c) = sent(6);
-            if steps > 0 {
-                versions(&mut w, None);
-            }
-            if steps > 1 {
-                w.answer_all(OK);
-            }
-            w.engine.client_broke(c);
-            w.answer_all(OK);
-            w.nothing_left();
-        }
-    }
 }
