@@ -187,12 +187,12 @@ impl SlotHistory {
                 _ => {}
             }
         }
-        // The log may be too short for a day. The decisions before it were probably like those in it.
+        // The log may be too short for a day. Each decision before it counts as the largest in it.
         let logged = record.log.len() as u64;
         if let Some(oldest) = record.log.front().filter(|_| unseen > logged) {
-            let bytes: u64 = record.log.iter().filter(|it| it.motive == Motive::Even).map(|it| it.bytes).sum();
+            let bytes = record.log.iter().filter(|it| it.motive == Motive::Even).map(|it| it.bytes).max().unwrap_or(0);
             let age = Duration::from_millis(now_ms.saturating_sub(oldest.at_ms));
-            self.spent.push((self.now + BUDGET_SPAN.saturating_sub(age), bytes / logged * (unseen - logged)));
+            self.spent.push((self.now + BUDGET_SPAN.saturating_sub(age), bytes * (unseen - logged)));
         }
         self.spent.retain(|(until, _)| *until > self.now);
         if self.is_filling_shard {
