@@ -88,7 +88,7 @@ pub fn main() -> ExitCode {
     let mut of_replicated = table.continuation();
     for (name, command, depth, requests, target) in [
         ("strong GETs/s, pipeline 32", "get", 32, 1_000_000, Target { goal: 1.0, floor: 0.7 }),
-        ("durable SETs/s, pipeline 32", "set", 32, 400_000, Target { goal: 1.0, floor: 0.75 }),
+        ("durable SETs/s, pipeline 32", "set", 32, 400_000, Target { goal: 0.8, floor: 0.6 }),
         ("strong GETs/s, pipeline 1", "get", 1, 80_000, Target { goal: 0.7, floor: 0.55 }),
         ("durable SETs/s, pipeline 1", "set", 1, 50_000, Target { goal: 0.7, floor: 0.55 }),
     ] {

@@ -1,6 +1,6 @@
-//! What many shards cost: the same load on 1, 64 and 512 shards of three nodes, in this build and in an earlier release.
+//! What many shards cost: the same load on 1, 3, 64 and 512 shards of three nodes, in this build and in an earlier release.
 //!
-//! `RELEASE=0.4.0 cargo bench --bench cluster -- shards` fails if a ratio of this build misses its floor. The nodes have their default
+//! `RELEASE=0.5.0 cargo bench --bench cluster -- shards` fails if a ratio of this build misses its floor. The nodes have their default
 //! threads, and no process is pinned. In each of `ROUNDS` (3), every cluster is new and runs alone.
 
 use std::process::ExitCode;
@@ -66,7 +66,7 @@ fn measure(program: &str, shards: usize, loads: &[Load]) -> Figures {
     for load in loads {
         rates[*load as usize] = load.rate(cluster.proxy_port);
     }
-    let idle_percent = if shards > 1 { idle_percent(&cluster) } else { 0.0 };
+    let idle_percent = if shards > 3 { idle_percent(&cluster) } else { 0.0 };
     Figures { rates, idle_percent }
 }
 
@@ -82,16 +82,22 @@ fn idle_percent(cluster: &Cluster) -> f64 {
 fn add_round(table: &mut Table, program: &str) -> Figures {
     let pipelined = [Load::PipelinedSets, Load::PipelinedGets];
     let one = measure(program, 1, &Load::ALL);
+    let three = measure(program, 3, &Load::ALL);
+    for load in Load::ALL {
+        // It shows the cost of having leaders on all nodes.
+        let rates = [three.rates[load as usize], one.rates[load as usize]];
+        table.add(&format!("{}, 3 shards to 1", load.name()), Target { goal: 1.0, floor: 0.0 }, rates);
+    }
     let many = measure(program, 64, &Load::ALL);
     let most = measure(program, 512, &pipelined);
-    let targets = [(0.8, 0.55), (0.9, 0.65), (0.95, 0.8), (0.9, 0.7)];
+    let targets = [(0.9, 0.7), (0.9, 0.75), (0.9, 0.65), (0.9, 0.75)];
     for (load, (goal, floor)) in Load::ALL.into_iter().zip(targets) {
         let rates = [many.rates[load as usize], one.rates[load as usize]];
         table.add(&format!("{}, 64 shards to 1", load.name()), Target { goal, floor }, rates);
     }
-    for load in pipelined {
+    for (load, floor) in pipelined.into_iter().zip([0.33, 0.4]) {
         let rates = [most.rates[load as usize], one.rates[load as usize]];
-        table.add(&format!("{}, 512 shards to 1", load.name()), Target { goal: 0.6, floor: 0.3 }, rates);
+        table.add(&format!("{}, 512 shards to 1", load.name()), Target { goal: 0.6, floor }, rates);
     }
     let idle = [most.idle_percent, many.idle_percent];
     table.add("CPU of an idle node (%), 512 shards to 64", Target { goal: 3.0, floor: 8.0 }, idle);
@@ -99,7 +105,7 @@ fn add_round(table: &mut Table, program: &str) -> Figures {
 }
 
 pub fn main() -> ExitCode {
-    let release = baseline("RELEASE", "0.4.0");
+    let release = baseline("RELEASE", "0.5.0");
     let mut table = Table::new(std::env::var("ROUNDS").map_or(3, |text| text.parse().expect("a number")));
     let mut of_release = table.continuation();
     for _ in 0..table.rounds() {

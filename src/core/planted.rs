@@ -19,6 +19,8 @@ macro_rules! bugs {
 }
 
 bugs! {
+    /// A leader is not run after a term check, although reads are left to answer.
+    ShortRunDropsWork,
     /// Requests that need a silent shard share a lane with others.
     SilentLaneMerged,
     /// A command over all keys covers a locked slot.

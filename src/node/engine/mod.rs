@@ -247,8 +247,14 @@ impl Engine {
             return answers.refuse(ticket, RefusalReason::Busy, None);
         }
         slot_work::count(&self.slot_work, head, body, &mut self.buffers.spans);
+        let unsent = replica.reads().unsent();
         replica.request(head, body, ticket, &mut Turn { seed, ..self.buffers.turn(now, wall, answers) });
-        self.run_queue.push(replica);
+        if !(replica.reads().unsent() > unsent && replica.only_confirms_reads()) {
+            self.run_queue.push(replica);
+        } else if unsent == 0 || !self.conditions.round_trip.is_zero() {
+            // Across zones, earlier reads may only be waiting for time to pass.
+            self.run_queue.push_reader(head.shard);
+        }
     }
 
     /// Proposes commands to the catalog. All tickets get the outcome of the last command.
@@ -370,6 +376,7 @@ impl Engine {
     /// Runs all replicas that have work, until none has.
     pub fn turn(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
         let mut may_evict = true;
+        self.run_readers(now);
         loop {
             while let Some(shard) = self.run_queue.pop() {
                 self.run(shard, now, wall, answers);
@@ -388,19 +395,6 @@ impl Engine {
         }
         self.peers.frame_term_checks();
         self.shared.memory.publish();
-    }
-
-    /// Whether any replica has a use for [`Self::read_ahead`].
-    pub const fn may_read_ahead(&self) -> bool {
-        self.run_queue.may_read_ahead()
-    }
-
-    /// Speculatively executes the reads that wait for a ReadIndex response. Call it after the requests have been sent.
-    pub fn read_ahead(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
-        let mut turn = self.buffers.turn(now, wall, answers);
-        for shard in self.run_queue.drain_read_ahead() {
-            self.replicas.get_mut(&shard).into_iter().for_each(|replica| replica.read_ahead(&mut turn));
-        }
     }
 
     /// Takes the next batch to write and sync, unless it is empty or another is in flight.

@@ -7,6 +7,8 @@ use crate::topology::ShardId;
 pub struct RunQueue {
     /// Replicas that have work. The last runs first.
     ready: Vec<ShardId>,
+    /// Leaders whose only new work is to confirm `strong` reads. There may be duplicates.
+    readers: Vec<ShardId>,
     /// Leaders that can execute reads speculatively.
     reading_ahead: Vec<ShardId>,
     /// Replicas whose state is new, so that their pub/sub feeds must be restarted.
@@ -30,7 +32,16 @@ impl RunQueue {
     }
 
     pub const fn is_empty(&self) -> bool {
-        self.ready.is_empty()
+        self.ready.is_empty() && self.readers.is_empty()
+    }
+
+    #[inline]
+    pub fn push_reader(&mut self, shard: ShardId) {
+        self.readers.push(shard);
+    }
+
+    pub fn pop_reader(&mut self) -> Option<ShardId> {
+        self.readers.pop()
     }
 
     pub fn remove(&mut self, shard: ShardId) {
@@ -50,7 +61,7 @@ impl RunQueue {
         !self.reading_ahead.is_empty()
     }
 
-    pub fn drain_read_ahead(&mut self) -> impl Iterator<Item = ShardId> {
+    pub fn drain_read_ahead(&mut self) -> std::vec::Drain<'_, ShardId> {
         self.reading_ahead.drain(..)
     }
 

@@ -123,6 +123,10 @@ impl Reads {
         self.unsent.push(read);
     }
 
+    pub const fn unsent(&self) -> usize {
+        self.unsent.len()
+    }
+
     /// Schedules a ReadIndex request even if no read waits, to measure this replica's staleness.
     pub fn probe(&mut self) {
         self.probe_wanted = true;

@@ -414,6 +414,18 @@ impl Replica {
         self.reads.request_index(&mut self.log, spares, turn.now);
     }
 
+    /// Whether a read that has been queued for a ReadIndex request needs only [`Self::request_read_index`].
+    #[inline]
+    pub fn only_confirms_reads(&self) -> bool {
+        self.log.is_leading() && self.proposals.is_empty() && !self.is_tiered()
+    }
+
+    /// Sends the next ReadIndex request, if one is due. Returns whether no read waits for a later one.
+    pub fn request_read_index(&mut self, spares: bool, now: Moment) -> bool {
+        self.reads.request_index(&mut self.log, spares, now);
+        self.reads.unsent() == 0
+    }
+
     /// On a leader: updates the log on which blocked clients belong to live proxies.
     fn follow_proxies(&mut self, turn: &mut Turn<'_>) {
         self.blocked.detach_unheld(&mut self.log, &mut self.proposals, turn);

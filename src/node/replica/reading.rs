@@ -26,6 +26,7 @@ use crate::protocol::internal::frame::{ReadLevel, RefusalReason, RequestHead};
 use crate::protocol::internal::request_kind::ReadKind;
 use crate::protocol::resp::request::Span;
 use crate::protocol::script::{is_read_call, may_have_calls};
+use crate::topology::Database;
 use crate::topology::gates::TERM_CHECKS_FROM;
 use crate::topology::{LogIndex, LogTime, Selection, SlotEpoch};
 
@@ -77,6 +78,9 @@ pub struct ReadPath {
     leaderless: Option<Moment>,
 }
 
+/// The initial capacity for speculative replies, which a few small ones do not outgrow.
+const AHEAD_BYTES_MIN: usize = 512;
+
 impl ReadPath {
     pub(super) fn new(group: &Group) -> Self {
         Self {
@@ -108,7 +112,7 @@ impl ReadPath {
     }
 
     /// Whether all that is in progress waits for the responses to ReadIndex requests that have been sent.
-    pub(super) fn only_await_responses(&self) -> bool {
+    pub fn only_await_responses(&self) -> bool {
         self.waiting.are_all_sent()
             && self.slow.is_empty()
             && self.after_proposals.is_empty()
@@ -518,11 +522,22 @@ impl ReadPath {
         is_steady && log.backlog().is_empty() && self.waiting.newest_reads().is_some_and(|reads| !reads.is_empty())
     }
 
+    /// The number of reads that wait for the next ReadIndex request.
+    pub const fn unsent(&self) -> usize {
+        self.waiting.unsent()
+    }
+
+    /// The requests that [`Self::read_ahead`] would execute.
+    pub fn ahead(&self) -> impl ExactSizeIterator<Item = (Database, &[u8])> {
+        let reads = self.waiting.newest_reads().unwrap_or_default();
+        reads.iter().map(|read| (read.selection.database, &read.request[..]))
+    }
+
     /// Speculatively executes the reads of the newest ReadIndex request while it is in flight.
     pub(super) fn read_ahead(&mut self, migration: &Migration, cx: &mut Context<'_, '_>) {
         let Some(reads) = self.waiting.newest_reads().filter(|_| self.may_read_ahead(cx.log)) else { return };
         let (clock, mut ends) = (cx.clock(), Vec::with_capacity(reads.len()));
-        let mut replies = Vec::new();
+        let mut replies = Vec::with_capacity(AHEAD_BYTES_MIN);
         for (count, read) in reads.iter().enumerate() {
             if count.is_multiple_of(PREFETCHED_ENTRIES) {
                 prefetch(cx.log.keyspace(), reads[count..].iter());
@@ -559,8 +574,12 @@ impl ReadPath {
             cx.turn.answers.reply(read.ticket, index, reply);
         };
         if let Some(confirmed) = self.waiting.confirmed(context, index, answer) {
-            self.fresh_when_applied.truncate(PROOFS_MAX - 1);
-            self.fresh_when_applied.push_back((index, confirmed.asked));
+            if self.fresh_when_applied.is_empty() && index <= cx.log.applied() {
+                self.fresh = Some(confirmed.asked);
+            } else {
+                self.fresh_when_applied.truncate(PROOFS_MAX - 1);
+                self.fresh_when_applied.push_back((index, confirmed.asked));
+            }
             self.lease.confirmed(confirmed);
         }
     }

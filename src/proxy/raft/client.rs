@@ -10,8 +10,10 @@ use crate::topology::Slot;
 
 #[derive(Debug)]
 pub struct RaftClient {
-    /// Its request queues, sorted by shard.
+    /// Its request queues, in the order of their first use.
     pub queues: Vec<RequestQueue>,
+    /// By shard, one more than the index of its queue, or 0. With hundreds of queues, a search would miss the cache.
+    places: Vec<u32>,
     /// Whether more of its requests are being parsed.
     pub intake: Intake,
     /// The highest generation of any of its queues so far.
@@ -44,6 +46,7 @@ impl RaftClient {
     pub const fn new(born_at: u64) -> Self {
         Self {
             queues: Vec::new(),
+            places: Vec::new(),
             intake: Intake::Idle,
             generation: 0,
             born_at,
@@ -63,31 +66,31 @@ impl RaftClient {
     /// Returns the index of its queue for a shard, and creates the queue if needed.
     #[inline]
     pub fn queue_at(&mut self, shard: ShardIndex) -> usize {
-        self.find_queue(shard).unwrap_or_else(|at| self.add_queue(at, shard))
+        self.find_queue(shard).unwrap_or_else(|| self.add_queue(shard))
     }
 
     pub fn queue(&self, shard: ShardIndex) -> Option<&RequestQueue> {
-        self.find_queue(shard).ok().map(|at| &self.queues[at])
+        self.find_queue(shard).map(|at| &self.queues[at])
     }
 
     pub fn queue_mut(&mut self, shard: ShardIndex) -> Option<&mut RequestQueue> {
-        self.find_queue(shard).ok().map(|at| &mut self.queues[at])
+        self.find_queue(shard).map(|at| &mut self.queues[at])
     }
 
-    /// The index of the queue, or the index at which it belongs.
     #[inline]
-    fn find_queue(&self, shard: ShardIndex) -> Result<usize, usize> {
-        // A busy client has used all shards. With hundreds of them, each step of a search is a cache miss.
-        if self.queues.get(shard.at()).is_some_and(|queue| queue.shard() == shard) {
-            return Ok(shard.at());
-        }
-        self.queues.binary_search_by_key(&shard, RequestQueue::shard)
+    fn find_queue(&self, shard: ShardIndex) -> Option<usize> {
+        let at = self.places.get(shard.at())?.checked_sub(1)? as usize;
+        debug_assert_eq!(self.queues[at].shard(), shard, "a queue keeps its place");
+        Some(at)
     }
 
     #[cold]
     #[inline(never)]
-    fn add_queue(&mut self, at: usize, shard: ShardIndex) -> usize {
-        self.queues.insert(at, RequestQueue::new(shard, self.generation, self.born_at));
+    fn add_queue(&mut self, shard: ShardIndex) -> usize {
+        let at = self.queues.len();
+        self.places.resize(self.places.len().max(shard.at() + 1), 0);
+        self.places[shard.at()] = at as u32 + 1;
+        self.queues.push(RequestQueue::new(shard, self.generation, self.born_at));
         self.queues[at].doubt_floor(self.doubts_floors);
         at
     }

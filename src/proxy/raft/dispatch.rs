@@ -417,7 +417,7 @@ impl Frontend<RaftShards> {
 
     #[inline(never)]
     fn dispatch_all(&mut self, client_id: ClientId) {
-        // A queue that is added meanwhile moves later ones up: one may be dispatched twice, and none is left out.
+        // Queues may be added meanwhile.
         let mut at = 0;
         while let Some(queue) = self.clients.get(client_id).and_then(|it| it.backend.queues.get(at)) {
             if queue.waiting().is_some() {

@@ -4,11 +4,11 @@
 //! value. Performing each step for many requests at once overlaps those misses. No state is modified.
 
 use super::entry::Entry;
-use crate::keyspace::Store;
 use crate::keyspace::collections::cache_lines::{prefetch, prefetch_shared};
 use crate::keyspace::collections::chunk_map::ChunkMap;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::{HashPosition, Record};
+use crate::keyspace::{Keyspace, Store};
 use crate::protocol::resp::request::second_argument;
 use crate::topology::Database;
 
@@ -20,32 +20,49 @@ const PREFETCHED_READS_MIN: usize = 4;
 impl Store {
     /// Prefetches the record of each write's first key, which can be found without parsing the whole request.
     pub fn prefetch<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) {
-        self.prefetch_keys(entries.filter_map(key_of));
+        Self::prefetch_keys(entries.filter_map(key_of).map(|key| (self, key)));
     }
 
     /// The same for the first [`PREFETCHED_ENTRIES`] of these reads.
     pub fn prefetch_reads<'a>(&self, reads: impl ExactSizeIterator<Item = (Database, &'a [u8])>) {
         if reads.len() >= PREFETCHED_READS_MIN {
-            let key = |(database, request)| Some(FullKey::new(database, second_argument(request)?));
-            self.prefetch_keys(reads.take(PREFETCHED_ENTRIES).filter_map(key));
+            let key = |(database, request)| Some((self, FullKey::new(database, second_argument(request)?)));
+            Self::prefetch_keys(reads.take(PREFETCHED_ENTRIES).filter_map(key));
         }
     }
 
-    fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = FullKey<'a>>) {
+    fn prefetch_keys<'s, 'a>(keys: impl Iterator<Item = (&'s Self, FullKey<'a>)>) {
         let mut places = Vec::with_capacity(PREFETCHED_ENTRIES);
-        places.extend(keys.map(|key| (key.slot(), key.database, HashPosition::of_key(key.bytes, self.seed()))));
-        places.iter().for_each(|(slot, ..)| prefetch(&self.slots()[slot.index()]));
-        places.iter().filter_map(|(slot, ..)| self.slot(*slot)).for_each(prefetch_shared);
+        places.extend(keys.map(|(store, key)| {
+            (&store.slots()[key.slot().index()], key.database, HashPosition::of_key(key.bytes, store.seed()))
+        }));
+        places.iter().for_each(|(slot, ..)| prefetch(*slot));
+        places.iter().filter_map(|(slot, ..)| slot.as_deref()).for_each(prefetch_shared);
         let mut searches = Vec::with_capacity(places.len());
         for &(slot, database, position) in &places {
-            searches.extend(self.slot(slot).and_then(|data| data.table(database)).map(|it| (it.records(), position)));
+            searches.extend(slot.as_ref().and_then(|data| data.table(database)).map(|it| (it.records(), position)));
         }
         let nearest = ChunkMap::search_together(searches.into_iter(), |record| record.position);
         Record::prefetch_all(
             nearest.filter(|(record, position)| record.position == *position).map(|(record, _)| record),
         );
         // A CPU drops prefetches while too many are outstanding, and the search has read only a part of each slot.
-        places.iter().filter_map(|(slot, ..)| self.slot(*slot)).for_each(prefetch_shared);
+        places.iter().filter_map(|(slot, ..)| slot.as_deref()).for_each(prefetch_shared);
+    }
+}
+
+impl Keyspace {
+    /// Prefetches together the reads of several shards, each of which has too few for [`Store::prefetch_reads`].
+    pub fn prefetch_sparse_reads<'a, R>(shards: impl Iterator<Item = (&'a Self, R)>)
+    where
+        R: ExactSizeIterator<Item = (Database, &'a [u8])>,
+    {
+        let sparse = shards.filter(|(_, reads)| reads.len() < PREFETCHED_READS_MIN);
+        Store::prefetch_keys(sparse.flat_map(|(keyspace, reads)| {
+            let store: &Store = keyspace;
+            reads
+                .filter_map(move |(database, request)| Some((store, FullKey::new(database, second_argument(request)?))))
+        }));
     }
 }
 

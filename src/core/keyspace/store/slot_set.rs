@@ -5,31 +5,35 @@ use crate::topology::{SLOT_COUNT, Slot};
 const WORDS: usize = SLOT_COUNT / 64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SlotSet(Box<[u64; WORDS]>);
+pub struct SlotSet {
+    words: Box<[u64; WORDS]>,
+    len: usize,
+}
 
 impl Default for SlotSet {
     fn default() -> Self {
-        Self(Box::new([0; WORDS]))
+        Self { words: Box::new([0; WORDS]), len: 0 }
     }
 }
 
 impl SlotSet {
     pub fn contains(&self, slot: Slot) -> bool {
-        self.0[slot.index() / 64] >> (slot.index() % 64) & 1 == 1
+        self.words[slot.index() / 64] >> (slot.index() % 64) & 1 == 1
     }
 
     pub fn set(&mut self, slot: Slot, member: bool) {
         let bit = 1 << (slot.index() % 64);
-        let word = &mut self.0[slot.index() / 64];
+        let word = &mut self.words[slot.index() / 64];
+        self.len = self.len + usize::from(member) - usize::from(*word & bit != 0);
         if member { *word |= bit } else { *word &= !bit }
     }
 
-    pub fn len(&self) -> usize {
-        self.0.iter().map(|word| word.count_ones() as usize).sum()
+    pub const fn len(&self) -> usize {
+        self.len
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.0.iter().all(|&word| word == 0)
+    pub const fn is_empty(&self) -> bool {
+        self.len == 0
     }
 
     /// The first slot of the set at or after the one with this number.
@@ -49,10 +53,10 @@ impl SlotSet {
 
     fn next(&self, from: usize, of: impl Fn(u64) -> u64) -> Option<Slot> {
         let mut word = from / 64;
-        let mut bits = of(*self.0.get(word)?) & (u64::MAX << (from % 64));
+        let mut bits = of(*self.words.get(word)?) & (u64::MAX << (from % 64));
         while bits == 0 {
             word += 1;
-            bits = of(*self.0.get(word)?);
+            bits = of(*self.words.get(word)?);
         }
         Slot::new((word * 64) as u16 + bits.trailing_zeros() as u16)
     }

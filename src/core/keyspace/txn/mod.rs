@@ -94,7 +94,7 @@ impl LockLedger {
     /// Whether a slot is locked.
     #[inline]
     pub fn closes(&self, slot: Slot) -> bool {
-        self.closed.contains(slot)
+        !self.locks.is_empty() && self.closed.contains(slot)
     }
 
     /// The first locked slot from this index on.

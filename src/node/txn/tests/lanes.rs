@@ -48,7 +48,7 @@ fn others(groups: &[Group]) -> Vec<Vec<u16>> {
 #[test]
 fn one_group_at_a_time_takes_the_requests_of_up_to_eight_shards() {
     let mut lanes = Lanes::new();
-    let first = lanes.send([2]);
+    let first = lanes.send([11]);
     assert!(lanes.send((2..=10).chain([3, 9])).is_empty());
     let second = lanes.end(&first[0]);
     assert_eq!(others(&second), [[2, 3, 4, 5, 6, 7, 8, 3]]);

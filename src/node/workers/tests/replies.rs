@@ -68,3 +68,16 @@ fn a_late_reply_does_not_reach_the_connection_that_took_the_place_of_its_own() {
     replies.flush(false);
     assert_eq!(hear(&new), []);
 }
+
+#[test]
+fn a_strong_read_waits_for_no_tick_even_if_it_cannot_be_executed_ahead() {
+    let mut trio = Cluster::trio();
+    trio.adopt_level(Level::NEWEST);
+    trio.write(0, &["SET", "large", &"v".repeat(2 << 20)]);
+    trio.ticks(4);
+    // Speculation stops after a large reply.
+    let strong = crate::protocol::internal::frame::ReadLevel::Strong;
+    let reads = ["large", "large", "absent"].map(|key| trio.ask(0, &["GET", key], |head| head.level = strong));
+    trio.exchange();
+    assert_eq!(trio.reply(reads[2]), Some("$-1\r\n"));
+}

@@ -133,6 +133,7 @@ fn a_round_goes_on_although_large_replies_have_narrowed_the_window() {
     while let Some(level) = w.nodes.iter().find_map(|node| Some(node.got.first()?.head.level)) {
         phase(&mut w, level, &value, None);
         replies += w.read(c).len() / value.len();
+        w.tick(1);
     }
     assert_eq!(replies, 100);
 }
