@@ -19,7 +19,7 @@ jobs:
       version: ${{ steps.names.outputs.version }}
       image: ${{ steps.names.outputs.image }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - name: Compare the tag with the sources
         id: names
         run: |
@@ -48,8 +48,8 @@ jobs:
       CARGO_INCREMENTAL: 0
       IMAGE: ${{ needs.check.outputs.image }}
     steps:
-      - uses: actions/checkout@v4
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/checkout@v7
+      - uses: mamba-org/setup-micromamba@v3
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # The gate runs only on x86-64.
       - if: matrix.arch == 'arm64'
@@ -62,7 +62,7 @@ jobs:
           packaging/smoke-test /usr/bin/pontoon
           tar -xf target/dist/*.tar.gz -C /usr/local --strip-components=1 --no-overwrite-dir
           packaging/smoke-test /usr/local/bin/pontoon
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: files-${{ matrix.arch }}
           path: target/dist
@@ -84,8 +84,8 @@ jobs:
       PACKAGE: pontoon_${{ needs.check.outputs.version }}_${{ matrix.arch }}.deb
       TAG: ${{ needs.check.outputs.image }}:${{ needs.check.outputs.version }}-${{ matrix.arch }}
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v7
+      - uses: actions/download-artifact@v8
         with:
           name: files-${{ matrix.arch }}
           path: dist
@@ -101,8 +101,9 @@ jobs:
           docker run --detach --name pontoon -p 127.0.0.1:6379:6379 "$TAG" dev --listen 0.0.0.0:6379
           trap 'docker logs pontoon' EXIT
           until [ "$(redis-cli set greeting hello)" = OK ]; do sleep 1; done
+          docker exec pontoon test -s /usr/share/pontoon/licenses/crates.txt
           docker stop pontoon
-      - uses: docker/login-action@v3
+      - uses: docker/login-action@v4
         with:
           registry: ghcr.io
           username: ${{ github.actor }}
@@ -120,7 +121,7 @@ jobs:
       VERSION: ${{ needs.check.outputs.version }}
       TAG: ${{ needs.check.outputs.image }}:${{ needs.check.outputs.version }}
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           pattern: files-*
       - name: Merge the files of both architectures
@@ -133,7 +134,7 @@ jobs:
           done
           cd dist
           sha256sum pontoon* >SHA256SUMS
-      - uses: docker/login-action@v3
+      - uses: docker/login-action@v4
         with:
           registry: ghcr.io
           username: ${{ github.actor }}
