@@ -73,7 +73,12 @@ fn a_hot_hash_tag_is_named_and_a_skewed_load_evens_out() {
         assert_eq!(json_of(&cluster.run(&["autopilot", "log", "--json"])), Value::Array(Vec::new()));
         cluster.run(&["autopilot", "resume"]);
         await_output(cluster, &["autopilot", "log"], &["even s1: ", "of its share of the data"]);
-        await_output(cluster, &["status"], &["slots: balanced by size and load; all shards are even"]);
+        // The only data is the script cache, in one shard.
+        await_output(
+            cluster,
+            &["status"],
+            &["load; shards have 0% to 300% of their share of the data, which is not worth"],
+        );
     });
     cluster.end();
 }

@@ -4,7 +4,7 @@ use pontoon::topology::Slot;
 
 use super::{put, settle};
 use crate::support::resp::Client;
-use crate::support::{Cluster, PATIENCE, printed, until_true};
+use crate::support::{Cluster, PATIENCE, config_text, free_ports, printed, until_true};
 
 fn fill(client: &mut Client, tag: &str, count: usize) {
     let value = "v".repeat(100_000);
@@ -16,7 +16,8 @@ fn fill(client: &mut Client, tag: &str, count: usize) {
 #[test]
 fn a_large_slot_waits_for_room_on_every_node_and_evicts_nothing() {
     let tables = "[placement]\nshards = 1\nreplicas = 3\n[memory]\nlimit = '20mb'\npolicy = 'volatile-lru'\n";
-    let mut cluster = Cluster::start_with(3, tables, &["--move-bytes-per-second", "200mb"]);
+    let text = config_text(1, &free_ports(3), &[]) + tables;
+    let mut cluster = Cluster::start_with(3, &text, &["--move-bytes-per-second", "200mb"]);
     let mut client = Client::open(&cluster.proxies[0].address, PATIENCE).unwrap();
     for is_high in [false, true] {
         let mut tags = (0..).map(|number: u32| number.to_string());
@@ -24,7 +25,6 @@ fn a_large_slot_waits_for_room_on_every_node_and_evicts_nothing() {
     }
     let mut small = Client::open(&cluster.nodes["n3"].address, PATIENCE).unwrap();
     assert_eq!(small.ask("config set maxmemory 15mb"), "+OK");
-    let text = std::fs::read_to_string(cluster.config()).unwrap();
     put(&cluster.config(), &text.replace("version = 1", "version = 2").replace("shards = 1", "shards = 2"));
     let says_why = |cluster: &Cluster| printed(&cluster.run(&["status"])).contains("node n3 has no room for a copy");
     until_true("the move waits", || says_why(&cluster));
@@ -44,7 +44,7 @@ fn a_copy_is_undone_when_clients_use_its_room() {
     let tag_in = |slot: u16| (0_u32..).map(|it| it.to_string()).find(|it| Slot::of_key(it.as_bytes()).number() == slot);
     fill(&mut client, &tag_in(0).unwrap(), 100);
     let first = cluster.status()["shards"][0]["name"].as_str().unwrap().to_owned();
-    let edit = cluster.run(&["reshard", "remove-shard", &first]);
+    let edit = cluster.run(&["reshard", "remove-shard", &first, "--yes"]);
     assert!(edit.status.success(), "{edit:?}");
     until_true("the batches behind the large one move", || cluster.status()["shards"][1]["slots"] != 8192);
     fill(&mut client, &tag_in(16_000).unwrap(), 140);

@@ -30,6 +30,9 @@ pub struct AutopilotRecord {
     /// The shards whose replicas count as several each, because of an oversized slot.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub bulks: Vec<(ShardId, u32)>,
+    /// The version of `shards.toml` under which it last moved slots. That file's confirmations do not cover those moves.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub moved_slots_at: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,6 +10,7 @@ use super::autopilot::Decision;
 use crate::planted::{self, Bug};
 use crate::topology::assignment::TargetRange;
 use crate::topology::config::{PlacementConfig, check_name};
+use crate::topology::gates::MOVE_ROOM_FROM;
 use crate::topology::{
     Catalog, CatalogCommand, CatalogOutcome, NodeName, SLOT_COUNT, ShardId, ShardName, ShardSettings,
 };
@@ -81,6 +82,9 @@ impl Catalog {
                 bulks.extend((*bulk > 1).then_some((*shard, *bulk)));
                 self.autopilot.bulks = bulks;
             }
+        }
+        if self.level >= MOVE_ROOM_FROM && !matches!(change, SlotChange::Weigh { .. }) {
+            self.autopilot.moved_slots_at = Some(self.version);
         }
         for decision in decisions {
             self.autopilot.record(decision.clone());

@@ -330,6 +330,9 @@ impl Source {
     }
 
     fn is_forced(&mut self, catalog: &Catalog) -> bool {
+        if catalog.autopilot.moved_slots_at == Some(catalog.version) {
+            return false;
+        }
         self.forced.take_if(|(version, _)| *version != catalog.version);
         let confirms = || {
             let file = catalog.accepted();

@@ -164,3 +164,18 @@ fn a_shard_that_waits_for_its_share_of_the_rate_is_not_taken_for_dead() {
     assert!(source.moved().slots > u64::from(SLOTS_EACH), "they do go: {}", source.moved().slots);
     assert_eq!(most, 2, "more than were to go at one time");
 }
+
+#[test]
+fn a_confirmed_edit_skips_the_wait_for_room_but_the_autopilots_later_moves_do_not() {
+    for moved_slots_at in [None, Some(1)] {
+        let mut catalog = catalog(1);
+        catalog.level = crate::topology::Level::NEWEST;
+        catalog.config_text.insert_str(0, "confirm_over_limit = 1\n");
+        catalog.autopilot.moved_slots_at = moved_slots_at;
+        let mut shard = shard_that_gives_to(1);
+        let slot = Slot::new(0).unwrap();
+        fill(&mut shard, slot, 100_000);
+        give_away(&mut shard, &catalog, 1 << 30, |message| !matches!(message.body, MoveBody::Reserve { .. }), |_| {});
+        assert_eq!(shard.owns(slot).is_some(), moved_slots_at.is_some());
+    }
+}
