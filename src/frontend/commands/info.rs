@@ -92,11 +92,14 @@ impl Call<'_, '_> {
         let all = asked("all") || asked("everything");
         let unasked = args.len() == 1 || asked("default");
         let mut server_stats = self.context.process_info.server_stats();
-        // A restarted node counts from zero again.
-        let evicted = &mut server_stats.memory.evicted_keys;
-        *evicted = evicted.saturating_sub(self.context.server_state.evicted_before.load(Relaxed));
-        let expired = &mut server_stats.memory.expired_keys;
-        *expired = expired.saturating_sub(self.context.server_state.expired_before.load(Relaxed));
+        // A restarted node counts from zero again, so a total may fall below that of the last reset.
+        let since_reset = |total: &mut u64, before: &std::sync::atomic::AtomicU64| {
+            *total = total.saturating_sub(before.fetch_min(*total, Relaxed));
+        };
+        if all || unasked || asked("stats") {
+            since_reset(&mut server_stats.memory.evicted_keys, &self.context.server_state.evicted_before);
+            since_reset(&mut server_stats.memory.expired_keys, &self.context.server_state.expired_before);
+        }
         server_stats.last_save = self.last_save_of(&server_stats);
         server_stats.clients_max = server_stats.clients_max.min(self.context.server_state.parameters.clients_max());
         server_stats.pontoon.push(("reads_of_this_connection".into(), self.session.reads().name().into()));

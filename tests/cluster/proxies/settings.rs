@@ -12,7 +12,7 @@ fn field(client: &mut Client, name: &str) -> f64 {
 
 #[test]
 fn info_measures_expiry_and_memory() {
-    let cluster = Cluster::start(3, &[&[1, 2, 3], &[1, 2, 3]], &[]);
+    let mut cluster = Cluster::start(3, &[&[1, 2, 3], &[1, 2, 3]], &[]);
     cluster.await_health();
     let mut proxy = client(&cluster, 0);
     for number in 0..200 {
@@ -33,6 +33,12 @@ fn info_measures_expiry_and_memory() {
     });
     proxy.ask("config resetstat");
     assert_eq!(field(&mut proxy, "expired_keys:") as u64, 0);
+    cluster.nodes.values_mut().for_each(|node| node.kill());
+    ["n1", "n2", "n3"].into_iter().for_each(|node| cluster.start_node(node));
+    cluster.await_health();
+    let restarted = field(&mut proxy, "expired_keys:");
+    assert_eq!(proxy.ask("set short v px 1"), "+OK");
+    until_true("it counts again", || field(&mut proxy, "expired_keys:") > restarted);
     cluster.end();
 }
 

@@ -1,6 +1,6 @@
 //! Answers a cross-shard transaction that only reads with one round, without locks or log entries.
 //!
-//! If every read is validated, all show the state at one time. A transaction that was decided before that time has
+//! If every read is validated, all show the writes up to one time. A transaction that was decided before that time has
 //! locked or changed each of its keys, so none is seen in part. Otherwise the transaction goes to its coordinator.
 
 use super::{KEYS_MAX, READS_MAX};
