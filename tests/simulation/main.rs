@@ -343,6 +343,7 @@ fn report(world: &World, clients: &Clients) -> Report {
     let is_done = |outcome: &Outcome| matches!(outcome, Outcome::Done(_));
     let (coordinated, grouped) = workloads::cross_shard::decided(world);
     let running = world.members.iter().filter_map(|member| member.running.as_ref());
+    let pauses = running.flat_map(|it| it.replicas()).map(|replica| replica.counts().write_pauses);
     Report {
         trace: world.trace,
         written: count(true, &is_done),
@@ -358,7 +359,7 @@ fn report(world: &World, clients: &Clients) -> Report {
         coordinated,
         grouped,
         evicted: workloads::eviction::evicted_keys(world),
-        write_pauses: running.flat_map(|it| it.replicas()).map(|replica| replica.counts().write_pauses).sum(),
+        write_pauses: pauses.chain(world.members.iter().map(|member| member.pauses_before)).sum(),
         delivered: clients.listeners.delivered,
         consumed: clients.consumers.received(),
         worked: clients.staff.done(),

@@ -37,6 +37,8 @@ pub struct Member {
     pub life: u64,
     /// Keys that its earlier processes evicted.
     pub evicted_before: u64,
+    /// How often their writes paused at a ceiling.
+    pub pauses_before: u64,
     pub running: Option<Running>,
     /// Whether the whole machine is down, not just the process.
     pub off: bool,
@@ -128,6 +130,7 @@ impl Member {
             clock: MachineClock::new(),
             life: 0,
             evicted_before: 0,
+            pauses_before: 0,
             running: None,
             off: true,
             paused: false,
@@ -216,6 +219,7 @@ impl Member {
         let (mut unhandled, mut incoming) = (Vec::from(std::mem::take(&mut self.backlog)), Vec::new());
         if let Some(running) = self.running.take() {
             self.evicted_before += running.supervisor.memory().report().evicted_keys;
+            self.pauses_before += running.replicas().map(|replica| replica.counts().write_pauses).sum::<u64>();
             unhandled.extend(running.held.into_values().flatten());
             incoming.extend(running.incoming.into_values());
         }
