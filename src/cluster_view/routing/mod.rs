@@ -557,12 +557,21 @@ impl RoutingTable {
     }
 
     fn pick(&self, route: &ShardRoute, keeps: impl Fn(&ReplicaRoute) -> bool, random: u64) -> Option<NodeIndex> {
-        let near = |r: &ReplicaRoute| self.has_near_node && self.is_near(r.node);
-        let able = |r: &&ReplicaRoute| keeps(r) && r.readable && self.nodes[r.node.at()].up;
-        let near_count = route.replicas.iter().filter(able).filter(|r| near(r)).count();
-        let only_near = near_count > 0;
-        let count = if only_near { near_count } else { route.replicas.iter().filter(able).count() };
-        let nth = |n: usize| route.replicas.iter().filter(able).filter(|r| !only_near || near(r)).nth(n);
+        // One bit for each replica.
+        let mut able = 0_u64;
+        let mut near = 0_u64;
+        for (at, replica) in route.replicas.iter().take(u64::BITS as usize).enumerate() {
+            if keeps(replica) && replica.readable && self.nodes[replica.node.at()].up {
+                able |= 1 << at;
+                near |= u64::from(self.is_near(replica.node)) << at;
+            }
+        }
+        let candidates = if near == 0 { able } else { near };
+        let count = candidates.count_ones() as usize;
+        let nth = |n: usize| {
+            let without_lowest = (0..n).fold(candidates, |rest, _| rest & (rest - 1));
+            route.replicas.get(without_lowest.trailing_zeros() as usize).filter(|_| without_lowest != 0)
+        };
         let (first, second) = match count {
             0 | 1 => return nth(0).map(|r| r.node),
             _ => {
