@@ -26,7 +26,7 @@ fn here() -> PathBuf {
 
 /// The lines of a list.
 fn listed(name: &str) -> Vec<String> {
-    let text = std::fs::read_to_string(here().join(name)).unwrap();
+    let text = std::fs::read_to_string(here().join("interfaces").join(name)).unwrap();
     text.lines().map(str::to_owned).collect()
 }
 

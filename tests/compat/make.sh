@@ -63,3 +63,5 @@ finish() {
   tar -cJf "$here/data.tar.xz" shards.toml n1 n2 n3 backup
   { echo '['; sed '$!s/$/,/' expected; echo ']'; } >"$here/expected.json"
 }
+decisions() { "$pontoon" autopilot log | grep -c " $1 " || true; }
+has_decided() { (($(decisions "$1") > $2)); }
