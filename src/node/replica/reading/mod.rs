@@ -7,6 +7,8 @@
 //! - Proven freshness, R4: a state is as fresh as the send time of the last ReadIndex request whose index is applied. It is never fresh at
 //!   startup.
 
+mod ahead;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -20,13 +22,12 @@ use crate::node::forks::{ForkedRead, SlowReads, parse_read};
 use crate::node::options::ReadOptions;
 use crate::node::parking::ClientKey;
 use crate::node::reads::lease::Lease;
-use crate::node::reads::{Ahead, Reads, WaitingRead, prefetch};
+use crate::node::reads::{Reads, WaitingRead, prefetch};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{ReadLevel, RefusalReason, RequestHead};
 use crate::protocol::internal::request_kind::ReadKind;
 use crate::protocol::resp::request::Span;
 use crate::protocol::script::{is_read_call, may_have_calls};
-use crate::topology::Database;
 use crate::topology::gates::TERM_CHECKS_FROM;
 use crate::topology::{LogIndex, LogTime, Selection, SlotEpoch};
 
@@ -38,8 +39,6 @@ const READS_WAITING_MAX: usize = 200_000;
 const FOLLOWER_TIMEOUT: Duration = Duration::from_millis(400);
 /// The most proofs of freshness that wait for their index. A replica on a full disk may not apply anything for days.
 const PROOFS_MAX: usize = 1024;
-/// The size limit for speculative replies. Further reads wait for the ReadIndex response.
-const AHEAD_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, Copy)]
 struct ReadRequest<'a> {
@@ -77,9 +76,6 @@ pub struct ReadPath {
     /// Since when no leader has been known.
     leaderless: Option<Moment>,
 }
-
-/// The initial capacity for speculative replies, which a few small ones do not outgrow.
-const AHEAD_BYTES_MIN: usize = 512;
 
 impl ReadPath {
     pub(super) fn new(group: &Group) -> Self {
@@ -516,51 +512,9 @@ impl ReadPath {
         self.refuse_behind(&refused, cx);
     }
 
-    /// Whether there are reads to execute speculatively while a ReadIndex request is in flight.
-    pub fn may_read_ahead(&self, log: &AppliedLog) -> bool {
-        let is_steady = log.is_leading() && !log.has_failed() && self.deferred.is_empty();
-        is_steady && log.backlog().is_empty() && self.waiting.newest_reads().is_some_and(|reads| !reads.is_empty())
-    }
-
     /// The number of reads that wait for the next ReadIndex request.
     pub const fn unsent(&self) -> usize {
         self.waiting.unsent()
-    }
-
-    /// The requests that [`Self::read_ahead`] would execute.
-    pub fn ahead(&self) -> impl ExactSizeIterator<Item = (Database, &[u8])> {
-        let reads = self.waiting.newest_reads().unwrap_or_default();
-        reads.iter().map(|read| (read.selection.database, &read.request[..]))
-    }
-
-    /// Speculatively executes the reads of the newest ReadIndex request while it is in flight.
-    pub(super) fn read_ahead(&mut self, migration: &Migration, cx: &mut Context<'_, '_>) {
-        let Some(reads) = self.waiting.newest_reads().filter(|_| self.may_read_ahead(cx.log)) else { return };
-        let (clock, mut ends) = (cx.clock(), Vec::with_capacity(reads.len()));
-        let mut replies = Vec::with_capacity(AHEAD_BYTES_MIN);
-        for (count, read) in reads.iter().enumerate() {
-            if count.is_multiple_of(PREFETCHED_ENTRIES) {
-                prefetch(cx.log.keyspace(), reads[count..].iter());
-            }
-            let is_here = !read.after_writes
-                && !self.slow.precedes(&read.ticket)
-                && !must_wait(cx.log, &read.request)
-                && !read.at.is_some_and(|at| migration.is_behind(at, cx.log))
-                && cx.turn.answers.takes_read(read.ticket);
-            let (spans, at) = (&mut *cx.turn.spans, ReadAt { clock, resp3: read.resp3, selection: read.selection });
-            if !is_here || execute(cx.log, &read.request, read.covers, at, spans, &mut replies) != Ok(Read::Answered) {
-                break;
-            }
-            // A script that read no key must be flagged to its proxy, which a speculative reply cannot do.
-            if cx.log.take_read_nothing() {
-                break;
-            }
-            ends.push(replies.len());
-            if replies.len() > AHEAD_BYTES_MAX {
-                break;
-            }
-        }
-        self.waiting.keep_ahead(Ahead { index: cx.log.state_index(), replies, ends });
     }
 
     /// Handles the ReadIndex response for `context`.
