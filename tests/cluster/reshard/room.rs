@@ -46,7 +46,8 @@ fn a_copy_is_undone_when_clients_use_its_room() {
     let first = cluster.status()["shards"][0]["name"].as_str().unwrap().to_owned();
     let edit = cluster.run(&["reshard", "remove-shard", &first, "--yes"]);
     assert!(edit.status.success(), "{edit:?}");
-    until_true("the batches behind the large one move", || cluster.status()["shards"][1]["slots"] != 8192);
+    let sent_bytes = || cluster.status()["progress"]["moves"][0]["bytes_moved"].as_u64();
+    until_true("the large slot is being copied", || sent_bytes() > Some(100_000));
     fill(&mut client, &tag_in(16_000).unwrap(), 140);
     until_true("the move waits", || printed(&cluster.run(&["status"])).contains("node n2 has no room for a copy"));
     assert_eq!(client.ask("dbsize"), ":240");
