@@ -58,8 +58,8 @@ pub struct AofReplay {
     scripts: BTreeMap<Sha, Vec<u8>>,
     notes: BTreeSet<String>,
     reply: Vec<u8>,
-    /// The documents that were written with `FPHA`, by database and name.
-    narrowed: std::collections::BTreeSet<(u32, Vec<u8>)>,
+    /// The names that documents written with `FPHA` have had, in any database.
+    narrowed: BTreeSet<Vec<u8>>,
 }
 
 /// A key after the replay.
@@ -130,6 +130,9 @@ impl AofReplay {
             {
                 self.spoil(database, name, PERHAPS_CREATED)?;
             }
+        }
+        if matches!(spec.name, "rename" | "renamenx" | "copy") && self.narrowed.contains(args.get(1)) {
+            self.narrowed.insert(args.get(2).to_vec());
         }
         let number = |at: usize| parse_i64(args.get(at)).and_then(|number| u32::try_from(number).ok());
         match spec.name {
@@ -319,10 +322,9 @@ impl AofReplay {
     }
 
     fn may_round(&mut self, database: u32, spec: &CommandSpec, args: Args<'_>) -> Result<bool, AofError> {
-        let key = (database, args.get(1).to_vec());
-        let is_narrowed = self.narrowed.contains(&key);
+        let is_narrowed = self.narrowed.contains(args.get(1));
         if spec.name == "json.set" && (4..args.len()).any(|at| args.is(at, "fpha")) {
-            self.narrowed.insert(key);
+            self.narrowed.insert(args.get(1).to_vec());
         }
         self.with_key(database, args.get(1), |keys| {
             let document = keys.peek(args.get(1)).and_then(|record| Json::of(&record.value));

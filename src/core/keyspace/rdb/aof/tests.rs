@@ -180,6 +180,7 @@ fn a_document_that_may_differ_on_the_server_is_reported() {
         ("JSON.TOGGLE d $[*]", true),
         ("JSON.ARRAPPEND d $ 19.99; JSON.NUMINCRBY d $[0] 0.0001", false),
         ("JSON.SET d $ [0.1] FPHA FP16; JSON.NUMINCRBY d $[0] 0.00001", true),
+        ("JSON.SET t $ [0.1] FPHA FP16; RENAME t d; JSON.NUMINCRBY d $[0] 0.00001", true),
     ] {
         let lines = ["JSON.SET d $ [1.5,2.5]"].into_iter().chain(command.split("; "));
         let lines = Vec::from_iter(lines.map(|line| format!("0 {line}")));
