@@ -33,7 +33,7 @@ use super::weight::Weight;
 use crate::keyspace::{Keyspace, Reach, put_rejected, record_slot};
 use crate::net::lock;
 use crate::planted::{self, Bug};
-use crate::protocol::command::{Flag, resolve};
+use crate::protocol::command::{Flag, Route, resolve};
 use crate::protocol::excess::{GROWTH_WHILE_FULL_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::request_kind::WriteKind;
@@ -477,6 +477,24 @@ pub fn growth(
         });
     }
     growth
+}
+
+/// What the new keys of a long `MSET` take beyond its length. Its parts are applied one by one, so no grant can roll it back.
+#[inline]
+pub fn key_overhead_bytes(memory: &Memory, kind: &WriteKind, body: &[u8], spans: &mut Vec<Span>) -> usize {
+    /// The keys of a shorter request fit into the smallest slack.
+    const LONG_BYTES: usize = 16 << 10;
+    const KEY_BYTES: usize = 56;
+    if body.len() < LONG_BYTES || memory.limit_bytes() == 0 || matches!(kind, WriteKind::Transaction(_)) {
+        return 0;
+    }
+    let mut keys = 0;
+    kind.body(body).any_command(spans, |args| {
+        let spec = resolve(args).ok().filter(|it| matches!(it.route, Route::Split(_)) && it.flags.has(Flag::DenyOom));
+        keys += spec.map_or(0, |spec| spec.key_positions(args).count());
+        spec.is_none()
+    });
+    keys * KEY_BYTES
 }
 
 /// A fast filter, by name length and first letter, for the commands that [`Store::reach`](crate::keyspace::Store::reach) handles.

@@ -31,6 +31,7 @@ const FORMS: &[&str] = &[
     "d K frommember 1 byradius 100 km", "not d K", "2 K K", "d 2 K K", "1 K left count 99999", "1 K min count 99999",
     "1 1 K left count 99999", "1 1 K min count 99999", "streams K 0", "group gg cc streams K 0", "group new cc streams K >", "K lease 100",
     "K gg ids 1 1-0", "K gg fail ids 1 1-0", "K ids 1 1-0", "K idmp-duration 9", "K producer message 1-0", "K ifeq none", "K aa 1 1",
+    "K ifdeq 0123456789abcdef", "K x ifdeq 0123456789abcdef",
     "d", "d aa 1", "d aa 1 1", "d 0 1", "d shares 1", "d 4000000 1", "d 500000 aa", "d set u8 4000000 1", "1 d aa", "todense K",
     "d 0 DUMP", "d 0 LISTDUMP", "K 0 0 aa", "K set 0 0 aa", "K 1 aa bb", "K v", "K T9", "K N9", "K aa aa",
     "{a} K 0 0 1 aa", "{a} K 1 0", "{a} 1", "{a} K", "K 1 1 0 0", "K 1 1 0", "K ready",

@@ -20,7 +20,7 @@ use crate::protocol::resp::request::{Args, Span};
 use crate::topology::gates::{CEILINGS_FROM, GRANTS_FROM};
 
 /// Each item takes some memory besides its bytes. For so many, that is within the smallest grant.
-const FEW_ARGUMENTS_MAX: usize = 1024;
+pub(super) const FEW_ARGUMENTS_MAX: usize = 1024;
 
 impl Keyspace {
     /// Whether applying the entry would only refuse it as [paused](super::Applied::Paused).
@@ -196,6 +196,25 @@ mod tests {
         grant(&mut keyspace, 4000);
         assert_eq!(write(&mut keyspace, 1, "SETRANGE a 8999 x"), Applied::Reply);
         assert_eq!(keyspace.wanted_bytes(), 0);
+    }
+
+    #[test]
+    fn a_transaction_needs_a_grant_for_many_small_keys_or_for_its_stored_reply() {
+        let many = |line: &str| Vec::from_iter((0..400).map(|number| line.replace('#', &number.to_string())));
+        let stored = vec!["ONCE {a}o 9".into(), "GET {a}".into()];
+        for lines in [many("SADD {a}# x"), many("XGROUP CREATE {a}# g 0 MKSTREAM"), stored] {
+            let mut keyspace = whole();
+            apply(&mut keyspace, 1, "SETRANGE {a} 5000 x");
+            grant(&mut keyspace, 1000);
+            let requests = lines.iter().flat_map(|it| request_of(&Vec::from_iter(it.split(' ').map(str::as_bytes))));
+            let body = &mut Vec::new();
+            crate::protocol::internal::transaction::put(body, std::iter::empty(), &Vec::from_iter(requests));
+            let identity = Some(Identity { id: WriteId { session: SessionId(1), sequence: 0 }, low: 0, born: TIME });
+            let selection = Selection::DEFAULT;
+            let entry = Entry::Exec { time: TIME, seed: 0, resp3: false, identity, seen: 0, selection, body };
+            assert_eq!(log(&mut keyspace, &entry), Applied::Paused, "{}", lines[0]);
+            assert_eq!(keyspace.usage().keys, 1);
+        }
     }
 
     #[test]

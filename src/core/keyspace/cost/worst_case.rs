@@ -43,6 +43,7 @@ pub fn of_command(store: &Store, database: Database, spec: &CommandSpec, args: A
     let command = Command { store, database, spec, args };
     let find = |key: &[u8]| Stream::of(&store.resident(FullKey::new(database, key))?.value);
     let work = match spec.cost() {
+        Cost::Constant if spec.compares_digest(args) => command.value(1).map(|value| of_bytes(value.heap_bytes())),
         Cost::Constant => None,
         Cost::Edits => store.reach(args, database).map(|reach| of_bytes((reach.bytes - reach.present_bytes) as usize)),
         Cost::Bits => command.bits(),

@@ -17,7 +17,7 @@ use crate::keyspace::cost::worst_case::{self, of_bytes};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::{Applied, Entry, EntryError, Keyspace, Read, ReadAt, Store};
 use crate::planted::{self, Bug};
-use crate::protocol::command::{CommandSpec, Cost, Flag, Route, lookup, resolve};
+use crate::protocol::command::{CommandId, CommandSpec, Cost, Flag, Route, lookup, resolve};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::transaction;
 use crate::protocol::internal::txn::{LockDecision, Operation, TxnStep};
@@ -78,9 +78,22 @@ const fn is_short(request: &[u8], slow_steps: u64) -> bool {
 /// Whether a request is certainly not slow, judging by its size and its command's name.
 #[inline]
 fn is_quick(request: &[u8], slow_steps: u64) -> bool {
-    // `SET` is the only command of three letters that starts with this one.
-    let is_set = matches!(request, [_, _, _, _, b'$', b'3', b'\r', _, b'S' | b's', ..]);
-    is_short(request, slow_steps) && (is_set || command_of(request).is_some_and(|spec| spec.cost() == Cost::Constant))
+    is_short(request, slow_steps)
+        && match request {
+            // `SET` is the only command of three letters that starts with this one.
+            [_, count, _, _, b'$', b'3', b'\r', _, b'S' | b's', ..] => *count < b'5' || !may_compare_digest(request),
+            _ => command_of(request).is_some_and(|spec| match spec.id {
+                CommandId::Set | CommandId::DelEx => !may_compare_digest(request),
+                _ => spec.cost() == Cost::Constant,
+            }),
+        }
+}
+
+/// Like [`CommandSpec::compares_digest`], without parsing the request.
+#[inline(never)]
+fn may_compare_digest(request: &[u8]) -> bool {
+    let is_option = |at: usize| matches!(request[at..], [_, b'5', b'\r', _, b'I' | b'i', ..]);
+    memchr::memchr_iter(b'$', request).any(is_option)
 }
 
 /// Whether the work of a request depends on more than its arguments and the length of a string.
@@ -191,7 +204,7 @@ impl Keyspace {
     /// Whether a script must move to a fork before it calls this command.
     #[inline]
     pub(in crate::keyspace) fn is_slow_call(&self, database: Database, spec: &CommandSpec, args: Args<'_>) -> bool {
-        spec.cost() != Cost::Constant
+        !spec.has_constant_cost(args)
             && self.steps_in_place().is_some()
             && needs_fork(&self.scripts.work, worst_case::of_command(self, database, spec, args))
     }
@@ -327,7 +340,7 @@ impl<'a> Estimate<'a> {
     fn add_command(&mut self, database: Database, args: Args<'_>) {
         let Ok(spec) = resolve(args) else { return };
         self.has_script |= spec.route == Route::Script;
-        if matches!(self.attempted, Attempted::Always) && Attempt::judges(spec) {
+        if matches!(self.attempted, Attempted::Always) && Attempt::judges(spec, args) {
             self.needs_attempt = true;
             return;
         }
@@ -335,7 +348,7 @@ impl<'a> Estimate<'a> {
         let total = self.steps.saturating_add(steps);
         let is_notable = total < self.slow_steps && TurnWork::new(self.slow_steps).is_notable(total);
         // The undo log covers only the commands that transactions may contain.
-        let can_attempt = Attempt::judges(spec) && !spec.flags.has(Flag::NoMulti);
+        let can_attempt = Attempt::judges(spec, args) && !spec.flags.has(Flag::NoMulti);
         if matches!(self.attempted, Attempted::IfNotable) && is_notable && can_attempt {
             self.needs_attempt = true;
             return;

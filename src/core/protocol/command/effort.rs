@@ -3,7 +3,8 @@
 //! Both can decide the result of a log entry. `tests/compat/command-costs.txt` records what apply reads of each command,
 //! and changing a released command's line needs a feature level.
 
-use super::{CommandSpec, Flag, Route};
+use super::{CommandId, CommandSpec, Flag, Route};
+use crate::protocol::resp::request::Args;
 
 /// What a command does beyond reading its arguments and writing its reply. This sets its price in a script, so changing a released
 /// command's needs a feature level.
@@ -102,5 +103,18 @@ impl CommandSpec {
             None if self.flags.has(Flag::Fast) || matches!(self.route, Route::Script) => Cost::Constant,
             None => Cost::Priced,
         }
+    }
+
+    /// Whether the work of a request follows from its arguments alone.
+    #[inline]
+    pub fn has_constant_cost(&self, args: Args<'_>) -> bool {
+        self.cost() == Cost::Constant && !self.compares_digest(args)
+    }
+
+    /// Whether a request has `IFDEQ` or `IFDNE`, which hash the whole string.
+    #[inline]
+    pub fn compares_digest(&self, args: Args<'_>) -> bool {
+        matches!(self.id, CommandId::Set | CommandId::DelEx)
+            && (2..args.len() - 1).any(|at| args.is(at, "ifdeq") || args.is(at, "ifdne"))
     }
 }

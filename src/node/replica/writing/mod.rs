@@ -155,8 +155,9 @@ impl Admission {
         }
         ceiling::make_room(&self.memory, body.len(), cx);
         propose_guard(kind, head.slot, time, cx);
-        let waiting =
-            |bytes| Some(EntryWaiter { ticket, deadline, _in_flight: Some(self.memory.carry(bytes, growth)) });
+        let overhead_bytes = memory::key_overhead_bytes(&self.memory, kind, body, cx.turn.spans);
+        let carry = |bytes: usize| self.memory.carry(bytes + overhead_bytes, growth);
+        let waiting = |bytes| Some(EntryWaiter { ticket, deadline, _in_flight: Some(carry(bytes)) });
         cx.proposals.add(&entry, body.len(), cx.log.entry_level(), waiting);
     }
 

@@ -47,6 +47,17 @@ fn m7_all_shards_together_overshoot_by_one_request_also_after_a_crash() {
 }
 
 #[test]
+fn long_msets_of_short_keys_overshoot_by_one_request() {
+    let cluster = node_with("10mb");
+    // It has 0.9 MB, and adds 2.9.
+    let pairs: String = (0..40_000).map(|number| format!(" {{#}}{number:x} v")).collect();
+    let replies = from_all(&cluster, 32, &[&format!("MSET{pairs}")]);
+    // Each of two threads may admit the last one.
+    assert!((3..=5).contains(&replies.iter().filter(|reply| *reply == "+OK").count()), "{replies:?}");
+    cluster.end();
+}
+
+#[test]
 fn a_cache_takes_large_results_in_all_shards() {
     let cluster = node_with("10mb");
     assert_eq!(client_of(&cluster).ask("CONFIG SET maxmemory-policy allkeys-lru"), "+OK");

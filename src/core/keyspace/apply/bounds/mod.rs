@@ -6,7 +6,7 @@
 //! Invariant: every count is the same on all replicas, because it decides the result of an entry.
 
 use super::Applied;
-use super::ceiling::needs_grant;
+use super::ceiling::{FEW_ARGUMENTS_MAX, needs_grant};
 use crate::keyspace::call::CommandResult;
 use crate::keyspace::call::scope::Scope;
 use crate::keyspace::scripts::{ScriptStop, Undoable};
@@ -83,11 +83,14 @@ impl RequestCost {
 pub(super) struct TransactionRisk {
     /// The commands whose work or reply may be far larger than their request.
     costly: usize,
-    /// Those of them whose work may be.
+    /// The commands whose work may be.
     variable: usize,
     /// Those of them that may also add far more than that.
     amplifying: usize,
+    /// The arguments of the commands that add data.
+    adding_arguments: usize,
     has_repeats: bool,
+    stores_reply: bool,
     needs_grant: bool,
 }
 
@@ -95,8 +98,12 @@ impl TransactionRisk {
     pub fn add(&mut self, spec: &CommandSpec, args: Args<'_>) {
         let is_constant = spec.cost() == Cost::Constant;
         self.costly += usize::from(!is_constant || returns_values(spec));
-        self.variable += usize::from(!is_constant);
+        self.variable += usize::from(!spec.has_constant_cost(args));
         self.amplifying += usize::from(!is_constant && spec.flags.has(Flag::DenyOom));
+        if spec.flags.has(Flag::DenyOom) {
+            self.adding_arguments += args.len();
+        }
+        self.stores_reply |= spec.id == CommandId::Once;
         self.needs_grant |= needs_grant(spec, args);
         self.has_repeats |= may_repeat_values(spec, args);
     }
@@ -107,7 +114,7 @@ impl TransactionRisk {
     }
 
     pub const fn needs_grant(&self) -> bool {
-        self.needs_grant
+        self.needs_grant || self.adding_arguments > FEW_ARGUMENTS_MAX || self.stores_reply && self.costly > 0
     }
 
     pub const fn may_be_slow(&self) -> bool {

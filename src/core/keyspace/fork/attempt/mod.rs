@@ -27,8 +27,8 @@ pub(in crate::keyspace) struct Attempt {
 
 impl Attempt {
     /// Whether an attempt judges this command. Scripts judge their own commands.
-    pub fn judges(spec: &CommandSpec) -> bool {
-        spec.cost() != Cost::Constant && spec.route != Route::Script
+    pub fn judges(spec: &CommandSpec, args: Args<'_>) -> bool {
+        !spec.has_constant_cost(args) && spec.route != Route::Script
     }
 
     /// Runs a command through `run`, or stops the entry for a fork. On a fork, it only calls `run`.
@@ -38,7 +38,7 @@ impl Attempt {
         (database, spec, args): (Database, &CommandSpec, Args<'_>),
         run: impl FnOnce(&mut Apply<'a>),
     ) {
-        if !Self::judges(spec) || apply.steps_in_place().is_none() {
+        if !Self::judges(spec, args) || apply.steps_in_place().is_none() {
             return run(apply);
         }
         assert!(apply.entry.journal.is_open(), "an attempt can be erased");

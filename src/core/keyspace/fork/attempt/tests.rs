@@ -85,12 +85,32 @@ fn c11_a_transaction_is_judged_by_the_state_that_its_commands_find() {
     let after_script = vec![call, request("SMEMBERS {k}new")];
     let many_quick = vec![request("SRANDMEMBER {k}set 50"); 200];
     let copying = ["RENAME {k}bits {k}new", "SETBIT {k}new 0 1"].map(request).into();
-    for requests in slow_sequences().into_iter().chain([after_script, many_quick, copying]) {
+    let hashing = vec![request("DELEX {k}bits IFDEQ 0123456789abcdef"); 20];
+    for requests in slow_sequences().into_iter().chain([after_script, many_quick, copying, hashing]) {
         let body = &mut Vec::new();
         transaction::put(body, std::iter::empty(), &requests.concat());
         let entry =
             Entry::Exec { seen: 0, time: TIME, seed: 0, selection: SELECTION, resp3: false, identity: None, body };
         assert_moves_to_fork(filled(), &entry);
+    }
+}
+
+#[test]
+fn a_condition_on_a_digest_is_as_slow_as_the_string_is_long() {
+    let mut keyspace = newest();
+    apply(&mut keyspace, 1, "SETRANGE long 9000000 x");
+    for (line, is_slow) in [
+        ("SET long v ifdeq D", true),
+        ("SET long v GET GET GET IFDNE D EX 1", true),
+        ("DELEX long IFDNE D", true),
+        ("SET long ifdeq", false),
+        ("SET long v IFEQ D", false),
+        ("DELEX absent IFDEQ D", false),
+    ] {
+        let request = &request(&line.replace(" D", " 0123456789abcdef"));
+        let entry =
+            Entry::Write { seen: 0, time: TIME, seed: 0, selection: SELECTION, resp3: false, identity: None, request };
+        assert_eq!(keyspace.is_slow(&entry, &SlowLimit::new(THRESHOLD)), is_slow, "{line}");
     }
 }
 
