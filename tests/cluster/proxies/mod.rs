@@ -105,9 +105,11 @@ fn ordered_reads_never_show_a_flag_without_its_data() {
         let cluster = start(memory, 1, &["--order", "all"]);
         let (flag, data, stop) = (key(0, "flag"), key(1, "data"), AtomicBool::new(false));
         let (mut writer, mut reader) = (client(&cluster, 0), client(&cluster, 0));
-        // The shard of the flag has more to do, so that without validation its read comes last.
-        let filler = (0..60).map(|number| format!("get {}", key(0, &format!("filler{number}:"))));
-        let lines = Vec::from_iter(filler.chain([format!("get {flag}"), format!("mget {data} {data}")]));
+        // Without validation, the flag would be read after the data, because it waits for a slow read.
+        let text = format!("{{{flag}}}text");
+        let slow = format!("lcs {text} {text} len");
+        let filler = (0..59).map(|number| format!("get {}", key(0, &format!("filler{number}:"))));
+        let lines = Vec::from_iter(filler.chain([slow, format!("get {flag}"), format!("mget {data} {data}")]));
         let reads = Vec::from_iter(lines.iter().map(|line| Vec::from_iter(line.split(' '))));
         std::thread::scope(|scope| {
             scope.spawn(|| {
@@ -123,6 +125,8 @@ fn ordered_reads_never_show_a_flag_without_its_data() {
                         text.replace("version = 1", "version = 2").replace("name = \"b\"", "name = \"b\"\nweight = 2");
                     std::fs::write(cluster.config(), text).unwrap();
                 }
+                let length = if round % 10 == 0 { 3000 } else { 1 };
+                assert_eq!(reader.ask_words(&["set", &text, &"x".repeat(length)]), "+OK");
                 reader.write(&reads).unwrap();
                 let counts = reads.iter().map(|_| reader.reply().rsplit(' ').next().unwrap().parse().unwrap_or(0));
                 let counts: Vec<u64> = counts.collect();

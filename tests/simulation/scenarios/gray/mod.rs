@@ -297,3 +297,13 @@ fn a_healthy_or_uniformly_slow_cluster_keeps_its_leaders() {
 fn a_node_that_may_stop_is_not_needed() {
     run_each(&[&CUTS[..], &BAD_LINKS, &SLOW_NODES, &CONTROLS].concat(), Run::acts_on_safe);
 }
+
+/// Both ends of the cut keep up with the leader, but they cannot form a majority.
+#[test]
+fn the_leader_of_two_separated_followers_may_not_stop() {
+    let mut run = Run::start(Kind::NodeFromNode, 0);
+    run.world.propose(|draft| draft.leader_zone = Some(2));
+    run.until(CHECKED.start);
+    assert!(run.leaders().iter().all(|leader| matches!(leader, Some((2, _)))), "{:?}", run.leaders());
+    assert!(!control::may_stop(&run.world, 2));
+}

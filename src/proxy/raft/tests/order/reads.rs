@@ -71,6 +71,28 @@ fn unchanged_reads_take_two_phases_and_the_last_may_change() {
 }
 
 #[test]
+fn the_second_fetch_is_strong_even_if_it_is_resent_without_the_reads() {
+    let (mut w, c) = sent("4", &gets(4));
+    first_phase(&mut w);
+    let mut fetches = Vec::new();
+    for node in 0..3 {
+        for got in std::mem::take(&mut w.nodes[node].got) {
+            if got.body.starts_with(b"*2\r\n$3\r\nGET") {
+                w.reply(node, &got, 10, OK);
+            } else {
+                fetches.push((node, got));
+            }
+        }
+    }
+    for (node, fetch) in &fetches {
+        w.refuse(*node, fetch, RefusalReason::Behind, None);
+    }
+    w.tick(20);
+    assert_eq!(phase(&mut w, ReadLevel::Strong, OK, None), 0);
+    assert_eq!(w.read(c), OK.repeat(4));
+}
+
+#[test]
 fn reads_that_a_round_would_not_speed_up_form_no_run() {
     for (lines, waves) in [(gets(2), &[1, 1][..]), (gets(5), &[5]), ("GET @a; GET @a; GET @a; GET @b".into(), &[3, 1])]
     {
