@@ -30,6 +30,7 @@ pub enum Cause {
     SlowDisk,
     Stalls,
     SlowLink,
+    LosesProxies,
 }
 
 impl Cause {
@@ -86,7 +87,8 @@ impl Suspects {
         self.get(node).map(|suspect| suspect.cause)
     }
 
-    /// Whether it is the end that a cut link is blamed on, even if it is a suspect for another cause, or too many are.
+    /// Whether it is the end that a cut link is blamed on, even if it is a suspect for another cause, too many are, or an
+    /// older release runs.
     pub fn is_cut(&self, node: &NodeName) -> bool {
         self.cut.contains(node)
     }
@@ -107,16 +109,18 @@ fn usual(mut strikes: Vec<u32>) -> Option<u32> {
 }
 
 impl<'a> Reports<'a> {
-    /// `None` if there is nothing to compare, or a node is of an older release.
+    /// `None` if there is nothing to compare.
     fn of(reports: &[(&'a NodeName, &'a LeadersReport)]) -> Option<Self> {
         let health: BTreeMap<_, _> =
             reports.iter().filter_map(|(node, it)| Some((*node, it.health.as_ref()?))).collect_map();
-        if health.len() < reports.len().max(2) {
+        if health.len() < 2 {
             return None;
         }
         let mut links: BTreeMap<_, BTreeMap<_, LinkReport>> = BTreeMap::new();
+        // A node of an older release does not answer every peer, so its silence shows no cut.
+        let is_older = |peer: &NodeName| reports.iter().any(|(node, it)| *node == peer && it.health.is_none());
         for (&node, &health) in &health {
-            for (peer, report) in &health.links {
+            for (peer, report) in health.links.iter().filter(|(peer, it)| it.silent_ms < CUT_MS || !is_older(peer)) {
                 for (one, other) in [(node, peer), (peer, node)] {
                     let link = links.entry(one).or_default().entry(other).or_default();
                     link.strikes = link.strikes.max(report.strikes);
@@ -130,20 +134,31 @@ impl<'a> Reports<'a> {
     fn judge(&self) -> Suspects {
         let cut = self.cut(&Suspects::default()).nodes.into_iter().map(|(node, ..)| node.clone()).collect();
         let mut suspects = Suspects { cut, ..Suspects::default() };
-        for cause in [Cause::Unreached, Cause::Cut, Cause::SlowDisk, Cause::Stalls, Cause::SlowLink] {
+        let has_older_nodes = self.health.len() < self.leaders.len();
+        if has_older_nodes {
+            return suspects;
+        }
+        for cause in
+            [Cause::Unreached, Cause::Cut, Cause::SlowDisk, Cause::Stalls, Cause::SlowLink, Cause::LosesProxies]
+        {
             let Affected { mut nodes, mut usual_strikes } = match cause {
                 Cause::Unreached => self.unreached(),
                 Cause::Cut => self.cut(&suspects),
                 Cause::SlowDisk => self.delayed(|it| it.disk, "has a slow disk: a sync took"),
                 Cause::Stalls => self.delayed(|it| it.ticks, "keeps stalling, most recently for"),
                 Cause::SlowLink => self.slowly_linked(&suspects),
+                Cause::LosesProxies => self
+                    .delayed(|it| it.proxy_outages, "has a slow or flapping link to the proxies: the last delay was"),
             };
             nodes.retain(|(node, ..)| suspects.get(node).is_none());
             let is_majority = 2 * (suspects.nodes.len() + nodes.len()) > self.health.len();
             if planted::is(Bug::AllSuspect) {
                 usual_strikes = 0;
             } else if !nodes.is_empty() && (is_majority || is_bad(usual_strikes)) {
-                suspects.widespread.push(cause);
+                // If most nodes lose the proxies, the fault is the proxies'.
+                if cause != Cause::LosesProxies {
+                    suspects.widespread.push(cause);
+                }
                 continue;
             }
             // When all nodes become slow, one of them has its third strike first.

@@ -1,6 +1,7 @@
-//! Counts *strikes*: delays of this node's disk, of its ticks, and of its links. `cluster_view::suspects` compares them between nodes.
+//! Counts *strikes*: delays of this node's disk, of its ticks, and of its links to nodes and proxies. `cluster_view::suspects`
+//! compares them between nodes.
 //!
-//! Followers measure all three too, so a node does not look healthy merely because its leaders have left.
+//! Followers measure all of them too, so a node does not look healthy merely because its leaders have left.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +20,7 @@ const STRIKE_GAP: Duration = Duration::from_secs(2);
 const QUIET_TIME: Duration = Duration::from_secs(30);
 /// A tick or a round trip may be this much later than usual.
 const DELAY_MAX: Duration = Duration::from_millis(100);
-/// Clock messages come once a second, or one sleep later.
+/// Clock messages come once a second, or one sleep later. Heartbeats of proxies come more often.
 const SILENCE_MAX: Duration = Duration::from_millis(1300);
 /// An echo waits for the peer's next message, and may just miss it.
 const ECHO_TIME: Duration = Duration::from_secs(2);
@@ -39,6 +40,8 @@ pub struct Readings {
     /// How long an idle node sleeps, and whether this one has since its last tick.
     pub sleep_time: Duration,
     pub has_slept: bool,
+    /// When any proxy that is still connected was last heard.
+    pub proxy_heard: Option<Moment>,
 }
 
 #[derive(Debug, Default)]
@@ -46,6 +49,8 @@ pub struct Health {
     syncs: RecentSyncs,
     disk: Strikes,
     ticks: Strikes,
+    proxy_outages: Strikes,
+    proxy_heard: Option<Moment>,
     sleep_time: Duration,
     /// The time of the last tick, and the thread's CPU time then.
     ticked: Option<(Moment, Duration)>,
@@ -114,6 +119,12 @@ impl Health {
         if let Some(took) = self.syncs.follow(readings.syncs, readings.sync_under_way, now) {
             self.disk.add(took, now);
         }
+        if let Some(silence) = readings.proxy_heard.zip(self.proxy_heard).map(|(last, before)| last.since(before))
+            && silence > SILENCE_MAX + self.sleep_time
+        {
+            self.proxy_outages.add(silence, now);
+        }
+        self.proxy_heard = self.proxy_heard.max(readings.proxy_heard);
         let Some((before, thread_time)) = self.ticked.replace((now, readings.thread_time)) else { return };
         let elapsed = now.since(before);
         let is_busy = readings.thread_time.saturating_sub(thread_time) >= elapsed / BUSY_ONE_IN;
@@ -159,7 +170,8 @@ impl Health {
         // A new link is not known to work. Its peer may be dead.
         let known = self.links.iter().filter(|(_, link)| link.was_heard || of_link(link).silent_ms >= CUT_MS);
         let links = known.map(|(peer, link)| (peer.clone(), of_link(link))).collect_map();
-        HealthReport { disk: self.disk.report(now), ticks: self.ticks.report(now), links, proxies }
+        let proxy_outages = self.proxy_outages.report(now);
+        HealthReport { disk: self.disk.report(now), ticks: self.ticks.report(now), links, proxies, proxy_outages }
     }
 }
 

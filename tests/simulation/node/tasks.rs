@@ -174,6 +174,7 @@ impl World {
         Readings {
             syncs: running.syncs,
             sync_under_way: std::time::Duration::from_micros(under_way_us),
+            proxy_heard: running.connections.any_proxy_heard(),
             ..Readings::default()
         }
     }

@@ -17,6 +17,8 @@ pub struct HealthReport {
     pub links: BTreeMap<NodeName, LinkReport>,
     /// The number of proxy processes that it hears.
     pub proxies: u64,
+    /// The times that it has heard no proxy at all.
+    pub proxy_outages: StrikesReport,
 }
 
 /// A run of delays, which ends after a quiet time.

@@ -22,7 +22,7 @@ pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
             Cause::Cut => "are cut off from each other",
             Cause::SlowDisk => "have slow disks",
             Cause::Stalls => "keep stalling",
-            Cause::SlowLink => "have slow or flapping links",
+            Cause::SlowLink | Cause::LosesProxies => "have slow or flapping links",
         };
         let says = format!("nodes {what}, and too few are healthy for leaders to move");
         Trouble::new(TroubleKind::SuspectNode, CLUSTER, says, remedy(*cause, "the nodes"))
@@ -42,6 +42,8 @@ pub fn remedy(cause: Cause, nodes: &str) -> String {
         Cause::Cut => format!("check the routes and firewalls of {nodes}"),
         Cause::SlowDisk => format!("check the storage of {nodes}, and what else uses it"),
         Cause::Stalls => format!("check {nodes} for swapping, CPU quotas and other load"),
-        Cause::SlowLink => format!("check {nodes} for packet loss, a wrong MTU, full links and repeated restarts"),
+        Cause::SlowLink | Cause::LosesProxies => {
+            format!("check {nodes} for packet loss, a wrong MTU, full links and repeated restarts")
+        }
     }
 }

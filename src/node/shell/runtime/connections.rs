@@ -125,6 +125,10 @@ impl Connections {
         self.all.values().filter_map(|connection| Some((connection.proxy.as_ref()?, connection.outlet.heard())))
     }
 
+    pub fn any_proxy_heard(&self) -> Option<Moment> {
+        self.proxies_heard().map(|(_, at)| at).max()
+    }
+
     pub fn count(&self) -> usize {
         self.all.len()
     }

@@ -70,7 +70,8 @@ impl Server {
                 if passed == 1 {
                     pressure.look(ticked_at, scheduling::waited_for_processor());
                 }
-                node.supervisor_mut().health_mut().tick(self.telemetry.readings(&mut ticks, ticked_at), ticked_at);
+                let readings = self.telemetry.readings(&mut ticks, node.connections().any_proxy_heard(), ticked_at);
+                node.supervisor_mut().health_mut().tick(readings, ticked_at);
                 is_stirred = self.tick(node, (ticked, passed), pressure.is_short(), ticked_at)
                     || ticks.is_drowsy(ticked_at) && self.is_restless(node, ticks.silence_max(), ticked_at);
                 ticked += passed;

@@ -46,7 +46,7 @@ impl Telemetry {
         &self.metrics
     }
 
-    pub fn readings(&self, ticks: &mut Ticks, now: Moment) -> Readings {
+    pub fn readings(&self, ticks: &mut Ticks, proxy_heard: Option<Moment>, now: Moment) -> Readings {
         let times = &self.metrics.sync_times;
         Readings {
             syncs: times.totals(),
@@ -54,6 +54,7 @@ impl Telemetry {
             thread_time: crate::net::usage::thread_time(),
             sleep_time: ticks.sleep_time(),
             has_slept: ticks.take_slept(),
+            proxy_heard,
         }
     }
 

@@ -18,6 +18,7 @@ pub enum Kind {
     /// For 2 s in every 7 to 10.
     FlappingCut,
     FlappingFreeze,
+    FlappingProxyLinks,
     Nothing,
     AllLinksSlow,
     AllDisksSlow,
@@ -75,7 +76,9 @@ impl Fault {
         }
         let is_on = match self.kind {
             Kind::Stutter => elapsed_us % 320_000 < 300_000,
-            Kind::FlappingCut | Kind::FlappingFreeze => elapsed_us % self.period_us < 2 * SECOND_US,
+            Kind::FlappingCut | Kind::FlappingFreeze | Kind::FlappingProxyLinks => {
+                elapsed_us % self.period_us < 2 * SECOND_US
+            }
             _ => true,
         };
         match (std::mem::replace(&mut self.is_on, is_on), is_on) {
@@ -96,6 +99,7 @@ impl Fault {
             Kind::NodeFromNode => self.cut(node, [Host::Node(self.peer)], world),
             Kind::NodeFromProxy => self.cut(node, [Host::Proxy(0)], world),
             Kind::NodeFromProxies => self.cut(node, proxies, world),
+            Kind::FlappingProxyLinks => Self { ways: (true, true), ..*self }.cut(node, proxies, world),
             Kind::ProxyFromNodes => self.cut(Host::Proxy(0), nodes, world),
             Kind::FlappingCut => self.cut(node, nodes.chain(proxies), world),
             Kind::Links(defect) => world.bad_links = BadLinks::new(defect, Some(self.node)),

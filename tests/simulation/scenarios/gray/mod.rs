@@ -36,7 +36,8 @@ const THIN: Defect = Defect::Thin(20_000);
 const CUTS: [Kind; 4] = [Kind::NodeFromNode, Kind::NodeFromProxy, Kind::NodeFromProxies, Kind::ProxyFromNodes];
 const BAD_LINKS: [Kind; 4] =
     [Kind::Links(Defect::Delay), Kind::Links(Defect::Loss), Kind::Links(THIN), Kind::Links(Defect::Mtu)];
-const SLOW_NODES: [Kind; 4] = [Kind::SlowDisk, Kind::Stutter, Kind::FlappingCut, Kind::FlappingFreeze];
+const SLOW_NODES: [Kind; 5] =
+    [Kind::SlowDisk, Kind::Stutter, Kind::FlappingCut, Kind::FlappingFreeze, Kind::FlappingProxyLinks];
 const CONTROLS: [Kind; 3] = [Kind::Nothing, Kind::AllLinksSlow, Kind::AllDisksSlow];
 
 struct Run {
