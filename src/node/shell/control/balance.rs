@@ -49,7 +49,8 @@ pub async fn spread(shared: SharedNode, metrics: Arc<NodeMetrics>) {
         }
         let leaders = Leaders::of(&catalog, &reports);
         let of_catalog = catalog_transfer(&mut handover, &shared.borrow(), &leaders);
-        let actions = of_catalog.map_or_else(|| spreader.look(&catalog, &leaders, now), |transfer| vec![transfer]);
+        // The next balancer would first have to confirm the suspect again, so the drain starts here.
+        let actions = spreader.look(&catalog, &leaders, now).into_iter().chain(of_catalog);
         // They are sent together, because a suspect may take long over each.
         let mut requests = JoinSet::new();
         for action in actions {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pontoon::cluster_view::balancer::{CatalogHandover, Spreader};
+use pontoon::cluster_view::balancer::{CatalogHandover, LeaderTransfer, Spreader};
 use pontoon::cluster_view::caught_up::is_caught_up;
 use pontoon::cluster_view::leaders::Leaders;
 use pontoon::cluster_view::suspects::Suspects;
@@ -42,6 +42,7 @@ pub struct Balancer {
     handovers: BTreeMap<usize, CatalogHandover>,
     poll_begins_us: u64,
     reports: Reports,
+    pub transfers: Vec<LeaderTransfer>,
 }
 
 impl Balancer {
@@ -72,13 +73,14 @@ impl Balancer {
         let leaders = Leaders::of(&world.catalog, &reports);
         world.tell(|| format!("node {} finds {:?}", self.node, leaders.suspects));
         let now = world.node_now(self.node).0;
+        for it in self.spreader.look(&world.catalog, &leaders, now) {
+            world.give_way(number_of(world, &it.from), it.shard, it.replica, it.term, it.is_urgent);
+            self.transfers.push(it);
+        }
         let handover = self.handovers.entry(self.node).or_default();
         if let Some(to) = handover.look(&world.members[self.node].name, &Vec::from_iter(reports.keys()), &leaders, now)
         {
-            return self.move_to(number_of(world, to));
-        }
-        for it in self.spreader.look(&world.catalog, &leaders, now) {
-            world.give_way(number_of(world, &it.from), it.shard, it.replica, it.term, it.is_urgent);
+            self.move_to(number_of(world, to));
         }
     }
 
