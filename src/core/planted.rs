@@ -63,6 +63,8 @@ bugs! {
     DrainObeysHeld,
     /// Each late message of one outage counts as a strike.
     OneStrikeIsBad,
+    /// A candidate waits no longer for its votes after failed elections.
+    VoteWaitFixed,
     /// A node is a suspect as soon as one proxy lacks it.
     OneProxyDecides,
     /// Any number of nodes may be suspects.

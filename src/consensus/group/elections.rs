@@ -7,12 +7,15 @@ use raft::eraftpb::MessageType;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Group, Message};
+use crate::planted::{self, Bug};
 use crate::topology::ReplicaId;
 
 /// Backoff: each consecutive election without a leader raises the maximum delay by this many ticks.
 const PUT_OFF_TICKS: u64 = 4;
 /// The maximum delay stops growing after this many elections.
 const PUT_OFF_GROWS_MAX: u64 = 4;
+/// The wait for an election's result doubles at most so many times.
+const VOTE_WAIT_DOUBLINGS_MAX: u32 = 4;
 
 /// Tracks elections that have not produced a leader.
 #[derive(Debug, Default)]
@@ -25,6 +28,29 @@ pub(super) struct Elections {
     asked_in: Option<u64>,
     /// Whether it has withdrawn in favour of a better candidate, and has not campaigned since.
     has_withdrawn: bool,
+    vote_wait: VoteWait,
+}
+
+/// Extends the timeout of a replica that has voted, by twice as much in each term. A vote takes a sync at both ends, so on
+/// slow disks a fixed timeout would void every election.
+#[derive(Debug, Default)]
+struct VoteWait {
+    term: u64,
+    doublings: u32,
+    left_ticks: usize,
+}
+
+impl VoteWait {
+    /// Whether to skip a tick of this term. The first election skips none.
+    fn takes_tick(&mut self, term: u64, lease_ticks: usize) -> bool {
+        if std::mem::replace(&mut self.term, term) != term {
+            self.left_ticks = if self.doublings == 0 { 0 } else { lease_ticks << self.doublings };
+            self.doublings = VOTE_WAIT_DOUBLINGS_MAX.min(self.doublings + 1);
+        }
+        let waits = self.left_ticks > 0 && !planted::is(Bug::VoteWaitFixed);
+        self.left_ticks -= usize::from(waits);
+        waits
+    }
 }
 
 impl Group {
@@ -77,17 +103,24 @@ impl Group {
         }
     }
 
-    /// Whether it has voted or withdrawn so recently that the election result may still be in flight.
-    fn awaits_result(&self) -> bool {
+    /// Whether it has voted in an election whose result it does not know.
+    fn has_open_vote(&self) -> bool {
         let raft = &self.raw.raft;
         let has_voted = match raft.state {
             StateRole::Candidate => true,
-            // If it campaigned again, the pre-votes that it requested earlier would still count.
-            StateRole::Follower if self.elections.has_withdrawn => true,
             StateRole::Follower => self.elections.asked_in == Some(raft.term) && raft.vote != raft::INVALID_ID,
             StateRole::PreCandidate | StateRole::Leader => false,
         };
-        has_voted && raft.leader_id == raft::INVALID_ID && raft.election_elapsed < self.lease_ticks
+        has_voted && raft.leader_id == raft::INVALID_ID
+    }
+
+    /// Whether it has voted or withdrawn so recently that the election result may still be in flight.
+    fn awaits_result(&self) -> bool {
+        let raft = &self.raw.raft;
+        // If it campaigned again, the pre-votes that it requested earlier would still count.
+        let has_withdrawn =
+            self.elections.has_withdrawn && raft.state == StateRole::Follower && raft.leader_id == raft::INVALID_ID;
+        (self.has_open_vote() || has_withdrawn) && raft.election_elapsed < self.lease_ticks
     }
 
     /// Whether the next tick starts an election.
@@ -101,6 +134,9 @@ impl Group {
     fn puts_election_off(&mut self) -> bool {
         if self.raw.raft.leader_id != raft::INVALID_ID {
             self.elections = Elections::default();
+        }
+        if self.has_open_vote() && self.elections.vote_wait.takes_tick(self.raw.raft.term, self.lease_ticks) {
+            return true;
         }
         if !self.would_stand() {
             return false;

@@ -193,6 +193,16 @@ impl Run {
         self.spared.iter().map(of_shard).collect()
     }
 
+    /// Whether one transfer between healthy nodes explains a change. Those share the suspect's leaders once the cluster is calm.
+    fn was_rebalanced(&self, shard: ShardId, before: Option<(usize, u64)>, after: Option<(usize, u64)>) -> bool {
+        let Some(last) = self.balancer.transfers.iter().rfind(|it| it.shard == shard) else { return false };
+        let [from, to] = [&last.from, &last.to].map(|name| control::number_of(&self.world, name));
+        let culprits = self.fault.culprits(self.world.proxies.len());
+        let is_healthy = !culprits.is_empty() && !culprits.contains(&from) && !culprits.contains(&to);
+        // During the transfer, there is no leader.
+        is_healthy && before.is_none_or(|it| it == (from, last.term.0)) && after == Some((to, last.term.0 + 1))
+    }
+
     /// The time within which nine in ten requests of this kind through this proxy were answered.
     fn usual_time_us(&self, proxy: usize, command: &str, span: Range<u64>) -> u64 {
         let probes = self.probes.iter().filter(|probe| probe.proxy == proxy && probe.requests.starts_with(command));
@@ -209,7 +219,10 @@ impl Run {
         let settled = self.leaders();
         assert!(!self.fault.is_control() || healthy == settled, "leaders have changed: {healthy:?} {settled:?}");
         let is_named = self.watch_until(CHECKED.end);
-        assert_eq!(self.leaders(), settled, "leaders still change");
+        for ((shard, before), after) in self.spared.iter().zip(settled).zip(self.leaders()) {
+            let has_settled = before == after || self.was_rebalanced(*shard, before, after);
+            assert!(has_settled, "the leader of {shard} still changes: {before:?} {after:?}");
+        }
         let proxies = self.world.proxies.len();
         // A link that loses large messages is no different from a cut of all the node's links.
         let may_look_dead = matches!(self.fault.kind, Kind::Links(THIN | Defect::Mtu));
@@ -307,4 +320,17 @@ fn the_leader_of_two_separated_followers_may_not_stop() {
     run.until(CHECKED.start);
     assert!(run.leaders().iter().all(|leader| matches!(leader, Some((2, _)))), "{:?}", run.leaders());
     assert!(!control::may_stop(&run.world, 2));
+}
+
+#[test]
+fn slow_disks_still_elect_a_leader() {
+    // Three replicas in distant zones, and five in one.
+    for (seed, sync_us) in [(0, 300_000), (0, SECOND_US), (2, 300_000), (2, SECOND_US)] {
+        let mut run = Run::start(Kind::Nothing, seed);
+        run.world.members.iter_mut().for_each(|member| member.sync_min_us = sync_us);
+        let leader = run.world.leader(run.spared[0]).unwrap();
+        run.world.end(leader, false);
+        run.until(CHECKED.start);
+        assert!(run.leaders().iter().all(Option::is_some), "seed {seed}, {sync_us} us: {:?}", run.leaders());
+    }
 }
