@@ -27,6 +27,8 @@ use crate::topology::{Catalog, NodeName, ReplicaId, ShardId, Term};
 
 /// How long the cluster must be stable before a transfer starts.
 pub const CALM: Duration = Duration::from_secs(2);
+/// The same while a suspect may be keeping a shard from settling. Otherwise healthy leaders would move after each of its elections.
+const CALM_WITH_SUSPECT: Duration = Duration::from_secs(30);
 /// How long an imbalance of writes must last before a transfer starts.
 const WISHED: Duration = Duration::from_secs(10);
 /// Maximum number of concurrent transfers.
@@ -98,6 +100,13 @@ impl Shunned {
     }
 }
 
+fn calm_time(leaders: &Leaders) -> Duration {
+    let situation = &leaders.situation;
+    let is_suspect = |node: usize| situation.candidates[node].unfit == Some(Unfit::Suspect);
+    let is_unsettled = situation.shards.iter().any(|shard| shard.leader.is_none_or(is_suspect));
+    if is_unsettled && leaders.suspects.iter().next().is_some() { CALM_WITH_SUSPECT } else { CALM }
+}
+
 impl Spreader {
     /// Processes one poll of the leaders. Returns the transfers to start now.
     pub fn look(&mut self, catalog: &Catalog, leaders: &Leaders, now: Moment) -> Vec<LeaderTransfer> {
@@ -123,7 +132,7 @@ impl Spreader {
         }
         let wished_since = *self.wished_since.get_or_insert(now);
         let needs = if weigh == Weigh::Writes { WISHED } else { Duration::ZERO };
-        if now.since(self.calm_since) < CALM || now.since(wished_since) < needs {
+        if now.since(self.calm_since) < calm_time(leaders) || now.since(wished_since) < needs {
             return Vec::new();
         }
         let room = UNDER_WAY_MAX.saturating_sub(self.under_way.len());

@@ -118,9 +118,10 @@ impl<'a> Reports<'a> {
         }
         let mut links: BTreeMap<_, BTreeMap<_, LinkReport>> = BTreeMap::new();
         // A node of an older release does not answer every peer, so its silence shows no cut.
-        let is_older = |peer: &NodeName| reports.iter().any(|(node, it)| *node == peer && it.health.is_none());
+        let may_be_older = |peer: &NodeName| health.len() < reports.len() && !health.contains_key(peer);
         for (&node, &health) in &health {
-            for (peer, report) in health.links.iter().filter(|(peer, it)| it.silent_ms < CUT_MS || !is_older(peer)) {
+            for (peer, report) in health.links.iter().filter(|(peer, it)| it.silent_ms < CUT_MS || !may_be_older(peer))
+            {
                 for (one, other) in [(node, peer), (peer, node)] {
                     let link = links.entry(one).or_default().entry(other).or_default();
                     link.strikes = link.strikes.max(report.strikes);

@@ -119,11 +119,7 @@ impl Health {
         if let Some(took) = self.syncs.follow(readings.syncs, readings.sync_under_way, now) {
             self.disk.add(took, now);
         }
-        if let Some(silence) = readings.proxy_heard.zip(self.proxy_heard).map(|(last, before)| last.since(before))
-            && silence > SILENCE_MAX + self.sleep_time
-        {
-            self.proxy_outages.add(silence, now);
-        }
+        let proxy_silence = readings.proxy_heard.zip(self.proxy_heard).map(|(last, before)| last.since(before));
         self.proxy_heard = self.proxy_heard.max(readings.proxy_heard);
         let Some((before, thread_time)) = self.ticked.replace((now, readings.thread_time)) else { return };
         let elapsed = now.since(before);
@@ -131,6 +127,12 @@ impl Health {
         let expected = if readings.has_slept { TICK + readings.sleep_time } else { TICK };
         if elapsed >= expected + DELAY_MAX && !is_busy {
             self.ticks.add(elapsed, now);
+        }
+        if elapsed > SILENCE_MAX / 2 {
+            // Frames may have waited unread for this late tick.
+            self.proxy_heard = self.proxy_heard.map(|_| now);
+        } else if let Some(silence) = proxy_silence.filter(|it| *it > SILENCE_MAX + self.sleep_time) {
+            self.proxy_outages.add(silence, now);
         }
     }
 
@@ -217,6 +219,17 @@ mod tests {
             health.tick(readings, at(0));
             health.tick(Readings { thread_time: Duration::from_millis(cpu_ms), ..readings }, at(320));
             assert_eq!(health.report(0, at(320)).ticks.count, count);
+        }
+    }
+
+    #[test]
+    fn a_silence_of_the_proxies_counts_only_if_the_node_was_listening() {
+        for (tick_ms, count) in [(25, 1), (2000, 0)] {
+            let mut health = Health::default();
+            for (ms, heard_ms) in (0..=2000).step_by(tick_ms).map(|ms| (ms, 0)).chain([(2025, 2010)]) {
+                health.tick(Readings { proxy_heard: Some(at(heard_ms)), ..Readings::default() }, at(ms));
+            }
+            assert_eq!(health.report(1, at(2025)).proxy_outages.count, count);
         }
     }
 

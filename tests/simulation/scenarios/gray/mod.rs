@@ -334,3 +334,9 @@ fn slow_disks_still_elect_a_leader() {
         assert!(run.leaders().iter().all(Option::is_some), "seed {seed}, {sync_us} us: {:?}", run.leaders());
     }
 }
+
+/// This seed has shards of two replicas, which keep losing their leaders over the bad link.
+#[test]
+fn elections_in_a_sick_shard_move_no_healthy_leader() {
+    Run::start(Kind::Links(Defect::Loss), 2_636_500_003).serves_as_usual();
+}
