@@ -160,6 +160,12 @@ pub struct CatalogHandover {
 }
 
 impl CatalogHandover {
+    /// Whether a node that gives up the catalog starts its drain too, which saves the next balancer the time to confirm it. An end of a
+    /// cut lacks the other's report, so the next balancer may blame that one.
+    pub fn drains_too(own: &NodeName, leaders: &Leaders) -> bool {
+        !leaders.suspects.is_cut(own)
+    }
+
     /// Takes in a poll by the node `own`. Returns the one of the catalog's `successors` that should lead it now, if any.
     pub fn look<'a>(
         &mut self,

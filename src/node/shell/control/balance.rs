@@ -48,9 +48,10 @@ pub async fn spread(shared: SharedNode, metrics: Arc<NodeMetrics>) {
             continue;
         }
         let leaders = Leaders::of(&catalog, &reports);
-        let of_catalog = catalog_transfer(&mut handover, &shared.borrow(), &leaders);
-        // The next balancer would first have to confirm the suspect again, so the drain starts here.
-        let actions = spreader.look(&catalog, &leaders, now).into_iter().chain(of_catalog);
+        let mut actions = Vec::from_iter(catalog_transfer(&mut handover, &shared.borrow(), &leaders));
+        if actions.is_empty() || CatalogHandover::drains_too(shared.borrow().name(), &leaders) {
+            actions.extend(spreader.look(&catalog, &leaders, now));
+        }
         // They are sent together, because a suspect may take long over each.
         let mut requests = JoinSet::new();
         for action in actions {

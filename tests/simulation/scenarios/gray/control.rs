@@ -73,13 +73,16 @@ impl Balancer {
         let leaders = Leaders::of(&world.catalog, &reports);
         world.tell(|| format!("node {} finds {:?}", self.node, leaders.suspects));
         let now = world.node_now(self.node).0;
-        for it in self.spreader.look(&world.catalog, &leaders, now) {
-            world.give_way(number_of(world, &it.from), it.shard, it.replica, it.term, it.is_urgent);
-            self.transfers.push(it);
-        }
+        let own = &world.members[self.node].name;
         let handover = self.handovers.entry(self.node).or_default();
-        if let Some(to) = handover.look(&world.members[self.node].name, &Vec::from_iter(reports.keys()), &leaders, now)
-        {
+        let successor = handover.look(own, &Vec::from_iter(reports.keys()), &leaders, now);
+        if successor.is_none() || CatalogHandover::drains_too(own, &leaders) {
+            for it in self.spreader.look(&world.catalog, &leaders, now) {
+                world.give_way(number_of(world, &it.from), it.shard, it.replica, it.term, it.is_urgent);
+                self.transfers.push(it);
+            }
+        }
+        if let Some(to) = successor {
             self.move_to(number_of(world, to));
         }
     }

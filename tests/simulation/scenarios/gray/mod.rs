@@ -340,3 +340,10 @@ fn slow_disks_still_elect_a_leader() {
 fn elections_in_a_sick_shard_move_no_healthy_leader() {
     Run::start(Kind::Links(Defect::Loss), 2_636_500_003).serves_as_usual();
 }
+
+/// In the first seed its cause shows late. In the second, the other end of its cut is the one to blame.
+#[test]
+fn a_suspect_that_leads_the_catalog_is_drained_in_time_and_not_by_mistake() {
+    Run::start(Kind::FlappingProxyLinks, 2_636_500_012).serves_as_usual();
+    Run::start(Kind::NodeFromNode, 2_636_500_014).serves_as_usual();
+}
