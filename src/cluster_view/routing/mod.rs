@@ -285,13 +285,17 @@ impl RoutingTable {
         }
         let unled = || self.owners().filter(|it| self.leader_node(*it).is_none()).map(|it| self.shard(it));
         let is_up = |replica: &ReplicaRoute| self.node(replica.node).up;
-        // A learner never notices that its leader is gone.
-        let hears_leader = |it: &ReplicaRoute| is_up(it) && it.role == Role::Follower && it.follows.is_some();
+        let misses_leader = |shard: &ShardRoute| {
+            // A learner never notices that its leader is gone.
+            let followers = shard.replicas.iter().filter(|it| is_up(it) && it.role == Role::Follower);
+            // A new leader within reach announces itself only after its first commit, which a slow disk delays.
+            followers.filter_map(|it| it.follows).any(|leader| !shard.replica(leader).is_some_and(is_up))
+        };
         let replicas = || unled().flat_map(|shard| &shard.replicas);
         let serves = unled().count() < self.owners().count() || replicas().any(|it| is_up(it) && it.orphan);
         match () {
             () if unled().next().is_none() => Reach::All,
-            () if replicas().any(hears_leader) => Reach::MissesLeader,
+            () if unled().any(misses_leader) => Reach::MissesLeader,
             () if serves || replicas().all(is_up) => Reach::AllThatLead,
             () => Reach::NoShard,
         }

@@ -248,3 +248,11 @@ fn a_shard_without_a_leader_is_told_from_a_leader_that_is_out_of_reach() {
     table.node_mut(NodeIndex(1)).up = false;
     assert_eq!(table.reach(), Reach::Nothing);
 }
+
+#[test]
+fn a_reachable_leader_that_does_not_serve_yet_is_not_missed() {
+    let mut table = table(None);
+    hear(&mut table, 1, Role::Follower, 1, 4);
+    hear(&mut table, 0, Role::Candidate, 1, 0);
+    assert_eq!(table.reach(), Reach::AllThatLead);
+}
