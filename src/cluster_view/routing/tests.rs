@@ -253,6 +253,6 @@ fn a_shard_without_a_leader_is_told_from_a_leader_that_is_out_of_reach() {
 fn a_reachable_leader_that_does_not_serve_yet_is_not_missed() {
     let mut table = table(None);
     hear(&mut table, 1, Role::Follower, 1, 4);
-    hear(&mut table, 0, Role::Candidate, 1, 0);
+    hear(&mut table, 0, Role::Follower, 1, 0);
     assert_eq!(table.reach(), Reach::AllThatLead);
 }
