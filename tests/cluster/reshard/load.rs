@@ -316,6 +316,10 @@ fn expiring<'a>(address: &str, stop: &AtomicBool) -> Check<'a> {
             let found: u64 = if rest.is_empty() { 0 } else { cmd("EXISTS").arg(&rest).query(c).unwrap() };
             if found == 0 { Ok(()) } else { Err(format!("{found} are there still")) }
         });
+        // As in Redis, `DBSIZE` counts an expired key until a sweep or a write removes it.
+        if !rest.is_empty() {
+            assert_eq!(cmd("DEL").arg(&rest).query::<u64>(c).unwrap(), 0);
+        }
     })
 }
 
