@@ -64,6 +64,16 @@ fn they_work_across_shards_in_transactions_and_scripts_and_with_caches() {
         }
     }
 
+    // The first tracking client loses its whole cache if a shard was just applying an entry (C5).
+    let mut first = Line::resp3(address);
+    first.send("CLIENT TRACKING ON BCAST");
+    until_true("it tracks", || first.read() == "OK");
+    for key in ["{a}first", "{d}first"] {
+        until_true("the shard records its changes", || {
+            other.send(&format!("SET {key} 1")).gets("OK");
+            first.read().contains(key)
+        });
+    }
     let mut cache = Line::resp3(address);
     cache
         .send("CLIENT TRACKING ON;JSON.MGET {a}j {d}j $;BF.EXISTS {a}f w;JSON.TYPE {d}j $[0]")
