@@ -32,11 +32,14 @@ fn a_whole_database_is_one_server_wherever_its_slot_goes() {
         "OK OK 1 OK 4 0 e"
     );
     assert_eq!(say(&cluster, "SELECT 1; SELECT 16; GET a; RESET; GET a"), "OK ERR DB index is out of range 1 RESET 0");
+    let output = say(&cluster, "MULTI; SELECT 2; SET a 1; FLUSHDB; SET b 5 EX 900; DBSIZE; INFO keyspace; EXEC; GET b");
+    let (counts, mean_ttl_ms) = output.strip_suffix(" 5").and_then(|it| it.rsplit_once(",avg_ttl=")).expect(&output);
+    assert!((870_000..=901_000).contains(&mean_ttl_ms.parse::<u64>().unwrap()), "{output}");
     // `redis-cli` ends no line after a reply to `INFO`.
     assert_eq!(
-        say(&cluster, "MULTI; SELECT 2; SET a 1; FLUSHDB; SET b 5 EX 900; DBSIZE; INFO keyspace; EXEC; GET b"),
+        counts,
         "OK QUEUED QUEUED QUEUED QUEUED QUEUED QUEUEDOK OK OK OK 1 # Keyspace db0:keys=1,expires=0,avg_ttl=0 \
-         db1:keys=4,expires=0,avg_ttl=0 db2:keys=1,expires=1,avg_ttl=0 5"
+         db1:keys=4,expires=0,avg_ttl=0 db2:keys=1,expires=1"
     );
     let aborted = say(&cluster, "SELECT 1; WATCH a; INCR a; MULTI; SELECT 2; EXEC; GET a");
     assert_eq!(aborted, "OK OK 2 OK QUEUED 2", "a transaction that fails selects nothing");
