@@ -8,6 +8,7 @@ use super::orphans::waits_for_leader;
 use super::read_order::Logging;
 use super::request::PendingKind;
 use super::straying::Verdict;
+use super::write_ids::LARGE_REPLY_BYTES;
 use super::{RaftShards, Request, covering};
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::routing::request::{RequestKey, State};
@@ -40,6 +41,9 @@ impl Frontend<RaftShards> {
         let request = &self.requests[key];
         if request.class == CommandClass::Blocking && request.backend.kind == PendingKind::Transaction {
             self.note_grant(key, body);
+        }
+        if body.len() >= LARGE_REPLY_BYTES {
+            self.backend.large_replies.add(&self.requests[key], body.len());
         }
         self.release_write_id(key);
         let request = &self.requests[key];

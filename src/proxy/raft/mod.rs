@@ -55,14 +55,14 @@ use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::resp::request::Args;
 use crate::random::Random;
 use crate::topology::gates::{
-    CROSS_SHARD_FROM, DATABASES_FROM, MESSAGES_FROM, ROSTER_FROM, SCRIPTS_FROM, SWAP_FROM, SYNC_FROM,
+    CROSS_SHARD_FROM, DATABASES_FROM, GRANTS_FROM, MESSAGES_FROM, ROSTER_FROM, SCRIPTS_FROM, SWAP_FROM, SYNC_FROM,
 };
 use crate::topology::{Catalog, Level, ShardName, Slot, Spread};
 use client::RaftClient;
 pub use nodes::LinkError;
 use nodes::link::Links;
 use request::{PendingKind, RaftRequest, SplitParts};
-use write_ids::WriteIds;
+use write_ids::{LargeReplies, WriteIds};
 
 /// The time without requests after which the worker is idle and sends heartbeats less often.
 const AT_REST_AFTER: Duration = Duration::from_secs(5);
@@ -104,6 +104,7 @@ pub struct RaftShards {
     shown: Vec<bool>,
     read_stats: Vec<Vec<(NodeIndex, Arc<ReadStats>)>>,
     write_ids: WriteIds,
+    large_replies: LargeReplies,
     pubsub: Box<pubsub::PubSubState>,
     /// The last known leader node of each shard.
     leaders: Vec<Option<NodeIndex>>,
@@ -239,6 +240,7 @@ impl Backend for RaftShards {
             shown: Vec::new(),
             read_stats: Vec::new(),
             write_ids: WriteIds::new(),
+            large_replies: LargeReplies::default(),
             pubsub: Box::new(pubsub::PubSubState::new(now)),
             leaders: Vec::new(),
             listed: Vec::new(),
@@ -425,6 +427,11 @@ impl Backend for RaftShards {
         frontend.extend_deadlines();
         frontend.expire_requests();
         frontend.review_nodes();
+        if frontend.backend.offered >= GRANTS_FROM {
+            for cancel in frontend.backend.large_replies.take_due(frontend.backend.write_ids.low()) {
+                frontend.tell_gone(cancel);
+            }
+        }
         let RaftShards { orphan_requests, routing, links, rng, .. } = &mut frontend.backend;
         orphan_requests.send(&frontend.requests, &frontend.clients, routing, links, rng, frontend.env.now());
         let level = frontend.backend.level();

@@ -39,6 +39,28 @@ fn a_write_over_a_broken_connection_is_asked_for_again_under_its_name() {
 }
 
 #[test]
+fn a_large_reply_is_acknowledged_once_all_earlier_writes_are_answered() {
+    let mut w = World::new();
+    w.change_catalog(|catalog| catalog.level = crate::topology::Level::NEWEST);
+    let [earlier, large] = [1, 2].map(|number| {
+        let client = w.client();
+        w.send(client, &["GETDEL", &key_of(0, number)]);
+        w.take(0)
+    });
+    w.reply(0, &large, 12, &format!("$70000\r\n{}\r\n", "x".repeat(70_000)));
+    w.tick(100);
+    assert!(w.nodes[0].got.is_empty(), "the earlier write may still need its cached reply");
+    w.reply(0, &earlier, 11, "$-1\r\n");
+    w.tick(100);
+    let cancel = w.take(0);
+    assert_eq!((cancel.cancels(), name(&cancel)), (Some(CancelHow::Gone), name(&large)));
+    assert_eq!(low(&cancel), name(&large).sequence + 1);
+    w.reply(0, &cancel, 13, "");
+    w.tick(100);
+    w.nothing_left();
+}
+
+#[test]
 fn r11_a_write_of_unknown_outcome_is_asked_for_until_its_deadline_and_then_unknown() {
     let mut w = World::new();
     let (c, a) = (w.client(), key_of(0, 1));

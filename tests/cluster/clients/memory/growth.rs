@@ -58,6 +58,17 @@ fn long_msets_of_short_keys_overshoot_by_one_request() {
 }
 
 #[test]
+fn cached_replies_do_not_keep_a_node_full() {
+    let cluster = node_with("10mb");
+    assert_eq!(from_all(&cluster, 32, &["SETRANGE key:# 99999 x"]), [":100000"; 32]);
+    let replies = from_all(&cluster, 32, &["EVAL return(redis.call('GETEX',KEYS[1],'EX',999):rep(20)) 1 key:#"]);
+    assert!(replies.iter().all(|reply| reply.len() >= 2_000_000));
+    let mut client = client_of(&cluster);
+    crate::support::until_true("the idle shards have dropped their replies", || client.ask("SET key 1") == "+OK");
+    cluster.end();
+}
+
+#[test]
 fn a_cache_takes_large_results_in_all_shards() {
     let cluster = node_with("10mb");
     assert_eq!(client_of(&cluster).ask("CONFIG SET maxmemory-policy allkeys-lru"), "+OK");

@@ -6,7 +6,11 @@
 //!
 //! Invariant: `open` is empty or starts with an ID that is in use.
 
+mod large_replies;
+
 use std::collections::VecDeque;
+
+pub use large_replies::{LARGE_REPLY_BYTES, LargeReplies};
 
 /// Allocates sequence numbers, and tracks which are still in use.
 #[derive(Debug)]
