@@ -221,6 +221,17 @@ impl<'a> Node<'a> {
         self
     }
 
+    /// The last member of the object that has `member`. This must be the root of a document that is not split.
+    pub(super) fn last_sibling_of(self, mut member: Self) -> Self {
+        debug_assert!(self.start == 0 && !member.is_element);
+        while let [b',', rest @ ..] = &self.flat()[member.range().end as usize..] {
+            let value_at = string::end_of(rest, 0) + 1;
+            let whole = &rest[..end_of_value(rest, value_at)];
+            member = Self { whole, start: member.range().end + 1, value_at: value_at as u32, ..member };
+        }
+        member
+    }
+
     /// Finds a member of an object. For a split one, also counts the members before it whose names have the same print.
     #[inline]
     pub(super) fn member(self, name: &[u8]) -> (Option<Self>, usize) {
@@ -339,8 +350,8 @@ fn end_of_value(text: &[u8], mut at: usize) -> usize {
         match byte {
             b'"' => at = string::end_of(text, at) - 1,
             b'[' | b'{' => open += 1,
+            b',' | b']' | b'}' if open == 0 => break,
             b']' | b'}' => open -= 1,
-            b',' if open == 0 => break,
             _ => {}
         }
         at += 1;

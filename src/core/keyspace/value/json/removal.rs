@@ -5,13 +5,31 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::edit::take_before;
+use super::pieces::SPLIT_BYTES;
 use super::{Budget, Edits, Json, JsonError, Kind, Node, unescape};
 
 /// Returns the value without these matches inside it, and the number of removals.
 pub fn remove_all(root: Node<'_>, mut matches: Vec<Node<'_>>, budget: &mut Budget) -> Result<(Json, usize), JsonError> {
+    if let [only] = matches[..]
+        && (only.is_element() || root.text_len() <= SPLIT_BYTES)
+    {
+        return Ok((remove_one(root, only, budget)?, 1));
+    }
     matches.sort_unstable_by_key(|node| node.start());
     let mut removal = Removal { budget, count: 0 };
     Ok((removal.without(root, &matches)?, removal.count))
+}
+
+/// The common case, which needs no second search for the match.
+fn remove_one(root: Node<'_>, node: Node<'_>, budget: &mut Budget) -> Result<Json, JsonError> {
+    let last = if node.is_element() { node } else { root.last_sibling_of(node) };
+    let mut edits = Edits::default();
+    edits.remove(last, last);
+    if last.start() != node.start() {
+        budget.scan((last.range().end - node.range().end) as usize)?;
+        edits.replace_member(node, last.label(), last.to_document());
+    }
+    edits.apply(root, budget)
 }
 
 struct Removal<'b> {

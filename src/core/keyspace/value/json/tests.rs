@@ -348,6 +348,21 @@ fn pieces_change_no_result_and_their_borders_no_price() {
 }
 
 #[test]
+fn removing_a_member_once_or_twice_gives_the_same_document() {
+    let mut members = 0;
+    for seed in 0..200 {
+        let before = document(&Generator(Random::new(seed)).value(4));
+        let nodes = Path::parse(b"$..*", &mut budget()).unwrap().select(before.root(), &mut budget()).unwrap();
+        for member in nodes.into_iter().filter(|node| !node.is_element()) {
+            let removed = |times| remove_all(before.root(), vec![member; times], &mut budget()).unwrap();
+            assert_eq!(removed(1), removed(2), "seed {seed}");
+            members += 1;
+        }
+    }
+    assert!(members > 100, "{members}");
+}
+
+#[test]
 fn a_name_costs_a_run_for_each_earlier_one_with_its_print() {
     let names = (0..).map(|number: u32| number.to_string());
     let names = Vec::from_iter(names.filter(|name| pieces::print_of(name.as_bytes()) == 7).take(6));
