@@ -204,7 +204,7 @@ impl<'a> Node<'a> {
     }
 
     pub fn count(self) -> usize {
-        self.split.map_or_else(|| self.children().count(), Split::count)
+        self.split.map_or_else(|| self.children().skip_in_run(u32::MAX) as usize, Split::count)
     }
 
     /// An upper bound on the length of each child.
@@ -286,6 +286,20 @@ impl<'a> Children<'a> {
         self.index += piece.count;
     }
 
+    /// Skips up to so many children of the current run, and returns how many it had. This is faster than visiting them.
+    fn skip_in_run(&mut self, count_max: u32) -> u32 {
+        let mut at = 0;
+        let mut count = 0;
+        while count < count_max && at < self.rest.len() {
+            at = end_of_value(self.rest, at) + 1;
+            count += 1;
+        }
+        self.rest = self.rest.get(at..).unwrap_or_default();
+        self.start += at as u32;
+        self.index += count;
+        count
+    }
+
     /// Advances to the child that contains an offset of the document, and returns it with its index.
     pub(super) fn containing(&mut self, offset: u32) -> (usize, Node<'a>) {
         loop {
@@ -331,6 +345,7 @@ impl<'a> Iterator for Children<'a> {
     fn nth(&mut self, skipped: usize) -> Option<Node<'a>> {
         let wanted = u32::try_from(skipped).ok()?.checked_add(self.index)?;
         loop {
+            self.skip_in_run(wanted - self.index);
             while self.rest.is_empty() && self.pieces.first().is_some_and(|it| self.index + it.count <= wanted) {
                 self.skip_piece();
             }
