@@ -60,6 +60,16 @@ fn reply_old(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
 }
 
 fn set(call: &mut WriteCall<'_>) -> CommandResult {
+    if call.args.len() > 3 {
+        return set_with_options(call);
+    }
+    let value = call.value(2)?;
+    store(call, call.args.get(1), value, None);
+    call.reply.ok();
+    Ok(())
+}
+
+fn set_with_options(call: &mut WriteCall<'_>) -> CommandResult {
     let options = SetOptions::of_set(call.args, call.keyspace.level())?;
     let key = call.args.get(1);
     let value = call.value(2)?;
