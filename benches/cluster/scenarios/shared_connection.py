@@ -1,0 +1,57 @@
+#!/usr/bin/env python3
+"""The rate of 100 concurrent callers on one ioredis connection, at the default order limit and at `all`.
+
+Three nodes with four shards run behind a proxy. ROUNDS (5) alternates the two limits. PONTOON names the program (target/release/pontoon).
+It needs redis-benchmark, redis-cli and node, with ioredis in NODE_PATH.
+"""
+
+import os
+import statistics
+import subprocess
+
+from local_cluster import PROGRAM, local_cluster
+
+ROUNDS = int(os.environ.get("ROUNDS", "5"))
+KEYS = 10_000
+CLIENT = """
+const [port, keys, order, writePercent] = process.argv.slice(1);
+const redis = new (require("ioredis"))(Number(port), "127.0.0.1");
+const value = "x".repeat(100);
+async function call(until) {
+  let count = 0;
+  for (; Date.now() < until; count++) {
+    const key = "key:" + String(Math.floor(Math.random() * keys)).padStart(12, "0");
+    await (Math.random() * 100 < writePercent ? redis.set(key, value) : redis.get(key));
+  }
+  return count;
+}
+async function rate(seconds) {
+  const counts = await Promise.all(Array(100).fill(Date.now() + 1000 * seconds).map(call));
+  return counts.reduce((sum, count) => sum + count) / seconds;
+}
+redis.call("CLIENT", "ORDER", order).then(async () => {
+  await rate(0.5);
+  console.log(await rate(2));
+  redis.disconnect();
+});
+"""
+
+
+def rate(port: int, order: str, write_percent: int) -> float:
+    return float(subprocess.check_output(["node", "-e", CLIENT, str(port), str(KEYS), order, str(write_percent)]))
+
+
+def main() -> None:
+    print(f"{PROGRAM}\n| requests/s | default | all | ratio |\n| --- | --- | --- | --- |")
+    with local_cluster(3, "[placement]\nshards = 4\nreplicas = 3\n") as cluster:
+        cluster.run(*cluster.benchmark("set", KEYS), "-P", "32", "-n", str(10 * KEYS))
+        for write_percent in [0, 10, 100]:
+            rounds = [[rate(cluster.port, order, write_percent) for order in ("4", "all")] for _ in range(ROUNDS)]
+            ratios = [ordered / default for default, ordered in rounds]
+            default, ordered = (statistics.median(side) for side in zip(*rounds, strict=True))
+            spread = f"{statistics.median(ratios):.2f} ({min(ratios):.2f}-{max(ratios):.2f})"
+            print(f"| {write_percent}% SET | {default:,.0f} | {ordered:,.0f} | {spread} |", flush=True)
+
+
+if __name__ == "__main__":
+    main()
