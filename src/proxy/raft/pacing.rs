@@ -111,7 +111,8 @@ impl Frontend<RaftShards> {
     }
 
     /// Whether an overdue request is a slow read that is running, or is queued behind one. A node refuses a read that has not started by
-    /// its deadline, so one that a live node has not refused is on a fork.
+    /// its deadline, so one that a live node has not refused is on a fork. Only the answer to a later heartbeat shows that
+    /// the node lives: delayed replies keep the connection to a hung node up too.
     pub(super) fn waits_for_slow_read(&self, key: RequestKey) -> bool {
         let request = &self.requests[key];
         let queue = self.clients[request.client].backend.queue(request.shard);
@@ -119,6 +120,7 @@ impl Frontend<RaftShards> {
             first.state == State::Handed
                 && !first.deadline.with_grace(deadlines::LONGEST).has_passed(self.env.now())
                 && self.backend.routing.node(first.backend.node).up
+                && self.backend.links[first.backend.node].flow.caught_up > first.born
                 && first.may_take_long()
         })
     }

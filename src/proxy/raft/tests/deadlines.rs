@@ -79,7 +79,11 @@ fn a_slow_read_is_neither_given_up_nor_sent_again_while_its_node_lives() {
         w.send(client, &["LRANGE", &key_of(0, 1), "0", "-1"]);
         let read = w.take(0);
         w.send(client, &["SET", &key_of(0, 1), "1"]);
-        pass(&mut w, 10_000);
+        for _ in 0..100 {
+            pass(&mut w, 100);
+            let status = NodeStatus { sequence: w.nodes[0].heartbeats, ..w.status(0, 10) };
+            w.feed(0, |out| status.put(out));
+        }
         assert_eq!(w.read(client), "");
         if comes {
             w.reply(0, &read, 12, "*0\r\n");
@@ -92,6 +96,16 @@ fn a_slow_read_is_neither_given_up_nor_sent_again_while_its_node_lives() {
             assert!(w.read(client).starts_with("-TIMEOUT "));
         }
     }
+}
+
+#[test]
+fn a_read_is_not_taken_for_slow_if_its_node_has_answered_no_later_heartbeat() {
+    let mut w = World::new();
+    let client = w.client();
+    w.read_at_leaders(client);
+    w.send(client, &["LRANGE", &key_of(0, 1), "0", "-1"]);
+    pass(&mut w, 3000);
+    assert!(w.read(client).starts_with("-TIMEOUT "));
 }
 
 #[test]
