@@ -25,7 +25,9 @@ use crate::topology::Slot;
 
 impl Frontend<RaftShards> {
     pub(super) fn take_reply(&mut self, node: NodeIndex, head: ReplyHead, body: &[u8], large: Option<Bytes>) {
-        let Some(key) = self.requests.find(head.id).filter(|k| self.is_handed_to(*k, node)) else { return };
+        let Some(key) = self.requests.find(head.id).filter(|k| self.is_handed_to(*k, node)) else {
+            return self.backend.large_replies.add_late(body.len());
+        };
         if self.requests[key].backend.kind == PendingKind::Block
             && let Some(request) = body.strip_prefix(ASK_AGAIN)
         {

@@ -298,10 +298,15 @@ impl Frontend<RaftShards> {
     }
 
     /// Tells a shard that no client waits for this request any more.
-    pub(super) fn tell_gone(&mut self, (shard, slot, identity, how): Abandoned) {
+    pub(super) fn tell_gone(&mut self, abandoned: Abandoned) {
+        self.send_own_cancel(abandoned, GONE_PATIENCE);
+    }
+
+    /// Sends a cancel that belongs to no client.
+    pub(super) fn send_own_cancel(&mut self, (shard, slot, identity, how): Abandoned, timeout: Duration) {
         let shard = self.backend.routing.owner(slot).unwrap_or(shard);
         let cancel = self.claim_cancel(NOBODY, how, slot, identity);
-        self.requests[cancel].deadline.restart(self.env.now(), GONE_PATIENCE);
+        self.requests[cancel].deadline.restart(self.env.now(), timeout);
         self.launch(cancel, Place { shard, slot: Some(slot), many: false });
     }
 

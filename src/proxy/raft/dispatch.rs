@@ -314,6 +314,7 @@ impl Frontend<RaftShards> {
         self.leave_queue(key);
         let reply = self.reply_of_failed_read_wait(key).unwrap_or_else(|| format!("-{text}\r\n").into());
         self.count_answer(key, outcome);
+        self.backend.large_replies.note_abandoned(&self.requests[key]);
         self.release_write_id(key);
         self.finish(key, &reply, None);
     }

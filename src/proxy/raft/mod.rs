@@ -62,7 +62,7 @@ use client::RaftClient;
 pub use nodes::LinkError;
 use nodes::link::Links;
 use request::{PendingKind, RaftRequest, SplitParts};
-use write_ids::{LargeReplies, WriteIds};
+use write_ids::{ACKNOWLEDGMENT_TIMEOUT, LargeReplies, WriteIds};
 
 /// The time without requests after which the worker is idle and sends heartbeats less often.
 const AT_REST_AFTER: Duration = Duration::from_secs(5);
@@ -428,8 +428,9 @@ impl Backend for RaftShards {
         frontend.expire_requests();
         frontend.review_nodes();
         if frontend.backend.offered >= GRANTS_FROM {
-            for cancel in frontend.backend.large_replies.take_due(frontend.backend.write_ids.low()) {
-                frontend.tell_gone(cancel);
+            let RaftShards { large_replies, write_ids, routing, .. } = &mut frontend.backend;
+            for cancel in large_replies.take_due(write_ids.low(), routing) {
+                frontend.send_own_cancel(cancel, ACKNOWLEDGMENT_TIMEOUT);
             }
         }
         let RaftShards { orphan_requests, routing, links, rng, .. } = &mut frontend.backend;

@@ -216,6 +216,7 @@ impl Frontend<RaftShards> {
             State::Waiting | State::Refused => self.leave_queue(key),
             State::Scattered | State::Ready | State::Free => {}
         }
+        self.backend.large_replies.note_abandoned(&self.requests[key]);
         // It will not be retried, whatever its outcome.
         self.release_write_id(key);
     }

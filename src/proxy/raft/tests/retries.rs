@@ -61,6 +61,22 @@ fn a_large_reply_is_acknowledged_once_all_earlier_writes_are_answered() {
 }
 
 #[test]
+fn a_large_reply_to_a_closed_client_is_acknowledged_without_holding_up_a_stop() {
+    let mut w = World::new();
+    w.change_catalog(|catalog| catalog.level = crate::topology::Level::NEWEST);
+    let client = w.client();
+    w.send(client, &["GETDEL", &key_of(0, 1)]);
+    let large = w.take(0);
+    w.engine.close_client(client);
+    w.reply(0, &large, 12, &format!("$70000\r\n{}\r\n", "x".repeat(70_000)));
+    w.tick(100);
+    assert_eq!(low(&w.take(0)), name(&large).sequence + 1);
+    w.cut(0);
+    (0..25).for_each(|_| w.tick(100));
+    assert!(w.engine.is_drained());
+}
+
+#[test]
 fn r11_a_write_of_unknown_outcome_is_asked_for_until_its_deadline_and_then_unknown() {
     let mut w = World::new();
     let (c, a) = (w.client(), key_of(0, 1));

@@ -10,7 +10,7 @@ mod large_replies;
 
 use std::collections::VecDeque;
 
-pub use large_replies::{LARGE_REPLY_BYTES, LargeReplies};
+pub use large_replies::{ACKNOWLEDGMENT_TIMEOUT, LARGE_REPLY_BYTES, LargeReplies};
 
 /// Allocates sequence numbers, and tracks which are still in use.
 #[derive(Debug)]
