@@ -53,6 +53,8 @@ struct LaggingFollower {
     best: (u64, Moment),
     /// Bytes that writers may still propose. `None` if this follower does not slow them.
     credit: Option<i64>,
+    /// While it replays for credit: the commit index at the last tick, and the bytes that it lacked of that.
+    backlog: Option<(LogIndex, u64)>,
     prospects: Prospects,
 }
 
@@ -98,10 +100,10 @@ impl Throttle {
             };
             if is_lagging {
                 let mut follower = known.unwrap_or_else(|| LaggingFollower::new(&lag, now));
-                let after = follower.position;
                 follower.prospects.follow(&lag, sizes.committed, &log_bytes, now);
                 follower.observe(&lag, sizes, now);
-                follower.earn(&lag, || log_bytes(after, lag.position), sizes, elapsed);
+                let acknowledged = follower.measure_acknowledged(&lag, sizes.committed, &log_bytes);
+                follower.earn(&lag, acknowledged, sizes, elapsed);
                 self.lagging.push(follower);
             }
         }
@@ -147,6 +149,7 @@ impl LaggingFollower {
             progressed_at: now,
             best: (lag.entries, now),
             credit: None,
+            backlog: None,
             prospects: Prospects::default(),
         }
     }
@@ -174,14 +177,30 @@ impl LaggingFollower {
         }
     }
 
-    fn earn(&mut self, lag: &FollowerLag, acknowledged: impl FnOnce() -> u64, sizes: ShardSizes, elapsed: Duration) {
+    /// The bytes that it has acknowledged since the last tick. Those entries may be gone, so this measures the ones that remain.
+    fn measure_acknowledged(
+        &mut self,
+        lag: &FollowerLag,
+        committed: LogIndex,
+        log_bytes: impl Fn(LogIndex, LogIndex) -> u64,
+    ) -> u64 {
+        let before = self.backlog.take();
+        if self.credit.is_none() || !matches!(lag.stage, LagStage::Spool | LagStage::Window) {
+            return 0;
+        }
+        let lag_bytes = log_bytes(lag.position, committed);
+        self.backlog = Some((committed, lag_bytes));
+        before.map_or(0, |(earlier, bytes)| (bytes + log_bytes(earlier, committed)).saturating_sub(lag_bytes))
+    }
+
+    fn earn(&mut self, lag: &FollowerLag, acknowledged: u64, sizes: ShardSizes, elapsed: Duration) {
         let Some(credit) = &mut self.credit else { return };
         let earned = if lag.stage == LagStage::Snapshot {
             let free = sizes.spool_limit_bytes.saturating_sub(lag.spooled_bytes + sizes.window_bytes);
             let transfer_ms = (sizes.data_bytes / TRANSFER_BYTES_PER_MS).max(TRANSFER_MS_MIN);
             free.saturating_mul(elapsed.as_millis() as u64) / transfer_ms
         } else {
-            acknowledged() / 2
+            acknowledged / 2
         };
         // Without a spool, as on a nearly full disk, a follower can lag by at most the log window.
         let burst = (sizes.spool_limit_bytes.max(sizes.window_bytes) / BURST_SHARE).cast_signed();
@@ -254,7 +273,9 @@ mod tests {
             };
             self.sizes.committed = LogIndex(self.written);
             let at = |ms| Moment::at(Duration::from_millis(ms));
-            self.throttle.update([lag].into_iter(), |after, last| last.0 - after.0, self.sizes, at(self.now_ms));
+            // The leader drops the entries that all followers have.
+            let log_bytes = |after: LogIndex, last: LogIndex| last.0.saturating_sub(after.0.max(position.0));
+            self.throttle.update([lag].into_iter(), log_bytes, self.sizes, at(self.now_ms));
             for _ in 0..TICK_MS {
                 self.now_ms += 1;
                 let deadline = [at(self.proposed_ms + 1_000)].into_iter();
@@ -294,6 +315,15 @@ mod tests {
             assert!(model.longest_wait_ms <= 252, "a quarter of the deadline, but {} ms", model.longest_wait_ms);
             assert!(!model.throttle.is_slowing());
         }
+    }
+
+    #[test]
+    fn writers_get_half_of_what_a_follower_replays() {
+        let mut model = Model::new(400 * MIB, MIB / 4);
+        model.run(2, None, true);
+        let before = model.written;
+        model.run(5, Some(40 * MIB), true);
+        assert!((95..=105).contains(&((model.written - before) / MIB)), "{}", model.written - before);
     }
 
     #[test]
