@@ -25,6 +25,8 @@ use super::world::{Due, World};
 
 /// How long after its deadline a request may be answered. Covers the node's own deadline, the return trip and ticks.
 const GRACE_US: u64 = 2_500_000;
+/// How long a cross-shard wait retries a pop that it has sent (docs/guarantees.md).
+const SENT_POP_US: u64 = 25_000_000;
 /// How many requests go out at once at most.
 const PIPELINE_MAX: u64 = 6;
 /// The number of the client whose connections a scenario drives itself.
@@ -380,6 +382,12 @@ impl Clients {
         let delayed_us = world.delayed_us.filter(|at| at + GRACE_US >= operation.start_us);
         let restarted_us = delayed_us.map(|at| at.max(world.stalled_until_us) + world.deadline_us + GRACE_US);
         if let Some(due_us) = restarted_us.filter(|due_us| world.now_us < *due_us) {
+            return world.schedule(due_us - world.now_us, Due::Patience { operation: id });
+        }
+        let is_cross_shard_wait = operation.action.waits_ms() > 0 && self.keys.all[operation.keys[0]].is_apart;
+        let retried_us = world.pops_retried_until_us.get(&operation.proxy).filter(|_| is_cross_shard_wait);
+        let popped_us = retried_us.map(|until_us| (start_us + SENT_POP_US).min(*until_us) + GRACE_US);
+        if let Some(due_us) = popped_us.filter(|due_us| world.now_us < *due_us) {
             return world.schedule(due_us - world.now_us, Due::Patience { operation: id });
         }
         let excused = proxy.paused || proxy.hindered_us > operation.start_us;

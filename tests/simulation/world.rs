@@ -115,6 +115,8 @@ pub struct World {
     pub stalled_until_us: u64,
     /// When a replica last had its deadlines suspended because of forks.
     pub delayed_us: Option<u64>,
+    /// For each proxy, the last deadline of a pop that it has retried for a cross-shard wait.
+    pub pops_retried_until_us: BTreeMap<usize, u64>,
     pub weather: Weather,
     pub distance: Distance,
     pub bad_links: BadLinks,
@@ -166,6 +168,7 @@ impl World {
             partitions: 0,
             stalled_until_us: 0,
             delayed_us: None,
+            pops_retried_until_us: BTreeMap::new(),
             weather: FAIR,
             distance: Distance::default(),
             bad_links: BadLinks::default(),

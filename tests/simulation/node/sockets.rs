@@ -9,7 +9,8 @@ use std::task::Context;
 use pontoon::node::shell::runtime::proxy_link;
 use pontoon::node::workers::{ConnectionId, Dialect, LinkState, Outlet, Router};
 use pontoon::protocol::internal::control::Hello;
-use pontoon::protocol::internal::frame::{Kind, put_message, split_frame};
+use pontoon::protocol::internal::frame::{Kind, RequestHead, put_message, split_frame};
+use pontoon::protocol::internal::request_kind::{RequestKind, WriteKind};
 use pontoon::topology::Level;
 
 use super::scheduler::Task;
@@ -131,6 +132,11 @@ impl World {
         if socket.has_input && socket.router.wants_input() {
             if let Remote::Proxy(stream) = remote {
                 self.proxies_heard.extend(self.proxy_streams.get(&stream).map(|proxy| (*proxy, now_us)));
+                let pop_until_us = retried_pop_ms(&socket.unrouted).map(|ms| now_us + u64::from(ms) * 1000);
+                if let Some(((proxy, _), until_us)) = self.proxy_streams.get(&stream).zip(pop_until_us) {
+                    let latest_us = self.pops_retried_until_us.entry(*proxy).or_default();
+                    *latest_us = until_us.max(*latest_us);
+                }
                 for frame in if self.tells { frames(&socket.unrouted) } else { Vec::new() } {
                     println!("{now_us:>9} node {node} stream {stream} gets {frame}");
                 }
@@ -288,4 +294,22 @@ impl World {
 /// The pieces of a long message are lost only with their link, because the receiver could not notice a gap.
 pub(super) fn may_be_lost(message: &[u8]) -> bool {
     !matches!(split_frame(message), Ok(Some(frame)) if frame.kind == Kind::LongRaft)
+}
+
+/// The longest deadline among these frames of a cross-shard wait's pop that may already have taken effect.
+fn retried_pop_ms(mut bytes: &[u8]) -> Option<u32> {
+    let mut longest = None;
+    while let Ok(Some(frame)) = split_frame(bytes) {
+        bytes = &bytes[frame.consumed..];
+        let (Kind::Request, Ok((head, body))) = (frame.kind, RequestHead::decode(frame.payload)) else { continue };
+        let is_retried = match head.kind {
+            RequestKind::CrossShard(kind) => kind.named.retried,
+            RequestKind::Write(kind @ WriteKind::Transaction(_)) => kind.is_retried(),
+            _ => false,
+        };
+        if is_retried && body.split(|byte| *byte == b'\n').any(|line| matches!(line, b"BLPOP\r" | b"BLMOVE\r")) {
+            longest = longest.max(Some(head.remaining_ms));
+        }
+    }
+    longest
 }
