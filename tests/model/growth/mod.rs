@@ -225,7 +225,7 @@ fn check_grant(original: &Shard, case: &Case) -> Verdict {
     shard.compare_attempt(&commands, 50 * SLOW_STEPS).map(drop)
 }
 
-/// Further rounds of a script hold little more, apart from the data that they add and the replies that Lua keeps.
+/// Further rounds of a script hold little more, apart from the data that they add, their notifications, and the replies that Lua keeps.
 fn check_peak(original: &Shard, case: &Case) -> Verdict {
     const ROUND_BYTES: u64 = 1 << 10;
     let plain = case.command("{a}d");
@@ -234,13 +234,17 @@ fn check_peak(original: &Shard, case: &Case) -> Verdict {
         // A second run may return what the first has stored.
         let mut shard = original.copy();
         let alone = std::cmp::max_by_key(shard.run(&command), shard.run(&command), |it| it.reply_bytes);
-        let [few, many] =
-            [1, 4].map(|factor| original.copy().run(&script_of(std::slice::from_ref(&command), factor * RUNS)));
+        let script = |rounds| script_of(std::slice::from_ref(&command), rounds);
+        let few = original.copy().run(&script(RUNS));
+        let mut shard = original.copy();
+        let many = shard.run(&script(4 * RUNS));
         if alone.is_error() || many.is_error() {
             continue;
         }
         let rounds_bytes = 3 * RUNS as u64 * (ROUND_BYTES + 4 * FACTOR * alone.reply_bytes);
-        let most = rounds_bytes + FACTOR * many.grown_bytes.unsigned_abs() + 2 * VALUE_BYTES as u64;
+        // Each names its key, and their buffer doubles.
+        let notified_bytes = 2 * shard.take_notifications();
+        let most = rounds_bytes + notified_bytes + FACTOR * many.grown_bytes.unsigned_abs() + 2 * VALUE_BYTES as u64;
         at_most("memory of more rounds", many.allocated.peak_bytes - few.allocated.peak_bytes, most, &many)?;
     }
     Ok(())
@@ -323,6 +327,15 @@ fn requests_that_add_data_keep_to_their_grant_and_free_what_they_overwrite() {
             .and_then(|()| check_peak(&shard, &case))
             .unwrap_or_else(|fault| panic!("{case}: {fault}"));
     }
+}
+
+#[test]
+fn the_notifications_of_a_script_stop_growing() {
+    let command = vec![b"INCR".to_vec(), vec![b'k'; 32 << 10]];
+    let mut shard = Shard::new().copy();
+    let outcome = shard.run(&script_of(&[command], 3000));
+    assert!(!outcome.is_error() && outcome.allocated.peak_bytes < 66 << 20, "{outcome:?}");
+    assert_eq!(shard.take_notifications() >> 20, 32);
 }
 
 #[test]

@@ -108,6 +108,13 @@ impl Shard {
         self.keyspace.usage().bytes
     }
 
+    /// Drops the notifications so far, and returns their size.
+    pub fn take_notifications(&mut self) -> u64 {
+        let mut bytes = 0;
+        self.keyspace.take_notices(|notices| bytes = notices.len() as u64);
+        bytes
+    }
+
     pub fn set_ceiling(&mut self, ceiling: Ceiling) {
         self.keyspace.apply(&Entry::Ceiling { time: TIME, ceiling }, &mut Vec::new()).unwrap();
     }
