@@ -488,10 +488,10 @@ impl Frontend<RaftShards> {
         Ok(())
     }
 
-    /// Sends a node its next heartbeat early.
+    /// Sends a node its next heartbeat early. This never closes a connection, because the caller may be handling one of its requests.
     pub(super) fn ask_at_once(&mut self, node: NodeIndex) {
         self.backend.links[node].health.hurry(self.env.now());
-        self.tick_node(node);
+        self.contact(node);
     }
 
     pub(super) fn tick_nodes(&mut self) {
@@ -502,21 +502,26 @@ impl Frontend<RaftShards> {
         if self.backend.links[node].leaving && self.backend.routing.node(node).in_flight == 0 {
             self.leave(node);
         }
+        if self.contact(node) == Due::GiveUp && !self.is_at_work(node) {
+            self.give_up_link(node, &LinkError::Silent);
+        }
+    }
+
+    /// Connects or sends a heartbeat, if that is due. Returns what was due.
+    fn contact(&mut self, node: NodeIndex) -> Due {
         if !self.backend.routing.node(node).listed && !self.backend.links[node].leaving {
-            return;
+            return Due::Nothing;
         }
         self.probe_address(node);
         let due = self.backend.links[node].health.due(self.env.now());
         match due {
-            Due::Nothing => {}
+            Due::Nothing | Due::GiveUp => {}
             Due::Connect => {
                 let route = self.backend.routing.node(node);
                 let local = self.backend.local_addresses.get(&route.name);
                 let addr = self.backend.links[node].address.next_attempt(&route.addr, local);
                 self.actions.push(Action::Connect(node, addr));
             }
-            Due::GiveUp if self.is_at_work(node) => {}
-            Due::GiveUp => self.give_up_link(node, &LinkError::Silent),
             Due::Heartbeat(sequence) => {
                 let mut frame = Vec::with_capacity(40);
                 let revision = self.backend.catalog_fetch.heartbeat_revision(node, self.backend.routing.revision());
@@ -526,6 +531,7 @@ impl Frontend<RaftShards> {
                 link.outbox.put_urgent(&frame);
             }
         }
+        due
     }
 
     fn handed_to(&self, node: NodeIndex) -> Vec<RequestKey> {
