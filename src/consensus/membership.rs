@@ -8,7 +8,7 @@
 //! - A new replica joins as a learner, and votes only when it has all that was committed a moment ago.
 //! - An outgoing voter leaves in the same joint consensus change that promotes its replacement, so the number of voters never
 //!   drops. Without a replacement, it leaves only when all other members vote.
-//! - After every step, the recently active members are a majority of the voters.
+//! - After every step, the members that are active and caught up are a majority of the voters.
 //! - An outgoing leader transfers its leadership first, and is then replaced like any other voter. Only the sole voter of a group adds
 //!   its successor before that, because it has no other voter to transfer to.
 
@@ -102,9 +102,8 @@ pub enum Standstill {
     Silent(ReplicaId),
     /// A learner has no data yet, and is being sent a snapshot.
     Empty(ReplicaId),
-    /// A learner is catching up.
+    /// A learner is catching up, or a voter that the next step needs for a majority.
     Learns {
-        /// The learner.
         replica: ReplicaId,
         /// Its match index.
         matched: LogIndex,
@@ -137,6 +136,14 @@ pub fn left_to_do(now: &LeaderView<'_>, wanted: &[ReplicaId]) -> Vec<Standstill>
     if !left.is_empty() && next_step(now, wanted).is_none() {
         let missed = members.voters.iter().filter(|id| wanted.contains(id) && !now.is_active(**id));
         left.extend(missed.map(|id| Standstill::Missed(*id)));
+        if members.learners.iter().all(|id| now.may_vote(*id)) {
+            let lagging = now.progress.iter().filter(|p| p.active && !now.is_caught_up(p.id));
+            left.extend(lagging.map(|p| Standstill::Learns {
+                replica: p.id,
+                matched: p.matched,
+                committed: now.committed,
+            }));
+        }
     }
     left
 }
@@ -148,7 +155,7 @@ impl LeaderView<'_> {
         let may_leave = |id| id != self.me && !wanted.contains(&id);
         let is_majority_after = |added: Option<ReplicaId>, removed: Option<ReplicaId>| {
             let staying = voters.iter().copied().filter(|id| Some(*id) != removed);
-            self.is_majority_active(&Vec::from_iter(staying.chain(added)))
+            self.is_majority_caught_up(&Vec::from_iter(staying.chain(added)))
         };
         let change = match step {
             MembershipStep::Transfer(to) => return to != self.me && voters.contains(&to) && self.is_active(to),
@@ -189,7 +196,7 @@ impl LeaderView<'_> {
             }
             _ => MembershipStep::Change(MemberChange::AddVoter(add)),
         };
-        self.is_majority_active(&voters).then_some(step)
+        self.is_majority_caught_up(&voters).then_some(step)
     }
 
     fn dismiss(&self, surplus: ReplicaId, wanted: &[ReplicaId]) -> Option<MembershipStep> {
@@ -197,13 +204,13 @@ impl LeaderView<'_> {
             return self.successor(wanted).map(MembershipStep::Transfer);
         }
         let left: Vec<_> = self.members.voters.iter().copied().filter(|id| *id != surplus).collect();
-        self.is_majority_active(&left).then_some(MembershipStep::Change(MemberChange::Remove(surplus)))
+        self.is_majority_caught_up(&left).then_some(MembershipStep::Change(MemberChange::Remove(surplus)))
     }
 
-    /// The unwanted voter to remove first: unresponsive ones come first, and the leader last.
+    /// The unwanted voter to remove first: unresponsive ones come first, then lagging ones, and the leader last.
     fn first_to_go(&self, wanted: &[ReplicaId]) -> Option<ReplicaId> {
         let surplus = self.members.voters.iter().filter(|id| !wanted.contains(id));
-        surplus.copied().min_by_key(|id| (*id == self.me, self.is_active(*id), *id))
+        surplus.copied().min_by_key(|id| (*id == self.me, self.is_active(*id), self.is_caught_up(*id), *id))
     }
 
     /// The best next leader in `among`: the active, caught-up voter with the longest log. Writes wait until it has the whole log.
@@ -228,8 +235,16 @@ impl LeaderView<'_> {
         id == self.me || self.progress.iter().any(|p| p.id == id && p.active)
     }
 
-    fn is_majority_active(&self, voters: &[ReplicaId]) -> bool {
-        voters.iter().filter(|id| self.is_active(**id)).count() * 2 > voters.len()
+    /// A member that only responds may be waiting for a snapshot. It commits nothing, and is no copy of the data.
+    fn is_caught_up(&self, id: ReplicaId) -> bool {
+        if planted::is(Bug::LaggingVoterMakesMajority) {
+            return self.is_active(id);
+        }
+        id == self.me || self.may_vote(id)
+    }
+
+    fn is_majority_caught_up(&self, voters: &[ReplicaId]) -> bool {
+        voters.iter().filter(|id| self.is_caught_up(**id)).count() * 2 > voters.len()
     }
 }
 
@@ -410,6 +425,23 @@ mod tests {
         // Two died, and nobody could say so: such a leader would not lead for long, and changes nothing meanwhile.
         let world = World::new(&[1, 2, 3], &[2, 3]);
         assert_eq!(world.step(&[1, 2]), None);
+    }
+
+    #[test]
+    fn a_voter_stays_until_a_majority_of_the_others_has_caught_up() {
+        let lagging = |voters: &[u64], empty: &[u64]| World { empty: ids(empty), ..World::new(voters, &[]) };
+        let mut world = lagging(&[1, 2, 3], &[3]);
+        assert_eq!(world.story(&[1, 3]), "");
+        let progress = Vec::from_iter(world.members.all().map(|id| world.progress(id)));
+        let committed = LogIndex(COMMITTED);
+        let now = LeaderView { me: ReplicaId(1), members: &world.members, progress: &progress, committed };
+        let reason = Standstill::Learns { replica: ReplicaId(3), matched: LogIndex(0), committed };
+        assert_eq!(left_to_do(&now, &ids(&[1, 3])), [Standstill::Leaves(ReplicaId(2)), reason]);
+        world.empty.clear();
+        assert_eq!(world.story(&[1, 3]), "remove 2");
+        assert_eq!(lagging(&[1, 2, 3], &[3]).story(&[1]), "remove 3, remove 2");
+        assert_eq!(lagging(&[1, 2, 3], &[3]).story(&[1, 3, 9]), "learn 9, 9 for 2, leave");
+        assert_eq!(lagging(&[1, 2, 3, 4, 5], &[2, 3]).story(&[1, 2, 3]), "");
     }
 
     #[test]

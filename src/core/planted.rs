@@ -346,6 +346,8 @@ bugs! {
     WritersNotSlowed,
     /// A leader's replacement is promoted before the leader has transferred its leadership.
     LeaderLeavesThroughFourVoters,
+    /// A voter is removed although the remaining majority includes one that is far behind.
+    LaggingVoterMakesMajority,
     /// A leader answers any member's ReadIndex request immediately, even if the two are not a majority.
     FollowerReadWithoutMajority,
     /// A key that is not in memory counts as absent (D1).
