@@ -154,21 +154,6 @@ fn old_news_change_nothing_whoever_tells_them() {
 }
 
 #[test]
-fn the_last_answer_on_a_draining_connection_may_name_an_unknown_shard() {
-    let mut w = World::new();
-    let client = w.client();
-    let key = key_of(0, 1);
-    w.send(client, &["APPEND", &key, "one"]);
-    let write = w.take(0);
-    w.engine.backend.links[NodeIndex(0)].leaving = true;
-    w.redirect(0, &write, Some(at(&key, 3, 9)));
-    (0..30).for_each(|_| w.tick(100));
-    let reply = w.read(client);
-    assert!(errors::is_not_executed(&reply.as_bytes()[1..]), "{reply}");
-    w.nothing_left();
-}
-
-#[test]
 fn a_shard_of_which_no_catalog_told_is_waited_for_and_asked_about() {
     let mut w = World::new();
     let (c, k) = (w.client(), key_of(0, 1));

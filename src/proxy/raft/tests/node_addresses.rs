@@ -115,3 +115,18 @@ fn a_stranger_that_was_there_before_the_catalog_is_found_out() {
     w.feed(0, |out| next.put(out));
     assert!(!is_up(&w));
 }
+
+#[test]
+fn the_last_answer_on_a_draining_connection_may_name_an_unknown_shard() {
+    let mut w = World::new();
+    let client = w.client();
+    let key = key_of(0, 1);
+    w.send(client, &["APPEND", &key, "one"]);
+    let write = w.take(0);
+    w.engine.backend.links[NodeIndex(0)].leaving = true;
+    w.redirect(0, &write, Some(moves::at(&key, 3, 9)));
+    (0..30).for_each(|_| w.tick(100));
+    let reply = w.read(client);
+    assert!(crate::protocol::errors::is_not_executed(&reply.as_bytes()[1..]), "{reply}");
+    w.nothing_left();
+}
