@@ -137,7 +137,7 @@ pub fn left_to_do(now: &LeaderView<'_>, wanted: &[ReplicaId]) -> Vec<Standstill>
         let missed = members.voters.iter().filter(|id| wanted.contains(id) && !now.is_active(**id));
         left.extend(missed.map(|id| Standstill::Missed(*id)));
         if members.learners.iter().all(|id| now.may_vote(*id)) {
-            let lagging = now.progress.iter().filter(|p| p.active && !now.is_caught_up(p.id));
+            let lagging = now.progress.iter().filter(|p| p.active && wanted.contains(&p.id) && !now.is_caught_up(p.id));
             left.extend(lagging.map(|p| Standstill::Learns {
                 replica: p.id,
                 matched: p.matched,

@@ -23,6 +23,10 @@ impl Damage {
         message.reject |= self.is_own && is_heartbeat(message);
     }
 
+    pub const fn is_own(&self) -> bool {
+        self.is_own
+    }
+
     /// Whether a peer was damaged when it was last heard.
     pub fn has(&self, peer: ReplicaId) -> bool {
         self.peers.contains(&peer)

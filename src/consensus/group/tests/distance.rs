@@ -63,7 +63,8 @@ impl Spread {
                 }
             }
             self.answered.append(&mut actions.reads);
-            for message in sent {
+            for mut message in sent {
+                self.of(message.from).annotate(&mut message);
                 let [from, to] = [message.from, message.to].map(|end| self.one_way_ticks[end as usize - 1]);
                 if self.isolated.contains(&message.from) == self.isolated.contains(&message.to) {
                     self.on_way.push((self.now + from.max(to), message));
@@ -194,6 +195,23 @@ fn a_distant_learner_is_promoted_while_a_near_majority_commits_writes() {
     }
     let exchange = MembershipStep::Change(MemberChange::Exchange { add: id(4), remove: id(3) });
     assert!(steps[LEASE_TICKS..].contains(&Some(exchange)), "{steps:?}");
+}
+
+#[test]
+fn an_intact_voter_is_dropped_only_if_the_remaining_majority_is_intact() {
+    let removal = |number| Some(MembershipStep::Change(MemberChange::Remove(id(number))));
+    for (damaged, towards_one_voter) in [(1, None), (3, removal(3))] {
+        let mut spread = Spread::led(&voters(3), &[0, 0, FAR]);
+        spread.of(damaged).announce_damage(true);
+        spread.tick(ELECTION);
+        for _ in 0..ELECTION {
+            spread.tick(1);
+            assert_eq!(spread.of(1).next_step(&[1, 3].map(id)), None);
+        }
+        spread.ticks_until(|spread| spread.of(1).next_step(&[id(1)]) == towards_one_voter);
+        spread.of(damaged).announce_damage(false);
+        spread.ticks_until(|spread| spread.of(1).next_step(&[1, 3].map(id)) == removal(2));
+    }
 }
 
 #[test]
