@@ -56,10 +56,11 @@ impl RedisCluster {
             ask(at, &["ADDSLOTSRANGE", &(at * share).to_string(), &last.to_string()]);
             ask(at, &["SET-CONFIG-EPOCH", &(at + 1).to_string()]);
         }
-        for instance in &self.instances[1..] {
+        let meet = |from: usize, instance: &Instance| {
             let (host, port) = instance.addr.rsplit_once(':').unwrap();
-            ask(0, &["MEET", host, port, &instance.bus.to_string()]);
-        }
+            ask(from, &["MEET", host, port, &instance.bus.to_string()]);
+        };
+        self.instances[1..].iter().for_each(|instance| meet(0, instance));
         let ids: Vec<String> = (0..self.instances.len()).map(|at| ask(at, &["MYID"])).collect();
         for (replica, master) in (self.pairs..self.instances.len()).zip(&ids) {
             until("the replica knows its master", || {
@@ -71,6 +72,12 @@ impl RedisCluster {
             for at in 0..self.instances.len() {
                 let (info, nodes) = (ask(at, &["INFO"]), ask(at, &["NODES"]));
                 let replicas = nodes.lines().filter(|line| line.contains("slave")).count();
+                if replicas != self.pairs {
+                    // Gossip carries no roles, and two instances may not ping each other for a long time.
+                    for replica in (self.pairs..self.instances.len()).filter(|replica| *replica != at) {
+                        meet(replica, &self.instances[at]);
+                    }
+                }
                 if !info.contains("cluster_state:ok") || replicas != self.pairs || nodes.contains("handshake") {
                     return Err(format!("{info}\n{nodes}"));
                 }
