@@ -250,10 +250,14 @@ fn check_peak(original: &Shard, case: &Case) -> Verdict {
     Ok(())
 }
 
-fn seeded() -> Random {
+fn seed() -> u64 {
     let seed = std::env::var("PONTOON_SEED").map_or(1, |seed| seed.parse().expect("PONTOON_SEED must be a number"));
     println!("PONTOON_SEED={seed}");
-    Random::new(seed)
+    seed
+}
+
+fn seeded() -> Random {
+    Random::new(seed())
 }
 
 fn check(shard: &Shard, case: &Case) -> Verdict {
@@ -314,7 +318,11 @@ fn a_sample_of_commands_costs_what_it_is_charged() {
 #[test]
 #[ignore = "a long run: tests/long-runs growth"]
 fn every_command_costs_what_it_is_charged() {
-    check_all_of(cases::specs().collect());
+    // A time limit may end the run early, so the seed decides where it starts.
+    let mut specs = Vec::from_iter(cases::specs());
+    let first = usize::try_from(seed()).unwrap() % specs.len();
+    specs.rotate_right(first);
+    check_all_of(specs);
 }
 
 #[test]
