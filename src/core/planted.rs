@@ -348,6 +348,8 @@ bugs! {
     LeaderLeavesThroughFourVoters,
     /// A voter is removed although the remaining majority includes one that is far behind.
     LaggingVoterMakesMajority,
+    /// An intact voter is removed although the remaining majority includes a damaged one.
+    DamagedVoterMakesMajority,
     /// A leader answers any member's ReadIndex request immediately, even if the two are not a majority.
     FollowerReadWithoutMajority,
     /// A key that is not in memory counts as absent (D1).

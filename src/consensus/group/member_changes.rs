@@ -58,6 +58,9 @@ impl Group {
     /// The members' progress, as if the damaged ones had nothing.
     fn intact_progress(&self) -> Vec<MemberProgress> {
         let mut progress = self.progress();
+        if planted::is(Bug::DamagedVoterMakesMajority) {
+            return progress;
+        }
         for member in progress.iter_mut().filter(|member| self.damage.has(member.id)) {
             member.matched = LogIndex(0);
         }
