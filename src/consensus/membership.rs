@@ -9,6 +9,7 @@
 //! - An outgoing voter leaves in the same joint consensus change that promotes its replacement, so the number of voters never
 //!   drops. Without a replacement, it leaves only when all other members vote.
 //! - After every step, the members that are active and caught up are a majority of the voters.
+//! - A damaged replica may have the whole log, but is no copy of the data. So no intact voter leaves in favor of it.
 //! - An outgoing leader transfers its leadership first, and is then replaced like any other voter. Only the sole voter of a group adds
 //!   its successor before that, because it has no other voter to transfer to.
 
@@ -24,6 +25,8 @@ pub struct MemberProgress {
     pub matched: LogIndex,
     /// Whether it responded recently.
     pub active: bool,
+    /// Whether its state was damaged when it was last heard.
+    pub is_damaged: bool,
 }
 
 impl MemberProgress {
@@ -110,6 +113,8 @@ pub enum Standstill {
         /// The commit index.
         committed: LogIndex,
     },
+    /// The next step needs a member whose state is damaged.
+    Damaged(ReplicaId),
     /// A voter or learner has yet to be removed.
     Leaves(ReplicaId),
     /// A remaining voter is not responding, and there would be no majority without it after the next step.
@@ -127,6 +132,7 @@ pub fn left_to_do(now: &LeaderView<'_>, wanted: &[ReplicaId]) -> Vec<Standstill>
         left.push(match progress {
             None => Standstill::Comes(*id),
             Some(p) if !p.active => Standstill::Silent(*id),
+            Some(p) if p.is_damaged => Standstill::Damaged(*id),
             Some(p) if p.matched == LogIndex(0) => Standstill::Empty(*id),
             Some(p) => Standstill::Learns { replica: *id, matched: p.matched, committed: now.committed },
         });
@@ -134,21 +140,29 @@ pub fn left_to_do(now: &LeaderView<'_>, wanted: &[ReplicaId]) -> Vec<Standstill>
     let surplus = members.voters.iter().chain(&members.learners).filter(|id| !wanted.contains(id));
     left.extend(surplus.map(|id| Standstill::Leaves(*id)));
     if !left.is_empty() && next_step(now, wanted).is_none() {
-        let missed = members.voters.iter().filter(|id| wanted.contains(id) && !now.is_active(**id));
-        left.extend(missed.map(|id| Standstill::Missed(*id)));
-        if members.learners.iter().all(|id| now.may_vote(*id)) {
-            let lagging = now.progress.iter().filter(|p| p.active && wanted.contains(&p.id) && !now.is_caught_up(p.id));
-            left.extend(lagging.map(|p| Standstill::Learns {
-                replica: p.id,
-                matched: p.matched,
-                committed: now.committed,
-            }));
+        let leaving = now.first_to_go(wanted);
+        let staying = members.voters.iter().copied().filter(|id| Some(*id) != leaving);
+        let waits_for_voters = members.learners.iter().all(|id| now.may_vote(*id));
+        for id in staying.filter(|id| waits_for_voters || wanted.contains(id) && !now.is_active(*id)) {
+            left.extend(now.obstacle(id));
         }
     }
     left
 }
 
 impl LeaderView<'_> {
+    /// Why a voter does not count towards the majority that a step needs.
+    fn obstacle(&self, voter: ReplicaId) -> Option<Standstill> {
+        if !self.is_active(voter) {
+            Some(Standstill::Missed(voter))
+        } else if self.is_damaged(voter) {
+            Some(Standstill::Damaged(voter))
+        } else {
+            let lagging = self.progress.iter().find(|p| p.id == voter && !self.is_caught_up(voter))?;
+            Some(Standstill::Learns { replica: voter, matched: lagging.matched, committed: self.committed })
+        }
+    }
+
     fn keeps_invariants(&self, step: MembershipStep, wanted: &[ReplicaId]) -> bool {
         let Members { voters, learners, .. } = self.members;
         let is_ready = |id| learners.contains(&id) && self.may_vote(id);
@@ -204,13 +218,17 @@ impl LeaderView<'_> {
             return self.successor(wanted).map(MembershipStep::Transfer);
         }
         let left: Vec<_> = self.members.voters.iter().copied().filter(|id| *id != surplus).collect();
-        self.is_majority_caught_up(&left).then_some(MembershipStep::Change(MemberChange::Remove(surplus)))
+        let intact_count = left.iter().filter(|id| self.is_intact(**id)).count();
+        // The report of a peer's damage may be out of date, so the leader must be sure of its own copy.
+        let loses_no_copy = self.is_damaged(surplus) && !self.is_damaged(self.me);
+        let is_safe = intact_count * 2 > left.len() || loses_no_copy && self.is_majority_caught_up(&left);
+        is_safe.then_some(MembershipStep::Change(MemberChange::Remove(surplus)))
     }
 
-    /// The unwanted voter to remove first: unresponsive ones come first, then lagging ones, and the leader last.
+    /// The unwanted voter to remove first: unresponsive ones come first, then lagging or damaged ones, and the leader last.
     fn first_to_go(&self, wanted: &[ReplicaId]) -> Option<ReplicaId> {
         let surplus = self.members.voters.iter().filter(|id| !wanted.contains(id));
-        surplus.copied().min_by_key(|id| (*id == self.me, self.is_active(*id), self.is_caught_up(*id), *id))
+        surplus.copied().min_by_key(|id| (*id == self.me, self.is_active(*id), self.is_intact(*id), *id))
     }
 
     /// The best next leader in `among`: the active, caught-up voter with the longest log. Writes wait until it has the whole log.
@@ -226,9 +244,13 @@ impl LeaderView<'_> {
     }
 
     fn may_vote(&self, learner: ReplicaId) -> bool {
+        self.has_log(learner) && !self.is_damaged(learner)
+    }
+
+    fn has_log(&self, id: ReplicaId) -> bool {
         let caught_up = |p: &MemberProgress| p.active && p.is_in_step(self.committed);
         // A match index of zero means that it has no snapshot yet, however short the log is.
-        self.progress.iter().any(|p| p.id == learner && p.matched > LogIndex(0) && caught_up(p))
+        self.progress.iter().any(|p| p.id == id && p.matched > LogIndex(0) && caught_up(p))
     }
 
     fn is_active(&self, id: ReplicaId) -> bool {
@@ -240,7 +262,18 @@ impl LeaderView<'_> {
         if planted::is(Bug::LaggingVoterMakesMajority) {
             return self.is_active(id);
         }
-        id == self.me || self.may_vote(id)
+        id == self.me || self.has_log(id)
+    }
+
+    fn is_damaged(&self, id: ReplicaId) -> bool {
+        if planted::is(Bug::DamagedVoterMakesMajority) {
+            return false;
+        }
+        self.progress.iter().any(|p| p.id == id && p.is_damaged)
+    }
+
+    fn is_intact(&self, id: ReplicaId) -> bool {
+        self.is_caught_up(id) && !self.is_damaged(id)
     }
 
     fn is_majority_caught_up(&self, voters: &[ReplicaId]) -> bool {
@@ -264,11 +297,18 @@ mod tests {
         members: Members,
         dead: Vec<ReplicaId>,
         empty: Vec<ReplicaId>,
+        damaged: Vec<ReplicaId>,
     }
 
     impl World {
         fn new(voters: &[u64], dead: &[u64]) -> Self {
-            Self { me: voters[0], members: Members::of_voters(ids(voters)), dead: ids(dead), empty: Vec::new() }
+            Self {
+                me: voters[0],
+                members: Members::of_voters(ids(voters)),
+                dead: ids(dead),
+                empty: Vec::new(),
+                damaged: Vec::new(),
+            }
         }
 
         fn step(&self, wanted: &[u64]) -> Option<MembershipStep> {
@@ -277,10 +317,18 @@ mod tests {
             next_step(&LeaderView { me, members: &self.members, progress: &progress, committed }, &ids(wanted))
         }
 
+        /// What remains to be done, apart from removals.
+        fn reasons(&self, wanted: &[u64]) -> Vec<Standstill> {
+            let progress = &Vec::from_iter(self.members.all().map(|id| self.progress(id)));
+            let now =
+                LeaderView { me: ReplicaId(self.me), members: &self.members, progress, committed: LogIndex(COMMITTED) };
+            left_to_do(&now, &ids(wanted)).into_iter().filter(|it| !matches!(it, Standstill::Leaves(_))).collect()
+        }
+
         fn progress(&self, id: ReplicaId) -> MemberProgress {
             let active = !self.dead.contains(&id);
             let matched = if active && !self.empty.contains(&id) { COMMITTED } else { 0 };
-            MemberProgress { id, matched: LogIndex(matched), active }
+            MemberProgress { id, matched: LogIndex(matched), active, is_damaged: self.damaged.contains(&id) }
         }
 
         fn take(&mut self, step: MembershipStep) {
@@ -353,7 +401,7 @@ mod tests {
         world.empty.clear();
         assert_eq!(world.story(&[1, 2, 9]), "9 for 3, leave");
         let members = Members { learners: ids(&[9]), ..Members::of_voters(ids(&[1])) };
-        let progress = [MemberProgress { id: ReplicaId(9), matched: LogIndex(0), active: true }];
+        let progress = [MemberProgress { id: ReplicaId(9), matched: LogIndex(0), active: true, is_damaged: false }];
         let now = LeaderView { me: ReplicaId(1), members: &members, progress: &progress, committed: LogIndex(7) };
         assert_eq!(next_step(&now, &ids(&[1, 9])), None);
     }
@@ -442,6 +490,24 @@ mod tests {
         assert_eq!(lagging(&[1, 2, 3], &[3]).story(&[1]), "remove 3, remove 2");
         assert_eq!(lagging(&[1, 2, 3], &[3]).story(&[1, 3, 9]), "learn 9, 9 for 2, leave");
         assert_eq!(lagging(&[1, 2, 3, 4, 5], &[2, 3]).story(&[1, 2, 3]), "");
+    }
+
+    #[test]
+    fn no_intact_voter_leaves_in_favor_of_a_damaged_replica() {
+        let damaged = |dead: &[u64], damaged: &[u64]| World { damaged: ids(damaged), ..World::new(&[1, 2, 3], dead) };
+        for (mut world, wanted, story, awaited) in [
+            (damaged(&[], &[3]), &[1, 3][..], "", &[3][..]),
+            (damaged(&[], &[1]), &[1, 3], "", &[1]),
+            (damaged(&[2], &[3]), &[1], "", &[3]),
+            (damaged(&[], &[9]), &[1, 2, 9], "learn 9", &[9]),
+            // Replica 3 may have been repaired since it was last heard.
+            (damaged(&[3], &[1, 2, 3]), &[1, 2], "", &[1, 2]),
+            (damaged(&[], &[2, 3]), &[1], "remove 2, remove 3", &[]),
+            (damaged(&[], &[2, 3]), &[1, 2, 9], "learn 9, 9 for 3, leave", &[]),
+        ] {
+            assert_eq!(world.story(wanted), story);
+            assert_eq!(world.reasons(wanted), Vec::from_iter(ids(awaited).into_iter().map(Standstill::Damaged)));
+        }
     }
 
     #[test]

@@ -5,8 +5,8 @@
 
 use raft::{Progress, ProgressState, StateRole};
 
+use super::super::Message;
 use super::super::spool::{SpoolBlock, SpoolOutcome, SpoolTask, SpoolUsage};
-use super::super::{MemberProgress, Message};
 use super::Group;
 use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, ReplicaId};
@@ -105,9 +105,7 @@ impl Group {
                 ProgressState::Snapshot => LagStage::Snapshot,
                 _ if is_gone => LagStage::NeedsSnapshot,
                 _ if position < store.window_start() => LagStage::Spool,
-                _ if MemberProgress { id, matched: position, active: is_active }.is_in_step(self.earlier_commit()) => {
-                    LagStage::CaughtUp
-                }
+                _ if position >= self.earlier_commit() => LagStage::CaughtUp,
                 _ => LagStage::Window,
             };
             Some(FollowerLag {

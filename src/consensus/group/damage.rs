@@ -23,10 +23,6 @@ impl Damage {
         message.reject |= self.is_own && is_heartbeat(message);
     }
 
-    pub const fn is_own(&self) -> bool {
-        self.is_own
-    }
-
     /// Whether a peer was damaged when it was last heard.
     pub fn has(&self, peer: ReplicaId) -> bool {
         self.peers.contains(&peer)
@@ -34,6 +30,10 @@ impl Damage {
 }
 
 impl Group {
+    pub(super) fn is_damaged(&self, member: ReplicaId) -> bool {
+        if member.0 == self.raw.raft.id { self.damage.is_own } else { self.damage.has(member) }
+    }
+
     pub fn announce_damage(&mut self, is_damaged: bool) {
         self.damage.is_own = is_damaged;
         if is_damaged {

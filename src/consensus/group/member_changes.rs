@@ -4,9 +4,7 @@ use bytes::Bytes;
 use raft::eraftpb::ConfState;
 
 use super::super::change::conf_change;
-use super::super::{
-    LeaderView, MemberChange, MemberProgress, Members, MembershipStep, Standstill, left_to_do, next_step,
-};
+use super::super::{LeaderView, MemberChange, Members, MembershipStep, Standstill, left_to_do, next_step};
 use super::{Group, ProposeError};
 use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, ReplicaId, Revision};
@@ -44,27 +42,8 @@ impl Group {
                 let others: Vec<_> = wanted.iter().copied().filter(|id| !self.succession.was_offered(*id)).collect();
                 view.successor(&others).map(MembershipStep::Transfer)
             }
-            // A damaged replica may have the whole log, but is no copy of the data.
-            MembershipStep::Change(MemberChange::Remove(id))
-                if members.voters.contains(&id) && !self.damage.has(id) =>
-            {
-                next_step(&LeaderView { progress: &self.intact_progress(), ..view }, wanted)
-                    .filter(|_| !self.damage.is_own())
-            }
             step => Some(step),
         }
-    }
-
-    /// The members' progress, as if the damaged ones had nothing.
-    fn intact_progress(&self) -> Vec<MemberProgress> {
-        let mut progress = self.progress();
-        if planted::is(Bug::DamagedVoterMakesMajority) {
-            return progress;
-        }
-        for member in progress.iter_mut().filter(|member| self.damage.has(member.id)) {
-            member.matched = LogIndex(0);
-        }
-        progress
     }
 
     /// The commit index that a member must have in order to count as caught up. It is old enough for the longest supported round trip.
@@ -77,7 +56,7 @@ impl Group {
         if !self.leads_surely() {
             return Vec::new();
         }
-        let progress = self.intact_progress();
+        let progress = self.progress();
         let (me, members, committed) = (ReplicaId(self.raw.raft.id), self.members(), self.committed());
         let mut left = left_to_do(&LeaderView { me, members, progress: &progress, committed }, wanted);
         if left.is_empty() && !self.members_are_settled() {

@@ -446,7 +446,12 @@ impl Group {
     fn progress(&self) -> Vec<MemberProgress> {
         let progress = self.raw.raft.prs().iter();
         progress
-            .map(|(id, p)| MemberProgress { id: ReplicaId(*id), matched: LogIndex(p.matched), active: p.recent_active })
+            .map(|(id, p)| MemberProgress {
+                id: ReplicaId(*id),
+                matched: LogIndex(p.matched),
+                active: p.recent_active,
+                is_damaged: self.is_damaged(ReplicaId(*id)),
+            })
             .collect()
     }
 
