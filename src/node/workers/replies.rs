@@ -17,7 +17,7 @@ use crate::node::engine::Homes;
 use crate::node::pubsub::{Hub, LogProgress, Outlets};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::control::ControlReply;
-use crate::protocol::internal::frame::{Kind, Refusal, RefusalReason, ReplyHead, put_message, put_numbered};
+use crate::protocol::internal::frame::{Kind, Refusal, RefusalReason, ReplyHead, put_body, put_message, put_numbered};
 use crate::protocol::internal::pubsub::{FeedPosition, FromHub};
 use crate::topology::gates::BACKPRESSURE_FROM;
 use crate::topology::{LogIndex, ReplicaId, ShardId, SlotLocation};
@@ -277,7 +277,7 @@ impl Answers for Replies {
         } else {
             put_message(&mut line.out, Kind::Reply, |out| {
                 ReplyHead { id: ticket.id, index }.encode(out);
-                out.extend_from_slice(reply);
+                put_body(out, reply);
             });
         }
     }

@@ -110,6 +110,15 @@ pub fn put_message(out: &mut Vec<u8>, kind: Kind, write: impl FnOnce(&mut Vec<u8
     }
 }
 
+/// Appends the last part of a payload. A long one gets room for its fragments' headers, so that adding them does not move it.
+#[inline]
+pub fn put_body(out: &mut Vec<u8>, body: &[u8]) {
+    if body.len() > PIECE_BYTES_MAX {
+        out.reserve(body.len() + body.len().div_ceil(PIECE_BYTES_MAX) * HEADER_BYTES);
+    }
+    out.extend_from_slice(body);
+}
+
 /// Splits the message at `start` into frames.
 #[cold]
 fn fragment(out: &mut Vec<u8>, start: usize, kind: Kind, payload_bytes: usize) {
@@ -133,7 +142,7 @@ fn fragment(out: &mut Vec<u8>, start: usize, kind: Kind, payload_bytes: usize) {
 pub fn put_numbered(out: &mut Vec<u8>, kind: Kind, number: u64, body: &[u8]) {
     put_message(out, kind, |out| {
         out.extend_from_slice(&number.to_le_bytes());
-        out.extend_from_slice(body);
+        put_body(out, body);
     });
 }
 
@@ -175,6 +184,13 @@ mod tests {
         let mut wrong = out[..first].to_vec();
         put_message(&mut wrong, Kind::Raft, |_| ());
         assert_eq!(messages(&wrong), Err(FrameError::Interleaved));
+    }
+
+    #[test]
+    fn fragmenting_a_long_body_does_not_double_its_buffer() {
+        let mut out = Vec::new();
+        put_numbered(&mut out, Kind::ControlReply, 1, &vec![7; 3 * PIECE_BYTES_MAX]);
+        assert_eq!(out.capacity(), out.len());
     }
 
     #[test]
