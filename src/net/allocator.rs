@@ -39,6 +39,13 @@ impl Allocator {
         unsafe { read::<usize>(c"stats.allocated") }.unwrap_or(0) as u64
     }
 
+    /// Returns all free memory to the operating system now.
+    pub fn purge() {
+        // SAFETY: the command has no value. The index is jemalloc's `MALLCTL_ARENAS_ALL`.
+        let status = unsafe { mallctl(c"arena.4096.purge".as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
+        debug_assert_eq!(status, 0);
+    }
+
     /// Enables jemalloc's background threads, which release memory that has been free for ten seconds. Without them, later allocations do
     /// that work, which slows requests and rarely happens in an idle process. Returns `false` if this system has no such threads.
     pub fn purge_in_background() -> bool {

@@ -53,7 +53,6 @@ const MEMORY_BYTES_MAX: usize = 1 << 31;
 /// A run that uses at most this much memory is assumed to fit in the CPU caches.
 const CACHED_BYTES_MAX: usize = 2 << 20;
 const CACHE_BITS: u32 = 12;
-const HOOK_STEP_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub struct LuaLimits {
@@ -146,8 +145,8 @@ impl StepMeter {
     #[cold]
     fn note_large(&mut self, added_bytes: usize) {
         self.recent.resize(1 << CACHE_BITS, Cell::new(0));
-        self.noted_bytes = self.memory_bytes + HOOK_STEP_BYTES;
-        memory_hook::call(Occasion::Allocation(added_bytes));
+        self.noted_bytes = self.memory_bytes + memory_hook::STEP_BYTES;
+        memory_hook::call(Occasion::Allocation(added_bytes.max(memory_hook::STEP_BYTES)));
     }
 
     pub fn release(&mut self, bytes: usize) {

@@ -10,6 +10,7 @@ use std::ops::Range;
 
 use super::meter::{MemoryArea, StepMeter, price, size};
 use super::{LuaResult, LuaString, LuaValue};
+use crate::memory_hook;
 
 /// Short strings are hashed on creation, and never grow in place.
 const SHORT_BYTES_MAX: usize = 128;
@@ -80,9 +81,19 @@ impl StringArena {
 
     /// Appends bytes to the arena, and returns their offset.
     pub fn append(&mut self, bytes: &[u8], meter: &mut StepMeter) -> LuaResult<usize> {
-        meter.allocate(bytes.len())?;
+        self.pay(bytes.len(), meter)?;
         self.bytes.extend_from_slice(bytes);
         Ok(self.len() - bytes.len())
+    }
+
+    /// Accounts for bytes that are about to be appended.
+    #[inline]
+    fn pay(&self, bytes: usize, meter: &mut StepMeter) -> LuaResult<()> {
+        meter.allocate(bytes)?;
+        if bytes > self.bytes.capacity() - self.len() {
+            memory_hook::before_append(&self.bytes, bytes);
+        }
+        Ok(())
     }
 
     pub fn part(&self, string: LuaString, part: Range<usize>, meter: &StepMeter) -> LuaString {
@@ -93,7 +104,7 @@ impl StringArena {
 
     pub fn repeat(&mut self, string: LuaString, times: usize, meter: &mut StepMeter) -> LuaResult<LuaString> {
         let (start, len) = (self.len(), string.len().saturating_mul(times));
-        meter.allocate(len)?;
+        self.pay(len, meter)?;
         if len > 0 {
             self.bytes.reserve(len);
             self.bytes.extend_from_within(string.range());
@@ -122,7 +133,7 @@ impl StringArena {
             return Ok(longest);
         }
         if len <= SHORT_BYTES_MAX {
-            meter.allocate(len)?;
+            self.pay(len, meter)?;
             parts.for_each(|part| self.bytes.extend_from_within(part.range()));
             return Ok(self.string_at(self.len() - len..self.len(), meter));
         }
@@ -155,7 +166,7 @@ impl StringArena {
             room_before = if before > 0 { len / 2 } else { (used.start - whole.start).min(len / 2) };
             room_after = if after > 0 { len / 2 } else { (whole.end - used.end).min(len / 2) };
         }
-        meter.allocate(room_before + len + room_after + size::REGION)?;
+        self.pay(room_before + len + room_after + size::REGION, meter)?;
         let start = self.len() + room_before;
         let whole = self.len()..start + len + room_after;
         self.bytes.resize(whole.end, 0);

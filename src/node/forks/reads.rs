@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use crate::keyspace::{Garbage, Keyspace, Read, ReadAt, ReadError, ScriptCounts, contained};
+use crate::memory_hook;
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::parking::{ClientKey, ClientQueue, ParkedRequest, ParkedRequests, Reason, renewed_deadline};
@@ -68,6 +69,8 @@ impl ForkedRead {
                 None => self.state.read_blocking(args, at, &mut reply),
                 Some(wanted) => self.state.read_covering_blocking(&wanted, args, at, &mut reply),
             });
+            // The engine copies the reply to its connection.
+            let read = read.and_then(|read| contained(|| memory_hook::before_copy(&reply)).map(|()| read));
             match read {
                 Ok(read) => outcome = read,
                 Err(panic) => self.state.fail_read(&panic, args, &mut reply, 0),

@@ -10,23 +10,23 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
+use crate::keyspace::uncaught;
 use crate::memory_hook::{self, Occasion};
 use crate::net::usage::resident_bytes;
 use crate::net::{Allocator, Clock, Moment, lock};
 use crate::planted::{self, Bug};
-use crate::protocol::prose::size;
 use crate::topology::ShardId;
 
 /// The pool is 1/N of the node's memory limit.
 const POOL_ONE_IN: u64 = 4;
-/// What one script may use in Lua. The pool is never smaller, and a fork that holds more checks the memory of the process.
+/// What one script may use in Lua. The pool is never smaller.
 const SCRIPT_BYTES: u64 = 256 << 20;
-/// A fork that holds no more than this never waits.
+/// A fork that holds no more than this never waits, and is never stopped.
 const SMALL_BYTES_MAX: u64 = 16 << 20;
 /// The smallest change that a fork reports.
 const REPORT_STEP_BYTES: u64 = 1 << 20;
-const CHECK_STEP_BYTES: u64 = 16 << 20;
-const RESIDENT_PERCENT_MAX: u64 = 90;
+/// Large forks must leave 1/N of the process's memory free.
+const MARGIN_ONE_IN: u64 = 10;
 const TURN_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Clones share the same state.
@@ -66,7 +66,8 @@ struct Tenancy {
     member: Member,
     base_bytes: usize,
     reported_bytes: u64,
-    checked_bytes: u64,
+    /// What it has announced since the last check. Filling a buffer takes memory from the system without any allocation.
+    unchecked_bytes: u64,
     has_had_turn: bool,
 }
 
@@ -107,7 +108,7 @@ impl ForkPool {
             member,
             base_bytes: Allocator::thread_net_bytes(),
             reported_bytes: 0,
-            checked_bytes: SCRIPT_BYTES,
+            unchecked_bytes: 0,
             has_had_turn: false,
         }));
         memory_hook::set(Some(|occasion| {
@@ -155,12 +156,14 @@ impl Tenancy {
         let net_bytes = Allocator::thread_net_bytes().wrapping_sub(self.base_bytes).cast_signed();
         let coming_bytes = if let Occasion::Allocation(bytes) = occasion { bytes as u64 } else { 0 };
         let bytes = u64::try_from(net_bytes).unwrap_or(0) + coming_bytes;
+        let has_grown = bytes >= self.reported_bytes + REPORT_STEP_BYTES;
         if bytes.abs_diff(self.reported_bytes) >= REPORT_STEP_BYTES {
             self.report(bytes);
         }
-        if occasion == Occasion::BeforeCommand && bytes > self.checked_bytes {
-            self.checked_bytes = bytes + CHECK_STEP_BYTES;
-            self.check_process(bytes);
+        self.unchecked_bytes += coming_bytes;
+        if has_grown || self.unchecked_bytes >= REPORT_STEP_BYTES {
+            self.unchecked_bytes = 0;
+            self.check_process(bytes, coming_bytes);
         }
     }
 
@@ -185,16 +188,19 @@ impl Tenancy {
     }
 
     /// A panic ends only this request, or stops its replica. The kernel would end the whole node.
-    fn check_process(&self, bytes: u64) {
+    fn check_process(&self, bytes: u64, coming_bytes: u64) {
         let Some(process_bytes) = lock(&self.pool.0.state).process_bytes else { return };
-        let (resident, _) = resident_bytes();
-        assert!(
-            resident <= process_bytes / 100 * RESIDENT_PERCENT_MAX,
-            "a request holds {}, and the process uses {} of the {} that it can get; give the node more memory",
-            size(bytes),
-            size(resident),
-            size(process_bytes)
-        );
+        let margin_bytes = process_bytes / MARGIN_ONE_IN;
+        let fits = || resident_bytes().0 + coming_bytes <= process_bytes - margin_bytes;
+        // The margin is there for the small forks.
+        if bytes <= margin_bytes.clamp(SMALL_BYTES_MAX, SCRIPT_BYTES) || fits() {
+            return;
+        }
+        Allocator::purge();
+        if !fits() {
+            // The interpreter must not turn this into a script's result, because other replicas may have the memory.
+            uncaught(|| std::panic::panic_any(memory_hook::SHORTAGE));
+        }
     }
 }
 
@@ -248,13 +254,13 @@ mod tests {
     }
 
     #[test]
-    fn a_huge_fork_panics_before_the_process_runs_out_of_memory() {
+    fn a_large_fork_panics_before_the_process_runs_out_of_memory() {
         let pool = ForkPool::default();
         pool.set_process_bytes(1 << 20);
         let hold = |mib: usize| {
             let _held = std::hint::black_box(Vec::<u8>::with_capacity(mib << 20));
             contained(|| memory_hook::call(Occasion::BeforeCommand)).is_ok()
         };
-        assert_eq!([200, 300].map(|mib| pool.run(None, || hold(mib))), [true, false]);
+        assert_eq!([10, 20].map(|mib| pool.run(None, || hold(mib))), [true, false]);
     }
 }

@@ -276,7 +276,7 @@ impl StatusReport {
         let stopped = self.stopped.iter().map(StoppedReplica::text);
         let panics = self.request_panics.iter().map(|(node, RequestPanics { count, command })| {
             let requests = count_of(*count as usize, "request");
-            format!("node {node}: a bug has failed {requests}, most recently {command}; its log has the details")
+            format!("node {node}: lack of memory or a bug has failed {requests}, most recently {command}; its log has the details")
         });
         let changes = self.changes.iter().map(MemberInTransit::text);
         let files = self.files.iter().map(|file| match (&file.node, &file.proxy) {

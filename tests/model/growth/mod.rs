@@ -12,6 +12,7 @@
 mod cases;
 mod expansion;
 mod shard;
+mod shortage;
 
 use std::sync::Mutex;
 

@@ -95,8 +95,12 @@ impl Apply<'_> {
             let mut attempt = Attempt::default();
             let (mut prices, start) = (CommandPrices::default(), out.len());
             ReplyWriter::new(out, resp3).array(transaction.count());
+            let mut previous_start = out.len();
             transaction.find_map(apply.scope.selection, spans, |args, selection| {
                 memory_hook::call(Occasion::BeforeCommand);
+                // The length of the next reply is unknown, so that of the previous one stands in for it.
+                memory_hook::before_append(out, out.len().saturating_sub(previous_start));
+                previous_start = out.len();
                 let mut apply = apply.with(Scope { selection, ..apply.scope });
                 let spec = if apply.entry.journal.is_open() { resolve(args).ok() } else { None };
                 let seed = seeds.next();

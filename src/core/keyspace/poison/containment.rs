@@ -11,6 +11,7 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::keyspace::call::meter;
 use crate::keyspace::{Keyspace, is_panic_caught, scripts};
+use crate::memory_hook;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::reports::poison::RequestPanics;
@@ -88,11 +89,13 @@ impl Panic {
         let count = panics.as_ref().map_or(0, |panics| panics.count) + 1;
         let is_new = panics.as_ref().is_none_or(|panics| panics.command != command);
         if count.is_power_of_two() || is_new && count <= EARLY_PANICS {
+            let is_bug = self.0.message != Some(memory_hook::SHORTAGE);
+            let cause = if is_bug { " because of a bug; please report it" } else { "" };
             tracing::error!(
                 target: "pontoon::keyspace::poison::containment",
                 command,
                 count,
-                "{step} has failed because of a bug; please report it: {self:#}"
+                "{step} has failed{cause}: {self:#}"
             );
         }
         *panics = Some(RequestPanics { count, command });

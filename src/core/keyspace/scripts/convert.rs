@@ -1,6 +1,7 @@
 //! Conversion between RESP and Lua values by Redis's rules: `redis.call` arguments and replies, and a script's result or error.
 
 use crate::lua::{Lua, LuaResult, LuaTable, LuaValue};
+use crate::memory_hook;
 use crate::protocol::numbers::{format_double, parse_double, parse_i64};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Span;
@@ -11,6 +12,8 @@ use crate::keyspace::cost::prices;
 
 /// The maximum nesting depth of a reply. Tables can be cyclic.
 const DEPTH_MAX: usize = 200;
+/// The most that the framing of one value adds to a reply.
+const FRAMING_BYTES: usize = 32;
 /// The cost of determining a table's reply type.
 const TABLE_STEPS: u64 = 12;
 /// The cost of formatting a number.
@@ -158,6 +161,8 @@ impl ResultWriter<'_> {
     /// Appends a value at nesting depth `depth`.
     pub fn value(&mut self, value: LuaValue, depth: usize) -> LuaResult<()> {
         self.lua.charge(if self.out.len() > self.end { self.lua.steps_left() + 1 } else { ITEM_STEPS })?;
+        let text_bytes = if let LuaValue::String(string) = value { string.len() } else { 0 };
+        memory_hook::before_append(self.out, text_bytes + FRAMING_BYTES);
         let mut reply = ReplyWriter::new(self.out, self.resp3);
         match value {
             _ if depth == DEPTH_MAX => reply.error("ERR reached lua stack limit"),

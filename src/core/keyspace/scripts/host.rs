@@ -429,7 +429,7 @@ impl<'a> ScriptHost<'a> {
         if self.keyspace().has_cold_keys() && !uncaught(|| self.state.fetch_for(args, self.at.selection)) {
             return Err(self.halt(lua, ScriptStop::Missed));
         }
-        uncaught(|| memory_hook::call(Occasion::BeforeCommand));
+        memory_hook::call(Occasion::BeforeCommand);
         let keyspace = self.keyspace();
         if uncaught(|| keyspace.is_slow_call(database, spec, args)) {
             return Err(self.halt(lua, ScriptStop::Missed));

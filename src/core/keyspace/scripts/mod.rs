@@ -36,7 +36,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use api::SCRIPT_LOG_TARGET;
 pub use budget::Budget;
-pub use fault::is_panic_caught;
+pub use fault::{is_panic_caught, uncaught};
 pub use pins::SourcePin;
 pub use portability::check_portable;
 pub use registry::library_sources;

@@ -9,7 +9,8 @@ use crate::protocol::reports::vitals::TroubleKind;
 use crate::topology::NodeName;
 use crate::topology::gates::POISON_RECORDS_FROM;
 
-const FIXED_RELEASE: &str = "start its nodes with a release that does not have the bug: recovery is automatic then";
+const RESTART: &str = "start its nodes with more memory if their logs ask for it, or else with a release that does not \
+                       have the bug: recovery is automatic then";
 
 impl ClusterFacts<'_> {
     /// The replicas of a shard that a poison entry or a seal has stopped.
@@ -51,9 +52,9 @@ fn way_out(
     replicas: &[(&NodeName, &PoisonReport)],
 ) -> String {
     if shard.is_catalog() {
-        return format!("{FIXED_RELEASE}. Otherwise `pontoon recover DIR` copies the data for a new cluster");
+        return format!("{RESTART}. Otherwise `pontoon recover DIR` copies the data for a new cluster");
     } else if entry.summary.as_ref().is_some_and(|summary| !summary.is_skippable) {
-        return format!("{FIXED_RELEASE}. This entry cannot be skipped");
+        return format!("{RESTART}. This entry cannot be skipped");
     }
     let upgrade = (facts.status.level < POISON_RECORDS_FROM).then(|| "run `pontoon upgrade --finish`, ".to_owned());
     let stale = replicas.iter().filter(|(_, report)| !report.has_state || shard.leader.is_some());
@@ -61,7 +62,7 @@ fn way_out(
     let restart = stale.map(|nodes| format!("restart {nodes} one at a time, "));
     let steps: String = upgrade.into_iter().chain(restart).collect();
     format!(
-        "{FIXED_RELEASE}. To skip the entry instead, stop the client that sent it, {steps}and run \
+        "{RESTART}. To skip the entry instead, stop the client that sent it, {steps}and run \
          `pontoon recover --in-place --skip {}`, which first shows what may be lost",
         entry.place.label(shard.record.id)
     )

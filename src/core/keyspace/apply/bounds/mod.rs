@@ -13,6 +13,7 @@ use crate::keyspace::scripts::{ScriptStop, Undoable};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::{Apply, Store};
+use crate::memory_hook;
 use crate::protocol::command::{CommandId, CommandSpec, Cost, Flag, Route};
 use crate::protocol::errors;
 use crate::protocol::excess::{Excess, GROWTH_BYTES_MAX, GROWTH_WHILE_FULL_BYTES_MAX};
@@ -199,12 +200,15 @@ impl Apply<'_> {
         let reply_end = self.scope.reply_end.min(out.len() + UNMEASURED_REPLY_BYTES_MAX);
         let measuring = Scope { reply_end, reply_spare: self.scope.reply_end - reply_end, ..self.scope };
         let mut is_incomplete = false;
+        let start = out.len();
+        let mut measured_bytes = 0;
         self.entry.omitted_bytes = 0;
         let applied = self.with(measuring).with_undo(request, out, |apply, out| {
             run(apply, out);
             apply.check_reply(out);
             is_incomplete = apply.entry.omitted_bytes > 0 && !apply.entry.budget.is_stopped();
             if is_incomplete {
+                measured_bytes = out.len() + apply.entry.omitted_bytes - start;
                 apply.entry.budget.halt(ScriptStop::Missed);
             }
         });
@@ -212,6 +216,9 @@ impl Apply<'_> {
             return applied;
         }
         self.entry.omitted_bytes = 0;
+        memory_hook::before_append(out, measured_bytes);
+        // A writer reserves a little more than it writes, which must not move the whole reply.
+        out.reserve(measured_bytes + memory_hook::STEP_BYTES);
         self.with_undo(request, out, |apply, out| run(apply, out))
     }
 

@@ -15,6 +15,7 @@ use super::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCache};
 use crate::keyspace::Apply;
 use crate::keyspace::call::scope::Scope;
 use crate::keyspace::error::EntryError;
+use crate::memory_hook;
 use crate::planted::{self, Bug};
 use crate::protocol::command::resolve;
 use crate::protocol::errors;
@@ -62,6 +63,7 @@ impl Apply<'_> {
         let start = out.len();
         let applied = execute(&mut self.with(Scope { writer: Some(&identity.id), ..self.scope }), out);
         if applied == Applied::Reply {
+            memory_hook::before_copy(&out[start..]);
             let answer = CachedAnswer::Reply(Reply::new(&out[start..]));
             self.state.reply_cache.keep(identity.id, slot, answer, self.log_time());
         }
