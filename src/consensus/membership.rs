@@ -25,8 +25,17 @@ pub struct MemberProgress {
     pub matched: LogIndex,
     /// Whether it responded recently.
     pub active: bool,
-    /// Whether its state was damaged when it was last heard.
-    pub is_damaged: bool,
+    pub integrity: Integrity,
+}
+
+/// What a member has last reported about its state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Integrity {
+    /// It has not answered a heartbeat of this leader yet.
+    Unknown,
+    Intact,
+    /// Its data is damaged, or an entry has stopped it.
+    Damaged,
 }
 
 impl MemberProgress {
@@ -132,7 +141,7 @@ pub fn left_to_do(now: &LeaderView<'_>, wanted: &[ReplicaId]) -> Vec<Standstill>
         left.push(match progress {
             None => Standstill::Comes(*id),
             Some(p) if !p.active => Standstill::Silent(*id),
-            Some(p) if p.is_damaged => Standstill::Damaged(*id),
+            Some(_) if now.is_damaged(*id) => Standstill::Damaged(*id),
             Some(p) if p.matched == LogIndex(0) => Standstill::Empty(*id),
             Some(p) => Standstill::Learns { replica: *id, matched: p.matched, committed: now.committed },
         });
@@ -144,7 +153,7 @@ pub fn left_to_do(now: &LeaderView<'_>, wanted: &[ReplicaId]) -> Vec<Standstill>
         let staying = members.voters.iter().copied().filter(|id| Some(*id) != leaving);
         let waits_for_voters = members.learners.iter().all(|id| now.may_vote(*id));
         for id in staying.filter(|id| waits_for_voters || wanted.contains(id) && !now.is_active(*id)) {
-            left.extend(now.obstacle(id));
+            left.extend(now.obstacle(id, leaving));
         }
     }
     left
@@ -152,10 +161,11 @@ pub fn left_to_do(now: &LeaderView<'_>, wanted: &[ReplicaId]) -> Vec<Standstill>
 
 impl LeaderView<'_> {
     /// Why a voter does not count towards the majority that a step needs.
-    fn obstacle(&self, voter: ReplicaId) -> Option<Standstill> {
+    fn obstacle(&self, voter: ReplicaId, leaving: Option<ReplicaId>) -> Option<Standstill> {
+        let is_promotion = !self.members.learners.is_empty() && leaving != Some(self.me);
         if !self.is_active(voter) {
             Some(Standstill::Missed(voter))
-        } else if self.is_damaged(voter) {
+        } else if self.is_damaged(voter) && !is_promotion {
             Some(Standstill::Damaged(voter))
         } else {
             let lagging = self.progress.iter().find(|p| p.id == voter && !self.is_caught_up(voter))?;
@@ -231,12 +241,14 @@ impl LeaderView<'_> {
         surplus.copied().min_by_key(|id| (*id == self.me, self.is_active(*id), self.is_intact(*id), *id))
     }
 
-    /// The best next leader in `among`: the active, caught-up voter with the longest log. Writes wait until it has the whole log.
+    /// The best next leader in `among`: the active, caught-up, undamaged voter with the longest log. Writes wait until
+    /// it has the whole log.
     pub(super) fn successor(&self, among: &[ReplicaId]) -> Option<ReplicaId> {
         let able = |p: &&MemberProgress| {
             p.active
                 && p.is_in_step(self.committed)
                 && p.id != self.me
+                && !self.is_damaged(p.id)
                 && among.contains(&p.id)
                 && self.members.voters.contains(&p.id)
         };
@@ -265,15 +277,19 @@ impl LeaderView<'_> {
         id == self.me || self.has_log(id)
     }
 
-    fn is_damaged(&self, id: ReplicaId) -> bool {
+    fn integrity(&self, id: ReplicaId) -> Integrity {
         if planted::is(Bug::DamagedVoterMakesMajority) {
-            return false;
+            return Integrity::Intact;
         }
-        self.progress.iter().any(|p| p.id == id && p.is_damaged)
+        self.progress.iter().find(|p| p.id == id).map_or(Integrity::Unknown, |p| p.integrity)
+    }
+
+    fn is_damaged(&self, id: ReplicaId) -> bool {
+        self.integrity(id) == Integrity::Damaged
     }
 
     fn is_intact(&self, id: ReplicaId) -> bool {
-        self.is_caught_up(id) && !self.is_damaged(id)
+        self.is_caught_up(id) && self.integrity(id) == Integrity::Intact
     }
 
     fn is_majority_caught_up(&self, voters: &[ReplicaId]) -> bool {
@@ -328,7 +344,8 @@ mod tests {
         fn progress(&self, id: ReplicaId) -> MemberProgress {
             let active = !self.dead.contains(&id);
             let matched = if active && !self.empty.contains(&id) { COMMITTED } else { 0 };
-            MemberProgress { id, matched: LogIndex(matched), active, is_damaged: self.damaged.contains(&id) }
+            let integrity = if self.damaged.contains(&id) { Integrity::Damaged } else { Integrity::Intact };
+            MemberProgress { id, matched: LogIndex(matched), active, integrity }
         }
 
         fn take(&mut self, step: MembershipStep) {
@@ -401,7 +418,8 @@ mod tests {
         world.empty.clear();
         assert_eq!(world.story(&[1, 2, 9]), "9 for 3, leave");
         let members = Members { learners: ids(&[9]), ..Members::of_voters(ids(&[1])) };
-        let progress = [MemberProgress { id: ReplicaId(9), matched: LogIndex(0), active: true, is_damaged: false }];
+        let progress =
+            [MemberProgress { id: ReplicaId(9), matched: LogIndex(0), active: true, integrity: Integrity::Intact }];
         let now = LeaderView { me: ReplicaId(1), members: &members, progress: &progress, committed: LogIndex(7) };
         assert_eq!(next_step(&now, &ids(&[1, 9])), None);
     }
@@ -498,6 +516,7 @@ mod tests {
         for (mut world, wanted, story, awaited) in [
             (damaged(&[], &[3]), &[1, 3][..], "", &[3][..]),
             (damaged(&[], &[1]), &[1, 3], "", &[1]),
+            (damaged(&[], &[2, 3]), &[2, 3], "", &[2, 3]),
             (damaged(&[2], &[3]), &[1], "", &[3]),
             (damaged(&[], &[9]), &[1, 2, 9], "learn 9", &[9]),
             // Replica 3 may have been repaired since it was last heard.

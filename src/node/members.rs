@@ -100,7 +100,9 @@ fn words(left: &Standstill, record: &ShardRecord) -> String {
         Standstill::Learns { replica, matched, committed } => {
             format!("{} is catching up: it has {matched} of {committed} entries", name(replica))
         }
-        Standstill::Damaged(id) => format!("{} has damaged data, and the change waits for its repair", name(id)),
+        Standstill::Damaged(id) => {
+            format!("{} is damaged or has stopped, and the change waits for its repair", name(id))
+        }
         Standstill::Leaves(id) => format!("{} is about to leave", name(id)),
         Standstill::Missed(id) => {
             format!("{} does not answer, and without it there would be no majority after the next step", name(id))

@@ -1,17 +1,21 @@
 //! Tells the members of a group whose state is damaged, in a field of heartbeats and their responses that raft-rs leaves unused.
 //!
 //! A follower that waits for a snapshot confirms no reads and accepts no entries, and a damaged leader can send none. So without this,
-//! damage on every replica would stop the group. Safety does not depend on it.
+//! damage on every replica would stop the group. Raft's safety does not depend on it.
 
 use raft::eraftpb::{Message, MessageType};
 
 use super::Group;
+use crate::consensus::membership::Integrity;
 use crate::topology::ReplicaId;
 
 #[derive(Debug, Default)]
 pub(super) struct Damage {
     is_own: bool,
     peers: Vec<ReplicaId>,
+    /// The peers that have reported in `term`. Followers do not hear each other, so a new leader must wait for their reports.
+    heard: Vec<ReplicaId>,
+    term: u64,
 }
 
 fn is_heartbeat(message: &Message) -> bool {
@@ -23,6 +27,22 @@ impl Damage {
         message.reject |= self.is_own && is_heartbeat(message);
     }
 
+    fn note(&mut self, heartbeat: &Message) {
+        let from = ReplicaId(heartbeat.from);
+        if heartbeat.term < self.term {
+            return;
+        }
+        if heartbeat.term > self.term {
+            self.term = heartbeat.term;
+            self.heard.clear();
+        }
+        if !self.heard.contains(&from) {
+            self.heard.push(from);
+        }
+        self.peers.retain(|peer| *peer != from);
+        self.peers.extend(heartbeat.reject.then_some(from));
+    }
+
     /// Whether a peer was damaged when it was last heard.
     pub fn has(&self, peer: ReplicaId) -> bool {
         self.peers.contains(&peer)
@@ -30,8 +50,16 @@ impl Damage {
 }
 
 impl Group {
-    pub(super) fn is_damaged(&self, member: ReplicaId) -> bool {
-        if member.0 == self.raw.raft.id { self.damage.is_own } else { self.damage.has(member) }
+    pub(super) fn integrity(&self, member: ReplicaId) -> Integrity {
+        let damage = &self.damage;
+        let is_me = member.0 == self.raw.raft.id;
+        if is_me && damage.is_own || damage.has(member) {
+            Integrity::Damaged
+        } else if is_me || damage.term == self.raw.raft.term && damage.heard.contains(&member) {
+            Integrity::Intact
+        } else {
+            Integrity::Unknown
+        }
     }
 
     pub fn announce_damage(&mut self, is_damaged: bool) {
@@ -45,10 +73,8 @@ impl Group {
 
     #[inline]
     pub(super) fn note_damage(&mut self, message: &Message) {
-        if (message.reject || !self.damage.peers.is_empty()) && is_heartbeat(message) {
-            let from = ReplicaId(message.from);
-            self.damage.peers.retain(|peer| *peer != from);
-            self.damage.peers.extend(message.reject.then_some(from));
+        if is_heartbeat(message) {
+            self.damage.note(message);
         }
     }
 }

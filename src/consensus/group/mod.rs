@@ -317,9 +317,7 @@ impl Group {
         }
         let progress = self.progress();
         let (me, members, committed) = (ReplicaId(self.raw.raft.id), self.members(), self.earlier_commit());
-        let in_step = progress.iter().filter(|p| p.is_in_step(committed) && among.contains(&p.id));
-        let among: Vec<ReplicaId> = in_step.map(|p| p.id).filter(|id| !self.damage.has(*id)).collect();
-        let to = LeaderView { me, members, progress: &progress, committed }.successor(&among)?;
+        let to = LeaderView { me, members, progress: &progress, committed }.successor(among)?;
         self.transfer(to);
         Some(to)
     }
@@ -450,7 +448,7 @@ impl Group {
                 id: ReplicaId(*id),
                 matched: LogIndex(p.matched),
                 active: p.recent_active,
-                is_damaged: self.is_damaged(ReplicaId(*id)),
+                integrity: self.integrity(ReplicaId(*id)),
             })
             .collect()
     }

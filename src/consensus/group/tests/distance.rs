@@ -215,6 +215,21 @@ fn an_intact_voter_is_dropped_only_if_the_remaining_majority_is_intact() {
 }
 
 #[test]
+fn an_intact_voter_stays_until_a_new_leader_has_heard_of_the_others() {
+    let mut spread = Spread::led(&voters(3), &[0, 0, 0]);
+    spread.of(3).announce_damage(true);
+    spread.of(1).transfer(id(2));
+    spread.exchange();
+    assert!(spread.of(2).leads_surely());
+    for _ in 0..ELECTION {
+        assert_eq!(spread.of(2).next_step(&[2, 3].map(id)), None);
+        spread.tick(1);
+    }
+    spread.of(3).announce_damage(false);
+    spread.ticks_until(|spread| spread.of(2).next_step(&[2, 3].map(id)).is_some());
+}
+
+#[test]
 fn a_leader_that_is_replaced_finds_the_voter_that_takes_over() {
     for is_dead in [false, true] {
         let mut spread = Spread::led(&with_learner(3), &[0; 4]);
