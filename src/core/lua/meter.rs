@@ -146,7 +146,10 @@ impl StepMeter {
     fn note_large(&mut self, added_bytes: usize) {
         self.recent.resize(1 << CACHE_BITS, Cell::new(0));
         self.noted_bytes = self.memory_bytes + memory_hook::STEP_BYTES;
-        memory_hook::call(Occasion::Allocation(added_bytes.max(memory_hook::STEP_BYTES)));
+        // Memory that the run cannot pay for is never allocated.
+        if self.steps_left.get() > (added_bytes / price::NEW_BYTES_PER_STEP) as i64 {
+            memory_hook::call(Occasion::Allocation(added_bytes.max(memory_hook::STEP_BYTES)));
+        }
     }
 
     pub fn release(&mut self, bytes: usize) {

@@ -42,3 +42,14 @@ fn a_transaction_is_stopped_before_its_reply_doubles() {
 fn a_write_is_stopped_before_its_reply_is_cached() {
     assert_stops_only_without_memory(|shard| shard.run(&words("GETDEL {a}b")));
 }
+
+#[test]
+fn a_read_is_stopped_once_its_long_reply_is_measured() {
+    assert_stops_only_without_memory(|shard| shard.read(&words(&format!("MGET{}", " {a}b".repeat(8)))));
+}
+
+#[test]
+fn a_script_is_stopped_before_a_long_status_is_written() {
+    let status = script("return {ok = ('x'):rep(9e6)}");
+    assert_stops_only_without_memory(|shard| shard.exec(std::slice::from_ref(&status)));
+}

@@ -31,6 +31,7 @@ use crate::keyspace::call::scope::{Caller, Scope};
 use crate::keyspace::call::{ReadCall, WriteCall};
 use crate::keyspace::store::cold::Depth;
 use crate::keyspace::{Apply, Keyspace, Store};
+use crate::memory_hook;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandSpec, Route, resolve, resolve_at};
 use crate::protocol::errors;
@@ -206,6 +207,7 @@ impl Keyspace {
         let omitted = self.answer(spec, args, at, caller, None, reply);
         failpoint::pass_command(Site::Execute, args);
         if omitted > 0 && omitted <= spare {
+            memory_hook::before_append(out, omitted);
             out.truncate(start);
             return Read::Missed;
         }

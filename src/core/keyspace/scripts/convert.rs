@@ -185,21 +185,21 @@ impl ResultWriter<'_> {
     /// Appends a table that represents a scalar reply. Returns false for any other table.
     fn scalar(&mut self, table: LuaTable) -> LuaResult<bool> {
         let (lua, out) = (&*self.lua, &mut *self.out);
-        if let Some(error) = text(lua, lua.field(table, "err"))? {
+        if let Some(error) = announced_text(lua, lua.field(table, "err"), out)? {
             write_line(b'-', without_line_end(c_text(error)), out);
-        } else if let Some(status) = text(lua, lua.field(table, "ok"))? {
+        } else if let Some(status) = announced_text(lua, lua.field(table, "ok"), out)? {
             write_line(b'+', c_text(status), out);
         } else if let LuaValue::Number(number) = lua.field(table, "double") {
             lua.charge(NUMBER_STEPS)?;
             ReplyWriter::new(out, self.resp3).double(number);
-        } else if let Some(digits) = text(lua, lua.field(table, "big_number"))? {
+        } else if let Some(digits) = announced_text(lua, lua.field(table, "big_number"), out)? {
             let mut line = Vec::new();
             write_line(b'(', digits, &mut line);
             let mut reply = ReplyWriter::new(out, false);
             if self.resp3 { reply.raw(&line) } else { reply.bulk(&line[1..=digits.len()]) }
         } else if let LuaValue::Table(verbatim) = lua.field(table, "verbatim_string")
             && let Some(format) = text(lua, lua.field(verbatim, "format"))?
-            && let Some(string) = text(lua, lua.field(verbatim, "string"))?
+            && let Some(string) = announced_text(lua, lua.field(verbatim, "string"), out)?
         {
             let letter = |at| c_text(format).get(at).copied().filter(u8::is_ascii).map_or(' ', char::from);
             ReplyWriter::new(out, self.resp3).verbatim(&(0..3).map(letter).collect::<String>(), string);
@@ -244,6 +244,11 @@ impl ResultWriter<'_> {
         }
         Ok(())
     }
+}
+
+/// Like [`text`], for a string that will be appended to `out`.
+fn announced_text<'a>(lua: &'a Lua, value: LuaValue, out: &Vec<u8>) -> LuaResult<Option<&'a [u8]>> {
+    Ok(text(lua, value)?.inspect(|bytes| memory_hook::before_append(out, bytes.len() + FRAMING_BYTES)))
 }
 
 /// The bytes of a string value. Charges steps for their length.

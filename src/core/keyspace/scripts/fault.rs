@@ -19,9 +19,13 @@ pub fn is_panic_caught() -> bool {
 pub fn caught<R>(work: impl FnOnce() -> R) -> Option<R> {
     let before = IS_CAUGHT.replace(true);
     let result = catch_unwind(AssertUnwindSafe(work));
-    match (result, IS_CAUGHT.replace(before)) {
-        (Err(panic), false) => resume_unwind(panic),
-        (result, _) => result.ok(),
+    match result {
+        // The flag stays cleared, so that an outer call passes the panic on too.
+        Err(panic) if !IS_CAUGHT.get() => resume_unwind(panic),
+        result => {
+            IS_CAUGHT.set(before);
+            result.ok()
+        }
     }
 }
 
@@ -41,7 +45,7 @@ mod tests {
     fn a_panic_is_caught_unless_it_comes_from_a_command() {
         assert_eq!(caught(|| (uncaught(is_panic_caught), is_panic_caught())), Some((false, true)));
         assert_eq!(caught::<()>(|| panic!("of the interpreter")), None);
-        assert!(catch_unwind(|| caught(|| uncaught::<()>(|| panic!("of a command")))).is_err());
+        assert!(catch_unwind(|| caught(|| caught(|| uncaught::<()>(|| panic!("of a command"))))).is_err());
         assert!(!is_panic_caught());
     }
 }

@@ -1,4 +1,5 @@
-//! Poison entries: log entries that a replica could not apply, because of a bug (docs/internals/poison.md).
+//! Poison entries: log entries that a replica could not apply, because of a bug or lack of memory
+//! (docs/internals/poison.md).
 //!
 //! Invariant: nothing here holds a key or a value, so all of it may be logged and exported as metrics.
 

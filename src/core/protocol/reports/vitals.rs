@@ -20,7 +20,7 @@ pub const CLOCK_OFF_MS: u64 = 1000;
 pub enum TroubleKind {
     /// No disk is left that had a shard's data.
     ShardLost,
-    /// A replica cannot apply an entry of its log, because of a bug.
+    /// A replica cannot apply an entry of its log, because of a bug or lack of memory.
     PoisonEntry,
     /// A shard has no leader, so its requests wait.
     ShardWithoutLeader,

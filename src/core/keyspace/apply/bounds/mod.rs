@@ -242,6 +242,7 @@ impl Apply<'_> {
             if !(1..=reply_spare).contains(&(self.entry.omitted_bytes - omitted_before)) {
                 return applied;
             }
+            memory_hook::before_append(out, self.entry.omitted_bytes - omitted_before);
             self.entry.omitted_bytes = omitted_before;
             out.truncate(start);
         }
