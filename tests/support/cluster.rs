@@ -129,7 +129,8 @@ impl Cluster {
         let mut args = vec!["node", "--config", config, "--name", name, "--data", data];
         args.extend(self.node_args.iter().map(String::as_str).chain(flags.iter().copied()));
         let variable = self.failpoint.as_ref().map(|failpoint| format!("PONTOON_FAILPOINT={failpoint}"));
-        let env = Vec::from_iter(variable.iter().flat_map(|variable| ["env", variable]));
+        // Resolving the backtrace of a contained panic can stall an engine for longer than an election takes.
+        let env = Vec::from_iter(variable.iter().flat_map(|variable| ["env", "RUST_LIB_BACKTRACE=0", variable]));
         Process::start_line(
             &[under, &env, &[&self.program], &args].concat(),
             &self.dir.path().join(format!("{name}.log")),
