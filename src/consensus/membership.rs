@@ -256,7 +256,7 @@ impl LeaderView<'_> {
     }
 
     fn may_vote(&self, learner: ReplicaId) -> bool {
-        self.has_log(learner) && !self.is_damaged(learner)
+        self.has_log(learner) && self.integrity(learner) == Integrity::Intact
     }
 
     fn has_log(&self, id: ReplicaId) -> bool {
@@ -314,6 +314,7 @@ mod tests {
         dead: Vec<ReplicaId>,
         empty: Vec<ReplicaId>,
         damaged: Vec<ReplicaId>,
+        unheard: Vec<ReplicaId>,
     }
 
     impl World {
@@ -324,6 +325,7 @@ mod tests {
                 dead: ids(dead),
                 empty: Vec::new(),
                 damaged: Vec::new(),
+                unheard: Vec::new(),
             }
         }
 
@@ -344,7 +346,13 @@ mod tests {
         fn progress(&self, id: ReplicaId) -> MemberProgress {
             let active = !self.dead.contains(&id);
             let matched = if active && !self.empty.contains(&id) { COMMITTED } else { 0 };
-            let integrity = if self.damaged.contains(&id) { Integrity::Damaged } else { Integrity::Intact };
+            let integrity = if self.damaged.contains(&id) {
+                Integrity::Damaged
+            } else if self.unheard.contains(&id) {
+                Integrity::Unknown
+            } else {
+                Integrity::Intact
+            };
             MemberProgress { id, matched: LogIndex(matched), active, integrity }
         }
 
@@ -527,6 +535,14 @@ mod tests {
             assert_eq!(world.story(wanted), story);
             assert_eq!(world.reasons(wanted), Vec::from_iter(ids(awaited).into_iter().map(Standstill::Damaged)));
         }
+    }
+
+    #[test]
+    fn a_learner_is_promoted_only_once_it_has_reported_to_this_leader() {
+        let mut world = World { unheard: ids(&[9]), ..World::new(&[1, 2, 3], &[]) };
+        assert_eq!(world.story(&[1, 2, 9]), "learn 9");
+        world.unheard.clear();
+        assert_eq!(world.story(&[1, 2, 9]), "9 for 3, leave");
     }
 
     #[test]
