@@ -9,29 +9,27 @@ pub const SHORTAGE: &str = "the request needs more memory than the node has left
 /// Less memory than this need not be announced.
 pub const STEP_BYTES: usize = 1 << 20;
 
-/// Where a request calls the hook.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Occasion {
-    /// Before a command of a script or transaction.
-    BeforeCommand,
-    /// Before a request fills so many bytes: for the arguments of a call, for a reply, and about once per MiB in Lua.
-    Allocation(usize),
-}
-
 thread_local! {
-    static HOOK: Cell<Option<fn(Occasion)>> = const { Cell::new(None) };
+    static HOOK: Cell<Option<fn(usize)>> = const { Cell::new(None) };
 }
 
-/// Sets or removes this thread's hook.
-pub fn set(hook: Option<fn(Occasion)>) {
+/// Sets or removes this thread's hook, which gets the number of bytes that are about to be filled.
+pub fn set(hook: Option<fn(usize)>) {
     HOOK.set(hook);
 }
 
+/// Announces that a request will fill `bytes` more.
 #[inline]
-pub fn call(occasion: Occasion) {
+pub fn announce(bytes: usize) {
     if let Some(hook) = HOOK.get() {
-        hook(occasion);
+        hook(bytes);
     }
+}
+
+/// Lets the hook see what the earlier commands of a script or transaction have allocated.
+#[inline]
+pub fn before_command() {
+    announce(0);
 }
 
 /// Announces that `bytes` will be appended to a buffer. One that must grow for them is in memory twice while it moves.
@@ -40,14 +38,21 @@ pub fn before_append(buffer: &Vec<u8>, bytes: usize) {
     let end = buffer.len() + bytes;
     if end >= STEP_BYTES {
         let moved_bytes = if end > buffer.capacity() { buffer.len() } else { 0 };
-        call(Occasion::Allocation(bytes.max(moved_bytes)));
+        announce(bytes.max(moved_bytes));
     }
+}
+
+/// Announces a reply that has been measured, and reserves space so that its buffer need not move while it is written.
+pub fn reserve_reply(buffer: &mut Vec<u8>, bytes: usize) {
+    before_append(buffer, bytes);
+    // A writer reserves a little more than it writes.
+    buffer.reserve(bytes + STEP_BYTES);
 }
 
 /// Announces that a reply will be copied.
 #[inline]
 pub fn before_copy(reply: &[u8]) {
     if reply.len() >= STEP_BYTES {
-        call(Occasion::Allocation(reply.len()));
+        announce(reply.len());
     }
 }

@@ -6,7 +6,7 @@
 use std::cell::Cell;
 
 use super::{LuaResult, Raised};
-use crate::memory_hook::{self, Occasion};
+use crate::memory_hook;
 
 /// Costs in steps. An instruction costs 1, and no step should take more than 20 ns, which `benches/micro/lua/mod.rs` measures.
 pub mod price {
@@ -148,7 +148,7 @@ impl StepMeter {
         self.noted_bytes = self.memory_bytes + memory_hook::STEP_BYTES;
         // Memory that the run cannot pay for is never allocated.
         if self.steps_left.get() > (added_bytes / price::NEW_BYTES_PER_STEP) as i64 {
-            memory_hook::call(Occasion::Allocation(added_bytes.max(memory_hook::STEP_BYTES)));
+            memory_hook::announce(added_bytes.max(memory_hook::STEP_BYTES));
         }
     }
 
@@ -203,5 +203,24 @@ impl StepMeter {
 
     pub fn memory_bytes(&self) -> usize {
         self.memory_bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_is_announced_only_if_the_run_can_pay_for_it() {
+        const BYTES: usize = 100 << 20;
+        thread_local!(static ANNOUNCED: Cell<usize> = const { Cell::new(0) });
+        let price = 1 + (BYTES / price::NEW_BYTES_PER_STEP) as u64;
+        memory_hook::set(Some(|bytes| ANNOUNCED.set(bytes)));
+        let outcomes = [price - 1, price].map(|steps| {
+            let mut meter = StepMeter::new(LuaLimits { steps, memory_bytes: usize::MAX });
+            (meter.allocate(BYTES).is_ok(), ANNOUNCED.take())
+        });
+        memory_hook::set(None);
+        assert_eq!(outcomes, [(false, 0), (true, BYTES)]);
     }
 }

@@ -11,7 +11,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use crate::keyspace::uncaught;
-use crate::memory_hook::{self, Occasion};
+use crate::memory_hook;
 use crate::net::usage::resident_bytes;
 use crate::net::{Allocator, Clock, Moment, lock};
 use crate::planted::{self, Bug};
@@ -24,7 +24,7 @@ const SCRIPT_BYTES: u64 = 256 << 20;
 /// A fork that holds no more than this never waits, and is never stopped.
 const SMALL_BYTES_MAX: u64 = 16 << 20;
 /// The smallest change that a fork reports.
-const REPORT_STEP_BYTES: u64 = 1 << 20;
+const REPORT_STEP_BYTES: u64 = memory_hook::STEP_BYTES as u64;
 /// Large forks must leave 1/N of the process's memory free.
 const MARGIN_ONE_IN: u64 = 10;
 const TURN_TIME_MAX: Duration = Duration::from_secs(10);
@@ -111,8 +111,8 @@ impl ForkPool {
             unchecked_bytes: 0,
             has_had_turn: false,
         }));
-        memory_hook::set(Some(|occasion| {
-            TENANCY.with_borrow_mut(|tenancy| tenancy.as_mut().expect("it is set with the hook").follow(occasion));
+        memory_hook::set(Some(|bytes| {
+            TENANCY.with_borrow_mut(|tenancy| tenancy.as_mut().expect("it is set with the hook").follow(bytes as u64));
         }));
         let result = work();
         memory_hook::set(None);
@@ -152,9 +152,8 @@ impl State {
 }
 
 impl Tenancy {
-    fn follow(&mut self, occasion: Occasion) {
+    fn follow(&mut self, coming_bytes: u64) {
         let net_bytes = Allocator::thread_net_bytes().wrapping_sub(self.base_bytes).cast_signed();
-        let coming_bytes = if let Occasion::Allocation(bytes) = occasion { bytes as u64 } else { 0 };
         let bytes = u64::try_from(net_bytes).unwrap_or(0) + coming_bytes;
         let has_grown = bytes >= self.reported_bytes + REPORT_STEP_BYTES;
         if bytes.abs_diff(self.reported_bytes) >= REPORT_STEP_BYTES {
@@ -219,7 +218,7 @@ mod tests {
     use crate::keyspace::contained;
 
     fn hold_mib(mib: usize) {
-        memory_hook::call(Occasion::Allocation(mib << 20));
+        memory_hook::announce(mib << 20);
     }
 
     #[test]
@@ -259,7 +258,7 @@ mod tests {
         pool.set_process_bytes(1 << 20);
         let hold = |mib: usize| {
             let _held = std::hint::black_box(Vec::<u8>::with_capacity(mib << 20));
-            contained(|| memory_hook::call(Occasion::BeforeCommand)).is_ok()
+            contained(memory_hook::before_command).is_ok()
         };
         assert_eq!([10, 20].map(|mib| pool.run(None, || hold(mib))), [true, false]);
     }

@@ -1,6 +1,9 @@
 //! Wherever a request takes much memory, a node that lacks it stops the request.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
 use pontoon::keyspace::contained;
+use pontoon::memory_hook::SHORTAGE;
 use pontoon::node::limits::fork_pool::ForkPool;
 
 use super::shard::{Command, Outcome, Shard, words};
@@ -9,16 +12,28 @@ fn script(source: &str) -> Command {
     [vec![b"EVAL".to_vec(), source.into()], words("1 {a}b")].concat()
 }
 
+/// Returns `None` if the request was stopped for lack of memory.
+fn run_in_process_of(bytes: u64, request: impl FnOnce() -> Outcome) -> Option<Outcome> {
+    let pool = ForkPool::default();
+    pool.set_process_bytes(bytes);
+    let mut message = None;
+    let observed = || {
+        catch_unwind(AssertUnwindSafe(request)).unwrap_or_else(|panic| {
+            message = panic.downcast_ref::<&str>().copied();
+            resume_unwind(panic)
+        })
+    };
+    let outcome = pool.run(None, || contained(observed)).ok();
+    assert_eq!(message, outcome.is_none().then_some(SHORTAGE));
+    outcome
+}
+
 /// An error reply would be no way to stop: a replica with more memory has another result.
 fn assert_stops_only_without_memory(request: impl Fn(&mut Shard) -> Outcome) {
     let mut shard = Shard::new();
     shard.run(&words("SETRANGE {a}b 12000000 x"));
-    let pool = ForkPool::default();
-    let run = || pool.run(None, || contained(|| request(&mut shard.copy())));
-    pool.set_process_bytes(1 << 20);
-    run().unwrap_err();
-    pool.set_process_bytes(1 << 40);
-    assert!(!run().unwrap().is_error());
+    assert!(run_in_process_of(1 << 20, || request(&mut shard.copy())).is_none());
+    assert!(!run_in_process_of(1 << 40, || request(&mut shard.copy())).unwrap().is_error());
 }
 
 #[test]
@@ -52,4 +67,13 @@ fn a_read_is_stopped_once_its_long_reply_is_measured() {
 fn a_script_is_stopped_before_a_long_status_is_written() {
     let status = script("return {ok = ('x'):rep(9e6)}");
     assert_stops_only_without_memory(|shard| shard.exec(std::slice::from_ref(&status)));
+}
+
+/// A buffer that doubles would take more than was announced: here, space for 32 values.
+#[test]
+fn a_measured_reply_is_written_without_doubling_its_buffer() {
+    let mut shard = Shard::new();
+    shard.run(&words("SETRANGE {a}b 12000000 x"));
+    let outcome = shard.read(&words(&format!("MGET{}", " {a}b".repeat(17))));
+    assert!(outcome.allocated.peak_bytes < outcome.reply_bytes as i64 * 5 / 3, "{outcome:?}");
 }

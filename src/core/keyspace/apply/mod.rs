@@ -158,10 +158,10 @@ impl Keyspace {
                 return Read::Answered;
             }
         };
-        match self.read_command(spec, args, at, false, REPLY_BYTES_MAX, out) {
-            Read::Missed if spec.route != Route::Script => self.read_long_reply(spec, args, at, out),
-            read => read,
-        }
+        self.read_or_measure(spec, args, at, false, REPLY_BYTES_MAX, out).unwrap_or_else(|measured_bytes| {
+            memory_hook::reserve_reply(out, measured_bytes);
+            self.read_long_reply(spec, args, at, out)
+        })
     }
 
     /// Repeats a read whose reply has been measured, and fits.
@@ -184,10 +184,24 @@ impl Keyspace {
         reply_bytes_max: usize,
         out: &mut Vec<u8>,
     ) -> Read {
+        self.read_or_measure(spec, args, at, is_script, reply_bytes_max, out).unwrap_or(Read::Missed)
+    }
+
+    /// The error is the length of a reply that has only been measured.
+    #[inline(always)]
+    fn read_or_measure(
+        &self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        at: ReadAt,
+        is_script: bool,
+        reply_bytes_max: usize,
+        out: &mut Vec<u8>,
+    ) -> Result<Read, usize> {
         let at = ReadAt { clock: at.clock.max(self.log_time()), ..at };
         let caller = Caller { is_script, ..Caller::CURRENT };
         if let Some(slot) = self.foreign_slot(spec, args, at.selection, caller.seen) {
-            return Read::NotOwner(slot);
+            return Ok(Read::NotOwner(slot));
         }
         let key_at = |position| FullKey::new(at.selection.database, args.get(position));
         let mut is_unsettled = spec.key_positions(args).any(|position| self.is_unsettled(key_at(position), at.clock));
@@ -195,10 +209,10 @@ impl Keyspace {
             is_unsettled = false;
         }
         if is_unsettled {
-            return Read::Unsettled;
+            return Ok(Read::Unsettled);
         }
         if spec.route == Route::Script {
-            return self.read_scripting(spec, args, at, out);
+            return Ok(self.read_scripting(spec, args, at, out));
         }
         let start = out.len();
         let written = reply_bytes_max.min(UNMEASURED_REPLY_BYTES_MAX);
@@ -207,11 +221,11 @@ impl Keyspace {
         let omitted = self.answer(spec, args, at, caller, None, reply);
         failpoint::pass_command(Site::Execute, args);
         if omitted > 0 && omitted <= spare {
-            memory_hook::before_append(out, omitted);
+            let measured_bytes = out.len() - start + omitted;
             out.truncate(start);
-            return Read::Missed;
+            return Err(measured_bytes);
         }
-        Read::Answered
+        Ok(Read::Answered)
     }
 
     /// The first slot of a request that this shard cannot serve, if any.

@@ -17,7 +17,7 @@ use crate::keyspace::fork::Attempt;
 use crate::keyspace::scripts::{ScriptStop, Undoable};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::Value;
-use crate::memory_hook::{self, Occasion};
+use crate::memory_hook;
 use crate::protocol::command::{CommandId, CommandSpec, Route, resolve, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::excess::TRANSACTION_STEPS_MAX;
@@ -97,8 +97,9 @@ impl Apply<'_> {
             ReplyWriter::new(out, resp3).array(transaction.count());
             let mut previous_start = out.len();
             transaction.find_map(apply.scope.selection, spans, |args, selection| {
-                memory_hook::call(Occasion::BeforeCommand);
-                // The length of the next reply is unknown, so that of the previous one stands in for it.
+                memory_hook::before_command();
+                // The length of the next reply is unknown, so that of the previous one stands in for it. Caching the
+                // whole reply will take at least as much.
                 memory_hook::before_append(out, out.len().saturating_sub(previous_start));
                 previous_start = out.len();
                 let mut apply = apply.with(Scope { selection, ..apply.scope });

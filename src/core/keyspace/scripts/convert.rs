@@ -161,12 +161,12 @@ impl ResultWriter<'_> {
     /// Appends a value at nesting depth `depth`.
     pub fn value(&mut self, value: LuaValue, depth: usize) -> LuaResult<()> {
         self.lua.charge(if self.out.len() > self.end { self.lua.steps_left() + 1 } else { ITEM_STEPS })?;
-        let text_bytes = if let LuaValue::String(string) = value { string.len() } else { 0 };
-        memory_hook::before_append(self.out, text_bytes + FRAMING_BYTES);
+        let string = if depth == DEPTH_MAX { None } else { text(self.lua, value)? };
+        memory_hook::before_append(self.out, string.map_or(0, <[u8]>::len) + FRAMING_BYTES);
         let mut reply = ReplyWriter::new(self.out, self.resp3);
         match value {
             _ if depth == DEPTH_MAX => reply.error("ERR reached lua stack limit"),
-            LuaValue::String(_) => reply.bulk(text(self.lua, value)?.unwrap_or_default()),
+            LuaValue::String(_) => reply.bulk(string.unwrap_or_default()),
             LuaValue::Boolean(value) if self.has_booleans => reply.boolean(value),
             LuaValue::Boolean(true) => reply.integer(1),
             // An out-of-range number becomes `i64::MIN`, as in Redis on x86.

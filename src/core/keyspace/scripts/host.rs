@@ -21,7 +21,7 @@ use crate::keyspace::store::cold::Depth;
 use crate::keyspace::stored::{Needs, WorkingSet};
 use crate::keyspace::{Apply, Keyspace};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
-use crate::memory_hook::{self, Occasion};
+use crate::memory_hook;
 use crate::protocol::access::{Denial, Rights};
 use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route, lookup, resolve_at};
 use crate::protocol::excess::Excess;
@@ -237,7 +237,7 @@ impl<'a> ScriptHost<'a> {
         if bytes > ARGUMENT_BYTES_MAX && self.level() >= ARGUMENTS_BOUNDED_FROM {
             return Err(self.halt(lua, ScriptStop::Memory));
         }
-        memory_hook::call(Occasion::Allocation(bytes));
+        memory_hook::announce(bytes);
         let (value, is_error) = if !take_arguments(lua, request, spans)? {
             (error_table(lua, b"ERR Lua redis lib command arguments must be strings or integers")?.into(), true)
         } else if spans.is_empty() {
@@ -429,7 +429,7 @@ impl<'a> ScriptHost<'a> {
         if self.keyspace().has_cold_keys() && !uncaught(|| self.state.fetch_for(args, self.at.selection)) {
             return Err(self.halt(lua, ScriptStop::Missed));
         }
-        memory_hook::call(Occasion::BeforeCommand);
+        memory_hook::before_command();
         let keyspace = self.keyspace();
         if uncaught(|| keyspace.is_slow_call(database, spec, args)) {
             return Err(self.halt(lua, ScriptStop::Missed));

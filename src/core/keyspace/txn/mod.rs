@@ -49,7 +49,7 @@ use super::store::slot_set::SlotSet;
 use super::store::slot_time::ShardClock;
 use crate::keyspace::call::scope::Scope;
 use crate::keyspace::{Apply, Keyspace};
-use crate::memory_hook::{self, Occasion};
+use crate::memory_hook;
 use crate::planted::{self, Bug};
 use crate::protocol::command::resolve_at;
 use crate::protocol::internal::control::LockReport;
@@ -319,7 +319,7 @@ impl Apply<'_> {
         let mut spans = Vec::new();
         for operation in Operation::all_in(work) {
             reply.clear();
-            memory_hook::call(Occasion::BeforeCommand);
+            memory_hook::before_command();
             match &mut attempt {
                 Some(_) if self.entry.budget.is_stopped() => break,
                 Some(attempt) => self.with(scope).attempt_operation(attempt, operation, &mut spans, &mut reply),

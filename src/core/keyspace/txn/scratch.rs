@@ -17,7 +17,7 @@ use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::slot_time::ShardClock;
 use crate::keyspace::stored::{Needs, WorkingSet};
 use crate::keyspace::{Apply, Keyspace, Panic, Store, contained};
-use crate::memory_hook::{self, Occasion};
+use crate::memory_hook;
 use crate::planted::{self, Bug};
 use crate::protocol::command::resolve;
 use crate::protocol::excess::{CROSS_SHARD_STEPS_MAX, Excess};
@@ -381,7 +381,7 @@ impl Prepared {
         scratch: &mut Keyspace,
         answers: &mut Vec<u8>,
     ) -> u32 {
-        memory_hook::call(Occasion::BeforeCommand);
+        memory_hook::before_command();
         let before = scratch.usage().bytes.cast_signed();
         let refusal = self.refusal.or((self.grown_bytes > self.room_bytes).then_some(OperationAnswer::NoRoom));
         let start = answers.len();

@@ -216,9 +216,7 @@ impl Apply<'_> {
             return applied;
         }
         self.entry.omitted_bytes = 0;
-        memory_hook::before_append(out, measured_bytes);
-        // A writer reserves a little more than it writes, which must not move the whole reply.
-        out.reserve(measured_bytes + memory_hook::STEP_BYTES);
+        memory_hook::reserve_reply(out, measured_bytes);
         self.with_undo(request, out, |apply, out| run(apply, out))
     }
 
@@ -242,9 +240,10 @@ impl Apply<'_> {
             if !(1..=reply_spare).contains(&(self.entry.omitted_bytes - omitted_before)) {
                 return applied;
             }
-            memory_hook::before_append(out, self.entry.omitted_bytes - omitted_before);
+            let measured_bytes = out.len() - start + self.entry.omitted_bytes - omitted_before;
             self.entry.omitted_bytes = omitted_before;
             out.truncate(start);
+            memory_hook::reserve_reply(out, measured_bytes);
         }
         self.apply_command(spec, args, seed, resp3, out)
     }
