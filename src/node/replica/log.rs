@@ -166,8 +166,10 @@ impl AppliedLog {
         self.level
     }
 
-    pub(in crate::node) const fn adopt_level(&mut self, level: Level) {
+    pub(in crate::node) fn adopt_level(&mut self, level: Level) {
         self.level = level;
+        // A replica that starts without its state must not pass for intact until the first periodic check.
+        self.announce_damage();
     }
 
     /// The feature level at which an entry proposed now will be applied. The state's may be higher than that of the node's catalog.
@@ -344,10 +346,14 @@ impl AppliedLog {
         !self.has_failed() && self.machine.is_readable() && self.is_trusted() && !self.quarantine.is_stopped()
     }
 
-    /// Called periodically. A diverged follower requests a snapshot, and a leader returns the checksum entry that is due, if any.
-    pub(super) fn check_divergence(&mut self, turn: &Turn<'_>) -> Option<Entry<'static>> {
+    fn announce_damage(&mut self) {
         let is_damaged = self.is_damaged() || self.quarantine.is_stopped();
         self.group.announce_damage(is_damaged && self.entry_level() >= DAMAGE_ANNOUNCED_FROM);
+    }
+
+    /// Called periodically. A diverged follower requests a snapshot, and a leader returns the checksum entry that is due, if any.
+    pub(super) fn check_divergence(&mut self, turn: &Turn<'_>) -> Option<Entry<'static>> {
+        self.announce_damage();
         if self.is_leading() {
             let (index, sum) = self.divergence.sum_to_log(&self.machine, self.group.term(), turn.now)?;
             return Some(Entry::ScriptSum { time: self.clock_at(turn.now, turn.wall), index, sum });

@@ -1,5 +1,7 @@
 //! Membership changes follow the leader's copy of the catalog, which may be stale.
 
+use raft::eraftpb::{Message, MessageType};
+
 use super::*;
 use crate::consensus::{MemberChange, Members, snapshot_message};
 use crate::node::reports;
@@ -185,5 +187,20 @@ fn only_a_replica_that_no_entry_has_stopped_relays_its_log() {
         trio.separate(1, 2);
         trio.ticks(20_000 / TICK.as_millis() as usize);
         assert_eq!(trio.leaders(), if is_poisoned { vec![] } else { vec![2] });
+    }
+}
+
+#[test]
+fn a_replica_that_starts_without_its_state_reports_damage_before_its_first_tick() {
+    for is_lost in [false, true] {
+        let mut trio = Trio::led(second(), true);
+        trio.restart(1);
+        if is_lost {
+            trio.engines[1].replica_mut(SHARD).unwrap().log_mut().discard_state();
+        }
+        trio.engines[1].adopt_level(Level::NEWEST);
+        let mut response = Message { msg_type: MessageType::MsgHeartbeatResponse, ..Message::default() };
+        trio.replica(1).group().annotate(&mut response);
+        assert_eq!(response.reject, is_lost);
     }
 }
