@@ -73,7 +73,11 @@ impl ForkedRead {
             let read = read.and_then(|read| contained(|| memory_hook::before_copy(&reply)).map(|()| read));
             match read {
                 Ok(read) => outcome = read,
-                Err(panic) => self.state.fail_read(&panic, args, &mut reply, 0),
+                Err(panic) => {
+                    // The cause may be a shortage of memory.
+                    reply = Vec::new();
+                    self.state.fail_read(&panic, args, &mut reply, 0);
+                }
             }
             self.state.count_reply(at.selection.database, args, reply.len());
         }

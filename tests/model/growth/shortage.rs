@@ -77,3 +77,14 @@ fn a_measured_reply_is_written_without_doubling_its_buffer() {
     let outcome = shard.read(&words(&format!("MGET{}", " {a}b".repeat(17))));
     assert!(outcome.allocated.peak_bytes < outcome.reply_bytes as i64 * 5 / 3, "{outcome:?}");
 }
+
+#[test]
+fn only_the_arguments_that_a_call_copies_can_stop_its_script() {
+    let call = |name: &str| {
+        let arguments = "local all = {('x'):rep(1e6)} for i = 2, 30 do all[i] = all[1] end";
+        [script(&format!("{arguments} redis.pcall({name}, unpack(all))"))]
+    };
+    assert_stops_only_without_memory(|shard| shard.exec(&call("'PING'")));
+    let mut shard = Shard::new();
+    assert!(run_in_process_of(1 << 20, || shard.exec(&call("true"))).is_some());
+}

@@ -33,6 +33,7 @@ pub fn take_arguments(lua: &Lua, bytes: &mut Vec<u8>, spans: &mut Vec<Span>) -> 
         match *argument {
             LuaValue::String(string) => {
                 lua.charge(1 + prices::of_stored_bytes(string.len() as u64))?;
+                memory_hook::before_append(bytes, string.len());
                 bytes.extend_from_slice(lua.bytes(string));
             }
             LuaValue::Number(number) => {

@@ -233,11 +233,9 @@ impl<'a> ScriptHost<'a> {
     fn with_command(&mut self, lua: &mut Lua, function: ApiFunction, buffers: &mut CallBuffers) -> LuaResult<LuaValue> {
         let CallBuffers { request, spans, reply } = buffers;
         lua.charge(CALL_STEPS + self.head.rights.len() as u64 / MATCHED_BYTES)?;
-        let bytes = argument_bytes(lua);
-        if bytes > ARGUMENT_BYTES_MAX && self.level() >= ARGUMENTS_BOUNDED_FROM {
+        if argument_bytes(lua) > ARGUMENT_BYTES_MAX && self.level() >= ARGUMENTS_BOUNDED_FROM {
             return Err(self.halt(lua, ScriptStop::Memory));
         }
-        memory_hook::announce(bytes);
         let (value, is_error) = if !take_arguments(lua, request, spans)? {
             (error_table(lua, b"ERR Lua redis lib command arguments must be strings or integers")?.into(), true)
         } else if spans.is_empty() {
