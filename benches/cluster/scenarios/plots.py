@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from local_cluster import PROGRAM, LocalCluster, local_cluster
-from matplotlib import pyplot
+from matplotlib import pyplot, ticker
 
 KEYS = 1_000_000
 CLIENT_COUNTS = [1, 4, 16, 64, 256, 1024]
@@ -34,13 +34,15 @@ def shards(*names: str) -> str:
 def new_plot(title: str, x_label: str) -> Any:
     axes = pyplot.subplots(figsize=(7.5, 3), layout="constrained")[1]
     axes.set(title=title, xlabel=x_label, ylabel="latency, ms", yscale="log")
+    axes.yaxis.set_major_locator(ticker.LogLocator(subs=(1, 3)))
     axes.yaxis.set_major_formatter("{x:g}")
+    axes.minorticks_off()
     axes.grid(alpha=0.3)
     return axes
 
 
 def save(axes: Any, path: Path) -> None:
-    axes.legend(ncols=2)
+    axes.legend(loc="upper left", bbox_to_anchor=(1, 1), frameon=False)
     axes.figure.savefig(path, metadata={"Date": None, "Creator": None})
 
 
