@@ -12,6 +12,7 @@ use std::ops::RangeInclusive;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -276,6 +277,13 @@ impl<'a> MasterSpool<'a> {
     pub fn has_applied(&self, history: &str, offset: u64) -> bool {
         let shared = lock(&self.shared);
         shared.head.history == history && shared.applied.is_some_and(|applied| applied >= offset)
+    }
+
+    /// Whether the stream can reach this position as things stand. A master replaces its replication ID when its first replica connects,
+    /// and after a restart or a failover.
+    pub fn may_reach(&self, history: &str, offset: u64) -> bool {
+        let is_suspended = self.is_suspended.load(Relaxed);
+        self.position().is_none_or(|(followed, end)| followed == history && (end >= offset || !is_suspended))
     }
 
     /// Deletes the snapshot and the segments before `offset`, which no run will read again.

@@ -112,8 +112,14 @@ impl Switch<'_> {
             };
             // The receiver already reports an unresponsive master.
             let Ok((history, offset)) = position() else { return self.job.pause(RETRY_PAUSE).map(|()| false) };
+            tracing::debug!("the switch waits for offset {offset} of replication ID {history}");
             while !spool.has_applied(&history, offset) {
+                // Behind the fence, it waits regardless: a suspended receiver reconnects, and another ID may lack writes.
+                if !is_fenced && !spool.may_reach(&history, offset) {
+                    return self.job.pause(RETRY_PAUSE).map(|()| false);
+                }
                 if self.job.clock.now().since(began) > time {
+                    tracing::debug!("the cluster has not caught up with offset {offset} within {time:?}");
                     return Ok(false);
                 }
                 self.job.pause(POLL_INTERVAL)?;

@@ -72,7 +72,12 @@ fn the_importer_is_not_one_of_the_replicas_that_writes_require() {
     replica.kill();
     until_true("the source refuses writes", refuses);
     importer.terminate().ends(1, "too few replicas for min-replicas-to-write");
-    Importer::start(&cluster, &format!("{url} --switch")).ends(0, "`CONFIG SET min-slaves-to-write 1`");
+    // The importer cannot receive this write until the source is fenced.
+    say(&mut theirs, "CONFIG SET min-replicas-to-write 0; INCR n; CONFIG SET min-replicas-to-write 1");
+    let importer = Importer::start(&cluster, &format!("{url} --switch --log-level debug"));
+    let said = importer.ends(0, "`CONFIG SET min-slaves-to-write 1`");
+    assert!(!said.contains("has not caught up"), "{said}");
+    assert_eq!(command("GET n").query(&mut ours), Ok(3));
     assert_eq!(source.info("sync_full"), "2");
     cluster.end();
 }

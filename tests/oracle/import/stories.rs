@@ -4,7 +4,7 @@ use redis::Value;
 
 use super::fixture::{Importer, ask, assert_equal, await_answer, command, contents, say};
 use crate::support::certificates::Authority;
-use crate::support::{Cluster, RedisServer, free_ports, until};
+use crate::support::{Cluster, RedisServer, free_ports, until, until_true};
 
 const LIBRARY: &str = "#!lua name=answers\nredis.register_function('answer', function() return 42 end)";
 
@@ -228,5 +228,23 @@ fn a_promoted_replica_is_the_same_source_and_another_server_is_not() {
     Importer::start(&cluster, &other.url()).ends(1, "that is not finished");
     Importer::start(&cluster, &format!("{} --switch", replica.url())).ends(0, "point clients at");
     assert_eq!(contents(&mut ours, 0..1), contents(&mut replica.connect(), 0..1));
+    cluster.end();
+}
+
+/// Redis changes its ID by itself when its first replica connects, but that races with the switch's first question.
+#[test]
+fn the_switch_does_not_wait_for_a_replication_id_that_the_source_has_replaced() {
+    let cluster = two_shards();
+    let source =
+        RedisServer::configured("enable-debug-command yes\nrepl-diskless-sync no\nrdb-key-save-delay 30000000");
+    let mut theirs = source.connect();
+    say(&mut theirs, "SET n 1");
+    let importer = Importer::start(&cluster, &format!("{} --switch --log-level debug", source.url()));
+    importer.await_words("the switch waits for offset");
+    until_true("a fork", || source.info("total_forks") == "1");
+    say(&mut theirs, "DEBUG CHANGE-REPL-ID; CONFIG SET rdb-key-save-delay 0; CLIENT KILL TYPE replica");
+    let said = importer.ends(0, "takes writes again");
+    assert!(!said.contains("has not caught up"), "{said}");
+    assert_eq!(command("GET n").query(&mut cluster.connect()), Ok(1));
     cluster.end();
 }
