@@ -43,6 +43,12 @@ fn a_script_that_calls_no_command_is_stopped() {
 }
 
 #[test]
+fn a_script_that_only_publishes_is_stopped() {
+    let publishing = script("local text = ('x'):rep(1e5) for i = 1, 170 do redis.call('PUBLISH', 'c', text) end");
+    assert_stops_only_without_memory(|shard| shard.exec(std::slice::from_ref(&publishing)));
+}
+
+#[test]
 fn a_script_is_stopped_while_its_result_is_written() {
     let repeating = script("local all = {('x'):rep(1e6)} for i = 2, 30 do all[i] = all[1] end return all");
     assert_stops_only_without_memory(|shard| shard.exec(std::slice::from_ref(&repeating)));

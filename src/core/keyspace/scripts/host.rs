@@ -352,6 +352,7 @@ impl<'a> ScriptHost<'a> {
             if !apply.entry.budget.admits_message(steps) {
                 return Err(self.halt(lua, ScriptStop::Steps));
             }
+            memory_hook::before_command();
             apply.state.recorder.publish(spec.id == CommandId::SPublish, args.get(1), args.get(2));
         }
         ReplyWriter::new(out, self.resp3).integer(0);
