@@ -233,3 +233,43 @@ impl SlowReads {
         parked.iter().flat_map(|(_, queue)| std::iter::once(queue.reason.ticket).chain(tickets_behind(queue))).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::Entry;
+    use crate::protocol::resp::request::request_of;
+    use crate::topology::{Epoch, LogTime, Selection, ShardId, Slot};
+
+    #[test]
+    fn a_read_that_is_stopped_for_memory_frees_its_reply() {
+        let (time, selection) = (LogTime(1), Selection::DEFAULT);
+        let mut state = Box::new(Keyspace::new(1));
+        state.own(Slot::of_key(b"k"), Epoch(1));
+        let request = &request_of(&[&b"SET"[..], b"k", &vec![0; memory_hook::STEP_BYTES]]);
+        let write = Entry::Write { time, seed: 0, resp3: false, identity: None, seen: 0, selection, request };
+        state.apply_blocking(&write, &mut Vec::new()).unwrap();
+        let read = ForkedRead {
+            ticket: Ticket {
+                connection: 0,
+                connection_generation: 0,
+                id: 1,
+                client: 0,
+                generation: 0,
+                shard: ShardId(1),
+            },
+            deadline: Moment::default(),
+            body: request_of(&[&b"GET"[..], b"k"]),
+            covers: false,
+            after_writes: false,
+            at: ReadAt { clock: time, resp3: false, selection },
+            state,
+            index: LogIndex(1),
+        };
+        memory_hook::set(Some(|_| std::panic::panic_any(memory_hook::SHORTAGE)));
+        let reply = read.run().reply;
+        memory_hook::set(None);
+        assert!(reply.starts_with(b"-"));
+        assert!(reply.capacity() < memory_hook::STEP_BYTES, "it keeps {} bytes", reply.capacity());
+    }
+}
