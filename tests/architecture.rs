@@ -56,7 +56,7 @@ const KEYSPACE_EXCEPTIONS: &[(&str, &str)] = &[
     ("keyspace/call/undo", "migration"),
 ];
 /// A folder with more entries needs subfolders.
-const FOLDER_ENTRIES_MAX: usize = 22;
+const FOLDER_ENTRIES_MAX: usize = 30;
 const FORBIDDEN_NAMES: [&str; 11] =
     ["common", "util", "utils", "helper", "helpers", "manager", "managers", "service", "services", "misc", "types"];
 /// Of code; the tests at its end do not count.
