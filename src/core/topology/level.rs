@@ -14,7 +14,7 @@ pub struct Level(pub u8);
 impl Level {
     pub const FIRST: Self = Self(0);
     /// The highest feature level that this release supports.
-    pub const NEWEST: Self = Self(5);
+    pub const NEWEST: Self = Self(6);
 
     /// The release that introduced this feature level.
     pub const fn came_with(self) -> &'static str {
@@ -24,7 +24,8 @@ impl Level {
             2 => "0.3.0",
             3 => "0.4.0",
             4 => "0.5.0",
-            _ => "0.6.0",
+            5 => "0.6.0",
+            _ => "0.7.0",
         }
     }
 
