@@ -20,8 +20,8 @@
 //! - F (followers of a backup): `followers.md`
 //!
 //! Folders are layers, and import only from those below them: `cli`, `dashboard`, `status` and `import`, `proxy` and `backup`, `workspace`,
-//! `node`, `frontend`, `admin_client`, `cluster_view`, `net` and `storage`, `consensus`, `keyspace`, `protocol`, `topology`, then `lua` and
-//! `planted` (held by `tests/architecture.rs`).
+//! `node`, `frontend`, `admin_client`, `cluster_view` and `scheduler`, `net` and `storage`, `consensus`, `keyspace`, `protocol`,
+//! `topology`, then `lua` and `planted` (held by `tests/architecture.rs`).
 
 pub mod admin_client;
 pub mod backup;
@@ -34,6 +34,7 @@ pub mod import;
 pub mod net;
 pub mod node;
 pub mod proxy;
+pub mod scheduler;
 mod status;
 pub mod storage;
 pub mod workspace;

@@ -15,7 +15,7 @@ const LAYERS: &[&[&str]] = &[
     &["node"],
     &["frontend"],
     &["admin_client"],
-    &["cluster_view"],
+    &["cluster_view", "scheduler"],
     &["net", "storage"],
     &["consensus"],
     &["keyspace"],

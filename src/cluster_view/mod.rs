@@ -2,18 +2,13 @@
 
 pub mod accepted;
 pub mod admin;
-pub mod autopilot;
-pub mod balancer;
-pub mod caught_up;
 pub mod config_file;
 pub mod follow;
 pub mod health;
 pub mod last_status;
-pub mod leaders;
 pub mod readiness;
 pub mod routing;
 pub mod security;
-pub mod suspects;
 pub mod upgrade;
 pub mod watcher;
 

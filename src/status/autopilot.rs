@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::gather::Gathered;
-use crate::cluster_view::autopilot::{Facts, Forecast, Loss};
 use crate::protocol::prose::{count_of, duration, named, size};
 use crate::protocol::reports::autopilot::{RoundReport, Waiting, decision_text};
+use crate::scheduler::autopilot::{Facts, Forecast, Loss};
 use crate::topology::catalog::autopilot::{Decision, Motive, Pause};
 use crate::topology::config::PlacementConfig;
 use crate::topology::{Catalog, NodeName, ShardId, ShardName};

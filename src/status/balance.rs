@@ -3,8 +3,8 @@
 use serde::Serialize;
 
 use super::gather::Gathered;
-use crate::cluster_view::leaders::Leaders;
 use crate::protocol::prose::{count_of, joined, table};
+use crate::scheduler::leaders::Leaders;
 use crate::topology::Catalog;
 use crate::topology::balance::{Candidate, HostShare, Island, Placement, Situation, Transfer, Unfit, Weigh};
 use crate::topology::compact::CollectMap;

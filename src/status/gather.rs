@@ -11,12 +11,12 @@ use super::plan::SlotUsages;
 use crate::admin_client::operator::{Operator, OperatorConnection, OperatorError, Target, awaiting_election};
 use crate::admin_client::reload::REPLACED_NODES;
 use crate::cluster_view::security::TlsSurvey;
-use crate::cluster_view::suspects::Suspects;
 use crate::net::{Clock, concurrently};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport, ReplicaReport};
 use crate::protocol::internal::frame::Role;
 use crate::protocol::reports::measures::MeasuresReport;
 use crate::protocol::reports::vitals::VitalsReport;
+use crate::scheduler::suspects::Suspects;
 use crate::topology::compact::CompactSort;
 use crate::topology::{Catalog, CatalogOutcome, ClusterId, NodeName, Revision, ShardId, ShardRecord, ShardsConfig};
 

@@ -1,12 +1,12 @@
 //! The state of a rolling upgrade: which processes lag, what to do next, and which nodes may be stopped.
 
 use super::gather::Gathered;
-use crate::cluster_view::caught_up::is_caught_up;
-use crate::cluster_view::suspects::Suspects;
 use crate::cluster_view::upgrade::hindrances;
 use crate::protocol::internal::frame::Role;
 use crate::protocol::prose::date;
 use crate::protocol::reports::backups::BackupReport;
+use crate::scheduler::caught_up::is_caught_up;
+use crate::scheduler::suspects::Suspects;
 use crate::topology::config::CATALOG_NAME;
 use crate::topology::{Catalog, Level, NodeName, Release, ReplicaRecord, ShardRecord};
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use pontoon::cluster_view::leaders::Leaders;
 use pontoon::keyspace::failpoint;
+use pontoon::scheduler::leaders::Leaders;
 use pontoon::topology::balance::{Placement, Weigh};
 
 use super::clients::Clients;

@@ -16,12 +16,12 @@ pub use self::capacity::{Arrival, Bound, NodeCapacity, Overflow};
 pub use self::layout::{OldSlot, restored_layout};
 pub use self::lost::is_lost;
 use super::operator::{Operator, Target};
-use crate::cluster_view::autopilot;
 use crate::net::concurrently;
 use crate::protocol::internal::control::{
     ControlReply, ControlRequest, Hindrance, NodeReport, ReplicaReport, SlotUsage,
 };
 use crate::protocol::internal::frame::Role;
+use crate::scheduler::autopilot;
 use crate::topology::config::{CATALOG_NAME, Risk};
 use crate::topology::placement::FirstMembers;
 use crate::topology::{Catalog, NodeName, ShardId, ShardName, ShardsConfig};

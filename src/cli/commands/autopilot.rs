@@ -8,11 +8,11 @@ use serde::Serialize;
 
 use crate::admin_client::operator::Operator;
 use crate::cli::flags::output::OutputFlag;
-use crate::cluster_view::autopilot::{Facts, Forecast, Loss, losses};
 use crate::protocol::internal::control::ControlRequest;
 use crate::protocol::prose;
 use crate::protocol::prose::date;
 use crate::protocol::reports::autopilot::decision_text;
+use crate::scheduler::autopilot::{Facts, Forecast, Loss, losses};
 use crate::status::autopilot::{AutopilotStatus, forecast, forecast_lines, loss_lines};
 use crate::status::cluster_files::ClusterFiles;
 use crate::status::gather::{Gathered, catalog_of};

@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster_view::suspects::{Suspect, Suspects};
 use crate::protocol::internal::control::NodeReport;
 use crate::protocol::reports::vitals::{ProxySign, ProxyState, TroubleKind};
+use crate::scheduler::suspects::{Suspect, Suspects};
 use crate::status::gather::{Gathered, Insights};
 use crate::status::membership::has_other_incarnation;
 use crate::topology::compact::CollectMap;

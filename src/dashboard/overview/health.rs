@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::connectivity::Connectivity;
-use crate::cluster_view::caught_up::is_caught_up;
 use crate::protocol::internal::control::ReplicaReport;
 use crate::protocol::internal::frame::Role;
+use crate::scheduler::caught_up::is_caught_up;
 use crate::status::gather::Gathered;
 use crate::status::report::{ShardStatus, StatusReport};
 use crate::topology::compact::CollectMap;

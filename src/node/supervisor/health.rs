@@ -1,4 +1,4 @@
-//! Counts *strikes*: delays of this node's disk, of its ticks, and of its links to nodes and proxies. `cluster_view::suspects`
+//! Counts *strikes*: delays of this node's disk, of its ticks, and of its links to nodes and proxies. `scheduler::suspects`
 //! compares them between nodes.
 //!
 //! Followers measure all of them too, so a node does not look healthy merely because its leaders have left.

@@ -179,7 +179,7 @@ fn start_nodes(
             admin_listen: None,
             disk_lost: false,
             autopilot_speed: 1,
-            autopilot_work_floor: crate::cluster_view::autopilot::WORK_FLOOR,
+            autopilot_work_floor: crate::scheduler::autopilot::WORK_FLOOR,
             keyring: keyring.clone(),
             config: config.clone(),
             config_path: Some(path.to_path_buf()),

@@ -1,9 +1,9 @@
 //! Nodes that run, but cannot serve well.
 
 use super::{CLUSTER, Trouble};
-use crate::cluster_view::suspects::Cause;
 use crate::dashboard::overview::ClusterFacts;
 use crate::protocol::reports::vitals::TroubleKind;
+use crate::scheduler::suspects::Cause;
 
 pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
     let is_automatic = facts.gathered.catalog.as_ref().is_some_and(|catalog| catalog.balance.auto);

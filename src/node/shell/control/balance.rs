@@ -1,5 +1,5 @@
 //! Automatic leader balancing across hosts and their nodes. The catalog's leader polls all nodes for what they lead, and requests
-//! leadership transfers. `cluster_view::balancer` decides when and how fast, and `topology::balance` decides where to.
+//! leadership transfers. `scheduler::balancer` decides when and how fast, and `topology::balance` decides where to.
 //!
 //! There is one balancer, or briefly two around an election. Each request names the leader's term as a fencing token, so the second
 //! of two has no effect. A leader checks for itself whether it may transfer (`engine::leaders`).
@@ -11,11 +11,11 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 use crate::admin_client::operator::{Operator, OperatorConnection, OperatorError, Target};
-use crate::cluster_view::balancer::{CatalogHandover, LeaderTransfer, Spreader};
-use crate::cluster_view::leaders::Leaders;
 use crate::node::shell::runtime::{Node, SharedNode};
 use crate::node::shell::telemetry::metrics::NodeMetrics;
 use crate::protocol::internal::control::{ControlReply, ControlRequest, LeadersReport};
+use crate::scheduler::balancer::{CatalogHandover, LeaderTransfer, Spreader};
+use crate::scheduler::leaders::Leaders;
 use crate::topology::{Catalog, NodeName, ShardId};
 
 /// The polling interval.

@@ -1,4 +1,4 @@
-//! Moves leaders off [suspects](crate::cluster_view::suspects), however restless the rest of the cluster is.
+//! Moves leaders off [suspects](crate::scheduler::suspects), however restless the rest of the cluster is.
 //!
 //! A drained node is shunned for twice as long each time, so a cause that comes and goes moves leaders ever more rarely. The whole node
 //! is shunned, or balancing would give it other shards instead.
@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{CALM, LeaderTransfer, SHUNNED_MAX, Shunned, TRANSFER_TIMEOUT};
-use crate::cluster_view::leaders::Leaders;
-use crate::cluster_view::suspects::{Cause, Suspect};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
+use crate::scheduler::leaders::Leaders;
+use crate::scheduler::suspects::{Cause, Suspect};
 use crate::topology::balance::{Candidate, Unfit};
 use crate::topology::{Catalog, NodeName, ShardId};
 

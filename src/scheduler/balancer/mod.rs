@@ -19,11 +19,14 @@ use std::time::Duration;
 
 pub use self::drain::CatalogHandover;
 use self::drain::Drain;
-use crate::cluster_view::leaders::Leaders;
 use crate::net::Moment;
+use crate::scheduler::leaders::Leaders;
 use crate::topology::balance::{Placement, Unfit, Weigh};
 use crate::topology::compact::CollectMap;
 use crate::topology::{Catalog, NodeName, ReplicaId, ShardId, Term};
+
+/// Operators name this target in `--log-level`, so it does not follow the module's path.
+const LOG_TARGET: &str = "pontoon::cluster_view::balancer";
 
 /// How long the cluster must be stable before a transfer starts.
 pub const CALM: Duration = Duration::from_secs(2);
@@ -204,7 +207,10 @@ impl Spreader {
         let times = self.shunned.get(&place).map_or(0, |shunned| shunned.times);
         let shunned = Shunned::after(times, now);
         let pause = shunned.until.since(now);
-        tracing::warn!(shard = %place.0, node = %place.1, "replica did not take over as leader: no transfers to it for {} s", pause.as_secs());
+        tracing::warn!(
+            target: LOG_TARGET, shard = %place.0, node = %place.1,
+            "replica did not take over as leader: no transfers to it for {} s", pause.as_secs()
+        );
         self.shunned.insert(place, shunned);
     }
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use typed_index_collections::TiVec;
 
-use crate::cluster_view::caught_up::is_caught_up;
-use crate::cluster_view::suspects::Suspects;
 use crate::protocol::internal::control::{NodeReport, ReplicaReport};
 use crate::protocol::internal::frame::Role;
+use crate::scheduler::caught_up::is_caught_up;
+use crate::scheduler::suspects::Suspects;
 use crate::topology::compact::CollectMap;
 use crate::topology::placement::SiteIndex;
 use crate::topology::{Catalog, NodeName, ReplicaId, ReplicaRecord, ShardId, ShardRecord};
