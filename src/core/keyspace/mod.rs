@@ -17,7 +17,7 @@
 //! [`Store`] that holds them) < `call` (what a command receives) < `commands`. These import only downward, except that `call` borrows
 //! the whole state. `tests/architecture.rs` checks that.
 //! The folders above them may need each other: `apply`, `blocking`, `scripts`, `snapshot`, `migration` and `txn` (two-phase commit).
-//! `stored` keeps keys on disk, for data that is larger than memory. `poison` limits the damage that a bug in a command can do.
+//! `tier` keeps keys on disk, for data that is larger than memory. `poison` limits the damage that a bug in a command can do.
 //! `cost` prices commands. `cut` compares two states of a whole cluster, for those who follow a backup.
 //! `state` lists the parts of a [`Keyspace`], and `apply::context` explains which of them a function can change.
 //!
@@ -41,9 +41,9 @@ mod scripts;
 mod snapshot;
 mod state;
 mod store;
-mod stored;
 #[cfg(test)]
 mod tests;
+mod tier;
 mod txn;
 mod value;
 
@@ -88,9 +88,7 @@ pub use store::limits::ValueLimits;
 pub use store::slot_set::SlotSet;
 pub use store::slot_time::SlotTime;
 pub use store::totals::Usage;
-pub use stored::{
-    BlockingError, Change, Checkpoint, Commit, DueKeys, Fetch, Fetched, Generations, Need, Needs, Opened,
-};
+pub use tier::{BlockingError, Change, Checkpoint, Commit, DueKeys, Fetch, Fetched, Generations, Need, Needs, Opened};
 pub use txn::{
     AttemptPart, AwaitedKeys, Execution, ExecutionStart, ForkedPrepare, ForkedRun, LockLedger, Prepared,
     ScratchKeyspace, SlotLock,

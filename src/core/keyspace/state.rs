@@ -14,7 +14,7 @@ use super::scripts::Scripts;
 use super::store::Store;
 use super::store::garbage::Garbage;
 use super::store::slot_data::SlotData;
-use super::stored::Tiering;
+use super::tier::Tiering;
 use super::txn::LockLedger;
 use crate::keyspace::call::events::Recorder;
 use crate::keyspace::store::slot_holds::SlotHolds;

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::ScriptStop;
 use crate::keyspace::apply::bounds::RequestCost;
-use crate::keyspace::stored::WorkingSet;
+use crate::keyspace::tier::WorkingSet;
 use crate::protocol::script::{CallHead, Sha};
 use crate::topology::Level;
 use crate::topology::config::{SCRIPT_STEPS_MAX, SCRIPT_STEPS_ON_FORK};

@@ -18,7 +18,7 @@ use crate::keyspace::cost::prices::{
 };
 use crate::keyspace::cost::work::{self, CommandPrices, PricedCommand};
 use crate::keyspace::store::cold::Depth;
-use crate::keyspace::stored::{Needs, WorkingSet};
+use crate::keyspace::tier::{Needs, WorkingSet};
 use crate::keyspace::{Apply, Keyspace};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
 use crate::memory_hook;

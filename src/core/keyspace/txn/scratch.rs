@@ -15,7 +15,7 @@ use crate::keyspace::store::cold::Reader;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::slot_time::ShardClock;
-use crate::keyspace::stored::{Needs, WorkingSet};
+use crate::keyspace::tier::{Needs, WorkingSet};
 use crate::keyspace::{Apply, Keyspace, Panic, Store, contained};
 use crate::memory_hook;
 use crate::planted::{self, Bug};

@@ -23,7 +23,7 @@ use crate::keyspace::commands::json::may_round_in_redis;
 use crate::keyspace::store::cold::{Depth, ReadError, Reader};
 use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_time::SlotTime;
-use crate::keyspace::stored::BlockingError;
+use crate::keyspace::tier::BlockingError;
 use crate::keyspace::value::ExpireAt;
 use crate::keyspace::value::bloom::BloomError;
 use crate::keyspace::value::{Collection, Json, Stream, StreamId, Value};

@@ -1,6 +1,6 @@
 //! Cold records: `layout` defines the keys and values in which they are stored on disk, and `reader` reads them through a [`View`].
 //!
-//! Only the methods that are documented to block call [`View::get`] or [`View::range`]. `keyspace/stored/` decides what is cold.
+//! Only the methods that are documented to block call [`View::get`] or [`View::range`]. `keyspace/tier/` decides what is cold.
 
 pub mod layout;
 pub mod reader;
