@@ -38,13 +38,6 @@ pub enum Integrity {
     Damaged,
 }
 
-impl MemberProgress {
-    /// Whether it has all entries up to a recent commit index.
-    pub(super) const fn is_in_step(&self, committed: LogIndex) -> bool {
-        self.matched.0 >= committed.0
-    }
-}
-
 /// What a leader does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MembershipStep {
@@ -54,16 +47,18 @@ pub enum MembershipStep {
 }
 
 /// What a leader knows of its group.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct LeaderView<'a> {
     /// The leader.
     pub me: ReplicaId,
     /// The members at the applied index, with no change pending.
     pub members: &'a Members,
     /// Their replication progress.
-    pub progress: &'a [MemberProgress],
-    /// The commit index that the members' progress is measured against.
+    pub progress: Vec<MemberProgress>,
+    /// The commit index, for reports.
     pub committed: LogIndex,
+    /// The commit index of a moment ago. A member that has it counts as caught up.
+    pub earlier_commit: LogIndex,
 }
 
 /// The next safe step towards a voter set equal to `wanted`. `None` if that is reached, or if no step is safe now.
@@ -245,8 +240,7 @@ impl LeaderView<'_> {
     /// it has the whole log.
     pub(super) fn successor(&self, among: &[ReplicaId]) -> Option<ReplicaId> {
         let able = |p: &&MemberProgress| {
-            p.active
-                && p.is_in_step(self.committed)
+            self.keeps_up(p)
                 && p.id != self.me
                 && !self.is_damaged(p.id)
                 && among.contains(&p.id)
@@ -259,10 +253,19 @@ impl LeaderView<'_> {
         self.has_log(learner) && self.integrity(learner) == Integrity::Intact
     }
 
-    fn has_log(&self, id: ReplicaId) -> bool {
-        let caught_up = |p: &MemberProgress| p.active && p.is_in_step(self.committed);
+    /// The members that [keep up](Self::keeps_up).
+    pub(super) fn caught_up(&self) -> impl Iterator<Item = ReplicaId> {
+        self.progress.iter().filter(|member| self.keeps_up(member)).map(|member| member.id)
+    }
+
+    /// The definition of "caught up": the member responds, and has all that was committed a moment ago.
+    fn keeps_up(&self, member: &MemberProgress) -> bool {
         // A match index of zero means that it has no snapshot yet, however short the log is.
-        self.progress.iter().any(|p| p.id == id && p.matched > LogIndex(0) && caught_up(p))
+        member.active && member.matched > LogIndex(0) && member.matched >= self.earlier_commit
+    }
+
+    fn has_log(&self, id: ReplicaId) -> bool {
+        self.caught_up().any(|member| member == id)
     }
 
     fn is_active(&self, id: ReplicaId) -> bool {
@@ -329,18 +332,24 @@ mod tests {
             }
         }
 
+        fn view(&self) -> LeaderView<'_> {
+            LeaderView {
+                me: ReplicaId(self.me),
+                members: &self.members,
+                progress: self.members.all().map(|id| self.progress(id)).collect(),
+                committed: LogIndex(COMMITTED),
+                earlier_commit: LogIndex(COMMITTED),
+            }
+        }
+
         fn step(&self, wanted: &[u64]) -> Option<MembershipStep> {
-            let progress: Vec<_> = self.members.all().map(|id| self.progress(id)).collect();
-            let (me, committed) = (ReplicaId(self.me), LogIndex(COMMITTED));
-            next_step(&LeaderView { me, members: &self.members, progress: &progress, committed }, &ids(wanted))
+            next_step(&self.view(), &ids(wanted))
         }
 
         /// What remains to be done, apart from removals.
         fn reasons(&self, wanted: &[u64]) -> Vec<Standstill> {
-            let progress = &Vec::from_iter(self.members.all().map(|id| self.progress(id)));
-            let now =
-                LeaderView { me: ReplicaId(self.me), members: &self.members, progress, committed: LogIndex(COMMITTED) };
-            left_to_do(&now, &ids(wanted)).into_iter().filter(|it| !matches!(it, Standstill::Leaves(_))).collect()
+            let left = left_to_do(&self.view(), &ids(wanted));
+            left.into_iter().filter(|it| !matches!(it, Standstill::Leaves(_))).collect()
         }
 
         fn progress(&self, id: ReplicaId) -> MemberProgress {
@@ -427,8 +436,9 @@ mod tests {
         assert_eq!(world.story(&[1, 2, 9]), "9 for 3, leave");
         let members = Members { learners: ids(&[9]), ..Members::of_voters(ids(&[1])) };
         let progress =
-            [MemberProgress { id: ReplicaId(9), matched: LogIndex(0), active: true, integrity: Integrity::Intact }];
-        let now = LeaderView { me: ReplicaId(1), members: &members, progress: &progress, committed: LogIndex(7) };
+            vec![MemberProgress { id: ReplicaId(9), matched: LogIndex(0), active: true, integrity: Integrity::Intact }];
+        let committed = LogIndex(7);
+        let now = LeaderView { me: ReplicaId(1), members: &members, progress, committed, earlier_commit: committed };
         assert_eq!(next_step(&now, &ids(&[1, 9])), None);
     }
 
@@ -506,11 +516,9 @@ mod tests {
         let lagging = |voters: &[u64], empty: &[u64]| World { empty: ids(empty), ..World::new(voters, &[]) };
         let mut world = lagging(&[1, 2, 3], &[3]);
         assert_eq!(world.story(&[1, 3]), "");
-        let progress = Vec::from_iter(world.members.all().map(|id| world.progress(id)));
         let committed = LogIndex(COMMITTED);
-        let now = LeaderView { me: ReplicaId(1), members: &world.members, progress: &progress, committed };
         let reason = Standstill::Learns { replica: ReplicaId(3), matched: LogIndex(0), committed };
-        assert_eq!(left_to_do(&now, &ids(&[1, 3])), [Standstill::Leaves(ReplicaId(2)), reason]);
+        assert_eq!(left_to_do(&world.view(), &ids(&[1, 3])), [Standstill::Leaves(ReplicaId(2)), reason]);
         world.empty.clear();
         assert_eq!(world.story(&[1, 3]), "remove 2");
         assert_eq!(lagging(&[1, 2, 3], &[3]).story(&[1]), "remove 3, remove 2");

@@ -61,8 +61,9 @@ impl Group {
             self.raw.skip_bcast_commit(false);
         }
         self.tick_relay();
+        self.succession.record_commit(self.leads_surely().then(|| self.committed()));
         let raft = &self.raw.raft;
-        self.succession.tick(self.committed(), raft.state == StateRole::Leader, raft.lead_transferee.map(ReplicaId));
+        self.succession.tick(raft.state == StateRole::Leader, raft.lead_transferee.map(ReplicaId));
         // Until a snapshot is on disk, raft-rs would look for the entries before it when it campaigns.
         if self.installing.is_some() {
             return;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use raft::eraftpb::ConfState;
 
 use super::super::change::conf_change;
-use super::super::{LeaderView, MemberChange, Members, MembershipStep, Standstill, left_to_do, next_step};
+use super::super::{MemberChange, Members, MembershipStep, Standstill, left_to_do, next_step};
 use super::{Group, ProposeError};
 use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, ReplicaId, Revision};
@@ -33,9 +33,7 @@ impl Group {
         if !self.leads() || !self.leads_surely() || self.has_unapplied_change() {
             return None;
         }
-        let progress = self.progress();
-        let (me, members, committed) = (ReplicaId(self.raw.raft.id), self.members(), self.earlier_commit());
-        let view = LeaderView { me, members, progress: &progress, committed };
+        let view = self.leader_view();
         match next_step(&view, wanted)? {
             // The target may be alive but decline, because its disk is full or its clock is wrong.
             MembershipStep::Transfer(to) if self.succession.was_offered(to) => {
@@ -46,19 +44,12 @@ impl Group {
         }
     }
 
-    /// The commit index that a member must have in order to count as caught up. It is old enough for the longest supported round trip.
-    pub(super) fn earlier_commit(&self) -> LogIndex {
-        self.succession.earlier_commit().unwrap_or_else(|| self.committed())
-    }
-
     /// The work that remains until the voters equal `wanted`. Empty unless this replica leads.
     pub fn left_to_do(&self, wanted: &[ReplicaId]) -> Vec<Standstill> {
         if !self.leads_surely() {
             return Vec::new();
         }
-        let progress = self.progress();
-        let (me, members, committed) = (ReplicaId(self.raw.raft.id), self.members(), self.committed());
-        let mut left = left_to_do(&LeaderView { me, members, progress: &progress, committed }, wanted);
+        let mut left = left_to_do(&self.leader_view(), wanted);
         if left.is_empty() && !self.members_are_settled() {
             left.push(Standstill::Untold);
         }

@@ -315,9 +315,7 @@ impl Group {
         if !self.leads() || !self.leads_surely() {
             return None;
         }
-        let progress = self.progress();
-        let (me, members, committed) = (ReplicaId(self.raw.raft.id), self.members(), self.earlier_commit());
-        let to = LeaderView { me, members, progress: &progress, committed }.successor(among)?;
+        let to = self.leader_view().successor(among)?;
         self.transfer(to);
         Some(to)
     }
@@ -441,16 +439,30 @@ impl Group {
         self.raw.raft.prs().iter().map(|(id, p)| (ReplicaId(*id), LogIndex(p.matched), p.recent_active)).collect()
     }
 
-    fn progress(&self) -> Vec<MemberProgress> {
-        let progress = self.raw.raft.prs().iter();
-        progress
-            .map(|(id, p)| MemberProgress {
-                id: ReplicaId(*id),
-                matched: LogIndex(p.matched),
-                active: p.recent_active,
-                integrity: self.integrity(ReplicaId(*id)),
-            })
-            .collect()
+    /// The members that are active and have caught up, which may include this leader. `None` unless it [surely](Self::leads_surely) leads.
+    pub fn caught_up(&self) -> Option<Vec<ReplicaId>> {
+        self.leads_surely().then(|| self.leader_view().caught_up().collect())
+    }
+
+    /// The commit index that a member must have in order to count as caught up. It is old enough for the longest supported round trip.
+    fn earlier_commit(&self) -> LogIndex {
+        self.succession.earlier_commit().unwrap_or_else(|| self.committed())
+    }
+
+    fn leader_view(&self) -> LeaderView<'_> {
+        let progress = self.raw.raft.prs().iter().map(|(id, progress)| MemberProgress {
+            id: ReplicaId(*id),
+            matched: LogIndex(progress.matched),
+            active: progress.recent_active,
+            integrity: self.integrity(ReplicaId(*id)),
+        });
+        LeaderView {
+            me: ReplicaId(self.raw.raft.id),
+            members: self.members(),
+            progress: progress.collect(),
+            committed: self.committed(),
+            earlier_commit: self.earlier_commit(),
+        }
     }
 
     fn votes_alone(&self) -> bool {

@@ -1,4 +1,4 @@
-//! The history that a leader uses to promote learners and to choose the target of a leadership transfer.
+//! The history that a leader uses to decide who has caught up, and to choose the target of a leadership transfer.
 
 use std::collections::VecDeque;
 
@@ -16,7 +16,7 @@ const INSISTING_TICKS: u32 = 80;
 /// Recent commit indexes and leadership transfers of one replica.
 #[derive(Debug, Default)]
 pub(super) struct Succession {
-    /// One per tick, oldest first.
+    /// One per tick of this leadership, oldest first. What it knew as a follower may be far out of date.
     commits: VecDeque<LogIndex>,
     /// The voters that recently failed to take this leadership, each with the ticks until it is tried again.
     offered: Vec<(ReplicaId, u32)>,
@@ -25,12 +25,17 @@ pub(super) struct Succession {
 }
 
 impl Succession {
-    /// Records the state at a tick. `transferee` is the target of a transfer in progress.
-    pub(super) fn tick(&mut self, committed: LogIndex, leads: bool, transferee: Option<ReplicaId>) {
+    /// Records the commit index at a tick. Pass `None` unless this replica leads and knows what is committed.
+    pub(super) fn record_commit(&mut self, committed: Option<LogIndex>) {
+        let Some(committed) = committed else { return self.commits.clear() };
         if self.commits.len() > COMMIT_AGE_TICKS {
             self.commits.pop_front();
         }
         self.commits.push_back(committed);
+    }
+
+    /// Advances the timers of transfers. `transferee` is the target of a transfer in progress.
+    pub(super) fn tick(&mut self, leads: bool, transferee: Option<ReplicaId>) {
         self.insisting_ticks = if transferee.is_some() { self.insisting_ticks.saturating_sub(1) } else { 0 };
         self.offered.retain_mut(|(voter, ticks)| {
             *ticks -= 1;
@@ -39,7 +44,7 @@ impl Succession {
         self.offered.extend(transferee.map(|to| (to, OFFER_PAUSE_TICKS)));
     }
 
-    /// The commit index that a member must have in order to count as caught up. None before the first tick.
+    /// The commit index that a member must have in order to count as caught up. None before a leader's first tick.
     pub(super) fn earlier_commit(&self) -> Option<LogIndex> {
         self.commits.front().copied()
     }

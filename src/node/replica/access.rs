@@ -278,7 +278,7 @@ impl Replica {
     /// Samples the write rate, and which followers are caught up.
     pub(in crate::node) fn sample_pulse(&mut self, now: Moment) {
         let group = self.log.group();
-        let reigning = Reigning { term: group.term(), committed: group.committed(), followers: &group.matched() };
-        self.pulse.look(now, Some(reigning).filter(|_| group.leads_surely()));
+        let reigning = group.caught_up().map(|caught_up| Reigning { term: group.term(), caught_up });
+        self.pulse.look(now, reigning);
     }
 }

@@ -1,19 +1,17 @@
 //! Periodic sampling of a Raft group: its write rate and, on the leader, which followers are caught up enough to take over leadership.
 //!
-//! A follower is caught up ("in step") if it is active and has what was committed up to [`LAG_MAX`] earlier. The Raft library periodically
+//! [`Group::caught_up`](crate::consensus::Group::caught_up) decides who is caught up ("in step") at a sample. The Raft library periodically
 //! resets its activity flags, so a follower keeps that status for [`IN_STEP`]. Writes are counted at apply, so that a new leader knows the
 //! rate as well as the old one.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::net::Moment;
-use crate::topology::{LogIndex, ReplicaId, Term};
+use crate::topology::{ReplicaId, Term};
 
 /// How long a follower counts as caught up after a sample showed that it was.
 const IN_STEP: Duration = Duration::from_millis(700);
-/// The acknowledgments of a distant follower are a round trip old, so it may lag by this much.
-const LAG_MAX: Duration = Duration::from_millis(350);
 /// The time over which writes are averaged.
 const AVERAGED: Duration = Duration::from_secs(10);
 
@@ -26,20 +24,17 @@ pub struct Pulse {
     writes_per_second: f64,
     /// The term in which the followers were last sampled.
     reign: Option<Term>,
-    /// The commit index at recent samples, oldest first.
-    commits: VecDeque<(Moment, LogIndex)>,
     /// Whether there were two samples in this term. Only then is `in_step` meaningful.
     knows: bool,
     in_step: BTreeMap<ReplicaId, Moment>,
 }
 
 /// A leader's view of its group.
-#[derive(Clone, Copy, Debug)]
-pub struct Reigning<'a> {
+#[derive(Clone, Debug)]
+pub struct Reigning {
     pub term: Term,
-    pub committed: LogIndex,
-    /// Each follower's match index, and whether it was recently active.
-    pub followers: &'a [(ReplicaId, LogIndex, bool)],
+    /// The members that are caught up now.
+    pub caught_up: Vec<ReplicaId>,
 }
 
 impl Pulse {
@@ -54,7 +49,7 @@ impl Pulse {
     }
 
     /// Takes a sample.
-    pub fn look(&mut self, now: Moment, reigning: Option<Reigning<'_>>) {
+    pub fn look(&mut self, now: Moment, reigning: Option<Reigning>) {
         let count = f64::from(std::mem::take(&mut self.applied));
         let previous = self.looked.replace(now);
         if let Some(before) = previous {
@@ -64,26 +59,16 @@ impl Pulse {
                 self.writes_per_second += (count / passed - self.writes_per_second) * part;
             }
         }
-        let Some(Reigning { term, committed, followers }) = reigning else {
+        let Some(Reigning { term, caught_up }) = reigning else {
             (self.reign, self.knows) = (None, false);
             return self.in_step.clear();
         };
-        while self.commits.len() > 1 && now.since(self.commits[0].0) > LAG_MAX {
-            self.commits.pop_front();
+        self.knows = self.reign.replace(term) == Some(term);
+        if self.knows {
+            self.in_step.extend(caught_up.into_iter().map(|id| (id, now)));
+        } else {
+            self.in_step.clear();
         }
-        match self.reign.replace(term).zip(self.commits.front().copied()) {
-            Some((before, (_, has))) if before == term => {
-                let in_step = followers.iter().filter(|(_, matched, is_heard)| *is_heard && *matched >= has);
-                self.in_step.extend(in_step.map(|(id, ..)| (*id, now)));
-                self.knows = true;
-            }
-            _ => {
-                self.knows = false;
-                self.in_step.clear();
-                self.commits.clear();
-            }
-        }
-        self.commits.push_back((now, committed));
         // The samples of a sleeping node are further apart than that.
         self.in_step.retain(|_, seen| now.since(*seen) <= IN_STEP || Some(*seen) == previous);
     }
@@ -114,43 +99,24 @@ mod tests {
         Moment::at(Duration::from_millis(ms))
     }
 
-    fn look(pulse: &mut Pulse, ms: u64, term: Term, committed: u64, followers: &[(u64, u64, bool)]) -> Vec<u64> {
-        let followers: Vec<_> =
-            followers.iter().map(|(id, matched, heard)| (ReplicaId(*id), LogIndex(*matched), *heard)).collect();
-        let reigning = Reigning { term, committed: LogIndex(committed), followers: &followers };
-        pulse.look(at(ms), Some(reigning));
+    fn look(pulse: &mut Pulse, ms: u64, term: Term, caught_up: &[u64]) -> Vec<u64> {
+        let caught_up = caught_up.iter().copied().map(ReplicaId).collect();
+        pulse.look(at(ms), Some(Reigning { term, caught_up }));
         pulse.in_step().map(|id| id.0).collect()
     }
 
     #[test]
-    fn who_had_it_at_the_look_before_is_in_step_for_a_while() {
+    fn a_follower_that_was_caught_up_at_a_sample_stays_so_for_a_while() {
         let mut pulse = Pulse::default();
-        assert_eq!(
-            look(&mut pulse, 0, TERM, 100, &[(1, 100, true), (2, 10, true)]),
-            [] as [u64; 0],
-            "one look says nothing"
-        );
+        assert_eq!(look(&mut pulse, 0, TERM, &[1]), [] as [u64; 0], "one sample says nothing");
         assert!(!pulse.knows());
-        assert_eq!(look(&mut pulse, 100, TERM, 200, &[(1, 150, true), (2, 60, true)]), [1]);
+        assert_eq!(look(&mut pulse, 100, TERM, &[1]), [1]);
         assert!(pulse.knows());
-        assert_eq!(look(&mut pulse, 200, TERM, 200, &[(1, 200, false), (2, 200, true)]), [1, 2]);
-        assert_eq!(look(&mut pulse, 900, TERM, 300, &[(1, 300, false), (2, 210, true)]), [2], "silent for long");
-        assert_eq!(
-            look(&mut pulse, 1_000, Term(4), 300, &[(1, 300, true), (2, 300, true)]),
-            [] as [u64; 0],
-            "another reign"
-        );
+        assert_eq!(look(&mut pulse, 200, TERM, &[2]), [1, 2]);
+        assert_eq!(look(&mut pulse, 900, TERM, &[2]), [2], "silent for long");
+        assert_eq!(look(&mut pulse, 1_000, Term(4), &[1, 2]), [] as [u64; 0], "another term");
         pulse.look(at(1_100), None);
         assert!(pulse.in_step().count() == 0 && !pulse.knows());
-    }
-
-    #[test]
-    fn a_follower_that_is_a_round_trip_behind_is_in_step_and_one_that_is_further_is_not() {
-        let mut pulse = Pulse::default();
-        // One entry is committed each millisecond.
-        let looks = (1_000..3_000).step_by(100);
-        let last = looks.map(|ms| look(&mut pulse, ms, TERM, ms, &[(1, ms - 220, true), (2, ms - 500, true)])).last();
-        assert_eq!(last.unwrap(), [1]);
     }
 
     #[test]

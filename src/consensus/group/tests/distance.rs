@@ -1,7 +1,7 @@
 //! Groups whose messages take several ticks to arrive.
 
 use super::*;
-use crate::consensus::MembershipStep;
+use crate::consensus::{MembershipStep, Standstill};
 
 /// Half of a round trip of 200 ms.
 const FAR: usize = 4;
@@ -195,6 +195,70 @@ fn a_distant_learner_is_promoted_while_a_near_majority_commits_writes() {
     }
     let exchange = MembershipStep::Change(MemberChange::Exchange { add: id(4), remove: id(3) });
     assert!(steps[LEASE_TICKS..].contains(&Some(exchange)), "{steps:?}");
+}
+
+#[test]
+fn a_follower_that_is_a_round_trip_behind_is_caught_up_and_one_that_is_further_is_not() {
+    // Round trips of 200 and 400 ms.
+    let mut spread = Spread::led(&voters(5), &[0, 0, 0, FAR, 2 * FAR]);
+    let mut caught_up = Vec::new();
+    for tick in 0..4 * LEASE_TICKS {
+        spread.of(1).propose([WRITE; 10]).unwrap();
+        spread.tick(1);
+        if tick >= LEASE_TICKS {
+            caught_up.extend(spread.of(1).caught_up().unwrap());
+        }
+    }
+    caught_up.sort_unstable();
+    caught_up.dedup();
+    assert_eq!(caught_up, [1, 2, 3, 4].map(id));
+    assert_eq!(spread.of(2).caught_up(), None, "only a leader knows");
+}
+
+#[test]
+fn a_new_leader_does_not_measure_followers_against_what_it_knew_as_a_follower() {
+    let mut spread = Spread::led(&voters(3), &[0, 0, 0]);
+    spread.isolated = vec![3];
+    spread.of(1).propose([WRITE; 10]).unwrap();
+    spread.tick(1);
+    spread.of(1).transfer(id(2));
+    spread.exchange();
+    let committed = spread.of(2).committed();
+    assert_eq!(spread.of(2).leader_view().earlier_commit, committed);
+    spread.of(2).propose([WRITE; 10]).unwrap();
+    spread.tick(1);
+    assert!(spread.of(2).leader_view().earlier_commit >= committed);
+}
+
+#[test]
+fn a_voter_that_is_a_round_trip_behind_is_not_named_as_an_obstacle() {
+    let mut spread = Spread::led(&voters(3), &[0, 0, FAR]);
+    let wanted = [1, 3].map(id);
+    let mut possible_steps = 0;
+    for _ in 0..4 * LEASE_TICKS {
+        spread.of(1).propose([WRITE; 100]).unwrap();
+        spread.tick(1);
+        if spread.of(1).next_step(&wanted).is_some() {
+            possible_steps += 1;
+            assert_eq!(spread.of(1).left_to_do(&wanted), [Standstill::Leaves(id(2))]);
+        }
+    }
+    assert!(possible_steps > LEASE_TICKS, "{possible_steps}");
+}
+
+#[test]
+fn the_progress_of_a_learner_is_reported_against_the_present_commit_index() {
+    let mut spread = Spread::led(&with_learner(3), &[0, 0, 0, FAR]);
+    let wanted = [1, 2, 3, 4].map(id);
+    for _ in 0..LEASE_TICKS {
+        spread.of(1).propose([WRITE; 100]).unwrap();
+        spread.tick(1);
+    }
+    spread.ticks_until(|spread| {
+        spread.of(1).propose([WRITE; 100]).unwrap();
+        let present = spread.of(1).committed();
+        matches!(spread.of(1).left_to_do(&wanted)[..], [Standstill::Learns { committed, .. }] if committed == present)
+    });
 }
 
 #[test]
