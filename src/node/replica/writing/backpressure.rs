@@ -15,6 +15,7 @@
 use std::time::Duration;
 
 use super::prospects::Prospects;
+use super::replay_meter::ReplayMeter;
 use crate::consensus::{FollowerLag, LagStage};
 use crate::net::Moment;
 use crate::topology::{LogIndex, ReplicaId};
@@ -53,8 +54,8 @@ struct LaggingFollower {
     best: (u64, Moment),
     /// Bytes that writers may still propose. `None` if this follower does not slow them.
     credit: Option<i64>,
-    /// While it replays for credit: the commit index at the last tick, and the bytes that it lacked of that.
-    backlog: Option<(LogIndex, u64)>,
+    /// Present while it replays for credit.
+    meter: Option<ReplayMeter>,
     prospects: Prospects,
 }
 
@@ -149,7 +150,7 @@ impl LaggingFollower {
             progressed_at: now,
             best: (lag.entries, now),
             credit: None,
-            backlog: None,
+            meter: None,
             prospects: Prospects::default(),
         }
     }
@@ -177,20 +178,22 @@ impl LaggingFollower {
         }
     }
 
-    /// The bytes that it has acknowledged since the last tick. Those entries may be gone, so this measures the ones that remain.
+    /// The bytes that it has acknowledged since the last tick.
     fn measure_acknowledged(
         &mut self,
         lag: &FollowerLag,
         committed: LogIndex,
         log_bytes: impl Fn(LogIndex, LogIndex) -> u64,
     ) -> u64 {
-        let before = self.backlog.take();
         if self.credit.is_none() || !matches!(lag.stage, LagStage::Spool | LagStage::Window) {
+            self.meter = None;
             return 0;
         }
-        let lag_bytes = log_bytes(lag.position, committed);
-        self.backlog = Some((committed, lag_bytes));
-        before.map_or(0, |(earlier, bytes)| (bytes + log_bytes(earlier, committed)).saturating_sub(lag_bytes))
+        let Some(meter) = &mut self.meter else {
+            self.meter = Some(ReplayMeter::start(lag.position, committed, log_bytes));
+            return 0;
+        };
+        meter.lap(lag.position, committed, log_bytes).replayed_bytes
     }
 
     fn earn(&mut self, lag: &FollowerLag, acknowledged: u64, sizes: ShardSizes, elapsed: Duration) {

@@ -9,6 +9,7 @@ pub mod ceiling;
 pub mod pending;
 mod prospects;
 mod raised_grant;
+mod replay_meter;
 pub mod scripts;
 
 use super::blocked::Blocked;

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use super::replay_meter::ReplayMeter;
 use crate::consensus::{FollowerLag, LagStage};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
@@ -24,11 +25,9 @@ pub struct Prospects {
 #[derive(Debug)]
 struct Period {
     began: Moment,
-    /// The follower's position and lag at the start. The entries that it replays may be gone before they can be measured.
+    /// The follower's position at the start.
     position: LogIndex,
-    lag_bytes: u64,
-    committed: LogIndex,
-    committed_bytes: u64,
+    meter: ReplayMeter,
 }
 
 impl Prospects {
@@ -48,25 +47,22 @@ impl Prospects {
             self.period = None;
             return;
         }
-        let begin = || Period {
-            began: now,
-            position: lag.position,
-            lag_bytes: log_bytes(lag.position, committed),
-            committed,
-            committed_bytes: 0,
-        };
-        let period = self.period.get_or_insert_with(begin);
-        period.committed_bytes += log_bytes(std::mem::replace(&mut period.committed, committed), committed);
+        let period = self.period.get_or_insert_with(|| {
+            let meter = ReplayMeter::start(lag.position, committed, &log_bytes);
+            Period { began: now, position: lag.position, meter }
+        });
         let elapsed = now.since(period.began);
         if elapsed < PERIOD {
-            return;
+            return period.meter.count_commits(committed, &log_bytes);
         }
-        let ended = std::mem::replace(period, begin());
+        let ended = period.meter.lap(lag.position, committed, &log_bytes);
+        let has_progressed = lag.position > period.position;
+        period.began = now;
+        period.position = lag.position;
         let per_second = |bytes: u64| bytes * 1000 / elapsed.as_millis() as u64;
         self.busiest_bytes_per_second = self.busiest_bytes_per_second.max(per_second(ended.committed_bytes));
-        if lag.position > ended.position {
-            let replayed_bytes = (ended.lag_bytes + ended.committed_bytes).saturating_sub(period.lag_bytes);
-            self.is_hopeless = 2 * per_second(replayed_bytes) < self.busiest_bytes_per_second;
+        if has_progressed {
+            self.is_hopeless = 2 * per_second(ended.replayed_bytes) < self.busiest_bytes_per_second;
         }
     }
 }
