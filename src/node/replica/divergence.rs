@@ -35,6 +35,11 @@ impl Divergence {
         self.found.is_some()
     }
 
+    #[cfg(test)]
+    pub const fn assume_found(&mut self, now: Moment) {
+        self.found = Some(now);
+    }
+
     /// If `entry` is a `ScriptSum`, compares the leader's checksum in it with this replica's at the same earlier index. Returns that index
     /// if this reveals a divergence.
     pub fn compare(

@@ -98,6 +98,11 @@ impl AppliedLog {
         &mut self.machine
     }
 
+    #[cfg(test)]
+    pub(super) const fn divergence_mut(&mut self) -> &mut Divergence {
+        &mut self.divergence
+    }
+
     pub(in crate::node) const fn keyspace(&self) -> Option<&Keyspace> {
         self.machine.keyspace()
     }

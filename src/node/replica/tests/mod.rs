@@ -3,6 +3,7 @@
 mod arrival;
 mod catch_up;
 mod forks;
+mod health;
 mod hung;
 mod members;
 mod memory;
