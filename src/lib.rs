@@ -21,21 +21,18 @@
 //!
 //! Folders are layers, and import only from those below them: `cli`, `dashboard`, `status` and `import`, `proxy` and `backup`, `workspace`,
 //! `node`, `frontend`, `admin_client`, `cluster_view` and `scheduler`, `net` and `storage`, `consensus`, `keyspace`, `protocol`,
-//! `topology`, then `lua` and `planted` (held by `tests/architecture.rs`).
+//! `topology`, then `lua` and `planted` (held by `tests/architecture.rs`). `cli`, `dashboard` and `status` are modules of the program.
 
 pub mod admin_client;
 pub mod backup;
-pub mod cli;
 pub mod cluster_view;
 pub mod consensus;
-mod dashboard;
 pub mod frontend;
 pub mod import;
 pub mod net;
 pub mod node;
 pub mod proxy;
 pub mod scheduler;
-mod status;
 pub mod storage;
 pub mod workspace;
 

@@ -1,8 +1,19 @@
-//! The program. It embeds pages of the manual, and leaves everything else to `cli`.
+//! The program: the command line, and the two layers that only it uses.
+//!
+//! `.cargo/rustc-wrapper` compiles this target without optimization. That includes the generic, inline and async functions of the library
+//! that it instantiates, so work that grows with the data belongs behind an ordinary function of the library.
+
+mod cli;
+mod dashboard;
+mod status;
 
 use std::process::ExitCode;
 
-use pontoon::cli::{Manual, ManualPage};
+use cli::{Manual, ManualPage};
+use pontoon::{
+    admin_client, backup, cluster_view, frontend, import, keyspace, net, node, protocol, proxy, scheduler, storage,
+    topology, workspace,
+};
 
 macro_rules! pages {
     ($($name:literal)*) => {
@@ -26,5 +37,5 @@ const PAGES: &[ManualPage] = pages! {
 };
 
 fn main() -> ExitCode {
-    pontoon::cli::run(std::env::args_os(), Manual(PAGES))
+    cli::run(std::env::args_os(), Manual(PAGES))
 }

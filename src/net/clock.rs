@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::ops::{Add, Sub};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::topology::LogTime;
@@ -95,29 +95,22 @@ impl TimeSource for System {
     }
 }
 
-#[cfg(test)]
-pub mod tests {
-    use std::sync::Mutex;
+/// Time that passes only when a test advances it. It is not `cfg(test)`, because the tests of the program use it too.
+#[derive(Debug, Default)]
+pub struct ManualTime(Mutex<Duration>);
 
-    use super::*;
+impl ManualTime {
+    pub fn advance(&self, span: Duration) {
+        *self.0.lock().expect("no panic") += span;
+    }
+}
 
-    /// Time that passes only when a test advances it.
-    #[derive(Debug, Default)]
-    pub struct ManualTime(Mutex<Duration>);
-
-    impl ManualTime {
-        pub fn advance(&self, span: Duration) {
-            *self.0.lock().unwrap() += span;
-        }
+impl TimeSource for ManualTime {
+    fn now(&self) -> Moment {
+        Moment(*self.0.lock().expect("no panic"))
     }
 
-    impl TimeSource for ManualTime {
-        fn now(&self) -> Moment {
-            Moment(*self.0.lock().unwrap())
-        }
-
-        fn wall(&self) -> LogTime {
-            LogTime(0)
-        }
+    fn wall(&self) -> LogTime {
+        LogTime(0)
     }
 }

@@ -9,7 +9,7 @@ use super::*;
 use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::limits::WorkerLimits;
 use crate::frontend::scripted::{Scripted, parts};
-use crate::net::clock::tests::ManualTime;
+use crate::net::clock::ManualTime;
 use crate::net::connect;
 use crate::proxy::links::Upstreams;
 

@@ -54,7 +54,7 @@ impl Deadline {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::clock::tests::ManualTime;
+    use crate::net::clock::ManualTime;
 
     #[tokio::test]
     async fn work_may_outlast_the_timeout_while_it_makes_progress() {
