@@ -84,7 +84,7 @@ impl Invariants {
             }
             self.compare_entries(node, before + 1..=applied, replica);
             assert!(
-                !replica.log().has_diverged() || damage.is_some() || replica.log().quarantine().is_stopped(),
+                !replica.log().health().needs_snapshot() || damage.is_some() || replica.log().quarantine().is_stopped(),
                 "node {node} at {now_us} us: scripts of shard {shard} ran differently"
             );
             let one_in = if self.watched_slots.is_some() { LARGE_COMPARED_ONE_IN } else { COMPARED_ONE_IN };

@@ -248,7 +248,7 @@ fn agreed(world: &World) -> bool {
         let mut ends = world.homes(shard).into_iter().map(|node| {
             let replica = world.members[node].running.as_ref()?.replica(shard)?;
             let is_done = replica.applied() == replica.group().last_index() && replica.log().backlog().is_empty();
-            (is_done && !replica.log().is_damaged()).then(|| replica.applied())
+            (is_done && !replica.log().health().is_damaged()).then(|| replica.applied())
         });
         let first = ends.next().flatten();
         first.is_some() && ends.all(|end| end == first)

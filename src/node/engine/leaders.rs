@@ -54,12 +54,12 @@ impl Engine {
             let hangs = self.conditions.disk_hangs || replica.hangs(now);
             // The catalog has no log time, so it is exempt from the clock check below.
             let lacks_room = replica.room().is_elsewhere;
-            let is_unfit =
-                hangs || self.stops || lacks_room || replica.log().has_diverged() || replica.log().must_not_lead();
+            let health = replica.log().health();
+            let is_unfit = hangs || self.stops || lacks_room || health.needs_snapshot() || health.must_not_lead();
             let is_wrong = is_unfit || is_far && replica.shard() != ShardId::CATALOG;
             // After so long without a leader, one on an unsuitable node is acceptable.
-            let spares = replica.reads().is_leaderless_for(LEADERLESS_MAX, now) && !replica.log().must_not_lead();
-            let may_relay = replica.log().may_relay();
+            let spares = replica.reads().is_leaderless_for(LEADERLESS_MAX, now) && !health.must_not_lead();
+            let may_relay = health.may_relay(replica.group().members(), replica.log().entry_level());
             let relays = may_relay && replica.reads().is_leaderless_for(RELAY_AFTER, now);
             replica.group_mut().relay_only(may_relay);
             replica.group_mut().stand_back((evicted || is_wrong) && !spares && !relays);
@@ -78,7 +78,7 @@ impl Engine {
             let mut successor = replica.group_mut().hand_over(&able);
             // A damaged leader takes no writes and sends no snapshots, so no learner can replace a departing voter. Only another
             // leader can repair it, and any is better than none.
-            if successor.is_none() && replica.log().is_damaged() && !planted::is(Bug::DamagedLeaderStays) {
+            if successor.is_none() && health.is_damaged() && !planted::is(Bug::DamagedLeaderStays) {
                 successor = replica.group_mut().hand_over(&voters);
             }
             if let Some(to) = successor {
@@ -86,9 +86,9 @@ impl Engine {
                     (TransferReason::Stop, "this node is shutting down")
                 } else if hangs {
                     (TransferReason::Disk, "this node's disk hangs")
-                } else if replica.log().is_damaged() {
+                } else if health.is_damaged() {
                     (TransferReason::Disk, "its stored data is damaged")
-                } else if replica.log().has_diverged() {
+                } else if health.needs_snapshot() {
                     (TransferReason::Divergence, "scripts ran differently here")
                 } else if lacks_room {
                     (TransferReason::Disk, "this node's disk is nearly full")

@@ -96,7 +96,7 @@ impl Snapshots {
 
 /// Sends a snapshot message to a node, together with the state at its `index`.
 pub(super) fn send_snapshot(replica: &mut Replica, node: NodeName, message: Message, index: LogIndex) {
-    if replica.log().has_lost_state() {
+    if replica.log().health().has_lost_state() {
         return replica.group_mut().report_snapshot(ReplicaId(message.to), false);
     }
     replica.stop_at(index, move |replica, actions| {

@@ -90,7 +90,7 @@ fn summarize(replica: &Replica, now: Moment, wall: LogTime) -> ReplicaSummary {
         status: replica.status(now, wall),
         keys: usage.keys,
         bytes: usage.bytes,
-        differs: replica.log().differs() || counts.last_verdict == Some(Verdict::Different),
+        differs: replica.log().health().differs() || counts.last_verdict == Some(Verdict::Different),
         is_poisoned: replica.poison_report().is_some_and(|report| report.reason(replica.shard()).is_some()),
         tier: replica.tier_stats(),
         snapshot_bytes,

@@ -160,7 +160,7 @@ impl Replica {
             shard: self.shard(),
             replica: self.id(),
             role,
-            readable: self.log.is_readable(),
+            readable: self.log.health().is_readable(),
             fresh: self.reads.is_fresh_for_long(now),
             orphan: self.reads.is_orphan(now),
             leases: self.reads.lease().is_allowed() && self.group().reign().is_some(),

@@ -168,7 +168,7 @@ impl MemoryShare {
         let keys_max = (ROUND_KEYS_MIN + keys.saturating_sub(self.keys_left)).min(ROUND_KEYS_MAX);
         let chosen = match on_disk.take() {
             Some(chosen) => chosen,
-            None if keyspace.has_cold_keys() => return !log.is_damaged() && on_disk.want((bytes, keys_max)),
+            None if keyspace.has_cold_keys() => return !log.health().is_damaged() && on_disk.want((bytes, keys_max)),
             None => keyspace.choose_victims(bytes, keys_max, time, random),
         };
         (self.asked_bytes, self.keys_left) = (0, keys.saturating_sub(chosen.len() as u64));

@@ -148,7 +148,7 @@ impl Replica {
     pub(super) fn reason_to_refuse_parked(&self, request: &Incoming<'_>, turn: &Turn<'_>) -> Option<RefusalReason> {
         if turn.answers.is_refused(request.ticket) {
             Some(RefusalReason::Superseded)
-        } else if !self.log.is_readable() {
+        } else if !self.log.health().is_readable() {
             Some(RefusalReason::Loading)
         } else {
             (request.deadline <= turn.now).then_some(RefusalReason::DeadlinePassed)

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use super::apply::backlog::Backlog;
 use super::apply::quarantine::Quarantine;
-use super::divergence::{Divergence, LEADS_MAX};
+use super::divergence::Divergence;
+use super::health::ReplicaHealth;
 use super::timing::ShardClock;
 use super::{Part, ReplicaCounts, Turn};
 use crate::consensus::{Group, HardState, SnapshotPoint};
@@ -17,8 +18,10 @@ use crate::node::pubsub::LogProgress;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::pubsub::FeedPosition;
 use crate::protocol::reports::poison::{EntrySummary, PoisonRecord, PoisonStage};
-use crate::topology::gates::{DAMAGE_ANNOUNCED_FROM, RELAYS_FROM};
+use crate::topology::gates::DAMAGE_ANNOUNCED_FROM;
 use crate::topology::{Catalog, Level, LogIndex, LogTime, ReplicaId, ShardId, Term};
+
+const UNREADABLE: &str = "its replica has no readable data";
 
 /// A Raft group with its state machine. All other parts of a replica read it.
 pub struct AppliedLog {
@@ -66,7 +69,7 @@ impl AppliedLog {
             unwritten: None,
             needs_reset: false,
         };
-        if log.has_lost_state() {
+        if log.health().has_lost_state() {
             log.group.stand_back(true);
             log.group.decline(true);
         }
@@ -121,13 +124,12 @@ impl AppliedLog {
 
     /// The keyspace, if it is safe to read.
     pub(in crate::node) fn trusted_state(&self) -> Result<&Keyspace, &'static str> {
-        self.keyspace().filter(|_| self.is_readable()).ok_or("its replica has no readable data")
+        self.keyspace().filter(|_| self.health().is_readable()).ok_or(UNREADABLE)
     }
 
-    /// The keyspace, if it is safe to copy. That of a replica in quarantine is, although the replica serves nothing.
+    /// The keyspace, if it is safe to copy.
     pub(in crate::node) fn intact_state(&self) -> Result<&Keyspace, &'static str> {
-        let is_intact = !self.has_diverged() && (!self.has_failed() || self.quarantine.is_sealed());
-        self.trusted_state().or_else(|reason| self.keyspace().filter(|_| is_intact).ok_or(reason))
+        self.keyspace().filter(|_| self.health().may_be_copied()).ok_or(UNREADABLE)
     }
 
     pub(super) fn catalog(&self) -> Option<&Arc<Catalog>> {
@@ -196,7 +198,7 @@ impl AppliedLog {
     pub(super) fn follow_leadership(&mut self, turn: &Turn<'_>) -> bool {
         self.clock.follow_election(&mut self.group, &self.machine, self.level, turn.now);
         let leads = self.group.leads_surely()
-            && !self.must_not_lead()
+            && !self.health().must_not_lead()
             && self.backlog.first().is_none_or(|(_, term)| term == self.group.term());
         if leads == self.is_leading() {
             return false;
@@ -242,36 +244,18 @@ impl AppliedLog {
         self.failure = Some(reason);
     }
 
-    /// Whether the state has to be replaced with the leader's: scripts ran differently here, or its store is damaged.
-    pub const fn has_diverged(&self) -> bool {
-        self.divergence.is_found() || self.is_damaged()
-    }
-
-    pub const fn is_damaged(&self) -> bool {
-        self.damaged.is_some() || self.has_lost_state()
-    }
-
-    /// Whether it is damaged because of its disk, and not because of a panic.
-    pub const fn has_damaged_store(&self) -> bool {
-        self.damaged.is_some() || self.has_lost_state() && !self.quarantine.is_stopped()
-    }
-
-    /// Whether it has stopped at an entry that it cannot decode, or scripts ran differently here.
-    pub const fn differs(&self) -> bool {
-        self.has_failed() && !self.quarantine.is_sealed() || self.has_diverged() && !self.is_damaged()
-    }
-
-    /// Whether it cannot act as leader, even as a last resort.
     #[inline]
-    pub const fn must_not_lead(&self) -> bool {
-        self.has_lost_state() || self.quarantine.is_stopped()
-    }
-
-    /// Whether it may be elected only to pass on its log, because its store did not open.
-    pub fn may_relay(&self) -> bool {
-        let is_stopped = self.quarantine.is_stopped() && !planted::is(Bug::StoppedReplicaRelays);
-        let has_peers = self.group.members().voters.len() > 1;
-        self.has_lost_state() && !is_stopped && !self.has_failed() && has_peers && self.entry_level() >= RELAYS_FROM
+    pub const fn health(&self) -> ReplicaHealth {
+        ReplicaHealth {
+            has_state: self.machine.is_readable(),
+            had_state: self.state_index.0 > 0,
+            has_diverged: self.divergence.is_found(),
+            damaged_since: self.damaged,
+            is_stopped: self.quarantine.is_stopped(),
+            has_failed: self.has_failed(),
+            is_sealed: self.quarantine.is_sealed(),
+            is_leading: self.is_leading(),
+        }
     }
 
     pub const fn quarantine(&self) -> &Quarantine {
@@ -317,20 +301,8 @@ impl AppliedLog {
         self.discarded.take()
     }
 
-    /// Whether its store did not open, or a panic has destroyed its state. It keeps its log and its vote, and waits for a snapshot.
-    #[inline]
-    pub const fn has_lost_state(&self) -> bool {
-        !self.machine.is_readable() && self.state_index.0 > 0
-    }
-
     pub(super) const fn note_damage(&mut self, now: Moment) {
         self.damaged = Some(now);
-    }
-
-    /// Whether this replica leads although it is damaged, because no other has taken over.
-    pub(super) fn is_last_resort(&self, now: Moment) -> bool {
-        let is_alone = self.group.members().voters.len() == 1;
-        self.is_leading() && self.damaged.is_some_and(|since| is_alone || now.since(since) >= LEADS_MAX)
     }
 
     /// Only for a planted bug: the position before the backlog, even within a pack.
@@ -339,21 +311,8 @@ impl AppliedLog {
         SnapshotPoint { index: self.applied(), term, members: self.group.members().clone() }
     }
 
-    /// Whether divergence allows reading the state. A leader's may always be read, even if it differs from an earlier leader's.
-    #[inline]
-    pub(super) const fn is_trusted(&self) -> bool {
-        !self.divergence.is_found() && self.damaged.is_none() || self.is_leading()
-    }
-
-    /// Whether there is a state that may be read.
-    #[inline]
-    pub const fn is_readable(&self) -> bool {
-        !self.has_failed() && self.machine.is_readable() && self.is_trusted() && !self.quarantine.is_stopped()
-    }
-
     fn announce_damage(&mut self) {
-        let is_damaged = self.is_damaged() || self.quarantine.is_stopped();
-        self.group.announce_damage(is_damaged && self.entry_level() >= DAMAGE_ANNOUNCED_FROM);
+        self.group.announce_damage(self.health().is_no_copy() && self.entry_level() >= DAMAGE_ANNOUNCED_FROM);
     }
 
     /// Called periodically. A diverged follower requests a snapshot, and a leader returns the checksum entry that is due, if any.
@@ -363,7 +322,7 @@ impl AppliedLog {
             let (index, sum) = self.divergence.sum_to_log(&self.machine, self.group.term(), turn.now)?;
             return Some(Entry::ScriptSum { time: self.clock_at(turn.now, turn.wall), index, sum });
         }
-        if self.has_diverged() || self.quarantine.stage() == PoisonStage::Failed {
+        if self.health().needs_snapshot() || self.quarantine.stage() == PoisonStage::Failed {
             self.group.request_snapshot();
         }
         None

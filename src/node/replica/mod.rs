@@ -33,6 +33,7 @@ mod context;
 mod divergence;
 mod evicting;
 mod forks;
+mod health;
 mod leader_time;
 mod log;
 mod migration;
@@ -86,6 +87,7 @@ use writing::pending::PendingWrites;
 pub(super) use context::{Context, Incoming, TurnBuffers};
 pub use context::{ReplicaCounts, TransferCounts, TransferReason, Turn};
 pub use evicting::{EvictionTarget, MemoryShare};
+pub use health::ReplicaHealth;
 pub use log::AppliedLog;
 pub use migration::{Migration, MoveEnvelope};
 pub(super) use proposals::Proposals;
@@ -216,7 +218,7 @@ impl Replica {
 
     /// Handles a request from a proxy or a client.
     pub fn request(&mut self, head: &RequestHead, body: &[u8], ticket: Ticket, turn: &mut Turn<'_>) {
-        if !self.log.is_readable() {
+        if !self.log.health().is_readable() {
             return context!(self, turn).refuse(ticket, RefusalReason::Loading);
         }
         if head.remaining_ms == 0 {

@@ -53,7 +53,7 @@ impl Sweeping {
         let Some(keyspace) = cx.log.led_keyspace() else { return };
         let (time, level) = (cx.clock(), cx.log.entry_level());
         if keyspace.is_tiered() {
-            let is_due = keyspace.next_expiry().is_some_and(|at| at <= time) && !cx.log.is_damaged();
+            let is_due = keyspace.next_expiry().is_some_and(|at| at <= time) && !cx.log.health().is_damaged();
             let Some(due) = on_disk.take().or_else(|| (!is_due).then(Vec::new)) else {
                 on_disk.want(self.removals_max);
                 return;

@@ -223,7 +223,7 @@ impl Replica {
 
     /// Has a request that has not run retried, at another replica if there is one. A read that no other could serve gets an error.
     pub(super) fn report_unreadable(&mut self, ticket: Ticket, is_read: bool, turn: &mut Turn<'_>) {
-        if !is_read || !self.log.is_last_resort(turn.now) {
+        if !is_read || !self.log.health().is_last_resort(self.group().members(), turn.now) {
             return context!(self, turn).refuse(ticket, RefusalReason::Busy);
         }
         turn.scratch.clear();
@@ -266,7 +266,7 @@ impl Replica {
             }
             Room::Nothing => true,
         };
-        self.log.is_damaged() || self.tier.is_behind() && !is_exempt(spans)
+        self.log.health().is_damaged() || self.tier.is_behind() && !is_exempt(spans)
     }
 
     /// Whether apply has to wait: for keys, or on a follower for checkpoints or for a repair.
@@ -277,7 +277,7 @@ impl Replica {
         // If all disks are nearly full, the backlog has the deletions that make room for the checkpoint.
         let ShardRoom { room, is_elsewhere, .. } = self.admission.room();
         let is_behind = is_behind && (room == Room::Enough || is_elsewhere);
-        self.tier.holds_apply() || !self.group().leads_surely() && (is_behind || self.log.is_damaged())
+        self.tier.holds_apply() || !self.group().leads_surely() && (is_behind || self.log.health().is_damaged())
     }
 
     /// Fetches what the first part of the backlog lacks, and what the parts behind it will.
@@ -339,7 +339,7 @@ impl Replica {
         !self.log.group().is_receiving()
             && !self.snapshots.is_staged()
             && !self.log.has_failed()
-            && !self.log.has_diverged()
+            && !self.log.health().needs_snapshot()
     }
 
     /// Begins a checkpoint, and returns whether it did. In the middle of an entry it makes apply pause after that entry instead (D11).
@@ -379,7 +379,7 @@ impl Replica {
     }
 
     pub(super) fn follow_damage(&mut self, now: Moment) {
-        let store = self.keyspace().and_then(ReplicaStore::of).filter(|_| !self.log.is_damaged());
+        let store = self.keyspace().and_then(ReplicaStore::of).filter(|_| !self.log.health().is_damaged());
         if let Some(damage) = store.and_then(|store| store.damage()) {
             tracing::error!(shard = %self.shard(), replica = %self.id(), "stored data is damaged, so this replica will be rebuilt from the leader; check the disk: {damage}");
             self.log.note_damage(now);
@@ -395,7 +395,7 @@ impl Replica {
         if !self.is_fit() {
             self.log.backlog_mut().resume();
         }
-        for position in self.migration.take_wanted_pieces().into_iter().filter(|_| !self.log.is_damaged()) {
+        for position in self.migration.take_wanted_pieces().into_iter().filter(|_| !self.log.health().is_damaged()) {
             self.log.keyspace().into_iter().for_each(|keyspace| self.tier.read_export(keyspace, position.clone()));
         }
         self.tend_cache(turn);
@@ -450,7 +450,7 @@ impl Replica {
         let Some(keyspace) = self.log.keyspace().filter(|keyspace| keyspace.is_tiered()) else { return };
         self.tier.tick(keyspace, self.admission.room().room < Room::Enough, now);
         // A follower searches only to move its timers past the keys that the leader has removed.
-        if tick.probes && !self.log.is_leading() && self.log.has_expired() && !self.log.is_damaged() {
+        if tick.probes && !self.log.is_leading() && self.log.has_expired() && !self.log.health().is_damaged() {
             self.tier.expired.want(REMOVALS_MAX);
         }
         self.follow_damage(now);

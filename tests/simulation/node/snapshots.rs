@@ -140,7 +140,8 @@ impl World {
             Err(error) => return self.fail_transfer(node, &transfer, &error),
         };
         assert!(transfer.is_complete, "node {node} accepts a snapshot from which keys are missing");
-        let was_damaged = self.running(node).replica(transfer.shard).is_some_and(|replica| replica.log().is_damaged());
+        let was_damaged =
+            self.running(node).replica(transfer.shard).is_some_and(|replica| replica.log().health().is_damaged());
         self.tiering.counts.rebuilt += u64::from(was_damaged);
         self.invariants.states_installed += 1;
         self.invariants.spools.installed(node, transfer.receiver(), transfer.point().index);

@@ -155,7 +155,7 @@ impl World {
     /// An edit may have removed all healthy replicas of a shard. A restart ends the injected damage, in place of a restore.
     pub fn restart_if_beyond_repair(&mut self, node: usize) {
         let is_beyond_repair = |replica: &Replica| {
-            replica.log().is_damaged() && self.homes(replica.shard()) == [node] && replica.group().leads()
+            replica.log().health().is_damaged() && self.homes(replica.shard()) == [node] && replica.group().leads()
         };
         if self.members[node].running.as_ref().is_some_and(|running| running.replicas().any(is_beyond_repair)) {
             faults::down(self, node, false);

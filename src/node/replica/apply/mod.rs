@@ -58,7 +58,7 @@ impl Replica {
     /// Applies the backlog and then `committed`, as far as the script budget and forks allow, and sends the replies. Leaves `committed`
     /// empty.
     pub fn apply(&mut self, committed: &mut Vec<Committed>, turn: &mut Turn<'_>) {
-        if self.log.has_lost_state() {
+        if self.log.health().has_lost_state() {
             // A snapshot will cover these entries. The first one marks how far the state got, and more would fill the backlog.
             committed.truncate(usize::from(self.log.backlog().first().is_none()));
             return self.log.backlog_mut().append(committed);

@@ -245,7 +245,7 @@ impl ReadPath {
         if asked.at.is_some_and(|at| migration.is_behind(at, cx.log)) {
             return refuse_read(ticket, RefusalReason::Behind, cx);
         }
-        if must_wait(cx.log, body) || !cx.log.is_trusted() {
+        if must_wait(cx.log, body) || !cx.log.health().is_trusted() {
             return refuse_read(ticket, RefusalReason::Busy, cx);
         }
         if !cx.turn.answers.takes_read(ticket) {

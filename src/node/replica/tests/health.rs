@@ -70,19 +70,19 @@ fn answers(log: &AppliedLog, later: Moment) -> [(char, bool); 12] {
     let mut response = Message { msg_type: MessageType::MsgHeartbeatResponse, ..Message::default() };
     log.group().annotate(&mut response);
     [
-        ('A', log.has_lost_state()),
-        ('B', log.is_damaged()),
-        ('C', log.has_damaged_store()),
-        ('D', log.has_diverged()),
-        ('E', log.differs()),
+        ('A', log.health().has_lost_state()),
+        ('B', log.health().is_damaged()),
+        ('C', log.health().has_damaged_store()),
+        ('D', log.health().needs_snapshot()),
+        ('E', log.health().differs()),
         // Whether its heartbeats report damage.
         ('F', response.reject),
-        ('G', log.is_trusted()),
-        ('H', log.is_readable()),
+        ('G', log.health().is_trusted()),
+        ('H', log.health().is_readable()),
         ('I', log.intact_state().is_ok()),
-        ('J', log.must_not_lead()),
-        ('K', log.may_relay()),
-        ('L', log.is_last_resort(later)),
+        ('J', log.health().must_not_lead()),
+        ('K', log.health().may_relay(log.group().members(), log.entry_level())),
+        ('L', log.health().is_last_resort(log.group().members(), later)),
     ]
 }
 

@@ -181,7 +181,7 @@ fn only_a_replica_that_no_entry_has_stopped_relays_its_log() {
             trio.engines[0].replica_mut(SHARD).unwrap().log.discard_state();
             trio.engines[0].replica_mut(SHARD).unwrap().group_mut().step_down();
         }
-        assert!(trio.replica(0).log().has_lost_state());
+        assert!(trio.replica(0).log().health().has_lost_state());
         trio.cut.clear();
         trio.separate(0, 1);
         trio.separate(1, 2);

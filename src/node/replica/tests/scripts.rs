@@ -112,7 +112,7 @@ fn replicas_that_differ_from_their_leader_answer_no_reads_until_they_have_its_st
         let call = trio.call(0, READS, WRITE);
         trio.ticks(32);
         assert_eq!(
-            (trio.reply(call), [0, 1, 2].map(|node| trio.replica(node).log().has_diverged())),
+            (trio.reply(call), [0, 1, 2].map(|node| trio.replica(node).log().health().needs_snapshot())),
             (Some(value), differ)
         );
         let read = trio.read(2, ReadLevel::Any);

@@ -306,10 +306,10 @@ fn x1_a_checkpoint_that_outlives_a_panic_does_not_keep_the_repair_out() {
     story.ask_for_checkpoint();
     crate::keyspace::failpoint::fail_next_entry(true);
     story.write(&[&["SET", "k", "new"]]);
-    assert!(story.replica().log().has_lost_state());
+    assert!(story.replica().log().health().has_lost_state());
     story.run_all();
     assert_eq!(story.stored().1, 2, "the checkpoint has the state before the panic");
     story.trio.ticks(120);
     story.trio.carry_states(FOLLOWER);
-    assert!(story.replica().log().is_readable() && story.replica().poison_report().is_none());
+    assert!(story.replica().log().health().is_readable() && story.replica().poison_report().is_none());
 }

@@ -124,7 +124,7 @@ pub fn replica_report(
     const QUEUES_MAX: usize = 1000;
     const DIFFERS: &str = "scripts ran differently there than on the leader, so it is receiving the leader's snapshot";
     const DAMAGED: &str = "its data on disk is damaged, so it needs a snapshot from a healthy replica";
-    let (status, is_damaged) = (replica.status(now, wall), replica.log().has_damaged_store());
+    let (status, is_damaged) = (replica.status(now, wall), replica.log().health().has_damaged_store());
     let poison = replica.poison_report();
     let poisoned = poison.as_ref().and_then(|report| report.reason(replica.shard()));
     let in_step = (status.role == Role::Leader).then(|| replica.pulse().in_step().collect());
@@ -170,9 +170,9 @@ pub fn replica_report(
             outgoing => vec![members.voters.clone(), outgoing.to_vec()],
         },
         change: catalog.and_then(|c| members::describe_change(replica.shard(), replica.group(), c)),
-        failed: poisoned
-            .or_else(|| replica.failure().map(str::to_owned))
-            .or_else(|| replica.log().has_diverged().then(|| if is_damaged { DAMAGED } else { DIFFERS }.to_owned())),
+        failed: poisoned.or_else(|| replica.failure().map(str::to_owned)).or_else(|| {
+            replica.log().health().needs_snapshot().then(|| if is_damaged { DAMAGED } else { DIFFERS }.to_owned())
+        }),
         orphan: status.orphan,
         moves: catalog.map_or_else(Vec::new, |catalog| replica.moves(catalog, now)),
     }

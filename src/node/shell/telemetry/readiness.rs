@@ -93,13 +93,17 @@ impl NodeReadiness {
         let has_caught_up = replica.reads().age(now).is_some_and(|age| !has_leader || age <= BEHIND_MAX);
         if replica.failure().is_some() {
             Self::Waits(says("has stopped"))
-        } else if is_connected && has_caught_up && replica.log().is_readable() && replica.group().is_full_voter() {
+        } else if is_connected
+            && has_caught_up
+            && replica.log().health().is_readable()
+            && replica.group().is_full_voter()
+        {
             Self::Ready
         } else if replica.reads().is_leaderless_for(LEADER_HEARD_MAX, now) {
             Self::Waits(says("has no leader"))
         } else if !has_leader {
             Self::CatchesUp(says("has no leader"))
-        } else if !replica.log().is_readable() {
+        } else if !replica.log().health().is_readable() {
             Self::CatchesUp(says("has no data"))
         } else if !has_caught_up {
             Self::CatchesUp(says("is catching up"))
