@@ -34,6 +34,9 @@ pub mod node;
 pub mod proxy;
 pub mod scheduler;
 pub mod storage;
+#[cfg(test)]
+#[path = "core/test_size.rs"]
+mod test_size;
 pub mod workspace;
 
 pub use pontoon_core::{keyspace, lua, memory_hook, planted, protocol, random, topology};

@@ -22,7 +22,7 @@ const LAYERS: &[&[&str]] = &[
     &["protocol"],
     &["topology"],
     &["lua", "random"],
-    &["planted", "memory_hook"],
+    &["planted", "memory_hook", "test_size"],
 ];
 /// The same for the modules of `node`, with its shell on top.
 const NODE_LAYERS: &[&[&str]] = &[

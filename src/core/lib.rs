@@ -9,4 +9,6 @@ pub mod memory_hook;
 pub mod planted;
 pub mod protocol;
 pub mod random;
+#[cfg(test)]
+mod test_size;
 pub mod topology;

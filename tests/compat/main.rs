@@ -31,7 +31,7 @@ fn listed(name: &str) -> Vec<String> {
 }
 
 /// Takes the lock on the nodes' ports, 17101 to 17103, which are stored in the data. The lock is the port below them, so it also holds against
-/// other test processes.
+/// other test processes. Unpack first, so that another test can use the ports meanwhile.
 fn lock_ports() -> (TcpListener, MutexGuard<'static, ()>) {
     // This process's tests queue without a timeout, because each may have to wait for all the others.
     static QUEUE: Mutex<()> = Mutex::new(());
@@ -146,7 +146,6 @@ fn still_there(list: &str, absent: &[&str], mut look: impl FnMut() -> BTreeSet<S
 #[test]
 fn stored_data_opens_and_answers_as_it_did() {
     let samples = (1..).map(|format| here().join(format!("{format}"))).take_while(|path| path.is_dir());
-    let _ports = lock_ports();
     // Each sample was made from the one before, so it must give that one's answers too.
     let mut expected = Vec::new();
     for sample in samples {
@@ -162,7 +161,6 @@ fn stored_data_opens_and_answers_as_it_did() {
 
 #[test]
 fn plain_samples_open_and_give_their_own_answers() {
-    let _ports = lock_ports();
     let in_memory = ["2-plain", "3-plain", "4-plain", "5-plain", "6-plain"];
     let on_disk = ["3-disk-plain", "4-disk-plain", "5-disk-plain", "6-disk-plain"];
     for name in in_memory.into_iter().chain(on_disk) {
@@ -175,7 +173,7 @@ fn plain_samples_open_and_give_their_own_answers() {
 
 #[test]
 fn tiered_shards_open_and_answer_as_they_did() {
-    let (sample, _ports) = (here().join("3-disk"), lock_ports());
+    let sample = here().join("3-disk");
     let expected = ["1", "2", "3", "3-disk"].map(|name| answers_of(&here().join(name))).concat();
     opens_and_answers(&sample, &expected);
 }
@@ -239,6 +237,7 @@ fn unpack(sample: &Path, parts: &[&str]) -> tempfile::TempDir {
 
 fn restores_and_answers(sample: &Path, expected: &[Json]) {
     let dir = unpack(sample, &["shards.toml", "backup"]);
+    let _ports = lock_ports();
     let empty = Revived::start(dir.path());
     let restore = pontoon().args(["restore", "backup"]).current_dir(&dir).output().unwrap();
     assert!(restore.status.success(), "{}", String::from_utf8_lossy(&restore.stderr));
@@ -253,6 +252,7 @@ fn restores_and_answers(sample: &Path, expected: &[Json]) {
 
 fn opens_and_answers(sample: &Path, expected: &[Json]) {
     let dir = unpack(sample, &[]);
+    let _ports = lock_ports();
     let config = dir.path().join("shards.toml");
 
     let first = Revived::start(dir.path());

@@ -31,6 +31,8 @@ mod scenarios;
 mod setting;
 mod streams;
 mod telling;
+#[path = "../../src/core/test_size.rs"]
+mod test_size;
 mod tiering;
 #[path = "../model/workers.rs"]
 mod workers;
@@ -40,9 +42,10 @@ mod world;
 
 use std::collections::BTreeMap;
 use std::env;
+use std::ops::Range;
 use std::panic::catch_unwind;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use pontoon::keyspace::{Read, ReadAt};
 use pontoon::protocol::resp::request::{Args, parse_array};
@@ -68,9 +71,12 @@ const HEALED_WITHIN_US: u64 = 10_000_000;
 const HEALED_WITHIN_ROUND_TRIPS: u64 = 50;
 /// How long the replicas may take to be at one index when nobody writes any more.
 const AGREE_WITHIN_US: u64 = 30_000_000;
+/// The seeds of an exhaustive run. The last six keep data on disk.
 const SEEDS: u64 = 106;
+/// The seeds that `cargo test` runs.
+const SAMPLED_SEEDS: [Range<u64>; 2] = [0..30, 100..SEEDS];
 /// A long run reports progress after this many seeds.
-const PROGRESS_SEEDS: u64 = 500;
+const PROGRESS_SEEDS: usize = 500;
 
 /// The results of a run.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -403,20 +409,19 @@ fn number_from(variable: &str) -> Option<u64> {
 }
 
 /// Runs many seeds on all cores. Returns their results and the seeds that failed.
-fn run_all(first: u64, count: u64, seconds: u64) -> (Report, Vec<u64>) {
-    let next = AtomicU64::new(first);
+fn run_all(seeds: &[u64], seconds: u64) -> (Report, Vec<u64>) {
+    let count = seeds.len();
+    let next = AtomicUsize::new(0);
     let one_is_enough = env::var_os("PONTOON_FIRST_FAILURE").is_some();
     let total = Mutex::new((Report::default(), Vec::new()));
     let work = || {
         loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= first + count {
-                return;
-            }
+            let place = next.fetch_add(1, Ordering::Relaxed);
+            let Some(&seed) = seeds.get(place) else { return };
             let result = catch_unwind(|| run(seed, seconds));
             let mut total = total.lock().expect("nobody panics with it");
-            if (seed - first + 1).is_multiple_of(PROGRESS_SEEDS) {
-                println!("{} of {count} seeds, {} failed", seed - first + 1, total.1.len());
+            if (place + 1).is_multiple_of(PROGRESS_SEEDS) {
+                println!("{} of {count} seeds, {} failed", place + 1, total.1.len());
             }
             match result {
                 Ok(report) if count < 10 => println!("seed {seed}: {report:?}"),
@@ -426,7 +431,7 @@ fn run_all(first: u64, count: u64, seconds: u64) -> (Report, Vec<u64>) {
                     eprintln!("seed {seed} failed: {command}\n{:?}", Choices::of(seed));
                     total.1.push(seed);
                     if one_is_enough {
-                        next.store(first + count, Ordering::Relaxed);
+                        next.store(count, Ordering::Relaxed);
                     }
                 }
             }
@@ -437,16 +442,26 @@ fn run_all(first: u64, count: u64, seconds: u64) -> (Report, Vec<u64>) {
     total.into_inner().expect("nobody panics with it")
 }
 
+/// The seeds that `PONTOON_SEED` and `PONTOON_SEEDS` select, if either is set.
+fn selected_seeds() -> Option<Vec<u64>> {
+    let first = number_from("PONTOON_SEED");
+    let count = number_from("PONTOON_SEEDS").or(first.map(|_| 1))?;
+    Some((first.unwrap_or(0)..).take(count as usize).collect())
+}
+
 #[test]
 fn a_cluster_keeps_its_promises_under_faults() {
-    let first = number_from("PONTOON_SEED");
-    let count = number_from("PONTOON_SEEDS").unwrap_or(if first.is_some() { 1 } else { SEEDS });
+    let selected = selected_seeds();
+    let is_representative = selected.as_ref().is_none_or(|seeds| seeds.len() as u64 >= SEEDS);
+    // The slowest come first, so that all cores finish together.
+    let sampled = SAMPLED_SEEDS.into_iter().rev().flatten().collect();
+    let seeds = selected.unwrap_or(test_size::sampled_or(sampled, (0..SEEDS).collect()));
+    let count = seeds.len() as u64;
     let seconds = number_from("PONTOON_SIMULATE_S").unwrap_or(FAULTS_S);
-    let first = first.unwrap_or(0);
-    let (total, failed) = run_all(first, count, seconds);
-    println!("{count} seeds from {first}, {seconds} s each: {total:#?}");
+    let (total, failed) = run_all(&seeds, seconds);
+    println!("{count} seeds, {seconds} s each: {total:#?}");
     assert!(failed.is_empty(), "{} of {count} seeds failed: {failed:?}", failed.len());
-    if count >= SEEDS {
+    if is_representative {
         // A simulation in which little happens proves little.
         assert!(total.delivered as u64 > 50 * count && total.consumed as u64 > 10 * count, "{total:?}");
         assert!(total.written as u64 > 300 * count && total.unknown > 0 && total.refused > 0, "{total:?}");
@@ -458,7 +473,7 @@ fn a_cluster_keeps_its_promises_under_faults() {
         let TaskCounts { forked_reads, forked_writes, engine_stalls, merged_batches } = total.tasks;
         assert!(forked_reads > 10 * count && forked_writes > 10 * count, "{total:?}");
         assert!(engine_stalls > count / 4 && merged_batches > 10 * count, "{total:?}");
-        let with_disk = (first..first + count).filter(|seed| Choices::of(*seed).has_disk).count() as u64;
+        let with_disk = seeds.iter().filter(|seed| Choices::of(**seed).has_disk).count() as u64;
         let TierCounts { fetches, checkpoints, rebuilt } = total.tier;
         assert!(fetches >= 200 * with_disk && checkpoints >= 50 * with_disk, "{total:?}");
         assert!(rebuilt >= with_disk / 20, "{total:?}");

@@ -1,10 +1,28 @@
 //! Clients that write while a test injects faults, and the check that their writes survived.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use super::{Cluster, Stop, until};
+use super::{Cluster, Stop, is_exhaustive, until};
+
+/// Slows a background client once it has run for a while, except in an exhaustive run. Its thread calls this before each round.
+///
+/// A long test mostly waits for timers, and its clients would meanwhile take all the CPU time that the other tests need.
+pub fn pace() {
+    const FULL_SPEED_TIME: Duration = Duration::from_millis(1500);
+    const PAUSE_MIN: Duration = Duration::from_millis(15);
+    const PAUSE_MAX: Duration = Duration::from_millis(100);
+    thread_local! {
+        static CLIENT_BEGAN: Instant = Instant::now();
+        static ROUND_BEGAN: Cell<Instant> = Cell::new(Instant::now());
+    }
+    if CLIENT_BEGAN.with(Instant::elapsed) > FULL_SPEED_TIME && !is_exhaustive() {
+        std::thread::sleep((3 * ROUND_BEGAN.get().elapsed()).clamp(PAUSE_MIN, PAUSE_MAX));
+    }
+    ROUND_BEGAN.set(Instant::now());
+}
 
 pub fn check_all(cluster: &Cluster, written: &BTreeMap<String, Vec<u32>>) {
     let mut connection = cluster.connect();
@@ -83,6 +101,7 @@ fn write_with(address: &str, prefix: &str, stop: &AtomicBool, count: &AtomicUsiz
         if stop.load(Ordering::Relaxed) {
             break;
         }
+        pace();
         let key = format!("{prefix}:{number}");
         match redis::cmd("SET").arg(key).arg(number).query::<String>(&mut connection) {
             Ok(_) => {
@@ -104,6 +123,7 @@ pub fn while_counting(mut client: redis::Connection, act: impl FnOnce()) -> u64 
     std::thread::scope(|scope| {
         let counter = scope.spawn(|| {
             let count = |count: &u64| {
+                pace();
                 for key in ["{a}", "{d}"] {
                     assert_eq!(redis::cmd("INCR").arg(key).query::<u64>(&mut client).unwrap(), *count);
                     assert_eq!(redis::cmd("GET").arg(key).query::<u64>(&mut client).unwrap(), *count);

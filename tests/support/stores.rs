@@ -30,3 +30,11 @@ pub fn await_stored(cluster: &Cluster, bytes: u64) {
         if sizes.iter().all(|(_, size)| *size >= bytes) { Ok(()) } else { Err(format!("{sizes:?}")) }
     });
 }
+
+/// The position of the last byte that is not zero. Most of a log segment is zero, and unoptimized tests would take seconds to scan it.
+pub fn last_written(bytes: &[u8]) -> usize {
+    const ZEROS: [u8; 4096] = [0; 4096];
+    let block = bytes.chunks(ZEROS.len()).rposition(|block| block != &ZEROS[..block.len()]).expect("it is not blank");
+    let end = bytes.len().min((block + 1) * ZEROS.len());
+    bytes[..end].iter().rposition(|byte| *byte != 0).expect("that block is not blank")
+}

@@ -7,6 +7,9 @@ use std::time::{Duration, Instant};
 pub const PATIENCE: Duration = Duration::from_secs(30);
 /// How long bulk work may take on a busy machine, such as a move of thousands of slots.
 pub const BULK_PATIENCE: Duration = Duration::from_secs(150);
+/// The pause between two polls grows with the wait, because many polls start a process.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// Polls until `look` succeeds.
 #[track_caller]
@@ -63,7 +66,7 @@ pub fn until_within<T>(
             Err(seen) if began.elapsed() > patience => {
                 return Err(format!("{what}: not after {patience:?}; last: {seen}"));
             }
-            Err(_) => std::thread::sleep(Duration::from_millis(20)),
+            Err(_) => std::thread::sleep((began.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)),
         }
     }
 }

@@ -273,7 +273,8 @@ impl World {
 
 #[test]
 fn no_moment_has_half_a_transaction_or_half_a_move_whatever_the_clocks_say() {
-    for ahead_ms in [[0, 0, 0], [150, 0, -150], [-150, 0, 150], [0, 150, 0], [0, -150, 0]] {
+    let clocks = [[0, 0, 0], [150, 0, -150], [-150, 0, 150], [0, 150, 0], [0, -150, 0]];
+    for ahead_ms in clocks.into_iter().step_by(crate::test_size::sampled_or(2, 1)) {
         let mut world = World::with_accounts(ahead_ms);
         // The state of the coordinator has forgotten what that of the participant has not begun.
         world.copy(|world| world.transfer((A, "x"), (B, "y"))).unwrap();

@@ -169,7 +169,7 @@ fn every_result_is_that_of_the_model_or_an_error() {
     let temporary = tempfile::tempdir().unwrap();
     let (dir, stores) = (&temporary.path().join("store"), stores());
     drop(stores.create(dir).unwrap());
-    for _ in 0..8 {
+    for _ in 0..crate::test_size::sampled_or(4, 8) {
         kill_a_writer(dir, &mut history, &mut random);
         let store = stores.open(dir).unwrap();
         history.follow(&store);

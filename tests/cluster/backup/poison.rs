@@ -52,6 +52,7 @@ fn beside_a_client(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster)) {
             let counter = key(A, "counter");
             let first = client.incr::<_, _, u64>(&counter, 1).unwrap();
             for count in (first + 1..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+                crate::support::pace();
                 assert_eq!(client.incr(&counter, 1), Ok(count));
                 assert_eq!(client.get(&counter), Ok(count));
             }
@@ -109,7 +110,7 @@ fn skip(cluster: &Cluster, label: &str, flags: &[&str]) -> std::process::Output 
 
 #[test]
 fn a_panic_stops_one_shard_and_an_operator_skips_its_entry() {
-    for memory in ["", TINY_MEMORY] {
+    for memory in crate::support::one_or_all(1, &["", TINY_MEMORY]) {
         let mut cluster = with_bug(memory);
         let backup = cluster.data("backup");
         let follower = Follower::start(&cluster, &backup, &[]);
@@ -217,7 +218,7 @@ fn a_fixed_release_needs_no_command_and_an_old_backup_can_skip_the_entry() {
 
 #[test]
 fn an_endless_loop_costs_each_node_one_restart() {
-    for memory in ["", TINY_MEMORY] {
+    for memory in crate::support::one_or_all(0, &["", TINY_MEMORY]) {
         let mut cluster = start(memory, &["--apply-timeout-ms=3000"], |_| format!("loop:{BAD}"));
         let _client = send(&cluster, redis::pipe().set(key(B, "old"), BAD));
         let mut restarted = Vec::new();

@@ -46,7 +46,7 @@ fn lose(cluster: &mut Cluster, nodes: &[&str], advice: &str) {
 
 #[test]
 fn a_survivor_and_a_healthy_shard_are_copied_without_the_catalog() {
-    for memory in ["", TINY_MEMORY] {
+    for memory in crate::support::one_or_all(0, &["", TINY_MEMORY]) {
         let (mut old, mut client) = filled(3, &[&[3], &[1, 2, 3]], memory);
         let (mut issued, rescue) = (tokens(&mut client, "first"), old.data("rescue"));
         lose(&mut old, &["n1", "n2"], "`pontoon recover DIR`");
@@ -67,7 +67,7 @@ fn a_survivor_and_a_healthy_shard_are_copied_without_the_catalog() {
 
 #[test]
 fn a_lost_shard_is_skipped_by_an_export_and_replaced_in_place() {
-    for memory in ["", TINY_MEMORY] {
+    for memory in crate::support::one_or_all(1, &["", TINY_MEMORY]) {
         let (mut cluster, mut client) = filled(5, &[&[1, 2, 3], &[3, 4, 5]], memory);
         let (mut issued, file) = (tokens(&mut client, "first"), cluster.data("rest.rdb"));
         lose(&mut cluster, &["n4", "n5"], "`pontoon recover --in-place`");

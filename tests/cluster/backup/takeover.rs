@@ -12,7 +12,7 @@ fn stand_by(drill: &Drill, new: &Cluster) -> Process {
 
 #[test]
 fn a_drill_loses_no_write_unless_a_step_of_the_takeover_says_so() {
-    for_seeds(3, |random| {
+    for_seeds(crate::support::sampled_or(1, 3), |random| {
         let mut drill = Drill::start();
         let mut new = empty_nodes(1, &[&[1]]);
         let mut standby = stand_by(&drill, &new);

@@ -47,7 +47,7 @@ fn a_cross_shard_transaction_deletes_more_than_its_working_set() {
 
 #[test]
 fn popular_keys_outlive_unread_ones_although_they_are_cold() {
-    for policy in ["allkeys-lru", "allkeys-lfu"] {
+    for policy in crate::support::one_or_all(0, &["allkeys-lru", "allkeys-lfu"]) {
         let cluster = start(1, &[&[1]], &format!("[memory]\nlimit = '1mb'\ndisk = '16mb'\npolicy = '{policy}'\n"));
         let client = &mut cluster.connect();
         let popular = fill(client, "popular", 60, 50_000);

@@ -19,7 +19,7 @@ fn flip(path: &Path, place: impl Fn(&[u8]) -> usize) {
 fn damaged_and_missing_files_are_named_and_an_empty_directory_is_the_way_back() {
     let mut cluster = Cluster::start(3, &[ALL], &["--snapshot-entries", "100"]);
     let mut connection = cluster.connect();
-    let last = |bytes: &[u8]| bytes.iter().rposition(|byte| *byte != 0).unwrap();
+    let last = crate::support::last_written;
     type Damage<'a> = (&'a str, &'a dyn Fn(&Path) -> PathBuf);
     let damages: [Damage<'_>; 4] = [
         ("damaged at byte", &|data| {

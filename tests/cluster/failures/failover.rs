@@ -182,7 +182,7 @@ fn a_torn_last_record_is_cut_off_and_fetched_again() {
     let segment = std::fs::read_dir(cluster.data(follower).join("log")).unwrap();
     let segment = segment.map(|e| e.unwrap().path()).max().unwrap();
     let mut bytes = std::fs::read(&segment).unwrap();
-    let end = bytes.iter().rposition(|b| *b != 0).unwrap();
+    let end = crate::support::last_written(&bytes);
     bytes[end - 200..=end].fill(0);
     std::fs::write(&segment, &bytes).unwrap();
     ["n1", "n2", "n3"].into_iter().for_each(|name| cluster.start_node(name));

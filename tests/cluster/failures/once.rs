@@ -29,6 +29,7 @@ fn write_all(address: &str, client: u64, stop: &AtomicBool) -> Done {
     let members: Vec<String> = (0..20_000).map(|n| n.to_string()).collect();
     cmd("SADD").arg(&set).arg(&members).query::<()>(&mut connection).unwrap();
     for round in 0_u64.. {
+        crate::support::pace();
         if round > 20 && stop.load(Ordering::Relaxed) {
             break;
         }

@@ -28,7 +28,7 @@ fn a_pool_of_connections_sees_one_database_whatever_proxy_they_lead_to() {
     cluster.start_proxy(&[]);
     let mut writer = cluster.connect();
     let mut readers: Vec<_> = (0..6).map(|number| cluster.connect_to(number % 2)).collect();
-    for number in 1..=1_500 {
+    for number in 1..=crate::support::sampled_or(300, 1_500) {
         let key = format!("k{}", number % 7);
         set(&mut writer, &key, number).unwrap();
         let reader = &mut readers[number as usize % 6];

@@ -52,7 +52,7 @@ fn nodes_that_lose_their_disks_one_after_the_other_get_all_data_back_while_write
 fn leaders_that_die_at_any_step_of_a_rebuild_do_not_stop_it() {
     let mut cluster = Cluster::start(3, &[ALL, &[2, 3, 1]], &["--snapshot-entries", "50"]);
     let mut connection = cluster.connect();
-    for round in 0..6_u64 {
+    for &round in crate::support::sampled_or(&[1_u64, 5][..], &[0, 1, 2, 3, 4, 5]) {
         for number in 0..100 {
             let outcome = redis::cmd("SET").arg(number).arg(round).query::<String>(&mut connection);
             assert!(outcome.is_ok() || outcome.as_ref().is_err_and(|e| e.code() == Some("TIMEOUT")), "{outcome:?}");

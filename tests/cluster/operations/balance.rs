@@ -108,7 +108,7 @@ fn the_cluster_spreads_its_leaders_by_itself_also_when_nodes_die_and_come_back()
     let written = under_load(&mut cluster, |cluster| {
         await_leaders(cluster, &[3, 3, 3]);
         assert_eq!(transfers(cluster), 6);
-        for node in ["n2", "n1"] {
+        for node in crate::support::one_or_all(1, &["n2", "n1"]) {
             let before = transfers(cluster);
             cluster.nodes.get_mut(node).unwrap().kill();
             // The followers elect new leaders, without the balancer.

@@ -49,6 +49,7 @@ fn await_end(mut socket: TcpStream) {
 fn load(mut connection: redis::Connection, name: usize, stop: &AtomicBool) {
     let keys = ["a", "b"].map(|tag| format!("{{{tag}}}{name}"));
     for round in (0_u64..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+        crate::support::pace();
         for key in &keys {
             let replies: (u64, u64) =
                 redis::pipe().incr(key, 1).cmd("WATCH").arg(key).ignore().get(key).query(&mut connection).unwrap();

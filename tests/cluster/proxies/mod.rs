@@ -101,7 +101,7 @@ fn a_client_sees_its_own_cross_shard_transaction_despite_its_cache() {
 /// Reads a flag and its data in one pipeline, while a writer sets the data first.
 #[test]
 fn ordered_reads_never_show_a_flag_without_its_data() {
-    for memory in ["", TINY_MEMORY] {
+    for memory in crate::support::one_or_all(0, &["", TINY_MEMORY]) {
         let cluster = start(memory, 1, &["--order", "all"]);
         let (flag, data, stop) = (key(0, "flag"), key(1, "data"), AtomicBool::new(false));
         let (mut writer, mut reader) = (client(&cluster, 0), client(&cluster, 0));

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use redis::{Connection, cmd};
 
 use super::{Shape, balanced, put, settle};
-use crate::support::{Cluster, Stop, connect};
+use crate::support::{Cluster, Stop, connect, one_or_all, pace};
 
 const KILL_EVERY: Duration = Duration::from_secs(5);
 
@@ -46,7 +46,7 @@ pub fn story(cluster: &mut Cluster, mut shape: Shape) {
     let written = std::thread::scope(|scope| {
         let client = scope.spawn(|| write(&address, value, &stop));
         let stopped = Stop(&stop);
-        for shards in [&[("b", 1)][..], &[("a", 1), ("b", 1)], &[("c", 1)]] {
+        for shards in one_or_all(0, &[&[("b", 1)][..], &[("a", 1), ("b", 1)], &[("c", 1)]]) {
             let began = Instant::now();
             put(&cluster.config(), &shape.next(shards));
             if size.kills {
@@ -82,6 +82,7 @@ fn write(address: &str, value: Vec<u8>, stop: &AtomicBool) -> Written {
     let mut c = connect(address);
     let mut written = Written { value, round: 0, longest: Duration::ZERO };
     while written.round <= 20 || !stop.load(Ordering::Relaxed) {
+        pace();
         written.round += 1;
         let round = written.round;
         let part = format!("<{round:08}>");

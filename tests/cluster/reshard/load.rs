@@ -41,6 +41,7 @@ pub fn under_load(cluster: &mut Cluster, faults: impl FnOnce(&mut Cluster)) {
 }
 
 fn goes_on(stop: &AtomicBool) -> bool {
+    crate::support::pace();
     !stop.load(Ordering::Relaxed)
 }
 

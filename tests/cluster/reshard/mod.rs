@@ -201,7 +201,7 @@ fn nodes_die_every_few_seconds_while_slots_move() {
     let mut shape = Shape::of(&cluster, &[("a", 1), ("b", 1)]);
     under_load(&mut cluster, |cluster| {
         let shapes: [&[(&'static str, u32)]; 2] = [&[("a", 1), ("b", 1), ("c", 1)], &[("b", 2), ("c", 1)]];
-        for shards in shapes {
+        for shards in crate::support::one_or_all(0, &shapes) {
             put(&cluster.config(), &shape.next(shards));
             for name in ["n1", "n2", "n3"] {
                 std::thread::sleep(Duration::from_millis(2_500));

@@ -1,6 +1,6 @@
 //! Faults at each step of a handoff. At every point of `failpoints`, a run crashes the source's leader, the target's
 //! leader, both, or the proxies, or partitions the two leaders. Each fault is injected both before and after the step's
-//! output leaves the process.
+//! output leaves the process. That makes eight faults, of which `cargo test` injects two at each point, in rotation.
 //!
 //! A combination counts only if the run reached its failpoint. The usual checks (`judge`) then apply.
 
@@ -14,6 +14,7 @@ use crate::faults::Fault;
 use crate::random::Random;
 use crate::setting::{Limits, Setting};
 use crate::streams::Host;
+use crate::test_size::sampled_or;
 use crate::world::{Block, Due, World};
 use crate::{judge, step};
 
@@ -249,31 +250,37 @@ fn await_point(world: &mut World, clients: &mut Clients, point: Point) {
     }
 }
 
-/// Injects every fault at one failpoint. Returns how many seeds each needed to reach it.
-fn at_point(point: Point, story: Story) -> u64 {
-    let mut seeds = 0;
-    for (number, blow) in (0..).zip(BLOWS) {
+/// The faults, each with the number of its blow, and whether it comes after the step's output was sent.
+fn faults() -> impl Iterator<Item = (u64, Blow, bool)> {
+    (0..).zip(BLOWS).flat_map(|(number, blow)| {
         // Whether the output was sent matters only if the fault kills a leader.
         let both_leaders_live = matches!(blow, Blow::Proxies | Blow::Cut);
-        for late in [false, true].into_iter().skip(usize::from(both_leaders_live)) {
-            let first = 1_000 * (point as u64 + 1) + 100 * number + 50 * u64::from(late);
-            let mut tries = first..first + TRIES;
-            let told = |seed| eprintln!("{point:?}, {blow:?}, late {late}, seed {seed}");
-            let reached = tries.find(|seed| {
-                seeds += 1;
-                let result = std::panic::catch_unwind(|| run(*seed, point, story, blow, late));
-                result.unwrap_or_else(|broken| {
-                    told(*seed);
-                    std::panic::resume_unwind(broken)
-                })
-            });
-            assert!(reached.is_some(), "{point:?} is never reached, to be struck by {blow:?}");
-        }
+        [false, true].into_iter().skip(usize::from(both_leaders_live)).map(move |late| (number, blow, late))
+    })
+}
+
+/// Injects one in `stride` faults at one failpoint. Returns how many runs they needed to reach it.
+fn at_point(point: Point, story: Story, stride: usize) -> u64 {
+    let mut seeds = 0;
+    for (number, blow, late) in faults().skip(point as usize % stride).step_by(stride) {
+        let first = 1_000 * (point as u64 + 1) + 100 * number + 50 * u64::from(late);
+        let mut tries = first..first + TRIES;
+        let told = |seed| eprintln!("{point:?}, {blow:?}, late {late}, seed {seed}");
+        let reached = tries.find(|seed| {
+            seeds += 1;
+            let result = std::panic::catch_unwind(|| run(*seed, point, story, blow, late));
+            result.unwrap_or_else(|broken| {
+                told(*seed);
+                std::panic::resume_unwind(broken)
+            })
+        });
+        assert!(reached.is_some(), "{point:?} is never reached, to be struck by {blow:?}");
     }
+    assert!(seeds > 0, "{point:?} has got no fault");
     seeds
 }
 
-/// `PONTOON_POINT=FreezeLogged`: that one alone.
+/// `PONTOON_POINT=FreezeLogged`: that one alone, with all faults.
 #[test]
 #[cfg_attr(not(debug_assertions), ignore = "only debug builds have failpoints")]
 fn handoff_survives_every_blow_at_every_point() {
@@ -283,12 +290,13 @@ fn handoff_survives_every_blow_at_every_point() {
         .filter(|(point, _)| only.as_ref().is_none_or(|only| *only == format!("{point:?}")))
         .collect();
     assert!(!points.is_empty(), "no such point");
+    let stride = if only.is_some() { 1 } else { sampled_or(4, 1) };
     let next = std::sync::atomic::AtomicUsize::new(0);
     let work = || {
         failpoints::arm();
         while let Some((point, story)) = points.get(next.fetch_add(1, std::sync::atomic::Ordering::Relaxed)) {
-            let seeds = at_point(*point, *story);
-            println!("{point:?}: all blows in {seeds} runs");
+            let seeds = at_point(*point, *story, stride);
+            println!("{point:?}: reached in {seeds} runs");
         }
     };
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);

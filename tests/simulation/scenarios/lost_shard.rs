@@ -24,6 +24,7 @@ use crate::random::Random;
 use crate::replies::{self, Answer};
 use crate::setting::Setting;
 use crate::streams::StreamId;
+use crate::test_size::sampled_or;
 use crate::world::World;
 use crate::{step, workload};
 
@@ -224,9 +225,10 @@ fn replace(world: &mut World, lost: ShardId, salvaged: &Salvaged) {
 #[test]
 fn a_shard_is_lost_at_every_step_of_a_transaction() {
     let mut outcomes = BTreeMap::<_, u32>::new();
-    for loss in Loss::all() {
-        // A step is an entry that one of the six replicas logs or applies.
-        for steps in 0.. {
+    let stride = sampled_or(2, 1);
+    for (number, loss) in Loss::all().enumerate() {
+        // A step is an entry that one of the six replicas logs or applies. In a sample, the two losses of a shard take turns.
+        for steps in (0..).skip(number % stride).step_by(stride) {
             let mut run = Run::start(1, &[&SHARDS]);
             run.work(1, 200_000, |_| false);
             let progress = |world: &World| -> u64 {
@@ -251,8 +253,10 @@ fn a_shard_is_lost_at_every_step_of_a_transaction() {
 fn a_shard_is_lost_at_every_point_of_a_move() {
     failpoints::arm();
     let ([a, b], mut outcomes) = (SHARDS, BTreeMap::<_, u32>::new());
+    // A sample has one of the four losses at each point, in rotation.
+    let stride = sampled_or(4, 1);
     for (point, edit) in POINTS {
-        for (number, loss) in (0..).zip(Loss::all()) {
+        for (number, loss) in (0..).zip(Loss::all()).skip(point as usize % stride).step_by(stride) {
             let attempt = |seed: u64| {
                 println!("{loss:?} at {point:?}, seed {seed}");
                 let mut run = Run::start(seed, &[&[a], &[b], &[a, b], &[b, a], &[a]]);
@@ -268,5 +272,6 @@ fn a_shard_is_lost_at_every_point_of_a_move() {
         }
     }
     println!("{outcomes:?}");
-    assert!((1..2 * POINTS.len() as u32).contains(&outcomes["refused"]), "most losses can be recovered in place");
+    let runs: u32 = outcomes.values().sum();
+    assert!((1..runs / 2).contains(&outcomes["refused"]), "most losses can be recovered in place");
 }

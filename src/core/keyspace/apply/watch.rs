@@ -106,12 +106,12 @@ impl KeyWriter<'_> {
 mod tests {
     use super::*;
     use crate::keyspace::Keyspace;
-    use crate::keyspace::tests::{apply, read, tick, whole};
-    use crate::topology::Level;
-    use crate::topology::Slot;
+    use crate::keyspace::tests::{apply, read, tick};
+    use crate::topology::{Epoch, Level, Slot};
 
     fn keyspace(level: Level) -> Keyspace {
-        let mut keyspace = whole();
+        let mut keyspace = Keyspace::new(1);
+        keyspace.own(Slot::of_key(b"t"), Epoch(1));
         keyspace.rise(level);
         keyspace
     }

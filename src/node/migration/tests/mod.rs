@@ -56,7 +56,9 @@ fn slots_move_between_leaders_of_one_node() {
 fn a_new_leader_on_either_side_goes_on_at_every_step() {
     for both in [false, true] {
         for shard in [A, B] {
-            for step in (0..24).step_by(2) {
+            // In a sample, each step gets one of the four combinations.
+            let first_step = crate::test_size::sampled_or(4 * usize::from(both) + 2 * usize::from(shard == B), 0);
+            for step in (first_step..24).step_by(crate::test_size::sampled_or(8, 2)) {
                 let mut nodes = Nodes::led();
                 let keys = nodes.fill(40);
                 let slots = slots_of(&keys);
@@ -81,7 +83,7 @@ fn a_new_leader_on_either_side_goes_on_at_every_step() {
 
 #[test]
 fn messages_are_lost_and_come_twice_and_late() {
-    for seed in 1..30_u64 {
+    for seed in (1..30_u64).step_by(crate::test_size::sampled_or(4, 1)) {
         let mut nodes = Nodes::led();
         nodes.random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         (nodes.lost, nodes.doubled) = (seed * 10, seed * 15);

@@ -125,12 +125,16 @@ fn inflict(condition: &str, log: &mut AppliedLog, now: Moment) {
 fn each_condition_allows_what_the_table_says() {
     for row in TABLE.trim().lines() {
         let (conditions, expected) = row.split_once("| ").unwrap();
-        let mut trio = Trio::led(second(), true);
+        let mut trio = Trio::new(second(), true);
         let now = trio.now();
+        let is_leading = conditions.contains("leading");
+        if is_leading {
+            trio.ticks(60);
+        }
         let mut newcomer = newcomer();
-        let node = if conditions.contains("leading") { 0 } else { 1 };
-        let member = trio.engines[node].replica_mut(SHARD).unwrap().log_mut();
+        let member = trio.engines[0].replica_mut(SHARD).unwrap().log_mut();
         let log = if conditions.contains("awaited") { &mut newcomer } else { member };
+        assert_eq!(log.is_leading(), is_leading);
         for condition in conditions.split_whitespace() {
             inflict(condition, log, now);
         }

@@ -122,7 +122,7 @@ fn check(output: &str, expected: &[String], seed: u64) {
 
 #[test]
 fn no_reply_reaches_another_client_or_another_request() {
-    (1..=40).for_each(|seed| story(seed, 8, 400));
+    (1..=crate::test_size::sampled_or(12, 40)).for_each(|seed| story(seed, 8, 400));
 }
 
 #[test]

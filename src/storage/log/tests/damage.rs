@@ -66,7 +66,7 @@ fn a_flip_of_any_byte_that_was_written_is_refused_with_its_place() {
     for generation in 1..=sample.newest {
         let path = segment(generation);
         let written = content(&sample.machine, &path).iter().rposition(|byte| *byte != 0).unwrap() + 1;
-        for offset in 0..written as u64 {
+        for offset in (0..written as u64).step_by(crate::test_size::sampled_or(3, 1)) {
             let machine = sample.machine.fork();
             machine.flip(&path, offset, 1 << (offset % 8));
             match refusal(&machine) {

@@ -31,7 +31,8 @@ impl Dice {
 #[test]
 fn every_crash_leaves_a_prefix_of_the_batches_with_all_that_was_synced() {
     let mut coverage = Coverage::default();
-    for seed in 0..CASES {
+    let cases = crate::test_size::sampled_or(CASES / 4, CASES);
+    for seed in 0..cases {
         let outcome = std::panic::catch_unwind(|| Case::new(seed).run());
         match outcome {
             Ok(seen) => coverage.add(&seen),
@@ -43,7 +44,7 @@ fn every_crash_leaves_a_prefix_of_the_batches_with_all_that_was_synced() {
     }
     // A model test that never meets what it is for proves nothing.
     let Coverage { cuts, recycled, lost, kept, faults } = coverage;
-    assert!(cuts > 500 && recycled > 500 && lost > 500 && kept > 500 && faults > 500, "{coverage:?}");
+    assert!([cuts, recycled, lost, kept, faults].iter().all(|count| *count as u64 > cases / 4), "{coverage:?}");
 }
 
 #[derive(Debug, Default)]

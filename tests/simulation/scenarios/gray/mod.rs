@@ -1,7 +1,8 @@
 //! Faults that stay. The other runs check progress after healing, so they cannot see a node that is neither up nor down.
 //!
 //! A seed draws a cluster and one fault. Either the cluster must then serve at nearly its usual speed, or a node is killed as soon as
-//! that is called safe. `cargo test` runs one seed per fault, and `PONTOON_SEED` and `PONTOON_RUNS` select others.
+//! that is called safe. `cargo test` runs each fault once, with one of these two checks. An exhaustive run has both, and so do the seeds
+//! that `PONTOON_SEED` and `PONTOON_RUNS` select.
 
 mod control;
 mod fault;
@@ -19,6 +20,7 @@ use self::probes::{Notice, Probe};
 use crate::clients::Clients;
 use crate::random::Random;
 use crate::setting::{Limits, Setting};
+use crate::test_size::is_exhaustive;
 use crate::world::World;
 use crate::{judge, number_from, step, workload};
 
@@ -273,6 +275,14 @@ impl Run {
     }
 }
 
+/// The faults of a family that one of the two checks gets. In a sample, the checks take turns.
+fn share_of(family: &[Kind], check_number: usize) -> Vec<Kind> {
+    if is_exhaustive() || number_from("PONTOON_SEED").is_some() {
+        return family.to_vec();
+    }
+    family.iter().copied().skip(check_number).step_by(2).collect()
+}
+
 fn run_each(kinds: &[Kind], check: fn(Run)) {
     let first = number_from("PONTOON_SEED").unwrap_or(0);
     let mut failures = 0;
@@ -289,27 +299,28 @@ fn run_each(kinds: &[Kind], check: fn(Run)) {
 
 #[test]
 fn a_cut_stops_no_shard_and_hides_no_notification() {
-    run_each(&CUTS, Run::serves_as_usual);
+    run_each(&share_of(&CUTS, 0), Run::serves_as_usual);
 }
 
 #[test]
 fn a_bad_link_slows_no_client() {
-    run_each(&BAD_LINKS, Run::serves_as_usual);
+    run_each(&share_of(&BAD_LINKS, 0), Run::serves_as_usual);
 }
 
 #[test]
 fn a_slow_node_slows_no_client() {
-    run_each(&SLOW_NODES, Run::serves_as_usual);
+    run_each(&share_of(&SLOW_NODES, 0), Run::serves_as_usual);
 }
 
 #[test]
 fn a_healthy_or_uniformly_slow_cluster_keeps_its_leaders() {
-    run_each(&CONTROLS, Run::serves_as_usual);
+    run_each(&share_of(&CONTROLS, 0), Run::serves_as_usual);
 }
 
 #[test]
 fn a_node_that_may_stop_is_not_needed() {
-    run_each(&[&CUTS[..], &BAD_LINKS, &SLOW_NODES, &CONTROLS].concat(), Run::acts_on_safe);
+    let families = [&CUTS[..], &BAD_LINKS, &SLOW_NODES, &CONTROLS];
+    run_each(&families.map(|family| share_of(family, 1)).concat(), Run::acts_on_safe);
 }
 
 /// Both ends of the cut keep up with the leader, but they cannot form a majority.

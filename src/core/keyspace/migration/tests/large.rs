@@ -99,7 +99,7 @@ fn check_moved(source: &mut Keyspace, target: &mut Keyspace, number: u64, digest
 
 #[test]
 fn busy_large_values_are_sent_once_and_then_patched() {
-    let (mut source, mut target) = pair();
+    let (mut source, mut target) = small_pair();
     fill_large(&mut source);
     let number = export(&mut source, TARGET, &[slot("t")]);
     import(&source, &mut target, number);
@@ -131,7 +131,7 @@ fn digest_of(data: &std::sync::Arc<crate::keyspace::store::slot_data::SlotData>)
 
 #[test]
 fn documents_and_filters_move_while_they_change_and_both_sides_restart() {
-    let (mut source, mut target) = pair();
+    let (mut source, mut target) = small_pair();
     [&mut source, &mut target].into_iter().for_each(|keyspace| keyspace.rise(crate::topology::Level::NEWEST));
     let items = |from: usize, count: usize| (from..from + count).map(|item| format!(" {item}")).collect::<String>();
     for key in ["idle", "busy"] {
@@ -158,7 +158,7 @@ fn documents_and_filters_move_while_they_change_and_both_sides_restart() {
 
 #[test]
 fn a_restored_source_resumes_in_the_middle_of_a_patch() {
-    let (mut source, mut target) = pair();
+    let (mut source, mut target) = small_pair();
     fill_large(&mut source);
     let number = export(&mut source, TARGET, &[slot("t")]);
     import(&source, &mut target, number);
@@ -185,7 +185,7 @@ fn a_restored_source_resumes_in_the_middle_of_a_patch() {
 
 #[test]
 fn a_restored_target_resumes_in_the_middle_of_a_patch() {
-    let (mut source, mut target) = pair();
+    let (mut source, mut target) = small_pair();
     fill_large(&mut source);
     let number = export(&mut source, TARGET, &[slot("t")]);
     let id = import(&source, &mut target, number);
@@ -218,7 +218,7 @@ fn a_restored_target_resumes_in_the_middle_of_a_patch() {
 
 #[test]
 fn insertion_order_moves_with_values_that_get_it_keep_it_or_lose_it_meanwhile() {
-    let (mut source, mut target) = pair();
+    let (mut source, mut target) = small_pair();
     let items: String = (0..100).map(|number| format!(" item:{number}")).collect();
     let write = |source: &mut Keyspace, key: &str, items: &str| {
         ["HSET", "SADD"].map(|name| apply(source, 1000, &format!("{name} {{t}}{name}:{key}{items}")))

@@ -102,6 +102,15 @@ fn pair() -> (Keyspace, Keyspace) {
     (whole(), Keyspace::new(SEED))
 }
 
+/// Like [`pair`], with only the slots of the tags `t` and `u`. A snapshot of all slots is too slow for tests that take many.
+fn small_pair() -> (Keyspace, Keyspace) {
+    let mut source = Keyspace::new(SEED);
+    for tag in ["t", "u"] {
+        source.own(slot(tag), crate::topology::Epoch(1));
+    }
+    (source, Keyspace::new(SEED))
+}
+
 fn fill(keyspace: &mut Keyspace) {
     for number in 0..300 {
         apply(keyspace, 1000, &format!("SET {{t}}{number} {}", "v".repeat(number)));
@@ -250,12 +259,11 @@ fn r9_moved_records_answer_at_the_target_and_low_comes_with_them() {
     assert_eq!(named(&mut source, 5, 1, "INCR {elsewhere}n").0, Applied::Repeated);
 }
 
-/// Seeds in the ordinary run; `PONTOON_MOVES_SEEDS` asks for more.
-const SEEDS: u64 = 40;
-
+/// `PONTOON_MOVES_SEEDS` sets the number of seeds.
 #[test]
 fn whatever_happens_to_moves_no_key_is_lost_doubled_or_changed() {
-    let seeds = std::env::var("PONTOON_MOVES_SEEDS").ok().and_then(|count| count.parse().ok()).unwrap_or(SEEDS);
+    let wanted = std::env::var("PONTOON_MOVES_SEEDS").ok().and_then(|count| count.parse().ok());
+    let seeds: u64 = wanted.unwrap_or(crate::test_size::sampled_or(12, 40));
     let (mut finished, mut undone) = (0, 0);
     for seed in 0..seeds {
         let shards = 2 + seed % 3;
@@ -279,7 +287,8 @@ fn whatever_happens_to_moves_no_key_is_lost_doubled_or_changed() {
 #[test]
 fn databases_can_be_swapped_while_their_slots_move() {
     let mut finished = 0;
-    for seed in 0..8 {
+    let seeds = crate::test_size::sampled_or(3, 8);
+    for seed in 0..seeds {
         let mut world = world::World::with_clocks_apart(seed, 2);
         for _ in 0..120 {
             (0..10).for_each(|_| world.step());
@@ -288,5 +297,5 @@ fn databases_can_be_swapped_while_their_slots_move() {
         world.settle();
         finished += world.finished;
     }
-    assert!(finished > 8, "only {finished} moves ended well");
+    assert!(finished > seeds, "only {finished} moves ended well");
 }

@@ -397,7 +397,7 @@ fn random_member(random: &mut Random, keyspace: &Keyspace) -> ExecutionStart {
 
 #[test]
 fn random_groups_behave_as_their_members_do_on_one_shard() {
-    for seed in 0..30 {
+    for seed in 0..crate::test_size::sampled_or(8, 30) {
         println!("seed {seed}");
         let (mut random, level) = (Random::new(seed), if seed % 6 == 0 { Level(1) } else { Level::NEWEST });
         let mut pair = Pair::at(level, "");
