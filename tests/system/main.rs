@@ -19,6 +19,7 @@ mod commands;
 mod disk;
 mod examples;
 mod install;
+mod memory;
 mod network;
 mod object_store;
 mod power;

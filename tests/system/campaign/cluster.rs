@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::network::{self, Host, missing};
-use crate::support::{Process, TINY_MEMORY, printed, program, thread_count, until_within};
+use crate::support::{Container, Process, TINY_MEMORY, printed, program, setting, thread_count, until_within};
 
 /// How long a healed cluster may take for what it promises to do by itself.
 /// Over a thin link the states of some shards take most of it.
@@ -41,6 +41,8 @@ pub struct Member {
     /// Where it listens, of nodes.
     pub port: u16,
     pub process: Option<Process>,
+    /// With `PONTOON_CONTAINER_MIB`, a node runs in a memory cgroup of that size.
+    container: Option<Container>,
     /// How often it was started.
     lives: u32,
 }
@@ -87,9 +89,11 @@ impl Cluster {
     pub fn start_from(old: Option<&str>, dir: &Path, settings: Settings) -> Result<Self, String> {
         let member = |name: String, number: usize| {
             let host = Host::new(number as u8);
-            Member { name, host, port: 7000, process: None, lives: 0 }
+            Member { name, host, port: 7000, process: None, container: None, lives: 0 }
         };
-        let nodes: Vec<_> = (1..=settings.nodes).map(|n| member(format!("n{n}"), n)).collect();
+        let container = || setting("PONTOON_CONTAINER_MIB").map(|mib: u64| Container::new(mib << 20));
+        let node = |number| Member { container: container(), ..member(format!("n{number}"), number) };
+        let nodes: Vec<_> = (1..=settings.nodes).map(node).collect();
         let proxies = (1..=PROXIES).map(|n| member(format!("p{n}"), 100 + n)).collect();
         let old = old.map(str::to_owned);
         let mut cluster = Self { dir: dir.to_owned(), nodes, proxies, proxy_deaths: Vec::new(), settings, old };
@@ -147,6 +151,12 @@ impl Cluster {
         lines.map(str::to_owned).collect()
     }
 
+    /// The nodes that the kernel has killed for lack of memory.
+    pub fn out_of_memory(&self) -> Vec<&str> {
+        let was_killed = |node: &&Member| node.container.as_ref().is_some_and(|container| container.kills() > 0);
+        self.nodes.iter().filter(was_killed).map(|node| node.name.as_str()).collect()
+    }
+
     /// The node of this name.
     pub fn place(&self, name: &Value) -> Option<usize> {
         self.nodes.iter().position(|node| name == node.name.as_str())
@@ -177,7 +187,11 @@ impl Cluster {
     /// A node that does not start says why.
     pub fn try_start_node(&self, node: usize) -> Result<Process, String> {
         let member @ Member { name, host, .. } = &self.nodes[node];
-        let mut command = host.command(&self.program_of(member));
+        let program_path = self.program_of(member);
+        let launcher = member.container.iter().flat_map(Container::launcher);
+        let line = Vec::from_iter(launcher.chain([program_path.as_str()]));
+        let mut command = host.command(line[0]);
+        command.args(&line[1..]);
         command.arg("node").arg("--config").arg(self.file()).args(["--log-level", LOG_LEVEL]);
         command.args(["--name", name, "--snapshot-entries", "400", "--data"]).arg(self.data(node));
         command.args(["--max-staleness-ms", &self.settings.staleness_max.as_millis().to_string()]);

@@ -199,6 +199,9 @@ fn story(plan: &Plan, cluster: &mut Cluster, report: &mut Report) -> Result<(), 
     let audit = audit::read(&cluster.logs(), !plan.settings.clocks);
     report.handed_over = audit.handed_over;
     report.broken.extend(audit.broken);
+    report
+        .broken
+        .extend(cluster.out_of_memory().iter().map(|node| format!("the kernel has killed {node} for lack of memory")));
     if plan.settings.spools {
         let snapshots = cluster.snapshots_received().into_iter();
         report.broken.extend(snapshots.map(|line| format!("a snapshot instead of entries from the spool: {line}")));

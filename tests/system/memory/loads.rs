@@ -1,0 +1,283 @@
+//! The kinds of load. Each draws its own sizes, and prints them.
+
+use std::io;
+
+use pontoon::random::Random;
+
+use super::Verdict;
+use super::client::{Client, Pipeline, together};
+use super::commands::{self, Wrapping};
+use super::scenario::{MIB, magnitude, one_of};
+use super::shard::words;
+use super::site::{NODES, Site};
+
+pub const CLIENTS_MAX: u64 = 500;
+/// What one load may transfer, in containers. More would only take longer.
+const TRAFFIC_CONTAINERS: u64 = 2;
+/// Limits the time of a load with small values.
+const WRITES_MAX: u64 = 400_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Load {
+    /// One client adds keys until memory is full.
+    Fill,
+    /// One client writes the same keys many times.
+    Overwrite,
+    /// One client deletes its keys, and writes as much to the next shard.
+    Turnover,
+    /// The values grow over time, and a few of each size stay.
+    ShiftingSizes,
+    /// Many clients pipeline writes at once.
+    ManyWriters,
+    /// Many clients read one value at once.
+    ManyReaders,
+    /// The same in transactions, as redis-py's pipelines do.
+    ManyTransactions,
+    /// Clients request a value many times, and read no reply.
+    StalledReaders,
+    /// One string of up to twice the container is written and read.
+    LargeString,
+    /// Commands of the whole table run on one large value.
+    Commands,
+    /// The same, many times in a pipeline.
+    Pipelines,
+    /// The same in a transaction.
+    Transactions,
+    /// The same in a script's loop.
+    Scripts,
+    /// A node is killed, misses writes, and catches up.
+    Kill,
+    /// A node loses its disk, and gets new replicas.
+    NewReplicas,
+    /// The number of shards changes.
+    Move,
+    /// Many readers and writers use a proxy that runs in a container.
+    SmallProxy,
+}
+
+impl Load {
+    pub const ALL: [Self; 17] = [
+        Self::Fill,
+        Self::Overwrite,
+        Self::Turnover,
+        Self::ShiftingSizes,
+        Self::ManyWriters,
+        Self::ManyReaders,
+        Self::ManyTransactions,
+        Self::StalledReaders,
+        Self::LargeString,
+        Self::Commands,
+        Self::Pipelines,
+        Self::Transactions,
+        Self::Scripts,
+        Self::Kill,
+        Self::NewReplicas,
+        Self::Move,
+        Self::SmallProxy,
+    ];
+
+    pub fn run(self, site: &mut Site, random: &mut Random) -> Verdict {
+        let address = site.address().to_owned();
+        let outcome = match self {
+            Self::Fill => fill(site, random),
+            Self::Overwrite => overwrite(site, random),
+            Self::Turnover => turn_over(site, random),
+            Self::ShiftingSizes => shift_sizes(site, random),
+            Self::ManyWriters => write_together(site, &address, random),
+            Self::ManyReaders => read_together(site, &address, &["GET hot"], random),
+            Self::ManyTransactions => read_together(site, &address, &["MULTI", "GET hot", "TTL hot", "EXEC"], random),
+            Self::StalledReaders => stall(site, random),
+            Self::LargeString => store_large_string(site, random),
+            Self::Commands => commands::run(site, Wrapping::Alone, random),
+            Self::Pipelines => commands::run(site, Wrapping::Pipeline, random),
+            Self::Transactions => commands::run(site, Wrapping::Transaction, random),
+            Self::Scripts => commands::run(site, Wrapping::Script, random),
+            Self::Kill | Self::NewReplicas => return self.interrupt_node(site, random),
+            Self::Move => return move_slots(site, random),
+            Self::SmallProxy => {
+                let proxy = site.start_small_proxy()?;
+                write_together(site, &proxy.address, random)
+                    .and_then(|()| read_together(site, &proxy.address, &["GET hot"], random))
+            }
+        };
+        outcome.map_err(|error| format!("a client has lost its connection: {error}"))
+    }
+
+    fn interrupt_node(self, site: &mut Site, random: &mut Random) -> Verdict {
+        let name = one_of(random, &NODES);
+        site.kill_node(name);
+        if self == Self::NewReplicas {
+            site.erase_disk(name);
+        }
+        overwrite(site, random).map_err(|error| error.to_string())?;
+        site.start_node(name)
+    }
+}
+
+/// Writes values of one size with `SET`. Every other one expires, so that volatile policies have something to evict.
+struct Writer {
+    client: Client,
+    value: Vec<u8>,
+}
+
+impl Writer {
+    fn new(site: &Site, value_bytes: u64) -> io::Result<Self> {
+        Ok(Self { client: Client::connect(site.address())?, value: vec![b'v'; value_bytes as usize] })
+    }
+
+    /// How many keys take so much memory.
+    fn keys_for(&self, bytes: u64) -> u64 {
+        const KEY_OVERHEAD_BYTES: u64 = 100;
+        (bytes / (self.value.len() as u64 + KEY_OVERHEAD_BYTES)).clamp(1, WRITES_MAX)
+    }
+
+    /// Writes these keys, about 1 MiB at a time. Returns `false` if it has stopped because memory is full.
+    fn write(&mut self, prefix: &str, numbers: impl Iterator<Item = u64>) -> io::Result<bool> {
+        for batch in Vec::from_iter(numbers).chunks(self.keys_for(MIB) as usize) {
+            let mut pipeline = Pipeline::default();
+            for number in batch {
+                let key = format!("{prefix}:{number}");
+                let words: [&[u8]; 5] = [b"SET", key.as_bytes(), &self.value, b"EX", b"9999"];
+                pipeline.add(&words[..if number % 2 == 0 { 5 } else { 3 }]);
+            }
+            if self.client.exchange(&pipeline)?.iter().any(|reply| reply.starts_with("-OOM")) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn delete(&mut self, prefix: &str, numbers: impl Iterator<Item = u64>) -> io::Result<()> {
+        for batch in Vec::from_iter(numbers).chunks(10_000) {
+            let mut pipeline = Pipeline::default();
+            for number in batch {
+                pipeline.add(&[b"DEL", format!("{prefix}:{number}").as_bytes()]);
+            }
+            self.client.exchange(&pipeline)?;
+        }
+        Ok(())
+    }
+}
+
+fn draw_writer(site: &Site, random: &mut Random) -> io::Result<Writer> {
+    let value_bytes = magnitude(random, 200, MIB);
+    println!("  values of {value_bytes} bytes");
+    Writer::new(site, value_bytes)
+}
+
+/// It deletes some keys afterwards, because a full cluster would refuse most of the later loads.
+fn fill(site: &Site, random: &mut Random) -> io::Result<()> {
+    let mut writer = draw_writer(site, random)?;
+    let keys = writer.keys_for(site.scenario.container_bytes() * TRAFFIC_CONTAINERS);
+    writer.write("fill", 0..keys)?;
+    let kept_one_in = one_of(random, &[2, 3, 10]);
+    writer.delete("fill", (0..keys).filter(|number| number % kept_one_in != 0))
+}
+
+fn overwrite(site: &Site, random: &mut Random) -> io::Result<()> {
+    let mut writer = draw_writer(site, random)?;
+    let keys = writer.keys_for(site.scenario.data_bytes() * one_of(random, &[5, 45, 90]) / 100);
+    let writes = writer.keys_for(magnitude(random, 32 * MIB, site.scenario.container_bytes() * TRAFFIC_CONTAINERS));
+    writer.write("overwrite", (0..writes).map(|number| number % keys)).map(drop)
+}
+
+fn turn_over(site: &Site, random: &mut Random) -> io::Result<()> {
+    let mut writer = draw_writer(site, random)?;
+    let keys = writer.keys_for(site.scenario.data_bytes() * one_of(random, &[60, 90]) / 100);
+    for tag in ["{a}", "{b}", "{c}", "{d}"] {
+        writer.write(tag, 0..keys)?;
+        writer.delete(tag, 0..keys)?;
+    }
+    Ok(())
+}
+
+fn shift_sizes(site: &Site, random: &mut Random) -> io::Result<()> {
+    const KEPT_ONE_IN: u64 = 12;
+    let mut value_bytes = magnitude(random, 400, 2000);
+    println!("  values from {value_bytes} bytes on");
+    for round in 0..5 {
+        let mut writer = Writer::new(site, value_bytes)?;
+        let keys = writer.keys_for(site.scenario.data_bytes() / 3 * 2);
+        let prefix = format!("size{round}");
+        writer.write(&prefix, 0..keys)?;
+        writer.delete(&prefix, (0..keys).filter(|number| number % KEPT_ONE_IN != 1))?;
+        value_bytes = value_bytes * 7 / 5;
+    }
+    Ok(())
+}
+
+/// How many clients send how many requests for a value of which size.
+struct Crowd {
+    clients: u64,
+    depth: u64,
+    value: Vec<u8>,
+}
+
+impl Crowd {
+    fn draw(site: &Site, random: &mut Random) -> Self {
+        let traffic_bytes = site.scenario.container_bytes() * TRAFFIC_CONTAINERS;
+        let clients = magnitude(random, 4, CLIENTS_MAX);
+        let value_bytes = magnitude(random, 10_000, site.scenario.unit_bytes() / 2).min(traffic_bytes / clients);
+        let depth = (traffic_bytes / clients / value_bytes).min(1000);
+        println!("  {clients} clients, each with {depth} requests for {value_bytes} bytes");
+        Self { clients, depth, value: vec![b'v'; value_bytes as usize] }
+    }
+
+    /// Stores the value, and returns what each client sends to read it.
+    fn reads(&self, site: &Site, lines: &[&str]) -> io::Result<Pipeline> {
+        Client::connect(site.address())?.ask(&[b"SET", b"hot", &self.value])?;
+        let commands = lines.iter().cycle().take(lines.len() * self.depth as usize);
+        Ok(Pipeline::of(&Vec::from_iter(commands.map(|line| words(line)))))
+    }
+}
+
+fn write_together(site: &Site, address: &str, random: &mut Random) -> io::Result<()> {
+    let crowd = Crowd::draw(site, random);
+    let mut pipeline = Pipeline::default();
+    for number in 0..crowd.depth {
+        pipeline.add(&[b"SET", format!("crowd:{}", number % 8).as_bytes(), &crowd.value]);
+    }
+    println!("  {:?}", together(address, crowd.clients, &pipeline));
+    Ok(())
+}
+
+fn read_together(site: &Site, address: &str, lines: &[&str], random: &mut Random) -> io::Result<()> {
+    let crowd = Crowd::draw(site, random);
+    println!("  {:?}", together(address, crowd.clients, &crowd.reads(site, lines)?));
+    Ok(())
+}
+
+fn stall(site: &Site, random: &mut Random) -> io::Result<()> {
+    let crowd = Crowd::draw(site, random);
+    let reads = crowd.reads(site, &["GET hot"])?;
+    let mut stalled = Vec::new();
+    for _ in 0..crowd.clients {
+        let client = Client::connect(site.address())?;
+        // The proxy may close a connection that does not read.
+        drop(client.send(&reads));
+        stalled.push(client);
+    }
+    overwrite(site, random)
+}
+
+fn store_large_string(site: &Site, random: &mut Random) -> io::Result<()> {
+    let bytes = magnitude(random, site.scenario.unit_bytes() / 2, 2 * site.scenario.container_bytes());
+    let mut pipeline = Pipeline::default();
+    pipeline.add(&[b"SET", b"large", &vec![b'v'; bytes as usize]]);
+    pipeline.add(&[b"GET", b"large"]);
+    // The proxy closes the connection of a request that is too long.
+    println!("  {bytes} bytes: {:?}", together(site.address(), 1, &pipeline));
+    Client::connect(site.address())?.ask(&[b"DEL", b"large"]).map(drop)
+}
+
+fn move_slots(site: &mut Site, random: &mut Random) -> Verdict {
+    // A move waits until there is room for its copies, which is not what this test is about.
+    if site.used_bytes()? > site.scenario.data_bytes() / 3 * 2 {
+        println!("  the cluster is too full for a move");
+        return Ok(());
+    }
+    let before = site.scenario.shards;
+    let shards = if before > 1 && random.below(2) == 0 { before / 2 } else { before + 1 };
+    println!("  from {before} to {shards} shards");
+    site.reshard(shards)
+}

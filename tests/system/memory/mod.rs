@@ -1,0 +1,91 @@
+//! The memory generator: a node lives within its container, whatever its clients send (docs/internals/testing.md).
+//!
+//! Three nodes run in real memory cgroups. A seed draws their settings and a few [loads](Load), and each run ends with a restart of all
+//! nodes. Any reply to a load is right, including an error. A run fails if the kernel kills a process, a replica stops, an acknowledged
+//! write is lost, the replicas differ, or a cluster with free memory refuses an ordinary request.
+//!
+//! `PONTOON_SEED` and `PONTOON_RUNS` select the seeds. `PONTOON_LOADS` selects the loads to draw from: `all`, or names with commas between
+//! them. The default leaves out the [known failures](KNOWN_FAILURES).
+
+#[allow(dead_code, reason = "the growth test uses the rest")]
+#[path = "../../model/growth/cases.rs"]
+mod cases;
+mod client;
+mod commands;
+mod ledger;
+mod loads;
+mod scenario;
+#[allow(dead_code, reason = "the growth test uses the rest")]
+#[path = "../../model/growth/shard.rs"]
+mod shard;
+mod site;
+
+use std::time::Instant;
+
+use pontoon::random::Random;
+
+use self::ledger::Ledger;
+use self::loads::Load;
+use self::scenario::Scenario;
+use self::site::Site;
+use crate::support::setting;
+
+/// The loads that can still crash a process, each with what is missing. "Memory" in docs/guarantees.md must name them too.
+const KNOWN_FAILURES: &[(Load, &str)] = &[];
+
+/// Why a run has failed.
+type Verdict = Result<(), String>;
+
+fn chosen_loads() -> Vec<Load> {
+    let is_known_to_fail = |load: &Load| KNOWN_FAILURES.iter().any(|(known, _)| known == load);
+    let named = |name: &str| {
+        let found = Load::ALL.into_iter().find(|load| format!("{load:?}") == name);
+        found.unwrap_or_else(|| panic!("PONTOON_LOADS: `{name}` is not one of {:?}", Load::ALL))
+    };
+    match std::env::var("PONTOON_LOADS").as_deref() {
+        Ok("all") => Load::ALL.to_vec(),
+        Ok(names) => names.split(',').map(named).collect(),
+        Err(_) => Load::ALL.into_iter().filter(|load| !is_known_to_fail(load)).collect(),
+    }
+}
+
+fn run(site: &mut Site, scenario: &Scenario, random: &mut Random) -> Verdict {
+    let ledger = Ledger::start(site.address());
+    for load in &scenario.loads {
+        let began = Instant::now();
+        let outcome = load.run(site, random);
+        site.judge(outcome).map_err(|reason| format!("{load:?}: {reason}"))?;
+        println!("  {load:?} took {} s; the peak so far is {} MiB", began.elapsed().as_secs(), site.peak_bytes() >> 20);
+    }
+    let acknowledged = ledger.stop();
+    let outcome = site.restart_all();
+    site.judge(outcome).map_err(|reason| format!("the restart: {reason}"))?;
+    println!("  the restart had a peak of {} MiB", site.peak_bytes() >> 20);
+    let outcome = acknowledged.check(site.address(), scenario.evicts_any_key()).and_then(|()| site.verify());
+    site.judge(outcome).map_err(|reason| format!("the final checks: {reason}"))?;
+    let outcome = site.flush();
+    site.judge(outcome).map_err(|reason| format!("the flush: {reason}"))
+}
+
+#[test]
+#[ignore = "needs writable cgroups, and minutes: tests/long-runs memory"]
+fn nodes_live_within_their_containers() {
+    let first: u64 = setting("PONTOON_SEED").unwrap_or(1);
+    let loads = chosen_loads();
+    for (load, missing) in KNOWN_FAILURES.iter().filter(|(load, _)| !loads.contains(load)) {
+        println!("left out: {load:?}, because {missing}");
+    }
+    let mut failed = Vec::new();
+    for seed in first..first + setting("PONTOON_RUNS").unwrap_or(1) {
+        let mut random = Random::new(seed);
+        let scenario = Scenario::draw(&mut random, &loads);
+        println!("seed {seed}: {scenario:?}");
+        let mut site = Site::start(&scenario);
+        if let Err(reason) = run(&mut site, &scenario, &mut random) {
+            let names = Vec::from_iter(loads.iter().map(|load| format!("{load:?}"))).join(",");
+            println!("seed {seed} failed: PONTOON_SEED={seed} PONTOON_LOADS={names}\n  {reason}\n{}", site.log_ends());
+            failed.push(seed);
+        }
+    }
+    assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+}

@@ -1,0 +1,59 @@
+//! What a seed draws for a whole run.
+
+use pontoon::random::Random;
+
+use super::loads::Load;
+
+pub const MIB: u64 = 1 << 20;
+const LOADS_PER_RUN: usize = 4;
+
+#[derive(Clone, Debug)]
+pub struct Scenario {
+    pub container_mib: u64,
+    pub shards: usize,
+    pub threads: usize,
+    pub policy: &'static str,
+    pub has_disk: bool,
+    pub loads: Vec<Load>,
+}
+
+impl Scenario {
+    pub fn draw(random: &mut Random, loads: &[Load]) -> Self {
+        Self {
+            container_mib: one_of(random, &[256, 256, 256, 384, 512]),
+            shards: one_of(random, &[1, 2, 6, 16]),
+            threads: one_of(random, &[1, 2, 8]),
+            policy: one_of(random, &["noeviction", "noeviction", "allkeys-lru", "volatile-lru"]),
+            has_disk: random.below(5) == 0,
+            loads: (0..LOADS_PER_RUN).map(|_| one_of(random, loads)).collect(),
+        }
+    }
+
+    pub const fn container_bytes(&self) -> u64 {
+        self.container_mib * MIB
+    }
+
+    /// The limit on data that the manual promises for this container. The test does not ask the product for it.
+    pub const fn data_bytes(&self) -> u64 {
+        (self.container_bytes() - 64 * MIB) / 2
+    }
+
+    /// The length of a request that must always be accepted.
+    pub const fn unit_bytes(&self) -> u64 {
+        (self.container_bytes() - 32 * MIB - self.data_bytes() / 4 * 5) / 10
+    }
+
+    pub fn evicts_any_key(&self) -> bool {
+        self.policy.starts_with("allkeys")
+    }
+}
+
+pub fn one_of<T: Copy>(random: &mut Random, choices: &[T]) -> T {
+    choices[random.below(choices.len())]
+}
+
+/// A number in this range, with the same chance for each order of magnitude.
+pub fn magnitude(random: &mut Random, least: u64, most: u64) -> u64 {
+    let exponent = random.below(1001) as f64 / 1000.0;
+    (least as f64 * (most as f64 / least as f64).powf(exponent)) as u64
+}
