@@ -79,7 +79,6 @@ spec:
             - {name: PONTOON_CONFIG, value: "/etc/pontoon/shards.toml"}
             - name: PONTOON_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - {name: PONTOON_MAX_MEMORY, value: "1gb"}
           ports:
             - {name: links, containerPort: 7001}
             - {name: admin, containerPort: 9001}

@@ -6,6 +6,7 @@ use super::TICK;
 use crate::keyspace::SLOW_STEPS;
 use crate::node::migration::MoveOptions;
 use crate::node::tier::SLACK_BYTES;
+use crate::protocol::reports::memory::MemoryPlan;
 
 /// The most ticks between two ReadIndex probes for staleness.
 const PROBE_TICKS_MAX: u64 = 40;
@@ -23,6 +24,10 @@ pub struct EngineOptions {
     pub threads: usize,
     /// Bytes of entries that a group keeps in memory for slow followers.
     pub window_bytes_max: usize,
+    /// Whether the operator has chosen that size, so that no memory plan lowers it.
+    pub is_window_fixed: bool,
+    /// Entries are not sent to a peer while more than this waits for it. The leader sends them again.
+    pub peer_entries_bytes_max: usize,
     /// Bytes of older entries that it keeps for them in its spool, or a quarter of its data, if that is more.
     pub spool_bytes: u64,
     /// A snapshot is written after this many bytes of applied entries, or after the size of the last snapshot, if that is larger.
@@ -48,6 +53,19 @@ pub struct EngineOptions {
 }
 
 impl EngineOptions {
+    /// Lowers the sizes of queues to what the plan allows a node with this many replicas. It raises none.
+    pub(super) fn within(self, plan: MemoryPlan, replicas: usize) -> Self {
+        let lower =
+            |configured: usize, planned: u64| usize::try_from(planned).map_or(configured, |it| it.min(configured));
+        let window_bytes = lower(self.window_bytes_max, plan.window_bytes(replicas));
+        Self {
+            window_bytes_max: if self.is_window_fixed { self.window_bytes_max } else { window_bytes },
+            gathered_bytes_max: lower(self.gathered_bytes_max, plan.queued_entries_bytes()),
+            peer_entries_bytes_max: lower(self.peer_entries_bytes_max, plan.queued_entries_bytes()),
+            ..self
+        }
+    }
+
     /// Ticks between two ReadIndex probes, chosen so that several fit within the staleness bound.
     pub(super) fn probe_ticks(&self) -> u64 {
         let ticks = self.reads.max_staleness.as_millis() / 5 / TICK.as_millis();
@@ -60,6 +78,8 @@ impl Default for EngineOptions {
         Self {
             threads: 1,
             window_bytes_max: 32 << 20,
+            is_window_fixed: false,
+            peer_entries_bytes_max: usize::MAX,
             spool_bytes: 256 << 20,
             snapshot_bytes: 64 << 20,
             gathered_bytes_max: 256 << 20,
@@ -89,5 +109,25 @@ pub struct ReadOptions {
 impl Default for ReadOptions {
     fn default() -> Self {
         Self { max_staleness: MAX_STALENESS, lease: false, orphan_reads: false }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::reports::memory::{CgroupShare, OwnLimits};
+
+    #[test]
+    fn a_plan_lowers_the_default_sizes_and_raises_none() {
+        let plan = |mib: u64| {
+            let cgroup = Some(CgroupShare { cgroup_bytes: mib << 20, nodes: 1 });
+            OwnLimits { set_bytes: 0, cgroup }.plan(0).unwrap()
+        };
+        let sizes = |options: EngineOptions| [options.window_bytes_max >> 10, options.gathered_bytes_max >> 10];
+        let defaults = EngineOptions::default();
+        assert_eq!(sizes(defaults.within(plan(256), 10)), [532, 10_649]);
+        assert_eq!(sizes(defaults.within(plan(1 << 20), 10)), sizes(defaults));
+        let fixed = EngineOptions { is_window_fixed: true, ..defaults };
+        assert_eq!(fixed.within(plan(256), 10).window_bytes_max, defaults.window_bytes_max);
     }
 }

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::gather::Gathered;
 use crate::protocol::prose::{count_of, joined, size};
-use crate::protocol::reports::memory::CgroupShare;
+use crate::protocol::reports::memory::{CgroupShare, MemoryPlan};
 use crate::protocol::reports::store::StoreReport;
 use crate::topology::NodeName;
 use crate::topology::compact::CollectMap;
@@ -24,9 +24,12 @@ pub struct MemoryStatus {
     /// The nodes whose limit is derived from their cgroup's.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     cgroups: BTreeMap<NodeName, CgroupShare>,
-    /// The nodes whose cgroup cannot hold a process that reaches the cluster's limit.
+    /// The nodes whose cgroup cannot hold a process that reaches its limit on data.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     above_cgroup: Vec<NodeName>,
+    /// The warnings about those nodes, each with the nodes that it applies to.
+    #[serde(skip)]
+    warnings: BTreeMap<String, Vec<NodeName>>,
     /// Whether any node has a limit.
     #[serde(skip)]
     is_limited: bool,
@@ -38,12 +41,18 @@ impl MemoryStatus {
         let cgroups = gathered.reports().filter_map(|report| {
             Some((report.node.clone(), report.own_limits?.deciding_share(record.config.limit_bytes)?))
         });
-        // A process uses about 1.5 times its limit.
-        let is_too_small = |share: CgroupShare| share.bytes() / 3 * 2 < record.config.limit_bytes;
-        let above =
-            gathered.reports().filter(|report| report.own_limits.and_then(|it| it.cgroup).is_some_and(is_too_small));
+        let mut above_cgroup = Vec::new();
+        let mut warnings: BTreeMap<String, Vec<NodeName>> = BTreeMap::new();
+        for report in gathered.reports() {
+            let plan = report.own_limits.and_then(|limits| limits.plan(record.config.limit_bytes));
+            if let Some(warning) = plan.and_then(MemoryPlan::warning) {
+                above_cgroup.push(report.node.clone());
+                warnings.entry(warning).or_default().push(report.node.clone());
+            }
+        }
         Self {
-            above_cgroup: above.map(|report| report.node.clone()).collect(),
+            above_cgroup,
+            warnings,
             cgroups: cgroups.collect_map(),
             config: record.config,
             set_by_client: record.config != record.filed,
@@ -59,13 +68,8 @@ impl MemoryStatus {
         let derived = alike
             .into_iter()
             .map(|(share, nodes)| format!("memory limit of {}: {}, {share}", joined(nodes), size(share.limit_bytes())));
-        let warning = (!self.above_cgroup.is_empty()).then(|| {
-            let nodes = joined(&self.above_cgroup);
-            format!(
-                "warning: the cgroup of {nodes} may run out of memory before the cluster's limit is reached: lower it"
-            )
-        });
-        let lines: Vec<String> = self.settings().into_iter().chain(derived).chain(warning).collect();
+        let warnings = self.warnings.iter().map(|(warning, nodes)| format!("warning: on {}, {warning}", joined(nodes)));
+        let lines: Vec<String> = self.settings().into_iter().chain(derived).chain(warnings).collect();
         (!lines.is_empty()).then(|| lines.join("\n"))
     }
 

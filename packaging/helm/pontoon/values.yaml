@@ -30,8 +30,9 @@ clusterSecret: pontoon-secret
 nodes:
   # Change this to scale. It sets both the number of pods and the nodes in shards.toml.
   count: 3
-  # The limit for each node's data. Keep it at half of the pod's memory or less.
-  maxMemory: 1gb
+  # The limit for each node's data. If it is empty, a node derives it from its pod's memory limit: half of that, less 32 MiB.
+  # A pod without a memory limit then gets 1gb.
+  maxMemory: ""
   resources:
     requests: {cpu: 500m, memory: 2Gi}
     limits: {memory: 2Gi}

@@ -82,6 +82,8 @@ const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The replicas that run on one CPU at a time.
 pub struct Engine {
+    /// As they were configured, and as the memory plan has lowered them.
+    configured: EngineOptions,
     options: EngineOptions,
     replicas: Replicas,
 
@@ -122,6 +124,7 @@ impl Engine {
     /// Creates an engine without replicas. `seed` seeds the random bits of entries.
     pub fn new(node: NodeName, options: EngineOptions, resources: &Resources, seed: u64) -> Self {
         Self {
+            configured: options,
             options,
             replicas: Replicas::default(),
             conditions: Arc::default(),
@@ -321,6 +324,7 @@ impl Engine {
             self.yield_to_better_clocks();
         }
         if due(MEMBERS_TICKS) {
+            self.follow_memory_plan();
             self.place_leaders(now);
         }
         let probe_ticks = self.options.probe_ticks();
@@ -371,6 +375,12 @@ impl Engine {
         if due(migration::LOOK_TICKS) {
             self.look_at_moves(now, wall, answers);
         }
+    }
+
+    fn follow_memory_plan(&mut self) {
+        let plan = self.shared.memory.plan();
+        self.options = plan.map_or(self.configured, |plan| self.configured.within(plan, self.conditions.replicas));
+        self.peers.limit_entries(self.options.peer_entries_bytes_max);
     }
 
     /// Runs all replicas that have work, until none has.

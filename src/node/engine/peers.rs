@@ -107,6 +107,8 @@ pub(super) struct Peers {
     local_messages: VecDeque<(Kind, Vec<u8>)>,
     /// Whether any outbox has term checks.
     has_term_checks: bool,
+    /// No entries are queued for a peer that has more than this waiting.
+    entries_bytes_max: usize,
 }
 
 impl Peers {
@@ -119,7 +121,12 @@ impl Peers {
             lease_keepers: BTreeSet::new(),
             local_messages: VecDeque::new(),
             has_term_checks: false,
+            entries_bytes_max: usize::MAX,
         }
+    }
+
+    pub const fn limit_entries(&mut self, bytes_max: usize) {
+        self.entries_bytes_max = bytes_max;
     }
 
     /// The name of this node.
@@ -178,8 +185,11 @@ impl Peers {
 
     /// Queues any Raft message but a snapshot. `level` is the cluster's feature level.
     pub fn send(&mut self, level: Level, from: &Replica, message: &mut Message) {
+        let entries_bytes_max = self.entries_bytes_max;
         let Some(outbox) = self.outbox_of(ReplicaId(message.to)) else { return };
-        if !outbox.connected || outbox.frame_bytes() + outbox.long.bytes() > PEER_BYTES_MAX {
+        // Heartbeats and votes still pass.
+        let has_no_room = outbox.frame_bytes() > entries_bytes_max && !message.entries.is_empty();
+        if !outbox.connected || has_no_room || outbox.frame_bytes() + outbox.long.bytes() > PEER_BYTES_MAX {
             return;
         }
         if level > Level::FIRST {

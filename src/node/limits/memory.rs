@@ -38,13 +38,13 @@ use crate::protocol::excess::{GROWTH_WHILE_FULL_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::request_kind::WriteKind;
 use crate::protocol::internal::split::next_part;
-use crate::protocol::reports::memory::{CgroupShare, MemoryReport, OwnLimits, lower_limit};
+use crate::protocol::reports::memory::{CgroupShare, MemoryPlan, MemoryReport, OwnLimits, lower_limit};
 use crate::protocol::resp::request::{Args, Span};
 use crate::topology::{EvictionPolicy, Level, MemoryRecord, Revision, Selection, Slot};
 
 /// The command name's header starts within this many bytes, after the argument count.
 const NAME_AT_MAX: usize = 16;
-/// How far writes may be ahead of eviction. Those in flight have a limit of their own.
+/// How far writes may be ahead of eviction, unless the plan allows less. Those in flight have a limit of their own.
 const OVERSHOOT_BYTES_MAX: u64 = 32 << 20;
 /// Under a volatile policy, 1/N of the limit may be in flight however little is evictable. Otherwise pipelines would crawl.
 const IN_FLIGHT_ONE_IN: u64 = 64;
@@ -82,6 +82,7 @@ struct OfNode {
     /// The effective limit and the policy, for reading without the lock.
     limit_bytes: AtomicU64,
     resident_limit_bytes: AtomicU64,
+    overshoot_bytes: AtomicU64,
     has_disk: AtomicBool,
     evicts: AtomicBool,
     is_volatile: AtomicBool,
@@ -138,7 +139,11 @@ struct Settings {
 
 impl Settings {
     fn own_limits(&self) -> OwnLimits {
-        OwnLimits { set_bytes: self.own_limit_bytes, cgroup: self.cgroup.filter(|_| self.own_limit_bytes == 0) }
+        OwnLimits { set_bytes: self.own_limit_bytes, cgroup: self.cgroup }
+    }
+
+    fn plan(&self) -> Option<MemoryPlan> {
+        self.own_limits().plan(self.cluster.config.limit_bytes)
     }
 }
 
@@ -194,6 +199,8 @@ impl Memory {
             let resident = settings.own_limits().limit_bytes(config.limit_bytes);
             let limit = if config.disk_bytes > 0 { config.disk_bytes } else { resident };
             node.resident_limit_bytes.store(resident, Relaxed);
+            let overshoot = settings.plan().map_or(u64::MAX, MemoryPlan::overshoot_bytes);
+            node.overshoot_bytes.store(overshoot.min(OVERSHOOT_BYTES_MAX), Relaxed);
             node.fork_pool.follow_limit(resident);
             node.has_disk.store(config.disk_bytes > 0, Relaxed);
             node.baseline_bytes.store(limit.max(self.data_bytes()), Relaxed);
@@ -206,6 +213,11 @@ impl Memory {
 
     pub fn own_limits(&self) -> OwnLimits {
         lock(&self.0.node.settings).own_limits()
+    }
+
+    /// `None` without a container.
+    pub fn plan(&self) -> Option<MemoryPlan> {
+        lock(&self.0.node.settings).plan()
     }
 
     pub fn policy(&self) -> EvictionPolicy {
@@ -231,7 +243,8 @@ impl Memory {
         MemoryReport {
             used_bytes: self.used_bytes(),
             own_limit_bytes,
-            cgroup,
+            cgroup: cgroup.filter(|_| own_limit_bytes == 0),
+            container_bytes: cgroup.map_or(0, CgroupShare::bytes),
             machine_bytes: 0,
             config,
             changed,
@@ -277,7 +290,7 @@ impl Memory {
         let above = |bytes: u64| bytes.saturating_sub(node.baseline_bytes.load(Relaxed));
         // Keys written without an expiry cannot be evicted later.
         let risked = node.evictable_bytes.load(Relaxed).max(self.limit_bytes() / IN_FLIGHT_ONE_IN);
-        above(self.data_bytes()) > OVERSHOOT_BYTES_MAX
+        above(self.data_bytes()) > node.overshoot_bytes.load(Relaxed)
             || (node.is_volatile.load(Relaxed) && above(self.used_bytes()) > risked)
     }
 
@@ -341,7 +354,8 @@ impl Memory {
         let is_full = self.is_full();
         let is_evicting = self.evicts() && !is_full;
         let room_bytes = limit.cast_signed().saturating_sub(self.data_bytes().cast_signed());
-        let room_bytes = if is_evicting { room_bytes.max(0) + OVERSHOOT_BYTES_MAX.cast_signed() } else { room_bytes };
+        let overshoot_bytes = self.0.node.overshoot_bytes.load(Relaxed).cast_signed();
+        let room_bytes = if is_evicting { room_bytes.max(0) + overshoot_bytes } else { room_bytes };
         let free_bytes = self.free_bytes(room_bytes);
         let replicas = self.0.node.replicas.load(Relaxed).max(1);
         let share = |bytes: u64| (bytes / replicas).max(SLACK_BYTES_MIN);

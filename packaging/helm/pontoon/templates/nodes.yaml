@@ -58,7 +58,10 @@ spec:
             {{- include "pontoon.env" .Values.nodes | nindent 12 }}
             - name: PONTOON_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            {{- include "pontoon.defaultVariable" (list .Values.nodes "PONTOON_MAX_MEMORY" .Values.nodes.maxMemory) | nindent 12 }}
+            {{- $hasMemoryLimit := dig "limits" "memory" "" (.Values.nodes.resources | default dict) }}
+            {{- if or .Values.nodes.maxMemory (not $hasMemoryLimit) }}
+            {{- include "pontoon.defaultVariable" (list .Values.nodes "PONTOON_MAX_MEMORY" (.Values.nodes.maxMemory | default "1gb")) | nindent 12 }}
+            {{- end }}
           ports:
             - {name: links, containerPort: 7001}
             - {name: admin, containerPort: 9001}

@@ -167,9 +167,7 @@ fn start_nodes(
     log: &Log,
 ) -> Result<Vec<NodeHandle>> {
     let (mut nodes, idle_sleep) = (Vec::new(), IdleSleep::together());
-    let mut cgroup = args.max_memory.is_none().then(|| node::CgroupLimit::new(config.nodes.len()));
-    let default_bytes = EngineOptions::default().window_bytes_max;
-    let window_bytes_max = cgroup.as_mut().map_or(default_bytes, |it| it.window_bytes(default_bytes));
+    let cgroup = node::CgroupLimit::unless_disabled(args.max_memory, config.nodes.len());
     let threads = args.threads.of_dev_node(Cpus::detect(), config.nodes.len());
     for record in &config.nodes {
         let options = NodeOptions {
@@ -186,7 +184,6 @@ fn start_nodes(
             engine: EngineOptions {
                 threads,
                 memory_bytes_max: args.max_memory.unwrap_or(0),
-                window_bytes_max,
                 moves: args.moves.options(),
                 ..EngineOptions::default()
             },

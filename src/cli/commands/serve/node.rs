@@ -29,15 +29,13 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
         .or_else(|| Some(node::address_of(&args.name, &config, &args.data)?.port()))
         .unwrap_or(0);
     let defaults = EngineOptions::default();
-    let mut cgroup = args.max_memory.is_none().then(|| node::CgroupLimit::new(1));
-    let window_bytes =
-        cgroup.as_mut().map_or(defaults.window_bytes_max, |it| it.window_bytes(defaults.window_bytes_max));
     let threads = args.threads.of_node(Cpus::detect(), config.nodes_on_host_of(&args.name));
     let engine = EngineOptions {
         threads,
         snapshot_entries: args.snapshot_entries.unwrap_or(defaults.snapshot_entries),
         snapshot_bytes: args.snapshot_bytes.unwrap_or(defaults.snapshot_bytes),
-        window_bytes_max: args.log_window_bytes.map_or(window_bytes, |bytes| bytes as usize),
+        window_bytes_max: args.log_window_bytes.map_or(defaults.window_bytes_max, |bytes| bytes as usize),
+        is_window_fixed: args.log_window_bytes.is_some(),
         spool_bytes: args.spool_bytes.unwrap_or(defaults.spool_bytes),
         memory_bytes_max: args.max_memory.unwrap_or(0),
         clock_off_max: Duration::from_millis(args.clock_off_max_ms),
@@ -63,7 +61,7 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
         config,
         config_path: Some(args.files.config.clone()),
         engine,
-        cgroup,
+        cgroup: node::CgroupLimit::unless_disabled(args.max_memory, 1),
         lost_lines: log.lost(),
         log: LogOptions {
             // Direct I/O requires whole blocks.

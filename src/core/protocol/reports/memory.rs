@@ -13,6 +13,13 @@ use crate::topology::config::MemoryConfig;
 
 /// What a node needs whatever its data: code, buffers and log windows.
 const OVERHEAD_BYTES: u64 = 64 << 20;
+/// The part of that for code, threads and caches.
+const FIXED_BYTES: u64 = 32 << 20;
+/// What remains of a container is divided into this many units.
+const UNITS: u64 = 10;
+const UNIT_BYTES_MIN: u64 = 4 << 20;
+/// The lower limit of `--log-window-bytes`.
+const WINDOW_BYTES_MIN: u64 = 64 << 10;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryReport {
@@ -23,6 +30,9 @@ pub struct MemoryReport {
     /// Its share of its cgroup, if it derives a limit from that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cgroup: Option<CgroupShare>,
+    /// Its share of its cgroup, whatever its limit is; zero: none, or a release before 0.7.0.
+    #[serde(default)]
+    pub container_bytes: u64,
     /// The memory of its machine; zero: unknown.
     #[serde(default)]
     pub machine_bytes: u64,
@@ -50,7 +60,8 @@ impl MemoryReport {
 
     /// The memory that the node could use at most, or zero if that is unknown.
     pub fn system_bytes(&self) -> u64 {
-        lower_limit(self.machine_bytes, self.cgroup.map_or(0, CgroupShare::bytes))
+        let container_bytes = lower_limit(self.container_bytes, self.cgroup.map_or(0, CgroupShare::bytes));
+        lower_limit(self.machine_bytes, container_bytes)
     }
 
     /// Combines two nodes' reports: the higher usage, the lower limit, the newer settings and the sum of evictions.
@@ -59,6 +70,7 @@ impl MemoryReport {
         Self {
             used_bytes: self.used_bytes.max(other.used_bytes),
             own_limit_bytes: lower_limit(self.own_limit_bytes, other.own_limit_bytes),
+            container_bytes: lower_limit(self.container_bytes, other.container_bytes),
             machine_bytes: lower_limit(self.machine_bytes, other.machine_bytes),
             cgroup: self.cgroup.into_iter().chain(other.cgroup).min_by_key(|share| share.bytes()),
             evicted_keys: self.evicted_keys.saturating_add(other.evicted_keys),
@@ -74,7 +86,7 @@ impl MemoryReport {
 pub struct OwnLimits {
     /// `--max-memory`; zero: none.
     pub set_bytes: u64,
-    /// Its share of its cgroup, unless it was started with `--max-memory`.
+    /// Its share of its cgroup, unless it was started with `--max-memory 0`. Before 0.7.0, any `--max-memory` hid it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cgroup: Option<CgroupShare>,
 }
@@ -88,6 +100,11 @@ impl OwnLimits {
     /// The limit on the size of the node's data under these settings, or zero for no limit.
     pub fn data_limit_bytes(self, config: MemoryConfig) -> u64 {
         if config.has_disk() { config.disk_bytes } else { self.limit_bytes(config.limit_bytes) }
+    }
+
+    /// The plan under this limit of the cluster. A node without a container has none.
+    pub fn plan(self, cluster_bytes: u64) -> Option<MemoryPlan> {
+        Some(MemoryPlan { share: self.cgroup?, limit_bytes: self.limit_bytes(cluster_bytes) })
     }
 
     /// The effective limit under this limit of the cluster, or zero for no limit.
@@ -127,6 +144,75 @@ impl std::fmt::Display for CgroupShare {
     }
 }
 
+/// How a node divides its container's memory (docs/internals/memory.md). Every size that depends on the container is computed here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryPlan {
+    share: CgroupShare,
+    /// The effective limit on the data in memory.
+    limit_bytes: u64,
+}
+
+impl MemoryPlan {
+    pub fn container_bytes(self) -> u64 {
+        self.share.bytes()
+    }
+
+    /// The highest limit on data that leaves enough of the container for everything else.
+    pub fn limit_bytes_max(self) -> u64 {
+        (self.container_bytes().saturating_sub(OVERHEAD_BYTES) / 3 * 2).max(self.share.limit_bytes())
+    }
+
+    /// Whether the limit on data fits the container. One that does not is obeyed all the same, because lowering it could evict keys.
+    pub fn fits(self) -> bool {
+        self.limit_bytes <= self.limit_bytes_max()
+    }
+
+    /// The unit of all other shares: a tenth of what remains after the data, the allocator's waste and the fixed part.
+    pub fn unit_bytes(self) -> u64 {
+        let data_bytes = self.limit_bytes.min(self.limit_bytes_max());
+        let left_bytes = self.container_bytes().saturating_sub(FIXED_BYTES + data_bytes + data_bytes / 4);
+        (left_bytes / UNITS).max(UNIT_BYTES_MIN)
+    }
+
+    /// The log window of each of the node's replicas.
+    pub fn window_bytes(self, replicas: usize) -> u64 {
+        (self.unit_bytes() / 2 / replicas.max(1) as u64).max(WINDOW_BYTES_MIN)
+    }
+
+    /// The entries that may wait for the node's disk, and those that may wait for one peer.
+    pub fn queued_entries_bytes(self) -> u64 {
+        self.unit_bytes()
+    }
+
+    /// How far writes may be ahead of eviction.
+    pub fn overshoot_bytes(self) -> u64 {
+        self.unit_bytes() / 2
+    }
+
+    /// The warning for a limit that does not fit.
+    pub fn warning(self) -> Option<String> {
+        let [limit, container, most] = [self.limit_bytes, self.container_bytes(), self.limit_bytes_max()].map(size);
+        (!self.fits()).then(|| {
+            format!(
+                "a limit of {limit} on data does not fit a container of {container}, so the kernel may kill the node: \
+                 lower the limit to {most} or less, or give the node more memory"
+            )
+        })
+    }
+}
+
+impl std::fmt::Display for MemoryPlan {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let [container, data, waste, fixed, unit] =
+            [self.container_bytes(), self.limit_bytes, self.limit_bytes / 4, FIXED_BYTES, self.unit_bytes()].map(size);
+        write!(
+            f,
+            "of {container}, data gets {data}, the allocator {waste}, and the program {fixed}; \
+             the log, snapshots, requests and replies share {UNITS} units of {unit}"
+        )
+    }
+}
+
 /// The lower of two limits, where zero is none.
 pub fn lower_limit(one: u64, other: u64) -> u64 {
     if one == 0 || other == 0 { one.max(other) } else { one.min(other) }
@@ -143,5 +229,29 @@ mod tests {
             assert_eq!(OwnLimits { set_bytes: own << 20, cgroup }.limit_bytes(cluster << 20), expected << 20);
         }
         assert_eq!(OwnLimits::default().limit_bytes(0), 0);
+    }
+
+    fn plan_of(container_mib: u64, limit_mib: u64) -> MemoryPlan {
+        let cgroup = Some(CgroupShare { cgroup_bytes: container_mib << 20, nodes: 1 });
+        OwnLimits { set_bytes: limit_mib << 20, cgroup }.plan(0).unwrap()
+    }
+
+    #[test]
+    fn the_shares_of_a_plan_fit_its_container() {
+        assert_eq!([256, 2048].map(|mib| plan_of(mib, 0).unit_bytes() >> 20), [10, 77]);
+        for plan in [256, 300, 2048, 1 << 20].map(|mib| plan_of(mib, 0)) {
+            let total = FIXED_BYTES + plan.limit_bytes / 4 * 5 + UNITS * plan.unit_bytes();
+            assert!(plan.fits() && total <= plan.container_bytes(), "{plan}");
+        }
+        assert!(plan_of(32, 0).fits() && plan_of(32, 0).unit_bytes() == UNIT_BYTES_MIN);
+        assert_eq!(OwnLimits { set_bytes: 1, cgroup: None }.plan(0), None);
+    }
+
+    #[test]
+    fn a_limit_that_does_not_fit_is_obeyed_with_a_warning() {
+        let [fitting, excessive] = [128, 1024].map(|mib| plan_of(256, mib));
+        assert_eq!(fitting.warning(), None);
+        assert!(excessive.warning().unwrap().contains(&format!("lower the limit to {}", size(128 << 20))));
+        assert_eq!((excessive.limit_bytes, excessive.unit_bytes()), (1024 << 20, fitting.unit_bytes()));
     }
 }

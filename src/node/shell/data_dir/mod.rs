@@ -133,8 +133,7 @@ pub struct NodeData {
     segment_bytes: u64,
     stores: Arc<StoreDir>,
     poison: PoisonFiles,
-    /// The memory limit that was set for this node alone, or zero.
-    own_limit_bytes: u64,
+    own_limits: OwnLimits,
     boot_nonce: u64,
     keeps_leases: bool,
     /// Whether leaders relied on leases from this node before it started.
@@ -207,7 +206,7 @@ impl NodeData {
                 segment_bytes,
                 stores: StoreDir::new(Arc::new(LsmFactory::default()), path.join(STORES_DIR)),
                 poison: PoisonFiles::new(disk.clone(), path.to_path_buf()),
-                own_limit_bytes: 0,
+                own_limits: OwnLimits::default(),
                 boot_nonce,
                 keeps_leases: false,
                 kept_leases,
@@ -231,15 +230,14 @@ impl NodeData {
         self.stores = StoreDir::new(factory, self.dir.path().join(STORES_DIR));
     }
 
-    /// Sets the memory limit of this node alone, from which the stores' cache is sized if it is below the cluster's.
-    pub const fn limit_memory(&mut self, own_limit_bytes: u64) {
-        self.own_limit_bytes = own_limit_bytes;
+    /// Sets the limits of this node alone. Together with the cluster's, they size the stores' cache.
+    pub const fn limit_memory(&mut self, own_limits: OwnLimits) {
+        self.own_limits = own_limits;
     }
 
     /// Sizes the stores' cache by the cluster's memory limit. It has no effect once a store has been opened.
     pub fn size_cache(&self, limit_bytes: u64) {
-        let limits = OwnLimits { set_bytes: self.own_limit_bytes, cgroup: None };
-        self.stores.size_cache(Budget::cache_bytes(limits.limit_bytes(limit_bytes)));
+        self.stores.size_cache(Budget::cache_bytes(self.own_limits.limit_bytes(limit_bytes)));
     }
 
     pub fn cluster(&self) -> Option<ClusterId> {

@@ -27,7 +27,7 @@ use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::request_kind::{ReadKind, RequestKind, WriteKind};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::reports::key_counts::DatabaseKeys;
-use crate::protocol::reports::memory::{CgroupShare, MemoryReport};
+use crate::protocol::reports::memory::{MemoryReport, OwnLimits};
 use crate::protocol::resp::request::Args;
 use crate::topology::gates::DATABASES_FROM;
 use crate::topology::{Catalog, Epoch, Level, LogIndex, ShardId, ShardName, Slot, Spread, WriteId};
@@ -46,7 +46,7 @@ pub struct OwnReplicas {
     /// The step limit of scripts that it sets.
     script_steps: Option<u32>,
     level: Level,
-    cgroup: Option<CgroupShare>,
+    own_limits: OwnLimits,
     /// Clients with requests that may be ready to send.
     due: Vec<ClientId>,
     /// Clients that are waiting for the node's statistics to be collected.
@@ -123,10 +123,8 @@ impl BackendStats for OwnReplicas {
     fn complete(&self, stats: ServerStats) -> ServerStats {
         let Some(facts) = &self.facts else {
             let config = self.catalog.as_ref().map(|catalog| catalog.memory.config).unwrap_or_default();
-            return ServerStats {
-                memory: MemoryReport { config, cgroup: self.cgroup, ..MemoryReport::default() },
-                ..stats
-            };
+            let cgroup = self.own_limits.deciding_share(0);
+            return ServerStats { memory: MemoryReport { config, cgroup, ..MemoryReport::default() }, ..stats };
         };
         ServerStats {
             uptime: facts.uptime,
@@ -293,7 +291,7 @@ impl Clients {
         self.at(now);
         let backend = &mut self.backend;
         backend.level = supervisor.level();
-        backend.cgroup = supervisor.memory().own_limits().cgroup;
+        backend.own_limits = supervisor.memory().own_limits();
         if backend.catalog.as_ref().map(|known| known.revision) != supervisor.catalog().map(|catalog| catalog.revision)
         {
             backend.catalog = supervisor.catalog().cloned();

@@ -1,5 +1,5 @@
-//! Derives a memory limit from the cgroup's, for a node that has none of its own. Replicas fill up together, so without a limit the kernel
-//! would kill all nodes of a shard at about the same time.
+//! Tells a node the size of its container, from which it derives its memory plan, and its limit on data unless one is configured. Replicas
+//! fill up together, so without a limit the kernel would kill all nodes of a shard at about the same time.
 //!
 //! All nodes in a cgroup get equal shares of it, whether they run in one process or in several. The cgroup is polled, because its limit
 //! can change and nodes can start later.
@@ -13,14 +13,11 @@ use crate::net::spawn_blocking;
 use crate::node::limits::memory::Memory;
 use crate::node::shell::runtime::SharedNode;
 use crate::protocol::prose::size;
-use crate::protocol::reports::memory::{CgroupShare, lower_limit};
+use crate::protocol::reports::memory::{CgroupShare, MemoryPlan, lower_limit};
 
 /// The start of the name of a node's main thread.
 pub const THREAD_PREFIX: &str = "node-";
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// A log window takes at most this fraction of the node's share, because every shard has one.
-const WINDOW_ONE_IN: u64 = 256;
-const WINDOW_BYTES_MIN: usize = 1 << 20;
 
 #[derive(Clone, Debug)]
 pub struct CgroupLimit {
@@ -28,15 +25,21 @@ pub struct CgroupLimit {
     nodes_in_process: usize,
     /// The most nodes seen in each cgroup. A node that is restarting needs its share back, so the others must not grow into it.
     nodes_seen: BTreeMap<PathBuf, usize>,
+    logged_plan: Option<MemoryPlan>,
 }
 
 impl CgroupLimit {
-    pub fn new(nodes_in_process: usize) -> Self {
-        Self { cgroups: Cgroups::system(), nodes_in_process, nodes_seen: BTreeMap::new() }
+    fn new(nodes_in_process: usize) -> Self {
+        Self { cgroups: Cgroups::system(), nodes_in_process, nodes_seen: BTreeMap::new(), logged_plan: None }
+    }
+
+    /// A node follows its cgroup whatever its `--max-memory` is, unless that is zero.
+    pub fn unless_disabled(max_memory: Option<u64>, nodes_in_process: usize) -> Option<Self> {
+        (max_memory != Some(0)).then(|| Self::new(nodes_in_process))
     }
 
     /// The smallest share that any enclosing cgroup leaves to a node.
-    fn measure(&mut self) -> Option<CgroupShare> {
+    pub(super) fn measure(&mut self) -> Option<CgroupShare> {
         let shares = self.cgroups.limited().into_iter().map(|group| {
             let running = self.cgroups.count_threads(&group, THREAD_PREFIX);
             let nodes = self.nodes_seen.entry(group.dir).or_insert(self.nodes_in_process);
@@ -44,12 +47,6 @@ impl CgroupLimit {
             CgroupShare { cgroup_bytes: group.limit_bytes, nodes: *nodes as u64 }
         });
         shares.min_by_key(|share| share.bytes())
-    }
-
-    /// Reduces the default size of a shard's log window to what fits into the node's share.
-    pub fn window_bytes(&mut self, default_bytes: usize) -> usize {
-        let fitting = self.measure().and_then(|share| usize::try_from(share.bytes() / WINDOW_ONE_IN).ok());
-        fitting.map_or(default_bytes, |bytes| bytes.max(WINDOW_BYTES_MIN).min(default_bytes))
     }
 
     /// Applies the limit now, and returns the task that keeps it up to date.
@@ -69,11 +66,20 @@ impl CgroupLimit {
         }
     }
 
-    fn apply(&self, memory: &Memory, share: Option<CgroupShare>) {
+    fn apply(&mut self, memory: &Memory, share: Option<CgroupShare>) {
         let process_bytes = share.map_or(0, |share| share.bytes() * self.nodes_in_process as u64);
         memory.fork_pool().set_process_bytes(lower_limit(process_bytes, crate::net::cgroup::machine_memory_bytes()));
         if memory.share_cgroup(share) {
             log_change(share);
+        }
+        let plan = memory.plan();
+        if std::mem::replace(&mut self.logged_plan, plan) != plan
+            && let Some(plan) = plan
+        {
+            tracing::info!("memory plan: {plan}");
+            if let Some(warning) = plan.warning() {
+                tracing::warn!("{warning}");
+            }
         }
     }
 }
@@ -125,6 +131,12 @@ mod tests {
         write(&[("v2/slice/two/cgroup.procs", ""), ("v2/slice/memory.max", "4500\n")]);
         assert_eq!(limit.measure(), share(4500, 3));
         write(&[("v2/slice/memory.max", "max\n"), ("v2/slice/one/memory.max", "max\n")]);
-        assert_eq!((limit.measure(), limit.window_bytes(7)), (None, 7));
+        assert_eq!(limit.measure(), None);
+    }
+
+    #[test]
+    fn only_a_limit_of_zero_keeps_a_node_from_following_its_cgroup() {
+        let follows = |max_memory| CgroupLimit::unless_disabled(max_memory, 1).is_some();
+        assert_eq!([None, Some(96 << 20), Some(0)].map(follows), [true, true, false]);
     }
 }

@@ -31,6 +31,7 @@ use crate::node::shell::telemetry::Telemetry;
 use crate::node::shell::telemetry::metrics::NodeMetrics;
 use crate::node::supervisor::Supervisor;
 use crate::node::workers::{Engines, Worker};
+use crate::protocol::reports::memory::OwnLimits;
 use crate::storage::{Disk, LogOptions, SegmentLog, StorageError};
 use crate::topology::{Catalog, HostPort, NodeName, ShardsConfig};
 
@@ -64,7 +65,7 @@ pub struct NodeOptions {
     pub config_path: Option<PathBuf>,
     /// When snapshots are taken, and how much of the log stays in memory.
     pub engine: EngineOptions,
-    /// Derives the memory limit from the cgroup's, if `engine` has none that the operator chose.
+    /// Measures the node's container. `None` if the operator has turned that off.
     pub cgroup: Option<CgroupLimit>,
     /// The log's layout on disk. Its salt is regenerated at every start.
     pub log: LogOptions,
@@ -258,6 +259,8 @@ async fn open(
     let name = &options.name;
     let addr = address_of(name, &options.config, &options.data).ok_or_else(|| NodeError::UnknownName(name.clone()))?;
     let (clock, entropy) = (Clock::system(), Entropy::system());
+    let cgroup = options.cgroup.clone().and_then(|mut cgroup| cgroup.measure());
+    let own_limits = OwnLimits { set_bytes: options.engine.memory_bytes_max, cgroup };
     let (mut data, mut log) = open_data(options, &entropy).await?;
     let mut catalog = data.catalog()?;
     if catalog.take_if(|catalog| data.is_added_again(catalog, &options.config)).is_some() {
@@ -268,7 +271,7 @@ async fn open(
         data.give_up()?;
         (data, log) = open_data(options, &entropy).await?;
     }
-    data.limit_memory(options.engine.memory_bytes_max);
+    data.limit_memory(own_limits);
     check_access(options, catalog.as_ref())?;
     let (listener, listens) = match options.listen {
         Some(addr) => (listen(name, &addr.to_string()).await?, None),

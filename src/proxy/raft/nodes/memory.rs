@@ -79,6 +79,7 @@ pub fn total(catalog: Option<&Catalog>, links: &Links) -> MemoryReport {
         false => MemoryReport {
             used_bytes: 0,
             own_limit_bytes: 0,
+            container_bytes: 0,
             machine_bytes: 0,
             cgroup: None,
             store: None,
