@@ -19,6 +19,12 @@ macro_rules! bugs {
 }
 
 bugs! {
+    /// After a restart, new entries are applied before the older ones that are still on disk.
+    ReplayOvertaken,
+    /// A restart replays entries from disk that are not known to be committed.
+    UncommittedEntryReplayed,
+    /// No snapshot follows the deletion of much data, so a restart revives it.
+    DeletedDataRevived,
     /// A leader is not run after a term check, although reads are left to answer.
     ShortRunDropsWork,
     /// Requests that need a silent shard share a lane with others.

@@ -34,6 +34,8 @@ pub struct EngineOptions {
     pub snapshot_bytes: u64,
     /// A snapshot is also written after this many entries.
     pub snapshot_entries: u64,
+    /// A snapshot is also written once the data is this much smaller than at any time since the last one, because a restart would revive it.
+    pub snapshot_shrunk_bytes: u64,
     /// The memory limit, above which writes that add data are rejected. Zero means no limit. See [`Memory`](super::limits::memory::Memory).
     pub memory_bytes_max: u64,
     /// Backpressure for a slow disk: no more entries are accepted while more than this waits for the log.
@@ -53,8 +55,8 @@ pub struct EngineOptions {
 }
 
 impl EngineOptions {
-    /// Lowers the sizes of queues to what the plan allows a node with this many replicas. It raises none.
-    pub(super) fn within(self, plan: MemoryPlan, replicas: usize) -> Self {
+    /// Lowers the sizes of queues to what the plan allows a node with this many replicas, and this much data. It raises none.
+    pub(super) fn within(self, plan: MemoryPlan, replicas: usize, used_bytes: u64) -> Self {
         let lower =
             |configured: usize, planned: u64| usize::try_from(planned).map_or(configured, |it| it.min(configured));
         let window_bytes = lower(self.window_bytes_max, plan.window_bytes(replicas));
@@ -62,6 +64,7 @@ impl EngineOptions {
             window_bytes_max: if self.is_window_fixed { self.window_bytes_max } else { window_bytes },
             gathered_bytes_max: lower(self.gathered_bytes_max, plan.queued_entries_bytes()),
             peer_entries_bytes_max: lower(self.peer_entries_bytes_max, plan.queued_entries_bytes()),
+            snapshot_shrunk_bytes: self.snapshot_shrunk_bytes.min(plan.revived_bytes(replicas, used_bytes)),
             ..self
         }
     }
@@ -85,6 +88,7 @@ impl Default for EngineOptions {
             gathered_bytes_max: 256 << 20,
             log_piece_bytes: 2 << 20,
             snapshot_entries: u64::MAX,
+            snapshot_shrunk_bytes: u64::MAX,
             memory_bytes_max: 0,
             reads: ReadOptions::default(),
             clock_off_max: CLOCK_OFF_MAX,
@@ -125,9 +129,9 @@ mod tests {
         };
         let sizes = |options: EngineOptions| [options.window_bytes_max >> 10, options.gathered_bytes_max >> 10];
         let defaults = EngineOptions::default();
-        assert_eq!(sizes(defaults.within(plan(256), 10)), [532, 10_649]);
-        assert_eq!(sizes(defaults.within(plan(1 << 20), 10)), sizes(defaults));
+        assert_eq!(sizes(defaults.within(plan(256), 10, 0)), [532, 10_649]);
+        assert_eq!(sizes(defaults.within(plan(1 << 20), 10, 0)), sizes(defaults));
         let fixed = EngineOptions { is_window_fixed: true, ..defaults };
-        assert_eq!(fixed.within(plan(256), 10).window_bytes_max, defaults.window_bytes_max);
+        assert_eq!(fixed.within(plan(256), 10, 0).window_bytes_max, defaults.window_bytes_max);
     }
 }

@@ -35,7 +35,10 @@ pub mod whole_file;
 pub use disk::{Disk, DiskFile, DiskLock};
 pub use error::StorageError;
 pub use identity::{DataDir, DirectoryIdentity};
-pub use log::{LogOptions, LogUsage, Recovered, RecoveredEntry, RecoveredGroup, SegmentLog, WriteBatch};
+pub use log::{
+    EntryReader, LogOptions, LogUsage, Recovered, RecoveredEntry, RecoveredGroup, SegmentLog, UnloadedEntries,
+    WriteBatch,
+};
 pub use reserve::Reserve;
 pub use simulated::SimulatedDisk;
 pub use snapshot::{SnapshotReader, SnapshotWriter};

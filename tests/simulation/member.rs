@@ -150,6 +150,8 @@ impl Member {
             segment_bytes: 32 << 10,
             zero_ahead_bytes: 4 << 10,
             freed_bytes: 1 << 10,
+            // In turn, a start loads the whole log, its newest entries, or only those that may be uncommitted.
+            loaded_bytes_max: [u64::MAX, 16 << 10, 0][self.life as usize % 3],
             ..LogOptions::default()
         };
         let (mut home, log) =

@@ -211,6 +211,15 @@ impl Group {
         })
     }
 
+    /// Applies the membership changes before the start of a group that was restored with the members of an earlier point.
+    pub fn replay_changes(&mut self, changes: Vec<LogEntry>) -> Result<(), RestoreError> {
+        for change in changes {
+            assert!(change.kind != 0 && change.index <= self.applied().index, "a change before the start");
+            self.apply_change(&to_entry(change)?);
+        }
+        Ok(())
+    }
+
     /// Handles a message from another replica. An invalid message is dropped as if it were lost.
     pub fn step(&mut self, message: Message) {
         let refused = match message.get_msg_type() {

@@ -154,15 +154,8 @@ impl Group {
         for entry in committed {
             let data = match entry.get_entry_type() {
                 EntryType::EntryNormal => entry.data,
-                EntryType::EntryConfChange => {
-                    let applied = self.raw.apply_conf_change(&parsed::<ConfChange>(&entry.data));
-                    self.set_members(entry.index, applied, Revision(0));
-                    Bytes::new()
-                }
-                EntryType::EntryConfChangeV2 => {
-                    let change = parsed::<ConfChangeV2>(&entry.data);
-                    let applied = self.raw.apply_conf_change(&change);
-                    self.set_members(entry.index, applied, revision(&change.context));
+                EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
+                    self.apply_change(&entry);
                     Bytes::new()
                 }
             };
@@ -170,6 +163,17 @@ impl Group {
         }
         self.raw.mut_store().set_applied(LogIndex(last.0), Term(last.1));
         self.raw.advance_apply_to(last.0);
+    }
+
+    pub(super) fn apply_change(&mut self, entry: &Entry) {
+        if entry.get_entry_type() == EntryType::EntryConfChange {
+            let applied = self.raw.apply_conf_change(&parsed::<ConfChange>(&entry.data));
+            self.set_members(entry.index, applied, Revision(0));
+        } else {
+            let change = parsed::<ConfChangeV2>(&entry.data);
+            let applied = self.raw.apply_conf_change(&change);
+            self.set_members(entry.index, applied, revision(&change.context));
+        }
     }
 
     /// Reports that every `Ready` up to this number is on disk.

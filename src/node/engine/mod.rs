@@ -379,7 +379,8 @@ impl Engine {
 
     fn follow_memory_plan(&mut self) {
         let plan = self.shared.memory.plan();
-        self.options = plan.map_or(self.configured, |plan| self.configured.within(plan, self.conditions.replicas));
+        let within = |plan| self.configured.within(plan, self.conditions.replicas, self.shared.memory.used_bytes());
+        self.options = plan.map_or(self.configured, within);
         self.peers.limit_entries(self.options.peer_entries_bytes_max);
     }
 
@@ -574,6 +575,11 @@ impl Engine {
         let shard = replica.shard();
         let began = self.apply_begins();
         replica.apply(&mut group_actions.committed, turn);
+        while replica.log_mut().backlog_mut().take_new_chunk() {
+            // A job would free it only after the whole replay.
+            drop(replica.log_mut().keyspace_mut().and_then(Keyspace::take_garbage));
+            replica.apply(&mut group_actions.committed, turn);
+        }
         self.count_apply_time(replica, began);
         replica.follow_quarantine(&mut self.actions, turn.now);
         // Keeps followers awake while clients write.

@@ -343,7 +343,7 @@ impl Engine {
                 self.release_permit(shard);
                 continue;
             };
-            replica.snapshots_mut().begin_writing();
+            replica.begin_snapshot();
             self.snapshots.pauses.remove(&shard);
             self.snapshots.writing.push(shard);
             if planted::is(Bug::CompactedBeforeSnapshot) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::apply::backlog::Backlog;
 use super::apply::quarantine::Quarantine;
+use super::apply::replay::Replay;
 use super::divergence::Divergence;
 use super::health::ReplicaHealth;
 use super::timing::ShardClock;
@@ -143,6 +144,22 @@ impl AppliedLog {
 
     pub(in crate::node) const fn backlog_mut(&mut self) -> &mut Backlog {
         &mut self.backlog
+    }
+
+    /// Declares that the state is not at the group's start, but before the entries of `replay`, which lead there.
+    pub(in crate::node) fn begin_replay(&mut self, replay: Replay) {
+        assert!(self.machine.is_readable(), "a replica without state loads its whole log");
+        self.state_index = LogIndex(replay.next_index() - 1);
+        self.backlog.begin_replay(replay);
+        self.continue_replay();
+    }
+
+    /// Must follow each run of the apply loop.
+    #[inline]
+    pub(super) fn continue_replay(&mut self) {
+        if let Err(error) = self.backlog.continue_replay() {
+            self.fail(format!("the log cannot be replayed: {error}; restart the node"));
+        }
     }
 
     /// The highest fully applied index.

@@ -72,7 +72,6 @@ use crate::protocol::reports::verification::MarkId;
 use crate::topology::gates::MOVE_ROOM_FROM;
 use crate::topology::{Catalog, CatalogCommand, LogIndex, ReplicaId, ShardId, Term};
 use apply::Part;
-use apply::backlog::Backlog;
 use apply::stops::Stops;
 use backups::Backups;
 use blocked::Blocked;
@@ -84,6 +83,7 @@ use sweeping::Sweeping;
 use writing::Admission;
 use writing::pending::PendingWrites;
 
+pub(super) use apply::replay::{Replay, log_entry};
 pub(super) use context::{Context, Incoming, TurnBuffers};
 pub use context::{ReplicaCounts, TransferCounts, TransferReason, Turn};
 pub use evicting::{EvictionTarget, MemoryShare};
@@ -186,7 +186,7 @@ impl Replica {
         self.share = MemoryShare::new(shared.memory);
         self.writes = PendingWrites::new(shared.waits);
         self.watch = shared.watch;
-        *self.log.backlog_mut() = Backlog::new(shared.script_pace, options.slow_steps);
+        self.log.backlog_mut().configure(shared.script_pace, options.slow_steps);
         let threads = options.threads.max(forks::THREADS_MIN);
         self.forks = ForkQueue::new(first_context, threads);
         self.reads.configure(options.reads, threads, first_context);
@@ -497,7 +497,9 @@ impl Replica {
         let aside_bytes = self.migration.aside_bytes(machine);
         // Outside caches, room was reserved for the copies of a move, and they must not make the node look full.
         let is_reserved = aside_bytes > 0 && self.log.level() >= MOVE_ROOM_FROM && !self.admission.memory().is_cache();
-        self.share.account(machine.bytes() + if is_reserved { 0 } else { aside_bytes });
+        let data_bytes = machine.bytes() + if is_reserved { 0 } else { aside_bytes };
+        self.snapshots.note_size(data_bytes);
+        self.share.account(data_bytes);
     }
 
     /// On a leader: drives this shard's migrations. Returns the messages to send.

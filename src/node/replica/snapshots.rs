@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::node::machine::{Machine, Marked};
 use crate::node::options::EngineOptions;
+use crate::planted::{self, Bug};
 use crate::topology::LogIndex;
 
 /// The replay time budget for all replicas that replay on one thread.
@@ -16,6 +17,8 @@ const REPLICA_TIME_MAX: Duration = Duration::from_secs(1);
 /// A large shard gets one second of replay time per this many bytes of data. That is twice the time that its snapshot takes to write, so
 /// slow entries never keep it writing snapshots more than half of the time.
 const DATA_BYTES_PER_SECOND: u64 = 32 << 20;
+/// Data that has shrunk by less than 1/N is not worth a snapshot, or a cache would write one after another.
+const SHRUNK_ONE_IN: u64 = 16;
 
 /// What was applied since the last snapshot, including the replay at startup.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,6 +28,8 @@ pub struct SinceSnapshot {
     pub entries: u64,
     /// The time spent applying them.
     pub time: Duration,
+    /// The largest size of the data.
+    pub largest_bytes: u64,
 }
 
 #[derive(Default)]
@@ -65,10 +70,24 @@ impl ReplicaSnapshots {
     /// Whether a snapshot of a state of `data_bytes` is due. `replicas` is the number of the node's replicas per thread.
     #[inline]
     pub fn is_due(&self, options: &EngineOptions, data_bytes: u64, replicas: usize) -> bool {
-        let SinceSnapshot { bytes, entries, time } = self.since;
+        let SinceSnapshot { bytes, entries, time, .. } = self.since;
         bytes > options.snapshot_bytes.max(self.stored_bytes)
             || entries > options.snapshot_entries
             || time > REPLICA_TIME_MIN && time > time_allowed(data_bytes, replicas)
+    }
+
+    #[inline]
+    pub(super) fn note_size(&mut self, data_bytes: u64) {
+        self.since.largest_bytes = self.since.largest_bytes.max(data_bytes);
+    }
+
+    /// Whether a snapshot is due because a restart would revive too much data that has been deleted (M11).
+    #[inline]
+    pub fn has_shrunk(&self, options: &EngineOptions, data_bytes: u64) -> bool {
+        let shrunk_bytes = self.since.largest_bytes.saturating_sub(data_bytes);
+        shrunk_bytes > options.snapshot_shrunk_bytes
+            && shrunk_bytes > data_bytes / SHRUNK_ONE_IN
+            && !planted::is(Bug::DeletedDataRevived)
     }
 
     /// Called when the state was frozen to be written.
@@ -122,5 +141,18 @@ mod tests {
         let allowed_ms = |data_bytes, replicas| time_allowed(data_bytes, replicas).as_millis();
         assert_eq!([1, 3, 10, 100].map(|replicas| allowed_ms(1 << 20, replicas)), [1000, 1000, 300, 100]);
         assert_eq!(allowed_ms(4 << 30, 10) / 1000, 128);
+    }
+
+    #[test]
+    fn m11_a_snapshot_is_due_once_much_of_the_data_is_deleted() {
+        let options = EngineOptions { snapshot_shrunk_bytes: 100, ..EngineOptions::default() };
+        let mut snapshots = ReplicaSnapshots::default();
+        [200, 1000, 300].into_iter().for_each(|bytes| snapshots.note_size(bytes));
+        assert_eq!([1000, 900, 899].map(|bytes| snapshots.has_shrunk(&options, bytes)), [false, false, true]);
+        assert!(!snapshots.has_shrunk(&EngineOptions::default(), 0), "without a plan");
+        snapshots.begin_writing();
+        assert!(!snapshots.has_shrunk(&options, 300));
+        snapshots.note_size(10_000);
+        assert!(!snapshots.has_shrunk(&options, 9_500), "a small part of a large shard");
     }
 }

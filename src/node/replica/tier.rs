@@ -326,12 +326,21 @@ impl Replica {
     #[inline]
     pub fn is_snapshot_due(&self, options: &EngineOptions, replicas: usize) -> bool {
         match self.keyspace().filter(|keyspace| keyspace.is_tiered()) {
-            None => self.snapshots.is_due(options, self.share.accounted_bytes(), replicas),
+            None => {
+                let data_bytes = self.share.accounted_bytes();
+                self.snapshots.is_due(options, data_bytes, replicas) || self.snapshots.has_shrunk(options, data_bytes)
+            }
             Some(keyspace) => {
                 let is_due = self.snapshots.is_due(options, keyspace.cache_usage().dirty_bytes, replicas);
                 self.is_fit() && (is_due || self.log.backlog().is_pausing() || self.tier.is_checkpoint_due(keyspace))
             }
         }
+    }
+
+    /// Called when the state was frozen to be written whole.
+    pub(in crate::node) fn begin_snapshot(&mut self) {
+        self.snapshots.begin_writing();
+        self.snapshots.note_size(self.share.accounted_bytes());
     }
 
     /// Whether its state is worth writing. One that is receiving a snapshot is about to have a newer one on disk.

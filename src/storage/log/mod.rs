@@ -38,7 +38,7 @@
 //! the newest end by the seal in its predecessor.
 //!
 //! A failed write or sync is fatal, because the operating system may have dropped the dirty pages. The log returns the same
-//! error from every later call, and the process must exit. Out of scope: threads, and reading entries back at run time (the
+//! error from every later call, and the process must exit. Out of scope: threads, and reading back the entries of this run (the
 //! layer above holds them in memory, and rewrites them if they pin a segment for long).
 
 mod batch;
@@ -49,6 +49,7 @@ mod recover;
 mod segment;
 #[cfg(test)]
 mod tests;
+mod unloaded;
 mod unneeded;
 
 use std::collections::BTreeMap;
@@ -57,6 +58,7 @@ use std::path::{Path, PathBuf};
 pub use batch::WriteBatch;
 pub use ledger::LogPosition;
 pub use recover::{Recovered, RecoveredEntry, RecoveredGroup, TornWrite};
+pub use unloaded::{EntryReader, UnloadedEntries};
 
 use self::format::{BATCH_LIMIT_BYTES, SegmentHeader};
 use self::ledger::Ledger;
@@ -82,6 +84,8 @@ pub struct LogOptions {
     pub salt: u64,
     /// How many threads read the log when it is opened.
     pub recovery_threads: usize,
+    /// If the live segments are longer than this together, recovery leaves all entries on disk, and returns their positions.
+    pub loaded_bytes_max: u64,
 }
 
 impl Default for LogOptions {
@@ -92,6 +96,7 @@ impl Default for LogOptions {
             freed_bytes: FREED_BYTES,
             salt: 0,
             recovery_threads: 1,
+            loaded_bytes_max: u64::MAX,
         }
     }
 }

@@ -84,6 +84,11 @@ impl<'a> SegmentContent<'a> {
         Ok(SegmentExtent { end, first_sequence, last_sequence: header.sequence, uncertain_from, stop })
     }
 
+    /// Where a payload that [`Self::read`] has passed on is in the segment.
+    pub(super) fn offset_of(&self, payload: &[u8]) -> usize {
+        payload.as_ptr().addr() - self.content.as_ptr().addr()
+    }
+
     /// The batch headers of this generation at or after `from`, with their offsets. These are the remains of writes that
     /// followed an invalid batch.
     pub(super) fn headers_from(&self, from: usize) -> impl Iterator<Item = (usize, BatchHeader)> + '_ {

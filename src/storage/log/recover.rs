@@ -13,6 +13,7 @@ use super::format::{LogRecord, SegmentHeader, UNIT_BYTES};
 use super::ledger::{Ledger, LogPosition};
 use super::read::{SegmentContent, SegmentExtent, Stop, check_header};
 use super::segment::{Segment, segment_path, write_zeros};
+use super::unloaded::{EntryReader, Extent, UnloadedEntries};
 use crate::planted::{self, Bug};
 use crate::storage::disk::{BLOCK_BYTES, Disk, DiskFile};
 use crate::storage::error::StorageError;
@@ -31,6 +32,8 @@ pub struct Recovered {
     pub groups: BTreeMap<u64, RecoveredGroup>,
     /// The torn write that was truncated, if any. For the operator's information.
     pub cut: Option<TornWrite>,
+    /// Present if the entries were left on disk.
+    pub reader: Option<EntryReader>,
 }
 
 /// What the log held of one group.
@@ -42,6 +45,8 @@ pub struct RecoveredGroup {
     pub compacted: LogPosition,
     /// The entries, without gaps.
     pub entries: Vec<RecoveredEntry>,
+    /// Their positions instead, if the log is [too long](LogOptions::loaded_bytes_max) to load.
+    pub unloaded: UnloadedEntries,
 }
 
 /// One entry of a group's log.
@@ -104,7 +109,12 @@ impl Files {
 pub(super) fn recover(disk: &Disk, dir: &Path, files: &Files, options: &LogOptions) -> Result<Opened, StorageError> {
     let (&newest, newest_path) = files.segments.last_key_value().expect("the caller has seen a segment");
     let oldest = read_header(disk, newest_path, newest)?.oldest;
-    let mut replay = Replay { threads: options.recovery_threads, groups: BTreeMap::new(), pieces: BTreeMap::new() };
+    let mut live_bytes = 0;
+    for (generation, path) in files.segments.range(oldest..) {
+        live_bytes += open_segment(disk, path, *generation)?.len()?;
+    }
+    let loads = live_bytes <= options.loaded_bytes_max;
+    let mut replay = Replay { threads: options.recovery_threads, loads, oldest, ..Replay::default() };
     let mut lengths = BTreeMap::new();
     let mut before: Option<Ended> = None;
     let mut buffer = Vec::new();
@@ -130,12 +140,13 @@ pub(super) fn recover(disk: &Disk, dir: &Path, files: &Files, options: &LogOptio
     let is_cut = remains_end > extent.end as u64 || extent.stop == Stop::Torn;
     let cut = is_cut.then(|| TornWrite { path: newest_path.clone(), offset: extent.end as u64 });
     lengths.insert(newest, segment.header.length);
+    let reader = (!loads).then(|| EntryReader::new(disk.clone(), dir.to_path_buf(), oldest));
     Ok(Opened {
         segment: Segment::resume(file, segment.header, extent.end as u64, zeroed, options.zero_ahead_bytes)?,
         ledger,
         last_sequence: extent.last_sequence,
         lengths,
-        recovered: Recovered { fresh: false, groups, cut },
+        recovered: Recovered { fresh: false, groups, cut, reader },
     })
 }
 
@@ -237,7 +248,7 @@ fn settle_tail(
     Ok(zeroed)
 }
 
-fn open_segment(disk: &Disk, path: &Path, generation: u64) -> Result<DiskFile, StorageError> {
+pub(super) fn open_segment(disk: &Disk, path: &Path, generation: u64) -> Result<DiskFile, StorageError> {
     disk.open(path)?.ok_or_else(|| StorageError::Missing {
         path: path.to_path_buf(),
         evidence: format!("the log continues after segment {generation:016x}"),
@@ -252,11 +263,18 @@ fn read_header(disk: &Disk, path: &Path, generation: u64) -> Result<SegmentHeade
 }
 
 /// The state of all groups, built by replaying records in order.
+#[derive(Default)]
 struct Replay {
     threads: usize,
+    /// Whether it copies the payloads of entries, or only notes their positions.
+    loads: bool,
+    /// The generation of the oldest live segment.
+    oldest: u64,
     groups: BTreeMap<u64, ReplayedGroup>,
     /// The payloads of long entries so far, by group and number, each with the generation of its first piece.
     pieces: BTreeMap<(u64, u64), (u64, Vec<u8>)>,
+    /// The same for positions, each with the length so far.
+    unloaded_pieces: BTreeMap<(u64, u64), (u64, Vec<Extent>)>,
 }
 
 /// During replay there may be gaps that later records close, because replaced or compacted entries may have been in segments
@@ -267,6 +285,7 @@ struct ReplayedGroup {
     compacted: LogPosition,
     /// With the generation of the segment that holds it.
     entries: VecDeque<(u64, RecoveredEntry)>,
+    unloaded: UnloadedEntries,
 }
 
 impl ReplayedGroup {
@@ -283,6 +302,9 @@ const PIECES_MISSING: u64 = 0;
 
 impl Replay {
     fn read(&mut self, segment: &SegmentContent<'_>) -> Result<SegmentExtent, StorageError> {
+        if !self.loads {
+            return segment.read(|record| self.note_position(record, segment));
+        }
         let (mut records, generation) = (Vec::new(), segment.header.generation);
         let extent = segment.read(|record| {
             records.push(record);
@@ -293,6 +315,35 @@ impl Replay {
         })?;
         self.take_all(&records, generation);
         Ok(extent)
+    }
+
+    fn note_position(&mut self, record: LogRecord<'_>, segment: &SegmentContent<'_>) {
+        let generation = segment.header.generation;
+        let extent_of = |payload: &[u8]| Extent::new(generation - self.oldest, segment.offset_of(payload), payload);
+        match record {
+            LogRecord::Entry { group, index, term, kind, payload } => {
+                self.groups.entry(group).or_default().unloaded.push((index, term, kind), extent_of(payload));
+            }
+            LogRecord::Piece { group, number, offset: 0, payload } => {
+                self.unloaded_pieces.insert((group, number), (payload.len() as u64, vec![extent_of(payload)]));
+            }
+            LogRecord::Piece { group, number, offset, payload } => {
+                let so_far = self.unloaded_pieces.get_mut(&(group, number));
+                if let Some((bytes, extents)) = so_far.filter(|(bytes, _)| *bytes == offset) {
+                    *bytes += payload.len() as u64;
+                    extents.push(extent_of(payload));
+                }
+            }
+            LogRecord::Join { group, index, term, kind, number, bytes } => {
+                let pieces = self.unloaded_pieces.remove(&(group, number)).filter(|(length, _)| *length == bytes);
+                let extents = pieces.map_or_else(Vec::new, |(_, extents)| extents);
+                self.groups.entry(group).or_default().unloaded.push_long((index, term, kind), extents);
+            }
+            LogRecord::State { state, .. } => self.take(record, Bytes::copy_from_slice(state), generation),
+            LogRecord::Compact { .. } | LogRecord::Reset { .. } | LogRecord::Forget { .. } => {
+                self.take(record, Bytes::new(), generation);
+            }
+        }
     }
 
     /// Copying the payloads into new memory takes much of the recovery's time, so all threads share that.
@@ -344,10 +395,12 @@ impl Replay {
                 while group.entries.front().is_some_and(|(_, first)| first.index <= index) {
                     group.entries.pop_front();
                 }
+                group.unloaded.drop_up_to(index);
             }
             LogRecord::Reset { group, index, term } => {
                 let group = self.groups.entry(group).or_default();
                 group.entries.clear();
+                group.unloaded = UnloadedEntries::default();
                 group.compacted = LogPosition { index, term };
             }
             LogRecord::Forget { group } => {
@@ -363,13 +416,18 @@ impl Replay {
             let needs_earlier = |what| {
                 StorageError::damaged(oldest, 0, format!("group {id}: {what}: a segment before this one is needed"))
             };
-            if let Some((_, entry)) = group.entries.iter().find(|(generation, _)| *generation == PIECES_MISSING) {
-                return Err(needs_earlier(format!("entry {} lacks its first pieces", entry.index)));
+            let places = || {
+                let generation_of = |segment: Option<u64>| segment.map_or(PIECES_MISSING, |it| self.oldest + it);
+                let unloaded = group.unloaded.segments().map(move |(index, segment)| (index, generation_of(segment)));
+                group.entries.iter().map(|(generation, entry)| (entry.index, *generation)).chain(unloaded)
+            };
+            if let Some((index, _)) = places().find(|(_, generation)| *generation == PIECES_MISSING) {
+                return Err(needs_earlier(format!("entry {index} lacks its first pieces")));
             }
-            let places = group.entries.iter().map(|(generation, entry)| (entry.index, *generation));
-            ledger.restore(id, group.state.as_deref(), group.compacted, places).map_err(needs_earlier)?;
-            let entries = group.entries.into_iter().map(|(_, entry)| entry).collect();
-            groups.insert(id, RecoveredGroup { state: group.state, compacted: group.compacted, entries });
+            ledger.restore(id, group.state.as_deref(), group.compacted, places()).map_err(needs_earlier)?;
+            let ReplayedGroup { state, compacted, entries, unloaded } = group;
+            let entries = entries.into_iter().map(|(_, entry)| entry).collect();
+            groups.insert(id, RecoveredGroup { state, compacted, entries, unloaded });
         }
         Ok((groups, ledger))
     }

@@ -189,6 +189,16 @@ impl MemoryPlan {
         self.unit_bytes() / 2
     }
 
+    /// How much of the log a restart may load into memory.
+    pub fn loaded_log_bytes(self) -> u64 {
+        self.unit_bytes() / 2
+    }
+
+    /// How much deleted data a restart may revive in each replica, while the node has `used_bytes` of data.
+    pub fn revived_bytes(self, replicas: usize, used_bytes: u64) -> u64 {
+        (self.limit_bytes.saturating_sub(used_bytes) + self.unit_bytes()) / replicas.max(1) as u64
+    }
+
     /// The warning for a limit that does not fit.
     pub fn warning(self) -> Option<String> {
         let [limit, container, most] = [self.limit_bytes, self.container_bytes(), self.limit_bytes_max()].map(size);

@@ -1,5 +1,6 @@
 //! The backlog of committed entries that builds up when scripts exhaust their [time](ScriptPace) budget, or behind a
-//! [fork](crate::node::forks), or while keys are fetched from [disk](crate::node::tier).
+//! [fork](crate::node::forks), or while keys are fetched from [disk](crate::node::tier). After a restart, its older part may still be
+//! [on disk](super::replay).
 //!
 //! The entry that has to wait holds up everything behind it in its shard's log. The Raft group counts these entries as applied, although
 //! the state machine has not applied them.
@@ -15,12 +16,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::replay::Replay;
 use crate::consensus::Committed;
 use crate::keyspace::{SlowLimit, unpack};
 use crate::net::Moment;
 use crate::node::limits::script_pace::ScriptPace;
 use crate::planted::{self, Bug};
 use crate::protocol::reports::poison::EntryPlace;
+use crate::storage::StorageError;
 use crate::topology::{LogIndex, Term};
 
 /// A replica with more than this behind the first entry of its backlog accepts no more entries.
@@ -35,6 +38,10 @@ pub struct Backlog {
     pace: ScriptPace,
     steps: SlowLimit,
     entries: Vec<Committed>,
+    /// What follows `entries`, which are then not empty.
+    replay: Option<Box<Replay>>,
+    /// Whether a chunk of the replay was read since the last run.
+    has_new_chunk: bool,
     /// The index and part of the first entry, while it is being applied on a fork.
     on_fork: Option<(LogIndex, u32)>,
     is_behind_scripts: bool,
@@ -66,8 +73,30 @@ pub(in crate::node::replica) struct Run {
 }
 
 impl Backlog {
-    pub(in crate::node::replica) fn new(pace: ScriptPace, slow_steps: u64) -> Self {
-        Self { pace, steps: SlowLimit::new(slow_steps), ..Self::default() }
+    pub(in crate::node::replica) fn configure(&mut self, pace: ScriptPace, slow_steps: u64) {
+        self.pace = pace;
+        self.steps = SlowLimit::new(slow_steps);
+    }
+
+    pub(in crate::node::replica) fn begin_replay(&mut self, replay: Replay) {
+        assert!(self.is_empty(), "the entries on disk come first");
+        self.replay = Some(Box::new(replay));
+    }
+
+    /// Reads the next entries from disk if all earlier ones are applied. After an error, the rest of the backlog is gone.
+    #[inline]
+    pub(in crate::node::replica) fn continue_replay(&mut self) -> Result<(), StorageError> {
+        let Some(replay) = self.replay.take_if(|_| self.entries.is_empty()) else { return Ok(()) };
+        (self.entries, self.replay) = replay.read_chunk()?;
+        self.bytes = bytes_of(&self.entries);
+        self.has_new_chunk = true;
+        Ok(())
+    }
+
+    /// Whether the last run has ended only because the next entries were on disk, so that another should follow at once.
+    #[inline]
+    pub const fn take_new_chunk(&mut self) -> bool {
+        std::mem::replace(&mut self.has_new_chunk, false)
     }
 
     /// The threshold for slow commands.
@@ -135,13 +164,18 @@ impl Backlog {
 
     /// Adds entries to the backlog.
     pub(in crate::node::replica) fn append(&mut self, committed: &mut Vec<Committed>) {
-        self.bytes += bytes_of(committed);
+        let bytes = bytes_of(committed);
+        if let Some(replay) = self.replay.as_mut().filter(|_| !planted::is(Bug::ReplayOvertaken)) {
+            return replay.defer(committed, bytes);
+        }
+        self.bytes += bytes;
         self.entries.append(committed);
     }
 
     /// Drops all entries but the first, which marks how far the state got.
     pub(in crate::node::replica) fn cut(&mut self) {
         self.entries.truncate(1);
+        self.replay = None;
         self.bytes = bytes_of(&self.entries);
         self.is_cut = true;
     }
@@ -158,7 +192,8 @@ impl Backlog {
     /// Whether the backlog is too large to accept more entries.
     #[inline]
     pub fn is_full(&self) -> bool {
-        self.bytes > BYTES_MAX && self.bytes - self.entries.first().map_or(0, |first| first.data.len()) > BYTES_MAX
+        let bytes = self.bytes + self.replay.as_ref().map_or(0, |replay| replay.later_bytes());
+        bytes > BYTES_MAX && bytes - self.entries.first().map_or(0, |first| first.data.len()) > BYTES_MAX
     }
 
     /// Whether a pack is partly applied.
@@ -198,7 +233,8 @@ impl Backlog {
     /// Drops the backlog after a snapshot that includes it was installed.
     pub(in crate::node::replica) fn clear(&mut self) {
         let on_fork = self.on_fork.filter(|_| planted::is(Bug::StaleForkAdopted));
-        *self = Self { on_fork, ..Self::new(self.pace.clone(), self.steps.slow_steps()) };
+        let steps = SlowLimit::new(self.steps.slow_steps());
+        *self = Self { on_fork, pace: self.pace.clone(), steps, ..Self::default() };
     }
 
     pub(in crate::node::replica) const fn applied_term(&self) -> Option<Term> {

@@ -3,6 +3,7 @@
 pub(super) mod backlog;
 mod poison;
 pub(super) mod quarantine;
+pub(super) mod replay;
 pub(super) mod stops;
 
 use super::{Context, Replica, Turn, timing};
@@ -84,6 +85,7 @@ impl Replica {
             self.apply_parts(committed[..run.entries].iter().flat_map(Part::all_of).skip(run.parts_applied), turn);
         self.watch.end_run();
         self.log.backlog_mut().end_run(&run, stop.as_ref().map(|stop| stop.place), committed);
+        self.log.continue_replay();
         if let Some(panic) = self.log.take_panic() {
             return self.stop_after_panic(&panic, turn);
         }
@@ -161,6 +163,7 @@ impl Replica {
             parts.next().map(|part| (part.index, part.number))
         };
         self.log.backlog_mut().end_run(&run, next, &mut entries);
+        self.log.continue_replay();
         self.end_applying(turn);
         // Requests may arrive before the next turn, and must find the memory that this entry has taken.
         self.account();

@@ -5,6 +5,7 @@
 //! (docs/internals/membership.md). A bootstrap mark without a snapshot means that the disk lost data: an error, never an empty shard.
 
 mod births;
+mod logged;
 mod orphans;
 mod poison;
 mod removal;
@@ -15,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::consensus::{Group, GroupOptions, HardState, LogEntry, RestoreError, Restored, SnapshotPoint};
+use crate::consensus::{Group, GroupOptions, HardState, RestoreError, Restored, SnapshotPoint};
 use crate::keyspace::Keyspace;
 use crate::net::Entropy;
 use crate::node::TICK;
@@ -28,13 +29,15 @@ use crate::storage::document::read_document;
 use crate::storage::store::StoreFactory;
 use crate::storage::store::lsm::LsmFactory;
 use crate::storage::{
-    DataDir, DirectoryIdentity, Disk, LogOptions, RecoveredGroup, Reserve, SegmentLog, SpoolDir, StorageError, snapshot,
+    DataDir, DirectoryIdentity, Disk, EntryReader, LogOptions, RecoveredGroup, Reserve, SegmentLog, SpoolDir,
+    StorageError, snapshot,
 };
 use crate::topology::{
-    Catalog, ClusterId, HostPort, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, ShardId, ShardRecord,
-    ShardsConfig, Slot, Term,
+    Catalog, ClusterId, HostPort, Incarnation, Level, NodeName, ReplicaId, Revision, ShardId, ShardRecord,
+    ShardsConfig, Slot,
 };
 
+use logged::LogAfterSnapshot;
 use snapshots::Loaded;
 use stores::StoreDir;
 
@@ -49,6 +52,8 @@ const OLD_COPY_DOCUMENT: &str = "old-copy";
 const LEASES_DOCUMENT: &str = "leases";
 const SPOOL_DIR: &str = "spool";
 const STORES_DIR: &str = "stores";
+/// Loading more of a replica's log would be useless, because its window would drop it.
+const LOADED_BYTES_MAX: u64 = 32 << 20;
 
 /// Why a node cannot start, or a replica cannot be created or recovered.
 #[derive(Debug, thiserror::Error)]
@@ -140,6 +145,8 @@ pub struct NodeData {
     kept_leases: bool,
     /// Recovered log data that no replica has claimed yet.
     unclaimed: BTreeMap<u64, RecoveredGroup>,
+    /// If recovery has left the entries on disk: their reader, and how much of them each replica may load.
+    unloaded: Option<(EntryReader, u64)>,
     /// Shards whose snapshot belongs to a different replica than the one that the catalog places here.
     of_others: BTreeSet<ShardId>,
     /// The last copy of the catalog written since startup.
@@ -187,7 +194,7 @@ impl NodeData {
         reserve.hold()?;
         snapshot::open_directory(disk, &dir.snapshot_dir())?;
         let options = LogOptions { salt: entropy.next(), ..options };
-        let segment_bytes = options.segment_bytes;
+        let LogOptions { segment_bytes, loaded_bytes_max, .. } = options;
         // The log is created before any cluster or replica. A lost log must not be recreated, or the next start would miss the loss.
         let had_log = dir.identity().cluster.is_some() || !dir.identity().bootstrapped.is_empty();
         let is_segment = |name: &String| Path::new(name).extension().is_some_and(|kind| kind == "log");
@@ -199,6 +206,8 @@ impl NodeData {
             tracing::info!(file = %cut.path.display(), offset = cut.offset, "the last write before a crash was cut off");
         }
         let kept_leases = dir.read_document(LEASES_DOCUMENT)?.unwrap_or(false);
+        let share_bytes = (loaded_bytes_max / recovered.groups.len().max(1) as u64).min(LOADED_BYTES_MAX);
+        let unloaded = recovered.reader.map(|reader| (reader, share_bytes));
         let (boot_nonce, unclaimed) = (entropy.next(), recovered.groups);
         Ok((
             Self {
@@ -211,6 +220,7 @@ impl NodeData {
                 keeps_leases: false,
                 kept_leases,
                 unclaimed,
+                unloaded,
                 of_others: BTreeSet::new(),
                 kept: None,
                 kept_revision: Revision(0),
@@ -404,7 +414,9 @@ impl NodeData {
     ) -> Result<Option<Replica>, NodeDataError> {
         let Some((description, machine, bytes)) = loaded else {
             // A replica that received its snapshot has no bootstrap mark, but its log begins after that snapshot.
-            let had_state = |logged: &RecoveredGroup| logged.compacted.index > 0 || !logged.entries.is_empty();
+            let had_state = |logged: &RecoveredGroup| {
+                logged.compacted.index > 0 || !logged.entries.is_empty() || !logged.unloaded.is_empty()
+            };
             if self.dir.is_bootstrapped(shard, id) || self.unclaimed.get(&shard.0).is_some_and(had_state) {
                 return Err(NodeDataError::Lost { shard, dir: self.dir.path().to_path_buf() });
             }
@@ -434,17 +446,29 @@ impl NodeData {
     ) -> Result<Replica, NodeDataError> {
         let logged_state = logged.state.as_deref().and_then(HardState::decode);
         let hard_state = logged_state.unwrap_or_default();
-        let entries = entries_after(&start, logged);
-        let needs_reset = entries.is_none();
+        let poison = self.poison.read(shard, id)?;
+        let needs_reset = !LogAfterSnapshot::continues(&start, &logged);
+        let log = match &self.unloaded {
+            _ if needs_reset => LogAfterSnapshot::empty(start),
+            None => LogAfterSnapshot::of_loaded(start, logged),
+            Some((reader, share_bytes)) => {
+                // A recovery reads the log of a replica with a poison entry, and one without state passes its log on.
+                let needs_whole_log = poison.is_some() || !machine.is_readable();
+                let bytes_max = if needs_whole_log { u64::MAX } else { *share_bytes };
+                LogAfterSnapshot::of_unloaded(start, logged.unloaded, reader, hard_state.commit, bytes_max)?
+            }
+        };
         let options = self.group_options(place, logged_state.is_some());
-        let restored = Restored { start, hard_state, entries: entries.unwrap_or_default() };
-        let group = Group::restore(id, options, restored).map_err(|error| {
-            let dir = self.dir.path().to_path_buf();
-            NodeDataError::Restore { dir, shard, error }
-        })?;
+        let inconsistent = |error| NodeDataError::Restore { dir: self.dir.path().to_path_buf(), shard, error };
+        let restored = Restored { start: log.start, hard_state, entries: log.entries };
+        let mut group = Group::restore(id, options, restored).map_err(inconsistent)?;
+        group.replay_changes(log.changes).map_err(inconsistent)?;
         let mut replica = Replica::new(shard, id, group, machine, snapshot_bytes);
         replica.tier_mut().set_files(Arc::new(self.snapshots()));
-        if let Some(record) = self.poison.read(shard, id)? {
+        if let Some(replay) = log.replay {
+            replica.log_mut().begin_replay(replay);
+        }
+        if let Some(record) = poison {
             replica.log_mut().restore_quarantine(record);
         }
         if needs_reset {
@@ -543,20 +567,6 @@ impl NodeData {
             boot_nonce: self.boot_nonce,
         }
     }
-}
-
-/// The logged entries after a snapshot, if the log has the snapshot's term at its index. Otherwise `None`: the logged entries were
-/// never committed, and the log must restart after the snapshot.
-fn entries_after(start: &SnapshotPoint, logged: RecoveredGroup) -> Option<Vec<LogEntry>> {
-    let known_term = if logged.compacted.index == start.index.0 {
-        Some(logged.compacted.term)
-    } else {
-        logged.entries.iter().find(|e| e.index == start.index.0).map(|e| e.term)
-    };
-    let after = logged.entries.into_iter().filter(|e| e.index > start.index.0);
-    let entries =
-        after.map(|e| LogEntry { index: LogIndex(e.index), term: Term(e.term), kind: e.kind, data: e.payload });
-    (known_term == Some(start.term.0)).then(|| entries.collect())
 }
 
 #[cfg(test)]

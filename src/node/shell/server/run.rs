@@ -16,6 +16,7 @@ use super::cgroup_limit::{CgroupLimit, THREAD_PREFIX};
 use super::{Server, watchdog};
 use crate::admin_client::reload::Reload;
 use crate::cluster_view::admin::{self, LostLines};
+use crate::net::cgroup::machine_memory_bytes;
 use crate::net::tls::Keyring;
 use crate::net::{Allocator, Clock, Entropy, descriptors, spawn_local};
 use crate::node::TICK;
@@ -31,7 +32,7 @@ use crate::node::shell::telemetry::Telemetry;
 use crate::node::shell::telemetry::metrics::NodeMetrics;
 use crate::node::supervisor::Supervisor;
 use crate::node::workers::{Engines, Worker};
-use crate::protocol::reports::memory::OwnLimits;
+use crate::protocol::reports::memory::{MemoryPlan, OwnLimits};
 use crate::storage::{Disk, LogOptions, SegmentLog, StorageError};
 use crate::topology::{Catalog, HostPort, NodeName, ShardsConfig};
 
@@ -261,7 +262,8 @@ async fn open(
     let (clock, entropy) = (Clock::system(), Entropy::system());
     let cgroup = options.cgroup.clone().and_then(|mut cgroup| cgroup.measure());
     let own_limits = OwnLimits { set_bytes: options.engine.memory_bytes_max, cgroup };
-    let (mut data, mut log) = open_data(options, &entropy).await?;
+    let log_options = LogOptions { loaded_bytes_max: loaded_log_bytes(options, own_limits), ..options.log.clone() };
+    let (mut data, mut log) = open_data(options, &log_options, &entropy).await?;
     let mut catalog = data.catalog()?;
     if catalog.take_if(|catalog| data.is_added_again(catalog, &options.config)).is_some() {
         tracing::warn!(
@@ -269,7 +271,7 @@ async fn open(
         );
         drop(log);
         data.give_up()?;
-        (data, log) = open_data(options, &entropy).await?;
+        (data, log) = open_data(options, &log_options, &entropy).await?;
     }
     data.limit_memory(own_limits);
     check_access(options, catalog.as_ref())?;
@@ -316,6 +318,14 @@ async fn open(
     control.destroy_leftovers(&leftovers);
     start_tasks(&node, workers, log);
     Ok((Rc::new(Server { node, control, telemetry, own_port }), listener, admin))
+}
+
+/// How much of its log a starting node may hold in memory. The catalog is not read yet, so the file's limit stands in for the cluster's.
+fn loaded_log_bytes(options: &NodeOptions, own_limits: OwnLimits) -> u64 {
+    const MACHINE_ONE_IN: u64 = 32;
+    let planned = own_limits.plan(options.config.memory.limit_bytes).map(MemoryPlan::loaded_log_bytes);
+    let of_machine = Some(machine_memory_bytes() / MACHINE_ONE_IN).filter(|bytes| *bytes > 0);
+    planned.or(of_machine).unwrap_or(u64::MAX)
 }
 
 /// A node's address. One that was removed from the file may still have replicas, so it can restart while its own catalog has it.
@@ -367,10 +377,14 @@ async fn listen_at_addr(
 }
 
 /// Opens the data directory, with retries because a process that was just killed may still hold its lock.
-async fn open_data(options: &NodeOptions, entropy: &Entropy) -> Result<(NodeData, SegmentLog), NodeDataError> {
+async fn open_data(
+    options: &NodeOptions,
+    log: &LogOptions,
+    entropy: &Entropy,
+) -> Result<(NodeData, SegmentLog), NodeDataError> {
     let mut tries_left = IN_USE_TRIES_MAX;
     loop {
-        match NodeData::open_with(&Disk::system(), &options.data, &options.name, entropy, options.log.clone()) {
+        match NodeData::open_with(&Disk::system(), &options.data, &options.name, entropy, log.clone()) {
             Err(NodeDataError::Storage(StorageError::InUse { .. })) if tries_left > 0 => tries_left -= 1,
             other => return other,
         }

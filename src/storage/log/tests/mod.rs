@@ -15,9 +15,30 @@ fn open(machine: &SimulatedDisk) -> Result<(SegmentLog, Recovered), StorageError
     open_with(machine, 8192)
 }
 
+fn options(segment_bytes: u64) -> LogOptions {
+    LogOptions { segment_bytes, zero_ahead_bytes: 1024, freed_bytes: 512, salt: 42, ..LogOptions::default() }
+}
+
 fn open_with(machine: &SimulatedDisk, segment_bytes: u64) -> Result<(SegmentLog, Recovered), StorageError> {
-    let options = LogOptions { segment_bytes, zero_ahead_bytes: 1024, freed_bytes: 512, salt: 42, recovery_threads: 1 };
-    SegmentLog::open(&machine.disk(), Path::new(DIR), options)
+    SegmentLog::open(&machine.disk(), Path::new(DIR), options(segment_bytes))
+}
+
+/// Opens the log without loading its entries.
+fn open_unloaded(machine: &SimulatedDisk, segment_bytes: u64) -> Result<(SegmentLog, Recovered), StorageError> {
+    SegmentLog::open(&machine.disk(), Path::new(DIR), LogOptions { loaded_bytes_max: 0, ..options(segment_bytes) })
+}
+
+/// Reads the entries that recovery has left on disk.
+fn load(recovered: &mut Recovered) -> Result<(), StorageError> {
+    let Some(reader) = &recovered.reader else { return Ok(()) };
+    for group in recovered.groups.values_mut() {
+        assert_eq!(group.entries, []);
+        let unloaded = std::mem::take(&mut group.unloaded);
+        if let Some(indexes) = unloaded.indexes() {
+            group.entries = reader.read(&unloaded, indexes)?;
+        }
+    }
+    Ok(())
 }
 
 fn segment(generation: u64) -> PathBuf {
@@ -59,6 +80,20 @@ fn what_was_synced_is_there_after_a_crash() {
         group.entries.iter().map(|entry| (entry.index, entry.term, entry.kind, &entry.payload[..])).collect();
     assert_eq!(entries, [(6, 5, 1, &b"six"[..]), (7, 6, 2, b"seven")]);
     assert_eq!(recovered.groups[&9].entries.len(), 1);
+}
+
+#[test]
+fn an_entry_that_changes_on_disk_after_the_recovery_is_refused_with_its_place() {
+    let machine = SimulatedDisk::new(1);
+    let (mut log, _) = open(&machine).unwrap();
+    write_synced(&mut log, entry(7, 1, b"a payload"));
+    drop(log);
+    let (_log, mut recovered) = open_unloaded(&machine, 8192).unwrap();
+    let content = machine.disk().open(&segment(1)).unwrap().unwrap().read_all().unwrap();
+    let offset = content.windows(9).position(|bytes| bytes == b"a payload").unwrap() as u64;
+    machine.flip(&segment(1), offset + 3, 1);
+    let error = load(&mut recovered).unwrap_err();
+    assert!(matches!(error, StorageError::Damaged { offset: named, .. } if named == offset), "{error}");
 }
 
 #[test]
@@ -346,7 +381,7 @@ fn on_the_real_disk_it_reads_back_what_it_wrote() {
         zero_ahead_bytes: 1 << 13,
         freed_bytes: 1 << 10,
         salt: 42,
-        recovery_threads: 1,
+        ..LogOptions::default()
     };
     let open = || SegmentLog::open(&Disk::system(), &dir, options.clone()).unwrap();
     let (mut log, _) = open();

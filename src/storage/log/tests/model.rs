@@ -107,7 +107,10 @@ impl Case {
             self.machine.stop(1 + self.dice.below(12));
         }
         loop {
-            match open_with(&self.machine, self.segment_bytes) {
+            // Both ways of recovery must find the same. Which one runs is arbitrary.
+            let open = if self.candidates.len().is_multiple_of(2) { open_with } else { open_unloaded };
+            let opened = open(&self.machine, self.segment_bytes);
+            match opened.and_then(|(log, mut recovered)| load(&mut recovered).map(|()| (log, recovered))) {
                 Ok((log, recovered)) => {
                     self.check(&recovered);
                     return log;

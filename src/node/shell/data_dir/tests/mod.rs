@@ -1,8 +1,11 @@
 //! A data directory is recovered completely or not at all: after a crash, with files missing, or with other replicas' files.
 
+mod replay;
+
 use super::*;
 use crate::storage::SimulatedDisk;
 use crate::topology::ShardsConfig;
+use crate::topology::{LogIndex, Term};
 
 fn open(disk: &SimulatedDisk) -> Result<(NodeData, SegmentLog), NodeDataError> {
     NodeData::open(&disk.disk(), Path::new("/data"), &NodeName::new("n1"), &Entropy::seeded(1))
