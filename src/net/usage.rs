@@ -3,12 +3,29 @@
 /// Current and peak resident memory in bytes, or zero if the kernel does not report it.
 #[cfg(target_os = "linux")]
 pub fn resident_bytes() -> (u64, u64) {
+    status_bytes(["VmRSS:", "VmHWM:"]).into()
+}
+
+/// Resident memory in bytes, and the part of it that no file backs, which the kernel cannot reclaim without swap.
+#[cfg(target_os = "linux")]
+pub fn resident_and_anonymous_bytes() -> (u64, u64) {
+    status_bytes(["VmRSS:", "RssAnon:"]).into()
+}
+
+#[cfg(target_os = "linux")]
+fn status_bytes(names: [&str; 2]) -> [u64; 2] {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let kib = |name: &str| {
         let line = status.lines().find_map(|l| l.strip_prefix(name))?;
         line.trim().trim_end_matches(" kB").trim().parse::<u64>().ok()
     };
-    (kib("VmRSS:").unwrap_or(0) * 1024, kib("VmHWM:").unwrap_or(0) * 1024)
+    names.map(|name| kib(name).unwrap_or(0) * 1024)
+}
+
+/// Other systems do not tell the two apart.
+#[cfg(not(target_os = "linux"))]
+pub fn resident_and_anonymous_bytes() -> (u64, u64) {
+    resident_bytes()
 }
 
 /// Resident memory in bytes. Outside Linux only the peak is portably available, so it is returned for both values.

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::gather::Gathered;
 use crate::protocol::prose::{count_of, joined, size};
-use crate::protocol::reports::memory::{CgroupShare, MemoryPlan};
+use crate::protocol::reports::memory::{CgroupShare, MemoryPlan, ProcessMemory};
 use crate::protocol::reports::store::StoreReport;
 use crate::topology::NodeName;
 use crate::topology::compact::CollectMap;
@@ -30,6 +30,12 @@ pub struct MemoryStatus {
     /// The warnings about those nodes, each with the nodes that it applies to.
     #[serde(skip)]
     warnings: BTreeMap<String, Vec<NodeName>>,
+    /// What each node really takes.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    processes: BTreeMap<NodeName, ProcessMemory>,
+    /// The line about the node that takes the largest part of its container.
+    #[serde(skip)]
+    tightest: Option<String>,
     /// Whether any node has a limit.
     #[serde(skip)]
     is_limited: bool,
@@ -50,7 +56,10 @@ impl MemoryStatus {
                 warnings.entry(warning).or_default().push(report.node.clone());
             }
         }
+        let processes = gathered.reports().filter_map(|report| Some((report.node.clone(), report.process_memory?)));
         Self {
+            processes: processes.collect_map(),
+            tightest: tightest_container(gathered),
             above_cgroup,
             warnings,
             cgroups: cgroups.collect_map(),
@@ -69,7 +78,8 @@ impl MemoryStatus {
             .into_iter()
             .map(|(share, nodes)| format!("memory limit of {}: {}, {share}", joined(nodes), size(share.limit_bytes())));
         let warnings = self.warnings.iter().map(|(warning, nodes)| format!("warning: on {}, {warning}", joined(nodes)));
-        let lines: Vec<String> = self.settings().into_iter().chain(derived).chain(warnings).collect();
+        let lines: Vec<String> =
+            self.settings().into_iter().chain(derived).chain(self.tightest.clone()).chain(warnings).collect();
         (!lines.is_empty()).then(|| lines.join("\n"))
     }
 
@@ -79,6 +89,14 @@ impl MemoryStatus {
         (self.set_by_client || self.config != MemoryConfig::default())
             .then(|| format!("memory: {}{origin}; {} keys evicted{idle}", self.config, self.evicted_keys))
     }
+}
+
+fn tightest_container(gathered: &Gathered) -> Option<String> {
+    let contained = gathered.reports().filter_map(|report| {
+        Some((&report.node, report.process_memory?.anonymous_bytes, report.own_limits?.cgroup?.bytes()))
+    });
+    let (node, used, container) = contained.max_by_key(|(_, used, container)| used * 100 / container.max(&1))?;
+    Some(format!("fullest container: {node} takes {} of {}", size(used), size(container)))
 }
 
 /// One line about the data of a node with `disk`.

@@ -188,7 +188,9 @@ fn memory(lines: &mut Lines, server_stats: &ServerStats) {
     let totals = [system_behind.unwrap_or(0), server_stats.memory.system_bytes(), server_stats.system_bytes];
     let system_bytes = totals.into_iter().find(|bytes| *bytes > 0).unwrap_or(UNKNOWN_SYSTEM_BYTES);
     lines.put_bytes("used_memory", used_bytes);
-    lines.put_bytes("used_memory_rss", server_stats.resident_bytes);
+    // At a proxy, this is the node that `used_memory` describes.
+    let node = server_stats.memory.process;
+    lines.put_bytes("used_memory_rss", node.map_or(server_stats.resident_bytes, |node| node.resident_bytes));
     lines.put_bytes("used_memory_peak", peak_bytes.max(used_bytes));
     lines.put("used_memory_dataset", server_stats.data_bytes);
     lines.put_bytes("total_system_memory", system_bytes);
@@ -205,8 +207,10 @@ fn memory(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put_bytes("maxmemory", limit.unwrap_or(server_stats.memory.limit_bytes()));
     let policy = server_stats.memory.config.policy.name();
     lines.put("maxmemory_policy", behind.map_or(policy, |behind| behind.eviction.as_deref().unwrap_or("unknown")));
-    let own_bytes = server_stats.own_used_bytes.unwrap_or_else(Allocator::allocated_bytes).max(1);
-    lines.put("mem_fragmentation_ratio", format_args!("{:.2}", server_stats.resident_bytes as f64 / own_bytes as f64));
+    let own_bytes = || server_stats.own_used_bytes.unwrap_or_else(Allocator::allocated_bytes).max(1);
+    let own_ratio = || server_stats.resident_bytes as f64 / own_bytes() as f64;
+    let ratio = node.map_or_else(own_ratio, |node| node.fragmentation_ratio());
+    lines.put("mem_fragmentation_ratio", format_args!("{ratio:.2}"));
     lines.put("mem_allocator", Allocator::name());
     lines.put("lazyfree_pending_objects", 0);
     if let Some(store) = server_stats.memory.store {

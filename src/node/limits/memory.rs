@@ -242,6 +242,7 @@ impl Memory {
         let evicted_keys = self.0.node.evicted_keys.load(Relaxed);
         MemoryReport {
             used_bytes: self.used_bytes(),
+            process: None,
             own_limit_bytes,
             cgroup: cgroup.filter(|_| own_limit_bytes == 0),
             container_bytes: cgroup.map_or(0, CgroupShare::bytes),

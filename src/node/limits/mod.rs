@@ -5,6 +5,7 @@ pub mod counter;
 pub mod disk_room;
 pub mod fork_pool;
 pub mod memory;
+pub mod process;
 pub mod reservations;
 pub mod script_pace;
 pub mod weight;

@@ -27,6 +27,11 @@ fn info_measures_expiry_and_memory() {
         assert!(field(client, "tcp_port:") > 0.0 && field(client, "maxclients:") > 0.0);
     }
     assert!((0.1..1000.0).contains(&field(&mut proxy, "mem_fragmentation_ratio:")));
+    until_true("a proxy reports the resident memory of a node", || {
+        let reported = field(&mut proxy, "used_memory_rss:");
+        let mut nodes = cluster.nodes.values().map(|node| Client::open(&node.address, PATIENCE).unwrap());
+        nodes.any(|mut node| (reported / field(&mut node, "used_memory_rss:") - 1.0).abs() < 0.01)
+    });
     until_true("the ratio is that of the node's fields", || {
         let ratio = field(&mut node, "used_memory_rss:") / field(&mut node, "used_memory:");
         (field(&mut node, "mem_fragmentation_ratio:") / ratio - 1.0).abs() < 0.01

@@ -179,6 +179,18 @@ fn traffic_distribution_is_optional_and_applies_to_both_services() {
 }
 
 #[test]
+fn a_node_derives_its_limit_from_its_pod_unless_that_has_no_memory_limit() {
+    let max_memory = |values: &str| {
+        let objects = render(values);
+        let variables = list(&container(find(&objects, "StatefulSet", "pontoon"))["env"]);
+        variables.iter().find(|it| it["name"] == "PONTOON_MAX_MEMORY").map(|it| text(&it["value"]).to_owned())
+    };
+    assert_eq!(max_memory("nodes.resources.limits.memory=256Mi"), None);
+    assert_eq!(max_memory("nodes.resources.limits=null").as_deref(), Some("1gb"));
+    assert_eq!(max_memory("nodes.maxMemory=64mb").as_deref(), Some("64mb"));
+}
+
+#[test]
 fn env_overrides_the_variables_of_every_container() {
     for values in [LARGER, UNUSUAL] {
         for (index, workload) in render(values).iter().enumerate() {

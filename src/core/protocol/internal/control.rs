@@ -307,6 +307,9 @@ pub struct NodeReport {
     /// What determines that limit besides the cluster's. Releases before 0.3.0 do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own_limits: Option<crate::protocol::reports::memory::OwnLimits>,
+    /// What it really takes. Releases before 0.7.0 do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub process_memory: Option<crate::protocol::reports::memory::ProcessMemory>,
     /// Present with `disk`. The memory above is then only the resident part of its data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store: Option<crate::protocol::reports::store::StoreReport>,

@@ -25,6 +25,9 @@ const WINDOW_BYTES_MIN: u64 = 64 << 10;
 pub struct MemoryReport {
     /// What counts against the limit.
     pub used_bytes: u64,
+    /// What that node really takes. Releases before 0.7.0 do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub process: Option<ProcessMemory>,
     /// The node's own limit (`--max-memory`); zero: none.
     pub own_limit_bytes: u64,
     /// Its share of its cgroup, if it derives a limit from that.
@@ -69,6 +72,7 @@ impl MemoryReport {
     pub fn merge(self, other: Self) -> Self {
         Self {
             used_bytes: self.used_bytes.max(other.used_bytes),
+            process: std::cmp::max_by_key(self, other, |it| (it.used_bytes, it.process.is_some())).process,
             own_limit_bytes: lower_limit(self.own_limit_bytes, other.own_limit_bytes),
             container_bytes: lower_limit(self.container_bytes, other.container_bytes),
             machine_bytes: lower_limit(self.machine_bytes, other.machine_bytes),
@@ -78,6 +82,23 @@ impl MemoryReport {
             store: self.store.into_iter().chain(other.store).reduce(StoreReport::merge),
             ..if other.changed > self.changed { other } else { self }
         }
+    }
+}
+
+/// A node's memory, as the kernel and the allocator count it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProcessMemory {
+    pub resident_bytes: u64,
+    /// The resident memory without the pages of files, such as the program's. This is what must fit into a container.
+    pub anonymous_bytes: u64,
+    /// The size of all live allocations.
+    pub allocated_bytes: u64,
+}
+
+impl ProcessMemory {
+    /// How many bytes are resident for each that is allocated.
+    pub fn fragmentation_ratio(self) -> f64 {
+        self.anonymous_bytes as f64 / self.allocated_bytes.max(1) as f64
     }
 }
 
@@ -239,6 +260,21 @@ mod tests {
             assert_eq!(OwnLimits { set_bytes: own << 20, cgroup }.limit_bytes(cluster << 20), expected << 20);
         }
         assert_eq!(OwnLimits::default().limit_bytes(0), 0);
+    }
+
+    #[test]
+    fn a_merged_report_has_the_process_of_the_fullest_node() {
+        let report = |used_bytes, resident_bytes: Option<u64>| {
+            let of = |resident_bytes| ProcessMemory { resident_bytes, anonymous_bytes: 0, allocated_bytes: 0 };
+            MemoryReport { used_bytes, process: resident_bytes.map(of), ..MemoryReport::default() }
+        };
+        for (fuller, other) in [
+            (report(9, Some(10)), report(5, Some(99))),
+            (report(9, None), report(5, Some(99))),
+            (report(0, Some(10)), MemoryReport::default()),
+        ] {
+            assert_eq!([fuller.merge(other).process, other.merge(fuller).process], [fuller.process; 2]);
+        }
     }
 
     fn plan_of(container_mib: u64, limit_mib: u64) -> MemoryPlan {

@@ -57,6 +57,7 @@ pub async fn report(shared: &SharedNode, telemetry: &Telemetry) -> NodeReport {
         memory_bytes: node.supervisor().memory_used_bytes(),
         memory_limit_bytes: node.supervisor().memory().resident_limit_bytes(),
         own_limits: Some(node.supervisor().memory().own_limits()),
+        process_memory: Some(crate::node::limits::process::measure()),
         store: telemetry.store_report(node),
         evicted_keys: node.supervisor().memory().report().evicted_keys,
         request_panics: request_panics(),

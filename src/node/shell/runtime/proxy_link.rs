@@ -163,7 +163,8 @@ pub fn handle_memory_request(
 ) -> Result<(), FrameError> {
     let (number, json) = split_numbered(payload)?;
     let change: Option<MemoryChange> = serde_json::from_slice(json).map_err(|_| FrameError::Malformed("memory"))?;
-    let report = MemoryReport { machine_bytes: machine_memory_bytes(), ..supervisor.memory_report() };
+    let process = Some(crate::node::limits::process::measure());
+    let report = MemoryReport { process, machine_bytes: machine_memory_bytes(), ..supervisor.memory_report() };
     if let Some(change) = change.filter(|change| change.config != report.config && !supervisor.level().is_first()) {
         let scope = supervisor.catalog_scope(now, wall);
         scope.engine.catalog_commands(&[CatalogCommand::SetMemory { change }], &[], now, wall, scope.answers);

@@ -20,6 +20,7 @@ use crate::net::cgroup::machine_memory_bytes;
 use crate::net::tls::Keyring;
 use crate::net::{Allocator, Clock, Entropy, descriptors, spawn_local};
 use crate::node::TICK;
+use crate::node::limits::process::RunningNode;
 use crate::node::options::EngineOptions;
 use crate::node::shell::control::ControlPlane;
 use crate::node::shell::data_dir::{NodeData, NodeDataError};
@@ -158,6 +159,7 @@ pub fn start(options: NodeOptions) -> Result<NodeHandle, NodeError> {
     descriptors::raise_limit();
     Allocator::purge_in_background();
     let work = move || {
+        let _running = RunningNode::count();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("the operating system gives an epoll descriptor");
         let local = LocalSet::new();

@@ -78,6 +78,7 @@ pub fn total(catalog: Option<&Catalog>, links: &Links) -> MemoryReport {
         true => link.memory.1,
         false => MemoryReport {
             used_bytes: 0,
+            process: None,
             own_limit_bytes: 0,
             container_bytes: 0,
             machine_bytes: 0,
