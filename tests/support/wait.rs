@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 pub const PATIENCE: Duration = Duration::from_secs(30);
 /// How long bulk work may take on a busy machine, such as a move of thousands of slots.
 pub const BULK_PATIENCE: Duration = Duration::from_secs(150);
-/// The pause between two polls grows with the wait, because many polls start a process.
+/// The pause between two polls grows with the wait and with the cost of a poll, because many polls start a process.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
@@ -61,12 +61,13 @@ pub fn until_within<T>(
 ) -> Result<T, String> {
     let began = Instant::now();
     loop {
+        let asked = Instant::now();
         match look() {
             Ok(found) => return Ok(found),
             Err(seen) if began.elapsed() > patience => {
                 return Err(format!("{what}: not after {patience:?}; last: {seen}"));
             }
-            Err(_) => std::thread::sleep((began.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)),
+            Err(_) => std::thread::sleep((began.elapsed() / 10).max(2 * asked.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX)),
         }
     }
 }

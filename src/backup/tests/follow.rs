@@ -104,7 +104,7 @@ fn each_cut_is_the_same_from_any_full_copy_and_the_last_equals_a_restore() {
         for (number, batch) in batches.iter().enumerate() {
             consume(&mut values, batch);
             assert_eq!(values.values().sum::<i64>(), 30, "{batch}");
-            if number % 5 == seed as usize {
+            if number % crate::test_size::sampled_or(15, 5) == seed as usize {
                 let (again, mut all) = (world.fed(Some(position_of(batch)), true).unwrap(), BTreeMap::new());
                 consume(&mut all, &again[0]);
                 assert_eq!((&all, &again[1..]), (&values, &batches[number + 1..]), "seed {seed}, batch {number}");

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use redis::{Connection, Value};
 
-use crate::support::{Alone, Cluster, until, verify};
+use crate::support::{Cluster, until, verify};
 
 const ALL: &[usize] = &[1, 2, 3];
 /// Values small enough to be packed, values that are not, and collections past every limit of the small encodings.
@@ -98,25 +98,5 @@ fn every_type_survives_kills_restarts_and_snapshots_alike_on_all_replicas() {
     cluster.await_health();
     let mut connection = cluster.connect();
     assert!(before == (contents(&mut connection, "first"), contents(&mut connection, "second")));
-    cluster.end();
-}
-
-#[test]
-fn a_value_as_long_as_may_be_costs_no_shard_its_leader() {
-    // The leader's thread copies such a value three times in a row, which takes 0.2 s of CPU time. Sharing the CPUs with another test's
-    // cluster can stretch that beyond the election timeout.
-    let _alone = Alone::wait();
-    // Led by two nodes from the start, so that nothing is to be spread.
-    let cluster = Cluster::start_patient(3, &[ALL, &[2, 3, 1]], &[]);
-    let mut connection = cluster.connect();
-    cluster.await_health();
-    let terms = || ["a", "b"].map(|shard| cluster.shard(shard)["term"].clone());
-    let before = terms();
-    for byte in 0..3_u8 {
-        let value = vec![byte; 64 << 20];
-        redis::cmd("SET").arg("large").arg(&value).query::<()>(&mut connection).unwrap();
-        assert!(redis::cmd("GET").arg("large").query::<Vec<u8>>(&mut connection).unwrap() == value);
-    }
-    assert_eq!(terms(), before);
     cluster.end();
 }

@@ -8,5 +8,4 @@ mod once;
 mod reads;
 mod rebuild;
 mod restarts;
-mod slow_shards;
 mod surroundings;

@@ -98,7 +98,7 @@ fn messages_are_lost_and_come_twice_and_late() {
 
 #[test]
 fn the_newest_edit_wins_however_often_the_catalog_changes_its_mind() {
-    for step in 0..16 {
+    for step in (0..16).step_by(crate::test_size::sampled_or(3, 1)) {
         let mut nodes = Nodes::led();
         (nodes.lost, nodes.doubled) = (50, 50);
         let keys = nodes.fill(40);

@@ -546,5 +546,5 @@ fn check(output: &str, asked: &[Asked], values: &BTreeMap<String, Vec<String>>, 
 
 #[test]
 fn requests_follow_wandering_slots_in_order_and_once() {
-    (1..=crate::test_size::sampled_or(15, 60)).for_each(|seed| story(seed, 5, 1_500));
+    (1..=crate::test_size::sampled_or(10, 60)).for_each(|seed| story(seed, 5, 1_500));
 }

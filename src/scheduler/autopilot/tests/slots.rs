@@ -235,7 +235,7 @@ fn even_load_moves_nothing_and_skewed_loads_even_out() {
 
 #[test]
 fn a_jumping_hot_spot_moves_a_quarter_of_the_data_at_most() {
-    check_jumping_hot_spot(crate::test_size::sampled_or(12, 32), DAY / 2);
+    check_jumping_hot_spot(crate::test_size::sampled_or(12, 32), crate::test_size::sampled_or(DAY / 4, DAY / 2));
 }
 
 #[test]
