@@ -8,7 +8,8 @@ use bytes::{Buf, Bytes};
 use super::long::LongMessages;
 use super::{Engine, Replica};
 use crate::consensus::{
-    Message, confirms_leadership, counted_on, decode_message, encode_message, responds_to_append, snapshot_point,
+    Message, appends_entries, confirms_leadership, counted_on, decode_message, encode_message, responds_to_append,
+    snapshot_point,
 };
 use crate::node::actions::Extent;
 use crate::node::replica::MoveEnvelope;
@@ -187,8 +188,8 @@ impl Peers {
     pub fn send(&mut self, level: Level, from: &Replica, message: &mut Message) {
         let entries_bytes_max = self.entries_bytes_max;
         let Some(outbox) = self.outbox_of(ReplicaId(message.to)) else { return };
-        // Heartbeats and votes still pass.
-        let has_no_room = outbox.frame_bytes() > entries_bytes_max && !message.entries.is_empty();
+        // Heartbeats, votes and ReadIndex messages still pass.
+        let has_no_room = outbox.frame_bytes() > entries_bytes_max && appends_entries(message);
         if !outbox.connected || has_no_room || outbox.frame_bytes() + outbox.long.bytes() > PEER_BYTES_MAX {
             return;
         }
@@ -259,7 +260,7 @@ impl Engine {
             // A replica must not answer messages addressed to the one that it replaced on this node.
             (Ok(message), Some(_)) if ReplicaId(message.to) != id => {}
             // Drop entries while the disk is too slow or full. The leader will resend them.
-            (Ok(message), _) if !message.entries.is_empty() && (is_slow || is_full) => {}
+            (Ok(message), _) if appends_entries(&message) && (is_slow || is_full) => {}
             // Also drop them while the apply backlog is full.
             (Ok(message), Some(replica)) if !message.entries.is_empty() && replica.log().backlog().is_full() => {}
             (Ok(message), Some(replica)) if replica.failure().is_none() && snapshot_point(&message).is_none() => {

@@ -298,6 +298,9 @@ impl Engine {
     /// Called when writing a snapshot failed for lack of space. It can be retried after a pause.
     pub fn snapshot_failed(&mut self, shard: ShardId) {
         let is_checkpoint = self.replica(shard).is_some_and(Replica::is_tiered);
+        if let Some(replica) = self.replicas.get_mut(&shard) {
+            replica.snapshots_mut().writing_failed();
+        }
         self.found_no_room(shard, if is_checkpoint { CHECKPOINT_PAUSE_TICKS } else { PAUSE_TICKS });
         self.end_writing(shard);
     }

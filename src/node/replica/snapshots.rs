@@ -37,6 +37,8 @@ pub struct ReplicaSnapshots {
     /// The size of the last snapshot on disk.
     stored_bytes: u64,
     since: SinceSnapshot,
+    /// The largest size of the data before the snapshot that was begun last.
+    earlier_largest_bytes: u64,
     /// A received snapshot and its index, kept until the Raft group has processed its snapshot message.
     staged: Option<(LogIndex, Machine)>,
     /// Snapshots taken at marks, which the engine has not collected yet.
@@ -77,7 +79,7 @@ impl ReplicaSnapshots {
     }
 
     #[inline]
-    pub(super) fn note_size(&mut self, data_bytes: u64) {
+    pub fn note_size(&mut self, data_bytes: u64) {
         self.since.largest_bytes = self.since.largest_bytes.max(data_bytes);
     }
 
@@ -92,7 +94,12 @@ impl ReplicaSnapshots {
 
     /// Called when the state was frozen to be written.
     pub fn begin_writing(&mut self) {
-        self.since = SinceSnapshot::default();
+        self.earlier_largest_bytes = std::mem::take(&mut self.since).largest_bytes;
+    }
+
+    /// Called when that snapshot could not be written, so that a restart would still revive the earlier data.
+    pub fn writing_failed(&mut self) {
+        self.note_size(self.earlier_largest_bytes);
     }
 
     /// Called when a snapshot of this size is durable.
@@ -152,6 +159,8 @@ mod tests {
         assert!(!snapshots.has_shrunk(&EngineOptions::default(), 0), "without a plan");
         snapshots.begin_writing();
         assert!(!snapshots.has_shrunk(&options, 300));
+        snapshots.writing_failed();
+        assert!(snapshots.has_shrunk(&options, 300));
         snapshots.note_size(10_000);
         assert!(!snapshots.has_shrunk(&options, 9_500), "a small part of a large shard");
     }

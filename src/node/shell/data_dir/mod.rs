@@ -452,8 +452,9 @@ impl NodeData {
             _ if needs_reset => LogAfterSnapshot::empty(start),
             None => LogAfterSnapshot::of_loaded(start, logged),
             Some((reader, share_bytes)) => {
+                let is_poisoned = poison.as_ref().is_some_and(|record| record.entry.is_some() || record.is_sealed);
                 // A recovery reads the log of a replica with a poison entry, and one without state passes its log on.
-                let needs_whole_log = poison.is_some() || !machine.is_readable();
+                let needs_whole_log = is_poisoned || !machine.is_readable();
                 let bytes_max = if needs_whole_log { u64::MAX } else { *share_bytes };
                 LogAfterSnapshot::of_unloaded(start, logged.unloaded, reader, hard_state.commit, bytes_max)?
             }
