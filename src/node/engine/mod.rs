@@ -576,8 +576,11 @@ impl Engine {
         let began = self.apply_begins();
         replica.apply(&mut group_actions.committed, turn);
         while replica.log_mut().backlog_mut().take_new_chunk() {
+            let data_bytes = replica.machine().bytes();
+            replica.snapshots_mut().note_size(data_bytes);
             // A job would free it only after the whole replay.
             drop(replica.log_mut().keyspace_mut().and_then(Keyspace::take_garbage));
+            crate::node::limits::process::purge_if_tight(self.shared.memory.plan());
             replica.apply(&mut group_actions.committed, turn);
         }
         self.count_apply_time(replica, began);

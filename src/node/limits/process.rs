@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::net::Allocator;
 use crate::net::usage::resident_and_anonymous_bytes;
-use crate::protocol::reports::memory::ProcessMemory;
+use crate::protocol::reports::memory::{MemoryPlan, ProcessMemory};
 
 static NODES: AtomicU64 = AtomicU64::new(0);
 
@@ -33,5 +33,14 @@ pub fn measure() -> ProcessMemory {
         resident_bytes: resident_bytes / nodes,
         anonymous_bytes: anonymous_bytes / nodes,
         allocated_bytes: Allocator::allocated_bytes() / nodes,
+    }
+}
+
+/// Returns the allocator's free memory to the system if the node is near the end of its container. The allocator would otherwise keep it for
+/// ten seconds, and a node can free many times its container in that time.
+pub fn purge_if_tight(plan: Option<MemoryPlan>) {
+    let Some(plan) = plan else { return };
+    if resident_and_anonymous_bytes().1 / NODES.load(Relaxed).max(1) > plan.tight_bytes() {
+        Allocator::purge();
     }
 }

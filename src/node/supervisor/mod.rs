@@ -383,6 +383,7 @@ impl Supervisor {
         self.engines.log().set_crowded(is_crowded);
         self.resources.moves.tick(now);
         self.eviction.tick(&self.resources.memory, &self.engines);
+        crate::node::limits::process::purge_if_tight(self.resources.memory.plan());
         self.engines.hub().turn(now, wall);
         if self.options.threads > 1 {
             self.resources.scripts.tick(self.engines.probe().has_mail());

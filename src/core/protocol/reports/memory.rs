@@ -210,6 +210,11 @@ impl MemoryPlan {
         self.unit_bytes() / 2
     }
 
+    /// The resident memory above which the allocator must not keep free pages.
+    pub fn tight_bytes(self) -> u64 {
+        self.container_bytes().saturating_sub(UNITS / 2 * self.unit_bytes())
+    }
+
     /// How much of the log a restart may load into memory.
     pub fn loaded_log_bytes(self) -> u64 {
         self.unit_bytes() / 2
