@@ -1,8 +1,10 @@
 //! `shards.toml` files for tests, and free ports for their nodes.
 
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::fmt::Write as _;
 use std::fs;
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
+use std::sync::Mutex;
 
 use serde_json::Value;
 
@@ -17,9 +19,21 @@ pub fn free_ports(count: usize) -> Vec<u16> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let spread = (std::process::id() % 64) as u16 * 150;
     std::iter::repeat_with(|| 20_000 + (spread + NEXT.fetch_add(1, Ordering::Relaxed)) % 10_000)
-        .filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
+        .filter(|&port| claim_block_of(port) && TcpListener::bind(("127.0.0.1", port)).is_ok())
         .take(count)
         .collect()
+}
+
+/// Claims the ports around this one until the process ends, so that a concurrent test program cannot take the port of a node that is down.
+/// The claim is a UDP socket on the block's first port. Returns `false` if another process has it.
+fn claim_block_of(port: u16) -> bool {
+    const BLOCK_PORTS: u16 = 50;
+    static CLAIMS: Mutex<BTreeMap<u16, UdpSocket>> = Mutex::new(BTreeMap::new());
+    let first = port - port % BLOCK_PORTS;
+    match CLAIMS.lock().unwrap().entry(first) {
+        Entry::Occupied(_) => true,
+        Entry::Vacant(entry) => UdpSocket::bind(("127.0.0.1", first)).map(|socket| entry.insert(socket)).is_ok(),
+    }
 }
 
 /// A `shards.toml` of shards `a`, `b`, ... over nodes `n1`, `n2`, ...
