@@ -44,7 +44,7 @@ fn every_crash_leaves_a_prefix_of_the_batches_with_all_that_was_synced() {
     }
     // A model test that never meets what it is for proves nothing.
     let Coverage { cuts, recycled, lost, kept, faults } = coverage;
-    assert!([cuts, recycled, lost, kept, faults].iter().all(|count| *count as u64 > cases / 4), "{coverage:?}");
+    assert!([cuts, recycled, lost, kept, faults].iter().all(|count| *count > cases / 4), "{coverage:?}");
 }
 
 #[derive(Debug, Default)]
