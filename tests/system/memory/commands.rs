@@ -12,6 +12,8 @@ use super::site::Site;
 
 /// How many commands run on each value.
 const CASES: usize = 8;
+/// How many items the values have on which commands are compared.
+const SAMPLE_ITEMS: usize = 100;
 /// The keys of the cases that can be large, each with the Lua that adds the item `v` with the number `n`.
 const BUILDERS: [(&str, &str); 8] = [
     ("l", "redis.call('RPUSH', k, v)"),
@@ -72,21 +74,24 @@ impl Wrapping {
     }
 }
 
-/// Cases that use this key, and that a small shard accepts.
+/// Cases that use this key, and that a small shard accepts. Most commands touch only one item, so each case is the one among several
+/// that takes the most memory for the length of its request.
 fn draw_cases(key: &str, random: &mut Random) -> Vec<Case> {
-    let shard = cases::filled_with(10, 0);
+    let shard = cases::filled_with(SAMPLE_ITEMS, 0);
     let specs = Vec::from_iter(cases::specs());
-    let is_valid = |case: &Case| {
+    let with_amplification = |case: Case| {
         let command = case.command("{a}d");
-        case.spec.accepts(command.len()) && case.has_keys_in_place(&command) && !shard.copy().run(&command).is_error()
+        let is_valid = case.spec.accepts(command.len()) && case.has_keys_in_place(&command);
+        let outcome = is_valid.then(|| shard.copy().run(&command)).filter(|outcome| !outcome.is_error())?;
+        Some((case, outcome.allocated.peak_bytes / outcome.request_bytes as i64))
     };
     let mut drawn = Vec::new();
     while drawn.len() < CASES {
-        let mut candidates = Vec::from_iter(Case::all_of(one_of(random, &specs)));
-        candidates.retain(|case| case.key == key && case.form.contains('K') && is_valid(case));
-        if !candidates.is_empty() {
-            drawn.push(one_of(random, &candidates));
-        }
+        let commands = magnitude(random, 4, specs.len() as u64);
+        let candidates = (0..commands).flat_map(|_| Case::all_of(one_of(random, &specs)));
+        let candidates = candidates.filter(|case| case.key == key && case.form.contains('K'));
+        let largest = candidates.filter_map(with_amplification).max_by_key(|&(_, amplification)| amplification);
+        drawn.extend(largest.map(|(case, _)| case));
     }
     drawn
 }

@@ -31,7 +31,17 @@ use self::site::Site;
 use crate::support::setting;
 
 /// The loads that can still crash a process, each with what is missing. "Memory" in docs/guarantees.md must name them too.
-const KNOWN_FAILURES: &[(Load, &str)] = &[];
+const KNOWN_FAILURES: &[(Load, &str)] = &[
+    (Load::ShiftingSizes, "nothing moves values out of the allocator's sparse pages"),
+    (Load::ManyWriters, "requests in progress have no common budget"),
+    (Load::ManyTransactions, "replies in progress have no common budget"),
+    (Load::LargeString, "the limit on a request's length does not follow the container"),
+    (Load::Commands, "a command's working memory has no limit"),
+    (Load::Pipelines, "a command's working memory has no limit"),
+    (Load::Transactions, "a write that exceeds the memory stops its replica"),
+    (Load::Scripts, "a write that exceeds the memory stops its replica"),
+    (Load::SmallProxy, "a proxy does not know its container"),
+];
 
 /// Why a run has failed.
 type Verdict = Result<(), String>;

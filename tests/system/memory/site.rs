@@ -36,8 +36,8 @@ impl Site {
         let containers = names.map(|name| (name, Container::new(scenario.container_bytes()))).collect();
         let ports = free_ports(NODES.len());
         let text = config_text(scenario, &ports, 1);
-        let threads = format!("--threads={}", scenario.threads);
-        let cluster = Some(Cluster::before_init(program(), 0, &text, &[&threads]));
+        let threads = scenario.threads.to_string();
+        let cluster = Some(Cluster::before_init(program(), 0, &text, &["--threads", &threads]));
         let mut site = Self { cluster, containers, scenario: scenario.clone(), ports, version: 1 };
         for name in NODES {
             site.start_node(name).unwrap();
@@ -227,7 +227,7 @@ impl Site {
 fn config_text(scenario: &Scenario, ports: &[u16], version: u64) -> String {
     let mut text = format!("version = {version}\n[memory]\npolicy = '{}'\n", scenario.policy);
     if scenario.has_disk {
-        writeln!(text, "disk = '{}mb'", 2 * scenario.container_mib).unwrap();
+        writeln!(text, "limit = {}\ndisk = '{}mb'", scenario.data_bytes(), 2 * scenario.container_mib).unwrap();
     }
     for (name, port) in NODES.iter().zip(ports) {
         writeln!(text, "[[node]]\nname = '{name}'\naddr = '127.0.0.1:{port}'").unwrap();
