@@ -1,9 +1,11 @@
 //! Leader balancing, by command and automatic: it uses the fewest transfers, and writers do not notice it.
 
 use std::collections::BTreeMap;
+use std::fs;
 
 use serde_json::Value;
 
+use crate::support::access::save;
 use crate::support::{Cluster, NO_BALANCE, check_all, config_text, free_ports, under_load, until};
 
 /// A file whose nodes run on hosts of their own: `h1` for `n1`, and so on.
@@ -35,6 +37,26 @@ fn await_leaders(cluster: &Cluster, wanted: &[u64]) {
     });
 }
 
+/// Starts three nodes without automatic balancing, and makes `n1` lead all shards. It usually does at first, but a busy machine may elect others.
+fn start_led_by_one_node(shard_count: usize) -> Cluster {
+    let shards = vec![&[1, 2, 3][..]; shard_count];
+    let cluster = Cluster::start_with(3, &file(3, &shards, false), &[]);
+    cluster.await_health();
+    for args in [&["n2"][..], &["n3"], &["n2", "--undo"], &["n3", "--undo"]] {
+        let output = cluster.run(&[&["evict-leaders"], args].concat());
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
+    await_leaders(&cluster, &[shard_count as u64, 0, 0]);
+    cluster
+}
+
+fn turn_on_balancing(cluster: &Cluster) {
+    let text = fs::read_to_string(cluster.config()).unwrap();
+    let text = text.replace("version = 1", "version = 2").replace("auto = false", "auto = true");
+    save(&cluster.config(), &text);
+    save(&cluster.data("operators.toml"), &text);
+}
+
 fn balance(cluster: &Cluster, args: &[&str]) -> Value {
     let output = cluster.run(&[&["balance", "--json"], args].concat());
     let (out, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -44,12 +66,7 @@ fn balance(cluster: &Cluster, args: &[&str]) -> Value {
 
 #[test]
 fn the_command_spreads_leaders_with_the_fewest_transfers_and_no_client_notices() {
-    const SHARDS: usize = 12;
-    let shards = vec![&[1, 2, 3][..]; SHARDS];
-    let mut cluster = Cluster::start_with(3, &file(3, &shards, false), &[]);
-    cluster.await_health();
-    // Each group's first node leads first.
-    await_leaders(&cluster, &[12, 0, 0]);
+    let mut cluster = start_led_by_one_node(12);
     let written = under_load(&mut cluster, |cluster| {
         let plan = balance(cluster, &["--dry-run"]);
         assert_eq!(plan["transfers"].as_array().unwrap().len(), 8, "{plan}");
@@ -102,10 +119,9 @@ fn await_calm(cluster: &Cluster) -> Vec<u64> {
 
 #[test]
 fn the_cluster_spreads_its_leaders_by_itself_also_when_nodes_die_and_come_back() {
-    const SHARDS: usize = 9;
-    let shards = vec![&[1, 2, 3][..]; SHARDS];
-    let mut cluster = Cluster::start_with(3, &file(3, &shards, true), &[]);
+    let mut cluster = start_led_by_one_node(9);
     let written = under_load(&mut cluster, |cluster| {
+        turn_on_balancing(cluster);
         await_leaders(cluster, &[3, 3, 3]);
         assert_eq!(transfers(cluster), 6);
         for node in crate::support::one_or_all(1, &["n2", "n1"]) {
