@@ -162,6 +162,8 @@ fn follows_through_faults(mut replica: RedisServer, dialect: &str, memory: &'sta
         it.start_mirror();
         it.await_replica(&replica);
         replica.kill();
+        // It would otherwise start with the older data of its last full sync.
+        std::fs::remove_file(replica.dir.path().join("dump.rdb")).unwrap();
         replica.restart();
         it.attach(&replica);
         it.await_replica(&replica);
