@@ -137,6 +137,24 @@ fn m10_a_replay_from_disk_applies_the_committed_entries_in_order_and_holds_few_o
 }
 
 #[test]
+fn m10_entries_that_arrive_during_a_pause_wait_for_those_on_disk() {
+    let disk = SimulatedDisk::new(1);
+    let catalog = store_follower(&disk);
+    let mut replica = restore(&disk, &catalog, 500_000);
+    let shard = replica.shard();
+    // Without a pause, the replay ends before the group delivers its first entry.
+    replica.log_mut().backlog_mut().pause_after_entry();
+    let mut engine = started(replica);
+    let replica = engine.replica_mut(shard).unwrap();
+    assert_eq!((replica.applied(), replica.group().applied().index), (LogIndex(SNAPSHOT), LogIndex(COMMITTED)));
+
+    assert!(replica.log_mut().backlog_mut().resume());
+    engine.turn(Moment::default(), LogTime(1), &mut NoClients);
+    let expected = Vec::from_iter((SNAPSHOT + 1..=COMMITTED).filter(|index| *index != CHANGE));
+    assert_eq!(applied_indexes(engine.replica(shard).unwrap()), expected);
+}
+
+#[test]
 fn a_replica_whose_entries_are_damaged_during_the_replay_stops_and_names_the_file() {
     let disk = SimulatedDisk::new(1);
     let catalog = store_follower(&disk);
