@@ -25,6 +25,8 @@ bugs! {
     UncommittedEntryReplayed,
     /// No snapshot follows the deletion of much data, so a restart revives it.
     DeletedDataRevived,
+/// Lua's collector frees the values that only native code holds.
+NativeValuesCollected,
     /// A leader is not run after a term check, although reads are left to answer.
     ShortRunDropsWork,
     /// Requests that need a silent shard share a lane with others.

@@ -16,7 +16,7 @@ pub struct Checkpoint {
     /// Runs cannot change this many tables.
     read_only_tables: u32,
     pub tables: u32,
-    functions: usize,
+    pub functions: usize,
     captures: usize,
     pub upvalues: u32,
     chunks: usize,
@@ -63,10 +63,10 @@ impl Lua {
         let checkpoint = &mut self.checkpoint;
         assert!(checkpoint.tables > 0, "`seal` comes before the first run");
         self.strings.truncate(checkpoint.strings);
-        cut_back(&mut self.tables, checkpoint.tables as usize);
-        cut_back(&mut self.functions, checkpoint.functions);
-        cut_back(&mut self.captures, checkpoint.captures);
-        cut_back(&mut self.upvalues, checkpoint.upvalues as usize);
+        self.tables.truncate(checkpoint.tables as usize);
+        self.functions.truncate(checkpoint.functions);
+        self.captures.truncate(checkpoint.captures);
+        self.upvalues.truncate(checkpoint.upvalues as usize);
         cut_back(&mut self.chunks, checkpoint.chunks);
         self.tables[0].restore(&checkpoint.globals);
         if planted::is(Bug::LibraryStateKept) {

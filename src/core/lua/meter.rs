@@ -46,6 +46,9 @@ pub mod size {
     pub const FRAME: usize = 48;
     pub const THREAD: usize = 320;
     pub const REGION: usize = 32;
+    pub const SEARCH: usize = 3 * VALUE;
+    /// What remains of a freed page.
+    pub const PAGE: usize = 32;
 }
 
 /// Arena offsets have 32 bits.
@@ -53,6 +56,8 @@ const MEMORY_BYTES_MAX: usize = 1 << 31;
 /// A run that uses at most this much memory is assumed to fit in the CPU caches.
 const CACHED_BYTES_MAX: usize = 2 << 20;
 const CACHE_BITS: u32 = 12;
+/// A run that holds no more than this is not worth a collection.
+const UNCOLLECTED_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub struct LuaLimits {
@@ -83,10 +88,15 @@ pub enum MemoryArea {
 pub struct StepMeter {
     steps_given: i64,
     steps_left: Cell<i64>,
+    /// This and the three sizes after it include the garbage that has been collected.
     memory_bytes: usize,
     memory_bytes_max: usize,
+    collect_at_bytes: usize,
     /// Growth beyond this size starts the cache model, and calls the memory hook.
     noted_bytes: usize,
+    collected_bytes: usize,
+    /// What the last collection has left, if there is a collector.
+    live_bytes: Option<usize>,
     end: Option<RunEnd>,
     /// The cache model: the most recently used areas. Empty while the run is small.
     recent: Vec<Cell<u32>>,
@@ -106,7 +116,10 @@ impl StepMeter {
             steps_left: Cell::new(steps),
             memory_bytes: 0,
             memory_bytes_max: limits.memory_bytes.min(MEMORY_BYTES_MAX),
+            collect_at_bytes: usize::MAX,
             noted_bytes: CACHED_BYTES_MAX,
+            collected_bytes: 0,
+            live_bytes: None,
             end: None,
             recent: Vec::new(),
         }
@@ -149,6 +162,50 @@ impl StepMeter {
         // Memory that the run cannot pay for is never allocated.
         if self.steps_left.get() > (added_bytes / price::NEW_BYTES_PER_STEP) as i64 {
             memory_hook::announce(added_bytes.max(memory_hook::STEP_BYTES));
+        }
+    }
+
+    pub const fn held_bytes(&self) -> usize {
+        self.memory_bytes.saturating_sub(self.collected_bytes)
+    }
+
+    /// Sets the limit on the held bytes. A run that is above it fails at its next allocation.
+    pub fn limit_memory(&mut self, bytes: usize) {
+        self.memory_bytes_max = bytes.saturating_add(self.collected_bytes).min(MEMORY_BYTES_MAX).max(self.memory_bytes);
+        self.plan_collection();
+    }
+
+    #[inline]
+    pub const fn is_collection_due(&self) -> bool {
+        self.memory_bytes >= self.collect_at_bytes
+    }
+
+    /// Takes all that is held now to be alive.
+    pub fn schedule_collection(&mut self) {
+        self.live_bytes = Some(self.held_bytes());
+        self.plan_collection();
+    }
+
+    /// A collection is due when the held bytes have doubled. Near the limit it comes sooner, but never so soon that the allocations in
+    /// between do not pay for it.
+    fn plan_collection(&mut self) {
+        let Some(live_bytes) = self.live_bytes else { return };
+        let free_bytes = self.memory_bytes_max.saturating_sub(self.collected_bytes + live_bytes);
+        let growth_bytes = (free_bytes / 2).clamp(live_bytes / 4, live_bytes);
+        self.collect_at_bytes = self.collected_bytes + (live_bytes + growth_bytes).max(UNCOLLECTED_BYTES_MAX);
+    }
+
+    #[cfg(test)]
+    pub const fn collect_always(&mut self) {
+        self.collect_at_bytes = 0;
+    }
+
+    pub fn note_collected(&mut self, bytes: usize) {
+        debug_assert!(bytes <= self.held_bytes(), "only counted memory is freed");
+        self.collected_bytes += bytes;
+        self.memory_bytes_max = (self.memory_bytes_max + bytes).min(MEMORY_BYTES_MAX);
+        if self.live_bytes.is_some() {
+            self.schedule_collection();
         }
     }
 

@@ -4,14 +4,18 @@
 //!   memory addresses or earlier runs.
 //! - **Bounded.** All work is metered in steps, and all memory is counted. `pcall` cannot catch the exhaustion of either. Native
 //!   recursion has a fixed maximum depth.
-//! - **No garbage collector.** Values are indexes into arenas, and the next run truncates the arenas to just the libraries.
+//! - **Arenas.** Values are indexes into arenas, and the next run truncates the arenas to just the libraries. Within a long run, the
+//!   `collector` frees garbage.
 //!
 //! Deliberately omitted: I/O, clocks, the `debug` library, loading of bytecode, and any knowledge of keys or commands.
 
 #![forbid(unsafe_code)]
 
+mod arena;
+mod byte_arena;
 mod bytecode;
 mod checkpoint;
+mod collector;
 mod compiler;
 mod flow;
 mod library;

@@ -4,9 +4,10 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::arena::Arena;
 use super::checkpoint::Checkpoint;
 use super::library::{self, LibraryState};
-use super::machine::{Callable, Coroutine, LoadedChunk, LuaClosure, NativeCode, Upvalue};
+use super::machine::{Callable, Coroutine, LoadedChunk, LuaClosure, NativeCode, NativeState, Upvalue};
 use super::meter::{MemoryArea, RunEnd, StepMeter, price, size};
 use super::strings::StringArena;
 use super::table::TableContents;
@@ -38,15 +39,18 @@ pub enum LuaFailure {
 pub struct Lua {
     pub(super) meter: StepMeter,
     pub(super) strings: StringArena,
-    pub(super) tables: Vec<TableContents>,
-    pub(super) functions: Vec<Callable>,
+    pub(super) tables: Arena<TableContents>,
+    pub(super) functions: Arena<Callable>,
     /// For each closure, a sequence of indexes into `upvalues`.
-    pub(super) captures: Vec<u32>,
-    pub(super) upvalues: Vec<Upvalue>,
-    pub(super) chunks: Vec<Rc<LoadedChunk>>,
+    pub(super) captures: Arena<u32>,
+    pub(super) upvalues: Arena<Upvalue>,
+    /// `None` once it is freed.
+    pub(super) chunks: Vec<Option<Rc<LoadedChunk>>>,
+    /// The values that native code holds across its calls into Lua.
+    pub(super) pinned: Vec<LuaValue>,
     /// The running coroutine. Its entry in `threads` is empty meanwhile.
     pub(super) thread: Coroutine,
-    pub(super) threads: Vec<Coroutine>,
+    pub(super) threads: Arena<Coroutine>,
     /// The nesting depth of calls through native code.
     pub(super) depth: usize,
     pub(super) raised: LuaValue,
@@ -76,13 +80,14 @@ impl Lua {
         let mut lua = Self {
             meter: StepMeter::default(),
             strings: StringArena::default(),
-            tables: vec![TableContents::default()],
-            functions: Vec::new(),
-            captures: Vec::new(),
-            upvalues: Vec::new(),
+            tables: Arena::default(),
+            functions: Arena::default(),
+            captures: Arena::default(),
+            upvalues: Arena::default(),
             chunks: Vec::new(),
+            pinned: Vec::new(),
             thread: Coroutine::default(),
-            threads: Vec::new(),
+            threads: Arena::default(),
             depth: 0,
             raised: LuaValue::Nil,
             environment: LuaTable::default(),
@@ -91,6 +96,7 @@ impl Lua {
             scratch: Vec::new(),
             tolerates_nil_keys: false,
         };
+        lua.tables.push(TableContents::default());
         library::install(&mut lua).expect("no limits hold yet");
         lua
     }
@@ -102,7 +108,7 @@ impl Lua {
     }
 
     pub fn host_function(&mut self, id: u16) -> LuaValue {
-        self.functions.push(Callable::Native { code: NativeCode::Host(id), state: 0 });
+        self.functions.push(Callable::Native { code: NativeCode::Host(id), state: NativeState::Number(0) });
         LuaFunction(self.functions.len() as u32 - 1).into()
     }
 
@@ -123,7 +129,7 @@ impl Lua {
     /// Drops everything that the run has created.
     pub fn end(&mut self) {
         self.return_to_checkpoint();
-        cut_back(&mut self.threads, 0);
+        self.threads.truncate(0);
         cut_back(&mut self.scratch, 0);
         self.thread.reset();
         (self.depth, self.raised, self.environment) = (0, LuaValue::Nil, self.globals());
@@ -146,6 +152,11 @@ impl Lua {
 
     /// Loads a chunk as a function.
     pub fn load(&mut self, code: &Arc<Bytecode>) -> LuaResult<LuaValue> {
+        self.load_paid(code, 0)
+    }
+
+    /// Loads a chunk whose code counts as `paid_bytes` of the run's memory.
+    pub(super) fn load_paid(&mut self, code: &Arc<Bytecode>, paid_bytes: usize) -> LuaResult<LuaValue> {
         self.meter.allocate(code.constants.len() * size::VALUE)?;
         let offset = self.strings.append(&code.text, &mut self.meter)? as u32;
         let mut constants = code.constants.clone();
@@ -155,7 +166,8 @@ impl Lua {
             }
         }
         let (chunk, prototype) = (self.chunks.len() as u32, code.prototypes.len() as u32 - 1);
-        self.chunks.push(Rc::new(LoadedChunk { code: Arc::clone(code), constants }));
+        let paid_bytes = paid_bytes + constants.len() * size::VALUE;
+        self.chunks.push(Some(Rc::new(LoadedChunk { code: Arc::clone(code), constants, paid_bytes })));
         self.function(Callable::Closure(LuaClosure {
             chunk,
             prototype,
@@ -195,8 +207,19 @@ impl Lua {
         self.meter.steps_left()
     }
 
+    /// What the run has allocated, including collected garbage.
     pub fn memory_bytes(&self) -> usize {
         self.meter.memory_bytes()
+    }
+
+    /// What counts against the memory limit.
+    pub const fn held_bytes(&self) -> usize {
+        self.meter.held_bytes()
+    }
+
+    /// Changes the memory limit for the rest of the run.
+    pub fn limit_memory(&mut self, bytes: usize) {
+        self.meter.limit_memory(bytes);
     }
 
     /// Aborts the run. A script cannot catch this.

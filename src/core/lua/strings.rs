@@ -1,16 +1,17 @@
 //! The arena that holds the bytes of all strings in a run. Bytes that belong to a string never change.
 //!
 //! Strings are not interned, so code and replies are loaded with a single copy. A substring shares its parent's bytes. A string that keeps
-//! growing, as in `s = s .. x`, gets spare capacity, because without a garbage collector its copies would soon exhaust memory.
+//! growing, as in `s = s .. x`, gets spare capacity, because its copies would soon exhaust the run's steps.
 
 use std::cell::RefCell;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use super::arena::Marks;
+use super::byte_arena::ByteArena;
 use super::meter::{MemoryArea, StepMeter, price, size};
 use super::{LuaResult, LuaString, LuaValue};
-use crate::memory_hook;
 
 /// Short strings are hashed on creation, and never grow in place.
 const SHORT_BYTES_MAX: usize = 128;
@@ -20,7 +21,7 @@ const ANSWERS_MAX: usize = 1 << 16;
 
 #[derive(Default)]
 pub struct StringArena {
-    bytes: Vec<u8>,
+    bytes: ByteArena,
     /// Invariant: in ascending order.
     regions: Vec<Region>,
     /// Cached hashes and comparison results. C Lua interns strings, so programs expect repeated lookups to be cheap.
@@ -64,14 +65,36 @@ impl StringArena {
     }
 
     pub fn truncate(&mut self, len: usize) {
-        super::state::cut_back(&mut self.bytes, len);
+        self.bytes.truncate(len);
         super::state::cut_back(&mut self.regions, 0);
         self.answers.get_mut().clear();
     }
 
     #[inline]
     pub fn get(&self, string: LuaString) -> &[u8] {
-        &self.bytes[string.range()]
+        self.bytes.get(string.range())
+    }
+
+    pub const fn page_after(&mut self, bytes: usize, page_bytes: usize) {
+        self.bytes.page_after(bytes, page_bytes);
+    }
+
+    pub const fn page_count(&self) -> usize {
+        self.bytes.page_count()
+    }
+
+    #[inline]
+    pub fn mark(&self, string: LuaString, pages: &mut Marks) {
+        if let Some(page) = self.bytes.page_of(&string.range()) {
+            pages.add(page);
+        }
+    }
+
+    /// Frees the unmarked pages and their regions. Returns their size.
+    pub fn sweep(&mut self, pages: &Marks) -> usize {
+        let regions = self.regions.len();
+        self.regions.retain(|region| self.bytes.page_of(&region.whole).is_none_or(|page| pages.has(page)));
+        (regions - self.regions.len()) * size::REGION + self.bytes.sweep(pages)
     }
 
     pub fn add(&mut self, bytes: &[u8], meter: &mut StepMeter) -> LuaResult<LuaString> {
@@ -81,19 +104,9 @@ impl StringArena {
 
     /// Appends bytes to the arena, and returns their offset.
     pub fn append(&mut self, bytes: &[u8], meter: &mut StepMeter) -> LuaResult<usize> {
-        self.pay(bytes.len(), meter)?;
-        self.bytes.extend_from_slice(bytes);
+        meter.allocate(bytes.len())?;
+        self.bytes.append(bytes);
         Ok(self.len() - bytes.len())
-    }
-
-    /// Accounts for bytes that are about to be appended.
-    #[inline]
-    fn pay(&self, bytes: usize, meter: &mut StepMeter) -> LuaResult<()> {
-        meter.allocate(bytes)?;
-        if bytes > self.bytes.capacity() - self.len() {
-            memory_hook::before_append(&self.bytes, bytes);
-        }
-        Ok(())
     }
 
     pub fn part(&self, string: LuaString, part: Range<usize>, meter: &StepMeter) -> LuaString {
@@ -104,14 +117,15 @@ impl StringArena {
 
     pub fn repeat(&mut self, string: LuaString, times: usize, meter: &mut StepMeter) -> LuaResult<LuaString> {
         let (start, len) = (self.len(), string.len().saturating_mul(times));
-        self.pay(len, meter)?;
+        meter.allocate(len)?;
+        self.bytes.append_zeros(len);
         if len > 0 {
-            self.bytes.reserve(len);
-            self.bytes.extend_from_within(string.range());
+            self.bytes.copy(string.range(), start);
         }
-        while self.len() < start + len {
-            let done = self.len() - start;
-            self.bytes.extend_from_within(start..start + done.min(len - done));
+        let mut done = string.len();
+        while done < len {
+            self.bytes.copy(start..start + done.min(len - done), start + done);
+            done *= 2;
         }
         Ok(self.string_at(start..start + len, meter))
     }
@@ -132,16 +146,17 @@ impl StringArena {
         if len == longest.len() {
             return Ok(longest);
         }
-        if len <= SHORT_BYTES_MAX {
-            self.pay(len, meter)?;
-            parts.for_each(|part| self.bytes.extend_from_within(part.range()));
-            return Ok(self.string_at(self.len() - len..self.len(), meter));
-        }
-        let start = self.make_room(longest, before, len - before - longest.len(), meter)?;
+        let start = if len <= SHORT_BYTES_MAX {
+            meter.allocate(len)?;
+            self.bytes.append_zeros(len);
+            self.len() - len
+        } else {
+            self.make_room(longest, before, len - before - longest.len(), meter)?
+        };
         let mut at = start;
         for part in parts {
             if at != part.start as usize {
-                self.bytes.copy_within(part.range(), at);
+                self.bytes.copy(part.range(), at);
             }
             at += part.len();
         }
@@ -166,10 +181,10 @@ impl StringArena {
             room_before = if before > 0 { len / 2 } else { (used.start - whole.start).min(len / 2) };
             room_after = if after > 0 { len / 2 } else { (whole.end - used.end).min(len / 2) };
         }
-        self.pay(room_before + len + room_after + size::REGION, meter)?;
+        meter.allocate(room_before + len + room_after + size::REGION)?;
         let start = self.len() + room_before;
         let whole = self.len()..start + len + room_after;
-        self.bytes.resize(whole.end, 0);
+        self.bytes.append_zeros(whole.len());
         self.regions.push(Region { whole, used: start..start + len });
         Ok(start)
     }
@@ -179,7 +194,7 @@ impl StringArena {
         let mut string = LuaString { start: range.start as u32, len: range.len() as u32, hash: 0 };
         if range.len() <= SHORT_BYTES_MAX {
             meter.spend(range.len() / price::SCANNED_BYTES_PER_STEP);
-            string.hash = hash_bytes(&self.bytes[range]);
+            string.hash = hash_bytes(self.bytes.get(range));
         }
         string
     }

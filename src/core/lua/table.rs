@@ -52,6 +52,17 @@ impl TableContents {
         size::TABLE + self.array.len() * size::VALUE + self.nodes.len() * size::TABLE_NODE
     }
 
+    /// All values that it refers to. That includes removed keys, because lookups compare them.
+    pub fn references(&self) -> impl Iterator<Item = LuaValue> {
+        let in_nodes = self.nodes.iter().flat_map(|node| [node.key, node.value]);
+        self.array.iter().copied().chain(in_nodes).chain(self.metatable.map(LuaValue::Table))
+    }
+
+    /// Frees the contents of an unreachable table, and returns their accounted size.
+    pub fn clear(&mut self) -> usize {
+        std::mem::take(self).size_bytes() - size::TABLE
+    }
+
     /// Resets the table to an earlier copy of itself, without allocating.
     pub fn restore(&mut self, copy: &Self) {
         self.array.clone_from(&copy.array);

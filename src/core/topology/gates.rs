@@ -192,6 +192,10 @@ gates! {
         /// The work of a transaction is counted from its second costly command on.
         WORK_COUNTED_FROM,
     }
+    6 => {
+        /// Collected garbage does not count against the memory limit of a script.
+        LUA_COLLECTOR_FROM,
+    }
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use crate::lua::{Bytecode, Lua, LuaFailure, LuaLimits, LuaResult, LuaValue};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::{CallHead, FunctionRecord, NO_FUNCTION, ScriptError};
-use crate::topology::gates::WORK_PRICED_FROM;
+use crate::topology::gates::{LUA_COLLECTOR_FROM, WORK_PRICED_FROM};
 
 thread_local! {
     /// By dialect.
@@ -29,11 +29,12 @@ thread_local! {
 struct RunSetup {
     seed: u64,
     memory_bytes: usize,
+    collects: bool,
 }
 
 impl RunSetup {
     /// For the body of a library.
-    const LOADING: Self = Self { seed: 0, memory_bytes: MEMORY_BYTES_MAX };
+    const LOADING: Self = Self { seed: 0, memory_bytes: MEMORY_BYTES_MAX, collects: false };
 }
 
 pub fn interpreter(dialect: Dialect) -> (Lua, LibraryTables) {
@@ -80,6 +81,9 @@ fn run_in<R>(lua: &mut Lua, steps_left: &mut u64, setup: RunSetup, run: impl FnO
     let steps = std::mem::take(steps_left);
     caught(|| {
         lua.begin(LuaLimits { steps, memory_bytes: setup.memory_bytes }, setup.seed as i32);
+        if setup.collects {
+            lua.enable_collector();
+        }
         let result = run(lua);
         let left = lua.steps_left();
         lua.end();
@@ -96,7 +100,9 @@ pub fn run_call(
     steps_left: &mut u64,
     out: &mut Vec<u8>,
 ) -> Result<(), ScriptStop> {
-    let (setup, head) = (RunSetup { seed: host.seeds.next(), memory_bytes: host.memory_bytes_max() }, host.head);
+    let collects = host.keyspace().level() >= LUA_COLLECTOR_FROM;
+    let setup = RunSetup { seed: host.seeds.next(), memory_bytes: host.memory_bytes_max(), collects };
+    let head = host.head;
     let dialect = Dialect::at(host.keyspace().level());
     if !head.function.is_empty() && host.keyspace().level() >= WORK_PRICED_FROM {
         return with_library((head.sha, dialect), code, |lua, callbacks| {

@@ -123,7 +123,7 @@ fn pcall(lua: &mut Lua, host: &mut dyn LuaHost) -> LuaResult<usize> {
     if let LuaValue::Table(_) = error {
         // Command errors have been tables since Redis 7, but older scripts expect a string.
         let key = lua.string(b"err")?;
-        let text = lua.index(host, error, key, None)?;
+        let text = lua.pinning(&[error], |lua| lua.index(host, error, key, None))?;
         return if text.is_text() {
             lua.give_all(&[false.into(), text])
         } else {
@@ -153,7 +153,7 @@ fn xpcall(lua: &mut Lua, host: &mut dyn LuaHost) -> LuaResult<usize> {
     lua.give_bytes(b"error in error handling").map(|_| 2)
 }
 
-/// There is no garbage collector. The results imitate an idle collector with default settings.
+/// Scripts cannot see or control the collector. The results imitate an idle one with default settings.
 fn collectgarbage(lua: &mut Lua) -> LuaResult<usize> {
     const OPTIONS: [&str; 7] = ["collect", "stop", "restart", "count", "step", "setpause", "setstepmul"];
     let option = lua.optional(1, |lua, position| lua.choice_at(position, &OPTIONS))?.unwrap_or(0);
@@ -269,7 +269,7 @@ fn load(lua: &mut Lua, host: &mut dyn LuaHost) -> LuaResult<usize> {
             }
         }
     };
-    match catch(lua, lua.thread.top, read)? {
+    match lua.pinning(name.map(LuaValue::String).as_slice(), |lua| catch(lua, lua.thread.top, read))? {
         Ok(source) => give_compiled(lua, source, name),
         Err(error) => lua.give_all(&[Nil, error]),
     }
@@ -282,7 +282,7 @@ fn give_compiled(lua: &mut Lua, source: LuaString, name: Option<LuaString>) -> L
     match compile_nested(lua.bytes(source), name, lua.depth) {
         Ok(code) => {
             lua.meter.allocate(code.size_bytes())?;
-            lua.load(&code).and_then(|function| lua.give(function))
+            lua.load_paid(&code, code.size_bytes()).and_then(|function| lua.give(function))
         }
         Err(error) => lua.string(&error.0).and_then(|text| lua.give_all(&[Nil, text])),
     }

@@ -3,7 +3,7 @@
 use super::Functions;
 use super::base::raise_at;
 use crate::lua::machine::NativeCode::{Calling, Leaf};
-use crate::lua::machine::{Coroutine, CoroutineStatus};
+use crate::lua::machine::{Coroutine, CoroutineStatus, NativeState};
 use crate::lua::meter::{price, size};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaThread, LuaValue, Raised};
 
@@ -75,7 +75,7 @@ fn resume(lua: &mut Lua, host: &mut dyn LuaHost) -> LuaResult<usize> {
 
 fn wrap(lua: &mut Lua) -> LuaResult<usize> {
     let thread = create(lua)?;
-    lua.native(Calling(resume_wrapped), thread.0 as usize).and_then(|function| lua.give(function))
+    lua.native_with(Calling(resume_wrapped), NativeState::Thread(thread)).and_then(|function| lua.give(function))
 }
 
 fn resume_wrapped(lua: &mut Lua, host: &mut dyn LuaHost) -> LuaResult<usize> {

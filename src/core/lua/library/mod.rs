@@ -19,7 +19,8 @@ mod table;
 
 use std::collections::BTreeMap;
 
-use super::machine::{Callable, METAMETHOD_NAMES, NativeCode};
+use super::arena::Arena;
+use super::machine::{Callable, METAMETHOD_NAMES, NativeCode, NativeState};
 use super::value::TYPE_NAMES;
 use super::{Lua, LuaFunction, LuaResult, LuaTable, LuaValue};
 pub use base::index_after;
@@ -42,7 +43,7 @@ pub struct LibraryState {
     random: math::Rand48,
     /// The settings of `cjson`, and of each instance from `cjson.new`.
     json: Vec<json::JsonSettings>,
-    searches: Vec<search::OpenSearch>,
+    pub searches: Arena<search::OpenSearch>,
     /// How many searches belong to the checkpoint, and the state there of those that the run has advanced.
     kept_searches: usize,
     saved_searches: BTreeMap<usize, search::OpenSearch>,
@@ -63,7 +64,7 @@ impl LibraryState {
 
     pub fn reset(&mut self, seed: i32) {
         self.random = math::Rand48::new(seed);
-        super::state::cut_back(&mut self.searches, self.kept_searches);
+        self.searches.truncate(self.kept_searches);
         while let Some((index, search)) = self.saved_searches.pop_first() {
             self.searches[index] = search;
         }
@@ -123,13 +124,20 @@ impl Lua {
     }
 
     fn native(&mut self, code: NativeCode, state: usize) -> LuaResult<LuaFunction> {
-        self.function(Callable::Native { code, state: state as u32 }).map(|function| LuaFunction(function.identity()))
+        self.native_with(code, NativeState::Number(state as u32))
+    }
+
+    fn native_with(&mut self, code: NativeCode, state: NativeState) -> LuaResult<LuaFunction> {
+        self.function(Callable::Native { code, state }).map(|function| LuaFunction(function.identity()))
     }
 
     /// The `state` that the running native function was created with.
     fn native_state(&self) -> usize {
         match self.functions[self.thread.frame.function.0 as usize] {
-            Callable::Native { state, .. } => state as usize,
+            Callable::Native { state: NativeState::Number(number) | NativeState::Search(number), .. } => {
+                number as usize
+            }
+            Callable::Native { state: NativeState::Thread(thread), .. } => thread.0 as usize,
             Callable::Closure(_) => 0,
         }
     }

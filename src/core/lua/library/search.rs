@@ -3,7 +3,7 @@
 use super::arguments::StringBuilder;
 use super::pattern::{PatternCapture, PatternMatch, PatternMatcher};
 use super::string::span;
-use crate::lua::machine::NativeCode;
+use crate::lua::machine::{NativeCode, NativeState};
 use crate::lua::meter::{price, size};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaString, LuaValue};
 
@@ -18,6 +18,10 @@ pub struct OpenSearch {
 }
 
 impl OpenSearch {
+    pub fn strings(&self) -> [LuaValue; 2] {
+        [self.subject.into(), self.pattern.into()]
+    }
+
     fn of_arguments(lua: &mut Lua) -> LuaResult<Self> {
         let (subject, pattern) = (lua.string_at(1)?, lua.c_string_at(2)?);
         Ok(Self { subject, pattern, is_anchored: lua.bytes(pattern).starts_with(b"^"), from: 0 })
@@ -151,8 +155,9 @@ pub fn first_match(lua: &mut Lua) -> LuaResult<usize> {
 
 pub fn gmatch(lua: &mut Lua) -> LuaResult<usize> {
     let search = OpenSearch { is_anchored: false, ..OpenSearch::of_arguments(lua)? };
-    lua.meter.allocate(3 * size::VALUE)?;
-    let iterator = lua.native(NativeCode::Leaf(next_match), lua.library.searches.len())?;
+    lua.meter.allocate(size::SEARCH)?;
+    let iterator =
+        lua.native_with(NativeCode::Leaf(next_match), NativeState::Search(lua.library.searches.len() as u32))?;
     lua.library.searches.push(search);
     lua.give(iterator)
 }
@@ -175,7 +180,8 @@ pub fn gsub(lua: &mut Lua, host: &mut dyn LuaHost) -> LuaResult<usize> {
         lua.append_part(&mut out, search.subject, copied..found.whole.start)?;
         match template {
             Some(template) => search.expand(lua, &found, template, &mut out)?,
-            None => search.substitute(lua, host, &found, &mut out)?,
+            // A string that was converted from a number is not on the stack.
+            None => lua.pinning(&search.strings(), |lua| search.substitute(lua, host, &found, &mut out))?,
         }
         (copied, count) = (found.whole.end, count + 1);
     }

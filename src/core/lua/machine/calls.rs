@@ -1,7 +1,9 @@
 //! The stack: calls and returns, closures and their upvalues, and switching between coroutines.
 
 use std::ops::Range;
+use std::rc::Rc;
 
+use super::LoadedChunk;
 use super::{CallFrame, Callable, CoroutineStatus, LuaClosure, Metamethod, NativeCode, Upvalue};
 use crate::lua::bytecode::{ALL, Prototype, Varargs, VariableHome};
 use crate::lua::meter::{MemoryArea, price, size};
@@ -41,6 +43,11 @@ impl Lua {
     }
 
     #[inline]
+    pub(in crate::lua) fn chunk(&self, closure: LuaClosure) -> &Rc<LoadedChunk> {
+        self.chunks[closure.chunk as usize].as_ref().expect("a closure keeps its chunk alive")
+    }
+
+    #[inline]
     pub(in crate::lua) fn reserve_stack(&mut self, end: usize) -> LuaResult<()> {
         if end > self.thread.stack.len() { self.grow_stack(end) } else { Ok(()) }
     }
@@ -61,7 +68,7 @@ impl Lua {
         Ok(())
     }
 
-    /// Calls a function from native code, or as a metamethod. Returns the first result.
+    /// Calls a function from native code, or as a metamethod. Returns the first result. The arguments stay alive.
     pub(in crate::lua) fn call_value(
         &mut self,
         host: &mut dyn LuaHost,
@@ -75,7 +82,7 @@ impl Lua {
         for argument in arguments {
             self.push(*argument)?;
         }
-        self.call_nested(host, slot, self.thread.top, 1)?;
+        self.pinning(arguments, |lua| lua.call_nested(host, slot, lua.thread.top, 1))?;
         self.thread.top = top;
         Ok(self.thread.stack[slot])
     }
@@ -180,7 +187,7 @@ impl Lua {
     #[inline]
     fn enter(&mut self, closure: LuaClosure) -> LuaResult<()> {
         let Prototype { parameters, registers, varargs, .. } =
-            self.chunks[closure.chunk as usize].code.prototypes[closure.prototype as usize];
+            self.chunk(closure).code.prototypes[closure.prototype as usize];
         let given = self.argument_slots();
         let base = if varargs == Varargs::None { given.start } else { given.end };
         self.reserve_stack(base + usize::from(registers))?;

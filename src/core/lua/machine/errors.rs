@@ -107,7 +107,7 @@ impl Lua {
     fn site(&self, level: usize) -> Option<Site<'_>> {
         let CallLevel::Frame(frame) = self.level(level)? else { return None };
         let closure = self.closure(frame.function)?;
-        let code = &self.chunks[closure.chunk as usize].code;
+        let code = &self.chunk(closure).code;
         Some(Site { code, prototype: &code.prototypes[closure.prototype as usize], pc: frame.pc.saturating_sub(1) })
     }
 

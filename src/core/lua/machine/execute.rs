@@ -13,9 +13,12 @@ impl Lua {
     pub(super) fn execute(&mut self, host: &mut dyn LuaHost, floor: usize) -> LuaResult<()> {
         while self.thread.callers.len() > floor {
             let closure = self.closure(self.thread.frame.function).expect("native code has its frames below the floor");
-            let chunk = Rc::clone(&self.chunks[closure.chunk as usize]);
+            let chunk = Rc::clone(self.chunk(closure));
             let code = &chunk.code.prototypes[closure.prototype as usize].code;
             let instruction = self.run_straight(&closure, code, &chunk.constants)?;
+            if self.meter.is_collection_due() {
+                self.collect_garbage();
+            }
             let slot = self.thread.frame.base + usize::from(instruction.a);
             match instruction.op {
                 Opcode::Call => _ = self.start_call(host, slot, self.end_of(slot + 1, instruction.b), instruction.c)?,

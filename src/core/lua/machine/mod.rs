@@ -11,6 +11,7 @@ mod straight;
 
 use std::sync::Arc;
 
+use super::meter::size;
 use super::state::cut_back;
 use super::{Bytecode, Lua, LuaFunction, LuaHost, LuaResult, LuaTable, LuaThread, LuaValue};
 pub use errors::CallLevel;
@@ -20,16 +21,24 @@ pub use operators::{METAMETHOD_NAMES, Metamethod};
 pub struct LoadedChunk {
     pub code: Arc<Bytecode>,
     pub constants: Vec<LuaValue>,
+    /// Its accounted size, apart from its strings.
+    pub paid_bytes: usize,
 }
 
 #[derive(Clone, Copy)]
 pub enum Callable {
     Closure(LuaClosure),
-    /// `state` is an index whose meaning depends on `code`.
-    Native {
-        code: NativeCode,
-        state: u32,
-    },
+    Native { code: NativeCode, state: NativeState },
+}
+
+/// What a native function was created with.
+#[derive(Clone, Copy)]
+pub enum NativeState {
+    /// Its meaning depends on the function.
+    Number(u32),
+    Thread(LuaThread),
+    /// The index of a `gmatch`.
+    Search(u32),
 }
 
 #[derive(Clone, Copy)]
@@ -110,6 +119,22 @@ pub enum CoroutineStatus {
 impl Coroutine {
     pub fn new(id: LuaThread, function: LuaValue, environment: Option<LuaTable>) -> Self {
         Self { id, status: CoroutineStatus::Suspended, stack: vec![function], top: 1, environment, ..Self::default() }
+    }
+
+    /// All values that it refers to. A call does not clear its registers, so the whole stack counts.
+    pub fn references(&self) -> impl Iterator<Item = LuaValue> {
+        let functions = self.callers.iter().chain([&self.frame]).map(|frame| frame.function.into());
+        self.stack.iter().copied().chain(functions).chain(self.environment.map(LuaValue::Table))
+    }
+
+    pub fn open_upvalues(&self) -> impl Iterator<Item = u32> {
+        self.open_upvalues.iter().map(|(_, upvalue)| *upvalue)
+    }
+
+    /// Frees the contents of an unreachable coroutine, and returns their accounted size. Its first value counts as part of it.
+    pub fn clear(&mut self) -> usize {
+        let Self { stack, frames_paid, .. } = std::mem::take(self);
+        stack.len().saturating_sub(1) * size::VALUE + frames_paid * size::FRAME
     }
 
     /// Resets it to be the main coroutine of a new run.

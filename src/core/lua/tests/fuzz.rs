@@ -12,7 +12,8 @@ fn rounds(mut round: impl FnMut(&mut StdRng)) {
     (0..setting("PONTOON_LUA_ROUNDS").unwrap_or(4000)).for_each(|_| round(&mut random));
 }
 
-/// No program panics, wherever its budget ends. And two interpreters with different pasts agree on it to the step.
+/// No program panics, wherever its budget ends. And two interpreters with different pasts agree on it to the step, although
+/// one collects garbage at every chance.
 fn agree_on(mut program: impl FnMut(&mut StdRng) -> String) {
     let mut pair = [interpreter(), interpreter()];
     rounds(|random| {
@@ -21,7 +22,10 @@ fn agree_on(mut program: impl FnMut(&mut StdRng) -> String) {
         let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             outcome(&mut pair[0], tight, &source);
             let limits = LuaLimits { steps: 5000, ..LIMITS };
-            pair.each_mut().map(|lua| (outcome(lua, limits, &source), lua.steps_left(), lua.memory_bytes()))
+            let run = |prepare, lua: &mut Lua| {
+                (outcome_after(prepare, lua, limits, &source), lua.steps_left(), lua.memory_bytes())
+            };
+            [run(Lua::stress_collector, &mut pair[0]), run(|_| (), &mut pair[1])]
         }));
         assert!(matches!(&ran, Ok([a, b]) if a == b), "{source}\n{ran:?}");
     });
@@ -109,6 +113,9 @@ fn strings_that_share_bytes_keep_them() {
     rounds(|random| {
         if all.len() % 40 == 0 {
             lua.begin(LIMITS, 0);
+            if random.random() {
+                lua.strings.page_after(random.random_range(0..1000), random.random_range(0..1000));
+            }
             let texts = [1, 3, 20, 130].map(|len| (0..len).map(|_| random.random()).collect::<Vec<u8>>());
             all = texts.map(|text| (lua.strings.add(&text, &mut lua.meter).unwrap(), text)).into();
         }

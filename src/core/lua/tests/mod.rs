@@ -1,5 +1,6 @@
 //! The interpreter through its public interface. `cases.lua` has programs with the answers of Redis 7.2.
 
+mod collector;
 mod fuzz;
 mod limits;
 
@@ -40,11 +41,17 @@ fn show(lua: &mut Lua, value: LuaValue) -> String {
 
 /// All results of a run, or how it failed.
 fn outcome(lua: &mut Lua, limits: LuaLimits, source: &str) -> String {
+    outcome_after(|_| (), lua, limits, source)
+}
+
+/// The same for a run that begins with `prepare`.
+fn outcome_after(prepare: fn(&mut Lua), lua: &mut Lua, limits: LuaLimits, source: &str) -> String {
     let code = match compile(source.as_bytes(), "=test") {
         Ok(code) => code,
         Err(error) => return format!("syntax: {error}"),
     };
     lua.begin(limits, 0);
+    prepare(lua);
     let (caller, function, mut keeper) = (load(lua, "keep((...)())"), lua.load(&code).unwrap(), Keeper::default());
     match lua.run(&mut keeper, caller, &[function]) {
         Ok(_) => keeper.0.iter().map(|value| show(lua, *value)).collect::<Vec<_>>().join(", "),
