@@ -111,6 +111,9 @@ proxies:
     port: 6380
   resources:
     requests: {cpu: 250m, memory: 256Mi}
+    # With a memory limit, a proxy stays within it. 256Mi allows 14,336 clients, and 84 MiB for one request or reply.
+    # docs/guarantees.md has the rule, under "Limits in a container".
+    # limits: {memory: 256Mi}
 
 backup:
   enabled: false
