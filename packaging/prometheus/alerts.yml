@@ -248,6 +248,7 @@ groups:
         expr: |
           count by (cluster, instance) (
             pontoon_node_memory_is_full == 1
+            or pontoon_node_memory_is_short == 1
             or increase(pontoon_node_writes_out_of_memory_total[2m]) > 0
             or (
               predict_linear(pontoon_node_memory_used_bytes[6h], 86400) > (pontoon_node_memory_limit_bytes > 0)

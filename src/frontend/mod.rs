@@ -168,6 +168,7 @@ pub struct Frontend<B: Backend> {
     /// The totals that limit how many requests are accepted.
     pub(crate) backpressure: Backpressure,
     pub(crate) actions: Actions,
+    pub(crate) memory: limits::memory::WorkerMemory,
     transactions: TransactionMemory,
     parsing: Parsing,
     monitors: Monitors,
@@ -192,6 +193,7 @@ impl<B: Backend> Frontend<B> {
             backend,
             sampler: RequestSampler::new(settings.seed),
             backpressure: Backpressure::new(settings.limits),
+            memory: limits::memory::WorkerMemory::new(Arc::clone(&shared.process.client_memory), settings.workers),
             guard: Guard::new(shared.process.access.users(), now),
             env: Env::new(settings, shared, now),
             clients,
@@ -259,7 +261,7 @@ impl<B: Backend> Frontend<B> {
     }
 
     pub fn tick_rate(&self) -> TickRate {
-        if self.clients.has_postponed() {
+        if self.clients.has_postponed() || self.memory.part_bytes().is_some() {
             return TickRate::Fast;
         }
         match B::tick_rate(self) {
@@ -271,6 +273,9 @@ impl<B: Backend> Frontend<B> {
     /// Does the work that this turn has unblocked: sends waiting requests, and resumes stalled clients.
     pub fn settle(&mut self) {
         B::settle(self);
+        if self.memory.is_review_due(self.env.now) {
+            self.review_memory();
+        }
         while let Some(id) = self.clients.next_dismissed() {
             self.close_client(id);
         }
@@ -288,6 +293,7 @@ impl<B: Backend> Frontend<B> {
             self.next_deadline_scan = now + DEADLINE_SCAN;
             B::expire(self);
             self.watch_readers();
+            self.review_memory();
             self.close_idle_clients();
             self.monitors.prune(&mut self.clients, &self.env.server_state);
             self.flush_if_due();

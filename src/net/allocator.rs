@@ -39,6 +39,47 @@ impl Allocator {
         unsafe { read::<usize>(c"stats.allocated") }.unwrap_or(0) as u64
     }
 
+    /// The size of the pages that have live allocations, as of the last [`Self::allocated_bytes`].
+    pub fn active_bytes() -> u64 {
+        // SAFETY: the statistic is a `usize`.
+        unsafe { read::<usize>(c"stats.active") }.unwrap_or(0) as u64
+    }
+
+    /// Whether more than an eighth of an allocation's slab is free.
+    ///
+    /// # Safety
+    /// The address must lie in the first page of a live allocation.
+    pub unsafe fn is_sparse(mut address: *const u8) -> bool {
+        let name = c"experimental.utilization.batch_query".as_ptr();
+        let mut usage = [0_usize; 3];
+        let mut size = size_of_val(&usage);
+        // SAFETY: the query takes one address, and writes three numbers for it.
+        unsafe {
+            mallctl(name, usage.as_mut_ptr().cast(), &raw mut size, (&raw mut address).cast(), size_of_val(&address))
+        };
+        let [free_regions, regions, _] = usage;
+        free_regions * 8 > regions
+    }
+
+    /// Runs `work` without this thread's cache, which would hand out the very places that have just been vacated.
+    pub fn without_cache(work: impl FnOnce()) {
+        let enable = |mut is_on: bool| {
+            // SAFETY: the setting is a `bool`, and its old value is not requested.
+            unsafe {
+                mallctl(
+                    c"thread.tcache.enabled".as_ptr(),
+                    null_mut(),
+                    null_mut(),
+                    (&raw mut is_on).cast(),
+                    size_of::<bool>(),
+                )
+            };
+        };
+        enable(false);
+        work();
+        enable(true);
+    }
+
     /// Returns all free memory to the operating system now.
     pub fn purge() {
         // SAFETY: the command has no value. The index is jemalloc's `MALLCTL_ARENAS_ALL`.

@@ -207,9 +207,9 @@ impl Machine {
         }
     }
 
-    /// The approximate memory usage of the served data and the reply cache.
+    /// The approximate memory usage of the served data, and of the cached replies that count as data.
     pub fn bytes(&self) -> u64 {
-        self.usage().bytes + self.keyspace().map_or(0, |keyspace| keyspace.reply_cache_usage().bytes)
+        self.usage().bytes + self.keyspace().map_or(0, |keyspace| keyspace.reply_cache_usage().data_bytes())
     }
 
     /// The size of the data that is held but not served. Visits every migrating slot.

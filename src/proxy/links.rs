@@ -107,6 +107,7 @@ impl BackendLinks for RaftShards {
     #[inline]
     fn received(frontend: &mut Frontend<Self>, link: NodeIndex, bytes: &[u8]) {
         frontend.node_data(link, bytes);
+        frontend.note_input(bytes.len());
     }
 
     #[inline]
@@ -151,6 +152,7 @@ impl BackendLinks for RedisShards {
     #[inline]
     fn received(frontend: &mut Frontend<Self>, link: NodeIndex, bytes: &[u8]) {
         frontend.node_data(link, bytes);
+        frontend.note_input(bytes.len());
     }
 
     #[inline]

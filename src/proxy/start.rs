@@ -12,6 +12,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::container::ProxyContainer;
 use super::links::{BackendLinks, Upstreams};
 use super::metrics::ProxyMetrics;
 use super::worker::{self, Listener, Mail, Postbox, WorkerOptions, postbox};
@@ -302,6 +303,11 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
         return Err(lack);
     }
     descriptors::raise_limit();
+    let container = ProxyContainer::find();
+    if let Some(container) = container {
+        options.limits.connections_max =
+            options.limits.connections_max.min(container.clients_max() / options.workers.max(1));
+    }
     let wanted = options.limits.connections_max;
     options.limits.connections_max = connections_max(wanted, descriptors_max(), options.workers.max(1));
     if options.limits.connections_max < wanted {
@@ -320,6 +326,9 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     let stats: Vec<_> = (0..count).map(|_| Arc::new(WorkerStats::default())).collect();
     let mut process = Process::new(stats.clone(), server_stats(&options, address), options.clock.clone());
     process.client_id_base = client_id_base(options.entropy.next(), count);
+    if let Some(container) = container {
+        process.client_memory = Arc::new(container.client_memory());
+    }
     process.lost_lines = options.lost_lines.clone();
     process.keyring = options.keyring.clone();
     let others = [

@@ -6,11 +6,14 @@ use serde::Serialize;
 
 use super::gather::Gathered;
 use crate::protocol::prose::{count_of, joined, size};
-use crate::protocol::reports::memory::{CgroupShare, MemoryPlan, ProcessMemory};
+use crate::protocol::reports::memory::{CgroupShare, MemoryPlan, ProcessMemory, WorkingMemory};
 use crate::protocol::reports::store::StoreReport;
 use crate::topology::NodeName;
 use crate::topology::compact::CollectMap;
 use crate::topology::config::MemoryConfig;
+
+const SHORT: &str =
+    "the container is nearly full, so writes that add data fail: delete keys, or give the node more memory";
 
 /// `memory` of `pontoon status --json`.
 #[derive(Debug, Serialize)]
@@ -27,12 +30,15 @@ pub struct MemoryStatus {
     /// The nodes whose cgroup cannot hold a process that reaches its limit on data.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     above_cgroup: Vec<NodeName>,
-    /// The warnings about those nodes, each with the nodes that it applies to.
+    /// The warnings about containers, each with the nodes that it applies to.
     #[serde(skip)]
     warnings: BTreeMap<String, Vec<NodeName>>,
     /// What each node really takes.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     processes: BTreeMap<NodeName, ProcessMemory>,
+    /// What each node in a container has left for requests.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    working: BTreeMap<NodeName, WorkingMemory>,
     /// The line about the node that takes the largest part of its container.
     #[serde(skip)]
     tightest: Option<String>,
@@ -50,6 +56,9 @@ impl MemoryStatus {
         let mut above_cgroup = Vec::new();
         let mut warnings: BTreeMap<String, Vec<NodeName>> = BTreeMap::new();
         for report in gathered.reports() {
+            if report.working_memory.is_some_and(|it| it.is_short) {
+                warnings.entry(SHORT.to_owned()).or_default().push(report.node.clone());
+            }
             let plan = report.own_limits.and_then(|limits| limits.plan(record.config.limit_bytes));
             if let Some(warning) = plan.and_then(MemoryPlan::warning) {
                 above_cgroup.push(report.node.clone());
@@ -59,6 +68,7 @@ impl MemoryStatus {
         let processes = gathered.reports().filter_map(|report| Some((report.node.clone(), report.process_memory?)));
         Self {
             processes: processes.collect_map(),
+            working: gathered.reports().filter_map(|it| Some((it.node.clone(), it.working_memory?))).collect_map(),
             tightest: tightest_container(gathered),
             above_cgroup,
             warnings,
@@ -78,8 +88,16 @@ impl MemoryStatus {
             .into_iter()
             .map(|(share, nodes)| format!("memory limit of {}: {}, {share}", joined(nodes), size(share.limit_bytes())));
         let warnings = self.warnings.iter().map(|(warning, nodes)| format!("warning: on {}, {warning}", joined(nodes)));
-        let lines: Vec<String> =
-            self.settings().into_iter().chain(derived).chain(self.tightest.clone()).chain(warnings).collect();
+        let least = self.working.values().map(|it| it.limit_bytes).min();
+        let working = least.map(|bytes| format!("working memory: one request may take {}", size(bytes)));
+        let lines: Vec<String> = self
+            .settings()
+            .into_iter()
+            .chain(derived)
+            .chain(self.tightest.clone())
+            .chain(working)
+            .chain(warnings)
+            .collect();
         (!lines.is_empty()).then(|| lines.join("\n"))
     }
 

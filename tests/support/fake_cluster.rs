@@ -172,6 +172,7 @@ fn report(name: &NodeName, catalog: Option<&Catalog>) -> NodeReport {
         memory_bytes: 0,
         memory_limit_bytes: 0,
         own_limits: None,
+        working_memory: None,
         process_memory: None,
         placement: Default::default(),
         store: None,

@@ -16,10 +16,12 @@ use super::store::garbage::Garbage;
 use super::store::slot_data::SlotData;
 use super::tier::Tiering;
 use super::txn::LockLedger;
+use super::{DefragmentCursor, Relocation};
 use crate::keyspace::call::events::Recorder;
 use crate::keyspace::store::slot_holds::SlotHolds;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::control::DatabaseReport;
+use crate::protocol::work_limit::WorkLimit;
 use crate::topology::{Database, Epoch, Level, LogTime, SLOT_COUNT, Slot};
 
 /// The replicated state machine of a data shard. It dereferences to its [`Store`], for reading only.
@@ -44,6 +46,8 @@ pub struct Keyspace {
     pub(super) buffers: Option<Box<ApplyBuffers>>,
     /// The node's counters, if this is a replica's state.
     pub(super) work: Option<super::SlotWork>,
+    /// The working memory of a read that is not logged.
+    pub(super) read_limit: WorkLimit,
 }
 
 impl Deref for Keyspace {
@@ -73,6 +77,7 @@ impl Keyspace {
             time_jump_ms: 0,
             buffers: None,
             work: None,
+            read_limit: WorkLimit::NONE,
         }
     }
 
@@ -82,6 +87,10 @@ impl Keyspace {
             self.store.install(slot, SlotData::new(epoch));
             self.moves.note_bootstrapped(slot, epoch);
         }
+    }
+
+    pub const fn limit_reads(&mut self, limit: WorkLimit) {
+        self.read_limit = limit;
     }
 
     /// Raises the feature level before an entry of that level is applied.
@@ -120,6 +129,11 @@ impl Keyspace {
             }
         }
         sweeps
+    }
+
+    /// Takes one step of a walk that moves the data out of sparse pages. Returns whether the walk has ended.
+    pub fn defragment(&mut self, at: &mut DefragmentCursor, step: &mut Relocation) -> bool {
+        self.store.defragment(at, step)
     }
 
     /// Takes the removed data that is slow to free, if any has accumulated since the last call.

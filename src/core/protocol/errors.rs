@@ -438,6 +438,11 @@ pub const NON_LOCAL_KEY: &str =
 
 /// A read that found more than a reply can hold.
 pub const REPLY_TOO_LONG: &str = "ERR the reply is too long: ask for less at a time";
+pub const WORKING_MEMORY: &str = "OOM the request needs more working memory than a node has free, and has changed nothing; \
+    split it into smaller ones, or give the nodes more memory";
+pub const REPLY_DROPPED: &str = "ERR the request was executed, but its reply was dropped for lack of memory";
+pub const PROXY_MEMORY: &str =
+    "OOM the proxy has too little memory for the request or its reply; split it, or give the proxy more memory";
 /// A command that would work through one large value many times.
 pub const KEY_REPEATED: &str = "ERR the command names a large key too many times; name each key once";
 /// A write that took effect but whose reply is too long.

@@ -21,6 +21,7 @@ wire_enum! {
         GrowthWhileFull = 1,
         Work = 2,
         Reply = 3,
+        Memory = 4,
     }
 }
 
@@ -35,6 +36,7 @@ impl Excess {
             }
             Self::Work => "ERR the transaction ran for too long and was rolled back; split it into smaller ones",
             Self::Reply => errors::REPLY_TOO_LONG,
+            Self::Memory => errors::WORKING_MEMORY,
         }
     }
 }

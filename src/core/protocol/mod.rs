@@ -21,6 +21,7 @@ pub mod reports;
 pub mod resp;
 pub mod script;
 pub mod wire;
+pub mod work_limit;
 
 /// The Redis version whose commands Pontoon has at a feature level. Clients choose their commands by it.
 pub fn redis_version(level: crate::topology::Level) -> &'static str {

@@ -195,6 +195,9 @@ gates! {
     6 => {
         /// Collected garbage does not count against the memory limit of a script.
         LUA_COLLECTOR_FROM,
+        /// Nodes offer memory to their leaders, whose ceilings limit a request's working memory and the cached replies. Proxies
+        /// acknowledge single replies, and know the refusal of a request that is too long.
+        OFFERS_FROM,
     }
 }
 

@@ -1,6 +1,7 @@
 //! Backpressure: decides whether a client's next request may be accepted, from its own usage and the totals of its worker.
 
 use super::client::Client;
+use super::memory::MemoryTurn;
 use super::pushes::UNREAD_BYTES_MAX;
 use super::table::ClientTable;
 use crate::frontend::Backend;
@@ -66,7 +67,8 @@ impl Backpressure {
             && !client.awaits_answer()
             && (!client.draining || client.is_answered())
             && client.in_flight_bytes() < limits.in_flight_bytes_max
-            && self.has_output_room(client, now)
+            && client.memory_turn != MemoryTurn::Waiting
+            && self.is_within_output_limit(client, now)
             && (client.backlog.is_empty()
                 || self.waiting < limits.waiting_requests_max && self.waiting_bytes < limits.waiting_bytes_max)
     }
@@ -74,6 +76,12 @@ impl Backpressure {
     /// Whether a client has read enough of its replies to be given more.
     #[inline]
     pub fn has_output_room<B: Backend>(&self, client: &Client<B>, now: Moment) -> bool {
+        (client.memory_turn != MemoryTurn::Waiting || client.output.is_empty())
+            && self.is_within_output_limit(client, now)
+    }
+
+    #[inline]
+    fn is_within_output_limit<B: Backend>(&self, client: &Client<B>, now: Moment) -> bool {
         self.limits.has_output_room(client.output.waiting_bytes(), now.since(client.progress), self.unread_bytes)
     }
 

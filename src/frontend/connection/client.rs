@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::backpressure::Backlog;
 use super::hangup::Hangup;
+use super::memory::MemoryTurn;
 use super::outbox::Outbox;
 use crate::frontend::limits::window::Window;
 use crate::frontend::order::PipelineOrder;
@@ -86,6 +87,9 @@ pub struct Client<B: Backend> {
     pub(super) closing: bool,
     /// When it last read a reply, or last had nothing to read.
     pub(super) progress: Moment,
+    pub(super) memory_turn: MemoryTurn,
+    /// While memory is tight: when it last sent input, or was allowed to again.
+    pub(super) heard: Moment,
     pub backend: B::Client,
 }
 
@@ -119,6 +123,8 @@ impl<B: Backend> Client<B> {
             hangup: None,
             closing: false,
             progress: now,
+            memory_turn: MemoryTurn::Ordinary,
+            heard: now,
             backend,
         }
     }
@@ -180,6 +186,16 @@ impl<B: Backend> Client<B> {
     /// The blocking request that it is waiting on.
     pub const fn blocked(&self) -> Option<RequestKey> {
         self.blocked
+    }
+
+    /// Whether the requests that it has sent already must wait for their replies to drain.
+    #[inline]
+    pub fn is_paced(&self) -> bool {
+        self.window.is_overfull() || self.memory_turn == MemoryTurn::Waiting
+    }
+
+    pub(super) const fn is_skipping(&self) -> bool {
+        matches!(self.codec, Codec::Skipping(_))
     }
 
     pub const fn is_closing(&self) -> bool {

@@ -12,6 +12,7 @@ use super::inbox::room_behind;
 use super::outbox::{COPY_BYTES_MAX, KEPT_BYTES_MAX, Outbox};
 use crate::frontend::access::checks::{keep_turn, must_read_first};
 use crate::frontend::capabilities::{Capability, Subscribers};
+use crate::frontend::limits::memory::Mark;
 use crate::frontend::limits::window::Window;
 use crate::frontend::protocols::codec::Codec;
 use crate::frontend::routing::request::{Answer, RequestKey};
@@ -59,6 +60,12 @@ impl<B: Backend> Frontend<B> {
 
     /// Handles input from a client. The shell must not read from it again while [`Self::wants_input`] is false.
     pub fn client_data(&mut self, id: ClientId, bytes: &[u8]) {
+        self.take_data(id, bytes);
+        self.note_input_of(id, bytes.len());
+    }
+
+    #[inline]
+    fn take_data(&mut self, id: ClientId, bytes: &[u8]) {
         let Some(client) = self.clients.get_mut(id) else { return };
         self.env.stats.bytes_in.add(bytes.len() as u64);
         if client.closing {
@@ -88,6 +95,7 @@ impl<B: Backend> Frontend<B> {
     pub fn client_read_on(&mut self, id: ClientId, count: usize) {
         self.env.stats.bytes_in.add(count as u64);
         self.take_input_if_due(id);
+        self.note_input_of(id, count);
     }
 
     fn take_input_if_due(&mut self, id: ClientId) {
@@ -248,6 +256,9 @@ impl<B: Backend> Frontend<B> {
         scratch: &mut Vec<u8>,
         spans: &mut Vec<Span>,
     ) -> Option<usize> {
+        if self.clients[id].is_skipping() {
+            return Some(self.skip_input(id, input));
+        }
         let Codec::Memcached(parser) = &mut self.clients[id].codec else {
             return self.take_beanstalk(id, input, scratch, spans);
         };
@@ -320,6 +331,9 @@ impl<B: Backend> Frontend<B> {
                     }
                 }
                 Ok(Parsed::Empty { consumed }) => taken += consumed,
+                Ok(Parsed::Incomplete { bytes_min }) if bytes_min > self.memory.bytes_at(Mark::Message) => {
+                    self.skip_request(id)
+                }
                 Ok(Parsed::Incomplete { bytes_min }) => {
                     client.input_wanted = bytes_min;
                     break;

@@ -7,6 +7,7 @@ mod hangup;
 pub mod identity;
 pub mod inbox;
 pub(super) mod intake;
+pub mod memory;
 pub(super) mod monitor;
 pub mod outbox;
 pub(super) mod pause;

@@ -50,6 +50,11 @@ impl Outbox {
         self.waiting
     }
 
+    /// The unsent bytes, without the messages that it shares with other subscribers.
+    pub fn own_bytes(&self) -> usize {
+        self.waiting - self.queue.iter().filter(|it| !it.bytes.is_unique()).map(|it| it.bytes.len()).sum::<usize>()
+    }
+
     /// The stream offset of the next byte to be added, not counting urgent frames.
     pub const fn position(&self) -> u64 {
         self.put

@@ -25,6 +25,8 @@ impl<B: Backend> Frontend<B> {
             }
             return self.clients.dismiss(id, &self.env.stats);
         }
+        // The next input is followed by a measurement if these copies make one due.
+        self.memory.add_input(if shared.is_some() && client.is_answered() { 0 } else { message.len() });
         if client.is_answered() || client.blocked == client.oldest() {
             self.clients.push(id, message, shared, self.env.now);
             return;

@@ -332,6 +332,17 @@ impl<B: Backend> ClientTable<B> {
         }
     }
 
+    /// Closes a client when the turn settles, whatever it has left to send. Returns `false` if that was decided before.
+    pub(super) fn close_at_once(&mut self, id: ClientId) -> bool {
+        let client = self.reference(id);
+        let is_new = !self.dismissed.contains(&client);
+        if is_new {
+            self[id].closing = true;
+            self.dismissed.push(client);
+        }
+        is_new
+    }
+
     /// The next dismissed client that is still connected.
     #[inline]
     pub(in crate::frontend) fn next_dismissed(&mut self) -> Option<ClientId> {

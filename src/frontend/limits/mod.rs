@@ -1,5 +1,6 @@
 //! The limits of one proxy worker. Every queue and wait is bounded here.
 
+pub mod memory;
 pub mod window;
 
 use std::time::Duration;

@@ -6,7 +6,7 @@ use crate::protocol::command::CommandId;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::memcached::{MemcachedParser, translate, translate_error};
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::request::RequestParser;
+use crate::protocol::resp::request::{RequestParser, RequestSkipper};
 
 /// A client's wire protocol. Each has its own port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,6 +62,8 @@ pub enum Codec {
     Memcached(MemcachedParser),
     /// For beanstalkd clients. Also holds the connection state that their requests depend on.
     Beanstalk(Box<BeanstalkClient>),
+    /// RESP, within a request that is too long for the memory.
+    Skipping(Box<RequestSkipper>),
 }
 
 impl Default for Codec {
@@ -82,7 +84,7 @@ impl Codec {
     #[inline]
     pub const fn protocol(&self) -> ClientProtocol {
         match self {
-            Self::Resp(_) => ClientProtocol::Redis,
+            Self::Resp(_) | Self::Skipping(_) => ClientProtocol::Redis,
             Self::Memcached(_) => ClientProtocol::Memcached,
             Self::Beanstalk(_) => ClientProtocol::Beanstalk,
         }

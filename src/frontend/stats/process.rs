@@ -16,6 +16,7 @@ use crate::cluster_view::follow::Followed;
 use crate::frontend::access::AccessControl;
 use crate::frontend::access::visitors::Visitors;
 use crate::frontend::connection::subscriber_counts::HiddenSubscribers;
+use crate::frontend::limits::memory::ClientMemory;
 use crate::frontend::protocols::beanstalk::BeanstalkPort;
 use crate::frontend::protocols::memcached::MemcachedPort;
 use crate::net::tls::Keyring;
@@ -30,6 +31,7 @@ pub struct Process {
     /// The `INFO` fields that never change while it runs.
     pub constant: ServerStats,
     pub lost_lines: LostLines,
+    pub client_memory: Arc<ClientMemory>,
     /// Its secrets, certificate and access policy.
     pub keyring: Keyring,
     /// The clients that connected without TLS even though it has a certificate.
@@ -81,6 +83,7 @@ impl Process {
             workers,
             constant,
             lost_lines,
+            client_memory: Arc::default(),
             keyring,
             without_tls,
             access,

@@ -10,12 +10,14 @@
 
 mod activity;
 mod admission;
+mod defragmenter;
 mod disk_space;
 mod eviction;
 mod jobs;
 mod leaders;
 mod log_buffer;
 pub mod long;
+mod memory;
 mod migration;
 mod old_copy;
 mod peers;
@@ -33,6 +35,7 @@ mod txn;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::defragmenter::Defragmenter;
 use super::answers::{Answers, Ticket};
 use super::members;
 use super::migration::Waits;
@@ -102,6 +105,7 @@ pub struct Engine {
     shared: Shared,
     disk: DiskUse,
     eviction: Eviction,
+    defragmenter: Defragmenter,
     moves: MovePace,
     removals: Removals,
     /// The snapshot scheduler.
@@ -143,6 +147,7 @@ impl Engine {
             },
             disk: DiskUse::new(resources.log.clone()),
             eviction: Eviction::default(),
+            defragmenter: Defragmenter::default(),
             moves: MovePace::new(resources.moves.clone(), resources.move_room.clone()),
             removals: Removals::default(),
             snapshots: Snapshots::new(resources.snapshots.clone()),
@@ -318,6 +323,8 @@ impl Engine {
         self.start_early_elections();
         self.retry_removals(now, wall, answers);
         self.tick_eviction();
+        self.follow_offers();
+        self.is_active |= self.defragmenter.tick(&mut self.replicas, &self.conditions, now);
         let ticks = self.timer.ticks();
         let due = |every: u64| ticks / every != before / every;
         if due(leaders::CLOCK_TICKS) {
@@ -375,13 +382,6 @@ impl Engine {
         if due(migration::LOOK_TICKS) {
             self.look_at_moves(now, wall, answers);
         }
-    }
-
-    fn follow_memory_plan(&mut self) {
-        let plan = self.shared.memory.plan();
-        let within = |plan| self.configured.within(plan, self.conditions.replicas, self.shared.memory.used_bytes());
-        self.options = plan.map_or(self.configured, within);
-        self.peers.limit_entries(self.options.peer_entries_bytes_max);
     }
 
     /// Runs all replicas that have work, until none has.

@@ -14,6 +14,7 @@ use crate::consensus::{
 use crate::node::actions::Extent;
 use crate::node::replica::MoveEnvelope;
 use crate::protocol::internal::frame::{Kind, put_message};
+use crate::protocol::internal::offer::Pressure;
 use crate::protocol::internal::term_check::TermCheck;
 use crate::protocol::wire::Wire;
 use crate::topology::{Catalog, Level, NodeName, ReplicaId, ShardId, Term};
@@ -189,7 +190,8 @@ impl Peers {
         let entries_bytes_max = self.entries_bytes_max;
         let Some(outbox) = self.outbox_of(ReplicaId(message.to)) else { return };
         // Heartbeats, votes and ReadIndex messages still pass.
-        let has_no_room = outbox.frame_bytes() > entries_bytes_max && appends_entries(message);
+        let is_behind_long = outbox.long.bytes() > entries_bytes_max && outbox.long.want(from.shard(), message);
+        let has_no_room = (outbox.frame_bytes() > entries_bytes_max || is_behind_long) && appends_entries(message);
         if !outbox.connected || has_no_room || outbox.frame_bytes() + outbox.long.bytes() > PEER_BYTES_MAX {
             return;
         }
@@ -253,6 +255,7 @@ impl Engine {
         let (length, is_slow) = (bytes.len(), self.is_log_behind());
         let message = decode_message(bytes);
         let is_full = message.as_ref().is_ok_and(|message| !self.find_room_for(shard, message, length));
+        let is_short = self.conditions.offer.pressure > Pressure::None;
         let replica = self.replicas.get_mut(&shard);
         let id = replica.as_ref().map_or(ReplicaId(0), |replica| replica.id());
         match (message, replica) {
@@ -262,7 +265,8 @@ impl Engine {
             // Drop entries while the disk is too slow or full. The leader will resend them.
             (Ok(message), _) if appends_entries(&message) && (is_slow || is_full) => {}
             // Also drop them while the apply backlog is full.
-            (Ok(message), Some(replica)) if !message.entries.is_empty() && replica.log().backlog().is_full() => {}
+            (Ok(message), Some(replica))
+                if !message.entries.is_empty() && replica.log().backlog().refuses_entries(is_short) => {}
             (Ok(message), Some(replica)) if replica.failure().is_none() && snapshot_point(&message).is_none() => {
                 // The Raft library assumes that a leader never counts on an entry that the follower lacks.
                 let counted_on = counted_on(&message).filter(|index| *index > replica.group().last_index());
@@ -284,6 +288,7 @@ impl Engine {
     pub fn free_buffers(&mut self) {
         self.peers.outboxes.values_mut().for_each(|outbox| outbox.frames.shrink_to(KEPT_BYTES_MAX));
         self.log.free_if_empty();
+        self.buffers.shrink();
     }
 
     pub const fn homes(&self) -> &Arc<Homes> {

@@ -2,6 +2,7 @@
 //! [`Conditions`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::disk_space::{DiskSpace, LogLoad};
@@ -10,10 +11,12 @@ use crate::keyspace::SlotWork;
 use crate::node::limits::apply_watch::ApplyWatches;
 use crate::node::limits::disk_room::Room;
 use crate::node::limits::memory::Memory;
+use crate::node::limits::process::MemoryReading;
 use crate::node::limits::script_pace::NodeScriptPace;
 use crate::node::migration::{Bucket, MoveRoom};
 use crate::node::options::EngineOptions;
 use crate::node::tier::Budget;
+use crate::protocol::internal::offer::Offer;
 use crate::topology::NodeName;
 
 /// The limits that hold for a whole node. Clones share the same state.
@@ -52,6 +55,10 @@ impl Resources {
 /// The state of the node and its peers, as the supervisor judged it at a tick.
 #[derive(Clone, Debug, Default)]
 pub struct Conditions {
+    pub memory: MemoryReading,
+    /// The memory that this node offers, and that its peers have offered.
+    pub offer: Offer,
+    pub peer_offers: Arc<BTreeMap<NodeName, Offer>>,
     pub disk: DiskSpace,
     /// The peers that lack disk space.
     pub full_peers: BTreeMap<NodeName, Room>,

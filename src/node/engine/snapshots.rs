@@ -222,6 +222,7 @@ impl Engine {
         (shard, id): (ShardId, ReplicaId),
         point: &SnapshotPoint,
     ) -> Result<(), &'static str> {
+        let lacks_room = self.lacks_room_for_snapshots();
         let replica = self.replicas.get_mut(&shard).filter(|replica| replica.id() == id);
         let replica = replica.ok_or("it is addressed to a different replica")?;
         let is_news = replica.group().applied().index < point.index || replica.group().has_requested(point.index);
@@ -234,6 +235,13 @@ impl Engine {
         }
         if self.snapshots.finds_no_room(shard, self.timer.ticks()) {
             return Err("its disk was recently full");
+        }
+        if lacks_room
+            && !replica.is_tiered()
+            && replica.log().health().is_readable()
+            && !replica.log().backlog().is_empty()
+        {
+            return Err("the replica must apply its last entries before it can free its state");
         }
         let tells_leaders = replica.log().level() >= TRANSFERS_INHERITED_FROM;
         replica.group_mut().begin_receiving(point.index, tells_leaders);

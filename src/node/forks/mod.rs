@@ -15,7 +15,7 @@ use bytes::Bytes;
 pub(super) use queue::ForkQueue;
 pub(super) use reads::{BehindSlowRead, ForkedRead, ReadResult, SlowReads, parse_read};
 
-use super::limits::fork_pool::ForkPool;
+use super::limits::fork_pool::{ForkPool, Tenancy};
 use super::machine::{EntryOutcome, Machine, MachineError};
 use super::txn::TxnFork;
 use crate::keyspace::{Keyspace, Panic, unpack};
@@ -43,6 +43,7 @@ pub struct ForkDone {
     shard: ShardId,
     owner: u64,
     outcome: Outcome,
+    tenancy: Option<Tenancy>,
 }
 
 pub(super) enum Outcome {
@@ -104,17 +105,21 @@ impl ForkJob {
 
     /// Does the work, which may take seconds, and frees what is no longer needed.
     pub fn run(self) -> ForkDone {
-        let outcome = self.pool.run(self.is_write().then_some(self.shard), || match self.task {
+        let (outcome, tenancy) = self.pool.run(self.is_write().then_some(self.shard), || match self.task {
             Task::Read(read) => Outcome::Read(read.run()),
             Task::Write(write) => Outcome::Write(Box::new(write.run())),
             Task::Retry(retry) => Outcome::Retry(retry.run()),
             Task::Txn(fork) => Outcome::Txn(fork.run()),
         });
-        ForkDone { shard: self.shard, owner: self.owner, outcome }
+        ForkDone { shard: self.shard, owner: self.owner, outcome, tenancy }
     }
 }
 
 impl ForkDone {
+    pub(super) const fn take_tenancy(&mut self) -> Option<Tenancy> {
+        self.tenancy.take()
+    }
+
     pub const fn shard(&self) -> ShardId {
         self.shard
     }

@@ -2,7 +2,7 @@
 //!
 //! A fork holds what its thread has allocated since it began. It reports that through the [`memory_hook`], where it may have to wait.
 //!
-//! Invariant (M9): of the large forks, only the first in the queue grows beyond the pool. It keeps that place until it ends, or has made
+//! Invariant (M9): of the large forks, only the first in the queue grows beyond the pool. It keeps that place until its result is freed, or it has made
 //! others wait for [`TURN_TIME_MAX`], so that one that never ends cannot stop the rest.
 
 use std::cell::RefCell;
@@ -12,14 +12,15 @@ use std::time::Duration;
 
 use crate::keyspace::uncaught;
 use crate::memory_hook;
-use crate::net::usage::resident_bytes;
+use crate::net::usage::resident_and_anonymous_bytes;
 use crate::net::{Allocator, Clock, Moment, lock};
 use crate::planted::{self, Bug};
+use crate::protocol::reports::memory::MemoryPlan;
 use crate::topology::ShardId;
 
 /// The pool is 1/N of the node's memory limit.
 const POOL_ONE_IN: u64 = 4;
-/// What one script may use in Lua. The pool is never smaller.
+/// What one script may use in Lua. Without a container, the pool is never smaller.
 const SCRIPT_BYTES: u64 = 256 << 20;
 /// A fork that holds no more than this never waits, and is never stopped.
 const SMALL_BYTES_MAX: u64 = 16 << 20;
@@ -27,7 +28,13 @@ const SMALL_BYTES_MAX: u64 = 16 << 20;
 const REPORT_STEP_BYTES: u64 = memory_hook::STEP_BYTES as u64;
 /// Large forks must leave 1/N of the process's memory free.
 const MARGIN_ONE_IN: u64 = 10;
-const TURN_TIME_MAX: Duration = Duration::from_secs(10);
+/// No client waits longer for the first fork.
+const TURN_TIME_MAX: Duration = crate::protocol::deadlines::LONGEST;
+/// In a container, a small fork has at most 1/N of the pool.
+const SMALL_ONE_IN: u64 = 16;
+/// How often a fork in a full container looks again whether replies have been sent or a snapshot has ended, and at which interval.
+const LOOKS_MAX: u32 = 250;
+const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Clones share the same state.
 #[derive(Clone, Debug, Default)]
@@ -43,6 +50,7 @@ struct Shared {
 struct State {
     /// `None` without a memory limit.
     pool_bytes: Option<u64>,
+    plan: Option<MemoryPlan>,
     /// The memory that the process can get, if it is known.
     process_bytes: Option<u64>,
     held_bytes: u64,
@@ -60,8 +68,8 @@ struct Member {
     writes_to: Option<ShardId>,
 }
 
-/// A running fork's part of the pool.
-struct Tenancy {
+/// A fork's part of the pool, until it is dropped.
+pub struct Tenancy {
     pool: ForkPool,
     member: Member,
     base_bytes: usize,
@@ -69,6 +77,9 @@ struct Tenancy {
     /// What it has announced since the last check. Filling a buffer takes memory from the system without any allocation.
     unchecked_bytes: u64,
     has_had_turn: bool,
+    peak_bytes: u64,
+    /// How often it has found the container full.
+    looks: u32,
 }
 
 thread_local! {
@@ -77,8 +88,11 @@ thread_local! {
 
 impl ForkPool {
     /// `limit_bytes` is the node's limit on what is in memory, or zero.
-    pub fn follow_limit(&self, limit_bytes: u64) {
-        lock(&self.0.state).pool_bytes = (limit_bytes > 0).then(|| (limit_bytes / POOL_ONE_IN).max(SCRIPT_BYTES));
+    pub fn follow_limit(&self, limit_bytes: u64, plan: Option<MemoryPlan>) {
+        let unplanned_bytes = (limit_bytes > 0).then(|| (limit_bytes / POOL_ONE_IN).max(SCRIPT_BYTES));
+        let mut state = lock(&self.0.state);
+        state.pool_bytes = unplanned_bytes.into_iter().chain(plan.map(MemoryPlan::unit_bytes)).min();
+        state.plan = plan;
         self.0.changed.notify_all();
     }
 
@@ -100,8 +114,8 @@ impl ForkPool {
         lock(&self.0.state).queue.iter().skip(1).any(|member| member.writes_to == Some(shard))
     }
 
-    /// Runs a fork's work on this thread.
-    pub fn run<R>(&self, writes_to: Option<ShardId>, work: impl FnOnce() -> R) -> R {
+    /// Runs a fork's work on this thread. If it has taken much memory, its tenancy must be kept until its result is freed.
+    pub fn run<R>(&self, writes_to: Option<ShardId>, work: impl FnOnce() -> R) -> (R, Option<Tenancy>) {
         let member = lock(&self.0.state).new_member(writes_to);
         TENANCY.set(Some(Tenancy {
             pool: self.clone(),
@@ -110,14 +124,15 @@ impl ForkPool {
             reported_bytes: 0,
             unchecked_bytes: 0,
             has_had_turn: false,
+            peak_bytes: 0,
+            looks: 0,
         }));
         memory_hook::set(Some(|bytes| {
             TENANCY.with_borrow_mut(|tenancy| tenancy.as_mut().expect("it is set with the hook").follow(bytes as u64));
         }));
         let result = work();
         memory_hook::set(None);
-        TENANCY.set(None);
-        result
+        (result, TENANCY.take().filter(|tenancy| tenancy.peak_bytes > 0))
     }
 }
 
@@ -125,6 +140,10 @@ impl State {
     const fn new_member(&mut self, writes_to: Option<ShardId>) -> Member {
         self.last_number += 1;
         Member { number: self.last_number, writes_to }
+    }
+
+    fn small_bytes_max(&self) -> u64 {
+        self.plan.map_or(SMALL_BYTES_MAX, |plan| (plan.unit_bytes() / SMALL_ONE_IN).min(SMALL_BYTES_MAX))
     }
 
     fn has_room_for(&self, added_bytes: u64) -> bool {
@@ -152,6 +171,11 @@ impl State {
 }
 
 impl Tenancy {
+    /// What the fork has taken of the memory that is meant for data.
+    pub fn borrowed_bytes(&self) -> u64 {
+        lock(&self.pool.0.state).plan.map_or(0, |plan| self.peak_bytes.saturating_sub(plan.reserved_work_bytes()))
+    }
+
     fn follow(&mut self, coming_bytes: u64) {
         let net_bytes = Allocator::thread_net_bytes().wrapping_sub(self.base_bytes).cast_signed();
         let bytes = u64::try_from(net_bytes).unwrap_or(0) + coming_bytes;
@@ -171,7 +195,7 @@ impl Tenancy {
         static CLOCK: std::sync::LazyLock<Clock> = std::sync::LazyLock::new(Clock::system);
         let Shared { state, changed } = &*self.pool.0;
         let mut state = lock(state);
-        let is_growing = bytes > self.reported_bytes.max(SMALL_BYTES_MAX);
+        let is_growing = bytes > self.reported_bytes.max(state.small_bytes_max());
         while is_growing && !self.has_had_turn && !state.has_room_for(bytes - self.reported_bytes) {
             match state.ask_for_turn(self.member, CLOCK.now()) {
                 Some(time) => state = changed.wait_timeout(state, time).expect("no thread panics with the lock").0,
@@ -183,20 +207,31 @@ impl Tenancy {
         }
         state.held_bytes = state.held_bytes + bytes - self.reported_bytes;
         self.reported_bytes = bytes;
+        self.peak_bytes = self.peak_bytes.max(bytes);
         changed.notify_all();
     }
 
     /// A panic ends only this request, or stops its replica. The kernel would end the whole node.
-    fn check_process(&self, bytes: u64, coming_bytes: u64) {
-        let Some(process_bytes) = lock(&self.pool.0.state).process_bytes else { return };
-        let margin_bytes = process_bytes / MARGIN_ONE_IN;
-        let fits = || resident_bytes().0 + coming_bytes <= process_bytes - margin_bytes;
+    fn check_process(&mut self, bytes: u64, coming_bytes: u64) {
+        let State { process_bytes: Some(process_bytes), plan, .. } = *lock(&self.pool.0.state) else { return };
+        let margin_bytes = plan.map_or(process_bytes / MARGIN_ONE_IN, MemoryPlan::unit_bytes);
+        let fits = || resident_and_anonymous_bytes().1 + coming_bytes + margin_bytes <= process_bytes;
         // The margin is there for the small forks.
-        if bytes <= margin_bytes.clamp(SMALL_BYTES_MAX, SCRIPT_BYTES) || fits() {
+        let small_bytes =
+            if plan.is_some() { margin_bytes / 2 } else { margin_bytes.clamp(SMALL_BYTES_MAX, SCRIPT_BYTES) };
+        if bytes <= small_bytes || fits() {
             return;
         }
         Allocator::purge();
-        if !fits() {
+        while plan.is_some() && self.looks < LOOKS_MAX && !fits() {
+            self.looks += 1;
+            std::thread::sleep(LOOK_INTERVAL);
+            Allocator::purge();
+        }
+        // A write that every member has promised to hold may use the margin too.
+        let is_promised =
+            self.member.writes_to.is_some() && plan.is_some_and(|plan| bytes <= plan.reserved_work_bytes());
+        if !is_promised && !fits() {
             // The interpreter must not turn this into a script's result, because other replicas may have the memory.
             uncaught(|| std::panic::panic_any(memory_hook::SHORTAGE));
         }
@@ -224,12 +259,12 @@ mod tests {
     #[test]
     fn m9_one_large_fork_at_a_time_overfills_the_pool() {
         let pool = ForkPool::default();
-        pool.follow_limit(1);
+        pool.follow_limit(1, None);
         std::thread::scope(|scope| {
             pool.run(None, || {
                 hold_mib(300);
-                scope.spawn(|| pool.run(None, || hold_mib(15))).join().unwrap();
-                let large = scope.spawn(|| pool.run(Some(ShardId(1)), || hold_mib(300)));
+                scope.spawn(|| pool.run(None, || hold_mib(15)).0).join().unwrap();
+                let large = scope.spawn(|| pool.run(Some(ShardId(1)), || hold_mib(300)).0);
                 while !pool.holds_up(ShardId(1)) {
                     assert!(!large.is_finished());
                     std::thread::yield_now();
@@ -260,6 +295,6 @@ mod tests {
             let _held = std::hint::black_box(Vec::<u8>::with_capacity(mib << 20));
             contained(memory_hook::before_command).is_ok()
         };
-        assert_eq!([10, 20].map(|mib| pool.run(None, || hold(mib))), [true, false]);
+        assert_eq!([10, 20].map(|mib| pool.run(None, || hold(mib)).0), [true, false]);
     }
 }

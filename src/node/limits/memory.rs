@@ -201,7 +201,7 @@ impl Memory {
             node.resident_limit_bytes.store(resident, Relaxed);
             let overshoot = settings.plan().map_or(u64::MAX, MemoryPlan::overshoot_bytes);
             node.overshoot_bytes.store(overshoot.min(OVERSHOOT_BYTES_MAX), Relaxed);
-            node.fork_pool.follow_limit(resident);
+            node.fork_pool.follow_limit(resident, settings.plan());
             node.has_disk.store(config.disk_bytes > 0, Relaxed);
             node.baseline_bytes.store(limit.max(self.data_bytes()), Relaxed);
             node.limit_bytes.store(limit, Relaxed);
@@ -316,7 +316,11 @@ impl Memory {
 
     /// The usage that counts against the limit: data and in-flight entries.
     pub fn used_bytes(&self) -> u64 {
-        self.data_bytes() + self.0.node.in_flight_bytes.load(Relaxed).wrapping_add(self.0.in_flight_change.get())
+        self.data_bytes() + self.in_flight_bytes()
+    }
+
+    pub fn in_flight_bytes(&self) -> u64 {
+        self.0.node.in_flight_bytes.load(Relaxed).wrapping_add(self.0.in_flight_change.get())
     }
 
     /// Whether usage exceeds the limit and eviction cannot help.

@@ -8,4 +8,5 @@ pub mod memory;
 pub mod process;
 pub mod reservations;
 pub mod script_pace;
+pub mod traffic;
 pub mod weight;

@@ -2,10 +2,16 @@
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
-use crate::net::Allocator;
 use crate::net::usage::resident_and_anonymous_bytes;
+use crate::net::{Allocator, Moment};
 use crate::protocol::reports::memory::{MemoryPlan, ProcessMemory};
+
+/// How often the allocator's statistics are read.
+const STATISTICS_INTERVAL: Duration = Duration::from_millis(200);
+/// How often free pages are returned only so that requests can borrow them.
+const LENDING_INTERVAL: Duration = Duration::from_millis(500);
 
 static NODES: AtomicU64 = AtomicU64::new(0);
 
@@ -40,7 +46,52 @@ pub fn measure() -> ProcessMemory {
 /// ten seconds, and a node can free many times its container in that time.
 pub fn purge_if_tight(plan: Option<MemoryPlan>) {
     let Some(plan) = plan else { return };
-    if resident_and_anonymous_bytes().1 / NODES.load(Relaxed).max(1) > plan.tight_bytes() {
+    if anonymous_bytes() > plan.tight_bytes() {
         Allocator::purge();
+    }
+}
+
+fn anonymous_bytes() -> u64 {
+    resident_and_anonymous_bytes().1 / NODES.load(Relaxed).max(1)
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MemoryReading {
+    /// Anonymous resident memory. It is measured only in a container.
+    pub resident_bytes: u64,
+    pub allocated_bytes: u64,
+    /// The free space in partly used pages.
+    pub waste_bytes: u64,
+}
+
+/// Measures a node's memory at each tick, and has free pages returned where they would distort that.
+#[derive(Debug, Default)]
+pub struct MemoryGauge {
+    last: MemoryReading,
+    statistics_at: Moment,
+    purged_at: Moment,
+}
+
+impl MemoryGauge {
+    pub fn read(&mut self, plan: Option<MemoryPlan>, data_bytes: u64, now: Moment) -> MemoryReading {
+        if now.since(self.statistics_at) >= STATISTICS_INTERVAL {
+            let nodes = NODES.load(Relaxed).max(1);
+            self.statistics_at = now;
+            self.last.allocated_bytes = Allocator::allocated_bytes() / nodes;
+            self.last.waste_bytes = (Allocator::active_bytes() / nodes).saturating_sub(self.last.allocated_bytes);
+        }
+        self.last.resident_bytes = plan.map_or(0, |plan| self.resident_bytes(plan, data_bytes, now));
+        self.last
+    }
+
+    fn resident_bytes(&mut self, plan: MemoryPlan, data_bytes: u64, now: Moment) -> u64 {
+        let bytes = anonymous_bytes();
+        let limits_lending = bytes + plan.unused_bytes(data_bytes) > plan.tight_bytes();
+        if bytes > plan.tight_bytes() || limits_lending && now.since(self.purged_at) >= LENDING_INTERVAL {
+            Allocator::purge();
+            self.purged_at = now;
+            return anonymous_bytes();
+        }
+        bytes
     }
 }

@@ -18,6 +18,7 @@ use crate::node::txn::TwoPhaseCommit;
 use crate::protocol::internal::backup::BackupProgress;
 use crate::protocol::internal::control::MovesReport;
 use crate::protocol::internal::frame::{RefusalReason, ReplicaStatus, Role};
+use crate::protocol::internal::offer::Offer;
 use crate::protocol::internal::orphan::OrphanResult;
 use crate::protocol::internal::request_kind::WriteKind;
 use crate::protocol::reports::catch_up::CatchUpReport;
@@ -233,6 +234,14 @@ impl Replica {
 
     pub(in crate::node) const fn set_room(&mut self, room: ShardRoom) {
         self.admission.set_room(room);
+    }
+
+    /// Sets the memory that this node offers, which limits reads, and that all members offer, which limits writes.
+    pub(in crate::node) fn set_offers(&mut self, own: Offer, common: Offer) {
+        self.admission.set_offer(common);
+        if let Some(keyspace) = self.log.keyspace_mut() {
+            keyspace.limit_reads(own.work);
+        }
     }
 
     /// The reason to refuse a write for lack of disk space on the shard, if any.

@@ -36,6 +36,14 @@ pub struct TurnBuffers {
 }
 
 impl TurnBuffers {
+    /// Frees what a large request has left.
+    pub fn shrink(&mut self) {
+        const KEPT_BYTES_MAX: usize = 256 << 10;
+        if self.scratch.capacity() + self.spans.capacity() * size_of::<Span>() > KEPT_BYTES_MAX {
+            *self = Self::default();
+        }
+    }
+
     /// Starts a turn without random bits.
     pub fn turn<'a>(&'a mut self, now: Moment, wall: LogTime, answers: &'a mut dyn Answers) -> Turn<'a> {
         Turn { now, wall, answers, scratch: &mut self.scratch, spans: &mut self.spans, seed: 0 }

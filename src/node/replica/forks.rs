@@ -9,6 +9,7 @@ use crate::net::Moment;
 use crate::node::actions::{EngineAction, Job};
 use crate::node::answers::Ticket;
 use crate::node::forks::{BehindSlowRead, ForkDone, ForkedRead, Outcome, ReadResult};
+use crate::node::limits::fork_pool::Tenancy;
 use crate::node::parking::{ClientQueue, ParkedRequest};
 use crate::protocol::deadlines;
 use crate::protocol::errors;
@@ -84,7 +85,16 @@ impl Replica {
         }
     }
 
-    pub(in crate::node) fn fork_done(&mut self, done: ForkDone, turn: &mut Turn<'_>) {
+    pub(in crate::node) fn fork_done(&mut self, mut done: ForkDone, turn: &mut Turn<'_>) {
+        let tenancy = done.take_tenancy();
+        self.take_outcome(done, tenancy.as_ref().map_or(0, Tenancy::borrowed_bytes), turn);
+        // Garbage is freed in order, so the next large fork continues after this one's memory is free.
+        if let Some(tenancy) = tenancy {
+            self.forks.discard(tenancy);
+        }
+    }
+
+    fn take_outcome(&mut self, done: ForkDone, borrowed_bytes: u64, turn: &mut Turn<'_>) {
         match self.forks.finish(done) {
             Some(Outcome::Read(read)) => {
                 let Some(queue) = self.reads.slow_mut().finish(&read.ticket) else { return };
@@ -105,6 +115,7 @@ impl Replica {
                 }
             }
             Some(Outcome::Write(mut write)) => {
+                self.snapshots.note_borrowed(self.log.machine().bytes(), borrowed_bytes);
                 self.finish_forked(&mut write, turn);
                 self.forks.discard(write);
                 self.catch_up_tier(turn);

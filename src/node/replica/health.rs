@@ -7,6 +7,7 @@
 //! | diverged: scripts ran differently here | only as leader | if no other does | no | yes | only as leader |
 //! | its store is damaged | only as leader | if no other does | no | no | only as leader |
 //! | its store did not open, so the state is lost | no | no | yes | no | no |
+//! | its outdated state was freed for a snapshot | no | no | yes | no | no |
 //! | stopped by a panic, so the state is lost | no | no | no | no | no |
 //! | stopped before a poison entry, after a restart | no | no | no | no | yes |
 //! | failed: an entry cannot be decoded | no | no | no | no | no |
@@ -33,6 +34,8 @@ pub struct ReplicaHealth {
     pub(super) has_state: bool,
     /// Whether there has ever been one.
     pub(super) had_state: bool,
+    /// Whether it was freed to make room for a snapshot.
+    pub(super) is_released: bool,
     /// Whether scripts ran differently here than on the leader.
     pub(super) has_diverged: bool,
     /// When its store was found to be damaged.
@@ -60,7 +63,7 @@ impl ReplicaHealth {
 
     /// Whether it is damaged because of its disk, and not because of a panic.
     pub const fn has_damaged_store(self) -> bool {
-        self.damaged_since.is_some() || self.has_lost_state() && !self.is_stopped
+        self.damaged_since.is_some() || self.has_lost_state() && !self.is_stopped && !self.is_released
     }
 
     /// Whether the state has to be replaced with the leader's, because it has diverged or is damaged.

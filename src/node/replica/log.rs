@@ -41,6 +41,8 @@ pub struct AppliedLog {
     /// The panic of the part that was just applied, and later the state that it has left behind.
     panic: Option<Panic>,
     discarded: Option<Machine>,
+    /// Whether the state was freed to make room for a snapshot.
+    is_released: bool,
     failure: Option<String>,
     /// The Raft hard state last written to the log.
     written: Option<HardState>,
@@ -65,6 +67,7 @@ impl AppliedLog {
             quarantine: Quarantine::default(),
             panic: None,
             discarded: None,
+            is_released: false,
             failure: None,
             written: None,
             unwritten: None,
@@ -268,6 +271,7 @@ impl AppliedLog {
             had_state: self.state_index.0 > 0,
             has_diverged: self.divergence.is_found(),
             damaged_since: self.damaged,
+            is_released: self.is_released,
             is_stopped: self.quarantine.is_stopped(),
             has_failed: self.has_failed(),
             is_sealed: self.quarantine.is_sealed(),
@@ -314,6 +318,11 @@ impl AppliedLog {
         self.discarded = Some(std::mem::replace(&mut self.machine, Machine::Empty));
     }
 
+    pub(super) const fn release_state(&mut self) -> Machine {
+        self.is_released = true;
+        std::mem::replace(&mut self.machine, Machine::Empty)
+    }
+
     pub(super) const fn take_discarded(&mut self) -> Option<Machine> {
         self.discarded.take()
     }
@@ -339,7 +348,9 @@ impl AppliedLog {
             let (index, sum) = self.divergence.sum_to_log(&self.machine, self.group.term(), turn.now)?;
             return Some(Entry::ScriptSum { time: self.clock_at(turn.now, turn.wall), index, sum });
         }
-        if self.health().needs_snapshot() || self.quarantine.stage() == PoisonStage::Failed {
+        let is_arriving =
+            self.is_released && self.group.is_receiving() && !self.group.has_requested(LogIndex(u64::MAX));
+        if self.health().needs_snapshot() && !is_arriving || self.quarantine.stage() == PoisonStage::Failed {
             self.group.request_snapshot();
         }
         None
@@ -448,6 +459,7 @@ impl AppliedLog {
             Some(_) => self.state_index = index,
             None => self.fail(format!("a snapshot at index {index} was accepted without its data")),
         }
+        self.is_released = false;
         self.backlog.clear();
         (self.divergence, self.damaged) = (Divergence::default(), None);
         snapshot.map(|machine| std::mem::replace(&mut self.machine, machine))

@@ -67,6 +67,7 @@ use crate::node::limits::script_pace::ScriptPace;
 use crate::node::options::EngineOptions;
 use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::internal::migration::MoveMessage;
+use crate::protocol::internal::offer::Pressure;
 use crate::protocol::internal::request_kind::{RequestKind, WriteKind};
 use crate::protocol::reports::verification::MarkId;
 use crate::topology::gates::MOVE_ROOM_FROM;
@@ -97,6 +98,9 @@ pub use sweeping::REMOVALS_MAX;
 
 /// On a full disk, a leader appends nothing while this many entries are uncommitted. Its ticks would use up the last space.
 const UNCOMMITTED_ON_FULL_DISK_MAX: u64 = 256;
+
+/// Shorter requests are limited only by their number.
+const LONG_REQUEST_BYTES: usize = 1 << 10;
 
 /// What the replicas of a node share.
 #[derive(Clone)]
@@ -224,11 +228,27 @@ impl Replica {
         if head.remaining_ms == 0 {
             return context!(self, turn).refuse(ticket, RefusalReason::DeadlinePassed);
         }
+        if body.len() >= LONG_REQUEST_BYTES
+            && let Some(reason) = self.lacks_memory_for(head, body.len())
+        {
+            return context!(self, turn).refuse(ticket, reason);
+        }
         let deadline = turn.now + Duration::from_millis(u64::from(head.remaining_ms));
         let request = Incoming { head, body, ticket, deadline };
         if !self.is_tiered() || self.passes_tier(&request, turn) {
             self.enter(&request, turn);
         }
+    }
+
+    /// The reason to refuse a long request before it is copied into any queue.
+    #[inline(never)]
+    fn lacks_memory_for(&self, head: &RequestHead, bytes: usize) -> Option<RefusalReason> {
+        let offer = self.admission.offer();
+        let may_be_parked = || !self.reads.slow().is_empty() || self.txn.is_busy() || !self.tier.parking.is_empty();
+        if head.kind.is_write() && bytes > offer.work.request_bytes() {
+            return Some(RefusalReason::TooLong);
+        }
+        (offer.pressure > Pressure::None && may_be_parked()).then_some(RefusalReason::Backpressure)
     }
 
     /// Continues with a request whose keys are in memory.
@@ -250,6 +270,13 @@ impl Replica {
     #[inline]
     fn dispatch(&mut self, request: &Incoming<'_>, turn: &mut Turn<'_>) {
         match &request.head.kind {
+            RequestKind::CrossShard(kind)
+                if self.keyspace().is_some_and(|it| {
+                    it.has_too_many_replies() && !it.repeats_during_pause(kind.named.identity.id)
+                }) =>
+            {
+                context!(self, turn).refuse(request.ticket, RefusalReason::Backpressure);
+            }
             RequestKind::CrossShard(kind) => txn::coordinate(&mut self.txn, request, *kind, context!(self, turn)),
             RequestKind::Listen => txn::listen(&mut self.txn.listeners, request, context!(self, turn)),
             RequestKind::Read(kind) => self.reads.read(request, *kind, &mut self.migration, context!(self, turn)),
@@ -265,6 +292,9 @@ impl Replica {
         let is_tiered = self.is_tiered();
         if self.is_full() || is_tiered && self.tier_refuses(kind, request.body, turn.spans) {
             return context!(self, turn).refuse(request.ticket, RefusalReason::Busy);
+        }
+        if request.body.len() >= LONG_REQUEST_BYTES && self.is_congested_for(request) {
+            return context!(self, turn).refuse(request.ticket, RefusalReason::Backpressure);
         }
         match kind {
             WriteKind::Block(named)
@@ -285,6 +315,17 @@ impl Replica {
             return;
         }
         self.admission.write(request, kind, &mut self.migration, &mut self.blocked, &self.alarms, context!(self, turn));
+    }
+
+    /// Whether a long write must wait for those in flight. A shard that has none may take one of moderate size, so that a shard without
+    /// a quorum does not stop the others. The node's own port cannot retry, and limits its clients itself.
+    #[inline(never)]
+    fn is_congested_for(&self, request: &Incoming<'_>) -> bool {
+        let bytes_max = self.admission.offer().in_flight_bytes;
+        let in_flight_bytes = self.admission.memory().in_flight_bytes();
+        let bytes = request.body.len() as u64;
+        let is_first = self.writes.len() == 0 && self.proposals.waiting() == 0 && bytes <= bytes_max / 16;
+        in_flight_bytes > bytes_max && !is_first && request.ticket.is_of_proxy()
     }
 
     fn is_full(&self) -> bool {
@@ -534,7 +575,7 @@ impl Replica {
         if tick.checks {
             self.tick_quarantine(tick.apply_time_max, turn.now);
             self.follow_time(tick.removals_max, turn);
-            writing::ceiling::review(self.admission.memory(), context!(self, turn));
+            writing::ceiling::review(&self.admission, context!(self, turn));
             if let Some(entry) = self.log.check_divergence(turn) {
                 context!(self, turn).propose(&entry);
             }

@@ -83,6 +83,13 @@ impl ReplicaSnapshots {
         self.since.largest_bytes = self.since.largest_bytes.max(data_bytes);
     }
 
+    /// A write that has borrowed memory needs it again when it is replayed, just as deleted data does (M14).
+    pub fn note_borrowed(&mut self, data_bytes: u64, borrowed_bytes: u64) {
+        if !planted::is(Bug::BorrowedMemoryForgotten) {
+            self.note_size(data_bytes + borrowed_bytes);
+        }
+    }
+
     /// Whether a snapshot is due because a restart would revive too much data that has been deleted (M11).
     #[inline]
     pub fn has_shrunk(&self, options: &EngineOptions, data_bytes: u64) -> bool {
@@ -163,5 +170,14 @@ mod tests {
         assert!(snapshots.has_shrunk(&options, 300));
         snapshots.note_size(10_000);
         assert!(!snapshots.has_shrunk(&options, 9_500), "a small part of a large shard");
+    }
+
+    #[test]
+    fn m14_a_snapshot_is_due_once_borrowed_memory_is_needed_for_data() {
+        let with_free = |snapshot_shrunk_bytes| EngineOptions { snapshot_shrunk_bytes, ..EngineOptions::default() };
+        let mut snapshots = ReplicaSnapshots::default();
+        snapshots.note_borrowed(100, 500);
+        assert!(!snapshots.has_shrunk(&with_free(600), 100));
+        assert!(snapshots.has_shrunk(&with_free(400), 100));
     }
 }

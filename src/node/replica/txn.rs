@@ -122,7 +122,7 @@ impl Replica {
             slack_bytes: memory.headroom().map(|headroom| headroom.slack_bytes),
             may_lock: room.room > Room::Nothing
                 && !self.is_full()
-                && !memory.is_eviction_behind()
+                && !self.admission.delays_growth()
                 && !self.tier.is_behind(),
             is_disk_full: room.room == Room::Nothing && !room.is_elsewhere,
             may_run_scripts: self.log.backlog().may_run_scripts(),
@@ -142,7 +142,7 @@ impl Replica {
             match action {
                 TxnAction::Log(step, waiting) => {
                     self.txn.note_unproposed();
-                    ceiling::make_room(self.admission.memory(), step.len(), context!(self, turn));
+                    ceiling::make_room(&self.admission, step.len(), context!(self, turn));
                     log_step(&step, waiting, context!(self, turn));
                 }
                 TxnAction::Freeze(step) => {

@@ -10,6 +10,7 @@ mod disks;
 mod eviction;
 mod health;
 mod load;
+mod offers;
 mod peers;
 mod syncs;
 mod usage;
@@ -22,6 +23,7 @@ pub use self::clocks::Clocks;
 pub use self::disks::Disks;
 pub use self::health::{Health, Readings};
 pub use self::load::{CpuReading, Load, ShardLoad};
+pub use self::offers::Offers;
 pub use self::views::{EngineView, Views};
 use super::engine::{Conditions, Engine, Resources};
 use super::replica::Replica;
@@ -30,6 +32,7 @@ use crate::net::Moment;
 use crate::node::actions::{Job, NodeAction};
 use crate::node::limits::disk_room::Room;
 use crate::node::limits::memory::Memory;
+use crate::node::limits::process::MemoryReading;
 use crate::node::options::EngineOptions;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::Kind;
@@ -69,6 +72,7 @@ pub struct Supervisor {
     peers: peers::Peers,
     clocks: Clocks,
     disks: Disks,
+    offers: Offers,
     health: Health,
     eviction: eviction::EvictionRounds,
     backups: backups::BackupReports,
@@ -105,6 +109,7 @@ impl Supervisor {
             peers: peers::Peers::default(),
             clocks: Clocks::default(),
             disks: Disks::default(),
+            offers: Offers::default(),
             health: Health::default(),
             eviction: eviction::EvictionRounds::default(),
             backups: backups::BackupReports::default(),
@@ -153,6 +158,10 @@ impl Supervisor {
 
     pub const fn disks(&self) -> &Disks {
         &self.disks
+    }
+
+    pub const fn offers(&self) -> &Offers {
+        &self.offers
     }
 
     pub const fn health(&self) -> &Health {
@@ -278,6 +287,7 @@ impl Supervisor {
     pub fn link_changed(&mut self, node: &NodeName, state: &LinkState) {
         if let LinkState::Up { outlet, .. } = state {
             self.peers.remind(node, outlet, self.catalog.worker.engine().homes());
+            self.offers.send(&self.node, outlet);
         }
         if self.peers.set(node, state) {
             self.engines.note_activity();
@@ -311,6 +321,7 @@ impl Supervisor {
                     // Engines learn of it at the next tick, which must not be a sleep away.
                     Kind::Room if self.disks.receive(&payload, &self.peers) => self.engines.note_activity(),
                     Kind::Room => {}
+                    Kind::Offer => self.offers.receive(&payload, now),
                     _ => return Some(Duty::Frame(from.id, kind, payload)),
                 }
             }
@@ -365,6 +376,11 @@ impl Supervisor {
         self.resources.snapshots.set_count(fitting.min(self.options.threads / THREADS_PER_SNAPSHOT));
     }
 
+    /// Records the node's real memory. Call it before each tick.
+    pub const fn memory_has(&mut self, reading: MemoryReading) {
+        self.offers.measure(reading);
+    }
+
     /// Advances all timers, and sends the engines their ticks. `passed` is more than one tick if the node has slept. `is_crowded` means
     /// that CPUs are scarce. Returns whether the node has had work since the last tick.
     pub fn tick(&mut self, passed: u64, is_crowded: bool, now: Moment, wall: LogTime) -> bool {
@@ -383,7 +399,7 @@ impl Supervisor {
         self.engines.log().set_crowded(is_crowded);
         self.resources.moves.tick(now);
         self.eviction.tick(&self.resources.memory, &self.engines);
-        crate::node::limits::process::purge_if_tight(self.resources.memory.plan());
+        self.tick_offers(now);
         self.engines.hub().turn(now, wall);
         if self.options.threads > 1 {
             self.resources.scripts.tick(self.engines.probe().has_mail());
@@ -394,6 +410,19 @@ impl Supervisor {
         let was_active = self.engines.take_activity();
         self.tick_engines(passed, is_crowded);
         was_active
+    }
+
+    fn replica_count(&self) -> usize {
+        self.views.all().iter().map(|view| view.replicas.len()).sum()
+    }
+
+    fn tick_offers(&mut self, now: Moment) {
+        if self.offers.judge(&self.resources.memory, self.memory_used_bytes(), self.replica_count(), now) {
+            self.engines.traffic().follow(self.offers.own(), self.options.threads);
+            for (_, link) in self.peers.links() {
+                self.offers.send(&self.node, link);
+            }
+        }
     }
 
     fn tick_disks(&mut self, is_due: bool) {
@@ -417,7 +446,10 @@ impl Supervisor {
             better_clocks: self.clocks.better(self.options.clock_off_max),
             round_trip: self.clocks.farthest().allowance(),
             is_crowded,
-            replicas: self.views.all().iter().map(|view| view.replicas.len()).sum(),
+            replicas: self.replica_count(),
+            memory: self.offers.reading(),
+            offer: self.offers.own(),
+            peer_offers: self.offers.of_peers(),
             slots_move: self.views.summaries().any(|summary| summary.slots_move),
         });
         let mut in_use: Vec<usize> = self.views.in_use().collect();

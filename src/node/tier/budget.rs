@@ -66,7 +66,7 @@ pub(super) struct Load {
 
 impl Load {
     pub fn of(keyspace: &Keyspace, hot_values: &mut HotValues, log_bytes: u64, is_fit: bool) -> Self {
-        let replies = keyspace.reply_cache_usage().bytes;
+        let replies = keyspace.reply_cache_usage().data_bytes();
         if keyspace.view().is_none() {
             let bytes = keyspace.usage().bytes;
             return Self { resident_bytes: bytes + replies, unconverted_bytes: bytes, ..Self::default() };

@@ -98,12 +98,12 @@ fn admit_request(
     } else if answers.line_mut(ticket).is_some_and(|it| !it.refused.admits(head.client, head.shard, head.generation)) {
         // A request that fails now has no place in its client's order. Otherwise a thousand of them would be retried one after another.
         let reason = if engine.is_full_for(&head, body) { RefusalReason::DiskFull } else { RefusalReason::Superseded };
-        answers.refuse(ticket, reason, None);
+        answers.arrive(ticket, |answers| answers.refuse(ticket, reason, None));
         return Ok(());
     }
     #[cfg(debug_assertions)]
     stall_on_request(&head, body);
-    engine.request(&head, body, ticket, now, wall, answers);
+    answers.arrive(ticket, |answers| engine.request(&head, body, ticket, now, wall, answers));
     Ok(())
 }
 

@@ -10,6 +10,7 @@ use super::inbox::{Event, Inbox};
 use super::{ConnectionId, Dialect, EngineReport, Mailbox, Outlet, Scope};
 use crate::node::actions::NodeAction;
 use crate::node::engine::{Conditions, EvictionSample};
+use crate::node::limits::traffic::Traffic;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::Kind;
 use crate::topology::{Level, ShardId};
@@ -41,6 +42,7 @@ struct Shared {
     main: Mailbox<Vec<Note>>,
     probe: Mailbox<()>,
     hub: SharedHub,
+    traffic: Arc<Traffic>,
     own_port: Arc<Outlet>,
     last_connection: AtomicU32,
     closed_connections: AtomicU64,
@@ -63,7 +65,8 @@ impl Engines {
             main: Mailbox::default(),
             probe: Mailbox::default(),
             hub: SharedHub::default(),
-            own_port: Arc::new(Outlet::new(0, Dialect::OwnPort, Level::NEWEST)),
+            traffic: Arc::default(),
+            own_port: Arc::new(Outlet::new(0, Dialect::OwnPort, Level::NEWEST, None)),
             last_connection: 0.into(),
             closed_connections: 0.into(),
             is_active: false.into(),
@@ -118,6 +121,10 @@ impl Engines {
         })
     }
 
+    pub fn traffic(&self) -> &Traffic {
+        &self.0.traffic
+    }
+
     pub fn log(&self) -> &LogQueue {
         &self.0.log
     }
@@ -147,8 +154,9 @@ impl Engines {
     /// Registers a new connection.
     pub fn open(&self, dialect: Dialect, level: Level) -> Arc<Outlet> {
         let id = self.0.last_connection.fetch_add(1, Relaxed).wrapping_add(1);
+        let traffic = (dialect == Dialect::Proxy).then(|| Arc::clone(&self.0.traffic));
         // Zero is the own port's.
-        if id == 0 { self.open(dialect, level) } else { Arc::new(Outlet::new(id, dialect, level)) }
+        if id == 0 { self.open(dialect, level) } else { Arc::new(Outlet::new(id, dialect, level, traffic)) }
     }
 
     /// Ends a connection. Requests that it has passed on are still executed.

@@ -3,6 +3,7 @@
 //! Output names a connection and never a peer, so nothing that was meant for an old connection continues on a new one (C6).
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::task::{Context, Poll};
@@ -12,6 +13,7 @@ use super::Mailbox;
 use crate::net::Moment;
 use crate::node::engine::PeerOutbox;
 use crate::node::engine::long::LongMessages;
+use crate::node::limits::traffic::{PART_BYTES_MIN, Traffic};
 use crate::protocol::internal::frame::{Kind, put_message};
 use crate::topology::Level;
 
@@ -44,6 +46,8 @@ pub struct Outlet {
     /// The peer's feature level.
     pub level: Level,
     queue: Mailbox<Output>,
+    /// The node's totals, if the peer is a proxy.
+    traffic: Option<Arc<Traffic>>,
     unsent_bytes: AtomicUsize,
     /// Input that has been passed on but not handled yet.
     queued_bytes: AtomicUsize,
@@ -65,8 +69,12 @@ struct Output {
 }
 
 impl Outlet {
-    pub(super) fn new(id: ConnectionId, dialect: Dialect, level: Level) -> Self {
+    pub(super) fn new(id: ConnectionId, dialect: Dialect, level: Level, traffic: Option<Arc<Traffic>>) -> Self {
+        if let Some(traffic) = &traffic {
+            traffic.add_connection();
+        }
         Self {
+            traffic,
             id,
             dialect,
             level,
@@ -90,7 +98,7 @@ impl Outlet {
             if self.is_open() {
                 let before = output.frames.len();
                 write(&mut output.frames);
-                self.unsent_bytes.fetch_add(output.frames.len() - before, Relaxed);
+                self.add_unsent(output.frames.len() - before);
                 if closes {
                     self.is_closing.store(true, Release);
                 }
@@ -120,7 +128,7 @@ impl Outlet {
             output.long = LongMessages::default();
             return *frames = Vec::new();
         }
-        self.unsent_bytes.fetch_add(frames.len(), Relaxed);
+        self.add_unsent(frames.len());
         output.is_marked |= is_marked;
         if output.frames.is_empty() {
             std::mem::swap(&mut output.frames, frames);
@@ -162,15 +170,25 @@ impl Outlet {
             if !output.long.is_empty() {
                 let before = buffer.len();
                 while buffer.len() < before + LONG_AHEAD_BYTES && output.long.take_piece(buffer) {}
-                self.unsent_bytes.fetch_add(buffer.len() - before, Relaxed);
+                self.add_unsent(buffer.len() - before);
             }
             !output.long.is_empty()
         })
     }
 
+    fn add_unsent(&self, bytes: usize) {
+        self.unsent_bytes.fetch_add(bytes, Relaxed);
+        if let Some(traffic) = &self.traffic {
+            traffic.add_unsent(bytes);
+        }
+    }
+
     /// Records that bytes from [`Self::take`] have been sent.
     pub fn sent(&self, bytes: usize) {
         self.unsent_bytes.fetch_sub(bytes, Relaxed);
+        if let Some(traffic) = &self.traffic {
+            traffic.remove_unsent(bytes);
+        }
     }
 
     pub fn unsent_bytes(&self) -> usize {
@@ -194,7 +212,8 @@ impl Outlet {
     /// Counts input as handled, and resumes reading if that was paused.
     pub(in crate::node) fn dequeued(&self, bytes: usize) {
         let before = self.queued_bytes.fetch_sub(bytes, AcqRel);
-        if before > BACKLOG_BYTES_MAX && before - bytes <= BACKLOG_BYTES_MAX {
+        // The limit may have been lower when reading was paused.
+        if before > PART_BYTES_MIN && !self.exceeds_input_limit(before - bytes) {
             self.wake();
         }
     }
@@ -205,7 +224,17 @@ impl Outlet {
 
     /// Whether reading must pause, for backpressure.
     pub(super) fn is_backlogged(&self) -> bool {
-        self.is_clogged() || self.queued_bytes.load(Acquire) > BACKLOG_BYTES_MAX
+        self.is_clogged() || self.exceeds_input_limit(self.queued_bytes.load(Acquire))
+    }
+
+    fn exceeds_input_limit(&self, bytes: usize) -> bool {
+        bytes > BACKLOG_BYTES_MAX
+            || bytes > PART_BYTES_MIN && self.traffic.as_ref().is_some_and(|it| bytes > it.part_bytes())
+    }
+
+    /// Whether the peer is a proxy whose unread replies take more than its part of the node's memory.
+    pub fn holds_scarce_memory(&self) -> bool {
+        self.traffic.as_ref().is_some_and(|it| !it.takes_reply(self.unsent_bytes(), 0))
     }
 
     pub(super) fn hear(&self, now: Moment) {
@@ -245,5 +274,14 @@ impl Outlet {
 
     pub(super) fn set_tracks_reads(&self, tracks: bool) {
         self.tracks_reads.store(tracks, Relaxed);
+    }
+}
+
+impl Drop for Outlet {
+    fn drop(&mut self) {
+        if let Some(traffic) = &self.traffic {
+            traffic.remove_unsent(self.unsent_bytes());
+            traffic.remove_connection();
+        }
     }
 }

@@ -14,16 +14,32 @@ const REFUSED_KEPT: Duration = Duration::from_secs(60);
 /// frames of that generation may be in flight: a proxy gives up on a request long before it expires.
 #[derive(Default)]
 pub struct Refused {
-    young: HashMap<(u64, ShardId), u32>,
-    old: HashMap<(u64, ShardId), u32>,
+    young: HashMap<(u64, ShardId), Mark>,
+    old: HashMap<(u64, ShardId), Mark>,
     aged: Moment,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Mark {
+    generation: u32,
+    /// Whether a request of that generation may have been accepted behind a refused one.
+    has_gap: bool,
 }
 
 impl Refused {
     /// Records that a frame of this generation was refused.
     pub fn note(&mut self, client: u64, shard: ShardId, generation: u32) {
-        let highest = self.young.entry((client, shard)).or_insert(generation);
-        *highest = generation.max(*highest);
+        self.raise(client, shard, Mark { generation, has_gap: true });
+    }
+
+    /// The same for a frame that has only just arrived. All accepted requests precede it, so they can still be answered.
+    pub fn note_last(&mut self, client: u64, shard: ShardId, generation: u32) {
+        self.raise(client, shard, Mark { generation, has_gap: false });
+    }
+
+    fn raise(&mut self, client: u64, shard: ShardId, mark: Mark) {
+        let highest = self.young.entry((client, shard)).or_insert(mark);
+        *highest = mark.max(*highest);
     }
 
     /// Whether a frame of this generation may be accepted.
@@ -37,7 +53,7 @@ impl Refused {
         let key = (client, shard);
         match self.young.get(&key).max(self.old.get(&key)) {
             None => true,
-            Some(refused) if generation <= *refused => false,
+            Some(refused) if generation <= refused.generation => false,
             Some(_) => {
                 self.young.remove(&key);
                 self.old.remove(&key);
@@ -46,12 +62,14 @@ impl Refused {
         }
     }
 
-    /// Whether a frame of this generation, or of a later one, was refused.
+    /// Whether an accepted request of this generation may follow a refused one, or a later generation was refused.
     pub fn is_refused(&self, client: u64, shard: ShardId, generation: u32) -> bool {
         if planted::is(Bug::RefusalsForgotten) {
             return false;
         }
-        let of = |known: &HashMap<(u64, ShardId), u32>| known.get(&(client, shard)).is_some_and(|g| generation <= *g);
+        let of = |known: &HashMap<(u64, ShardId), Mark>| {
+            known.get(&(client, shard)).is_some_and(|mark| Mark { generation, has_gap: true } <= *mark)
+        };
         let knows = !(self.young.is_empty() && self.old.is_empty());
         knows && (of(&self.young) || of(&self.old))
     }

@@ -14,8 +14,10 @@ use crate::keyspace::{Recording, SourcePin};
 use crate::net::{Clock, Moment};
 use crate::node::answers::{Answers, Ticket};
 use crate::node::engine::Homes;
+use crate::node::limits::traffic::PART_BYTES_MIN;
 use crate::node::pubsub::{Hub, LogProgress, Outlets};
 use crate::planted::{self, Bug};
+use crate::protocol::errors;
 use crate::protocol::internal::control::ControlReply;
 use crate::protocol::internal::frame::{Kind, Refusal, RefusalReason, ReplyHead, put_body, put_message, put_numbered};
 use crate::protocol::internal::pubsub::{FeedPosition, FromHub};
@@ -24,6 +26,8 @@ use crate::topology::{LogIndex, ReplicaId, ShardId, SlotLocation};
 
 /// Unsent bytes above which a proxy's reads are refused. Its heartbeats and writes are still read.
 const READ_REPLIES_BYTES_MAX: usize = 16 << 20;
+/// A shorter reply is never dropped.
+const DROPPED_BYTES_MIN: usize = 1 << 10;
 /// A proxy that was silent for this long may hang, and its waiters are detached. With blocked clients it sends a heartbeat every 100 ms.
 const STALLED_AFTER: Duration = Duration::from_millis(350);
 /// A larger buffer is freed at the next [`Replies::tidy`], because every engine has one for every connection.
@@ -80,6 +84,8 @@ pub struct Replies {
     index: BTreeMap<ConnectionId, usize>,
     dirty: Vec<usize>,
     own: OwnRequests,
+    /// The connection and the ID of the request that is being passed to its replica.
+    arriving: Option<(u32, u64)>,
     feeds: FeedSteps,
     read_budget: ReadBudget,
     /// For redirecting operators.
@@ -94,6 +100,7 @@ impl Replies {
             index: BTreeMap::new(),
             dirty: Vec::new(),
             own: OwnRequests::default(),
+            arriving: None,
             feeds: FeedSteps::default(),
             read_budget: ReadBudget::default(),
             homes: Arc::default(),
@@ -130,6 +137,21 @@ impl Replies {
     /// Records that the client of a blocking request on the own port is gone. The leader then cancels the wait.
     pub fn abandon_wait(&mut self, id: u64) {
         self.own.abandoned += u64::from(self.own.waits.remove(&id));
+    }
+
+    /// Runs `enter`, which passes on or refuses the newest request of its connection.
+    #[inline]
+    pub(super) fn arrive(&mut self, ticket: Ticket, enter: impl FnOnce(&mut Self)) {
+        self.arriving = Some((ticket.connection, ticket.id));
+        enter(self);
+        self.arriving = None;
+    }
+
+    /// Whether the node's own port has so many replies on their way that another long one could overflow the container.
+    #[cold]
+    fn is_own_port_flooded(&self) -> bool {
+        let line = &self.lines[0];
+        line.outlet.unsent_bytes() + line.out.len() > 2 * self.engines.traffic().request_bytes_max()
     }
 
     /// Runs `enter`, which passes a blocking request of the own port to its replica.
@@ -224,12 +246,20 @@ impl Replies {
             RefusalReason::NotLeader | RefusalReason::NoReplica => ControlReply::NotLeader { leader: leader.cloned() },
             other => ControlReply::Error(format!("no decision: {}", other.name())),
         });
+        // A pipeline that is longer than its shard can take at once advances only if its first requests are answered.
+        let is_last = self.arriving == Some((ticket.connection, ticket.id))
+            && matches!(
+                refusal.reason,
+                RefusalReason::Busy | RefusalReason::Backpressure | RefusalReason::TooLong | RefusalReason::Superseded
+            );
         let Some(line) = self.write_to(ticket) else { return };
         if let Some(reply) = control {
             let json = serde_json::to_vec(&reply).expect("an answer is plain data");
             return put_numbered(&mut line.out, Kind::ControlReply, ticket.id, &json);
         }
-        if ticket.is_of_proxy() {
+        if ticket.is_of_proxy() && is_last {
+            line.refused.note_last(ticket.client, ticket.shard, ticket.generation);
+        } else if ticket.is_of_proxy() {
             line.refused.note(ticket.client, ticket.shard, ticket.generation);
         }
         Refusal { reason: refusal.reason.known_at(line.outlet.level), ..refusal }.put(&mut line.out);
@@ -250,11 +280,20 @@ impl Answers for Replies {
         self.with_hub(now, |hub, out| hub.tell(shard, position, batch, now, out));
     }
 
-    /// Older proxies and plain RESP clients are never refused, because they could not retry a read in order.
+    /// Older proxies and plain RESP clients could not retry a read in order. The former are never refused, and the latter only if their
+    /// replies would not fit the container.
     fn takes_read(&mut self, ticket: Ticket) -> bool {
-        let Some(line) = self.line(ticket).filter(|_| ticket.is_of_proxy()) else { return true };
-        let (unsent_bytes, level) = (line.outlet.unsent_bytes() + line.out.len(), line.outlet.level);
-        unsent_bytes <= READ_REPLIES_BYTES_MAX && self.read_budget.admits() || level < BACKPRESSURE_FROM
+        let Some(line) = self.line(ticket) else { return true };
+        let queued_bytes = line.outlet.unsent_bytes();
+        let unsent_bytes = queued_bytes + line.out.len();
+        if !ticket.is_of_proxy() {
+            return unsent_bytes <= self.engines.traffic().request_bytes_max();
+        }
+        let has_room = unsent_bytes <= PART_BYTES_MIN
+            || unsent_bytes <= READ_REPLIES_BYTES_MAX
+                && self.engines.traffic().takes_reply(queued_bytes, line.out.len());
+        let level = line.outlet.level;
+        has_room && self.read_budget.admits() || level < BACKPRESSURE_FROM
     }
 
     fn read_nothing(&mut self, ticket: Ticket) {
@@ -265,6 +304,9 @@ impl Answers for Replies {
 
     fn reply(&mut self, ticket: Ticket, index: LogIndex, reply: &[u8]) {
         if !ticket.is_of_proxy() {
+            if reply.len() >= DROPPED_BYTES_MIN && self.is_own_port_flooded() {
+                return self.reply(ticket, index, format!("-{}\r\n", errors::REPLY_DROPPED).as_bytes());
+            }
             self.own.finish(ticket.id);
         }
         let Some(line) = self.write_to(ticket) else { return };

@@ -10,7 +10,9 @@ use bytes::Bytes;
 use super::inbox::{Event, Requests};
 use super::{Batches, Dialect, Engines, Note, Outlet};
 use crate::net::Moment;
+use crate::node::answers::{Answers, Ticket};
 use crate::node::engine::long::join_piece;
+use crate::node::limits::traffic::Arrival;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{Assembler, FrameError, Kind, RequestHead, split_frame, split_numbered};
 use crate::protocol::internal::term_check::TermCheck;
@@ -19,6 +21,8 @@ use crate::topology::{LogTime, ShardId};
 
 /// The largest accepted message: the largest value, plus space for its command.
 const MESSAGE_BYTES_MAX: usize = 600 << 20;
+/// What is kept of a request that does not fit the memory. It includes any head.
+const HEAD_BYTES_MAX: usize = 1 << 10;
 /// What a frame for the main thread counts as, in addition to its payload.
 pub const NOTE_BYTES: usize = size_of::<Note>();
 
@@ -37,6 +41,7 @@ pub struct Router {
     outlet: Arc<Outlet>,
     batches: Batches,
     assembler: Assembler,
+    arrival: Arrival,
     /// The part of a long Raft message that has arrived so far.
     long: Vec<u8>,
     /// The engines that have yet to check the peer's `Acknowledged`. No later frame is passed on until all have (C6).
@@ -48,7 +53,15 @@ impl Router {
         outlet.hear(now);
         let (batches, assembler) =
             (Batches::new(engines.clone(), Arc::clone(&outlet)), Assembler::new(MESSAGE_BYTES_MAX));
-        Self { engines, outlet, batches, assembler, long: Vec::new(), checks: Arc::default() }
+        Self {
+            engines,
+            outlet,
+            batches,
+            assembler,
+            arrival: Arrival::default(),
+            long: Vec::new(),
+            checks: Arc::default(),
+        }
     }
 
     /// Whether to route more input. When a pause ends, the outlet wakes the connection's task, unless that task ends it by writing.
@@ -80,15 +93,20 @@ impl Router {
         let mut routed = Routed::default();
         while let Some(frame) = split_frame(&bytes[routed.consumed..])? {
             routed.consumed += frame.consumed;
-            let Some(message) = self.assembler.push(frame)? else { continue };
+            let Some(message) = self.assembler.push(frame)? else {
+                if frame.kind == Kind::Request && !self.arrival.add(frame.payload.len(), self.engines.traffic()) {
+                    self.assembler.skip_rest(HEAD_BYTES_MAX);
+                }
+                continue;
+            };
             let (kind, payload) = (message.kind, message.payload);
             let is_assembled = payload.len() > frame.payload.len();
             let shard = || split_numbered(payload).map(|(shard, _)| ShardId(shard));
             match kind {
                 Kind::Request if self.outlet.dialect == Dialect::Proxy => {
                     let shard = RequestHead::shard_of(payload)?;
-                    if is_assembled {
-                        self.batches.add(shard, Requests::One(self.assembler.take()));
+                    if self.arrival.has_begun() {
+                        self.pass_long_request(shard)?;
                     } else {
                         self.batches.request(shard, payload.len(), |out| out.extend_from_slice(payload));
                     }
@@ -142,6 +160,22 @@ impl Router {
         Ok(routed)
     }
 
+    /// Passes on a request that has arrived in pieces, or has it refused in its turn if they were dropped.
+    fn pass_long_request(&mut self, shard: ShardId) -> Result<(), FrameError> {
+        let payload = self.assembler.take();
+        let Some(reason) = self.arrival.end(self.engines.traffic()) else {
+            self.batches.add(shard, Requests::One(payload));
+            return Ok(());
+        };
+        let RequestHead { id, client, generation, .. } = RequestHead::decode(&payload)?.0;
+        let outlet = Arc::clone(&self.outlet);
+        self.batches.call(shard, move |it| {
+            let ticket = Ticket { client, generation, ..it.answers.ticket(&outlet, id, shard) };
+            it.answers.arrive(ticket, |answers| answers.refuse(ticket, reason, None));
+        });
+        Ok(())
+    }
+
     /// Has all engines compare their replicas with what the peer remembers of them.
     fn check(&self, acknowledged: &Arc<[u8]>) {
         self.checks.fetch_add(self.engines.count(), AcqRel);
@@ -154,5 +188,11 @@ impl Router {
                 }
             });
         }
+    }
+}
+
+impl Drop for Router {
+    fn drop(&mut self) {
+        self.arrival.end(self.engines.traffic());
     }
 }

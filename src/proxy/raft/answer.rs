@@ -17,7 +17,7 @@ use crate::frontend::{ClientId, Frontend};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{ASK_AGAIN, Merge};
 use crate::protocol::errors::{self, Cause};
-use crate::protocol::internal::frame::{FrameError, ReadLevel, ReplyHead, split_numbered};
+use crate::protocol::internal::frame::{FrameError, ReadLevel, RefusalReason, ReplyHead, split_numbered};
 use crate::protocol::internal::{coverage, split};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::is_error;
@@ -28,6 +28,9 @@ impl Frontend<RaftShards> {
         let Some(key) = self.requests.find(head.id).filter(|k| self.is_handed_to(*k, node)) else {
             return self.backend.large_replies.add_late(body.len());
         };
+        if body.len() >= LARGE_REPLY_BYTES && self.turns_reply_away(key, head, body.len()) {
+            return;
+        }
         if self.requests[key].backend.kind == PendingKind::Block
             && let Some(request) = body.strip_prefix(ASK_AGAIN)
         {
@@ -53,7 +56,11 @@ impl Frontend<RaftShards> {
         let kind = request.backend.kind;
         let merged = match kind {
             PendingKind::Cover if covering::note_covered(&mut self.requests, key, body).is_none() => {
-                Some(unexpected_reply())
+                // An error for lack of memory replaces the whole reply, with its slots.
+                let is_dropped = [errors::REPLY_DROPPED, errors::PROXY_MEMORY]
+                    .iter()
+                    .any(|it| body.get(1..=it.len()) == Some(it.as_bytes()));
+                Some(if is_dropped { body.to_vec() } else { unexpected_reply() })
             }
             PendingKind::Split(parts) => Some(merge_split(body, parts.merge)),
             _ => None,
@@ -250,9 +257,14 @@ fn merge_split(replies: &[u8], merge: Merge) -> Vec<u8> {
 /// The error text for a request that has failed.
 pub fn failure_text(outcome: Outcome, request: &Request, has_leader: bool, cause: Cause) -> Cow<'static, str> {
     let is_logged = request.backend.read.logging == Logging::Yes;
+    let shortage = if request.backend.refused == Some(RefusalReason::TooLong) {
+        errors::WORKING_MEMORY
+    } else {
+        errors::DISK_FULL
+    };
     let text = match outcome {
-        Outcome::Error if request.is_transaction() => return errors::exec_abort(errors::DISK_FULL).into(),
-        Outcome::Error => errors::DISK_FULL,
+        Outcome::Error if request.is_transaction() => return errors::exec_abort(shortage).into(),
+        Outcome::Error => shortage,
         // A cross-shard read goes through the log, so it is flagged as a write.
         _ if request.write && request.class == CommandClass::Read && !is_logged => {
             return cause.read_timed_out().into();

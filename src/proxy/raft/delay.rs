@@ -55,7 +55,9 @@ pub const fn of_refusal(reason: RefusalReason) -> Option<WaitedFor> {
         R::Loading | R::Behind | R::ExpiryUnsettled | R::NoReplica => Some(WaitedFor::LaggingReplica),
         R::Busy | R::Backpressure => Some(WaitedFor::BusyShard),
         R::Locked | R::RoundTrips | R::ShardSilent | R::SlotMoving | R::Shed => None,
-        R::Superseded | R::DeadlinePassed | R::Forgotten | R::Cancelled | R::DiskFull | R::NoSource => None,
+        R::Superseded | R::DeadlinePassed | R::Forgotten | R::Cancelled | R::DiskFull | R::TooLong | R::NoSource => {
+            None
+        }
     }
 }
 

@@ -98,7 +98,8 @@ impl Frontend<RaftShards> {
         let queue = &mut client.backend.queues[at];
         queue.refuse(&mut self.requests, key);
         let request = &self.requests[key];
-        let is_full = refusal.reason == RefusalReason::DiskFull && !request.backend.maybe_taken;
+        let is_full =
+            matches!(refusal.reason, RefusalReason::DiskFull | RefusalReason::TooLong) && !request.backend.maybe_taken;
         if refusal.reason == RefusalReason::Backpressure {
             queue.progress().note_congestion(request.born, self.env.now());
         }
@@ -127,7 +128,7 @@ impl Frontend<RaftShards> {
                 self.unlog(key);
                 None
             }
-            RefusalReason::DiskFull if is_full => Some(Outcome::Error),
+            _ if is_full => Some(Outcome::Error),
             // Whether it can get a new write ID is decided once all requests dispatched with it have come back.
             _ => None,
         };
@@ -135,6 +136,9 @@ impl Frontend<RaftShards> {
             self.give_up(key, outcome);
         }
         self.reopen_queue(client_id, shard);
+        if write && matches!(refusal.reason, RefusalReason::Busy | RefusalReason::Backpressure) {
+            self.acknowledge_replies_of(shard);
+        }
     }
 
     /// Extends the deadlines of all queued requests.
@@ -209,7 +213,7 @@ impl Frontend<RaftShards> {
         self.recall_from(self.requests.select(|f| f.state == State::Handed && which(f)), taken);
     }
 
-    fn recall_from(&mut self, firsts: Vec<RequestKey>, taken: impl Fn(&Request) -> bool) {
+    pub(super) fn recall_from(&mut self, firsts: Vec<RequestKey>, taken: impl Fn(&Request) -> bool) {
         let mut queues: Vec<(ClientId, ShardIndex)> = Vec::new();
         let (mut recalled, mut known) = (Vec::new(), HashSet::new());
         for first in firsts {

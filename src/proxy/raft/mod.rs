@@ -21,6 +21,7 @@ mod pubsub;
 mod queue;
 mod read_order;
 mod recut;
+mod reply_memory;
 mod request;
 mod reroute;
 mod sending;
@@ -55,14 +56,14 @@ use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::resp::request::Args;
 use crate::random::Random;
 use crate::topology::gates::{
-    CROSS_SHARD_FROM, DATABASES_FROM, GRANTS_FROM, MESSAGES_FROM, ROSTER_FROM, SCRIPTS_FROM, SWAP_FROM, SYNC_FROM,
+    CROSS_SHARD_FROM, DATABASES_FROM, MESSAGES_FROM, ROSTER_FROM, SCRIPTS_FROM, SWAP_FROM, SYNC_FROM,
 };
 use crate::topology::{Catalog, Level, ShardName, Slot, Spread};
 use client::RaftClient;
 pub use nodes::LinkError;
 use nodes::link::Links;
 use request::{PendingKind, RaftRequest, SplitParts};
-use write_ids::{ACKNOWLEDGMENT_TIMEOUT, LargeReplies, WriteIds};
+use write_ids::{LargeReplies, WriteIds};
 
 /// The time without requests after which the worker is idle and sends heartbeats less often.
 const AT_REST_AFTER: Duration = Duration::from_secs(5);
@@ -427,12 +428,7 @@ impl Backend for RaftShards {
         frontend.extend_deadlines();
         frontend.expire_requests();
         frontend.review_nodes();
-        if frontend.backend.offered >= GRANTS_FROM {
-            let RaftShards { large_replies, write_ids, routing, .. } = &mut frontend.backend;
-            for cancel in large_replies.take_due(write_ids.low(), routing) {
-                frontend.send_own_cancel(cancel, ACKNOWLEDGMENT_TIMEOUT);
-            }
-        }
+        frontend.acknowledge_due_replies();
         let RaftShards { orphan_requests, routing, links, rng, .. } = &mut frontend.backend;
         orphan_requests.send(&frontend.requests, &frontend.clients, routing, links, rng, frontend.env.now());
         let level = frontend.backend.level();

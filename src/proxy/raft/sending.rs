@@ -32,7 +32,7 @@ impl Frontend<RaftShards> {
             let request = &self.requests[key];
             let needs_decision =
                 !request.write && queue.follows_writes() && request.backend.read.logging == Logging::Undecided;
-            if client.backend.held > 0 || client.order.is_aborted() || client.window.is_overfull() || needs_decision {
+            if client.backend.held > 0 || client.order.is_aborted() || client.is_paced() || needs_decision {
                 if self.is_held_by_client(id, at, key) || needs_decision && !self.decide_read_logging(id, at) {
                     return;
                 }
@@ -58,7 +58,7 @@ impl Frontend<RaftShards> {
         let client = &self.clients[id];
         client.backend.held > 0 && !self.requests[key].backend.holds
             || client.order.is_aborted() && !self.requests[key].backend.kind.is_blocking()
-            || client.window.is_overfull() && self.waits_for_window(id, at, key)
+            || client.is_paced() && self.waits_for_window(id, at, key)
     }
 
     /// Decides whether a read behind writes goes into the log. Returns `false` if that depends on requests that are still being parsed.
@@ -80,6 +80,8 @@ impl Frontend<RaftShards> {
         let request = &self.requests[key];
         // Earlier requests may be waiting for one of these.
         let is_exempt = request.backend.holds || request.backend.kind.is_blocking();
+        // Its shard keeps its reply only for a short time.
+        let is_exempt = is_exempt || request.backend.maybe_taken && self.memory.is_limited();
         let client = &self.clients[client_id];
         if is_exempt
             || self.backpressure.has_output_room(client, self.env.now())

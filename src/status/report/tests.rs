@@ -55,6 +55,7 @@ pub fn answered(catalog: &Catalog, node: &str, role: Role, term: u64, applied: u
         memory_bytes: 1000,
         memory_limit_bytes: 999,
         own_limits: None,
+        working_memory: None,
         process_memory: None,
         placement: Default::default(),
         store: None,

@@ -13,6 +13,7 @@ mod cases;
 mod expansion;
 mod shard;
 mod shortage;
+mod working_memory;
 
 use std::sync::Mutex;
 

@@ -116,6 +116,7 @@ impl Shard {
     }
 
     pub fn set_ceiling(&mut self, ceiling: Ceiling) {
+        self.keyspace.limit_reads(ceiling.work);
         self.keyspace.apply(&Entry::Ceiling { time: TIME, ceiling }, &mut Vec::new()).unwrap();
     }
 

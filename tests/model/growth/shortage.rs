@@ -23,7 +23,7 @@ fn run_in_process_of(bytes: u64, request: impl FnOnce() -> Outcome) -> Option<Ou
             resume_unwind(panic)
         })
     };
-    let outcome = pool.run(None, || contained(observed)).ok();
+    let outcome = pool.run(None, || contained(observed)).0.ok();
     assert_eq!(message, outcome.is_none().then_some(SHORTAGE));
     outcome
 }

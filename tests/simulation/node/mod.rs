@@ -16,7 +16,7 @@ use pontoon::node::machine::FrozenMachine;
 use pontoon::node::spool::SpoolJob;
 use pontoon::node::tier::{TierDone, TierJob};
 use pontoon::node::workers::Scope;
-use pontoon::topology::gates::{CEILINGS_FROM, GRANTS_FROM};
+use pontoon::topology::gates::{CEILINGS_FROM, GRANTS_FROM, OFFERS_FROM};
 use pontoon::topology::{LogTime, ReplicaId, ShardId, Term};
 
 use self::scheduler::Task;
@@ -236,7 +236,9 @@ impl World {
             let Some(replica) = it.engine.replica_mut(shard) else { return };
             let Some(keyspace) = replica.keyspace().filter(|it| it.level() >= CEILINGS_FROM) else { return };
             let mut entry = Vec::new();
-            let ceiling = if keyspace.level() >= GRANTS_FROM && keyspace.log_time().get() % 2 == 0 {
+            let ceiling = if keyspace.level() >= OFFERS_FROM && keyspace.log_time().get() % 3 == 0 {
+                Ceiling { pause_bytes: 0, reply_bytes: 0, ..keyspace.ceiling() }
+            } else if keyspace.level() >= GRANTS_FROM && keyspace.log_time().get() % 2 == 0 {
                 Ceiling { grant_bytes: 0, ..keyspace.ceiling() }
             } else {
                 Ceiling { pause_bytes: 0, ..keyspace.ceiling() }

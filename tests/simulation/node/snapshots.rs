@@ -97,6 +97,10 @@ impl World {
         let verdicts = Arc::clone(&running.verdicts);
         running.engines().post(transfer.shard, move |it| {
             let is_accepted = it.engine.begin_receiving(replica, &point).is_ok();
+            // Some transfers find the container full.
+            if is_accepted && number % 4 == 3 {
+                it.engine.make_room_for_snapshot((replica.0, point.index), it.now, it.wall, it.answers);
+            }
             verdicts.put(|verdicts| verdicts.push((number, is_accepted)));
         });
         running.incoming.insert(number, transfer);

@@ -5,7 +5,7 @@
 //! write is lost, the replicas differ, or a cluster with free memory refuses an ordinary request.
 //!
 //! `PONTOON_SEED` and `PONTOON_RUNS` select the seeds. `PONTOON_LOADS` selects the loads to draw from: `all`, or names with commas between
-//! them. The default leaves out the [known failures](KNOWN_FAILURES).
+//! them. The default is all.
 
 #[allow(dead_code, reason = "the growth test uses the rest")]
 #[path = "../../model/growth/cases.rs"]
@@ -24,38 +24,24 @@ use std::time::Instant;
 
 use pontoon::random::Random;
 
+use self::client::Client;
 use self::ledger::Ledger;
 use self::loads::Load;
 use self::scenario::Scenario;
 use self::site::Site;
 use crate::support::setting;
 
-/// The loads that can still crash a process, each with what is missing. "Memory" in docs/guarantees.md must name them too.
-const KNOWN_FAILURES: &[(Load, &str)] = &[
-    (Load::ShiftingSizes, "nothing moves values out of the allocator's sparse pages"),
-    (Load::ManyWriters, "requests in progress have no common budget"),
-    (Load::ManyTransactions, "replies in progress have no common budget"),
-    (Load::LargeString, "the limit on a request's length does not follow the container"),
-    (Load::Commands, "a command's working memory has no limit"),
-    (Load::Pipelines, "a command's working memory has no limit"),
-    (Load::Transactions, "a write that exceeds the memory stops its replica"),
-    (Load::Scripts, "a write that exceeds the memory stops its replica"),
-    (Load::SmallProxy, "a proxy does not know its container"),
-];
-
 /// Why a run has failed.
 type Verdict = Result<(), String>;
 
 fn chosen_loads() -> Vec<Load> {
-    let is_known_to_fail = |load: &Load| KNOWN_FAILURES.iter().any(|(known, _)| known == load);
     let named = |name: &str| {
         let found = Load::ALL.into_iter().find(|load| format!("{load:?}") == name);
         found.unwrap_or_else(|| panic!("PONTOON_LOADS: `{name}` is not one of {:?}", Load::ALL))
     };
     match std::env::var("PONTOON_LOADS").as_deref() {
-        Ok("all") => Load::ALL.to_vec(),
+        Ok("all") | Err(_) => Load::ALL.to_vec(),
         Ok(names) => names.split(',').map(named).collect(),
-        Err(_) => Load::ALL.into_iter().filter(|load| !is_known_to_fail(load)).collect(),
     }
 }
 
@@ -82,9 +68,7 @@ fn run(site: &mut Site, scenario: &Scenario, random: &mut Random) -> Verdict {
 fn nodes_live_within_their_containers() {
     let first: u64 = setting("PONTOON_SEED").unwrap_or(1);
     let loads = chosen_loads();
-    for (load, missing) in KNOWN_FAILURES.iter().filter(|(load, _)| !loads.contains(load)) {
-        println!("left out: {load:?}, because {missing}");
-    }
+
     let mut failed = Vec::new();
     for seed in first..first + setting("PONTOON_RUNS").unwrap_or(1) {
         let mut random = Random::new(seed);
@@ -98,4 +82,27 @@ fn nodes_live_within_their_containers() {
         }
     }
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+}
+
+#[test]
+#[ignore = "needs writable cgroups: tests/long-runs memory"]
+fn a_large_request_borrows_the_memory_of_an_empty_node() {
+    const HOLDER: &[u8] = b"local all = {} for i = 1, 200 do all[i] = ('x'):rep(2 ^ 20) end \
+        return redis.call('INCRBY', KEYS[1], #all)";
+    let scenario = Scenario {
+        container_mib: 1024,
+        shards: 2,
+        threads: 2,
+        policy: "noeviction",
+        has_disk: false,
+        loads: Vec::new(),
+    };
+    let mut site = Site::start(&scenario);
+    let mut client = Client::connect(site.address()).unwrap();
+    assert_eq!(client.ask(&[b"SET", b"large", &vec![b'v'; 64 << 20]]).unwrap(), "+OK");
+    assert_eq!(client.ask(&[b"EVAL", HOLDER, b"1", b"held"]).unwrap(), ":200");
+    let restarted = site.restart_all();
+    site.judge(restarted).unwrap();
+    assert_eq!(client.ask(&[b"GET", b"large"]).unwrap(), "$67108864");
+    assert_eq!(client.ask(&[b"INCR", b"held"]).unwrap(), ":201");
 }

@@ -14,10 +14,12 @@ use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandGroup, CommandSpec, Cost, Flag, Route, resolve};
 use crate::protocol::errors::SizeLimit;
 use crate::protocol::excess::GROWTH_WHILE_FULL_BYTES_MAX;
+use crate::protocol::internal::identity::{CancelHow, Identity};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span};
-use crate::topology::gates::{CEILINGS_FROM, GRANTS_FROM};
+use crate::topology::gates::{CEILINGS_FROM, GRANTS_FROM, OFFERS_FROM};
+use crate::topology::{LogTime, Slot, WriteId};
 
 /// Each item takes some memory besides its bytes. For so many, that is within the smallest grant.
 pub(super) const FEW_ARGUMENTS_MAX: usize = 1024;
@@ -26,9 +28,45 @@ impl Keyspace {
     /// Whether applying the entry would only refuse it as [paused](super::Applied::Paused).
     #[inline]
     pub fn pauses(&self, entry: &Entry<'_>) -> bool {
-        (self.are_writes_paused() || self.is_above_ceiling())
-            && entry.is_retriable_write()
-            && !planted::is(Bug::CeilingIgnored)
+        (self.are_writes_paused() || self.is_above_ceiling() || self.has_too_many_replies()) && self.must_pause(entry)
+    }
+
+    #[cold]
+    fn must_pause(&self, entry: &Entry<'_>) -> bool {
+        let Some(identity) = entry.retriable_write() else { return false };
+        // A retry only fetches its reply, which cannot be acknowledged before that.
+        // A split write may have parts that are new.
+        if self.repeats_during_pause(identity.id) && !matches!(entry, Entry::Split { .. }) {
+            return false;
+        }
+        let keeps_too_many = || self.reply_cache.transient_bytes_after(identity) > self.ceiling().reply_bytes;
+        (self.are_writes_paused() || self.is_above_ceiling() || keeps_too_many()) && !planted::is(Bug::CeilingIgnored)
+    }
+
+    /// Whether a write has been executed, and gets its reply even while writes are paused.
+    pub fn repeats_during_pause(&self, id: WriteId) -> bool {
+        self.ceiling().limits_replies() && self.reply_cache.has(id)
+    }
+
+    /// Whether writes must wait until cached replies are acknowledged (M15).
+    #[inline]
+    pub fn has_too_many_replies(&self) -> bool {
+        self.reply_cache.usage().transient_bytes > self.ceiling().reply_bytes && !planted::is(Bug::RepliesNeverPause)
+    }
+
+    /// The write whose reply would be dropped first, if there are too many.
+    pub fn oldest_excess_reply(&self) -> Option<WriteId> {
+        self.has_too_many_replies().then(|| self.reply_cache.oldest_transient(1).pop())?
+    }
+
+    /// Entries that drop the oldest long replies, until at most half of the ceiling's size is left.
+    pub fn reply_drops(&self, time: LogTime) -> Vec<Entry<'static>> {
+        let excess_bytes = self.reply_cache.usage().transient_bytes.saturating_sub(self.ceiling().reply_bytes / 2);
+        let drop = |id| {
+            let identity = Identity { id, low: 0, born: LogTime(0) };
+            Entry::Cancel { time, how: CancelHow::Received, resp3: false, slot: Slot::of_key(b""), identity }
+        };
+        self.reply_cache.oldest_transient(excess_bytes).into_iter().map(drop).collect()
     }
 
     /// The grant that an unanswered request is waiting for, or zero.
@@ -38,6 +76,9 @@ impl Keyspace {
 
     pub(super) fn apply_ceiling(&mut self, ceiling: Ceiling) {
         self.rise(if ceiling.has_grant() { GRANTS_FROM } else { CEILINGS_FROM });
+        if ceiling.has_offer() {
+            self.rise(OFFERS_FROM);
+        }
         self.store.gate_mut().set_ceiling(ceiling);
         if planted::is(Bug::CeilingResumesWrites) {
             self.store.gate_mut().resume();
@@ -220,7 +261,7 @@ mod tests {
     #[test]
     fn a_ceiling_of_level_4_has_no_grant() {
         let mut bytes = Vec::new();
-        Ceiling { pause_bytes: 1, full_bytes: 2, grant_bytes: 3 }.put(CEILINGS_FROM, &mut bytes);
+        Ceiling { pause_bytes: 1, full_bytes: 2, grant_bytes: 3, ..Ceiling::NONE }.put(CEILINGS_FROM, &mut bytes);
         assert_eq!(bytes, [1_u64, 2].map(u64::to_le_bytes).concat());
         assert!(!Ceiling::take(CEILINGS_FROM, &mut &bytes[..]).unwrap().has_grant());
     }
@@ -235,5 +276,57 @@ mod tests {
         apply(&mut keyspace, 1, "SET a string");
         assert_eq!(write(&mut keyspace, 0, &format!("ZADD a{many}")), Applied::Reply);
         assert_eq!(keyspace.wanted_bytes(), 0);
+    }
+
+    fn with_long_value(ceiling: Ceiling) -> Keyspace {
+        let mut keyspace = whole();
+        apply(&mut keyspace, 1, "SETRANGE long 1999 x");
+        log(&mut keyspace, &Entry::Ceiling { time: TIME, ceiling });
+        keyspace
+    }
+
+    #[test]
+    fn m12_a_restarted_replica_refuses_what_the_others_refuse() {
+        let work = crate::protocol::work_limit::WorkLimit(1 << 20);
+        let mut keyspace = reloaded(&with_long_value(Ceiling { work, ..Ceiling::NONE }));
+        assert!(
+            apply(&mut keyspace, 1, "SETRANGE a 2000000 x").starts_with("-OOM the request needs more working memory")
+        );
+        assert_eq!(apply(&mut keyspace, 1, "SETRANGE a 499999 x"), ":500000\r\n");
+    }
+
+    #[test]
+    fn m15_long_replies_pause_writes_until_they_are_dropped() {
+        let mut keyspace = with_long_value(Ceiling { reply_bytes: 3000, ..Ceiling::NONE });
+        assert_eq!(write(&mut keyspace, 1, "GETEX long"), Applied::Reply);
+        assert_eq!(write(&mut keyspace, 2, "GETEX long"), Applied::Reply);
+        keyspace = reloaded(&keyspace);
+        assert!(keyspace.reply_cache_usage().data_bytes() < 1000, "they do not count as data");
+        let identity = Identity { id: WriteId { session: SessionId(1), sequence: 3 }, low: 2, born: TIME };
+        assert!(
+            keyspace.reply_cache.transient_bytes_after(identity) < 3000,
+            "a write may acknowledge enough by itself"
+        );
+        assert_eq!(write(&mut keyspace, 3, "INCR n"), Applied::Paused);
+
+        assert_eq!(write(&mut keyspace, 2, "GETEX long"), Applied::Repeated);
+        for entry in keyspace.reply_drops(TIME) {
+            log(&mut keyspace, &entry);
+        }
+        log(&mut keyspace, &Entry::Resume { time: TIME });
+        assert_eq!(write(&mut keyspace, 3, "INCR n"), Applied::Reply);
+    }
+
+    #[test]
+    fn m16_a_write_whose_reply_was_dropped_does_not_run_again() {
+        let mut keyspace = with_long_value(Ceiling { reply_bytes: 3000, ..Ceiling::NONE });
+        assert_eq!(write(&mut keyspace, 1, "GETDEL long"), Applied::Reply);
+        for entry in keyspace.reply_drops(TIME) {
+            log(&mut keyspace, &entry);
+        }
+        assert_eq!(keyspace.reply_cache_usage().transient_bytes, 0);
+        apply(&mut keyspace, 1, "SET long new");
+        assert_eq!(write(&mut keyspace, 1, "GETDEL long"), Applied::Repeated);
+        assert_eq!(read(&keyspace, 1, "EXISTS long"), ":1\r\n");
     }
 }

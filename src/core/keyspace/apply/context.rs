@@ -38,6 +38,7 @@ impl Keyspace {
         let ApplyBuffers { entry, spans } = &mut *buffers;
         entry.request_bytes = 0;
         entry.omitted_bytes = 0;
+        entry.served_bytes = 0;
         let result = run(&mut Apply { state: self, entry, scope: Scope::INTERNAL }, spans);
         self.buffers = Some(buffers);
         result

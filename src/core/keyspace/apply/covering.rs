@@ -9,7 +9,7 @@
 
 use super::{Applied, REPLY_BYTES_MAX, Read, ReadAt};
 use crate::keyspace::call::scope::Caller;
-use crate::keyspace::call::{CommandResult, ErrorReply, NOT_OF_A_SHARD, ReadCall};
+use crate::keyspace::call::{CommandResult, ErrorReply, NOT_OF_A_SHARD, ReadCall, meter};
 use crate::keyspace::commands::keys;
 use crate::keyspace::error::EntryError;
 use crate::keyspace::{Apply, Keyspace, Store};
@@ -103,7 +103,9 @@ impl Keyspace {
             }
             CommandId::Keys => {
                 let mut call = ReadCall { keyspace: self, selection, args, reply, clock, time, logged: None, caller };
-                keys::keys_of(&mut call, covered.slots());
+                let work = if estimates == Estimates::Allowed { self.read_limit } else { self.ceiling().work };
+                let done = meter::holding(work, || keys::keys_of(&mut call, covered.slots()));
+                write_error(done, &mut call.reply);
                 call.reply.end(errors::REPLY_TOO_LONG);
                 return Read::Answered;
             }

@@ -19,6 +19,7 @@ pub(super) mod reply_cache;
 mod transaction;
 pub(super) mod watch;
 
+use self::bounds::memory::{excess_of_reply, needs_memory, read_holding, write_holding};
 use super::commands::changed_bytes::keep_changed_bytes;
 use super::commands::keys::scan_slot;
 use super::error::EntryError;
@@ -39,6 +40,7 @@ use crate::protocol::internal::identity::Identity;
 use crate::protocol::reports::verification::MarkId;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
+use crate::protocol::work_limit::WorkLimit;
 use crate::random::Random;
 use crate::topology::gates::{DATABASES_FROM, REQUEST_BOUNDS_FROM, TIERED_FROM};
 use crate::topology::{LogTime, Selection, Slot, Spread, WriteId};
@@ -100,6 +102,16 @@ pub(super) const REPLY_BYTES_MAX: usize = 960 << 20;
 /// The maximum reply size for a logged request. Its reply is cached, and must fit in one message between nodes when its slot moves.
 const WRITTEN_REPLY_BYTES_MAX: usize = 512 << 20;
 
+/// Who reads, and what the read may take.
+#[derive(Clone, Copy)]
+pub(super) struct ReadBounds {
+    pub is_script: bool,
+    pub reply_bytes_max: usize,
+    /// A longer reply is only measured.
+    pub unmeasured_bytes_max: usize,
+    pub work: WorkLimit,
+}
+
 impl Undoable {
     fn command(spec: &CommandSpec, args: Args<'_>) -> Self {
         Self { granted_beyond: needs_grant(spec, args).then_some(args.bytes().len()), ..Self::default() }
@@ -135,6 +147,7 @@ impl Keyspace {
                 selection: entry.selection(),
                 caller: Caller { seen: entry.seen(), is_script: false },
                 reply_end: out.len() + apply.written_reply_bytes_max(),
+                work: apply.ceiling().work,
                 is_memory_full,
                 ..Scope::INTERNAL
             };
@@ -158,10 +171,17 @@ impl Keyspace {
                 return Read::Answered;
             }
         };
-        self.read_or_measure(spec, args, at, false, REPLY_BYTES_MAX, out).unwrap_or_else(|measured_bytes| {
+        self.read_or_measure(spec, args, at, self.client_read(), out).unwrap_or_else(|measured_bytes| {
             memory_hook::reserve_reply(out, measured_bytes);
             self.read_long_reply(spec, args, at, out)
         })
+    }
+
+    #[inline]
+    pub(super) fn client_read(&self) -> ReadBounds {
+        let work = self.read_limit;
+        let reply_bytes_max = work.read_reply_bytes().min(REPLY_BYTES_MAX);
+        ReadBounds { is_script: false, reply_bytes_max, unmeasured_bytes_max: work.in_place_bytes(), work }
     }
 
     /// Repeats a read whose reply has been measured, and fits.
@@ -169,7 +189,7 @@ impl Keyspace {
     fn read_long_reply(&self, spec: &CommandSpec, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Read {
         let at = ReadAt { clock: at.clock.max(self.log_time()), ..at };
         let most = out.len() + REPLY_BYTES_MAX;
-        self.answer(spec, args, at, Caller::CURRENT, None, ReplyWriter::within(out, at.resp3, most));
+        self.answer(spec, args, at, (Caller::CURRENT, self.read_limit), None, ReplyWriter::within(out, at.resp3, most));
         Read::Answered
     }
 
@@ -180,11 +200,10 @@ impl Keyspace {
         spec: &CommandSpec,
         args: Args<'_>,
         at: ReadAt,
-        is_script: bool,
-        reply_bytes_max: usize,
+        bounds: ReadBounds,
         out: &mut Vec<u8>,
     ) -> Read {
-        self.read_or_measure(spec, args, at, is_script, reply_bytes_max, out).unwrap_or(Read::Missed)
+        self.read_or_measure(spec, args, at, bounds, out).unwrap_or(Read::Missed)
     }
 
     /// The error is the length of a reply that has only been measured.
@@ -194,8 +213,7 @@ impl Keyspace {
         spec: &CommandSpec,
         args: Args<'_>,
         at: ReadAt,
-        is_script: bool,
-        reply_bytes_max: usize,
+        ReadBounds { is_script, reply_bytes_max, unmeasured_bytes_max, work }: ReadBounds,
         out: &mut Vec<u8>,
     ) -> Result<Read, usize> {
         let at = ReadAt { clock: at.clock.max(self.log_time()), ..at };
@@ -215,10 +233,10 @@ impl Keyspace {
             return Ok(self.read_scripting(spec, args, at, out));
         }
         let start = out.len();
-        let written = reply_bytes_max.min(UNMEASURED_REPLY_BYTES_MAX);
+        let written = reply_bytes_max.min(unmeasured_bytes_max).min(UNMEASURED_REPLY_BYTES_MAX);
         let spare = reply_bytes_max - written;
         let reply = ReplyWriter::counting(out, at.resp3, start + written, spare);
-        let omitted = self.answer(spec, args, at, caller, None, reply);
+        let omitted = self.answer(spec, args, at, (caller, work), None, reply);
         failpoint::pass_command(Site::Execute, args);
         if omitted > 0 && omitted <= spare {
             let measured_bytes = out.len() - start + omitted;
@@ -267,7 +285,7 @@ impl Keyspace {
         spec: &CommandSpec,
         args: Args<'_>,
         ReadAt { clock, selection, .. }: ReadAt,
-        caller: Caller,
+        (caller, work): (Caller, WorkLimit),
         logged: Option<u64>,
         reply: ReplyWriter<'_>,
     ) -> usize {
@@ -276,10 +294,14 @@ impl Keyspace {
         let time = self.time_of(first, clock);
         let mut call = ReadCall { keyspace: self, selection, args, reply, clock, time, logged, caller };
         let checked = self.check_repeated_keys(selection.database, spec, args);
-        if let Err(error) = checked.and_then(|()| dispatch::read(spec, &mut call)) {
+        if let Err(error) = checked.and_then(|()| {
+            if needs_memory(work, spec) { read_holding(work, spec, &mut call) } else { dispatch::read(spec, &mut call) }
+        }) {
             error.write(&mut call.reply);
         }
-        call.reply.end(errors::REPLY_TOO_LONG);
+        if call.reply.is_too_long() {
+            call.reply.end(excess_of_reply(work).error());
+        }
         call.reply.omitted_bytes()
     }
 }
@@ -383,7 +405,10 @@ impl Apply<'_> {
         let spec = resolve(args).ok();
         let slot = identity.and(spec).and_then(|spec| spec.slots(args, self.scope.selection).next());
         Ok(self.once(identity, slot, out, |apply, out| match spec {
-            Some(spec) if may_repeat_values(spec, args) && apply.level() >= REQUEST_BOUNDS_FROM => {
+            Some(spec)
+                if may_repeat_values(spec, args) && apply.level() >= REQUEST_BOUNDS_FROM
+                    || apply.may_reply_at_length(spec, args) =>
+            {
                 let may_fork = true;
                 apply.apply_bounded(spec, args, seed, resp3, may_fork, out)
             }
@@ -483,7 +508,8 @@ impl Apply<'_> {
         if !spec.is_write() {
             // A logged read sees exactly the state at its log position, so its clock is log time.
             let at = ReadAt { clock: now, resp3, selection };
-            self.entry.omitted_bytes += self.state.answer(spec, args, at, caller, Some(seed), reply);
+            self.entry.omitted_bytes +=
+                self.state.answer(spec, args, at, (caller, self.work_left()), Some(seed), reply);
             self.pass_failpoint(args);
             return Applied::Reply;
         }
@@ -502,8 +528,12 @@ impl Apply<'_> {
         let first = if self.has_slot_times() { keys().next() } else { None };
         let time = self.time_of(first, now);
         let checked = self.check_repeated_keys(selection.database, spec, args);
+        let work = needs_memory(self.scope.work, spec).then(|| self.work_left());
         let mut call = WriteCall { keyspace: self.keys(), args, reply, random: Random::new(seed), time };
-        if let Err(error) = checked.and_then(|()| dispatch::write(spec, &mut call)) {
+        if let Err(error) = checked.and_then(|()| match work {
+            Some(work) => write_holding(work, spec, &mut call),
+            None => dispatch::write(spec, &mut call),
+        }) {
             error.write(&mut call.reply);
         }
         call.reply.end(errors::WRITTEN_REPLY_TOO_LONG);

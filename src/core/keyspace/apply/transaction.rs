@@ -6,6 +6,7 @@
 
 use super::Applied;
 use super::bounds::TransactionRisk;
+use super::bounds::memory::lacked_memory;
 use super::watch::{is_unchanged, watch};
 use crate::keyspace::Apply;
 use crate::keyspace::call::scope::Scope;
@@ -20,7 +21,7 @@ use crate::keyspace::value::Value;
 use crate::memory_hook;
 use crate::protocol::command::{CommandId, CommandSpec, Route, resolve, resolve_at};
 use crate::protocol::errors;
-use crate::protocol::excess::TRANSACTION_STEPS_MAX;
+use crate::protocol::excess::{Excess, TRANSACTION_STEPS_MAX};
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::transaction::{EncodedTransaction, next_request, split};
 use crate::protocol::once::{Once, write_repeat};
@@ -89,7 +90,8 @@ impl Apply<'_> {
             reply.null_array();
             return Applied::Reply;
         }
-        let is_bounded = self.level() >= REQUEST_BOUNDS_FROM && (has_scripts || risk.needs_bounds(self.level()));
+        let is_bounded = self.level() >= REQUEST_BOUNDS_FROM && (has_scripts || risk.needs_bounds(self.level()))
+            || self.may_exceed_memory(transaction, &risk, spans);
         let mut apply_all = |apply: &mut Apply<'_>, out: &mut Vec<u8>| {
             let mut seeds = Random::new(seed);
             let mut attempt = Attempt::default();
@@ -102,7 +104,8 @@ impl Apply<'_> {
                 // whole reply will take at least as much.
                 memory_hook::before_append(out, out.len().saturating_sub(previous_start));
                 previous_start = out.len();
-                let mut apply = apply.with(Scope { selection, ..apply.scope });
+                let work = apply.scope.work.less((out.len() - start + apply.entry.omitted_bytes) as u64);
+                let mut apply = apply.with(Scope { selection, work, ..apply.scope });
                 let spec = if apply.entry.journal.is_open() { resolve(args).ok() } else { None };
                 let seed = seeds.next();
                 let run = |apply: &mut Apply<'_>, out: &mut Vec<u8>| _ = apply.apply_parsed(args, seed, resp3, out);
@@ -141,6 +144,25 @@ impl Apply<'_> {
         }
         apply_all(self, out);
         Applied::Reply
+    }
+
+    /// Whether a transaction's working memory has to be counted.
+    fn may_exceed_memory(
+        &self,
+        transaction: &EncodedTransaction<'_>,
+        risk: &TransactionRisk,
+        spans: &mut Vec<Span>,
+    ) -> bool {
+        if !self.scope.work.is_set() {
+            return false;
+        }
+        // A command may return what an earlier one has stored.
+        let mut reply_bytes = (risk.costly() * transaction.requests().len()) as u64;
+        let exceeds = |args: Args<'_>, selection: Selection| {
+            reply_bytes = reply_bytes.saturating_add(self.reply_bound(selection.database, resolve(args).ok()?, args));
+            (reply_bytes > self.scope.work.in_place_bytes() as u64).then_some(())
+        };
+        risk.may_be_slow() || transaction.find_map(self.scope.selection, spans, exceeds).is_some()
     }
 
     /// Appends the reply to a transaction that must not run, because its key exists or could not be written. Returns whether it did.
@@ -182,8 +204,13 @@ impl Apply<'_> {
         let command = PricedCommand { database: self.scope.selection.database, spec, args };
         // Prices depend on values, and replicas with data on disk differ in which of those they have in memory.
         let prices = (!self.is_tiered()).then_some(prices);
+        let start = out.len();
         let steps = self.work_of(prices, command, out, run);
-        let growth = self.count_growth(spec, bytes_before);
+        let growth = if lacked_memory(&out[start..]) {
+            Err(Excess::Memory)
+        } else {
+            self.count_growth(spec, args, bytes_before)
+        };
         let work = self.entry.budget.cost.add_work(steps, TRANSACTION_STEPS_MAX);
         if let Err(excess) = growth.and(work) {
             self.entry.budget.halt(ScriptStop::Exceeds(excess));

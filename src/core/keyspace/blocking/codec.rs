@@ -6,7 +6,7 @@
 //! | --- | --- |
 //! | forgotten | `u64 log time` until which sessions were forgotten; first |
 //! | session | session, `u64 low`, `u64 log time` of its last activity, `u64` latest first-sent time |
-//! | answer | session, `u64 sequence`, `u16 slot` or 65535 for none, `u8` 1 for a reply or 0 for gone, the reply |
+//! | answer | session, `u64 sequence`, `u16 slot` or 65535 for none, `u8` 0 for gone, 1 for a reply or (from level 6 on) 2 for a transient one, the reply |
 //! | waiter | session, `u64 sequence`, `u8` [mode](Waiter::mode), the request |
 //! | attached waiter | as a waiter, with its `u32` [connection](WaiterLink) before the mode; from level 2 on |
 //! | detached waiter | as a waiter; from level 2 on |
@@ -83,7 +83,7 @@ impl ItemSource for FrozenBlocked {
                     match &kept.answer {
                         CachedAnswer::Gone => item.push(0),
                         CachedAnswer::Reply(reply) => {
-                            item.push(1);
+                            item.push(if reply.is_transient() { 2 } else { 1 });
                             item.extend_from_slice(reply);
                         }
                     }
@@ -162,6 +162,7 @@ impl BlockedLoader {
                 let answer = match (fields.array()?, fields.0) {
                     ([0], []) => CachedAnswer::Gone,
                     ([1], reply) => CachedAnswer::Reply(Reply::new(reply)),
+                    ([2], reply) => CachedAnswer::Reply(Reply::transient(reply)),
                     _ => return Err("an answer of unknown form"),
                 };
                 self.reply_cache.load_reply(id.session, Kept { sequence: id.sequence, slot, answer })

@@ -34,6 +34,7 @@ use std::sync::Arc;
 use super::apply::Applied;
 use super::apply::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCacheUsage};
 use super::commands::streams::with_fixed_ids;
+use super::cost::memory;
 use super::error::EntryError;
 use super::store::full_key::{FullKey, OwnedKey};
 use super::value::ValueType;
@@ -278,7 +279,13 @@ impl Apply<'_> {
             }
             ReplyWriter::new(out, resp3).error(errors::TOO_MANY_BLOCKED);
         }
-        self.state.remember(identity.id, slot, CachedAnswer::Reply(Reply::new(&out[start..])));
+        // A read leaves its entries in the stream, so any number of clients can fill the cache with copies.
+        let reply = if spec.group == CommandGroup::Stream {
+            Reply::of_write(&out[start..], self.ceiling())
+        } else {
+            Reply::new(&out[start..])
+        };
+        self.state.remember(identity.id, slot, CachedAnswer::Reply(reply));
         Ok(Applied::Reply)
     }
 
@@ -316,6 +323,14 @@ impl Apply<'_> {
         slot: Slot,
         spans: &mut Vec<Span>,
     ) -> Applied {
+        if how == CancelHow::Received {
+            // A leader's own entry has no `low`, and is no sign that the session lives.
+            if identity.low > 0 {
+                self.state.reply_cache.hear(identity, self.log_time());
+            }
+            self.state.reply_cache.drop_reply(identity.id);
+            return Applied::Nothing;
+        }
         if how == CancelHow::Timeout {
             self.serve_due_tasks(identity.id, spans);
         }
@@ -339,7 +354,7 @@ impl Apply<'_> {
         let (slot, resp3) = waiter.as_ref().map_or((slot, resp3), |waiter| (waiter.slot(), waiter.resp3));
         let mut reply = Vec::new();
         let answer = match how {
-            CancelHow::Gone | CancelHow::Unread => {
+            CancelHow::Gone | CancelHow::Unread | CancelHow::Received => {
                 waiter.and_then(|waiter| waiter.retry_reply()).unwrap_or(CachedAnswer::Gone)
             }
             CancelHow::Timeout => {
@@ -493,7 +508,17 @@ impl Apply<'_> {
     fn try_to_serve(&mut self, spec: &CommandSpec, args: Args<'_>, seed: u64, resp3: bool, out: &mut Vec<u8>) -> bool {
         // At the first feature level, the reply size was unlimited.
         let most = if self.level().is_first() { usize::MAX } else { out.len() + self.written_reply_bytes_max() };
-        self.try_to_serve_within(most, spec, args, seed, resp3, out)
+        // One entry may serve any number of readers.
+        let work = self.ceiling().work.less_logged_reply(self.entry.served_bytes);
+        let database = self.scope.selection.database;
+        if work.is_set() && memory::of_blocking_reply(self, database, spec, args) > work.logged_reply_bytes() as u64 {
+            ReplyWriter::new(out, resp3).error(errors::WORKING_MEMORY);
+            return true;
+        }
+        let start = out.len();
+        let is_served = self.try_to_serve_within(most, spec, args, seed, resp3, out);
+        self.entry.served_bytes += out.len() - start;
+        is_served
     }
 
     fn try_to_serve_within(

@@ -3,12 +3,18 @@
 //! A command whose work depends on the data reports it here, before or while it does the work. Outside of [`metered`] that has no effect.
 //! After a cut the reply and the keys may be in any valid state, because the request is stopped and rolled back.
 //!
+//! Working memory is counted in the same way, by [`hold`]. A command must hold all that it needs before its first change or reply.
+//!
 //! Invariant: a charge depends only on the request and on the items of values. It never depends on the shape of a tree, or on whether two
 //! values share memory, because those differ on a replica that was loaded from a snapshot. Changing a charge requires a new feature level.
 
 use std::cell::Cell;
 
+use super::ErrorReply;
 use crate::keyspace::call::CommandResult;
+use crate::memory_hook;
+use crate::protocol::errors;
+use crate::protocol::work_limit::WorkLimit;
 
 /// The cost of copying an item, or of formatting a number.
 pub const ITEM_STEPS: usize = 4;
@@ -28,9 +34,14 @@ pub mod as_u64 {
 /// Clients never see this, since the script is stopped.
 pub const CUT_SHORT: &str = "ERR Script ran for too long and was stopped; it has changed nothing";
 
+/// What changing one item copies of a collection that the undo log or a fork shares.
+pub const LEAF_BYTES: u64 = 3 << 10;
+
 thread_local! {
     /// Inside [`metered`], one more than the steps that remain. So zero means that the budget is exceeded.
     static LEFT: Cell<Option<u64>> = const { Cell::new(None) };
+    /// Inside [`holding`], one more than the bytes that remain.
+    static BYTES_LEFT: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
 /// Runs a command, and returns the steps that it reported. They exceed `steps_max` if it was cut short.
@@ -46,9 +57,36 @@ pub fn metered<R>(steps_max: u64, command: impl FnOnce() -> R) -> (R, u64) {
     (result, steps)
 }
 
-/// Ends a [`metered`] section that has panicked.
+/// Ends the [`metered`] and [`holding`] sections that have panicked.
 pub fn stop_metering() {
     LEFT.set(None);
+    BYTES_LEFT.set(None);
+}
+
+/// Runs a command that may [hold] so much memory. If it fails for lack of that, the error says so.
+pub fn holding<T>(limit: WorkLimit, command: impl FnOnce() -> Result<T, ErrorReply>) -> Result<T, ErrorReply> {
+    let outer = BYTES_LEFT.replace(limit.is_set().then(|| limit.0 + 1));
+    let result = command();
+    let is_exceeded = BYTES_LEFT.replace(outer) == Some(0);
+    result.map_err(|error| if is_exceeded { errors::WORKING_MEMORY.into() } else { error })
+}
+
+/// Counts memory that the command is about to allocate, until it ends. Returns whether it may. A fork may have to wait here.
+#[inline]
+pub fn try_hold(bytes: usize) -> bool {
+    const STEP_BYTES: u64 = memory_hook::STEP_BYTES as u64;
+    let Some(before) = BYTES_LEFT.get() else { return true };
+    let left = before.saturating_sub(bytes as u64);
+    BYTES_LEFT.set(Some(left));
+    if left > 0 && left / STEP_BYTES != before / STEP_BYTES {
+        memory_hook::announce(bytes);
+    }
+    left > 0
+}
+
+#[inline]
+pub fn hold(bytes: usize) -> CommandResult {
+    if try_hold(bytes) { Ok(()) } else { Err(errors::WORKING_MEMORY.into()) }
 }
 
 /// Reports work. Returns whether the command may continue.

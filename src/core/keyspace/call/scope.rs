@@ -2,6 +2,7 @@
 
 use super::undo::Journal;
 use crate::keyspace::scripts::Budget;
+use crate::protocol::work_limit::WorkLimit;
 use crate::topology::{Selection, WriteId};
 
 /// What all commands of an entry share.
@@ -11,6 +12,8 @@ pub struct EntryState {
     pub request_bytes: usize,
     /// The size of the strings that were left out of replies.
     pub omitted_bytes: usize,
+    /// The size of the replies to blocking commands.
+    pub served_bytes: usize,
     pub journal: Journal,
     pub budget: Budget,
 }
@@ -25,6 +28,8 @@ pub struct Scope<'a> {
     pub reply_end: usize,
     /// How much more of the reply is [counted](crate::protocol::resp::reply::ReplyWriter::counting) instead of written.
     pub reply_spare: usize,
+    /// The working memory, from which the changes of the request so far must still be subtracted.
+    pub work: WorkLimit,
     /// Whether memory was full when the client's entry began.
     pub is_memory_full: bool,
     /// The ID of the write whose own command is executing.
@@ -55,6 +60,7 @@ impl Scope<'_> {
         caller: Caller::CURRENT,
         reply_end: usize::MAX,
         reply_spare: 0,
+        work: WorkLimit::NONE,
         is_memory_full: false,
         writer: None,
         hides_waiters: false,

@@ -47,6 +47,16 @@ pub struct Journal {
     whole_slots: BTreeSet<Slot>,
     /// The keys that are saved in parts, by hash.
     in_parts: BTreeMap<u128, SavedParts>,
+    saved: SavedSizes,
+}
+
+/// The sizes of the records that are saved whole.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SavedSizes {
+    /// Those that were replaced or removed, and that only the undo log keeps alive.
+    pub replaced_bytes: u64,
+    /// Those that are changed in place, which copies the changed parts.
+    pub edited_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -132,6 +142,10 @@ impl Journal {
         self.steps.len()
     }
 
+    pub const fn saved(&self) -> SavedSizes {
+        self.saved
+    }
+
     /// Ends the command for which [ranges were saved](Self::keep_ranges).
     pub const fn end_command(&mut self) {
         self.is_covered = false;
@@ -173,7 +187,7 @@ impl Journal {
     #[inline]
     pub fn keep_key(&mut self, store: &Store, key: FullKey<'_>) {
         if self.is_open {
-            self.keep_whole(store, key);
+            self.saved.replaced_bytes += self.keep_whole(store, key);
         }
     }
 
@@ -181,7 +195,7 @@ impl Journal {
     #[inline]
     pub fn keep_value(&mut self, store: &Store, key: FullKey<'_>) {
         if self.is_open && !self.is_covered {
-            self.keep_whole(store, key);
+            self.saved.edited_bytes += self.keep_whole(store, key);
         }
     }
 
@@ -189,7 +203,7 @@ impl Journal {
     #[inline]
     pub fn keep_expiry(&mut self, store: &Store, key: FullKey<'_>) {
         if self.is_open && !self.keep_parts(store, key, &[]) {
-            self.keep_whole(store, key);
+            self.saved.edited_bytes += self.keep_whole(store, key);
         }
     }
 
@@ -208,11 +222,15 @@ impl Journal {
         }
     }
 
+    /// Returns the size of what it has saved.
     #[inline(never)]
-    fn keep_whole(&mut self, store: &Store, key: FullKey<'_>) {
-        if self.wants(key, store.seed()) {
-            self.keep(store, key, StepKey::Own(Key::new(key.bytes)), Before::Whole(store.record(key).cloned()));
+    fn keep_whole(&mut self, store: &Store, key: FullKey<'_>) -> u64 {
+        if !self.wants(key, store.seed()) {
+            return 0;
         }
+        let record = store.record(key);
+        self.keep(store, key, StepKey::Own(Key::new(key.bytes)), Before::Whole(record.cloned()));
+        record.map_or(0, Record::bytes)
     }
 
     /// Saves byte ranges of a long string. Returns false if the key does not hold one.
@@ -272,6 +290,7 @@ impl Journal {
         self.later.clear();
         self.whole_slots.clear();
         self.in_parts.clear();
+        self.saved = SavedSizes::default();
     }
 }
 

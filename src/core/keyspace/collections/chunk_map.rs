@@ -14,6 +14,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use super::cache_lines::{prefetch, prefetch_shared};
+use super::relocation::Relocation;
 
 /// A chunk is split in two before it would hold more items than this.
 pub const CHUNK_ITEMS_MAX: usize = 128;
@@ -52,6 +53,13 @@ impl<T> ChunkMap<T> {
     pub fn find(&self, order: impl Fn(&T) -> Ordering) -> Option<&T> {
         let chunk = self.chunks.get(self.chunk_of(&order)?)?;
         chunk.binary_search_by(order).ok().map(|at| &chunk[at])
+    }
+
+    /// Moves a chunk out of a sparse page. Returns its items, whose order must not change, or none if it is shared.
+    pub fn relocate_chunk(&mut self, number: usize, step: &mut Relocation) -> &mut [T] {
+        let Some(items) = self.chunks.get_mut(number).and_then(|chunk| step.unshared(chunk)) else { return &mut [] };
+        step.vector(items);
+        items
     }
 
     /// The least item.

@@ -3,3 +3,4 @@
 pub(super) mod cache_lines;
 pub(super) mod chunk_map;
 pub(super) mod packed;
+pub mod relocation;

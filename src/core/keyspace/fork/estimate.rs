@@ -10,7 +10,6 @@
 use std::cell::{Cell, RefCell};
 
 use super::{Attempt, SlotWork, TurnWork};
-use crate::keyspace::apply::REPLY_BYTES_MAX;
 use crate::keyspace::call::meter::as_u64::ITEM_STEPS;
 use crate::keyspace::cost::prices::SEARCH_STEPS;
 use crate::keyspace::cost::worst_case::{self, of_bytes};
@@ -227,7 +226,7 @@ impl Keyspace {
         if spec.cost() != Cost::Constant || !is_short(args.bytes(), slow_steps) {
             return self.attempt_read(spec, args, at, slow_steps, out);
         }
-        Some(self.read_command(spec, args, at, false, REPLY_BYTES_MAX, out))
+        Some(self.read_command(spec, args, at, self.client_read(), out))
     }
 
     #[inline(never)]
@@ -244,7 +243,7 @@ impl Keyspace {
         }
         let start = out.len();
         let mut read = Read::Missed;
-        let run = || read = self.read_command(spec, args, at, false, REPLY_BYTES_MAX, out);
+        let run = || read = self.read_command(spec, args, at, self.client_read(), out);
         if TurnWork::new(slow_steps).measure(0, run).is_none() && !planted::is(Bug::CutReplyKept) {
             out.truncate(start);
             return Some(Read::Missed);

@@ -45,6 +45,7 @@ impl Keyspace {
             garbage: Garbage::default(),
             buffers: None,
             work: self.work.clone(),
+            read_limit: self.read_limit,
             time_jump_ms: 0,
         }
     }
@@ -69,6 +70,7 @@ impl Keyspace {
             tiering: _,
             buffers: _,
             work: _,
+            read_limit: _,
         } = fork;
         std::mem::swap(&mut self.store, store);
         std::mem::swap(&mut self.blocking, blocking);
@@ -95,6 +97,7 @@ impl Keyspace {
             return self.fork_of(spec.slots(args, selection));
         }
         let mut fork = Self { store: self.store.fork(), ledger: self.ledger.clone(), ..Self::new(self.seed()) };
+        fork.read_limit = self.read_limit;
         fork.track_reads_for(self);
         fork
     }
@@ -111,6 +114,7 @@ impl Keyspace {
     pub(super) fn fork_of(&self, slots: impl Iterator<Item = Slot>) -> Self {
         let mut fork = Self::new(self.seed());
         fork.store.share(&self.store, slots);
+        fork.read_limit = self.read_limit;
         fork.track_reads_for(self);
         fork
     }

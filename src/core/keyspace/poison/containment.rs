@@ -128,7 +128,8 @@ impl Keyspace {
         self.take_read_nothing();
         panic.fail_request("a read", &super::command_names(RequestBody::Command(args.bytes())));
         out.truncate(start);
-        ReplyWriter::new(out, false).error(errors::INTERNAL);
+        let is_shortage = panic.0.message == Some(memory_hook::SHORTAGE);
+        ReplyWriter::new(out, false).error(if is_shortage { errors::WORKING_MEMORY } else { errors::INTERNAL });
     }
 }
 

@@ -16,7 +16,7 @@ const COMMAND_EXPANDED_BYTES_MAX: usize = LONG + u8::MAX as usize + REFERENCE_BY
 pub fn expand(compressed: &[u8], length: usize) -> Option<Vec<u8>> {
     // Never allocate more than the input can expand to, whatever length it claims.
     let possible = (compressed.len() / COMMAND_BYTES + 1).saturating_mul(COMMAND_EXPANDED_BYTES_MAX);
-    if length > possible || !meter::spend(compressed.len() / 4 + length / 16) {
+    if length > possible || !meter::spend(compressed.len() / 4 + length / 16) || !meter::try_hold(2 * length) {
         return None;
     }
     let mut out = Vec::with_capacity(length);

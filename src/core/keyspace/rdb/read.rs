@@ -71,9 +71,9 @@ fn strings<'a, 'b>(
     Ok((0..count).map(move |_| input.string()))
 }
 
-/// Reports work to the meter of a script, and ends the decoding once its budget is spent.
+/// Reports work to the meter of a script, and ends the decoding once its budget is spent. Each step builds about a byte.
 pub(super) fn charge(steps: usize) -> Result<(), RdbError> {
-    if meter::spend(steps) { Ok(()) } else { Err(RdbError::TooLarge) }
+    if meter::spend(steps) && meter::try_hold(steps) { Ok(()) } else { Err(RdbError::TooLarge) }
 }
 
 /// Rejects an empty collection.

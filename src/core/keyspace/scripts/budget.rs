@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use super::ScriptStop;
 use crate::keyspace::apply::bounds::RequestCost;
+use crate::keyspace::apply::bounds::memory::HeldChanges;
 use crate::keyspace::tier::WorkingSet;
 use crate::protocol::script::{CallHead, Sha};
 use crate::topology::Level;
@@ -48,6 +49,7 @@ pub struct Budget {
     library: Option<Sha>,
     pub(super) working_set: WorkingSet,
     pub cost: RequestCost,
+    pub changes: HeldChanges,
     pub(super) stop: Option<ScriptStop>,
 }
 

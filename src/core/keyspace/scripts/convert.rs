@@ -153,6 +153,8 @@ pub struct ResultWriter<'a> {
     pub out: &'a mut Vec<u8>,
     /// Once `out` is longer, the script runs out of steps.
     pub end: usize,
+    /// If `out` would get longer, the script is stopped for lack of working memory.
+    pub memory_end: usize,
     pub resp3: bool,
     /// Whether the script selected RESP3 with `redis.setresp(3)`.
     pub has_booleans: bool,
@@ -162,6 +164,10 @@ impl ResultWriter<'_> {
     /// Appends a value at nesting depth `depth`.
     pub fn value(&mut self, value: LuaValue, depth: usize) -> LuaResult<()> {
         self.lua.charge(if self.out.len() > self.end { self.lua.steps_left() + 1 } else { ITEM_STEPS })?;
+        let length = if let LuaValue::String(string) = value { string.len() } else { 0 };
+        if self.out.len() + length > self.memory_end {
+            return Err(self.lua.stop());
+        }
         let string = if depth == DEPTH_MAX { None } else { text(self.lua, value)? };
         memory_hook::before_append(self.out, string.map_or(0, <[u8]>::len) + FRAMING_BYTES);
         let mut reply = ReplyWriter::new(self.out, self.resp3);

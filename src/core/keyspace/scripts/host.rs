@@ -11,6 +11,8 @@ use super::ScriptStop;
 use super::api::{self, ApiFunction, raise};
 use super::convert::{argument_bytes, error_table, take_arguments, value_of_reply};
 use super::fault::uncaught;
+use crate::keyspace::apply::ReadBounds;
+use crate::keyspace::apply::bounds::memory::lacked_memory;
 use crate::keyspace::call::scope::{Caller, Scope};
 use crate::keyspace::commands::changed_bytes::keep_changed_bytes;
 use crate::keyspace::cost::prices::{
@@ -19,7 +21,7 @@ use crate::keyspace::cost::prices::{
 use crate::keyspace::cost::work::{self, CommandPrices, PricedCommand};
 use crate::keyspace::store::cold::Depth;
 use crate::keyspace::tier::{Needs, WorkingSet};
-use crate::keyspace::{Apply, Keyspace};
+use crate::keyspace::{Apply, FullKey, Keyspace};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
 use crate::memory_hook;
 use crate::protocol::access::{Denial, Rights};
@@ -31,6 +33,7 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span};
 use crate::protocol::script::{CallHead, ScriptError, ScriptFlags, ScriptTrace};
+use crate::protocol::work_limit::WorkLimit;
 use crate::protocol::{errors, glob, redis_version};
 use crate::random::Random;
 use crate::topology::gates::{
@@ -221,6 +224,30 @@ impl<'a> ScriptHost<'a> {
         if self.level() >= HEAVY_SCRIPTS_FROM && !self.is_remote() { MEMORY_BYTES_ON_FORK } else { MEMORY_BYTES_MAX }
     }
 
+    /// The working memory for Lua, and for the command that it calls.
+    fn work_limit(&self) -> WorkLimit {
+        match &self.state {
+            StateAccess::Logged(apply) => apply.work_left(),
+            StateAccess::Reading(_) | StateAccess::Fetching(_) => self.keyspace().read_limit,
+            StateAccess::Remote(..) => self.keyspace().ceiling().work,
+        }
+    }
+
+    /// What Lua may hold now.
+    pub fn lua_bytes_max(&self) -> usize {
+        self.memory_bytes_max().min(self.work_limit().lua_bytes())
+    }
+
+    /// The longest result that fits beside Lua's memory, and that can be copied once that is free.
+    pub fn result_bytes_max(&self, lua: &Lua) -> usize {
+        let work = self.work_limit();
+        let copied_bytes = match self.state {
+            StateAccess::Logged(_) | StateAccess::Remote(..) => work.logged_reply_bytes(),
+            StateAccess::Reading(_) | StateAccess::Fetching(_) => work.read_reply_bytes(),
+        };
+        copied_bytes.min(work.less(lua.held_bytes() as u64).read_reply_bytes())
+    }
+
     /// The output limit that was in force before the script started.
     pub const fn reply_end(&self) -> usize {
         match &self.state {
@@ -233,8 +260,13 @@ impl<'a> ScriptHost<'a> {
     fn with_command(&mut self, lua: &mut Lua, function: ApiFunction, buffers: &mut CallBuffers) -> LuaResult<LuaValue> {
         let CallBuffers { request, spans, reply } = buffers;
         lua.charge(CALL_STEPS + self.head.rights.len() as u64 / MATCHED_BYTES)?;
-        if argument_bytes(lua) > ARGUMENT_BYTES_MAX && self.level() >= ARGUMENTS_BOUNDED_FROM {
+        let argument_bytes = argument_bytes(lua);
+        if argument_bytes > ARGUMENT_BYTES_MAX && self.level() >= ARGUMENTS_BOUNDED_FROM {
             return Err(self.halt(lua, ScriptStop::Memory));
+        }
+        // They are copied into a request, and from there into values.
+        if self.work_limit().less(lua.held_bytes() as u64 + 2 * argument_bytes as u64).0 == 0 {
+            return Err(self.halt(lua, ScriptStop::Exceeds(Excess::Memory)));
         }
         let (value, is_error) = if !take_arguments(lua, request, spans)? {
             (error_table(lua, b"ERR Lua redis lib command arguments must be strings or integers")?.into(), true)
@@ -257,6 +289,9 @@ impl<'a> ScriptHost<'a> {
                 Err(error) => error.write(reply),
             }
             lua.charge(prices::of_stored_bytes(reply.len() as u64))?;
+            if self.work_limit().is_set() {
+                lua.limit_memory(self.lua_bytes_max());
+            }
             if let StateAccess::Logged(apply) = &mut self.state {
                 let sum = &mut apply.state.scripts.state.sum;
                 *sum = xxh3_64_with_seed(reply, xxh3_64_with_seed(request, *sum));
@@ -353,6 +388,7 @@ impl<'a> ScriptHost<'a> {
                 return Err(self.halt(lua, ScriptStop::Steps));
             }
             memory_hook::before_command();
+            apply.entry.budget.changes.add_message(args.bytes().len());
             apply.state.recorder.publish(spec.id == CommandId::SPublish, args.get(1), args.get(2));
         }
         ReplyWriter::new(out, self.resp3).integer(0);
@@ -430,23 +466,37 @@ impl<'a> ScriptHost<'a> {
         }
         memory_hook::before_command();
         let keyspace = self.keyspace();
-        if uncaught(|| keyspace.is_slow_call(database, spec, args)) {
+        if uncaught(|| keyspace.is_slow_call(database, spec, args) || self.reads_long_string(spec, args)) {
             return Err(self.halt(lua, ScriptStop::Missed));
         }
         let (level, bytes_before, kept_before) = (keyspace.level(), keyspace.usage().bytes, self.undo_steps());
         let command = PricedCommand { database, spec, args };
         lua.charge(self.prices.before(self.state.keyspace(), command))?;
-        let (done, worked) = work::metered(level, lua.steps_left(), || uncaught(|| self.carry_out(spec, args, out)));
+        let held_bytes = (lua.held_bytes() + args.bytes().len()) as u64;
+        let (done, worked) =
+            work::metered(level, lua.steps_left(), || uncaught(|| self.carry_out(spec, args, held_bytes, out)));
         done.map_err(|stop| self.halt(lua, stop))?;
         self.has_used_keys |= !spec.keys.is_empty();
         let kept = (self.undo_steps() - kept_before) as u64 * KEPT_KEY_STEPS;
         lua.charge(worked + kept + self.prices.after(self.state.keyspace(), command, bytes_before, out))?;
         if let StateAccess::Logged(apply) = &mut self.state
-            && let Err(excess) = apply.count_growth(spec, bytes_before)
+            && let Err(excess) = apply.count_growth(spec, args, bytes_before)
         {
             return Err(self.halt(lua, ScriptStop::Exceeds(excess)));
         }
         Ok(())
+    }
+
+    /// Whether a quick command must move to a fork all the same, because only forks wait for memory.
+    fn reads_long_string(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
+        let work = self.work_limit();
+        let database = self.at.selection.database;
+        let bytes_at =
+            |at| self.keyspace().resident(FullKey::new(database, args.get(at))).map_or(0, |record| record.bytes());
+        work.is_set()
+            && matches!(spec.name, "get" | "mget")
+            && self.keyspace().steps_in_place().is_some()
+            && spec.key_positions(args).map(bytes_at).sum::<u64>() > work.in_place_bytes() as u64
     }
 
     /// The ownership counter by which the script's keys are judged.
@@ -478,15 +528,31 @@ impl<'a> ScriptHost<'a> {
         }
     }
 
-    fn carry_out(&mut self, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), ScriptStop> {
+    /// Runs a command while the script holds so much memory.
+    fn carry_out(
+        &mut self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        held_bytes: u64,
+        out: &mut Vec<u8>,
+    ) -> Result<(), ScriptStop> {
         let at = ReadAt { resp3: self.resp3, ..self.at };
         let memory_bytes_max = self.memory_bytes_max();
         let repeats_end = self.state.keyspace().repeating_reply_bytes_max(at.selection.database, spec, args);
         let reply_end = repeats_end.map_or(memory_bytes_max, |end| end.min(memory_bytes_max));
+        let work = self.work_limit().less(held_bytes);
+        let reply_end = reply_end.min(work.read_reply_bytes());
         let foreign = match &mut self.state {
             StateAccess::Logged(apply) => {
                 let caller = Caller { is_script: true, ..apply.scope.caller };
-                let scope = Scope { selection: at.selection, caller, reply_end, reply_spare: 0, ..apply.scope };
+                let scope = Scope {
+                    selection: at.selection,
+                    caller,
+                    reply_end,
+                    reply_spare: 0,
+                    work: apply.scope.work.less(held_bytes),
+                    ..apply.scope
+                };
                 keep_changed_bytes(&mut apply.entry.journal, &apply.state.store, at.selection.database, spec, args);
                 let applied = apply.with(scope).apply_measured_first(spec, args, self.seeds.next(), at.resp3, out);
                 apply.entry.journal.end_command();
@@ -494,7 +560,9 @@ impl<'a> ScriptHost<'a> {
             }
             StateAccess::Remote(..) => return Err(ScriptStop::Fault),
             reading @ (StateAccess::Reading(_) | StateAccess::Fetching(_)) => {
-                match reading.keyspace().read_command(spec, args, at, true, reply_end, out) {
+                let bounds =
+                    ReadBounds { is_script: true, reply_bytes_max: reply_end, unmeasured_bytes_max: usize::MAX, work };
+                match reading.keyspace().read_command(spec, args, at, bounds, out) {
                     Read::NotOwner(slot) => Some(slot),
                     Read::Unsettled => return Err(ScriptStop::Unsettled),
                     Read::Missed => return Err(ScriptStop::Missed),
@@ -507,6 +575,11 @@ impl<'a> ScriptHost<'a> {
             Some(slot) if self.head.may_move && !self.has_used_keys => Err(ScriptStop::Elsewhere(slot)),
             Some(_) if self.head.may_lock => Err(ScriptStop::NeedsLocks),
             Some(_) => Err(ScriptStop::ForeignKey),
+            None if lacked_memory(out)
+                || reply_end == work.read_reply_bytes() && is(errors::WRITTEN_REPLY_TOO_LONG) =>
+            {
+                Err(ScriptStop::Exceeds(Excess::Memory))
+            }
             None if reply_end < memory_bytes_max && is(errors::WRITTEN_REPLY_TOO_LONG) => {
                 Err(ScriptStop::Exceeds(Excess::Reply))
             }

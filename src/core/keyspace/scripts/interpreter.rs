@@ -15,6 +15,7 @@ use super::library::run_body;
 use super::loaded::with_library;
 use crate::keyspace::cost::prices::{MEMORY_BYTES_MAX, RESULT_BYTES_MAX};
 use crate::lua::{Bytecode, Lua, LuaFailure, LuaLimits, LuaResult, LuaValue};
+use crate::protocol::excess::Excess;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::{CallHead, FunctionRecord, NO_FUNCTION, ScriptError};
@@ -101,7 +102,7 @@ pub fn run_call(
     out: &mut Vec<u8>,
 ) -> Result<(), ScriptStop> {
     let collects = host.keyspace().level() >= LUA_COLLECTOR_FROM;
-    let setup = RunSetup { seed: host.seeds.next(), memory_bytes: host.memory_bytes_max(), collects };
+    let setup = RunSetup { seed: host.seeds.next(), memory_bytes: host.lua_bytes_max(), collects };
     let head = host.head;
     let dialect = Dialect::at(host.keyspace().level());
     if !head.function.is_empty() && host.keyspace().level() >= WORK_PRICED_FROM {
@@ -127,7 +128,8 @@ fn write_result(
     let written = match result {
         Ok(value) => {
             let end = out.len() + RESULT_BYTES_MAX;
-            ResultWriter { lua, out, end, resp3: host.at.resp3, has_booleans: host.resp3 }.value(value, 0)
+            let memory_end = out.len() + host.result_bytes_max(lua);
+            ResultWriter { lua, out, end, memory_end, resp3: host.at.resp3, has_booleans: host.resp3 }.value(value, 0)
         }
         Err(LuaFailure::Error { value, place }) => write_error(lua, &host.head, value, place, out),
         Err(failure) => return Err(host.stop.unwrap_or_else(|| stop_of(&failure))),
@@ -136,7 +138,12 @@ fn write_result(
 }
 
 const fn stop_of(failure: &LuaFailure) -> ScriptStop {
-    if matches!(failure, LuaFailure::Memory) { ScriptStop::Memory } else { ScriptStop::Steps }
+    match failure {
+        LuaFailure::Memory => ScriptStop::Memory,
+        // Without a reason from the host, the result was too long.
+        LuaFailure::Stopped => ScriptStop::Exceeds(Excess::Memory),
+        LuaFailure::Steps | LuaFailure::Error { .. } => ScriptStop::Steps,
+    }
 }
 
 fn result_of(

@@ -540,6 +540,9 @@ fn run(
     *steps_left -= withheld;
     let ran = match interpreter::run_call(&mut host, code, args, steps_left, out) {
         Err(ScriptStop::Steps) if withheld > 0 => Err(ScriptStop::Missed),
+        Err(ScriptStop::Memory) if host.lua_bytes_max() < host.memory_bytes_max() => {
+            Err(ScriptStop::Exceeds(Excess::Memory))
+        }
         Err(ScriptStop::Memory) if host.memory_bytes_max() > prices::MEMORY_BYTES_MAX => Err(ScriptStop::MemoryOnFork),
         ran => ran,
     };

@@ -29,6 +29,7 @@ mod writer;
 
 use std::sync::Arc;
 
+use super::Ceiling;
 use super::apply::reply_cache::ReplyCache;
 use super::blocking::BlockedPieces;
 use super::migration::{Aside, MovesPieces};
@@ -41,6 +42,7 @@ use super::txn::LedgerItems;
 use crate::keyspace::Keyspace;
 use crate::keyspace::store::cold::{ReadError, Reader};
 use crate::planted::{self, Bug};
+use crate::protocol::work_limit::WorkLimit;
 use crate::topology::{LogTime, SLOT_COUNT, Slot};
 use item_stream::ItemPieces;
 
@@ -102,6 +104,9 @@ impl Keyspace {
         let mut header = self.header();
         if planted::is(Bug::CeilingNotInSnapshots) {
             header.gate = WriteGate::OPEN;
+        }
+        if planted::is(Bug::WorkLimitNotInSnapshots) {
+            header.gate.set_ceiling(Ceiling { work: WorkLimit::NONE, ..header.gate.ceiling() });
         }
         Frozen {
             header,

@@ -4,10 +4,11 @@
 //! shard's data, which are equal on all replicas, and logs those.
 
 use crate::protocol::wire::{Wire, wire_struct};
-use crate::topology::gates::GRANTS_FROM;
+use crate::protocol::work_limit::WorkLimit;
+use crate::topology::gates::{GRANTS_FROM, OFFERS_FROM};
 use crate::topology::{Level, WriteId};
 
-/// The payload of [`Entry::Ceiling`](crate::keyspace::Entry::Ceiling). Its numbers refer to [`Usage::bytes`](super::totals::Usage).
+/// The payload of [`Entry::Ceiling`](crate::keyspace::Entry::Ceiling). Its first three numbers refer to [`Usage::bytes`](super::totals::Usage).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ceiling {
     /// A write that finds the shard larger than this pauses all writes that a proxy can retry.
@@ -16,15 +17,35 @@ pub struct Ceiling {
     pub full_bytes: u64,
     /// What one request may add beyond its own length.
     pub grant_bytes: u64,
+    /// What one request may take while it runs.
+    pub work: WorkLimit,
+    /// Writes pause while the long replies that their senders have not acknowledged exceed this size.
+    pub reply_bytes: u64,
 }
 
 impl Ceiling {
     /// For a node without a memory limit.
-    pub const NONE: Self = Self { pause_bytes: u64::MAX, full_bytes: u64::MAX, grant_bytes: u64::MAX };
+    pub const NONE: Self = Self {
+        pause_bytes: u64::MAX,
+        full_bytes: u64::MAX,
+        grant_bytes: u64::MAX,
+        work: WorkLimit::NONE,
+        reply_bytes: u64::MAX,
+    };
 
     #[inline]
     pub const fn has_grant(self) -> bool {
         self.grant_bytes != u64::MAX
+    }
+
+    #[inline]
+    pub const fn limits_replies(self) -> bool {
+        self.reply_bytes != u64::MAX
+    }
+
+    /// Whether any member's offer has gone into it.
+    pub const fn has_offer(self) -> bool {
+        self.work.is_set() || self.limits_replies()
     }
 
     pub fn put(self, level: Level, out: &mut Vec<u8>) {
@@ -33,6 +54,10 @@ impl Ceiling {
         if level >= GRANTS_FROM {
             self.grant_bytes.put(out);
         }
+        if level >= OFFERS_FROM {
+            self.work.0.put(out);
+            self.reply_bytes.put(out);
+        }
     }
 
     pub fn take(level: Level, rest: &mut &[u8]) -> Option<Self> {
@@ -40,6 +65,8 @@ impl Ceiling {
             pause_bytes: u64::take(rest)?,
             full_bytes: u64::take(rest)?,
             grant_bytes: if level >= GRANTS_FROM { u64::take(rest)? } else { u64::MAX },
+            work: if level >= OFFERS_FROM { WorkLimit(u64::take(rest)?) } else { WorkLimit::NONE },
+            reply_bytes: if level >= OFFERS_FROM { u64::take(rest)? } else { u64::MAX },
         })
     }
 }

@@ -10,6 +10,7 @@ mod big_keys;
 pub(super) mod cache_usage;
 pub(super) mod ceiling;
 pub(super) mod cold;
+pub(super) mod defragment;
 pub(super) mod fields;
 pub(super) mod full_key;
 pub(super) mod garbage;

@@ -11,8 +11,10 @@ use triomphe::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::keyspace::collections::cache_lines::{prefetch, prefetch_shared};
+use crate::keyspace::collections::relocation::Relocation;
 use crate::keyspace::store::last_access::LastAccess;
 use crate::keyspace::value::{Collection, ExpireAt, Hash, Value};
+use crate::planted::{self, Bug};
 use crate::topology::Database;
 
 /// The longest key stored inline.
@@ -127,6 +129,23 @@ impl Record {
     pub fn new(position: HashPosition, key: &[u8], value: Value, expire_at: Option<ExpireAt>, version: u64) -> Self {
         let body = Arc::new(RecordBody { version, expire_at, key: Key::new(key), value });
         Self { position, accessed: LastAccess::default(), body }
+    }
+
+    /// Moves it out of sparse pages, unless it is shared. Nothing that can be read of it changes (M17).
+    pub fn defragment(&mut self, step: &mut Relocation) {
+        if self.body.is_unique() && step.wants(&*self.body) {
+            self.body = Arc::new(RecordBody::clone(&self.body));
+        }
+        let Some(body) = Arc::get_mut(&mut self.body) else { return };
+        if planted::is(Bug::RelocationChangesVersion) {
+            body.version += 1;
+        }
+        if let Form::Boxed(key) = &mut body.key.0
+            && step.wants(&**key)
+        {
+            *key = Box::from(&**key);
+        }
+        body.value.defragment(step);
     }
 
     pub fn into_value(self) -> Value {

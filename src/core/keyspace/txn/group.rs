@@ -47,7 +47,8 @@ impl Apply<'_> {
         for DecidedWrite { identity, slot, reply } in members() {
             // A full cache may have moved past this write ID to make room for an earlier member.
             if self.reply_cache.judge(identity, now) == CacheLookup::New {
-                self.state.reply_cache.keep(identity.id, Some(slot), CachedAnswer::Reply(Reply::new(reply)), now);
+                let answer = CachedAnswer::Reply(Reply::of_write(reply, self.ceiling()));
+                self.state.reply_cache.keep(identity.id, Some(slot), answer, now);
             }
         }
         Applied::Reply

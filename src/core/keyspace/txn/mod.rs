@@ -314,7 +314,12 @@ impl Apply<'_> {
         if planted::is(Bug::WorkAtLaterTime) {
             self.state.store.set_clock(now);
         }
-        let scope = Scope { hides_waiters: self.level() >= DETACHING_FROM, is_memory_full: false, ..self.scope };
+        let scope = Scope {
+            hides_waiters: self.level() >= DETACHING_FROM,
+            work: self.scope.work.lifted(),
+            is_memory_full: false,
+            ..self.scope
+        };
         let mut reply = Vec::new();
         let mut spans = Vec::new();
         for operation in Operation::all_in(work) {
@@ -360,7 +365,11 @@ impl Apply<'_> {
                 if parse_array(request, &mut spans).is_ok() {
                     // A longer reply could not be sent to the coordinator, so the prepare step only measures it.
                     let most = self.written_reply_bytes_max();
-                    let written = if self.scope.is_scratch { TRAVEL_BYTES_MAX } else { most };
+                    let written = if self.scope.is_scratch {
+                        TRAVEL_BYTES_MAX.min(self.scope.work.traveling_bytes())
+                    } else {
+                        most
+                    };
                     let scope = Scope {
                         selection,
                         reply_end: reply.len() + written,

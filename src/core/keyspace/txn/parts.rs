@@ -93,6 +93,8 @@ pub(super) struct Parts {
     /// The size of the current run's operations, and of the writes among them.
     bytes: usize,
     work_bytes: usize,
+    /// The size of operations that the coordinator has memory for.
+    bytes_max: usize,
     seed: u64,
     predictor: Option<Box<Predictor>>,
     value_guesses: ValueGuesses,
@@ -125,6 +127,7 @@ impl Parts {
             is_certain: Cell::new(true),
             bytes: 0,
             work_bytes: 0,
+            bytes_max: usize::MAX,
             seed,
             predictor: (level >= PREDICTION_FROM).then(|| Box::new(Predictor::new(seed))),
             value_guesses: ValueGuesses::default(),
@@ -251,6 +254,9 @@ impl Parts {
         self.trail.push((asked, guess));
         self.bytes += self.encoded.len();
         self.work_bytes += if purpose == Purpose::Answer { 0 } else { self.encoded.len() };
+        if self.bytes > self.bytes_max {
+            return Err(Halt::Exceeds(Excess::Memory));
+        }
         let of = &self.all[part];
         let sizes = [
             (self.encoded.len().max(of.work_bytes()), PART_BYTES_MAX),
@@ -386,6 +392,7 @@ impl Parts {
         self.value_guesses.begin_run();
         self.avoided.retain(|shard| self.all.iter().all(|part| part.shard != *shard || part.is_guessed));
         self.key_bytes_max = keyspace.limits().key_bytes_max as usize;
+        self.bytes_max = keyspace.ceiling().work.traveling_bytes();
         self.all.iter_mut().for_each(AttemptPart::begin_round);
         if let Some(predictor) = &mut self.predictor {
             predictor.begin_run(keyspace, self.settled, request_bytes);
@@ -407,7 +414,7 @@ impl Parts {
             if predictor.copies.is_collecting() || self.of_slot.len() > self.declared_slots + DISCOVERED_SLOTS_MAX {
                 self.cover_ahead(owner);
             }
-            predictor.copies.request(&mut self.all, &self.of_slot);
+            predictor.copies.request(&mut self.all, &self.of_slot, self.bytes_max);
             self.predictor = Some(predictor);
         }
         self.all.iter_mut().for_each(AttemptPart::request_answers);

@@ -2,11 +2,13 @@
 
 use super::scan::ScanStreak;
 use crate::keyspace::Apply;
+use crate::keyspace::apply::bounds::memory::lacked_memory;
 use crate::keyspace::call::events::{EventClass, Recording};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::slot_holds::SlotHolds;
 use crate::protocol::command::resolve;
+use crate::protocol::excess::Excess;
 use crate::protocol::internal::pubsub::{Notice, notices};
 use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX};
 use crate::protocol::resp::reply::ReplyWriter;
@@ -106,6 +108,10 @@ impl Apply<'_> {
         };
         let omitted = std::mem::take(&mut self.entry.omitted_bytes);
         let bytes = reply.len() + changes.len() + omitted;
+        let is_reply = matches!(answer, OperationAnswer::Reply { .. } | OperationAnswer::Hosted { .. });
+        if is_reply && lacked_memory(&reply) || bytes <= room && bytes > self.scope.work.traveling_bytes() {
+            return Err(OperationAnswer::Exceeds { limit: Excess::Memory });
+        }
         if bytes > room || omitted > 0 {
             return Err(OperationAnswer::TooLong { bytes: (answers.len() + bytes) as u64 });
         }

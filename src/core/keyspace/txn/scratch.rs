@@ -50,6 +50,8 @@ pub struct Prepared {
     /// How many bytes the slots may grow. One operation may overshoot, just as one command may exceed the memory limit.
     room_bytes: i64,
     grown_bytes: i64,
+    /// The size of the answers so far, which the coordinator keeps.
+    answered_bytes: usize,
     /// If set, all further operations get this answer without being run.
     refusal: Option<OperationAnswer<'static>>,
     history: PrepareHistory,
@@ -86,6 +88,7 @@ impl Keyspace {
             moment: held.moment,
             room_bytes,
             grown_bytes: 0,
+            answered_bytes: 0,
             refusal: None,
             history: PrepareHistory::default(),
             working_set: WorkingSet::default(),
@@ -385,9 +388,12 @@ impl Prepared {
         let before = scratch.usage().bytes.cast_signed();
         let refusal = self.refusal.or((self.grown_bytes > self.room_bytes).then_some(OperationAnswer::NoRoom));
         let start = answers.len();
+        // What the operations add is in memory twice while the transaction commits.
+        let work = scratch.ceiling().work.less(2 * self.grown_bytes());
         let prepare = || {
             scratch.with_context(|apply, spans| {
                 apply.scope.is_scratch = true;
+                apply.scope.work = work;
                 apply.prepare_metered(operation, steps_max, &mut self.history, spans, answers)
             })
         };
@@ -404,6 +410,13 @@ impl Prepared {
         {
             answers.truncate(start);
             prepared = Err(OperationAnswer::Exceeds { limit });
+        }
+        self.answered_bytes += answers.len() - start;
+        if prepared.is_ok()
+            && self.answered_bytes >= work.less(2 * grown_bytes.max(0).cast_unsigned()).logged_reply_bytes()
+        {
+            answers.truncate(start);
+            prepared = Err(OperationAnswer::Exceeds { limit: Excess::Memory });
         }
         if self.is_growth_over
             && matches!(operation, Operation::Command { .. })
@@ -452,6 +465,7 @@ impl Prepared {
                 slots.for_each(|(slot, data)| scratch.store.install(slot, data));
                 (self.grown_bytes, self.refusal, self.history) = (0, None, PrepareHistory::default());
                 self.cost = RequestCost::default();
+                self.answered_bytes = 0;
                 self.working_set = WorkingSet::default();
                 OperationAnswer::Nothing.put(answers);
                 0

@@ -8,6 +8,7 @@
 
 use super::{ItemOrder, element_position};
 use crate::keyspace::collections::packed::{Packed, PackedItem, PackedPart};
+use crate::keyspace::collections::relocation::Relocation;
 use crate::keyspace::value::{ExpireAt, shifted};
 
 /// Larger hashes are not a `listpack` (Redis's `hash-max-listpack-entries`).
@@ -321,6 +322,13 @@ impl Hash {
             if expiries.is_empty() {
                 self.expiries = None;
             }
+        }
+    }
+
+    pub fn defragment(&mut self, step: &mut Relocation) {
+        self.fields.relocate(step);
+        if let Some(expiries) = &mut self.expiries {
+            expiries.relocate(step);
         }
     }
 }

@@ -9,6 +9,7 @@
 use std::ops::Range;
 
 use crate::keyspace::collections::packed::Packed;
+use crate::keyspace::collections::relocation::Relocation;
 use crate::protocol::numbers::parse_i64;
 
 /// Past this many bytes a list is a `quicklist`.
@@ -226,6 +227,10 @@ impl List {
         if LISTPACK_FRAME_BYTES + self.listpack_bytes <= LISTPACK_BYTES_MAX / 2 {
             self.encoding = ListEncoding::ListPack;
         }
+    }
+
+    pub fn defragment(&mut self, step: &mut Relocation) {
+        self.elements.relocate(step);
     }
 }
 

@@ -52,6 +52,7 @@ pub use stream::{
 };
 pub use text::{Encoding, INTEGER_TEXT_BYTES_MAX, Notes, Text};
 
+use crate::keyspace::collections::relocation::Relocation;
 use crate::protocol::internal::export::LoadedModules;
 
 #[derive(Clone, Debug)]
@@ -280,6 +281,25 @@ impl Value {
             Self::Hash(hash) => hash.is_gone(now_ms),
             Self::Head(head) => head.gone_at.is_some_and(|at| at.get() <= now_ms),
             _ => false,
+        }
+    }
+
+    pub fn defragment(&mut self, step: &mut Relocation) {
+        fn within<T: Default>(value: &mut Arc<T>, step: &mut Relocation, relocate: fn(&mut T, &mut Relocation)) {
+            if let Some(value) = step.unshared(value) {
+                relocate(value, step);
+            }
+        }
+        match self {
+            Self::String(text) => text.defragment(step),
+            Self::List(value) => within(value, step, List::defragment),
+            Self::Set(value) => within(value, step, Set::defragment),
+            Self::Hash(value) => within(value, step, Hash::defragment),
+            Self::SortedSet(value) => within(value, step, SortedSet::defragment),
+            Self::Stream(value) => within(value, step, Stream::defragment),
+            Self::Queue(value) => within(value, step, Queue::defragment),
+            Self::Json(value) => within(value, step, Json::defragment),
+            Self::Bloom(_) | Self::Head(_) => {}
         }
     }
 }

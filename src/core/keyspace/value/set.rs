@@ -4,6 +4,7 @@
 
 use super::{ItemOrder, element_position};
 use crate::keyspace::collections::packed::Packed;
+use crate::keyspace::collections::relocation::Relocation;
 use crate::protocol::numbers::parse_i64;
 
 /// Larger sets of integers are not an `intset` (Redis's `set-max-intset-entries`).
@@ -246,6 +247,10 @@ impl Set {
             SetEncoding::IntSet | SetEncoding::ListPack if is_short => SetEncoding::ListPack,
             _ => SetEncoding::HashTable,
         }
+    }
+
+    pub fn defragment(&mut self, step: &mut Relocation) {
+        self.members.relocate(step);
     }
 }
 

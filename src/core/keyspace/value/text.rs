@@ -15,6 +15,7 @@ use std::sync::Arc;
 use super::overlay::{Overlay, RangeEditor};
 use super::short_bytes::ShortBytes;
 use crate::keyspace::collections::cache_lines::{prefetch, prefetch_shared};
+use crate::keyspace::collections::relocation::Relocation;
 use crate::protocol::numbers::parse_i64;
 
 /// The longest string stored inline.
@@ -384,6 +385,22 @@ impl Text {
             Form::Boxed { bytes, .. } | Form::NotedBoxed(bytes) => bytes.len() + 8,
             Form::Shared(bytes) | Form::NotedShared(bytes) => bytes.len() + 64,
             Form::Overlaid(overlay) => overlay.len() + 64,
+        }
+    }
+
+    pub fn defragment(&mut self, step: &mut Relocation) {
+        match &mut self.0 {
+            Form::Boxed { bytes, .. } | Form::NotedBoxed(bytes) => {
+                if step.wants(&**bytes) {
+                    *bytes = bytes.clone();
+                }
+            }
+            Form::Shared(bytes) | Form::NotedShared(bytes) => {
+                if let Some(bytes) = step.unshared(bytes) {
+                    step.vector(bytes);
+                }
+            }
+            Form::Integer(_) | Form::Inline { .. } | Form::Overlaid(_) => {}
         }
     }
 }

@@ -310,6 +310,9 @@ pub struct NodeReport {
     /// What it really takes. Releases before 0.7.0 do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process_memory: Option<crate::protocol::reports::memory::ProcessMemory>,
+    /// Present in a container, from 0.7.0 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub working_memory: Option<crate::protocol::reports::memory::WorkingMemory>,
     /// Present with `disk`. The memory above is then only the resident part of its data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store: Option<crate::protocol::reports::store::StoreReport>,

@@ -50,11 +50,15 @@ pub enum CancelHow {
     /// Like `Gone`, but anything granted to the client is returned. Applies to a wait for tasks (feature level 1) or for a place in a group
     /// (feature level 2).
     Unread = 4,
+    /// Not for a wait: the reply to this write is no longer needed, although `low` has not passed it (feature level 6).
+    Received = 5,
 }
 
 impl CancelHow {
     pub fn from_byte(byte: u8) -> Option<Self> {
-        [Self::Timeout, Self::Unblocked, Self::Gone, Self::Unread].into_iter().find(|how| *how as u8 == byte)
+        [Self::Timeout, Self::Unblocked, Self::Gone, Self::Unread, Self::Received]
+            .into_iter()
+            .find(|how| *how as u8 == byte)
     }
 }
 

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::store::StoreReport;
 use crate::protocol::prose::size;
+use crate::protocol::work_limit::WorkLimit;
 use crate::topology::Revision;
 use crate::topology::config::MemoryConfig;
 
@@ -18,6 +19,8 @@ const FIXED_BYTES: u64 = 32 << 20;
 /// What remains of a container is divided into this many units.
 const UNITS: u64 = 10;
 const UNIT_BYTES_MIN: u64 = 4 << 20;
+/// The units that are kept free for one large request.
+const WORK_UNITS: u64 = 4;
 /// The lower limit of `--log-window-bytes`.
 const WINDOW_BYTES_MIN: u64 = 64 << 10;
 
@@ -100,6 +103,15 @@ impl ProcessMemory {
     pub fn fragmentation_ratio(self) -> f64 {
         self.anonymous_bytes as f64 / self.allocated_bytes.max(1) as f64
     }
+}
+
+/// What a node in a container has left for requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkingMemory {
+    /// What one request may take now.
+    pub limit_bytes: u64,
+    /// Whether its container is so full that its shards take no more data.
+    pub is_short: bool,
 }
 
 /// The limits that a node has in addition to the cluster's.
@@ -210,9 +222,35 @@ impl MemoryPlan {
         self.unit_bytes() / 2
     }
 
-    /// The resident memory above which the allocator must not keep free pages.
+    /// The resident memory above which the allocator must not keep free pages. A node that stays above it is *short*.
     pub fn tight_bytes(self) -> u64 {
         self.container_bytes().saturating_sub(UNITS / 2 * self.unit_bytes())
+    }
+
+    /// The working memory that is always there for one request.
+    pub fn reserved_work_bytes(self) -> u64 {
+        WORK_UNITS * self.unit_bytes()
+    }
+
+    /// The part of the data's share that is unused, with the allocator's waste on it.
+    pub fn unused_bytes(self, data_bytes: u64) -> u64 {
+        self.limit_bytes.min(self.limit_bytes_max()).saturating_sub(data_bytes) / 4 * 5
+    }
+
+    /// The limit for one request. It may borrow what the data does not use, as far as that is really free.
+    pub fn work_limit(self, data_bytes: u64, resident_bytes: u64) -> WorkLimit {
+        let free_bytes = self.tight_bytes().saturating_sub(resident_bytes);
+        WorkLimit(self.reserved_work_bytes() + self.unused_bytes(data_bytes).min(free_bytes))
+    }
+
+    /// What writes in flight may take, and likewise cached replies. Each may borrow a part of the free memory.
+    pub fn traffic_bytes(self, resident_bytes: u64) -> u64 {
+        (self.tight_bytes().saturating_sub(resident_bytes) / 8).max(self.unit_bytes())
+    }
+
+    /// The unit of a node that has a limit on its data, but no container.
+    pub fn unit_for_limit(limit_bytes: u64) -> u64 {
+        (limit_bytes / UNITS).max(UNIT_BYTES_MIN)
     }
 
     /// How much of the log a restart may load into memory.

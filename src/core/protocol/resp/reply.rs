@@ -1,5 +1,6 @@
 //! Writing RESP2 and RESP3 replies into a buffer.
 
+use crate::memory_hook;
 use crate::protocol::numbers::format_double;
 
 /// The type byte, the longest number, and CRLF.
@@ -45,6 +46,19 @@ impl<'a> ReplyWriter<'a> {
     const fn omit(&mut self, length: usize) {
         // Two line ends and the type, besides the digits of the length, which is not zero.
         self.omitted += length + length.ilog10() as usize + 6;
+    }
+
+    #[inline]
+    fn reserve(&mut self, bytes: usize) {
+        if bytes > self.out.capacity() - self.out.len() {
+            self.grow(bytes);
+        }
+    }
+
+    #[cold]
+    fn grow(&mut self, bytes: usize) {
+        memory_hook::before_append(self.out, bytes);
+        self.out.reserve(bytes);
     }
 
     /// Finishes a reply, replacing it with `error` if it became too long.
@@ -103,11 +117,16 @@ impl<'a> ReplyWriter<'a> {
 
     /// `:number`.
     pub fn integer(&mut self, number: i64) {
-        self.number(b':', number);
+        if !self.is_too_long() {
+            self.number(b':', number);
+        }
     }
 
     /// A floating point number; a byte string in RESP2.
     pub fn double(&mut self, number: f64) {
+        if self.is_too_long() {
+            return;
+        }
         if self.resp3 {
             self.out.push(b',');
             format_double(number, self.out);
@@ -132,7 +151,7 @@ impl<'a> ReplyWriter<'a> {
             // Only bulk strings make replies long. The rest of this reply will be discarded.
             return self.omit(bytes.len());
         }
-        self.out.reserve(LINE_BYTES_MAX + bytes.len() + 2);
+        self.reserve(LINE_BYTES_MAX + bytes.len() + 2);
         self.number(b'$', bytes.len() as i64);
         self.out.extend_from_slice(bytes);
         self.out.extend_from_slice(b"\r\n");
@@ -145,7 +164,7 @@ impl<'a> ReplyWriter<'a> {
         if length > self.most.saturating_sub(self.out.len()) {
             return self.omit(length);
         }
-        self.out.reserve(LINE_BYTES_MAX + length + 2);
+        self.reserve(LINE_BYTES_MAX + length + 2);
         self.bulk_head(length);
         parts.iter().for_each(|part| self.out.extend_from_slice(part));
         self.out.extend_from_slice(b"\r\n");

@@ -125,6 +125,11 @@ fn disk(report: &NodeReport, insight: Option<&Insight>) -> Option<Trouble> {
 }
 
 fn memory(facts: &ClusterFacts<'_>, report: &NodeReport, insight: Option<&Insight>) -> Option<Trouble> {
+    if report.working_memory.is_some_and(|it| it.is_short) {
+        let says = format!("the container of {} is nearly full: writes that add data are refused", report.node);
+        let advice = "delete keys, or give the node more memory; recovery is automatic";
+        return Some(Trouble::new(TroubleKind::MemoryFills, &report.node, says, advice));
+    }
     let (node, bytes, limit) =
         (&report.node, report.data_bytes(), Some(report.data_limit_bytes()).filter(|limit| *limit > 0)?);
     let used = format!("{} of {}", size(bytes), size(limit));

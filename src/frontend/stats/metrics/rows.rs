@@ -47,6 +47,8 @@ worker_stats! {
         tracked_keys: "tracked_keys", "Keys tracked for client-side caching, counted once per worker";
     }
     counters {
+        memory_refusals: "memory_refusals", "Requests that got an error because they or their replies did not fit the proxy's memory";
+        memory_disconnects: "memory_disconnects", "Clients closed because other clients needed their memory";
         connections_taken: "connections_taken", "Client connections accepted";
         connections_rejected: "connections_rejected", "Client connections refused because of a limit";
         requests: "client_requests", "Client requests";
@@ -120,6 +122,10 @@ worker_stats! {
 
 #[rustfmt::skip]
 pub const PROCESS_GAUGES: &[Row] = &[
+    ("client_memory_bytes", "Memory that clients' requests and replies hold; measured only in a container",
+        |process| process.client_memory.held_bytes() as u64),
+    ("client_memory_limit_bytes", "Memory of the proxy's container that is left for clients; 0 means no limit",
+        |process| process.client_memory.capacity_bytes().unwrap_or(0) as u64),
     ("catalog_revision", "Catalog revision; with Redis shards, the version of the configuration file",
         |process| process.highest(|worker| &worker.revision)),
     ("config_refused",

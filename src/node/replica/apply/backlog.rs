@@ -28,6 +28,7 @@ use crate::topology::{LogIndex, Term};
 
 /// A replica with more than this behind the first entry of its backlog accepts no more entries.
 const BYTES_MAX: usize = 64 << 20;
+const BYTES_WHILE_SHORT_MAX: usize = 256 << 10;
 /// A follower that has waited so long for its disk leaves reads to the leader.
 const DISK_WAIT_MAX: Duration = Duration::from_millis(5);
 
@@ -192,8 +193,19 @@ impl Backlog {
     /// Whether the backlog is too large to accept more entries.
     #[inline]
     pub fn is_full(&self) -> bool {
+        self.exceeds(BYTES_MAX)
+    }
+
+    /// The same for a follower, whose node may be short of memory.
+    #[inline]
+    pub fn refuses_entries(&self, is_short: bool) -> bool {
+        self.exceeds(if is_short { BYTES_WHILE_SHORT_MAX } else { BYTES_MAX })
+    }
+
+    #[inline]
+    fn exceeds(&self, bytes_max: usize) -> bool {
         let bytes = self.bytes + self.replay.as_ref().map_or(0, |replay| replay.later_bytes());
-        bytes > BYTES_MAX && bytes - self.entries.first().map_or(0, |first| first.data.len()) > BYTES_MAX
+        bytes > bytes_max && bytes - self.entries.first().map_or(0, |first| first.data.len()) > bytes_max
     }
 
     /// Whether a pack is partly applied.

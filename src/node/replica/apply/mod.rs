@@ -308,6 +308,20 @@ impl Replica {
         EntryOutcome::Reply
     }
 
+    /// Gives up the state because a snapshot at `index` is arriving. Only a replica whose log ends before that committed index does so: it
+    /// could not be elected anyway. Its files stay, so a restart brings the state back.
+    pub(in crate::node) fn release_state(&mut self, index: LogIndex, turn: &mut Turn<'_>) -> Option<Machine> {
+        let is_plain = self.keyspace().is_some() && !self.is_tiered() && !self.log.quarantine().is_active();
+        let is_outdated = index > self.group().last_index() && !self.group().leads();
+        if !is_plain || !is_outdated || !self.log.backlog().is_empty() || self.log.state_index() == LogIndex(0) {
+            return None;
+        }
+        let state = self.log.release_state();
+        self.abandon(RefusalReason::Loading, turn);
+        self.slots_changed(turn);
+        Some(state)
+    }
+
     /// Installs the staged snapshot at `point`, and returns the old state.
     pub fn install_snapshot(&mut self, point: &SnapshotPoint, turn: &mut Turn<'_>) -> Option<Machine> {
         self.refuse_parked(|_| true, RefusalReason::Loading, turn);

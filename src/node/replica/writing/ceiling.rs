@@ -6,12 +6,15 @@
 //! Invariant: no write that can be retried is proposed while the applied state is paused. So every write that apply refuses has been
 //! answered before a later write of its client is accepted (docs/internals/consistency.md: in order, R1).
 
+use super::Admission;
 use super::raised_grant::RaisedGrant;
+use super::reply_wait::ReplyWait;
 use crate::keyspace::{Ceiling, Entry};
 use crate::node::limits::memory::{Headroom, Memory};
 use crate::node::replica::Context;
+use crate::protocol::internal::offer::Offer;
 use crate::topology::Term;
-use crate::topology::gates::{CEILINGS_FROM, GRANTS_FROM};
+use crate::topology::gates::{CEILINGS_FROM, GRANTS_FROM, OFFERS_FROM};
 
 /// What a write may add to the shard besides the bytes of its request.
 const RECORD_BYTES: u64 = 64;
@@ -25,6 +28,7 @@ pub struct LoggedCeiling {
     credit_bytes: u64,
     is_resuming: bool,
     raised: Option<RaisedGrant>,
+    reply_wait: ReplyWait,
 }
 
 impl LoggedCeiling {
@@ -45,17 +49,17 @@ impl LoggedCeiling {
 
 /// Makes sure that the ceiling allows for a write of `request_bytes`, which must be proposed next.
 #[inline]
-pub fn make_room(memory: &Memory, request_bytes: usize, cx: &mut Context<'_, '_>) {
+pub fn make_room(admission: &Admission, request_bytes: usize, cx: &mut Context<'_, '_>) {
     let bytes = request_bytes as u64 + RECORD_BYTES;
     let logged = cx.proposals.ceiling();
     match logged.credit_bytes.checked_sub(bytes) {
         Some(left) => logged.credit_bytes = left,
-        None => renew(memory, bytes, cx),
+        None => renew(admission, bytes, cx),
     }
 }
 
 #[inline(never)]
-fn renew(memory: &Memory, bytes: u64, cx: &mut Context<'_, '_>) {
+fn renew(admission: &Admission, bytes: u64, cx: &mut Context<'_, '_>) {
     let Some(keyspace) = cx.log.keyspace().filter(|_| cx.log.entry_level() >= CEILINGS_FROM) else {
         cx.proposals.ceiling().credit_bytes = u64::MAX;
         return;
@@ -64,7 +68,7 @@ fn renew(memory: &Memory, bytes: u64, cx: &mut Context<'_, '_>) {
     let group = cx.log.group();
     let own = cx.proposals.ceiling().last.filter(|(term, _)| *term == group.term());
     let current = own.map_or(keyspace.ceiling(), |(_, ceiling)| ceiling);
-    let (ceiling, credit_bytes) = match memory.headroom() {
+    let (ceiling, credit_bytes) = match admission.memory().headroom() {
         Some(headroom) => {
             let unapplied_bytes = group.log_bytes(cx.log.applied(), group.last_index()) + cx.proposals.bytes() + bytes;
             let headroom = if has_grants {
@@ -78,12 +82,18 @@ fn renew(memory: &Memory, bytes: u64, cx: &mut Context<'_, '_>) {
         }
         None => (Ceiling::NONE, u64::MAX),
     };
-    // The unapplied part of the log may have a grant that an earlier leader has raised.
-    if ceiling != current || own.is_none() && ceiling.has_grant() {
+    let Offer { work, reply_bytes, .. } = offer_to_log(admission, cx);
+    let ceiling = Ceiling { work, reply_bytes, ..ceiling };
+    // The unapplied part of the log may have a limit that an earlier leader has raised.
+    if ceiling != current || own.is_none() && (ceiling.has_grant() || ceiling.has_offer()) {
         cx.proposals.pack(&Entry::Ceiling { time: cx.clock(), ceiling }, cx.log.entry_level(), |_| None);
         cx.proposals.ceiling().last = Some((group.term(), ceiling));
     }
     cx.proposals.ceiling().credit_bytes = credit_bytes;
+}
+
+fn offer_to_log(admission: &Admission, cx: &Context<'_, '_>) -> Offer {
+    if cx.log.entry_level() >= OFFERS_FROM { admission.offer() } else { Offer::UNLIMITED }
 }
 
 /// Returns `current` if it is close enough to the ceiling that the shard needs, or else that one. Also returns how many more bytes of
@@ -102,18 +112,29 @@ fn fit(current: Ceiling, data_bytes: u64, unapplied_bytes: u64, headroom: Headro
         && (full..=full.saturating_add(2 * full_slack)).contains(&current.full_bytes)
         && (current.full_bytes == 0) == headroom.is_full
         && grants.contains(&current.grant_bytes);
-    let needed = Ceiling { pause_bytes: foreseen + slack, full_bytes: full.saturating_add(full_slack), grant_bytes };
+    let needed =
+        Ceiling { pause_bytes: foreseen + slack, full_bytes: full.saturating_add(full_slack), grant_bytes, ..current };
     let ceiling = if fits { current } else { needed };
     (ceiling, ceiling.pause_bytes - foreseen - slack / 4)
 }
 
-/// Repeats `Resume`, since the last one may have been dropped, and keeps the ceiling of a full node up to date. Cross-shard
-/// transactions obey it, but do not renew it.
-pub fn review(memory: &Memory, cx: &mut Context<'_, '_>) {
+/// Repeats `Resume`, since the last one may have been dropped, and drops the replies that nobody acknowledges. It also keeps the ceiling
+/// up to date on a full node and when offers change, because cross-shard transactions obey it, but do not renew it.
+pub fn review(admission: &Admission, cx: &mut Context<'_, '_>) {
     cx.proposals.ceiling().is_resuming = false;
-    if cx.log.led_keyspace().is_some_and(|keyspace| keyspace.is_memory_full() || memory.is_full()) {
-        renew(memory, 0, cx);
+    let Some(keyspace) = cx.log.led_keyspace() else {
+        cx.proposals.ceiling().reply_wait = ReplyWait::default();
+        return;
+    };
+    let has_new_offer = keyspace.ceiling().work != offer_to_log(admission, cx).work;
+    if has_new_offer || keyspace.is_memory_full() || admission.memory().is_full() {
+        renew(admission, 0, cx);
         cx.proposals.ceiling().end_batch();
+    }
+    if cx.proposals.ceiling().reply_wait.is_over(keyspace.oldest_excess_reply(), cx.turn.now) {
+        for entry in keyspace.reply_drops(cx.clock()) {
+            cx.proposals.pack(&entry, cx.log.entry_level(), |_| None);
+        }
     }
 }
 
@@ -124,7 +145,8 @@ pub fn resume_if_paused(memory: &Memory, cx: &mut Context<'_, '_>) {
     let is_paused = cx.log.led_keyspace().is_some_and(|keyspace| keyspace.are_writes_paused());
     if is_paused || cx.proposals.ceiling().raised.is_some() {
         follow_reservation(memory, is_paused, cx);
-        if cx.proposals.ceiling().raised.as_ref().is_some_and(RaisedGrant::is_queued) {
+        let awaits_acknowledgments = cx.log.led_keyspace().is_some_and(|keyspace| keyspace.has_too_many_replies());
+        if awaits_acknowledgments || cx.proposals.ceiling().raised.as_ref().is_some_and(RaisedGrant::is_queued) {
             cx.proposals.ceiling().is_resuming = false;
             return;
         }

@@ -10,6 +10,7 @@ pub mod pending;
 mod prospects;
 mod raised_grant;
 mod replay_meter;
+mod reply_wait;
 pub mod scripts;
 
 use super::blocked::Blocked;
@@ -23,6 +24,7 @@ use crate::planted::{self, Bug};
 use crate::protocol::errors::SizeLimit;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::identity::Identity;
+use crate::protocol::internal::offer::{Offer, Pressure};
 use crate::protocol::internal::request_kind::{Named, WriteKind};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Span;
@@ -37,11 +39,13 @@ pub struct Admission {
     _tenant: Option<Tenant>,
     /// Which writes the shard's disks have space for.
     room: ShardRoom,
+    /// The memory that all members of the shard offer.
+    offer: Offer,
 }
 
 impl Admission {
     pub fn new(memory: Memory) -> Self {
-        Self { _tenant: Some(memory.add_tenant()), memory, room: ShardRoom::default() }
+        Self { _tenant: Some(memory.add_tenant()), memory, room: ShardRoom::default(), offer: Offer::UNLIMITED }
     }
 
     pub const fn memory(&self) -> &Memory {
@@ -56,10 +60,26 @@ impl Admission {
         self.room = room;
     }
 
+    pub const fn offer(&self) -> Offer {
+        self.offer
+    }
+
+    pub const fn set_offer(&mut self, offer: Offer) {
+        self.offer = offer;
+    }
+
+    /// Whether writes that add data must wait, for eviction or for a member that is short of memory.
+    #[inline]
+    pub fn delays_growth(&self) -> bool {
+        self.offer.pressure == Pressure::Short || self.memory.is_eviction_behind()
+    }
+
     /// The resource shortage that rejects writes that add data, if any.
     pub fn shortage(&self) -> Option<Shortage> {
         match self.room.room {
-            Room::Enough => self.memory.is_full().then_some(Shortage::Memory),
+            Room::Enough => {
+                (self.memory.is_full() || self.offer.pressure == Pressure::Full).then_some(Shortage::Memory)
+            }
             Room::Little | Room::Nothing => Some(Shortage::Disk),
         }
     }
@@ -96,26 +116,23 @@ impl Admission {
             return cx.refuse(ticket, reason);
         }
         let keyspace = cx.log.keyspace();
-        if keyspace.is_some_and(|it| it.are_writes_paused())
-            && is_retriable(kind)
-            && !planted::is(Bug::WritesProposedDuringPause)
+        if let Some(paused) = keyspace.filter(|it| it.are_writes_paused())
+            && let Some(reason) = refusal_during_pause(kind, paused)
         {
-            return cx.refuse(ticket, RefusalReason::Busy);
+            return cx.refuse(ticket, reason);
         }
         let predicting = keyspace.filter(|_| cx.log.entry_level() < CEILINGS_FROM);
         let growth = predicting
             .map(|keyspace| memory::growth(&self.memory, keyspace, kind, head.selection, body, cx.turn.spans));
         let growth = growth.unwrap_or_default();
-        if self.memory.is_full_for(&growth)
+        if (self.memory.is_full_for(&growth) || self.offer.pressure == Pressure::Full)
             && may_reject(request, kind, cx.log)
             && memory::request_adds(kind, body, cx.turn.spans)
         {
             return reject(request, kind, SizeLimit::Memory, cx);
         }
-        if self.memory.is_eviction_behind()
-            && (memory::request_adds(kind, body, cx.turn.spans) || scripts::may_call(kind, body))
-        {
-            cx.counts.eviction_waits += 1;
+        if self.delays_growth() && (memory::request_adds(kind, body, cx.turn.spans) || scripts::may_call(kind, body)) {
+            cx.counts.eviction_waits += u64::from(self.offer.pressure == Pressure::None);
             return cx.refuse(ticket, RefusalReason::Busy);
         }
         let time = cx.clock();
@@ -154,7 +171,7 @@ impl Admission {
             cx.turn.answers.reply(ticket, cx.log.state_index(), b"+OK\r\n");
             return cx.proposals.add(&entry, body.len(), cx.log.entry_level(), |_| None);
         }
-        ceiling::make_room(&self.memory, body.len(), cx);
+        ceiling::make_room(self, body.len(), cx);
         propose_guard(kind, head.slot, time, cx);
         let overhead_bytes = memory::key_overhead_bytes(&self.memory, kind, body, cx.turn.spans);
         let carry = |bytes: usize| self.memory.carry(bytes + overhead_bytes, growth);
@@ -188,9 +205,13 @@ impl Admission {
     }
 }
 
-/// Whether apply refuses this kind of write during a pause.
-fn is_retriable(kind: &WriteKind) -> bool {
-    kind.named().is_some() && !matches!(kind, WriteKind::Cancel { .. })
+/// The reason to refuse a write that apply would refuse during a pause. `Backpressure` gives it more time, because the shard is at work.
+#[cold]
+fn refusal_during_pause(kind: &WriteKind, keyspace: &Keyspace) -> Option<RefusalReason> {
+    let is_repeated = keyspace.repeats_during_pause(kind.named()?.identity.id) && !matches!(kind, WriteKind::Split(_));
+    let passes = is_repeated || matches!(kind, WriteKind::Cancel { .. });
+    let reason = if keyspace.has_too_many_replies() { RefusalReason::Backpressure } else { RefusalReason::Busy };
+    (!passes && !planted::is(Bug::WritesProposedDuringPause)).then_some(reason)
 }
 
 /// Whether a write may be rejected for lack of memory. A retry may already have been executed, and must not be told that it was not. If

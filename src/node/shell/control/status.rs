@@ -56,6 +56,7 @@ pub async fn report(shared: &SharedNode, telemetry: &Telemetry) -> NodeReport {
         replicas,
         memory_bytes: node.supervisor().memory_used_bytes(),
         memory_limit_bytes: node.supervisor().memory().resident_limit_bytes(),
+        working_memory: node.supervisor().offers().report(),
         own_limits: Some(node.supervisor().memory().own_limits()),
         process_memory: Some(crate::node::limits::process::measure()),
         store: telemetry.store_report(node),

@@ -288,6 +288,8 @@ pub struct Sent {
 impl Clients {
     /// Updates the time, feature level and catalog. Call this before processing input.
     pub fn keep_up(&mut self, supervisor: &Supervisor, now: Moment) {
+        // A write is copied several times on its way to the log.
+        self.env.process().client_memory.limit(supervisor.offers().report().map(|it| it.limit_bytes as usize / 3 * 2));
         self.at(now);
         let backend = &mut self.backend;
         backend.level = supervisor.level();
@@ -449,7 +451,8 @@ impl Clients {
                 Some(addr),
             ) => errors::moved(request.slot.map_or(0, Slot::number), addr),
             (RefusalReason::Unknown, _) => errors::OUTCOME_UNKNOWN.to_owned(),
-            (RefusalReason::Busy, _) => errors::OVERLOADED.to_owned(),
+            (RefusalReason::Busy | RefusalReason::Backpressure, _) => errors::OVERLOADED.to_owned(),
+            (RefusalReason::TooLong, _) => errors::WORKING_MEMORY.to_owned(),
             (RefusalReason::DiskFull, _) => errors::DISK_FULL.to_owned(),
             _ if request.write => cause.not_executed(),
             _ => cause.read_timed_out(),
@@ -460,6 +463,7 @@ impl Clients {
     }
 
     fn finish(&mut self, key: RequestKey, reply: &[u8]) {
+        self.note_input(reply.len());
         self.forget_ending(key);
         let request = &self.requests[key];
         let (client, follows) = (request.client, request.backend.follows);

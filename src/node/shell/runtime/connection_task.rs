@@ -22,6 +22,8 @@ const READ_BYTES: usize = 256 * 1024;
 const LINGER: Duration = Duration::from_secs(1);
 /// How long the peer may read nothing while its output is over the limit. That output holds memory.
 const UNREAD_MAX: Duration = Duration::from_secs(60);
+/// The same if the node's container has little memory for replies.
+const UNREAD_IN_CONTAINER_MAX: Duration = Duration::from_secs(5);
 
 /// A snapshot transfer or a backup, which continues on the main thread.
 pub struct Transfer {
@@ -137,8 +139,10 @@ impl ConnectionTask {
             Some(input) if input.is_behind => true,
             _ => self.stream.poll_readable(cx).is_ready(),
         };
-        if self.is_blocked() && (self.outlet.is_clogged() || self.outlet.is_closing()) {
-            let timer = self.unread_for.get_or_insert_with(|| Box::pin(sleep(self.unread_max)));
+        let is_costly = self.is_blocked() && self.outlet.holds_scarce_memory();
+        if is_costly || self.is_blocked() && (self.outlet.is_clogged() || self.outlet.is_closing()) {
+            let unread_max = if is_costly { UNREAD_IN_CONTAINER_MAX } else { self.unread_max };
+            let timer = self.unread_for.get_or_insert_with(|| Box::pin(sleep(unread_max)));
             ready.timeout = timer.as_mut().poll(cx).is_ready();
         }
         if ready.mail || ready.write || ready.read || ready.timeout { Poll::Ready(()) } else { Poll::Pending }

@@ -48,10 +48,16 @@ pub fn write(
     state: FrozenMachine,
 ) {
     let (snapshots, mut pace) = (node.data.snapshots(), Pace::new(node.clock.clone()));
+    let engines = node.engines().clone();
     let shared = Rc::clone(shared);
     spawn_local(async move {
         let write = move || {
-            let pieces = state.pieces().inspect(|piece| pace.wait_for(piece.len()));
+            // The frozen state keeps replaced values alive, so a node that is short of memory hurries.
+            let pieces = state.pieces().inspect(|piece| {
+                if !engines.traffic().is_short() {
+                    pace.wait_for(piece.len());
+                }
+            });
             let (bytes, replaced) = snapshots.write(shard, id, &point, pieces)?;
             Ok::<_, StorageError>((point, bytes, replaced))
         };
@@ -227,7 +233,13 @@ async fn stream_in(
     let message = decode_message(Bytes::copy_from_slice(message)).map_err(io::Error::other)?;
     let point = snapshot_point(&message).ok_or_else(malformed)?;
     let (id, snapshots, at) = (ReplicaId(message.to), shared.borrow().data.snapshots(), point.clone());
-    let begun = shared.borrow().call(shard, move |it| it.engine.begin_receiving((shard, id), &at));
+    let begun = shared.borrow().call(shard, move |it| {
+        it.engine.begin_receiving((shard, id), &at)?;
+        if it.engine.lacks_room_for_snapshots() {
+            it.engine.make_room_for_snapshot((shard, at.index), it.now, it.wall, it.answers);
+        }
+        Ok(())
+    });
     begun.await.unwrap_or(Err("the node is stopping")).map_err(io::Error::other)?;
     let arrived = shared.borrow_mut().arrivals.begin(shard);
     let keeping = keep_stream(stream, (&mut unread, &arrived), snapshots, shard, id, point);

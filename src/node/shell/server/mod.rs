@@ -21,6 +21,7 @@ use super::runtime::{Node, SharedNode, Transfer, serve_link, snapshot_transfer};
 use super::telemetry::Telemetry;
 use crate::net::{Moment, descriptors, scheduling, spawn_local};
 use crate::node::actions::NodeAction;
+use crate::node::limits::process::MemoryGauge;
 use crate::node::supervisor::{DISK_LOOK_TICKS, Duty};
 use crate::node::workers::{ConnectionId, Engines};
 use crate::protocol::internal::frame::{FrameError, Kind};
@@ -54,6 +55,7 @@ impl Server {
             if polled.iter().any(Poll::is_ready) { Poll::Ready(()) } else { Poll::Pending }
         };
         let yields = Yields::default();
+        let mut gauge = MemoryGauge::default();
         // Sleep decisions use the time of the last tick, so that turns need not read the clock for them.
         let (mut ticked, mut ticked_at, mut pressure) = (0_u64, Moment::default(), CpuPressure::default());
         loop {
@@ -72,6 +74,9 @@ impl Server {
                 }
                 let readings = self.telemetry.readings(&mut ticks, node.connections().any_proxy_heard(), ticked_at);
                 node.supervisor_mut().health_mut().tick(readings, ticked_at);
+                let reading =
+                    gauge.read(node.supervisor().memory().plan(), node.supervisor().memory_used_bytes(), ticked_at);
+                node.supervisor_mut().memory_has(reading);
                 is_stirred = self.tick(node, (ticked, passed), pressure.is_short(), ticked_at)
                     || ticks.is_drowsy(ticked_at) && self.is_restless(node, ticks.silence_max(), ticked_at);
                 ticked += passed;

@@ -2,6 +2,7 @@
 
 mod clocks;
 mod eviction;
+mod offers;
 mod old_copy;
 mod room;
 

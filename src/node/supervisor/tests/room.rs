@@ -16,7 +16,7 @@ impl Cluster {
         self.ticks(2);
     }
 
-    fn outcome(&mut self, node: usize, words: &[&str]) -> Result<String, RefusalReason> {
+    pub(super) fn outcome(&mut self, node: usize, words: &[&str]) -> Result<String, RefusalReason> {
         let id = self.write(node, words);
         self.exchange();
         self.reply(id).map(str::to_owned).ok_or_else(|| self.refusal(id).unwrap())

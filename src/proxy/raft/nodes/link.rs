@@ -65,6 +65,8 @@ pub struct Link {
     pub has_load_report: bool,
     input: Vec<u8>,
     cut: Option<(Kind, Vec<u8>)>,
+    /// How much of that message was dropped, if it is a reply that does not fit the memory.
+    skipped_bytes: Option<usize>,
 }
 
 impl Link {
@@ -89,6 +91,7 @@ impl Link {
             has_load_report: false,
             input: Vec::new(),
             cut: None,
+            skipped_bytes: None,
         }
     }
 
@@ -111,6 +114,7 @@ impl Link {
         self.roster = CachedRoster::default();
         self.input = Vec::new();
         self.cut = None;
+        self.skipped_bytes = None;
     }
 
     /// Takes the buffered bytes of an incomplete frame.
@@ -169,14 +173,36 @@ impl Link {
         if pieces.len() + frame.payload.len() > bytes_max {
             return Err(FrameError::MessageTooLong(bytes_max));
         }
-        pieces.extend_from_slice(frame.payload);
+        match &mut self.skipped_bytes {
+            Some(skipped) => *skipped += frame.payload.len(),
+            None => pieces.extend_from_slice(frame.payload),
+        }
         if frame.more { Ok(None) } else { Ok(self.cut.take().map(|(_, pieces)| Bytes::from(pieces))) }
     }
 
     /// The ID of the request whose reply is partly received, and the bytes received so far.
     pub fn coming(&self) -> Option<(u64, usize)> {
         let (_, pieces) = self.cut.as_ref().filter(|(kind, _)| *kind == Kind::Reply)?;
-        ReplyHead::decode(pieces).ok().map(|(head, body)| (head.id, body.len()))
+        ReplyHead::decode(pieces).ok().map(|(head, body)| (head.id, body.len() + self.skipped_bytes.unwrap_or(0)))
+    }
+
+    pub fn gathered_bytes(&self) -> usize {
+        self.cut.as_ref().map_or(0, |(_, pieces)| pieces.len())
+    }
+
+    /// Keeps only the head of the reply that is [coming](Self::coming).
+    pub fn skip_reply(&mut self) {
+        if let Some((_, pieces)) = &mut self.cut
+            && let Ok((_, body)) = ReplyHead::decode(pieces)
+        {
+            *self.skipped_bytes.get_or_insert(0) += body.len();
+            *pieces = pieces[..pieces.len() - body.len()].to_vec();
+        }
+    }
+
+    /// The length of the reply that has just ended, if it was skipped.
+    pub const fn take_skipped(&mut self) -> Option<usize> {
+        self.skipped_bytes.take()
     }
 
     /// Whether a message is partly received.

@@ -278,6 +278,7 @@ impl Frontend<RaftShards> {
         let link = &mut self.backend.links[node];
         link.reset();
         link.health.disconnected(self.env.now(), jitter);
+        self.review_arriving_reply(node);
     }
 
     fn give_up_link(&mut self, node: NodeIndex, reason: &LinkError) {
@@ -341,7 +342,13 @@ impl Frontend<RaftShards> {
             return self.take_message(node, frame.kind, frame.payload, None);
         }
         link.flow.note_received(self.env.now());
-        let Some(whole) = link.gather(frame, self.env.settings().limits.reply_bytes_max)? else { return Ok(()) };
+        let whole = link.gather(frame, self.env.settings().limits.reply_bytes_max)?;
+        self.review_arriving_reply(node);
+        let Some(whole) = whole else { return Ok(()) };
+        if let Some(bytes) = self.backend.links[node].take_skipped() {
+            self.take_skipped_reply(node, ReplyHead::decode(&whole)?.0, bytes);
+            return Ok(());
+        }
         self.take_message(node, frame.kind, &whole, Some(&whole))
     }
 

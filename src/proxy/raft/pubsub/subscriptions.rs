@@ -21,6 +21,10 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::proxy::raft::nodes::link::Links;
 
+/// A message of moderate size is shared too if its copies would take much memory.
+const SHARED_BYTES_MIN: usize = 1 << 10;
+const COPIES_BYTES_MAX: usize = 256 << 10;
+
 /// The prefix of keyspace event channels. Subscriptions that spell it out get events even without `notify-keyspace-events`.
 const EVENTS_START: &[u8] = b"__key";
 const ALL_EVENTS: &str = "AKE";
@@ -174,7 +178,9 @@ impl Subscriptions {
                 let mut writer = ReplyWriter::new(bytes, false);
                 writer.array(3 + usize::from(pattern.is_some()));
                 [word].into_iter().chain(pattern).chain([channel, body]).for_each(|part| writer.bulk(part));
-                let shared = (bytes.len() > COPY_BYTES_MAX).then(|| Bytes::from(std::mem::take(bytes)));
+                let is_worth_sharing = bytes.len() > COPY_BYTES_MAX
+                    || bytes.len() >= SHARED_BYTES_MIN && bytes.len() * clients.len() > COPIES_BYTES_MAX;
+                let shared = is_worth_sharing.then(|| Bytes::from(std::mem::take(bytes)));
                 for (id, _) in clients.iter().filter(|(_, since)| **since <= published) {
                     push(*id, shared.as_deref().unwrap_or(bytes), shared.as_ref());
                 }

@@ -7,6 +7,7 @@ mod cross_shard;
 mod deadlines;
 mod feeds;
 mod load;
+mod memory;
 mod moves;
 mod node_addresses;
 mod order;

@@ -5,6 +5,8 @@
 //!
 //! Invariant: every count is the same on all replicas, because it decides the result of an entry.
 
+pub(in crate::keyspace) mod memory;
+
 use super::Applied;
 use super::ceiling::{FEW_ARGUMENTS_MAX, needs_grant};
 use crate::keyspace::call::CommandResult;
@@ -118,6 +120,11 @@ impl TransactionRisk {
         self.needs_grant || self.adding_arguments > FEW_ARGUMENTS_MAX || self.stores_reply && self.costly > 0
     }
 
+    /// How many commands may return stored values.
+    pub const fn costly(&self) -> usize {
+        self.costly
+    }
+
     pub const fn may_be_slow(&self) -> bool {
         self.variable > 0
     }
@@ -197,8 +204,10 @@ impl Apply<'_> {
         out: &mut Vec<u8>,
         mut run: impl FnMut(&mut Apply<'_>, &mut Vec<u8>),
     ) -> Applied {
-        let reply_end = self.scope.reply_end.min(out.len() + UNMEASURED_REPLY_BYTES_MAX);
-        let measuring = Scope { reply_end, reply_spare: self.scope.reply_end - reply_end, ..self.scope };
+        let work = self.scope.work;
+        let limit = self.scope.reply_end.min(out.len() + work.logged_reply_bytes());
+        let reply_end = limit.min(out.len() + work.in_place_bytes().min(UNMEASURED_REPLY_BYTES_MAX));
+        let measuring = Scope { reply_end, reply_spare: limit - reply_end, ..self.scope };
         let mut is_incomplete = false;
         let start = out.len();
         let mut measured_bytes = 0;
@@ -252,17 +261,23 @@ impl Apply<'_> {
     pub(super) fn check_reply(&mut self, out: &[u8]) {
         let omitted = self.entry.omitted_bytes;
         if omitted > self.scope.reply_spare || out.len() + omitted > self.scope.reply_limit() {
-            self.entry.budget.halt(ScriptStop::Exceeds(Excess::Reply));
+            self.entry.budget.halt(ScriptStop::Exceeds(memory::excess_of_reply(self.scope.work)));
         }
     }
 
     /// Counts what a command has added to the shard, which had `bytes_before`.
-    pub(in crate::keyspace) fn count_growth(&mut self, spec: &CommandSpec, bytes_before: u64) -> Result<(), Excess> {
+    pub(in crate::keyspace) fn count_growth(
+        &mut self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        bytes_before: u64,
+    ) -> Result<(), Excess> {
         if self.level() < REQUEST_BOUNDS_FROM {
             return Ok(());
         }
         let bytes = self.usage().bytes.cast_signed() - bytes_before.cast_signed();
-        self.entry.budget.cost.add_growth(Some(spec.id), bytes, self.scope.is_memory_full)
+        self.entry.budget.cost.add_growth(Some(spec.id), bytes, self.scope.is_memory_full)?;
+        self.count_changes(spec, args, bytes)
     }
 }
 

@@ -23,7 +23,7 @@
 //! | 23 guard | `u64 sequence number`, `u16 slot`, identity; from level 2 on |
 //! | 24 tier | nothing; from level 2 on |
 //! | 25 expire | [addresses](crate::keyspace::Address); from level 2 on |
-//! | 26 ceiling | a [`Ceiling`]; from level 4 on, and with its grant from level 5 on |
+//! | 26 ceiling | a [`Ceiling`]; from level 4 on, with its grant from level 5 on, and with its limits on work and replies from level 6 on |
 //! | 27 resume | nothing; from level 4 on |
 //! | 32 to 40 | [slot migration steps](crate::keyspace::migration::Step) |
 //!
@@ -243,14 +243,12 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// Whether it is a client's write with a write ID, which its sender can retry after a refusal.
-    pub const fn is_retriable_write(&self) -> bool {
-        match self {
-            Self::Write { identity, .. } | Self::Exec { identity, .. } | Self::Cover { identity, .. } => {
-                identity.is_some()
-            }
-            Self::Split { .. } | Self::Block { .. } => true,
-            _ => false,
+    /// The ID of a client's write that its sender retries if it is refused.
+    pub const fn retriable_write(&self) -> Option<Identity> {
+        match *self {
+            Self::Write { identity, .. } | Self::Exec { identity, .. } | Self::Cover { identity, .. } => identity,
+            Self::Split { identity, .. } | Self::Block { identity, .. } => Some(identity),
+            _ => None,
         }
     }
 

@@ -64,7 +64,7 @@ impl Apply<'_> {
         let applied = execute(&mut self.with(Scope { writer: Some(&identity.id), ..self.scope }), out);
         if applied == Applied::Reply {
             memory_hook::before_copy(&out[start..]);
-            let answer = CachedAnswer::Reply(Reply::new(&out[start..]));
+            let answer = CachedAnswer::Reply(Reply::of_write(&out[start..], self.ceiling()));
             self.state.reply_cache.keep(identity.id, slot, answer, self.log_time());
         }
         applied
@@ -104,7 +104,9 @@ impl Apply<'_> {
                     ReplyWriter::new(out, resp3).error(&errors::too_large("the key", key_bytes_max));
                     return Applied::Reply;
                 }
-                let spec = resolve(args).ok().filter(|spec| may_repeat_values(spec, args));
+                let spec = resolve(args)
+                    .ok()
+                    .filter(|spec| may_repeat_values(spec, args) || apply.may_reply_at_length(spec, args));
                 if let Some(spec) = spec.filter(|_| apply.level() >= REQUEST_BOUNDS_FROM) {
                     // The earlier parts have taken effect, so a fork could not start over.
                     let may_fork = false;

@@ -6,6 +6,8 @@
 //! - its session has been idle for [`SILENT_MS`] of log time;
 //! - the cache is full, in which case the replies of the longest-idle session are evicted first.
 //!
+//! A long reply can also be [dropped](ReplyCache::drop_reply) on its own, because a paused write holds back its session's `low`.
+//!
 //! A long-delayed duplicate must not be mistaken for a new write. While its session is known, `low` identifies it as old. After that, its
 //! first-sent time (`born`) does: a write is not executed if it is older than [`BORN_MS`], or was first sent no later than a write of a
 //! forgotten session. To keep this from rejecting new writes of other sessions, senders are never given a log time far ahead of the log
@@ -26,6 +28,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::planted::{self, Bug};
+use crate::protocol::errors;
 use crate::protocol::internal::identity::Identity;
 use crate::topology::{LogTime, SessionId, Slot, WriteId};
 
@@ -69,6 +72,15 @@ pub struct ReplyCacheUsage {
     pub replies: u64,
     /// Bytes of both.
     pub bytes: u64,
+    /// The part of that in transient replies.
+    pub transient_bytes: u64,
+}
+
+impl ReplyCacheUsage {
+    /// What counts against the limit on data.
+    pub const fn data_bytes(self) -> u64 {
+        self.bytes - self.transient_bytes
+    }
 }
 
 /// A session's metadata.
@@ -163,6 +175,43 @@ impl ReplyCache {
     pub fn keep(&mut self, id: WriteId, slot: Option<Slot>, answer: CachedAnswer, now: LogTime) {
         self.change(id.session, now, |session| session.keep(Kept { sequence: id.sequence, slot, answer }));
         self.evict();
+    }
+
+    /// Replaces a transient reply with a short error, which still shows that the write was executed (M16).
+    pub fn drop_reply(&mut self, id: WriteId) {
+        let Some(session) = self.find(id.session) else { return };
+        let found = session.kept_from(id.sequence).next();
+        let Some(kept) = found.filter(|kept| kept.sequence == id.sequence && kept.transient_bytes() > 0) else {
+            return;
+        };
+        if planted::is(Bug::DroppedReplyRunsAgain) {
+            return self.remove(id.session);
+        }
+        let marker = Reply::new(format!("-{}\r\n", errors::REPLY_DROPPED).as_bytes());
+        self.keep(id, kept.slot, CachedAnswer::Reply(marker), session.heard);
+    }
+
+    /// The size of the transient replies, without those that this write acknowledges.
+    pub fn transient_bytes_after(&self, identity: Identity) -> u64 {
+        let of_session = self.find(identity.id.session).into_iter().flat_map(|session| session.kept_from(0));
+        let acknowledged = of_session.take_while(|kept| kept.sequence < identity.low);
+        self.usage.transient_bytes - acknowledged.map(Kept::transient_bytes).sum::<u64>()
+    }
+
+    /// Writes whose transient replies total at least `bytes`, from the sessions that have been idle longest.
+    pub fn oldest_transient(&self, mut bytes: u64) -> Vec<WriteId> {
+        let mut found = Vec::new();
+        for &(_, session) in &self.loaded {
+            let replies = self.find(session).into_iter().flat_map(|replies| replies.kept_from(0));
+            for kept in replies.filter(|kept| kept.transient_bytes() > 0) {
+                if bytes == 0 {
+                    return found;
+                }
+                bytes = bytes.saturating_sub(kept.transient_bytes());
+                found.push(WriteId { session, sequence: kept.sequence });
+            }
+        }
+        found
     }
 
     fn evict(&mut self) {
@@ -305,7 +354,9 @@ impl ReplyCache {
             return self.insert(id, session);
         };
         let (heard, count, bytes) = (session.heard, session.len(), session.bytes());
+        self.usage.transient_bytes -= session.transient_bytes();
         change(session);
+        self.usage.transient_bytes += session.transient_bytes();
         session.heard = heard.max(step_of(now));
         let after = (session.heard, session.len(), session.bytes());
         self.usage.replies = self.usage.replies - count as u64 + after.1 as u64;
@@ -327,6 +378,7 @@ impl ReplyCache {
         self.usage.sessions += 1;
         self.usage.replies += session.len() as u64;
         self.usage.bytes += SESSION_BYTES + session.bytes();
+        self.usage.transient_bytes += session.transient_bytes();
         self.by_age.insert((session.heard, id));
         if session.len() > 0 {
             self.loaded.insert((session.heard, id));
@@ -339,6 +391,7 @@ impl ReplyCache {
         self.usage.sessions -= 1;
         self.usage.replies -= session.len() as u64;
         self.usage.bytes -= SESSION_BYTES + session.bytes();
+        self.usage.transient_bytes -= session.transient_bytes();
         self.by_age.remove(&(session.heard, id));
         self.loaded.remove(&(session.heard, id));
     }

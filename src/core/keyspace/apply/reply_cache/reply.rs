@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use crate::keyspace::store::ceiling::Ceiling;
 use crate::topology::Slot;
 
 /// Replies up to this length are stored inline.
@@ -17,11 +18,37 @@ pub struct Reply(Form);
 
 #[derive(Clone)]
 enum Form {
-    Short { length: u8, bytes: [u8; SHORT_BYTES_MAX] },
+    Short {
+        length: u8,
+        bytes: [u8; SHORT_BYTES_MAX],
+    },
     Long(Arc<[u8]>),
+    /// A long reply that its sender will soon acknowledge. It counts against the ceiling's limit on replies, and not as data.
+    Transient(Arc<[u8]>),
 }
 
 impl Reply {
+    /// The length from which a reply is transient.
+    pub const TRANSIENT_BYTES_MIN: usize = 1 << 10;
+
+    /// A reply that its proxy acknowledges.
+    #[inline]
+    pub fn of_write(reply: &[u8], ceiling: Ceiling) -> Self {
+        if reply.len() >= Self::TRANSIENT_BYTES_MIN && ceiling.limits_replies() {
+            Self::transient(reply)
+        } else {
+            Self::new(reply)
+        }
+    }
+
+    pub fn transient(reply: &[u8]) -> Self {
+        Self(Form::Transient(reply.into()))
+    }
+
+    pub const fn is_transient(&self) -> bool {
+        matches!(self.0, Form::Transient(_))
+    }
+
     pub fn new(reply: &[u8]) -> Self {
         if reply.len() > SHORT_BYTES_MAX {
             return Self(Form::Long(reply.into()));
@@ -38,7 +65,7 @@ impl Deref for Reply {
     fn deref(&self) -> &[u8] {
         match &self.0 {
             Form::Short { length, bytes } => &bytes[..usize::from(*length)],
-            Form::Long(bytes) => bytes,
+            Form::Long(bytes) | Form::Transient(bytes) => bytes,
         }
     }
 }
@@ -77,6 +104,12 @@ pub struct Kept {
 }
 
 impl Kept {
+    /// The length of its reply, if that is transient.
+    #[inline]
+    pub fn transient_bytes(&self) -> u64 {
+        if let CachedAnswer::Reply(Reply(Form::Transient(bytes))) = &self.answer { bytes.len() as u64 } else { 0 }
+    }
+
     /// The approximate memory usage.
     pub fn bytes(&self) -> u64 {
         let long = match &self.answer {

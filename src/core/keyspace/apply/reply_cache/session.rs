@@ -27,6 +27,7 @@ pub struct SessionReplies {
     chunks: VecDeque<Arc<VecDeque<Kept>>>,
     count: usize,
     bytes: u64,
+    transient_bytes: u64,
 }
 
 /// A position among the replies of a frozen session.
@@ -38,7 +39,7 @@ pub struct ReplyPosition {
 
 impl SessionReplies {
     pub const fn new(low: u64, heard: LogTime, born: LogTime) -> Self {
-        Self { low, heard, born, chunks: VecDeque::new(), count: 0, bytes: 0 }
+        Self { low, heard, born, chunks: VecDeque::new(), count: 0, bytes: 0, transient_bytes: 0 }
     }
 
     pub const fn len(&self) -> usize {
@@ -47,6 +48,10 @@ impl SessionReplies {
 
     pub const fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    pub const fn transient_bytes(&self) -> u64 {
+        self.transient_bytes
     }
 
     pub fn find(&self, sequence: u64) -> Option<&CachedAnswer> {
@@ -69,6 +74,7 @@ impl SessionReplies {
     pub fn keep(&mut self, kept: Kept) {
         self.count += 1;
         self.bytes += kept.bytes();
+        self.transient_bytes += kept.transient_bytes();
         match self.chunks.back_mut() {
             Some(last) if last.back().is_some_and(|newest| newest.sequence >= kept.sequence) => {
                 return self.insert(kept);
@@ -88,6 +94,7 @@ impl SessionReplies {
             Ok(at) => {
                 self.count -= 1;
                 self.bytes -= chunk[at].bytes();
+                self.transient_bytes -= chunk[at].transient_bytes();
                 chunk[at] = kept;
             }
             Err(at) => {
@@ -131,10 +138,14 @@ impl SessionReplies {
         if chunk.len() == 1 || chunk.back().is_some_and(|kept| kept.sequence < self.low) {
             self.count -= chunk.len();
             self.bytes -= chunk.iter().map(Kept::bytes).sum::<u64>();
+            if self.transient_bytes > 0 {
+                self.transient_bytes -= chunk.iter().map(Kept::transient_bytes).sum::<u64>();
+            }
             self.chunks.pop_front();
         } else if let Some(kept) = Arc::make_mut(chunk).pop_front() {
             self.count -= 1;
             self.bytes -= kept.bytes();
+            self.transient_bytes -= kept.transient_bytes();
         }
     }
 

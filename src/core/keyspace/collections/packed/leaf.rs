@@ -8,6 +8,8 @@
 
 use std::sync::Arc;
 
+use crate::keyspace::collections::relocation::Relocation;
+
 /// A leaf is split before it would hold more items than this.
 pub const LEAF_ITEMS_MAX: usize = 128;
 /// A leaf is split before its items would take more bytes than this.
@@ -105,6 +107,17 @@ impl<'a, const PREFIX: usize> PackedItem<'a, PREFIX> {
 }
 
 impl Leaf {
+    pub fn relocate(&mut self, step: &mut Relocation) {
+        step.vector(&mut self.bytes);
+        step.vector(&mut self.ends);
+        step.vector(&mut self.large);
+        for part in self.large.iter_mut().flatten() {
+            if Arc::strong_count(part) == 1 && step.wants(&**part) {
+                *part = Arc::from(&**part);
+            }
+        }
+    }
+
     /// The approximate memory usage, excluding large parts shared with other leaves. Uses the same formula as the tree.
     pub fn own_bytes(&self) -> u64 {
         let large = self.large.iter().flatten().filter(|part| Arc::strong_count(part) == 1);

@@ -17,6 +17,7 @@ mod compare;
 mod iter;
 mod leaf;
 mod overwrite;
+mod relocate;
 #[cfg(test)]
 mod tests;
 mod unshared;

@@ -10,7 +10,9 @@ use super::query::SearchSyntax::{self, Options, Radius, RadiusByMember};
 use super::query::{GeoQuery, SearchForm};
 use super::shape::Shape;
 use crate::keyspace::Store;
-use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, collection_of, meter};
+use crate::keyspace::call::{
+    CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall, collection_of, meter,
+};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::SortedSet;
 use crate::protocol::command::CommandSpec;
@@ -31,6 +33,9 @@ pub const COMMANDS: Commands = &[
 const DISTANCE_STEPS: usize = 20;
 /// The cost of formatting a distance or a coordinate.
 const FORMAT_STEPS: usize = 30;
+/// The working memory of a member that is found and sorted, and of one that is stored, without its bytes.
+const FOUND_BYTES: usize = 72;
+const STORED_BYTES: usize = 112;
 
 #[derive(Clone, Copy, Debug)]
 struct Found<'a> {
@@ -57,7 +62,7 @@ pub fn candidates(store: &Store, database: Database, spec: &CommandSpec, args: A
 fn search(call: &mut ReadCall<'_>, syntax: SearchSyntax) -> CommandResult {
     let set = call.collection::<SortedSet>(call.args.get(1))?;
     let query = GeoQuery::parse(call.args, SearchForm { syntax, writes: false, level: call.keyspace.level() }, set)?;
-    write_found(&mut call.reply, &query, &find(set, &query));
+    write_found(&mut call.reply, &query, &find(set, &query)?);
     Ok(())
 }
 
@@ -67,12 +72,13 @@ fn search_or_store(call: &mut WriteCall<'_>, syntax: SearchSyntax) -> CommandRes
     record.into_iter().for_each(|record| record.touch(call.keyspace.log_time().get()));
     let set = record.map(collection_of::<SortedSet>).transpose()?;
     let query = GeoQuery::parse(args, form, set)?;
-    let found = find(set, &query);
+    let found = find(set, &query)?;
     let Some(target) = query.target else {
         write_found(&mut call.reply, &query, &found);
         return Ok(());
     };
     let score = |found: &Found<'_>| if query.stores_distance { in_unit(&query, found) } else { found.score };
+    meter::hold(found.iter().map(|found| STORED_BYTES + 2 * found.member.len()).sum())?;
     let mut members: Vec<(&[u8], f64)> = found.iter().map(|found| (found.member, score(found))).collect();
     meter::charge(meter::of_sorting(members.len()) + meter::of_sorted_set(&members))?;
     // Adding zero normalizes -0 to 0, to match the order of a sorted set.
@@ -88,8 +94,8 @@ fn ranks(set: &SortedSet, query: &GeoQuery) -> impl Iterator<Item = Range<usize>
     cells.map(|cell| set.ranks_of_scores(&cell.scores()))
 }
 
-fn find<'a>(set: Option<&'a SortedSet>, query: &GeoQuery) -> Vec<Found<'a>> {
-    let (Some(set), Some(shape)) = (set, &query.shape) else { return Vec::new() };
+fn find<'a>(set: Option<&'a SortedSet>, query: &GeoQuery) -> Result<Vec<Found<'a>>, ErrorReply> {
+    let (Some(set), Some(shape)) = (set, &query.shape) else { return Ok(Vec::new()) };
     let count = query.count.unwrap_or(usize::MAX);
     let examined = ranks(set, query)
         .flat_map(|ranks| set.range(ranks))
@@ -97,7 +103,8 @@ fn find<'a>(set: Option<&'a SortedSet>, query: &GeoQuery) -> Vec<Found<'a>> {
     let inside = examined.filter_map(|(member, score)| {
         Some(Found { member, score, distance_m: shape.distance_within(query.centre, GeoPoint::of_score(score))? })
     });
-    let mut found: Vec<Found<'a>> = inside.take(if query.takes_any { count } else { usize::MAX }).collect();
+    let wanted = inside.take(if query.takes_any { count } else { usize::MAX });
+    let mut found = wanted.map(|found| meter::hold(FOUND_BYTES).map(|()| found)).collect::<Result<Vec<_>, _>>()?;
     match query.descending {
         Some(_) if !meter::spend(meter::of_sorting(found.len())) => found.clear(),
         Some(false) => found.sort_by(|a, b| a.distance_m.total_cmp(&b.distance_m)),
@@ -105,7 +112,7 @@ fn find<'a>(set: Option<&'a SortedSet>, query: &GeoQuery) -> Vec<Found<'a>> {
         None => {}
     }
     found.truncate(count);
-    found
+    Ok(found)
 }
 
 fn in_unit(query: &GeoQuery, found: &Found<'_>) -> f64 {

@@ -47,7 +47,7 @@ impl From<JsonError> for ErrorReply {
 }
 
 fn budget_for(level: Level, args: Args<'_>, document_bytes: usize) -> Budget {
-    Budget::new(document_bytes, args.bytes().len(), meter::spend).at_level(level)
+    Budget::new(document_bytes, args.bytes().len(), meter::spend).holding(meter::try_hold).at_level(level)
 }
 
 fn length_of(document: Option<&Json>) -> usize {

@@ -30,7 +30,11 @@ const BAD_FORMAT: &str = "ERR Bad data format";
 fn dump_key(call: &mut ReadCall<'_>) -> CommandResult {
     match call.find(call.args.get(1)) {
         Some(record) if matches!(record.value, Value::Queue(_)) => return Err(errors::NO_DUMP_FORM.into()),
-        Some(record) => call.reply.bulk(&dump(&record.value, call.time)),
+        Some(record) => {
+            // The payload is built, and then copied into the reply.
+            meter::hold(2 * record.value.heap_bytes())?;
+            call.reply.bulk(&dump(&record.value, call.time));
+        }
         None => call.reply.null(),
     }
     Ok(())

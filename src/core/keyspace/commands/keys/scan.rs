@@ -17,6 +17,9 @@ use crate::topology::slot::{CURSOR_SLOT_SHIFT, SLOT_COUNT, Slot};
 
 pub const COMMANDS: Commands = &[("scan", Read(scan))];
 
+/// The working memory of a key in a list that grows.
+const FOUND_BYTES: usize = 48;
+
 /// The point at which a scan resumes. Past the last slot, the scan is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Cursor {
@@ -75,11 +78,13 @@ fn scan(call: &mut ReadCall<'_>) -> CommandResult {
     let next = walk(call, cursor, options.count, |record| {
         let has_type =
             options.type_name.is_none_or(|name| record.value.type_name().as_bytes().eq_ignore_ascii_case(name));
-        if has_type && matcher.matches(record.key.as_bytes()) {
+        if has_type && matcher.matches(record.key.as_bytes()) && meter::try_hold(FOUND_BYTES) {
             found.push(record);
         }
     });
     matcher.finish()?;
+    // This fails if a key was left out above.
+    meter::hold(0)?;
     begin_page(&mut call.reply, next.number(), found.len());
     found.iter().for_each(|record| call.reply.bulk(record.key.as_bytes()));
     Ok(())

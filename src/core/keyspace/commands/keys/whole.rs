@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use crate::keyspace::Store;
-use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, meter};
 use crate::keyspace::store::cold::Depth;
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
@@ -57,12 +57,13 @@ fn dbsize(call: &mut ReadCall<'_>) -> CommandResult {
 }
 
 fn keys(call: &mut ReadCall<'_>) -> CommandResult {
-    keys_of(call, occupied(call.keyspace, call.selection.database));
-    Ok(())
+    keys_of(call, occupied(call.keyspace, call.selection.database))
 }
 
 /// KEYS for some slots.
-pub fn keys_of(call: &mut ReadCall<'_>, slots: impl Iterator<Item = Slot>) {
+pub fn keys_of(call: &mut ReadCall<'_>, slots: impl Iterator<Item = Slot>) -> CommandResult {
+    /// The working memory of a name in a list that grows.
+    const LISTED_BYTES: usize = 40;
     let matcher = glob::Matcher::at_level(Some(call.args.get(1)), call.keyspace.level());
     let matches = |record: &Cow<'_, Record>| matcher.matches(record.key.as_bytes());
     let occupied = slots.filter(|slot| call.keyspace.occupied().contains(*slot));
@@ -71,12 +72,12 @@ pub fn keys_of(call: &mut ReadCall<'_>, slots: impl Iterator<Item = Slot>) {
         Cow::Borrowed(record) => Cow::Borrowed(record.key.as_bytes()),
         Cow::Owned(record) => Cow::Owned(record.key.as_bytes().to_vec()),
     });
-    let found: Vec<Cow<'_, [u8]>> = names.collect();
-    if let Err(error) = matcher.finish() {
-        return call.reply.error(error);
-    }
+    let found =
+        names.map(|name| meter::hold(LISTED_BYTES + name.len()).map(|()| name)).collect::<Result<Vec<_>, _>>()?;
+    matcher.finish()?;
     call.reply.array(found.len());
     found.iter().for_each(|name| call.reply.bulk(name));
+    Ok(())
 }
 
 fn randomkey(call: &mut ReadCall<'_>) -> CommandResult {

@@ -54,10 +54,13 @@ impl Options {
     }
 
     /// The offset of each requested match from the start of the search.
-    fn distances<'l>(self, elements: impl Iterator<Item = &'l [u8]>, wanted: &[u8]) -> Vec<usize> {
+    fn distances<'l>(self, elements: impl Iterator<Item = &'l [u8]>, wanted: &[u8]) -> Result<Vec<usize>, ErrorReply> {
         let or_all = |number: usize| if number == 0 { usize::MAX } else { number };
         let matches = offsets_of(elements.take(or_all(self.elements_max)), wanted).skip(self.rank - 1);
-        matches.take(or_all(self.count.unwrap_or(1))).collect()
+        matches
+            .take(or_all(self.count.unwrap_or(1)))
+            .map(|at| meter::hold(2 * size_of::<usize>()).map(|()| at))
+            .collect()
     }
 }
 
@@ -72,10 +75,10 @@ fn lpos(call: &mut ReadCall<'_>) -> CommandResult {
     let found: Vec<usize> = match call.collection::<List>(call.args.get(1))? {
         None => Vec::new(),
         Some(list) if options.from_tail => {
-            let distances = options.distances(list.iter().rev(), wanted);
+            let distances = options.distances(list.iter().rev(), wanted)?;
             distances.into_iter().map(|distance| list.len() - 1 - distance).collect()
         }
-        Some(list) => options.distances(list.iter(), wanted),
+        Some(list) => options.distances(list.iter(), wanted)?,
     };
     if options.count.is_some() {
         call.reply.array(found.len());

@@ -26,7 +26,7 @@ pub use lag::entries_up_to;
 pub use read::with_fixed_ids;
 #[cfg(test)]
 pub use tests::example;
-pub use work::{certain_searches, listing_steps, searches};
+pub use work::{certain_searches, listing_steps, read_bytes, searches};
 
 use crate::keyspace::call::Commands;
 

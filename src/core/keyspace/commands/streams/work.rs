@@ -6,7 +6,7 @@ use super::arguments::{self, count_of};
 use super::claim::{LOOKS_PER_CLAIM, auto_options};
 use super::read::{history_start, start_of};
 use super::references::REFERENCE_STEPS;
-use crate::keyspace::value::{Stream, StreamId};
+use crate::keyspace::value::{Stream, StreamEntry, StreamId};
 use crate::protocol::command::{CommandSpec, StreamRead};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
@@ -123,4 +123,36 @@ fn deliveries<'a>(args: Args<'_>, level: Level, find: impl Fn(&[u8]) -> Option<&
         sum = sum.saturating_add((count + pending).min(read.count) + 1 + indexing / 2);
     }
     Some(sum)
+}
+
+/// The size of the entries that an `XREAD` or `XREADGROUP` returns, without those that it claims. Apply depends on it.
+pub fn read_bytes<'a>(
+    args: Args<'_>,
+    has_group: bool,
+    level: Level,
+    find: impl Fn(&[u8]) -> Option<&'a Stream>,
+) -> Option<u64> {
+    let read = StreamRead::parse(args, has_group, level).ok()?;
+    let each = read.streams(args).filter_map(|(key, id)| {
+        let stream = find(key)?;
+        let Some((group, consumer)) = read.member(args) else {
+            return Some(entries_bytes(stream.entries_after(start_of(Some(stream), id, level).ok()?).take(read.count)));
+        };
+        let group = stream.group(group)?;
+        let Some(from) = history_start(id).ok()? else {
+            return Some(entries_bytes(stream.entries_after(group.last).take(read.count)));
+        };
+        let pending = stream.pending_ids(group, Some(stream.consumer(group, consumer)?), from..=StreamId::MAX);
+        Some(entries_bytes(pending.take(read.count).filter_map(|id| stream.entry(id))))
+    });
+    Some(each.sum())
+}
+
+fn entries_bytes<'a>(entries: impl Iterator<Item = StreamEntry<'a>>) -> u64 {
+    /// What a reply adds to each entry, and to each string.
+    const ENTRY_BYTES: usize = 32;
+    const STRING_BYTES: usize = 8;
+    entries
+        .map(|entry| ENTRY_BYTES + entry.fields.map(|string| STRING_BYTES + string.len()).sum::<usize>())
+        .sum::<usize>() as u64
 }

@@ -55,6 +55,7 @@ fn lcs(call: &mut ReadCall<'_>) -> CommandResult {
         return Err(errors::LCS_TOO_LONG.into());
     }
     meter::charge(cells as usize / 4)?;
+    meter::hold(cells as usize * 4)?;
     let table = Table::of(&a, &b);
     if options.indexes {
         reply_indexes(&mut call.reply, &table, options);

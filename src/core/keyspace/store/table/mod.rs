@@ -13,6 +13,7 @@ use super::big_keys::Grade;
 use super::holdings::Holdings;
 use super::record::{HashPosition, Record};
 use crate::keyspace::collections::chunk_map::ChunkMap;
+use crate::keyspace::collections::relocation::Relocation;
 use crate::keyspace::value::{ExpireAt, ValueType};
 use crate::protocol::reports::measures::BIG_KEY_BYTES_MIN;
 
@@ -266,6 +267,12 @@ impl Table {
         if let Some(at) = new {
             self.expiries.insert((at, position), |item| item.cmp(&(at, position)));
         }
+    }
+
+    /// Moves one chunk of records out of a sparse page, and returns those that may be moved too.
+    pub(super) fn relocate_chunk(&mut self, number: usize, step: &mut Relocation) -> &mut [Record] {
+        self.expiries.relocate_chunk(number, step);
+        self.records.relocate_chunk(number, step)
     }
 }
 

@@ -169,8 +169,8 @@ impl Copies {
     }
 
     /// Queues the directives of the next round.
-    pub fn request(&mut self, parts: &mut [AttemptPart], of_slot: &BTreeMap<Slot, usize>) {
-        let share = TOTAL_BYTES_MAX.saturating_sub(self.bytes) / self.wanted.len().max(1);
+    pub fn request(&mut self, parts: &mut [AttemptPart], of_slot: &BTreeMap<Slot, usize>, memory_bytes: usize) {
+        let share = TOTAL_BYTES_MAX.min(memory_bytes).saturating_sub(self.bytes) / self.wanted.len().max(1);
         for (database, key, is_large) in self.wanted.drain(..) {
             let bytes_max = share.clamp(1, if is_large { LARGE_BYTES_MAX } else { SMALL_BYTES_MAX }) as u32;
             if let Some(part) = of_slot.get(&database.slot(&key)) {

@@ -124,7 +124,8 @@ impl Mirror {
                 keyspace.store.install(slot, SlotData::default());
             }
         }
-        (keyspace.usage().bytes < BYTES_MAX).then_some(&mut **keyspace)
+        (keyspace.usage().bytes < BYTES_MAX.min(keyspace.ceiling().work.traveling_bytes() as u64))
+            .then_some(&mut **keyspace)
     }
 }
 

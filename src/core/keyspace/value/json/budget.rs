@@ -16,6 +16,8 @@ const STEP_COST: usize = 8;
 const ITEM_COST: usize = 32;
 /// How many matches a command may hold at once.
 const MATCHES_MAX: usize = 1 << 22;
+/// The working memory of a match, with its answer or its edit.
+const MATCH_BYTES: usize = 128;
 /// The most text that a command returns from its matches. Any whole document fits.
 const RESULT_BYTES_MAX: usize = DOCUMENT_BYTES_MAX + (8 << 20);
 
@@ -34,6 +36,10 @@ pub struct Budget {
     matches: usize,
     /// Reports steps to a script, and returns whether it may continue.
     spend: fn(usize) -> bool,
+    /// Reports working memory, and returns whether the command may have it.
+    hold: fn(usize) -> bool,
+    /// The most matches that it has held at once.
+    held_matches: usize,
 }
 
 impl Budget {
@@ -49,7 +55,20 @@ impl Budget {
             result_left: RESULT_BYTES_MAX,
             matches: 0,
             spend,
+            hold: |_| true,
+            held_matches: 0,
         }
+    }
+
+    #[must_use]
+    pub const fn holding(self, hold: fn(usize) -> bool) -> Self {
+        Self { hold, ..self }
+    }
+
+    /// The caller replaces the error with one that names the cause.
+    #[inline]
+    fn hold(&self, bytes: usize) -> Result<(), JsonError> {
+        if (self.hold)(bytes) { Ok(()) } else { Err(JsonError::TooCostly) }
     }
 
     #[must_use]
@@ -148,6 +167,10 @@ impl Budget {
     #[inline]
     pub(super) fn hold_match(&mut self) -> Result<(), JsonError> {
         self.matches += 1;
+        if self.matches > self.held_matches {
+            self.held_matches = self.matches;
+            self.hold(MATCH_BYTES)?;
+        }
         if self.matches > MATCHES_MAX { Err(JsonError::TooManyMatches) } else { self.handle(1) }
     }
 
@@ -158,6 +181,8 @@ impl Budget {
     /// Charges for text that goes into a document.
     pub(super) fn insert(&mut self, bytes: usize) -> Result<(), JsonError> {
         self.inserted_left = self.inserted_left.checked_sub(bytes).ok_or(JsonError::TooLarge)?;
+        // It is built, and then copied into the document.
+        self.hold(2 * bytes)?;
         self.scan(bytes)
     }
 
@@ -172,6 +197,8 @@ impl Budget {
     /// Charges for text that goes into the reply.
     pub fn output(&mut self, bytes: usize) -> Result<(), JsonError> {
         self.result_left = self.result_left.checked_sub(bytes).ok_or(JsonError::ResultTooLong)?;
+        // It is built, and then copied into the reply.
+        self.hold(2 * bytes)?;
         self.scan(bytes)
     }
 }

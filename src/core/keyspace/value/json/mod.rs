@@ -41,6 +41,7 @@ pub use relocate::relocate;
 pub use removal::remove_all;
 pub use string::{quote, unescape};
 
+use crate::keyspace::collections::relocation::Relocation;
 use crate::planted::{self, Bug};
 
 pub const DOCUMENT_BYTES_MAX: usize = 64 << 20;
@@ -171,5 +172,11 @@ impl Json {
         }
         *self = Self::of_text(parse::copy_if_compact(text).ok_or("a document that is not compact JSON")?);
         Ok(())
+    }
+
+    pub fn defragment(&mut self, step: &mut Relocation) {
+        if let Body::Text(text) = &mut self.0 {
+            step.vector(text);
+        }
     }
 }

@@ -19,6 +19,7 @@ pub use order::{TaskLine, TaskSpot};
 pub use task::{DATE_MAX_MS, DEFAULT_PRIORITY, NAME_BYTES_MAX, Task, TaskId, TaskState};
 
 use crate::keyspace::collections::packed::{Packed, PackedItem, PackedPart};
+use crate::keyspace::collections::relocation::Relocation;
 
 /// The ID of the head's item, at position 0. No task can have it.
 const HEAD_ID: &[u8] = b":";
@@ -189,6 +190,10 @@ impl Queue {
             }
         }
         self.items.remove_range(range);
+    }
+
+    pub fn defragment(&mut self, step: &mut Relocation) {
+        self.items.relocate(step);
     }
 }
 

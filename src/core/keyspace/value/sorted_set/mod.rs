@@ -11,6 +11,7 @@ use std::ops::Range;
 
 use super::element_position;
 use crate::keyspace::collections::packed::{Packed, PackedItem, PackedPart};
+use crate::keyspace::collections::relocation::Relocation;
 pub use bounds::{LexBound, LexRange, ScoreRange};
 
 /// Larger sorted sets are not a `listpack` (Redis's `zset-max-listpack-entries`).
@@ -326,6 +327,11 @@ impl SortedSet {
             score => score,
         };
         (member, score)
+    }
+
+    pub fn defragment(&mut self, step: &mut Relocation) {
+        self.members.relocate(step);
+        self.scores.relocate(step);
     }
 }
 

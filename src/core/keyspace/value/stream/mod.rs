@@ -24,6 +24,7 @@ pub use rows::{Consumer, ConsumerGroup, LastDelivery, StreamHead};
 use rows::{ENTRY, HEAD, IdKey, StreamRow, id_of};
 
 use crate::keyspace::collections::packed::{Packed, PackedPart};
+use crate::keyspace::collections::relocation::Relocation;
 
 /// A Redis stream with its consumer groups.
 #[derive(Clone, Debug)]
@@ -194,5 +195,9 @@ impl Stream {
         let key = IdKey::of(id);
         let (prefix, part) = key.of_entry();
         self.rank(prefix, part)
+    }
+
+    pub fn defragment(&mut self, step: &mut Relocation) {
+        self.rows.relocate(step);
     }
 }

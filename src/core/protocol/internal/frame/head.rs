@@ -408,7 +408,7 @@ mod tests {
             let forms = [transaction, split, covers, wait != 0].into_iter().filter(|is_it| *is_it).count();
             let needs_write = transaction || split || wait != 0;
             let needs_name = split || retried || wait != 0;
-            let is_wait = matches!(wait, 0 | 8) || matches!(wait, 1..=4) && has_slot;
+            let is_wait = matches!(wait, 0 | 8) || matches!(wait, 1..=5) && has_slot;
             let is_whole = has_slot && !split && !covers;
             (level < 3 || matches!(level, 4..7) && is_whole && write && named && wait == 0)
                 && match wait {

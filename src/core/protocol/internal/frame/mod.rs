@@ -93,6 +93,8 @@ pub enum Kind {
     CrossShard = 57,
     /// Node to node (feature level 4): any number of [term checks](super::term_check).
     TermChecks = 58,
+    /// Node to node (feature level 6): the sender's [offer](super::offer) of memory, then its name.
+    Offer = 59,
     /// Operator or node to node: `u64 id`, then a JSON request.
     Control = 64,
     /// The response to `Control`: `u64 id`, then JSON.
@@ -132,6 +134,7 @@ impl Kind {
             56 => Self::EvictionTarget,
             57 => Self::CrossShard,
             58 => Self::TermChecks,
+            59 => Self::Offer,
             64 => Self::Control,
             65 => Self::ControlReply,
             70 => Self::Backup,

@@ -43,13 +43,15 @@ pub struct WholeMessage<'a> {
 pub struct Assembler {
     bytes_max: usize,
     cut: Option<Kind>,
+    /// Whether the rest of the current message is dropped.
+    is_skipping: bool,
     pieces: Vec<u8>,
 }
 
 impl Assembler {
     /// `bytes_max`: the longest message that is accepted.
     pub const fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, cut: None, pieces: Vec::new() }
+        Self { bytes_max, cut: None, is_skipping: false, pieces: Vec::new() }
     }
 
     /// Takes the next frame; returns the message that it completes. A message in one frame is not copied.
@@ -61,15 +63,27 @@ impl Assembler {
         match self.cut {
             None if !frame.more => return Ok(Some(whole)),
             Some(kind) if kind != frame.kind => return Err(FrameError::Interleaved),
-            None => self.pieces = Vec::new(),
+            None => {
+                self.pieces = Vec::new();
+                self.is_skipping = false;
+            }
             Some(_) => {}
         }
         if self.pieces.len() + frame.payload.len() > self.bytes_max {
             return Err(FrameError::MessageTooLong(self.bytes_max));
         }
-        append_piece(&mut self.pieces, frame.payload);
+        if !self.is_skipping {
+            append_piece(&mut self.pieces, frame.payload);
+        }
         self.cut = frame.more.then_some(frame.kind);
         Ok((!frame.more).then_some(WholeMessage { kind: frame.kind, payload: &self.pieces }))
+    }
+
+    /// Keeps only the start of the incomplete message, and drops the rest as it arrives.
+    pub fn skip_rest(&mut self, kept_bytes: usize) {
+        debug_assert!(self.cut.is_some(), "a message is incomplete");
+        self.pieces = self.pieces[..kept_bytes.min(self.pieces.len())].to_vec();
+        self.is_skipping = true;
     }
 
     /// Frees the buffer of a large message after it has been handled.

@@ -1,7 +1,7 @@
 //! Refusals: a replica's response that it will not serve a request.
 
 use super::{FrameError, Kind, put_message, u64_at};
-use crate::topology::gates::BACKPRESSURE_FROM;
+use crate::topology::gates::{BACKPRESSURE_FROM, OFFERS_FROM};
 use crate::topology::{Epoch, Level, ReplicaId, ShardId, Slot, SlotLocation};
 
 /// Why a replica did not answer a request. All but [`Unknown`](Self::Unknown) and
@@ -51,10 +51,12 @@ pub enum RefusalReason {
     SlotMoving = 20,
     /// The deadline would pass before the transactions that wait for the same slots are done.
     Shed = 21,
+    /// The request is too long for the free memory of a node. Requires feature level 6.
+    TooLong = 22,
 }
 
 impl RefusalReason {
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::NotLeader,
         Self::NotOwner,
         Self::Superseded,
@@ -76,6 +78,7 @@ impl RefusalReason {
         Self::ShardSilent,
         Self::SlotMoving,
         Self::Shed,
+        Self::TooLong,
     ];
 
     /// Whether the request's deadline has passed at the node, or cannot be met.
@@ -89,6 +92,7 @@ impl RefusalReason {
     /// The closest reason that a proxy of this feature level knows.
     pub fn known_at(self, level: Level) -> Self {
         match self {
+            Self::TooLong if level < OFFERS_FROM => Self::Busy,
             _ if level >= BACKPRESSURE_FROM => self,
             _ if self.is_timeout() => Self::DeadlinePassed,
             Self::Backpressure => Self::Busy,
@@ -121,6 +125,7 @@ impl RefusalReason {
             Self::ShardSilent => "shard_silent",
             Self::SlotMoving => "slot_moving",
             Self::Shed => "shed",
+            Self::TooLong => "too_long",
         }
     }
 }
@@ -181,7 +186,9 @@ mod tests {
             assert!(reason.known_at(Level(0)) as u8 <= RefusalReason::NoSource as u8);
             assert!(reason.known_at(Level(1)) as u8 <= RefusalReason::NoSource as u8);
             assert_eq!(reason.known_at(Level(1)).is_timeout(), reason.is_timeout());
-            assert_eq!(reason.known_at(Level(2)), reason);
+            let before_offers = if reason == RefusalReason::TooLong { RefusalReason::Busy } else { reason };
+            assert_eq!([2, 5].map(|level| reason.known_at(Level(level))), [before_offers; 2]);
+            assert_eq!(reason.known_at(OFFERS_FROM), reason);
         }
     }
 

@@ -8,12 +8,14 @@ mod canonical;
 mod inline;
 mod limits;
 mod parser;
+mod skipper;
 
 pub use canonical::{
     MalformedRequest, name_and_second_argument, parse_array, parse_first, request_of, second_argument, write_array,
 };
 pub use limits::Limits;
 pub use parser::{Form, Parsed, ProtocolError, RequestParser};
+pub use skipper::RequestSkipper;
 
 /// The words of a line by the rules of inline requests; none: its quotes are unbalanced.
 pub fn split_words(line: &[u8]) -> Option<Vec<Vec<u8>>> {

@@ -160,9 +160,10 @@ pub fn report(vitals: &Vitals, node: &Node, events: usize, samples: usize, now: 
 fn conditions(vitals: &Vitals, node: &Node, now: Moment) -> BTreeMap<NodeCondition, Moment> {
     let supervisor = node.supervisor();
     let stores = vitals.stores.complete(StoreReport::default());
+    let is_short = supervisor.offers().report().is_some_and(|it| it.is_short);
     let own = [
         (TroubleKind::DiskFills, supervisor.disks().room() < Room::Enough || vitals.disk.used_up_in().is_some()),
-        (TroubleKind::MemoryFills, supervisor.memory().is_full() || vitals.memory.used_up_in().is_some()),
+        (TroubleKind::MemoryFills, is_short || supervisor.memory().is_full() || vitals.memory.used_up_in().is_some()),
         (TroubleKind::ShardStalls, cpu::stalls(supervisor).next().is_some()),
         (TroubleKind::CpuLimit, !supervisor.load().limits().is_empty()),
         (TroubleKind::SlowDisk, supervisor.health().slow_sync().is_some()),

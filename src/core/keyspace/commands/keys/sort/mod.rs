@@ -34,6 +34,10 @@ const RESULT_BYTES_MAX: usize = 512 * 1024 * 1024;
 const RESULT_FRAME_BYTES: usize = 32;
 /// Parsing a number costs as much as this many copies of it.
 const PARSING_PASSES: usize = 4;
+/// The working memory for each element that is listed, for each that is sorted, and for each result.
+const LISTED_BYTES: usize = 16;
+const WEIGHED_BYTES: usize = 60;
+const RESULT_BYTES: usize = 24;
 
 fn sort(call: &mut WriteCall<'_>) -> CommandResult {
     let WriteCall { keyspace, args, reply, .. } = call;
@@ -46,6 +50,7 @@ fn sort(call: &mut WriteCall<'_>) -> CommandResult {
         write_results(reply, &results);
         return Ok(());
     };
+    meter::hold(results.iter().flatten().map(|result| result.len() + result.len() / 4).sum())?;
     let (count, list) = (results.len(), list_of(&results));
     let target = args.get(target);
     call.store_result(EventClass::List, "sortstore", target, list);
@@ -114,6 +119,9 @@ fn sort_locally<'a>(
     if options.unsorted && !needs_order {
         return sorter.results(elements_as_they_are(options, value)?);
     }
+    if matches!(value, Some(Value::List(_) | Value::Set(_) | Value::SortedSet(_))) {
+        meter::hold(len * LISTED_BYTES)?;
+    }
     let elements: Vec<&[u8]> = match value {
         None => Vec::new(),
         Some(Value::List(list)) => list.iter().collect(),
@@ -145,6 +153,7 @@ fn elements_as_they_are<'a>(options: &SortOptions<'_>, value: Option<&'a Value>)
         Some(Value::Head(_)) => Head::not_fetched(),
     };
     let range = options.range(count);
+    meter::hold(range.len() * LISTED_BYTES)?;
     // Visit only the range. In descending order, it is mirrored from the end.
     let turned = count - range.end..count - range.start;
     Ok(match value {
@@ -195,13 +204,17 @@ impl<'a, 'o, F: FnMut(&SortPattern<'o>, &[u8]) -> Option<Cow<'a, [u8]>>> Sorter<
     /// The results to return or store, with `None` where Redis has a null.
     pub fn results(&mut self, elements: Vec<&'a [u8]>) -> Result<Vec<Option<Cow<'a, [u8]>>>, ErrorReply> {
         if self.options.get.is_empty() {
+            meter::hold(elements.len() * RESULT_BYTES)?;
             return Ok(elements.into_iter().map(|element| Some(Cow::Borrowed(element))).collect());
         }
         let too_large = || errors::too_large("the result of SORT", RESULT_BYTES_MAX).into();
         if elements.len() * self.options.get.len() * RESULT_FRAME_BYTES > RESULT_BYTES_MAX {
             return Err(too_large());
         }
-        let (mut results, mut bytes) = (Vec::new(), 0);
+        let count = elements.len() * self.options.get.len();
+        meter::hold(count * RESULT_BYTES)?;
+        let mut results = Vec::with_capacity(count);
+        let mut bytes = 0;
         for element in elements {
             for get in &self.options.get {
                 let result = match get {
@@ -221,6 +234,7 @@ impl<'a, 'o, F: FnMut(&SortPattern<'o>, &[u8]) -> Option<Cow<'a, [u8]>>> Sorter<
 
     /// The requested range of elements, sorted. `plain` sorts by their own bytes, regardless of the options.
     pub fn sort(&mut self, elements: Vec<&'a [u8]>, plain: bool) -> Result<Vec<&'a [u8]>, ErrorReply> {
+        meter::hold(elements.len() * WEIGHED_BYTES)?;
         let mut weighed = Vec::with_capacity(elements.len());
         for element in elements {
             weighed.push((if plain { Weight::Itself } else { self.weight(element)? }, element));

@@ -1,0 +1,31 @@
+//! Moves the nodes of a tree out of sparse pages. Its shape stays as it is.
+
+use super::{Node, Packed};
+use crate::keyspace::collections::relocation::Relocation;
+
+impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
+    pub fn relocate(&mut self, step: &mut Relocation) {
+        if let Some(root) = &mut self.root {
+            step.items(self.len, |step| root.relocate(step));
+        }
+    }
+}
+
+impl Node {
+    fn relocate(&mut self, step: &mut Relocation) {
+        match self {
+            Self::Leaf(leaf) => {
+                if let Some(leaf) = step.unshared(leaf) {
+                    leaf.relocate(step);
+                }
+            }
+            Self::Inner(children) => {
+                let Some(children) = step.unshared(children) else { return };
+                step.vector(children);
+                for child in children {
+                    step.items(child.count, |step| child.node.relocate(step));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Moves allocations out of the allocator's sparse pages, by copying them (docs/internals/memory.md).
+//!
+//! Invariant: whatever a snapshot or a fork shares stays where it is, because a copy would double it.
+
+use std::sync::Arc;
+
+/// Larger allocations have pages of their own.
+const MOVED_BYTES_MAX: usize = 14 << 10;
+
+/// Tells whether the live allocation that contains an address shares its pages with much free space.
+pub type IsSparse = fn(*const u8) -> bool;
+
+/// One bounded step of a walk over the data. A large value takes several, each of which skips the items that are done.
+pub struct Relocation {
+    is_sparse: IsSparse,
+    /// How many more allocations it may examine.
+    budget: usize,
+    /// In the current value: the items that earlier steps have covered, and those that this one has skipped or covered.
+    resume_at: usize,
+    position: usize,
+    /// Whether the budget has ended within the current value.
+    is_cut: bool,
+    moved_bytes: u64,
+}
+
+impl Relocation {
+    pub const fn new(is_sparse: IsSparse, budget: usize) -> Self {
+        Self { is_sparse, budget, resume_at: 0, position: 0, is_cut: false, moved_bytes: 0 }
+    }
+
+    pub const fn is_spent(&self) -> bool {
+        self.budget == 0
+    }
+
+    pub const fn moved_bytes(&self) -> u64 {
+        self.moved_bytes
+    }
+
+    /// Lets `walk` continue with a value from this item on. Returns the item at which to resume, unless it is done.
+    pub fn value(&mut self, resume_at: usize, walk: impl FnOnce(&mut Self)) -> Option<usize> {
+        *self = Self { resume_at, position: 0, is_cut: false, budget: self.budget.saturating_sub(1), ..*self };
+        walk(self);
+        self.is_cut.then_some(self.position)
+    }
+
+    /// Calls `walk` for the next `count` items of the value, unless they are done or must wait. Each step makes some progress.
+    pub fn items(&mut self, count: usize, walk: impl FnOnce(&mut Self)) {
+        let end = self.position + count;
+        self.is_cut |= self.is_spent() && self.position > self.resume_at;
+        if end > self.resume_at && !self.is_cut {
+            walk(self);
+        }
+        if !self.is_cut {
+            self.position = end;
+        }
+    }
+
+    /// Whether to copy the contents of a `Box`, `Vec` or `Arc`. The allocator must not be asked about any other address.
+    pub(in crate::keyspace) fn wants<T: ?Sized>(&mut self, allocated: &T) -> bool {
+        let bytes = size_of_val(allocated);
+        self.budget = self.budget.saturating_sub(1);
+        let wants = (1..=MOVED_BYTES_MAX).contains(&bytes) && (self.is_sparse)(std::ptr::from_ref(allocated).cast());
+        if wants {
+            self.moved_bytes += bytes as u64;
+        }
+        wants
+    }
+
+    pub fn vector<T>(&mut self, vector: &mut Vec<T>) {
+        if self.wants(&vector[..]) {
+            let mut moved = Vec::with_capacity(vector.capacity());
+            moved.append(vector);
+            *vector = moved;
+        }
+    }
+
+    /// Returns the contents, unless they are shared.
+    pub fn unshared<'a, T: Default>(&mut self, shared: &'a mut Arc<T>) -> Option<&'a mut T> {
+        let contents = Arc::get_mut(shared)?;
+        if self.wants(contents) {
+            *shared = Arc::new(std::mem::take(contents));
+        }
+        Arc::get_mut(shared)
+    }
+}

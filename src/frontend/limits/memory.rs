@@ -1,0 +1,192 @@
+//! The memory for the requests and replies of a process's clients (docs/internals/memory.md). `connection::memory` has the rules.
+//!
+//! Nothing is counted per request. A worker adds up what its clients hold whenever a certain amount of input has arrived, and assumes
+//! that all input since then is still held.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use crate::net::Moment;
+
+const UNLIMITED: usize = usize::MAX / 2;
+/// The input of all workers since they last measured is at most 1/N of the capacity.
+const UNMEASURED_ONE_IN: usize = 32;
+/// A client that holds no more is never held back.
+const PART_BYTES_MIN: usize = 4 << 10;
+/// How often a worker measures while memory is tight. Clients that are held back wait for that.
+const TIGHT_INTERVAL: Duration = Duration::from_millis(2);
+/// If no incomplete request could continue for this long, they block each other.
+const JAM_MAX: Duration = Duration::from_secs(3);
+
+/// Levels of usage, in eighths of the capacity.
+#[derive(Clone, Copy, Debug)]
+pub enum Mark {
+    /// Above it, clients that hold more than an equal part take turns.
+    Tight = 2,
+    /// The longest request or reply. It is in memory twice while its buffer grows.
+    Message = 3,
+    /// Above it, stalled clients are closed.
+    Full = 4,
+    /// Only requests and replies whose clients can make no progress without them go up to here.
+    Reserve = 6,
+    /// Above it, any client may be closed.
+    Last = 7,
+}
+
+/// The total of all workers, and its limit.
+#[derive(Debug)]
+pub struct ClientMemory {
+    capacity_bytes: AtomicUsize,
+    held_bytes: AtomicUsize,
+    /// Returns free pages to the system if the process takes more than so many bytes.
+    purge_above: fn(usize),
+}
+
+impl Default for ClientMemory {
+    fn default() -> Self {
+        Self::new(UNLIMITED, |_| ())
+    }
+}
+
+impl ClientMemory {
+    pub fn new(capacity_bytes: usize, purge_above: fn(usize)) -> Self {
+        Self { capacity_bytes: capacity_bytes.into(), held_bytes: 0.into(), purge_above }
+    }
+
+    pub fn limit(&self, capacity_bytes: Option<usize>) {
+        self.capacity_bytes.store(capacity_bytes.unwrap_or(UNLIMITED), Relaxed);
+    }
+
+    pub fn capacity_bytes(&self) -> Option<usize> {
+        Some(self.capacity_bytes.load(Relaxed)).filter(|bytes| *bytes != UNLIMITED)
+    }
+
+    /// It is measured only if there is a limit.
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes.load(Relaxed)
+    }
+}
+
+/// One worker's account.
+#[derive(Debug)]
+pub struct WorkerMemory {
+    shared: Arc<ClientMemory>,
+    workers: usize,
+    /// Its part of the shared total.
+    published_bytes: usize,
+    /// The input since then, and the amount at which it measures again.
+    unmeasured_bytes: usize,
+    step_bytes: usize,
+    /// The input since free pages were last considered.
+    unpurged_bytes: usize,
+    /// The partly received replies.
+    arriving_bytes: usize,
+    /// While memory is tight, what each client may hold without waiting for its turn.
+    part_bytes: Option<usize>,
+    measured_at: Moment,
+    jammed_since: Option<Moment>,
+}
+
+impl WorkerMemory {
+    pub fn new(shared: Arc<ClientMemory>, workers: usize) -> Self {
+        Self {
+            shared,
+            workers: workers.max(1),
+            published_bytes: 0,
+            unmeasured_bytes: 0,
+            step_bytes: 0,
+            unpurged_bytes: 0,
+            arriving_bytes: 0,
+            part_bytes: None,
+            measured_at: Moment::default(),
+            jammed_since: None,
+        }
+    }
+
+    pub fn is_limited(&self) -> bool {
+        self.shared.capacity_bytes().is_some()
+    }
+
+    pub fn bytes_at(&self, mark: Mark) -> usize {
+        self.shared.capacity_bytes.load(Relaxed) / 8 * mark as usize
+    }
+
+    /// Whether the process stays within a mark if it takes so much more.
+    pub fn fits(&self, bytes: usize, mark: Mark) -> bool {
+        self.shared.held_bytes() + self.unmeasured_bytes + bytes <= self.bytes_at(mark)
+    }
+
+    #[inline]
+    pub const fn part_bytes(&self) -> Option<usize> {
+        self.part_bytes
+    }
+
+    /// Whether this worker holds at least as much as the average one.
+    pub fn is_heavy(&self) -> bool {
+        self.published_bytes >= self.shared.held_bytes() / self.workers
+    }
+
+    /// Counts input. Returns whether it is time to measure.
+    #[inline]
+    pub const fn add_input(&mut self, bytes: usize) -> bool {
+        self.unmeasured_bytes += bytes;
+        self.unmeasured_bytes > self.step_bytes
+    }
+
+    #[inline]
+    pub fn is_review_due(&self, now: Moment) -> bool {
+        self.part_bytes.is_some() && now.since(self.measured_at) >= TIGHT_INTERVAL
+    }
+
+    pub const fn set_arriving(&mut self, bytes: usize) {
+        // A reply that has just ended is with its client now, or was dropped. The next input finds out.
+        if bytes + self.step_bytes < self.arriving_bytes {
+            self.step_bytes = 0;
+        }
+        self.arriving_bytes = bytes;
+    }
+
+    /// Whether a reply of which so much has arrived may grow further.
+    pub fn may_gather(&self, bytes: usize) -> bool {
+        bytes <= self.bytes_at(Mark::Message) && self.fits(bytes, Mark::Last)
+    }
+
+    /// Replaces its part of the total with what so many clients hold.
+    pub fn publish(&mut self, bytes: usize, holders: usize, now: Moment) {
+        self.unpurged_bytes += self.unmeasured_bytes;
+        if self.unpurged_bytes > self.step_bytes {
+            self.unpurged_bytes = 0;
+            (self.shared.purge_above)(self.bytes_at(Mark::Full));
+        }
+        self.unmeasured_bytes = 0;
+        self.step_bytes = self.shared.capacity_bytes.load(Relaxed) / UNMEASURED_ONE_IN / self.workers;
+        self.measured_at = now;
+        self.set_published(bytes + self.arriving_bytes);
+        let part_bytes = self.bytes_at(Mark::Tight) / self.workers / holders.max(1);
+        self.part_bytes = (!self.fits(0, Mark::Tight)).then_some(part_bytes.max(PART_BYTES_MIN));
+    }
+
+    /// Counts what a client is about to receive, until the next measurement.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.set_published(self.published_bytes + bytes);
+    }
+
+    /// Counts what a client has held as freed.
+    pub fn release(&mut self, bytes: usize) {
+        self.set_published(self.published_bytes - bytes);
+    }
+
+    fn set_published(&mut self, bytes: usize) {
+        // The change may be negative, in two's complement.
+        self.shared.held_bytes.fetch_add(bytes.wrapping_sub(self.published_bytes), Relaxed);
+        self.published_bytes = bytes;
+    }
+
+    /// Follows whether clients wait for memory while none continues. Returns whether one of them has to give up.
+    pub fn stays_jammed(&mut self, is_jammed: bool, now: Moment) -> bool {
+        self.jammed_since = is_jammed.then(|| self.jammed_since.unwrap_or(now));
+        self.jammed_since.is_some_and(|since| now.since(since) >= JAM_MAX)
+    }
+}

@@ -1,0 +1,151 @@
+//! Turns the node's real memory into its [`Offer`], and keeps those of its peers (docs/internals/memory.md). `engine::memory` has the rules
+//! that follow from them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::net::Moment;
+use crate::node::limits::memory::Memory;
+use crate::node::limits::process::MemoryReading;
+use crate::node::workers::Outlet;
+use crate::protocol::internal::frame::{Kind, put_message};
+use crate::protocol::internal::offer::{Offer, Pressure};
+use crate::protocol::reports::memory::{MemoryPlan, WorkingMemory};
+use crate::protocol::work_limit::WorkLimit;
+use crate::topology::NodeName;
+use crate::topology::gates::OFFERS_FROM;
+
+/// Writes wait this long for a shortage to end, and then fail. It is below their shortest deadline, so that the error names the cause.
+const FULL_AFTER: Duration = Duration::from_millis(1500);
+/// A node repeats its offer while it is short. Its peers stop believing it when it falls silent, or it would block their writes for good.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
+const BELIEVED_FOR: Duration = Duration::from_secs(3);
+/// The bounds of one shard's cached replies. The upper one is below the size at which the reply cache evicts.
+const REPLY_BYTES_MIN: u64 = 256 << 10;
+const REPLY_BYTES_MAX: u64 = 64 << 20;
+
+#[derive(Debug, Default)]
+pub struct Offers {
+    reading: MemoryReading,
+    own: Offer,
+    short_since: Option<Moment>,
+    sent_at: Moment,
+    /// The last offer of each peer. It outlives the link, because that node will apply all writes when it returns.
+    of_peers: Arc<BTreeMap<NodeName, Offer>>,
+    /// When each peer that is short has last said so.
+    short_peers: BTreeMap<NodeName, Moment>,
+}
+
+impl Offers {
+    pub const fn own(&self) -> Offer {
+        self.own
+    }
+
+    pub const fn reading(&self) -> MemoryReading {
+        self.reading
+    }
+
+    /// `None` without a container.
+    pub fn report(&self) -> Option<WorkingMemory> {
+        let Offer { work, pressure, .. } = self.own;
+        work.is_set().then_some(WorkingMemory { limit_bytes: work.0, is_short: pressure == Pressure::Full })
+    }
+
+    pub(super) fn of_peers(&self) -> Arc<BTreeMap<NodeName, Offer>> {
+        Arc::clone(&self.of_peers)
+    }
+
+    pub(super) const fn measure(&mut self, reading: MemoryReading) {
+        self.reading = reading;
+    }
+
+    /// Updates the offer of a node with so much data in memory. Returns whether its peers must be told.
+    pub(super) fn judge(&mut self, memory: &Memory, data_bytes: u64, replicas: usize, now: Moment) -> bool {
+        self.forget_silent_shortages(now);
+        let reply_share = |bytes: u64| (bytes / replicas.max(1) as u64).clamp(REPLY_BYTES_MIN, REPLY_BYTES_MAX);
+        let offer = match (memory.plan(), memory.resident_limit_bytes()) {
+            (None, 0) => Offer::UNLIMITED,
+            (None, limit) => Offer { reply_bytes: reply_share(MemoryPlan::unit_for_limit(limit)), ..Offer::UNLIMITED },
+            (Some(plan), _) => {
+                // Running requests have a share of their own. What they have borrowed beyond it is not free for data.
+                let running_bytes = memory.fork_pool().held_bytes().min(plan.reserved_work_bytes());
+                let resident_bytes = self.reading.resident_bytes.saturating_sub(running_bytes);
+                let unit = plan.unit_bytes();
+                let work = steadied(self.own.work.0, plan.work_limit(data_bytes, resident_bytes).0, unit / 2);
+                let traffic =
+                    steadied(self.own.in_flight_bytes, plan.traffic_bytes(resident_bytes), unit / 4).max(unit);
+                Offer {
+                    work: WorkLimit(work.max(plan.reserved_work_bytes())),
+                    reply_bytes: reply_share(traffic),
+                    in_flight_bytes: traffic,
+                    pressure: self.pressure(resident_bytes > plan.tight_bytes(), now),
+                }
+            }
+        };
+        let before = std::mem::replace(&mut self.own, offer);
+        self.log_change(before.pressure);
+        let is_due = offer != before || offer.pressure > Pressure::None && now.since(self.sent_at) >= REPEAT_INTERVAL;
+        if is_due {
+            self.sent_at = now;
+        }
+        is_due
+    }
+
+    fn pressure(&mut self, is_short: bool, now: Moment) -> Pressure {
+        self.short_since = is_short.then(|| self.short_since.unwrap_or(now));
+        match self.short_since {
+            None => Pressure::None,
+            Some(since) if now.since(since) < FULL_AFTER => Pressure::Short,
+            Some(_) => Pressure::Full,
+        }
+    }
+
+    fn log_change(&self, before: Pressure) {
+        let resident_mib = self.reading.resident_bytes >> 20;
+        match (before == Pressure::Full, self.own.pressure == Pressure::Full) {
+            (false, true) => {
+                tracing::warn!(resident_mib, "the container is nearly full: refusing writes that add data")
+            }
+            (true, false) => tracing::info!(resident_mib, "the container has free memory again: accepting all writes"),
+            _ => {}
+        }
+    }
+
+    fn forget_silent_shortages(&mut self, now: Moment) {
+        self.short_peers.retain(|node, heard| {
+            let is_believed = now.since(*heard) < BELIEVED_FOR;
+            if !is_believed && let Some(offer) = Arc::make_mut(&mut self.of_peers).get_mut(node) {
+                offer.pressure = Pressure::None;
+            }
+            is_believed
+        });
+    }
+
+    /// Handles another node's offer. It may arrive before this node knows that they share a shard.
+    pub(super) fn receive(&mut self, mut payload: &[u8], now: Moment) {
+        let Some(offer) = Offer::take(&mut payload) else { return };
+        let Ok(node) = std::str::from_utf8(payload).map(NodeName::new) else { return };
+        if offer.pressure > Pressure::None {
+            self.short_peers.insert(node.clone(), now);
+        }
+        Arc::make_mut(&mut self.of_peers).insert(node, offer);
+    }
+
+    /// Sends the offer of this node, which is called `own`, if the peer knows offers.
+    pub(super) fn send(&self, own: &NodeName, link: &Outlet) {
+        if link.level >= OFFERS_FROM {
+            link.send(|out| {
+                put_message(out, Kind::Offer, |out| {
+                    self.own.put(out);
+                    out.extend_from_slice(own.as_str().as_bytes());
+                });
+            });
+        }
+    }
+}
+
+/// Follows `actual` from below, in steps, because each change of an offer costs a log entry in every shard.
+fn steadied(offered: u64, actual: u64, step: u64) -> u64 {
+    if (actual.saturating_sub(2 * step)..=actual).contains(&offered) { offered } else { actual.saturating_sub(step) }
+}

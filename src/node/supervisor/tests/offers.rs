@@ -1,0 +1,105 @@
+//! A leader without a memory limit, and a follower in a container of 256 MiB.
+
+use super::*;
+use crate::node::limits::process::MemoryReading;
+use crate::protocol::errors;
+use crate::protocol::internal::request_kind::{RequestKind, WriteKind};
+use crate::protocol::reports::memory::CgroupShare;
+
+const FOLLOWER: usize = 2;
+const TICKS_PER_SECOND: usize = 40;
+
+impl Cluster {
+    fn with_contained_follower(level: Level) -> Self {
+        let mut trio = Self::trio();
+        trio.adopt_level(level);
+        trio.nodes[FOLLOWER].supervisor.memory().share_cgroup(Some(CgroupShare { cgroup_bytes: 256 << 20, nodes: 1 }));
+        trio.follower_takes(200);
+        trio
+    }
+
+    fn follower_takes(&mut self, mib: u64) {
+        let reading = MemoryReading { resident_bytes: mib << 20, ..MemoryReading::default() };
+        self.nodes[FOLLOWER].supervisor.memory_has(reading);
+        self.ticks(2);
+    }
+
+    /// Sends a write with this ID, which acknowledges no earlier one.
+    fn write_as(&mut self, sequence: u64, words: &[&str]) -> Result<String, RefusalReason> {
+        let mut named = named(self.wall());
+        named.identity.id.sequence = sequence;
+        let id = self.ask(0, words, |head| head.kind = RequestKind::Write(WriteKind::Command(Some(named))));
+        self.exchange();
+        self.reply(id).map(str::to_owned).ok_or_else(|| self.refusal(id).unwrap())
+    }
+}
+
+const LARGE_WRITE: &[&str] = &["SETRANGE", "k", "49999999", "x"];
+
+#[test]
+fn m13_a_write_runs_only_while_every_member_has_the_memory() {
+    let mut trio = Cluster::with_contained_follower(Level::NEWEST);
+    assert!(trio.outcome(0, LARGE_WRITE).unwrap().contains(errors::WORKING_MEMORY));
+    assert_eq!(trio.outcome(0, &["SET", "k", &"v".repeat(12 << 20)]), Err(RefusalReason::TooLong));
+    trio.follower_takes(20);
+    assert_eq!(trio.outcome(0, LARGE_WRITE).unwrap(), ":50000000\r\n");
+}
+
+#[test]
+fn below_level_6_no_limit_is_logged() {
+    let mut trio = Cluster::with_contained_follower(crate::topology::gates::GRANTS_FROM);
+    assert_eq!(trio.outcome(0, LARGE_WRITE).unwrap(), ":50000000\r\n");
+}
+
+#[test]
+fn a_follower_that_is_short_delays_growth_and_then_fails_it_until_it_falls_silent() {
+    let mut trio = Cluster::with_contained_follower(Level::NEWEST);
+    trio.follower_takes(230);
+    assert_eq!(trio.outcome(0, &["SET", "k", "v"]), Err(RefusalReason::Busy));
+    trio.ticks(5 * TICKS_PER_SECOND);
+    assert!(trio.outcome(0, &["SET", "k", "v"]).unwrap().starts_with("-OOM"));
+    assert_eq!(trio.outcome(0, &["DEL", "k"]).unwrap(), ":0\r\n");
+    assert!(trio.nodes[FOLLOWER].supervisor.offers().report().unwrap().is_short);
+
+    trio.separate(0, FOLLOWER);
+    trio.ticks(4 * TICKS_PER_SECOND);
+    assert_eq!(trio.outcome(0, &["SET", "k", "v"]).unwrap(), "+OK\r\n");
+    assert!(trio.outcome(0, LARGE_WRITE).unwrap().contains(errors::WORKING_MEMORY), "it will apply that too");
+}
+
+#[test]
+fn the_replies_of_a_dead_proxy_pause_writes_for_two_seconds() {
+    let mut trio = Cluster::with_contained_follower(Level::NEWEST);
+    trio.outcome(0, &["SETRANGE", "k", "199999", "x"]).unwrap();
+    let paused = (1..100).find(|sequence| trio.write_as(*sequence, &["GETEX", "k"]).is_err()).unwrap();
+    trio.ticks(TICKS_PER_SECOND);
+    assert_eq!(trio.write_as(paused, &["INCR", "n"]), Err(RefusalReason::Backpressure));
+    assert!(trio.write_as(1, &["GETEX", "k"]).unwrap().starts_with("$200000"), "a retry passes the pause");
+    trio.ticks(2 * TICKS_PER_SECOND);
+    assert_eq!(trio.write_as(paused, &["INCR", "n"]).unwrap(), ":1\r\n");
+    assert!(trio.write_as(1, &["GETEX", "k"]).unwrap().contains(errors::REPLY_DROPPED));
+}
+
+#[test]
+fn a_pipeline_beyond_the_limit_on_writes_in_flight_has_its_first_writes_answered() {
+    let mut trio = Cluster::with_contained_follower(Level::NEWEST);
+    for node in &mut trio.nodes {
+        node.disk_hangs = true;
+    }
+    let value = "v".repeat(200_000);
+    let ids = [(); 60].map(|()| {
+        trio.ask(0, &["SET", "k", &value], |head| {
+            head.client = 1;
+            head.kind = RequestKind::Write(WriteKind::Command(None));
+        })
+    });
+    trio.exchange();
+    let taken = ids.iter().position(|id| trio.refusal(*id) == Some(RefusalReason::Backpressure)).unwrap();
+    for node in &mut trio.nodes {
+        node.disk_hangs = false;
+    }
+    trio.ticks(10);
+    assert!(taken > 50);
+    assert!(ids[..taken].iter().all(|id| trio.reply(*id) == Some("+OK\r\n")));
+    assert!(ids[taken..].iter().all(|id| trio.refusal(*id).is_some()));
+}

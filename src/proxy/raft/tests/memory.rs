@@ -1,0 +1,119 @@
+//! A proxy with little memory, and nodes with little memory.
+
+use super::deadlines::pass;
+use super::*;
+use crate::protocol::errors;
+use crate::protocol::resp::request::request_of;
+
+const MIB: usize = 1 << 20;
+
+/// Clients have 8 MiB, so one message may have 3.
+fn small_world() -> World {
+    let mut w = World::patient();
+    w.change_catalog(|catalog| catalog.level = crate::topology::Level::NEWEST);
+    w.engine.env.process().client_memory.limit(Some(8 * MIB));
+    w.tick(100);
+    w
+}
+
+fn bulk(bytes: usize) -> String {
+    format!("${bytes}\r\n{}\r\n", "v".repeat(bytes))
+}
+
+impl World {
+    /// Answers the only request that any node has.
+    fn answer_only(&mut self, reply: &str) -> Got {
+        let node = self.only();
+        let got = self.take(node);
+        self.reply(node, &got, 0, reply);
+        self.engine.note_input(reply.len());
+        got
+    }
+
+    fn new_sender(&mut self, words: &[&str]) -> ClientId {
+        let client = self.client();
+        self.send(client, words);
+        client
+    }
+}
+
+#[test]
+fn a_request_that_is_too_long_is_dropped_and_aborts_its_transaction() {
+    let mut w = small_world();
+    let c = w.new_sender(&["MULTI"]);
+    for piece in request_of(&[b"SET", b"k", &vec![b'v'; 4 * MIB], b"NX"]).chunks(50_001) {
+        w.send_raw(c, piece);
+        assert!(w.engine.clients[c].input().len() < 100);
+    }
+    w.send(c, &["EXEC"]);
+    assert!(w.read(c).starts_with(&format!("+OK\r\n-{}\r\n-EXECABORT", errors::PROXY_MEMORY)));
+    w.nothing_left();
+}
+
+#[test]
+fn a_reply_that_is_too_long_becomes_an_error_that_says_whether_a_write_ran() {
+    for (command, error) in [("GET", errors::PROXY_MEMORY), ("GETDEL", errors::REPLY_DROPPED)] {
+        let mut w = small_world();
+        let c = w.new_sender(&[command, "k"]);
+        w.answer_only(&bulk(6 * MIB));
+        assert_eq!(w.read(c), format!("-{error}\r\n"));
+    }
+}
+
+#[test]
+fn stalled_readers_are_closed_and_the_reply_that_waited_for_their_memory_arrives() {
+    let mut w = small_world();
+
+    let mut clients = Vec::new();
+    for _ in 0..33 {
+        clients.push(w.new_sender(&["GET", "k"]));
+        w.write_bytes_max = 0;
+        w.answer_only(&bulk(200_000));
+        w.write_bytes_max = usize::MAX;
+    }
+    let last = clients.pop().unwrap();
+    assert!(w.engine.client_output(last).unwrap().is_empty(), "its reply was dropped");
+    pass(&mut w, 1200);
+    assert_eq!(w.closed.len(), 12, "only as many as needed to get below half of the memory");
+    w.answer_only(&bulk(200_000));
+    assert!(w.read(last) == bulk(200_000));
+}
+
+#[test]
+fn long_requests_take_turns_and_one_that_stalls_loses_its_turn() {
+    let mut w = small_world();
+    let request = request_of(&[b"SET", b"k", &vec![b'v'; 5 * MIB / 2]]);
+    let clients = [3, 2, 1].map(|extra_bytes| {
+        let client = w.client();
+        w.send_raw(client, &request[..MIB + extra_bytes]);
+        client
+    });
+    assert_eq!(clients.map(|it| w.engine.wants_input(it)), [true, false, false]);
+    let light = w.new_sender(&["PING"]);
+    assert_eq!(w.read(light), "+PONG\r\n");
+    w.tick(100);
+    assert!(w.engine.wants_input(clients[1]));
+    assert!(!w.engine.wants_input(clients[2]));
+}
+
+#[test]
+fn a_request_that_is_too_long_for_a_node_fails_at_once() {
+    let mut w = small_world();
+    let c = w.new_sender(&["SET", &key_of(0, 0), "v"]);
+    let got = w.take(0);
+    w.refuse(0, &got, RefusalReason::TooLong, None);
+    assert_eq!(w.read(c), format!("-{}\r\n", errors::WORKING_MEMORY));
+}
+
+#[test]
+fn a_paused_write_does_not_hold_back_the_acknowledgment_of_a_later_reply() {
+    let mut w = small_world();
+    w.new_sender(&["INCR", &key_of(0, 0)]);
+    let paused = w.take(0);
+    w.new_sender(&["LPOP", &key_of(0, 1)]);
+    let answered = w.answer_only(&bulk(2000));
+    w.refuse(0, &paused, RefusalReason::Busy, None);
+    let cancel = w.take(0);
+    assert_eq!(cancel.cancels(), Some(CancelHow::Received));
+    assert_eq!(cancel.identity().unwrap().id, answered.identity().unwrap().id);
+}

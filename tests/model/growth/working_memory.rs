@@ -1,0 +1,98 @@
+//! Under a limit on working memory, a request takes no more than that by the allocator's count, and one that is refused changes nothing.
+
+use pontoon::keyspace::Ceiling;
+use pontoon::protocol::command::Flag;
+use pontoon::protocol::work_limit::WorkLimit;
+
+use super::cases::{self, Case};
+use super::shard::{Command, Outcome, Shard, script_of, words};
+use super::{Verdict, at_most, is_valid, seeded};
+
+const LIMIT_BYTES: u64 = 2 << 20;
+/// Enough for each collection to be larger than the limit, once its items are listed.
+const ITEMS: usize = 60_000;
+const SAMPLED: usize = 30;
+
+fn limited(original: &Shard, bytes: u64) -> Shard {
+    let mut shard = original.copy();
+    shard.set_ceiling(Ceiling { work: WorkLimit(bytes), ..Ceiling::NONE });
+    shard
+}
+
+fn is_refused(outcome: &Outcome) -> bool {
+    outcome.reply.contains("needs more working memory")
+}
+
+fn check(original: &Shard, case: &Case) -> Verdict {
+    let command = case.scaled("{a}d", 100);
+    let judge = |what: &str, run: &dyn Fn(&mut Shard) -> Outcome| {
+        let outcome = run(&mut limited(original, LIMIT_BYTES));
+        if is_refused(&outcome) && outcome.grown_bytes != 0 {
+            return Err(format!("{what} was refused, but has changed data: {outcome:?}"));
+        }
+        // The allocator also counts the untouched half of a buffer that has doubled. A request's length has a limit of its own.
+        at_most(what, outcome.allocated.peak_bytes, 2 * LIMIT_BYTES + 4 * outcome.request_bytes, &outcome)
+    };
+    judge("the command", &|shard| shard.run(&command))?;
+    if case.spec.flags.has(Flag::NoMulti) {
+        return Ok(());
+    }
+    let repeated = vec![command.clone(); 4];
+    judge("a transaction", &|shard| shard.exec(&repeated))?;
+    judge("a script", &|shard| shard.run(&script_of(&repeated[..1], 4)))?;
+    judge("a transaction across shards", &|shard| shard.exec_across(&[case.scaled("{b}d", 100)]))
+}
+
+fn check_all(cases: impl Iterator<Item = Case>, most: usize) {
+    let small = cases::filled_with(100, 0);
+    let large = cases::filled_with(ITEMS, 0);
+    let valid = cases.filter(|case| !case.repeats_arguments() && is_valid(&small, case)).take(most);
+    let faulty = valid.filter(|case| check(&large, case).inspect_err(|fault| println!("{case}: {fault}")).is_err());
+    assert_eq!(faulty.count(), 0);
+}
+
+#[test]
+fn a_sample_of_commands_keeps_to_the_limit() {
+    let mut random = seeded();
+    let all = Vec::from_iter(cases::specs().flat_map(Case::all_of));
+    check_all(std::iter::repeat_with(|| all[random.below(all.len())]), SAMPLED);
+}
+
+#[test]
+#[ignore = "a long run: tests/long-runs growth"]
+fn every_command_keeps_to_the_limit() {
+    // The cases of a command that take the most memory on small values stand for the others.
+    let small = cases::filled_with(1000, 0);
+    let largest = |spec| {
+        let mut valid =
+            Vec::from_iter(Case::all_of(spec).filter(|case| !case.repeats_arguments() && is_valid(&small, case)));
+        valid.sort_by_cached_key(|case| -small.copy().run(&case.command("{a}d")).allocated.peak_bytes);
+        valid.into_iter().take(4)
+    };
+    check_all(cases::specs().flat_map(largest), usize::MAX);
+}
+
+#[test]
+fn a_large_request_is_refused_as_a_whole_and_runs_with_more_memory() {
+    let script = |source: &str| -> Command { [vec![b"EVAL".to_vec(), source.into()], words("1 {a}b")].concat() };
+    let mut original = cases::filled();
+    original.run(&words("SETRANGE {a}b 2000000 x"));
+    let requests = [
+        words("SORT {a}l ALPHA STORE {b}d"),
+        words("ZUNIONSTORE {b}d 1 {a}z"),
+        words("GETDEL {a}b"),
+        words("SETRANGE {a}d 900000 x"),
+        script("redis.pcall('SORT', '{a}l', 'ALPHA') return 1"),
+        script("pcall(string.rep, 'x', 1e6) return 1"),
+    ];
+    for request in requests {
+        let commands = [words("SET {b}first 1"), request];
+        for run in [Shard::exec, Shard::exec_across] {
+            let refused = run(&mut limited(&original, 200_000), &commands);
+            assert!(is_refused(&refused) && refused.grown_bytes == 0, "{refused:?}");
+            let accepted = run(&mut limited(&original, 20 << 20), &commands);
+            assert_eq!(accepted.reply, run(&mut original.copy(), &commands).reply);
+        }
+        limited(&original, 200_000).compare_attempt(&commands, 1000).unwrap();
+    }
+}
