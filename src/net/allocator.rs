@@ -217,4 +217,18 @@ mod tests {
     fn jemalloc_takes_the_setting() {
         assert!(super::Allocator::purge_in_background());
     }
+
+    #[test]
+    fn a_slab_is_sparse_once_most_of_its_allocations_are_freed() {
+        use super::Allocator;
+        // SAFETY: the allocations are live.
+        let count_sparse =
+            |all: &[Vec<u8>]| all.iter().filter(|it| unsafe { Allocator::is_sparse(it.as_ptr()) }).count();
+        Allocator::without_cache(|| {
+            let all = vec![vec![1_u8; 600]; 60_000];
+            assert!(count_sparse(&all) < all.len() / 2);
+            let survivors = Vec::from_iter(all.into_iter().step_by(12));
+            assert!(count_sparse(&survivors) > survivors.len() / 2);
+        });
+    }
 }

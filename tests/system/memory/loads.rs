@@ -51,12 +51,14 @@ pub enum Load {
     NewReplicas,
     /// The number of shards changes.
     Move,
-    /// Many readers and writers use a proxy that runs in a container.
+    /// Many readers and writers, and some that stall, use a proxy that runs in a container.
     SmallProxy,
+    /// Many clients wait for a stream, which gets one large entry.
+    BlockedReaders,
 }
 
 impl Load {
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Fill,
         Self::Overwrite,
         Self::Turnover,
@@ -74,6 +76,7 @@ impl Load {
         Self::NewReplicas,
         Self::Move,
         Self::SmallProxy,
+        Self::BlockedReaders,
     ];
 
     pub fn run(self, site: &mut Site, random: &mut Random) -> Verdict {
@@ -86,7 +89,8 @@ impl Load {
             Self::ManyWriters => write_together(site, &address, random),
             Self::ManyReaders => read_together(site, &address, &["GET hot"], random),
             Self::ManyTransactions => read_together(site, &address, &["MULTI", "GET hot", "TTL hot", "EXEC"], random),
-            Self::StalledReaders => stall(site, random),
+            Self::StalledReaders => stall(site, &address, random).and_then(|_stalled| overwrite(site, random)),
+            Self::BlockedReaders => wake_together(site, random),
             Self::LargeString => store_large_string(site, random),
             Self::Commands => commands::run(site, Wrapping::Alone, random),
             Self::Pipelines => commands::run(site, Wrapping::Pipeline, random),
@@ -97,7 +101,8 @@ impl Load {
             Self::SmallProxy => {
                 let proxy = site.start_small_proxy()?;
                 write_together(site, &proxy.address, random)
-                    .and_then(|()| read_together(site, &proxy.address, &["GET hot"], random))
+                    .and_then(|()| stall(site, &proxy.address, random))
+                    .and_then(|_stalled| read_together(site, &proxy.address, &["GET hot"], random))
             }
         };
         outcome.map_err(|error| format!("a client has lost its connection: {error}"))
@@ -247,17 +252,34 @@ fn read_together(site: &Site, address: &str, lines: &[&str], random: &mut Random
     Ok(())
 }
 
-fn stall(site: &Site, random: &mut Random) -> io::Result<()> {
+/// Returns clients that have sent their reads, and read no reply.
+fn stall(site: &Site, address: &str, random: &mut Random) -> io::Result<Vec<Client>> {
     let crowd = Crowd::draw(site, random);
     let reads = crowd.reads(site, &["GET hot"])?;
     let mut stalled = Vec::new();
     for _ in 0..crowd.clients {
-        let client = Client::connect(site.address())?;
+        let client = Client::connect(address)?;
         // The proxy may close a connection that does not read.
         drop(client.send(&reads));
         stalled.push(client);
     }
-    overwrite(site, random)
+    Ok(stalled)
+}
+
+/// One crowd is woken by the entry, and a second one is served at once.
+fn wake_together(site: &Site, random: &mut Random) -> io::Result<()> {
+    let crowd = Crowd::draw(site, random);
+    let read = Pipeline::of(&[words("XREAD BLOCK 5000 STREAMS feed 0")]);
+    let mut writer = Client::connect(site.address())?;
+    let mut waiting = Vec::new();
+    for _ in 0..crowd.clients {
+        let client = Client::connect(site.address())?;
+        client.send(&read)?;
+        waiting.push(client);
+    }
+    writer.ask(&[b"XADD", b"feed", b"*", b"field", &crowd.value])?;
+    println!("  {:?}", together(site.address(), crowd.clients, &read));
+    writer.ask(&[b"DEL", b"feed"]).map(drop)
 }
 
 fn store_large_string(site: &Site, random: &mut Random) -> io::Result<()> {

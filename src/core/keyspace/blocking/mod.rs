@@ -32,6 +32,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::apply::Applied;
+use super::apply::bounds::memory::lacked_memory;
 use super::apply::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCacheUsage};
 use super::commands::streams::with_fixed_ids;
 use super::cost::memory;
@@ -279,13 +280,8 @@ impl Apply<'_> {
             }
             ReplyWriter::new(out, resp3).error(errors::TOO_MANY_BLOCKED);
         }
-        // A read leaves its entries in the stream, so any number of clients can fill the cache with copies.
-        let reply = if spec.group == CommandGroup::Stream {
-            Reply::of_write(&out[start..], self.ceiling())
-        } else {
-            Reply::new(&out[start..])
-        };
-        self.state.remember(identity.id, slot, CachedAnswer::Reply(reply));
+        let answer = self.answer_to_keep(spec, &out[start..]);
+        self.state.remember(identity.id, slot, answer);
         Ok(Applied::Reply)
     }
 
@@ -498,10 +494,18 @@ impl Apply<'_> {
         // No blocking command uses randomness, so the seed does not matter.
         if self.try_to_serve(spec, args, 0, waiter.resp3, &mut reply) {
             Arc::make_mut(&mut self.state.blocking.waiting).remove(waiter.id);
-            let answer = CachedAnswer::Reply(Reply::new(&reply));
+            // Earlier readers may have taken the memory of this entry. A repeated request gets an entry of its own.
+            let retry = if lacked_memory(&reply) { waiter.retry_reply() } else { None };
+            let answer = retry.unwrap_or_else(|| self.answer_to_keep(spec, &reply));
             self.state.remember(waiter.id, waiter.slot(), answer.clone());
             self.state.blocking.served.push(Served { id: waiter.id, answer });
         }
+    }
+
+    /// A stream read leaves its entries in place, so any number of clients can fill the cache with copies. Those must not count as data.
+    fn answer_to_keep(&self, spec: &CommandSpec, reply: &[u8]) -> CachedAnswer {
+        let is_copy = spec.group == CommandGroup::Stream;
+        CachedAnswer::Reply(if is_copy { Reply::of_write(reply, self.ceiling()) } else { Reply::new(reply) })
     }
 
     /// Executes a blocking command against the current state. Returns false, without writing a reply, if no data is available.

@@ -248,6 +248,11 @@ impl MemoryPlan {
         (self.tight_bytes().saturating_sub(resident_bytes) / 8).max(self.unit_bytes())
     }
 
+    /// What the clients of the node's own port may hold. It is less than one request may take, because their writes are copied.
+    pub fn own_port_bytes(self, data_bytes: u64) -> u64 {
+        3 * self.unit_bytes() + self.unused_bytes(data_bytes) / 2
+    }
+
     /// The unit of a node that has a limit on its data, but no container.
     pub fn unit_for_limit(limit_bytes: u64) -> u64 {
         (limit_bytes / UNITS).max(UNIT_BYTES_MIN)

@@ -19,7 +19,7 @@ use crate::frontend::{Backend, ClientId, ClientRef, Frontend, ServerStats, Setti
 use crate::net::Moment;
 use crate::node::supervisor::Supervisor;
 use crate::node::workers::Batches;
-use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Route, resolve_at};
+use crate::protocol::command::{ASK_AGAIN, CommandError, CommandGroup, CommandId, CommandSpec, Route, resolve_at};
 use crate::protocol::deadlines;
 use crate::protocol::errors::{self, Cause};
 use crate::protocol::internal::frame::{FrameError, Kind, Refusal, RefusalReason, ReplyHead, RequestHead};
@@ -33,7 +33,7 @@ use crate::topology::gates::DATABASES_FROM;
 use crate::topology::{Catalog, Epoch, Level, LogIndex, ShardId, ShardName, Slot, Spread, WriteId};
 
 /// The ID of an internal request, which no client sent.
-const NO_REQUEST: u64 = u64::MAX;
+pub(super) const NO_REQUEST: u64 = u64::MAX;
 
 /// The plain RESP clients of a node.
 pub type Clients = Frontend<OwnReplicas>;
@@ -45,7 +45,7 @@ pub struct OwnReplicas {
     catalog: Option<Arc<Catalog>>,
     /// The step limit of scripts that it sets.
     script_steps: Option<u32>,
-    level: Level,
+    pub(super) level: Level,
     own_limits: OwnLimits,
     /// Clients with requests that may be ready to send.
     due: Vec<ClientId>,
@@ -288,8 +288,11 @@ pub struct Sent {
 impl Clients {
     /// Updates the time, feature level and catalog. Call this before processing input.
     pub fn keep_up(&mut self, supervisor: &Supervisor, now: Moment) {
-        // A write is copied several times on its way to the log.
-        self.env.process().client_memory.limit(supervisor.offers().report().map(|it| it.limit_bytes as usize / 3 * 2));
+        let plan = supervisor.memory().plan();
+        self.env
+            .process()
+            .client_memory
+            .limit(plan.map(|plan| plan.own_port_bytes(supervisor.memory_used_bytes()) as usize));
         self.at(now);
         let backend = &mut self.backend;
         backend.level = supervisor.level();
@@ -357,6 +360,9 @@ impl Clients {
             }
             self.backend.due.pop();
         }
+        if let Some(head) = self.backend.waits.next_receipt() {
+            return Some(Sent { head, body_of: None });
+        }
         let (key, cancel) = self.next_cancel()?;
         // It names its client, so that it cannot overtake a request that is parked behind a slow read.
         let serial = self.clients[self.requests[key].client].serial;
@@ -396,7 +402,7 @@ impl Clients {
     }
 
     /// A head that is addressed to the shard of the request `key`.
-    fn head(&self, key: RequestKey, id: u64, kind: RequestKind, client: u64) -> RequestHead {
+    pub(super) fn head(&self, key: RequestKey, id: u64, kind: RequestKind, client: u64) -> RequestHead {
         let request = &self.requests[key];
         let shard = request.backend.shard;
         RequestHead {
@@ -430,6 +436,11 @@ impl Clients {
     fn replied(&mut self, key: RequestKey, index: LogIndex, reply: &[u8]) {
         let request = &self.requests[key];
         self.clients[request.client].backend.saw(request.backend.shard, index);
+        // The shard lacked the memory to serve all its readers at once, and nothing is retried here.
+        if request.backend.wait.is_some() && reply.starts_with(ASK_AGAIN) {
+            return self.finish(key, format!("-{}\r\n", errors::OVERLOADED).as_bytes());
+        }
+        self.acknowledge(key, reply);
         self.finish(key, reply);
     }
 

@@ -6,18 +6,23 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::backend::Clients;
+use super::backend::{Clients, NO_REQUEST};
 use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::{ClientId, Taken};
 use crate::net::Moment;
 use crate::protocol::command::{CommandSpec, blocking_timeout};
+use crate::protocol::internal::frame::RequestHead;
 use crate::protocol::internal::identity::{CancelHow, Identity};
-use crate::protocol::internal::request_kind::{Named, WriteKind};
+use crate::protocol::internal::request_kind::{Named, RequestKind, WriteKind};
 use crate::protocol::resp::request::Args;
+use crate::topology::gates::OFFERS_FROM;
 use crate::topology::{LogTime, SessionId, ShardId, WriteId};
 
 /// The retry interval for cancelling a wait, because a replica may be too busy to log the cancellation.
 const REPEAT: Duration = Duration::from_millis(500);
+
+/// Shards cache shorter replies as data.
+const ACKNOWLEDGED_BYTES_MIN: usize = 1 << 10;
 
 /// Waits that are scheduled to end.
 #[derive(Debug, Default)]
@@ -29,9 +34,15 @@ pub struct OwnWaits {
     sequence: u64,
     /// Waits whose clients have disconnected, and whose engines do not know that yet.
     abandoned: Vec<(ShardId, u64)>,
+    /// Acknowledgments of long replies, which would otherwise pause their shards.
+    receipts: Vec<RequestHead>,
 }
 
 impl OwnWaits {
+    pub(super) fn next_receipt(&mut self) -> Option<RequestHead> {
+        self.receipts.pop()
+    }
+
     pub(super) fn take_abandoned(&mut self) -> Vec<(ShardId, u64)> {
         std::mem::take(&mut self.abandoned)
     }
@@ -90,6 +101,17 @@ impl Clients {
                 *at = self.env.now() + REPEAT;
                 due.push((*id, *how));
             }
+        }
+    }
+
+    /// Lets the shard drop its copy of a wait's reply, which is long or has been replaced with an error.
+    pub(super) fn acknowledge(&mut self, key: RequestKey, reply: &[u8]) {
+        let request = &self.requests[key];
+        let Some((id, slot)) = request.backend.wait.zip(request.slot) else { return };
+        if self.backend.level >= OFFERS_FROM && (reply.len() >= ACKNOWLEDGED_BYTES_MIN || reply.starts_with(b"-")) {
+            let cancel = WriteKind::Cancel { named: named(id), slot, how: CancelHow::Received };
+            let head = self.head(key, NO_REQUEST, RequestKind::Write(cancel), self.clients[request.client].serial);
+            self.backend.waits.receipts.push(head);
         }
     }
 

@@ -83,8 +83,8 @@ fn the_replies_of_a_dead_proxy_pause_writes_for_two_seconds() {
 #[test]
 fn a_pipeline_beyond_the_limit_on_writes_in_flight_has_its_first_writes_answered() {
     let mut trio = Cluster::with_contained_follower(Level::NEWEST);
-    for node in &mut trio.nodes {
-        node.disk_hangs = true;
+    for follower in &mut trio.nodes[1..] {
+        follower.stall(A);
     }
     let value = "v".repeat(200_000);
     let ids = [(); 60].map(|()| {
@@ -95,8 +95,8 @@ fn a_pipeline_beyond_the_limit_on_writes_in_flight_has_its_first_writes_answered
     });
     trio.exchange();
     let taken = ids.iter().position(|id| trio.refusal(*id) == Some(RefusalReason::Backpressure)).unwrap();
-    for node in &mut trio.nodes {
-        node.disk_hangs = false;
+    for follower in &mut trio.nodes[1..] {
+        follower.resume();
     }
     trio.ticks(10);
     assert!(taken > 50);

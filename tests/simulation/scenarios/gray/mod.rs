@@ -341,7 +341,11 @@ fn slow_disks_still_elect_a_leader() {
         run.world.members.iter_mut().for_each(|member| member.sync_min_us = sync_us);
         let leader = run.world.leader(run.spared[0]).unwrap();
         run.world.end(leader, false);
-        run.until(CHECKED.start);
+        // A shard has no leader during a transfer, so the balancer must not begin one just before the check.
+        run.until(CHECKED.start - 5 * SECOND_US);
+        while run.world.now_us < CHECKED.start {
+            step(&mut run.world, &mut run.clients, None);
+        }
         assert!(run.leaders().iter().all(Option::is_some), "seed {seed}, {sync_us} us: {:?}", run.leaders());
     }
 }
