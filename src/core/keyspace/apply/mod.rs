@@ -222,12 +222,10 @@ impl Keyspace {
             return Ok(Read::NotOwner(slot));
         }
         let key_at = |position| FullKey::new(at.selection.database, args.get(position));
-        let mut is_unsettled = spec.key_positions(args).any(|position| self.is_unsettled(key_at(position), at.clock));
-        if planted::is(Bug::ExpiryByOwnClock) {
-            is_unsettled = false;
-        }
-        if is_unsettled {
-            return Ok(Read::Unsettled);
+        for position in spec.key_positions(args) {
+            if self.is_unsettled(key_at(position), at.clock) && !planted::is(Bug::ExpiryByOwnClock) {
+                return Ok(Read::Unsettled);
+            }
         }
         if spec.route == Route::Script {
             return Ok(self.read_scripting(spec, args, at, out));
@@ -280,6 +278,7 @@ impl Keyspace {
     }
 
     /// Returns how many bytes were left out of the reply.
+    #[inline(always)]
     fn answer(
         &self,
         spec: &CommandSpec,

@@ -196,6 +196,7 @@ impl WriteCall<'_> {
     }
 
     /// The argument at `position` as a string value to be stored.
+    #[inline(always)]
     pub fn value(&self, position: usize) -> Result<Value, ErrorReply> {
         let bytes = self.args.get(position);
         self.check_length(bytes.len() as u64)?;
