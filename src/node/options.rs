@@ -59,7 +59,7 @@ impl EngineOptions {
     pub(super) fn within(self, plan: MemoryPlan, replicas: usize, used_bytes: u64) -> Self {
         let lower =
             |configured: usize, planned: u64| usize::try_from(planned).map_or(configured, |it| it.min(configured));
-        let window_bytes = lower(self.window_bytes_max, plan.window_bytes(replicas));
+        let window_bytes = lower(self.window_bytes_max, plan.window_bytes(replicas, used_bytes));
         Self {
             window_bytes_max: if self.is_window_fixed { self.window_bytes_max } else { window_bytes },
             gathered_bytes_max: lower(self.gathered_bytes_max, plan.queued_entries_bytes()),
@@ -129,7 +129,8 @@ mod tests {
         };
         let sizes = |options: EngineOptions| [options.window_bytes_max >> 10, options.gathered_bytes_max >> 10];
         let defaults = EngineOptions::default();
-        assert_eq!(sizes(defaults.within(plan(256), 10, 0)), [532, 10_649]);
+        assert_eq!(sizes(defaults.within(plan(256), 10, 96 << 20)), [532, 10_649]);
+        assert_eq!(sizes(defaults.within(plan(256), 10, 0)), [3604, 10_649]);
         assert_eq!(sizes(defaults.within(plan(1 << 20), 10, 0)), sizes(defaults));
         let fixed = EngineOptions { is_window_fixed: true, ..defaults };
         assert_eq!(fixed.within(plan(256), 10, 0).window_bytes_max, defaults.window_bytes_max);

@@ -30,7 +30,7 @@ impl ProxyContainer {
     }
 
     pub fn client_memory(self) -> ClientMemory {
-        ClientMemory::new(self.free_bytes, purge_above)
+        ClientMemory::new(Some(self.free_bytes), purge_above)
     }
 }
 

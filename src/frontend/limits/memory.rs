@@ -46,13 +46,13 @@ pub struct ClientMemory {
 
 impl Default for ClientMemory {
     fn default() -> Self {
-        Self::new(UNLIMITED, |_| ())
+        Self::new(None, |_| ())
     }
 }
 
 impl ClientMemory {
-    pub fn new(capacity_bytes: usize, purge_above: fn(usize)) -> Self {
-        Self { capacity_bytes: capacity_bytes.into(), held_bytes: 0.into(), purge_above }
+    pub fn new(capacity_bytes: Option<usize>, purge_above: fn(usize)) -> Self {
+        Self { capacity_bytes: capacity_bytes.unwrap_or(UNLIMITED).into(), held_bytes: 0.into(), purge_above }
     }
 
     pub fn limit(&self, capacity_bytes: Option<usize>) {

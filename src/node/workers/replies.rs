@@ -151,7 +151,7 @@ impl Replies {
     #[cold]
     fn is_own_port_flooded(&self) -> bool {
         let line = &self.lines[0];
-        line.outlet.unsent_bytes() + line.out.len() > 2 * self.engines.traffic().request_bytes_max()
+        line.outlet.unsent_bytes() + line.out.len() > self.engines.traffic().request_bytes_max()
     }
 
     /// Runs `enter`, which passes a blocking request of the own port to its replica.
@@ -287,7 +287,7 @@ impl Answers for Replies {
         let queued_bytes = line.outlet.unsent_bytes();
         let unsent_bytes = queued_bytes + line.out.len();
         if !ticket.is_of_proxy() {
-            return unsent_bytes <= self.engines.traffic().request_bytes_max();
+            return unsent_bytes <= self.engines.traffic().request_bytes_max() / 2;
         }
         let has_room = unsent_bytes <= PART_BYTES_MIN
             || unsent_bytes <= READ_REPLIES_BYTES_MAX

@@ -55,10 +55,12 @@ pub enum Load {
     SmallProxy,
     /// Many clients wait for a stream, which gets one large entry.
     BlockedReaders,
+    /// Many clients fetch one value through the log on the nodes' own ports, of which the leader's answers.
+    OwnPorts,
 }
 
 impl Load {
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Fill,
         Self::Overwrite,
         Self::Turnover,
@@ -77,6 +79,7 @@ impl Load {
         Self::Move,
         Self::SmallProxy,
         Self::BlockedReaders,
+        Self::OwnPorts,
     ];
 
     pub fn run(self, site: &mut Site, random: &mut Random) -> Verdict {
@@ -90,6 +93,7 @@ impl Load {
             Self::ManyReaders => read_together(site, &address, &["GET hot"], random),
             Self::ManyTransactions => read_together(site, &address, &["MULTI", "GET hot", "TTL hot", "EXEC"], random),
             Self::StalledReaders => stall(site, &address, random).and_then(|_stalled| overwrite(site, random)),
+            Self::OwnPorts => site.own_ports().try_for_each(|port| read_together(site, &port, &["GETEX hot"], random)),
             Self::BlockedReaders => wake_together(site, random),
             Self::LargeString => store_large_string(site, random),
             Self::Commands => commands::run(site, Wrapping::Alone, random),

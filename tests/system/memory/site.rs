@@ -61,6 +61,10 @@ impl Site {
         &self.cluster().proxies[0].address
     }
 
+    pub fn own_ports(&self) -> impl Iterator<Item = String> {
+        self.ports.iter().map(|port| format!("127.0.0.1:{port}"))
+    }
+
     /// Starts a proxy in a container.
     pub fn start_small_proxy(&self) -> Result<Process, String> {
         let config = format!("--config={}", self.cluster().config().display());

@@ -207,9 +207,10 @@ impl MemoryPlan {
         (left_bytes / UNITS).max(UNIT_BYTES_MIN)
     }
 
-    /// The log window of each of the node's replicas.
-    pub fn window_bytes(self, replicas: usize) -> u64 {
-        (self.unit_bytes() / 2 / replicas.max(1) as u64).max(WINDOW_BYTES_MIN)
+    /// The log window of each of the node's replicas. It borrows a part of what the data does not use, because entries that leave it early
+    /// are written to disk a second time.
+    pub fn window_bytes(self, replicas: usize, data_bytes: u64) -> u64 {
+        ((self.unit_bytes() / 2 + self.unused_bytes(data_bytes) / 4) / replicas.max(1) as u64).max(WINDOW_BYTES_MIN)
     }
 
     /// The entries that may wait for the node's disk, and those that may wait for one peer.

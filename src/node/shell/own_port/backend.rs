@@ -11,6 +11,8 @@ use super::waits::{OwnWaits, named};
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::backend::{BackendStats, ShardMap, TickRate};
 use crate::frontend::capabilities::Unsupported;
+use crate::frontend::connection::memory::ReplyRoom;
+use crate::frontend::connection::outbox::COPY_BYTES_MAX;
 use crate::frontend::routing::request::{Request, RequestKey, State};
 use crate::frontend::routing::route::Place;
 use crate::frontend::stats::load::slow::WaitedFor;
@@ -441,6 +443,9 @@ impl Clients {
             return self.finish(key, format!("-{}\r\n", errors::OVERLOADED).as_bytes());
         }
         self.acknowledge(key, reply);
+        if reply.len() > COPY_BYTES_MAX && self.room_for_reply(key, reply.len()) != ReplyRoom::Now {
+            return self.finish(key, format!("-{}\r\n", errors::REPLY_DROPPED).as_bytes());
+        }
         self.finish(key, reply);
     }
 
@@ -474,7 +479,6 @@ impl Clients {
     }
 
     fn finish(&mut self, key: RequestKey, reply: &[u8]) {
-        self.note_input(reply.len());
         self.forget_ending(key);
         let request = &self.requests[key];
         let (client, follows) = (request.client, request.backend.follows);
@@ -486,6 +490,9 @@ impl Clients {
             self.backend.due.push(client);
         }
         self.note_if_slow(key, reply.len(), |request| request.body().into());
-        self.answer(key, reply, None);
+        // In a buffer of its own, a long reply is freed as soon as it is sent.
+        let large = (reply.len() > COPY_BYTES_MAX).then(|| bytes::Bytes::copy_from_slice(reply));
+        self.answer(key, reply, large);
+        self.note_input(reply.len());
     }
 }

@@ -22,10 +22,11 @@ use crate::frontend::OrderLimit;
 use crate::frontend::access::AccessControl;
 use crate::frontend::connection::identity::client_id_base;
 use crate::frontend::limits::WorkerLimits;
+use crate::frontend::limits::memory::ClientMemory;
 use crate::frontend::stats::metrics::WorkerStats;
 use crate::frontend::stats::process::Process;
 use crate::frontend::{Frontend, ServerState, ServerStats, Settings, Shared};
-use crate::net::Clock;
+use crate::net::{Allocator, Clock};
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::resp::request::Limits;
 use crate::topology::SessionId;
@@ -54,6 +55,8 @@ fn new_clients(
     };
     let mut process = Process::new(vec![Arc::clone(&stats)], constant, clock.clone());
     process.access = access;
+    // These clients can keep the main thread from its ticks, at which the node would return free pages.
+    process.client_memory = Arc::new(ClientMemory::new(None, |_| Allocator::purge()));
     process.client_id_base = client_id_base((session.0 >> 64) as u64, 1);
     let process = Arc::new(process);
     let limits = WorkerLimits {
