@@ -192,6 +192,20 @@ impl Cluster {
         });
     }
 
+    /// The same while clients write. All replicas are then rarely in step at one moment, so it waits for each in turn.
+    pub fn await_health_under_writes(&self) {
+        for shard in self.status()["shards"].as_array().unwrap() {
+            for at in 0..shard["replicas"].as_array().unwrap().len() {
+                until("a replica in step", || {
+                    let found = self.shard(shard["name"].as_str().unwrap());
+                    let replica = &found["replicas"][at];
+                    let is_in_step = found["leader"].is_string() && replica["alive"] == true && replica["lag"] == 0;
+                    if is_in_step { Ok(()) } else { Err(found.to_string()) }
+                });
+            }
+        }
+    }
+
     /// Ends a test: restarts the nodes that are down, and checks that all replicas of every shard are identical.
     pub fn end(mut self) {
         let gone = |process: &mut Process| process.ended().is_some();

@@ -4,5 +4,6 @@
 //! running test had ended.
 
 mod flood;
+mod long_scripts;
 mod long_value;
 mod slow_shards;

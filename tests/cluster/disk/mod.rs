@@ -85,13 +85,14 @@ fn cold_keys_move_to_a_new_shard_and_a_new_node_and_are_exported() {
     let written = under_load(&mut cluster, |cluster| {
         file.shards.push(("b", vec![2, 3, 1]));
         file.save(cluster);
-        file.await_done(cluster);
         until_bulk("the wanted slots in each shard", || {
             let status = cluster.status();
-            let is_even =
-                status["shards"].as_array().unwrap().iter().all(|shard| shard["slots"] == shard["slots_wanted"]);
+            let shards = status["shards"].as_array().unwrap();
+            let is_even = shards.len() == 2 && shards.iter().all(|shard| shard["slots"] == shard["slots_wanted"]);
             if is_even { Ok(()) } else { Err(status.to_string()) }
         });
+        // While slots move, some replica nearly always lags.
+        file.await_done(cluster);
         file.nodes = vec![2, 3, 4];
         file.shards = vec![("a", vec![4, 2, 3]), ("b", vec![2, 3, 4])];
         file.save(cluster);

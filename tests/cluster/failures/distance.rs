@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use pontoon::protocol::deadlines;
 use pontoon::protocol::internal::frame::{Assembler, Kind, PREAMBLE, split_frame};
 use pontoon::protocol::internal::txn::{LockName, TxnBody, TxnMessage};
 use pontoon::protocol::wire::Wire;
@@ -23,7 +22,7 @@ type Prepare = (ShardId, LockName, Option<u32>);
 
 /// The lock and prepare requests that have passed the relays. A retransmission equals its original.
 #[derive(Clone, Default)]
-struct Prepares(Arc<Mutex<BTreeSet<Prepare>>>);
+pub struct Prepares(Arc<Mutex<BTreeSet<Prepare>>>);
 
 impl Prepares {
     /// Returns a function that records the requests in the bytes that one connection sends to a node.
@@ -58,7 +57,7 @@ impl Prepares {
 
     /// The most round trips between one attempt and one participant since the last call, plus one for each other
     /// attempt. Those do not count in full, because a busy machine causes restarts.
-    fn take_round_trips(&self) -> usize {
+    pub fn take_round_trips(&self) -> usize {
         let prepares = std::mem::take(&mut *self.0.lock().unwrap());
         let mut attempts = BTreeSet::new();
         let mut counts: BTreeMap<(LockName, ShardId), usize> = BTreeMap::new();
@@ -115,13 +114,13 @@ fn delay(
     });
 }
 
-fn ask<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
+pub fn ask<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
     let words: Vec<&str> = line.split(' ').collect();
     cmd(words[0]).arg(&words[1..]).query(connection).unwrap_or_else(|error| panic!("{line}: {error}"))
 }
 
 /// Shards on three nodes, each of which is reached through a relay.
-fn start_far(shards: &[&[usize]], round_trip: Duration) -> (Cluster, Prepares) {
+pub fn start_far(shards: &[&[usize]], round_trip: Duration) -> (Cluster, Prepares) {
     let prepares = Prepares::default();
     let (public, own) = (free_ports(3), free_ports(3));
     let mut cluster = Cluster::before_init(program(), 0, &config_text(1, &public, shards), &[]);
@@ -167,33 +166,5 @@ fn clients_and_operators_are_served_over_long_links() {
         let info: String = ask(client, "INFO keyspace");
         assert!(info.contains("db0:keys=6,"), "{info}");
     });
-    cluster.end();
-}
-
-#[test]
-fn scripts_with_ten_thousand_calls_on_undeclared_keys_meet_the_deadline() {
-    let round_trip = Duration::from_millis(4);
-    // As many as fit in the default deadline. One for each call would be over 3,000 for each shard.
-    let round_trips_max = (deadlines::SHORT.as_millis() / round_trip.as_millis()) as usize;
-    // No node can lead all shards, so each script has a participant behind a relay.
-    let (cluster, prepares) = start_far(&[&[1, 2], &[2, 3], &[3, 1]], round_trip);
-    let client = &mut cluster.connect();
-    until("a leader of each shard", || cmd("DBSIZE").exec(client).map_err(|error| error.to_string()));
-    let mut eval = |source: &str| -> u64 {
-        let reply = cmd("EVAL").arg(source).arg(1).arg("jobs").query::<u64>(client);
-        let round_trips = prepares.take_round_trips();
-        println!("{round_trips} round trips: {source}");
-        assert!((1..=round_trips_max).contains(&round_trips), "{round_trips} round trips, {reply:?}: {source}");
-        reply.unwrap_or_else(|error| panic!("{source}: {error}"))
-    };
-    let fill = "for i = 1, 10000 do redis.call('HSET', 'job:' .. i, 'next', i + 1) redis.call('ZADD', KEYS[1], i, i) end \
-                return redis.call('ZCARD', KEYS[1])";
-    assert_eq!(eval(fill), 10_000);
-    let walk = "local id, hops = 1, 0 while id do id, hops = redis.call('HGET', 'job:' .. id, 'next'), hops + 1 end return hops";
-    assert_eq!(eval(walk), 10_001);
-    let clean = "local n = 0 for _, id in ipairs(redis.call('ZRANGE', KEYS[1], 0, -1)) do \
-                 if redis.call('HGET', 'job:' .. id, 'next') then n = n + redis.call('DEL', 'job:' .. id, 'log:' .. id) end end return n";
-    assert_eq!(eval(clean), 10_000);
-    assert_eq!(ask::<u64>(client, "DBSIZE"), 1);
     cluster.end();
 }

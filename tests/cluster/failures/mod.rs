@@ -2,7 +2,7 @@
 
 mod catch_up;
 mod damage;
-mod distance;
+pub mod distance;
 mod failover;
 mod once;
 mod reads;

@@ -330,7 +330,7 @@ fn sessions_see_their_own_writes_and_never_go_back_whoever_dies_and_comes_back()
             });
             // It comes back with a state that is as old as its last snapshot.
             cluster.start_node(&leader);
-            cluster.await_health();
+            cluster.await_health_under_writes();
         }
         let leader = cluster.leader("c");
         let follower = NAMES.into_iter().find(|n| *n != leader).unwrap();
@@ -339,7 +339,7 @@ fn sessions_see_their_own_writes_and_never_go_back_whoever_dies_and_comes_back()
         cluster.nodes[&leader].signal("STOP");
         std::thread::sleep(Duration::from_millis(1500));
         cluster.nodes[&leader].signal("CONT");
-        cluster.await_health();
+        cluster.await_health_under_writes();
         for (rounds, reads) in &counts {
             await_above("rounds without an error", rounds, 20);
             await_above("reads", reads, 100);

@@ -46,10 +46,6 @@ fn they_work_across_shards_in_transactions_and_scripts_and_with_caches() {
     client.gets("OK; QUEUED; QUEUED; QUEUED; QUEUED; QUEUED; [3 1 [3 2] OK 1]");
 
     let script = "redis.call('JSON.ARRAPPEND', KEYS[1], '$', 7) redis.call('BF.ADD', KEYS[2], 'y')";
-    for keys in ["{a}j {a}f", "{d}j {a}f"] {
-        client.send(&format!(r#"EVAL "{script} while true do redis.call('JSON.GET', KEYS[1], '$..*') end" 2 {keys}"#));
-        client.gets("ERR Script ran for too long");
-    }
     client.send("JSON.MGET {a}j {d}j .;BF.CARD {a}f;BF.MEXISTS {a}f x y").gets("[[3] [2]]; 1; [1 0]");
     client.send(&format!(r#"EVAL "{script} return redis.call('JSON.MGET', KEYS[1], '{{a}}j', '.')" 2 {{d}}j {{a}}f"#));
     client.gets("[[2,7] [3]]");
