@@ -37,6 +37,7 @@ pub fn run(command_line: impl IntoIterator<Item = OsString>, manual: Manual) -> 
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
         }
     };
+    process::signals::stop_first_process_by_default();
     if parsed.command.serves() {
         process::signals::ignore_harmless();
     }

@@ -1,7 +1,7 @@
 //! Lets several threads accept connections on one port, each with its own socket (`SO_REUSEPORT`), or on one Unix socket.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::UnixListener;
 use std::path::Path;
@@ -10,10 +10,20 @@ use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 const BACKLOG: i32 = 4096;
 
+/// `[::]` means all addresses, so it becomes `0.0.0.0` on a kernel without IPv6. One setting then serves every machine.
+pub fn supported_address(address: SocketAddr) -> SocketAddr {
+    let is_unsupported = |error: io::Error| error.raw_os_error() == Some(libc::EAFNOSUPPORT);
+    if address.ip() == Ipv6Addr::UNSPECIFIED && Socket::new(Domain::IPV6, Type::STREAM, None).is_err_and(is_unsupported)
+    {
+        return (Ipv4Addr::UNSPECIFIED, address.port()).into();
+    }
+    address
+}
+
 /// Opens `count` listeners on one address. Port 0 picks a free port. Also returns the bound address.
 pub fn listen(address: SocketAddr, count: usize) -> io::Result<(SocketAddr, Vec<TcpListener>)> {
     // `SO_REUSEPORT` would also share the port with another process. Binding without it first detects that.
-    let first = bind(address, false)?;
+    let first = bind(supported_address(address), false)?;
     Ok((first.local_addr()?, several(first, count)?))
 }
 

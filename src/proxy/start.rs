@@ -33,7 +33,7 @@ use crate::frontend::stats::metrics::WorkerStats;
 use crate::frontend::stats::process::Process;
 use crate::frontend::{ClientProtocol, OrderLimit, PortRole};
 use crate::frontend::{Parameters, Preset, ServerState, ServerStats, Settings, Shared};
-use crate::net::listen::{listen, listen_unix};
+use crate::net::listen::{listen, listen_unix, supported_address};
 use crate::net::tls::{Keyring, TlsCredentials};
 use crate::net::{Clock, Entropy, descriptors};
 use crate::protocol::internal::frame::ReadLevel;
@@ -317,7 +317,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     let Listening { address, memcached_address, beanstalk_address, sentinel_address, replica_address, listeners } =
         Listening::open(&options)?;
     let admin = options.admin_listen.map(|address| {
-        let listener = TcpListener::bind(address).and_then(|l| l.set_nonblocking(true).map(|()| l));
+        let listener = TcpListener::bind(supported_address(address)).and_then(|l| l.set_nonblocking(true).map(|()| l));
         listener.map_err(|error| refused("--admin-listen", address, &error))
     });
     let admin = admin.transpose()?;

@@ -26,7 +26,7 @@ use crate::topology::{Catalog, ClusterId, Incarnation, Level, NodeName, ShardsCo
 const LEADERS_TIMEOUT: Duration = Duration::from_secs(30);
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
 /// The polling interval for nodes that are not running yet.
-const NODES_INTERVAL: Duration = Duration::from_millis(500);
+pub const NODES_INTERVAL: Duration = Duration::from_millis(500);
 /// How long `pontoon dev` waits before it reports what it is waiting for.
 const QUIET: Duration = Duration::from_secs(3);
 

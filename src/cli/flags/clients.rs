@@ -12,6 +12,7 @@ use super::memcached::MemcachedFlags;
 use crate::cli::args::{listen_address, read_level};
 use crate::frontend::routing::masters::SentinelMaster;
 use crate::frontend::{ClientProtocol, OrderLimit, Preset};
+use crate::net::listen::supported_address;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::prose::os_reason;
@@ -90,7 +91,7 @@ impl ClientFlags {
             ("--beanstalk-listen", self.beanstalk.beanstalk_listen),
         ];
         for (flag, address) in flags.into_iter().filter_map(|(flag, address)| Some((flag, address?))) {
-            TcpListener::bind(address).map_err(|error| ProxyError::Listen {
+            TcpListener::bind(supported_address(address)).map_err(|error| ProxyError::Listen {
                 flag,
                 address,
                 reason: os_reason(&error),

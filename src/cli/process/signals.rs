@@ -1,5 +1,8 @@
 //! Signal handling for servers, which stop only on Ctrl-C or SIGTERM.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Signals to ignore: by default they would kill or suspend a server for reasons that do not concern its clients.
@@ -19,9 +22,31 @@ pub fn ignore_harmless() {
     }
 }
 
+/// Whether [`stop`] has taken over. Tokio still calls the handler that it replaces.
+static IS_AWAITED: AtomicBool = AtomicBool::new(false);
+
+/// The kernel discards the signals for which a container's first process has no handler. This lets Ctrl-C and SIGTERM end
+/// that process like any other.
+pub fn stop_first_process_by_default() {
+    extern "C" fn exit_unless_awaited(number: libc::c_int) {
+        if !IS_AWAITED.load(Relaxed) {
+            // SAFETY: `_exit` may be called in a signal handler.
+            unsafe { libc::_exit(128 + number) }
+        }
+    }
+    if std::process::id() == 1 {
+        for number in [libc::SIGINT, libc::SIGTERM] {
+            // SAFETY: the handler only reads an atomic and exits.
+            unsafe { libc::signal(number, exit_unless_awaited as *const () as libc::sighandler_t) };
+        }
+    }
+}
+
 /// Waits for Ctrl-C or SIGTERM.
 pub async fn stop() {
-    match signal(SignalKind::terminate()) {
+    let terminate = signal(SignalKind::terminate());
+    IS_AWAITED.store(true, Relaxed);
+    match terminate {
         Ok(mut terminate) => {
             tokio::select! {
                 _ = terminate.recv() => {}

@@ -136,7 +136,9 @@ impl<B: Backend> Client<B> {
         codec: Codec,
         window: Window,
     ) -> Self {
-        Self { address, local_address, codec, window, ..self }
+        // A listener on `[::]` sees an IPv4 client as `::ffff:a.b.c.d`, which Redis never shows.
+        let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
+        Self { address: address.map(canonical), local_address: local_address.map(canonical), codec, window, ..self }
     }
 
     /// A lasting reference to this client, whose ID is `id`.

@@ -28,6 +28,7 @@ use crate::cluster_view::admin::METRICS;
 use crate::keyspace::LineFormat;
 use crate::net::Clock;
 use crate::net::http::{self, HttpLimits, TEXT};
+use crate::net::listen::supported_address;
 use crate::protocol::prose::os_reason;
 use crate::storage::text_file::read_password;
 use crate::topology::DATABASE_NUMBERS;
@@ -114,7 +115,7 @@ fn start(text: &str) -> Result<Start, &'static str> {
 }
 
 fn listen(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(address).map_err(|error| {
+    TcpListener::bind(supported_address(address)).map_err(|error| {
         anyhow!("cannot listen on {address}: {}; choose another address with {flag}", os_reason(&error))
     })
 }

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use serde::Serialize;
@@ -11,7 +12,7 @@ use serde::Serialize;
 use super::args::RestoreArgs;
 use super::{put_back, settings, standby, workspace};
 use crate::admin_client::feasibility::{Arrival, Bound, NodeCapacity, OldSlot, Overflow, restored_layout};
-use crate::admin_client::operator::{Operator, Target};
+use crate::admin_client::operator::{Operator, OperatorError, Target};
 use crate::backup::{
     self, Archive, BackupError, BackupStore, Manifest, RestoreTarget, RestoredCluster, SkippedEntry, Skips, times,
 };
@@ -32,6 +33,8 @@ use crate::workspace::Workspace;
 
 /// The nodes get another 30 seconds of loading time for each multiple of this size.
 const LOADED_BYTES: u64 = 256 << 20;
+/// Nodes that start together with the command, as pods do, may need this long to answer.
+const NODES_TIMEOUT: Duration = Duration::from_secs(60);
 /// Fencing tokens rise even if the old cluster has recovered a shard in place this often since the restored time.
 const LATER_RECOVERIES_MAX: u64 = 16;
 
@@ -64,7 +67,7 @@ async fn create_cluster(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
     let store = BackupStore::open(&args.url, args.store.cloud_credentials)?;
     let archive = Archive::new(store, args.key.read()?);
     let manifest = Manifest::read(&archive).with_context(|| args.url.clone())?;
-    let nodes = EmptyNodes::check(args).await?;
+    let nodes = EmptyNodes::wait_for(args, log).await?;
     let mut workspace = workspace(&args.work)?;
     let (restored, skipped) = replay_as_asked(args, &archive, &manifest, &mut workspace, log)?;
     let sent = nodes.send(args, &manifest, restored).await?;
@@ -94,6 +97,25 @@ pub(super) struct SentCluster {
 }
 
 impl EmptyNodes {
+    /// Repeats [`Self::check`] while a node does not answer, until [`NODES_TIMEOUT`].
+    async fn wait_for(args: &RestoreArgs, log: &Log) -> anyhow::Result<Self> {
+        let clock = Clock::system();
+        let deadline = clock.now() + NODES_TIMEOUT;
+        let mut reported = BTreeSet::new();
+        loop {
+            let checked = Self::check(args).await;
+            match checked.as_ref().err().and_then(anyhow::Error::downcast_ref::<OperatorError>) {
+                Some(error @ OperatorError::Unreachable { node, .. }) if clock.now() < deadline => {
+                    if reported.insert(node.clone()) {
+                        log.say(&format!("waiting for {error}"));
+                    }
+                }
+                _ => return checked,
+            }
+            tokio::time::sleep(init::NODES_INTERVAL).await;
+        }
+    }
+
     pub async fn check(args: &RestoreArgs) -> anyhow::Result<Self> {
         let config = config_file::load_cluster_edit(&args.files.config)?;
         let operator = args.files.operator("restore")?;
@@ -245,7 +267,7 @@ pub(super) async fn await_loaded(
     bytes: u64,
     log: &Log,
 ) -> anyhow::Result<()> {
-    let leaders = || init::await_leaders(operator, config, cluster, is_new, std::time::Duration::ZERO, log);
+    let leaders = || init::await_leaders(operator, config, cluster, is_new, Duration::ZERO, log);
     for _ in 0..bytes / LOADED_BYTES {
         if leaders().await.is_ok() {
             break;

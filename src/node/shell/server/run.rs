@@ -17,6 +17,7 @@ use super::{Server, watchdog};
 use crate::admin_client::reload::Reload;
 use crate::cluster_view::admin::{self, LostLines};
 use crate::net::cgroup::machine_memory_bytes;
+use crate::net::listen::supported_address;
 use crate::net::tls::Keyring;
 use crate::net::{Allocator, Clock, Entropy, descriptors, spawn_local};
 use crate::node::TICK;
@@ -352,7 +353,10 @@ fn check_access(options: &NodeOptions, catalog: Option<&Catalog>) -> Result<(), 
 
 async fn listen(name: &NodeName, addr: &str) -> Result<TcpListener, NodeError> {
     let listen = |error| NodeError::Listen { name: name.clone(), addr: addr.to_owned(), error };
-    TcpListener::bind(addr).await.map_err(listen)
+    match addr.parse() {
+        Ok(address) => TcpListener::bind(supported_address(address)).await.map_err(listen),
+        Err(_) => TcpListener::bind(addr).await.map_err(listen),
+    }
 }
 
 /// Listens at the address in the local file, or at the accepted address if the catalog is newer than the file.
