@@ -5,7 +5,7 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use super::{Running, await_backup, log_in, on_own_machine, package, sh};
+use super::{PACKAGING, Running, await_backup, log_in, on_own_machine, package, sh};
 use crate::support::{PATIENCE, await_unready, probe, until};
 
 /// A unit that runs, and what it tells systemd.
@@ -167,4 +167,13 @@ fn the_package_runs_a_closed_cluster_and_never_takes_its_data() {
         assert!(!Path::new("/usr/bin/pontoon").exists() && Path::new("/var/lib/pontoon/n1/identity").exists());
         assert_eq!(fs::read("/etc/pontoon/shards.toml").unwrap(), file);
     });
+}
+
+#[test]
+fn at_shutdown_the_proxy_stops_before_the_backup_and_the_backup_before_the_nodes() {
+    // Units stop in the reverse of their start order.
+    for (earlier, later) in [("node@", "backup"), ("backup", "proxy")] {
+        let unit = fs::read_to_string(format!("{PACKAGING}/debian/pontoon-{earlier}.service")).unwrap();
+        assert!(unit.contains(&format!("\nBefore=pontoon-{later}.service\n")), "{unit}");
+    }
 }
