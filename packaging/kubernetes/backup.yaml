@@ -4,6 +4,10 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: pontoon-backup
+  labels:
+    app.kubernetes.io/name: pontoon
+    app.kubernetes.io/component: backup
+    app.kubernetes.io/instance: "pontoon"
 spec:
   # A destination takes one backup process at a time.
   replicas: 1

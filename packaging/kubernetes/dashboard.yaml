@@ -4,6 +4,10 @@ apiVersion: v1
 kind: Service
 metadata:
   name: pontoon-dashboard
+  labels:
+    app.kubernetes.io/name: pontoon
+    app.kubernetes.io/component: dashboard
+    app.kubernetes.io/instance: "pontoon"
 spec:
   selector: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: dashboard}
   ports:
@@ -13,6 +17,10 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: pontoon-dashboard
+  labels:
+    app.kubernetes.io/name: pontoon
+    app.kubernetes.io/component: dashboard
+    app.kubernetes.io/instance: "pontoon"
 spec:
   replicas: 1
   selector:
@@ -41,7 +49,7 @@ spec:
       containers:
         - name: dashboard
           image: pontoon
-          args: [dashboard, --listen, "0.0.0.0:7379"]
+          args: [dashboard, --listen, "[::]:7379"]
           env:
             - {name: PONTOON_CONFIG, value: "/etc/pontoon/shards.toml"}
           ports:

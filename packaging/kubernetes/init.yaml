@@ -3,6 +3,10 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: pontoon-init
+  labels:
+    app.kubernetes.io/name: pontoon
+    app.kubernetes.io/component: init
+    app.kubernetes.io/instance: "pontoon"
 spec:
   # A Job is immutable, so it is deleted before the next `apply`. A rerun finds the existing cluster and does nothing.
   ttlSecondsAfterFinished: 10

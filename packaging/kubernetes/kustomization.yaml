@@ -20,7 +20,9 @@ resources:
 # Lets nodes share a machine, only for trying Pontoon on fewer than three. Uncomment it before the first `apply`.
 # patches:
 #   - target: {kind: StatefulSet}
-#     patch: '[{"op": "remove", "path": "/spec/template/spec/affinity"}]'
+#     patch: |
+#       - {op: remove, path: /spec/template/spec/affinity}
+#       - {op: replace, path: /spec/template/spec/containers/0/resources/requests, value: {cpu: 100m, memory: 192Mi}}
 
 # Where you have pushed the image of packaging/container: add `newName`.
 images:
@@ -37,3 +39,4 @@ secretGenerator:
 # Pods follow the files while they run. A new name would restart them all.
 generatorOptions:
   disableNameSuffixHash: true
+  labels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: config, app.kubernetes.io/instance: pontoon}

@@ -3,6 +3,10 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: pontoon-nodes
+  labels:
+    app.kubernetes.io/name: pontoon
+    app.kubernetes.io/component: node
+    app.kubernetes.io/instance: "pontoon"
 spec:
   maxUnavailable: 1
   selector:
@@ -12,6 +16,10 @@ apiVersion: v1
 kind: Service
 metadata:
   name: pontoon-nodes
+  labels:
+    app.kubernetes.io/name: pontoon
+    app.kubernetes.io/component: node
+    app.kubernetes.io/instance: "pontoon"
 spec:
   clusterIP: None
   # A node becomes ready only after it has found the others.
@@ -25,6 +33,10 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: pontoon
+  labels:
+    app.kubernetes.io/name: pontoon
+    app.kubernetes.io/component: node
+    app.kubernetes.io/instance: "pontoon"
 spec:
   serviceName: pontoon-nodes
   replicas: 3
@@ -74,7 +86,7 @@ spec:
       containers:
         - name: node
           image: pontoon
-          args: [node, --data, /var/lib/pontoon/data, --listen, "0.0.0.0:7001", --admin-listen, "0.0.0.0:9001"]
+          args: [node, --data, /var/lib/pontoon/data, --listen, "[::]:7001", --admin-listen, "[::]:9001"]
           env:
             - {name: PONTOON_CONFIG, value: "/etc/pontoon/shards.toml"}
             - name: PONTOON_NAME

@@ -3,6 +3,10 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: pontoon-proxies
+  labels:
+    app.kubernetes.io/name: pontoon
+    app.kubernetes.io/component: proxy
+    app.kubernetes.io/instance: "pontoon"
 spec:
   maxUnavailable: 1
   selector:
@@ -12,6 +16,10 @@ apiVersion: v1
 kind: Service
 metadata:
   name: pontoon
+  labels:
+    app.kubernetes.io/name: pontoon
+    app.kubernetes.io/component: proxy
+    app.kubernetes.io/instance: "pontoon"
 spec:
   # Connects clients to a proxy in their own zone, if one is ready. Needs Kubernetes 1.34; from 1.31, use PreferClose.
   # trafficDistribution: PreferSameZone
@@ -23,6 +31,10 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: pontoon-proxy
+  labels:
+    app.kubernetes.io/name: pontoon
+    app.kubernetes.io/component: proxy
+    app.kubernetes.io/instance: "pontoon"
 spec:
   replicas: 2
   strategy:
@@ -79,7 +91,7 @@ spec:
       containers:
         - name: proxy
           image: pontoon
-          args: [proxy, --listen, "0.0.0.0:6379", --admin-listen, "0.0.0.0:9379"]
+          args: [proxy, --listen, "[::]:6379", --admin-listen, "[::]:9379"]
           env:
             - {name: PONTOON_CONFIG, value: "/etc/pontoon/shards.toml"}
             - name: PONTOON_NAME

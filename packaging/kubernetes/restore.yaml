@@ -5,8 +5,12 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: pontoon-restore
+  labels:
+    app.kubernetes.io/name: pontoon
+    app.kubernetes.io/component: restore
+    app.kubernetes.io/instance: "pontoon"
 spec:
-  # A restore fails, and changes nothing, until all nodes are running. The retries span about half an hour.
+  # An attempt waits a minute for all nodes, and then fails without changing anything. The retries span over half an hour.
   backoffLimit: 10
   template:
     metadata:

@@ -30,11 +30,14 @@ clusterSecret: pontoon-secret
 nodes:
   # Change this to scale. It sets both the number of pods and the nodes in shards.toml.
   count: 3
+  # Set this to the new count to let an upgrade delete nodes without proof that they are drained. That can lose data.
+  skipDrainTo: 0
   # The limit for each node's data. If it is empty, a node derives it from its pod's memory limit: half of that, less 32 MiB.
   # A pod without a memory limit then gets 1gb.
   maxMemory: ""
+  # In every component, a request of `auto` is the amount in its comment, less with shareMachines, and never above the limit.
   resources:
-    requests: {cpu: 500m, memory: 2Gi}
+    requests: {cpu: auto, memory: auto}    # 500m and 2Gi
     limits: {memory: 2Gi}
   storage:
     # Kubernetes does not let you change the size or the class later.
@@ -42,7 +45,7 @@ nodes:
     className: ""
     # Delete removes the volumes of drained nodes. A scale-down without a drain then destroys data.
     whenScaled: Retain
-  # Lets nodes share a machine, only for trying Pontoon.
+  # Lets nodes share a machine, only for trying Pontoon. With up to five nodes, all `auto` requests then fit one CPU and 2 GiB.
   shareMachines: false
   # The zone of each pod's volume, starting with pontoon-0. The cluster spreads replicas over zones only if they are listed.
   zones: []
@@ -89,6 +92,8 @@ proxies:
   # zone only on Kubernetes 1.35 and later. Either way, reads stay in the zone only with nodes.zones.
   zones: []
   workers: 2
+  # Advertises pontoon.NAMESPACE.svc:6379 instead of each pod's address. Recommended for cluster clients, but not for Sentinel clients.
+  announceService: false
   # A Secret with tls.crt and tls.key, such as cert-manager creates.
   tlsSecret: ""
   # The Service `pontoon`. The default type is ClusterIP.
@@ -99,7 +104,7 @@ proxies:
     # Kubernetes 1.34. Its older name, PreferClose, works from 1.31. The Service `pontoon-sentinel` gets this too.
     trafficDistribution: ""
   # A port for Sentinel clients, at the Service `pontoon-sentinel`. It needs no login, and returns the addresses of pods.
-  # PONTOON_SENTINEL_MASTER defaults to `agreed`, unless trafficDistribution is set.
+  # PONTOON_SENTINEL_MASTER defaults to `agreed`, unless trafficDistribution is set. With `own`, the Service has session affinity.
   sentinel:
     enabled: false
     port: 26379
@@ -110,7 +115,7 @@ proxies:
     enabled: false
     port: 6380
   resources:
-    requests: {cpu: 250m, memory: 256Mi}
+    requests: {cpu: auto, memory: auto}    # 250m and 256Mi
     # With a memory limit, a proxy stays within it. 256Mi allows 14,336 clients, and 84 MiB for one request or reply.
     # docs/guarantees.md has the rule, under "Limits in a container".
     # limits: {memory: 256Mi}
@@ -124,31 +129,33 @@ backup:
   # For credentials from a workload identity. A restore uses it too.
   serviceAccountName: ""
   resources:
-    requests: {cpu: 100m, memory: 256Mi}
+    requests: {cpu: auto, memory: auto}    # 100m and 256Mi
 
 restore:
   # Creates the cluster from a backup. It needs empty volumes.
   enabled: false
   # Starts no Job: the nodes wait until you run `pontoon restore` in a pod.
   manual: false
+  # Lets an upgrade unset `enabled` although no restored cluster answers. If there is none, the chart creates an empty one.
+  abandon: false
   # Like backup.secret.
   secret: pontoon-restore
   # A point in time, like "2026-03-01T14:30:00Z". The default is the latest.
   at: ""
   resources:
-    requests: {cpu: 500m, memory: 2Gi}
+    requests: {cpu: auto, memory: auto}    # 500m and 2Gi
 
 dashboard:
   enabled: false
   # A Secret whose entry `key` is the access key. Without it, the pod logs a new key at each start.
   keySecret: ""
   resources:
-    requests: {cpu: 50m, memory: 128Mi}
+    requests: {cpu: auto, memory: auto}    # 50m and 128Mi
 
 # The Jobs that create the cluster and prepare an upgrade.
 jobs:
   resources:
-    requests: {cpu: 50m, memory: 64Mi}
+    requests: {cpu: auto, memory: auto}    # 50m and 64Mi
 
 # Only for packaging/helm/generate-manifests: leaves the image's tag and the Secret to kustomize.
 kustomize: false

@@ -116,6 +116,8 @@ fn bad_values_are_refused_by_name() {
         ("nodes.env.PONTOON_NAME=n1", "remove nodes.env.PONTOON_NAME"),
         ("nodes.env.PONTOON_DATA=/var/tmp", "remove nodes.env.PONTOON_DATA"),
         ("users.shop.rules=on >password", "rules"),
+        ("nodes.count=5,nodes.skipDrainTo=3", "set nodes.skipDrainTo back to 0"),
+        ("restore.enabled=true,restore.abandon=true", "restore.abandon excludes restore.enabled"),
         ("config.clients=tls", "set proxies.tlsSecret"),
         ("backup.enabled=true,restore.enabled=true", "restore.enabled excludes backup.enabled"),
     ] {
@@ -188,6 +190,10 @@ fn a_node_derives_its_limit_from_its_pod_unless_that_has_no_memory_limit() {
     assert_eq!(max_memory("nodes.resources.limits.memory=256Mi"), None);
     assert_eq!(max_memory("nodes.resources.limits=null").as_deref(), Some("1gb"));
     assert_eq!(max_memory("nodes.maxMemory=64mb").as_deref(), Some("64mb"));
+    // The values that `--reuse-values` keeps from chart 0.6.0.
+    let reused = "nodes.maxMemory=1gb,nodes.skipDrainTo=null";
+    assert_eq!(max_memory(reused).as_deref(), Some("1gb"));
+    assert_eq!(max_memory(&format!("{reused},nodes.resources.limits.memory=256Mi")), None);
 }
 
 #[test]
@@ -229,4 +235,111 @@ fn env_replaces_the_flag_that_would_hide_it() {
         let changed = render(&format!("{values},{setting}"));
         assert_eq!(count(changed, flag) + 1, count(defaults.clone(), flag), "{setting}");
     }
+}
+
+#[test]
+fn every_object_has_the_standard_labels_and_immutable_fields_have_no_new_ones() {
+    for object in [LARGER, UNUSUAL, "proxies.sentinel.enabled=true"].into_iter().flat_map(render) {
+        let labels = &object["metadata"]["labels"];
+        for name in ["name", "component", "instance", "version", "managed-by"] {
+            assert!(labels[format!("app.kubernetes.io/{name}")].is_string(), "{name} in {}", object["metadata"]);
+        }
+        assert_eq!(labels["helm.sh/chart"], concat!("pontoon-", env!("CARGO_PKG_VERSION")));
+        let spec = &object["spec"];
+        if let Some(component) = spec["template"]["metadata"]["labels"].get("app.kubernetes.io/component") {
+            assert_eq!(labels["app.kubernetes.io/component"], *component);
+        }
+        assert!(!spec["selector"].to_string().contains("instance"));
+        for claim in list(&spec["volumeClaimTemplates"]) {
+            assert_eq!(claim["metadata"], json!({"name": "data"}));
+        }
+    }
+}
+
+#[test]
+fn every_port_listens_on_both_address_families() {
+    let objects = render("dashboard.enabled=true,proxies.sentinel.enabled=true,proxies.replicaPort.enabled=true");
+    for container in objects.iter().map(container) {
+        for port in list(&container["ports"]) {
+            let address = Value::from(format!("[::]:{}", port["containerPort"]));
+            assert!(list(&container["args"]).contains(&address), "{container}");
+        }
+    }
+}
+
+#[test]
+fn all_pods_of_a_trial_request_at_most_one_cpu_and_two_gib() {
+    for optional in ["backup", "restore"] {
+        let objects =
+            render(&format!("nodes.shareMachines=true,nodes.count=5,dashboard.enabled=true,{optional}.enabled=true"));
+        let total = |resource: &str, unit: &str| -> u64 {
+            let request = |workload: &Value| {
+                let amount = text(&container(workload)["resources"]["requests"][resource]);
+                let amount: u64 = amount.strip_suffix(unit).unwrap().parse().unwrap();
+                let surge = workload["spec"]["strategy"]["rollingUpdate"]["maxSurge"].as_u64().unwrap_or(0);
+                amount * (workload["spec"]["replicas"].as_u64().unwrap_or(1) + surge)
+            };
+            objects.iter().filter(|object| container(object).is_object()).map(request).sum()
+        };
+        assert!(total("cpu", "m") <= 1000);
+        assert!(total("memory", "Mi") <= 2048);
+    }
+}
+
+#[test]
+fn automatic_requests_yield_to_the_values_and_to_limits() {
+    let resources = |values: &str| container(find(&render(values), "StatefulSet", "pontoon"))["resources"].clone();
+    let usual = json!({"requests": {"cpu": "500m", "memory": "2Gi"}, "limits": {"memory": "2Gi"}});
+    assert_eq!(resources("nodes.count=3"), usual);
+    let chosen = "nodes.shareMachines=true,nodes.resources.requests.cpu=500m,nodes.resources.requests.memory=2Gi";
+    assert_eq!(resources(chosen), usual);
+    let limited = resources("nodes.resources.limits.memory=256Mi,nodes.resources.limits.cpu=2");
+    assert_eq!(limited["requests"], json!({"cpu": "500m", "memory": "256Mi"}));
+    assert!(resources("nodes.resources.requests=null")["requests"].is_null());
+}
+
+#[test]
+fn proxies_announce_the_service_only_if_asked() {
+    assert!(!Value::from(render("nodes.count=3")).to_string().contains("PONTOON_ANNOUNCE"));
+    let output = printed(&helm(&["template", "--namespace", "shop", "pontoon"], "proxies.announceService=true"));
+    assert!(output.contains("{name: PONTOON_ANNOUNCE, value: \"pontoon.shop.svc:6379\"}"), "{output}");
+}
+
+#[test]
+fn sentinel_clients_stay_with_one_proxy_if_each_names_itself() {
+    for (values, affinity) in [
+        ("nodes.count=3", None),
+        ("proxies.env.PONTOON_SENTINEL_MASTER=own", Some("ClientIP")),
+        ("proxies.service.trafficDistribution=PreferClose", Some("ClientIP")),
+        ("proxies.service.trafficDistribution=PreferClose,proxies.env.PONTOON_SENTINEL_MASTER=agreed", None),
+    ] {
+        let objects = render(&format!("proxies.sentinel.enabled=true,{values}"));
+        let service = find(&objects, "Service", "pontoon-sentinel");
+        assert_eq!(service["spec"]["sessionAffinity"].as_str(), affinity, "{values}");
+    }
+}
+
+#[test]
+fn overrides_do_not_reach_the_hook_of_a_later_rollback() {
+    let objects = render("nodes.skipDrainTo=3,restore.abandon=true");
+    for name in ["SKIP_DRAIN", "ABANDON_RESTORE"] {
+        assert_eq!(variable(find(&objects, "Job", "pontoon-upgrade"), name)["value"], "true");
+        assert!(!find(&objects, "Job", "pontoon-rollback").to_string().contains(name));
+    }
+}
+
+#[test]
+fn an_upgrade_overwrites_an_edited_secret_with_a_higher_version() {
+    // In a copy of the chart, each `lookup` of a Secret finds an edited file.
+    let dir = tempfile::tempdir().unwrap();
+    let secret = r#"(dict "data" (dict "shards.toml" (b64enc "version = 7")))"#;
+    sh(&format!(
+        r#"cd '{}'; cp -r '{PACKAGING}/helm/pontoon' .
+           sed -i 's/lookup "v1" "Secret" .Release.Namespace "[a-z-]*"/{secret}/' pontoon/templates/*
+           helm template pontoon ./pontoon --show-only templates/config.yaml > secret.yaml"#,
+        dir.path().display()
+    ));
+    let rendered = yaml(&dir.path().join("secret.yaml")).remove(0);
+    assert!(rendered["data"].is_null(), "the editor owns this field");
+    assert!(text(&rendered["stringData"]["shards.toml"]).contains("\nversion = 8\n"), "{rendered}");
 }

@@ -3,6 +3,26 @@
 {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: {{ . }}}
 {{- end }}
 
+{{/*
+The labels of an object itself. Pods do not get them, so that a new chart version alone restarts none.
+Takes the root and the component's name.
+*/}}
+{{- define "pontoon.objectLabels" -}}
+{{- $root := first . -}}
+app.kubernetes.io/name: pontoon
+app.kubernetes.io/component: {{ last . }}
+app.kubernetes.io/instance: {{ quote $root.Release.Name }}
+{{- if not $root.Values.kustomize }}
+app.kubernetes.io/version: {{ include "pontoon.labelValue" $root.Chart.AppVersion }}
+app.kubernetes.io/managed-by: {{ $root.Release.Service }}
+helm.sh/chart: {{ include "pontoon.labelValue" (printf "%s-%s" $root.Chart.Name $root.Chart.Version) }}
+{{- end }}
+{{- end }}
+
+{{- define "pontoon.labelValue" -}}
+{{ . | replace "+" "_" | trunc 63 | trimAll "-_." | quote }}
+{{- end }}
+
 {{- define "pontoon.image" -}}
 {{- $image := .Values.image -}}
 {{- $tag := $image.tag | default .Chart.AppVersion -}}
@@ -111,6 +131,7 @@ Takes the component's values, the name, and either a string or a dict with a `fi
 
 {{/*
 Continues `args` with a listen address. A flag takes precedence over its variable, so it is left out if `env` has that.
+[::] accepts IPv4 too, and falls back to 0.0.0.0 on a kernel without IPv6.
 Takes the component's values, the flag's name, and the port.
 */}}
 {{- define "pontoon.listenFlag" -}}
@@ -119,7 +140,7 @@ Takes the component's values, the flag's name, and the port.
 {{- $port := int (last .) -}}
 {{- $name := printf "PONTOON_%s" ($flag | upper | replace "-" "_") -}}
 {{- if not (hasKey $env $name) -}}
-, --{{ $flag }}, "0.0.0.0:{{ $port }}"
+, --{{ $flag }}, "[::]:{{ $port }}"
 {{- else if not (get $env $name | toString | hasSuffix (printf ":%d" $port)) -}}
 {{- fail (printf "env.%s is '%v', but must end in :%d, the port that Services and probes use" $name (get $env $name) $port) -}}
 {{- end }}
@@ -133,9 +154,9 @@ Takes the component's values, the flag's name, and the port.
 {{- end }}
 {{- end }}
 
-{{/* The end of every container, up to its common mounts. Takes the component's values. */}}
+{{/* The end of every container, up to its common mounts. Takes the root and the component's key in the values. */}}
 {{- define "pontoon.container" -}}
-resources: {{- toYaml .resources | nindent 2 }}
+resources: {{- include "pontoon.resources" . | nindent 2 }}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
@@ -189,6 +210,12 @@ pontoon-proxy{{ with . }}-{{ regexReplaceAll "[_.]" (lower .) "-" }}{{ end }}
 {{- end }}
 {{- if and .Values.restore.manual (not .Values.restore.enabled) }}
 {{- fail "restore.manual needs restore.enabled, or the chart would create an empty cluster" }}
+{{- end }}
+{{- if and .Values.restore.abandon .Values.restore.enabled }}
+{{- fail "restore.abandon excludes restore.enabled: unset one of them" }}
+{{- end }}
+{{- if not (has (int .Values.nodes.skipDrainTo) (list 0 $count)) }}
+{{- fail (printf "nodes.skipDrainTo is %d, but nodes.count is %d: set nodes.skipDrainTo back to 0" (int .Values.nodes.skipDrainTo) $count) }}
 {{- end }}
 {{- $ports := list 6379 9379 }}
 {{- range $name := list "sentinel" "replicaPort" }}

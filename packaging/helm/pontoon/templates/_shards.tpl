@@ -1,3 +1,17 @@
+{{/*
+The release's revision plus the offset, or more if a manual edit has raised the installed file's version. Every revision since that
+file counts, because the hook of a failed upgrade may have submitted its own.
+*/}}
+{{- define "pontoon.nextVersion" -}}
+{{- $file := lookup "v1" "Secret" .Release.Namespace "pontoon" | dig "data" "shards.toml" "" | b64dec }}
+{{- $installed := regexFind `(?m)^\s*version\s*=\s*[0-9_]+` $file | replace "_" "" | regexFind "[0-9]+" | int64 }}
+{{- $revisions := 1 }}
+{{- with lookup "v1" "Secret" .Release.Namespace "pontoon-release" | dig "data" "revision" "" }}
+{{- $revisions = sub $.Release.Revision (b64dec .) | max 1 }}
+{{- end }}
+{{- max (add .Release.Revision (int64 .Values.config.versionOffset)) (add $installed $revisions) }}
+{{- end }}
+
 {{- define "pontoon.shards" -}}
 {{- include "pontoon.validate" . -}}
 {{- $config := .Values.config -}}
@@ -8,7 +22,7 @@
 {{- else -}}
 # Helm generates this file: change the release's values instead.
 {{- end }}
-version = {{ int64 $config.version | default (add .Release.Revision (int64 $config.versionOffset)) }}
+version = {{ int64 $config.version | default (include "pontoon.nextVersion" .) }}
 {{- with $config.extra }}
 
 {{ trim . }}

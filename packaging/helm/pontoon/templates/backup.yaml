@@ -4,6 +4,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: pontoon-backup
+  labels: {{- include "pontoon.objectLabels" (list $ "backup") | nindent 4 }}
 spec:
   # A destination takes one backup process at a time.
   replicas: 1
@@ -27,6 +28,6 @@ spec:
             {{- include "pontoon.env" .Values.backup | nindent 12 }}
           envFrom:
             - secretRef: {name: {{ quote .Values.backup.secret }}}
-          {{- include "pontoon.container" .Values.backup | nindent 10 }}
+          {{- include "pontoon.container" (list $ "backup") | nindent 10 }}
             - {name: key, mountPath: /etc/pontoon-backup, readOnly: true}
 {{- end }}

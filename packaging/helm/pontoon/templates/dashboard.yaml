@@ -4,6 +4,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: pontoon-dashboard
+  labels: {{- include "pontoon.objectLabels" (list $ "dashboard") | nindent 4 }}
 spec:
   selector: {{ include "pontoon.labels" "dashboard" }}
   ports:
@@ -13,6 +14,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: pontoon-dashboard
+  labels: {{- include "pontoon.objectLabels" (list $ "dashboard") | nindent 4 }}
 spec:
   replicas: 1
   selector:
@@ -40,7 +42,7 @@ spec:
           # An HTTP probe would need the key.
           readinessProbe:
             tcpSocket: {port: http}
-          {{- include "pontoon.container" .Values.dashboard | nindent 10 }}
+          {{- include "pontoon.container" (list $ "dashboard") | nindent 10 }}
             {{- if .Values.dashboard.keySecret }}
             - {name: key, mountPath: /etc/pontoon-dashboard, readOnly: true}
             {{- end }}

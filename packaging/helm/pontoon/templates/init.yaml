@@ -5,6 +5,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: pontoon-init{{ include "pontoon.jobSuffix" (list . $template) }}
+  labels: {{- include "pontoon.objectLabels" (list $ "init") | nindent 4 }}
 spec:
   {{- if .Values.kustomize }}
   # A Job is immutable, so it is deleted before the next `apply`. A rerun finds the existing cluster and does nothing.
@@ -24,5 +25,5 @@ spec:
           args: [init, --if-new]
           env:
             {{- include "pontoon.env" .Values.jobs | nindent 12 }}
-          {{- include "pontoon.container" .Values.jobs | nindent 10 }}
+          {{- include "pontoon.container" (list $ "jobs") | nindent 10 }}
 {{- end }}

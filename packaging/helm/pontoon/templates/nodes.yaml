@@ -2,6 +2,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: pontoon-nodes
+  labels: {{- include "pontoon.objectLabels" (list $ "node") | nindent 4 }}
 spec:
   clusterIP: None
   # A node becomes ready only after it has found the others.
@@ -15,6 +16,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: pontoon
+  labels: {{- include "pontoon.objectLabels" (list $ "node") | nindent 4 }}
 spec:
   serviceName: pontoon-nodes
   replicas: {{ int .Values.nodes.count }}
@@ -58,9 +60,8 @@ spec:
             {{- include "pontoon.env" .Values.nodes | nindent 12 }}
             - name: PONTOON_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            {{- $hasMemoryLimit := dig "limits" "memory" "" (.Values.nodes.resources | default dict) }}
-            {{- if or .Values.nodes.maxMemory (not $hasMemoryLimit) }}
-            {{- include "pontoon.defaultVariable" (list .Values.nodes "PONTOON_MAX_MEMORY" (.Values.nodes.maxMemory | default "1gb")) | nindent 12 }}
+            {{- with include "pontoon.maxMemory" . }}
+            {{- include "pontoon.defaultVariable" (list $.Values.nodes "PONTOON_MAX_MEMORY" .) | nindent 12 }}
             {{- end }}
           ports:
             - {name: links, containerPort: 7001}
@@ -81,7 +82,7 @@ spec:
             periodSeconds: 2
             successThreshold: 16
           # The node starts a thread for each CPU of its machine. A CPU limit or PONTOON_THREADS lowers that.
-          {{- include "pontoon.container" .Values.nodes | nindent 10 }}
+          {{- include "pontoon.container" (list $ "nodes") | nindent 10 }}
             - {name: data, mountPath: /var/lib/pontoon}
   {{- if eq .Values.nodes.storage.whenScaled "Delete" }}
   persistentVolumeClaimRetentionPolicy: {whenScaled: Delete, whenDeleted: Retain}
@@ -101,6 +102,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: pontoon-nodes
+  labels: {{- include "pontoon.objectLabels" (list $ "node") | nindent 4 }}
 spec:
   maxUnavailable: 1
   selector:

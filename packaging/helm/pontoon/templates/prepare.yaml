@@ -3,6 +3,7 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: pontoon-prepare
+  labels: {{- include "pontoon.objectLabels" (list $ "prepare") | nindent 4 }}
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-weight: "-1"
@@ -16,6 +17,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: pontoon-{{ $action }}
+  labels: {{- include "pontoon.objectLabels" (list $ "prepare") | nindent 4 }}
   annotations:
     helm.sh/hook: pre-{{ $action }}
     # The Job of a failed hook stays, because its log has the reason.
@@ -27,6 +29,10 @@ spec:
     spec:
       restartPolicy: Never
       {{- include "pontoon.pod" (list $ $.Values.jobs "pontoon-prepare") | nindent 6 }}
+        - name: installed-config
+          secret: {secretName: pontoon, defaultMode: 0440, optional: true}
+        - name: installed-release
+          secret: {secretName: pontoon-release, defaultMode: 0440, optional: true}
         {{- if ne $.Values.config.clients "any" }}
         - name: tls
           secret: {secretName: {{ quote $.Values.proxies.tlsSecret }}, defaultMode: 0440}
@@ -45,8 +51,42 @@ spec:
             {{- include "pontoon.defaultVariable" (list $.Values.jobs "PONTOON_WORKERS" "1") | nindent 12 }}
             # Bash may need temporary files for here-strings.
             {{- include "pontoon.defaultVariable" (list $.Values.jobs "TMPDIR" "/var/tmp") | nindent 12 }}
-          {{- include "pontoon.container" $.Values.jobs | nindent 10 }}
+            {{- range $name, $value := include "pontoon.prepareVariables" (list $ $action) | fromYaml }}
+            {{- include "pontoon.defaultVariable" (list $.Values.jobs $name (toString $value)) | nindent 12 }}
+            {{- end }}
+          {{- include "pontoon.container" (list $ "jobs") | nindent 10 }}
+            - {name: installed-config, mountPath: /etc/pontoon-installed/config, readOnly: true}
+            - {name: installed-release, mountPath: /etc/pontoon-installed/release, readOnly: true}
             {{- if ne $.Values.config.clients "any" }}
             - {name: tls, mountPath: /etc/pontoon-tls, readOnly: true}
             {{- end }}
+{{- end }}
+
+{{- /* The variables that files/prepare describes. Takes the root and the action. */}}
+{{- define "pontoon.prepareVariables" }}
+{{- $values := (first .).Values }}
+{{- $namespace := (first .).Release.Namespace }}
+{{- if $values.restore.enabled }}
+KEEP_RESTORE: true
+{{- end }}
+{{- /* Helm stores the rollback's hook, so neither an override nor a lookup would still be valid when it runs. */}}
+{{- if eq (last .) "upgrade" }}
+{{- if $values.nodes.skipDrainTo }}
+SKIP_DRAIN: true
+{{- end }}
+{{- if $values.restore.abandon }}
+ABANDON_RESTORE: true
+{{- end }}
+{{- with lookup "apps/v1" "StatefulSet" $namespace "pontoon" }}
+OLD_NODE_COUNT: {{ int .spec.replicas }}
+{{- if not (lookup "v1" "Secret" $namespace "pontoon-release") }}
+{{- /* Chart 0.6.0 has no such Secret. It has an init Job unless it is restoring. */}}
+{{- $hasInit := false }}
+{{- range (lookup "batch/v1" "Job" $namespace "").items }}
+{{- $hasInit = or $hasInit (hasPrefix "pontoon-init" .metadata.name) }}
+{{- end }}
+WAS_RESTORING: {{ not $hasInit }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- end }}

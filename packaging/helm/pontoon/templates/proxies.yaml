@@ -2,10 +2,13 @@
 {{- $service := .Values.proxies.service | default dict -}}
 {{- $sentinel := .Values.proxies.sentinel | default dict -}}
 {{- $replica := .Values.proxies.replicaPort | default dict -}}
+{{- /* An agreed master ignores zones, so it would undo trafficDistribution. */ -}}
+{{- $master := dig "PONTOON_SENTINEL_MASTER" (empty $service.trafficDistribution | ternary "agreed" "own") (.Values.proxies.env | default dict) | toString -}}
 apiVersion: v1
 kind: Service
 metadata:
   name: pontoon
+  labels: {{- include "pontoon.objectLabels" (list $ "proxy") | nindent 4 }}
   {{- with $service.annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
@@ -33,9 +36,14 @@ apiVersion: v1
 kind: Service
 metadata:
   name: pontoon-sentinel
+  labels: {{- include "pontoon.objectLabels" (list $ "proxy") | nindent 4 }}
 spec:
   {{- with $service.trafficDistribution }}
   trafficDistribution: {{ . }}
+  {{- end }}
+  {{- if ne $master "agreed" }}
+  # Each proxy names itself as the master. go-redis takes each change for a failover, and resends its writes.
+  sessionAffinity: ClientIP
   {{- end }}
   selector: {{ include "pontoon.labels" "proxy" }}
   ports:
@@ -54,6 +62,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: {{ include "pontoon.proxyName" $zone }}
+  labels: {{- include "pontoon.objectLabels" (list $ "proxy") | nindent 4 }}
 spec:
   replicas: {{ int $proxies.count }}
   strategy:
@@ -115,8 +124,10 @@ spec:
             {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_WORKERS" (int $proxies.workers | toString)) | nindent 12 }}
             # A pod gets SIGTERM while some machines still send new connections to it.
             {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_DRAIN_DELAY_MS" "10000") | nindent 12 }}
-            {{- /* An agreed master ignores zones, so it would undo trafficDistribution. */}}
-            {{- if and $sentinel.enabled (not $service.trafficDistribution) }}
+            {{- if $proxies.announceService }}
+            {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_ANNOUNCE" (printf "pontoon.%s.svc:6379" $.Release.Namespace)) | nindent 12 }}
+            {{- end }}
+            {{- if and $sentinel.enabled (eq $master "agreed") }}
             {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_SENTINEL_MASTER" "agreed") | nindent 12 }}
             {{- end }}
             {{- if $proxies.tlsSecret }}
@@ -144,7 +155,7 @@ spec:
             httpGet: {path: /healthz, port: admin}
             timeoutSeconds: 5
             failureThreshold: 6
-          {{- include "pontoon.container" $proxies | nindent 10 }}
+          {{- include "pontoon.container" (list $ "proxies") | nindent 10 }}
             {{- if $proxies.tlsSecret }}
             - {name: tls, mountPath: /etc/pontoon-tls, readOnly: true}
             {{- end }}
@@ -154,6 +165,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: pontoon-proxies
+  labels: {{- include "pontoon.objectLabels" (list $ "proxy") | nindent 4 }}
 spec:
   maxUnavailable: 1
   selector:

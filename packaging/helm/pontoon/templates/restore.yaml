@@ -6,8 +6,9 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: pontoon-restore{{ include "pontoon.jobSuffix" (list . $template) }}
+  labels: {{- include "pontoon.objectLabels" (list $ "restore") | nindent 4 }}
 spec:
-  # A restore fails, and changes nothing, until all nodes are running. The retries span about half an hour.
+  # An attempt waits a minute for all nodes, and then fails without changing anything. The retries span over half an hour.
   backoffLimit: 10
   template: {{- $template }}
 {{- end }}
@@ -33,6 +34,6 @@ spec:
           envFrom:
             - secretRef: {name: {{ quote .Values.restore.secret }}}
           # Unless the old cluster had `disk`, it needs memory for one copy of all the data.
-          {{- include "pontoon.container" .Values.restore | nindent 10 }}
+          {{- include "pontoon.container" (list $ "restore") | nindent 10 }}
             - {name: key, mountPath: /etc/pontoon-backup, readOnly: true}
 {{- end }}
