@@ -150,6 +150,14 @@ impl Kubernetes {
 
     fn apply_secret(&self) {
         self.project("pontoon", &FILES);
+        if self.objects.iter().any(|object| object["metadata"]["name"] == "pontoon-release") {
+            let files = ["node-count", "restoring"];
+            for file in files {
+                let content = secret_file(&self.objects, "pontoon-release", file);
+                fs::write(self.dir.join("mine").join(file), content).unwrap();
+            }
+            self.project("pontoon-release", &files);
+        }
     }
 
     /// Brings files of `dir/mine` to the pods as the kubelet does: each is a link through `..data`, which is swapped.
@@ -180,14 +188,15 @@ impl Kubernetes {
         for mount in list(&container["volumeMounts"]) {
             let at = text(&mount["mountPath"]);
             script += &if let Some(volume) = list(&pod["volumes"]).iter().find(|it| it["name"] == mount["name"]) {
-                if volume["secret"]["optional"] == true || volume["emptyDir"].is_object() {
+                if volume["emptyDir"].is_object() {
                     continue;
                 }
                 // A projected volume's directory is named after its first Secret, and includes the cluster's secret.
                 let sources = list(&volume["projected"]["sources"]);
                 assert!(sources.is_empty() || sources[1]["secret"]["name"] == "pontoon-secret");
                 let secret = sources.first().map_or(&volume["secret"]["secretName"], |it| &it["secret"]["name"]);
-                format!("mount --bind -o ro {} {at}\n", text(secret))
+                // A missing Secret is mounted as an empty directory.
+                format!("install -d {0}; [ -d {at} ] || install -d {at}; mount --bind -o ro {0} {at}\n", text(secret))
             } else {
                 assert_eq!(owner["spec"]["volumeClaimTemplates"][0]["metadata"]["name"], mount["name"]);
                 let group = &security["fsGroup"];
@@ -347,6 +356,27 @@ fn install_restart_and_restore(dir: &Path, k8s: &Kubernetes) {
     assert_eq!(redis::cmd("GET").arg("{a}").query::<u64>(&mut client).unwrap(), counted);
 }
 
+fn fails(mut hook: Pod) -> bool {
+    let status = until("its end", || hook.process.0.child.try_wait().unwrap().ok_or_else(String::new));
+    !status.success()
+}
+
+#[test]
+fn a_restore_ends_only_when_a_cluster_exists() {
+    on_own_machine(|dir| {
+        let mut k8s = Kubernetes::with_chart(dir, "restore.enabled=true,restore.manual=true");
+        sh(&format!("cd '{}/mine'; /usr/bin/pontoon secret", dir.display()));
+        k8s.apply_secret();
+        let nodes: Vec<Pod> = (0..3).map(|number| k8s.start("node", number)).collect();
+        k8s.start_hook("upgrade").process.wait();
+
+        k8s.set_values("config.version=2");
+        assert!(fails(k8s.start_hook("upgrade")));
+        assert_eq!(k8s.exec(&nodes[0], "init --if-new").0, Some(0));
+        k8s.start_hook("upgrade").process.wait();
+    });
+}
+
 #[test]
 fn one_value_grows_the_cluster_and_shrinks_it_before_a_pod_is_deleted() {
     on_own_machine(|dir| {
@@ -356,17 +386,13 @@ fn one_value_grows_the_cluster_and_shrinks_it_before_a_pod_is_deleted() {
         };
         let mut k8s = Kubernetes::with_chart(dir, &values(1, 3));
         sh(&format!("cd '{}/mine'; /usr/bin/pontoon secret", dir.display()));
-        k8s.apply_secret();
         // Argo CD runs the hook before the first installation too.
         k8s.start_hook("upgrade").process.wait();
+        k8s.apply_secret();
         let mut nodes: Vec<Pod> = (0..3).map(|number| k8s.start("node", number)).collect();
         k8s.start("init", 0).process.wait();
         let proxy = k8s.start("proxy", 0);
         nodes.iter().chain([&proxy]).for_each(Pod::await_ready);
-        let fails = |mut hook: Pod| {
-            let status = until("its end", || hook.process.0.child.try_wait().unwrap().ok_or_else(String::new));
-            !status.success()
-        };
 
         while_counting(log_in(&proxy.address("redis"), "shop", "password"), || {
             k8s.set_values(&values(2, 4));

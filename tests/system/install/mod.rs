@@ -4,6 +4,7 @@
 
 mod debian;
 mod helm;
+mod hook;
 mod kubernetes;
 mod update_nodes;
 
