@@ -1,0 +1,27 @@
+"""The failures that a library causes. Add a row only with evidence, such as the same failure with `--layouts redis`."""
+
+import re
+
+# Each row has regular expressions for the layout, phase, setup, workload and outcome, and then the reason.
+EXEMPTIONS = [
+    (".*", ".*", "go-redis/(cluster|readonly)", ".*", "doubled",
+     "go-redis's cluster client resends despite MaxRetries: -1"),
+    (".*", ".*", "redisson/.*", ".*", "doubled",
+     "Redisson runs with its default resends"),
+    ("own", "hang", "(lettuce|spring)/sentinel", ".*", "stuck",
+     "Lettuce's Sentinel client stays on a hung master, as on Redis"),
+    ("own|announced", "hang", "vertx/(cluster|sentinel)", ".*", "stuck",
+     "Vert.x stays on a hung master, as on Redis"),
+    ("own|announced", "hang", "(go-redis|asynq)/sentinel", ".*", "stuck",
+     "go-redis stays on a hung master if its Sentinel hangs too, as on Redis"),
+    ("own", "hang", "go-redis/(cluster|readonly)", "subscriber", "stuck",
+     "a subscriber of go-redis stays on a hung master, as on Redis"),
+]
+
+
+def exemption(*finding):
+    """Returns the reason why a finding is not Pontoon's fault, or None."""
+    for *patterns, reason in EXEMPTIONS:
+        if all(re.fullmatch(pattern, value) for pattern, value in zip(patterns, finding, strict=True)):
+            return reason
+    return None
