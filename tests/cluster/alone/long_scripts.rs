@@ -52,3 +52,21 @@ fn an_endless_script_leaves_documents_and_filters_unchanged() {
     client.send("JSON.MGET {a}j {d}j .;BF.CARD {a}f;BF.MEXISTS {a}f x y").gets("[[3] [2]]; 1; [1 0]");
     cluster.end();
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn m9_scripts_in_all_shards_share_one_pool() {
+    use crate::clients::memory::growth::{from_all, node_with};
+
+    let _alone = Alone::wait();
+    let cluster = node_with("20mb");
+    let script =
+        "EVAL local\tall={}for\ti=1,100\tdo\tall[i]=(i..''):rep(5e5)end;for\ti=1,1e7\tdo\tend;return(1) 1 key:#";
+    assert_eq!(from_all(&cluster, 24, &[script]), [":1"; 24]);
+    let repeats = "EVAL local\tall={('x'):rep(1e6)}for\ti=2,100\tdo\tall[i]=all[1]end;return(redis.call('SMISMEMBER',KEYS[1],unpack(all))[1]) 1 key:#";
+    assert_eq!(from_all(&cluster, 24, &[repeats]), [":0"; 24]);
+    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.nodes["n1"].id())).unwrap();
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB")).unwrap();
+    assert!(peak.trim().parse::<u64>().unwrap() < 900 << 10, "{peak} KiB");
+    cluster.end();
+}

@@ -10,7 +10,7 @@ mod databases;
 mod eviction;
 mod memcached;
 mod memcached_access;
-mod memory;
+pub mod memory;
 mod messages;
 mod monitor;
 mod pipelines;

@@ -5,7 +5,7 @@ use crate::support::{Cluster, PATIENCE};
 
 const SHARDS: usize = 16;
 
-fn node_with(limit: &str) -> Cluster {
+pub fn node_with(limit: &str) -> Cluster {
     Cluster::start_patient(1, &[&[1][..]; SHARDS], &["--max-memory", limit])
 }
 
@@ -14,7 +14,7 @@ fn client_of(cluster: &Cluster) -> Client {
 }
 
 /// Sends some lines from each of `clients` at once, with its number for `#`. Returns their last replies.
-fn from_all(cluster: &Cluster, clients: usize, lines: &[&str]) -> Vec<String> {
+pub fn from_all(cluster: &Cluster, clients: usize, lines: &[&str]) -> Vec<String> {
     let send = |number: usize, mut client: Client| {
         let mut replies: Vec<_> =
             lines.iter().map(|line| client.ask(&line.replace('#', &number.to_string()))).collect();
@@ -92,20 +92,5 @@ fn m8_scripts_that_begin_by_deleting_stop_growing_a_full_node() {
         client.ask("DEL {d}");
         client.ask_words(&["EVAL", across, "2", "{a}", "{d}"]).starts_with("-OOM ")
     });
-    cluster.end();
-}
-
-#[test]
-#[cfg(target_os = "linux")]
-fn m9_scripts_in_all_shards_share_one_pool() {
-    let cluster = node_with("20mb");
-    let script =
-        "EVAL local\tall={}for\ti=1,100\tdo\tall[i]=(i..''):rep(5e5)end;for\ti=1,1e7\tdo\tend;return(1) 1 key:#";
-    assert_eq!(from_all(&cluster, 24, &[script]), [":1"; 24]);
-    let repeats = "EVAL local\tall={('x'):rep(1e6)}for\ti=2,100\tdo\tall[i]=all[1]end;return(redis.call('SMISMEMBER',KEYS[1],unpack(all))[1]) 1 key:#";
-    assert_eq!(from_all(&cluster, 24, &[repeats]), [":0"; 24]);
-    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.nodes["n1"].id())).unwrap();
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB")).unwrap();
-    assert!(peak.trim().parse::<u64>().unwrap() < 900 << 10, "{peak} KiB");
     cluster.end();
 }

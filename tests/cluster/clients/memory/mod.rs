@@ -1,6 +1,6 @@
 //! A node with a memory limit.
 
-mod growth;
+pub mod growth;
 
 use redis::{Connection, RedisResult};
 
