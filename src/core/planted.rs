@@ -27,6 +27,8 @@ bugs! {
     DeletedDataRevived,
 /// Lua's collector frees the values that only native code holds.
 NativeValuesCollected,
+/// A script's `PUBLISH` returns a count that depends on the replica, instead of the logged one.
+SubscribersCountedAtApply,
 /// A leader limits requests by its own node's memory, and not by that of its followers.
 OfferIgnored,
 /// Snapshots lack the limit on working memory.

@@ -136,6 +136,11 @@ pub trait BackendStats {
         Some(&[])
     }
 
+    /// The proxies that have recently left that roster.
+    fn departed(&self, _now: Moment) -> &[RosterEntry] {
+        &[]
+    }
+
     /// The number of followers that are guaranteed to hold an acknowledged write, on any shard.
     fn replicas_acknowledging(&self) -> usize {
         0

@@ -56,6 +56,7 @@ use self::connection::intake::Parsing;
 use self::connection::monitor::Monitors;
 use self::connection::pause::ClientPause;
 use self::connection::table::ClientTable;
+use self::connection::unblock::{Unblock, Unblocks};
 use self::limits::WorkerLimits;
 use self::protocols::beanstalk::expire_held_jobs;
 use self::protocols::sentinel::SentinelListeners;
@@ -70,7 +71,6 @@ use crate::cluster_view::health::HealthTimes;
 use crate::cluster_view::routing::NodeIndex;
 use crate::net::Moment;
 use crate::protocol::internal::frame::ReadLevel;
-use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::resp::request::Limits;
 use crate::topology::{Catalog, ClusterId, LogTime, SessionId};
@@ -135,7 +135,7 @@ pub enum Action {
     /// Make all workers pause requests, or only writes, until this time.
     Pause(Moment, bool),
     /// Make this client's worker unblock it.
-    Unblock(u64, CancelHow),
+    Unblock(Unblock),
     /// Forward an invalidation to the recipient's worker, which calls [`Frontend::deliver_redirected`].
     Redirect(connection::subscriptions::Redirected),
     /// Pass a step of a fence to its worker, which calls [`Frontend::deliver_fence_mail`].
@@ -174,6 +174,7 @@ pub struct Frontend<B: Backend> {
     monitors: Monitors,
     sentinel: SentinelListeners,
     peer_views: PeerViews,
+    unblocks: Unblocks,
     pause: ClientPause,
     guard: Guard,
     registry: scripts::RegistryView,
@@ -203,6 +204,7 @@ impl<B: Backend> Frontend<B> {
             monitors: Monitors::default(),
             sentinel: SentinelListeners::default(),
             peer_views: PeerViews::default(),
+            unblocks: Unblocks::default(),
             holds: Holds::default(),
             hot_slots: routing::hot_slots::HotSlots::default(),
             offers: scripts::ShareQueue::default(),

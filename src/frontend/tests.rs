@@ -5,6 +5,8 @@ use std::time::Duration;
 use super::limits::WorkerLimits;
 use super::scripted::{Scripted, parts};
 use super::*;
+use crate::frontend::connection::unblock::Unblock;
+use crate::protocol::internal::identity::CancelHow;
 
 struct Side {
     frontend: Frontend<Scripted>,
@@ -92,7 +94,7 @@ fn a_blocked_client_is_let_go_and_then_its_next_request_is_taken() {
     side.say("BLPOP a 0\r\n");
     side.say("PING\r\n");
     assert_eq!((side.heard(), side.frontend.env.stats.clients_blocked.get()), (String::new(), 1));
-    side.frontend.unblock(1, CancelHow::Timeout);
+    side.frontend.unblock(Unblock::new(1, CancelHow::Timeout));
     side.frontend.settle();
     assert_eq!((side.heard().as_str(), side.frontend.env.stats.clients_blocked.get()), ("*-1\r\n+PONG\r\n", 0));
 }

@@ -52,20 +52,23 @@ pub fn notice_death(stream: &impl AsFd, within: Duration) -> std::io::Result<()>
 }
 
 /// Applies Redis's `tcp-keepalive`: an idle connection is probed at least this often. Zero turns the probes off.
+///
+/// It sets no limit on silence, which would also disconnect a live client whose window stays full while it works.
 pub fn keep_alive(stream: &impl AsFd, period: Duration) -> std::io::Result<()> {
-    /// A shorter limit on silence would also disconnect a live client that reads nothing for that long.
-    const SILENCE_LIMIT_MIN: Duration = Duration::from_secs(300);
+    /// From this period on, the probes start early, so that a dead client goes within the period.
+    const LONG_PERIOD: Duration = Duration::from_secs(300);
     /// The most that Linux accepts.
     const PERIOD_MAX: Duration = Duration::from_secs(32_767);
     if period.is_zero() {
         return Ok(());
     }
-    if period >= SILENCE_LIMIT_MIN {
-        return notice_death(stream, period.min(PERIOD_MAX));
-    }
-    let interval = (period / 3).max(Duration::from_secs(1));
-    SockRef::from(stream)
-        .set_tcp_keepalive(&TcpKeepalive::new().with_time(period).with_interval(interval).with_retries(3))
+    let period = period.min(PERIOD_MAX);
+    let probes = if period >= LONG_PERIOD {
+        TcpKeepalive::new().with_time(period / 2).with_interval(period / 20).with_retries(8)
+    } else {
+        TcpKeepalive::new().with_time(period).with_interval((period / 3).max(Duration::from_secs(1))).with_retries(3)
+    };
+    SockRef::from(stream).set_tcp_keepalive(&probes)
 }
 
 /// Makes a connection fail if sent data stays unacknowledged for this long (`TCP_USER_TIMEOUT`). Outside Linux the system's default
@@ -133,6 +136,8 @@ mod tests {
             let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
             keep_alive(&socket, Duration::from_secs(period)).unwrap();
             assert_eq!(socket.keepalive().unwrap().then(|| socket.tcp_keepalive_time().unwrap().as_secs()), idle);
+            #[cfg(target_os = "linux")]
+            assert_eq!(socket.tcp_user_timeout().unwrap(), None, "a busy client stays connected");
         }
     }
 }

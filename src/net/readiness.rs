@@ -23,6 +23,9 @@ use linux as system;
 
 pub use system::{Bell, Readiness, send};
 
+/// The system's interface for polling sockets.
+pub const API_NAME: &str = if cfg!(target_os = "linux") { "epoll" } else { "kqueue" };
+
 /// The maximum number of events per poll.
 const EVENTS_MAX: usize = 1024;
 

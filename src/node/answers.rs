@@ -4,7 +4,7 @@ use super::pubsub::LogProgress;
 use crate::keyspace::Recording;
 use crate::net::Moment;
 use crate::protocol::internal::frame::RefusalReason;
-use crate::protocol::internal::pubsub::FeedPosition;
+use crate::protocol::internal::pubsub::{FeedPosition, Topics};
 use crate::topology::{LogIndex, ReplicaId, ShardId, SlotLocation};
 
 /// The return address of one request on one connection. Opaque to the engine.
@@ -68,6 +68,8 @@ pub trait Answers {
     fn advance_feed(&mut self, _progress: LogProgress, _recorded: Recording) {}
     /// Publishes the pub/sub notifications that a log entry produced.
     fn tell(&mut self, _shard: ShardId, _position: FeedPosition, _batch: &[u8], _now: Moment) {}
+    /// Calls `read` with the subscriptions, if there is a pub/sub hub. This takes its lock.
+    fn read_topics(&self, _read: &mut dyn FnMut(&Topics<u32>)) {}
     /// Marks the next reply as that of a script that read no key.
     fn read_nothing(&mut self, _ticket: Ticket) {}
 }

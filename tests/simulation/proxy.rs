@@ -271,7 +271,7 @@ impl World {
             Action::Redirect(_) => unreachable!("no client redirects invalidations"),
             Action::ShowMonitors(_) | Action::Export(..) => unreachable!("no client monitors, or asks for a file"),
             Action::Kill(ids) => running.engine.kill(&ids),
-            Action::Unblock(id, how) => running.engine.unblock(id, how),
+            Action::Unblock(unblock) => running.engine.unblock(unblock),
             Action::Pause(until, writes_only) => running.engine.pause(until, writes_only),
         }
     }

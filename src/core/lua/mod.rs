@@ -30,7 +30,7 @@ mod tests;
 mod value;
 
 pub use bytecode::Bytecode;
-pub use compiler::{SOURCE_BYTES_MAX, SyntaxError, compile};
+pub use compiler::{SOURCE_BYTES_MAX, SyntaxError, compile, string_constants};
 pub use flow::{CallArgument, HostCall, host_calls};
 pub use meter::LuaLimits;
 pub use numbers::format_general;

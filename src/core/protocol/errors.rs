@@ -123,6 +123,7 @@ pub const NO_IDLE_TIME: &str = "ERR An LFU maxmemory policy is selected, idle ti
 pub const CONFIG_TIMEOUT: &str = "TIMEOUT the nodes did not confirm the new setting in time; it may still take effect";
 /// `CLIENT UNBLOCK` or `CLIENT KILL ID` did not find a connection.
 pub const PROXY_TIMEOUT: &str = "TIMEOUT another proxy did not answer in time; the client may be connected to it";
+pub const UNBLOCK_TIMEOUT: &str = "TIMEOUT the shard did not confirm in time that the wait has ended; it may still end";
 pub const CLIENT_LIST_TOO_LONG: &str =
     "ERR the list of another proxy's clients exceeds 32 MiB; add a filter, or name fewer IDs";
 /// A write while the disks are nearly full. Redis also returns `MISCONF` while it cannot write to its disk.

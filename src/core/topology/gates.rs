@@ -198,6 +198,14 @@ gates! {
         /// Nodes offer memory to their leaders, whose ceilings limit a request's working memory and the cached replies. Proxies
         /// acknowledge single replies, and know the refusal of a request that is too long.
         OFFERS_FROM,
+        /// Rosters mark the proxies that drain, and list those that have departed.
+        DEPARTURES_FROM,
+        /// The call of a script carries the subscriber counts of the channels that it may publish to.
+        SUBSCRIBER_COUNTS_FROM,
+        /// `XGROUP` limits `ENTRIESREAD` to the number of entries that were ever added.
+        ENTRIES_READ_CAPPED_FROM,
+        /// A user's rules may have `alldbs`, and may deny the categories of Redis 8.8 that Pontoon lacks.
+        PASTED_RULES_FROM,
     }
 }
 

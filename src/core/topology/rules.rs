@@ -61,6 +61,23 @@ pub struct CommandRule {
     pub name: String,
 }
 
+impl CommandRule {
+    /// If it denies a category of Redis 8.8 that Pontoon lacks, how the names of those commands begin.
+    pub fn denied_prefix(&self) -> Option<&'static str> {
+        let prefix = match self.name.as_str() {
+            "@array" => "ar",
+            "@cms" => "cms.",
+            "@cuckoo" => "cf.",
+            "@search" => "ft.",
+            "@tdigest" => "tdigest.",
+            "@timeseries" => "ts.",
+            "@topk" => "topk.",
+            _ => return None,
+        };
+        (!self.allows).then_some(prefix)
+    }
+}
+
 /// The first invalid word in a list of rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("word {word} of the rules: {reason}")]
@@ -72,6 +89,8 @@ pub struct RuleError {
 
 const NO_RULE: &str =
     "it is not a rule; rules look like `on`, `#HASH`, `~keys:*`, `%R~keys:*`, `&channels:*`, `+get` and `-@admin`";
+const NO_DATABASES: &str =
+    "a user cannot be restricted to some databases: remove this rule, and restrict the keys instead";
 const NO_HASH: &str = "a hash has 64 of the digits 0-9 a-f";
 const MASKED_HASH: &str =
     "this hash was truncated for display: `pontoon reshard show --output FILE` writes complete hashes";
@@ -185,6 +204,9 @@ impl Selector {
         match rule.to_ascii_lowercase().as_str() {
             // A parenthesis that stood alone.
             "" => {}
+            // Valkey lists this for every selector that is not restricted to some databases.
+            "alldbs" => {}
+            lower if lower == "resetdbs" || lower.starts_with("db=") => return Err(NO_DATABASES),
             "allkeys" | "~*" => (self.all_keys, self.keys) = (true, Vec::new()),
             "resetkeys" => (self.all_keys, self.keys) = (false, Vec::new()),
             "allchannels" | "&*" => (self.all_channels, self.channels) = (true, Vec::new()),
@@ -288,6 +310,8 @@ mod tests {
             ("hunter2", 1, "not a rule"),
             ("on (+get >hunter2)", 3, "not a rule"),
             ("#hunter2", 1, "64"),
+            ("on db=0,1", 2, "databases"),
+            ("alldbs (resetdbs +get)", 2, "databases"),
             ("#5e88…", 1, "--output"),
             ("~* ~hunter2", 2, "resetkeys"),
             ("&* &hunter2", 2, "resetchannels"),

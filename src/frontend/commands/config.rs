@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::parameter_kind::{BadValue, ParameterKind};
 use super::parameters::{EVICTION_POLICY, MEMORY_LIMIT, OF_THE_CLUSTER, find, is_hidden};
 use super::{Call, ConnectionAction, help};
+use crate::frontend::connection::subscriptions::DEFAULT_EVENTS;
 use crate::protocol::reports::memory::lower_limit;
 use crate::protocol::{errors, glob};
 
@@ -39,7 +40,11 @@ impl Call<'_, '_> {
                 false => name.as_bytes().eq_ignore_ascii_case(wanted),
             };
             for (name, own) in server_state.parameters.values(fits) {
-                let own = self.memory_parameter(name).unwrap_or(own);
+                let mut own = self.memory_parameter(name).unwrap_or(own);
+                // Otherwise Spring Session tries to turn on events that it would get anyway.
+                if name == "notify-keyspace-events" && own.is_empty() && self.context.process_info.has_messages() {
+                    own = DEFAULT_EVENTS.to_owned();
+                }
                 let Some(value) = server_state.parameter_behind(name).unwrap_or(Some(own)) else { continue };
                 if found.iter().all(|(known, ..)| *known != name) {
                     found.push((name, if is_pattern { name.as_bytes() } else { wanted }, value));

@@ -144,8 +144,13 @@ impl<'a> Call<'a, '_> {
         Some(options)
     }
 
+    /// Cluster clients also send this to masters, and expect them to stay current.
     pub(super) fn read_only(&mut self) {
-        self.session.set_reads(ReadLevel::Any);
+        if self.context.process_info.is_node() {
+            self.session.set_reads(ReadLevel::Any);
+        } else {
+            self.session.allow_fallback();
+        }
         self.reply.ok();
     }
 

@@ -1,6 +1,7 @@
 //! `INFO`: the process's statistics, with Redis's section and field names, plus Pontoon's own sections.
 //!
-//! Fields that have no meaning here are left out, except those that tools are known to read.
+//! It has all fields that Redis has had since 2.6, and later ones that tools read. A field about something that Pontoon
+//! lacks has the value that Redis gives with that feature off.
 
 use std::fmt::{Display, Write};
 use std::sync::Arc;
@@ -66,6 +67,8 @@ struct Lines {
     cluster: ClusterPresence,
     /// On the replica port, the address of the data port.
     master: Option<(String, u16)>,
+    /// On the data port, the address of the replica port.
+    replica: Option<(String, u16)>,
     /// The latency percentiles to report, separated by spaces.
     percentiles: String,
     /// `None` if the client is not allowed to see all key names.
@@ -114,6 +117,8 @@ impl Call<'_, '_> {
             scripts: state.scripts.size(),
             cluster: state.cluster.clone(),
             master: (self.session.role() == PortRole::Replica).then(|| self.own_master()),
+            // Redisson's locks fail if `WAIT` confirms fewer replicas than `INFO` counts.
+            replica: self.own_replica().filter(|_| self.context.process_info.replicas_acknowledging() > 0),
             percentiles: if all || asked("latencystats") { self.percentiles() } else { String::new() },
             hot_keys: (asked("hotkeys") && self.may_know_keys()).then(|| state.hot_keys.load_full()),
             rooms: if asked("room") { self.context.process_info.rooms() } else { Vec::new() },
@@ -128,6 +133,7 @@ impl Call<'_, '_> {
                 (section.write)(&mut lines, &server_stats);
                 if section.name == "server" {
                     lines.put("server_time_usec", self.context.wall.get() * 1000);
+                    lines.put("lru_clock", self.context.wall.get() / 1000 % (1 << 24));
                 }
             }
         }
@@ -156,6 +162,8 @@ fn server(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put("redis_mode", lines.cluster.mode());
     lines.put("os", std::env::consts::OS);
     lines.put("arch_bits", usize::BITS);
+    lines.put("multiplexing_api", crate::net::readiness::API_NAME);
+    lines.put("gcc_version", "0.0.0");
     lines.put("process_id", server_stats.process_id);
     lines.put("run_id", &server_stats.run_id);
     lines.put("tcp_port", server_stats.port);
@@ -192,11 +200,13 @@ fn memory(lines: &mut Lines, server_stats: &ServerStats) {
     let node = server_stats.memory.process;
     lines.put_bytes("used_memory_rss", node.map_or(server_stats.resident_bytes, |node| node.resident_bytes));
     lines.put_bytes("used_memory_peak", peak_bytes.max(used_bytes));
+    let peak_percent = 100.0 * used_bytes as f64 / peak_bytes.max(used_bytes).max(1) as f64;
+    lines.put("used_memory_peak_perc", format_args!("{peak_percent:.2}%"));
     lines.put("used_memory_dataset", server_stats.data_bytes);
     lines.put_bytes("total_system_memory", system_bytes);
+    // No Lua state outlives a script run.
+    lines.put_bytes("used_memory_lua", 0);
     if lines.behind.is_none() {
-        // No Lua state outlives a script run.
-        lines.put_bytes("used_memory_lua", 0);
         lines.put_bytes("used_memory_scripts", lines.scripts.1 as u64);
         lines.put("number_of_cached_scripts", lines.scripts.0);
     }
@@ -234,11 +244,23 @@ fn persistence(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put("rdb_bgsave_in_progress", 0);
     lines.put("rdb_last_save_time", server_stats.last_save);
     lines.put("rdb_last_bgsave_status", "ok");
-    lines.put("aof_enabled", u8::from(lines.behind.as_ref().is_none_or(|behind| behind.is_logging)));
+    lines.put("rdb_last_bgsave_time_sec", -1);
+    lines.put("rdb_current_bgsave_time_sec", -1);
+    let is_logging = lines.behind.as_ref().is_none_or(|behind| behind.is_logging);
+    lines.put("aof_enabled", u8::from(is_logging));
     lines.put("aof_rewrite_in_progress", 0);
     lines.put("aof_rewrite_scheduled", 0);
+    lines.put("aof_last_rewrite_time_sec", -1);
+    lines.put("aof_current_rewrite_time_sec", -1);
     lines.put("aof_last_bgrewrite_status", "ok");
     lines.put("aof_last_write_status", "ok");
+    if is_logging {
+        for field in
+            ["current_size", "base_size", "pending_rewrite", "buffer_length", "pending_bio_fsync", "delayed_fsync"]
+        {
+            lines.put(&format!("aof_{field}"), 0);
+        }
+    }
 }
 
 fn stats(lines: &mut Lines, server_stats: &ServerStats) {
@@ -253,13 +275,15 @@ fn stats(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put("keyspace_hits", server_stats.keyspace_hits);
     lines.put("keyspace_misses", server_stats.keyspace_misses);
     LISTENER_FIELDS.into_iter().zip(server_stats.listeners).skip(1).for_each(|(field, count)| lines.put(field, count));
+    lines.put("latest_fork_usec", 0);
     lines.put("migrate_cached_sockets", 0);
     lines.put("total_error_replies", server_stats.errors.iter().map(|(_, count)| count).sum::<u64>());
     lines.denied.into_iter().for_each(|(field, count)| lines.put(field, count));
 }
 
 fn replication(lines: &mut Lines, server_stats: &ServerStats) {
-    lines.put("role", if lines.master.is_some() { "slave" } else { "master" });
+    let is_replica = lines.master.is_some();
+    lines.put("role", if is_replica { "slave" } else { "master" });
     if let Some((host, port)) = lines.master.take() {
         lines.put("master_host", host);
         lines.put("master_port", port);
@@ -270,13 +294,20 @@ fn replication(lines: &mut Lines, server_stats: &ServerStats) {
         lines.put("slave_priority", 100);
         lines.put("slave_read_only", 1);
     }
-    lines.put("connected_slaves", 0);
+    lines.put("connected_slaves", u8::from(lines.replica.is_some()));
+    if let Some((host, port)) = lines.replica.take() {
+        lines.put("slave0", format_args!("ip={host},port={port},state=online,offset=0,lag=0"));
+    }
     lines.put("master_failover_state", "no-failover");
     lines.put("master_replid", &server_stats.run_id);
     lines.put("master_replid2", "0".repeat(40));
-    lines.put("master_repl_offset", 0);
+    // In cluster mode, Lettuce takes a replica at offset 0 for empty, and does not read from it.
+    lines.put("master_repl_offset", u8::from(is_replica));
     lines.put("second_repl_offset", -1);
     lines.put("repl_backlog_active", 0);
+    lines.put("repl_backlog_size", 1 << 20);
+    lines.put("repl_backlog_first_byte_offset", 0);
+    lines.put("repl_backlog_histlen", 0);
 }
 
 fn cpu(lines: &mut Lines, server_stats: &ServerStats) {

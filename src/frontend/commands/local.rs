@@ -7,6 +7,7 @@ use super::peer_views::caller_info;
 use super::{ConnectionAction, Context, ProcessInfo, answer, needs_views};
 use crate::frontend::capabilities::{Capabilities, Capability, FanOut, PubSub};
 use crate::frontend::connection::pause::ClientPause;
+use crate::frontend::connection::unblock::Unblock;
 use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::frontend::routing::route::command_of;
 use crate::frontend::routing::scatter::Scatter;
@@ -16,7 +17,6 @@ use crate::frontend::transaction::ReplyPlan;
 use crate::frontend::{Action, Backend, ClientId, ClientRef, ClientView, Frontend, NOBODY, ServerStats};
 use crate::net::Moment;
 use crate::protocol::command::{CommandId, CommandSpec, Merge, lookup};
-use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::resp::reply::ReplyWriter;
@@ -57,6 +57,18 @@ impl<B: Backend> ProcessInfo for ProcessView<'_, B> {
 
     fn roster(&self) -> Option<&[RosterEntry]> {
         self.backend.roster(self.now)
+    }
+
+    fn departed(&self) -> &[RosterEntry] {
+        self.backend.departed(self.now)
+    }
+
+    fn is_draining(&self) -> bool {
+        self.process.is_draining()
+    }
+
+    fn is_node(&self) -> bool {
+        B::FanOut::SUPPORT.is_none()
     }
 
     fn rooms(&self) -> Vec<crate::protocol::reports::room::NodeRoom> {
@@ -190,7 +202,9 @@ impl<B: Backend> Frontend<B> {
                 self.actions.push(Action::Kill(ids));
             }
             ConnectionAction::Pause { until, writes_only } => self.actions.push(Action::Pause(until, writes_only)),
-            ConnectionAction::Unblock { id: serial, how } => self.actions.push(Action::Unblock(serial, how)),
+            ConnectionAction::Unblock { id: serial, how } => {
+                self.actions.push(Action::Unblock(Unblock::new(serial, how)))
+            }
             ConnectionAction::LoginFailed(incident) => {
                 self.guard.login_failed(id, &self.clients[id], incident, &self.env)
             }
@@ -209,13 +223,6 @@ impl<B: Backend> Frontend<B> {
     /// Pauses all requests, or only writes, until `until`.
     pub const fn pause(&mut self, until: Moment, writes_only: bool) {
         self.pause = ClientPause::new(until, writes_only);
-    }
-
-    /// `CLIENT UNBLOCK`: unblocks the client with this serial number, if it belongs to this worker.
-    pub fn unblock(&mut self, serial: u64, how: CancelHow) {
-        for id in self.clients.select(|client| client.serial == serial && client.blocked().is_some()) {
-            B::end_wait(self, id, how);
-        }
     }
 
     /// Fetches the shards' key counts for a request. `bytes` is the `INFO` request, or the shard's reply to the transaction that contains
@@ -247,7 +254,7 @@ impl<B: Backend> Frontend<B> {
         let key = self.requests[whole].client;
         let request = std::mem::take(&mut self.requests[whole].bytes);
         if let Some(plan) = queued_in {
-            return self.merge_here(key, plan, &request, &keys, out);
+            return self.merge_here(key, Some(whole), plan, &request, &keys, out);
         }
         if let Some((spec, args)) = command_of(&request, &mut Vec::new()) {
             let action = self.execute_command(key, spec, args, (Vec::new(), keys), out);

@@ -35,12 +35,13 @@ mod tracking;
 mod golden;
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use arc_swap::ArcSwapOption;
 
 use super::access::audit::Incident;
 use super::access::{AccessControl, Users};
+use super::routing::cluster_map::OwnMachine;
 use super::routing::masters::ClusterPresence;
 use super::{ClientView, ConnectionInfo, ServerStats, Session};
 use crate::net::clock::Moment;
@@ -75,6 +76,9 @@ pub struct ServerState {
     pub exports: AtomicUsize,
     /// What is advertised to Redis Cluster clients.
     pub cluster: ClusterPresence,
+    pub own_machine: OwnMachine,
+    /// Whether the log has the advice for clients that take any server with `CLUSTER` for a Redis Cluster.
+    pub has_advised_single_client: AtomicBool,
     /// Whether `CLIENT LIST` covers all proxies.
     pub lists_cluster: bool,
     /// What `SLOWLOG` reads.
@@ -121,6 +125,17 @@ pub trait ProcessInfo {
     /// The known proxies that share the slots. `None` if the cluster's feature level does not support Redis Cluster clients.
     fn roster(&self) -> Option<&[RosterEntry]> {
         Some(&[])
+    }
+    /// The proxies that have recently left that roster.
+    fn departed(&self) -> &[RosterEntry] {
+        &[]
+    }
+    fn is_draining(&self) -> bool {
+        false
+    }
+    /// Whether this is a node's own port.
+    fn is_node(&self) -> bool {
+        false
     }
     /// The nodes in `INFO room`.
     fn rooms(&self) -> Vec<crate::protocol::reports::room::NodeRoom> {

@@ -8,10 +8,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use super::{Call, help};
 use crate::frontend::access::{Seat, Users};
-use crate::frontend::routing::masters::Master;
+use crate::frontend::routing::masters::{Master, replica_host};
 use crate::frontend::{PortRole, Session};
 use crate::protocol::command::lookup;
-use crate::protocol::internal::roster::{ProxyEndpoint, RosterEntry};
+use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::resp::request::{Args, parse_array, request_of};
 use crate::topology::gates::AGREED_MASTER_FROM;
 
@@ -89,7 +89,11 @@ impl Call<'_, '_> {
             Some((master, entry)) => (master, &entry.endpoint, entry.replica),
             None => (own, &presence.endpoint, presence.replica),
         };
-        let replica = replica.map(|address| replica_of(&master, endpoint, address));
+        let replica = replica.map(|address| Master {
+            id: master.id,
+            host: replica_host(&master.host, endpoint, address),
+            port: address.port(),
+        });
         (master, replica)
     }
 
@@ -109,6 +113,14 @@ impl Call<'_, '_> {
     pub(super) fn own_master(&self) -> (String, u16) {
         let own = self.context.server_state.cluster.masters("", self.local_ip(), &[]).remove(0);
         (own.host, own.port)
+    }
+
+    /// The address of the replica port, as a master reports its replica.
+    pub(super) fn own_replica(&self) -> Option<(String, u16)> {
+        let presence = &self.context.server_state.cluster;
+        let address = presence.replica.filter(|_| self.session.role() == PortRole::Master)?;
+        let is_reachable = !address.ip().is_loopback() || self.local_ip().is_loopback();
+        is_reachable.then(|| (replica_host(&self.own_master().0, &presence.endpoint, address), address.port()))
     }
 
     fn describe_master(&mut self, name: &[u8], proxy: &Master<'_>, replicas: usize, others: usize) {
@@ -133,11 +145,4 @@ impl Call<'_, '_> {
             self.reply.bulk(value.as_bytes());
         }
     }
-}
-
-/// A proxy's `--replica-listen`, on the same host as its `master` unless it listens on another.
-fn replica_of<'a>(master: &Master<'a>, endpoint: &ProxyEndpoint, address: SocketAddr) -> Master<'a> {
-    let is_same_host = endpoint.is_announced || address.ip().is_unspecified();
-    let host = if is_same_host { master.host.clone() } else { address.ip().to_string() };
-    Master { id: master.id, host, port: address.port(), slots: 0..=0 }
 }

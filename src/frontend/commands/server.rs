@@ -33,7 +33,14 @@ impl Call<'_, '_> {
                 self.reply.array(3);
                 self.reply.bulk(b"master");
                 self.reply.integer(0);
-                self.reply.array(0);
+                let replica = self.own_replica();
+                self.reply.array(replica.iter().len());
+                if let Some((host, port)) = replica {
+                    self.reply.array(3);
+                    self.reply.bulk(host.as_bytes());
+                    self.reply.bulk(port.to_string().as_bytes());
+                    self.reply.bulk(b"0");
+                }
             }
             PortRole::Replica => {
                 let (host, port) = self.own_master();

@@ -85,6 +85,8 @@ pub struct Client<B: Backend> {
     pub(in crate::frontend) hangup: Option<Hangup>,
     /// Whether it is to be closed when all is answered and sent.
     pub(super) closing: bool,
+    /// Whether a wait that the drain cancels gets no reply.
+    pub(super) omits_timeout: bool,
     /// When it last read a reply, or last had nothing to read.
     pub(super) progress: Moment,
     pub(super) memory_turn: MemoryTurn,
@@ -122,6 +124,7 @@ impl<B: Backend> Client<B> {
             is_blocked_unrouted: false,
             hangup: None,
             closing: false,
+            omits_timeout: false,
             progress: now,
             memory_turn: MemoryTurn::Ordinary,
             heard: now,

@@ -7,8 +7,11 @@
 use std::time::Duration;
 
 use super::table::ClientTable;
-use crate::frontend::{Backend, ClientId, Frontend};
+use crate::frontend::routing::route::command_of;
+use crate::frontend::{Backend, ClientId, ClientProtocol, Frontend};
 use crate::net::Moment;
+use crate::protocol::command::blocking_timeout;
+use crate::protocol::outage::OutageErrors;
 
 /// A connection is idle after this long without use. A younger connection may still be logging in.
 const QUIET: Duration = Duration::from_millis(500);
@@ -21,12 +24,23 @@ impl<B: Backend> ClientTable<B> {
 }
 
 impl<B: Backend> Frontend<B> {
-    /// Stops accepting a client's requests, and closes it once they are answered. A blocking command is ended as a timeout, not dropped,
+    /// Stops accepting a client's requests, and closes it once they are answered. A blocking command is cancelled, not dropped,
     /// because the shard may have just served it.
     pub fn close_gracefully(&mut self, id: ClientId) {
         if self.clients.get(id).is_some_and(|client| !client.closing) {
+            self.clients[id].omits_timeout = self.expects_no_timeout(id);
             self.close_when_answered(id);
         }
+    }
+
+    /// Whether a client waits, and would be surprised by nil. When Redis stops, it closes the connection instead.
+    fn expects_no_timeout(&self, id: ClientId) -> bool {
+        let client = &self.clients[id];
+        let Some(key) = client.blocked.filter(|_| client.protocol() == ClientProtocol::Redis) else { return false };
+        let is_like_redis = self.env.settings.outage_errors == OutageErrors::Redis;
+        command_of(self.requests[key].body(), &mut Vec::new()).is_some_and(|(spec, args)| {
+            spec.may_wait(args) && (is_like_redis || blocking_timeout(spec, args) == Ok(None))
+        })
     }
 
     /// Starts closing all clients, whatever their state.

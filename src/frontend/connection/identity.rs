@@ -1,5 +1,6 @@
 //! Client IDs, which are unique among all processes, and the `CLIENT` requests that may name a connection of another proxy.
 
+use super::unblock::Unblock;
 use crate::frontend::commands::ClientFilter;
 use crate::frontend::routing::route::command_of;
 use crate::frontend::{Action, Backend, ClientId, ClientView, Frontend};
@@ -32,10 +33,24 @@ enum Effect {
     Unblock(CancelHow),
 }
 
+#[derive(Debug, Default)]
+pub struct QueryResult<'a> {
+    /// The connections that the request concerns, as they were before it.
+    pub found: Vec<&'a ClientView>,
+    /// Whether some were left out.
+    pub is_cut: bool,
+    /// The attempt to end the wait of the first.
+    pub unblock: Option<Unblock>,
+}
+
 impl ClientQuery {
     /// Whether it may only be answered once each connection that it names is found, or all proxies have answered.
     pub fn needs_all(&self) -> bool {
         self.effect != Effect::List
+    }
+
+    pub const fn unblocks(&self) -> bool {
+        matches!(self.effect, Effect::Unblock(_))
     }
 
     /// The IDs to which it is restricted. Empty if it is not.
@@ -64,6 +79,14 @@ impl<B: Backend> Frontend<B> {
         Some(ClientQuery { filter, effect })
     }
 
+    /// The client of this process that a request unblocks, and how.
+    pub(super) fn local_unblock(&self, spec: &CommandSpec, args: Args<'_>) -> Option<(u64, CancelHow)> {
+        let query = self.parse_query(spec, args)?;
+        let Effect::Unblock(how) = query.effect else { return None };
+        let serial = query.ids().find(|id| self.env.process.client_ids().contains(id))?;
+        Some((serial, how))
+    }
+
     /// The query of a request that has to go to the other proxies.
     pub fn query_for_other_proxies(&self, spec: &CommandSpec, args: Args<'_>) -> Option<ClientQuery> {
         let query = self.parse_query(spec, args)?;
@@ -88,21 +111,23 @@ impl<B: Backend> Frontend<B> {
         self.peer_views.forget(self.clients[id].serial);
     }
 
-    /// Executes another proxy's request on this process's connections. Returns those that it concerns, as they were before,
-    /// and whether some were left out.
-    pub fn execute_query<'a>(&mut self, request: &[u8], views: &'a [ClientView]) -> (Vec<&'a ClientView>, bool) {
+    /// Executes another proxy's request on this process's connections.
+    pub fn execute_query<'a>(&mut self, request: &[u8], views: &'a [ClientView]) -> QueryResult<'a> {
         let mut spans = Vec::new();
         let Some(query) = command_of(request, &mut spans).and_then(|(spec, args)| self.parse_query(spec, args)) else {
-            return (Vec::new(), false);
+            return QueryResult::default();
         };
         // No client has the ID 0.
         let matches = |view: &&ClientView| query.filter.matches(view, 0);
+        let mut unblock = None;
         match query.effect {
             Effect::List => {}
             Effect::Kill => self.actions.push(Action::Kill(views.iter().filter(matches).map(|it| it.id).collect())),
             Effect::Unblock(how) => {
-                for view in views.iter().filter(matches).filter(|view| view.is_blocked) {
-                    self.actions.push(Action::Unblock(view.id, how));
+                if let Some(view) = views.iter().filter(matches).find(|view| view.is_blocked) {
+                    let attempt = Unblock::new(view.id, how);
+                    self.actions.push(Action::Unblock(attempt.clone()));
+                    unblock = Some(attempt);
                 }
             }
         }
@@ -113,6 +138,6 @@ impl<B: Backend> Frontend<B> {
             bytes <= ANSWER_BYTES_MAX
         };
         let found = views.iter().filter(|view| matches(view) || is_named(view)).take_while(fits).collect();
-        (found, bytes > ANSWER_BYTES_MAX)
+        QueryResult { found, is_cut: bytes > ANSWER_BYTES_MAX, unblock }
     }
 }

@@ -173,6 +173,7 @@ impl<B: Backend> Frontend<B> {
         self.guard.forget(client.reference(id));
         self.holds.forget(id);
         self.sentinel.forget(id);
+        self.unblocks.forget(id);
         self.peer_views.forget(client.serial);
         self.transactions.release(client);
         let input = std::mem::take(&mut client.input);
@@ -309,7 +310,11 @@ impl<B: Backend> Frontend<B> {
                 }
                 continue;
             };
-            let bounds = if lacks_login { &Limits::BEFORE_LOGIN } else { &limits };
+            let bounds = match lacks_login {
+                false => &limits,
+                true if client.session.role() == PortRole::Sentinel => &Limits::SENTINEL,
+                true => &Limits::BEFORE_LOGIN,
+            };
             match parser.parse(rest, bounds, &mut spans, &mut scratch) {
                 Ok(Parsed::Request { consumed, form }) => {
                     let bytes = if form == Form::InPlace { &rest[..consumed] } else { &scratch };

@@ -19,3 +19,4 @@ pub mod subscription_quota;
 pub mod subscriptions;
 pub mod sync;
 pub mod table;
+pub mod unblock;

@@ -15,7 +15,7 @@ use crate::frontend::routing::scatter::{PartReply, Scatter, merge_replies};
 use crate::frontend::stats::metrics::CommandClass;
 use crate::frontend::{Backend, ClientId, ClientProtocol, Frontend, Taken};
 use crate::protocol::command::{CommandSpec, by_id};
-use crate::protocol::internal::txn::NEEDS_LOCKS;
+use crate::protocol::internal::txn::{NEEDS_LOCKS, is_nothing};
 use crate::protocol::outage::Outage;
 use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::resp::reply::ReplyWriter;
@@ -92,7 +92,7 @@ impl<B: Backend> Frontend<B> {
                 {
                     return self.count_keys_for(fan_out, key, answer, Some(plan));
                 }
-                self.merge_here(client_id, &plan, answer, &DatabaseKeys::default(), &mut reply);
+                self.merge_here(client_id, Some(key), &plan, answer, &DatabaseKeys::default(), &mut reply);
             }
             Answer::Script(kind) => {
                 if let Some((trace, rest)) = split_trace(answer) {
@@ -107,6 +107,10 @@ impl<B: Backend> Frontend<B> {
             }
             Answer::Block => {
                 self.clients.unblock(client_id, &self.env.stats);
+                if self.unblocks.settle(client_id, answer) {
+                    self.clients.wake_postponed();
+                }
+                self.requests[key].delivery.muted |= self.clients[client_id].omits_timeout && is_nothing(answer);
                 if B::PubSub::SUPPORT.is_some_and(|pubsub| pubsub.holds_for_fence(self, key, answer)) {
                     return;
                 }

@@ -24,6 +24,8 @@ pub struct Session {
     replies: Replies,
     reads: ReadLevel,
     reads_at_start: ReadLevel,
+    /// Whether `READONLY` lets its reads fall back to a weaker level during an outage.
+    falls_back: bool,
     order: OrderLimit,
     order_at_start: OrderLimit,
     role: PortRole,
@@ -78,6 +80,7 @@ impl Session {
             replies: Replies::On,
             reads,
             reads_at_start: reads,
+            falls_back: false,
             order: OrderLimit::OFF,
             order_at_start: OrderLimit::OFF,
             role: PortRole::Master,
@@ -151,10 +154,17 @@ impl Session {
 
     /// The effective read level: a read must not be older than the client's watched keys (docs/internals/consistency.md: floors, R3).
     pub fn reads_now(&self) -> ReadLevel {
-        match self.reads {
-            ReadLevel::Any if self.transaction().is_some_and(Transaction::is_watching) => ReadLevel::Session,
-            reads => reads,
-        }
+        if self.reads == ReadLevel::Any { self.weakest_reads() } else { self.reads }
+    }
+
+    /// The read level while a shard has no reachable leader, if that differs.
+    #[inline]
+    pub fn fallback(&self) -> Option<ReadLevel> {
+        self.falls_back.then(|| self.weakest_reads()).filter(|weakest| *weakest != self.reads_now())
+    }
+
+    fn weakest_reads(&self) -> ReadLevel {
+        if self.transaction().is_some_and(Transaction::is_watching) { ReadLevel::Session } else { ReadLevel::Any }
     }
 
     /// Whether the client is between `MULTI` and `EXEC` or `DISCARD`.
@@ -267,6 +277,11 @@ impl Session {
         self.labels.as_ref().map_or(&[], |labels| &labels.name)
     }
 
+    /// The name that its library has reported, or empty.
+    pub fn library_name(&self) -> &[u8] {
+        self.labels.as_ref().map_or(&[], |labels| &labels.library_name)
+    }
+
     /// Notes a request, for `CLIENT LIST`.
     pub const fn note(&mut self, spec: &'static CommandSpec, now: Moment) {
         self.last_command = Some(spec);
@@ -354,7 +369,7 @@ impl Session {
             (self.tracking().is_some(), 't'),
             (self.tracking().is_some_and(|tracking| tracking.is_broken), 'R'),
             (self.tracking().is_some_and(|tracking| tracking.mode == TrackingMode::Broadcast), 'B'),
-            (self.reads == ReadLevel::Any, 'r'),
+            (self.reads == ReadLevel::Any || self.falls_back, 'r'),
             (self.no_evict, 'e'),
             (self.no_touch, 'T'),
         ];
@@ -372,6 +387,11 @@ impl Session {
 
     pub(in crate::frontend) const fn set_reads(&mut self, reads: ReadLevel) {
         self.reads = reads;
+        self.falls_back = false;
+    }
+
+    pub(in crate::frontend) const fn allow_fallback(&mut self) {
+        self.falls_back = true;
     }
 
     pub(in crate::frontend) const fn set_no_evict(&mut self, on: bool) {
@@ -383,7 +403,7 @@ impl Session {
     }
 
     /// Whether replies are off until they are switched on.
-    pub(in crate::frontend) fn has_replies_off(&self) -> bool {
+    pub fn has_replies_off(&self) -> bool {
         self.replies == Replies::Off
     }
 
@@ -403,7 +423,7 @@ impl Session {
         self.resp3 = false;
         self.database = 0;
         self.replies = Replies::On;
-        self.reads = self.reads_at_start;
+        self.set_reads(self.reads_at_start);
         self.order = self.order_at_start;
         self.no_evict = false;
         self.no_touch = false;

@@ -5,6 +5,9 @@ use std::collections::BTreeSet;
 use crate::frontend::stats::metrics::Counter;
 use crate::protocol::resp::reply::ReplyWriter;
 
+/// The classes of keyspace events that are delivered while `notify-keyspace-events` is not set.
+pub const DEFAULT_EVENTS: &str = "AKE";
+
 /// A connection that subscribes or tracks keys.
 #[derive(Debug, Default)]
 pub struct Listening {

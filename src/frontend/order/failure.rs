@@ -121,7 +121,8 @@ impl<B: Backend> Frontend<B> {
         let may_fail =
             reaches_shard(spec, client.session.in_multi()) && spec.id != CommandId::Watch && !spec.may_wait(args);
         // Weaker reads need no leader.
-        let needs_leader = spec.is_write() || spec.id == CommandId::Exec || client.session.reads() == ReadLevel::Strong;
+        let is_strong = client.session.reads() == ReadLevel::Strong && client.session.fallback().is_none();
+        let needs_leader = spec.is_write() || spec.id == CommandId::Exec || is_strong;
         let is_doomed = |shard| may_fail && needs_leader && self.uses_only_shard(id, spec, args, shard);
         let is_refused = client.order.is_aborted() || client.order.failed_shard.is_some_and(is_doomed);
         is_refused.then(|| self.refuse(id, spec, &Cause::EarlierFailure.not_executed()))

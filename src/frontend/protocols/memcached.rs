@@ -40,6 +40,8 @@ pub struct MemcachedPort {
     pub data_bytes_max: usize,
     /// The wall clock time at which a delayed `flush_all` is due, or 0 if none is pending.
     flush_due_ms: AtomicU64,
+    /// The minute, by the wall clock, in which a client of the binary protocol was last logged.
+    binary_logged_minute: AtomicU64,
 }
 
 impl<B: Backend> Frontend<B> {
@@ -89,6 +91,18 @@ impl<B: Backend> Frontend<B> {
         true
     }
 
+    /// Such clients hide the error from their users, and reconnect for each request.
+    fn log_binary_client(&self, id: ClientId) {
+        let minute = self.env.wall().get() / 60_000;
+        if self.env.process.memcached.binary_logged_minute.swap(minute, Relaxed) != minute {
+            tracing::warn!(
+                client = self.clients[id].address(),
+                "a client uses memcached's binary protocol, which is not supported: switch it to the text or meta protocol \
+                 (Dalli: `protocol: :meta`; PHP sessions: `memcached.sess_binary_protocol=0`)"
+            );
+        }
+    }
+
     fn permissions(&self, id: ClientId) -> Permissions {
         let MemcachedPort { may_flush, data_bytes_max, .. } = self.env.process.memcached;
         Permissions { lacks_login: self.guard.lacks_login(&self.clients[id].session), may_flush, data_bytes_max }
@@ -122,7 +136,10 @@ impl<B: Backend> Frontend<B> {
                 self.put_here(id, |out| lines::put(out, line))
             }
             Demand::TooLarge => self.put_here(id, |out| lines::put(out, lines::TOO_LARGE)),
-            Demand::Binary => self.put_here(id, |out| refuse_binary(input, out)),
+            Demand::Binary => {
+                self.log_binary_client(id);
+                self.put_here(id, |out| refuse_binary(input, out));
+            }
             Demand::Settings => {
                 let (clients_max, workers) =
                     (self.env.server_state.parameters.clients_max(), self.env.settings.workers);

@@ -81,7 +81,9 @@ impl<B: Backend> Frontend<B> {
                 self.answer_here(id, spec, args);
             }
             _ if spec.id == CommandId::Sentinel => self.answer_here(id, spec, args),
-            "auth" => reply.ok(),
+            "client|getname" | "client|getredir" | "client|trackinginfo" => self.answer_here(id, spec, args),
+            // Some libraries greet a Sentinel as they greet a data server.
+            "auth" | "client|tracking" | "client|caching" | "client|no-evict" | "client|no-touch" => reply.ok(),
             "info" => reply.verbatim("txt", self.sentinel_info().as_bytes()),
             "subscribe" | "psubscribe" | "unsubscribe" | "punsubscribe" => {
                 self.change_names(id, spec, args, &mut reply)

@@ -13,7 +13,6 @@ use crate::frontend::{Backend, ClientId, Frontend, Taken};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, Merge};
 use crate::protocol::errors;
-use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::resp::request::{Args, write_array};
 use crate::topology::Slot;
 
@@ -137,9 +136,7 @@ impl<B: Backend> Frontend<B> {
         self.await_answer(whole);
         self.scatter(whole, spec, places, |at, part| {
             write_array(&mut part.bytes, words[at].iter().copied());
-            if part.level == ReadLevel::Any {
-                part.level = ReadLevel::Session;
-            }
+            part.require_session();
         });
         Taken::Yes
     }

@@ -1,16 +1,12 @@
-//! Presents the proxies as Redis Cluster masters: which ones a client sees, their addresses, and their slot ranges.
-//!
-//! These slots only balance requests across the proxies. Every proxy serves all keys, so a stale slot map is harmless and clients are never
-//! redirected. They are unrelated to the [slots of shards](crate::topology::Slot).
+//! Which proxies a client sees, and at which addresses. Sentinel clients get one of them as their master, and cluster
+//! clients get a [map](super::cluster_map) of all.
 
 use std::net::{IpAddr, SocketAddr};
-use std::ops::RangeInclusive;
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::protocol::internal::roster::{ProxyEndpoint, RosterEntry};
 use crate::topology::compact::CompactSort;
-use crate::topology::slot::SLOT_COUNT;
 
 /// Which proxies are advertised to Redis Cluster clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,15 +50,13 @@ pub struct Departure {
     pub own: RosterEntry,
 }
 
-/// A proxy with its slot range.
+/// A proxy, by its run ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Master<'a> {
     pub id: &'a str,
     /// The host at which the requesting client can reach it.
     pub host: String,
     pub port: u16,
-    /// Never empty.
-    pub slots: RangeInclusive<usize>,
 }
 
 impl ClusterPresence {
@@ -120,12 +114,12 @@ impl ClusterPresence {
     pub fn masters<'a>(&self, own: &'a str, local: IpAddr, roster: &'a [RosterEntry]) -> Vec<Master<'a>> {
         let mut masters: Vec<Master<'_>> = Vec::new();
         let mut add = |id: &'a str, endpoint: &ProxyEndpoint, machine: IpAddr| {
-            let host = if is_anywhere(endpoint) { machine.to_string() } else { endpoint.host.clone() };
+            let host = host_of(endpoint, machine);
             // Proxies behind one load balancer appear as one master.
             match masters.iter_mut().find(|master| master.host == host && master.port == endpoint.port) {
                 Some(master) if id == own => master.id = own,
                 Some(_) => {}
-                None => masters.push(Master { id, host, port: endpoint.port, slots: 0..=0 }),
+                None => masters.push(Master { id, host, port: endpoint.port }),
             }
         };
         match roster.iter().find(|entry| entry.run_id == own).filter(|_| self.clients == ClusterClients::Shared) {
@@ -135,26 +129,38 @@ impl ClusterPresence {
                 let mut roster: Vec<&RosterEntry> = roster.iter().collect();
                 roster.compact_sort_by_key(|it| sort_key(it));
                 for entry in roster {
-                    let is_here = entry.from == me.from;
-                    let is_hidden = entry.endpoint.listening().is_some_and(|ip| ip.is_loopback());
-                    if entry.run_id == own || !is_hidden || is_here && local.is_loopback() {
-                        add(&entry.run_id, &entry.endpoint, if is_here { local } else { entry.from });
+                    if let Some(machine) = machine_for_client(entry, me, local) {
+                        add(&entry.run_id, &entry.endpoint, machine);
                     }
                 }
             }
         }
-        masters.truncate(SLOT_COUNT);
-        let count = masters.len();
-        for (at, master) in masters.iter_mut().enumerate() {
-            master.slots = at * SLOT_COUNT / count..=(at + 1) * SLOT_COUNT / count - 1;
-        }
+
         masters
     }
 }
 
 /// A proxy's address, which is the same for all clients and survives a restart.
-fn sort_key(entry: &RosterEntry) -> (&str, Option<IpAddr>, u16) {
+pub(super) fn sort_key(entry: &RosterEntry) -> (&str, Option<IpAddr>, u16) {
     (&entry.endpoint.host, is_anywhere(&entry.endpoint).then_some(entry.from), entry.endpoint.port)
+}
+
+/// The address of a proxy's machine, for a client that reached `own` at `local`. `None` if it cannot reach that proxy.
+pub(super) fn machine_for_client(entry: &RosterEntry, own: &RosterEntry, local: IpAddr) -> Option<IpAddr> {
+    let is_here = entry.from == own.from;
+    let is_hidden = entry.endpoint.listening().is_some_and(|ip| ip.is_loopback());
+    let is_visible = entry.run_id == own.run_id || !is_hidden || is_here && local.is_loopback();
+    is_visible.then_some(if is_here { local } else { entry.from })
+}
+
+pub(super) fn host_of(endpoint: &ProxyEndpoint, machine: IpAddr) -> String {
+    if is_anywhere(endpoint) { machine.to_string() } else { endpoint.host.clone() }
+}
+
+/// The host of a proxy's `--replica-listen`: that of its data port, unless it listens on another.
+pub fn replica_host(master_host: &str, endpoint: &ProxyEndpoint, address: SocketAddr) -> String {
+    let is_same_host = endpoint.is_announced || address.ip().is_unspecified();
+    if is_same_host { master_host.to_owned() } else { address.ip().to_string() }
 }
 
 /// Whether it listens on all addresses of its machine.
@@ -163,11 +169,12 @@ fn is_anywhere(endpoint: &ProxyEndpoint) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
+    use crate::frontend::routing::cluster_map::ClusterMap;
 
     /// Of lines `id machine host:port`, with a `!` behind an address that is announced.
-    fn roster(lines: &[&str]) -> Vec<RosterEntry> {
+    pub fn roster(lines: &[&str]) -> Vec<RosterEntry> {
         let entry = |line: &&str| {
             let words: Vec<&str> = line.trim_end_matches('!').split([' ', ':']).collect();
             let (host, port) = (words[2].to_owned(), words[3].parse().unwrap());
@@ -179,6 +186,7 @@ mod tests {
                 sentinel_port: None,
                 is_unready: false,
                 replica: None,
+                is_draining: false,
             }
         };
         lines.iter().map(entry).collect()
@@ -189,7 +197,13 @@ mod tests {
         let roster = roster(lines);
         let view = ClusterPresence { clients, endpoint: roster[0].endpoint.clone(), ..ClusterPresence::default() };
         let masters = view.masters(&roster[0].run_id, local.parse().unwrap(), &roster);
-        masters.iter().map(|it| format!("{} {}:{} {:?}", it.id, it.host, it.port, it.slots)).collect()
+        let map = ClusterMap::new(&view, &roster[0], local.parse().unwrap(), &roster, &[]);
+        assert!(masters.iter().map(|it| &it.host).eq(map.serving().map(|(shard, _)| &shard.master.host)));
+        masters
+            .iter()
+            .zip(map.serving())
+            .map(|(it, (_, slots))| format!("{} {}:{} {slots:?}", it.id, it.host, it.port))
+            .collect()
     }
 
     #[test]
@@ -223,7 +237,7 @@ mod tests {
         };
         for own in ["a", "b", "not heard yet"] {
             let masters = view.masters(own, roster[0].from, &roster);
-            assert_eq!(masters, [Master { id: own, host: "cache".to_owned(), port: 1, slots: 0..=16383 }]);
+            assert_eq!(masters, [Master { id: own, host: "cache".to_owned(), port: 1 }]);
         }
     }
 

@@ -1,6 +1,7 @@
 //! From a parsed request to the shards that execute it.
 
 mod chain;
+pub mod cluster_map;
 pub mod cross_shard;
 pub(super) mod hot_slots;
 pub mod masters;

@@ -186,7 +186,7 @@ impl<B: Backend> Frontend<B> {
             }
             return taken;
         }
-        if let Some(taken) = B::take_connection(self, id, spec, args) {
+        if let Some(taken) = B::take_connection(self, id, spec, args).or_else(|| self.take_unblock(id, spec, args)) {
             return taken;
         }
         self.env.stats.answered_here.add(1);
@@ -328,6 +328,7 @@ impl<B: Backend> Frontend<B> {
         request.resp3 = client.session.resp3();
         request.selection = self.backend.spread().selection(client.session.database());
         request.level = client.session.reads_now();
+        request.fallback = client.session.fallback();
         request_key
     }
 

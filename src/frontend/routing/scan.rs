@@ -216,7 +216,9 @@ impl<B: CursorRanges> Frontend<B> {
             part.fill(&requests[at], None);
             part.deadline.end_with(deadline);
             part.class = CommandClass::Read;
-            part.level = B::READ_LEVEL.unwrap_or(part.level);
+            if let Some(level) = B::READ_LEVEL {
+                part.require_level(level);
+            }
         });
     }
 

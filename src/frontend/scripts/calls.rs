@@ -86,6 +86,7 @@ impl<B: Backend> Frontend<B> {
                 && self.backend.offered_level() >= KEYS_READ_FROM,
             may_lock: self.backend.coordinates() == Some(true),
             shortage: None,
+            subscribers: &[],
             steps_limit: self.backend.script_steps(),
             function: &callee.function,
             rights: user.as_ref().map_or(&[], |user| &user.script_rights),

@@ -44,7 +44,7 @@ impl<B: Backend> Frontend<B> {
             return self.registry.end(&Err(errors::NO_OWNER.into()), &mut self.clients, self.env.now);
         };
         let key = self.prepare_internal(body, ScriptAnswer::Lookup);
-        self.requests[key].level = ReadLevel::Strong;
+        self.requests[key].require_level(ReadLevel::Strong);
         self.launch(key, place);
     }
 

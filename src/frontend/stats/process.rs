@@ -45,6 +45,7 @@ pub struct Process {
     pub is_ending: AtomicBool,
     /// The number after which its client IDs begin.
     pub client_id_base: u64,
+    issued_ids: AtomicU64,
     accounted_peak: AtomicU64,
     clock: Clock,
     started: Moment,
@@ -93,6 +94,7 @@ impl Process {
             other_ports: BTreeMap::new(),
             is_ending: AtomicBool::new(false),
             client_id_base: 0,
+            issued_ids: AtomicU64::new(0),
             accounted_peak: AtomicU64::new(0),
             clock,
             started,
@@ -111,9 +113,17 @@ impl Process {
         self.clock.now().since(self.started)
     }
 
+    /// An ID that is greater than all before it. Its remainder names the worker.
+    pub fn next_client_id(&self, worker: usize) -> u64 {
+        let earlier = self.issued_ids.fetch_add(1, Relaxed);
+        self.client_id_base + earlier * self.workers.len() as u64 + worker as u64 + 1
+    }
+
     /// A range that includes all client IDs that it has issued.
     pub fn client_ids(&self) -> RangeInclusive<u64> {
-        let issued = self.highest(|worker| &worker.connections_taken) * self.workers.len() as u64;
+        // A node's own port numbers its clients itself.
+        let clients = self.issued_ids.load(Relaxed).max(self.highest(|worker| &worker.connections_taken));
+        let issued = clients * self.workers.len() as u64;
         self.client_id_base + 1..=self.client_id_base + issued
     }
 
@@ -192,6 +202,10 @@ impl Process {
     /// Resets the counters that `INFO` reports.
     pub fn reset_statistics(&self) {
         *lock(&self.baseline) = self.totals();
+    }
+
+    pub fn is_draining(&self) -> bool {
+        self.is_ending.load(Relaxed)
     }
 
     /// Why clients should use another proxy, if they should.

@@ -10,6 +10,7 @@ mod all_keys;
 mod memory;
 mod multi;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
@@ -87,8 +88,7 @@ fn step_in_multi(spec: &CommandSpec, session: &mut Session) -> TransactionStep {
         CommandId::Once if session.transaction_mut().queued() != Some(0) => broken(session, errors::ONCE_MISPLACED),
         // Like any command that is refused up front, it aborts the transaction.
         CommandId::Debug => broken(session, errors::DEBUG_NOT_ALLOWED),
-        // The reply to `EXEC` needs one element for each queued command.
-        _ if spec.name == "client|reply" || spec.flags.has(Flag::NoMulti) => broken(session, errors::NOT_IN_MULTI),
+        _ if spec.flags.has(Flag::NoMulti) => broken(session, errors::NOT_IN_MULTI),
         _ => TransactionStep::Queue,
     }
 }
@@ -405,8 +405,14 @@ impl ReplyPlan {
     }
 
     /// Appends the complete `EXEC` reply. `answer` is the shard's reply. `execute` executes each of the other requests at its position,
-    /// and is called only if the shard executed its part.
-    pub fn merge(&self, answer: &[u8], execute: impl FnMut(&[u8], &mut Vec<u8>), out: &mut Vec<u8>) {
+    /// and is called only if the shard executed its part. As in Redis, whatever comes while `is_muted` is left out.
+    pub fn merge(
+        &self,
+        answer: &[u8],
+        is_muted: &Cell<bool>,
+        execute: impl FnMut(&[u8], &mut Vec<u8>),
+        out: &mut Vec<u8>,
+    ) {
         if self.is_shards_alone() || is_error(answer) || is_null(answer) {
             return out.extend_from_slice(answer);
         }
@@ -415,19 +421,23 @@ impl ReplyPlan {
         if counted != Some(self.places.iter().filter(|place| place.is_none()).count()) {
             return ReplyWriter::new(out, false).error(errors::UNEXPECTED_REPLY);
         }
-        self.interleave(elements.iter().map(|s| &answer[s.start as usize..s.end as usize]), execute, out);
+        self.interleave(elements.iter().map(|s| &answer[s.start as usize..s.end as usize]), is_muted, execute, out);
     }
 
     fn interleave<'a>(
         &self,
         mut replies: impl Iterator<Item = &'a [u8]>,
+        is_muted: &Cell<bool>,
         mut execute: impl FnMut(&[u8], &mut Vec<u8>),
         out: &mut Vec<u8>,
     ) {
-        ReplyWriter::new(out, false).array(self.places.len());
+        if !is_muted.get() {
+            ReplyWriter::new(out, false).array(self.places.len());
+        }
         for place in &self.places {
             match place {
                 Some(place) => execute(&self.bytes[place.start as usize..place.end as usize], out),
+                None if is_muted.get() => _ = replies.next(),
                 None => out.extend_from_slice(replies.next().unwrap_or_default()),
             }
         }
@@ -569,7 +579,7 @@ mod tests {
         assert_eq!(plan.here().count(), 2);
         let execute = |request: &[u8], out: &mut Vec<u8>| out.push(request[8]);
         let mut out = Vec::new();
-        plan.merge(b"*3\r\n:1\r\n:2\r\n:3\r\n", execute, &mut out);
+        plan.merge(b"*3\r\n:1\r\n:2\r\n:3\r\n", &Cell::new(false), execute, &mut out);
         assert_eq!(String::from_utf8_lossy(&out), "*5\r\n:1\r\nP:2\r\nE:3\r\n");
         for (answer, reply) in [
             (&b"*-1\r\n"[..], "*-1\r\n"),
@@ -577,7 +587,7 @@ mod tests {
             (b"*2\r\n:1\r\n:2\r\n", "-ERR unexpected reply\r\n"),
         ] {
             out.clear();
-            plan.merge(answer, |_, _| panic!("the shard did not do its part"), &mut out);
+            plan.merge(answer, &Cell::new(false), |_, _| panic!("the shard did not do its part"), &mut out);
             assert_eq!(String::from_utf8_lossy(&out), reply);
         }
     }

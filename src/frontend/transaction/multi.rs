@@ -5,18 +5,20 @@
 //! later reads must not be older than the watched versions (floors, R3). The other is the answer to an `EXEC` that includes connection
 //! commands, which are executed only if the shard executed its part.
 
+use std::cell::Cell;
+
 use super::{Misplaced, ReplyPlan, TransactionStep, next_step};
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::capabilities::{Capabilities, Capability, ExternalServers};
 use crate::frontend::commands::local::wants_key_counts;
+use crate::frontend::connection::session::Replies;
 use crate::frontend::routing::cross_shard::Destination;
-use crate::frontend::routing::request::Answer;
+use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::routing::route::Place;
 use crate::frontend::stats::metrics::CommandClass;
 use crate::frontend::{Backend, ClientId, Frontend, Session, ShardMap, Taken, Transaction, needs_views};
 use crate::protocol::command::{Category, CommandId, CommandSpec, Route, resolve, resolve_with_foreign};
 use crate::protocol::errors;
-use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::transaction::selected;
 use crate::protocol::once::Once;
 use crate::protocol::reports::key_counts::DatabaseKeys;
@@ -103,9 +105,7 @@ impl<B: Backend> Frontend<B> {
         let request_key = self.prepare(id, spec, args.bytes(), None);
         let request = &mut self.requests[request_key];
         request.answer = Answer::Watch(args.from(1).map(Box::from).collect());
-        if request.level == ReadLevel::Any {
-            request.level = ReadLevel::Session;
-        }
+        request.require_session();
         self.await_answer(request_key);
         self.launch(request_key, Place { shard, slot: Some(first), many });
         Taken::Yes
@@ -267,9 +267,11 @@ impl<B: Backend> Frontend<B> {
                 return Taken::Yes;
             }
             let mut reply = Vec::new();
-            self.merge_here(id, &plan, NO_REPLIES, &DatabaseKeys::default(), &mut reply);
-            if self.backend.with_blanks().is_some() {
-                let whole = self.claim_whole(id, spec, 0);
+            // Whether `EXEC` itself is muted is decided before its commands run.
+            let claimed = plan.any_here(switches_replies).then(|| self.claim_whole(id, spec, 0));
+            self.merge_here(id, claimed, &plan, NO_REPLIES, &DatabaseKeys::default(), &mut reply);
+            if claimed.is_some() || self.backend.with_blanks().is_some() {
+                let whole = claimed.unwrap_or_else(|| self.claim_whole(id, spec, 0));
                 self.await_answer(whole);
                 self.answer_with(whole, reply);
                 return Taken::Yes;
@@ -303,12 +305,29 @@ impl<B: Backend> Frontend<B> {
     pub(in crate::frontend) fn merge_here(
         &mut self,
         id: ClientId,
+        exec: Option<RequestKey>,
         plan: &ReplyPlan,
         answer: &[u8],
         keys: &DatabaseKeys,
         reply: &mut Vec<u8>,
     ) {
-        plan.merge(answer, |request, out| self.execute_queued(id, request, keys, out), reply);
+        let was_muted = self.clients[id].session.has_replies_off();
+        let is_muted = Cell::new(was_muted);
+        let mut skips_next = false;
+        let execute = |request: &[u8], out: &mut Vec<u8>| {
+            self.execute_queued(id, request, keys, out);
+            let session = &mut self.clients[id].session;
+            is_muted.set(session.has_replies_off());
+            // A queued `CLIENT REPLY SKIP` concerns the command after `EXEC`.
+            skips_next |= !is_muted.get() && !session.starts_request();
+        };
+        plan.merge(answer, &is_muted, execute, reply);
+        if skips_next {
+            self.clients[id].session.set_replies(Replies::SkipNext);
+        }
+        if let Some(exec) = exec.filter(|_| was_muted && !is_muted.get()) {
+            self.requests[exec].delivery.muted = false;
+        }
         self.peer_views.forget(self.clients[id].serial);
     }
 
@@ -316,7 +335,10 @@ impl<B: Backend> Frontend<B> {
         let mut spans = Vec::new();
         if parse_array(request, &mut spans).is_err() {
             // This is a precomputed reply, not a request.
-            return out.extend_from_slice(request);
+            if !self.clients[id].session.has_replies_off() {
+                out.extend_from_slice(request);
+            }
+            return;
         }
         let args = Args::new(request, &spans);
         match resolve(args).or_else(|_| resolve_with_foreign(args)) {
@@ -333,4 +355,8 @@ fn shard_with(
     slots: impl Iterator<Item = Slot>,
 ) -> Result<Option<ShardIndex>, Misplaced> {
     session.transaction_mut().shard_with(slots, |slot| shards.owner(slot))
+}
+
+fn switches_replies(spec: &CommandSpec, _: Args<'_>) -> bool {
+    spec.name == "client|reply"
 }

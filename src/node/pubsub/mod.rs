@@ -188,6 +188,10 @@ impl Hub {
         self.answer_publishers(now, out);
     }
 
+    pub const fn topics(&self) -> &Topics<u32> {
+        &self.topics
+    }
+
     /// Which notifications replicas must record.
     pub const fn recording(&self) -> Recording {
         self.recording

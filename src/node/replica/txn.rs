@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::proposals::EntryWaiter;
 use super::writing::ceiling;
+use super::writing::scripts::with_subscribers;
 use super::{Context, Incoming, Replica, Turn, migration, timing};
 use crate::keyspace::{Entry, ExecutionStart, SourcePin};
 use crate::net::Moment;
@@ -206,6 +207,8 @@ pub fn coordinate(txn: &mut TwoPhaseCommit, request: &Incoming<'_>, kind: TxnKin
         return cx.refuse(ticket, RefusalReason::Busy);
     }
     let Some(sources) = pin_sources(body, kind, cx) else { return cx.refuse(ticket, RefusalReason::NoSource) };
+    let counted = with_subscribers(body, kind.is_transaction, cx);
+    let body = counted.as_deref().unwrap_or(body);
     let mut slots = Vec::from_iter(head.slot);
     kind.body(body).put_slots(head.selection, cx.turn.spans, &mut slots);
     let (TxnKind { named, is_transaction }, RequestHead { selection, resp3, .. }) = (kind, *head);

@@ -20,7 +20,7 @@ use crate::planted::{self, Bug};
 use crate::protocol::errors;
 use crate::protocol::internal::control::ControlReply;
 use crate::protocol::internal::frame::{Kind, Refusal, RefusalReason, ReplyHead, put_body, put_message, put_numbered};
-use crate::protocol::internal::pubsub::{FeedPosition, FromHub};
+use crate::protocol::internal::pubsub::{FeedPosition, FromHub, Topics};
 use crate::topology::gates::BACKPRESSURE_FROM;
 use crate::topology::{LogIndex, ReplicaId, ShardId, SlotLocation};
 
@@ -267,6 +267,10 @@ impl Replies {
 }
 
 impl Answers for Replies {
+    fn read_topics(&self, read: &mut dyn FnMut(&Topics<u32>)) {
+        self.engines.hub().with(&mut queue_frame, |hub, _| read(hub.topics()));
+    }
+
     fn resume_feed(&mut self, progress: LogProgress) -> Option<Recording> {
         self.feeds.resume(progress);
         Some(self.engines.hub().recording())

@@ -103,7 +103,8 @@ impl Round {
         part.bytes = body;
         if self.is_probe {
             // A cursor selects a slot only in a spread database.
-            (part.level, part.selection) = (ReadLevel::Strong, Selection::DEFAULT);
+            part.selection = Selection::DEFAULT;
+            part.require_level(ReadLevel::Strong);
         } else {
             part.backend.kind = PendingKind::Cover;
         }

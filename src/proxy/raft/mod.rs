@@ -14,6 +14,7 @@ mod covering;
 mod cross_shard_waits;
 mod delay;
 mod dispatch;
+mod fallback;
 mod nodes;
 mod orphans;
 mod pacing;
@@ -99,6 +100,7 @@ pub struct RaftShards {
     isolation: nodes::isolation::Isolation,
     slow_followers: nodes::slow_followers::SlowFollowers,
     local_addresses: nodes::addresses::LocalAddresses,
+    leaderless: fallback::LeaderlessShards,
     node_stats: Vec<Arc<NodeStats>>,
     shard_stats: Vec<Arc<ShardStats>>,
     /// Whether each shard appears in the metrics. It does once more than its ID is known.
@@ -182,6 +184,10 @@ impl BackendStats for RaftShards {
         (self.offered >= ROSTER_FROM).then(|| nodes::roster::known(&self.links, &self.routing, now))
     }
 
+    fn departed(&self, now: Moment) -> &[RosterEntry] {
+        nodes::roster::departed(&self.links, &self.routing, now)
+    }
+
     fn replicas_acknowledging(&self) -> usize {
         self.catalog.as_ref().map_or(0, |catalog| self.routing.replicas_acknowledging(catalog))
     }
@@ -236,6 +242,7 @@ impl Backend for RaftShards {
             isolation: nodes::isolation::Isolation::default(),
             slow_followers: nodes::slow_followers::SlowFollowers::default(),
             local_addresses: nodes::addresses::LocalAddresses::new(),
+            leaderless: fallback::LeaderlessShards::default(),
             node_stats: Vec::new(),
             shard_stats: Vec::new(),
             shown: Vec::new(),
@@ -421,6 +428,8 @@ impl Backend for RaftShards {
         frontend.expire_waits();
         frontend.review_pubsub();
         frontend.announce_arrivals();
+        frontend.answer_settled_unblocks();
+        frontend.backend.leaderless.forget_recovered(&frontend.backend.routing);
         frontend.backend.recheck |= !frontend.backend.listed.is_empty();
     }
 
@@ -438,6 +447,7 @@ impl Backend for RaftShards {
 
     fn tick_rate(frontend: &RaftFrontend) -> TickRate {
         let is_waiting = !frontend.backend.listed.is_empty()
+            || frontend.backend.other_proxies.is_unblocking()
             || frontend.next_timeout().is_some_and(|left| left < SOON)
             || frontend.backend.links.iter().any(|link| !link.health.is_up());
         match is_waiting {

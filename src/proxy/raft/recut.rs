@@ -74,7 +74,9 @@ impl Frontend<RaftShards> {
         let (hands, maybe_taken, refused) =
             (request.backend.hands, request.backend.maybe_taken, request.backend.refused);
         let (selection, is_tracked) = (request.selection, request.backend.is_tracked);
+        let fallback = request.fallback;
         let part = &mut self.requests[part_key];
+        part.fallback = fallback;
         part.backend.is_tracked = is_tracked;
         (part.answer, part.class, part.cost_bytes) = (Answer::Part(whole), CommandClass::Multi, cost_bytes);
         (part.write, part.resp3, part.level, part.backend.identity) = (write, resp3, level, identity);

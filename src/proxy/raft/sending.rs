@@ -108,6 +108,9 @@ impl Sender<'_> {
     /// flight, `is_ordered` says whether its client's pipeline is ordered.
     #[inline(always)]
     fn try_send(&mut self, key: RequestKey, is_ordered: Option<bool>) -> Option<usize> {
+        if let Some(level) = self.requests[key].fallback {
+            self.consider_fallback(key, level);
+        }
         let request = &self.requests[key];
         let level = self.queue.level_for(request, &self.shards.routing);
         let target = if self.queue.is_backing_off(self.env.now()) {
@@ -134,6 +137,24 @@ impl Sender<'_> {
             self.requests[key].backend.is_guarded = true;
         }
         Some(self.encode(key, node, level, after))
+    }
+
+    /// Lowers the level of a read whose shard has no reachable leader, if a replica can then answer it at once.
+    #[inline(always)]
+    fn consider_fallback(&mut self, key: RequestKey, level: ReadLevel) {
+        let routing = &self.shards.routing;
+        let shard = self.queue.shard();
+        let now = self.env.now();
+        let is_due = !self.requests[key].write && !self.queue.follows_writes() && !self.queue.is_backing_off(now);
+        if is_due
+            && self.shards.leaderless.is_in_outage(shard, routing, now)
+            && routing
+                .reader(shard, level, self.queue.floor(), self.shards.rng.next())
+                .is_some_and(|node| self.has_room(node))
+        {
+            self.requests[key].require_level(level);
+            self.env.stats().fallback_reads.add(1);
+        }
     }
 
     #[inline(always)]

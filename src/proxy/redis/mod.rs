@@ -218,6 +218,10 @@ impl Backend for RedisShards {
             Answer::Exec(_) => frontend.clients[request.client].backend.watching = false,
             _ => {}
         }
+        if request.fallback.is_some() {
+            frontend.prepare_fallback(key);
+        }
+        let request = &frontend.requests[key];
         let client = request.client;
         let is_ordered =
             if request.write { frontend.backend.had_replica_reads } else { request.level == ReadLevel::Any };

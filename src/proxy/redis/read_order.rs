@@ -24,9 +24,40 @@ impl Frontend<RedisShards> {
         if request.write {
             client.last_write = id;
         } else if self.requests.find(client.last_write).is_some() {
-            self.requests[key].level = ReadLevel::Strong;
+            self.requests[key].require_level(ReadLevel::Strong);
         } else {
             client.last_replica_read = id;
+        }
+    }
+
+    /// Called for each request of a client that has sent `READONLY`.
+    #[inline(never)]
+    pub(super) fn prepare_fallback(&mut self, key: RequestKey) {
+        // Its writes must be noted before the first read falls back.
+        self.backend.had_replica_reads = true;
+        if self.may_fall_back(key) {
+            self.requests[key].require_level(ReadLevel::Any);
+            self.env.stats().fallback_reads.add(1);
+        }
+    }
+
+    fn may_fall_back(&self, key: RequestKey) -> bool {
+        let request = &self.requests[key];
+        let shard = &self.backend.shards[request.shard.at()];
+        let is_allowed = request.fallback == Some(ReadLevel::Any) && !request.write && !request.backend.own;
+        is_allowed && shard.leader.is_none() && !shard.replicas.is_empty()
+    }
+
+    /// Sends such a client's parked reads to replicas, unless it has an unanswered write.
+    pub(super) fn fall_back_parked(&mut self, shard: usize) {
+        let has_no_write =
+            |key: RequestKey| self.requests.find(self.clients[self.requests[key].client].backend.last_write).is_none();
+        let parked = self.backend.shards[shard].parked.iter().flatten().copied();
+        for key in Vec::from_iter(parked.filter(|key| self.may_fall_back(*key) && has_no_write(*key))) {
+            self.withdraw(key);
+            self.prepare_fallback(key);
+            self.keep_read_order(key);
+            self.dispatch(key);
         }
     }
 

@@ -334,7 +334,7 @@ impl Frontend<RedisShards> {
         let leader = self.backend.shards[request.shard.at()].leader;
         let is_of_replica = is_unknown && request.is_for_any() && leader != Some(self.backend.links[link].server);
         if is_of_replica {
-            request.level = ReadLevel::Strong;
+            request.require_level(ReadLevel::Strong);
         }
         is_of_replica
     }

@@ -127,7 +127,7 @@ impl Frontend<RedisShards> {
             Some(lane) => self.send_on(lane, key),
             None => {
                 self.backend.want_lane(server, resp3, &self.env, &mut self.actions);
-                self.requests[key].level = ReadLevel::Strong;
+                self.requests[key].require_level(ReadLevel::Strong);
                 self.dispatch(key);
             }
         }

@@ -107,8 +107,7 @@ impl<B: BackendLinks> Worker<B> {
             let _ = crate::net::readiness::send(&stream, &reply);
             return self.linger(stream);
         }
-        let serial = self.next_client;
-        self.next_client += self.peers.len() as u64;
+        let serial = self.shared.process.next_client_id(self.number);
         let local = if address.is_some() { stream.local_addr().ok() } else { Some(UNIX_ADDRESS) };
         let session = Session::new(serial, port.read_level(self.reads), self.now).on_port(role);
         let id = self.engine.client_opened_with(port, session, address.or(Some(UNIX_ADDRESS)), local);

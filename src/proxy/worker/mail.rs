@@ -4,10 +4,10 @@ use std::sync::{Arc, mpsc};
 
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::connection::subscriptions::{FenceMail, Redirected};
+use crate::frontend::connection::unblock::Unblock;
 use crate::frontend::{ClientRef, ClientView};
 use crate::net::Moment;
 use crate::net::readiness::Bell;
-use crate::protocol::internal::identity::CancelHow;
 use crate::proxy::links::Upstreams;
 
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub enum Mail {
     /// Pause all requests, or only writes, until this time.
     Pause(Moment, bool),
     /// Unblock the client with this serial number.
-    Unblock(u64, CancelHow),
+    Unblock(Unblock),
     /// Deliver this redirected invalidation to a client.
     Redirected(Redirected),
     /// A step of a fence.

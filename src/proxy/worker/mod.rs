@@ -134,7 +134,6 @@ struct Worker<B: BackendLinks> {
     /// When to try accepting again, if the process ran out of file descriptors.
     exhausted_until: Option<Moment>,
     mail: Inbox,
-    next_client: u64,
     tls: link_tls::WorkerTls,
     next_attempt: u64,
     lingering: LingeringSockets,
@@ -186,7 +185,6 @@ impl<B: BackendLinks> Worker<B> {
             listeners: options.listeners,
             exhausted_until: None,
             mail: options.mail,
-            next_client: options.shared.process.client_id_base + options.number as u64 + 1,
             tls: link_tls::WorkerTls::default(),
             next_attempt: 0,
             lingering: LingeringSockets::default(),
@@ -327,7 +325,7 @@ impl<B: BackendLinks> Worker<B> {
                 }
                 Action::Export(client, wish) => self.export(client, wish),
                 Action::Kill(ids) => self.tell_all(|| Mail::Kill(ids.clone())),
-                Action::Unblock(id, how) => self.tell_all(|| Mail::Unblock(id, how)),
+                Action::Unblock(unblock) => self.tell_all(|| Mail::Unblock(unblock.clone())),
                 Action::Pause(until, writes_only) => self.tell_all(|| Mail::Pause(until, writes_only)),
             }
         }
@@ -351,7 +349,7 @@ impl<B: BackendLinks> Worker<B> {
                 Mail::Renew(..) => {}
                 Mail::Kill(ids) => self.engine.kill(&ids),
                 Mail::Pause(until, writes_only) => self.engine.pause(until, writes_only),
-                Mail::Unblock(id, how) => self.engine.unblock(id, how),
+                Mail::Unblock(unblock) => self.engine.unblock(unblock),
                 Mail::Redirected(it) => self.engine.deliver_redirected(it),
                 Mail::Fence(mail) => self.engine.deliver_fence_mail(mail),
                 Mail::ShowMonitors(lines) => self.engine.show_monitors(&lines),

@@ -70,3 +70,16 @@ fn a_standby_is_ready_only_while_its_nodes_run_and_the_data_fits() {
     new.abandon();
     drill.cluster.end();
 }
+
+#[test]
+fn a_restore_waits_for_a_node_that_starts_late() {
+    let mut drill = Drill::start();
+    assert_eq!(drill.stop_backup(), Some(0));
+    let mut new = empty_nodes(1, &[&[1]]);
+    new.nodes.get_mut("n1").unwrap().kill();
+    let mut restore = drill.spawn(&new, &["restore", URL]);
+    await_text(&["waiting for node `n1`"], || new.log("restore"));
+    new.start_node("n1");
+    assert_eq!(restore.wait(), Some(0), "{}", new.log("restore"));
+    new.end();
+}

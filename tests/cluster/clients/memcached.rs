@@ -97,6 +97,9 @@ fn a_connection_keeps_its_order_and_its_limits() {
         (&binary[..2], &binary[6..8], usize::from(binary[11]) + 24),
         (&[0x81, 0x0b][..], &[0, 0x83][..], binary.len())
     );
+    crate::support::await_text(&["binary protocol", "127.0.0.1:"], || {
+        cluster.log(&format!("proxy{}", cluster.proxies.len() - 1))
+    });
     cluster.end();
 }
 

@@ -136,7 +136,7 @@ fn proxies_behind_one_address_end_between_requests_and_lose_no_reply() {
         for (process, proxy @ (listen, admin)) in running.iter_mut().zip(&proxies) {
             let waiter = scope.spawn(|| {
                 let mut pool = Pool { proxies: std::slice::from_ref(proxy), open: None };
-                assert_eq!(pool.ask(&["BLPOP jobs 0"]), "*-1");
+                assert_eq!(pool.ask(&["BLPOP jobs 600"]), "*-1");
             });
             until("a client waits", || {
                 let info: String = redis::cmd("INFO").arg("clients").query(&mut connect(listen)).unwrap();

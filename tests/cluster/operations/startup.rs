@@ -1,4 +1,4 @@
-//! Clients that connect before their cluster exists.
+//! Clients that connect before their cluster exists, and processes that start on a kernel without IPv6.
 
 use crate::support::{Cluster, config_text, connect, free_ports, program};
 
@@ -22,4 +22,48 @@ fn an_application_that_starts_with_its_cluster_finds_all_commands() {
         cluster.init();
     });
     cluster.end();
+}
+
+/// From now on, this thread and the processes that it starts cannot create IPv6 sockets.
+#[cfg(all(target_os = "linux", target_endian = "little"))]
+fn disable_ipv6() {
+    use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, seccomp_data, sock_filter};
+
+    let load = |offset: usize| sock_filter { code: (BPF_LD | BPF_ABS) as u16, jt: 0, jf: 0, k: offset as u32 };
+    let skip_unless = |k, skipped| sock_filter { code: (BPF_JMP | BPF_JEQ) as u16, jt: 0, jf: skipped, k };
+    let decide = |k| sock_filter { code: BPF_RET as u16, jt: 0, jf: 0, k };
+    let mut filter = [
+        load(std::mem::offset_of!(seccomp_data, nr)),
+        skip_unless(libc::SYS_socket as u32, 3),
+        load(std::mem::offset_of!(seccomp_data, args)),
+        skip_unless(libc::AF_INET6 as u32, 1),
+        decide(libc::SECCOMP_RET_ERRNO | libc::EAFNOSUPPORT as u32),
+        decide(libc::SECCOMP_RET_ALLOW),
+    ];
+    let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
+    // SAFETY: the call has no pointer arguments.
+    assert_eq!(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1_usize, 0_usize, 0_usize, 0_usize) }, 0);
+    // SAFETY: the kernel copies the program, which lives until the end of this function.
+    assert_eq!(unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER as usize, &raw const program) }, 0);
+}
+
+#[test]
+#[cfg(all(target_os = "linux", target_endian = "little"))]
+fn the_ipv6_wildcard_also_serves_a_kernel_without_ipv6() {
+    let without_ipv6 = std::thread::spawn(|| {
+        disable_ipv6();
+        assert!(std::net::TcpListener::bind("[::1]:0").is_err());
+        let ports = free_ports(2);
+        let flags = [&format!("--listen=[::]:{}", ports[0]), "--admin-listen=[::]:0"];
+        let mut cluster = Cluster::before_init(program(), 1, &config_text(1, &ports[..1], &[&[1]]), &flags);
+        cluster.init();
+        cluster.start_proxy(&[
+            &format!("--replica-listen=[::]:{}", ports[1]),
+            "--admin-listen=[::]:0",
+            "--deadline-ms=30000",
+        ]);
+        redis::cmd("GET").arg("key").exec(&mut connect(&format!("127.0.0.1:{}", ports[1]))).unwrap();
+        cluster.end();
+    });
+    without_ipv6.join().unwrap();
 }

@@ -1,5 +1,7 @@
 //! Several proxies, shards and workers look like one Redis: client IDs, caches, ordered reads, and `INFO memory`.
 
+mod libraries;
+mod masters;
 mod once;
 mod sentinel;
 mod settings;

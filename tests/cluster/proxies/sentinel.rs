@@ -60,10 +60,13 @@ fn the_sentinel_port_needs_no_login_and_refuses_every_other_command() {
 
     let known =
         ["auth", "hello", "ping", "echo", "quit", "role", "info", "client|id", "client|setinfo", "client|setname"];
+    let settings = ["caching", "getname", "getredir", "no-evict", "no-touch", "tracking", "trackinginfo"];
+    assert_eq!([sentinel.ask("client tracking on optin"), sentinel.ask("client getredir")], ["+OK", ":-1"]);
     let rows = all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
     for spec in rows.filter(|spec| spec.subcommands.is_empty() && !known.contains(&spec.name)) {
         let is_subscription = ["subscribe", "psubscribe", "unsubscribe", "punsubscribe"].contains(&spec.name);
-        if !is_subscription && !spec.name.starts_with("sentinel") {
+        let is_setting = spec.name.strip_prefix("client|").is_some_and(|name| settings.contains(&name));
+        if !is_subscription && !is_setting && !spec.name.starts_with("sentinel") {
             let name = Vec::from_iter(spec.name.split('|'));
             let count = (name.len()..).find(|count| spec.accepts(*count)).unwrap();
             let reply = sentinel.ask_words(&[&name[..], &vec!["1"; count - name.len()]].concat());
@@ -188,4 +191,38 @@ fn proxies_agree_on_a_master_its_replica_and_its_successor() {
     assert_eq!(others.map(|port| port_in(&open(port).ask("sentinel get-master-addr-by-name m"))), announced);
     cluster.proxies.remove(chosen).kill();
     cluster.end();
+}
+
+#[test]
+fn one_command_may_name_all_subscriptions_of_the_sentinel_port() {
+    let (cluster, ports) = start(1, 1);
+    until_true("the proxy is ready", || client(&cluster, 0).ask("sentinel masters").starts_with("*1"));
+    let mut sentinel = open(ports[0].sentinel);
+    let channels: String = (1..=64).map(|number| format!(" +event{number}")).collect();
+    assert!(sentinel.ask(&format!("subscribe{channels} more")).starts_with("-ERR"));
+    sentinel.send(&format!("subscribe{channels}"));
+    (1..=64).for_each(|count| assert!(sentinel.reply().ends_with(&format!(" :{count}"))));
+    cluster.end();
+}
+
+#[test]
+fn a_master_lists_its_replica_port_but_info_counts_only_what_wait_confirms() {
+    for (nodes, confirmed) in [(1, 0), (3, 1)] {
+        let (cluster, ports) = start(nodes, 1);
+        let mut master = client(&cluster, 0);
+        until_true("the replicas are known", || master.ask("wait 1 0") == format!(":{confirmed}"));
+        let port = ports[0].replica;
+        let info = master.ask("info replication");
+        assert!(info.contains(&format!("connected_slaves:{confirmed}")), "{info}");
+        assert_eq!(info.matches(&format!("slave0:ip=127.0.0.1,port={port},state=online")).count(), confirmed);
+        assert!(master.ask("role").contains(&format!(" {port} ")));
+        let master_id = master.ask("cluster myid").split_off(4);
+        let replica_id = open(port).ask("cluster myid").split_off(4);
+        assert_ne!(master_id, replica_id);
+        assert!(master.ask("cluster nodes").contains(&format!("{replica_id} 127.0.0.1:{port}@0 slave {master_id}")));
+        for subcommand in ["slots", "shards", &format!("replicas {master_id}")] {
+            assert!(master.ask(&format!("cluster {subcommand}")).contains(&replica_id), "{subcommand}");
+        }
+        cluster.end();
+    }
 }

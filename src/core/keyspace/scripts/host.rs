@@ -24,6 +24,7 @@ use crate::keyspace::tier::{Needs, WorkingSet};
 use crate::keyspace::{Apply, FullKey, Keyspace};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
 use crate::memory_hook;
+use crate::planted::{self, Bug};
 use crate::protocol::access::{Denial, Rights};
 use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route, lookup, resolve_at};
 use crate::protocol::excess::Excess;
@@ -32,7 +33,7 @@ use crate::protocol::internal::pubsub::check_channel;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span};
-use crate::protocol::script::{CallHead, ScriptError, ScriptFlags, ScriptTrace};
+use crate::protocol::script::{CallHead, ScriptError, ScriptFlags, ScriptTrace, subscriber_count};
 use crate::protocol::work_limit::WorkLimit;
 use crate::protocol::{errors, glob, redis_version};
 use crate::random::Random;
@@ -282,6 +283,10 @@ impl<'a> ScriptHost<'a> {
                 Ok(spec) if self.is_remote() && (spec.publishes() || spec.route != Route::Connection) => {
                     let steps = self.execute_remotely(spec, args, reply).map_err(|stop| self.halt(lua, stop))?;
                     lua.charge(steps)?;
+                    if spec.publishes() && reply.starts_with(b":") {
+                        reply.clear();
+                        self.write_subscriber_count(spec, args, reply);
+                    }
                 }
                 Ok(spec) if spec.publishes() => self.publish(lua, spec, args, reply)?,
                 Ok(spec) if spec.route == Route::Connection => self.answer_here(spec, args, reply),
@@ -379,7 +384,16 @@ impl<'a> ScriptHost<'a> {
         Ok(spec)
     }
 
-    /// Publishes a message. Replicas cannot agree on the subscriber count, so the script always gets zero.
+    /// Replicas know different subscribers, so the count comes with the call (docs/internals/consistency.md: pure apply, R6).
+    fn write_subscriber_count(&self, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {
+        let mut count = subscriber_count(self.head.subscribers, spec.id == CommandId::SPublish, args.get(1));
+        if planted::is(Bug::SubscribersCountedAtApply) {
+            // Each replica's keyspace has another address.
+            count = std::ptr::from_ref(self.keyspace()).addr() as u32;
+        }
+        ReplyWriter::new(out, self.resp3).integer(count.into());
+    }
+
     fn publish(&mut self, lua: &mut Lua, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) -> LuaResult<()> {
         let steps = prices::of_message(args.bytes().len() as u64);
         lua.charge(steps)?;
@@ -391,7 +405,7 @@ impl<'a> ScriptHost<'a> {
             apply.entry.budget.changes.add_message(args.bytes().len());
             apply.state.recorder.publish(spec.id == CommandId::SPublish, args.get(1), args.get(2));
         }
-        ReplyWriter::new(out, self.resp3).integer(0);
+        self.write_subscriber_count(spec, args, out);
         Ok(())
     }
 

@@ -61,6 +61,24 @@ pub struct LuaLexer<'a> {
     pub spellings: Vec<u8>,
 }
 
+/// The distinct string constants of a source, up to its first lexical error.
+pub fn string_constants(source: &[u8]) -> impl Iterator<Item = Box<[u8]>> {
+    let mut lexer = LuaLexer::new(source, b"");
+    let mut seen = std::collections::BTreeSet::new();
+    std::iter::from_fn(move || {
+        loop {
+            match lexer.token().ok()? {
+                LuaToken::Eof => return None,
+                LuaToken::String(symbol) if seen.insert(symbol) => {
+                    let Range { start, end } = lexer.symbols[symbol as usize];
+                    return Some(lexer.spellings[start as usize..end as usize].into());
+                }
+                _ => {}
+            }
+        }
+    })
+}
+
 impl<'a> LuaLexer<'a> {
     pub fn new(source: &'a [u8], chunk_name: &'a [u8]) -> Self {
         Self { rest: source, chunk_name, line: 1, ..Self::default() }

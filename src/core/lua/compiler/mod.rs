@@ -9,6 +9,8 @@ mod lexer;
 mod scopes;
 mod statements;
 
+pub use self::lexer::string_constants;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 

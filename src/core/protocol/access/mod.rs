@@ -65,6 +65,8 @@ struct Grant {
 enum Subject {
     Category(Category),
     Name(String),
+    /// All commands whose names begin like this.
+    Prefix(&'static str),
 }
 
 impl Rights {
@@ -221,7 +223,10 @@ impl Denial {
 impl Grant {
     fn new(selector: &Selector) -> Option<Self> {
         let commands = selector.commands.iter().map(|rule| match rule.name.strip_prefix('@') {
-            Some(category) => Some((Subject::Category(Category::named(category.as_bytes())?), rule.allows)),
+            Some(category) => {
+                let known = Category::named(category.as_bytes()).map(Subject::Category);
+                Some((known.or_else(|| rule.denied_prefix().map(Subject::Prefix))?, rule.allows))
+            }
             None => Some((Subject::Name(rule.name.clone()), rule.allows)),
         });
         Some(Self {
@@ -261,6 +266,7 @@ impl Grant {
         let is_first = |word: &str| first.is_some_and(|first| first.eq_ignore_ascii_case(word.as_bytes()));
         let last = self.commands.iter().rfind(|(subject, _)| match subject {
             Subject::Category(category) => spec.categories.has(*category),
+            Subject::Prefix(prefix) => spec.name.starts_with(prefix),
             Subject::Name(name) => {
                 is_or_is_under(spec.name, name)
                     || name.strip_prefix(spec.name).and_then(|rest| rest.strip_prefix('|')).is_some_and(is_first)

@@ -10,7 +10,8 @@ use crate::topology::{ConfigError, ShardsFile};
 
 /// Redis and Valkey commands that are not in Pontoon's tables. Imported rules may name them.
 const ELSEWHERE: &str = "client|capa client|import-source clusterscan hotkeys pubsub|help trimslots cluster|flushslot \
-    cluster|cancelslotmigrations cluster|getslotmigrations cluster|migrateslots cluster|migration cluster|slot-stats cluster|syncslots";
+    cluster|cancelslotmigrations cluster|getslotmigrations cluster|migrateslots cluster|migration cluster|slot-stats cluster|syncslots \
+    hotkeys|get hotkeys|help hotkeys|reset hotkeys|start hotkeys|stop";
 
 /// Checks the names in all users' rules, and fails at the first unknown one. `name` is what errors call the file.
 pub fn check_names(file: &ShardsFile, name: &str) -> Result<(), ConfigError> {
@@ -31,7 +32,7 @@ fn complaint(rule: &CommandRule) -> Option<String> {
     let name = rule.name.as_str();
     if let Some(category) = name.strip_prefix('@') {
         let meant = nearest(category, Category::names()).unwrap_or_default();
-        let is_unknown = Category::named(category.as_bytes()).is_none();
+        let is_unknown = Category::named(category.as_bytes()).is_none() && rule.denied_prefix().is_none();
         return is_unknown.then(|| format!("there is no category `{name}`; the nearest is `@{meant}`"));
     }
     let is_about_argument = name.split_once('|').is_some_and(|(command, _)| {

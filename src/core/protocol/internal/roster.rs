@@ -40,6 +40,27 @@ pub struct RosterEntry {
     /// The address of its `--replica-listen`, from feature level 5 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<SocketAddr>,
+    /// Whether it is shutting down, from feature level 6 on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_draining: bool,
+}
+
+/// A node's response. Before feature level 6, it is only the array of the live proxies.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Roster {
+    pub live: Vec<RosterEntry>,
+    /// The proxies that have recently left or fallen silent, and whose address no live one has.
+    pub departed: Vec<RosterEntry>,
+}
+
+impl Roster {
+    /// Reads either form.
+    pub fn decode(json: &[u8]) -> Option<Self> {
+        if json.starts_with(b"[") {
+            return Some(Self { live: serde_json::from_slice(json).ok()?, departed: Vec::new() });
+        }
+        serde_json::from_slice(json).ok()
+    }
 }
 
 impl RosterEntry {

@@ -2,7 +2,8 @@
 //! where the command table expects them, and it can be part of a transaction like any other request.
 //!
 //! The head, little endian: `u8 marks | u8 flags | u16 home | SHA | u32 length, function | u32 length, rights | source`. From
-//! feature level 2 on, a bit among the flags announces a `u32` step limit before the source.
+//! feature level 2 on, a bit among the flags announces a `u32` step limit before the source. From level 6 on, a mark
+//! announces `u32 length, subscribers` between that limit and the source.
 
 use super::{ScriptFlags, Sha};
 use crate::protocol::errors;
@@ -20,6 +21,7 @@ const LACKS_MEMORY: u8 = 4;
 const LACKS_DISK: u8 = 8;
 const MAY_LOCK: u8 = 16;
 const REPORTS_READS: u8 = 32;
+const HAS_SUBSCRIBERS: u8 = 64;
 const IS_TRACED: u8 = 128;
 /// In the byte of the flags.
 const HAS_STEPS_LIMIT: u8 = 64;
@@ -73,6 +75,8 @@ pub struct CallHead<'a> {
     pub function: &'a [u8],
     /// The caller's encoded ACL permissions. Empty means unrestricted.
     pub rights: &'a [u8],
+    /// The [counts](super::SubscriberCounts) that its `PUBLISH` and `SPUBLISH` return. The leader or coordinator adds them.
+    pub subscribers: &'a [u8],
     /// `None` if the shard already has the source.
     pub source: Option<&'a [u8]>,
 }
@@ -88,11 +92,12 @@ impl<'a> CallHead<'a> {
         let (sha, rest) = rest.split_first_chunk()?;
         let (function, rest) = split_sized(rest)?;
         let (rights, rest) = split_sized(rest)?;
-        let (steps_limit, source) = match flags & HAS_STEPS_LIMIT {
+        let (steps_limit, rest) = match flags & HAS_STEPS_LIMIT {
             0 => (None, rest),
             _ => rest.split_first_chunk().map(|(steps, rest)| (Some(u32::from_le_bytes(*steps)), rest))?,
         };
-        let shortage = match marks & !(HAS_SOURCE | MAY_MOVE | MAY_LOCK | REPORTS_READS | IS_TRACED) {
+        let (subscribers, source) = if marks & HAS_SUBSCRIBERS == 0 { (&[][..], rest) } else { split_sized(rest)? };
+        let shortage = match marks & !(HAS_SOURCE | HAS_SUBSCRIBERS | MAY_MOVE | MAY_LOCK | REPORTS_READS | IS_TRACED) {
             0 => None,
             LACKS_MEMORY => Some(Shortage::Memory),
             LACKS_DISK => Some(Shortage::Disk),
@@ -111,6 +116,7 @@ impl<'a> CallHead<'a> {
             steps_limit,
             function,
             rights,
+            subscribers,
             source: (marks & HAS_SOURCE != 0).then_some(source),
         })
     }
@@ -123,13 +129,16 @@ impl<'a> CallHead<'a> {
         let mut writer = ReplyWriter::new(out, false);
         writer.array(args.len());
         writer.raw(if self.read_only { b"$10\r\nEVALSHA_RO\r\n" } else { b"$7\r\nEVALSHA\r\n" });
-        writer.bulk_head(FIXED_BYTES + self.function.len() + self.rights.len() + limit.len() + source.len());
+        let has_subscribers = !self.subscribers.is_empty();
+        let optional_bytes = limit.len() + if has_subscribers { size_of::<u32>() + self.subscribers.len() } else { 0 };
+        writer.bulk_head(FIXED_BYTES + self.function.len() + self.rights.len() + optional_bytes + source.len());
         let mark = |mark, is_set| if is_set { mark } else { 0 };
         let marks = mark(HAS_SOURCE, self.source.is_some())
             | mark(MAY_MOVE, self.may_move)
             | mark(IS_TRACED, self.is_traced)
             | mark(REPORTS_READS, self.reports_reads)
             | mark(MAY_LOCK, self.may_lock)
+            | mark(HAS_SUBSCRIBERS, has_subscribers)
             | mark(LACKS_MEMORY, self.shortage == Some(Shortage::Memory))
             | mark(LACKS_DISK, self.shortage == Some(Shortage::Disk));
         out.extend_from_slice(&[marks, self.flags.0 | has_limit]);
@@ -140,6 +149,10 @@ impl<'a> CallHead<'a> {
             out.extend_from_slice(part);
         }
         out.extend_from_slice(limit);
+        if has_subscribers {
+            out.extend_from_slice(&(self.subscribers.len() as u32).to_le_bytes());
+            out.extend_from_slice(self.subscribers);
+        }
         out.extend_from_slice(source);
         out.extend_from_slice(args.bytes_behind(1));
     }

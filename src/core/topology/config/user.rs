@@ -4,7 +4,7 @@
 
 use super::parse::{Definitions, Keys, Reader, Section};
 use super::{LineColumn, ShardsFile};
-use crate::topology::gates::{MODULE_TYPES_FROM, ONCE_FROM};
+use crate::topology::gates::{MODULE_TYPES_FROM, ONCE_FROM, PASTED_RULES_FROM};
 use crate::topology::rules::UserRules;
 
 /// The user of a client that has not authenticated.
@@ -117,11 +117,15 @@ impl Reader<'_> {
             return None;
         }
         let rules = UserRules::parse(text.text).map_err(|error| self.broken(text.start, error.to_string())).ok()?;
+        if text.text.split_ascii_whitespace().any(|word| word.trim_matches(['(', ')']).eq_ignore_ascii_case("alldbs")) {
+            self.needs_level(PASTED_RULES_FROM);
+        }
         for rule in rules.all_selectors().flat_map(|it| &it.commands) {
             // Older releases accept any name with a dot, but report these as unknown.
             match rule.name.split('|').next() {
                 Some("@json" | "@bloom") => self.needs_level(MODULE_TYPES_FROM),
                 Some("once") => self.needs_level(ONCE_FROM),
+                _ if rule.denied_prefix().is_some() => self.needs_level(PASTED_RULES_FROM),
                 _ => {}
             }
         }

@@ -147,8 +147,8 @@ fn a_client_chooses_what_its_reads_promise() {
         > READONLY
         +OK
         > CLIENT READS
-        $3
-        any
+        $6
+        strong
         > READWRITE
         +OK
         > CLIENT READS

@@ -144,6 +144,7 @@ impl<B: Backend> Frontend<B> {
             && session.order() != OrderLimit::OFF
             && self.has_several_shards()
             && session.reads() == ReadLevel::Strong
+            && session.fallback().is_none()
             && !session.in_multi()
             && session.tracking().is_none_or(|tracking| !tracking.is_caching)
     }
@@ -324,7 +325,7 @@ impl<B: Backend> Frontend<B> {
             part.class = class;
             let timeout = match sending {
                 Sending::InRound(level) => {
-                    part.level = level;
+                    part.require_level(level);
                     phase_timeout
                 }
                 Sending::Singly(spent) => part.deadline.remaining(now).saturating_sub(spent).max(phase_timeout),

@@ -110,6 +110,8 @@ pub struct Request<B: Backend> {
     /// The client's database.
     pub selection: Selection,
     pub level: ReadLevel,
+    /// The weaker level that suffices while its shard has no reachable leader.
+    pub fallback: Option<ReadLevel>,
     pub delivery: Delivery,
     /// For metrics.
     pub class: CommandClass,
@@ -143,6 +145,7 @@ impl<B: Backend> Request<B> {
             resp3: false,
             selection: Selection::DEFAULT,
             level: ReadLevel::Session,
+            fallback: None,
             delivery: Delivery::default(),
             class: CommandClass::Read,
             command: CommandId::Get.row(),
@@ -159,6 +162,21 @@ impl<B: Backend> Request<B> {
     #[inline]
     pub fn id(&self, key: RequestKey) -> u64 {
         u64::from(self.serial) << 32 | u64::from(key.0)
+    }
+
+    /// Sets a read level that holds during an outage too.
+    pub const fn require_level(&mut self, level: ReadLevel) {
+        self.level = level;
+        self.fallback = None;
+    }
+
+    /// Rules out the read level `any`.
+    pub fn require_session(&mut self) {
+        if self.level == ReadLevel::Strong {
+            self.fallback = self.fallback.and(Some(ReadLevel::Session));
+        } else {
+            self.require_level(ReadLevel::Session);
+        }
     }
 
     /// The request's or the reply's bytes.
@@ -243,6 +261,7 @@ impl<B: Backend> Requests<B> {
         request.slot = None;
         request.write = false;
         request.may_stray = false;
+        request.fallback = None;
         request.delivery = Delivery::default();
         request.born = born;
         request.deadline = deadline;

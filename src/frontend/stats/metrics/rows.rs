@@ -70,6 +70,8 @@ worker_stats! {
         once_transactions: "once_transactions", "Transactions that began with ONCE, including repeats";
         sentinel_requests: "sentinel_requests", "Requests on the Sentinel port";
         arrival_notifications: "arrival_notifications", "Pushes that told a cluster client of a new proxy";
+        drain_notifications: "drain_notifications", "Pushes that told a cluster client to leave this draining proxy";
+        fallback_reads: "fallback_reads", "Reads after READONLY whose read level was lowered because their shard had no reachable leader";
         sentinel_announcements: "sentinel_announcements", "Messages that told a Sentinel client that another proxy has left";
         transactions_aborted: "transactions_aborted",
             "Transactions aborted because a watched key changed or a command could not be queued";

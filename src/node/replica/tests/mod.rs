@@ -37,6 +37,7 @@ use crate::node::machine::Machine;
 use crate::node::options::{EngineOptions, ReadOptions};
 use crate::protocol::internal::frame::{Assembler, Kind, ReadLevel, RefusalReason, RequestHead, split_frame};
 use crate::protocol::internal::identity::Identity;
+use crate::protocol::internal::pubsub::{TopicKind, Topics};
 use crate::protocol::internal::request_kind::{Named, ReadKind, RequestKind, WriteKind};
 use crate::protocol::resp::request::write_array;
 use crate::storage::WriteBatch;
@@ -58,6 +59,11 @@ struct Told {
 }
 
 impl Answers for Told {
+    fn read_topics(&self, read: &mut dyn FnMut(&Topics<u32>)) {
+        let mut topics = Topics::default();
+        topics.insert(TopicKind::Channel, b"news", 0, 3);
+        read(&topics);
+    }
     fn reply(&mut self, ticket: Ticket, index: LogIndex, reply: &[u8]) {
         let reply = String::from_utf8(reply.to_vec()).unwrap();
         assert!(self.replies.insert(ticket.id, (index, reply)).is_none(), "answered twice");

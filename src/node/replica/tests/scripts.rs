@@ -171,3 +171,15 @@ fn a_missing_source_is_refused_on_arrival_and_needed_only_once() {
     let sums = [0, 1, 2].map(|node| trio.replica(node).keyspace().unwrap().script_sum());
     assert_eq!(sums, [sums[0]; 3]);
 }
+
+#[test]
+fn all_replicas_see_the_subscribers_that_the_leader_has_counted() {
+    let mut trio = Trio::with_scripts();
+    let source = br"return redis.call('incrby', 'k', redis.call('PubLish', 'ne\119s', ''))";
+    let body = call_of(CallHead { sha: Sha::of(source), source: Some(source), ..CallHead::default() });
+    let id = trio.ask_body(0, &body, Slot::of_key(b"k"), |head| head.kind = WRITE);
+    trio.ticks(4);
+    let sums = [0, 1, 2].map(|node| trio.replica(node).keyspace().unwrap().script_sum());
+    assert_eq!(sums, [sums[0]; 3]);
+    assert_eq!(trio.reply(id), Some(":4\r\n"));
+}

@@ -12,6 +12,7 @@ mod raised_grant;
 mod replay_meter;
 mod reply_wait;
 pub mod scripts;
+mod subscribers;
 
 use super::blocked::Blocked;
 use super::blocked::waking::Alarms;

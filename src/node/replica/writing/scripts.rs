@@ -4,7 +4,9 @@
 //! log (docs/internals/consistency.md: in order, R1). So a leader relies only on sources that it has logged itself, in its current term.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 
+use super::subscribers::{ChannelCache, SubscriberCounter};
 use crate::keyspace::Entry;
 use crate::node::replica::proposals::Proposals;
 use crate::node::replica::{AppliedLog, Context};
@@ -13,6 +15,7 @@ use crate::protocol::internal::request_kind::WriteKind;
 use crate::protocol::internal::transaction::{self, next_request};
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::script::{CallHead, SHORT_SOURCE_BYTES_MAX, Sha, Shortage, is_call, is_read_call, may_have_calls};
+use crate::topology::gates::SUBSCRIBER_COUNTS_FROM;
 use crate::topology::{LogTime, Term};
 
 /// When a shard's logged sources exceed this size, the next source replaces them all.
@@ -24,6 +27,7 @@ pub struct LoggedSources {
     term: Term,
     shas: BTreeSet<Sha>,
     bytes: usize,
+    channels: ChannelCache,
 }
 
 /// Whether a write has to go through [`prepare_calls`].
@@ -46,7 +50,7 @@ pub fn is_read_by_hash(kind: &WriteKind, body: &[u8], spans: &mut Vec<Span>) -> 
 }
 
 /// Logs the long script sources that a write needs. Returns the write's logged form, if that differs: without those sources, and with
-/// any memory or disk shortage recorded. `shortage` is an error if calls must be refused instead.
+/// subscriber counts and any memory or disk shortage. `shortage` is an error if calls must be refused instead.
 #[inline(never)]
 pub fn prepare_calls(
     kind: &WriteKind,
@@ -63,22 +67,55 @@ pub fn prepare_calls(
         *logged = LoggedSources { term, ..LoggedSources::default() };
     }
     let shortage = shortage?;
-    let mut rest = match kind {
-        WriteKind::Transaction(_) => transaction::split(body, cx.turn.spans).map_or(&[][..], |sent| sent.requests()),
-        _ => body,
+    let is_transaction = matches!(kind, WriteKind::Transaction(_));
+    rewrite_calls(body, is_transaction, cx, |head, log, proposals| {
+        let source = head.source.filter(|source| source.len() <= SHORT_SOURCE_BYTES_MAX);
+        if source.is_none() && !proposals.sources().shas.contains(&head.sha) {
+            log_source(head, time, log, proposals)?;
+        }
+        head.source = source;
+        head.shortage = shortage;
+        Ok(())
+    })
+}
+
+/// Adds the subscriber counts to a cross-shard request, so that all its runs see the same. `None` if it needs none.
+pub fn with_subscribers(body: &[u8], is_transaction: bool, cx: &mut Context<'_, '_>) -> Option<Vec<u8>> {
+    if !may_have_calls(body) {
+        return None;
+    }
+    let Ok(rewritten) = rewrite_calls(body, is_transaction, cx, |_, _, _| Ok::<_, Infallible>(()));
+    rewritten
+}
+
+/// Gives each call its subscriber counts, and lets `edit` change its shortage or drop its source. `None` if nothing changes.
+fn rewrite_calls<E>(
+    body: &[u8],
+    is_transaction: bool,
+    cx: &mut Context<'_, '_>,
+    mut edit: impl FnMut(&mut CallHead<'_>, &AppliedLog, &mut Proposals) -> Result<(), E>,
+) -> Result<Option<Vec<u8>>, E> {
+    let mut rest = match is_transaction {
+        true => transaction::split(body, cx.turn.spans).map_or(&[][..], |sent| sent.requests()),
+        false => body,
     };
-    let (mut rewritten, mut copied) = (Vec::new(), 0);
+    let mut counter = SubscriberCounter::default();
+    let mut rewritten = Vec::new();
+    let mut copied = 0;
     while let Some(request) = next_request(&mut rest, cx.turn.spans) {
         let args = Args::new(request, cx.turn.spans);
-        let Some(head) = CallHead::of(args) else { continue };
-        let source = head.source.filter(|source| source.len() <= SHORT_SOURCE_BYTES_MAX);
-        if source.is_none() && !cx.proposals.sources().shas.contains(&head.sha) {
-            log_source(&head, time, cx.log, cx.proposals)?;
+        let Some(sent) = CallHead::of(args) else { continue };
+        let mut subscribers = Vec::new();
+        if cx.log.entry_level() >= SUBSCRIBER_COUNTS_FROM {
+            let cache = &mut cx.proposals.sources().channels;
+            subscribers = counter.count(&sent, args, cache, cx.log.keyspace(), cx.turn.answers);
         }
-        if shortage != head.shortage || source.is_some() != head.source.is_some() {
+        let mut head = CallHead { subscribers: &subscribers, ..sent };
+        edit(&mut head, cx.log, cx.proposals)?;
+        if head.shortage != sent.shortage || head.source.is_some() != sent.source.is_some() || !subscribers.is_empty() {
             let end = body.len() - rest.len();
             rewritten.extend_from_slice(&body[copied..end - request.len()]);
-            CallHead { source, shortage, ..head }.write(args, &mut rewritten);
+            head.write(args, &mut rewritten);
             copied = end;
         }
     }

@@ -314,7 +314,7 @@ fn carry_out(clients: &mut Clients, sockets: &mut SocketList, action: Action) {
         Action::ShowMonitors(lines) => clients.show_monitors(&lines.into()),
         Action::Kill(ids) => clients.kill(&ids),
         Action::Pause(until, writes_only) => clients.pause(until, writes_only),
-        Action::Unblock(id, how) => clients.unblock(id, how),
+        Action::Unblock(unblock) => clients.unblock(unblock),
         // Only backends with connections emit these.
         Action::Connect(..)
         | Action::ConnectInTurn(..)

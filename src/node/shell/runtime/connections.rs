@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::roster::DepartedProxies;
 use super::status_deltas::StatusDeltas;
 use crate::net::Moment;
 use crate::node::workers::{ConnectionId, Dialect, Outlet};
@@ -47,6 +48,7 @@ pub struct Connections {
     all: BTreeMap<ConnectionId, Connection>,
     /// The replica statuses that are reported to proxies.
     pub status_deltas: StatusDeltas,
+    pub(super) departed: DepartedProxies,
     /// The last catalog that was sent, encoded.
     encoded: Option<(Revision, Arc<[u8]>)>,
 }
@@ -59,7 +61,9 @@ impl Connections {
     }
 
     pub fn remove(&mut self, key: ConnectionId) {
-        self.all.remove(&key);
+        if let Some(connection) = self.all.remove(&key) {
+            self.departed.note_closed(&connection);
+        }
     }
 
     pub fn get(&mut self, key: ConnectionId) -> Option<&mut Connection> {

@@ -1,40 +1,94 @@
 //! What proxies learn of each other through this node: the [list of live proxies](crate::protocol::internal::roster), and their
 //! [connections](crate::protocol::internal::clients).
 
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
 use super::connections::{Connection, Connections};
 use crate::net::Moment;
 use crate::node::workers::ConnectionId;
 use crate::protocol::internal::clients::ClientsMessage;
 use crate::protocol::internal::control::ProxyReport;
 use crate::protocol::internal::frame::{FrameError, Kind, put_message};
-use crate::protocol::internal::roster::{RosterEntry, SENTINEL_PORT};
-use crate::topology::gates::{CLIENT_QUERIES_FROM, SENTINEL_PORTS_FROM};
+use crate::protocol::internal::roster::{Roster, RosterEntry, SENTINEL_PORT};
+use crate::topology::Level;
+use crate::topology::gates::{CLIENT_QUERIES_FROM, DEPARTURES_FROM, SENTINEL_PORTS_FROM};
+
+/// How long a proxy stays listed after its last sign of life. Lettuce drops its subscriptions at an unlisted address.
+const LISTED_AFTER_DEPARTURE: Duration = Duration::from_secs(30);
+const DEPARTED_MAX: usize = 1024;
+
+/// The proxies that have recently closed a connection, one for each address, with the time of their last frame.
+#[derive(Default)]
+pub struct DepartedProxies(VecDeque<(Moment, RosterEntry)>);
+
+impl DepartedProxies {
+    pub fn note_closed(&mut self, connection: &Connection) {
+        let Some(entry) = connection.proxy.as_ref().and_then(|report| entry_of(connection, report)) else { return };
+        let mut heard = connection.outlet.heard();
+        if let Some(at) = self.0.iter().position(|(_, known)| known.is_same_as(&entry)) {
+            heard = heard.max(self.0[at].0);
+            self.0.remove(at);
+        }
+        self.0.retain(|(at, _)| heard.since(*at) < LISTED_AFTER_DEPARTURE);
+        self.0.push_front((heard, entry));
+        self.0.truncate(DEPARTED_MAX);
+    }
+}
+
+fn entry_of(connection: &Connection, report: &ProxyReport) -> Option<RosterEntry> {
+    Some(RosterEntry {
+        run_id: report.run_id.clone(),
+        from: connection.from?.to_canonical(),
+        endpoint: report.endpoint.clone()?,
+        sentinel_port: report.other_ports.get(SENTINEL_PORT).copied(),
+        is_unready: report.is_unready || report.is_ending,
+        replica: report.replica,
+        is_draining: false,
+    })
+}
+
+/// The roster for a proxy of this feature level.
+fn roster_at(level: Level, connections: &Connections, now: Moment) -> Roster {
+    // The workers of a proxy report its drain one after the other.
+    let reports = connections.proxies_heard().map(|(report, _)| report);
+    let draining = BTreeSet::from_iter(reports.filter(|report| report.is_ending).map(|report| &report.run_id));
+    let mut roster = Roster::default();
+    let mut absent = connections.departed.0.clone();
+    for (connection, report) in connections.proxy_reports() {
+        let Some(mut entry) = entry_of(connection, report) else { continue };
+        if level < SENTINEL_PORTS_FROM {
+            entry.sentinel_port = None;
+            entry.is_unready = false;
+        }
+        entry.is_draining = level >= DEPARTURES_FROM && draining.contains(&entry.run_id);
+        if connection.is_silent(now) {
+            absent.push_back((connection.outlet.heard(), entry));
+        } else {
+            roster.live.push(entry);
+        }
+    }
+    for (_, entry) in absent.into_iter().filter(|(heard, _)| now.since(*heard) < LISTED_AFTER_DEPARTURE) {
+        if !roster.live.iter().any(|live| live.is_same_as(&entry)) {
+            roster.departed.push(entry);
+        }
+    }
+    roster
+}
 
 /// Sends the roster on the connection `key`.
 pub fn tell(connections: &Connections, key: ConnectionId, now: Moment) {
-    let has_sentinels = connections.peek(key).is_some_and(|asker| asker.outlet.level >= SENTINEL_PORTS_FROM);
-    let entry = |(connection, report): (&Connection, &ProxyReport)| {
-        let from = connection.from.filter(|_| !connection.is_silent(now))?.to_canonical();
-        let sentinel_port = report.other_ports.get(SENTINEL_PORT).copied().filter(|_| has_sentinels);
-        let is_unready = has_sentinels && (report.is_unready || report.is_ending);
-        Some(RosterEntry {
-            run_id: report.run_id.clone(),
-            from,
-            endpoint: report.endpoint.clone()?,
-            sentinel_port,
-            is_unready,
-            replica: report.replica,
-        })
-    };
-    let roster: Vec<RosterEntry> = connections.proxy_reports().into_iter().filter_map(entry).collect();
-    let json = serde_json::to_vec(&roster).expect("a roster is plain data");
+    let Some(level) = connections.peek(key).map(|asker| asker.outlet.level) else { return };
+    let roster = roster_at(level, connections, now);
+    let json = if level >= DEPARTURES_FROM { serde_json::to_vec(&roster) } else { serde_json::to_vec(&roster.live) };
+    let json = json.expect("a roster is plain data");
     connections.send(key, |out| put_message(out, Kind::Roster, |out| out.extend_from_slice(&json)));
 }
 
 /// Sends on the connection `key` which nodes the other live proxies lack. Equal lists are sent once.
 pub fn tell_reach(connections: &Connections, key: ConnectionId, now: Moment) {
     let live = other_proxies(connections, key).filter(|it| !it.is_silent(now)).flat_map(|it| &it.proxy);
-    let mut lists = std::collections::BTreeSet::new();
+    let mut lists = BTreeSet::new();
     lists.extend(live.filter(|report| !report.is_ending).map(|report| &report.lacks));
     let json = serde_json::to_vec(&lists).expect("names are plain data");
     connections.send(key, |out| put_message(out, Kind::Reach, |out| out.extend_from_slice(&json)));

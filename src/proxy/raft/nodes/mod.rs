@@ -561,6 +561,7 @@ impl Frontend<RaftShards> {
     /// Reports to all nodes that this proxy is shutting down on request.
     pub(in crate::proxy) fn tell_end(&mut self) {
         self.reporter().announce_shutdown();
+        self.announce_drain();
     }
 
     /// Reacts to nodes that are slow or out of reach.

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use super::roster;
 use crate::cluster_view::routing::NodeIndex;
+use crate::frontend::connection::identity::QueryResult;
+use crate::frontend::connection::unblock::Unblock;
 use crate::frontend::{Action, ClientId, ClientRef, ClientView, Frontend, NOBODY, Taken};
 use crate::net::Moment;
 use crate::protocol::command::CommandSpec;
@@ -34,6 +36,16 @@ pub struct OtherProxies {
     collecting: Vec<ForwardedQuery>,
     /// Those that came later. They share the next collection.
     forwarded: Vec<ForwardedQuery>,
+    unblocking: Vec<ForwardedUnblock>,
+}
+
+/// A `CLIENT UNBLOCK` whose outcome is open. The answer shows the client as blocked if the request has ended its wait.
+#[derive(Debug)]
+struct ForwardedUnblock {
+    query: ForwardedQuery,
+    view: ClientView,
+    unblock: Unblock,
+    deadline: Moment,
 }
 
 #[derive(Debug)]
@@ -62,6 +74,10 @@ impl OtherProxies {
         self.sent.remove(&client);
     }
 
+    pub const fn is_unblocking(&self) -> bool {
+        !self.unblocking.is_empty()
+    }
+
     const fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
@@ -88,7 +104,8 @@ impl Frontend<RaftShards> {
         }
         // An earlier request may have been refused while it waited.
         let sent = self.backend.other_proxies.sent.remove(&id).filter(|sent| sent.request == args.bytes());
-        let sent = sent.unwrap_or_else(|| self.send_query(args));
+        let timeout = if query.unblocks() { self.env.settings().limits.request_deadline.max(TIMEOUT) } else { TIMEOUT };
+        let sent = sent.unwrap_or_else(|| self.send_query(args, timeout));
         if sent.views.contains_key(&CUT_MARK) {
             self.forget_views(id);
             return Some(self.refuse_known(id, errors::CLIENT_LIST_TOO_LONG));
@@ -109,12 +126,12 @@ impl Frontend<RaftShards> {
         None
     }
 
-    fn send_query(&mut self, args: Args<'_>) -> SentQuery {
+    fn send_query(&mut self, args: Args<'_>, timeout: Duration) -> SentQuery {
         let RaftShards { other_proxies, links, routing, .. } = &mut self.backend;
         let (number, mut deadline) = (other_proxies.next_number(), self.env.now());
         if let Some(node) = roster::source(links, routing) {
             links.send(node, |out| ClientsMessage::Ask { number, request: args.bytes() }.frame(out));
-            deadline = deadline + TIMEOUT + links.round_trip() * 2;
+            deadline = deadline + timeout + links.round_trip() * 2;
         }
         self.env.stats().client_queries.add(1);
         SentQuery {
@@ -167,18 +184,41 @@ impl Frontend<RaftShards> {
     /// Executes and answers forwarded requests, once the connections of all workers are known.
     pub(in crate::proxy::raft) fn answer_forwarded(&mut self, views: &[ClientView]) {
         for query in std::mem::take(&mut self.backend.other_proxies.collecting) {
-            let ForwardedQuery { node, link, asker, number, request } = query;
-            let cut = ClientView { id: CUT_MARK, ..ClientView::default() };
-            let (mut found, is_cut) = self.execute_query(&request, views);
-            if is_cut && self.backend.level() >= LONG_LISTS_FROM {
-                found = vec![&cut];
-            }
-            let clients = &serde_json::to_vec(&found).expect("views are plain data");
-            let links = &mut self.backend.links;
-            if links[node].is_open() && links[node].hub.number() == link {
-                links.send(node, |out| ClientsMessage::Answer { asker, number, clients }.frame(out));
+            let QueryResult { found, is_cut, unblock } = self.execute_query(&query.request, views);
+            if let Some((unblock, &view)) = unblock.zip(found.first()) {
+                let deadline = self.env.now() + self.env.settings().limits.request_deadline;
+                self.backend.other_proxies.unblocking.push(ForwardedUnblock {
+                    query,
+                    view: view.clone(),
+                    unblock,
+                    deadline,
+                });
+            } else if is_cut && self.backend.level() >= LONG_LISTS_FROM {
+                self.send_answer(&query, &[&ClientView { id: CUT_MARK, ..ClientView::default() }]);
+            } else {
+                self.send_answer(&query, &found);
             }
         }
         self.collect_for_forwarded();
+    }
+
+    /// After its deadline a request gets no answer, so its client gets `TIMEOUT`.
+    pub(in crate::proxy::raft) fn answer_settled_unblocks(&mut self) {
+        for mut open in std::mem::take(&mut self.backend.other_proxies.unblocking) {
+            match open.unblock.outcome() {
+                _ if self.env.now() >= open.deadline => {}
+                Some(is_blocked) => self.send_answer(&open.query, &[&ClientView { is_blocked, ..open.view }]),
+                None => self.backend.other_proxies.unblocking.push(open),
+            }
+        }
+    }
+
+    fn send_answer(&mut self, query: &ForwardedQuery, found: &[&ClientView]) {
+        let &ForwardedQuery { node, link, asker, number, .. } = query;
+        let clients = &serde_json::to_vec(found).expect("views are plain data");
+        let links = &mut self.backend.links;
+        if links[node].is_open() && links[node].hub.number() == link {
+            links.send(node, |out| ClientsMessage::Answer { asker, number, clients }.frame(out));
+        }
     }
 }

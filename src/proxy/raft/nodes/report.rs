@@ -115,7 +115,9 @@ impl Reporter<'_> {
         let has_new_readiness = std::mem::replace(&mut self.last.is_ready, is_ready) != is_ready;
         let lacks: Vec<NodeName> = self.routing.lacking().filter(|_| level >= REACH_FROM).cloned().collect();
         let has_new_reach = std::mem::replace(&mut self.last.lacks, lacks) != self.last.lacks;
-        let has_news = has_new_counts || has_new_readiness || has_new_reach || is_raised;
+        let begins_drain = !self.last.is_ending && self.process.is_draining();
+        self.last.is_ending |= begins_drain;
+        let has_news = has_new_counts || begins_drain || has_new_readiness || has_new_reach || is_raised;
         if has_news || problem != self.last.file_problem || tls != self.last.tls {
             (self.last.file_problem, self.last.tls) = (problem, tls);
             self.broadcast();

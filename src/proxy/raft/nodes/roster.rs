@@ -10,10 +10,10 @@ use crate::cluster_view::routing::{NodeIndex, RoutingTable};
 use crate::frontend::routing::masters::Departure;
 use crate::net::Moment;
 use crate::protocol::internal::frame::{FrameError, Kind, put_message};
-use crate::protocol::internal::roster::RosterEntry;
+use crate::protocol::internal::roster::{Roster, RosterEntry};
 
 /// How long a roster is cached, and the minimum interval between requests for it.
-const FRESH: Duration = Duration::from_millis(100);
+pub(super) const FRESH: Duration = Duration::from_millis(100);
 /// How long a client waits for the roster, plus a round trip.
 pub const TIMEOUT: Duration = Duration::from_millis(500);
 /// A roster older than this may list proxies that are gone.
@@ -30,17 +30,17 @@ const SETTLED_AFTER: Duration = Duration::from_secs(3);
 #[derive(Debug, Default)]
 pub struct CachedRoster {
     requested: Option<Moment>,
-    response: Option<(Moment, Vec<RosterEntry>)>,
+    response: Option<(Moment, Roster)>,
 }
 
 impl CachedRoster {
     pub fn receive(&mut self, payload: &[u8], now: Moment) -> Result<(), FrameError> {
-        self.response = Some((now, serde_json::from_slice(payload).map_err(|_| FrameError::Malformed("roster"))?));
+        self.response = Some((now, Roster::decode(payload).ok_or(FrameError::Malformed("roster"))?));
         Ok(())
     }
 
     fn within(&self, age: Duration, now: Moment) -> Option<&[RosterEntry]> {
-        self.response.as_ref().filter(|(at, _)| now.since(*at) < age).map(|(_, roster)| &roster[..])
+        self.response.as_ref().filter(|(at, _)| now.since(*at) < age).map(|(_, roster)| &roster.live[..])
     }
 }
 
@@ -52,6 +52,12 @@ pub(super) fn source(links: &Links, routing: &RoutingTable) -> Option<NodeIndex>
 /// The roster, or an empty one if it is stale.
 pub fn known<'a>(links: &'a Links, routing: &RoutingTable, now: Moment) -> &'a [RosterEntry] {
     source(links, routing).and_then(|node| links[node].roster.within(STALE, now)).unwrap_or_default()
+}
+
+/// The departed proxies in that roster.
+pub fn departed<'a>(links: &'a Links, routing: &RoutingTable, now: Moment) -> &'a [RosterEntry] {
+    let response = source(links, routing).and_then(|node| links[node].roster.response.as_ref());
+    response.filter(|(at, _)| now.since(*at) < STALE).map_or(&[], |(_, roster)| &roster.departed)
 }
 
 /// Returns whether the roster is fresh, and requests it if not.

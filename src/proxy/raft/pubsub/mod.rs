@@ -119,7 +119,9 @@ impl Frontend<RaftShards> {
         {
             return ReplyWriter::new(out, false).error(&error);
         }
-        let step = if spec.publishes() || spec.id == CommandId::PubSub {
+        let step = if spec.publishes() && self.clients[id].session.has_replies_off() {
+            Step::MutedRelay(slot_of(spec, args), args.bytes().to_vec())
+        } else if spec.publishes() || spec.id == CommandId::PubSub {
             Step::Relay(slot_of(spec, args), args.bytes().to_vec())
         } else {
             match spec.id {
@@ -212,6 +214,11 @@ impl Frontend<RaftShards> {
             match step {
                 Step::Sync => self.sync_hubs(recipient),
                 Step::Relay(slot, command) => self.relay(slot, command, recipient),
+                Step::MutedRelay(slot, command) => {
+                    // No request has the ID 0.
+                    self.relay(slot, command, Recipient::Request(0));
+                    self.fill(recipient, b"");
+                }
                 Step::Change(command) => {
                     let (mut spans, mut lines) = (Vec::new(), Vec::new());
                     if let Some((key, (spec, args))) = self.requests.find(request).zip(command_of(&command, &mut spans))

@@ -17,6 +17,8 @@ pub enum Step {
     Sync,
     /// A relay's reply to this request, which has a slot if its channel is sharded.
     Relay(Option<Slot>, Vec<u8>),
+    /// No bytes, once this request of a client that wants no replies is on its way to a relay.
+    MutedRelay(Option<Slot>, Vec<u8>),
     /// The reply to this subscription change, which runs once all earlier placeholders are filled.
     Change(Vec<u8>),
 }

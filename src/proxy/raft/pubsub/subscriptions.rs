@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::barriers::UNSUBSCRIBES;
 use crate::frontend::connection::outbox::COPY_BYTES_MAX;
 use crate::frontend::connection::subscription_quota::{Subscription, SubscriptionQuota};
-use crate::frontend::connection::subscriptions::{TrackingMode, write_change};
+use crate::frontend::connection::subscriptions::{DEFAULT_EVENTS, TrackingMode, write_change};
 use crate::frontend::{ClientId, Session};
 use crate::net::Moment;
 use crate::protocol::access::Rights;
@@ -27,7 +27,6 @@ const COPIES_BYTES_MAX: usize = 256 << 10;
 
 /// The prefix of keyspace event channels. Subscriptions that spell it out get events even without `notify-keyspace-events`.
 const EVENTS_START: &[u8] = b"__key";
-const ALL_EVENTS: &str = "AKE";
 
 /// The topics of a worker's clients.
 #[derive(Debug, Default)]
@@ -138,7 +137,7 @@ impl Subscriptions {
     /// The event classes to deliver, and the prefix that patterns need to receive them.
     fn event_filter(&self) -> (&str, &'static [u8]) {
         match self.event_classes.as_str() {
-            "" => (ALL_EVENTS, EVENTS_START),
+            "" => (DEFAULT_EVENTS, EVENTS_START),
             classes => (classes, b""),
         }
     }

@@ -302,7 +302,9 @@ pub fn mark_tracked(request: &mut Request, session: &Session) {
     let is_caching = |spec: &CommandSpec, _: Args<'_>| spec.name == "client|caching";
     let may_cache = matches!(&request.answer, Answer::Exec(plan) if plan.any_here(is_caching));
     if session.tracking().is_some_and(|it| it.tracks_next() || may_cache) {
-        (request.backend.is_tracked, request.backend.leader_only, request.level) = (true, true, ReadLevel::Strong);
+        request.backend.is_tracked = true;
+        request.backend.leader_only = true;
+        request.require_level(ReadLevel::Strong);
     }
 }
 

@@ -238,7 +238,7 @@ impl World {
             Action::ResumeClient(client) => self.resumed.push(client),
             Action::CollectViews(client) => self.engine.take_views(client, Vec::new()),
             Action::Kill(ids) => self.engine.kill(&ids),
-            Action::Unblock(id, how) => self.engine.unblock(id, how),
+            Action::Unblock(unblock) => self.engine.unblock(unblock),
             Action::Pause(until, writes_only) => self.engine.pause(until, writes_only),
             Action::ShowMonitors(_) | Action::Export(..) => unreachable!("no client monitors, or asks for a file"),
             Action::Fence(mail) => self.engine.deliver_fence_mail(mail),

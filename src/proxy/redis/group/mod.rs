@@ -449,7 +449,7 @@ impl Frontend<RedisShards> {
             self.close_own_links(Some(last));
         }
         self.backend.shards[at].replicas = self.backend.readable(at, &self.env);
-        let Some(leader) = leader else { return };
+        let Some(leader) = leader else { return self.fall_back_parked(at) };
         self.close_silent(at);
         if self.backend.is_draining(at) {
             return;

@@ -93,6 +93,20 @@ fn reads_of_level_any_are_spread_over_replicas_that_can_answer() {
 }
 
 #[test]
+fn readonly_reads_go_to_a_replica_only_while_the_leader_is_unreachable() {
+    let (a, _) = keys();
+    let mut world = World::new();
+    let client = world.client_at(ReadLevel::Strong);
+    assert_eq!(world.asks(client, &format!("READONLY\nGET {a}")), "+OK $-1");
+    assert_eq!((world.done("h:1").len(), world.done("h:2").len()), (1, 0));
+    world.server("h:1").dead = true;
+    world.break_server("h:1");
+    world.send(client, &format!("GET {a}"));
+    world.pass(300);
+    assert_eq!((world.heard(client).as_str(), world.done("h:2").len()), ("$-1", 1));
+}
+
+#[test]
 fn a_leader_that_loads_is_waited_for() {
     let (a, _) = keys();
     let mut world = World::new();

@@ -248,6 +248,7 @@ impl World {
             }
             Action::Disconnect(node) => drop(self.sockets.remove(&node.0)),
             Action::CloseClient(client) => self.closed.push(client.id),
+            Action::Unblock(unblock) => self.engine.unblock(unblock),
             _ => {}
         }
     }

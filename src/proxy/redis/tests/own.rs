@@ -1,6 +1,7 @@
 //! Transactions, keys that are watched, clients that wait.
 
 use super::*;
+use crate::frontend::connection::unblock::Unblock;
 use crate::protocol::internal::identity::CancelHow;
 
 #[test]
@@ -60,7 +61,7 @@ fn a_client_that_waits_holds_up_nobody_and_may_go() {
     assert_eq!(world.heard(client), "", "no deadline ends it");
     let node = world.sockets.iter().find(|(_, socket)| socket.blocked.is_some()).map(|(node, _)| *node).unwrap();
     let id = world.sockets[&node].id;
-    world.engine.unblock(1, CancelHow::Unblocked);
+    world.engine.unblock(Unblock::new(1, CancelHow::Unblocked));
     world.turn();
     assert_eq!(world.servers.values().flat_map(|server| server.unblocked.clone()).collect::<Vec<_>>(), [id]);
     world.engine.node_data(NodeIndex(node), b"*2\r\n$1\r\nq\r\n$1\r\nv\r\n");
@@ -81,7 +82,7 @@ fn a_wait_without_a_leader_can_be_ended() {
     world.server("h:1").dead = true;
     world.break_server("h:1");
     world.send(client, &format!("BLPOP {a} 0"));
-    world.engine.unblock(1, CancelHow::Timeout);
+    world.engine.unblock(Unblock::new(1, CancelHow::Timeout));
     world.turn();
     assert_eq!(world.heard(client), "*-1");
     assert_eq!(world.engine.backpressure.waiting().0, 0);

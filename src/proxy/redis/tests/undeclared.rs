@@ -68,8 +68,7 @@ fn a_server_that_is_too_old_for_client_ids_lets_clients_wait_and_watch() {
     assert_eq!(world.asks(client, &format!("WATCH {a}\nMULTI\nGET {a}\nEXEC")), "+OK +OK +QUEUED *1 $-1");
     world.send(client, &format!("BLPOP q{a} 0"));
     assert_eq!(world.heard(client), "");
-    assert_eq!(world.asks(other, "CLIENT UNBLOCK 1"), ":1");
-    world.engine.unblock(1, crate::protocol::internal::identity::CancelHow::Unblocked);
-    world.turn();
+    assert_eq!(world.asks(other, "CLIENT UNBLOCK 1 ERROR"), ":1");
+
     assert!(world.heard(client).is_empty() && world.closed == [client]);
 }

@@ -8,7 +8,7 @@ use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Consumer, ConsumerGroup, Stream, StreamId};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
-use crate::topology::gates::REDIS_8_FROM;
+use crate::topology::gates::{ENTRIES_READ_CAPPED_FROM, REDIS_8_FROM};
 
 pub const COMMANDS: Commands = &[("xgroup", Write(xgroup))];
 
@@ -92,12 +92,17 @@ impl Options {
 
 fn xgroup(call: &mut WriteCall<'_>) -> CommandResult {
     let args = call.args;
-    let (key, name, options) = (args.get(2), args.get(3), Options::parse(args)?);
+    let (key, name, mut options) = (args.get(2), args.get(3), Options::parse(args)?);
+    let caps_read = call.keyspace.level() >= ENTRIES_READ_CAPPED_FROM;
     let stream = call.collection::<Stream>(key)?;
     if stream.is_none() && !options.makes_stream {
         return Err(NO_STREAM.into());
     }
     let (group, last) = (stream.and_then(|it| it.group(name)), stream.map_or(StreamId::MIN, |it| it.head().last));
+    if caps_read {
+        let added = stream.map_or(0, |it| it.head().added);
+        options.read = options.read.map(|read| read.min(added));
+    }
     let is_last = || args.get(4) == b"$";
     match (Word::of(args.get(1)).as_slice(), group) {
         (b"CREATE", _) if args.len() <= 8 => {

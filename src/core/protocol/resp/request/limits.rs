@@ -17,6 +17,8 @@ impl Limits {
     /// For a client that has yet to log in, as in Redis.
     pub const BEFORE_LOGIN: Self =
         Self { args_max: 10, bulk_bytes_max: 16 * 1024, request_bytes_max: 192 * 1024, line_bytes_max: 64 * 1024 };
+    /// For the Sentinel port, where one command may name all subscriptions of a client, and too many get an ordinary error.
+    pub const SENTINEL: Self = Self { args_max: 256, ..Self::BEFORE_LOGIN };
 }
 
 impl Default for Limits {

@@ -65,6 +65,9 @@ pub enum ProtocolError {
     /// The number of arguments is no number, or too large.
     #[error("invalid multibulk length")]
     InvalidMultibulkLength,
+    /// Redis would accept the number of arguments, but it exceeds this limit.
+    #[error("invalid multibulk length: a command has at most {0} arguments; send several shorter ones")]
+    TooManyArguments(u32),
     /// The length of an argument is no number, or too large.
     #[error("invalid bulk length")]
     InvalidBulkLength,
@@ -101,7 +104,7 @@ impl ProtocolError {
     #[must_use]
     pub fn before_login(self, request: &[u8], limits: &Limits) -> Self {
         match (RequestParser::default().parse(request, limits, &mut Vec::new(), &mut Vec::new()), self) {
-            (Ok(_), Self::InvalidMultibulkLength) => Self::MultibulkBeforeLogin,
+            (Ok(_) | Err(Self::TooManyArguments(_)), Self::TooManyArguments(_)) => Self::MultibulkBeforeLogin,
             (Ok(_), Self::InvalidBulkLength) => Self::BulkBeforeLogin,
             _ => self,
         }
@@ -274,6 +277,7 @@ fn multibulk_head(buffer: &[u8], limits: &Limits) -> Result<Head, ProtocolError>
         Some(count) if count <= i64::from(limits.args_max) => {
             Ok(Head::Array(Progress { at, missing: count as u32, canonical }))
         }
+        Some(count) if count <= i64::from(i32::MAX) => Err(ProtocolError::TooManyArguments(limits.args_max)),
         _ => Err(ProtocolError::InvalidMultibulkLength),
     }
 }
@@ -403,7 +407,10 @@ mod tests {
             (b"*01\r\n", "invalid multibulk length"),
             (b"*+1\r\n", "invalid multibulk length"),
             (b"* 1\r\n", "invalid multibulk length"),
-            (b"*1048577\r\n", "invalid multibulk length"),
+            (
+                b"*1048577\r\n",
+                "invalid multibulk length: a command has at most 1048576 arguments; send several shorter ones",
+            ),
             (b"*99999999999999999999\r\n", "invalid multibulk length"),
             (b"*1\r\nGET\r\n", "expected '$', got 'G'"),
             (b"*1\r\n\r\n", "expected '$', got ' '"),
@@ -448,7 +455,7 @@ mod tests {
     fn limits_are_the_last_value_that_is_taken() {
         let limits = Limits { args_max: 2, bulk_bytes_max: 5, request_bytes_max: 30, line_bytes_max: 64 };
         assert_eq!(said(&[b"*2\r\n$5\r\n12345\r\n$5\r\n12345\r\n"], &limits).1, None);
-        assert_eq!(said(&[b"*3\r\n"], &limits).1, Some(ProtocolError::InvalidMultibulkLength));
+        assert_eq!(said(&[b"*3\r\n"], &limits).1, Some(ProtocolError::TooManyArguments(2)));
         assert_eq!(said(&[b"*1\r\n$6\r\n"], &limits).1, Some(ProtocolError::InvalidBulkLength));
         let limits = Limits { request_bytes_max: 25, ..limits };
         assert_eq!(said(&[b"*2\r\n$5\r\n12345\r\n$5\r\n"], &limits).1, Some(ProtocolError::RequestTooLarge));

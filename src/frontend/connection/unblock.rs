@@ -1,0 +1,113 @@
+//! `CLIENT UNBLOCK`. A shard may serve a wait just before its cancellation arrives, so the reply waits for the outcome.
+//!
+//! Invariant: of all requests that try to end one wait, at most one replies 1, and none if the wait got an element.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::frontend::{Action, Backend, ClientId, Frontend, Taken};
+use crate::net::Moment;
+use crate::protocol::command::CommandSpec;
+use crate::protocol::errors;
+use crate::protocol::internal::identity::CancelHow;
+use crate::protocol::internal::txn::is_nothing;
+use crate::protocol::outage::Outage;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Args;
+
+/// An attempt to end a client's wait. Each worker gets a clone, and drops it once it has done its part.
+#[derive(Clone, Debug)]
+pub struct Unblock {
+    serial: u64,
+    how: CancelHow,
+    has_ended_wait: Arc<AtomicBool>,
+}
+
+impl Unblock {
+    pub fn new(serial: u64, how: CancelHow) -> Self {
+        Self { serial, how, has_ended_wait: Arc::default() }
+    }
+
+    /// Whether it has ended a wait. `None` while a worker holds a clone.
+    pub fn outcome(&mut self) -> Option<bool> {
+        Arc::get_mut(&mut self.has_ended_wait).map(|has_ended| *has_ended.get_mut())
+    }
+}
+
+/// The attempts that concern a worker's clients.
+#[derive(Debug, Default)]
+pub struct Unblocks {
+    /// By the client that waits for the outcome, with its deadline.
+    sent: BTreeMap<ClientId, (Unblock, Moment)>,
+    /// By the blocked client, in the order of their arrival. Only the first can end the wait.
+    received: BTreeMap<ClientId, Vec<Unblock>>,
+}
+
+impl Unblocks {
+    pub fn forget(&mut self, id: ClientId) {
+        self.sent.remove(&id);
+        self.received.remove(&id);
+    }
+
+    /// Notes the reply that has ended a client's wait. Returns whether that settles an attempt.
+    pub fn settle(&mut self, id: ClientId, reply: &[u8]) -> bool {
+        let Some(attempts) = self.received.remove(&id) else { return false };
+        let first = &attempts[0];
+        let is_cancelled =
+            if first.how == CancelHow::Unblocked { reply.starts_with(b"-UNBLOCKED") } else { is_nothing(reply) };
+        let is_abandoned = reply.starts_with(b"-") && Outage::of(reply, false).is_some();
+        first.has_ended_wait.store(is_cancelled || is_abandoned, Relaxed);
+        true
+    }
+}
+
+impl<B: Backend> Frontend<B> {
+    /// Begins to end the wait of a client, if it belongs to this worker and is blocked.
+    pub fn unblock(&mut self, unblock: Unblock) {
+        let blocked = self.clients.select(|client| client.serial == unblock.serial && client.blocked().is_some());
+        let Some(&id) = blocked.first() else { return };
+        let how = unblock.how;
+        let attempts = self.unblocks.received.entry(id).or_default();
+        // Their senders have given up.
+        attempts.retain_mut(|attempt| attempt.outcome().is_none());
+        attempts.push(unblock);
+        B::end_wait(self, id, how);
+    }
+
+    /// Handles a `CLIENT UNBLOCK` for a blocked client of this process. Returns `None` for any other request.
+    pub(in crate::frontend) fn take_unblock(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Option<Taken> {
+        let (serial, how) = self.local_unblock(spec, args)?;
+        // An earlier request may have been refused while it waited.
+        let sent = self.unblocks.sent.remove(&id).filter(|(unblock, _)| unblock.serial == serial);
+        let (mut unblock, deadline) = match sent {
+            Some(sent) => sent,
+            None => {
+                let views = self.peer_views.merged(&self.clients, id, args, self.env.now);
+                views.iter().find(|view| view.id == serial && view.is_blocked)?;
+                let unblock = Unblock::new(serial, how);
+                self.guard.audit_command(&self.clients[id], spec);
+                self.actions.push(Action::Unblock(unblock.clone()));
+                (unblock, self.env.now + self.env.settings.limits.request_deadline)
+            }
+        };
+        if self.env.now >= deadline {
+            self.forget_views(id);
+            return Some(self.refuse_known(id, errors::UNBLOCK_TIMEOUT));
+        }
+        let Some(has_ended) = unblock.outcome() else {
+            self.unblocks.sent.insert(id, (unblock, deadline));
+            return Some(self.clients.postpone(id));
+        };
+        self.forget_views(id);
+        self.env.stats.answered_here.add(1);
+        self.reply_unless_muted(id, |out| ReplyWriter::new(out, false).integer(has_ended.into()));
+        Some(Taken::Yes)
+    }
+}

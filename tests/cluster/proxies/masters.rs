@@ -1,0 +1,55 @@
+//! A proxy comes and goes as a master of Redis Cluster does.
+
+use super::{client, start};
+use crate::support::{Cluster, Process, await_text, free_ports, until_true};
+
+fn start_at(cluster: &Cluster, address: &str) -> Process {
+    let config = cluster.config();
+    let args = ["proxy", "--config", config.to_str().unwrap(), "--listen", address, "--workers=2"];
+    Process::start(&args, &cluster.data("other.log")).unwrap()
+}
+
+/// The line of `CLUSTER NODES` about an address.
+fn line_of(cluster: &Cluster, proxy: usize, address: &str) -> String {
+    let nodes: String = redis::cmd("CLUSTER").arg("NODES").query(&mut cluster.connect_to(proxy)).unwrap();
+    nodes.lines().find(|line| line.contains(address)).unwrap_or_default().to_owned()
+}
+
+#[test]
+fn a_crashed_proxy_stays_listed_without_slots_and_returns_with_its_id() {
+    let mut cluster = start("", 1, &[]);
+    let address = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let mut other = start_at(&cluster, &address);
+    let id = await_text(&["master"], || line_of(&cluster, 0, &address))[..40].to_owned();
+    other.kill();
+    // This one has never met the other.
+    cluster.start_proxy(&[]);
+    for proxy in 0..2 {
+        let line = await_text(&[&id, "disconnected"], || line_of(&cluster, proxy, &address));
+        assert!(line.ends_with("disconnected") && !line.contains("master"), "{line}");
+        assert!(!client(&cluster, proxy).ask("cluster slots").contains(&id));
+    }
+    let _other = start_at(&cluster, &address);
+    await_text(&[&id, "master", " connected "], || line_of(&cluster, 0, &address));
+    cluster.end();
+}
+
+#[test]
+fn a_draining_proxy_gives_up_its_slots_and_tells_its_clients() {
+    let mut cluster = start("", 2, &["--drain-delay-ms=60000"]);
+    let mut told = client(&cluster, 0);
+    told.ask("hello 3");
+    until_true("both are listed", || told.ask("cluster slots").starts_with("*2 "));
+    assert_eq!(told.ask("client maint_notifications on"), "+OK");
+    cluster.proxies[0].signal("TERM");
+    let [leaving, staying] = [0, 1].map(|proxy| cluster.proxies[proxy].address.clone());
+    let push = told.reply();
+    assert!(push.contains("SMIGRATED") && push.split_once(&leaving).unwrap().1.contains(&staying), "{push}");
+    for proxy in 0..2 {
+        until_true("the other has all slots", || line_of(&cluster, proxy, &staying).ends_with(" 0-16383"));
+        assert!(line_of(&cluster, proxy, &leaving).ends_with(" connected"));
+    }
+    assert!(told.ask("sentinel myid").starts_with("$40"));
+    cluster.proxies.drain(..).for_each(|mut proxy| proxy.kill());
+    cluster.end();
+}
