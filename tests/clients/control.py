@@ -1,5 +1,6 @@
 """Redis as the control: a master with a replica and three Sentinels, a cluster of six, and a single server."""
 
+import json
 import signal
 import subprocess
 import time
@@ -9,7 +10,18 @@ from pontoon import DOWNTIME
 from servers import address, ask, free_port, kill, wait_until
 
 PASSWORD = "secret"
+SLOTS = 16384
 DATA = ["appendonly yes", "repl-diskless-sync-delay 0"]
+
+
+def manage(*arguments):
+    subprocess.run(["redis-cli", "--cluster", *arguments, "--cluster-yes"], check=True, capture_output=True, timeout=60)
+
+
+def slot_ranges(port):
+    """Returns the first slot, the last slot and the master's port of each range."""
+    reply = subprocess.check_output(["redis-cli", "-h", HOST, "-p", str(port), "--json", "CLUSTER", "SLOTS"], timeout=60)
+    return [(first, last, master[1]) for first, last, master, *_ in json.loads(reply)]
 
 
 class Redis:
@@ -20,10 +32,8 @@ class Redis:
         self.plain = self.add(DATA)
         master = self.add(DATA)
         self.pair = [master, self.add([*DATA, f"replicaof {HOST} {master}"])]
-        clustered = [*DATA, "cluster-enabled yes", "cluster-node-timeout 5000"]
-        self.cluster = [self.add([*clustered, f"cluster-port {free_port()}"]) for _ in range(6)]
-        create = ["--cluster", "create", *map(address, self.cluster), "--cluster-replicas", "1", "--cluster-yes"]
-        subprocess.run(["redis-cli", *create], check=True, capture_output=True, timeout=60)
+        self.cluster = [self.add_clustered() for _ in range(6)]
+        manage("create", *map(address, self.cluster), "--cluster-replicas", "1")
         monitor = [f"sentinel monitor mymaster {HOST} {master} 2", "sentinel down-after-milliseconds mymaster 5000"]
         self.sentinels = [self.add(monitor, "--sentinel") for _ in range(3)]
         wait_until("the cluster is up", lambda: all("cluster_state:ok" in ask(p, "CLUSTER INFO") for p in self.cluster))
@@ -45,6 +55,10 @@ class Redis:
         (home / "redis.conf").write_text("\n".join([*common, *settings, ""]))
         self.start(port, ["redis-server", home / "redis.conf", *flags])
         return port
+
+    def add_clustered(self):
+        clustered = ["cluster-enabled yes", "cluster-node-timeout 5000", "cluster-allow-replica-migration no"]
+        return self.add([*DATA, *clustered, f"cluster-port {free_port()}"])
 
     def start(self, port, command):
         self.servers[port] = self.processes.start(f"redis-{port}", command)
@@ -90,3 +104,39 @@ class Redis:
             self.stop_all(ports)
             self.start_all(ports)
             yield "hang-back"
+
+    def move(self):
+        """Replaces each master of the cluster, with the same slot maps and pauses as in Pontoon's `move`."""
+        masters = [port for port in self.cluster if "master" in ask(port, "ROLE")]
+        successors = [self.add_clustered() for _ in masters]
+        for port in successors:
+            manage("add-node", address(port), address(masters[0]))
+        self.cluster += successors
+        size = f"cluster_known_nodes:{len(self.cluster)}"
+        wait_until("all nodes have met", lambda: all(size in ask(port, "CLUSTER INFO") for port in self.cluster))
+        for new in successors:
+            masters.append(new)
+            self.share_slots(masters)
+            time.sleep(3)
+            old = masters.pop(0)
+            self.share_slots(masters)
+            manage("del-node", address(new), ask(old, "CLUSTER MYID")[1])
+            self.cluster.remove(old)
+            kill(self.servers[old])
+        yield "move"
+
+    def share_slots(self, masters):
+        """Gives the masters equal ranges, in their order."""
+        for index, port in enumerate(masters):
+            first = index * SLOTS // len(masters)
+            last = (index + 1) * SLOTS // len(masters) - 1
+            for start, end, owner in slot_ranges(port):
+                if owner != port and start <= last and end >= first:
+                    self.import_slots(port, max(start, first), min(end, last))
+
+    def import_slots(self, port, first, last):
+        def knows(node):
+            return any(owner == port and start <= first <= end for start, end, owner in slot_ranges(node))
+
+        wait_until("the import begins", lambda: ask(port, f"CLUSTER MIGRATION IMPORT {first} {last}")[0][0] != "-")
+        wait_until("all nodes know the new owner", lambda: all(map(knows, self.cluster)))

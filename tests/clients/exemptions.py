@@ -16,6 +16,12 @@ EXEMPTIONS = [
      "go-redis stays on a hung master if its Sentinel hangs too, as on Redis"),
     ("own", "hang", "go-redis/(cluster|readonly)", "subscriber", "stuck",
      "a subscriber of go-redis stays on a hung master, as on Redis"),
+    ("own|replica-port", "depart|hang|move", "lettuce/(cluster|readonly)", "all-nodes", "stuck",
+     "Lettuce sends SCRIPT LOAD to a listed node even if it has failed, as on Redis"),
+    ("own", "move|idle", "redisson/cluster", "subscriber|local-cache", "stuck",
+     "Redisson drops a live master whose whole range has moved between two polls, as on Redis"),
+    ("own", "move|idle", "redisson/cluster", "held-lock.*", "expired",
+     "Redisson cannot renew its locks until it has found that master again, as on Redis"),
 ]
 
 

@@ -4,6 +4,7 @@
     <target>System.err</target>
     <encoder><pattern>%d{HH:mm:ss} %level %logger{0}: %msg%n%ex{2}</pattern></encoder>
   </appender>
-  <logger name="org.redisson.cluster" level="INFO"/>
+  <logger name="org.redisson.connection.ClusterConnectionManager" level="INFO"/>
+  <logger name="org.redisson.pubsub" level="INFO"/>
   <root level="WARN"><appender-ref ref="stderr"/></root>
 </configuration>
