@@ -132,7 +132,12 @@ impl ForkPool {
         }));
         let result = work();
         memory_hook::set(None);
-        (result, TENANCY.take().filter(|tenancy| tenancy.peak_bytes > 0))
+        let tenancy = TENANCY.take().filter(|tenancy| tenancy.peak_bytes > 0);
+        // The next fork may use another of the allocator's arenas, and so could not reuse the pages that this one has freed.
+        if tenancy.as_ref().is_some_and(|tenancy| tenancy.peak_bytes > tenancy.net_bytes() + SMALL_BYTES_MAX) {
+            Allocator::purge();
+        }
+        (result, tenancy)
     }
 }
 
@@ -176,9 +181,13 @@ impl Tenancy {
         lock(&self.pool.0.state).plan.map_or(0, |plan| self.peak_bytes.saturating_sub(plan.reserved_work_bytes()))
     }
 
+    /// What its thread has allocated and not freed.
+    fn net_bytes(&self) -> u64 {
+        u64::try_from(Allocator::thread_net_bytes().wrapping_sub(self.base_bytes).cast_signed()).unwrap_or(0)
+    }
+
     fn follow(&mut self, coming_bytes: u64) {
-        let net_bytes = Allocator::thread_net_bytes().wrapping_sub(self.base_bytes).cast_signed();
-        let bytes = u64::try_from(net_bytes).unwrap_or(0) + coming_bytes;
+        let bytes = self.net_bytes() + coming_bytes;
         let has_grown = bytes >= self.reported_bytes + REPORT_STEP_BYTES;
         if bytes.abs_diff(self.reported_bytes) >= REPORT_STEP_BYTES {
             self.report(bytes);
