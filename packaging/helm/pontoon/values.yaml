@@ -72,7 +72,7 @@ placement:
 users:
   default: {rules: "off"}
   # Without +config|get, StackExchange.Redis takes the proxies for a Redis Cluster.
-  # shop: {rules: "on #HASH ~shop:* +@all -@admin -@dangerous +info +config|get", connections: 200}
+  # shop: {rules: "on #HASH ~shop:* +@all -@admin -@dangerous +info +config|get +role", connections: 200}
 
 config:
   # The `version` of shards.toml, which must rise with each change. 0 uses the release's revision. With `helm template`

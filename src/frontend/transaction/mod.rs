@@ -515,7 +515,7 @@ mod tests {
             assert_eq!((step(&mut s, "EXEC"), s.in_multi()), (abort, false), "{line}");
         }
         let mut s = session();
-        for line in ["CLIENT REPLY OFF", "SAVE", "SHUTDOWN NOW", "DEBUG SLEEP 0"] {
+        for line in ["SAVE", "SHUTDOWN NOW", "DEBUG SLEEP 0"] {
             step(&mut s, "MULTI");
             assert!(matches!(step(&mut s, line), TransactionStep::Error(_)), "{line}");
             assert_eq!(step(&mut s, "EXEC"), abort);

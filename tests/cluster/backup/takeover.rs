@@ -82,4 +82,5 @@ fn a_restore_waits_for_a_node_that_starts_late() {
     new.start_node("n1");
     assert_eq!(restore.wait(), Some(0), "{}", new.log("restore"));
     new.end();
+    drill.cluster.end();
 }

@@ -266,7 +266,7 @@ fn a_client_in_a_transaction_shows_it() {
     let list = w.says(d, &["CLIENT LIST"]);
     let line = list.lines().find(|line| line.starts_with("id=1 ")).unwrap();
     assert!(line.contains(" flags=x ") && line.contains(" multi=2 ") && line.contains(" watch=0"), "{line}");
-    assert!(w.says(c, &["CLIENT REPLY OFF"]).starts_with("-ERR Command not allowed inside a transaction"));
+    assert!(w.says(c, &["SAVE"]).starts_with("-ERR Command not allowed inside a transaction"));
     assert!(w.says(c, &["EXEC"]).starts_with("-EXECABORT "));
     // A reply that is not wanted is not given, and the commands are carried out.
     w.says(c, &["CLIENT REPLY OFF"]);
