@@ -37,6 +37,7 @@ fn measure(lua: &mut Lua, source: &str, limits: LuaLimits, runs: u32) -> Measure
     let (start, mut failure) = (processor_seconds(), None);
     for _ in 0..runs {
         lua.begin(limits, 0);
+        lua.enable_collector();
         let function = lua.load(&code).expect("the program fits");
         failure = lua.run(&mut NoHost, function, &[]).err();
     }

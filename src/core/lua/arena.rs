@@ -69,6 +69,21 @@ impl<T> Arena<T> {
         self.len += 1;
     }
 
+    /// Out of line, so that the interpreter's loop stays small.
+    #[cold]
+    #[inline(never)]
+    fn paged(&self, id: usize) -> &T {
+        let paged = id - self.head.len();
+        &self.pages[paged / PAGE_OBJECTS][paged % PAGE_OBJECTS]
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn paged_mut(&mut self, id: usize) -> &mut T {
+        let paged = id - self.head.len();
+        &mut self.pages[paged / PAGE_OBJECTS][paged % PAGE_OBJECTS]
+    }
+
     fn open_page(&mut self) -> &mut Vec<T> {
         let number = (self.len - self.head.len()) / PAGE_OBJECTS;
         if number == self.pages.len() {
@@ -109,21 +124,13 @@ impl<T> Index<usize> for Arena<T> {
 
     #[inline]
     fn index(&self, id: usize) -> &T {
-        if id < self.head.len() {
-            return &self.head[id];
-        }
-        let paged = id - self.head.len();
-        &self.pages[paged / PAGE_OBJECTS][paged % PAGE_OBJECTS]
+        if id < self.head.len() { &self.head[id] } else { self.paged(id) }
     }
 }
 
 impl<T> IndexMut<usize> for Arena<T> {
     #[inline]
     fn index_mut(&mut self, id: usize) -> &mut T {
-        if id < self.head.len() {
-            return &mut self.head[id];
-        }
-        let paged = id - self.head.len();
-        &mut self.pages[paged / PAGE_OBJECTS][paged % PAGE_OBJECTS]
+        if id < self.head.len() { &mut self.head[id] } else { self.paged_mut(id) }
     }
 }
