@@ -25,22 +25,22 @@ bugs! {
     UncommittedEntryReplayed,
     /// No snapshot follows the deletion of much data, so a restart revives it.
     DeletedDataRevived,
-/// Lua's collector frees the values that only native code holds.
-NativeValuesCollected,
-/// A script's `PUBLISH` returns a count that depends on the replica, instead of the logged one.
-SubscribersCountedAtApply,
-/// A leader limits requests by its own node's memory, and not by that of its followers.
-OfferIgnored,
-/// Snapshots lack the limit on working memory.
-WorkLimitNotInSnapshots,
-/// No snapshot follows a write that has borrowed memory, so its replay may find that memory in use.
-BorrowedMemoryForgotten,
-/// Cached replies pause no writes, however large they are.
-RepliesNeverPause,
-/// A dropped reply leaves no marker, so a retry of its write is executed.
-DroppedReplyRunsAgain,
-/// Defragmentation changes the version of a key that it moves.
-RelocationChangesVersion,
+    /// Lua's collector frees the values that only native code holds.
+    NativeValuesCollected,
+    /// A script's `PUBLISH` returns a count that depends on the replica, instead of the logged one.
+    SubscribersCountedAtApply,
+    /// A leader limits requests by its own node's memory, and not by that of its followers.
+    OfferIgnored,
+    /// Snapshots lack the limit on working memory.
+    WorkLimitNotInSnapshots,
+    /// No snapshot follows a write that has borrowed memory, so its replay may find that memory in use.
+    BorrowedMemoryForgotten,
+    /// Cached replies pause no writes, however large they are.
+    RepliesNeverPause,
+    /// A dropped reply leaves no marker, so a retry of its write is executed.
+    DroppedReplyRunsAgain,
+    /// Defragmentation changes the version of a key that it moves.
+    RelocationChangesVersion,
     /// A leader is not run after a term check, although reads are left to answer.
     ShortRunDropsWork,
     /// Requests that need a silent shard share a lane with others.

@@ -125,6 +125,7 @@ impl Reader<'_> {
             match rule.name.split('|').next() {
                 Some("@json" | "@bloom") => self.needs_level(MODULE_TYPES_FROM),
                 Some("once") => self.needs_level(ONCE_FROM),
+                Some("hotkeys") if rule.name.contains('|') => self.needs_level(PASTED_RULES_FROM),
                 _ if rule.denied_prefix().is_some() => self.needs_level(PASTED_RULES_FROM),
                 _ => {}
             }
