@@ -128,6 +128,7 @@ fn a_refusal_to_delete_does_not_stop_a_backup() {
     let cluster = Cluster::start(1, &[&[1]], &[]);
     let copies = || bucket.state().objects.keys().filter(|key| key.contains("/state-")).count();
     let follower = follow_with_frequent_copies(&cluster, &bucket);
+    until_true("a second full copy", || copies() >= 2);
     until_true("a refused deletion", || follower.log().contains("old objects are not removed"));
     follower.catch_up(&cluster);
     assert!(!follower.log().contains("is stalled"), "{}", follower.log());

@@ -60,7 +60,7 @@ fn subscribers(writer: &mut Line, there: &str) {
     writer.send("MULTI;PUBLISH b 5;INCR k;PUBLISH c 6;EXEC").gets("OK; QUEUED; QUEUED; QUEUED; [1 1 0]");
     old.gets("[message b 5]");
     writer.send(r#"EVAL "redis.call('publish','b','no') while true do end" 1 k"#).gets("ERR Script ran for too long");
-    writer.send(r#"EVAL "return redis.call('publish','b',7)" 1 k"#).gets("0");
+    writer.send(r#"EVAL "return redis.call('publish','b',7)" 1 k"#).gets("1");
     old.gets("[message b 7]");
 
     new.send("PUBLISH aa own").gets("1; >[pmessage a* aa own]");
@@ -124,7 +124,7 @@ fn own_messages(there: &str) {
         ("", "PUBLISH own x", "1; >[message own x]"),
         ("p", "PUBLISH own x", "1; >[pmessage own own x]"),
         ("s", "SPUBLISH own x", "1; >[smessage own x]"),
-        ("", script, "0; >[message own x]"),
+        ("", script, "1; >[message own x]"),
         ("", "MULTI;PUBLISH own x;EXEC", "OK; QUEUED; [1]; >[message own x]"),
     ] {
         for (end, confirmation) in [
@@ -136,10 +136,10 @@ fn own_messages(there: &str) {
             client.read();
         }
     }
-    for (publish, count) in [("PUBLISH own x", 1), (script, 0)] {
+    for publish in ["PUBLISH own x", script] {
         client.send(&format!("SUBSCRIBE own;MULTI;{publish};UNSUBSCRIBE own;PUBLISH own late;EXEC"));
         client.gets(">[subscribe own 1]; OK; QUEUED; QUEUED; QUEUED");
-        client.gets(&format!("[{count} >[unsubscribe own 0] 0]; >[message own x]"));
+        client.gets("[1 >[unsubscribe own 0] 0]; >[message own x]");
     }
     client.send("MULTI;PUBLISH own early;SUBSCRIBE own;PUBLISH own x;EXEC");
     client.gets("OK; QUEUED; QUEUED; QUEUED; [0 >[subscribe own 1] 1]; >[message own x]");

@@ -72,7 +72,7 @@ fn a_store_that_does_not_open_is_rebuilt_while_its_node_serves() {
     }
     cluster.start_node("n1");
     await_text(&["stored data is damaged"], || cluster.log("n1"));
-    until_true("it is rebuilt", || cluster.run(&["verify"]).status.success());
+    await_equal_replicas(&cluster);
     restart(&mut cluster, "KILL");
     sample::check(&mut cluster.connect(), KEYS).unwrap();
     cluster.end();
@@ -122,6 +122,14 @@ fn a_replica_whose_store_does_not_open_passes_on_the_write_that_only_it_has() {
     let last = crate::support::until_within(std::time::Duration::from_secs(60), "the shard serves", read);
     assert_eq!(last.unwrap(), "write");
     cluster.start_node(&dead);
-    until_true("it is rebuilt", || cluster.run(&["verify"]).status.success());
+    await_equal_replicas(&cluster);
     cluster.end();
+}
+
+/// Waits for the end of a rebuild, which copies a store at a low priority.
+fn await_equal_replicas(cluster: &Cluster) {
+    until_bulk("it is rebuilt", || {
+        let verified = cluster.run(&["verify"]);
+        if verified.status.success() { Ok(()) } else { Err(printed(&verified)) }
+    });
 }

@@ -176,7 +176,8 @@ fn a_follower_with_a_damaged_table_is_rebuilt() {
         if is_noticed { Ok(()) } else { Err(format!("flip: {flipped:?}, read: {read:?}")) }
     });
     sample::check(&mut cluster.connect(), KEYS).unwrap();
-    until("the follower serves all keys again", read_at_victim);
+    // Stores are copied at a low priority.
+    until_bulk("the follower serves all keys again", read_at_victim);
     await_rebuilt(&cluster, victim, &["a"]);
     assert!(stores().any(|store| store != damaged));
     cluster.end();
