@@ -160,43 +160,43 @@ mod tests {
     }
 
     proptest! {
-            #[test]
-            fn a_call_reads_back(function: Vec<u8>, rights: Vec<u8>, source: Option<Vec<u8>>, home: u16, read_only: bool) {
-                let head = CallHead {
-                    is_traced: true,
-                    reports_reads: read_only,
-                    sha: Sha::of(&rights),
-                    flags: ScriptFlags::DECLARED,
-                    read_only,
-                    home: Slot::new(home),
-                    may_move: !read_only,
-                    may_lock: read_only,
-                    shortage: [None, Some(Shortage::Memory), Some(Shortage::Disk)][usize::from(home % 3)],
-                    steps_limit: (home % 2 == 0).then_some(home.into()),
-                    function: &function,
-                    rights: &rights,
-    subscribers: &function[..function.len() / 2],
-                    source: source.as_deref(),
-                };
-                let (mut asked, mut sent, mut spans) = (Vec::new(), Vec::new(), Vec::new());
-                write_array(&mut asked, [&b"eval"[..], b"return 1", b"1", b"k", b""].into_iter());
-                parse_array(&asked, &mut spans).unwrap();
-                head.write(Args::new(&asked, &spans), &mut sent);
-                parse_array(&sent, &mut spans).unwrap();
-                let args = Args::new(&sent, &spans);
-                prop_assert_eq!(CallHead::of(args), Some(head));
-                prop_assert_eq!(args.from(2).collect::<Vec<_>>(), [&b"1"[..], b"k", b""]);
-                prop_assert!(may_have_calls(&sent) && is_call(&sent) != read_only && !is_call(&asked));
-            }
-
-            #[test]
-            fn no_bytes_make_the_readers_panic(parts in prop::collection::vec(prop::collection::vec(0..3_u8, 0..40), 1..6), line in "#!(lua)?[ -~]{0,20}\n?") {
-                let (mut bytes, mut spans) = (Vec::new(), Vec::new());
-                let words: Vec<&[u8]> = [&b"EVALSHA"[..]].into_iter().chain(parts.iter().map(Vec::as_slice)).collect();
-                write_array(&mut bytes, words.into_iter());
-                parse_array(&bytes, &mut spans).unwrap();
-                let _ = (CallHead::of(Args::new(&bytes, &spans)), LookupReply::read(&bytes), LibraryRecord::read(&bytes));
-                let _ = (ScriptFlags::of_script(line.as_bytes()), library_name(line.as_bytes()));
-            }
+        #[test]
+        fn a_call_reads_back(function: Vec<u8>, rights: Vec<u8>, source: Option<Vec<u8>>, home: u16, read_only: bool) {
+            let head = CallHead {
+                is_traced: true,
+                reports_reads: read_only,
+                sha: Sha::of(&rights),
+                flags: ScriptFlags::DECLARED,
+                read_only,
+                home: Slot::new(home),
+                may_move: !read_only,
+                may_lock: read_only,
+                shortage: [None, Some(Shortage::Memory), Some(Shortage::Disk)][usize::from(home % 3)],
+                steps_limit: (home % 2 == 0).then_some(home.into()),
+                function: &function,
+                rights: &rights,
+                subscribers: &function[..function.len() / 2],
+                source: source.as_deref(),
+            };
+            let (mut asked, mut sent, mut spans) = (Vec::new(), Vec::new(), Vec::new());
+            write_array(&mut asked, [&b"eval"[..], b"return 1", b"1", b"k", b""].into_iter());
+            parse_array(&asked, &mut spans).unwrap();
+            head.write(Args::new(&asked, &spans), &mut sent);
+            parse_array(&sent, &mut spans).unwrap();
+            let args = Args::new(&sent, &spans);
+            prop_assert_eq!(CallHead::of(args), Some(head));
+            prop_assert_eq!(args.from(2).collect::<Vec<_>>(), [&b"1"[..], b"k", b""]);
+            prop_assert!(may_have_calls(&sent) && is_call(&sent) != read_only && !is_call(&asked));
         }
+
+        #[test]
+        fn no_bytes_make_the_readers_panic(parts in prop::collection::vec(prop::collection::vec(0..3_u8, 0..40), 1..6), line in "#!(lua)?[ -~]{0,20}\n?") {
+            let (mut bytes, mut spans) = (Vec::new(), Vec::new());
+            let words: Vec<&[u8]> = [&b"EVALSHA"[..]].into_iter().chain(parts.iter().map(Vec::as_slice)).collect();
+            write_array(&mut bytes, words.into_iter());
+            parse_array(&bytes, &mut spans).unwrap();
+            let _ = (CallHead::of(Args::new(&bytes, &spans)), LookupReply::read(&bytes), LibraryRecord::read(&bytes));
+            let _ = (ScriptFlags::of_script(line.as_bytes()), library_name(line.as_bytes()));
+        }
+    }
 }
