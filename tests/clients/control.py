@@ -1,16 +1,18 @@
-"""Redis as the control: a master with a replica and three Sentinels, a cluster of six, and a single server."""
+"""Redis as the control: a master with a replica and three Sentinels, a cluster, and a single server."""
 
-import json
+import re
 import signal
 import subprocess
 import time
 
 from balancer import HOST
-from pontoon import DOWNTIME
+from pontoon import DOWNTIME, OVERLAP, Pontoon
 from servers import address, ask, free_port, kill, wait_until
 
 PASSWORD = "secret"
 SLOTS = 16384
+# Pontoon changes its map in one step, so the imports that make one map must follow each other quickly.
+POLL = 0.005
 DATA = ["appendonly yes", "repl-diskless-sync-delay 0"]
 
 
@@ -20,20 +22,29 @@ def manage(*arguments):
 
 def slot_ranges(port):
     """Returns the first slot, the last slot and the master's port of each range."""
-    reply = subprocess.check_output(["redis-cli", "-h", HOST, "-p", str(port), "--json", "CLUSTER", "SLOTS"], timeout=60)
-    return [(first, last, master[1]) for first, last, master, *_ in json.loads(reply)]
+    reply = " ".join(ask(port, "CLUSTER SLOTS"))
+    return [tuple(map(int, found)) for found in re.findall(r":(\d+) :(\d+) \*\d+ \$\d+ \S+ :(\d+)", reply)]
 
 
 class Redis:
-    def __init__(self, processes, folder):
+    def __init__(self, processes, folder, layout):
         self.processes = processes
         self.folder = folder
         self.servers = {}
         self.plain = self.add(DATA)
         master = self.add(DATA)
         self.pair = [master, self.add([*DATA, f"replicaof {HOST} {master}"])]
-        self.cluster = [self.add_clustered() for _ in range(6)]
-        manage("create", *map(address, self.cluster), "--cluster-replicas", "1")
+        self.cluster = [self.add_clustered() for _ in range(3 * layout.replicas)]
+        manage("create", *map(address, self.cluster), "--cluster-replicas", str(layout.replicas - 1))
+        self.seed = self.cluster[-1]
+        self.serving = self.cluster[:3]
+        # Meeting takes seconds, so future masters join now. They have no slots until their turn.
+        self.spares = [self.add_clustered() for _ in range(5)] if "move" in layout.events else []
+        for port in self.spares:
+            manage("add-node", address(port), address(self.seed))
+        self.cluster += self.spares
+        size = f"cluster_known_nodes:{len(self.cluster)}"
+        wait_until("all nodes have met", lambda: all(size in ask(port, "CLUSTER INFO") for port in self.cluster))
         monitor = [f"sentinel monitor mymaster {HOST} {master} 2", "sentinel down-after-milliseconds mymaster 5000"]
         self.sentinels = [self.add(monitor, "--sentinel") for _ in range(3)]
         wait_until("the cluster is up", lambda: all("cluster_state:ok" in ask(p, "CLUSTER INFO") for p in self.cluster))
@@ -41,8 +52,8 @@ class Redis:
     def environment(self):
         return {
             "CLIENTS_PLAIN": address(self.plain),
-            "CLIENTS_CLUSTER": address(self.cluster[-1]),
-            "CLIENTS_READONLY": address(self.cluster[-1]),
+            "CLIENTS_CLUSTER": address(self.seed),
+            "CLIENTS_READONLY": address(self.seed),
             "CLIENTS_SENTINEL": address(*self.sentinels),
             "CLIENTS_PASSWORD": PASSWORD,
         }
@@ -58,7 +69,7 @@ class Redis:
 
     def add_clustered(self):
         clustered = ["cluster-enabled yes", "cluster-node-timeout 5000", "cluster-allow-replica-migration no"]
-        return self.add([*DATA, *clustered, f"cluster-port {free_port()}"])
+        return self.add([*DATA, *clustered, "hz 100", f"cluster-port {free_port()}"])
 
     def start(self, port, command):
         self.servers[port] = self.processes.start(f"redis-{port}", command)
@@ -105,25 +116,25 @@ class Redis:
             self.start_all(ports)
             yield "hang-back"
 
+    def join(self):
+        self.serving.append(self.spares.pop(0))
+        self.share_slots(self.serving)
+        time.sleep(DOWNTIME)
+        yield "join"
+
     def move(self):
-        """Replaces each master of the cluster, with the same slot maps and pauses as in Pontoon's `move`."""
-        masters = [port for port in self.cluster if "master" in ask(port, "ROLE")]
-        successors = [self.add_clustered() for _ in masters]
-        for port in successors:
-            manage("add-node", address(port), address(masters[0]))
-        self.cluster += successors
-        size = f"cluster_known_nodes:{len(self.cluster)}"
-        wait_until("all nodes have met", lambda: all(size in ask(port, "CLUSTER INFO") for port in self.cluster))
-        for new in successors:
-            masters.append(new)
-            self.share_slots(masters)
-            time.sleep(3)
-            old = masters.pop(0)
-            self.share_slots(masters)
-            manage("del-node", address(new), ask(old, "CLUSTER MYID")[1])
+        """Replaces each master, with the slot maps and the pace of Pontoon's `move`. Departed masters stay listed."""
+        for old in list(self.serving):
+            self.serving.append(self.spares.pop(0))
+            self.share_slots(self.serving)
+            time.sleep(OVERLAP)
+            self.serving.remove(old)
+            self.share_slots(self.serving)
             self.cluster.remove(old)
             kill(self.servers[old])
         yield "move"
+
+    idle = Pontoon.idle
 
     def share_slots(self, masters):
         """Gives the masters equal ranges, in their order."""
@@ -138,5 +149,5 @@ class Redis:
         def knows(node):
             return any(owner == port and start <= first <= end for start, end, owner in slot_ranges(node))
 
-        wait_until("the import begins", lambda: ask(port, f"CLUSTER MIGRATION IMPORT {first} {last}")[0][0] != "-")
-        wait_until("all nodes know the new owner", lambda: all(map(knows, self.cluster)))
+        wait_until("the import begins", lambda: ask(port, f"CLUSTER MIGRATION IMPORT {first} {last}")[0][0] != "-", POLL)
+        wait_until("all nodes know the new owner", lambda: all(map(knows, self.cluster)), POLL)

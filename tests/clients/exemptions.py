@@ -18,6 +18,7 @@ EXEMPTIONS = [
      "a subscriber of go-redis stays on a hung master, as on Redis"),
     ("own|replica-port", "depart|hang|move", "lettuce/(cluster|readonly)", "all-nodes", "stuck",
      "Lettuce sends SCRIPT LOAD to a listed node even if it has failed, as on Redis"),
+    # README.md has the cause of the next two, and the evidence from `--layouts redis-masters`.
     ("own", "move|idle", "redisson/cluster", "subscriber|local-cache", "stuck",
      "Redisson drops a live master whose whole range has moved between two polls, as on Redis"),
     ("own", "move|idle", "redisson/cluster", "held-lock.*", "expired",

@@ -14,6 +14,8 @@ from servers import address, ask, free_port, kill, wait_until
 NODES = ["n1", "n2", "n3"]
 # Longer than the clients' refresh period, so that they see the proxy's absence.
 DOWNTIME = 6
+# How long a proxy and its successor both serve.
+OVERLAP = 3
 
 
 class Proxy:
@@ -165,7 +167,7 @@ class Pontoon:
             self.proxies[index] = Proxy()
             self.start_proxy(self.proxies[index])
             self.update_addresses()
-            time.sleep(3)
+            time.sleep(OVERLAP)
             self.stop_proxy(old)
         yield "move"
 

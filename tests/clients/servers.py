@@ -34,12 +34,12 @@ def ask(port, *commands):
         return []
 
 
-def wait_until(what, condition):
+def wait_until(what, condition, pause=0.2):
     deadline = time.monotonic() + 60
     while not (result := condition()):
         if time.monotonic() > deadline:
             raise TimeoutError(f"timed out waiting until {what}")
-        time.sleep(0.2)
+        time.sleep(pause)
     return result
 
 
