@@ -23,6 +23,8 @@ EXEMPTIONS = [
      "Redisson drops a live master whose whole range has moved between two polls, as on Redis"),
     ("own", "move|idle", "redisson/cluster", "held-lock.*", "expired",
      "Redisson cannot renew its locks until it has found that master again, as on Redis"),
+    ("own", "hang|hang-back", "redisson/cluster", "held-lock.*", "expired",
+     "Redisson retries too late after a renewal has failed on a hung master; its locks expire on Redis too"),
 ]
 
 
