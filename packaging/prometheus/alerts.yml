@@ -80,7 +80,7 @@ groups:
           summary: >-
             A replica of shard {{ $labels.shard }}
             {{ if $labels.entry }}could not apply entry {{ $labels.entry }}{{ with $labels.command }} ({{ . }}){{ end }}
-            {{- else }}could not apply an entry, or is sealed by an unfinished recovery{{ end }}
+            {{- else }}could not apply an entry, or is sealed by an unfinished recovery or a revert{{ end }}
           page: docs/alerts/poison-entry.md
 
       - alert: requests-fail

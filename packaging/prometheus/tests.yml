@@ -370,7 +370,7 @@ tests:
             exp_annotations: { summary: A replica of shard seen could not apply entry 3:9.1, page: docs/alerts/poison-entry.md }
           - exp_labels: { service: pontoon, severity: critical, cluster: x, shard: unseen }
             exp_annotations:
-              summary: A replica of shard unseen could not apply an entry, or is sealed by an unfinished recovery
+              summary: A replica of shard unseen could not apply an entry, or is sealed by an unfinished recovery or a revert
               page: docs/alerts/poison-entry.md
 
   - name: a seal that lasts is reported, and that of a recovery which finishes is not
