@@ -274,6 +274,9 @@ impl<B: Backend> Frontend<B> {
 
     /// Does the work that this turn has unblocked: sends waiting requests, and resumes stalled clients.
     pub fn settle(&mut self) {
+        if self.unblocks.holds_execs() {
+            self.release_execs();
+        }
         B::settle(self);
         if self.memory.is_review_due(self.env.now) {
             self.review_memory();

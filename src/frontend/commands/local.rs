@@ -129,6 +129,9 @@ impl<B: Backend> Frontend<B> {
         if spec.id == CommandId::Monitor {
             return ReplyWriter::new(out, false).error("ERR MONITOR isn't allowed for DENY BLOCKING client");
         }
+        if self.answer_queued_unblock(id, spec, args, out) {
+            return;
+        }
         let action = self.execute_here(id, spec, args, keys, out);
         self.apply_action(id, action);
     }

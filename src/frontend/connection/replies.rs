@@ -86,6 +86,10 @@ impl<B: Backend> Frontend<B> {
                 if plan.is_shards_alone() {
                     return self.conclude(key, body, large);
                 }
+                if !is_aborted && !is_error(answer) && self.holds_exec(key, &plan, answer) {
+                    self.requests[key].answer = Answer::Exec(plan);
+                    return;
+                }
                 if !is_aborted
                     && plan.any_here(wants_key_counts)
                     && let Some(fan_out) = self.backend.key_counter()

@@ -2,11 +2,13 @@
 //!
 //! Invariant: of all requests that try to end one wait, at most one replies 1, and none if the wait got an element.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
+use crate::frontend::routing::request::{RequestKey, State};
+use crate::frontend::transaction::ReplyPlan;
 use crate::frontend::{Action, Backend, ClientId, Frontend, Taken};
 use crate::net::Moment;
 use crate::protocol::command::CommandSpec;
@@ -36,6 +38,15 @@ impl Unblock {
     }
 }
 
+/// An `EXEC` whose shard has answered, and whose reply waits for the outcomes of its queued attempts.
+#[derive(Debug)]
+struct HeldExec {
+    /// The request with the shard's answer, until it is released.
+    request: Option<(RequestKey, Vec<u8>)>,
+    attempts: VecDeque<Unblock>,
+    deadline: Moment,
+}
+
 /// The attempts that concern a worker's clients.
 #[derive(Debug, Default)]
 pub struct Unblocks {
@@ -43,12 +54,19 @@ pub struct Unblocks {
     sent: BTreeMap<ClientId, (Unblock, Moment)>,
     /// By the blocked client, in the order of their arrival. Only the first can end the wait.
     received: BTreeMap<ClientId, Vec<Unblock>>,
+    execs: BTreeMap<ClientId, HeldExec>,
 }
 
 impl Unblocks {
     pub fn forget(&mut self, id: ClientId) {
         self.sent.remove(&id);
         self.received.remove(&id);
+        self.execs.remove(&id);
+    }
+
+    #[inline]
+    pub fn holds_execs(&self) -> bool {
+        !self.execs.is_empty()
     }
 
     /// Notes the reply that has ended a client's wait. Returns whether that settles an attempt.
@@ -109,5 +127,61 @@ impl<B: Backend> Frontend<B> {
         self.env.stats.answered_here.add(1);
         self.reply_unless_muted(id, |out| ReplyWriter::new(out, false).integer(has_ended.into()));
         Some(Taken::Yes)
+    }
+
+    /// Starts the attempts of an executed transaction. Returns whether its reply must wait for them.
+    pub(super) fn holds_exec(&mut self, key: RequestKey, plan: &ReplyPlan, answer: &[u8]) -> bool {
+        let id = self.requests[key].client;
+        if self.unblocks.execs.contains_key(&id) {
+            return false;
+        }
+        let wanted = plan.filter_map_here(|spec, args| self.local_unblock(spec, args));
+        let attempts: VecDeque<_> = wanted.map(|(serial, how)| Unblock::new(serial, how)).collect();
+        if attempts.is_empty() {
+            return false;
+        }
+        attempts.iter().for_each(|attempt| self.actions.push(Action::Unblock(attempt.clone())));
+        self.requests[key].state = State::Scattered;
+        let deadline = self.env.now + self.env.settings.limits.request_deadline;
+        self.unblocks.execs.insert(id, HeldExec { request: Some((key, answer.to_vec())), attempts, deadline });
+        true
+    }
+
+    /// Continues with the transactions whose attempts have all ended or timed out.
+    #[cold]
+    pub(in crate::frontend) fn release_execs(&mut self) {
+        let now = self.env.now;
+        let release = |held: &mut HeldExec| {
+            let is_due = now >= held.deadline || held.attempts.iter_mut().all(|attempt| attempt.outcome().is_some());
+            held.request.take_if(|_| is_due)
+        };
+        while let Some((key, answer)) = self.unblocks.execs.values_mut().find_map(release) {
+            self.answer(key, &answer, None);
+        }
+    }
+
+    /// Writes the outcome of a queued request, if [`Self::holds_exec`] has started it. Returns whether it has.
+    pub(in crate::frontend) fn answer_queued_unblock(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let Some((serial, _)) = self.local_unblock(spec, args) else { return false };
+        let Some(held) = self.unblocks.execs.get_mut(&id).filter(|held| held.attempts[0].serial == serial) else {
+            return false;
+        };
+        let outcome = held.attempts.pop_front().and_then(|mut attempt| attempt.outcome());
+        if held.attempts.is_empty() {
+            self.unblocks.execs.remove(&id);
+        }
+        self.guard.audit_command(&self.clients[id], spec);
+        match outcome {
+            _ if self.clients[id].session.has_replies_off() => {}
+            Some(has_ended) => ReplyWriter::new(out, false).integer(has_ended.into()),
+            None => ReplyWriter::new(out, false).error(errors::UNBLOCK_TIMEOUT),
+        }
+        true
     }
 }

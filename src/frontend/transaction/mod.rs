@@ -393,10 +393,16 @@ impl ReplyPlan {
 
     /// Whether `is_it` is true for any request that the caller executes itself.
     pub fn any_here(&self, is_it: impl Fn(&CommandSpec, Args<'_>) -> bool) -> bool {
+        self.filter_map_here(|spec, args| is_it(spec, args).then_some(())).next().is_some()
+    }
+
+    /// What `find` returns for those requests, in their order.
+    pub fn filter_map_here<T>(&self, find: impl Fn(&CommandSpec, Args<'_>) -> Option<T>) -> impl Iterator<Item = T> {
         let mut spans = Vec::new();
-        self.here().any(|request| {
-            let args = parse_array(request, &mut spans).map(|_| Args::new(request, &spans));
-            args.is_ok_and(|args| resolve_with_foreign(args).is_ok_and(|spec| is_it(spec, args)))
+        self.here().filter_map(move |request| {
+            parse_array(request, &mut spans).ok()?;
+            let args = Args::new(request, &spans);
+            find(resolve_with_foreign(args).ok()?, args)
         })
     }
 

@@ -13,7 +13,7 @@ use crate::frontend::capabilities::{Capabilities, Capability, ExternalServers};
 use crate::frontend::commands::local::wants_key_counts;
 use crate::frontend::connection::session::Replies;
 use crate::frontend::routing::cross_shard::Destination;
-use crate::frontend::routing::request::{Answer, RequestKey};
+use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::frontend::routing::route::Place;
 use crate::frontend::stats::metrics::CommandClass;
 use crate::frontend::{Backend, ClientId, Frontend, Session, ShardMap, Taken, Transaction, needs_views};
@@ -259,6 +259,14 @@ impl<B: Backend> Frontend<B> {
         let mut body = Vec::new();
         let plan = transaction.send(&mut body);
         let Some(destination) = destination else {
+            if plan.any_here(|spec, _| spec.name == "client|unblock") {
+                let whole = self.claim_whole(id, spec, 0);
+                self.requests[whole].state = State::Scattered;
+                self.requests[whole].answer = Answer::Exec(Box::new(plan));
+                self.await_answer(whole);
+                self.answer(whole, NO_REPLIES, None);
+                return Taken::Yes;
+            }
             if plan.any_here(wants_key_counts)
                 && let Some(fan_out) = self.backend.key_counter()
             {

@@ -252,6 +252,28 @@ fn the_shard_is_told_of_those_who_went_away() {
 }
 
 #[test]
+fn a_transaction_reports_only_the_wait_that_it_has_ended() {
+    for (end, outcomes) in [("*-1\r\n", ":1\r\n:0\r\n"), ("*2\r\n$1\r\nk\r\n$1\r\nv\r\n", ":0\r\n:0\r\n")] {
+        let mut w = World::new();
+        let (blocked, got) = w.blocked("0");
+        let other = w.client();
+        w.send(other, &["MULTI"]);
+        w.send(other, &["CLIENT", "UNBLOCK", "1"]);
+        w.send(other, &["CLIENT", "UNBLOCK", "1"]);
+        w.read(other);
+        w.send(other, &["EXEC"]);
+        w.send(other, &["PING"]);
+        assert_eq!(w.read(other), "");
+        let cancel = w.take(0);
+        w.reply(0, &got, 20, end);
+        w.reply(0, &cancel, 20, "");
+        assert_eq!(w.read(blocked), end);
+        assert_eq!(w.read(other), format!("*2\r\n{outcomes}+PONG\r\n"));
+        w.nothing_left();
+    }
+}
+
+#[test]
 fn a_client_is_unblocked_by_another() {
     let mut w = World::new();
     let (c, got) = w.blocked("0");
