@@ -109,6 +109,7 @@ fn node_answers(catalog: &Catalog, node: NodeIndex, frames: &[u8]) -> Vec<u8> {
                     node: catalog.nodes.keys().nth(node.at()).expect("a node").clone(),
                     incarnation: Incarnation(1),
                     keeps_leases: false,
+                    start: None,
                     release: Release::own(),
                 };
                 let json = serde_json::to_vec(&welcome).expect("plain data");

@@ -2,6 +2,7 @@
 //!
 //! Operator commands use it, and so do nodes and proxies: to propose a changed `shards.toml` (`reload`), and to serve `SYNC` (`export`).
 
+pub mod census;
 mod dial;
 pub mod export;
 pub mod feasibility;

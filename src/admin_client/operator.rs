@@ -73,12 +73,14 @@ pub struct Target {
     pub elsewhere: Option<String>,
     /// The incarnation that the catalog knows it by.
     pub incarnation: Option<Incarnation>,
+    /// The cluster of that catalog. A node of another cluster refuses the connection.
+    pub cluster: Option<ClusterId>,
 }
 
 impl Target {
     /// A target with only this address, and any incarnation.
     pub const fn at(node: NodeName, addr: String) -> Self {
-        Self { node, addr, elsewhere: None, incarnation: None }
+        Self { node, addr, elsewhere: None, incarnation: None, cluster: None }
     }
 
     /// The nodes of a file.
@@ -101,13 +103,15 @@ impl Target {
             addr: record.addr.clone(),
             elsewhere: filed.filter(|addr| *addr != record.addr),
             incarnation: record.incarnation,
+            cluster: Some(catalog.cluster),
         })
     }
 
     /// The nodes of a catalog, followed by those that are only in the file. If the catalog is stale, those may be the only ones left.
     pub fn of_both(catalog: &Catalog, file: &ShardsConfig) -> Vec<Self> {
         let mut targets = Self::of_catalog(catalog, file);
-        targets.extend(Self::of_config(file).into_iter().filter(|target| !catalog.nodes.contains_key(&target.node)));
+        let added = Self::of_config(file).into_iter().filter(|target| !catalog.nodes.contains_key(&target.node));
+        targets.extend(added.map(|target| Self { cluster: Some(catalog.cluster), ..target }));
         targets
     }
 
@@ -240,7 +244,7 @@ impl Operator {
         };
         let hello = Hello {
             role: PeerRole::Operator,
-            cluster: self.cluster,
+            cluster: self.cluster.or(target.cluster),
             name: self.name.clone(),
             incarnation: None,
             to: Some(target.node.clone()),
@@ -548,7 +552,8 @@ mod tests {
 
     fn welcome(name: &str) -> (Kind, Vec<u8>) {
         let (node, incarnation) = (NodeName::new(name), Incarnation(1));
-        let welcome = Welcome { cluster: None, node, incarnation, keeps_leases: false, release: Release::own() };
+        let welcome =
+            Welcome { cluster: None, node, incarnation, keeps_leases: false, start: None, release: Release::own() };
         (Kind::Welcome, json(&welcome))
     }
 

@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::operator::{Operator, Target};
+use super::census::{Confirmation, UNCONFIRMED};
+use super::operator::{Operator, OperatorError, Target};
 use crate::cluster_view::config_file::is_fresh;
 use crate::cluster_view::watcher::{ConfigWatcher, WatchEvent, log_wait};
 use crate::net::lock;
@@ -149,6 +150,8 @@ pub struct Reload<C> {
     /// Whether those contents were written while the process was running.
     is_edit: bool,
     trouble: FileTrouble,
+    /// `None` on a node, whose data directory names its cluster.
+    confirmation: Option<Confirmation>,
 }
 
 impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
@@ -169,11 +172,18 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
             last_trouble: None,
             is_edit: false,
             trouble,
+            confirmation: None,
         })
     }
 
     pub fn with_keyring(mut self, keyring: Keyring) -> Self {
         self.operator.keyring = keyring;
+        self
+    }
+
+    /// Makes proposals wait until the choice of the cluster is confirmed.
+    pub fn with_confirmation(mut self, confirmation: Confirmation) -> Self {
+        self.confirmation = Some(confirmation);
         self
     }
 
@@ -259,9 +269,14 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
                 self.operator.cluster = Some(catalog.cluster);
                 // If nodes have moved, only the newer file may have their addresses.
                 let targets = Target::of_both(&catalog, config);
+                let is_confirmed = match &self.confirmation {
+                    Some(confirmation) => confirmation.check(&self.operator, config, &catalog).await,
+                    None => true,
+                };
                 // A leader of an older release would refuse such a file for good.
                 let proposed = match catalog.lacks_level_for(config) {
                     Some(reason) => Ok(CatalogOutcome::Unready { version: catalog.version, reason }),
+                    None if !is_confirmed => Err(OperatorError::NoLeader(UNCONFIRMED.to_owned())),
                     None => self.operator.propose(&targets, &config.text, &self.origin()).await,
                 };
                 let decided = match proposed {

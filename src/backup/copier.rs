@@ -25,6 +25,8 @@ const TRIES_MAX: u32 = 50;
 pub struct Copier {
     pub cluster: ReadCluster,
     pub archive: Archive,
+    /// The ID of the backup whose logs continue the snapshots. A recovery has none for a lost shard.
+    pub backup: Option<u64>,
     pub first_segment: u64,
     pub bytes_per_second: u64,
     pub parts_stored: Arc<AtomicU64>,
@@ -90,6 +92,10 @@ impl Copier {
         at_least: LogIndex,
     ) -> Result<(StoredState, ShardId), NotTaken> {
         let mut link = BackupLink::open(&self.cluster.operator, target).await?;
+        if let Some(backup) = self.backup {
+            // A replica refuses this while its state may be from before a revert.
+            link.ask(BackupRequest::Log { backup, shard, after: None, skip: 0 }).await?;
+        }
         let BackupAnswer::Frozen { index, newest_target } = link.ask(BackupRequest::State { shard, at_least }).await?
         else {
             return Err(UNEXPECTED.to_owned().into());

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use crate::admin_client::census::Confirmation;
 use crate::admin_client::feasibility::reports_in;
 use crate::admin_client::operator::{Operator, OperatorConnection, STORE_TIMEOUT, Target};
 use crate::admin_client::reload::outdated;
 use crate::cluster_view::config_file;
 use crate::net::Clock;
+use crate::planted::{self, Bug};
 use crate::protocol::internal::backup::{BackupAnswer, BackupRequest, LogPositions};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::protocol::internal::frame::{Kind, Role};
@@ -34,6 +36,7 @@ pub struct ReadCluster {
     /// The newest known catalog.
     pub catalog: watch::Sender<Arc<Catalog>>,
     pub clock: Clock,
+    pub confirmation: Confirmation,
 }
 
 impl ReadCluster {
@@ -45,6 +48,7 @@ impl ReadCluster {
             path: None,
             catalog: watch::Sender::new(Arc::new(catalog)),
             clock: Clock::system(),
+            confirmation: Confirmation::default(),
         }
     }
 
@@ -54,14 +58,28 @@ impl ReadCluster {
 
     /// Adopts the newest catalog that these nodes have, with its access policy.
     pub async fn refresh(&self, nodes: &[Target]) {
-        for answer in self.operator.ask_all_within(nodes, &ControlRequest::Catalog, PATIENCE).await {
-            if let Ok(ControlReply::Catalog(Some(catalog))) = answer
-                && catalog.revision > self.catalog().revision
-            {
-                self.operator.keyring.follow(&catalog);
-                self.catalog.send_replace(catalog.into());
-            }
+        if let Some(catalog) = self.newest_catalog(nodes).await.filter(|it| it.revision > self.catalog().revision) {
+            self.adopt(catalog);
         }
+    }
+
+    /// Adopts the newest catalog that any node has, even if its revision is lower, because the cluster may have been reverted.
+    pub async fn reload(&self) {
+        let nodes = Target::of_both(&self.catalog(), &self.file);
+        if let Some(catalog) = self.newest_catalog(&nodes).await.filter(|_| !planted::is(Bug::BackupKeepsCatalog)) {
+            self.adopt(catalog);
+        }
+    }
+
+    async fn newest_catalog(&self, nodes: &[Target]) -> Option<Box<Catalog>> {
+        let answers = self.operator.ask_all_within(nodes, &ControlRequest::Catalog, PATIENCE).await;
+        let catalog_in = |answer| if let Ok(ControlReply::Catalog(catalog)) = answer { catalog } else { None };
+        answers.into_iter().filter_map(catalog_in).max_by_key(|catalog| catalog.revision)
+    }
+
+    fn adopt(&self, catalog: Box<Catalog>) {
+        self.operator.keyring.follow(&catalog);
+        self.catalog.send_replace(catalog.into());
     }
 
     pub fn nodes(&self) -> Vec<Target> {

@@ -55,6 +55,9 @@ pub struct Manifest {
     /// No object is removed before this time. Those of a lost manifest are kept that long, in case the operator recovers it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) orphans_until_ms: Option<u64>,
+    /// The end mark: the writer has stopped cleanly after the last segment. Releases before 0.7.0 ignore it, and drop it when they write.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_ended: bool,
 }
 
 /// A time range in which no log entry is missing.
@@ -168,6 +171,7 @@ impl Manifest {
             shards,
             lost,
             orphans_until_ms,
+            has_ended: false,
         }
     }
 

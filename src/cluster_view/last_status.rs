@@ -49,6 +49,10 @@ impl LastStatus {
         self.replicas.values()
     }
 
+    pub fn replica(&self, shard: ShardId) -> Option<&ReplicaStatus> {
+        self.replicas.get(&shard)
+    }
+
     /// The replicas that `status` mentions.
     pub fn replicas_of(&self, status: &NodeStatus) -> impl Iterator<Item = &ReplicaStatus> {
         let shards = status

@@ -474,6 +474,30 @@ bugs! {
     SealForgotten,
     /// A restore does not notice that participants have applied a commit record that it has skipped.
     SkipLeavesHalfUnnoticed,
+    /// A node adopts a catalog that a proxy sends.
+    PushedCatalogAdopted,
+    /// The first election after a restart only adds 1 to the term.
+    TermReused,
+    /// A replica keeps running although its leader has committed other entries.
+    ConflictIgnored,
+    /// A replica acknowledges committed entries that it has not compared with its leader's.
+    UncheckedEntriesAcknowledged,
+    /// A restarted replica serves reads before it knows that it has its leader's history.
+    UnprovenReplicaRead,
+    /// A proxy uses a node that has restarted with less than it had applied.
+    RevertedNodeUsed,
+    /// A proxy keeps running after its cluster was reverted.
+    ProxyOutlivesRevert,
+    /// A backup waits for log entries that a revert has removed.
+    BackupAwaitsLostEntries,
+    /// A backup keeps the catalog from before a revert.
+    BackupKeepsCatalog,
+    /// A proxy or tool takes the cluster of the first node that answers.
+    FirstClusterWins,
+    /// A file is proposed to a cluster that only a minority of its nodes has named.
+    UnconfirmedFileProposed,
+    /// A backup that starts again keeps the mark of its earlier end.
+    EndMarkKept,
 }
 
 /// Whether this bug is active. Always `false` in a release build.

@@ -53,6 +53,8 @@ pub enum NodeAction {
     LogForgotten(ShardId),
     /// The node's data directory was rolled back, and the node must exit.
     OldCopy(OldCopy),
+    /// A replica was sealed because it has another history than its group. Store the record, and then exit.
+    OtherHistory { found: OldCopy, record: PoisonRecord },
     /// A write has failed, and the node must exit.
     Failed(StorageError),
 }
@@ -89,13 +91,28 @@ pub struct Extent {
     pub index: LogIndex,
 }
 
-/// A replica that has lost data that it acknowledged.
+/// A replica that has lost data that it acknowledged, or whose history is not its group's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OldCopy {
     pub shard: ShardId,
     pub replica: ReplicaId,
-    /// What it had acknowledged.
+    /// What it had acknowledged, or the leader's entry that contradicts its history.
     pub had: Extent,
     /// What it has now.
     pub has: Extent,
+    #[serde(default)]
+    pub has_other_history: bool,
+}
+
+impl std::fmt::Display for OldCopy {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { shard, replica, had, has, has_other_history } = self;
+        let [had, has] = [had, has].map(|it| format!("{} in term {}", it.index, it.term));
+        write!(f, "replica {replica} of shard {shard} ")?;
+        if *has_other_history {
+            write!(f, "has another history: it has committed entry {has}, and its leader entry {had}")
+        } else {
+            write!(f, "had acknowledged entry {had}, and has {has} now")
+        }
+    }
 }

@@ -13,13 +13,15 @@ use super::redis::RedisShards;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::{Backend, Frontend};
-use crate::topology::{Catalog, NodeName, RedisConfig, ShardsConfig};
+use crate::topology::{Catalog, ClusterId, NodeName, RedisConfig, ShardsConfig};
 
 /// A worker's upstream configuration, at startup and after each edit.
 #[derive(Clone, Debug)]
 pub enum Upstreams {
     /// The file's nodes, as (name, address, zone). The proxy fetches the catalog from them, and uses the addresses as a fallback.
     Seeds(Vec<(NodeName, String, Option<String>)>),
+    /// The cluster to serve, or `None` while it is being chosen.
+    Cluster(Option<ClusterId>),
     Redis(Arc<RedisConfig>),
 }
 
@@ -71,8 +73,10 @@ pub trait BackendLinks: Backend {
 /// Large messages arrive in small frames, so this backend needs no buffer for direct reads.
 impl BackendLinks for RaftShards {
     fn follow(frontend: &mut Frontend<Self>, upstreams: Upstreams) {
-        if let Upstreams::Seeds(nodes) = upstreams {
-            frontend.seed_nodes(nodes);
+        match upstreams {
+            Upstreams::Seeds(nodes) => frontend.seed_nodes(nodes),
+            Upstreams::Cluster(cluster) => frontend.choose_cluster(cluster),
+            Upstreams::Redis(_) => {}
         }
     }
 

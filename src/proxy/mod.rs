@@ -5,6 +5,7 @@
 //! interface in `links`. [`start()`] runs the workers and what they share: the file watcher, metrics and shutdown.
 //! `docs/internals/proxy.md` explains the design.
 
+mod cluster_choice;
 mod container;
 mod links;
 mod load_reports;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::cluster_choice::ClusterChoice;
 use super::container::ProxyContainer;
 use super::links::{BackendLinks, Upstreams};
 use super::metrics::ProxyMetrics;
@@ -268,6 +269,11 @@ impl Proxy {
         self.process.keyring.until(lack).await
     }
 
+    /// Waits until the proxy finds that its cluster was reverted, or is the wrong one. Returns the reason to exit with.
+    pub async fn must_exit(&self) -> &str {
+        self.process.exit.wait().await
+    }
+
     /// Fails the readiness check, so that load balancers stop sending new clients. The proxy keeps serving.
     pub fn announce_end(&self) {
         self.process.is_ending.store(true, Ordering::Relaxed);
@@ -486,6 +492,8 @@ fn follower(
             let catalog = move || catalog.load_full();
             let reload = Reload::start(&options.config, config.clone(), &options.name, catalog.clone());
             let reload = reload.map_err(unwatched)?.with_keyring(options.keyring.clone());
+            let choice = ClusterChoice::start(&options.name, process.clone(), reload.file(), workers.to_vec());
+            let reload = reload.with_confirmation(choice.confirmation());
             process.set_file_trouble(reload.trouble());
             let (mut file, workers) = (reload.file(), workers.to_vec());
             let tell = async move {
@@ -499,8 +507,8 @@ fn follower(
             };
             let path = options.config.clone();
             Ok(Box::pin(async move {
-                let reach = watch_reach(&path, reload.file(), reload.trouble(), catalog);
-                tokio::join!(reload.run(), tell, reach);
+                let reach = watch_reach(&path, reload.file(), reload.trouble(), catalog.clone());
+                tokio::join!(reload.run(), tell, reach, choice.run(catalog));
             }))
         }
         ShardsFile::Redis(config) => {

@@ -8,6 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::plan::SlotUsages;
+use crate::admin_client::census::{Census, Confirmation, UNCONFIRMED};
 use crate::admin_client::operator::{Operator, OperatorConnection, OperatorError, Target, awaiting_election};
 use crate::admin_client::reload::REPLACED_NODES;
 use crate::cluster_view::security::TlsSurvey;
@@ -31,12 +32,22 @@ pub struct NodeAnswer {
 }
 
 /// The reports of all nodes.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Gathered {
     /// The newest catalog that any of them has.
     pub catalog: Option<Catalog>,
     /// One answer for each node in that catalog or, without a catalog, in the file.
     pub answers: Vec<NodeAnswer>,
+    pub doubt: Option<ClusterDoubt>,
+}
+
+/// Why the file's nodes have not settled [which cluster it means](crate::admin_client::census).
+#[derive(Clone, Debug)]
+pub enum ClusterDoubt {
+    /// No cluster was chosen, as this text explains.
+    Tie(String),
+    /// No more than half of the nodes of this file have named the chosen cluster.
+    Minority(Box<ShardsConfig>),
 }
 
 impl Gathered {
@@ -71,8 +82,26 @@ impl Gathered {
         self.answers.iter().find(|answer| answer.target.node == *node)?.report.as_ref().ok()
     }
 
+    pub fn check_no_tie(&self) -> anyhow::Result<()> {
+        match &self.doubt {
+            Some(ClusterDoubt::Tie(text)) => bail!("{text}"),
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails unless the catalog is confirmed to be that of the file's cluster. Call this before changing it.
+    pub async fn confirm(&self, operator: &Operator) -> Result<(), OperatorError> {
+        if let (Some(ClusterDoubt::Minority(file)), Some(catalog)) = (&self.doubt, &self.catalog)
+            && !Confirmation::default().check(operator, file, catalog).await
+        {
+            return Err(OperatorError::NoLeader(UNCONFIRMED.to_owned()));
+        }
+        Ok(())
+    }
+
     /// Has the catalog's leader commit a request. If the catalog rejects it, the error starts with `rejected`.
     pub async fn commit(&self, operator: &Operator, request: &ControlRequest, rejected: &str) -> anyhow::Result<()> {
+        awaiting_election(|| self.confirm(operator)).await?;
         let targets = self.targets();
         match awaiting_election(|| operator.ask_leader(&targets, request)).await? {
             ControlReply::Decided(CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. }) => Ok(()),
@@ -173,13 +202,20 @@ impl ClusterQuery<'_> {
     /// Asks the nodes of the file, then those that only the catalog knows, or knows at another address.
     pub async fn gather(self, config: &ShardsConfig) -> (Gathered, Insights) {
         let mut insights = Insights::new();
-        let (reports, catalog) = self.ask(Target::of_config(config), &mut insights).await;
-        // Discard the earlier catalog if the cluster has been recreated.
-        let clusters: Vec<ClusterId> =
-            reports.iter().filter_map(|answer| answer.report.as_ref().ok()?.cluster).collect();
-        let earlier = self.known.filter(|known| clusters.is_empty() || clusters.contains(&known.cluster));
-        let Some(known) = newest(earlier.cloned(), catalog) else {
-            return (Gathered { catalog: None, answers: reports }, insights);
+        let mut asked = self.ask(Target::of_config(config)).await;
+        let named = asked.iter().filter_map(|it| Some((it.answer.target.node.clone(), it.cluster()?)));
+        let census = Census::of(asked.len(), named.collect());
+        // An earlier choice stands unless another cluster is named more often, as it is if the cluster has been recreated.
+        let earlier = self.known.filter(|known| census.choice().is_none_or(|chosen| chosen == known.cluster));
+        let chosen = earlier.map(|known| known.cluster).or(census.choice());
+        asked.iter_mut().for_each(|it| it.reject_other_than(chosen));
+        let catalog = fetch_newer(earlier, &mut asked).await.or_else(|| earlier.cloned());
+        let reports = self.finish(asked, &mut insights).await;
+        let Some(known) = catalog else {
+            return (
+                Gathered { catalog: None, answers: reports, doubt: census.tie().map(ClusterDoubt::Tie) },
+                insights,
+            );
         };
         let (mut answers, mut unasked) = (Vec::new(), Vec::new());
         for target in Target::of_catalog(&known, config) {
@@ -189,37 +225,85 @@ impl ClusterQuery<'_> {
             }
         }
         insights.retain(|node, _| answers.iter().any(|answer| answer.target.node == *node));
-        let (later, newer) = ClusterQuery { known: Some(&known), ..self }.ask(unasked, &mut insights).await;
-        answers.extend(later);
+        let mut later = self.ask(unasked).await;
+        let catalog = fetch_newer(Some(&known), &mut later).await.or(Some(known));
+        answers.extend(self.finish(later, &mut insights).await);
         answers.compact_sort_by(|a, b| a.target.node.cmp(&b.target.node));
-        (Gathered { catalog: newest(Some(known), newer), answers }, insights)
+        let doubt = census.majority().is_none().then(|| ClusterDoubt::Minority(Box::new(config.clone())));
+        (Gathered { catalog, answers, doubt }, insights)
     }
 
-    async fn ask(self, targets: Vec<Target>, insights: &mut Insights) -> (Vec<NodeAnswer>, Option<Catalog>) {
-        let known = self.known.map(|catalog| (catalog.cluster, catalog.revision));
-        let ask = |target: Target| {
-            let operator = self.operator.clone();
-            async move { (ask_node(&operator, &target, known).await, target) }
-        };
-        let (mut answers, mut catalog, mut tasks) = (Vec::new(), None, JoinSet::new());
-        // Fetch insights last, so that nodes can report whether they have meanwhile heard from the nodes that did not respond here.
-        for (asked, target) in concurrently(targets.into_iter().map(ask).collect()).await {
-            let report = asked.map(|(mut connection, report, its_catalog)| {
-                catalog = newest(catalog.take(), its_catalog);
-                if let Some(events) = self.events {
-                    let samples = self.samples;
-                    let insight =
-                        async move { timeout(NODE_TIMEOUT, ask_insight(&mut connection, events, samples)).await };
-                    let node = target.node.clone();
-                    tasks.spawn(async move { Some((node, insight.await.ok()??)) });
-                }
-                report
-            });
-            answers.push(NodeAnswer { target, report: report.map_err(|error| error.reason().to_owned()) });
+    async fn ask(self, targets: Vec<Target>) -> Vec<AskedNode> {
+        concurrently(targets.into_iter().map(|target| AskedNode::ask(self.operator.clone(), target)).collect()).await
+    }
+
+    /// Fetches insights last, so that nodes can report whether they have meanwhile heard from the nodes that did not respond here.
+    async fn finish(self, asked: Vec<AskedNode>, insights: &mut Insights) -> Vec<NodeAnswer> {
+        let mut answers = Vec::new();
+        let mut tasks = JoinSet::new();
+        for AskedNode { answer, connection } in asked {
+            if let Some((mut connection, events)) = connection.zip(self.events) {
+                let samples = self.samples;
+                let insight = async move { timeout(NODE_TIMEOUT, ask_insight(&mut connection, events, samples)).await };
+                let node = answer.target.node.clone();
+                tasks.spawn(async move { Some((node, insight.await.ok()??)) });
+            }
+            answers.push(answer);
         }
         insights.extend(tasks.join_all().await.into_iter().flatten());
-        (answers, catalog)
+        answers
     }
+}
+
+/// A node's answer, with the connection if that is a report.
+struct AskedNode {
+    answer: NodeAnswer,
+    connection: Option<OperatorConnection>,
+}
+
+impl AskedNode {
+    async fn ask(operator: Operator, target: Target) -> Self {
+        let (connection, report) = match ask_node(&operator, &target).await {
+            Ok((connection, report)) => (Some(connection), Ok(report)),
+            Err(error) => (None, Err(error.reason().to_owned())),
+        };
+        Self { answer: NodeAnswer { target, report }, connection }
+    }
+
+    fn cluster(&self) -> Option<ClusterId> {
+        self.answer.report.as_ref().ok()?.cluster
+    }
+
+    /// The revision of its catalog, if it belongs to a cluster.
+    fn revision(&self) -> Option<Revision> {
+        self.cluster()?;
+        Some(self.answer.report.as_ref().ok()?.revision)
+    }
+
+    fn reject(&mut self, reason: String) {
+        self.answer.report = Err(reason);
+        self.connection = None;
+    }
+
+    fn reject_other_than(&mut self, chosen: Option<ClusterId>) {
+        if let Some(other) = self.cluster().filter(|cluster| Some(*cluster) != chosen) {
+            self.reject(format!("the node at this address belongs to another cluster, {other}"));
+        }
+    }
+}
+
+/// Fetches the catalog from one node with the highest revision, if that is above the known one.
+async fn fetch_newer(known: Option<&Catalog>, asked: &mut [AskedNode]) -> Option<Catalog> {
+    let mut sources = Vec::from_iter(asked.iter_mut().filter(|it| it.revision() > known.map(|known| known.revision)));
+    sources.sort_by_key(|it| std::cmp::Reverse(it.revision()));
+    for source in sources {
+        match source.connection.as_mut()?.ask(&ControlRequest::Catalog).await {
+            Ok(ControlReply::Catalog(Some(catalog))) => return Some(*catalog),
+            Ok(_) => {}
+            Err(error) => source.reject(error.reason().to_owned()),
+        }
+    }
+    None
 }
 
 /// Whether the result from the file's address is conclusive. If the catalog has another address, only a report from that very node is.
@@ -231,24 +315,13 @@ fn settles(answer: &NodeAnswer, target: &Target, catalog: &Catalog) -> bool {
     target.elsewhere.is_none() || answer.report.as_ref().is_ok_and(is_it)
 }
 
-/// Fetches a node's report, and its catalog unless that is already known.
-async fn ask_node(
-    operator: &Operator,
-    target: &Target,
-    known: Option<(ClusterId, Revision)>,
-) -> Result<(OperatorConnection, NodeReport, Option<Catalog>), OperatorError> {
+async fn ask_node(operator: &Operator, target: &Target) -> Result<(OperatorConnection, NodeReport), OperatorError> {
     let mut connection = target.within(NODE_TIMEOUT, operator.connect(target)).await?;
     let ControlReply::Status(report) = target.within(NODE_TIMEOUT, connection.ask(&ControlRequest::Status)).await?
     else {
         return Err(target.refused("unexpected response"));
     };
-    if known.is_some_and(|(cluster, revision)| report.cluster == Some(cluster) && report.revision <= revision) {
-        return Ok((connection, *report, None));
-    }
-    let ControlReply::Catalog(catalog) = connection.ask(&ControlRequest::Catalog).await? else {
-        return Err(target.refused("unexpected response"));
-    };
-    Ok((connection, *report, catalog.map(|catalog| *catalog)))
+    Ok((connection, *report))
 }
 
 async fn ask_insight(connection: &mut OperatorConnection, events: usize, samples: usize) -> Option<Insight> {
@@ -262,15 +335,9 @@ async fn ask_insight(connection: &mut OperatorConnection, events: usize, samples
     Some(Insight { at_ms: before_ms + took_ms / 2, took_ms, vitals, measures })
 }
 
-fn newest(one: Option<Catalog>, other: Option<Catalog>) -> Option<Catalog> {
-    match (one, other) {
-        (Some(one), Some(other)) => Some(if other.revision > one.revision { other } else { one }),
-        (one, other) => one.or(other),
-    }
-}
-
 /// The newest catalog. Fails if no node responded, or the cluster has not been created.
 pub fn catalog_of(gathered: &Gathered) -> anyhow::Result<&Catalog> {
+    gathered.check_no_tie()?;
     match (&gathered.catalog, gathered.first_problem()) {
         (Some(catalog), _) => Ok(catalog),
         (None, Some(problem)) if gathered.is_silent() => bail!("no node answered: {problem}. {REPLACED_NODES}"),

@@ -265,6 +265,7 @@ impl World {
                         node: name(at),
                         incarnation: Incarnation(1),
                         keeps_leases: false,
+                        start: None,
                         release: Release::own(),
                     };
                     let json = serde_json::to_vec(&welcome).unwrap();

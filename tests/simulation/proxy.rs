@@ -219,7 +219,13 @@ impl World {
             }
         }
         self.proxy_turn(proxy, &mut running);
+        let exits = running.process.exit.is_made();
         self.proxies[proxy].running = Some(running);
+        if exits {
+            assert!(self.was_reverted, "proxy {proxy} exits without a revert");
+            self.end_proxy(proxy);
+            self.start_proxy(proxy);
+        }
     }
 
     fn proxy_turn(&mut self, proxy: usize, running: &mut Running) {

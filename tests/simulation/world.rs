@@ -109,6 +109,8 @@ pub struct World {
     pub deaf: BTreeSet<usize>,
     /// The node that loses power when it votes.
     pub voter: Option<Voter>,
+    /// Whether all disks were reverted. Only then may a replica be sealed, or a proxy exit.
+    pub was_reverted: bool,
     /// How many partitions there were.
     pub partitions: u64,
     /// When the last stall of an engine or of forks ends.
@@ -165,6 +167,7 @@ impl World {
             blocks: BTreeMap::new(),
             deaf: BTreeSet::new(),
             voter: None,
+            was_reverted: false,
             partitions: 0,
             stalled_until_us: 0,
             delayed_us: None,

@@ -19,6 +19,10 @@ pub enum Fault {
     FailingStore,
     /// Only followers get errors.
     UnreadableStore,
+    /// Followers get no responses.
+    SilentStore,
+    /// Followers read a copy of the bucket that receives nothing more.
+    LaggingStore,
     EmptiedStore,
     /// Another cluster's backup replaces this one.
     ReplacedStore,
@@ -30,8 +34,15 @@ pub enum Fault {
     Repair,
 }
 
-pub const STORE_FAULTS: [Fault; 5] =
-    [Fault::SlowStore, Fault::FailingStore, Fault::UnreadableStore, Fault::EmptiedStore, Fault::ReplacedStore];
+pub const STORE_FAULTS: [Fault; 7] = [
+    Fault::SlowStore,
+    Fault::FailingStore,
+    Fault::UnreadableStore,
+    Fault::EmptiedStore,
+    Fault::ReplacedStore,
+    Fault::SilentStore,
+    Fault::LaggingStore,
+];
 const OTHER_FAULTS: [Fault; 5] =
     [Fault::ShardDown, Fault::BackupKilled, Fault::BackupKilled, Fault::Repair, Fault::Repair];
 
@@ -131,6 +142,14 @@ impl Drill {
             Fault::UnreadableStore => {
                 self.bucket.state().rule = Box::new(move |request| (!request.is_signed("backup", "here")).then(denial));
             }
+            Fault::SilentStore => {
+                self.bucket.state().rule =
+                    Box::new(|request| (!request.is_signed("backup", "here")).then(Response::silence));
+            }
+            Fault::LaggingStore => {
+                let mut state = self.bucket.state();
+                state.rule = state.lagging_copy(|request| !request.is_signed("backup", "here"));
+            }
             Fault::EmptiedStore => self.bucket.state().objects.clear(),
             Fault::ReplacedStore => self.bucket.state().objects = backup_of_another_cluster(),
             Fault::ShardDown => self.cluster.nodes.get_mut("n2").unwrap().kill(),
@@ -165,7 +184,7 @@ impl Drill {
 
     /// Injects a few faults, with writes between them. The follower sleeps through some.
     pub fn inject_at_random(&mut self, random: &mut Random, follower: &Process) {
-        let faults = [STORE_FAULTS, OTHER_FAULTS].concat();
+        let faults = [&STORE_FAULTS[..], &OTHER_FAULTS].concat();
         for _ in 0..=random.next() % 3 {
             self.note_followed();
             if random.next().is_multiple_of(3) {

@@ -101,6 +101,7 @@ impl FakeCluster {
             node: name.clone(),
             incarnation: Incarnation(number),
             keeps_leases: false,
+            start: None,
             release: Release::own(),
         }
     }

@@ -40,6 +40,11 @@ impl Response {
         Self { status, headers: String::new(), body: body.into() }
     }
 
+    /// No response at all. The connection stays open.
+    pub fn silence() -> Self {
+        Self::new(0, "")
+    }
+
     pub fn error(status: u16, code: &str, message: &str) -> Self {
         Self::new(status, format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>"))
     }
@@ -83,6 +88,12 @@ impl FakeS3 {
 }
 
 impl State {
+    /// A rule that answers the requests that `is_remote` selects from the objects as they are now.
+    pub fn lagging_copy(&self, is_remote: fn(&Request) -> bool) -> Rule {
+        let mut copy = Self { objects: self.objects.clone(), requests: Vec::new(), rule: Box::new(|_| None) };
+        Box::new(move |request| is_remote(request).then(|| copy.as_bucket(request)))
+    }
+
     fn answer(&mut self, request: Request) -> Response {
         let response = (self.rule)(&request).unwrap_or_else(|| self.as_bucket(&request));
         self.requests.push(request);
@@ -143,6 +154,9 @@ fn serve(mut socket: BufReader<TcpStream>, state: &Mutex<State>) -> Option<()> {
         let query = form_urlencoded::parse(target.query().unwrap_or_default().as_bytes()).into_owned().collect();
         let request = Request { method, path: target.path().to_owned(), query, headers, body };
         let Response { status, headers, body } = state.lock().unwrap().answer(request);
+        if status == 0 {
+            continue;
+        }
         // Chunked, so that the response has no Content-Length.
         let head = format!("HTTP/1.1 {status} So\r\n{headers}transfer-encoding: chunked\r\n\r\n{:x}\r\n", body.len());
         let end: &[u8] = if body.is_empty() { b"\r\n" } else { b"\r\n0\r\n\r\n" };

@@ -403,7 +403,12 @@ impl Follower<'_> {
         if self.after_break == AfterBreak::BridgeGap {
             self.state = match reason {
                 Break::Gap | Break::Expired | Break::Replaced if !self.has_taken_cut => State::Loading(Opening::Newest),
-                Break::Gap => State::Loading(Opening::AfterGap(place.next)),
+                Break::Gap => {
+                    tracing::warn!(
+                        "the backup has a gap: the next batch covers it, and undoes writes if the cluster was reverted"
+                    );
+                    State::Loading(Opening::AfterGap(place.next))
+                }
                 _ => State::Ended(reason),
             };
             return Ok(None);

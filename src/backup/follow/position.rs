@@ -21,6 +21,12 @@ impl CutPosition {
         Self { backup: manifest.backup, segment, writer: manifest.writer_of(segment), spread: manifest.spread }
     }
 
+    /// The last cut of a backup that has marked its end.
+    pub(in crate::backup) fn end_of(manifest: &Manifest) -> Option<Self> {
+        let last = manifest.next_segment.checked_sub(1).filter(|_| manifest.has_ended)?;
+        Some(Self::of(manifest, last))
+    }
+
     /// Whether later cuts of this manifest can be compared with this one.
     pub(super) fn continues_in(self, manifest: &Manifest) -> bool {
         (self.backup, self.spread) == (manifest.backup, manifest.spread)

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::manifests::Doubt;
-use super::{FollowedCut, Follower, FollowerMetrics, Progress};
+use super::{CutPosition, FollowedCut, Follower, FollowerMetrics, Progress};
 use crate::backup::BackupError;
 use crate::protocol::prose::date;
 
@@ -76,6 +76,21 @@ impl<'a> Standby<'a> {
             None if manifest.backup != kept.position.backup => Some(Shortfall::Gone("another has replaced it".into())),
             None => None,
         }
+    }
+
+    /// Whether the cut is the last one of a backup that has stopped cleanly. Otherwise later objects may be on their way to the store.
+    pub fn is_at_end_mark(&self) -> bool {
+        CutPosition::end_of(self.follower.manifest()).is_some_and(|end| self.has_reached(end))
+    }
+
+    /// Whether the cut is at this position or after it.
+    pub fn has_reached(&self, position: CutPosition) -> bool {
+        self.newest.as_ref().is_some_and(|cut| {
+            let at = cut.mark.position;
+            at.backup == position.backup
+                && at.segment >= position.segment
+                && cut.manifest.writer_of(position.segment) == position.writer
+        })
     }
 
     fn follow(&mut self) -> Result<Duration, BackupError> {

@@ -21,12 +21,14 @@ use self::reporter::Reporter;
 use self::scrubber::Scrubber;
 use self::shutdown::Shutdown;
 pub use self::shutdown::StopSignals;
+use super::follow::CutPosition;
 use super::link::ReadCluster;
 use super::losses::Losses;
 use super::manifest::{CONFLICTS_MAX, CONTENDED, Manifest, ManifestVersions, TimeSpan};
 use super::{Archive, BackupError, objects};
 use crate::admin_client::operator::Operator;
 use crate::net::{Entropy, lock};
+use crate::planted::{self, Bug};
 use crate::protocol::reports::backups::BackupState;
 use crate::topology::gates::BACKUPS_FROM;
 use crate::topology::{Catalog, ClusterId, ShardId, ShardsConfig};
@@ -66,6 +68,8 @@ pub struct Recorded {
     pub bytes: u64,
     /// What can be restored.
     pub spans: Vec<TimeSpan>,
+    /// The position of its end, which a standby can wait for.
+    pub position: String,
 }
 
 /// The state that one process keeps across all its spans.
@@ -126,6 +130,7 @@ pub(super) async fn record_except(
         (Reporter::new(cluster.clone(), destination, options), watch::Sender::new(empty.into()));
     let (writers, found, losses) = Default::default();
     let shutdown = Arc::<Mutex<Shutdown>>::default();
+    let store = archive.store.clone();
     let mut recorder = Recorder {
         archive,
         cluster: cluster.clone(),
@@ -140,7 +145,7 @@ pub(super) async fn record_except(
     };
     let mut gives_up = std::pin::pin!(async {
         if options.follows {
-            return shutdown::supervise(&shutdown, &stop, &cluster).await;
+            return shutdown::supervise(&shutdown, &stop, &cluster, &store).await;
         }
         stop.finish.cancelled().await;
         BackupError::Refused("stopped before its full copy was complete".to_owned())
@@ -160,7 +165,13 @@ pub(super) async fn record_except(
     recorder.reporter.finish(recorded.is_ok()).await;
     recorded?;
     let newest = manifest.spans.last().and_then(|span| span.copies.last());
-    Ok(Recorded { cluster: manifest.cluster, bytes: newest.map_or(0, |copy| copy.bytes()), spans: manifest.times() })
+    let position = CutPosition::end_of(&manifest).expect("a clean stop marks the end").to_string();
+    Ok(Recorded {
+        position,
+        cluster: manifest.cluster,
+        bytes: newest.map_or(0, |copy| copy.bytes()),
+        spans: manifest.times(),
+    })
 }
 
 impl Recorder {
@@ -302,6 +313,7 @@ impl Recorder {
         manifest.writers.retain(|(first, _)| *first < manifest.next_segment);
         manifest.writers.push((manifest.next_segment, writer));
         manifest.describe(&catalog);
+        manifest.has_ended &= planted::is(Bug::EndMarkKept);
         // A listing may take longer than the other process needs for its next manifest, so retries keep the first.
         if self.found.is_empty() {
             self.found = self.archive.run(|archive| archive.store().list()).await?;

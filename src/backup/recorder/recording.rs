@@ -143,14 +143,14 @@ impl<'a> SpanRecording<'a> {
             self.seal(now);
             self.look_for_trouble(now)?;
             if self.try_to_finish().await? {
-                return Ok(SpanEnd::Done);
+                return self.mark_end().await;
             }
             if let Some(copy) = self.take_finished_copy() {
                 let stored = self.store(Some(copy)).await;
                 self.recorder.reporter.copied(stored.as_ref().err());
                 stored?;
                 if !follows {
-                    return Ok(SpanEnd::Done);
+                    return self.mark_end().await;
                 }
             } else if self.is_segment_due(now) {
                 self.store(None).await?;
@@ -331,7 +331,14 @@ impl<'a> SpanRecording<'a> {
         let Recorder { cluster, options, .. } = self.recorder;
         let (cluster, archive, bytes_per_second) = (cluster.clone(), self.recorder.archive(), options.bytes_per_second);
         let positions = self.ends.last.iter().map(|(shard, last)| (*shard, last.index)).collect_map();
-        let copier = Copier { cluster, archive, first_segment, bytes_per_second, parts_stored: Arc::default() };
+        let copier = Copier {
+            cluster,
+            archive,
+            backup: Some(self.manifest.backup),
+            first_segment,
+            bytes_per_second,
+            parts_stored: Arc::default(),
+        };
         let parts_stored = Arc::clone(&copier.parts_stored);
         self.copier.spawn(copier.run(positions));
         self.copying = Some(Copying { first_segment, next_shard, parts_stored, states: None, points: Vec::new() });
@@ -430,11 +437,17 @@ impl<'a> SpanRecording<'a> {
         lock(&self.recorder.shutdown).note_stored(logs.collect_map(), restorable_ms, self.now());
     }
 
+    async fn mark_end(mut self) -> Result<SpanEnd, BackupError> {
+        self.commit(Manifest { has_ended: true, ..self.manifest.clone() }, false).await?;
+        Ok(SpanEnd::Done)
+    }
+
     async fn end_at_gap(mut self, reason: String) -> Result<SpanEnd, BackupError> {
         if self.manifest.open_span().is_some() {
             self.store(None).await?;
             self.commit(Manifest { ends: None, ..self.manifest.clone() }, false).await?;
         }
+        self.recorder.cluster.reload().await;
         Ok(SpanEnd::Gap(reason))
     }
 
@@ -468,9 +481,9 @@ impl<'a> SpanRecording<'a> {
         let is_stored = self.recorder.archive().run(move |archive| manifest.is_latest_stored(archive)).await;
         lock(shutdown).set_listing(false);
         self.has_lost_objects = !is_stored?;
+        lock(shutdown).note_listed(self.now());
         if self.has_lost_objects {
             tracing::warn!("objects of the backup are missing, so it takes a new full copy before it stops");
-            lock(shutdown).note_loss(self.now());
             self.tell();
         }
         Ok(!self.has_lost_objects)

@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::BackupOptions;
+use crate::admin_client::census::UNCONFIRMED;
 use crate::backup::BackupError;
 use crate::backup::link::{PATIENCE, ReadCluster};
 use crate::backup::manifest::{LogEnds, Manifest};
@@ -209,6 +210,10 @@ impl Reporter {
     async fn record(&self, supersedes: bool) -> Result<(), String> {
         if self.cluster.catalog().level < BACKUP_RECORDS_FROM || self.destination.is_none() {
             return Ok(());
+        }
+        let ReadCluster { confirmation, operator, file, .. } = &self.cluster;
+        if timeout(RECORD_TIMEOUT, confirmation.check(operator, file, &self.cluster.catalog())).await != Ok(true) {
+            return Err(UNCONFIRMED.to_owned());
         }
         let change = BackupChange::Record { record: self.own_record(), supersedes };
         let (nodes, request) = (self.cluster.nodes(), ControlRequest::ChangeBackups { change });

@@ -11,6 +11,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::backup::BackupError;
+use crate::backup::BackupStore;
 use crate::backup::link::ReadCluster;
 use crate::net::{Moment, lock};
 use crate::protocol::internal::backup::LogPositions;
@@ -53,6 +54,7 @@ pub struct Shutdown {
     parts: u64,
     progressed: Moment,
     is_listing: bool,
+    store_progress: u64,
 }
 
 impl Shutdown {
@@ -89,8 +91,8 @@ impl Shutdown {
         }
     }
 
-    /// Gives the backup time to replace what the final listing has found missing.
-    pub const fn note_loss(&mut self, now: Moment) {
+    /// Gives the backup time to mark its end, or to replace what the final listing has found missing.
+    pub const fn note_listed(&mut self, now: Moment) {
         self.progressed = now;
     }
 
@@ -105,18 +107,25 @@ impl Shutdown {
         self.failure = failure;
     }
 
-    /// The final listing takes longer the more objects there are, so only the store's own timeouts limit it.
+    /// The final listing takes longer the more objects there are, so each response of the store counts as progress.
     pub const fn set_listing(&mut self, is_listing: bool) {
         self.is_listing = is_listing;
     }
 
+    fn note_store(&mut self, progress: u64, now: Moment) {
+        if std::mem::replace(&mut self.store_progress, progress) != progress && self.is_listing {
+            self.progressed = now;
+        }
+    }
+
     fn is_stalled(&self, now: Moment) -> bool {
-        !self.is_listing && now.since(self.progressed) >= STALL_MAX
+        now.since(self.progressed) >= STALL_MAX
     }
 
     /// What the backup lacks, one line for each finding.
     fn findings(&self, name_of: impl Fn(ShardId) -> String) -> Vec<String> {
         let mut lines = Vec::from_iter(self.failure.iter().map(|failure| format!("the last error: {failure}")));
+        lines.extend(self.is_listing.then(|| "the store has not answered the final listing of its objects".to_owned()));
         if self.logs.is_empty() {
             lines.push("it has stored nothing of any shard since it started".to_owned());
             return lines;
@@ -142,7 +151,12 @@ impl Shutdown {
 }
 
 /// Returns when a stopping backup has to give up. It runs concurrently with the recorder, which may be blocked by its store.
-pub async fn supervise(shutdown: &Mutex<Shutdown>, signals: &StopSignals, cluster: &ReadCluster) -> BackupError {
+pub async fn supervise(
+    shutdown: &Mutex<Shutdown>,
+    signals: &StopSignals,
+    cluster: &ReadCluster,
+    store: &BackupStore,
+) -> BackupError {
     signals.finish.cancelled().await;
     lock(shutdown).begin(cluster.clock.now());
     tracing::info!("storing the last writes; a second signal stops the backup without them");
@@ -151,6 +165,7 @@ pub async fn supervise(shutdown: &Mutex<Shutdown>, signals: &StopSignals, cluste
         lock(shutdown).committed = committed;
         while !lock(shutdown).is_stalled(cluster.clock.now()) {
             sleep(POLL_PAUSE).await;
+            lock(shutdown).note_store(store.0.progress(), cluster.clock.now());
         }
     };
     let when = match signals.abort.run_until_cancelled(stall).await {

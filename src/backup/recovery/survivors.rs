@@ -48,6 +48,10 @@ impl Survivor {
         self.last.map(|last| (last.term, last.index))
     }
 
+    fn has_other_history(&self) -> bool {
+        self.report.activity.poison.as_ref().is_some_and(|poison| poison.has_other_history)
+    }
+
     fn has_state(&self) -> bool {
         self.last.is_some() && self.report.activity.poison.as_ref().is_none_or(|poison| poison.has_state)
     }
@@ -65,6 +69,10 @@ impl Survivors {
                 Err(reason) => found.unread.push(reason),
             }
         }
+        // The state of one history must not be joined to the log of another.
+        if found.replicas.iter().any(|it| it.last.is_some() && !it.has_other_history()) {
+            found.replicas.iter_mut().filter(|it| it.has_other_history()).for_each(|it| it.last = None);
+        }
         if found.newest_state().is_none() {
             let stateless = found.replicas.iter().filter(|it| it.last.is_some());
             let cure = match catalog.level < POISON_RECORDS_FROM {
@@ -77,9 +85,12 @@ impl Survivors {
         found
     }
 
-    /// The replica that has applied the most. All that it has applied is committed, so the newest log continues it.
+    /// The replica that has applied the most. All that it has applied is committed, so the newest log continues it. A state
+    /// beyond the end of that log is from before a revert.
     fn newest_state(&self) -> Option<&Survivor> {
-        self.replicas.iter().filter(|it| it.has_state()).max_by_key(|it| (it.report.applied, it.log_rank()))
+        let end = self.newest_log()?.last?.index;
+        let states = self.replicas.iter().filter(|it| it.has_state() && it.report.applied <= end);
+        states.max_by_key(|it| (it.report.applied, it.log_rank()))
     }
 
     fn newest_log(&self) -> Option<&Survivor> {
@@ -106,6 +117,7 @@ impl Survivors {
         let copier = Copier {
             cluster: cluster.clone(),
             archive: scratch.clone(),
+            backup: None,
             first_segment: 0,
             bytes_per_second: u64::MAX,
             parts_stored: Default::default(),

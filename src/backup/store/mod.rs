@@ -3,6 +3,7 @@
 mod directory;
 mod location;
 mod s3;
+mod watched;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -46,6 +47,11 @@ pub(super) trait Place: Send + Sync {
     }
     /// Prepares the destination for writing, and locks out other processes if possible.
     fn claim(&self) -> Result<(), BackupError>;
+
+    /// A number that changes while responses arrive, even in the middle of a long call.
+    fn progress(&self) -> u64 {
+        0
+    }
 }
 
 /// A handle to a backup destination.
@@ -65,6 +71,11 @@ impl BackupStore {
                 Ok(Self(Arc::new(bucket.map_err(|reason| BackupError::Refused(format!("{url}: {reason}")))?)))
             }
         }
+    }
+
+    /// A handle whose reads fail once the store has been silent for this long.
+    pub fn with_silence_limit(self, limit: std::time::Duration) -> Self {
+        Self(Arc::new(watched::WatchedPlace::new(self.0, limit)))
     }
 
     pub fn directory(disk: Disk, path: &Path) -> Self {

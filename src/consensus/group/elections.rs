@@ -61,6 +61,7 @@ impl Group {
             self.raw.skip_bcast_commit(false);
         }
         self.tick_relay();
+        self.tick_history();
         self.succession.record_commit(self.leads_surely().then(|| self.committed()));
         let raft = &self.raw.raft;
         self.succession.tick(raft.state == StateRole::Leader, raft.lead_transferee.map(ReplicaId));
@@ -75,6 +76,9 @@ impl Group {
         if self.unpersisted.is_empty() || !self.votes_alone() || self.raw.raft.state == StateRole::Leader {
             let awaited =
                 self.raw.raft.lead_transferee.filter(|to| self.succession.insists() && self.lacks_entries(*to));
+            if self.would_stand() {
+                self.prepare_sole_election();
+            }
             self.raw.tick();
             if let Some(to) = awaited.filter(|_| self.leads()) {
                 self.transfer(ReplicaId(to));
@@ -205,6 +209,7 @@ impl Group {
     pub fn campaign(&mut self) {
         let stands = matches!(self.raw.raft.state, StateRole::Leader | StateRole::Candidate);
         if self.unpersisted.is_empty() && self.votes() && !self.stands_back && !stands {
+            self.prepare_sole_election();
             // Fails while a membership change is unapplied. The election timeout will retry.
             let _ = self.raw.campaign();
         }

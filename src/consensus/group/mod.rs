@@ -6,6 +6,7 @@ mod commit_notices;
 mod damage;
 mod durable_term;
 mod elections;
+mod history;
 mod member_changes;
 mod read_index;
 mod ready;
@@ -118,6 +119,7 @@ pub struct Group {
     /// Whether it declines leadership transfers.
     declines: bool,
     elections: Elections,
+    history: history::History,
     voter_times: VoterTimes,
     read_requests: ReadIndexRequests,
     term_checks: TermChecks,
@@ -194,6 +196,7 @@ impl Group {
             stands_back: false,
             declines: false,
             elections: Elections::default(),
+            history: history::History::default(),
             voter_times: VoterTimes::default(),
             read_requests: ReadIndexRequests::default(),
             term_checks: TermChecks::default(),
@@ -273,10 +276,11 @@ impl Group {
 
     #[inline]
     fn step_raw(&mut self, message: Message) {
-        if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
-            self.step_heartbeat_response(message);
-        } else {
-            let _ = self.raw.step(message);
+        match message.get_msg_type() {
+            MessageType::MsgHeartbeatResponse => self.step_heartbeat_response(message),
+            MessageType::MsgAppend => self.step_append(message),
+            MessageType::MsgRequestPreVoteResponse => self.step_pre_vote_response(message),
+            _ => _ = self.raw.step(message),
         }
     }
 

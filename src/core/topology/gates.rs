@@ -204,6 +204,8 @@ gates! {
         SUBSCRIBER_COUNTS_FROM,
         /// `XGROUP` limits `ENTRIESREAD` to the number of entries that were ever added.
         ENTRIES_READ_CAPPED_FROM,
+        /// The first election after a restart takes its term from the clock.
+        FRESH_TERMS_FROM,
         /// A user's rules may have `alldbs`, and may deny the categories of Redis 8.8 that Pontoon lacks.
         PASTED_RULES_FROM,
     }

@@ -36,6 +36,7 @@ fn cluster(shards: usize, alive: &[&str]) -> Gathered {
         if alive.contains(&node) { answer } else { dead(node) }
     };
     Gathered {
+        doubt: None,
         answers: ["n1", "n2", "n3"].map(answer).into(),
         catalog: Some(Catalog { level: Level::NEWEST, ..catalog }),
     }

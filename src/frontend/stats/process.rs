@@ -21,7 +21,7 @@ use crate::frontend::protocols::beanstalk::BeanstalkPort;
 use crate::frontend::protocols::memcached::MemcachedPort;
 use crate::net::tls::Keyring;
 use crate::net::usage::{processor_seconds, resident_bytes};
-use crate::net::{Clock, Moment, lock};
+use crate::net::{Clock, ExitRequest, Moment, lock};
 use crate::protocol::reports::tls::TlsReport;
 
 /// One proxy, as all of its workers see it.
@@ -43,6 +43,8 @@ pub struct Process {
     /// The numbers of those ports, by protocol name.
     pub other_ports: BTreeMap<String, u16>,
     pub is_ending: AtomicBool,
+    /// Made when what the proxy remembers does not describe its cluster.
+    pub exit: ExitRequest,
     /// The number after which its client IDs begin.
     pub client_id_base: u64,
     issued_ids: AtomicU64,
@@ -93,6 +95,7 @@ impl Process {
             beanstalk: BeanstalkPort::default(),
             other_ports: BTreeMap::new(),
             is_ending: AtomicBool::new(false),
+            exit: ExitRequest::default(),
             client_id_base: 0,
             issued_ids: AtomicU64::new(0),
             accounted_peak: AtomicU64::new(0),

@@ -53,7 +53,7 @@ use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::reports::verification::MarkId;
 use crate::random::Random;
 use crate::storage::WriteBatch;
-use crate::topology::gates::LOG_PIECES_FROM;
+use crate::topology::gates::{FRESH_TERMS_FROM, LOG_PIECES_FROM};
 use crate::topology::{Catalog, CatalogCommand, Level, LogTime, NodeName, ReplicaId, Revision, ShardId};
 use activity::Timer;
 use admission::can_be_logged;
@@ -350,6 +350,9 @@ impl Engine {
             if replica.failure().is_some() {
                 replica.abandon(RefusalReason::Loading, &mut turn);
                 continue;
+            }
+            if self.level >= FRESH_TERMS_FROM {
+                replica.group_mut().set_wall_clock(wall);
             }
             (0..passed.min(activity::TICKS_OF_SLEEP)).for_each(|_| replica.group_mut().tick());
             let is_data = replica.shard() != ShardId::CATALOG;

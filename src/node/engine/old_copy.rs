@@ -13,7 +13,7 @@ use crate::node::actions::NodeAction;
 use crate::node::actions::{Extent, OldCopy};
 use crate::node::replica::Replica;
 use crate::protocol::wire::Wire;
-use crate::topology::ReplicaId;
+use crate::topology::{ReplicaId, ShardId};
 
 /// What a leader knows of its followers.
 pub(super) fn acknowledged(leader: &Replica) -> impl Iterator<Item = (ReplicaId, Extent)> {
@@ -42,8 +42,38 @@ impl Engine {
         let Some(replica) = self.replicas.values().find(|replica| replica.id() == id) else { return };
         let has = Extent { term: replica.group().term(), index: replica.group().last_index() };
         if has.term < had.term || has.index < had.index {
-            self.actions.push(NodeAction::OldCopy(OldCopy { shard: replica.shard(), replica: id, had, has }).into());
+            self.actions.push(
+                NodeAction::OldCopy(OldCopy {
+                    shard: replica.shard(),
+                    replica: id,
+                    had,
+                    has,
+                    has_other_history: false,
+                })
+                .into(),
+            );
             self.is_rolled_back = true;
+        }
+    }
+
+    /// Seals a replica whose group has found a [conflict](crate::consensus::Group::conflict). Where that is not possible, the whole data
+    /// directory is given up.
+    #[cold]
+    pub(super) fn give_up_history(&mut self, shard: ShardId) {
+        let replica = self.replicas.get_mut(&shard).expect("it has just received a message");
+        let group = replica.group();
+        let (index, term) = group.conflict().expect("there is a conflict");
+        let has = Extent { term: group.term_at(group.committed()).unwrap_or_default(), index: group.committed() };
+        let found = OldCopy { shard, replica: replica.id(), had: Extent { term, index }, has, has_other_history: true };
+        match replica.seal_other_history() {
+            Some(record) => {
+                self.run_queue.push(replica);
+                self.actions.push(NodeAction::OtherHistory { found, record }.into());
+            }
+            None => {
+                self.actions.push(NodeAction::OldCopy(found).into());
+                self.is_rolled_back = true;
+            }
         }
     }
 }

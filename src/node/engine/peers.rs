@@ -275,6 +275,9 @@ impl Engine {
                 }
                 let is_routine = confirms_leadership(&message) || responds_to_append(&message);
                 replica.group_mut().step(message);
+                if replica.group().conflict().is_some() {
+                    return self.give_up_history(shard);
+                }
                 if !(is_routine && self.peers.send_heartbeats(self.level, replica, self.options.window_bytes_max)) {
                     self.run_queue.push(replica);
                 }

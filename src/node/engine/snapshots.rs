@@ -213,18 +213,21 @@ impl Engine {
         }
     }
 
-    /// Starts receiving a snapshot at `point`, if it is addressed to the shard's current replica, and that can use it.
+    /// Starts receiving the snapshot of this message, if it is addressed to the shard's current replica, and that can use it.
     ///
     /// # Errors
     /// The reason why the snapshot is declined.
-    pub fn begin_receiving(
-        &mut self,
-        (shard, id): (ShardId, ReplicaId),
-        point: &SnapshotPoint,
-    ) -> Result<(), &'static str> {
+    pub fn begin_receiving(&mut self, shard: ShardId, message: &Message) -> Result<(), &'static str> {
+        let point = snapshot_point(message).ok_or("it is no snapshot")?;
+        let id = ReplicaId(message.to);
         let lacks_room = self.lacks_room_for_snapshots();
         let replica = self.replicas.get_mut(&shard).filter(|replica| replica.id() == id);
         let replica = replica.ok_or("it is addressed to a different replica")?;
+        replica.group_mut().check_snapshot(message);
+        if replica.group().conflict().is_some() && replica.failure().is_none() {
+            self.give_up_history(shard);
+            return Err("the replica has another history");
+        }
         let is_news = replica.group().applied().index < point.index || replica.group().has_requested(point.index);
         if !is_news || replica.failure().is_some() {
             return Err("the replica does not need it");

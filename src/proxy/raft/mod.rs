@@ -83,8 +83,6 @@ pub struct RaftShards {
     rng: Random,
     routing: RoutingTable,
     catalog: Option<Arc<Catalog>>,
-    /// The catalog as it is pushed to nodes.
-    catalog_json: Vec<u8>,
     /// The feature level whose commands clients may use.
     offered: Level,
     /// The step limit of scripts that the catalog sets.
@@ -230,7 +228,6 @@ impl Backend for RaftShards {
             routing: RoutingTable::new(settings.zone.clone()),
             catalog: None,
             offered: Level::FIRST,
-            catalog_json: Vec::new(),
             script_steps: None,
             departures: None,
             arrivals: nodes::arrivals::Arrivals::default(),

@@ -391,7 +391,7 @@ mod tests {
     #[test]
     fn moves_are_weighed_by_the_slots_that_move() {
         let catalog = Catalog::found(ClusterId(1), 2, &file(1, "a"), &BTreeMap::new());
-        let (source, gathered) = (catalog.data_shards()[0].id, Gathered { catalog: None, answers: Vec::new() });
+        let (source, gathered) = (catalog.data_shards()[0].id, Gathered::default());
         let slot = |number, keys| SlotUsage { slot: Slot::new(number).unwrap(), keys, bytes: keys * 1024 };
         let usage = SlotUsages::from([(source, vec![slot(0, 5), slot(8191, 7), slot(8192, 20), slot(16383, 30)])]);
         let estimate = PlanEstimate::of(Plan::of(&catalog, &file(2, "ab")), &gathered, &usage, Ok(Vec::new()));
@@ -420,7 +420,7 @@ stalled: shard `a`: it has no reachable leader, so no slots can move in or out u
             let catalog =
                 Catalog { level: Level::NEWEST, ..Catalog::found(ClusterId(1), 2, &before, &BTreeMap::new()) };
             let plan = Plan::of(&catalog, &with_disk(2, 200));
-            let gathered = Gathered { catalog: Some(catalog), answers: Vec::new() };
+            let gathered = Gathered { doubt: None, catalog: Some(catalog), answers: Vec::new() };
             let text = PlanEstimate::of(plan, &gathered, &SlotUsages::new(), Ok(Vec::new())).text();
             assert!(text.contains("limit 10 bytes per node, disk 200 bytes per node\n"), "{text}");
             assert_eq!(text.contains("cannot be undone"), is_new, "{text}");
@@ -430,7 +430,7 @@ stalled: shard `a`: it has no reachable leader, so no slots can move in or out u
     #[test]
     fn a_refusal_is_all_there_is_to_say() {
         let catalog = Catalog::found(ClusterId(1), 2, &file(3, "a"), &BTreeMap::new());
-        let gathered = Gathered { catalog: None, answers: Vec::new() };
+        let gathered = Gathered::default();
         let estimate =
             PlanEstimate::of(Plan::of(&catalog, &file(2, "ab")), &gathered, &SlotUsages::new(), Ok(Vec::new()));
         assert_eq!(estimate.text(), "version 2 would be refused: version 2 is older than the accepted 3\n");
@@ -439,7 +439,7 @@ stalled: shard `a`: it has no reachable leader, so no slots can move in or out u
     #[test]
     fn what_waits_is_said_first_and_that_nobody_knows_too() {
         let catalog = Catalog::found(ClusterId(1), 2, &file(1, "a"), &BTreeMap::new());
-        let gathered = Gathered { catalog: None, answers: Vec::new() };
+        let gathered = Gathered::default();
         let estimate =
             |foreseen| PlanEstimate::of(Plan::of(&catalog, &file(2, "ab")), &gathered, &SlotUsages::new(), foreseen);
         let hindrance = Hindrance { shard: ShardName::new("b"), node: None, reason: "node `n1` is gone".to_owned() };

@@ -88,7 +88,7 @@ fn gathered() -> Gathered {
         answered(&catalog, "n2", Role::Leader, 5, 100, 101),
         dead("n3"),
     ];
-    Gathered { catalog: Some(catalog), answers }
+    Gathered { doubt: None, catalog: Some(catalog), answers }
 }
 
 /// The same, where n2 leads the catalog, too.
@@ -257,21 +257,22 @@ fn a_node_that_lost_its_disk_is_followed_until_it_votes() {
         let leader = answered(catalog, "n1", Role::Leader, 3, 90, 90);
         vec![leader, answered(catalog, "n3", Role::Learner, 3, applied, applied)]
     };
-    let mut gathered = Gathered { answers: answers(&catalog, 5), catalog: Some(catalog.clone()) };
+    let mut gathered = Gathered { doubt: None, answers: answers(&catalog, 5), catalog: Some(catalog.clone()) };
     gathered.answers[1].report.as_mut().unwrap().replicas.clear();
     let text = StatusReport::of(&gathered).table();
     assert!(text.contains("yes, but its data directory is not the one the cluster knows"), "{text}");
     let voters: Vec<_> = catalog.data_shards()[0].replicas.iter().map(|r| r.id).collect();
     catalog.apply(&CatalogCommand::ReplaceNode { name: n3, old, new });
     for (applied, what) in [(0, "joining, waiting for a snapshot"), (40, "joins: has 40 of 90 entries")] {
-        let mut gathered = Gathered { answers: answers(&catalog, applied), catalog: Some(catalog.clone()) };
+        let mut gathered =
+            Gathered { doubt: None, answers: answers(&catalog, applied), catalog: Some(catalog.clone()) };
         gathered.answers[0].report.as_mut().unwrap().replicas[0].voters = voters.clone();
         let text = StatusReport::of(&gathered).table();
         let expected =
             format!("\nshard a: replica 8 on n3 {what}\nshard a: replica 6 leaves once its replacement is a voter\n");
         assert!(text.ends_with(&expected), "{text}");
     }
-    let gathered = Gathered { answers: answers(&catalog, 90), catalog: Some(catalog) };
+    let gathered = Gathered { doubt: None, answers: answers(&catalog, 90), catalog: Some(catalog) };
     assert_eq!(StatusReport::of(&gathered).changes, []);
 }
 
@@ -400,7 +401,7 @@ fn a_shard_is_lost_when_nobody_is_left_who_was_there_when_it_was_formed_or_has_a
     let nodes = ["n1", "n2", "n3"];
     let lost = |catalog: &Catalog, applied| {
         let answers = nodes.map(|node| answered(catalog, node, Role::Learner, 0, applied, 0)).to_vec();
-        StatusReport::of(&Gathered { catalog: Some(catalog.clone()), answers }).shards[0].lost
+        StatusReport::of(&Gathered { doubt: None, catalog: Some(catalog.clone()), answers }).shards[0].lost
     };
     for node in nodes {
         assert!(!lost(&catalog, 0), "one that was there may only start");
@@ -411,7 +412,10 @@ fn a_shard_is_lost_when_nobody_is_left_who_was_there_when_it_was_formed_or_has_a
     }
     assert!(!lost(&catalog, 1) && lost(&catalog, 0));
     let answers = vec![answered(&catalog, "n1", Role::Learner, 0, 0, 0), dead("n2"), dead("n3")];
-    assert!(!StatusReport::of(&Gathered { catalog: Some(catalog), answers }).shards[0].lost, "n2 may have it");
+    assert!(
+        !StatusReport::of(&Gathered { doubt: None, catalog: Some(catalog), answers }).shards[0].lost,
+        "n2 may have it"
+    );
 }
 
 #[test]
@@ -425,7 +429,7 @@ fn a_replica_that_stopped_says_why() {
 
 #[test]
 fn without_a_catalog_or_an_answer_that_is_what_is_said() {
-    let mut silent = Gathered { catalog: None, answers: vec![dead("n1")] };
+    let mut silent = Gathered { doubt: None, catalog: None, answers: vec![dead("n1")] };
     assert!(StatusReport::of(&silent).table().starts_with("no node answered\n"));
     silent.answers.push(answered(&catalog(), "n2", Role::Follower, 1, 1, 1));
     assert!(StatusReport::of(&silent).table().starts_with("no cluster yet"));
@@ -436,7 +440,7 @@ fn a_shard_without_a_leader_is_leaderless_and_shows_its_most_advanced_replica() 
     let catalog = catalog();
     let answers =
         vec![answered(&catalog, "n1", Role::Follower, 6, 7, 9), answered(&catalog, "n2", Role::Follower, 5, 8, 8)];
-    let report = StatusReport::of(&Gathered { catalog: Some(catalog), answers });
+    let report = StatusReport::of(&Gathered { doubt: None, catalog: Some(catalog), answers });
     assert_eq!(report.leaderless(), [&ShardName::new("catalog"), &ShardName::new("a")]);
     assert_eq!((report.shards[0].keys, report.shards[0].term), (8, Term(6)));
 }
@@ -469,7 +473,7 @@ fn no_node_may_stop_while_a_new_replica_depends_on_the_old_members() {
         let mut answers = roles.map(|(node, role)| answered(&catalog, node, role, 3, 90, 90)).to_vec();
         let leader = &mut answers[0].report.as_mut().unwrap().replicas[0];
         leader.joint_voters = if is_joint { vec![leader.voters.clone(); 2] } else { Vec::new() };
-        let gathered = Gathered { answers, catalog: Some(catalog.clone()) };
+        let gathered = Gathered { doubt: None, answers, catalog: Some(catalog.clone()) };
         crate::status::upgrade::needed_by(
             &gathered,
             &gathered.suspects(),

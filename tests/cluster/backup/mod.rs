@@ -8,6 +8,7 @@ mod moments;
 #[cfg(debug_assertions)]
 mod poison;
 mod recovery;
+mod reverts;
 mod secrets;
 mod stopping;
 mod takeover;

@@ -2,6 +2,7 @@
 
 use super::empty_nodes;
 use crate::support::drill::{Drill, Fault, STORE_FAULTS, URL, for_seeds};
+use crate::support::s3::Response;
 use crate::support::{Cluster, Process, await_text, config_text, free_ports, metric, program, until_true};
 
 fn stand_by(drill: &Drill, new: &Cluster) -> Process {
@@ -81,6 +82,67 @@ fn a_restore_waits_for_a_node_that_starts_late() {
     await_text(&["waiting for node `n1`"], || new.log("restore"));
     new.start_node("n1");
     assert_eq!(restore.wait(), Some(0), "{}", new.log("restore"));
+    new.end();
+    drill.cluster.end();
+}
+
+#[test]
+fn a_silent_store_holds_up_neither_a_takeover_nor_a_stopping_backup() {
+    let mut drill = Drill::start();
+    let new = empty_nodes(1, &[&[1]]);
+    let mut standby = stand_by(&drill, &new);
+    // The backup gets as far as its final listing.
+    drill.bucket.state().rule =
+        Box::new(|request| (!request.is_signed("backup", "here") || !request.query.is_empty()).then(Response::silence));
+    drill.backup.signal("TERM");
+    until_true("it is not ready", || metric(&drill.admin, "pontoon_follower_standby_ready ") == Some(0));
+    standby.signal("USR1");
+    assert_eq!(standby.wait(), Some(3));
+    await_text(&["may be missing", "has not answered for 10 s"], || new.log("restore"));
+    assert_eq!(drill.backup.wait(), Some(1));
+    await_text(&["the final listing"], || drill.cluster.log("backup"));
+    new.end();
+    drill.cluster.end();
+}
+
+#[test]
+fn a_planned_takeover_waits_for_the_position_or_fails() {
+    let mut drill = Drill::start();
+    let mut new = empty_nodes(1, &[&[1]]);
+    let mut standby = drill.spawn(&new, &["restore", URL, "--standby", "--position-timeout", "5s"]);
+    await_text(&["the standby is ready"], || new.log("restore"));
+    drill.inject(Fault::LaggingStore);
+    drill.write(10);
+    assert_eq!(drill.stop_backup(), Some(0));
+    standby.signal("USR2");
+    await_text(&["has not taken over", "takeover-position"], || new.log("restore"));
+    std::fs::write(new.data("takeover-position"), drill.cluster.log("backup").replace('\n', "\r\n")).unwrap();
+    standby.signal("USR2");
+    await_text(&["has not reached its store"], || new.log("restore"));
+    assert_eq!(standby.ended(), None);
+
+    drill.bucket.state().rule = Box::new(|_| None);
+    standby.signal("USR2");
+    assert_eq!(standby.wait(), Some(0));
+    let log = new.log("restore");
+    assert!(!log.contains("may be missing"), "{log}");
+    new.start_proxy(&[]);
+    drill.judge(true, &mut new.connect(), &log);
+    new.end();
+}
+
+#[test]
+fn a_backup_that_starts_again_removes_its_end_mark() {
+    let mut drill = Drill::start();
+    assert_eq!(drill.stop_backup(), Some(0));
+    drill.inject(Fault::BackupKilled);
+    let new = empty_nodes(1, &[&[1]]);
+    let mut standby = stand_by(&drill, &new);
+    drill.backup.kill();
+    standby.signal("USR1");
+    assert_eq!(standby.wait(), Some(0));
+    let log = new.log("restore");
+    assert!(log.contains("may be missing, because the backup has no end mark"), "{log}");
     new.end();
     drill.cluster.end();
 }

@@ -8,4 +8,5 @@ mod once;
 mod reads;
 mod rebuild;
 mod restarts;
+pub mod reverts;
 mod surroundings;

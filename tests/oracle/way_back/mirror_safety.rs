@@ -3,7 +3,7 @@
 use redis::{Commands, cmd};
 
 use super::mirror::Mirrored;
-use crate::support::drill::{Drill, URL, for_seeds};
+use crate::support::drill::{Drill, Fault, URL, for_seeds};
 use crate::support::resp::Client;
 use crate::support::{Cluster, RedisServer, await_text, free_ports, metric, printed, until_true};
 
@@ -46,7 +46,7 @@ fn a_drill_loses_no_write_unless_the_drain_fails() {
 fn a_drain_fails_after_a_refused_command_if_the_mirror_can_log_in() {
     let mut it = mirrored(&[]);
     let replica = RedisServer::configured(
-        "rename-command RESTORE ''\nuser default on nopass ~* +@all -info\nuser check on >secret +info",
+        "rename-command RESTORE ''\nuser default on nopass ~* +@all -info\nuser check on >secret +info +select",
     );
     it.attach(&replica);
     it.await_replica(&replica);
@@ -170,4 +170,38 @@ fn what_a_server_cannot_load_is_converted_or_left_out_in_full_syncs_and_batches(
         assert!(printed(&compared).contains("library deep1 is not in the source"), "{}", printed(&compared));
         it.cluster.end();
     }
+}
+
+#[test]
+fn no_full_sync_is_sent_until_the_login_works() {
+    let mut it = mirrored(&[]);
+    let replica = RedisServer::configured("user check on >other");
+    std::fs::write(it.cluster.data("password"), "secret\n").unwrap();
+    it.flags = ["--replica-user=check", "--replica-password-file=./password"].map(String::from).into();
+    it.start_mirror();
+    await_text(&["any client that announces a port"], || it.cluster.log("mirror"));
+    it.flags.push(format!("--replica-address={}", replica.addr()));
+    it.start_mirror();
+    await_text(&["WRONGPASS"], || it.cluster.log("mirror"));
+    // The mirror must not use the port that the replica announces.
+    assert_eq!(replica.client().ask(&format!("CONFIG SET replica-announce-port {}", free_ports(1)[0])), "+OK");
+    it.attach(&replica);
+    for (refusal, cure) in [("its full sync is refused", ">secret"), ("'info'", "+info"), ("'select'", "+select")] {
+        await_text(&[refusal], || it.cluster.log("mirror"));
+        assert_eq!(it.full_syncs(), Some(0));
+        assert_eq!(replica.client().ask(&format!("ACL SETUSER check {cure}")), "+OK");
+    }
+    it.await_replica(&replica);
+    it.cluster.end();
+}
+
+#[test]
+fn a_drain_keeps_its_timeout_while_the_store_is_silent() {
+    let mut drill = Drill::start();
+    let port = free_ports(1)[0];
+    let _mirror = drill.spawn(&drill.cluster, &["mirror", URL, "--listen", &format!("127.0.0.1:{port}")]);
+    await_text(&["mirror listens"], || drill.cluster.log("mirror"));
+    drill.inject(Fault::SilentStore);
+    assert!(Client::connect(port).ask("MIRROR.DRAIN 100").contains("has not caught up in time"));
+    drill.cluster.end();
 }

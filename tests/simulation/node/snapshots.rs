@@ -94,9 +94,10 @@ impl World {
     pub(super) fn offer_transfer(&mut self, node: usize, transfer: Transfer) {
         let running = self.running(node);
         let (number, replica, point) = (transfer.number, (transfer.shard, transfer.receiver()), transfer.point());
+        let message = transfer.message.clone();
         let verdicts = Arc::clone(&running.verdicts);
         running.engines().post(transfer.shard, move |it| {
-            let is_accepted = it.engine.begin_receiving(replica, &point).is_ok();
+            let is_accepted = it.engine.begin_receiving(replica.0, &message).is_ok();
             // Some transfers find the container full.
             if is_accepted && number % 4 == 3 {
                 it.engine.make_room_for_snapshot((replica.0, point.index), it.now, it.wall, it.answers);

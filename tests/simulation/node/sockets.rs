@@ -202,6 +202,7 @@ impl World {
             incarnation: INCARNATION,
             keeps_leases: running.home.keeps_leases(),
             level: running.home.level(),
+            start: running.home.start(),
             catalog: running.supervisor.catalog().map(|c| &**c),
         };
         let json = serde_json::to_vec(&proxy_link::judge(host, &hello)?).map_err(|e| e.to_string())?;

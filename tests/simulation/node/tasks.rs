@@ -113,6 +113,10 @@ impl World {
             }
         }
         for replica in engine.replicas() {
+            // It may have the history from before the revert.
+            if self.was_reverted && !replica.group().is_proven() {
+                continue;
+            }
             noted ^= self.invariants.observe(node, self.now_us, replica);
             self.invariants.spools.observe(node, self.now_us, replica, self.limits);
             self.delayed_us = replica.is_delayed(now).then_some(self.now_us).or(self.delayed_us);
@@ -263,6 +267,12 @@ impl World {
             NodeAction::Meet(_) => self.link_up(node),
             NodeAction::Failed(error) => self.died(node, &error.to_string()),
             NodeAction::Marked { .. } => {}
+            NodeAction::OtherHistory { found, record } => {
+                assert!(self.was_reverted, "node {node} without a revert: {found}");
+                self.running(node).home.poison_files().save(found.shard, &record).expect("its disk works");
+                self.count("sealed replicas");
+                self.schedule(100_000, crate::world::Due::Undo(crate::faults::Fault::Falls { node }));
+            }
             NodeAction::OldCopy(found) => panic!("node {node} lost what it had acknowledged: {found:?}"),
         }
     }

@@ -9,5 +9,6 @@ pub mod expiry;
 pub mod gray;
 pub mod handoff;
 mod lost_shard;
+mod revert;
 mod story;
 pub mod voter;

@@ -104,6 +104,14 @@ impl Stores {
         })))
     }
 
+    /// The stores as they are now, on a fork of their disk.
+    pub fn fork(&self, disk: Disk, seed: u64) -> Self {
+        let fork = Self::new(disk, seed);
+        fork.state().versions = self.state().versions.clone();
+        fork.state().last_version = self.state().last_version;
+        fork
+    }
+
     /// Gives the node a page cache that serves none, half or most of the reads.
     pub fn choose_page_cache(&self) {
         let mut state = self.state();

@@ -115,7 +115,8 @@ impl Mirror {
                     reply.ok();
                 }
                 (b"psync", [id, offset]) => {
-                    let probe = Probe::new(announced.address(), &self.options.replica_login);
+                    let address = self.options.replica_address.clone().or_else(|| announced.address());
+                    let probe = Probe::new(address, &self.options.replica_login);
                     let served = self.serve_replica(&mut requests, &probe, id, offset);
                     return served
                         .inspect_err(|error| tracing::warn!(replica = %client, "a replica is disconnected: {error}"));

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::Mirror;
 use super::link::{CatchUp, Dismissed, Ticket, Undelivered};
-use crate::backup::Manifest;
 use crate::backup::follow::CutPosition;
 use crate::net::lock;
 use crate::protocol::numbers::parse_i64;
@@ -46,7 +45,7 @@ impl Mirror {
             patience_ms.ok_or("ERR MIRROR.DRAIN takes the milliseconds to wait, like MIRROR.DRAIN 30000")?;
         let deadline = self.clock.now() + Duration::from_millis(patience_ms.unsigned_abs());
         let left = || deadline.since(self.clock.now());
-        let manifest = Manifest::read(&self.archive).map_err(|_| STALLED)?;
+        let manifest = self.read_manifest(left()).ok_or(STALLED)?;
         if self.sees_other_cluster() {
             return Err(OTHER_CLUSTER);
         }
@@ -81,14 +80,15 @@ impl Mirror {
         self.link.wait_until_loaded(ticket)?;
         let mut has_warned = false;
         loop {
-            let mut pause = CHECK_PAUSE;
-            if let Verdict::Unchecked(error) = self.check(ticket)? {
-                pause = UNCHECKED_PAUSE;
-                if !has_warned {
-                    warn_of_unchecked("the replica", &error);
-                    has_warned = true;
-                }
+            let verdict = self.check(ticket)?;
+            match &verdict {
+                _ if has_warned => {}
+                Verdict::Unchecked(error) => warn_of_unchecked("the replica", error),
+                Verdict::Unanswered(error) => tracing::warn!("the replica cannot be checked: {error:#}"),
+                Verdict::Intact | Verdict::Refused => {}
             }
+            has_warned = matches!(verdict, Verdict::Unchecked(_) | Verdict::Unanswered(_));
+            let pause = if matches!(verdict, Verdict::Unchecked(_)) { UNCHECKED_PAUSE } else { CHECK_PAUSE };
             self.link.pause(ticket, pause)?;
         }
     }

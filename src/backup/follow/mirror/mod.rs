@@ -20,7 +20,7 @@ use std::time::Duration;
 use self::link::Link;
 use self::logins::Logins;
 use super::{Follower, FollowerMetrics, Progress};
-use crate::backup::{Archive, BackupError};
+use crate::backup::{Archive, BackupError, Manifest};
 use crate::keyspace::{BatchError, Cut, ReplicaTarget};
 use crate::net::{Clock, Entropy};
 use crate::protocol::internal::export::{ExportDialect, LoadedModules};
@@ -39,6 +39,8 @@ pub struct MirrorOptions {
     pub password: Option<PasswordHash>,
     /// The arguments of `AUTH` at the replica, if any.
     pub replica_login: Vec<Vec<u8>>,
+    /// Where to log in, whatever address a replica announces.
+    pub replica_address: Option<String>,
     /// Whether a full sync may replace data that a mirror of another cluster has sent.
     pub allows_other_cluster: bool,
 }
@@ -70,6 +72,11 @@ impl Mirror {
 
     /// Accepts connections, for as long as the process runs.
     pub fn accept(self: Arc<Self>, listener: &TcpListener) {
+        if let Err(refusal) =
+            probe::Probe::new(self.options.replica_address.clone(), &self.options.replica_login).applicant()
+        {
+            tracing::error!("{refusal}");
+        }
         loop {
             let Ok((socket, _)) = listener.accept() else {
                 std::thread::sleep(ACCEPT_PAUSE);
@@ -82,6 +89,15 @@ impl Mirror {
                 tracing::warn!("a connection is closed, because no thread could be started: {error}");
             }
         }
+    }
+
+    /// Reads the manifest on another thread, because a silent store would hold up the caller for minutes.
+    fn read_manifest(&self, timeout: Duration) -> Option<Manifest> {
+        let (sender, receiver) = std::sync::mpsc::channel();
+        let archive = self.archive.clone();
+        let thread = std::thread::Builder::new().name("pontoon-mirror".to_owned());
+        thread.spawn(move || drop(sender.send(Manifest::read(&archive)))).ok()?;
+        receiver.recv_timeout(timeout).ok()?.ok()
     }
 
     /// Whether the follower refuses the backup that is in the store now.

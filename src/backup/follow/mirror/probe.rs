@@ -26,6 +26,10 @@ pub struct Applicant {
     modules: LoadedModules,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("the login at the replica does not work; check --replica-password-file, and the rights +info +select: {0:#}")]
+pub struct LoginRefused(anyhow::Error);
+
 impl Probe {
     pub fn new(address: Option<String>, login: &[Vec<u8>]) -> Self {
         Self(address.map(|address| Endpoint { address, login: login.to_vec(), tls: None, limits: LIMITS }))
@@ -49,22 +53,36 @@ impl Probe {
     pub fn is_futile(&self, error: &anyhow::Error, has_worked: bool) -> bool {
         let Some(ErrorReply(text)) = error.downcast_ref() else { return !has_worked };
         let is_transient = text.starts_with("BUSY") || text.contains("max number of clients");
-        !is_transient && self.0.as_ref().is_none_or(|endpoint| endpoint.login.is_empty())
+        !is_transient && !self.has_login()
     }
 
-    pub fn applicant(&self) -> Option<Applicant> {
-        let (mut connection, info) = self.ask().ok()?;
-        if info.text("master_link_status") != "down" {
-            return None;
+    /// The server that asks for a full sync, or why the mirror has no means to check it. Fails if the mirror has a login that does not work.
+    pub fn applicant(&self) -> Result<Result<Applicant>, LoginRefused> {
+        match self.inspect() {
+            Err(error) if self.has_login() && error.is::<ErrorReply>() => Err(LoginRefused(error)),
+            inspected => Ok(inspected),
         }
-        let listed = connection.ask(&["INFO", "modules"]).ok()?.into_text().ok()?;
+    }
+
+    fn has_login(&self) -> bool {
+        self.0.as_ref().is_some_and(|endpoint| !endpoint.login.is_empty())
+    }
+
+    fn inspect(&self) -> Result<Applicant> {
+        let (mut connection, info) = self.ask()?;
+        let listed = connection.ask(&["INFO", "modules"])?.into_text()?;
         let has = |name: &str| listed.contains(&format!("name={name},"));
         let modules = LoadedModules { json: has("ReJSON") || has("json"), bloom: has("bf") };
-        let mut lacks =
-            |number: u8| connection.select(number.into()).is_err_and(|it| it.to_string().contains("out of range"));
-        let databases =
-            (1..DATABASE_NUMBERS).rev().take_while(|number| lacks(*number)).min().unwrap_or(DATABASE_NUMBERS);
-        Some(Applicant { info, databases, modules })
+        let mut databases = DATABASE_NUMBERS;
+        for number in (1..DATABASE_NUMBERS).rev() {
+            match connection.select(number.into()) {
+                Err(error) if error.to_string().contains("out of range") => databases = number,
+                Err(error) if self.has_login() && error.to_string().starts_with("NOPERM") => return Err(error),
+                _ => break,
+            }
+        }
+        ensure!(info.text("master_link_status") == "down", "the server at its address is not waiting for a full sync");
+        Ok(Applicant { info, databases, modules })
     }
 }
 

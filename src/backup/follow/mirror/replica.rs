@@ -7,9 +7,8 @@ use std::time::Duration;
 use super::backlog::Backlog;
 use super::connection::{Requests, SILENCE_MAX};
 use super::link::{CatchUp, Dismissed, Peer, Ticket};
-use super::probe::{Applicant, Probe};
+use super::probe::{Applicant, LoginRefused, Probe};
 use super::{Mirror, stream_id};
-use crate::backup::Manifest;
 use crate::backup::follow::FollowedCut;
 use crate::keyspace::rdb::{RdbCursor, RdbFrame};
 use crate::protocol::internal::export::ExportPlan;
@@ -19,6 +18,7 @@ use crate::protocol::numbers::parse_i64;
 const KEEPALIVE: Duration = Duration::from_secs(1);
 /// The marker at the end of a snapshot has 40 hexadecimal digits.
 const MARKER_BITS: usize = 160;
+const MANIFEST_TIMEOUT: Duration = Duration::from_secs(10);
 const PIECE_BYTES: usize = 256 << 10;
 
 impl From<Dismissed> for io::Error {
@@ -31,6 +31,7 @@ impl From<Dismissed> for io::Error {
 enum FullSync {
     Sent,
     Refused(&'static str),
+    LoginRefused(LoginRefused),
 }
 
 impl Mirror {
@@ -59,6 +60,10 @@ impl Mirror {
         let served = self.sync_fully(socket, ticket, probe, id).and_then(|sync| match sync {
             FullSync::Sent => self.stream(requests, ticket, None),
             FullSync::Refused(reason) => refuse(socket, reason),
+            FullSync::LoginRefused(refusal) => {
+                refuse(socket, "the mirror cannot log in to the replica: see the mirror's log")
+                    .map_err(|_| io::Error::other(format!("its full sync is refused, because {refusal}")))
+            }
         });
         self.link.release(ticket);
         served
@@ -66,7 +71,10 @@ impl Mirror {
 
     /// Only a cut from after the request may replace the replica's data. So a backup that has stopped never does.
     fn sync_fully(&self, mut socket: &TcpStream, ticket: Ticket, probe: &Probe, old_id: &[u8]) -> io::Result<FullSync> {
-        let Ok(manifest) = Manifest::read(&self.archive) else {
+        if let Err(refusal) = probe.applicant() {
+            return Ok(FullSync::LoginRefused(refusal));
+        }
+        let Some(manifest) = self.read_manifest(MANIFEST_TIMEOUT) else {
             return Ok(FullSync::Refused("the backup cannot be read: see the mirror's log"));
         };
         tracing::info!("a replica asks for a full sync, which starts when the mirror has caught up");
@@ -80,11 +88,15 @@ impl Mirror {
                 continue;
             }
             // The probe may take longer than a cut stays the newest, so the cut is chosen after it.
-            let applicant = probe.applicant();
+            let applicant = match probe.applicant() {
+                Ok(applicant) => applicant,
+                Err(refusal) => return Ok(FullSync::LoginRefused(refusal)),
+            };
             let Some(cut) = self.link.wait_for_cut(&mut catch_up, KEEPALIVE) else { continue };
-            if let Some(reason) = self.obstacle(&cut, old_id, applicant.as_ref()) {
+            if let Some(reason) = self.obstacle(&cut, old_id, applicant.as_ref().ok()) {
                 return Ok(FullSync::Refused(reason));
             }
+            let applicant = applicant.inspect_err(|error| tracing::warn!("the full sync is unchecked: {error:#}")).ok();
             let id = stream_id::generate(cut.manifest.cluster, &self.entropy);
             let backlog = Backlog::new(id.clone(), cut.mark, applicant.and_then(|it| it.counters()));
             if self.link.begin_stream(ticket, backlog, &cut)? {

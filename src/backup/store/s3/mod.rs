@@ -341,6 +341,10 @@ impl Place for S3Bucket {
         Ok(names)
     }
 
+    fn progress(&self) -> u64 {
+        self.transport.progress()
+    }
+
     fn claim(&self) -> Result<(), BackupError> {
         Ok(())
     }

@@ -4,6 +4,9 @@
 
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -33,6 +36,8 @@ const UPLOAD_MAX: Duration = Duration::from_secs(600);
 const IDLE_MAX: Duration = Duration::from_secs(15);
 /// The maximum object size, which fits a segment with the largest possible entry.
 const OBJECT_BYTES_MAX: usize = 2 << 30;
+/// This much of an unfinished response counts as progress. A slower trickle is no better than silence.
+const PROGRESS_BYTES: usize = 64 << 10;
 
 /// Marks a page of a listing that is not the last. The library goes by the continuation token alone, which some stores omit.
 #[derive(Clone, Copy)]
@@ -44,6 +49,7 @@ pub struct Transport {
     /// `None` if all connections are direct.
     proxies: Option<WebProxies>,
     response_bytes_max: usize,
+    progress: Arc<AtomicU64>,
 }
 
 impl Transport {
@@ -76,12 +82,17 @@ impl Transport {
         let builder = builder.tls_backend_preconfigured(tls_config(settings)?).redirect(redirect::Policy::none());
         let builder = builder.user_agent(concat!("pontoon/", env!("CARGO_PKG_VERSION"))).pool_idle_timeout(IDLE_MAX);
         let client = builder.build().map_err(|error| error.to_string())?;
-        Ok(Self { client, proxies, response_bytes_max: OBJECT_BYTES_MAX })
+        Ok(Self { client, proxies, response_bytes_max: OBJECT_BYTES_MAX, progress: Arc::default() })
     }
 
     /// A transport over the same connections that refuses longer responses.
     pub fn limited_to(&self, response_bytes_max: usize) -> Self {
         Self { response_bytes_max, ..self.clone() }
+    }
+
+    /// The number of successful responses, and of large parts of responses.
+    pub fn progress(&self) -> u64 {
+        self.progress.load(Relaxed)
     }
 
     /// Returns the body of a successful response. `server` names the other side in errors, which never quote `secret`.
@@ -114,7 +125,9 @@ impl Transport {
         let (head, body) = response.map_err(|_| lost("no response in time"))?.map_err(broken)?.into_parts();
         let (mut pieces, mut body) = (body.bytes_stream(), Vec::new());
         while let Some(piece) = timeout(SILENCE_MAX, pieces.next()).await.map_err(|_| lost("the response stalled"))? {
+            let parts_before = body.len() / PROGRESS_BYTES;
             body.extend_from_slice(&piece.map_err(broken)?);
+            self.progress.fetch_add((body.len() / PROGRESS_BYTES - parts_before) as u64, Relaxed);
             if body.len() > self.response_bytes_max {
                 return Err(Failure::fatal(lost("the response is too large").text));
             }
@@ -122,6 +135,7 @@ impl Transport {
         // A store that has already sent its status reports an error in the body. No object of a backup starts like XML.
         let is_error = body.starts_with(b"<") && memchr::memmem::find(&body, b"<Error>").is_some();
         if head.status.is_success() && !is_error {
+            self.progress.fetch_add(1, Relaxed);
             let is_strong = |tag: &&HeaderValue| tag.to_str().is_ok_and(|tag| !tag.starts_with("W/"));
             return Ok((body, head.headers.get(ETAG).filter(is_strong).cloned()));
         }

@@ -89,6 +89,12 @@ pub struct RestoreArgs {
     /// Follow a continuous backup, and create the cluster from its newest data on SIGUSR1
     #[arg(long, conflicts_with_all = ["at", "to"])]
     pub standby: bool,
+    /// With --standby: file with the position that a takeover on SIGUSR2 waits for [default: takeover-position, next to --config]
+    #[arg(long, requires = "standby", value_name = "FILE")]
+    pub position_file: Option<std::path::PathBuf>,
+    /// With --standby: how long that takeover waits for the position
+    #[arg(long, requires = "standby", value_name = "TIME", default_value = "15m", value_parser = duration)]
+    pub position_timeout: Duration,
     /// With --standby: address to serve metrics on
     #[arg(long, requires = "standby", value_parser = listen_address)]
     pub admin_listen: Option<SocketAddr>,

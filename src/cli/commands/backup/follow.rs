@@ -6,15 +6,14 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use hyper::StatusCode;
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::args::{FollowedCluster, KeyFlag, SkipFlags};
+use super::takeover::TakeoverRequests;
 use crate::backup::follow::feed::{FEED_SETTINGS, Feed, FeedError, FeedStart};
 use crate::backup::follow::mirror::{Mirror, MirrorOptions};
 use crate::backup::follow::{CutPosition, FollowSettings, Follower, FollowerKind, FollowerMetrics};
@@ -31,8 +30,8 @@ use crate::net::http::{self, HttpLimits, TEXT};
 use crate::net::listen::supported_address;
 use crate::protocol::prose::os_reason;
 use crate::storage::text_file::read_password;
-use crate::topology::DATABASE_NUMBERS;
 use crate::topology::password::PasswordHash;
+use crate::topology::{DATABASE_NUMBERS, HostPort};
 use crate::workspace::{WorkFlags, Workspace};
 
 const LAG_LOG_EVERY: Duration = Duration::from_secs(10);
@@ -72,6 +71,9 @@ pub struct MirrorArgs {
     /// File with the password that the replica must send (its `masterauth`); required unless --listen is a loopback address
     #[arg(long, env = "PONTOON_MIRROR_PASSWORD_FILE", hide_env_values = true, value_name = "FILE")]
     password_file: Option<PathBuf>,
+    /// Address of the replica, and the only one that is sent its login [default: the address that the replica announces]
+    #[arg(long, env = "PONTOON_REPLICA_ADDRESS", value_name = "HOST:PORT")]
+    replica_address: Option<HostPort>,
     /// User with which the mirror logs in to the replica, to check that it has refused no command
     #[arg(long, env = "PONTOON_REPLICA_USER", value_name = "NAME", requires = "replica_password_file")]
     replica_user: Option<String>,
@@ -121,19 +123,19 @@ fn listen(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {
 }
 
 /// Does what a follower cannot do while its thread replays: handles signals, logs the lag and serves the metrics. Ctrl-C and SIGTERM end
-/// the process with `exit_code`. Returns a flag that SIGUSR1 sets.
+/// the process with `exit_code`. Returns the requests for a takeover.
 pub(super) fn attend(
     workspace: &Workspace,
     metrics: &Arc<FollowerMetrics>,
     admin_listen: Option<SocketAddr>,
     exit_code: i32,
-) -> anyhow::Result<Arc<AtomicBool>> {
+) -> anyhow::Result<Arc<TakeoverRequests>> {
     signals::ignore_harmless();
     // Before the runtime exists, because the caller's own runtime would not let an error drop it.
     let listener = admin_listen.map(|address| listen(address, "--admin-listen")).transpose()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let entered = runtime.enter();
-    let mut wake = signal(SignalKind::user_defined1())?;
+    let requests = TakeoverRequests::listen()?;
     if let Some(listener) = listener {
         listener.set_nonblocking(true)?;
         tracing::info!(address = %listener.local_addr()?, "metrics are served");
@@ -145,17 +147,11 @@ pub(super) fn attend(
             })
         }));
     }
-    let (metrics, is_woken) = (Arc::clone(metrics), Arc::new(AtomicBool::new(false)));
+    let metrics = Arc::clone(metrics);
     runtime.spawn(async move {
         loop {
             tokio::time::sleep(LAG_LOG_EVERY).await;
             tracing::info!(lag_seconds = metrics.lag().as_secs_f64(), "following the backup");
-        }
-    });
-    let flag = Arc::clone(&is_woken);
-    runtime.spawn(async move {
-        while wake.recv().await.is_some() {
-            flag.store(true, Relaxed);
         }
     });
     drop(entered);
@@ -164,7 +160,7 @@ pub(super) fn attend(
         runtime.block_on(signals::stop());
         directory.remove_and(|| std::process::exit(exit_code));
     })?;
-    Ok(is_woken)
+    Ok(requests)
 }
 
 impl FollowFlags {
@@ -199,8 +195,14 @@ pub fn mirror(args: &MirrorArgs) -> anyhow::Result<()> {
         modules: args.modules.loaded(),
         password: read(&args.password_file)?.as_deref().map(PasswordHash::of),
         replica_login: replica_user.into_iter().chain(read(&args.replica_password_file)?).collect(),
+        replica_address: args.replica_address.as_ref().map(HostPort::to_string),
         allows_other_cluster: args.followed.allow_other_cluster,
     };
+    if args.replica_password_file.is_some() && args.password_file.is_none() && args.replica_address.is_none() {
+        tracing::warn!(
+            "any client that announces a port is sent the replica's password: add --password-file or --replica-address"
+        );
+    }
     args.follow.run(FollowerKind::Mirror, args.followed.settings(), |follower, archive, metrics| {
         let listener = listen(args.listen, "--listen")?;
         let address = listener.local_addr()?;

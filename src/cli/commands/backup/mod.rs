@@ -8,6 +8,7 @@ pub mod restore;
 mod retire;
 mod settings;
 mod standby;
+mod takeover;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -75,7 +76,11 @@ async fn use_store(args: &BackupArgs) -> anyhow::Result<()> {
     .await;
     let recorded = recorded.with_context(|| args.url.clone())?;
     let (cluster, bytes, spans) = (recorded.cluster, size(recorded.bytes), span_lines(&recorded.spans));
-    args.output.show(&recorded, &format!("backup of cluster {cluster}: its last full copy has {bytes}\n{spans}"))
+    let mut text = format!("backup of cluster {cluster}: its last full copy has {bytes}\n{spans}");
+    if args.follow {
+        text += &format!("\nit ends at position {}", recorded.position);
+    }
+    args.output.show(&recorded, &text)
 }
 
 /// A workspace that Ctrl-C and SIGTERM remove too. The replay blocks the command's thread, so another one waits for them.

@@ -1,8 +1,7 @@
-//! `pontoon restore --standby`: follows a backup, and creates the cluster from its newest cut on SIGUSR1.
+//! `pontoon restore --standby`: follows a backup, and creates the cluster from its newest cut at a [signal](super::takeover).
 
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -11,9 +10,10 @@ use tokio::time::sleep;
 use super::args::RestoreArgs;
 use super::follow::attend;
 use super::restore::{EmptyNodes, SentCluster, check_databases};
+use super::takeover::{LAST_READS, Takeover};
 use crate::backup::follow::standby::{Shortfall, Standby};
 use crate::backup::follow::{FollowedCut, Follower, FollowerKind, FollowerMetrics};
-use crate::backup::{Archive, BackupError, BackupStore, RestoredCluster};
+use crate::backup::{Archive, BackupStore, RestoredCluster};
 use crate::cli::commands::import::EXIT_LEFT_OUT;
 use crate::cli::process::logging::Log;
 use crate::cli::process::systemd;
@@ -23,15 +23,14 @@ use crate::workspace::Workspace;
 
 /// The pause between two rehearsals of the takeover.
 const REHEARSAL_PAUSE: Duration = Duration::from_secs(3);
-/// A takeover starts no further attempt to read the end of the backup after this time.
-const LAST_READS: Duration = Duration::from_secs(10);
 
 pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<ExitCode> {
     let mut workspace = Workspace::new(&args.work.options());
     let metrics = Arc::new(FollowerMetrics::new(Clock::system(), FollowerKind::Standby));
-    // First of all, because SIGUSR1 would otherwise end the process.
-    let takes_over = attend(&workspace, &metrics, args.admin_listen, 1)?;
-    let archive = Archive::new(BackupStore::open(&args.url, args.store.cloud_credentials)?, args.key.read()?);
+    // First of all, because a signal would otherwise end the process.
+    let requests = attend(&workspace, &metrics, args.admin_listen, 1)?;
+    let store = BackupStore::open(&args.url, args.store.cloud_credentials)?.with_silence_limit(LAST_READS);
+    let archive = Archive::new(store, args.key.read()?);
     let mut skips = args.skip.skips();
     let _watchdog = skips.watch();
     let follower = Follower::new(&archive, &mut workspace, &mut skips, args.followed.settings(), &metrics);
@@ -43,26 +42,27 @@ pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<ExitCode> {
     check_databases(cut_of(&standby).cut.slots(), cut_of(&standby).manifest.spread, nodes.config.spread)?;
 
     let mut readiness = Readiness { clock: Clock::system(), due: Moment::default(), was_unread: false, reported: None };
-    let mut sent = loop {
+    let mut pending = None;
+    let (mut sent, doubt) = loop {
         readiness.update(args, &standby, &metrics, log).await;
-        if !takes_over.swap(false, Relaxed) {
-            sleep(standby.catch_up()?).await;
-            continue;
+        match requests.take(args) {
+            Ok(request) => pending = request.or(pending),
+            Err(error) => log_failure(&error),
         }
-        read_the_rest(&mut standby).await?;
-        match take_over(args, cut_of(&standby)).await {
-            Ok(sent) => break sent,
-            // The backup may be gone, so this process may have the only copy.
-            Err(error) => {
-                tracing::error!("the standby has not taken over; send SIGUSR1 again once this is fixed: {error:#}")
+        let pause = standby.catch_up()?;
+        if let Some(takeover) = pending.take() {
+            match take_over(args, &takeover, &standby).await {
+                Ok(Some(sent)) => break (sent, takeover.doubt(&standby)),
+                Ok(None) => pending = Some(takeover),
+                Err(error) => log_failure(&error),
             }
         }
+        sleep(pause).await;
     };
-
     let shortfall = standby.shortfall();
-    if let Some(shortfall) = &shortfall {
+    if let Some(doubt) = doubt {
         let warning =
-            format!("writes after {} may be missing, because {shortfall}", date(cut_of(&standby).mark.resolved_ms));
+            format!("writes after {} may be missing, because {doubt}", date(cut_of(&standby).mark.resolved_ms));
         log.say(&format!("warning: {warning}"));
         sent.warnings.push(warning);
     }
@@ -78,17 +78,9 @@ fn cut_of<'a>(standby: &'a Standby<'_>) -> &'a FollowedCut {
     standby.newest().expect("a standby never loses its cut")
 }
 
-/// Catches up for a takeover, and waits out a short outage of the store.
-async fn read_the_rest(standby: &mut Standby<'_>) -> Result<(), BackupError> {
-    let clock = Clock::system();
-    let deadline = clock.now() + LAST_READS;
-    loop {
-        let pause = standby.catch_up()?;
-        if !matches!(standby.shortfall(), Some(Shortfall::Unread(_))) || clock.now() >= deadline {
-            return Ok(());
-        }
-        sleep(pause).await;
-    }
+/// The standby keeps running, because the backup may be gone and this process may have the only copy.
+fn log_failure(error: &anyhow::Error) {
+    tracing::error!("the standby has not taken over; send the signal again once this is fixed: {error:#}");
 }
 
 /// Rehearses the takeover at intervals, because the data grows and the nodes change, and reports each change of the result.
@@ -137,10 +129,18 @@ impl Readiness {
     }
 }
 
-/// Checks the nodes again, because they and the file may have changed since the start.
-async fn take_over(args: &RestoreArgs, cut: &FollowedCut) -> anyhow::Result<SentCluster> {
+/// Takes over if that is due. Checks the nodes again, because they and the file may have changed since the start.
+async fn take_over(
+    args: &RestoreArgs,
+    takeover: &Takeover,
+    standby: &Standby<'_>,
+) -> anyhow::Result<Option<SentCluster>> {
+    if !takeover.is_due(standby)? {
+        return Ok(None);
+    }
+    let cut = cut_of(standby);
     let restored = RestoredCluster { at_ms: cut.mark.resolved_ms, slots: cut.cut.slots().to_vec() };
     let sent = EmptyNodes::check(args).await?.send(args, &cut.manifest, restored).await?;
     sent.create().await?;
-    Ok(sent)
+    Ok(Some(sent))
 }

@@ -53,8 +53,7 @@ pub async fn run(args: &ReshardArgs, log: &Log) -> anyhow::Result<()> {
     let options = &args.options;
     let operator = options.files.operator("reshard")?;
     let file = config_file::load(&options.files.config)?;
-    let gathered =
-        if options.offline { Gathered { catalog: None, answers: Vec::new() } } else { gather(&operator, &file).await };
+    let gathered = if options.offline { Gathered::default() } else { gather(&operator, &file).await };
     match (&args.action, args.action.edit()?) {
         (_, None) if options.offline => bail!("`show` asks the cluster for its file: leave out `--offline`"),
         (_, Some(edit)) => make(options, &operator, &file, &edit, &gathered, log).await,
@@ -238,15 +237,19 @@ async fn propose(
     text: &str,
     origin: &str,
 ) -> anyhow::Result<Option<CatalogOutcome>> {
+    gathered.check_no_tie()?;
     if gathered.catalog.is_none() {
         return Ok(None);
     }
     let targets = gathered.targets();
-    let outcome =
-        awaiting_election(|| operator.propose(&targets, text, origin)).await.map_err(|error| match error {
-            OperatorError::NoLeader(_) => anyhow!("{error}{LATER}"),
-            error => error.into(),
-        })?;
+    let attempt = || async {
+        gathered.confirm(operator).await?;
+        operator.propose(&targets, text, origin).await
+    };
+    let outcome = awaiting_election(attempt).await.map_err(|error| match error {
+        OperatorError::NoLeader(_) => anyhow!("{error}{LATER}"),
+        error => error.into(),
+    })?;
     match &outcome {
         CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. } => Ok(Some(outcome)),
         CatalogOutcome::Refused { reason, .. } | CatalogOutcome::Unready { reason, .. } => bail!("refused: {reason}"),

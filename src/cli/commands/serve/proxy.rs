@@ -56,6 +56,8 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     let ended = tokio::select! {
         () = signals::stop() => Ok(()),
         error = proxy.shut_out() => Err(error.into()),
+        // A drain would retry requests that belong to another history or cluster.
+        reason = proxy.must_exit() => anyhow::bail!("{reason}"),
     };
     systemd::stopping();
     proxy.announce_end();

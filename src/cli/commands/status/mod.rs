@@ -34,6 +34,7 @@ pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
     notes.extend(facts.weak_points().into_iter().map(|(says, advice)| format!("{says}: {advice}")));
     let text = || format!("{}\n{}", report.table(), notes.join("\n"));
     show(&report, text, &troubles, args.output.json)?;
+    gathered.check_no_tie()?;
     if gathered.is_silent() {
         bail!("no node answered");
     }

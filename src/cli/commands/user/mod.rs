@@ -44,7 +44,7 @@ pub async fn run(args: &UserArgs, log: &Log) -> anyhow::Result<()> {
     let file = config_file::load_edit(&args.files.config)?;
     let gathered = match &file {
         ShardsFile::Cluster(config) if !args.offline => gather(&operator, config).await,
-        _ => Gathered { catalog: None, answers: Vec::new() },
+        _ => Gathered::default(),
     };
     if matches!(args.action, UserAction::List) {
         if let Some(problem) = gathered.first_problem() {

@@ -1,6 +1,7 @@
 //! Raft groups without disks or nodes, in event orders that those rarely produce.
 
 mod distance;
+mod history;
 mod relay;
 mod term_checks;
 mod transfer;

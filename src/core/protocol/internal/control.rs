@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::export::{ExportAnswer, ExportRequest};
 use super::frame::Role;
+use crate::protocol::internal::node_start::NodeStart;
 use crate::protocol::reports::tls::TlsReport;
 use crate::protocol::reports::users::UsersReport;
 use crate::protocol::reports::verification::{MarkDigests, MarkId, MarkPlace, SlotKeys, Verdict};
@@ -59,6 +60,9 @@ pub struct Welcome {
     /// Whether leaders may count this node's replicas toward their leader leases.
     #[serde(default)]
     pub keeps_leases: bool,
+    /// Only for a proxy, and not from releases before 0.7.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start: Option<NodeStart>,
     #[serde(flatten)]
     pub release: Release,
 }

@@ -8,6 +8,7 @@ pub mod export;
 pub mod frame;
 pub mod identity;
 pub mod migration;
+pub mod node_start;
 pub mod offer;
 pub mod orphan;
 pub mod pubsub;

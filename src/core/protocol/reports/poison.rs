@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::topology::{LogIndex, ReplicaId, ShardId};
 
+pub const OTHER_HISTORY: &str = "its history differs from the other replicas', as after a revert to disk snapshots";
+
 /// One part of a log entry. An entry that is not a pack has only part 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct EntryPlace {
@@ -86,8 +88,11 @@ pub struct PoisonRecord {
     /// The indexes of entries that it has got past, in order. A replay applies them on forks.
     #[serde(default)]
     pub earlier: Vec<LogIndex>,
-    /// Whether `pontoon recover --in-place` has cut the replica off from its group for good.
+    /// Whether the replica is cut off from its group for good.
     pub is_sealed: bool,
+    /// Whether that is because its history is not its group's. Otherwise `pontoon recover --in-place` has sealed it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_other_history: bool,
 }
 
 /// How far a replica is with its poison entry.
@@ -115,6 +120,8 @@ pub struct PoisonReport {
     pub entry: Option<PoisonEntry>,
     pub stage: PoisonStage,
     pub is_sealed: bool,
+    #[serde(default)]
+    pub has_other_history: bool,
     /// Whether a recovery can start from its state. If not, its node must be restarted first.
     pub has_state: bool,
 }
@@ -129,6 +136,9 @@ impl PoisonReport {
     /// Why the replica does not apply its log, unless it does.
     pub fn reason(&self, shard: ShardId) -> Option<String> {
         const SEALED: &str = "`pontoon recover --in-place` has sealed it";
+        if self.has_other_history {
+            return Some(OTHER_HISTORY.to_owned());
+        }
         let Some(entry) = self.blocking_entry() else { return self.is_sealed.then(|| SEALED.to_owned()) };
         let text = entry.text(shard);
         Some(match self.stage {

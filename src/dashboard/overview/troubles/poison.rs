@@ -4,7 +4,7 @@ use super::Trouble;
 use crate::dashboard::overview::ClusterFacts;
 use crate::dashboard::overview::health::ShardHealth;
 use crate::protocol::prose::joined;
-use crate::protocol::reports::poison::{PoisonEntry, PoisonReport};
+use crate::protocol::reports::poison::{OTHER_HISTORY, PoisonEntry, PoisonReport};
 use crate::protocol::reports::vitals::TroubleKind;
 use crate::topology::NodeName;
 use crate::topology::gates::POISON_RECORDS_FROM;
@@ -27,6 +27,12 @@ pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
 fn of_shard(facts: &ClusterFacts<'_>, shard: &ShardHealth<'_>) -> Option<Trouble> {
     let replicas = facts.poisoned(shard);
     let nodes = Some(joined(replicas.iter().map(|(node, _)| node))).filter(|nodes| !nodes.is_empty())?;
+    let reverted = joined(replicas.iter().filter(|(_, report)| report.has_other_history).map(|(node, _)| node));
+    if !reverted.is_empty() {
+        let says = format!("{} is sealed on {reverted}: {OTHER_HISTORY}", super::subject(&[shard]));
+        let advice = "replace the disk: once `pontoon upgrade --may-stop` allows it, restart the node with an empty data directory";
+        return Some(Trouble::new(TroubleKind::PoisonEntry, &shard.record.name, says, advice.to_owned()));
+    }
     // A replica that has got furthest knows which entry the shard cannot get past.
     let entry = replicas.iter().filter_map(|(_, report)| report.entry.as_ref()).max_by_key(|entry| entry.place);
     let what = entry.map_or_else(|| "a recovery has sealed it".to_owned(), |entry| entry.text(shard.record.id));

@@ -150,6 +150,16 @@ impl Replica {
         Ok(self.log.quarantine_mut().take_record(id))
     }
 
+    /// Like `seal`, for a replica whose history is not its group's. Returns `None` if a seal is not possible, or not enough: a node
+    /// has already acted on its catalog.
+    pub(in crate::node) fn seal_other_history(&mut self) -> Option<PoisonRecord> {
+        if self.shard() == ShardId::CATALOG {
+            return None;
+        }
+        self.log.quarantine_mut().note_other_history();
+        self.seal().ok()
+    }
+
     /// What operators are told about its poison entry or its seal.
     pub fn poison_report(&self) -> Option<PoisonReport> {
         let quarantine = Some(self.log.quarantine()).filter(|quarantine| quarantine.is_active())?;
@@ -157,6 +167,7 @@ impl Replica {
             entry: quarantine.entry().cloned(),
             stage: quarantine.stage(),
             is_sealed: quarantine.is_sealed(),
+            has_other_history: quarantine.has_other_history(),
             has_state: self.log.intact_state().is_ok() && !self.log.backlog().is_within_entry(),
         })
     }

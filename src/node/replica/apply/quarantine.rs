@@ -29,6 +29,7 @@ pub struct Quarantine {
     /// The indexes of earlier poison entries that this start has yet to replay, in order.
     earlier: Vec<LogIndex>,
     is_sealed: bool,
+    has_other_history: bool,
     /// Whether the record on disk is out of date.
     is_unsaved: bool,
     fork: Option<ForkTimer>,
@@ -43,9 +44,9 @@ struct ForkTimer {
 }
 
 impl Quarantine {
-    pub fn restored(PoisonRecord { entry, earlier, is_sealed, .. }: PoisonRecord) -> Self {
+    pub fn restored(PoisonRecord { entry, earlier, is_sealed, has_other_history, .. }: PoisonRecord) -> Self {
         let stage = if entry.is_some() { PoisonStage::Ahead } else { PoisonStage::Clear };
-        Self { entry, stage, earlier, is_sealed, ..Self::default() }
+        Self { entry, stage, earlier, is_sealed, has_other_history, ..Self::default() }
     }
 
     pub const fn entry(&self) -> Option<&PoisonEntry> {
@@ -148,6 +149,14 @@ impl Quarantine {
         Some(entry)
     }
 
+    pub const fn has_other_history(&self) -> bool {
+        self.has_other_history
+    }
+
+    pub const fn note_other_history(&mut self) {
+        self.has_other_history = true;
+    }
+
     pub const fn seal(&mut self) {
         self.is_sealed = true;
     }
@@ -174,6 +183,12 @@ impl Quarantine {
     /// The record to store. The file keeps its own list of earlier entries.
     pub fn take_record(&mut self, replica: ReplicaId) -> PoisonRecord {
         self.is_unsaved = false;
-        PoisonRecord { replica, entry: self.entry.clone(), earlier: Vec::new(), is_sealed: self.is_sealed }
+        PoisonRecord {
+            replica,
+            entry: self.entry.clone(),
+            earlier: Vec::new(),
+            is_sealed: self.is_sealed,
+            has_other_history: self.has_other_history,
+        }
     }
 }

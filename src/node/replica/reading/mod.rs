@@ -151,7 +151,9 @@ impl ReadPath {
             ReadLevel::Strong if cx.log.group().leader().is_none() => {
                 return cx.refuse(ticket, RefusalReason::Behind);
             }
-            ReadLevel::Strong if !leads && cx.log.backlog().is_stuck_on_disk(cx.turn.now) => {
+            ReadLevel::Strong
+                if !leads && (cx.log.backlog().is_stuck_on_disk(cx.turn.now) || !cx.log.group().is_proven()) =>
+            {
                 return cx.refuse(ticket, RefusalReason::Behind);
             }
             ReadLevel::Strong if self.has_lease(head.floor, cx.log, cx.turn.now) => {
@@ -560,9 +562,10 @@ impl ReadPath {
         self.fresh.is_none()
     }
 
-    /// Schedules a ReadIndex request to measure the replica's staleness.
+    /// Schedules a ReadIndex request to measure the replica's staleness. An unproven replica sends none, so it stays
+    /// [starting](Self::is_starting): an index from another history says nothing about its state.
     pub(super) fn probe(&mut self, log: &AppliedLog) {
-        if log.machine().is_readable() && log.group().leader().is_some() {
+        if log.machine().is_readable() && log.group().leader().is_some() && log.group().is_proven() {
             self.waiting.probe();
         }
     }

@@ -48,7 +48,7 @@ impl Trio {
         for action in node_actions(&mut self.engines[from]) {
             let NodeAction::SendSnapshot { to, node, message, state, .. } = action else { continue };
             let receiver = &mut self.engines[(0..3).find(|other| name(*other) == node).unwrap()];
-            receiver.begin_receiving((SHARD, to), &crate::consensus::snapshot_point(&message).unwrap()).unwrap();
+            receiver.begin_receiving(SHARD, &message).unwrap();
             let mut loader = MachineLoader::new(SHARD);
             state.pieces().for_each(|piece| loader.push(&piece).unwrap());
             receiver.snapshot_received(SHARD, *message, loader.finish().unwrap(), 0);

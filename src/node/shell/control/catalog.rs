@@ -1,25 +1,18 @@
-//! Reconciles a node with the catalog: the node fetches the catalog, bootstraps or joins its assigned replicas, and connects to its
-//! peers.
+//! Reconciles a node with the catalog: the node bootstraps or joins its assigned replicas, and connects to its peers.
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::backup;
 use super::removal::Removals;
-use crate::admin_client::operator::Target;
 use crate::net::{spawn_blocking, spawn_local};
 use crate::node::replica::Replica;
 use crate::node::shell::data_dir::NodeDataError;
-use crate::node::shell::runtime::dial::{self, Reached};
-use crate::node::shell::runtime::{Node, SharedNode, handshake};
+use crate::node::shell::runtime::{Node, SharedNode};
 use crate::node::tier::ReplicaFiles;
-use crate::protocol::internal::control::{ControlReply, ControlRequest, PeerRole};
-use crate::protocol::internal::frame::{Assembler, Heartbeat, Kind, split_frame, split_numbered};
+use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::topology::{Catalog, CatalogOutcome, Incarnation, LogIndex, NodeName, ReplicaId, ShardId};
 
-/// The interval between heartbeats to a member of the catalog.
-const HEARTBEAT: Duration = Duration::from_millis(250);
 const RETRY: Duration = Duration::from_millis(100);
 /// The retry interval and the attempt limit for the campaigns of a new shard's first leader.
 const STAND_AGAIN: Duration = Duration::from_millis(25);
@@ -28,12 +21,6 @@ const STANDS_MAX: u32 = 20;
 const NO_ROOM_RETRY: Duration = Duration::from_secs(1);
 /// The retry interval after a refused registration.
 const REFUSED_RETRY: Duration = Duration::from_secs(1);
-/// Switch to another node after this many heartbeats that are unanswered, or that go to a node outside the catalog's group.
-const SILENT_HEARTBEATS_MAX: u32 = 2;
-/// Switch to another node after this many heartbeats without a new revision, because a member may be partitioned too.
-const NOTHING_NEW_HEARTBEATS_MAX: u32 = 12;
-/// The maximum size of a catalog.
-const CATALOG_BYTES_MAX: usize = 64 << 20;
 
 /// Acts on every revision of the catalog.
 pub async fn follow(shared: SharedNode, removals: Removals, disk_lost: bool) {
@@ -231,88 +218,4 @@ async fn stand(shared: SharedNode, shard: ShardId, id: ReplicaId) {
         }
         tokio::time::sleep(STAND_AGAIN).await;
     }
-}
-
-/// Fetches the catalog from one of its members, unless this node is itself a member that knows a leader. The first catalog comes from
-/// a node listed in the local `shards.toml`.
-pub async fn hear(shared: SharedNode) {
-    let mut turn = 0;
-    loop {
-        let targets = {
-            let node = shared.borrow();
-            // A replica removed from the group receives nothing more, perhaps not even its removal, and then loses its leader. A failed
-            // replica applies nothing.
-            let hears = |r: &Replica| r.group().votes() && r.group().leader().is_some();
-            let follows = |r: &Replica| r.failure().is_none() && r.machine().is_readable() && hears(r);
-            let is_member = node.supervisor().catalog_replica().is_some_and(follows);
-            if is_member { Vec::new() } else { members_first(node.supervisor().catalog(), node.targets()) }
-        };
-        let others: Vec<_> = targets.into_iter().filter(|t| t.node != *shared.borrow().name()).collect();
-        if !others.is_empty() {
-            let target = &others[turn % others.len()];
-            if let Err(error) = hear_from(&shared, target).await {
-                tracing::debug!(node = %target.node, "cannot fetch the catalog: {error}");
-            }
-            turn += 1;
-            // No idle sleep here, because nothing else would wake this node.
-            tokio::time::sleep(RETRY).await;
-            continue;
-        }
-        let idle_sleep = shared.borrow().idle_sleep();
-        idle_sleep.pause(RETRY).await;
-    }
-}
-
-/// The nodes of the catalog's group, and then all others: the members may have changed while this node was away.
-fn members_first(catalog: Option<&Arc<Catalog>>, all: Vec<Target>) -> Vec<Target> {
-    let keeps = |target: &Target| catalog.is_some_and(|c| c.catalog_shard().any_replica_on(&target.node).is_some());
-    let (mut targets, others): (Vec<_>, Vec<_>) = all.into_iter().partition(keeps);
-    targets.extend(others);
-    targets
-}
-
-/// Polls one node until it falls silent, or has had no newer revision for a while. Another node may have one.
-async fn hear_from(shared: &SharedNode, target: &Target) -> std::io::Result<()> {
-    // Connect as an operator, so that a node that lost its disk or was replaced is admitted and can learn of it.
-    let Reached { stream, rest: mut unread, .. } = dial::connect(shared, target, PeerRole::Operator).await?;
-    let mut assembler = Assembler::new(CATALOG_BYTES_MAX);
-    let mut out = Vec::new();
-    let revision = || shared.borrow().supervisor().revision();
-    let (mut silent, mut nothing_new, mut known) = (0, 0, revision());
-    while silent < SILENT_HEARTBEATS_MAX && nothing_new < NOTHING_NEW_HEARTBEATS_MAX {
-        out.clear();
-        Heartbeat { sequence: 1, revision: revision(), known: 0 }.put(&mut out);
-        handshake::write_all(&stream, &out).await?;
-        silent += 1;
-        nothing_new = if revision() > known { 0 } else { nothing_new + 1 };
-        known = revision();
-        let pause = tokio::time::sleep(HEARTBEAT);
-        tokio::pin!(pause);
-        loop {
-            tokio::select! {
-                () = &mut pause => break,
-                ready = stream.readable() => ready?,
-            }
-            match stream.try_read_buf(&mut unread) {
-                Ok(0) => return Err(std::io::ErrorKind::UnexpectedEof.into()),
-                Err(e) if e.kind() == std::io::ErrorKind::WouldBlock => continue,
-                other => other?,
-            };
-            let is_member = |catalog: &Catalog| catalog.catalog_shard().any_replica_on(&target.node).is_some();
-            if shared.borrow().supervisor().catalog().is_some_and(|catalog| is_member(catalog)) {
-                silent = 0;
-            }
-            let mut consumed = 0;
-            while let Some(frame) = split_frame(&unread[consumed..]).map_err(std::io::Error::other)? {
-                consumed += frame.consumed;
-                let message = assembler.push(frame).map_err(std::io::Error::other)?;
-                if let Some(m) = message.filter(|m| m.kind == Kind::Catalog) {
-                    let (_, json) = split_numbered(m.payload).map_err(std::io::Error::other)?;
-                    shared.borrow_mut().handle_catalog(json);
-                }
-            }
-            unread.drain(..consumed);
-        }
-    }
-    Ok(())
 }

@@ -4,6 +4,7 @@ mod autopilot;
 mod backup;
 mod balance;
 mod catalog;
+mod catalog_fetch;
 mod export;
 mod marks;
 mod orphans;
@@ -122,7 +123,7 @@ impl ControlPlane {
         spawn_local(balance::spread(node(), metrics()));
         spawn_local(autopilot::run(node(), metrics(), autopilot_speed));
         spawn_local(slots::run(node(), metrics(), autopilot_speed, work_floor));
-        spawn_local(catalog::hear(node()));
+        spawn_local(catalog_fetch::hear(node()));
     }
 
     /// Starts the background work that this turn has queued.
@@ -179,6 +180,7 @@ impl ControlPlane {
                 node: node.name().clone(),
                 incarnation: node.data().incarnation(),
                 keeps_leases: node.data().keeps_leases(),
+                start: None,
                 release: Release::own(),
             })),
             ControlRequest::Status => {

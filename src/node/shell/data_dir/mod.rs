@@ -24,6 +24,7 @@ use crate::node::actions::OldCopy;
 use crate::node::machine::{Machine, MachineError};
 use crate::node::replica::Replica;
 use crate::node::tier::{Budget, ReplicaFiles};
+use crate::protocol::internal::node_start::{NodeStart, RecoveredLog};
 use crate::protocol::reports::memory::OwnLimits;
 use crate::storage::document::read_document;
 use crate::storage::store::StoreFactory;
@@ -90,10 +91,8 @@ pub enum NodeDataError {
     Retired { dir: PathBuf, node: NodeName, incarnation: Incarnation },
     /// The directory is a stale copy: other nodes know that it had acknowledged more.
     #[error(
-        "{dir}: this data directory is an old copy: replica {} of shard {} had acknowledged entry {} in term {}, and has {} in term {} now; start \
-         the node with an empty directory, and its replicas are rebuilt from the others. Move the old directory aside instead of deleting it: \
-         it may hold the only copy of a shard",
-        found.replica, found.shard, found.had.index, found.had.term, found.has.index, found.has.term
+        "{dir}: this data directory is an old copy: {found}; start the node with an empty directory, and its replicas are \
+         rebuilt from the others. Move the old directory aside instead of deleting it: it may hold the only copy of a shard"
     )]
     OldCopy {
         dir: PathBuf,
@@ -139,7 +138,7 @@ pub struct NodeData {
     stores: Arc<StoreDir>,
     poison: PoisonFiles,
     own_limits: OwnLimits,
-    boot_nonce: u64,
+    start: NodeStart,
     keeps_leases: bool,
     /// Whether leaders relied on leases from this node before it started.
     kept_leases: bool,
@@ -155,6 +154,13 @@ pub struct NodeData {
     kept_revision: Revision,
     /// Space for the next copy.
     reserve: Reserve,
+}
+
+/// The voters come from the catalog, because the membership changes after the replica's snapshot are not applied yet.
+fn recovered_log(replica: &Replica, catalog: &Catalog) -> Option<RecoveredLog> {
+    let voters = &catalog.shard(replica.shard())?.replicas;
+    let voters = if voters.iter().any(|it| it.id == replica.id()) { voters.len() } else { 0 };
+    Some(RecoveredLog { id: replica.id(), last: replica.group().last_index(), voters })
 }
 
 impl NodeData {
@@ -216,7 +222,7 @@ impl NodeData {
                 stores: StoreDir::new(Arc::new(LsmFactory::default()), path.join(STORES_DIR)),
                 poison: PoisonFiles::new(disk.clone(), path.to_path_buf()),
                 own_limits: OwnLimits::default(),
-                boot_nonce,
+                start: NodeStart { nonce: boot_nonce, logs: Vec::new() },
                 keeps_leases: false,
                 kept_leases,
                 unclaimed,
@@ -399,7 +405,15 @@ impl NodeData {
             }
         }
         self.stores.list()?.into_iter().for_each(|(shard, _)| self.snapshots().remove_unused_stores(shard));
+        found.iter_mut().for_each(|replica| replica.group_mut().note_restart());
+        let intact = found.iter().filter(|it| it.log().health().is_readable() && !it.log().quarantine().is_active());
+        self.start.logs = intact.take(NodeStart::LOGS_MAX).filter_map(|it| recovered_log(it, catalog?)).collect();
         Ok(found)
+    }
+
+    /// What [`Self::restore_all`] has found.
+    pub const fn start(&self) -> &NodeStart {
+        &self.start
     }
 
     fn restore(&mut self, shard: ShardId, id: ReplicaId, place: usize) -> Result<Option<Replica>, NodeDataError> {
@@ -565,7 +579,7 @@ impl NodeData {
             appends_in_flight_max: 256,
             uncommitted_bytes_max: 256 << 20,
             committed_bytes_max: 8 << 20,
-            boot_nonce: self.boot_nonce,
+            boot_nonce: self.start.nonce,
         }
     }
 }

@@ -83,7 +83,8 @@ mod tests {
         let machine = SimulatedDisk::new(1);
         let files = PoisonFiles::new(machine.disk(), "/".into());
         let (shard, replica) = (ShardId(1), ReplicaId(4));
-        let sealed = PoisonRecord { replica, entry: None, earlier: Vec::new(), is_sealed: true };
+        let sealed =
+            PoisonRecord { replica, entry: None, earlier: Vec::new(), is_sealed: true, has_other_history: false };
         files.save(shard, &sealed).unwrap();
         files.save(shard, &PoisonRecord { is_sealed: false, ..sealed.clone() }).unwrap();
         machine.crash();
@@ -104,7 +105,13 @@ mod tests {
             summary: None,
         };
         for index in [Some(5), None, Some(7), Some(9), Some(9)] {
-            let record = PoisonRecord { replica, entry: index.map(entry), earlier: Vec::new(), is_sealed: false };
+            let record = PoisonRecord {
+                replica,
+                entry: index.map(entry),
+                earlier: Vec::new(),
+                is_sealed: false,
+                has_other_history: false,
+            };
             files.save(shard, &record).unwrap();
         }
         let stored = files.read(shard, replica).unwrap().unwrap();

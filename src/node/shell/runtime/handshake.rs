@@ -53,6 +53,7 @@ pub async fn accept(shared: &SharedNode, stream: &Arc<Stream>) -> io::Result<Acc
             incarnation: node.data.incarnation(),
             keeps_leases: node.data.keeps_leases(),
             level: node.data.level(),
+            start: node.data.start(),
             catalog: node.supervisor.catalog().map(|c| &**c),
         };
         proxy_link::judge(host, &hello)

@@ -8,6 +8,7 @@ use super::{Node, SharedNode, handshake, load_reports, proxy_link, roster};
 use crate::net::Moment;
 use crate::net::tls::Stream;
 use crate::node::workers::ConnectionId;
+use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{FrameError, Heartbeat, Kind, split_numbered};
 use crate::topology::NodeName;
 
@@ -27,11 +28,9 @@ impl Node {
             Kind::Memory => {
                 proxy_link::handle_memory_request(&mut self.supervisor, &self.connections, key, payload, now, wall)?
             }
-            // A proxy may have reached this node by a wrong address. The first catalog must come from a node in the local `shards.toml`.
-            Kind::Catalog if self.data.cluster().is_none() => {
-                tracing::debug!("ignored an offered initial catalog")
-            }
-            Kind::Catalog => self.handle_catalog(split_numbered(payload)?.1),
+            Kind::Catalog if planted::is(Bug::PushedCatalogAdopted) => self.handle_catalog(split_numbered(payload)?.1),
+            // Proxies before 0.7.0 send their catalog to a node that lags. It may be from before a revert.
+            Kind::Catalog => {}
             _ => return Err(FrameError::Malformed("out-of-place")),
         }
         Ok(())

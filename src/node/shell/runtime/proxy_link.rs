@@ -10,6 +10,7 @@ use crate::protocol::internal::control::{Hello, PeerRole, ProxyReport, Welcome};
 use crate::protocol::internal::frame::{
     Assembler, FrameError, Heartbeat, Kind, NodeStatus, PREAMBLE, put_numbered, split_frame, split_numbered,
 };
+use crate::protocol::internal::node_start::NodeStart;
 use crate::protocol::reports::memory::MemoryReport;
 use crate::topology::{
     Catalog, CatalogCommand, ClusterId, Incarnation, Level, LogTime, MemoryChange, NodeName, Release,
@@ -52,6 +53,7 @@ pub struct Host<'a> {
     /// The cluster's feature level, as far as the node knows.
     pub level: Level,
     pub catalog: Option<&'a Catalog>,
+    pub start: &'a NodeStart,
 }
 
 /// Validates a peer's `Hello`: cluster, node and incarnation must match.
@@ -88,6 +90,7 @@ pub fn judge(host: Host<'_>, hello: &Hello) -> Result<Welcome, String> {
         node: me.clone(),
         incarnation: host.incarnation,
         keeps_leases: host.keeps_leases,
+        start: (hello.role == PeerRole::Proxy).then(|| host.start.clone()),
         release: Release::own(),
     })
 }

@@ -233,8 +233,9 @@ async fn stream_in(
     let message = decode_message(Bytes::copy_from_slice(message)).map_err(io::Error::other)?;
     let point = snapshot_point(&message).ok_or_else(malformed)?;
     let (id, snapshots, at) = (ReplicaId(message.to), shared.borrow().data.snapshots(), point.clone());
+    let offer = message.clone();
     let begun = shared.borrow().call(shard, move |it| {
-        it.engine.begin_receiving((shard, id), &at)?;
+        it.engine.begin_receiving(shard, &offer)?;
         if it.engine.lacks_room_for_snapshots() {
             it.engine.make_room_for_snapshot((shard, at.index), it.now, it.wall, it.answers);
         }

@@ -2,6 +2,7 @@
 
 pub mod cgroup_limit;
 mod cpu_pressure;
+mod other_history;
 pub mod run;
 mod spool;
 mod watchdog;
@@ -152,6 +153,9 @@ impl Server {
             NodeAction::Meet(_) => node.request_reconciliation(),
             NodeAction::LogForgotten(shard) => self.control.finish_removal(node, shard),
             NodeAction::Failed(error) => node.fail(format!("{error}{}", error.advice())),
+            NodeAction::OtherHistory { found, record } => {
+                other_history::seal_and_exit(node, &self.node, found, &record)
+            }
             NodeAction::OldCopy(found) => {
                 let error = node.data_mut().give_up_old_copy(found);
                 node.fail(error.to_string());

@@ -48,6 +48,12 @@ fn record(stuck: &Applying, files: &PoisonFiles) -> Result<(), String> {
     }
     let (place, was_starting) = (stuck.place, stuck.is_starting);
     let entry = PoisonEntry { place, failure: ApplyFailure::Timeout, was_starting, summary: None };
-    let record = PoisonRecord { replica: stuck.replica, entry: Some(entry), earlier: Vec::new(), is_sealed: false };
+    let record = PoisonRecord {
+        replica: stuck.replica,
+        entry: Some(entry),
+        earlier: Vec::new(),
+        is_sealed: false,
+        has_other_history: false,
+    };
     files.save(stuck.shard, &record).map_err(|error| format!("it cannot be recorded: {error}"))
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::addresses::LinkAddress;
-use super::catalog_sync::CatalogPush;
+use super::reverts::NodeHistory;
 use super::roster::CachedRoster;
 use crate::cluster_view::health::Health;
 use crate::cluster_view::last_status::LastStatus;
@@ -21,13 +21,15 @@ use crate::protocol::internal::frame::{
 use crate::protocol::reports::memory::MemoryReport;
 use crate::proxy::raft::pacing::Flow;
 use crate::proxy::raft::pubsub::HubLink;
-use crate::topology::{Level, Revision};
+use crate::topology::{ClusterId, Level, Revision};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     Closed,
     /// Our `Hello` is queued or sent, and the node has not answered yet.
     Greeting,
+    /// The node may have been [reverted](super::reverts). Only heartbeats are sent.
+    SetAside,
     /// Requests may be sent.
     Open,
 }
@@ -42,7 +44,9 @@ pub struct Link {
     pub flow: Flow,
     /// Whether it is on the list of links with output to send.
     dirty: bool,
-    pub catalog_push: CatalogPush,
+    /// The cluster that the node named in its last handshake.
+    pub cluster: Option<ClusterId>,
+    pub history: NodeHistory,
     /// The last reported status of the node's replicas.
     pub last_status: LastStatus,
     /// The routing table's `doubts` counter when that status was last merged.
@@ -78,7 +82,8 @@ impl Link {
             flow: Flow::default(),
             dirty: false,
             roster: CachedRoster::default(),
-            catalog_push: CatalogPush::default(),
+            cluster: None,
+            history: NodeHistory::default(),
             last_status: LastStatus::default(),
             merged_at: None,
             leaving: false,
@@ -107,7 +112,6 @@ impl Link {
         self.has_load_report = false;
         self.outbox.clear();
         self.flow = Flow::default();
-        self.catalog_push = CatalogPush::default();
         self.revision = Revision(0);
         self.last_status = LastStatus::default();
         self.merged_at = None;

@@ -10,6 +10,7 @@ pub(super) mod link;
 pub(super) mod memory;
 pub(super) mod other_proxies;
 pub(super) mod report;
+mod reverts;
 pub(super) mod roster;
 pub(super) mod slow_followers;
 
@@ -29,12 +30,13 @@ use crate::frontend::stats::metrics::ShardStats;
 use crate::frontend::{Action, Frontend};
 use crate::protocol::internal::control::{Hello, PeerRole, Welcome};
 use crate::protocol::internal::frame::{
-    FrameError, Heartbeat, Kind, NodeStatus, PREAMBLE, RawFrame, Refusal, ReplyHead, put_message, put_numbered,
-    split_frame, split_numbered,
+    FrameError, Heartbeat, Kind, NodeStatus, PREAMBLE, RawFrame, Refusal, ReplyHead, put_message, split_frame,
+    split_numbered,
 };
-use crate::topology::{Catalog, CatalogError, Incarnation, Level, NodeName, Release, Revision};
+use crate::topology::{Catalog, CatalogError, ClusterId, Incarnation, Level, NodeName, Release, Revision};
 use link::{FRAME_BYTES_MAX, Link, Stage};
 use report::Reporter;
+use reverts::Verdict;
 
 /// The minimum rate at which an overloaded node processes a large request. It sends nothing meanwhile.
 const WORK_BYTES_PER_MS: usize = 16 * 1024;
@@ -81,6 +83,10 @@ pub enum LinkError {
 }
 
 impl RaftShards {
+    fn cluster(&self) -> Option<ClusterId> {
+        self.routing.cluster().or(self.catalog_fetch.chosen())
+    }
+
     /// The incarnation that the catalog lists for a node.
     fn incarnation(&self, node: NodeIndex) -> Option<Incarnation> {
         self.catalog.as_ref()?.nodes.get(&self.routing.node(node).name)?.incarnation
@@ -119,7 +125,6 @@ impl Frontend<RaftShards> {
         if known.is_some_and(|c| c != catalog.cluster) || catalog.revision <= self.backend.routing.revision() {
             return;
         }
-        self.backend.catalog_json = catalog.encode();
         let changes = self.backend.routing.adopt(catalog);
         self.backend.catalog = Some(catalog.clone());
         self.backend.script_steps = catalog.script_limit();
@@ -135,7 +140,7 @@ impl Frontend<RaftShards> {
         self.actions.push(Action::CatalogLearned(catalog.clone()));
     }
 
-    /// Disconnects nodes that do not support a feature level, because they must not be sent the catalog.
+    /// Disconnects nodes that do not support a feature level.
     fn leave_older(&mut self, level: Level) {
         for node in self.backend.links.nodes() {
             let link = &self.backend.links[node];
@@ -182,6 +187,19 @@ impl Frontend<RaftShards> {
         self.backend.local_addresses = nodes.iter().map(|(name, addr, _)| (name.clone(), addr.clone())).collect();
         let changes = self.backend.routing.seed(nodes);
         self.follow(changes);
+    }
+
+    /// Sets the cluster to serve, or with `None` waits for it. Without any call, the first catalog decides.
+    pub fn choose_cluster(&mut self, cluster: Option<ClusterId>) {
+        self.backend.catalog_fetch.choose(cluster);
+        for node in Vec::from_iter(self.backend.links.open_nodes()) {
+            let link = &self.backend.links[node];
+            if link.cluster == cluster {
+                self.compare_revisions(node, link.revision);
+            } else {
+                self.leave(node);
+            }
+        }
     }
 
     /// Probes a node's accepted address if it is connected at another one.
@@ -232,7 +250,7 @@ impl Frontend<RaftShards> {
     pub fn node_connected(&mut self, node: NodeIndex) {
         let hello = Hello {
             role: PeerRole::Proxy,
-            cluster: self.backend.routing.cluster(),
+            cluster: self.backend.cluster(),
             name: self.env.settings().name.clone(),
             incarnation: None,
             to: Some(self.backend.routing.node(node).name.clone()),
@@ -397,6 +415,10 @@ impl Frontend<RaftShards> {
             Kind::Goodbye => {
                 return Err(LinkError::Goodbye(String::from_utf8_lossy(payload).chars().take(300).collect()));
             }
+            Kind::Status if self.backend.links[node].stage == Stage::SetAside => {
+                self.backend.links[node].take_status_aside(&NodeStatus::decode(payload)?, self.env.now())
+            }
+            _ if self.backend.links[node].stage == Stage::SetAside => {}
             other => return Err(LinkError::Unexpected(other)),
         }
         Ok(())
@@ -404,7 +426,7 @@ impl Frontend<RaftShards> {
 
     fn take_welcome(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), LinkError> {
         let welcome: Welcome = serde_json::from_slice(payload).map_err(LinkError::Handshake)?;
-        if let (Some(theirs), Some(ours)) = (welcome.cluster, self.backend.routing.cluster())
+        if let (Some(theirs), Some(ours)) = (welcome.cluster, self.backend.cluster())
             && theirs != ours
         {
             return Err(LinkError::WrongCluster { theirs: theirs.to_string(), ours: ours.to_string() });
@@ -419,6 +441,13 @@ impl Frontend<RaftShards> {
             return Err(LinkError::Unexpected(Kind::Welcome));
         }
         link.level = welcome.release.level;
+        link.cluster = welcome.cluster;
+        if link.history.greet(welcome.start.as_ref()) {
+            warn!(node = %welcome.node, "the node is not used for now: it has restarted with less than it had applied");
+            link.stage = Stage::SetAside;
+            link.health.connected(self.env.now());
+            return Ok(());
+        }
         link.stage = Stage::Open;
         link.has_logged_refusal = false;
         if link.health.failures() > 0 {
@@ -452,6 +481,9 @@ impl Frontend<RaftShards> {
             // The next heartbeat requests a full status.
             return;
         }
+        if self.backend.catalog.is_some() {
+            link.history.note(link.last_status.replicas_of(status));
+        }
         self.backend.recheck |= link.merged_at.is_none();
         // A status omits what is unchanged. If the routing table may have diverged since the last merge, merge all of it again.
         self.backend.recheck |= if link.merged_at.replace(doubts) == Some(doubts) {
@@ -465,19 +497,16 @@ impl Frontend<RaftShards> {
     fn merge_early_statuses(&mut self) {
         let RaftShards { links, routing, .. } = &mut self.backend;
         for node in links.nodes() {
-            routing.merge_status(node, links[node].last_status.replicas());
+            let link = &mut links[node];
+            link.history.note(link.last_status.replicas());
+            routing.merge_status(node, link.last_status.replicas());
         }
     }
 
-    /// Compares a node's catalog revision with ours, and fetches or pushes the catalog if needed.
+    /// Compares a node's catalog revision with ours, and fetches the catalog if it is newer.
     pub(super) fn compare_revisions(&mut self, node: NodeIndex, theirs: Revision) {
-        let ours = self.backend.routing.revision();
-        if theirs > ours {
-            if self.backend.catalog_fetch.start(node, self.env.now()) {
-                self.ask_at_once(node);
-            }
-        } else if self.backend.links[node].catalog_push.start(theirs, ours, self.env.settings().seed, self.env.now()) {
-            self.backend.links.send(node, |out| put_numbered(out, Kind::Catalog, ours.0, &self.backend.catalog_json));
+        if theirs > self.backend.routing.revision() && self.backend.catalog_fetch.start(node, self.env.now()) {
+            self.ask_at_once(node);
         }
     }
 
@@ -487,7 +516,7 @@ impl Frontend<RaftShards> {
             return Ok(());
         }
         let catalog = Catalog::decode(json)?;
-        if let Some(ours) = self.backend.routing.cluster().filter(|c| *c != catalog.cluster) {
+        if let Some(ours) = self.backend.cluster().filter(|c| *c != catalog.cluster) {
             return Err(LinkError::WrongCluster { theirs: catalog.cluster.to_string(), ours: ours.to_string() });
         }
         tracing::debug!(node = %self.backend.routing.node(node).name, revision, "learned a catalog");
@@ -505,7 +534,23 @@ impl Frontend<RaftShards> {
         self.backend.links.nodes().for_each(|node| self.tick_node(node));
     }
 
+    /// Decides about a link that is set aside.
+    #[cold]
+    fn review_history(&mut self, node: NodeIndex) {
+        let Some(catalog) = &self.backend.catalog else { return };
+        match reverts::review(node, &mut self.backend.links, catalog) {
+Verdict::Open => {}
+Verdict::Rejoined => self.leave(node),
+Verdict::Reverted(shard) => self.env.process().exit.make(format!(
+                "the cluster was reverted: most voters of shard {shard} have restarted with less than they had applied. \
+                 Start the proxy again, with the shards.toml of the restored cluster"
+            )), }
+    }
+
     fn tick_node(&mut self, node: NodeIndex) {
+        if self.backend.links[node].stage == Stage::SetAside {
+            self.review_history(node);
+        }
         if self.backend.links[node].leaving && self.backend.routing.node(node).in_flight == 0 {
             self.leave(node);
         }

@@ -1,9 +1,6 @@
-//! Who is asked for a newer catalog, and who is given one.
+//! Which node is asked for a newer catalog.
 
 use super::*;
-
-/// What a node that stands still is given after at the latest, with the chance of these tests' seed.
-const GIVEN_MS: u64 = 2_100;
 
 impl World {
     /// All nodes say which revision they have.
@@ -68,32 +65,9 @@ fn a_node_that_was_asked_and_is_gone_holds_up_nobody() {
 }
 
 #[test]
-fn a_node_that_stands_still_is_given_the_newer_one_once_and_one_that_moves_on_is_not() {
+fn a_node_that_lags_is_sent_no_catalog() {
     let mut w = World::new();
     w.change_catalog(|_| {});
+    w.have_for(10_000, [1, 2, 2]);
     assert_eq!(w.given(), []);
-    w.have_for(1_900, [1, 2, 1]);
-    assert_eq!(w.given(), [], "nodes ask by themselves");
-    // Node 2 has heard of it meanwhile.
-    w.have_for(400, [1, 2, 2]);
-    assert_eq!(w.given(), [(0, 2)]);
-    w.have_for(2 * GIVEN_MS, [1, 2, 2]);
-    assert_eq!(w.given(), [], "it is on its way");
-    // Over another connection it may not have come.
-    w.cut(0);
-    w.reconnect(0);
-    w.have_for(GIVEN_MS + 300, [1, 2, 2]);
-    assert_eq!(w.given(), [(0, 2)]);
-}
-
-#[test]
-fn who_is_behind_and_goes_on_is_given_time_at_each_revision() {
-    let mut w = World::new();
-    (0..3).for_each(|_| w.change_catalog(|_| {}));
-    for revision in 1..4 {
-        w.have_for(1_900, [revision, 4, 4]);
-    }
-    assert_eq!(w.given(), []);
-    w.have_for(GIVEN_MS, [3, 4, 4]);
-    assert_eq!(w.given(), [(0, 4)]);
 }

@@ -14,6 +14,7 @@ mod order;
 mod outages;
 mod pipelines;
 mod retries;
+mod reverts;
 mod scans;
 mod server_state;
 mod sources;
@@ -120,6 +121,7 @@ struct FakeNode {
     report: Option<crate::protocol::internal::control::ProxyReport>,
     /// How many reports of the load it has got.
     loads: usize,
+    start: Option<crate::protocol::internal::node_start::NodeStart>,
 }
 
 struct World {
@@ -269,8 +271,14 @@ impl World {
                 Kind::Hello => {
                     let name = NodeName::new(&format!("n{}", node + 1));
                     let (cluster, incarnation) = (Some(ClusterId(7)), Incarnation(1));
-                    let welcome =
-                        Welcome { cluster, node: name, incarnation, keeps_leases: false, release: Release::own() };
+                    let welcome = Welcome {
+                        cluster,
+                        node: name,
+                        incarnation,
+                        keeps_leases: false,
+                        start: self.nodes[node].start.clone(),
+                        release: Release::own(),
+                    };
                     let json = serde_json::to_vec(&welcome).unwrap();
                     self.feed(node, |out| put_message(out, Kind::Welcome, |out| out.extend(json)));
                 }

@@ -22,8 +22,14 @@ fn welcome(w: &mut World, cluster: Option<ClusterId>, incarnation: Incarnation) 
     // It answers for itself here.
     let greeting = take(w.engine.node_output(NodeIndex(0)), usize::MAX).len();
     w.engine.node_sent(NodeIndex(0), greeting);
-    let welcome =
-        Welcome { cluster, node: NodeName::new("n1"), incarnation, keeps_leases: false, release: Release::own() };
+    let welcome = Welcome {
+        cluster,
+        node: NodeName::new("n1"),
+        incarnation,
+        keeps_leases: false,
+        start: None,
+        release: Release::own(),
+    };
     let json = serde_json::to_vec(&welcome).unwrap();
     w.feed(0, |out| put_message(out, Kind::Welcome, |out| out.extend(json)));
     is_up(w)

@@ -4,6 +4,7 @@ use super::BEHIND;
 use crate::consensus::{Committed, LogEntry};
 use crate::net::Moment;
 use crate::node::replica::Replica;
+use crate::planted::{self, Bug};
 use crate::protocol::internal::backup::{ANSWERED_BYTES, BackupAnswer, EntryId};
 use crate::protocol::wire::Wire;
 
@@ -19,8 +20,13 @@ pub fn answer(
 ) -> Result<Vec<u8>, &'static str> {
     let is_drained = replica.log().trusted_state()?.is_drained();
     let applied = EntryId { index: replica.group().applied().index, term: replica.group().applied().term };
+    if !replica.group().is_proven() {
+        return Err("its replica has not caught up with a leader since it started");
+    }
     let mut last = after.unwrap_or(applied);
-    if last.index > applied.index {
+    // Terms never fall along one log, so a later entry of an earlier term is from before a revert.
+    let is_reverted = last.term < applied.term && !planted::is(Bug::BackupAwaitsLostEntries);
+    if last.index > applied.index && !is_reverted {
         return Err(BEHIND);
     }
     if replica.group().term_at(last.index) != Some(last.term) {

@@ -336,7 +336,7 @@ mod tests {
         catalog.apply(&CatalogCommand::ReplaceNode { name: n1, old: given_up, new: known });
         let found = |catalog: &Catalog, node: &str, incarnation, release| {
             let (cluster, node) = (Some(catalog.cluster), NodeName::new(node));
-            let welcome = Welcome { cluster, node, incarnation, keeps_leases: false, release };
+            let welcome = Welcome { cluster, node, incarnation, keeps_leases: false, start: None, release };
             Found::of(Some(catalog), Ok(ControlReply::Identity(welcome)))
         };
         assert_eq!(found(&catalog, "n1", known, Release::default()), Found::Here);

@@ -223,7 +223,7 @@ pub const REPLICA_GAUGES: &[ReplicaRow] = &[
     ("awaits_state", "Whether the replica has joined but has no data yet", |of| u64::from(of.awaits_state())),
     ("stopped", "Whether the replica stopped at an unsupported log entry, or its scripts diverged from the leader's",
         |of| u64::from(of.replica.log().health().differs())),
-    ("sealed", "Whether a recovery in place has cut the replica off from its group",
+    ("sealed", "Whether a recovery or another history has cut the replica off from its group",
         |of| u64::from(of.replica.log().quarantine().is_sealed())),
     ("leaderless_milliseconds", "Time without a known leader; 0 if the replica knows one",
         |of| of.replica.reads().leaderless_since().map_or(0, |since| (of.now.since(since).as_millis() as u64).max(1))),

@@ -1,0 +1,183 @@
+//! All nodes are reverted to copies of their disks, and what else can show a proxy or a node the wrong catalog.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use pontoon::admin_client::operator::{Operator, Target};
+use pontoon::protocol::internal::control::{ControlReply, ControlRequest};
+use pontoon::protocol::internal::frame::{
+    Heartbeat, Kind, NodeStatus, PREAMBLE, put_message, put_numbered, split_frame,
+};
+use pontoon::topology::{Catalog, Level, NodeName, Revision};
+use redis::Commands;
+
+use crate::support::{
+    Cluster, ConfigFile, PATIENCE, await_rebuilt, await_text, config_text, free_ports, pontoon, printed, until,
+    until_true, wipe,
+};
+
+const ALL: &[usize] = &[1, 2, 3];
+
+fn kill(cluster: &mut Cluster, nodes: &[&str]) {
+    nodes.iter().for_each(|node| cluster.nodes.get_mut(*node).unwrap().kill());
+}
+
+/// Kills these nodes, copies their directories, and starts them again.
+pub fn snapshot(cluster: &mut Cluster, nodes: &[&str]) {
+    kill(cluster, nodes);
+    for node in nodes {
+        let paths = [cluster.data(node), cluster.data(node).with_extension("copy")];
+        assert!(std::process::Command::new("cp").arg("-a").args(paths).status().unwrap().success());
+        cluster.start_node(node);
+    }
+    cluster.await_health();
+}
+
+/// Kills these nodes, and puts their copies back.
+pub fn revert(cluster: &mut Cluster, nodes: &[&str]) {
+    kill(cluster, nodes);
+    for node in nodes {
+        fs::remove_dir_all(cluster.data(node)).unwrap();
+        fs::rename(cluster.data(node).with_extension("copy"), cluster.data(node)).unwrap();
+    }
+}
+
+/// Sets a key many times through the newest proxy, each time in a log entry of its own.
+pub fn write(cluster: &Cluster, key: &str, times: usize) {
+    let mut client = cluster.connect_to(cluster.proxies.len() - 1);
+    for _ in 0..times {
+        until("a write", || client.set::<_, _, ()>(key, 1).map_err(|error| error.to_string()));
+    }
+}
+
+fn ports(cluster: &Cluster) -> Vec<u16> {
+    ConfigFile::of(cluster, 0, &[]).ports
+}
+
+fn catalog_at(node: &str, port: u16) -> Catalog {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let target = Target::at(NodeName::new(node), format!("127.0.0.1:{port}"));
+    until("a catalog", || match runtime.block_on(Operator::new("test").ask(&target, &ControlRequest::Catalog)) {
+        Ok(ControlReply::Catalog(Some(catalog))) => Ok(*catalog),
+        other => Err(format!("{other:?}")),
+    })
+}
+
+#[test]
+fn a_later_snapshot_is_sealed_and_the_proxy_exits() {
+    let text = config_text(1, &free_ports(3), &[ALL]).replacen("\n", "\ncatalog = { nodes = [\"n1\"] }\n", 1);
+    let mut cluster = Cluster::start_with(3, &text, &[]);
+    write(&cluster, "before", 1);
+    snapshot(&mut cluster, &["n1", "n2"]);
+    write(&cluster, "between", 200);
+    cluster.await_health();
+    snapshot(&mut cluster, &["n3"]);
+    revert(&mut cluster, &["n1", "n2", "n3"]);
+    cluster.start_node("n1");
+    cluster.start_node("n2");
+    assert_eq!(cluster.proxies[0].wait(), Some(1));
+    await_text(&["the cluster was reverted"], || cluster.log("proxy0"));
+    cluster.start_proxy(&[]);
+    write(&cluster, "after", 1);
+
+    cluster.start_node("n3");
+    assert_eq!(cluster.nodes.get_mut("n3").unwrap().wait(), Some(1));
+    await_text(&["has another history"], || cluster.log("n3"));
+    cluster.start_node("n3");
+    await_text(&["is sealed on n3", "replace the disk"], || printed(&cluster.run(&["status"])));
+    assert_eq!(cluster.connect_to(1).mget(&["before", "between", "after"]), Ok(vec![Some(1), None, Some(1)]));
+    wipe(&mut cluster, "n3");
+    cluster.start_node("n3");
+    await_rebuilt(&cluster, "n3", &["a"]);
+    cluster.end();
+}
+
+#[test]
+fn a_catalog_from_an_older_proxy_is_ignored() {
+    let cluster = Cluster::start(1, &[&[1]], &[]);
+    let port = ports(&cluster)[0];
+    let mut later = catalog_at("n1", port);
+    later.revision = Revision(1000);
+    let hello = serde_json::json!({"role": "proxy", "name": "old", "level": Level::NEWEST});
+    let mut out = PREAMBLE.to_vec();
+    put_message(&mut out, Kind::Hello, |out| write!(out, "{hello}").unwrap());
+    put_numbered(&mut out, Kind::Catalog, later.revision.0, &later.encode());
+    Heartbeat { sequence: 1, revision: later.revision, known: 0 }.put(&mut out);
+    let mut socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.write_all(&out).unwrap();
+    let mut input = Vec::new();
+    let status = loop {
+        let Some(frame) = split_frame(&input).unwrap() else {
+            assert_eq!((&socket).take(1).read_to_end(&mut input).unwrap(), 1, "the link stays open");
+            continue;
+        };
+        match (frame.kind == Kind::Status).then(|| NodeStatus::decode(frame.payload).unwrap()) {
+            Some(status) if status.sequence == 1 => break status,
+            _ => input.clear(),
+        }
+    };
+    assert!(status.revision < later.revision);
+    cluster.end();
+}
+
+#[test]
+fn without_proxies_nodes_learn_of_new_members_and_of_their_removal() {
+    let text = config_text(1, &free_ports(4), &[&[2]]).replacen("\n", "\ncatalog = { nodes = [\"n1\"] }\n", 1);
+    let mut cluster = Cluster::start_with(4, &text, &[]);
+    cluster.proxies[0].kill();
+    let mut file = ConfigFile::of(&cluster, 4, &[("a", &[2])]);
+    catalog_at("n3", file.ports[2]);
+    catalog_at("n4", file.ports[3]);
+    kill(&mut cluster, &["n3", "n4"]);
+    file.catalog = Some(vec![2]);
+    file.nodes = vec![2, 3];
+    file.save(&cluster);
+    assert_eq!(cluster.nodes.remove("n1").unwrap().wait(), Some(0));
+    until_true("n4 is removed", || catalog_at("n2", file.ports[1]).nodes.len() == 2);
+
+    fs::write(cluster.config(), text).unwrap();
+    cluster.start_node("n3");
+    until_true("n3 has the new catalog", || catalog_at("n3", file.ports[2]).version == 2);
+    if let Ok(mut removed) = cluster.try_start_node("n4") {
+        removed.wait();
+    }
+    await_text(&["removed"], || cluster.log("n4"));
+    cluster.nodes.remove("n4");
+    cluster.end();
+}
+
+#[test]
+fn one_foreign_node_is_outvoted_and_its_catalog_never_changes() {
+    let mut own = Cluster::start(3, &[ALL], &[]);
+    let other = Cluster::start(3, &[ALL], &[]);
+    write(&own, "own", 1);
+    write(&other, "other", 1);
+    let mut mixed = ports(&own);
+    mixed[0] = ports(&other)[0];
+    let path = own.data("mixed.toml");
+    fs::write(&path, config_text(1, &mixed, &[ALL])).unwrap();
+    let run = |args: &[&str]| printed(&pontoon().args(args).arg("--config").arg(&path).output().unwrap());
+    let own_id = catalog_at("n2", mixed[1]).cluster.to_string();
+    await_text(&[&own_id], || run(&["status", "--json"]));
+    kill(&mut own, &["n3"]);
+    await_text(&["different clusters"], || run(&["status"]));
+
+    kill(&mut own, &["n2"]);
+    assert!(run(&["evict-leaders", "n2"]).contains("too few nodes answer"));
+    fs::write(&path, config_text(2, &mixed, &[ALL])).unwrap();
+    own.start_proxy_with(&path, &[]);
+    until_true("one node is enough to serve", || own.connect_to(1).exists("other") == Ok(true));
+    await_text(&["too few nodes answer"], || own.log("proxy1"));
+    own.start_node("n2");
+    own.start_node("n3");
+    assert_eq!(own.proxies[1].wait(), Some(1));
+    assert_eq!(catalog_at("n1", mixed[0]).version, 1);
+
+    fs::write(&path, config_text(1, &mixed, &[ALL])).unwrap();
+    own.start_proxy_with(&path, &[]);
+    until_true("the majority's cluster is served", || own.connect_to(2).exists("own") == Ok(true));
+    own.end();
+    other.end();
+}
