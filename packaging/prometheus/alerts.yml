@@ -234,6 +234,7 @@ groups:
               predict_linear(pontoon_node_disk_free_bytes[6h], 86400) < pontoon_node_disk_wanted_bytes
               and predict_linear(pontoon_node_disk_free_bytes[1h], 86400) < pontoon_node_disk_wanted_bytes
               and count_over_time(pontoon_node_disk_free_bytes[1h] offset 1h)
+              unless 2 * deriv(pontoon_node_log_excess_bytes[1h]) > -deriv(pontoon_node_disk_free_bytes[1h])
             )
           )
         for: 5m

@@ -71,10 +71,27 @@ impl ReadCluster {
         }
     }
 
+    /// Reloads the catalog if its group has a leader, and yet no node has the known revision. The logs alone do not show a revert to
+    /// before all current shards or nodes existed.
+    pub async fn look_for_revert(&self) {
+        let known = self.catalog();
+        let nodes = Target::of_both(&known, &self.file);
+        let reports = reports_in(self.operator.ask_all_within(&nodes, &self.status_request(), PATIENCE).await);
+        let mut replicas = reports.iter().flat_map(|report| &report.replicas);
+        let has_leader = replicas.any(|replica| replica.shard == ShardId::CATALOG && replica.role == Role::Leader);
+        if has_leader && reports.iter().all(|report| report.revision < known.revision) {
+            self.reload().await;
+        }
+    }
+
     async fn newest_catalog(&self, nodes: &[Target]) -> Option<Box<Catalog>> {
         let answers = self.operator.ask_all_within(nodes, &ControlRequest::Catalog, PATIENCE).await;
         let catalog_in = |answer| if let Ok(ControlReply::Catalog(catalog)) = answer { catalog } else { None };
         answers.into_iter().filter_map(catalog_in).max_by_key(|catalog| catalog.revision)
+    }
+
+    fn status_request(&self) -> ControlRequest {
+        ControlRequest::brief_status(self.catalog().level)
     }
 
     fn adopt(&self, catalog: Box<Catalog>) {
@@ -106,7 +123,7 @@ impl ReadCluster {
 
     /// The local clock's distance from the median of the nodes' clocks, if any node responds.
     pub async fn clock_distance(&self) -> Option<Duration> {
-        let answers = self.operator.ask_all_within(&self.nodes(), &ControlRequest::Status, PATIENCE).await;
+        let answers = self.operator.ask_all_within(&self.nodes(), &self.status_request(), PATIENCE).await;
         let mut dates: Vec<u64> = reports_in(answers).iter().filter_map(|report| report.clock.date_ms).collect();
         dates.sort_unstable();
         dates.get(dates.len() / 2).map(|median| Duration::from_millis(median.abs_diff(self.clock.wall().get())))
@@ -114,7 +131,7 @@ impl ReadCluster {
 
     /// The commit index of each shard whose leader responds.
     pub async fn committed(&self) -> LogPositions {
-        let answers = self.operator.ask_all_within(&self.nodes(), &ControlRequest::Status, PATIENCE).await;
+        let answers = self.operator.ask_all_within(&self.nodes(), &self.status_request(), PATIENCE).await;
         let reports = reports_in(answers);
         let mut positions = LogPositions::new();
         for leader in reports.iter().flat_map(|report| &report.replicas).filter(|it| it.role == Role::Leader) {
@@ -130,7 +147,7 @@ impl ReadCluster {
         let catalog = self.catalog();
         let records = catalog.shard(shard).into_iter().flat_map(|record| record.all_replicas());
         let targets: Vec<_> = records.filter_map(|it| Target::of_node(&catalog, &self.file, &it.node)).collect();
-        let answers = self.operator.ask_all_within(&targets, &ControlRequest::Status, PATIENCE).await;
+        let answers = self.operator.ask_all_within(&targets, &self.status_request(), PATIENCE).await;
         let (mut found, mut trouble) = (Vec::new(), "no node has a replica that can be read".to_owned());
         for (target, answer) in targets.into_iter().zip(answers) {
             match answer {

@@ -113,6 +113,15 @@ impl Health {
         self.round_trip.allowance()
     }
 
+    /// Roughly the time until the next connect, unless the node is connected.
+    pub fn next_attempt(&self, now: Moment) -> Option<Duration> {
+        match self.phase {
+            Phase::Down(at) => Some(at.since(now)),
+            Phase::Connecting(_) => Some(self.times.connect_max),
+            Phase::Up => None,
+        }
+    }
+
     /// Failed connects since the last success.
     pub const fn failures(&self) -> u32 {
         self.failures
@@ -143,7 +152,7 @@ impl Health {
         }
     }
 
-    /// Sets whether the process is idle, in which case heartbeats are less frequent.
+    /// Sets whether the connection is idle, in which case heartbeats are less frequent.
     pub fn rest(&mut self, rests: bool) {
         if std::mem::replace(&mut self.rests, rests) && !rests {
             self.next_heartbeat = self.next_heartbeat.min(self.asked + self.times.heartbeat);

@@ -498,6 +498,12 @@ bugs! {
     UnconfirmedFileProposed,
     /// A backup that starts again keeps the mark of its earlier end.
     EndMarkKept,
+    /// A move evicts keys although it is the autopilot's, or although room is being freed.
+    MoveEvictsEarly,
+    /// The moves of a later edit inherit an earlier edit's `--force`.
+    ForceInherited,
+    /// Delays that a node's own traffic explains make it a suspect.
+    OwnTrafficIsSuspect,
 }
 
 /// Whether this bug is active. Always `false` in a release build.

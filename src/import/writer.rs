@@ -79,6 +79,8 @@ struct Sent {
 enum Purpose {
     Select,
     Key,
+    /// A key that has expired at the source. It is sent because it replaces an older value, but does not count as imported.
+    ExpiredKey,
     /// A key with memcached flags.
     Item,
     Deletion,
@@ -240,6 +242,10 @@ impl<'a> ClusterWriter<'a> {
         if self.job.args.merge { Ok(()) } else { self.delete(key.database, &key.name) }
     }
 
+    fn has_expired(&self, key: &SourceKey) -> bool {
+        key.expire_at_ms.is_some_and(|at| at <= self.job.clock.wall().get())
+    }
+
     fn restore(&mut self, key: &SourceKey) -> Result<()> {
         let time = key.expire_at_ms.map_or(0, |at| at.max(1)).to_string();
         if let Some(flags) = key.flags {
@@ -249,7 +255,8 @@ impl<'a> ClusterWriter<'a> {
             return self.send(Purpose::Item, key.database, request);
         }
         let words: [&[u8]; 6] = [b"RESTORE", &key.name, time.as_bytes(), &key.payload, b"ABSTTL", b"REPLACE"];
-        self.send(Purpose::Key, key.database, request_of(&words[..if self.job.args.keeps_existing() { 5 } else { 6 }]))
+        let purpose = if self.has_expired(key) { Purpose::ExpiredKey } else { Purpose::Key };
+        self.send(purpose, key.database, request_of(&words[..if self.job.args.keeps_existing() { 5 } else { 6 }]))
     }
 
     /// Builds a large collection under a temporary name in the same slot and then renames it, so that no client sees it half built.
@@ -275,7 +282,7 @@ impl<'a> ClusterWriter<'a> {
         match outcome {
             Some(refused) => self.leave_out(key, &refused.error),
             None => {
-                self.job.meter.keys.fetch_add(1, Relaxed);
+                self.job.meter.keys.fetch_add(u64::from(!self.has_expired(key)), Relaxed);
                 Ok(())
             }
         }
@@ -304,7 +311,7 @@ impl<'a> ClusterWriter<'a> {
             self.drain()?;
         }
         let wait = self.job.spend(request.len());
-        self.may_repeat |= matches!(purpose, Purpose::Key | Purpose::Item | Purpose::Deletion);
+        self.may_repeat |= matches!(purpose, Purpose::Key | Purpose::ExpiredKey | Purpose::Item | Purpose::Deletion);
         self.push(Sent { purpose, database, request })?;
         if wait > Duration::ZERO {
             self.receive(self.sent.len())?;
@@ -351,6 +358,7 @@ impl<'a> ClusterWriter<'a> {
                     self.job.meter.kept.fetch_add(1, Relaxed);
                 }
                 Ok(_) => match sent.purpose {
+                    Purpose::ExpiredKey => {}
                     Purpose::Item | Purpose::Key => {
                         self.full_since = None;
                         self.job.meter.keys.fetch_add(1, Relaxed);
@@ -391,11 +399,15 @@ impl<'a> ClusterWriter<'a> {
         }
         match sent.purpose {
             Purpose::Select => bail!("{} has no database {}: {error}", self.job.target.address, sent.database),
-            Purpose::Key if error.starts_with("BUSYKEY") => drop(self.job.meter.kept.fetch_add(1, Relaxed)),
-            Purpose::Key | Purpose::Item | Purpose::Deletion => {
+            Purpose::Key | Purpose::ExpiredKey if error.starts_with("BUSYKEY") => {
+                self.job.meter.kept.fetch_add(1, Relaxed);
+            }
+            Purpose::Key | Purpose::ExpiredKey | Purpose::Item | Purpose::Deletion => {
                 let name = second_argument(&sent.request);
                 self.job.leave_out(sent.database, name, &error)?;
-                if let Some(name) = name.filter(|_| sent.purpose == Purpose::Key && !self.job.args.merge) {
+                if let Some(name) =
+                    name.filter(|_| matches!(sent.purpose, Purpose::Key | Purpose::ExpiredKey) && !self.job.args.merge)
+                {
                     let request = request_of(&[b"UNLINK", name]);
                     self.again.push(Sent { purpose: Purpose::Deletion, database: sent.database, request });
                 }
@@ -410,7 +422,7 @@ impl<'a> ClusterWriter<'a> {
         self.job.meter.set_trouble(&self.job.target.address, Some(error.to_owned()));
         match sent.purpose {
             Purpose::Select => {}
-            Purpose::Key | Purpose::Item | Purpose::Deletion => self.again.push(sent),
+            Purpose::Key | Purpose::ExpiredKey | Purpose::Item | Purpose::Deletion => self.again.push(sent),
             Purpose::Command(_) | Purpose::Piece => self.fail(sent, error.to_owned(), false),
         }
     }

@@ -47,6 +47,10 @@ pub trait TimeSource: Send + Sync {
     fn now(&self) -> Moment;
     /// The wall clock.
     fn wall(&self) -> LogTime;
+    /// The CPU time of the calling thread, if this source measures it.
+    fn thread_time(&self) -> Option<Duration> {
+        None
+    }
 }
 
 #[derive(Clone)]
@@ -71,6 +75,11 @@ impl Clock {
     pub fn wall(&self) -> LogTime {
         self.0.wall()
     }
+
+    /// The CPU time of the calling thread. Reading it takes a system call.
+    pub fn thread_time(&self) -> Option<Duration> {
+        self.0.thread_time()
+    }
 }
 
 impl fmt::Debug for Clock {
@@ -84,6 +93,10 @@ struct System {
 }
 
 impl TimeSource for System {
+    fn thread_time(&self) -> Option<Duration> {
+        Some(super::usage::thread_time()).filter(|time| !time.is_zero())
+    }
+
     fn now(&self) -> Moment {
         Moment(self.start.elapsed())
     }

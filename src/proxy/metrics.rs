@@ -90,7 +90,7 @@ impl ProxyCollector {
         let errors = totals.errors().map(|(code, count)| (vec![("code", code.to_owned())], count));
         family(encoder, "error_replies", "Error replies to clients, by code", errors.collect_map())?;
         let mut reads: BTreeMap<Labels, u64> = BTreeMap::new();
-        for stats in self.0.workers.iter().flat_map(|w| w.reads()) {
+        for stats in self.0.workers.iter().flat_map(|w| w.current_reads()) {
             let labels = vec![("shard", stats.shard.to_string()), ("node", stats.node.to_string())];
             *reads.entry(labels).or_default() += stats.reads.get();
         }
@@ -100,7 +100,7 @@ impl ProxyCollector {
     fn nodes(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
         let (mut failures, mut up, mut in_flight) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let mut round_trips: BTreeMap<Labels, f64> = BTreeMap::new();
-        for stats in self.0.workers.iter().flat_map(|w| w.nodes()) {
+        for stats in self.0.workers.iter().flat_map(|w| w.current_nodes()) {
             let labels: Labels = vec![("node", stats.name.to_string())];
             *failures.entry(labels.clone()).or_default() += stats.failures.get();
             *up.entry(labels.clone()).or_insert(0) += stats.up.get();
@@ -129,7 +129,7 @@ impl ProxyCollector {
 
     fn latencies(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
         let mut sums = Histograms::new();
-        for shard in self.0.workers.iter().flat_map(|w| w.shards()) {
+        for shard in self.0.workers.iter().flat_map(|w| w.current_shards()) {
             for (class, outcome) in CommandClass::ALL.into_iter().flat_map(|c| Outcome::ALL.map(|o| (c, o))) {
                 let (buckets, sum_us) = shard.latencies(class, outcome).read();
                 if buckets.iter().all(|b| *b == 0) {

@@ -209,6 +209,10 @@ impl ClusterQuery<'_> {
         let earlier = self.known.filter(|known| census.choice().is_none_or(|chosen| chosen == known.cluster));
         let chosen = earlier.map(|known| known.cluster).or(census.choice());
         asked.iter_mut().for_each(|it| it.reject_other_than(chosen));
+        // If all nodes have older catalogs, the cluster was reverted.
+        let is_older =
+            |it: &AskedNode, known: &Catalog| it.revision().is_some_and(|revision| revision < known.revision);
+        let earlier = earlier.filter(|known| !asked.iter().all(|it| is_older(it, known)));
         let catalog = fetch_newer(earlier, &mut asked).await.or_else(|| earlier.cloned());
         let reports = self.finish(asked, &mut insights).await;
         let Some(known) = catalog else {

@@ -1,7 +1,7 @@
 //! Ongoing changes in a cluster, for `status` and `status --watch`: slot migrations, shards and nodes being removed, and leader evictions.
 //! Derived from the catalog and the leaders' reports, without I/O.
 //!
-//! The catalog determines the remaining work. The leaders of the source shards report the rate, and the reason for a stall.
+//! The catalog determines the total and the remaining work. The leaders of the source shards report the rate, and the reason for a stall.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +10,7 @@ use serde::Serialize;
 use super::gather::Gathered;
 use crate::protocol::internal::control::{MoveDirection, MovesReport, StallReport};
 use crate::protocol::prose::{duration, joined, size};
+use crate::topology::catalog::planned_moves::PlannedMove;
 use crate::topology::compact::CollectMap;
 use crate::topology::{Catalog, NodeName, ShardId, ShardName};
 
@@ -86,9 +87,15 @@ impl ClusterProgress {
         let sum = |of: fn(&MoveStatus) -> u64| moves.iter().map(of).sum::<u64>();
         let under_way = || moves.iter().filter(|status| status.slots_left > 0);
         let etas: Option<Vec<u64>> = under_way().map(|status| status.eta_ms).collect();
+        let slots_left = moves.iter().map(|status| status.slots_left).sum();
+        let slots_done = match catalog.planned_moves.iter().map(PlannedMove::slot_count).sum::<u32>() {
+            // Below feature level 6, only the leaders of the unfinished moves have counts.
+            0 => moves.iter().map(|status| status.slots_done).sum(),
+            planned => planned.saturating_sub(slots_left),
+        };
         Self {
-            slots_left: sum(|status| u64::from(status.slots_left)) as u32,
-            slots_done: sum(|status| u64::from(status.slots_done)) as u32,
+            slots_left,
+            slots_done,
             keys_per_second: sum(|status| status.keys_per_second),
             bytes_per_second: sum(|status| status.bytes_per_second),
             eta_ms: etas.and_then(|etas| etas.into_iter().max()),
@@ -190,7 +197,10 @@ fn moves(catalog: &Catalog, gathered: &Gathered) -> Vec<MoveStatus> {
             let report = reports.get(&target);
             let slots_left = left.get(&target).copied().unwrap_or(0);
             // The catalog learns of a moved slot shortly after the leader does. Until then, count the slot as not moved.
-            let all = report.map_or(0, |report| report.slots_done + report.slots_left).max(slots_left);
+            let reported = report.map(|report| report.slots_done + report.slots_left);
+            let planned = catalog.planned_moves.iter().filter(|it| (it.from, it.to) == (source.id, target));
+            let planned = planned.map(PlannedMove::slot_count).reduce(u32::saturating_add);
+            let all = planned.or(reported).unwrap_or(0).max(slots_left);
             found.push(MoveStatus {
                 from: source.name.clone(),
                 to: report.map_or_else(|| ShardName::new(&catalog.label_of(target)), |report| report.name.clone()),

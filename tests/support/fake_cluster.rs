@@ -112,7 +112,9 @@ impl FakeCluster {
         match request {
             ControlRequest::Identify => ControlReply::Identity(welcome),
             ControlRequest::Catalog => ControlReply::Catalog(shared.catalog.clone().map(Box::new)),
-            ControlRequest::Status => ControlReply::Status(Box::new(report(name, shared.catalog.as_ref()))),
+            ControlRequest::Status | ControlRequest::BriefStatus => {
+                ControlReply::Status(Box::new(report(name, shared.catalog.as_ref())))
+            }
             ControlRequest::Init { catalog } => {
                 catalog.validate().unwrap();
                 assert_eq!(shared.catalog.replace(*catalog), None);

@@ -90,6 +90,7 @@ impl Process {
             "STOP" => libc::SIGSTOP,
             "TERM" => libc::SIGTERM,
             "USR1" => libc::SIGUSR1,
+            "USR2" => libc::SIGUSR2,
             _ => panic!("no signal is called {name}"),
         };
         assert!(self.send_signal(number), "{name}: {}", std::io::Error::last_os_error());

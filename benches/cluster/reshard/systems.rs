@@ -6,6 +6,8 @@ use std::time::Duration;
 use super::Spec;
 use crate::support::cluster::{Cluster, binary};
 use crate::support::processes::{Running, free_ports, redis_cli, redis_says, wait};
+use pontoon::admin_client::operator::{Operator, Target};
+use pontoon::protocol::internal::control::{ControlReply, ControlRequest};
 
 /// The interval for polling Pontoon's progress. Each poll is a process that queries all nodes, which adds load.
 const STATUS_LOOK: Duration = Duration::from_millis(250);
@@ -145,10 +147,18 @@ fn size(port: u16) -> u64 {
 
 fn reshard_pontoon(cluster: &Cluster) -> u64 {
     std::fs::rename(edited(cluster), cluster.file()).expect("a file");
+    let file = pontoon::cluster_view::config_file::load(&cluster.file()).expect("the file");
+    let node = Target::of_config(&file).remove(0);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let mut keys = None;
     wait("the slots", || {
         std::thread::sleep(STATUS_LOOK);
-        keys = moved_keys(cluster);
+        // A `pontoon status` for each poll would take CPU time from the clients.
+        let reply = runtime.block_on(Operator::new("bench").ask(&node, &ControlRequest::Catalog));
+        let Ok(ControlReply::Catalog(Some(catalog))) = reply else { return false };
+        if catalog.version == 2 && catalog.data_shards().iter().all(|it| catalog.moves_wanted(it.id).is_empty()) {
+            keys = moved_keys(cluster);
+        }
         keys.is_some()
     });
     keys.expect("it was waited for")

@@ -8,9 +8,11 @@ use std::fmt;
 
 use super::{Arrival, Bound, NodeCapacity, SlotUsages, best_replica};
 use crate::protocol::internal::control::NodeReport;
+use crate::protocol::internal::migration::{FREE_COPY_BYTES, filled_bytes_max};
 use crate::protocol::prose::size;
 use crate::protocol::reports::memory::{OwnLimits, lower_limit};
 use crate::topology::compact::CollectMap;
+use crate::topology::gates::PLANNED_MOVES_FROM;
 use crate::topology::plan::runs;
 use crate::topology::{Catalog, NodeName, ShardId};
 
@@ -82,6 +84,52 @@ pub fn excesses(before: &Catalog, after: &Catalog, reports: &[NodeReport], usage
         })
     };
     after.nodes.keys().filter_map(excess).collect()
+}
+
+/// Describes the moves that will wait for room or evict keys, although their result fits.
+pub fn crowded_moves(after: &Catalog, reports: &[NodeReport], usage: &SlotUsages) -> Vec<String> {
+    let config = after.memory.config;
+    let evicts = config.policy.evicts_all_keys() || config.policy.evicts() && after.level >= PLANNED_MOVES_FROM;
+    let effect = match evicts {
+        true if config.policy.is_volatile() => "the move will evict keys, or wait if too few have an expiry",
+        true => "the move will evict keys",
+        false => "the move will wait until you raise the limit or delete keys",
+    };
+    let present = |shard: ShardId| best_replica(reports, shard).map_or(0, |(_, replica)| replica.bytes);
+    let sizes = final_sizes(after, present, usage);
+    let mut lines = Vec::new();
+    let mut is_any_full = false;
+    for node in after.nodes.keys() {
+        let limit_bytes = own_limits(reports.iter().find(|it| it.node == *node), after).data_limit_bytes(config);
+        if limit_bytes == 0 {
+            continue;
+        }
+        let shards =
+            Vec::from_iter(after.data_shards().iter().filter(|it| it.replica_on(node).is_some()).map(|it| it.id));
+        let now: u64 = shards.iter().map(|shard| present(*shard)).sum();
+        let end = shards.iter().map(|shard| sizes[shard]).sum::<i64>().max(0).unsigned_abs();
+        is_any_full |= now > limit_bytes - limit_bytes / 10;
+        // A slot that moves between two shards of the node is there twice.
+        let slots = shards.iter().flat_map(|from| usage.get(from).into_iter().flatten().map(move |it| (from, it)));
+        let local = slots.filter(|(from, it)| {
+            it.bytes > FREE_COPY_BYTES && after.target(it.slot) != **from && shards.contains(&after.target(it.slot))
+        });
+        match local.map(|(_, it)| it).max_by_key(|it| it.bytes) {
+            Some(largest) if end + largest.bytes > filled_bytes_max(limit_bytes) => lines.push(format!(
+                "node `{node}` has no room for a second copy of slot {}, which has {}: {effect}",
+                largest.slot,
+                size(largest.bytes)
+            )),
+            _ if !evicts && end > now.max(filled_bytes_max(limit_bytes)) => {
+                lines.push(format!("node `{node}` would be nearly full, at {}: {effect}", size(end)))
+            }
+            _ => {}
+        }
+    }
+    if evicts && is_any_full && lines.is_empty() && !usage.is_empty() {
+        lines.push(format!("the cache is full: where clients use up the room first, {effect}"));
+    }
+    lines
 }
 
 /// The size of each shard once all slots are at their targets. Reports of different times can make one slightly negative, which must be

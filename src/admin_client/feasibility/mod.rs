@@ -39,7 +39,8 @@ pub struct Feasibility {
     pub refusal: Option<String>,
     /// The nodes that lack memory. The edit waits for them.
     pub hindrances: Vec<Hindrance>,
-    /// The nodes that lack memory but do not block the edit, because they evict keys or the file confirms it.
+    /// The nodes that lack memory but do not block the edit, because they evict keys or the file confirms it. Also the moves
+    /// that will wait or evict although their result fits.
     pub warnings: Vec<String>,
 }
 
@@ -118,6 +119,9 @@ impl Transition<'_> {
                 Risk::OverLimit.line(file.version, before.level)
             );
             found.hindrances.push(Hindrance { shard: ShardName::new(CATALOG_NAME), node: Some(excess.node), reason });
+        }
+        if !is_confirmed && found == Feasibility::default() {
+            found.warnings = memory::crowded_moves(after, reports, usage);
         }
         found
     }

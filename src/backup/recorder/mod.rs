@@ -332,5 +332,6 @@ async fn follow_catalog(cluster: ReadCluster) {
             sleep(CATALOG_PAUSE).await;
             cluster.refresh(&[node]).await;
         }
+        cluster.look_for_revert().await;
     }
 }

@@ -17,6 +17,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 const STALE: Duration = Duration::from_secs(2);
 /// When some replicas have discarded the entries, the number of times to retry the others.
 const TRIES_MAX: u32 = 5;
+/// How long a shard may be newer than the known catalog. After that, a revert has undone its creation.
+const UNKNOWN_MAX: Duration = Duration::from_secs(10);
 
 /// An event from a log's tail.
 #[derive(Debug)]
@@ -49,7 +51,14 @@ impl LogTail {
     /// Ends when the shard is drained, or at a gap.
     pub async fn run(mut self) {
         let mut tries = 0;
+        let mut unknown_since = None;
         while !self.cluster.has_removed(self.shard) {
+            let now = self.cluster.clock.now();
+            if self.shard < self.cluster.catalog().next_shard {
+                unknown_since = None;
+            } else if now.since(*unknown_since.get_or_insert(now)) > UNKNOWN_MAX {
+                return self.tell(TailEvent::Gap("the cluster was reverted to a time before it existed")).await;
+            }
             let targets = match self.cluster.replicas(self.shard).await {
                 Ok(targets) => targets,
                 Err(trouble) => {

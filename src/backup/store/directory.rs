@@ -1,22 +1,37 @@
 //! Stores a backup in a directory, one file per object. Each is written under a temporary name, synced and renamed.
 
 use std::io::ErrorKind;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::Place;
 use crate::backup::BackupError;
 use crate::storage::{Disk, DiskLock, StorageError};
 
+/// Files are read in parts of this size, so that a slow mount is not taken for a silent one.
+const READ_BYTES: usize = 1 << 20;
+
 pub struct Directory {
     disk: Disk,
     path: PathBuf,
     lock: OnceLock<DiskLock>,
+    parts_read: AtomicU64,
 }
 
 impl Directory {
     pub fn new(disk: Disk, path: &Path) -> Self {
-        Self { disk, path: path.to_owned(), lock: OnceLock::new() }
+        Self { disk, path: path.to_owned(), lock: OnceLock::new(), parts_read: AtomicU64::new(0) }
+    }
+
+    fn read_in_parts<E>(&self, len: u64, read_at: impl Fn(u64, &mut [u8]) -> Result<(), E>) -> Result<Vec<u8>, E> {
+        let mut content = vec![0; len as usize];
+        for (number, part) in content.chunks_mut(READ_BYTES).enumerate() {
+            read_at((number * READ_BYTES) as u64, part)?;
+            self.parts_read.fetch_add(1, Relaxed);
+        }
+        Ok(content)
     }
 }
 
@@ -29,10 +44,20 @@ impl Place for Directory {
                 if matches!(source.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) =>
             {
                 let unreadable = |error| BackupError::Unavailable(format!("{}: {error}", path.display()));
-                std::fs::read(&path).map(Some).map_err(unreadable)
+                #[allow(clippy::disallowed_methods, reason = "a `Disk` cannot open it")]
+                let file = std::fs::File::open(&path).map_err(unreadable)?;
+                let len = file.metadata().map_err(unreadable)?.len();
+                self.read_in_parts(len, |offset, part| file.read_exact_at(part, offset)).map(Some).map_err(unreadable)
             }
-            opened => Ok(opened?.map(|file| file.read_all()).transpose()?),
+            opened => {
+                let Some(file) = opened? else { return Ok(None) };
+                Ok(Some(self.read_in_parts(file.len()?, |offset, part| file.read_at(offset, part))?))
+            }
         }
+    }
+
+    fn progress(&self) -> u64 {
+        self.parts_read.load(Relaxed)
     }
 
     fn try_get(&self, name: &str, bytes_max: usize) -> Option<Vec<u8>> {

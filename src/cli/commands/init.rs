@@ -17,7 +17,7 @@ use crate::cli::process::logging::Log;
 use crate::cluster_view::config_file;
 use crate::net::{Clock, Entropy};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, Welcome};
-use crate::status::gather::gather;
+use crate::status::gather::{ClusterQuery, gather};
 use crate::status::membership::MemberInTransit;
 use crate::status::report::StatusReport;
 use crate::topology::{Catalog, ClusterId, Incarnation, Level, NodeName, ShardsConfig};
@@ -168,9 +168,13 @@ pub async fn await_leaders(
     let (clock, mut missing, mut reported) = (Clock::system(), Vec::new(), Vec::new());
     let began = clock.now();
     let watch = async {
+        let mut known = None;
         loop {
             // Some nodes may not know of the cluster yet.
-            let report = StatusReport::of(&gather(operator, config).await);
+            let (gathered, _) =
+                ClusterQuery { operator, known: known.as_ref(), events: None, samples: 0 }.gather(config).await;
+            let report = StatusReport::of(&gathered);
+            known = gathered.catalog;
             missing = report.leaderless().iter().map(|name| format!("a leader for {name}")).collect();
             missing.extend(report.cluster.is_none().then(|| "the catalog".to_owned()));
             // The catalog starts on one node: until the others are voters too, all cluster metadata is on one disk.

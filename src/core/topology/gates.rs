@@ -206,6 +206,14 @@ gates! {
         ENTRIES_READ_CAPPED_FROM,
         /// The first election after a restart takes its term from the clock.
         FRESH_TERMS_FROM,
+        /// The catalog records why each slot moves, and the moves of an edit may count evictable keys as room.
+        PLANNED_MOVES_FROM,
+        /// A node's log may grow to the size of its snapshots. Release 0.6.0 reads a whole log into memory at its start.
+        LONG_LOGS_FROM,
+        /// Planners ask for a status without the list of proxies, and proxies ask for the roster only if it has changed.
+        BRIEF_POLLS_FROM,
+        /// A JSON document that changes while its slot moves is patched.
+        DOCUMENT_PATCHES_FROM,
         /// A user's rules may have `alldbs`, and may deny the categories of Redis 8.8 that Pontoon lacks.
         PASTED_RULES_FROM,
     }

@@ -267,7 +267,7 @@ impl Process {
     fn lines(&self) -> Vec<(String, String)> {
         let revision = self.highest(|w| &w.revision);
         let mut reads: BTreeMap<(String, String), u64> = BTreeMap::new();
-        for stats in self.workers.iter().flat_map(|w| w.reads()) {
+        for stats in self.workers.iter().flat_map(|w| w.current_reads()) {
             let key = (stats.shard.to_string(), stats.node.to_string());
             *reads.entry(key).or_default() += stats.reads.get();
         }

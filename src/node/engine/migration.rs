@@ -46,6 +46,16 @@ impl MovePace {
 }
 
 impl Engine {
+    /// Notes whether slots are leaving this node, which frees room for those that wait to come.
+    pub(super) fn look_for_leaving_slots(&self, now: Moment) {
+        let Some(catalog) = self.catalog.as_ref().filter(|_| self.shared.memory.evicts()) else { return };
+        let is_elsewhere = |shard| catalog.shard(shard).is_some_and(|it| it.any_replica_on(self.peers.own()).is_none());
+        let mut exports = self.replicas.values().filter_map(Replica::keyspace).flat_map(|keyspace| keyspace.exports());
+        if exports.any(|export| is_elsewhere(export.to)) {
+            self.moves.room.note_freeing(now);
+        }
+    }
+
     /// Handles a migration message from another node.
     pub fn peer_move(&mut self, payload: &[u8], now: Moment, wall: LogTime, answers: &mut dyn Answers) {
         self.is_active = true;
@@ -55,16 +65,18 @@ impl Engine {
         };
         let (shard, Some(catalog)) = (message.to, self.catalog.clone()) else { return };
         let Some(replica) = self.replicas.get_mut(&shard).filter(|r| r.failure().is_none()) else { return };
-        if let MoveBody::Reserve { held_bytes, more_bytes } = message.body {
+        if let MoveBody::Reserve { held_bytes, more_bytes, may_evict } = message.body {
             let from = message.from;
             let me = replica.log().id();
             // The source may have finished a batch that this replica is still importing.
             let imports = replica.keyspace().into_iter().flat_map(|keyspace| keyspace.imports());
-            let held_bytes = held_bytes.max(imports.filter(|it| it.id.source == from).map(|it| it.bytes()).sum());
+            let arrived_bytes = imports.filter(|it| it.id.source == from).map(|it| it.bytes()).sum();
+            let held_bytes = held_bytes.max(arrived_bytes);
             let source = catalog.shard(from).zip(self.peers.homes().get(&me));
             let is_local = source.is_some_and(|(source, node)| source.any_replica_on(node).is_some());
-            let request = RoomRequest { from, to: shard, held_bytes, more_bytes, is_local };
+            let request = RoomRequest { from, to: shard, held_bytes, more_bytes, is_local, may_evict, arrived_bytes };
             let answer = MoveBody::Room(self.moves.room.reserve(request, &self.shared.memory, now));
+            replica.share_mut().count_imports(self.moves.room.evicts_for(shard));
             return self.post_moves(vec![(message.replica, encoded(from, (shard, me), message.id, answer))]);
         }
         // Start no import on a nearly full disk, and pause those in progress on a full one. The source retries.

@@ -10,6 +10,7 @@
 
 mod activity;
 mod admission;
+mod cpu_share;
 mod defragmenter;
 mod disk_space;
 mod eviction;
@@ -323,6 +324,7 @@ impl Engine {
         self.start_early_elections();
         self.retry_removals(now, wall, answers);
         self.tick_eviction();
+        self.snapshots.cpu_share.tick();
         self.follow_offers();
         self.is_active |= self.defragmenter.tick(&mut self.replicas, &self.conditions, now);
         let ticks = self.timer.ticks();
@@ -384,6 +386,7 @@ impl Engine {
         }
         if due(migration::LOOK_TICKS) {
             self.look_at_moves(now, wall, answers);
+            self.look_for_leaving_slots(now);
         }
     }
 

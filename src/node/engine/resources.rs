@@ -10,6 +10,7 @@ use super::snapshots::SnapshotPermits;
 use crate::keyspace::SlotWork;
 use crate::node::limits::apply_watch::ApplyWatches;
 use crate::node::limits::disk_room::Room;
+use crate::node::limits::log_budget::LogBudget;
 use crate::node::limits::memory::Memory;
 use crate::node::limits::process::MemoryReading;
 use crate::node::limits::script_pace::NodeScriptPace;
@@ -31,6 +32,7 @@ pub struct Resources {
     pub scripts: NodeScriptPace,
     pub snapshots: SnapshotPermits,
     pub log: LogLoad,
+    pub log_budget: LogBudget,
     pub watches: ApplyWatches,
     pub slot_work: SlotWork,
 }
@@ -46,6 +48,7 @@ impl Resources {
             scripts: NodeScriptPace::new(options.threads),
             snapshots: SnapshotPermits::default(),
             log: LogLoad::default(),
+            log_budget: LogBudget::default(),
             watches: ApplyWatches::default(),
             slot_work: SlotWork::default(),
         }

@@ -6,8 +6,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use super::Engine;
+use super::cpu_share::CpuShare;
 use crate::consensus::{Message, SnapshotPoint, snapshot_point};
 use crate::net::{Clock, Moment, lock};
 use crate::node::actions::{EngineAction, Job, NodeAction};
@@ -77,6 +79,7 @@ pub(super) struct Snapshots {
     written: BTreeMap<ShardId, LogIndex>,
     /// Measures how long entries take to apply. Without it only the steps of scripts count.
     clock: Option<Clock>,
+    pub(super) cpu_share: CpuShare,
 }
 
 impl Snapshots {
@@ -133,18 +136,24 @@ impl Engine {
 
     /// The time, and the steps of all scripts so far.
     #[inline]
-    pub(super) fn apply_begins(&self) -> (Option<Moment>, u64) {
+    pub(super) fn apply_begins(&mut self) -> (Option<Moment>, u64) {
+        if let Some(clock) = &self.snapshots.clock {
+            self.snapshots.cpu_share.begin(clock);
+        }
         (self.snapshots.clock.as_ref().map(Clock::now), self.shared.script_pace.steps())
     }
 
     /// Records the time since `apply_begins`, and estimates the replay time of what was applied. Scripts are throttled, so they may take
     /// longer than their CPU time.
     #[inline]
-    pub(super) fn count_apply_time(&self, replica: &mut Replica, (began, steps): (Option<Moment>, u64)) {
-        let measured = self.snapshots.clock.as_ref().zip(began).map(|(clock, began)| clock.now().since(began));
-        let measured = measured.unwrap_or_default();
-        replica.counts_mut().apply_time += measured;
-        replica.snapshots_mut().count_time(measured.max(self.shared.script_pace.time_since(steps)));
+    pub(super) fn count_apply_time(&mut self, replica: &mut Replica, (began, steps): (Option<Moment>, u64)) {
+        let mut used = Duration::ZERO;
+        if let Some((clock, began)) = self.snapshots.clock.as_ref().zip(began) {
+            let elapsed = clock.now().since(began);
+            replica.counts_mut().apply_time += elapsed;
+            used = self.snapshots.cpu_share.end(clock, elapsed);
+        }
+        replica.snapshots_mut().count_time(used.max(self.shared.script_pace.time_since(steps)));
     }
 
     /// After a replica's turn: starts its snapshot if due, or one that was waiting for an entry boundary.

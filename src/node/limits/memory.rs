@@ -319,6 +319,11 @@ impl Memory {
         self.data_bytes() + self.in_flight_bytes()
     }
 
+    /// How much the policy could evict.
+    pub fn evictable_bytes(&self) -> u64 {
+        if self.evicts() { self.0.node.evictable_bytes.load(Relaxed) } else { 0 }
+    }
+
     pub fn in_flight_bytes(&self) -> u64 {
         self.0.node.in_flight_bytes.load(Relaxed).wrapping_add(self.0.in_flight_change.get())
     }

@@ -4,6 +4,7 @@ pub mod apply_watch;
 pub mod counter;
 pub mod disk_room;
 pub mod fork_pool;
+pub mod log_budget;
 pub mod memory;
 pub mod process;
 pub mod reservations;

@@ -18,7 +18,7 @@ const PARTS: u64 = 1024;
 /// The minimum rate however late the node is, so that a migration always finishes.
 const PARTS_MIN: u64 = PARTS / 32;
 /// The minimum rate when clients see high latency but ticks are on time, since the cause may be something else.
-const PARTS_WAITED_FOR_MIN: u64 = PARTS / 4;
+const PARTS_WAITED_FOR_MIN: u64 = PARTS / 16;
 /// The initial rate of a migration. It rises while nobody suffers: a rate that starts too high stalls clients until it has backed off.
 const PARTS_AT_FIRST: u64 = PARTS / 16;
 /// The additive increase for each tick that is on time.
@@ -334,13 +334,13 @@ mod tests {
     }
 
     #[test]
-    fn clients_that_wait_slow_a_move_down_to_a_quarter() {
+    fn clients_that_wait_slow_a_move_down_to_a_sixteenth() {
         let bucket = Bucket::new(32 << 20);
         a_second(&bucket, 0, IN_TIME, false);
         let free = a_second(&bucket, 1000, IN_TIME, false);
         a_second(&bucket, 2000, IN_TIME, true);
         let slowed = a_second(&bucket, 3000, IN_TIME, true);
-        assert!((free / 5..free / 3).contains(&slowed), "{slowed} of {free}");
+        assert!((free / 20..free / 12).contains(&slowed), "{slowed} of {free}");
         for _ in 0..100 {
             bucket.report(Duration::from_millis(20), true);
             bucket.tick(at(4000));

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::keyspace::Keyspace;
 use crate::protocol::internal::migration::MOVE_SLOTS_MAX;
+use crate::topology::catalog::planned_moves::MoveKind;
 use crate::topology::{Catalog, Epoch, Revision, ShardId, Slot};
 
 /// The size limit of a batch, unless a single slot is larger.
@@ -20,6 +21,7 @@ pub struct WantedSlot {
     /// Its epoch here.
     pub epoch: Epoch,
     pub to: ShardId,
+    pub kind: MoveKind,
 }
 
 /// The outgoing migrations that one catalog revision requires of a shard.
@@ -39,7 +41,10 @@ impl MovePlan {
             (range.first..=range.last).filter_map(Slot::new).map(move |slot| (slot, range.shard))
         };
         let wanted = catalog.moves_wanted(shard).into_iter().flat_map(of_range);
-        self.wanted = wanted.map(|(slot, to)| WantedSlot { slot, to, epoch: catalog.range_of(slot).epoch }).collect();
+        let kind_of = catalog.move_kinds();
+        self.wanted = wanted
+            .map(|(slot, to)| WantedSlot { slot, to, kind: kind_of(slot), epoch: catalog.range_of(slot).epoch })
+            .collect();
         self.revision = catalog.revision;
         true
     }
@@ -54,35 +59,50 @@ impl MovePlan {
         self.revision == revision && self.wanted.is_empty()
     }
 
+    /// The kind of a slot's move, if it is planned.
+    pub fn kind_of(&self, slot: Slot) -> Option<MoveKind> {
+        Some(self.wanted[self.wanted.binary_search_by_key(&slot, |wanted| wanted.slot).ok()?].kind)
+    }
+
     /// The planned slots that this shard still owns.
     pub fn left<'a>(&'a self, keyspace: &'a Keyspace) -> impl Iterator<Item = WantedSlot> + 'a {
         self.wanted.iter().copied().filter(|wanted| keyspace.owns(wanted.slot).is_some())
     }
 
     /// Chooses the next batch. `is_busy` excludes migrating slots, `is_free` selects eligible targets, and `under_way` counts their
-    /// batches.
+    /// batches. A batch for a target that lacks room stays within `room_of` it, or else is the smallest slot.
     pub fn next_batch(
         &self,
         keyspace: &Keyspace,
         is_busy: impl Fn(Slot) -> bool,
         is_free: impl Fn(&ShardId) -> bool,
         under_way: &BTreeMap<ShardId, usize>,
+        room_of: impl Fn(ShardId) -> u64,
     ) -> Option<(ShardId, Vec<Slot>)> {
         let may_go = |wanted: &&WantedSlot| keyspace.owns(wanted.slot) == Some(wanted.epoch) && !is_busy(wanted.slot);
         let mut firsts: BTreeMap<ShardId, WantedSlot> = BTreeMap::new();
         for wanted in self.wanted.iter().filter(|wanted| is_free(&wanted.to)).filter(may_go) {
-            firsts.entry(wanted.to).or_insert(*wanted);
+            let first = firsts.entry(wanted.to).or_insert(*wanted);
+            // A move that has to wait for room must not hold back one that need not.
+            if wanted.kind > first.kind {
+                *first = *wanted;
+            }
         }
         let load = |to: &ShardId| under_way.get(to).copied().unwrap_or(0);
         let first = firsts.into_values().min_by_key(|wanted| load(&wanted.to))?;
-        let same = self.wanted.iter().filter(|w| w.to == first.to && w.slot >= first.slot).filter(may_go);
+        let same = self.wanted.iter().filter(|w| w.to == first.to && w.kind == first.kind).filter(may_go);
+        let sized = same.map(|wanted| (keyspace.size_of_slot(wanted.slot).unwrap_or_default().bytes, wanted.slot));
+        let room_bytes = room_of(first.to);
         let (mut slots, mut bytes) = (Vec::new(), 0);
-        for wanted in same.take(MOVE_SLOTS_MAX) {
-            bytes += keyspace.size_of_slot(wanted.slot).unwrap_or_default().bytes;
-            if bytes > BATCH_BYTES_MAX && !slots.is_empty() {
+        for (slot_bytes, slot) in sized.clone().filter(|(bytes, _)| *bytes <= room_bytes).take(MOVE_SLOTS_MAX) {
+            bytes += slot_bytes;
+            if bytes > BATCH_BYTES_MAX.min(room_bytes) && !slots.is_empty() {
                 break;
             }
-            slots.push(wanted.slot);
+            slots.push(slot);
+        }
+        if slots.is_empty() {
+            slots.push(sized.min()?.1);
         }
         Some((first.to, slots))
     }

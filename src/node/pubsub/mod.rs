@@ -31,6 +31,8 @@ use crate::topology::{LogIndex, LogTime, SessionId, ShardId};
 const AWAY_MAX: Duration = Duration::from_secs(30);
 /// The interval for discarding expired data.
 const TRIM_EVERY: Duration = Duration::from_secs(1);
+/// How many subscriptions of departed workers are freed in one turn.
+const FREED_AT_ONCE: usize = 2000;
 
 /// The workers' connections, addressed by their IDs.
 pub trait Outlets {
@@ -105,9 +107,9 @@ impl Audience {
         for notice in notices(batch) {
             match notice {
                 Notice::Message { is_sharded, channel, .. } => {
-                    for (key, count) in topics.matching(is_sharded, channel).flat_map(|(_, all)| all) {
-                        add(key);
-                        clients += u64::from(*count);
+                    for (_, workers) in topics.matching(is_sharded, channel) {
+                        workers.keys().for_each(&mut add);
+                        clients += u64::from(topics.clients(workers));
                     }
                 }
                 Notice::Event { database, name, key, .. } => {
@@ -137,6 +139,8 @@ impl Hub {
             // The worker has since opened a newer connection.
             _ if !self.listeners.contains_key(&key) => {}
             ToHub::Topic { kind, name, clients } => {
+                // Workers that keep reconnecting must not add subscriptions faster than their old ones are freed.
+                self.topics.free_departed(1);
                 match clients {
                     0 => self.topics.remove(kind, name, key),
                     _ => self.topics.insert(kind, name, key, clients),
@@ -169,9 +173,8 @@ impl Hub {
     pub fn leave(&mut self, key: u32) {
         let Some(listener) = self.listeners.remove(&key) else { return };
         self.away.push((listener, recording_for(|kind| self.topics.count_of(kind, key) > 0)));
-        for kind in TopicKind::ALL {
-            self.topics.names_of(kind, key).iter().for_each(|name| self.topics.remove(kind, name, key));
-        }
+        self.topics.depart(key);
+        self.topics.free_departed(FREED_AT_ONCE);
         self.feeds.values_mut().for_each(|feed| _ = feed.followers.remove(&key));
         self.relay.forget_sender(key);
     }
@@ -179,6 +182,7 @@ impl Hub {
     /// Called at each tick and after a worker's frames: answers publishers, and discards expired data.
     pub fn turn(&mut self, now: Moment, wall: LogTime, out: &mut dyn Outlets) {
         self.start_relay(now, wall);
+        self.topics.free_departed(FREED_AT_ONCE);
         if now.since(self.trimmed) >= TRIM_EVERY {
             self.trimmed = now;
             self.feeds.values_mut().for_each(|feed| feed.trim(now));
@@ -275,6 +279,9 @@ impl Hub {
             Some((older, _)) => self.leave(*older),
             None => {}
         }
+        if self.topics.has_departed(key) {
+            self.topics.free_departed(usize::MAX);
+        }
         // Keep its entry in `away`, since its subscriptions may arrive in a later turn.
         let before = self.away.iter_mut().filter(|(listener, _)| listener.session == session);
         let unconfirmed = before.filter_map(|(listener, _)| listener.unconfirmed.take()).min();
@@ -284,8 +291,11 @@ impl Hub {
     fn follow(&mut self, key: u32, id: ShardId, after: Option<FeedPosition>, now: Moment, out: &mut dyn Outlets) {
         if id == RELAY {
             // The worker has sent all its subscriptions by now.
-            let session = self.listeners[&key].session;
-            self.away.retain(|(listener, _)| listener.session != session);
+            let listener = self.listeners.get_mut(&key).expect("it has joined");
+            let session = listener.session;
+            self.away
+                .extract_if(.., |(earlier, _)| earlier.session == session)
+                .for_each(|(earlier, _)| listener.inherit(&earlier));
         }
         let Some(feed) = self.feeds.get_mut(&id) else { return };
         let after = match after {

@@ -61,6 +61,14 @@ impl Relay {
 }
 
 impl Listener {
+    /// Takes over the messages that were relayed while this worker was sending its subscriptions.
+    pub(super) fn inherit(&mut self, earlier: &Self) {
+        if let Some(owed) = earlier.unconfirmed {
+            let own = self.unconfirmed.unwrap_or(owed);
+            self.unconfirmed = Some(Unconfirmed { last: own.last.max(owed.last), ..own.min(owed) });
+        }
+    }
+
     fn owe(&mut self, index: u64, since: Moment) {
         self.unconfirmed.get_or_insert(Unconfirmed { first: index, last: index, since }).last = index;
     }
@@ -158,13 +166,14 @@ impl Hub {
 fn describe(topics: &Topics<u32>, name: &str, args: Args<'_>) -> Option<Vec<u8>> {
     let name = name.strip_prefix("pubsub|")?;
     let (kind, name) = name.strip_prefix("shard").map_or((TopicKind::Channel, name), |rest| (TopicKind::Sharded, rest));
+    let in_use = |kind| topics.all(kind).filter(|(_, workers)| topics.clients(workers) > 0);
     let mut bytes = Vec::new();
     let mut reply = ReplyWriter::new(&mut bytes, false);
     match name {
         "channels" => {
             let matcher = args.from(2).next().map(glob::Matcher::new);
             let fits = |channel: &&[u8]| matcher.as_ref().is_none_or(|matcher| matcher.matches(channel));
-            let channels: Vec<&[u8]> = topics.all(kind).map(|(channel, _)| channel).filter(fits).collect();
+            let channels: Vec<&[u8]> = in_use(kind).map(|(channel, _)| channel).filter(fits).collect();
             if let Some(Err(error)) = matcher.as_ref().map(glob::Matcher::finish) {
                 reply.error(error);
                 return Some(bytes);
@@ -176,11 +185,10 @@ fn describe(topics: &Topics<u32>, name: &str, args: Args<'_>) -> Option<Vec<u8>>
             reply.array(2 * (args.len() - 2));
             for channel in args.from(2) {
                 reply.bulk(channel);
-                let counts = topics.listeners(kind, channel).into_iter().flatten();
-                reply.integer(counts.map(|(_, clients)| i64::from(*clients)).sum());
+                reply.integer(topics.listeners(kind, channel).map_or(0, |workers| topics.clients(workers).into()));
             }
         }
-        "numpat" => reply.integer(topics.all(TopicKind::Pattern).len() as i64),
+        "numpat" => reply.integer(in_use(TopicKind::Pattern).count() as i64),
         _ => return None,
     }
     Some(bytes)

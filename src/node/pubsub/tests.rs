@@ -131,3 +131,21 @@ fn only_the_newest_connection_of_a_worker_counts() {
     story.says(2, ToHub::Confirm { index: 1 });
     assert_eq!(story.after(0), ["2: message 1", "0: 3 settled=true"]);
 }
+
+#[test]
+fn many_channels_of_a_departed_worker_count_for_nothing_and_are_freed_in_steps() {
+    let mut story = Story::new();
+    let kind = TopicKind::Channel;
+    for number in 0..3 * FREED_AT_ONCE {
+        story.says(SUBSCRIBER, ToHub::Topic { kind, name: number.to_string().as_bytes(), clients: 1 });
+    }
+    story.hub.leave(SUBSCRIBER);
+    let topics = story.hub.topics();
+    assert!(topics.all(kind).len() >= 2 * FREED_AT_ONCE);
+    assert!(topics.all(kind).all(|(_, workers)| topics.clients(workers) == 0));
+    for _ in 0..3 {
+        story.after(10);
+    }
+    assert_eq!(story.hub.topics().all(kind).len(), 0);
+    assert!(!story.hub.topics().has_departed(SUBSCRIBER));
+}

@@ -41,6 +41,8 @@ pub struct EvictionTarget {
 pub struct MemoryShare {
     memory: Memory,
     accounted_bytes: u64,
+    /// Whether arriving slots count as data, because keys are evicted for them.
+    counts_imports: bool,
     target_bytes: u64,
     /// On a leader: bytes to free for a follower's node.
     asked_bytes: u64,
@@ -62,6 +64,14 @@ impl MemoryShare {
     /// The memory attributed to this replica's state.
     pub const fn accounted_bytes(&self) -> u64 {
         self.accounted_bytes
+    }
+
+    pub const fn count_imports(&mut self, counts: bool) {
+        self.counts_imports = counts;
+    }
+
+    pub(super) const fn counts_imports(&self) -> bool {
+        self.counts_imports
     }
 
     /// Updates the node's memory accounting with the state's current size.

@@ -536,8 +536,12 @@ impl Replica {
     fn account(&mut self) {
         let machine = self.log.machine();
         let aside_bytes = self.migration.aside_bytes(machine);
-        // Outside caches, room was reserved for the copies of a move, and they must not make the node look full.
-        let is_reserved = aside_bytes > 0 && self.log.level() >= MOVE_ROOM_FROM && !self.admission.memory().is_cache();
+        let evicts = || {
+            self.admission.memory().is_cache()
+                || self.share.counts_imports() && machine.keyspace().is_some_and(|it| it.imports().next().is_some())
+        };
+        // Otherwise room was reserved for the copies of a move, and they must not make the node look full.
+        let is_reserved = aside_bytes > 0 && self.log.level() >= MOVE_ROOM_FROM && !evicts();
         let data_bytes = machine.bytes() + if is_reserved { 0 } else { aside_bytes };
         self.snapshots.note_size(data_bytes);
         self.share.account(data_bytes);

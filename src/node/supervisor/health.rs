@@ -28,6 +28,10 @@ const ECHO_TIME: Duration = Duration::from_secs(2);
 const PERIOD: Duration = Duration::from_secs(3600);
 /// A thread that has had 1/N of a CPU since its last tick is late because it has work, which would follow the leaders.
 const BUSY_ONE_IN: u32 = 4;
+/// After so many late round trips in a row, a link is slow between bursts too.
+const ALWAYS_LATE_FROM: u32 = 6;
+/// Only a node that sends this much in a second is assumed to fill its link all the time.
+const SATURATING_BYTES_MIN: u64 = 1 << 20;
 
 /// What the shell reads before each tick.
 #[derive(Clone, Copy, Debug, Default)]
@@ -73,6 +77,29 @@ struct Link {
     period_began: Moment,
     /// The shortest round trips of this period and the one before.
     shortest: [Duration; 2],
+    bursts: Bursts,
+    late_in_a_row: u32,
+}
+
+/// The most that was sent between two of a peer's clock messages. It is remembered for at least as long as a strike.
+#[derive(Debug, Default)]
+struct Bursts {
+    began: Moment,
+    bytes: u64,
+    earlier_bytes: u64,
+}
+
+impl Bursts {
+    fn largest(&self) -> u64 {
+        self.bytes.max(self.earlier_bytes)
+    }
+
+    fn add(&mut self, bytes: u64, now: Moment) {
+        if now.since(self.began) >= QUIET_TIME + 2 * ECHO_TIME {
+            *self = Self { began: now, bytes: 0, earlier_bytes: self.bytes };
+        }
+        self.bytes = self.bytes.max(bytes);
+    }
 }
 
 impl Strikes {
@@ -98,6 +125,8 @@ impl Link {
             was_heard: false,
             period_began: now,
             shortest: [Duration::MAX; 2],
+            bursts: Bursts::default(),
+            late_in_a_row: 0,
         }
     }
 
@@ -152,10 +181,20 @@ impl Health {
             link.echoed = now;
         }
         let delay = round_trip.map_or(Duration::ZERO, |round_trip| link.delay_of(round_trip, now));
+        if round_trip.is_some() {
+            link.late_in_a_row = if delay > DELAY_MAX { link.late_in_a_row.saturating_add(1) } else { 0 };
+        }
         if std::mem::replace(&mut link.was_heard, true) && silence > SILENCE_MAX + self.sleep_time {
             link.strikes.add(silence, now);
         } else if delay > DELAY_MAX {
             link.strikes.add(delay, now);
+        }
+    }
+
+    /// Records how much this node has sent to a peer since that peer's previous clock message.
+    pub(super) fn note_sent(&mut self, peer: &NodeName, bytes: u64, now: Moment) {
+        if let Some(link) = self.links.get_mut(peer) {
+            link.bursts.add(bytes, now);
         }
     }
 
@@ -165,8 +204,10 @@ impl Health {
     }
 
     pub fn report(&self, proxies: u64, now: Moment) -> HealthReport {
+        let may_saturate = self.links.values().map(|link| link.bursts.largest()).sum::<u64>() >= SATURATING_BYTES_MIN;
         let of_link = |link: &Link| LinkReport {
             strikes: link.strikes.report(now),
+            burst_bytes: if may_saturate || link.late_in_a_row < ALWAYS_LATE_FROM { link.bursts.largest() } else { 0 },
             silent_ms: now.since(link.silent_since.min(link.echoed + ECHO_TIME)).as_millis() as u64,
         };
         // A new link is not known to work. Its peer may be dead.

@@ -37,6 +37,7 @@ use crate::node::options::EngineOptions;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::Kind;
 use crate::random::Random;
+use crate::topology::gates::LONG_LOGS_FROM;
 use crate::topology::{Catalog, Level, LogTime, NodeName, ReplicaId, Revision, ShardId};
 
 /// Ticks between two checks of the free disk space.
@@ -357,6 +358,9 @@ impl Supervisor {
     fn receive_clock(&mut self, payload: &[u8], now: Moment, wall: LogTime) -> Option<Duty> {
         let (node, round_trip) = self.clocks.receive(payload, &self.peers, now, wall)?;
         self.health.hear(&node, round_trip, now);
+        if let Some((_, link)) = self.peers.links().find(|(peer, _)| **peer == node) {
+            self.health.note_sent(&node, link.take_sent_bytes(), now);
+        }
         let is_new = self.catalog()?.nodes.contains_key(&node) && node != self.node && self.peers.meet(&node);
         is_new.then(|| Duty::Action(Box::new(NodeAction::Meet(node))))
     }
@@ -374,6 +378,14 @@ impl Supervisor {
         self.disks.measure(free_bytes, largest + unwritten, self.resources.log.written_bytes());
         let fitting = (free_bytes / self.disks.wanted_bytes()) as usize;
         self.resources.snapshots.set_count(fitting.min(self.options.threads / THREADS_PER_SNAPSHOT));
+        if self.level() >= LONG_LOGS_FROM {
+            let in_memory = self.views.replicas().filter(|replica| replica.tier.is_none());
+            let mut snapshot_bytes: u64 = in_memory.map(|replica| replica.snapshot_bytes).sum();
+            if let Some(plan) = self.memory().plan() {
+                snapshot_bytes = snapshot_bytes.min(plan.log_bytes_max(self.memory().used_bytes()));
+            }
+            self.resources.log_budget.set(snapshot_bytes, free_bytes, self.disks.wanted_bytes());
+        }
     }
 
     /// Records the node's real memory. Call it before each tick.

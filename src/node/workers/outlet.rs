@@ -49,6 +49,8 @@ pub struct Outlet {
     /// The node's totals, if the peer is a proxy.
     traffic: Option<Arc<Traffic>>,
     unsent_bytes: AtomicUsize,
+    /// Not counted for a proxy.
+    sent_bytes: AtomicU64,
     /// Input that has been passed on but not handled yet.
     queued_bytes: AtomicUsize,
     heard_us: AtomicU64,
@@ -81,6 +83,7 @@ impl Outlet {
             queue: Mailbox::default(),
             unsent_bytes: 0.into(),
             queued_bytes: 0.into(),
+            sent_bytes: 0.into(),
             heard_us: 0.into(),
             is_closing: false.into(),
             is_closed: false.into(),
@@ -186,9 +189,15 @@ impl Outlet {
     /// Records that bytes from [`Self::take`] have been sent.
     pub fn sent(&self, bytes: usize) {
         self.unsent_bytes.fetch_sub(bytes, Relaxed);
-        if let Some(traffic) = &self.traffic {
-            traffic.remove_unsent(bytes);
+        match &self.traffic {
+            Some(traffic) => traffic.remove_unsent(bytes),
+            None => _ = self.sent_bytes.fetch_add(bytes as u64, Relaxed),
         }
+    }
+
+    /// How much was sent since the last call.
+    pub fn take_sent_bytes(&self) -> u64 {
+        self.sent_bytes.swap(0, Relaxed)
     }
 
     pub fn unsent_bytes(&self) -> usize {

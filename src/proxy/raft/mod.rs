@@ -66,7 +66,7 @@ use nodes::link::Links;
 use request::{PendingKind, RaftRequest, SplitParts};
 use write_ids::{LargeReplies, WriteIds};
 
-/// The time without requests after which the worker is idle and sends heartbeats less often.
+/// The time without requests after which a worker ticks less often, and a link carries fewer heartbeats.
 const AT_REST_AFTER: Duration = Duration::from_secs(5);
 /// A timeout that is due within this time gets an extra tick.
 const SOON: Duration = Duration::from_millis(20);
@@ -418,8 +418,7 @@ impl Backend for RaftShards {
         if frontend.requests.used() > 0 || requests != frontend.backend.activity.0 {
             frontend.backend.activity = (requests, frontend.env.now());
         }
-        let rests = frontend.backend.is_idle(&frontend.requests, frontend.env.now());
-        frontend.backend.links.iter_mut().for_each(|link| link.health.rest(rests));
+
         frontend.tick_nodes();
         frontend.backend.offer_level();
         frontend.expire_waits();
@@ -443,13 +442,17 @@ impl Backend for RaftShards {
     }
 
     fn tick_rate(frontend: &RaftFrontend) -> TickRate {
+        let links = frontend.backend.links.iter().zip(frontend.backend.routing.nodes());
+        let attempts =
+            links.filter(|(_, node)| node.listed).filter_map(|(link, _)| link.health.next_attempt(frontend.env.now()));
+        let next_attempt = attempts.min();
         let is_waiting = !frontend.backend.listed.is_empty()
             || frontend.backend.other_proxies.is_unblocking()
             || frontend.next_timeout().is_some_and(|left| left < SOON)
-            || frontend.backend.links.iter().any(|link| !link.health.is_up());
+            || next_attempt.is_some_and(|left| left < SOON);
         match is_waiting {
             true => TickRate::Fast,
-            false if frontend.backend.pubsub.is_fencing() => TickRate::Normal,
+            false if frontend.backend.pubsub.is_fencing() || next_attempt.is_some() => TickRate::Normal,
             false if frontend.backend.is_idle(&frontend.requests, frontend.env.now()) => TickRate::Idle,
             false => TickRate::Normal,
         }

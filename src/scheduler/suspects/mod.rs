@@ -21,6 +21,10 @@ use crate::topology::compact::CollectMap;
 const BAD_STRIKES: u32 = 3;
 /// The links of a dead node fall silent up to a second apart. When one is cut, no other has been heard within this time.
 const HEARD_MS: u64 = 3_500;
+/// A smaller burst explains no delay.
+const BURST_BYTES_MIN: u64 = 128 << 10;
+/// A node that sends its bursts more slowly than this, 4 Mbit/s, has a slow link even if no other node's is known to be faster.
+const BYTES_PER_MS_MIN: u64 = 500;
 
 /// In the order in which they are judged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,6 +112,30 @@ fn usual(mut strikes: Vec<u32>) -> Option<u32> {
     strikes.get(strikes.len().checked_sub(1)? / 2).copied()
 }
 
+/// Clears the strikes that the traffic of a link's end explains, because that traffic would follow the leaders to any node. This does not
+/// apply if another link carries about as much without delays.
+fn excuse_own_traffic(
+    health: &BTreeMap<&NodeName, &HealthReport>,
+    links: &mut BTreeMap<&NodeName, BTreeMap<&NodeName, LinkReport>>,
+) {
+    let undelayed =
+        links.values().flat_map(BTreeMap::values).filter(|it| it.strikes.count == 0 && it.silent_ms < HEARD_MS);
+    let undelayed_bytes = undelayed.map(|it| it.burst_bytes).max().unwrap_or(0);
+    let explains = |end: &NodeName, strikes: StrikesReport| {
+        let bursts = || health.get(end).into_iter().flat_map(|it| it.links.values()).map(|it| it.burst_bytes);
+        // Only some clock messages meet a burst, so one of two equal links may get its first strikes earlier.
+        let is_outdone = strikes.count > BAD_STRIKES && bursts().all(|bytes| bytes - bytes / 4 <= undelayed_bytes);
+        !is_outdone && bursts().sum::<u64>() >= BURST_BYTES_MIN.max(strikes.delay_ms.saturating_mul(BYTES_PER_MS_MIN))
+    };
+    for (node, peers) in links {
+        for (peer, link) in peers.iter_mut().filter(|(_, link)| link.strikes.count > 0) {
+            if explains(node, link.strikes) || explains(peer, link.strikes) {
+                link.strikes = StrikesReport::default();
+            }
+        }
+    }
+}
+
 impl<'a> Reports<'a> {
     /// `None` if there is nothing to compare.
     fn of(reports: &[(&'a NodeName, &'a LeadersReport)]) -> Option<Self> {
@@ -126,8 +154,12 @@ impl<'a> Reports<'a> {
                     let link = links.entry(one).or_default().entry(other).or_default();
                     link.strikes = link.strikes.max(report.strikes);
                     link.silent_ms = link.silent_ms.max(report.silent_ms);
+                    link.burst_bytes = link.burst_bytes.max(report.burst_bytes);
                 }
             }
+        }
+        if !planted::is(Bug::OwnTrafficIsSuspect) {
+            excuse_own_traffic(&health, &mut links);
         }
         Some(Self { health, leaders: reports.iter().map(|(node, it)| (*node, it.leading.len())).collect_map(), links })
     }

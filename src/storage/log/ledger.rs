@@ -24,6 +24,8 @@ struct Group {
     compacted: LogPosition,
     last_index: u64,
     runs: VecDeque<Run>,
+    /// The lowest generation of the runs. It need not be that of the first run, because of long entries.
+    oldest: Option<u64>,
 }
 
 /// A position in a group's log.
@@ -73,6 +75,7 @@ impl Ledger {
             LogRecord::Reset { group, index, term } => {
                 let group = self.groups.entry(group).or_default();
                 group.runs.clear();
+                group.oldest = None;
                 group.compacted = LogPosition { index, term };
                 group.last_index = index;
             }
@@ -103,8 +106,7 @@ impl Ledger {
 
     /// The oldest segment that holds an entry that is needed, and the groups that need it.
     pub(super) fn oldest_needed(&self) -> Option<(u64, Vec<u64>)> {
-        let oldest_of = |group: &Group| group.runs.iter().map(|run| run.generation).min();
-        let pins = self.groups.iter().filter_map(|(id, group)| Some((oldest_of(group)?, *id)));
+        let pins = self.groups.iter().filter_map(|(id, group)| Some((group.oldest?, *id)));
         let oldest = pins.clone().map(|(generation, _)| generation).min()?;
         Some((oldest, pins.filter(|(generation, _)| *generation == oldest).map(|(_, id)| id).collect()))
     }
@@ -135,19 +137,31 @@ impl Group {
         if index > self.last_index + 1 {
             return Err(format!("entry {index} leaves a gap after the last index {}", self.last_index));
         }
-        while self.runs.back().is_some_and(|run| run.first >= index) {
-            self.runs.pop_back();
+        if index <= self.last_index {
+            while self.runs.back().is_some_and(|run| run.first >= index) {
+                self.runs.pop_back();
+            }
+            self.find_oldest();
         }
         self.last_index = index;
         match self.runs.back_mut() {
             Some(run) if run.generation == generation => run.last = index,
             Some(run) => {
                 run.last = index - 1;
-                self.runs.push_back(Run { generation, first: index, last: index });
+                self.start_run(index, generation);
             }
-            None => self.runs.push_back(Run { generation, first: index, last: index }),
+            None => self.start_run(index, generation),
         }
         Ok(())
+    }
+
+    fn start_run(&mut self, index: u64, generation: u64) {
+        self.runs.push_back(Run { generation, first: index, last: index });
+        self.oldest = Some(self.oldest.map_or(generation, |oldest| oldest.min(generation)));
+    }
+
+    fn find_oldest(&mut self) {
+        self.oldest = self.runs.iter().map(|run| run.generation).min();
     }
 
     fn compact(&mut self, position: LogPosition) {
@@ -159,6 +173,7 @@ impl Group {
         while self.runs.front().is_some_and(|run| run.last <= position.index) {
             self.runs.pop_front();
         }
+        self.find_oldest();
         if let Some(run) = self.runs.front_mut() {
             run.first = run.first.max(position.index + 1);
         }

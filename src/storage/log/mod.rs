@@ -174,6 +174,15 @@ impl SegmentLog {
         self.active.has_room(batch_bytes(batch))
     }
 
+    pub fn live_segments(&self) -> u64 {
+        self.lengths.len() as u64
+    }
+
+    /// The usual length of a segment.
+    pub const fn segment_bytes(&self) -> u64 {
+        self.options.segment_bytes
+    }
+
     pub fn usage(&self) -> LogUsage {
         let live: u64 = self.lengths.values().sum();
         LogUsage {

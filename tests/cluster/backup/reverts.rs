@@ -8,6 +8,15 @@ use crate::support::Cluster;
 
 #[test]
 fn a_running_backup_follows_a_revert_to_before_a_new_shard() {
+    follow_a_revert(|_| {});
+}
+
+#[test]
+fn a_running_backup_follows_a_revert_to_before_all_of_its_shards() {
+    follow_a_revert(|old| _ = done(&old.run(&["reshard", "remove-shard", "a", "--yes", "--watch"])));
+}
+
+fn follow_a_revert(edit_further: fn(&Cluster)) {
     let mut old = Cluster::start(1, &[&[1]], &[]);
     let file = std::fs::read(old.config()).unwrap();
     write(&old, "before", 1);
@@ -16,6 +25,7 @@ fn a_running_backup_follows_a_revert_to_before_a_new_shard() {
     let backup = Follower::start(&old, &url, &[]);
     write(&old, "undone", 200);
     done(&old.run(&["reshard", "add-shard", "b", "--nodes", "n1", "--yes", "--watch"]));
+    edit_further(&old);
     backup.catch_up(&old);
 
     old.proxies[0].kill();

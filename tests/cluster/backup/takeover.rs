@@ -135,9 +135,13 @@ fn a_planned_takeover_waits_for_the_position_or_fails() {
 fn a_backup_that_starts_again_removes_its_end_mark() {
     let mut drill = Drill::start();
     assert_eq!(drill.stop_backup(), Some(0));
+    let first_stop = drill.cluster.log("backup");
     drill.inject(Fault::BackupKilled);
     let new = empty_nodes(1, &[&[1]]);
     let mut standby = stand_by(&drill, &new);
+    std::fs::write(new.data("takeover-position"), first_stop).unwrap();
+    standby.signal("USR2");
+    await_text(&["the backup continues after position"], || new.log("restore"));
     drill.backup.kill();
     standby.signal("USR1");
     assert_eq!(standby.wait(), Some(0));

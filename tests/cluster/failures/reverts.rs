@@ -13,8 +13,7 @@ use pontoon::topology::{Catalog, Level, NodeName, Revision};
 use redis::Commands;
 
 use crate::support::{
-    Cluster, ConfigFile, PATIENCE, await_rebuilt, await_text, config_text, free_ports, pontoon, printed, until,
-    until_true, wipe,
+    Cluster, ConfigFile, PATIENCE, await_text, config_text, free_ports, pontoon, printed, until, until_true, wipe,
 };
 
 const ALL: &[usize] = &[1, 2, 3];
@@ -89,7 +88,8 @@ fn a_later_snapshot_is_sealed_and_the_proxy_exits() {
     assert_eq!(cluster.connect_to(1).mget(&["before", "between", "after"]), Ok(vec![Some(1), None, Some(1)]));
     wipe(&mut cluster, "n3");
     cluster.start_node("n3");
-    await_rebuilt(&cluster, "n3", &["a"]);
+    cluster.await_health();
+    assert!(!printed(&cluster.run(&["status"])).contains("sealed"));
     cluster.end();
 }
 

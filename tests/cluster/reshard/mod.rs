@@ -1,6 +1,7 @@
 //! `shards.toml` is edited under load, and the cluster follows: slots move, shards come and go, and no client notices.
 
 mod autopilot;
+mod generated;
 mod large;
 mod load;
 mod measured;

@@ -41,13 +41,18 @@ impl Run {
     fn ask(&mut self, line: &str) -> Option<Reply> {
         let story = &mut self.story;
         let stream = story.connect();
+        story.send(stream, "CLIENT READS strong");
         story.send(stream, line);
+        let second_reply = |story: &Story| {
+            let input = &story.clients.scripted[&stream];
+            replies::parse(&input[replies::parse(input)?.1..])
+        };
         let until_us = story.world.now_us + REPLY_WAIT_US;
-        while !story.has_reply(stream) && story.world.now_us < until_us {
+        while second_reply(story).is_none() && story.world.now_us < until_us {
             step(&mut story.world, &mut story.clients, None);
         }
         story.world.close_end(stream, 0);
-        match replies::parse(&story.clients.scripted[&stream])?.0 {
+        match second_reply(story)?.0 {
             Answer::Value(reply) => Some(reply),
             Answer::Error(_) => None,
         }

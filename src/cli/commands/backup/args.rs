@@ -86,7 +86,7 @@ pub struct RestoreArgs {
     /// Point in time to restore, like 2026-03-01T14:30:00Z, 2026-03-01T15:30:00+01:00 or @1772375400 [default: the latest]
     #[arg(long, value_name = "TIME", value_parser = times::moment)]
     pub at: Option<u64>,
-    /// Follow a continuous backup, and create the cluster from its newest data on SIGUSR1
+    /// Follow a continuous backup, and create the cluster from its newest data on SIGUSR1, or at a given position on SIGUSR2
     #[arg(long, conflicts_with_all = ["at", "to"])]
     pub standby: bool,
     /// With --standby: file with the position that a takeover on SIGUSR2 waits for [default: takeover-position, next to --config]

@@ -120,7 +120,8 @@ impl Readiness {
                 let at = date(cut.mark.resolved_ms);
                 let pid = std::process::id();
                 log.say(&format!(
-                    "the standby is ready, with the data of {at}: `kill -USR1 {pid}` creates the cluster"
+                    "the standby is ready, with the data of {at}: `kill -USR1 {pid}` creates the cluster, and \
+                     `kill -USR2 {pid}` does so at the position in --position-file"
                 ));
                 systemd::ready();
             }

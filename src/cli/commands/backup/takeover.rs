@@ -76,13 +76,17 @@ pub struct Takeover {
 }
 
 impl Takeover {
-    /// Whether to take over now. The standby must have read the store since the request. Fails if the position is overdue.
+    /// Whether to take over now. The standby must have read the store since the request. Fails if the position is overdue or outdated.
     pub fn is_due(&self, standby: &Standby<'_>) -> anyhow::Result<bool> {
         let is_late = self.clock.now() >= self.deadline;
         let Some(position) = self.position else {
             return Ok(is_late || !matches!(standby.shortfall(), Some(Shortfall::Unread(_))));
         };
         let has_reached = standby.has_reached(position);
+        ensure!(
+            !has_reached || standby.newest().is_some_and(|cut| cut.mark.position == position),
+            "the backup continues after position {position}: stop it, and give the position that it prints"
+        );
         ensure!(has_reached || !is_late, "position {position} has not reached its store within --position-timeout");
         Ok(has_reached)
     }

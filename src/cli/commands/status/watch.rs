@@ -10,7 +10,7 @@ use crate::cli::args::StatusArgs;
 use crate::cli::process::terminal;
 use crate::cli::{print, print_json};
 use crate::cluster_view::config_file;
-use crate::status::gather::{Gathered, gather};
+use crate::status::gather::{ClusterQuery, Gathered};
 use crate::status::progress::ClusterProgress;
 use crate::status::report::StatusReport;
 use crate::topology::ShardsConfig;
@@ -42,8 +42,11 @@ async fn watch(
     settled_at: Option<u64>,
 ) -> anyhow::Result<()> {
     let mut screen = Screen { drawn_lines: 0, is_terminal: std::io::stdout().is_terminal(), last: String::new() };
+    // The next poll may reach only nodes with an older catalog, which must not turn the progress back.
+    let mut known = None;
     loop {
-        let gathered = gather(operator, config).await;
+        let (gathered, _) =
+            ClusterQuery { operator, known: known.as_ref(), events: None, samples: 0 }.gather(config).await;
         let report = StatusReport::of(&gathered).beside(&gathered, config);
         if json {
             print_json(&report)?;
@@ -53,6 +56,7 @@ async fn watch(
         if settled_at.is_some_and(|version| report.is_settled(version)) {
             return Ok(());
         }
+        known = gathered.catalog;
         tokio::time::sleep(interval).await;
     }
 }

@@ -16,6 +16,7 @@ use crate::keyspace::store::slot_holds::SlotHolds;
 use crate::keyspace::value::{Collection, ExpireAt, Hash, RangeEditor, Text, Value, bloom};
 use crate::keyspace::{Keyspace, Store};
 use crate::planted::{self, Bug};
+use crate::topology::gates::DOCUMENT_PATCHES_FROM;
 use crate::topology::{Database, EvictionPolicy, Selection, Slot};
 
 /// The estimated patch size of one in-place edit, in addition to its request: the operation and its framing.
@@ -183,6 +184,19 @@ impl KeyWriter<'_> {
         if let Some(changed) = self.state.moves.changed_mut(slot) {
             changed.note_patch(key, bytes + request, &now);
         }
+    }
+
+    /// Replaces a key's document with a later version. While the slot moves, that counts as an edit, so that only a patch is sent.
+    pub fn put_document(&mut self, key: &[u8], mut document: Value, expire_at: Option<ExpireAt>) {
+        let is_moving = self.state.moves.is_tracking(self.selected(key).slot());
+        if !is_moving || self.level() < DOCUMENT_PATCHES_FROM || self.peek(key).is_none() {
+            return self.put(key, document, expire_at);
+        }
+        self.edit_value(key, &mut |value| {
+            std::mem::swap(value, &mut document);
+            Changed::Yes
+        });
+        self.state.garbage.discard(document);
     }
 
     /// Replaces a key's string. An existing key keeps its expiry and its string's notes.

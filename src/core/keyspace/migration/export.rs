@@ -10,6 +10,7 @@ use super::changes::Changes;
 use super::step::ExportEndHow;
 use crate::keyspace::store::garbage::Garbage;
 use crate::keyspace::store::slot_data::SlotData;
+use crate::keyspace::value::Value;
 use crate::keyspace::{Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::topology::{Epoch, LogTime, MoveId, Revision, ShardId, Slot, SlotEpoch};
@@ -159,6 +160,7 @@ impl Moves {
 impl Keyspace {
     /// Estimates how much the export's next round would send, counting up to about `keys_max` keys.
     pub fn changed(&self, number: u64, keys_max: usize) -> DataSize {
+        const MEASURED_PATCH_BYTES: usize = 1 << 20;
         let mut sum = DataSize::default();
         let slots = self.export(number).into_iter().flat_map(|export| &export.slots);
         for exported in slots.filter_map(|known| self.moves.exported.get(&known.slot)) {
@@ -166,7 +168,13 @@ impl Keyspace {
                 sum.keys += 1;
                 let key = change.key();
                 let whole = self.resident(key).map_or(0, crate::keyspace::store::record::Record::bytes);
-                let patch = change.base.as_ref().map_or(u64::MAX, |_| change.patch_bytes);
+                let patch = match (change.base.as_ref().map(|base| &base.value), self.resident(key).map(|it| &it.value))
+                {
+                    // A short request can change all of a document, so its size is no estimate.
+                    (Some(Value::Json(base)), Some(Value::Json(new))) => new.patch_bytes(base, MEASURED_PATCH_BYTES),
+                    (Some(_), _) => change.patch_bytes,
+                    (None, _) => u64::MAX,
+                };
                 sum.bytes += key.bytes.len() as u64 + whole.min(patch);
             }
         }

@@ -29,7 +29,7 @@ use crate::keyspace::{Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::migration::SlotSeal;
 use crate::protocol::wire::Wire;
-use crate::topology::gates::FORGOTTEN_LAST_FROM;
+use crate::topology::gates::{DOCUMENT_PATCHES_FROM, FORGOTTEN_LAST_FROM};
 use crate::topology::{Database, LogTime, SessionId, Slot, WriteId};
 
 /// The maximum number of keys, replies or sessions that one call visits.
@@ -137,6 +137,7 @@ struct PieceWriter {
     visits: usize,
     /// The slot of the last slot item written.
     slot: Option<Slot>,
+    patches_documents: bool,
 }
 
 impl PieceWriter {
@@ -166,7 +167,10 @@ impl PieceWriter {
 
     /// Writes a changed key, as a patch if possible. Returns the resume position if it did not fit.
     fn change(&mut self, slot: Slot, head: KeyHead<'_>, value: &Value, base: Option<&Base>) -> Option<PartlySent> {
-        let base = base.filter(|base| value.has_patch_from(&base.value));
+        let base = base.filter(|base| match (value, &base.value) {
+            (Value::Json(_), Value::Json(_)) if self.patches_documents => true,
+            (value, base) => value.has_patch_from(base),
+        });
         let Some(base) = base else {
             self.slot(slot);
             return self.whole(head, value);
@@ -411,7 +415,13 @@ impl Keyspace {
         if reader.round < export.round {
             *reader = ExportReader { round: export.round, last: reader.last, ..ExportReader::default() };
         }
-        let mut writer = PieceWriter { out: Vec::new(), end: bytes_max, visits: 0, slot: None };
+        let mut writer = PieceWriter {
+            out: Vec::new(),
+            end: bytes_max,
+            visits: 0,
+            slot: None,
+            patches_documents: self.level() >= DOCUMENT_PATCHES_FROM,
+        };
         let next = loop {
             let is_done = match &reader.place {
                 Place::Keys { .. } => self.moves.read_keys(self, export, &mut reader.place, &mut writer),

@@ -201,6 +201,7 @@ impl Value {
             (Self::Queue(queue), Self::Queue(other)) => queue.tree().unshared_bytes(other.tree()),
             (Self::Bloom(filter), Self::Bloom(other)) => filter.tree().unshared_bytes(other.tree()),
             (Self::Json(document), Self::Json(other)) if Arc::ptr_eq(document, other) => 0,
+            (Self::Json(document), Self::Json(other)) => document.unshared_bytes(other),
             _ => self.heap_bytes() as u64,
         }
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::Value;
 use super::codec::{item, string_of};
-use super::patch::{END, HEADER_BYTES};
+use super::patch::{END, HEADER_BYTES, document};
 
 /// Strings up to this length are rebuilt on completion, in the representation that suits their length.
 const SHORT_BYTES_MAX: u64 = 4096;
@@ -20,7 +20,7 @@ pub struct Patcher {
     size: u64,
     /// How many items of the later version are in place.
     at: usize,
-    /// Items that the current operation has yet to insert.
+    /// Items that the current operation has yet to insert. For a document: where the next operation starts in the buffered patch.
     left: u32,
     is_over: bool,
     /// The buffered bytes of an incomplete operation or item. Shared with frozen copies.
@@ -36,7 +36,7 @@ pub struct Patching {
     pub size: u64,
     /// How many items of the later version are in place.
     pub at: u64,
-    /// Items that the current operation has yet to insert.
+    /// Items that the current operation has yet to insert. For a document: where the next operation starts in the buffered patch.
     pub left: u32,
 }
 
@@ -120,6 +120,14 @@ impl Patcher {
 
     /// Applies the complete operations and items in `bytes`. Returns the number of bytes consumed.
     fn take(&mut self, bytes: &[u8]) -> Result<usize, &'static str> {
+        if let Value::Json(earlier) = &mut self.value {
+            let Some(length) = document::find_end(bytes, &mut self.left)? else { return Ok(0) };
+            if length > HEADER_BYTES {
+                *earlier = Arc::new(earlier.patched(&bytes[..length])?);
+            }
+            self.is_over = true;
+            return Ok(length);
+        }
         let mut taken = 0;
         loop {
             while self.left > 0 {

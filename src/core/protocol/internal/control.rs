@@ -16,6 +16,7 @@ use crate::protocol::reports::tls::TlsReport;
 use crate::protocol::reports::users::UsersReport;
 use crate::protocol::reports::verification::{MarkDigests, MarkId, MarkPlace, SlotKeys, Verdict};
 use crate::topology::config::CATALOG_NAME;
+use crate::topology::gates::BRIEF_POLLS_FROM;
 use crate::topology::{
     Catalog, CatalogCommand, CatalogOutcome, ClusterId, Database, Incarnation, Level, LogIndex, NodeName, Release,
     ReplicaId, Revision, ShardId, ShardName, Slot, Term,
@@ -74,6 +75,8 @@ pub enum ControlRequest {
     Identify,
     /// Requests the status of the node's replicas. Answered with [`ControlReply::Status`].
     Status,
+    /// The same without [`NodeReport::proxies`], from feature level 6 on.
+    BriefStatus,
     /// Requests the node's load measurements. Answered with [`ControlReply::Measures`].
     Measures,
     /// Requests the node's copy of the catalog. Answered with [`ControlReply::Catalog`].
@@ -202,6 +205,13 @@ pub enum ControlRequest {
         /// The result of the comparison.
         verdict: Verdict,
     },
+}
+
+impl ControlRequest {
+    /// The request for a status whose list of proxies is not needed, in a cluster at this feature level.
+    pub fn brief_status(level: Level) -> Self {
+        if level >= BRIEF_POLLS_FROM { Self::BriefStatus } else { Self::Status }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,7 +10,7 @@
 //! | 3 piece | the target | `u8` whether requests wait for it, `u64 sequence`, `u32 length` and cursor, body |
 //! | 4 finish | the target | `u64 sequence`, `u64 log time`, `u32 length in bytes` and seals, body |
 //! | 5 refuse | the target | slots |
-//! | 6 reserve | the target | `u64` bytes being copied, `u64` further bytes |
+//! | 6 reserve | the target | `u64` bytes being copied, `u64` further bytes, and a byte if the move may evict keys |
 //! | 16 taken, 17 refused, 18 unknown | the source | `u8` whether the sender leads |
 //! | 19 importing | the source | `u8` whether the sender leads, `u64 next`, `u32 length` and cursor |
 //! | 20 not leader | the source | `u64` the leader's replica, or zero |
@@ -28,6 +28,12 @@ use crate::topology::{Epoch, LogTime, MoveId, ReplicaId, ShardId, Slot, SlotEpoc
 pub const MOVE_SLOTS_MAX: usize = 64;
 /// Even a full node copies this much at a time between its own shards, because such moves may be what relieves it.
 pub const FREE_COPY_BYTES: u64 = 4 << 20;
+
+/// How far moves fill a node with this limit. The rest is for the writes in flight.
+pub const fn filled_bytes_max(limit_bytes: u64) -> u64 {
+    limit_bytes - limit_bytes / 64
+}
+
 /// The maximum size of a cursor (a position in a slot, which includes a key of any length), and of the list of seals.
 pub const CURSOR_BYTES_MAX: usize = 128 * 1024;
 
@@ -109,7 +115,7 @@ pub enum MoveBody<'a> {
     Refuse { slots: Vec<SlotEpoch> },
     /// To each replica of the target: keep room for the batches in flight, and for a further one if that fits. The
     /// message's number identifies the request, since no attempt exists yet.
-    Reserve { held_bytes: u64, more_bytes: u64 },
+    Reserve { held_bytes: u64, more_bytes: u64, may_evict: bool },
     /// To the source's leader: the answer to `Reserve`.
     Room(RoomAnswer),
     /// To the source's leader: the state of the attempt at the target.
@@ -164,9 +170,10 @@ impl<'a> MoveMessage<'a> {
                 seals.iter().for_each(|seal| seal.put(out));
                 out.extend_from_slice(body);
             }
-            MoveBody::Reserve { held_bytes, more_bytes } => {
+            MoveBody::Reserve { held_bytes, more_bytes, may_evict } => {
                 held_bytes.put(out);
                 more_bytes.put(out);
+                out.extend(may_evict.then_some(1));
             }
             MoveBody::Room(_) => {}
             MoveBody::State { leads, state } => {
@@ -246,7 +253,11 @@ fn take_body<'a>(kind: u8, rest: &mut &'a [u8]) -> Result<MoveBody<'a>, Malforme
             let (sequence, log_time) = (take(rest)?, LogTime(take(rest)?));
             MoveBody::Finish { sequence, log_time, seals: take_seals(rest)?, body: std::mem::take(rest) }
         }
-        KIND_RESERVE => MoveBody::Reserve { held_bytes: take(rest)?, more_bytes: take(rest)? },
+        KIND_RESERVE => MoveBody::Reserve {
+            held_bytes: take(rest)?,
+            more_bytes: take(rest)?,
+            may_evict: *rest == [1] && rest.split_off_first().is_some(),
+        },
         KIND_RESERVED => MoveBody::Room(RoomAnswer::Reserved),
         KIND_NO_ROOM => MoveBody::Room(RoomAnswer::NoRoom),
         KIND_NO_LIMIT => MoveBody::Room(RoomAnswer::NoLimit),

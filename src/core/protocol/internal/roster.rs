@@ -63,6 +63,27 @@ impl Roster {
     }
 }
 
+/// Identifies the JSON of a roster. From feature level 6 on, a request carries the tag of the roster that the proxy has. If the roster
+/// is unchanged, the response is that tag, which cannot be mistaken for JSON.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RosterTag([u8; 9]);
+
+impl RosterTag {
+    pub fn of(json: &[u8]) -> Self {
+        let mut tag = [b'='; 9];
+        tag[1..].copy_from_slice(&xxhash_rust::xxh3::xxh3_64(json).to_le_bytes());
+        Self(tag)
+    }
+
+    pub fn decode(payload: &[u8]) -> Option<Self> {
+        payload.try_into().ok().filter(|_| payload.starts_with(b"=")).map(Self)
+    }
+
+    pub const fn bytes(&self) -> &[u8] {
+        &self.0
+    }
+}
+
 impl RosterEntry {
     /// Whether both are one process, or have one address, as after a restart or behind a load balancer.
     pub fn is_same_as(&self, other: &Self) -> bool {

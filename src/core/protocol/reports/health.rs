@@ -34,4 +34,7 @@ pub struct LinkReport {
     pub strikes: StrikesReport,
     /// The time since the peer's last clock message, or since it should have echoed one. It sends one each second.
     pub silent_ms: u64,
+    /// The most that the node has lately sent to the peer between two such messages.
+    #[serde(default)]
+    pub burst_bytes: u64,
 }

@@ -269,6 +269,11 @@ impl MemoryPlan {
         (self.limit_bytes.saturating_sub(used_bytes) + self.unit_bytes()) / replicas.max(1) as u64
     }
 
+    /// The longest log that is safe beside `used_bytes` of data. A replica with a poison entry reads its whole log at its start.
+    pub fn log_bytes_max(self, used_bytes: u64) -> u64 {
+        self.container_bytes().saturating_sub(used_bytes) / 2
+    }
+
     /// The warning for a limit that does not fit.
     pub fn warning(self) -> Option<String> {
         let [limit, container, most] = [self.limit_bytes, self.container_bytes(), self.limit_bytes_max()].map(size);

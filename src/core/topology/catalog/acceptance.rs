@@ -6,9 +6,11 @@
 
 use std::collections::BTreeSet;
 
+use super::planned_moves::MoveKind;
 use crate::planted::{self, Bug};
 use crate::topology::assignment::assign_keeping;
 use crate::topology::compact::CompactSort;
+use crate::topology::config::Risk;
 use crate::topology::config::SCRIPT_STEPS_DEFAULT;
 use crate::topology::gates::DATABASES_FROM;
 use crate::topology::placement::FirstMembers;
@@ -19,6 +21,12 @@ use crate::topology::{
 
 impl Catalog {
     pub(super) fn accept(&mut self, wanted: &ShardsConfig, shards: &[ShardConfig]) {
+        let is_forced = wanted.confirms(Risk::OverLimit, self.version, self.level);
+        let kind = if is_forced { MoveKind::Forced } else { MoveKind::Edit };
+        self.plan_moves(kind, |catalog| catalog.adopt_file(wanted, shards));
+    }
+
+    fn adopt_file(&mut self, wanted: &ShardsConfig, shards: &[ShardConfig]) {
         self.revision = self.revision.next();
         self.version = wanted.version;
         self.config_text = wanted.text.to_string();

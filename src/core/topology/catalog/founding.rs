@@ -51,6 +51,7 @@ impl Catalog {
             restored_from: None,
             backups: Vec::new(),
             recovery: None,
+            planned_moves: Vec::new(),
             autopilot: AutopilotRecord { placement: config.placement, ..AutopilotRecord::default() },
         };
         for node in &config.nodes {

@@ -13,6 +13,7 @@ pub mod backups;
 pub mod decision;
 mod founding;
 pub(super) mod memory;
+pub mod planned_moves;
 pub mod recovery;
 mod registration;
 mod reports;
@@ -173,6 +174,9 @@ pub struct Catalog {
     /// The target owner of each slot, in order and without gaps. Computed from the weights when they were accepted.
     #[serde(default)]
     pub targets: Vec<TargetRange>,
+    /// The moves to those targets when they were set, in the order of their slots.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub planned_moves: Vec<planned_moves::PlannedMove>,
     pub next_shard: ShardId,
     pub next_replica: ReplicaId,
     /// Incarnations that are permanently fenced off, because their disks were replaced or their nodes removed.
@@ -371,6 +375,7 @@ impl Catalog {
             autopilot,
             restored_from: _,
             slots: _,
+            planned_moves: _,
             revision: _,
         } = self;
         (cluster, version, config_text, seed, nodes, balance)

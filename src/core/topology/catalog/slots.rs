@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::autopilot::Decision;
+use super::planned_moves::MoveKind;
 use crate::planted::{self, Bug};
 use crate::topology::assignment::TargetRange;
 use crate::topology::config::{PlacementConfig, check_name};
@@ -70,11 +71,11 @@ impl Catalog {
             Err(reason) => return self.refused(reason.to_owned()),
         };
         match change {
-            SlotChange::Retarget(moves) => self.retarget(moves),
+            SlotChange::Retarget(moves) => self.plan_moves(MoveKind::Balancing, |it| it.retarget(moves)),
             SlotChange::AddShard { name, nodes, slots } => {
                 let settings = ShardSettings { weight: 1, automatic_voters: Some(placement.replicas) };
                 self.add_shard(name.clone(), settings, nodes);
-                self.retarget(slots);
+                self.plan_moves(MoveKind::Balancing, |it| it.retarget(slots));
             }
             SlotChange::Weigh { shard, bulk } => {
                 let mut bulks = std::mem::take(&mut self.autopilot.bulks);

@@ -70,11 +70,6 @@ pub enum EditError {
     NoNodeFree(String, NodeName),
     #[error("{0}: no other node is free for its only replica, on `{1}`; add a node first")]
     LastNode(String, NodeName),
-    #[error(
-        "shard `{0}` has no table, and a lower `shards` would remove a newer one: run `pontoon reshard set-weight {0} 0` \
-         first"
-    )]
-    Unlisted(ShardName),
     #[error("only a running cluster knows where its replicas are: start it, and leave out `--offline`")]
     NoCluster,
     /// The file writes its tables in a syntax that cannot be edited in place.

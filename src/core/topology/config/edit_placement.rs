@@ -55,18 +55,23 @@ impl Document {
         catalog: Option<&Catalog>,
         name: &ShardName,
     ) -> Result<(), EditError> {
-        match unlisted(file, catalog).last() {
-            Some(newest) if newest == name => {}
-            _ if unlisted(file, catalog).any(|other| other == name) => return Err(EditError::Unlisted(name.clone())),
-            _ => self.remove("shard", name.as_str())?,
+        let mut later = unlisted(file, catalog).skip_while(|other| *other != name);
+        if later.next().is_none() {
+            self.remove("shard", name.as_str())?;
         }
         let count = open_count(file, catalog) - 1;
+        let mut counted = file.shard_count();
+        // A lower count closes the newest shard without a table, so all newer ones get tables.
+        for newer in later {
+            self.list(file, catalog, newer)?;
+            counted = counted.max(self.shard_tables()?.len() + 1);
+        }
         // Only `max_shards` closes a shard above `shards`.
         if max_shards(file).is_some() {
             catalog.ok_or(EditError::NoCluster)?;
             self.set_placement("max_shards", count)?;
         }
-        self.set_placement("shards", file.shard_count().min(count))
+        self.set_placement("shards", counted.min(count))
     }
 
     /// Writes down where these groups are now. Without names, it does so for all, and removes the keys of automatic placement

@@ -3,6 +3,7 @@
 
 mod rows;
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -123,12 +124,14 @@ pub struct ShardStats {
     pub name: ShardName,
     /// Requests that failed because of the cluster rather than the client.
     pub failed: Counter,
+    /// Whether it has left the cluster. It then counts only in totals.
+    pub is_removed: Counter,
     latencies: [[Latencies; Outcome::ALL.len()]; CommandClass::ALL.len()],
 }
 
 impl ShardStats {
     pub fn new(name: ShardName) -> Self {
-        Self { name, failed: Counter::default(), latencies: Default::default() }
+        Self { name, failed: Counter::default(), is_removed: Counter::default(), latencies: Default::default() }
     }
 
     pub const fn latencies(&self, class: CommandClass, outcome: Outcome) -> &Latencies {
@@ -147,6 +150,8 @@ pub struct NodeStats {
     pub round_trip_us: Counter,
     /// Requests that it has not answered.
     pub in_flight: Counter,
+    /// Whether it has left the cluster. It then counts only in totals.
+    pub is_removed: Counter,
 }
 
 /// Reads that a node answered for a shard.
@@ -178,8 +183,8 @@ impl WorkerStats {
     }
 
     pub fn add_node(&self, name: NodeName) -> Arc<NodeStats> {
-        let (failures, up, round_trip_us, in_flight) = Default::default();
-        add(&self.nodes, NodeStats { name, failures, up, round_trip_us, in_flight })
+        let (failures, up, round_trip_us, in_flight, is_removed) = Default::default();
+        add(&self.nodes, NodeStats { name, failures, up, round_trip_us, in_flight, is_removed })
     }
 
     /// A replica's read counter, which is created on first use.
@@ -208,6 +213,23 @@ impl WorkerStats {
 
     pub fn reads(&self) -> Vec<Arc<ReadStats>> {
         read(&self.reads)
+    }
+
+    /// The read counters whose shard and node are still in the cluster.
+    pub fn current_reads(&self) -> Vec<Arc<ReadStats>> {
+        let shards = BTreeSet::from_iter(self.current_shards().map(|shard| shard.name.clone()));
+        let nodes = BTreeSet::from_iter(self.current_nodes().map(|node| node.name.clone()));
+        let mut reads = self.reads();
+        reads.retain(|stats| shards.contains(&stats.shard) && nodes.contains(&stats.node));
+        reads
+    }
+
+    pub fn current_shards(&self) -> impl Iterator<Item = Arc<ShardStats>> {
+        self.shards().into_iter().filter(|shard| shard.is_removed.get() == 0)
+    }
+
+    pub fn current_nodes(&self) -> impl Iterator<Item = Arc<NodeStats>> {
+        self.nodes().into_iter().filter(|node| node.is_removed.get() == 0)
     }
 }
 

@@ -14,12 +14,15 @@ use crate::topology::ReplicaId;
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 /// How long a majority waits for the other replicas, and how long an answer is relied on.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// For how long batches stay smaller after a refusal.
+const SMALLER_FOR: Duration = Duration::from_secs(2);
 
 /// What to send to all replicas of the target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Inquiry {
     pub number: u64,
     pub more_bytes: u64,
+    pub may_evict: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -37,6 +40,8 @@ pub struct RoomClaim {
     silent: BTreeSet<ReplicaId>,
     /// The replica that last had no room, and the size that it refused.
     refusal: Option<(ReplicaId, u64)>,
+    /// Half of that size, and when it was asked for. It outlasts the next batches, which would otherwise each be refused first.
+    smaller: (u64, Option<Moment>),
     /// When all replicas last said that they have no limit.
     unlimited_at: Option<Moment>,
 }
@@ -68,7 +73,11 @@ impl RoomClaim {
         }
         self.asked = Some(now);
         // The time keeps the numbers apart from those of an earlier term.
-        let inquiry = Inquiry { number: now.since(Moment::default()).as_micros() as u64 + 1, more_bytes: bytes };
+        let inquiry = Inquiry {
+            number: now.since(Moment::default()).as_micros() as u64 + 1,
+            more_bytes: bytes,
+            may_evict: false,
+        };
         let open = self.open.get_or_insert(OpenInquiry { inquiry, grants: BTreeMap::new(), majority_since: None });
         Admission::Ask(open.inquiry)
     }
@@ -95,6 +104,7 @@ impl RoomClaim {
             return false;
         }
         self.refusal = Some((replica, open.inquiry.more_bytes));
+        self.smaller = (open.inquiry.more_bytes / 2, self.asked);
         self.open = None;
         true
     }
@@ -102,6 +112,12 @@ impl RoomClaim {
     /// Whether an inquiry is being repeated, which also renews the room of the batches in flight.
     pub fn is_asking(&self, now: Moment) -> bool {
         self.open.is_some() && is_within(self.asked, ANSWER_TIMEOUT, now)
+    }
+
+    /// The size of the next batch that is worth asking for.
+    pub fn room_bytes(&self, now: Moment) -> u64 {
+        let (bytes, asked) = self.smaller;
+        if self.refusal.is_some() || is_within(asked, SMALLER_FOR, now) { bytes } else { u64::MAX }
     }
 
     pub const fn refusal(&self) -> Option<(ReplicaId, u64)> {

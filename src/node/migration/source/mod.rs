@@ -19,8 +19,9 @@ use crate::protocol::internal::control::{MoveDirection, MovesReport, StallReport
 use crate::protocol::internal::migration::RoomAnswer;
 use crate::protocol::internal::migration::{MoveBody, MoveMessage};
 use crate::protocol::prose::size;
+use crate::topology::catalog::planned_moves::MoveKind;
 use crate::topology::compact::CompactSort;
-use crate::topology::config::Risk;
+use crate::topology::gates::PLANNED_MOVES_FROM;
 use crate::topology::{Catalog, MoveId, ReplicaId, ShardId, Slot, SlotLocation};
 pub use ahead::{ExportPieces, ExportPosition};
 use attempt::Attempt;
@@ -64,8 +65,6 @@ pub struct Source {
     attempts: BTreeMap<u64, Attempt>,
     contacts: BTreeMap<ShardId, Contact>,
     claims: BTreeMap<ShardId, RoomClaim>,
-    /// A file version, and whether it confirms that nodes may exceed their limits.
-    forced: Option<(u64, bool)>,
     /// Batches whose `ExportStart` has been proposed but not applied.
     starting: Vec<(ShardId, Vec<Slot>, Moment)>,
     progress: BTreeMap<ShardId, Progress>,
@@ -109,7 +108,6 @@ impl Source {
             attempts: BTreeMap::new(),
             contacts: BTreeMap::new(),
             claims: BTreeMap::new(),
-            forced: None,
             starting: Vec::new(),
             progress: BTreeMap::new(),
             idle_since: Moment::default(),
@@ -172,7 +170,7 @@ impl Source {
             }
             MoveBody::Room(answer) => {
                 if *answer == RoomAnswer::NoRoom && message.id.number == Inquiry::default().number {
-                    self.give_up_copies(message.from, context.catalog);
+                    self.give_up_copies(message.from);
                 }
                 let Some(claim) = self.claims.get_mut(&message.from) else { return };
                 self.may_start |= claim.is_asking(context.now);
@@ -282,7 +280,9 @@ impl Source {
                     || self.starting.iter().any(|(_, slots, _)| slots.contains(&slot))
             };
             let is_open = |to: &ShardId| is_free(to) && !without_room.contains(to);
-            let Some((to, slots)) = self.plan.next_batch(context.keyspace, is_busy, is_open, &under_way) else {
+            let room_of = |to| self.claims.get(&to).map_or(u64::MAX, |claim| claim.room_bytes(context.now));
+            let Some((to, slots)) = self.plan.next_batch(context.keyspace, is_busy, is_open, &under_way, room_of)
+            else {
                 self.may_start = false;
                 return;
             };
@@ -308,37 +308,32 @@ impl Source {
         actions: &mut Vec<MoveAction>,
     ) -> bool {
         let bytes = size_of(context.keyspace, slots.iter().copied()).bytes;
-        if bytes == 0 || !reserves_room(context.catalog) || self.is_forced(context.catalog) {
+        let kind = self.plan.kind_of(slots[0]);
+        if kind == Some(MoveKind::Forced) || !reserves_room(context.catalog) {
+            self.claims.entry(to).and_modify(|claim| *claim = RoomClaim::default());
+            return true;
+        }
+        if bytes == 0 {
             return true;
         }
         let replicas = Vec::from_iter(contact::replicas(to, context.catalog));
         let admission = self.claims.entry(to).or_default().admit(bytes, &replicas, context.now);
         if let Admission::Ask(inquiry) = admission {
-            self.reserve(to, inquiry, context, actions);
+            let may_evict = kind == Some(MoveKind::Edit) && context.catalog.level >= PLANNED_MOVES_FROM;
+            self.reserve(to, Inquiry { may_evict, ..inquiry }, context, actions);
         }
         admission == Admission::Start
     }
 
     /// Undoes the batches for a shard whose node no longer has their room, because clients have used it.
-    fn give_up_copies(&mut self, to: ShardId, catalog: &Catalog) {
+    fn give_up_copies(&mut self, to: ShardId) {
         // A frozen batch may have arrived, and then the node counts it twice.
         let is_arriving = self.attempts.values().any(|attempt| attempt.to() == to && attempt.is_frozen());
-        if !is_arriving && !self.is_forced(catalog) {
+        if !is_arriving {
+            let is_forced = |slot| self.plan.kind_of(slot) == Some(MoveKind::Forced);
             let copies = self.attempts.values_mut().filter(|attempt| attempt.to() == to && attempt.size().bytes > 0);
-            copies.for_each(Attempt::lose_room);
+            copies.filter(|attempt| !attempt.slots().any(is_forced)).for_each(Attempt::lose_room);
         }
-    }
-
-    fn is_forced(&mut self, catalog: &Catalog) -> bool {
-        if catalog.autopilot.moved_slots_at == Some(catalog.version) {
-            return false;
-        }
-        self.forced.take_if(|(version, _)| *version != catalog.version);
-        let confirms = || {
-            let file = catalog.accepted();
-            file.is_some_and(|it| it.confirms(Risk::OverLimit, catalog.version.saturating_sub(1), catalog.level))
-        };
-        self.forced.get_or_insert_with(|| (catalog.version, confirms())).1
     }
 
     fn reserve(&self, to: ShardId, inquiry: Inquiry, context: &SourceContext<'_>, actions: &mut Vec<MoveAction>) {
@@ -346,7 +341,12 @@ impl Source {
         let running: u64 = self.attempts.values().filter(|it| it.to() == to).map(|it| it.size().bytes).sum();
         let held_bytes = running + size_of(context.keyspace, starting).bytes;
         let id = MoveId { source: context.me.0, number: inquiry.number };
-        let message = encoded(to, context.me, id, MoveBody::Reserve { held_bytes, more_bytes: inquiry.more_bytes });
+        let message = encoded(
+            to,
+            context.me,
+            id,
+            MoveBody::Reserve { held_bytes, more_bytes: inquiry.more_bytes, may_evict: inquiry.may_evict },
+        );
         let replicas = contact::replicas(to, context.catalog);
         actions.extend(replicas.map(|to| MoveAction::Send { to, message: message.clone() }));
     }

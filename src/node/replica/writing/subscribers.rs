@@ -133,7 +133,7 @@ impl SubscriberCounter {
         counts: &mut SubscriberCounts,
     ) {
         let counts_end = (self.counts + COUNTS_MAX).min(REQUEST_COUNTS_MAX);
-        let clients = |workers: &BTreeMap<u32, u32>| workers.values().sum::<u32>();
+        let clients = |workers: &BTreeMap<u32, u32>| topics.clients(workers);
         for name in names.take(LOOKUPS_MAX.min(REQUEST_LOOKUPS_MAX - self.lookups)) {
             let mut plain = topics.listeners(TopicKind::Channel, name).map_or(0, clients);
             let sharded = topics.listeners(TopicKind::Sharded, name).map_or(0, clients);

@@ -183,10 +183,11 @@ impl ControlPlane {
                 start: None,
                 release: Release::own(),
             })),
-            ControlRequest::Status => {
+            ControlRequest::Status | ControlRequest::BriefStatus => {
+                let lists_proxies = request == ControlRequest::Status;
                 let telemetry = Rc::clone(&self.telemetry);
                 from.reply_later(shared, async move |shared| {
-                    ControlReply::Status(Box::new(status::report(shared, &telemetry).await))
+                    ControlReply::Status(Box::new(status::report(shared, &telemetry, lists_proxies).await))
                 });
             }
             ControlRequest::Measures => {

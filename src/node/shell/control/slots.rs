@@ -75,9 +75,10 @@ async fn plan_during(shared: &SharedNode, metrics: &NodeMetrics, term: Term, spe
 
 async fn poll(shared: &SharedNode) -> (BTreeMap<NodeName, SlotLoadReport>, Vec<NodeReport>) {
     let (operator, targets) = (shared.borrow().operator(), shared.borrow().targets());
+    let request = ControlRequest::brief_status(shared.borrow().supervisor().level());
     let (loads, reports) = tokio::join!(
         operator.ask_all_within(&targets, &ControlRequest::SlotLoad, RESPONSE_TIMEOUT),
-        operator.ask_all_within(&targets, &ControlRequest::Status, RESPONSE_TIMEOUT),
+        operator.ask_all_within(&targets, &request, RESPONSE_TIMEOUT),
     );
     let loads = targets.iter().zip(loads).filter_map(|(target, reply)| match reply {
         Ok(ControlReply::SlotLoad(load)) => Some((target.node.clone(), load)),

@@ -26,7 +26,7 @@ use crate::protocol::reports::cpu::ReplicaCpu;
 use crate::topology::compact::{CollectMap, CompactSort};
 use crate::topology::{Catalog, LogTime, Release, ShardId, ShardName, ShardRecord};
 
-pub async fn report(shared: &SharedNode, telemetry: &Telemetry) -> NodeReport {
+pub async fn report(shared: &SharedNode, telemetry: &Telemetry, lists_proxies: bool) -> NodeReport {
     let backup_until_ms = {
         let node = shared.borrow();
         BackupSummary::latest_ms(&node.supervisor().backups(node.now()))
@@ -83,7 +83,7 @@ pub async fn report(shared: &SharedNode, telemetry: &Telemetry) -> NodeReport {
             round: telemetry.metrics().autopilot.load().as_ref().map(|stats| stats.round.clone()),
             slots: telemetry.metrics().slots.load().as_deref().cloned(),
         },
-        proxies: proxies(node),
+        proxies: if lists_proxies { proxies(node) } else { Vec::new() },
         backups: node.supervisor().backup_reports(now),
         tls: node.tls_report(),
         users: telemetry.own_port().users_report(now),
@@ -214,10 +214,14 @@ fn name_of(shard: ShardId, record: Option<&ShardRecord>) -> ShardName {
 }
 
 fn proxies(node: &Node) -> Vec<ProxyReport> {
+    // Each worker of a proxy learns the feature level independently.
+    let mut levels = BTreeMap::new();
+    for (worker, _) in node.connections().proxies_heard() {
+        let lowest = levels.entry(&worker.run_id).or_insert(worker.offered_level);
+        *lowest = worker.offered_level.min(*lowest);
+    }
     let told = node.connections().proxy_reports().into_iter().map(|(connection, report)| {
-        // Each worker of a proxy learns the feature level independently.
-        let workers = node.connections().proxies_heard().filter(|(other, _)| other.run_id == report.run_id);
-        let offered_level = workers.map(|(worker, _)| worker.offered_level).min().flatten();
+        let offered_level = levels[&report.run_id];
         ProxyReport { from: connection.from.map(|address| address.to_string()), offered_level, ..report.clone() }
     });
     told.collect()

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::roster::DepartedProxies;
+use super::roster::{DepartedProxies, EncodedRosters};
 use super::status_deltas::StatusDeltas;
 use crate::net::Moment;
 use crate::node::workers::{ConnectionId, Dialect, Outlet};
@@ -49,6 +49,7 @@ pub struct Connections {
     /// The replica statuses that are reported to proxies.
     pub status_deltas: StatusDeltas,
     pub(super) departed: DepartedProxies,
+    pub(super) rosters: EncodedRosters,
     /// The last catalog that was sent, encoded.
     encoded: Option<(Revision, Arc<[u8]>)>,
 }
@@ -63,6 +64,9 @@ impl Connections {
     pub fn remove(&mut self, key: ConnectionId) {
         if let Some(connection) = self.all.remove(&key) {
             self.departed.note_closed(&connection);
+            if connection.is_proxy() {
+                self.rosters.discard();
+            }
         }
     }
 

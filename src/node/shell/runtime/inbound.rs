@@ -22,7 +22,7 @@ impl Node {
             }
             Kind::Proxy => proxy_link::handle_report(&mut self.connections, key, payload)?,
             Kind::Load => load_reports::store(&mut self.connections, key, payload, now)?,
-            Kind::Roster => roster::tell(&self.connections, key, now),
+            Kind::Roster => roster::tell(&mut self.connections, key, payload, now),
             Kind::Reach => roster::tell_reach(&self.connections, key, now),
             Kind::Clients => roster::forward(&self.connections, key, payload, now)?,
             Kind::Memory => {

@@ -13,7 +13,9 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use crate::net::{Clock, Moment, lock};
+use crate::node::engine::Resources;
 use crate::node::engine::SnapshotPermits;
+use crate::node::limits::log_budget::LogBudget;
 use crate::node::workers::Submission;
 use crate::storage::{SegmentLog, StorageError, WriteBatch};
 
@@ -81,6 +83,7 @@ struct TimedLog {
     clock: Clock,
     sync_times: Arc<SyncTimes>,
     snapshots: SnapshotPermits,
+    budget: LogBudget,
 }
 
 impl TimedLog {
@@ -90,7 +93,8 @@ impl TimedLog {
         let result = self.log.write(&mut batch).and_then(|()| self.log.sync());
         let took = self.clock.now().since(began);
         self.sync_times.add(took);
-        let pinned_by = self.log.pinned_by(NEEDED_SEGMENTS_MAX * self.snapshots.count() as u64);
+        let allowed = self.budget.review(self.log.live_segments(), self.log.segment_bytes(), self.snapshots.count());
+        let pinned_by = self.log.pinned_by(allowed);
         Written { batch, result, pinned_by, took }
     }
 }
@@ -172,15 +176,11 @@ impl Trust {
 
 impl LogWriter {
     /// Starts the thread. It ends when this is dropped.
-    pub fn start(
-        name: &str,
-        log: SegmentLog,
-        clock: Clock,
-        sync_times: Arc<SyncTimes>,
-        snapshots: SnapshotPermits,
-    ) -> Self {
+    pub fn start(name: &str, log: SegmentLog, clock: Clock, sync_times: Arc<SyncTimes>, resources: &Resources) -> Self {
+        let snapshots = resources.snapshots.clone();
+        let budget = resources.log_budget.clone();
         let ((thread, batches), (done, returned)) = (mpsc::channel::<WriteBatch>(), unbounded_channel());
-        let timed_log = Arc::new(Mutex::new(TimedLog { log, clock, sync_times, snapshots }));
+        let timed_log = Arc::new(Mutex::new(TimedLog { log, clock, sync_times, snapshots, budget }));
         let theirs = Arc::clone(&timed_log);
         let work = move || {
             while let Ok(batch) = batches.recv() {
@@ -230,8 +230,6 @@ impl LogWriter {
     }
 }
 
-/// When more segments than this are needed for each snapshot that may be written at once, the groups that pin the oldest are asked to take a snapshot.
-const NEEDED_SEGMENTS_MAX: u64 = 4;
 /// A larger batch goes to the thread.
 const BYTES_HERE_MAX: usize = 16 * 1024;
 /// The higher limit that applies when no requests are arriving, or when CPUs are scarce and others can use this one meanwhile.

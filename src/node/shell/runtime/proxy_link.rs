@@ -150,7 +150,7 @@ pub fn handle_report(connections: &mut Connections, key: ConnectionId, payload: 
     if !connection.is_proxy() {
         return Err(malformed);
     }
-    connection.proxy = Some(report);
+    super::roster::store_report(connections, key, report);
     Ok(())
 }
 

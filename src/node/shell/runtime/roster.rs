@@ -1,7 +1,7 @@
 //! What proxies learn of each other through this node: the [list of live proxies](crate::protocol::internal::roster), and their
 //! [connections](crate::protocol::internal::clients).
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::connections::{Connection, Connections};
@@ -10,13 +10,36 @@ use crate::node::workers::ConnectionId;
 use crate::protocol::internal::clients::ClientsMessage;
 use crate::protocol::internal::control::ProxyReport;
 use crate::protocol::internal::frame::{FrameError, Kind, put_message};
-use crate::protocol::internal::roster::{Roster, RosterEntry, SENTINEL_PORT};
+use crate::protocol::internal::roster::{Roster, RosterEntry, RosterTag, SENTINEL_PORT};
 use crate::topology::Level;
 use crate::topology::gates::{CLIENT_QUERIES_FROM, DEPARTURES_FROM, SENTINEL_PORTS_FROM};
 
 /// How long a proxy stays listed after its last sign of life. Lettuce drops its subscriptions at an unlisted address.
 const LISTED_AFTER_DEPARTURE: Duration = Duration::from_secs(30);
 const DEPARTED_MAX: usize = 1024;
+/// A proxy can leave the roster by silence alone, so an encoded roster expires.
+const ENCODED_FOR: Duration = Duration::from_millis(100);
+
+/// The roster as it was last sent to the proxies of each feature level, and when it was built.
+#[derive(Default)]
+pub struct EncodedRosters(BTreeMap<Level, (Moment, RosterTag, Vec<u8>)>);
+
+impl EncodedRosters {
+    pub fn discard(&mut self) {
+        self.0.clear();
+    }
+}
+
+/// Stores a proxy's report. If that changes its entry, the next roster shows it at once.
+pub fn store_report(connections: &mut Connections, key: ConnectionId, report: ProxyReport) {
+    let Some(connection) = connections.get(key) else { return };
+    let listing = |report: &ProxyReport| (entry_of(connection, report), report.is_ending);
+    let has_changed = connection.proxy.as_ref().map(listing) != Some(listing(&report));
+    connection.proxy = Some(report);
+    if has_changed {
+        connections.rosters.discard();
+    }
+}
 
 /// The proxies that have recently closed a connection, one for each address, with the time of their last frame.
 #[derive(Default)]
@@ -76,13 +99,19 @@ fn roster_at(level: Level, connections: &Connections, now: Moment) -> Roster {
     roster
 }
 
-/// Sends the roster on the connection `key`.
-pub fn tell(connections: &Connections, key: ConnectionId, now: Moment) {
+/// Sends the roster on the connection `key`, unless `request` is its tag.
+pub fn tell(connections: &mut Connections, key: ConnectionId, request: &[u8], now: Moment) {
     let Some(level) = connections.peek(key).map(|asker| asker.outlet.level) else { return };
-    let roster = roster_at(level, connections, now);
-    let json = if level >= DEPARTURES_FROM { serde_json::to_vec(&roster) } else { serde_json::to_vec(&roster.live) };
-    let json = json.expect("a roster is plain data");
-    connections.send(key, |out| put_message(out, Kind::Roster, |out| out.extend_from_slice(&json)));
+    if connections.rosters.0.get(&level).is_none_or(|(built, ..)| now.since(*built) >= ENCODED_FOR) {
+        let roster = roster_at(level, connections, now);
+        let json =
+            if level >= DEPARTURES_FROM { serde_json::to_vec(&roster) } else { serde_json::to_vec(&roster.live) };
+        let json = json.expect("a roster is plain data");
+        connections.rosters.0.insert(level, (now, RosterTag::of(&json), json));
+    }
+    let (_, tag, json) = &connections.rosters.0[&level];
+    let response = if request == tag.bytes() { request } else { json };
+    connections.send(key, |out| put_message(out, Kind::Roster, |out| out.extend_from_slice(response)));
 }
 
 /// Sends on the connection `key` which nodes the other live proxies lack. Equal lists are sent once.

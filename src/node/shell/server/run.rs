@@ -301,8 +301,8 @@ async fn open(
     replicas.into_iter().for_each(|replica| supervisor.add_replica(replica));
     let is_public = listener.local_addr().is_ok_and(|address| !address.ip().is_loopback());
     let metrics = Arc::new(NodeMetrics::new(options.lost_lines.clone(), options.keyring.clone(), is_public));
-    let permits = supervisor.resources().snapshots.clone();
-    let log = LogWriter::start(name.as_str(), log, clock.clone(), Arc::clone(&metrics.sync_times), permits);
+    let log =
+        LogWriter::start(name.as_str(), log, clock.clone(), Arc::clone(&metrics.sync_times), supervisor.resources());
     let orphan_results = data.orphan_results()?;
     let node = Rc::new(RefCell::new(Node::new(NodeParts {
         name: name.clone(),

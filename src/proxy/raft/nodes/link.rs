@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::addresses::LinkAddress;
+use super::rest::LinkRest;
 use super::reverts::NodeHistory;
 use super::roster::CachedRoster;
 use crate::cluster_view::health::Health;
@@ -39,6 +40,7 @@ pub struct Link {
     pub stage: Stage,
     /// The failure detector for the node.
     pub health: Health,
+    pub rest: LinkRest,
     pub outbox: Outbox,
     /// Whether it is busy with bulk data.
     pub flow: Flow,
@@ -80,6 +82,7 @@ impl Link {
             health,
             outbox: Outbox::default(),
             flow: Flow::default(),
+            rest: LinkRest::default(),
             dirty: false,
             roster: CachedRoster::default(),
             cluster: None,
@@ -133,6 +136,7 @@ impl Link {
 
     /// Appends a request to the output buffer.
     pub fn put_request(&mut self, head: &RequestHead, body: &[u8], large: Option<&Bytes>) {
+        self.rest.note_use();
         match large {
             Some(large) if large.len() > COPY_BYTES_MAX => self.put_large(head, large),
             _ => self.outbox.put_with(|out| {

@@ -10,6 +10,7 @@ pub(super) mod link;
 pub(super) mod memory;
 pub(super) mod other_proxies;
 pub(super) mod report;
+mod rest;
 mod reverts;
 pub(super) mod roster;
 pub(super) mod slow_followers;
@@ -151,7 +152,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Creates counters for new shards. A shard appears in the metrics only once more than its ID is known.
+    /// Creates counters for new shards. A shard appears in the metrics only while the catalog lists it.
     pub(super) fn count_new_shards(&mut self) {
         for (at, shard) in self.backend.routing.shards().iter().enumerate() {
             if at == self.backend.shard_stats.len() {
@@ -162,6 +163,7 @@ impl Frontend<RaftShards> {
             if shard.standing != Standing::Unconfirmed && !std::mem::replace(&mut self.backend.shown[at], true) {
                 self.backend.shard_stats[at] = self.env.stats().add_shard(shard.name.clone());
             }
+            self.backend.shard_stats[at].is_removed.set(u64::from(shard.standing == Standing::Retired));
         }
     }
 
@@ -178,6 +180,9 @@ impl Frontend<RaftShards> {
                 NodeChange::Moved(node) if self.backend.links[node].is_open() => self.probe_address(node),
                 NodeChange::Moved(node) | NodeChange::Removed(node) => self.part_with(node),
             }
+        }
+        for (stats, node) in self.backend.node_stats.iter().zip(self.backend.routing.nodes()) {
+            stats.is_removed.set(u64::from(!node.listed));
         }
     }
 
@@ -539,15 +544,23 @@ impl Frontend<RaftShards> {
     fn review_history(&mut self, node: NodeIndex) {
         let Some(catalog) = &self.backend.catalog else { return };
         match reverts::review(node, &mut self.backend.links, catalog) {
-Verdict::Open => {}
-Verdict::Rejoined => self.leave(node),
-Verdict::Reverted(shard) => self.env.process().exit.make(format!(
-                "the cluster was reverted: most voters of shard {shard} have restarted with less than they had applied. \
+            Verdict::Open => {}
+            Verdict::Rejoined => self.leave(node),
+            Verdict::Reverted(shard) => self.env.process().exit.make(format!(
+                "the cluster was reverted: shard {shard} continues with less than it had applied. \
                  Start the proxy again, with the shards.toml of the restored cluster"
-            )), }
+            )),
+        }
     }
 
     fn tick_node(&mut self, node: NodeIndex) {
+        let link = &mut self.backend.links[node];
+        if !link.is_open() {
+            link.rest.note_use();
+        }
+        let has_requests =
+            || !self.requests.select(|it| it.state == State::Handed && it.backend.node == node).is_empty();
+        link.health.rest(link.rest.review(self.env.now(), has_requests));
         if self.backend.links[node].stage == Stage::SetAside {
             self.review_history(node);
         }

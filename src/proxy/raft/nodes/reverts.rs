@@ -3,11 +3,11 @@
 //!
 //! Invariants:
 //! - A node that has restarted with less than it had applied gets only heartbeats, until a replica without that loss vouches for it.
-//! - A minority of a shard's voters never ends the proxy.
+//! - The proxy ends only when the shard as a whole has lost entries, and never for a minority that is merely behind.
 
 use std::collections::BTreeMap;
 
-use super::link::{Link, Links};
+use super::link::{Link, Links, Stage};
 use crate::cluster_view::routing::NodeIndex;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
@@ -78,7 +78,8 @@ pub fn review(node: NodeIndex, links: &mut Links, catalog: &Catalog) -> Verdict 
     let mut settled = Vec::new();
     for (&shard, loss) in &link.history.losses {
         let status = link.last_status.replica(shard).filter(|status| status.leader.is_some());
-        if status.is_some() && is_lost_by_majority(shard, loss, links) && !planted::is(Bug::ProxyOutlivesRevert) {
+        let is_lost = status.is_some_and(|status| proves_loss(status, loss) || is_lost_by_majority(shard, loss, links));
+        if is_lost && !planted::is(Bug::ProxyOutlivesRevert) {
             return Verdict::Reverted(shard);
         }
         let is_listed = catalog.shard(shard).is_some_and(|it| it.all_replicas().any(|it| it.id == loss.recovered.id));
@@ -92,8 +93,16 @@ pub fn review(node: NodeIndex, links: &mut Links, catalog: &Catalog) -> Verdict 
     if losses.is_empty() { Verdict::Rejoined } else { Verdict::Open }
 }
 
+/// A fresh replica has all that its shard had committed at some time after its start. This finds a revert even if the proxy had not
+/// heard from the other voters lately.
+fn proves_loss(status: &ReplicaStatus, loss: &Loss) -> bool {
+    status.readable && status.fresh && status.applied < loss.had_applied
+}
+
+/// Only connected nodes count, because a loss from long ago may have been repaired out of this proxy's sight.
 fn is_lost_by_majority(shard: ShardId, loss: &Loss, links: &Links) -> bool {
-    let losses = links.iter().filter_map(|link| link.history.losses.get(&shard));
+    let connected = links.iter().filter(|link| link.stage == Stage::SetAside);
+    let losses = connected.filter_map(|link| link.history.losses.get(&shard));
     let voters = losses.filter(|loss| loss.recovered.voters > 0).count();
     loss.recovered.voters > 0 && voters * 2 > loss.recovered.voters
 }

@@ -3,6 +3,7 @@
 //! All proxies ask the same node if they can, so that their replies agree. Without a roster a proxy lists only itself, which is always
 //! correct because it serves all keys. For Sentinel clients, [`Departures`] watches the rosters of all nodes.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::link::Links;
@@ -10,7 +11,8 @@ use crate::cluster_view::routing::{NodeIndex, RoutingTable};
 use crate::frontend::routing::masters::Departure;
 use crate::net::Moment;
 use crate::protocol::internal::frame::{FrameError, Kind, put_message};
-use crate::protocol::internal::roster::{Roster, RosterEntry};
+use crate::protocol::internal::roster::{Roster, RosterEntry, RosterTag};
+use crate::topology::gates::BRIEF_POLLS_FROM;
 
 /// How long a roster is cached, and the minimum interval between requests for it.
 pub(super) const FRESH: Duration = Duration::from_millis(100);
@@ -31,11 +33,20 @@ const SETTLED_AFTER: Duration = Duration::from_secs(3);
 pub struct CachedRoster {
     requested: Option<Moment>,
     response: Option<(Moment, Roster)>,
+    tag: Option<RosterTag>,
 }
 
 impl CachedRoster {
     pub fn receive(&mut self, payload: &[u8], now: Moment) -> Result<(), FrameError> {
+        if let Some(tag) = RosterTag::decode(payload) {
+            // Another response may have replaced the roster since the request was sent.
+            if let Some((at, _)) = self.response.as_mut().filter(|_| self.tag == Some(tag)) {
+                *at = now;
+            }
+            return Ok(());
+        }
         self.response = Some((now, Roster::decode(payload).ok_or(FrameError::Malformed("roster"))?));
+        self.tag = Some(RosterTag::of(payload));
         Ok(())
     }
 
@@ -67,9 +78,14 @@ pub fn refresh(links: &mut Links, routing: &RoutingTable, now: Moment) -> bool {
     let is_fresh = roster.within(FRESH, now).is_some();
     if !is_fresh && roster.requested.is_none_or(|at| now.since(at) >= FRESH) {
         roster.requested = Some(now);
-        links.send(node, |out| put_message(out, Kind::Roster, |_| {}));
+        ask(node, links);
     }
     is_fresh
+}
+
+fn ask(node: NodeIndex, links: &mut Links) {
+    let tag = links[node].roster.tag.filter(|_| links[node].level >= BRIEF_POLLS_FROM);
+    links.send(node, |out| put_message(out, Kind::Roster, |out| out.extend(tag.iter().flat_map(RosterTag::bytes))));
 }
 
 /// Notices the proxies that leave.
@@ -82,6 +98,8 @@ pub struct Departures {
     asked: Option<Moment>,
     /// When this proxy was last seen not to be ready again, after it had listed others.
     unready_at: Option<Moment>,
+    /// The rosters that were last merged, each with whether a proxy may be reported as gone because of it.
+    merged: Vec<(RosterTag, bool)>,
 }
 
 impl Departures {
@@ -90,31 +108,68 @@ impl Departures {
     pub fn watch(&mut self, own_id: &str, is_ready: bool, links: &mut Links, now: Moment) -> Vec<Departure> {
         if self.asked.is_none_or(|at| now.since(at) >= WATCH_EVERY) {
             self.asked = Some(now);
-            links.broadcast(|out| put_message(out, Kind::Roster, |_| {}));
+            for node in links.nodes() {
+                if links[node].is_open() {
+                    ask(node, links);
+                }
+            }
         }
         if !is_ready {
             self.unready_at = (!self.listed.is_empty()).then_some(now);
             return Vec::new();
         }
-        let (mut present, mut is_conclusive): (Vec<Departure>, _) = (Vec::new(), false);
+        let is_settled = self.unready_at.is_none_or(|at| now.since(at) >= SETTLED_AFTER);
+        let mut distinct = BTreeMap::new();
         for link in links.iter().filter(|link| link.is_open()) {
-            let roster = link.roster.within(STALE, now).unwrap_or_default();
+            if let Some((tag, roster)) = link.roster.tag.zip(link.roster.within(STALE, now)) {
+                // The other proxies may not have reconnected yet to a node that has just returned.
+                distinct.insert((tag, is_settled && link.hub.is_warm(now)), roster);
+            }
+        }
+        let mut gone = Vec::new();
+        if !distinct.keys().eq(&self.merged) {
+            self.merged = distinct.keys().copied().collect();
+            gone = self.merge(own_id, &distinct);
+        }
+        self.to_repeat.extend(gone.iter().map(|departure| (now, departure.clone())));
+        gone.extend(self.to_repeat.extract_if(.., |(at, _)| now.since(*at) >= REPEAT_AFTER).map(|(_, it)| it));
+        gone
+    }
+
+    /// Returns the proxies that have left.
+    fn merge(&mut self, own_id: &str, rosters: &BTreeMap<(RosterTag, bool), &[RosterEntry]>) -> Vec<Departure> {
+        let mut present: Vec<Departure> = Vec::new();
+        let mut is_conclusive = false;
+        for ((_, is_complete), roster) in rosters {
             let Some(own) = roster.iter().find(|entry| entry.run_id == own_id) else { continue };
-            // The other proxies may not have reconnected yet to a node that has just returned.
-            is_conclusive |= link.hub.is_warm(now);
+            is_conclusive |= is_complete;
             for entry in roster.iter().filter(|entry| !entry.is_unready && !entry.is_same_as(own)) {
                 if present.iter().all(|known| !known.gone.is_same_as(entry)) {
                     present.push(Departure { gone: entry.clone(), own: own.clone() });
                 }
             }
         }
-        self.listed.retain(|known| present.iter().all(|other| !other.gone.is_same_as(&known.gone)));
-        let is_settled = self.unready_at.is_none_or(|at| now.since(at) >= SETTLED_AFTER);
-        let mut gone = if is_conclusive && is_settled { std::mem::take(&mut self.listed) } else { Vec::new() };
-        self.to_repeat.retain(|(_, known)| present.iter().all(|other| !other.gone.is_same_as(&known.gone)));
-        self.to_repeat.extend(gone.iter().map(|departure| (now, departure.clone())));
-        gone.extend(self.to_repeat.extract_if(.., |(at, _)| now.since(*at) >= REPEAT_AFTER).map(|(_, it)| it));
+        let is_absent = |known: &Departure| present.iter().all(|other| !other.gone.is_same_as(&known.gone));
+        self.listed.retain(is_absent);
+        self.to_repeat.retain(|(_, known)| is_absent(known));
+        let gone = if is_conclusive { std::mem::take(&mut self.listed) } else { Vec::new() };
         self.listed.append(&mut present);
         gone
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_tag_of_the_cached_roster_keeps_it_fresh() {
+        let mut cached = CachedRoster::default();
+        let later = Moment::at(STALE);
+        cached.receive(b"[]", Moment::default()).unwrap();
+        cached.receive(RosterTag::of(b"another").bytes(), later).unwrap();
+        assert_eq!(cached.within(STALE, later), None);
+        cached.receive(RosterTag::of(b"[]").bytes(), later).unwrap();
+        assert_eq!(cached.within(STALE, later), Some(&[][..]));
     }
 }

@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::placeholders::Recipient;
+use super::registration::Registration;
 use super::subscriptions::Subscriptions;
 use crate::cluster_view::routing::{NodeIndex, RoutingTable, Standing};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
-use crate::protocol::internal::pubsub::{FeedPosition, Notice, RELAY, ToHub, TopicKind, notices};
+use crate::protocol::internal::pubsub::{FeedPosition, Notice, RELAY, ToHub, notices};
 use crate::proxy::raft::nodes::link::{Link, Links};
 use crate::topology::{Catalog, SessionId, ShardId, Term};
 
@@ -38,11 +39,17 @@ pub struct HubLink {
     synced: u64,
     /// A `Sync` that the node has not answered in time. Fences do not wait for it until it has.
     overdue_sync: u64,
+    /// Until this has ended, no feed is followed at the node, and no other `Sync` is sent to it.
+    registration: Option<Registration>,
 }
 
 impl HubLink {
     pub const fn number(&self) -> u64 {
         self.number
+    }
+
+    pub const fn is_registering(&self) -> bool {
+        self.registration.is_some()
     }
 
     pub const fn note_synced(&mut self, number: u64) {
@@ -156,7 +163,9 @@ impl Feeds {
         for shard in routing.shards().iter().filter(|shard| shard.standing == Standing::Listed) {
             let (feed, own) = (shard.id, self.shards.entry(shard.id).or_default());
             let leader = shard.leader.and_then(|leader| shard.replica(leader)).map(|replica| replica.node);
-            let Some(node) = leader.filter(|node| links[*node].is_open()) else { continue };
+            let Some(node) = leader.filter(|node| links[*node].is_open() && !links[*node].hub.is_registering()) else {
+                continue;
+            };
             let before = own.followed.replace((node, links[node].hub.number, shard.term));
             if before != own.followed {
                 let after = (!is_first).then_some(own.position);
@@ -215,13 +224,15 @@ impl Feeds {
     /// Sends a new `Sync` to all nodes, and returns its number.
     pub fn send_sync(&mut self, links: &mut Links) -> u64 {
         self.last_sync += 1;
-        links.send_to_hubs(ToHub::Sync { number: self.last_sync });
+        links.nodes().for_each(|node| self.repeat_sync(node, links));
         self.last_sync
     }
 
-    /// Repeats the last `Sync` on a new node connection.
+    /// Sends the last `Sync` to a node that has all topics.
     pub fn repeat_sync(&self, node: NodeIndex, links: &mut Links) {
-        links.send_to_hub(node, ToHub::Sync { number: self.last_sync });
+        if !links[node].hub.is_registering() {
+            links.send_to_hub(node, ToHub::Sync { number: self.last_sync });
+        }
     }
 
     /// Removes the oldest `Sync` if [`synced_by_all`] covers it.
@@ -269,10 +280,12 @@ pub fn note_late_nodes(sync: u64, links: &mut Links) {
 
 fn register(node: NodeIndex, after: Option<FeedPosition>, session: SessionId, all: &Subscriptions, links: &mut Links) {
     links.send_to_hub(node, ToHub::Join { session, number: links[node].hub.number });
-    for kind in TopicKind::ALL {
-        for (name, clients) in all.topics().all(kind) {
-            links.send_to_hub(node, ToHub::Topic { kind, name, clients: clients.len() as u32 });
-        }
-    }
-    links.send_to_hub(node, ToHub::Follow { feed: RELAY, after });
+    links[node].hub.registration = Some(Registration::new(after));
+    continue_registration(node, all, links);
+}
+
+pub fn continue_registration(node: NodeIndex, all: &Subscriptions, links: &mut Links) {
+    let registration = links[node].hub.registration.take();
+    links[node].hub.registration =
+        registration.and_then(|it| it.step(all.topics(), |frame| links.send_to_hub(node, frame)));
 }

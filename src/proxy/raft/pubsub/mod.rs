@@ -10,6 +10,7 @@ mod fences;
 mod fencing;
 mod lanes;
 mod placeholders;
+mod registration;
 mod subscriptions;
 mod tracking;
 
@@ -278,7 +279,11 @@ impl Frontend<RaftShards> {
     pub(super) fn greet_hub(&mut self, node: NodeIndex) {
         let RaftShards { pubsub, links, .. } = &mut self.backend;
         pubsub.feeds.connected(node, self.env.settings().session, &pubsub.subscriptions, links, self.env.now());
-        if pubsub.feeds.is_joined() {
+        self.resume_feeds(node);
+    }
+
+    fn resume_feeds(&mut self, node: NodeIndex) {
+        if self.backend.pubsub.feeds.is_joined() {
             self.follow_shards(false);
             self.backend.pubsub.feeds.repeat_sync(node, &mut self.backend.links);
         }
@@ -347,6 +352,10 @@ impl Frontend<RaftShards> {
             FromHub::Batch { feed, position, age, notices } => self.take_batch((node, feed, position), age, notices),
             FromHub::Gap { kind, age } => self.take_gap(Some(node), kind, age),
             FromHub::Drained { feed } => self.backend.pubsub.feeds.note_drained(feed),
+            FromHub::Synced { .. } if self.backend.links[node].hub.is_registering() => {
+                feeds::continue_registration(node, &self.backend.pubsub.subscriptions, &mut self.backend.links);
+                self.resume_feeds(node);
+            }
             FromHub::Synced { number } => {
                 self.backend.links[node].hub.note_synced(number);
                 self.answer_synced();

@@ -52,3 +52,16 @@ fn minorities_of_different_shards_are_used_again_once_others_vouch_for_them() {
     w.report(1);
     assert!(w.uses(0) && w.uses(1) && !w.exits());
 }
+
+#[test]
+fn one_replica_that_is_fresh_without_what_it_had_applied_proves_a_revert() {
+    let mut w = World::new();
+    w.restart_with(0, 0, 9);
+    for is_fresh in [false, true] {
+        let mut status = w.status(0, 9);
+        status.replicas[0].fresh = is_fresh;
+        w.feed(0, |out| status.put(out));
+        (0..3).for_each(|_| w.tick(10));
+        assert_eq!(w.exits(), is_fresh);
+    }
+}

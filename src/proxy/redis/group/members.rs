@@ -37,12 +37,24 @@ impl Shard {
 }
 
 impl RedisShards {
+    /// Hides the metrics of the shards and servers that are no longer listed.
+    fn hide_removed(&self) {
+        for shard in &self.shards {
+            shard.stats.is_removed.set(u64::from(!shard.listed));
+        }
+        for server in &self.servers {
+            let is_listed = self.servers.iter().any(|other| other.listed && other.addr == server.addr);
+            server.stats.is_removed.set(u64::from(!is_listed));
+        }
+    }
+
     /// Adds a server, and returns its index.
     pub(super) fn list(&mut self, shard: usize, addr: String, sentinel: bool, env: &Env) -> usize {
         let stats = match self.servers.iter().find(|server| server.addr == addr) {
             Some(server) => server.stats.clone(),
             None => env.stats().add_node(NodeName::new(&addr)),
         };
+        stats.is_removed.set(0);
         let server = Server {
             addr,
             shard,
@@ -106,6 +118,7 @@ impl Frontend<RedisShards> {
                 self.close_shard(at);
             }
         }
+        self.backend.hide_removed();
         self.backend.followed = self.env.now();
         self.env.stats().revision.set(config.version);
         self.review_watches();

@@ -60,6 +60,11 @@ impl SlotRound {
         let bulks = Vec::from_iter(shares.all.iter().zip(&report.shards).map(|(share, shown)| {
             (share.shard.id, if shown.oversized.is_some() { share.highest().max(1.0) } else { 1.0 })
         }));
+        if history::slots_move(catalog)
+            && let Some(present) = Shares::at_present(catalog, history, planner.is_cache())
+        {
+            report.shards = present.all.iter().map(|share| present.report(share)).collect();
+        }
         let inputs = Inputs { catalog, planner: &planner, history, shares: &shares, now_ms };
         let outcome = if catalog.autopilot.placement.is_some() { inputs.decide(&bulks) } else { Ok(None) };
         let delay = delay(catalog, facts, history, now_ms);

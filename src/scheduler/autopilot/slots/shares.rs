@@ -1,4 +1,4 @@
-//! How much of the data and of the load each shard has, relative to its weight. Slots count for their targets, so that a move is never
+//! How much of the data and of the load each shard has, relative to its weight. In plans, slots count for their targets, so that a move is never
 //! planned twice (S2).
 
 use std::collections::BTreeMap;
@@ -88,6 +88,16 @@ pub(super) struct Shares<'a> {
 impl<'a> Shares<'a> {
     /// `None` until the sizes are known.
     pub fn of(catalog: &'a Catalog, history: &'a SlotHistory, is_cache: bool) -> Option<Self> {
+        Self::of_ranges(catalog, history, is_cache, &catalog.targets)
+    }
+
+    /// The shares by where the slots are now, which is what operators are shown.
+    pub fn at_present(catalog: &'a Catalog, history: &'a SlotHistory, is_cache: bool) -> Option<Self> {
+        let owned = catalog.slots.iter().map(|it| TargetRange { first: it.first, last: it.last, shard: it.owner });
+        Self::of_ranges(catalog, history, is_cache, &Vec::from_iter(owned))
+    }
+
+    fn of_ranges(catalog: &'a Catalog, history: &'a SlotHistory, is_cache: bool, all: &[TargetRange]) -> Option<Self> {
         let bytes = history.bytes()?;
         let open = Vec::from_iter(catalog.data_shards().iter().filter(|it| !it.closing && it.settings.weight > 0));
         let weights: f64 = open.iter().map(|shard| f64::from(shard.settings.weight)).sum();
@@ -102,7 +112,7 @@ impl<'a> Shares<'a> {
             total_work: history.measurements().iter().map(|it| it.work.total().max(floor)).collect(),
         };
         let mut ranges: BTreeMap<ShardId, Vec<TargetRange>> = BTreeMap::new();
-        for range in &catalog.targets {
+        for range in all {
             ranges.entry(range.shard).or_default().push(*range);
         }
         for shard in open {

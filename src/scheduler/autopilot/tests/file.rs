@@ -66,7 +66,7 @@ fn pinning_and_unpinning_move_nothing() {
 fn shards_without_a_table_can_be_edited() {
     let mut model = Model::new(&placement(3, 1), "1 2");
     let name = ShardName::new;
-    assert!(make(&mut model, &Edit::RemoveShard(name("s1"))).unwrap_err().contains("set-weight s1 0"));
+
     assert!(make(&mut model, &Edit::SetWeight(name("s9"), 0)).unwrap_err().contains("there is no shard `s9`"));
     let settings = crate::topology::ShardSettings::of_weight(1);
     for edit in [

@@ -5,6 +5,8 @@ use super::links::{BadLinks, Defect};
 use crate::streams::Host;
 use crate::world::{Block, World};
 
+const LIMITED: Defect = Defect::Thin(400_000);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     NodeFromNode,
@@ -22,6 +24,10 @@ pub enum Kind {
     Nothing,
     AllLinksSlow,
     AllDisksSlow,
+    /// One leader sends bursts, over equal links of limited bandwidth.
+    Bursts,
+    /// The same, but only a follower's links are limited.
+    BurstsToSlowFollower,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +51,7 @@ impl Fault {
     }
 
     pub const fn is_control(&self) -> bool {
-        matches!(self.kind, Kind::Nothing | Kind::AllLinksSlow | Kind::AllDisksSlow)
+        matches!(self.kind, Kind::Nothing | Kind::AllLinksSlow | Kind::AllDisksSlow | Kind::Bursts)
     }
 
     /// The nodes that may become suspects.
@@ -109,6 +115,8 @@ impl Fault {
             Kind::Stutter | Kind::FlappingFreeze => {
                 world.members[self.node].paused = world.members[self.node].running.is_some()
             }
+            Kind::Bursts => world.bad_links = BadLinks::new(LIMITED, None),
+            Kind::BurstsToSlowFollower => world.bad_links = BadLinks::new(LIMITED, Some(self.node)),
             Kind::Nothing => {}
         }
     }

@@ -32,6 +32,7 @@ const NOTICE_WITHIN_US: u64 = 15 * SECOND_US;
 /// How often the probes and the fault get a turn.
 const TURN_US: u64 = 5_000;
 const BULK_BYTES: usize = 16_000;
+const BURST_BYTES: usize = 150_000;
 /// About an eighth of what the bulk writer needs.
 const THIN: Defect = Defect::Thin(20_000);
 
@@ -115,6 +116,12 @@ impl Run {
         let mut notices = Vec::new();
         for (number, tags) in shards.iter().enumerate() {
             let tag = &tags[0];
+            let is_led_elsewhere = |shard: &ShardId| world.leader(*shard) != Some(self.fault.node);
+            if matches!(self.fault.kind, Kind::Bursts | Kind::BurstsToSlowFollower)
+                && number == self.spared.iter().position(is_led_elsewhere).unwrap_or(0)
+            {
+                probes.push((last, format!("SET {tag}bulk {}", "x".repeat(BURST_BYTES)), 400_000));
+            }
             if matches!(self.fault.kind, Kind::Links(THIN | Defect::Mtu)) {
                 probes.push((last, format!("SET {tag}bulk {}", "x".repeat(BULK_BYTES)), 200_000));
             }
@@ -361,4 +368,14 @@ fn elections_in_a_sick_shard_move_no_healthy_leader() {
 fn a_suspect_that_leads_the_catalog_is_drained_in_time_and_not_by_mistake() {
     Run::start(Kind::FlappingProxyLinks, 2_636_500_012).serves_as_usual();
     Run::start(Kind::NodeFromNode, 2_636_500_014).serves_as_usual();
+}
+
+#[test]
+fn bursts_on_equal_links_move_no_leader_but_a_slower_link_is_found() {
+    for seed in 0..crate::test_size::sampled_or(1, 10) {
+        Run::start(Kind::Bursts, seed).serves_as_usual();
+    }
+    let mut run = Run::start(Kind::BurstsToSlowFollower, 0);
+    assert!(run.watch_until(CHECKED.end), "no suspect is named");
+    run.end();
 }

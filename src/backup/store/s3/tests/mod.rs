@@ -1,6 +1,7 @@
 //! The client against stand-ins on loopback. No test reads this process's environment, or sends a request to a default address.
 
 #[path = "../../../../../tests/support/s3.rs"]
+#[allow(dead_code, reason = "the cluster tests use more of it")]
 mod fake;
 mod requests;
 mod roles;

@@ -230,6 +230,7 @@ impl<'a> Run<'a> {
         restore::check_memory(&after, &states, gathered)?;
         self.check_room(&lost, &after, &states)?;
         self.check_space(&after, &states)?;
+        gathered.confirm(operator).await?;
         self.ask_operator(&lost)?;
         survivors.retain(|shard, _| stopped.contains(shard));
         recovery.seal(&survivors).await.context(UNCHANGED)?;

@@ -2,6 +2,7 @@
 
 use super::super::super::snapshot::Loader;
 use super::*;
+use crate::keyspace::value::ValueType;
 
 const MEMBERS: usize = 6_000;
 
@@ -238,4 +239,72 @@ fn insertion_order_moves_with_values_that_get_it_keep_it_or_lose_it_meanwhile() 
     send(&source, &mut target, number, 300);
     assert_eq!(target.slot_digest(slot("t")), digest);
     assert!(apply(&mut target, 1000, "HKEYS {t}HSET:gets").ends_with("z\r\n$1\r\nx\r\n"));
+}
+
+/// The commands that make a value of about 300 KB, and those that change it a little. `#` stands for a number.
+fn large_value_of(kind: ValueType) -> (Vec<String>, &'static [&'static str]) {
+    let many = |line: &str| (1..1500).map(|n| format!("{line}{:x>200}", "").replace('#', &n.to_string())).collect();
+    match kind {
+        ValueType::String => (many("APPEND t #"), &["APPEND t #", "SETRANGE t #0 x"]),
+        ValueType::List => (many("RPUSH t #"), &["LPOP t", "RPUSH t #"]),
+        ValueType::Set => (many("SADD t #"), &["SADD t #"]),
+        ValueType::Hash => (many("HSET t # #"), &["HSET t # x"]),
+        ValueType::SortedSet => (many("ZADD t # #"), &["ZADD t # #"]),
+        ValueType::Stream => (many("XADD t * f #"), &["XADD t MAXLEN 1499 * f #"]),
+        ValueType::Queue => (many("TASK.PUT t #"), &["TASK.PUT t #"]),
+        ValueType::Bloom => (vec!["BF.RESERVE t 0.1 2000000".to_owned()], &["BF.ADD t #"]),
+        ValueType::Json => {
+            let items = Vec::from_iter((0..1500).map(|n| format!(r#"{{"id":{n},"text":"{:x>200}"}}"#, ""))).join(",");
+            let edits = &[
+                "JSON.NUMINCRBY t $.views #",
+                "JSON.ARRPOP t $.items 0",
+                r#"JSON.ARRAPPEND t $.items {"id":#}"#,
+                "JSON.SET t $.items[#].id #000",
+                r#"JSON.STRAPPEND t $.items[900].text "é""#,
+                r#"JSON.MERGE t $ {"last":#}"#,
+            ];
+            (vec![format!(r#"JSON.SET t $ {{"views":0,"items":[{items}]}}"#)], edits)
+        }
+    }
+}
+
+#[test]
+fn a_large_value_of_every_type_is_patched_and_survives_restarts_of_both_ends() {
+    use ValueType::*;
+    for kind in [String, List, Set, Hash, SortedSet, Stream, Queue, Bloom, Json] {
+        let (mut source, mut target) = small_pair();
+        source.rise(crate::topology::Level::NEWEST);
+        target.rise(crate::topology::Level::NEWEST);
+        let (fill, edits) = large_value_of(kind);
+        fill.iter().for_each(|line| _ = apply(&mut source, 1000, line));
+        let number = export(&mut source, TARGET, &[slot("t")]);
+        import(&source, &mut target, number);
+        let whole = send_counted(&mut source, &mut target, (number, 16_000), |_| {});
+        let id = MoveId { source: SOURCE, number };
+        for round in 1..=4 {
+            for edit in edits.iter().chain(&["PEXPIRE t 900#000"]) {
+                let reply = apply(&mut source, 1000, &edit.replace('#', &(round * 97).to_string()));
+                assert!(!reply.starts_with('-'), "{edit}: {reply}");
+            }
+            assert!(source.changed(number, 10).bytes < whole as u64 / 4, "{kind:?} would never be frozen");
+            let digest = source.slot_digest(slot("t"));
+            log(
+                &mut source,
+                if round < 4 { Step::ExportRound { number, round } } else { Step::Freeze { number, round } },
+            );
+            if round == 2 {
+                let (sequence, cursor) = next_of(&target, id, &slots_of(&source, number));
+                let piece = source.read_export(number, &mut ExportReader::resume(&cursor).unwrap(), 90).unwrap();
+                log(
+                    &mut target,
+                    Step::ImportPiece { id, sequence, cursor: piece.cursor.into(), body: piece.body.into() },
+                );
+                source = restored(&source);
+                target = restored(&target);
+            }
+            let patch = send_counted(&mut source, &mut target, (number, 300), |_| {});
+            assert!(round == 2 || patch < whole / 20, "{kind:?}: {patch} of {whole} bytes");
+            assert!(round < 4 || target.slot_digest(slot("t")) == digest, "{kind:?} has changed");
+        }
+    }
 }

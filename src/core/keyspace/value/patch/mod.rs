@@ -13,6 +13,7 @@
 //! Invariants: a place is a position in both versions, so any replica that has both can resume there, whatever the shape of its trees; a
 //! patch is applied only to exactly the earlier version.
 
+pub(super) mod document;
 mod items;
 
 pub(super) use items::changed_items;
@@ -48,7 +49,7 @@ pub struct PatchPlace {
 
 impl Value {
     /// Whether a patch can turn `base` into this value. Collections in insertion order cannot be matched by order, and are small anyway.
-    /// A document is one item, so it is either the same or sent again.
+    /// A document is one item, so only an equal one matches. [Its own patch](document) needs a later feature level.
     pub fn has_patch_from(&self, base: &Self) -> bool {
         if let (Self::Json(new), Self::Json(base)) = (self, base) {
             return new == base;
@@ -79,6 +80,7 @@ impl Value {
             (Self::Stream(new), Self::Stream(base)) => writer.write_items(new.tree(), base.tree()),
             (Self::Queue(new), Self::Queue(base)) => writer.write_items(new.tree(), base.tree()),
             (Self::Bloom(new), Self::Bloom(base)) => writer.write_items(new.tree(), base.tree()),
+            (Self::Json(new), Self::Json(base)) => writer.write_document(new, base),
             _ => true,
         };
         if is_over {

@@ -60,11 +60,13 @@ type TopicName = Arc<[u8]>;
 pub struct Topics<T, L = u32> {
     by_name: [BTreeMap<TopicName, Listeners<T, L>>; KINDS],
     by_listener: [BTreeMap<L, BTreeSet<TopicName>>; KINDS],
+    /// The subscribers that have left, and whose subscriptions are not all freed yet.
+    departed: BTreeSet<L>,
 }
 
 impl<T, L> Default for Topics<T, L> {
     fn default() -> Self {
-        Self { by_name: Default::default(), by_listener: Default::default() }
+        Self { by_name: Default::default(), by_listener: Default::default(), departed: BTreeSet::new() }
     }
 }
 
@@ -75,6 +77,40 @@ impl TopicKind {
         [Self::Channel, Self::Pattern, Self::Sharded, Self::Prefix, Self::Reads, Self::Events];
     /// Those that clients subscribe to.
     pub const SUBSCRIBED: [Self; 3] = [Self::Channel, Self::Pattern, Self::Sharded];
+}
+
+/// A node's index, in which each worker has its number of clients. A worker can have so many channels that freeing them at once would
+/// stall the node.
+impl Topics<u32> {
+    /// The number of clients behind these subscribers of a topic.
+    pub fn clients(&self, workers: &Listeners<u32, u32>) -> u32 {
+        workers.iter().filter(|(worker, _)| !self.departed.contains(worker)).map(|(_, clients)| clients).sum()
+    }
+
+    /// Ends a worker's subscriptions. Its channels and patterns have no [clients](Self::clients) until they are freed.
+    pub fn depart(&mut self, worker: u32) {
+        for kind in TopicKind::ALL.into_iter().filter(|kind| !TopicKind::SUBSCRIBED.contains(kind)) {
+            self.names_of(kind, worker).iter().for_each(|name| self.remove(kind, name, worker));
+        }
+        self.departed.insert(worker);
+    }
+
+    pub fn has_departed(&self, worker: u32) -> bool {
+        self.departed.contains(&worker)
+    }
+
+    /// Frees up to `count` subscriptions of departed workers.
+    pub fn free_departed(&mut self, count: usize) {
+        for _ in 0..count {
+            let Some(&worker) = self.departed.first() else { return };
+            let first =
+                |kind: TopicKind| Some((kind, Arc::clone(self.by_listener[kind as usize].get(&worker)?.first()?)));
+            match TopicKind::SUBSCRIBED.into_iter().find_map(first) {
+                Some((kind, name)) => self.remove(kind, &name, worker),
+                None => _ = self.departed.pop_first(),
+            }
+        }
+    }
 }
 
 impl<T, L: Copy + Ord> Topics<T, L> {
@@ -109,6 +145,13 @@ impl<T, L: Copy + Ord> Topics<T, L> {
     /// All topics of a kind.
     pub fn all(&self, kind: TopicKind) -> impl ExactSizeIterator<Item = (&[u8], &Listeners<T, L>)> {
         self.by_name[kind as usize].iter().map(|(name, listeners)| (&**name, listeners))
+    }
+
+    /// The topics of a kind whose names sort after `start`.
+    pub fn all_after(&self, kind: TopicKind, start: Bound<&[u8]>) -> impl Iterator<Item = (&[u8], &Listeners<T, L>)> {
+        self.by_name[kind as usize]
+            .range::<[u8], _>((start, Bound::Unbounded))
+            .map(|(name, listeners)| (&**name, listeners))
     }
 
     /// The number of subscribers to topics of this kind.
