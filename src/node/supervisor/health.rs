@@ -28,8 +28,8 @@ const ECHO_TIME: Duration = Duration::from_secs(2);
 const PERIOD: Duration = Duration::from_secs(3600);
 /// A thread that has had 1/N of a CPU since its last tick is late because it has work, which would follow the leaders.
 const BUSY_ONE_IN: u32 = 4;
-/// After so many late round trips in a row, a link is slow between bursts too.
-const ALWAYS_LATE_FROM: u32 = 6;
+/// Bursts cause varying delays. After so many round trips in a row that are about equally late, the link itself is slow.
+const ALWAYS_LATE_FROM: u32 = 10;
 /// Only a node that sends this much in a second is assumed to fill its link all the time.
 const SATURATING_BYTES_MIN: u64 = 1 << 20;
 
@@ -79,6 +79,8 @@ struct Link {
     shortest: [Duration; 2],
     bursts: Bursts,
     late_in_a_row: u32,
+    /// The first delay of that row.
+    row_delay: Duration,
 }
 
 /// The most that was sent between two of a peer's clock messages. It is remembered for at least as long as a strike.
@@ -127,6 +129,16 @@ impl Link {
             shortest: [Duration::MAX; 2],
             bursts: Bursts::default(),
             late_in_a_row: 0,
+            row_delay: Duration::ZERO,
+        }
+    }
+
+    fn follow_delay(&mut self, delay: Duration) {
+        if delay > DELAY_MAX && delay.abs_diff(self.row_delay) <= self.row_delay / 4 {
+            self.late_in_a_row = self.late_in_a_row.saturating_add(1);
+        } else {
+            self.late_in_a_row = 0;
+            self.row_delay = delay;
         }
     }
 
@@ -182,7 +194,7 @@ impl Health {
         }
         let delay = round_trip.map_or(Duration::ZERO, |round_trip| link.delay_of(round_trip, now));
         if round_trip.is_some() {
-            link.late_in_a_row = if delay > DELAY_MAX { link.late_in_a_row.saturating_add(1) } else { 0 };
+            link.follow_delay(delay);
         }
         if std::mem::replace(&mut link.was_heard, true) && silence > SILENCE_MAX + self.sleep_time {
             link.strikes.add(silence, now);
@@ -279,5 +291,21 @@ mod tests {
         let mut health = Health::default();
         health.expect([&NodeName::new("dead")].into_iter(), at(0));
         assert_eq!([1000, CUT_MS].map(|ms| health.report(0, at(ms)).links.len()), [0, 1]);
+    }
+
+    #[test]
+    fn light_traffic_explains_varying_delays_but_not_a_constant_one() {
+        for (delays_ms, burst_bytes) in [([150, 400], 200_000), ([200, 210], 0)] {
+            let peer = NodeName::new("peer");
+            let mut health = Health::default();
+            let mut now = Moment::default();
+            health.expect([&peer].into_iter(), now);
+            for delay_ms in std::iter::once(0).chain(delays_ms.repeat(10)) {
+                now = now + Duration::from_secs(1);
+                health.note_sent(&peer, 200_000, now);
+                health.hear(&peer, Some(Duration::from_millis(delay_ms)), now);
+            }
+            assert_eq!(health.report(0, now).links[&peer].burst_bytes, burst_bytes);
+        }
     }
 }

@@ -255,6 +255,13 @@ impl<'a> Reports<'a> {
         affected
     }
 
+    /// Whether bursts are late on one of its links, but not on another. The fault is then probably at the other end.
+    fn is_fast_elsewhere(&self, node: &NodeName) -> bool {
+        let busy =
+            || self.links[node].values().filter(|it| it.burst_bytes >= BURST_BYTES_MIN && it.silent_ms < HEARD_MS);
+        busy().any(|it| is_bad(it.strikes.count)) && busy().any(|it| it.strikes.count == 0)
+    }
+
     /// Picks few nodes that explain all faulty links, each with its peers on those. A link counts only if both of its ends have another
     /// that was heard within `heard_ms`.
     fn ends_of(
@@ -277,7 +284,9 @@ impl<'a> Reports<'a> {
         }
         let leaders_of = |node: &NodeName| self.leaders.get(node).copied().unwrap_or(usize::MAX);
         let mut ends = Vec::new();
-        while let Some((&node, _)) = faulty.iter().min_by_key(|(node, peers)| (Reverse(peers.len()), leaders_of(node)))
+        while let Some((&node, _)) = faulty
+            .iter()
+            .min_by_key(|(node, peers)| (Reverse(peers.len()), self.is_fast_elsewhere(node), leaders_of(node)))
         {
             ends.extend(faulty.remove_entry(node));
             faulty.retain(|_, peers| !(peers.remove(node) && peers.is_empty()));

@@ -44,7 +44,7 @@ impl Run {
         story.send(stream, "CLIENT READS strong");
         story.send(stream, line);
         let second_reply = |story: &Story| {
-            let input = &story.clients.scripted[&stream];
+            let input = story.clients.scripted.get(&stream)?;
             replies::parse(&input[replies::parse(input)?.1..])
         };
         let until_us = story.world.now_us + REPLY_WAIT_US;

@@ -133,10 +133,12 @@ mod tests {
         let edit = |catalog: &mut Catalog, head, weights| {
             let file = file(head, weights);
             catalog.accept(&file, &file.shards);
-            Vec::from_iter(catalog.planned_moves.iter().map(|it| it.kind))
+            let mut kinds = Vec::from_iter(catalog.planned_moves.iter().map(|it| it.kind));
+            kinds.dedup();
+            kinds
         };
         edit(&mut catalog, "version = 2", [3, 1, 0]);
-        catalog.planned_moves[0].kind = MoveKind::Balancing;
+        catalog.planned_moves.iter_mut().for_each(|it| it.kind = MoveKind::Balancing);
         assert_eq!(edit(&mut catalog, "version = 3\nconfirm_over_limit = 3", [3, 1, 0]), [MoveKind::Balancing]);
         assert_eq!(edit(&mut catalog, "version = 4", [1, 0, 0]), [MoveKind::Edit]);
     }

@@ -101,7 +101,7 @@ fn catalog_transfer(handover: &mut CatalogHandover, node: &Node, leaders: &Leade
     })
 }
 
-/// Cached connections to the nodes, kept until they fail.
+/// Cached connections to the nodes, kept until they fail or their node is removed.
 #[derive(Default)]
 struct Lines(BTreeMap<NodeName, (Target, OperatorConnection)>);
 
@@ -112,6 +112,8 @@ impl Lines {
             let (operator, target, line) = (operator.clone(), target.clone(), self.take(target));
             tasks.spawn(async move { (ask(&operator, &target, line, &ControlRequest::Leaders).await, target) });
         }
+        // What is left leads to removed nodes.
+        self.0.clear();
         let mut reports = BTreeMap::new();
         while let Some(joined) = tasks.join_next().await {
             if let Ok((Ok((ControlReply::Leaders(report), line)), target)) = joined {

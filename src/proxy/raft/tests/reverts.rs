@@ -60,6 +60,7 @@ fn one_replica_that_is_fresh_without_what_it_had_applied_proves_a_revert() {
     for is_fresh in [false, true] {
         let mut status = w.status(0, 9);
         status.replicas[0].fresh = is_fresh;
+        status.replicas[0].term.0 += 1;
         w.feed(0, |out| status.put(out));
         (0..3).for_each(|_| w.tick(10));
         assert_eq!(w.exits(), is_fresh);

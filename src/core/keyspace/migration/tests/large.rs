@@ -252,7 +252,9 @@ fn large_value_of(kind: ValueType) -> (Vec<String>, &'static [&'static str]) {
         ValueType::SortedSet => (many("ZADD t # #"), &["ZADD t # #"]),
         ValueType::Stream => (many("XADD t * f #"), &["XADD t MAXLEN 1499 * f #"]),
         ValueType::Queue => (many("TASK.PUT t #"), &["TASK.PUT t #"]),
-        ValueType::Bloom => (vec!["BF.RESERVE t 0.1 2000000".to_owned()], &["BF.ADD t #"]),
+        ValueType::Bloom => {
+            ([vec!["BF.RESERVE t 0.1 2000000".to_owned()], many("BF.ADD t #")].concat(), &["BF.ADD t #"])
+        }
         ValueType::Json => {
             let items = Vec::from_iter((0..1500).map(|n| format!(r#"{{"id":{n},"text":"{:x>200}"}}"#, ""))).join(",");
             let edits = &[
@@ -286,7 +288,8 @@ fn a_large_value_of_every_type_is_patched_and_survives_restarts_of_both_ends() {
                 let reply = apply(&mut source, 1000, &edit.replace('#', &(round * 97).to_string()));
                 assert!(!reply.starts_with('-'), "{edit}: {reply}");
             }
-            assert!(source.changed(number, 10).bytes < whole as u64 / 4, "{kind:?} would never be frozen");
+            let changed = source.changed(number, 10).bytes;
+            assert!(changed < whole as u64 / 4, "{kind:?} would never be frozen: {changed} bytes in round {round}");
             let digest = source.slot_digest(slot("t"));
             log(
                 &mut source,

@@ -14,6 +14,8 @@ use crate::keyspace::value::json::{DOCUMENT_BYTES_MAX, Json};
 const ANCHOR_BYTES: usize = 32;
 /// How far after a difference such bytes are looked for.
 const ANCHOR_DISTANCES: [usize; 4] = [8, 64, 512, 4096];
+/// The longest insertion or deletion that is found by its content.
+const SHIFT_BYTES_MAX: usize = 4096;
 const BLOCK_BYTES: usize = 256;
 
 /// A document's text in parts, each with its offset.
@@ -61,6 +63,15 @@ impl<'a> Rope<'a> {
         bytes
     }
 
+    /// How far into `range` the first bytes of `wanted` in the other text are, if they are near.
+    fn find_start(&self, range: &Range<usize>, other: &Self, wanted: &Range<usize>) -> Option<usize> {
+        if wanted.len() < ANCHOR_BYTES {
+            return None;
+        }
+        let nearby = self.copy(range.start..range.end.min(range.start + SHIFT_BYTES_MAX));
+        memchr::memmem::find(&nearby, &other.copy(wanted.start..wanted.start + ANCHOR_BYTES))
+    }
+
     /// Commas and brackets are constants, whose addresses identify nothing.
     fn long_parts(&self) -> impl Iterator<Item = (usize, &'a [u8])> {
         self.parts.iter().copied().filter(|(_, part)| part.len() >= ANCHOR_BYTES)
@@ -84,9 +95,9 @@ impl<'a> Versions<'a> {
     fn of(new: &'a Json, base: &'a Json) -> Self {
         let new = Rope::of(new);
         let base = Rope::of(base);
-        let offsets = BTreeMap::from_iter(base.long_parts().map(|(at, part)| (part.as_ptr(), at)));
+        let offsets = BTreeMap::from_iter(base.long_parts().map(|(at, part)| ((part.as_ptr(), part.len()), at)));
         let find = |(at, part): (usize, &[u8])| {
-            let base_at = *offsets.get(&part.as_ptr())?;
+            let base_at = *offsets.get(&(part.as_ptr(), part.len()))?;
             Some(Gap { base: base_at..base_at + part.len(), new: at..at + part.len() })
         };
         let shared = new.long_parts().filter_map(find).collect();
@@ -100,12 +111,26 @@ impl<'a> Versions<'a> {
         if gap.base.is_empty() && gap.new.is_empty() {
             return None;
         }
-        let later = &self.shared[self.shared.partition_point(|part| part.new.start < gap.new.start)..];
+        let (earlier, later) = self.shared.split_at(self.shared.partition_point(|part| part.new.start < gap.new.start));
+        // Similar items can be aligned with their neighbors. A shared part corrects that.
+        if let Some(part) = earlier.last().filter(|part| gap.new.start < part.new.end && gap.base.start < part.base.end)
+        {
+            let kept = (part.new.end - gap.new.start).min(part.base.end - gap.base.start);
+            return Some(Gap { base: gap.base.start..part.base.end - kept, new: gap.new.start..part.new.end - kept });
+        }
         if let Some(part) = later.iter().find(|part| part.base.start >= gap.base.start) {
             gap.base.end = part.base.start;
             gap.new.end = part.new.start;
         }
-        self.end_at_anchor(&mut gap);
+        if let Some(deleted) = self.base.find_start(&gap.base, &self.new, &gap.new) {
+            gap.base.end = gap.base.start + deleted;
+            gap.new.end = gap.new.start;
+        } else if let Some(inserted) = self.new.find_start(&gap.new, &self.base, &gap.base) {
+            gap.base.end = gap.base.start;
+            gap.new.end = gap.new.start + inserted;
+        } else {
+            self.end_at_anchor(&mut gap);
+        }
         self.trim_end(&mut gap);
         Some(gap)
     }
