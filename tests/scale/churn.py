@@ -126,7 +126,7 @@ def compare_rounds(new_cluster, limits):
             churn_topology(cluster, prefix)
             old = measure(cluster, 5)
             usages.append(lasting_usage(cluster))
-        stale = [series for series in proxy.series() if '="round' in series]
+        stale = [series for series in proxy.series() if 'node="round' in series or 'shard="round' in series]
 
     _, second, third = usages
     for (name, resource), count in third.items():

@@ -6,26 +6,34 @@ use super::{Follower, done, empty_nodes, spans};
 use crate::failures::reverts::{revert, snapshot, write};
 use crate::support::Cluster;
 
+const ADD_SHARD: &[&str] = &["add-shard", "b", "--nodes", "n1"];
+
+#[test]
+fn a_running_backup_follows_a_revert_that_only_the_log_shows() {
+    follow_a_revert(&[]);
+}
+
 #[test]
 fn a_running_backup_follows_a_revert_to_before_a_new_shard() {
-    follow_a_revert(|_| {});
+    follow_a_revert(&[ADD_SHARD]);
 }
 
 #[test]
 fn a_running_backup_follows_a_revert_to_before_all_of_its_shards() {
-    follow_a_revert(|old| _ = done(&old.run(&["reshard", "remove-shard", "a", "--yes", "--watch"])));
+    follow_a_revert(&[ADD_SHARD, &["remove-shard", "a"]]);
 }
 
-fn follow_a_revert(edit_further: fn(&Cluster)) {
+fn follow_a_revert(edits: &[&[&str]]) {
     let mut old = Cluster::start(1, &[&[1]], &[]);
     let file = std::fs::read(old.config()).unwrap();
     write(&old, "before", 1);
     snapshot(&mut old, &["n1"]);
     let url = old.data("backup");
     let backup = Follower::start(&old, &url, &[]);
-    write(&old, "undone", 200);
-    done(&old.run(&["reshard", "add-shard", "b", "--nodes", "n1", "--yes", "--watch"]));
-    edit_further(&old);
+    write(&old, "undone", 1000);
+    for edit in edits {
+        done(&old.run(&[&["reshard"], *edit, &["--yes", "--watch"]].concat()));
+    }
     backup.catch_up(&old);
 
     old.proxies[0].kill();
