@@ -111,6 +111,12 @@ impl Connections {
         self.all.values().any(|connection| connection.incarnation == Some(incarnation) && !connection.is_silent(now))
     }
 
+    /// Readiness belongs to a whole proxy, whose workers report a change one after the other. The first report counts for all of them.
+    pub(super) fn set_readiness(&mut self, run_id: &str, is_unready: bool) {
+        let reports = self.all.values_mut().filter_map(|connection| connection.proxy.as_mut());
+        reports.filter(|report| report.run_id == run_id).for_each(|report| report.is_unready = is_unready);
+    }
+
     /// One report per proxy process, with the connection that was heard last.
     pub fn proxy_reports(&self) -> Vec<(&Connection, &ProxyReport)> {
         let mut found: Vec<_> = self.all.values().filter_map(|it| Some((it, it.proxy.as_ref()?))).collect();

@@ -32,6 +32,11 @@ impl EncodedRosters {
 
 /// Stores a proxy's report. If that changes its entry, the next roster shows it at once.
 pub fn store_report(connections: &mut Connections, key: ConnectionId, report: ProxyReport) {
+    let earlier = connections.peek(key).and_then(|connection| connection.proxy.as_ref());
+    if earlier.is_some_and(|earlier| earlier.is_unready != report.is_unready) {
+        connections.set_readiness(&report.run_id, report.is_unready);
+        connections.rosters.discard();
+    }
     let Some(connection) = connections.get(key) else { return };
     let listing = |report: &ProxyReport| (entry_of(connection, report), report.is_ending);
     let has_changed = connection.proxy.as_ref().map(listing) != Some(listing(&report));
@@ -150,4 +155,27 @@ pub fn forward(connections: &Connections, key: ConnectionId, payload: &[u8], now
 fn other_proxies(connections: &Connections, key: ConnectionId) -> impl Iterator<Item = &Connection> {
     let own = connections.peek(key).and_then(|it| it.proxy.as_ref()).map(|report| &report.run_id);
     connections.proxy_reports().into_iter().filter(move |(_, report)| Some(&report.run_id) != own).map(|(it, _)| it)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::workers::{Dialect, Engines};
+
+    #[test]
+    fn a_proxy_is_ready_whichever_worker_was_heard_last() {
+        let engines = Engines::new(1);
+        let mut connections = Connections::default();
+        let report = |is_unready: bool| {
+            let json = serde_json::json!({"name": "p", "run_id": "1", "port": 1, "is_unready": is_unready});
+            serde_json::from_value(json).unwrap()
+        };
+        let workers = [(); 2].map(|()| engines.open(Dialect::Proxy, Level::NEWEST));
+        for worker in &workers {
+            connections.insert(std::sync::Arc::clone(worker), None, None);
+            store_report(&mut connections, worker.id, report(true));
+        }
+        store_report(&mut connections, workers[1].id, report(false));
+        assert_eq!(Vec::from_iter(connections.proxies_heard().map(|(report, _)| report.is_unready)), [false; 2]);
+    }
 }
