@@ -312,7 +312,7 @@ impl Transaction {
 
     /// All slots that it involves, in order.
     pub fn slots(&self) -> impl Iterator<Item = Slot> {
-        let all = Slot::all().filter(|_| self.is_about_all);
+        let all = Slot::all().take_while(|_| self.is_about_all);
         self.slots.iter().copied().filter(|_| !self.is_about_all).chain(all)
     }
 

@@ -22,6 +22,7 @@ use crate::protocol::internal::txn::batch::Pace;
 use crate::protocol::internal::txn::{DecidedWrite, LockDecision, LockName, SlotList, TxnBody, TxnStep};
 use crate::protocol::script::may_have_calls;
 use crate::protocol::wire::Wire;
+use crate::topology::catalog::SlotOwners;
 use crate::topology::{Level, ShardId, Slot};
 
 /// An attempt with more rounds is slow by itself, and would hold its locks until the longest deadline. So it gets no extra time.
@@ -268,7 +269,13 @@ impl TxnAttempt {
     }
 
     /// Sends the next lock or prepare requests. When none are left, logs the commit decision.
-    pub fn advance(&mut self, context: &TxnContext<'_>, owner: &dyn Fn(Slot) -> ShardId, actions: &mut TxnActions) {
+    pub fn advance(
+        &mut self,
+        context: &TxnContext<'_>,
+        owner: &dyn Fn(Slot) -> ShardId,
+        moved: impl Iterator<Item = Slot>,
+        actions: &mut TxnActions,
+    ) {
         while !self.is_deciding && self.fork.is_none() && self.parts.iter().all(|part| part.inquiry.is_none()) {
             if self.needs_split() {
                 return;
@@ -283,7 +290,9 @@ impl TxnAttempt {
                 return;
             }
             if !self.has_scripts && self.execution.next_steps() >= context.slow_steps {
-                let run = Box::new(self.execution.fork(context.keyspace, owner));
+                // If another slot has just moved, its former owner will say so.
+                let owners = SlotOwners::new(context.catalog, moved.map(|slot| (slot, owner(slot))).collect());
+                let run = Box::new(self.execution.fork(context.keyspace, owners));
                 let step = ForkedStep::Run { attempt: self.name.attempt, run };
                 return actions
                     .0

@@ -233,7 +233,7 @@ impl Coordinator {
         if context.now >= attempt.deadline {
             return self.time_out(number, context, actions);
         }
-        attempt.advance(context, &|slot| owner_of(slot, &self.moved, context), actions);
+        attempt.advance(context, &|slot| owner_of(slot, &self.moved, context), self.moved.keys().copied(), actions);
         if attempt.needs_split() {
             return self.split(number, context, actions);
         }

@@ -30,7 +30,10 @@ impl CursorRanges for RaftShards {
 
     fn next_range(&self, cursor: u64) -> Option<u64> {
         let first = Slot::of_cursor(cursor)?;
-        let mut later = (first.number()..).map_while(Slot::new);
+        let owner = self.routing.owner(first);
+        let slots = self.routing.slots_by_owner().iter().find(|(shard, _)| Some(*shard) == owner);
+        let last = slots.and_then(|(_, runs)| runs.end_of_run(first)).unwrap_or(first);
+        let mut later = (last.number()..).map_while(Slot::new);
         later.find(|slot| self.owner(*slot) != self.owner(first)).map(Slot::cursor)
     }
 

@@ -22,6 +22,7 @@ use crate::keyspace::{Keyspace, Panic, contained};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::txn::TRAVEL_BYTES_MAX;
 use crate::protocol::script::Shortage;
+use crate::topology::catalog::SlotOwners;
 use crate::topology::{Level, Selection, ShardId, Slot};
 
 /// The rest of a group is deferred once its finished members have used this much, so that they commit soon and in small entries.
@@ -200,12 +201,12 @@ impl Execution {
 
     /// Moves the next run, which must have no scripts, to a fork. Until that is [finished](ForkedRun::finish), only the shards and slots
     /// of the parts are known here.
-    pub fn fork(&mut self, keyspace: &Keyspace, owner: &dyn Fn(Slot) -> ShardId) -> ForkedRun {
+    pub fn fork(&mut self, keyspace: &Keyspace, owners: SlotOwners) -> ForkedRun {
         let outline = Self { members: Vec::new(), parts: self.parts.outline(), replies: Vec::new(), ..*self };
         ForkedRun {
             execution: std::mem::replace(self, outline),
             keyspace: keyspace.fork_of(std::iter::empty()),
-            owners: Slot::all().map(owner).collect(),
+            owners,
             replies: None,
         }
     }
@@ -245,13 +246,13 @@ pub struct ForkedRun {
     execution: Execution,
     keyspace: Keyspace,
     /// The shard of each slot.
-    owners: Vec<ShardId>,
+    owners: SlotOwners,
     replies: Option<Vec<Vec<u8>>>,
 }
 
 impl ForkedRun {
     pub fn run(&mut self) {
-        self.replies = self.execution.run(&self.keyspace, &|slot| self.owners[slot.index()]);
+        self.replies = self.execution.run(&self.keyspace, &|slot| self.owners.of(slot));
         // Releasing a view may block, so it is not left to the engine (D14).
         self.keyspace.store.replace_view(None);
     }

@@ -82,8 +82,13 @@ impl SlotRuns {
     }
 
     pub fn contains(&self, slot: Slot) -> bool {
+        self.end_of_run(slot).is_some()
+    }
+
+    /// The last slot of the run that contains `slot`.
+    pub fn end_of_run(&self, slot: Slot) -> Option<Slot> {
         let run = self.0.get(self.0.partition_point(|(_, last)| *last < slot));
-        run.is_some_and(|(first, _)| *first <= slot)
+        run.filter(|(first, _)| *first <= slot).map(|(_, last)| *last)
     }
 }
 

@@ -17,6 +17,7 @@ pub mod planned_moves;
 pub mod recovery;
 mod registration;
 mod reports;
+mod slot_owners;
 pub mod slots;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +37,7 @@ use autopilot::AutopilotRecord;
 use backups::BackupRecord;
 use memory::MemoryRecord;
 use recovery::RecoveryRun;
+pub use slot_owners::SlotOwners;
 
 /// A node as the catalog knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
