@@ -1,9 +1,11 @@
 //! The slow log and the logs of large requests and replies: bounded rings that all connections of a process share.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard};
 
 use super::Call;
+use crate::frontend::connection::client::address_text;
 use crate::frontend::routing::route::command_of;
 use crate::frontend::stats::load::slow::WaitedFor;
 use crate::protocol::reports::measures::{SlowReport, key_text};
@@ -35,8 +37,8 @@ struct Entry {
     id: u64,
     wall: LogTime,
     measure: u64,
-    args: Vec<Vec<u8>>,
-    address: String,
+    args: KeptArgs,
+    address: Option<SocketAddr>,
     name: Vec<u8>,
     waited_for: WaitedFor,
     shard: Option<ShardName>,
@@ -49,7 +51,7 @@ pub struct SlowRequest<'a> {
     pub measure: u64,
     /// When it was answered.
     pub wall: LogTime,
-    pub address: &'a str,
+    pub address: Option<SocketAddr>,
     pub name: &'a [u8],
     /// What took the time.
     pub waited_for: WaitedFor,
@@ -64,13 +66,19 @@ impl SlowLog {
         let id = ring.next_id;
         ring.next_id += 1;
         let SlowRequest { args, measure, wall, address, name, waited_for, shard } = request;
+        // Behind deep pipelines or distant nodes, every request is slow. So the oldest entry's buffers are reused.
+        let is_full = ring.newest_first.len() >= entries_max;
+        let oldest = if is_full { ring.newest_first.pop_back() } else { None };
+        let (mut kept, mut kept_name) = oldest.map(|entry| (entry.args, entry.name)).unwrap_or_default();
+        kept.replace(args);
+        name.clone_into(&mut kept_name);
         ring.newest_first.push_front(Entry {
             id,
             wall,
             measure,
-            args: kept_args(args),
-            address: address.to_owned(),
-            name: name.to_vec(),
+            args: kept,
+            address,
+            name: kept_name,
             waited_for,
             shard,
         });
@@ -97,7 +105,7 @@ impl Entry {
     /// Resolves the command and key at report time, so that workers need not do it for every entry.
     fn report(&self) -> SlowReport {
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
-        write_array(&mut bytes, self.args.iter().map(Vec::as_slice));
+        write_array(&mut bytes, self.args.shown().iter().map(Vec::as_slice));
         let command = command_of(&bytes, &mut spans);
         let key = command.and_then(|(spec, args)| spec.key_positions(args).next().map(|at| key_text(args.get(at))));
         SlowReport {
@@ -106,26 +114,50 @@ impl Entry {
             command: command.map_or("others", |(spec, _)| spec.name).to_owned(),
             key,
             shard: self.shard.clone(),
-            client: self.address.clone(),
+            client: address_text(self.address),
             waited_for: self.waited_for.words().to_owned(),
         }
     }
 }
 
 /// A request's arguments, truncated to the limits.
-fn kept_args(args: Args<'_>) -> Vec<Vec<u8>> {
-    let whole = if args.len() > ENTRY_ARGS_MAX { ENTRY_ARGS_MAX - 1 } else { args.len() };
-    let mut kept: Vec<Vec<u8>> = args.from(0).take(whole).map(kept_arg).collect();
-    if whole < args.len() {
-        kept.push(format!("... ({} more arguments)", args.len() - whole).into_bytes());
-    }
-    kept
+#[derive(Debug, Default)]
+struct KeptArgs {
+    /// The start of each kept argument.
+    bytes: Vec<u8>,
+    /// Their whole lengths.
+    lengths: Vec<usize>,
+    omitted: usize,
 }
 
-fn kept_arg(arg: &[u8]) -> Vec<u8> {
-    match arg.split_at_checked(ARG_BYTES_MAX) {
-        Some((start, rest @ [_, ..])) => [start, format!("... ({} more bytes)", rest.len()).as_bytes()].concat(),
-        _ => arg.to_vec(),
+impl KeptArgs {
+    fn replace(&mut self, args: Args<'_>) {
+        let count = if args.len() > ENTRY_ARGS_MAX { ENTRY_ARGS_MAX - 1 } else { args.len() };
+        self.bytes.clear();
+        self.lengths.clear();
+        self.omitted = args.len() - count;
+        for arg in args.from(0).take(count) {
+            self.bytes.extend_from_slice(&arg[..arg.len().min(ARG_BYTES_MAX)]);
+            self.lengths.push(arg.len());
+        }
+    }
+
+    /// The arguments, with notes on what was cut.
+    fn shown(&self) -> Vec<Vec<u8>> {
+        let mut shown = Vec::new();
+        let mut rest = &self.bytes[..];
+        for &length in &self.lengths {
+            let (start, after) = rest.split_at(length.min(ARG_BYTES_MAX));
+            rest = after;
+            shown.push(match length - start.len() {
+                0 => start.to_vec(),
+                cut => [start, format!("... ({cut} more bytes)").as_bytes()].concat(),
+            });
+        }
+        if self.omitted > 0 {
+            shown.push(format!("... ({} more arguments)", self.omitted).into_bytes());
+        }
+        shown
     }
 }
 
@@ -190,9 +222,10 @@ impl Call<'_, '_> {
             self.reply.integer(entry.id as i64);
             self.reply.integer((entry.wall.get() / 1000) as i64);
             self.reply.integer(entry.measure as i64);
-            self.reply.array(entry.args.len());
-            entry.args.iter().for_each(|arg| self.reply.bulk(arg));
-            self.reply.bulk(entry.address.as_bytes());
+            let args = entry.args.shown();
+            self.reply.array(args.len());
+            args.iter().for_each(|arg| self.reply.bulk(arg));
+            self.reply.bulk(address_text(entry.address).as_bytes());
             self.reply.bulk(&entry.name);
         }
     }

@@ -168,6 +168,10 @@ impl<B: Backend> Client<B> {
         address_text(self.address)
     }
 
+    pub const fn socket_address(&self) -> Option<SocketAddr> {
+        self.address
+    }
+
     pub fn connection_info(&self) -> ConnectionInfo {
         ConnectionInfo {
             address: self.address(),
@@ -355,6 +359,6 @@ impl<B: Backend> Client<B> {
     }
 }
 
-fn address_text(address: Option<SocketAddr>) -> String {
+pub fn address_text(address: Option<SocketAddr>) -> String {
     address.map_or_else(|| "unknown:0".to_owned(), |address| address.to_string())
 }

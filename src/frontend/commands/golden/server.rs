@@ -183,8 +183,15 @@ fn slow_requests_are_kept_in_a_ring() {
         let args = Args::new(&bytes, &spans[..if microseconds == 30 { 41 } else { 1 }]);
         let wall = LogTime(5_000);
         let (waited_for, shard) = Default::default();
-        let request =
-            SlowRequest { args, measure: microseconds, wall, address: "1.2.3.4:5", name: b"me", waited_for, shard };
+        let request = SlowRequest {
+            args,
+            measure: microseconds,
+            wall,
+            address: "1.2.3.4:5".parse().ok(),
+            name: b"me",
+            waited_for,
+            shard,
+        };
         client.server_state.slow_log.push(request, 2);
     }
     client.plays(

@@ -180,7 +180,7 @@ pub(in crate::frontend) fn log_slow<B: Backend>(
     (waited_for, shard): (WaitedFor, Option<ShardName>),
     env: &Env,
 ) {
-    let (measure, address, name) = (took.as_micros() as u64, &client.address(), client.session.name());
+    let (measure, address, name) = (took.as_micros() as u64, client.socket_address(), client.session.name());
     let request = SlowRequest { args, measure, wall: env.wall(), address, name, waited_for, shard };
     env.server_state.slow_log.push(request, env.server_state.parameters.slow_log_entries());
 }
@@ -189,7 +189,7 @@ pub(in crate::frontend) fn log_slow<B: Backend>(
 pub(in crate::frontend) fn log_large<B: Backend>(client: &Client<B>, args: Args<'_>, bytes: [usize; 2], env: &Env) {
     let parameters = &env.server_state.parameters;
     for log in (0..bytes.len()).filter(|log| bytes[*log] >= parameters.large_from_bytes()[*log]) {
-        let (measure, address, name) = (bytes[log] as u64, &client.address(), client.session.name());
+        let (measure, address, name) = (bytes[log] as u64, client.socket_address(), client.session.name());
         let waited_for = WaitedFor::LargeValue;
         let request = SlowRequest { args, measure, wall: env.wall(), address, name, waited_for, shard: None };
         env.server_state.large_logs[log].push(request, parameters.large_log_entries()[log]);
