@@ -29,6 +29,9 @@ impl Store {
     pub(super) fn lend(&self, key: FullKey<'_>, record: &Record, bytes_max: usize) -> Result<Vec<u8>, u64> {
         let any = Value::String(Text::plain(b""));
         let value = if bytes_max == 0 { &any } else { &record.value };
+        if value.stream_bytes_min() > bytes_max as u64 {
+            return Err(value.heap_bytes().max(bytes_max + 1) as u64);
+        }
         let (form, size) = (value.stream_form(), value.stream_size());
         let expire_at = record.expire_at.map_or(0, ExpireAt::get);
         let mut lent = LentHead { origin: self.origin_of(key), expire_at, form, size }.encoded();

@@ -2,7 +2,7 @@
 //!
 //! Most keys need no copy, because one real answer is all that a run wants from them. Fetching escalates as guesses fail:
 //! 1. A small value is fetched if it is used after a write, often, or in several runs.
-//! 2. A large value is fetched once it has been missed in several poor runs.
+//! 2. A large value is fetched once it has been missed in several poor runs, unless it is only an operand of a command across shards.
 //! 3. If poor runs keep reaching new keys, each key probably names the next, as in a linked list. Whole shards are then locked, and every
 //!    round collects more of the small values whose keys have the same prefix.
 
@@ -134,6 +134,7 @@ impl Copies {
             }
             let is_wanted = match copy.state {
                 CopyState::Unknown => follows_write || copy.runs > 1 || copy.misses >= FREQUENT_MISSES,
+                CopyState::Large if subject.moves_operands() => false,
                 CopyState::Large => self.was_poor && copy.runs >= LARGE_AFTER_RUNS && !copy.is_refetched,
                 _ => false,
             };

@@ -10,6 +10,9 @@ use crate::topology::Database;
 
 /// How much of a word counts toward a shape.
 const SHAPE_BYTES: usize = 64;
+/// The first forms of `Host` and of `Lend`. All other operations have lower ones.
+const HOST_FORMS: u64 = 2;
+const LEND_FORMS: u64 = 4;
 
 pub(in crate::keyspace::txn) struct Subject<'a> {
     /// As [`CommandSpec::full_keys`] returns them. Empty for operations that are not about particular keys.
@@ -26,9 +29,13 @@ impl<'a> Subject<'a> {
             Operation::Command { selection, resp3, request, .. } | Operation::Probe { selection, resp3, request } => {
                 (selection, request, u64::from(resp3))
             }
-            Operation::Host { selection, resp3, request, .. } => (selection, request, 2 + u64::from(resp3)),
+            Operation::Host { selection, resp3, request, .. } => (selection, request, HOST_FORMS + u64::from(resp3)),
             Operation::Lend { database, key, bytes_max } => {
-                return Self { keys: vec![(database, key, true)], command: None, form: 4 + u64::from(bytes_max) };
+                return Self {
+                    keys: vec![(database, key, true)],
+                    command: None,
+                    form: LEND_FORMS + u64::from(bytes_max),
+                };
             }
             Operation::Version { database, key }
             | Operation::Put { database, key, .. }
@@ -45,6 +52,11 @@ impl<'a> Subject<'a> {
 
     pub fn is_write(&self) -> bool {
         self.command.is_some_and(|(spec, _)| spec.is_write())
+    }
+
+    /// Whether it lends an operand, or hosts a command at its largest one. Both exist so that large values stay where they are.
+    pub const fn moves_operands(&self) -> bool {
+        self.form >= HOST_FORMS
     }
 
     /// Whether it only deletes keys. Scripts delete many keys, and rarely look at the reply.
