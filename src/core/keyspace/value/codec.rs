@@ -137,6 +137,18 @@ impl Value {
         Some((string_of(form, text), rest))
     }
 
+    /// A lower bound on the length of the stream, found in constant time.
+    pub fn stream_bytes_min(&self) -> u64 {
+        match self {
+            Self::String(text) => text.len() as u64,
+            // An item is counted at most 2.5 times, in two trees that each add a quarter.
+            Self::List(_) | Self::Set(_) | Self::Hash(_) | Self::SortedSet(_) => {
+                self.heap_bytes().saturating_sub(1024) as u64 / 3
+            }
+            _ => 0,
+        }
+    }
+
     /// How many bytes (strings) or items (collections) the stream has.
     pub fn stream_size(&self) -> u64 {
         match self {
@@ -162,7 +174,9 @@ impl Value {
             Self::List(list) => !list.tree().iter_from(from.item).all(|item| writer.item(item.parts::<1>())),
             Self::Set(set) => !set.tree().iter_from(from.item).all(|item| writer.item(item.parts::<1>())),
             Self::Hash(hash) => !hash.tree().iter_from(from.item).all(|item| writer.item(item.parts::<3>())),
-            Self::SortedSet(set) => !set.tree().iter_from(from.item).all(|item| writer.item(item.parts::<2>())),
+            Self::SortedSet(set) => {
+                !set.iter_from_item(from.item).all(|(_, member, score)| writer.item([member, &score.to_le_bytes()]))
+            }
             Self::Stream(stream) => !stream.tree().iter_from(from.item).all(|row| writer.row(&row)),
             Self::Bloom(filter) => !filter.tree().iter_from(from.item).all(|row| writer.row(&row)),
             Self::Json(document) => from.item < document.len() && !writer.document(document),

@@ -194,7 +194,7 @@ impl Patcher {
             Value::SortedSet(set) => {
                 let set = Arc::make_mut(set);
                 for _ in 0..count {
-                    let member = set.tree().get(at).ok_or(GONE)?.part(0).to_vec();
+                    let member = set.iter_from_item(at).next().ok_or(GONE)?.1.to_vec();
                     set.remove(&member);
                 }
             }
@@ -209,7 +209,7 @@ impl Patcher {
         let is_in_place = match &self.value {
             Value::Set(set) => is_named(set.nth(self.at)),
             Value::Hash(hash) => is_named(hash.nth(self.at).map(|field| field.name)),
-            Value::SortedSet(set) => is_named(set.tree().get(self.at).map(|item| item.part(0))),
+            Value::SortedSet(set) => is_named(set.iter_from_item(self.at).next().map(|(_, member, _)| member)),
             _ => true,
         };
         if !is_in_place {

@@ -24,7 +24,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
                 break;
             };
             let count = (mine.len() - at).min(theirs.len() - other_at);
-            if std::ptr::eq(mine, theirs) && at == other_at {
+            if mine.place() == theirs.place() && at == other_at {
                 *visits -= 1;
                 same += count;
                 continue;
@@ -50,13 +50,13 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         let mut window = WINDOW_LEAVES;
         loop {
             let mut ends = (self.len().max(index), other.len().max(other_index));
-            let mut mine: BTreeMap<*const Leaf, (usize, usize)> = BTreeMap::new();
+            let mut mine: BTreeMap<usize, (usize, usize)> = BTreeMap::new();
             for (seen, (leaf, start, at)) in self.leaves_from(index).enumerate() {
                 if seen == window {
                     ends.0 = start;
                     break;
                 }
-                mine.insert(std::ptr::from_ref(leaf), (start, at));
+                mine.insert(leaf.place(), (start, at));
             }
             let mut seen = 0;
             let mut found = None;
@@ -66,7 +66,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
                     break;
                 }
                 seen += 1;
-                if let Some((start, at)) = mine.get(&std::ptr::from_ref(leaf)) {
+                if let Some((start, at)) = mine.get(&leaf.place()) {
                     // One side may already be partway through this leaf.
                     let from = other_at.max(*at);
                     found = Some((start + from - at, other_start + from - other_at));

@@ -8,11 +8,12 @@
 
 use std::sync::Arc;
 
+use super::block::{Block, NUMBER_BYTES};
 use crate::keyspace::collections::relocation::Relocation;
 
 /// A leaf is split before it would hold more items than this.
 pub const LEAF_ITEMS_MAX: usize = 128;
-/// A leaf is split before its items would take more bytes than this.
+/// A leaf is split before its allocation would take more bytes than this.
 pub const LEAF_BYTES_MAX: usize = 2048;
 /// Longer parts are stored out of line, and shared by all copies of the leaf.
 pub const INLINE_BYTES_MAX: usize = 256;
@@ -31,26 +32,26 @@ impl<'a> From<&'a [u8]> for PackedPart<'a> {
 }
 
 impl<'a> PackedPart<'a> {
+    pub const fn is_inline(bytes: &[u8]) -> bool {
+        bytes.len() <= INLINE_BYTES_MAX
+    }
+
     /// A part that goes into several trees: large bytes are copied once, here.
     pub fn to_share(bytes: &'a [u8]) -> Self {
         if bytes.len() > INLINE_BYTES_MAX { Self::Shared(bytes.into()) } else { Self::Bytes(bytes) }
     }
 }
 
-/// A packed run of items.
-#[derive(Clone, Debug, Default)]
-pub struct Leaf {
-    bytes: Vec<u8>,
-    /// Where each item ends.
-    ends: Vec<u16>,
-    large: Vec<Option<Arc<[u8]>>>,
-}
+/// A packed run of items. Clones share it until one of them changes.
+#[derive(Clone, Debug)]
+pub struct Leaf(Block);
 
 /// A borrowed view of one item.
 #[derive(Clone, Copy, Debug)]
 pub struct PackedItem<'a, const PREFIX: usize> {
+    /// It starts with the item, and may extend beyond it.
     bytes: &'a [u8],
-    large: &'a [Option<Arc<[u8]>>],
+    block: &'a Block,
 }
 
 impl<'a, const PREFIX: usize> PackedItem<'a, PREFIX> {
@@ -92,7 +93,7 @@ impl<'a, const PREFIX: usize> PackedItem<'a, PREFIX> {
     }
 
     fn large_at(&self, place: usize) -> Arc<[u8]> {
-        Arc::clone(self.large[place].as_ref().expect("an item's places are filled"))
+        Arc::clone(self.block.large()[place].as_ref().expect("an item's places are filled"))
     }
 
     #[inline(always)]
@@ -102,63 +103,62 @@ impl<'a, const PREFIX: usize> PackedItem<'a, PREFIX> {
             let end = at + (head >> 1);
             return (&self.bytes[at..end], end);
         }
-        (self.large[head >> 1].as_deref().expect("an item's places are filled"), at)
+        (self.block.large()[head >> 1].as_deref().expect("an item's places are filled"), at)
     }
 }
 
 impl Leaf {
     pub fn relocate(&mut self, step: &mut Relocation) {
-        step.vector(&mut self.bytes);
-        step.vector(&mut self.ends);
-        step.vector(&mut self.large);
-        for part in self.large.iter_mut().flatten() {
-            if Arc::strong_count(part) == 1 && step.wants(&**part) {
-                *part = Arc::from(&**part);
-            }
-        }
+        self.0.relocate(step);
+    }
+
+    /// Its address, which it has in common with its unchanged clones.
+    pub fn place(&self) -> usize {
+        self.0.buffer().as_ptr().addr()
     }
 
     /// The approximate memory usage, excluding large parts shared with other leaves. Uses the same formula as the tree.
     pub fn own_bytes(&self) -> u64 {
-        let large = self.large.iter().flatten().filter(|part| Arc::strong_count(part) == 1);
-        let bytes = self.bytes.len() as u64 + large.map(|part| part.len() as u64).sum::<u64>();
+        let large = self.0.large().iter().flatten().filter(|part| Arc::strong_count(part) == 1);
+        let bytes = self.0.item_bytes() as u64 + large.map(|part| part.len() as u64).sum::<u64>();
         bytes + bytes / 4 + 3 * self.len() as u64
     }
 
     pub fn of<const PREFIX: usize>(prefix: u64, parts: &[PackedPart<'_>]) -> Self {
-        let mut leaf = Self::default();
+        let mut leaf = Self(Block::with_room(1, item_bytes::<PREFIX>(parts)));
         leaf.insert::<PREFIX>(0, prefix, parts);
         leaf
     }
 
     #[inline]
-    pub const fn len(&self) -> usize {
-        self.ends.len()
+    pub fn len(&self) -> usize {
+        self.0.len()
     }
 
     /// Whether it is small enough to be merged with a neighbor.
-    pub const fn is_sparse(&self) -> bool {
-        self.ends.len() < LEAF_ITEMS_MAX / 4 && self.bytes.len() < LEAF_BYTES_MAX / 4
+    pub fn is_sparse(&self) -> bool {
+        self.len() < LEAF_ITEMS_MAX / 4 && self.0.item_bytes() < LEAF_BYTES_MAX / 4
     }
 
     /// Whether another leaf's items would fit well beside its own.
-    pub const fn has_room_for(&self, other: &Self) -> bool {
+    pub fn has_room_for(&self, other: &Self) -> bool {
         self.len() + other.len() <= LEAF_ITEMS_MAX / 4 * 3
-            && self.bytes.len() + other.bytes.len() <= LEAF_BYTES_MAX / 4 * 3
+            && self.0.item_bytes() + other.0.item_bytes() <= LEAF_BYTES_MAX / 4 * 3
     }
 
-    pub fn has_room(&self, parts: &[PackedPart<'_>]) -> bool {
-        let bytes: usize = parts.iter().map(inline_bytes).sum();
-        self.len() < LEAF_ITEMS_MAX && self.bytes.len() + bytes < LEAF_BYTES_MAX
+    pub fn has_room<const PREFIX: usize>(&self, parts: &[PackedPart<'_>]) -> bool {
+        self.len() < LEAF_ITEMS_MAX
+            && self.0.used_bytes() + NUMBER_BYTES + item_bytes::<PREFIX>(parts) <= LEAF_BYTES_MAX
     }
 
     #[inline]
     pub fn item<const PREFIX: usize>(&self, at: usize) -> PackedItem<'_, PREFIX> {
-        PackedItem { bytes: &self.bytes[self.start(at)..usize::from(self.ends[at])], large: &self.large }
+        debug_assert!(at < self.len());
+        PackedItem { bytes: &self.0.buffer()[self.0.start(at)..], block: &self.0 }
     }
 
     pub fn first_prefix<const PREFIX: usize>(&self) -> u64 {
-        prefix_of::<PREFIX>(&self.bytes)
+        self.item::<PREFIX>(0).prefix()
     }
 
     /// The index of the first item at or after the wanted one, and whether it matches exactly.
@@ -179,48 +179,68 @@ impl Leaf {
     /// Finds the wanted item by linear search, for unsorted leaves.
     #[inline]
     pub fn scan<const PREFIX: usize>(&self, prefix: u64, part: &[u8]) -> Option<usize> {
-        let (wanted, mut start) = (prefix.to_be_bytes(), 0);
-        for (at, &end) in self.ends.iter().enumerate() {
-            if self.bytes[start..start + PREFIX] == wanted[8 - PREFIX..] && self.item::<PREFIX>(at).part(0) == part {
+        let wanted = prefix.to_be_bytes();
+        let mut start = self.0.start(0);
+        for (at, end) in self.0.ends().enumerate() {
+            if self.0.buffer()[start..start + PREFIX] == wanted[8 - PREFIX..] && self.item::<PREFIX>(at).part(0) == part
+            {
                 return Some(at);
             }
-            start = usize::from(end);
+            start = end;
         }
         None
     }
 
+    /// Like [`Self::scan`] with any prefix, for items of one inline part.
+    #[inline]
+    pub fn scan_part<const PREFIX: usize>(&self, part: &[u8]) -> Option<usize> {
+        // Names tend to differ at their ends. An empty part ends with its length.
+        let last = part.last().copied().unwrap_or(0);
+        let buffer = self.0.buffer();
+        self.0
+            .ends()
+            .enumerate()
+            .position(|(at, end)| buffer[end - 1] == last && self.item::<PREFIX>(at).part(0) == part)
+    }
+
     /// Inserts an item at `at`. The caller must have checked that it fits.
     pub fn insert<const PREFIX: usize>(&mut self, at: usize, prefix: u64, parts: &[PackedPart<'_>]) {
-        let start = self.start(at);
-        let before = self.bytes.len();
-        make_room(&mut self.bytes, PREFIX + parts.iter().map(inline_bytes).sum::<usize>());
-        self.bytes.extend_from_slice(&prefix.to_be_bytes()[8 - PREFIX..]);
+        let mut out = self.0.insert(at, item_bytes::<PREFIX>(parts));
+        out[..PREFIX].copy_from_slice(&prefix.to_be_bytes()[8 - PREFIX..]);
+        let mut from = PREFIX;
         for part in parts {
-            self.write_part(part);
+            let end = from + inline_bytes(part);
+            match part {
+                PackedPart::Bytes(bytes) if bytes.len() <= INLINE_BYTES_MAX => {
+                    let (head, body) = out[from..end].split_at_mut(end - from - bytes.len());
+                    write_varint(head, bytes.len() << 1);
+                    body.copy_from_slice(bytes);
+                }
+                _ => {
+                    let place = self.add_large(part);
+                    out = self.item_mut(at);
+                    write_varint(&mut out[from..end], place << 1 | 1);
+                }
+            }
+            from = end;
         }
-        let added = self.bytes.len() - before;
-        // The item was written at the end, so rotate it into position.
-        self.bytes[start..].rotate_right(added);
-        make_room(&mut self.ends, 1);
-        self.ends.insert(at, (start + added) as u16);
-        self.ends[at + 1..].iter_mut().for_each(|end| *end += added as u16);
     }
 
     /// The bytes of an inline part.
     pub fn part_mut<const PREFIX: usize>(&mut self, at: usize, part: usize) -> &mut [u8] {
-        let mut from = self.start(at) + PREFIX;
+        let item = self.item_mut(at);
+        let mut from = PREFIX;
         for _ in 0..part {
-            let (head, next) = read_varint(&self.bytes, from);
+            let (head, next) = read_varint(item, from);
             from = if head & 1 == 1 { next } else { next + (head >> 1) };
         }
-        let (head, start) = read_varint(&self.bytes, from);
+        let (head, start) = read_varint(item, from);
         assert!(head & 1 == 0, "only an inline part is changed in place");
-        &mut self.bytes[start..start + (head >> 1)]
+        &mut item[start..start + (head >> 1)]
     }
 
     pub fn set_prefix<const PREFIX: usize>(&mut self, at: usize, prefix: u64) {
-        let start = self.start(at);
-        self.bytes[start..start + PREFIX].copy_from_slice(&prefix.to_be_bytes()[8 - PREFIX..]);
+        self.item_mut(at)[..PREFIX].copy_from_slice(&prefix.to_be_bytes()[8 - PREFIX..]);
     }
 
     /// Replaces the item at `at`. Returns false, changing nothing, if the new item does not fit.
@@ -230,8 +250,8 @@ impl Leaf {
         prefix: u64,
         parts: &[PackedPart<'_>],
     ) -> bool {
-        let kept = self.bytes.len() - (usize::from(self.ends[at]) - self.start(at));
-        if kept + PREFIX + parts.iter().map(inline_bytes).sum::<usize>() >= LEAF_BYTES_MAX {
+        let kept = self.0.used_bytes() - (self.0.start(at + 1) - self.0.start(at));
+        if kept + item_bytes::<PREFIX>(parts) > LEAF_BYTES_MAX {
             return false;
         }
         self.remove_range::<PREFIX, PARTS>(at..at + 1);
@@ -240,92 +260,92 @@ impl Leaf {
     }
 
     pub fn remove_range<const PREFIX: usize, const PARTS: usize>(&mut self, range: std::ops::Range<usize>) {
-        range.clone().for_each(|at| self.drop_large::<PREFIX, PARTS>(at));
-        let (start, end) = (self.start(range.start), self.start(range.end));
-        self.bytes.drain(start..end);
-        self.ends.drain(range.clone());
-        self.ends[range.start..].iter_mut().for_each(|other| *other -= (end - start) as u16);
+        if !self.0.large().is_empty() {
+            range.clone().for_each(|at| self.drop_large::<PREFIX, PARTS>(at));
+        }
+        self.0.remove(range);
     }
 
     /// Moves the items from `at` on into a new leaf.
     pub fn split_off<const PREFIX: usize, const PARTS: usize>(&mut self, at: usize) -> Self {
-        let mut upper = Self::default();
+        let mut upper = Self(Block::with_room(self.len() - at, self.bytes_from(at)));
         upper.append::<PREFIX, PARTS>(self, at);
-        (at..self.len()).for_each(|at| self.drop_large::<PREFIX, PARTS>(at));
-        self.bytes.truncate(self.start(at));
-        self.bytes.shrink_to_fit();
-        self.ends.truncate(at);
-        self.ends.shrink_to_fit();
+        self.remove_range::<PREFIX, PARTS>(at..self.len());
+        self.0.reallocate(0, 0);
         upper
     }
 
     /// Adds copies of another leaf's items, from `from` on.
     pub fn append<const PREFIX: usize, const PARTS: usize>(&mut self, other: &Self, from: usize) {
-        let (start, shift) = (other.start(from), self.bytes.len());
-        if other.large.is_empty() {
-            self.bytes.reserve_exact(other.bytes.len() - start);
-            self.ends.reserve_exact(other.len() - from);
-            self.bytes.extend_from_slice(&other.bytes[start..]);
-            self.ends.extend(other.ends[from..].iter().map(|&end| (usize::from(end) - start + shift) as u16));
-            return;
-        }
+        self.0.reserve(other.len() - from, other.bytes_from(from));
         for at in from..other.len() {
-            let item = other.item::<PREFIX>(at);
-            let parts: [PackedPart<'_>; PARTS] = std::array::from_fn(|number| item.share(number));
-            self.insert::<PREFIX>(self.len(), item.prefix(), &parts);
+            if other.0.large().is_empty() {
+                let bytes = &other.0.buffer()[other.0.start(at)..other.0.start(at + 1)];
+                self.0.insert(self.len(), bytes.len()).copy_from_slice(bytes);
+            } else {
+                let item = other.item::<PREFIX>(at);
+                let parts: [PackedPart<'_>; PARTS] = std::array::from_fn(|number| item.share(number));
+                self.insert::<PREFIX>(self.len(), item.prefix(), &parts);
+            }
         }
     }
 
     /// The split point: the first item past half of the bytes, but never either end.
     pub fn middle(&self) -> usize {
-        let half = self.bytes.len() / 2;
-        self.ends.partition_point(|&end| usize::from(end) <= half).clamp(1, self.len() - 1)
+        let half = self.0.start(0) + self.0.item_bytes() / 2;
+        self.0.ends().take_while(|end| *end <= half).count().clamp(1, self.len() - 1)
     }
 
+    fn bytes_from(&self, at: usize) -> usize {
+        self.0.start(self.len()) - self.0.start(at)
+    }
+
+    /// The buffer from an item's start on.
     #[inline]
-    fn start(&self, at: usize) -> usize {
-        at.checked_sub(1).map_or(0, |before| usize::from(self.ends[before]))
+    fn item_mut(&mut self, at: usize) -> &mut [u8] {
+        let start = self.0.start(at);
+        &mut self.0.buffer_mut()[start..]
     }
 
-    fn write_part(&mut self, part: &PackedPart<'_>) {
-        match part {
-            PackedPart::Bytes(bytes) if bytes.len() <= INLINE_BYTES_MAX => {
-                write_varint(&mut self.bytes, bytes.len() << 1);
-                self.bytes.extend_from_slice(bytes);
+    /// Stores a part out of line, and returns its place.
+    fn add_large(&mut self, part: &PackedPart<'_>) -> usize {
+        let bytes = match part {
+            PackedPart::Bytes(bytes) => Arc::from(*bytes),
+            PackedPart::Shared(bytes) => Arc::clone(bytes),
+        };
+        self.0.edit_large(|large| {
+            let place = large.iter().position(Option::is_none).unwrap_or(large.len());
+            if place == large.len() {
+                large.push(None);
             }
-            PackedPart::Bytes(bytes) => self.write_large((*bytes).into()),
-            PackedPart::Shared(bytes) => self.write_large(Arc::clone(bytes)),
-        }
-    }
-
-    fn write_large(&mut self, bytes: Arc<[u8]>) {
-        let place = self.large.iter().position(Option::is_none).unwrap_or(self.large.len());
-        if place == self.large.len() {
-            self.large.push(None);
-        }
-        self.large[place] = Some(bytes);
-        write_varint(&mut self.bytes, place << 1 | 1);
+            large[place] = Some(bytes);
+            place
+        })
     }
 
     fn drop_large<const PREFIX: usize, const PARTS: usize>(&mut self, at: usize) {
-        if self.large.is_empty() {
-            return;
-        }
-        let mut from = self.start(at) + PREFIX;
+        let mut from = self.0.start(at) + PREFIX;
         for _ in 0..PARTS {
-            let (head, next) = read_varint(&self.bytes, from);
-            from = if head & 1 == 1 {
-                self.large[head >> 1] = None;
-                next
-            } else {
-                next + (head >> 1)
-            };
+            let (head, next) = read_varint(self.0.buffer(), from);
+            from = next;
+            if head & 1 == 0 {
+                from += head >> 1;
+                continue;
+            }
+            self.0.edit_large(|large| {
+                large[head >> 1] = None;
+                while large.pop_if(|place| place.is_none()).is_some() {}
+            });
         }
-        while self.large.pop_if(|place| place.is_none()).is_some() {}
     }
 }
 
-/// How many bytes a part takes in a leaf, at most.
+#[inline]
+fn item_bytes<const PREFIX: usize>(parts: &[PackedPart<'_>]) -> usize {
+    PREFIX + parts.iter().map(inline_bytes).sum::<usize>()
+}
+
+/// How many bytes a part takes in a leaf.
 fn inline_bytes(part: &PackedPart<'_>) -> usize {
     match part {
         PackedPart::Bytes(bytes) if bytes.len() <= INLINE_BYTES_MAX => bytes.len() + 1 + usize::from(bytes.len() >= 64),
@@ -340,11 +360,11 @@ fn prefix_of<const PREFIX: usize>(bytes: &[u8]) -> u64 {
 }
 
 /// Numbers up to 2 * [`INLINE_BYTES_MAX`], low seven bits first. They take two bytes at most, so the search of a leaf needs no loop.
-fn write_varint(out: &mut Vec<u8>, number: usize) {
-    if number < 0x80 {
-        out.push(number as u8);
-    } else {
-        out.extend_from_slice(&[number as u8 | 0x80, (number >> 7) as u8]);
+#[inline]
+fn write_varint(out: &mut [u8], number: usize) {
+    match out {
+        [only] => *only = number as u8,
+        both => both.copy_from_slice(&[number as u8 | 0x80, (number >> 7) as u8]),
     }
 }
 
@@ -356,15 +376,6 @@ fn read_varint(bytes: &[u8], at: usize) -> (usize, usize) {
     }
 }
 
-/// Grows by an eighth rather than doubling, because these vectors hold most of a node's memory. Growth stops at the size of a full leaf,
-/// beyond which the allocator would use a quarter more.
-fn make_room<T>(items: &mut Vec<T>, more: usize) {
-    if items.capacity() - items.len() < more {
-        let left = (LEAF_BYTES_MAX / size_of::<T>()).saturating_sub(items.len());
-        items.reserve_exact(more.max(left.min(items.len() / 8)));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -372,11 +383,20 @@ mod tests {
     #[test]
     fn a_full_leaf_has_no_room_beyond_its_limit() {
         for length in 0..=INLINE_BYTES_MAX {
-            let (mut leaf, parts) = (Leaf::default(), [PackedPart::Bytes(&[0; INLINE_BYTES_MAX][..length])]);
-            while leaf.has_room(&parts) {
+            let (mut leaf, parts) =
+                (Leaf(Block::with_room(0, 0)), [PackedPart::Bytes(&[0; INLINE_BYTES_MAX][..length])]);
+            while leaf.has_room::<0>(&parts) {
                 leaf.insert::<0>(leaf.len(), 0, &parts);
             }
-            assert!(leaf.bytes.capacity() <= LEAF_BYTES_MAX, "{} for items of {length}", leaf.bytes.capacity());
+            assert!(leaf.0.allocated_bytes() <= LEAF_BYTES_MAX, "{} for items of {length}", leaf.0.allocated_bytes());
         }
+    }
+
+    #[test]
+    fn a_small_leaf_takes_little_more_than_its_items() {
+        let parts = [PackedPart::Bytes(b"0123456789")];
+        let mut leaf = Leaf::of::<0>(0, &parts);
+        (1..5).for_each(|at| leaf.insert::<0>(at, 0, &parts));
+        assert_eq!(leaf.0.allocated_bytes(), 96);
     }
 }

@@ -13,6 +13,7 @@
 //! Invariants: only the root may be empty; all leaves have the same depth; counts and `bytes` are sums over the items. A tree's shape
 //! depends on its history, so nothing that replicas compare may depend on the shape.
 
+mod block;
 mod compare;
 mod iter;
 mod leaf;
@@ -50,7 +51,7 @@ impl<const PREFIX: usize, const PARTS: usize> Default for Packed<PREFIX, PARTS> 
 
 #[derive(Clone, Debug)]
 enum Node {
-    Leaf(Arc<Leaf>),
+    Leaf(Leaf),
     Inner(Arc<Vec<Child>>),
 }
 
@@ -73,7 +74,13 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
 
     /// The approximate memory usage. It depends only on the items, not on the tree's shape.
     pub const fn heap_bytes(&self) -> u64 {
-        TREE_BYTES + self.bytes + self.bytes / 4 + 3 * self.len as u64
+        self.heap_bytes_with(0)
+    }
+
+    /// The same for a tree whose items are each longer by `more_bytes`.
+    pub const fn heap_bytes_with(&self, more_bytes: u64) -> u64 {
+        let bytes = self.bytes + more_bytes * self.len as u64;
+        TREE_BYTES + bytes + bytes / 4 + 3 * self.len as u64
     }
 
     #[inline]
@@ -121,7 +128,13 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
 
     /// Finds the wanted item and its index by linear search, for small unsorted trees.
     pub fn scan(&self, prefix: u64, part: &[u8]) -> Option<(usize, PackedItem<'_, PREFIX>)> {
-        self.root.as_ref()?.scan(prefix, part)
+        self.root.as_ref()?.scan(&|leaf| leaf.scan::<PREFIX>(prefix, part))
+    }
+
+    /// The same whatever the item's prefix. Each item must be one inline part.
+    pub fn scan_part(&self, part: &[u8]) -> Option<(usize, PackedItem<'_, PREFIX>)> {
+        debug_assert!(PARTS == 1);
+        self.root.as_ref()?.scan(&|leaf| leaf.scan_part::<PREFIX>(part))
     }
 
     /// A tree of the same items in another order.
@@ -138,7 +151,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         self.len += 1;
         self.bytes += item_bytes::<PREFIX>(parts.iter().map(part_length));
         let Some(root) = &mut self.root else {
-            self.root = Some(Node::Leaf(Arc::new(Leaf::of::<PREFIX>(prefix, parts))));
+            self.root = Some(Node::Leaf(Leaf::of::<PREFIX>(prefix, parts)));
             return;
         };
         if let Some(sibling) = insert_into::<PREFIX, PARTS>(root, self.len - 1, index, prefix, parts) {
@@ -255,13 +268,16 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
 }
 
 impl Node {
-    fn scan<const PREFIX: usize>(&self, prefix: u64, part: &[u8]) -> Option<(usize, PackedItem<'_, PREFIX>)> {
+    fn scan<const PREFIX: usize>(
+        &self,
+        find: &impl Fn(&Leaf) -> Option<usize>,
+    ) -> Option<(usize, PackedItem<'_, PREFIX>)> {
         match self {
-            Self::Leaf(leaf) => leaf.scan::<PREFIX>(prefix, part).map(|at| (at, leaf.item(at))),
+            Self::Leaf(leaf) => find(leaf).map(|at| (at, leaf.item(at))),
             Self::Inner(children) => {
                 let mut before = 0;
                 for child in children.iter() {
-                    if let Some((at, item)) = child.node.scan(prefix, part) {
+                    if let Some((at, item)) = child.node.scan(find) {
                         return Some((before + at, item));
                     }
                     before += child.count;
@@ -346,30 +362,26 @@ fn insert_into<const PREFIX: usize, const PARTS: usize>(
 ) -> Option<Child> {
     match node {
         Node::Leaf(leaf) => {
-            if leaf.has_room(parts) {
-                Arc::make_mut(leaf).insert::<PREFIX>(index, prefix, parts);
+            if leaf.has_room::<PREFIX>(parts) {
+                leaf.insert::<PREFIX>(index, prefix, parts);
                 return None;
             }
             // At either end, start a new leaf instead of splitting, so that queues and sorted loads fill their leaves.
-            let new = |leaf: Leaf| Child {
-                low: leaf.first_prefix::<PREFIX>(),
-                count: leaf.len(),
-                node: Node::Leaf(Arc::new(leaf)),
-            };
+            let new =
+                |leaf: Leaf| Child { low: leaf.first_prefix::<PREFIX>(), count: leaf.len(), node: Node::Leaf(leaf) };
             if index == leaf.len() {
                 return Some(new(Leaf::of::<PREFIX>(prefix, parts)));
             }
             if index == 0 {
-                let single = Arc::new(Leaf::of::<PREFIX>(prefix, parts));
+                let single = Leaf::of::<PREFIX>(prefix, parts);
                 let full = std::mem::replace(leaf, single);
                 return Some(Child { low: full.first_prefix::<PREFIX>(), count: full.len(), node: Node::Leaf(full) });
             }
-            let lower = Arc::make_mut(leaf);
-            let middle = lower.middle();
-            let mut upper = lower.split_off::<PREFIX, PARTS>(middle);
+            let middle = leaf.middle();
+            let mut upper = leaf.split_off::<PREFIX, PARTS>(middle);
             match index.checked_sub(middle) {
                 Some(index) if index > 0 => upper.insert::<PREFIX>(index, prefix, parts),
-                _ => lower.insert::<PREFIX>(index, prefix, parts),
+                _ => leaf.insert::<PREFIX>(index, prefix, parts),
             }
             Some(new(upper))
         }
@@ -403,7 +415,7 @@ fn insert_into<const PREFIX: usize, const PARTS: usize>(
 /// Removes a range from a subtree of `count` items. At least one item must remain.
 fn remove_from<const PREFIX: usize, const PARTS: usize>(node: &mut Node, count: usize, range: Range<usize>) {
     let children = match node {
-        Node::Leaf(leaf) => return Arc::make_mut(leaf).remove_range::<PREFIX, PARTS>(range),
+        Node::Leaf(leaf) => return leaf.remove_range::<PREFIX, PARTS>(range),
         Node::Inner(children) => Arc::make_mut(children),
     };
     let (mut start, mut left) = (range.start, range.len());
@@ -443,7 +455,7 @@ fn join_with_previous<const PREFIX: usize, const PARTS: usize>(children: &mut Ve
     let (left, right) = (&mut head[at - 1], &tail[0]);
     match (&mut left.node, &right.node) {
         (Node::Leaf(a), Node::Leaf(b)) if (a.is_sparse() || b.is_sparse()) && a.has_room_for(b) => {
-            Arc::make_mut(a).append::<PREFIX, PARTS>(b, 0);
+            a.append::<PREFIX, PARTS>(b, 0);
         }
         (Node::Inner(a), Node::Inner(b))
             if a.len().min(b.len()) < CHILDREN_MAX / 4 && a.len() + b.len() <= CHILDREN_MAX / 4 * 3 =>

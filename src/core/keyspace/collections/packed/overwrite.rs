@@ -20,7 +20,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
             match node {
                 Node::Leaf(leaf) => {
                     let (at, found) = leaf.search::<PREFIX>(prefix, first);
-                    return found.then(|| Arc::make_mut(leaf).part_mut::<PREFIX>(at, part));
+                    return found.then(|| leaf.part_mut::<PREFIX>(at, part));
                 }
                 Node::Inner(children) => {
                     let child = child_of::<PREFIX>(children, prefix, first);
@@ -56,7 +56,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         let (mut count, mut rest) = (self.len, index);
         loop {
             match node {
-                Node::Leaf(leaf) => return (Arc::make_mut(leaf), rest),
+                Node::Leaf(leaf) => return (leaf, rest),
                 Node::Inner(children) => {
                     let children = Arc::make_mut(children);
                     let at = child_at(children, count, &mut rest);

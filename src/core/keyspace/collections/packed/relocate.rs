@@ -14,11 +14,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
 impl Node {
     fn relocate(&mut self, step: &mut Relocation) {
         match self {
-            Self::Leaf(leaf) => {
-                if let Some(leaf) = step.unshared(leaf) {
-                    leaf.relocate(step);
-                }
-            }
+            Self::Leaf(leaf) => leaf.relocate(step),
             Self::Inner(children) => {
                 let Some(children) = step.unshared(children) else { return };
                 step.vector(children);

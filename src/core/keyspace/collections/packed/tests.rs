@@ -87,7 +87,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
     pub fn nodes(&self) -> BTreeSet<usize> {
         fn visit(node: &Node, found: &mut BTreeSet<usize>) {
             match node {
-                Node::Leaf(leaf) => found.insert(Arc::as_ptr(leaf) as usize),
+                Node::Leaf(leaf) => found.insert(leaf.place()),
                 Node::Inner(children) => {
                     children.iter().for_each(|child| visit(&child.node, found));
                     found.insert(Arc::as_ptr(children) as usize)

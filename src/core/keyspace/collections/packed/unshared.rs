@@ -48,7 +48,7 @@ impl Node {
     /// The node's address, which identifies it among live nodes.
     fn place(&self) -> usize {
         match self {
-            Self::Leaf(leaf) => Arc::as_ptr(leaf) as usize,
+            Self::Leaf(leaf) => leaf.place(),
             Self::Inner(children) => Arc::as_ptr(children) as usize,
         }
     }

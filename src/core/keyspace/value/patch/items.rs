@@ -62,7 +62,7 @@ impl Value {
             (Self::List(new), Self::List(base)) => has_same_items(new.tree(), base.tree()),
             (Self::Set(new), Self::Set(base)) => has_same_items(new.tree(), base.tree()),
             (Self::Hash(new), Self::Hash(base)) => has_same_items(new.tree(), base.tree()),
-            (Self::SortedSet(new), Self::SortedSet(base)) => has_same_items(new.tree(), base.tree()),
+            (Self::SortedSet(new), Self::SortedSet(base)) => has_same_items(&new.tree(), &base.tree()),
             (Self::Stream(new), Self::Stream(base)) => has_same_items(new.tree(), base.tree()),
             (Self::Bloom(new), Self::Bloom(base)) => has_same_items(new.tree(), base.tree()),
             (Self::Json(new), Self::Json(base)) => new == base,
@@ -75,7 +75,10 @@ impl Value {
         debug_assert!(self.has_patch_from(base), "only sorted items can be matched");
         match (self, base) {
             (Self::Set(new), Self::Set(base)) => changed_names(new.tree(), base.tree()),
-            (Self::SortedSet(new), Self::SortedSet(base)) => changed_names(new.tree(), base.tree()),
+            (Self::SortedSet(new), Self::SortedSet(base)) => match new.stored_tree().zip(base.stored_tree()) {
+                Some((new, base)) => changed_names(new, base),
+                None => new.differing_members(base),
+            },
             _ => unreachable!("other types have no named items"),
         }
     }

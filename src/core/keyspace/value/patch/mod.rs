@@ -76,7 +76,7 @@ impl Value {
             (Self::List(new), Self::List(base)) => writer.write_items(new.tree(), base.tree()),
             (Self::Set(new), Self::Set(base)) => writer.write_items(new.tree(), base.tree()),
             (Self::Hash(new), Self::Hash(base)) => writer.write_items(new.tree(), base.tree()),
-            (Self::SortedSet(new), Self::SortedSet(base)) => writer.write_items(new.tree(), base.tree()),
+            (Self::SortedSet(new), Self::SortedSet(base)) => writer.write_items(&new.tree(), &base.tree()),
             (Self::Stream(new), Self::Stream(base)) => writer.write_items(new.tree(), base.tree()),
             (Self::Queue(new), Self::Queue(base)) => writer.write_items(new.tree(), base.tree()),
             (Self::Bloom(new), Self::Bloom(base)) => writer.write_items(new.tree(), base.tree()),

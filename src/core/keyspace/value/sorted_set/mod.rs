@@ -1,18 +1,22 @@
-//! Sorted sets: members with scores, in two trees. One is in hash order for lookups, and the other in (score, member) order for ranks.
+//! Sorted sets: a tree in (score, member) order for ranks, and an index in hash order for lookups. A small set has no index, and is
+//! searched linearly.
 //!
-//! Invariants: both trees have the same members with the same scores; `negative_zeros` counts the members with the score -0, whose sign the
-//! score tree does not store.
+//! Invariants: the tree and the index have the same members with the same scores. Whether a set has an index depends on its history, so
+//! no reply, stream or accounted size depends on it.
 
 mod bounds;
+mod index;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use super::element_position;
 use crate::keyspace::collections::packed::{Packed, PackedItem, PackedPart};
 use crate::keyspace::collections::relocation::Relocation;
 pub use bounds::{LexBound, LexRange, ScoreRange};
+use index::{MemberIndex, Placed, in_hash_order};
 
 /// Larger sorted sets are not a `listpack` (Redis's `zset-max-listpack-entries`).
 const LISTPACK_ENTRIES_MAX: usize = 128;
@@ -50,11 +54,10 @@ pub enum Updated {
 
 #[derive(Clone, Debug, Default)]
 pub struct SortedSet {
-    /// Member, score in eight bytes.
-    members: Packed<4, 2>,
+    index: Option<Box<MemberIndex>>,
     /// Score as encoded by [`sortable`], member.
     scores: Packed<8, 1>,
-    negative_zeros: usize,
+
     encoding: SortedSetEncoding,
 }
 
@@ -66,33 +69,33 @@ impl SortedSet {
             set.encoding = SortedSetEncoding::SkipList;
         }
         members.iter().for_each(|(member, _)| set.note_member(member));
-        let mut places: Vec<_> =
-            members.iter().map(|(member, score)| (element_position(member), *member, *score)).collect();
-        places.sort_unstable_by_key(|(position, member, _)| (*position, *member));
-        // The score tree shares large members with the member tree.
-        for (position, member, score) in places {
-            set.add_to_members(set.len(), position, PackedPart::to_share(member), set.kept_score(score));
+        if members.iter().any(|(member, score)| needs_index(members.len(), member, set.kept_score(*score))) {
+            let kept = members.iter().map(|(member, score)| (*member, set.kept_score(*score)));
+            set.index = Some(Box::new(MemberIndex::of(kept)));
         }
         for (member, score) in members {
-            let shared = set.members.find(element_position(member), member).map(|item| item.share(0));
-            let part = shared.filter(|part| matches!(part, PackedPart::Shared(_))).unwrap_or(PackedPart::Bytes(member));
+            let part = set.index.as_ref().map_or(PackedPart::Bytes(member), |index| index.share(member));
             set.scores.push(sortable(*score), &[part]);
         }
         set
     }
 
     pub const fn len(&self) -> usize {
-        self.members.len()
+        self.scores.len()
     }
 
     /// Approximate memory usage.
     pub const fn heap_bytes(&self) -> u64 {
-        self.members.heap_bytes() + self.scores.heap_bytes()
+        self.scores.heap_bytes_with(index::EXTRA_BYTES) + self.scores.heap_bytes()
     }
 
     /// The memory that is not shared with `other`, an earlier or later version of this set.
     pub fn unshared_bytes(&self, other: &Self) -> u64 {
-        self.members.unshared_bytes(&other.members) + self.scores.unshared_bytes(&other.scores)
+        let of_index = match (&self.index, &other.index) {
+            (Some(own), Some(other)) => own.tree().unshared_bytes(other.tree()),
+            _ => self.scores.heap_bytes_with(index::EXTRA_BYTES),
+        };
+        of_index + self.scores.unshared_bytes(&other.scores)
     }
 
     /// The encoding that `OBJECT ENCODING` reports.
@@ -113,7 +116,10 @@ impl SortedSet {
     }
 
     pub fn score(&self, member: &[u8]) -> Option<f64> {
-        self.members.find(element_position(member), member).map(|item| score_of(item.part(1)))
+        match &self.index {
+            Some(index) => index.score(member),
+            None => self.search(member).ok().map(|(_, score)| score),
+        }
     }
 
     /// The rank and score of a member.
@@ -125,16 +131,14 @@ impl SortedSet {
     /// Sets a member's score exactly, including the sign of zero. The score must not be NaN. Returns whether the member is new.
     pub fn put(&mut self, member: &[u8], score: f64) -> bool {
         debug_assert!(!score.is_nan(), "a score is a number");
-        let position = element_position(member);
-        match self.members.search(position, member) {
-            Ok(index) => {
-                let old = self.score_at(index);
+        match self.search(member) {
+            Ok((index, old)) => {
                 self.change_score(index, member, old, score);
                 false
             }
             Err(index) => {
                 self.note_growth(member);
-                self.add(index, position, member, score);
+                self.add(index, member, score);
                 true
             }
         }
@@ -142,10 +146,8 @@ impl SortedSet {
 
     /// Sets a member's score to what `decide` computes from the current one, unless that is `None` or unchanged.
     pub fn update(&mut self, member: &[u8], decide: impl FnOnce(Option<f64>) -> Option<f64>) -> Updated {
-        let position = element_position(member);
-        match self.members.search(position, member) {
-            Ok(index) => {
-                let old = self.score_at(index);
+        match self.search(member) {
+            Ok((index, old)) => {
                 // 0 and -0 count as the same score.
                 let Some(score) = decide(Some(old)).filter(|score| *score != old) else { return Updated::Nothing };
                 self.change_score(index, member, old, self.kept_score(score));
@@ -154,7 +156,7 @@ impl SortedSet {
             Err(index) => {
                 let Some(score) = decide(None) else { return Updated::Nothing };
                 self.note_growth(member);
-                self.add(index, position, member, self.kept_score(score));
+                self.add(index, member, self.kept_score(score));
                 Updated::Added
             }
         }
@@ -162,23 +164,19 @@ impl SortedSet {
 
     /// Removes a member. Returns its score if it existed.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
-        let index = self.members.search(element_position(member), member).ok()?;
-        let score = self.score_at(index);
-        self.members.remove(index);
+        let score = match &mut self.index {
+            Some(index) => index.remove(member)?,
+            None => self.score(member)?,
+        };
         self.scores.remove_found(sortable(score), member);
-        self.negative_zeros -= usize::from(is_negative_zero(score));
         Some(score)
     }
 
     pub fn remove_range(&mut self, range: Range<usize>) {
-        for item in self.scores.range(range.clone()) {
-            let member = item.part(0);
-            let Ok(index) = self.members.search(element_position(member), member) else { continue };
-            if self.negative_zeros > 0 {
-                let score = self.members.get(index).map(|item| score_of(item.part(1)));
-                self.negative_zeros -= usize::from(score.is_some_and(is_negative_zero));
+        if let Some(index) = &mut self.index {
+            for item in self.scores.range(range.clone()) {
+                index.remove(item.part(0));
             }
-            self.members.remove(index);
         }
         self.scores.remove_range(range);
     }
@@ -262,17 +260,52 @@ impl SortedSet {
 
     /// The members at or after `position` in hash order, each with its position (see [`element_position`]) and score.
     pub fn iter_from_position(&self, position: u64) -> impl Iterator<Item = (u64, &[u8], f64)> {
-        let (Ok(index) | Err(index)) = self.members.search(position, b"");
-        self.members.iter_from(index).map(|item| (item.prefix(), item.part(0), score_of(item.part(1))))
+        let first = self.index.as_ref().map_or(0, |index| index.tree().search(position, b"").unwrap_or_else(|at| at));
+        self.iter_from_item(first).skip_while(move |(place, ..)| *place < position)
     }
 
-    /// The items in serialization order.
-    pub(super) const fn tree(&self) -> &Packed<4, 2> {
-        &self.members
+    /// The members in hash order, which is that of serialization, without the first `skipped` ones.
+    pub(super) fn iter_from_item(&self, skipped: usize) -> impl Iterator<Item = Placed<'_>> {
+        let small = if self.index.is_none() { in_hash_order(self.iter()) } else { Vec::new() };
+        small.into_iter().skip(skipped).chain(self.index.iter().flat_map(move |index| index.iter_from(skipped)))
     }
 
-    fn score_at(&self, index: usize) -> f64 {
-        self.members.get(index).map_or(0.0, |item| score_of(item.part(1)))
+    /// The items in serialization order. A small set builds them.
+    pub(super) fn tree(&self) -> Cow<'_, Packed<4, 2>> {
+        match &self.index {
+            Some(index) => Cow::Borrowed(index.tree()),
+            None => Cow::Owned(MemberIndex::of(self.iter()).tree().clone()),
+        }
+    }
+
+    pub(super) fn stored_tree(&self) -> Option<&Packed<4, 2>> {
+        self.index.as_ref().map(|index| index.tree())
+    }
+
+    /// The members that only one of the sets has, or whose scores differ, in hash order. It visits all members.
+    pub(super) fn differing_members<'a>(&'a self, other: &'a Self) -> Vec<&'a [u8]> {
+        let changed =
+            self.iter().filter(|(member, score)| other.score(member).map(f64::to_bits) != Some(score.to_bits()));
+        let removed = other.iter().filter(|(member, _)| self.score(member).is_none());
+        in_hash_order(changed.chain(removed)).into_iter().map(|(_, member, _)| member).collect()
+    }
+
+    /// Like [`MemberIndex::search`]. Without an index, only the score means anything.
+    fn search(&self, member: &[u8]) -> Result<(usize, f64), usize> {
+        match &self.index {
+            Some(index) => index.search(member),
+            None => self.scores.scan_part(member).map(|(_, item)| (0, unsortable(item.prefix()))).ok_or(0),
+        }
+    }
+
+    /// Builds the index if the set is about to need it. Returns the member's place in it, which was `at` before.
+    fn prepare_index(&mut self, at: usize, len: usize, member: &[u8], score: f64) -> usize {
+        if self.index.is_some() || !needs_index(len, member, score) {
+            return at;
+        }
+        self.index = Some(Box::new(MemberIndex::of(self.iter())));
+        let (Ok((at, _)) | Err(at)) = self.search(member);
+        at
     }
 
     /// The score to store. In Redis, a listpack drops the sign of zero.
@@ -291,31 +324,26 @@ impl SortedSet {
         }
     }
 
-    /// Adds a member to both trees.
-    fn add(&mut self, index: usize, position: u64, member: &[u8], score: f64) {
+    fn add(&mut self, at: usize, member: &[u8], score: f64) {
+        let at = self.prepare_index(at, self.len() + 1, member, score);
         let part = PackedPart::to_share(member);
-        self.add_to_members(index, position, part.clone(), score);
+        if let Some(index) = &mut self.index {
+            index.insert(at, element_position(member), part.clone(), score);
+        }
         self.scores.put(sortable(score), &[part]);
     }
 
-    fn add_to_members(&mut self, index: usize, position: u64, member: PackedPart<'_>, score: f64) {
-        self.members.insert(index, position, &[member, score.to_le_bytes().as_slice().into()]);
-        self.negative_zeros += usize::from(is_negative_zero(score));
-    }
-
-    fn change_score(&mut self, index: usize, member: &[u8], old: f64, score: f64) {
-        self.members.overwrite(index, 1, &score.to_le_bytes());
-        self.negative_zeros -= usize::from(is_negative_zero(old));
-        self.negative_zeros += usize::from(is_negative_zero(score));
+    fn change_score(&mut self, at: usize, member: &[u8], old: f64, score: f64) {
+        let at = self.prepare_index(at, self.len(), member, score);
+        if let Some(index) = &mut self.index {
+            index.change_score(at, old, score);
+        }
         let (old, new) = (sortable(old), sortable(score));
         let Ok(rank) = self.scores.search(old, member) else { return };
         if old == new || self.scores.change_prefix(rank, new) {
             return;
         }
-        let part = match self.members.get(index).map(|item| item.share(0)) {
-            Some(PackedPart::Shared(bytes)) => PackedPart::Shared(bytes),
-            _ => PackedPart::Bytes(member),
-        };
+        let part = self.index.as_ref().map_or(PackedPart::Bytes(member), |index| index.share(member));
         self.scores.remove(rank);
         self.scores.put(new, &[part]);
     }
@@ -323,20 +351,24 @@ impl SortedSet {
     fn member_of<'a>(&'a self, item: PackedItem<'a, 8>) -> (&'a [u8], f64) {
         let member = item.part(0);
         let score = match unsortable(item.prefix()) {
-            0.0 if self.negative_zeros > 0 => self.score(member).unwrap_or_default(),
+            0.0 if self.index.as_ref().is_some_and(|index| index.has_negative_zeros()) => {
+                self.score(member).unwrap_or_default()
+            }
             score => score,
         };
         (member, score)
     }
 
     pub fn defragment(&mut self, step: &mut Relocation) {
-        self.members.relocate(step);
+        if let Some(index) = &mut self.index {
+            index.relocate(step);
+        }
         self.scores.relocate(step);
     }
 }
 
-fn score_of(bytes: &[u8]) -> f64 {
-    bytes.try_into().map_or(0.0, f64::from_le_bytes)
+fn needs_index(len: usize, member: &[u8], score: f64) -> bool {
+    len > LISTPACK_ENTRIES_MAX || member.len() > LISTPACK_VALUE_BYTES_MAX || is_negative_zero(score)
 }
 
 fn is_negative_zero(score: f64) -> bool {

@@ -113,10 +113,10 @@ fn a_change_of_a_frozen_set_of_many_members_copies_a_few_leaves() {
     let names: Vec<String> = (0..300_000).map(|number| format!("member:{number:09}")).collect();
     let members: Vec<(&[u8], f64)> = names.iter().zip(0..).map(|(name, at)| (name.as_bytes(), f64::from(at))).collect();
     let mut set = SortedSet::of_ordered(&members, false);
-    let nodes = set.members.nodes().len() + set.scores.nodes().len();
+    let nodes = set.tree().nodes().len() + set.scores.nodes().len();
     assert!(nodes > 4_000, "{nodes} nodes");
     let copied = |set: &SortedSet, frozen: &SortedSet| {
-        set.members.nodes().difference(&frozen.members.nodes()).count()
+        set.tree().nodes().difference(&frozen.tree().nodes()).count()
             + set.scores.nodes().difference(&frozen.scores.nodes()).count()
     };
     let frozen = set.clone();
@@ -130,4 +130,23 @@ fn a_change_of_a_frozen_set_of_many_members_copies_a_few_leaves() {
     let changed = copied(&set, &frozen);
     assert!(changed <= 40, "{changed} nodes for four changes");
     assert!(frozen.iter().eq(members));
+}
+
+#[test]
+fn an_index_changes_no_order_and_no_size() {
+    let (mut plain, mut indexed) = (SortedSet::default(), SortedSet::default());
+    indexed.put(b"gone", -0.0);
+    indexed.remove(b"gone");
+    for number in 0..400_u32 {
+        let member = "m".repeat(number as usize % 3) + (number % 50).to_string().trim_matches('0');
+        let before = plain.clone();
+        for set in [&mut plain, &mut indexed] {
+            set.put(member.as_bytes(), f64::from(number));
+        }
+        assert_eq!(plain.index.is_some(), plain.len() > LISTPACK_ENTRIES_MAX);
+        assert!(plain.iter_from_position(1 << 31).eq(indexed.iter_from_position(1 << 31)));
+        assert!(plain.iter_from_item(3).eq(indexed.iter_from_item(3)));
+        assert_eq!(plain.heap_bytes(), indexed.tree().heap_bytes() + indexed.scores.heap_bytes());
+        assert_eq!(before.differing_members(&indexed), [member.as_bytes()]);
+    }
 }

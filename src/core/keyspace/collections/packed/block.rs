@@ -1,0 +1,205 @@
+//! The single allocation of a leaf: a reference count, its out-of-line parts, and a buffer.
+//!
+//! The buffer starts with the number of items, followed by the items. Their end offsets grow downward from its end, and the free space
+//! lies between. Numbers take two bytes. Most keys have one small leaf, so separate allocations would double their memory.
+//!
+//! Invariant: a block that is shared never changes. Each method that writes makes a copy first, if necessary.
+
+use std::ops::Range;
+use std::ptr::NonNull;
+use std::sync::Arc;
+
+use triomphe::ThinArc;
+
+use crate::keyspace::collections::relocation::Relocation;
+
+/// The size of the count, and of each offset.
+pub const NUMBER_BYTES: usize = 2;
+/// The reference count, the pointer to the large parts, and the buffer's length.
+const HEADER_BYTES: usize = 3 * size_of::<usize>();
+/// A leaf stays well below this, even with the item for which it was split.
+static ZEROS: [u8; 4096] = [0; 4096];
+
+#[derive(Clone, Debug, Default)]
+struct LargeParts(Vec<Option<Arc<[u8]>>>);
+
+#[derive(Clone, Debug)]
+pub struct Block(ThinArc<Option<Box<LargeParts>>, u8>);
+
+impl Block {
+    /// An empty block with room for `count` items of `bytes` in total.
+    pub fn with_room(count: usize, bytes: usize) -> Self {
+        let allocated = size_class(HEADER_BYTES + NUMBER_BYTES * (1 + count) + bytes);
+        Self(ThinArc::from_header_and_slice(None, &ZEROS[..allocated - HEADER_BYTES]))
+    }
+
+    #[inline]
+    pub fn buffer(&self) -> &[u8] {
+        &self.0.slice
+    }
+
+    #[inline]
+    pub fn large(&self) -> &[Option<Arc<[u8]>>] {
+        self.0.header.header.as_ref().map_or(&[], |parts| &parts.0)
+    }
+
+    #[inline]
+    pub fn len(&self) -> usize {
+        number_at(self.buffer(), 0)
+    }
+
+    /// Where an item starts in the buffer. For the length, that is the end of the last item.
+    #[inline]
+    pub fn start(&self, at: usize) -> usize {
+        if at == 0 { NUMBER_BYTES } else { number_at(self.buffer(), self.buffer().len() - NUMBER_BYTES * at) }
+    }
+
+    /// Where each item ends.
+    #[inline]
+    pub fn ends(&self) -> impl Iterator<Item = usize> {
+        self.buffer().as_rchunks().1.iter().rev().take(self.len()).map(|end| usize::from(u16::from_ne_bytes(*end)))
+    }
+
+    pub fn item_bytes(&self) -> usize {
+        self.start(self.len()) - NUMBER_BYTES
+    }
+
+    /// How much of the allocation is in use.
+    pub fn used_bytes(&self) -> usize {
+        HEADER_BYTES + self.start(self.len()) + NUMBER_BYTES * self.len()
+    }
+
+    pub fn allocated_bytes(&self) -> usize {
+        HEADER_BYTES + self.buffer().len()
+    }
+
+    #[inline]
+    pub fn buffer_mut(&mut self) -> &mut [u8] {
+        self.reserve(0, 0);
+        self.own_buffer()
+    }
+
+    pub fn edit_large<R>(&mut self, edit: impl FnOnce(&mut Vec<Option<Arc<[u8]>>>) -> R) -> R {
+        self.reserve(0, 0);
+        self.with_own_header(|header| {
+            let result = edit(&mut header.get_or_insert_default().0);
+            header.take_if(|parts| parts.0.is_empty());
+            result
+        })
+    }
+
+    /// Makes room for a new item at `at`, and returns its bytes.
+    #[inline]
+    pub fn insert(&mut self, at: usize, bytes: usize) -> &mut [u8] {
+        self.reserve(1, bytes);
+        let len = self.len();
+        let later = self.start(at)..self.start(len);
+        let start = later.start;
+        let buffer = self.own_buffer();
+        let own_end = buffer.len() - NUMBER_BYTES * (at + 1);
+        if at < len {
+            buffer.copy_within(later, start + bytes);
+            let lowest = buffer.len() - NUMBER_BYTES * (len + 1);
+            buffer.copy_within(lowest + NUMBER_BYTES..own_end + NUMBER_BYTES, lowest);
+            shift(&mut buffer[lowest..own_end], bytes as u16);
+        }
+        set_number(buffer, own_end, start + bytes);
+        set_number(buffer, 0, len + 1);
+        &mut buffer[start..start + bytes]
+    }
+
+    pub fn remove(&mut self, items: Range<usize>) {
+        let len = self.len();
+        let start = self.start(items.start);
+        let later = self.start(items.end)..self.start(len);
+        let buffer = self.buffer_mut();
+        let ends = buffer.len() - NUMBER_BYTES * len..buffer.len() - NUMBER_BYTES * items.end;
+        shift(&mut buffer[ends.clone()], ((later.start - start) as u16).wrapping_neg());
+        buffer.copy_within(ends.clone(), ends.start + NUMBER_BYTES * items.len());
+        buffer.copy_within(later, start);
+        set_number(buffer, 0, len - items.len());
+    }
+
+    /// Makes it unshared, with room for `count` more items of `bytes` in total.
+    #[inline]
+    pub fn reserve(&mut self, count: usize, bytes: usize) {
+        if self.is_shared() || count > 0 && self.used_bytes() + NUMBER_BYTES * count + bytes > self.allocated_bytes() {
+            self.reallocate(count, bytes);
+        }
+    }
+
+    /// Moves it to the smallest allocation that has such room.
+    #[inline(never)]
+    pub fn reallocate(&mut self, count: usize, bytes: usize) {
+        let mut moved = Self::with_room(self.len() + count, self.item_bytes() + bytes);
+        let items = &self.buffer()[..self.start(self.len())];
+        let ends = &self.buffer()[self.buffer().len() - NUMBER_BYTES * self.len()..];
+        let buffer = moved.own_buffer();
+        let ends_at = buffer.len() - ends.len();
+        buffer[..items.len()].copy_from_slice(items);
+        buffer[ends_at..].copy_from_slice(ends);
+        let large = if self.is_shared() { self.0.header.header.clone() } else { self.with_own_header(Option::take) };
+        moved.with_own_header(|header| *header = large);
+        *self = moved;
+    }
+
+    pub fn relocate(&mut self, step: &mut Relocation) {
+        if self.is_shared() {
+            return;
+        }
+        if step.wants(self.buffer()) {
+            self.reallocate(0, 0);
+        }
+        self.with_own_header(|header| {
+            let Some(parts) = header else { return };
+            if step.wants(&**parts) {
+                let moved = Box::new(std::mem::take(&mut **parts));
+                *parts = moved;
+            }
+            step.vector(&mut parts.0);
+            for part in parts.0.iter_mut().flatten() {
+                if Arc::strong_count(part) == 1 && step.wants(&**part) {
+                    *part = Arc::from(&**part);
+                }
+            }
+        });
+    }
+
+    #[inline]
+    fn is_shared(&self) -> bool {
+        !self.0.with_arc(triomphe::Arc::is_unique)
+    }
+
+    #[inline]
+    fn own_buffer(&mut self) -> &mut [u8] {
+        let mut buffer =
+            self.0.with_arc_mut(|arc| NonNull::from(triomphe::Arc::get_mut(arc).expect("unshared").slice_mut()));
+        // SAFETY: `get_mut` has proved that this is the only handle, and it stays borrowed for as long as the result.
+        unsafe { buffer.as_mut() }
+    }
+
+    fn with_own_header<R>(&mut self, edit: impl FnOnce(&mut Option<Box<LargeParts>>) -> R) -> R {
+        self.0.with_arc_mut(|arc| edit(triomphe::Arc::get_mut(arc).expect("unshared").header_mut()))
+    }
+}
+
+/// The size that jemalloc would allocate anyway: a multiple of 16, with four sizes for each doubling.
+fn size_class(bytes: usize) -> usize {
+    bytes.next_multiple_of((bytes.next_power_of_two() / 8).max(16))
+}
+
+#[inline]
+fn number_at(buffer: &[u8], at: usize) -> usize {
+    usize::from(u16::from_ne_bytes(buffer[at..at + NUMBER_BYTES].try_into().expect("two bytes")))
+}
+
+#[inline]
+fn set_number(buffer: &mut [u8], at: usize, number: usize) {
+    buffer[at..at + NUMBER_BYTES].copy_from_slice(&(number as u16).to_ne_bytes());
+}
+
+fn shift(offsets: &mut [u8], by: u16) {
+    for offset in offsets.as_chunks_mut().0 {
+        *offset = u16::from_ne_bytes(*offset).wrapping_add(by).to_ne_bytes();
+    }
+}
