@@ -16,6 +16,8 @@ use crate::topology::Database;
 pub const PREFETCHED_ENTRIES: usize = 32;
 /// Fewer reads have too few misses to overlap.
 const PREFETCHED_READS_MIN: usize = 4;
+/// The data of more keys would not stay in the L2 cache.
+pub const PREFETCHED_KEYS_MAX: usize = 1024;
 
 impl Store {
     /// Prefetches the record of each write's first key, which can be found without parsing the whole request.
@@ -28,6 +30,14 @@ impl Store {
         if reads.len() >= PREFETCHED_READS_MIN {
             let key = |(database, request)| Some((self, FullKey::new(database, second_argument(request)?)));
             Self::prefetch_keys(reads.take(PREFETCHED_ENTRIES).filter_map(key));
+        }
+    }
+
+    /// The same for the keys of one command.
+    pub fn prefetch_many<'a>(&self, database: Database, keys: impl ExactSizeIterator<Item = &'a [u8]>) {
+        let mut keys = keys.take(PREFETCHED_KEYS_MAX).map(|key| (self, FullKey::new(database, key)));
+        while keys.len() >= PREFETCHED_READS_MIN {
+            Self::prefetch_keys(keys.by_ref().take(PREFETCHED_ENTRIES));
         }
     }
 

@@ -33,6 +33,15 @@ pub fn put_ordinal(out: &mut Vec<u8>, ordinal: u32) {
 
 /// Checks that all of `body` is a split command with its parts in order. `spans` is scratch space.
 pub fn check(body: &[u8], spans: &mut Vec<Span>) -> Result<(), MalformedSplit> {
+    check_each(body, spans, |_, _| {})
+}
+
+/// The same, and shows each part with the positions of its arguments to `visit`.
+pub fn check_each<'a>(
+    body: &'a [u8],
+    spans: &mut Vec<Span>,
+    mut visit: impl FnMut(SplitPart<'a>, &[Span]),
+) -> Result<(), MalformedSplit> {
     let (mut rest, mut before) = (body, None);
     while !rest.is_empty() {
         let part = next_part(&mut rest, spans).ok_or(MalformedSplit)?;
@@ -40,6 +49,7 @@ pub fn check(body: &[u8], spans: &mut Vec<Span>) -> Result<(), MalformedSplit> {
             return Err(MalformedSplit);
         }
         before = Some(part.ordinal);
+        visit(part, spans);
     }
     before.map(|_| ()).ok_or(MalformedSplit)
 }

@@ -11,6 +11,7 @@
 use super::Applied;
 use super::bounds::may_repeat_values;
 use super::entry::rejected;
+use super::prefetch::{PREFETCHED_ENTRIES, PREFETCHED_KEYS_MAX};
 use super::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCache};
 use crate::keyspace::Apply;
 use crate::keyspace::call::scope::Scope;
@@ -81,19 +82,30 @@ impl Apply<'_> {
         resp3: bool,
         out: &mut Vec<u8>,
     ) -> Result<Applied, EntryError> {
-        split::check(body, spans).map_err(|_| EntryError::Malformed("not a split command"))?;
-        let (mut rest, mut too_long, key_bytes_max) = (body, false, self.limits().key_bytes_max as usize);
-        while let Some(SplitPart { ordinal, request }) = split::next_part(&mut rest, spans) {
+        let key_bytes_max = self.limits().key_bytes_max as usize;
+        let (mut refusal, mut too_long) = (None, false);
+        let mut keys = Vec::with_capacity(PREFETCHED_ENTRIES);
+        let checked = split::check_each(body, spans, |SplitPart { ordinal, request }, spans| {
             let args = Args::new(request, spans);
-            let Ok(spec) = resolve(args) else { continue };
+            let Some(spec) = resolve(args).ok().filter(|_| refusal.is_none()) else { return };
             if let Some(slot) = self.foreign_slot(spec, args) {
-                return Ok(Applied::NotOwner(slot));
+                refusal = Some(Applied::NotOwner(slot));
+            } else if self.reply_cache.judge(part_of(identity, ordinal), self.log_time()) == CacheLookup::Forgotten {
+                refusal = Some(Applied::Forgotten);
             }
-            if self.reply_cache.judge(part_of(identity, ordinal), self.log_time()) == CacheLookup::Forgotten {
-                return Ok(Applied::Forgotten);
+            for span in spec.key_positions(args).map(|position| spans[position]) {
+                let key = &request[span.start as usize..span.end as usize];
+                too_long |= key.len() > key_bytes_max;
+                if keys.len() < PREFETCHED_KEYS_MAX {
+                    keys.push(key);
+                }
             }
-            too_long |= spec.key_positions(args).any(|position| args.get(position).len() > key_bytes_max);
+        });
+        checked.map_err(|_| EntryError::Malformed("not a split command"))?;
+        if let Some(refusal) = refusal {
+            return Ok(refusal);
         }
+        self.prefetch_many(self.scope.selection.database, keys.into_iter());
         let (mut rest, mut seeds, mut all) = (body, Random::new(seed), Applied::Repeated);
         while let Some(SplitPart { ordinal, request }) = split::next_part(&mut rest, spans) {
             let (args, seed) = (Args::new(request, spans), seeds.next());

@@ -42,6 +42,7 @@ fn get(call: &mut ReadCall<'_>) -> CommandResult {
 }
 
 fn mget(call: &mut ReadCall<'_>) -> CommandResult {
+    call.keyspace.prefetch_many(call.selection.database, call.args.from(1));
     call.reply.array(call.args.len() - 1);
     for key in call.args.from(1) {
         // A key of another type counts as absent here.
