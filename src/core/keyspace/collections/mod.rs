@@ -4,3 +4,4 @@ pub(super) mod cache_lines;
 pub(super) mod chunk_map;
 pub(super) mod packed;
 pub mod relocation;
+pub(super) mod vectors;

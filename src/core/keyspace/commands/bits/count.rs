@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, integer, meter};
+use crate::keyspace::collections::vectors::with_wide_vectors;
 use crate::keyspace::value::Text;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
@@ -37,7 +38,10 @@ fn count_ones(bytes: &[u8], range: &Range<u64>) -> u64 {
     let edges = (range.start..whole.start * 8).chain(whole.end * 8..range.end);
     let ones = edges.filter(|&at| bit(bytes, at)).count() as u64;
     let (words, rest) = bytes[whole.start as usize..whole.end as usize].as_chunks::<8>();
-    let in_words: u64 = words.iter().map(|word| u64::from(u64::from_ne_bytes(*word).count_ones())).sum();
+    let in_words: u64 = with_wide_vectors(
+        #[inline(always)]
+        || words.iter().map(|word| u64::from(u64::from_ne_bytes(*word).count_ones())).sum(),
+    );
     ones + in_words + rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>()
 }
 

@@ -41,7 +41,7 @@ fn pfcount(call: &mut ReadCall<'_>) -> CommandResult {
         meter::charge(PASS_STEPS + ESTIMATE_STEPS)?;
         let mut ranks = [0; REGISTERS];
         unite(call.args.from(1).map(|key| call.text(key)), &mut ranks)?;
-        estimate(&count_ranks(ranks.iter().copied()))
+        estimate(&count_ranks(&ranks))
     };
     call.reply.integer(count);
     Ok(())

@@ -1,6 +1,8 @@
 //! The dense encoding: six bits per register, lowest bits first, so four registers take three bytes.
 
+use super::registers::Ranks;
 use super::registers::{Observation, REGISTERS};
+use crate::keyspace::collections::vectors::with_wide_vectors;
 
 /// The size of all registers.
 pub const BYTES: usize = REGISTERS / 4 * 3;
@@ -17,8 +19,33 @@ pub fn get(bytes: &[u8], index: usize) -> u8 {
     rank_in(word_of(bytes.as_chunks().0[index / 4]), index % 4)
 }
 
-pub fn ranks(bytes: &[u8]) -> impl Iterator<Item = u8> {
-    bytes.as_chunks().0.iter().flat_map(|four| [0, 1, 2, 3].map(|place| rank_in(word_of(*four), place)))
+/// Raises each of `ranks` to its register.
+pub fn unite_into(bytes: &[u8], ranks: &mut Ranks) {
+    with_wide_vectors(
+        #[inline(always)]
+        || {
+            for (&[a, b, c], four) in bytes.as_chunks::<3>().0.iter().zip(ranks.as_chunks_mut::<4>().0) {
+                four[0] = four[0].max(a & 63);
+                four[1] = four[1].max((a >> 6 | b << 2) & 63);
+                four[2] = four[2].max((b >> 4 | c << 4) & 63);
+                four[3] = four[3].max(c >> 2);
+            }
+        },
+    );
+}
+
+/// Sets all registers.
+pub fn overwrite(bytes: &mut [u8], ranks: &Ranks) {
+    with_wide_vectors(
+        #[inline(always)]
+        || {
+            for (three, &[a, b, c, d]) in bytes.as_chunks_mut::<3>().0.iter_mut().zip(ranks.as_chunks::<4>().0) {
+                three[0] = a | b << 6;
+                three[1] = b >> 2 | c << 4;
+                three[2] = c >> 4 | d << 2;
+            }
+        },
+    );
 }
 
 /// Raises a register to at least this rank.

@@ -3,6 +3,7 @@
 //! The estimator is the improved raw one of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017). It needs
 //! only operations that IEEE 754 rounds exactly, so all replicas agree.
 
+use crate::keyspace::collections::vectors::with_wide_vectors;
 use crate::keyspace::value::murmur_64a;
 
 /// How many bits of a hash select the register.
@@ -37,9 +38,22 @@ impl Observation {
 }
 
 /// Builds a histogram of the ranks.
-pub fn count_ranks(ranks: impl Iterator<Item = u8>) -> RankCounts {
+pub fn count_ranks(ranks: &Ranks) -> RankCounts {
     let mut counts = [0; 64];
-    ranks.for_each(|rank| counts[usize::from(rank & 63)] += 1);
+    // A block has few distinct ranks, and comparing all its bytes with each of them is faster than counting byte by byte.
+    with_wide_vectors(
+        #[inline(always)]
+        || {
+            for block in ranks.as_chunks::<128>().0 {
+                let lowest = block.iter().copied().fold(u8::MAX, u8::min);
+                let highest = block.iter().copied().fold(0, u8::max);
+                for rank in lowest..highest + 1 {
+                    let equal = block.iter().fold(0_u8, |sum, other| sum.wrapping_add(u8::from(*other == rank)));
+                    counts[usize::from(rank & 63)] += u32::from(equal);
+                }
+            }
+        },
+    );
     counts
 }
 

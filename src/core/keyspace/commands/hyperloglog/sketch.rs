@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::dense;
-use super::registers::{Observation, REGISTERS, RankCounts, Ranks, count_ranks, estimate};
+use super::registers::{Observation, REGISTERS, RankCounts, Ranks, estimate};
 use super::sparse::{self, RankRun, RunStart};
 use crate::keyspace::call::{ErrorReply, meter};
 use crate::keyspace::value::{Text, Value};
@@ -72,7 +72,7 @@ impl<'a> Sketch<'a> {
         meter::spend(ESTIMATE_STEPS);
         self.report_pass();
         if self.is_dense() {
-            return estimate(&count_ranks(dense::ranks(self.registers())));
+            return super::recent::count(self.registers());
         }
         let mut counts: RankCounts = [0; 64];
         self.runs().for_each(|run| counts[usize::from(run.rank)] += run.length as u32);
@@ -83,7 +83,7 @@ impl<'a> Sketch<'a> {
     pub fn unite_into(&self, ranks: &mut Ranks) {
         self.report_pass();
         if self.is_dense() {
-            dense::ranks(self.registers()).enumerate().for_each(|(at, own)| ranks[at] = own.max(ranks[at]));
+            dense::unite_into(self.registers(), ranks);
         }
         for run in self.runs().filter(|run| run.rank > 0) {
             ranks[run.start.index..][..run.length].iter_mut().for_each(|rank| *rank = run.rank.max(*rank));
@@ -96,11 +96,15 @@ impl<'a> Sketch<'a> {
         self.0.to_mut()[HEAD_BYTES - 1] |= STALE;
     }
 
-    /// Merges `ranks` into this sketch.
+    /// Raises the registers to `ranks`, which must include this sketch.
     pub fn merge(&mut self, ranks: &Ranks) {
         meter::spend(2 * PASS_STEPS);
-        let (mut from, ranked) = (RunStart::default(), ranks.iter().enumerate().filter(|(_, rank)| **rank > 0));
-        ranked.for_each(|(index, &rank)| self.raise(&mut from, Observation { index, rank }));
+        if self.is_dense() {
+            dense::overwrite(&mut self.0.to_mut()[HEAD_BYTES..], ranks);
+        } else {
+            let (mut from, ranked) = (RunStart::default(), ranks.iter().enumerate().filter(|(_, rank)| **rank > 0));
+            ranked.for_each(|(index, &rank)| self.raise(&mut from, Observation { index, rank }));
+        }
         self.0.to_mut()[HEAD_BYTES - 1] |= STALE;
     }
 

@@ -8,6 +8,8 @@
 //!
 //! The same registers have many valid encodings. Runs are split and joined exactly as in Redis, so that the bytes match.
 
+use std::hint::select_unpredictable;
+
 use super::registers::{Observation, REGISTERS};
 use crate::keyspace::call::meter;
 
@@ -51,9 +53,13 @@ impl RankRun {
     fn at(bytes: &[u8], start: RunStart) -> Option<Self> {
         let first = *bytes.get(start.offset)?;
         let (rank, length, bytes) = match first >> 6 {
-            0 => (0, usize::from(first), 1),
             1 => (0, usize::from(first & 63) << 8 | usize::from(*bytes.get(start.offset + 1)?), 2),
-            _ => ((first >> 2 & 31) + 1, usize::from(first & 3), 1),
+            // A branch between the two short forms would often be mispredicted.
+            form => {
+                let is_empty = form == 0;
+                let rank = select_unpredictable(is_empty, 0, (first >> 2 & 31) + 1);
+                (rank, usize::from(select_unpredictable(is_empty, first, first & 3)), 1)
+            }
         };
         Some(Self { start, rank, length: length + 1, bytes })
     }
