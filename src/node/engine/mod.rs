@@ -392,6 +392,9 @@ impl Engine {
 
     /// Runs all replicas that have work, until none has.
     pub fn turn(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
+        while let Some(shard) = self.run_queue.pop_deferred() {
+            self.mark(shard);
+        }
         let mut may_evict = true;
         self.run_readers(now);
         loop {
@@ -412,6 +415,11 @@ impl Engine {
         }
         self.peers.frame_term_checks();
         self.shared.memory.publish();
+    }
+
+    /// Whether the last turn has left work for the next one, which should then follow at once.
+    pub const fn wants_turn(&self) -> bool {
+        self.run_queue.has_deferred()
     }
 
     /// Takes the next batch to write and sync, unless it is empty or another is in flight.
@@ -506,6 +514,9 @@ impl Engine {
         }
         if replica.follow_leadership(&mut turn) {
             self.leadership_changed(&replica);
+        }
+        if replica.log().backlog().awaits_next_turn() {
+            self.run_queue.defer(shard);
         }
         replica.after_apply(&mut turn);
         self.drive_moves(&mut replica, &mut turn);

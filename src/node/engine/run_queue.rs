@@ -13,6 +13,8 @@ pub struct RunQueue {
     reading_ahead: Vec<ShardId>,
     /// Replicas whose state is new, so that their pub/sub feeds must be restarted.
     new_states: Vec<ShardId>,
+    /// Replicas that continue in the next turn.
+    deferred: Vec<ShardId>,
 }
 
 impl RunQueue {
@@ -63,6 +65,18 @@ impl RunQueue {
 
     pub fn drain_read_ahead(&mut self) -> std::vec::Drain<'_, ShardId> {
         self.reading_ahead.drain(..)
+    }
+
+    pub fn defer(&mut self, shard: ShardId) {
+        self.deferred.push(shard);
+    }
+
+    pub fn pop_deferred(&mut self) -> Option<ShardId> {
+        self.deferred.pop()
+    }
+
+    pub const fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
     }
 
     pub fn note_new_state(&mut self, shard: ShardId) {

@@ -183,6 +183,9 @@ impl Worker {
             clock()
         };
         self.engine.turn(now, wall, &mut self.replies);
+        if self.engine.wants_turn() {
+            self.engines.inbox(self.index).wake();
+        }
         self.flush(is_marked, now, wall);
         self.count_time(began, clock().0);
     }

@@ -63,6 +63,12 @@ impl SlowLimit {
         self.work.get().slow_steps()
     }
 
+    /// Whether further entries should wait for the next turn, so that a long pipeline of nearly slow writes cannot delay heartbeats.
+    #[inline]
+    pub const fn ends_turn(&self) -> bool {
+        self.work.get().is_nearly_exhausted()
+    }
+
     /// Begins the next turn.
     pub fn renew(&self) {
         self.work.set(TurnWork::new(self.slow_steps()));

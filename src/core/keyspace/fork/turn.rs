@@ -43,9 +43,14 @@ impl TurnWork {
         steps >= self.slow_steps / NOTABLE_ONE_IN
     }
 
-    /// Whether the turn has no room for these steps. A fork ends the turn, so a long pipeline of nearly slow writes cannot delay heartbeats.
+    /// Whether the turn has no room for these steps.
     pub const fn is_exhausted_by(self, steps: u64) -> bool {
         self.is_notable(steps) && self.spent.saturating_add(steps) >= self.allowance()
+    }
+
+    /// Whether the next write might need a fork only because of the earlier ones. Its estimate and its attempt may both count.
+    pub const fn is_nearly_exhausted(self) -> bool {
+        self.spent > 0 && self.spent > self.slow_steps.saturating_mul(ALLOWANCE_THRESHOLDS - 2)
     }
 
     pub const fn needs_fork(self, steps: u64) -> bool {

@@ -100,6 +100,12 @@ impl Backlog {
         std::mem::replace(&mut self.has_new_chunk, false)
     }
 
+    /// Whether entries wait because this turn has done enough work.
+    #[inline]
+    pub fn awaits_next_turn(&self) -> bool {
+        self.steps.ends_turn() && !self.is_empty() && !self.is_on_fork()
+    }
+
     /// The threshold for slow commands.
     #[inline]
     pub(in crate::node::replica) const fn steps(&self) -> &SlowLimit {

@@ -45,7 +45,7 @@ struct Stop {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cause {
-    /// The part waits for the script budget or for a read.
+    /// The part waits for the script budget, for a read, or for the next turn.
     Waits,
     /// It needs a fork.
     Slow,
@@ -191,7 +191,10 @@ impl Replica {
             }
             for part in ahead.drain(..) {
                 let follows_read = part.number == 0 && !self.answer_before(part.index, turn);
-                if follows_read || !self.log.backlog().may_run_scripts() && has_scripts(&part, turn.spans) {
+                if follows_read
+                    || self.log.backlog().steps().ends_turn()
+                    || !self.log.backlog().may_run_scripts() && has_scripts(&part, turn.spans)
+                {
                     return Some(Stop { place: (part.index, part.number), cause: Cause::Waits });
                 }
                 if let Some(cause) = self.apply_part(&part, turn) {

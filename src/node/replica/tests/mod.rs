@@ -250,6 +250,7 @@ impl Trio {
                 engine.turn(now, wall, &mut self.told);
             }
             has_forked |= !self.stalled_forks.contains(&node) && engine.run_forks(now, wall, &mut self.told);
+            has_forked |= engine.wants_turn();
             engine.read_ahead(now, wall, &mut self.told);
             for (to, outbox) in engine.peers_mut() {
                 let mut frames = std::mem::take(&mut outbox.frames);
