@@ -1,7 +1,7 @@
 //! Node connections: their input and output buffers, and the reassembly of fragmented messages.
 //!
 //! A reply goes to its client only when it is complete, so losing the node connection in the middle costs a retry, not the client's
-//! connection. The reassembly buffer grows only with the bytes actually received.
+//! connection. The reassembly buffer starts with room for one fragment, and grows only with the bytes actually received.
 
 use std::ops::{Index, IndexMut};
 use std::time::Duration;
@@ -17,7 +17,8 @@ use crate::cluster_view::last_status::LastStatus;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::connection::outbox::{COPY_BYTES_MAX, Outbox};
 use crate::protocol::internal::frame::{
-    FLAG_MORE, FrameError, HEADER_BYTES, Kind, PIECE_BYTES_MAX, RawFrame, ReplyHead, RequestHead, put_message,
+    FLAG_MORE, FrameError, HEADER_BYTES, Kind, PIECE_BYTES_MAX, PartialFrame, RawFrame, ReplyHead, RequestHead,
+    put_message,
 };
 use crate::protocol::reports::memory::MemoryReport;
 use crate::proxy::raft::pacing::Flow;
@@ -70,6 +71,8 @@ pub struct Link {
     /// Whether it was sent the newest load report.
     pub has_load_report: bool,
     input: Vec<u8>,
+    /// The fragment of a long reply that is arriving. `input` is empty meanwhile.
+    partial: Option<PartialFrame>,
     cut: Option<(Kind, Vec<u8>)>,
     /// How much of that message was dropped, if it is a reply that does not fit the memory.
     skipped_bytes: Option<usize>,
@@ -99,6 +102,7 @@ impl Link {
             has_load_report: false,
             input: Vec::new(),
             cut: None,
+            partial: None,
             skipped_bytes: None,
         }
     }
@@ -121,6 +125,7 @@ impl Link {
         self.roster = CachedRoster::default();
         self.input = Vec::new();
         self.cut = None;
+        self.partial = None;
         self.skipped_bytes = None;
     }
 
@@ -130,8 +135,25 @@ impl Link {
     }
 
     /// Buffers the bytes of an incomplete frame.
-    pub fn keep_input(&mut self, bytes: Vec<u8>) {
+    pub fn keep_input(&mut self, mut bytes: Vec<u8>) {
+        if let Some((frame, arrived)) = PartialFrame::begin(&bytes) {
+            bytes.reserve(frame.missing - arrived.len());
+        }
         self.input = bytes;
+    }
+
+    /// If this incomplete frame is a fragment of a reply, returns what has arrived. The rest then comes from [`Self::continue_fragment`].
+    pub fn begin_fragment<'a>(&mut self, bytes: &'a [u8]) -> Option<RawFrame<'a>> {
+        let (frame, arrived) = PartialFrame::begin(bytes)?;
+        self.partial = Some(frame).filter(|frame| frame.kind == Kind::Reply && (frame.more || self.is_cut()));
+        self.continue_fragment(arrived)
+    }
+
+    #[inline]
+    pub fn continue_fragment<'a>(&mut self, bytes: &'a [u8]) -> Option<RawFrame<'a>> {
+        let frame = self.partial.as_mut()?.take(bytes);
+        self.partial.take_if(|partial| partial.missing == 0);
+        Some(frame)
     }
 
     /// Appends a request to the output buffer.
@@ -174,7 +196,8 @@ impl Link {
 
     /// Adds a frame to a fragmented message, and returns the message once it is complete.
     pub fn gather(&mut self, frame: RawFrame<'_>, bytes_max: usize) -> Result<Option<Bytes>, FrameError> {
-        let (kind, pieces) = self.cut.get_or_insert_with(|| (frame.kind, Vec::new()));
+        let (kind, pieces) =
+            self.cut.get_or_insert_with(|| (frame.kind, Vec::with_capacity(PIECE_BYTES_MAX + COPY_BYTES_MAX)));
         if *kind != frame.kind {
             return Err(FrameError::Interleaved);
         }

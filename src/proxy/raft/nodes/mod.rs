@@ -347,9 +347,21 @@ impl Frontend<RaftShards> {
     fn take_frames(&mut self, node: NodeIndex, buffer: &[u8]) -> Result<usize, LinkError> {
         let mut taken = 0;
         let mut has_response = false;
+        if let Some(frame) = self.backend.links[node].continue_fragment(buffer) {
+            taken = frame.consumed;
+            has_response = true;
+            self.take_frame(node, frame)?;
+        }
         while let Some(frame) = split_frame(&buffer[taken..])? {
             taken += frame.consumed;
             has_response |= !matches!(frame.kind, Kind::Messages | Kind::Status);
+            self.take_frame(node, frame)?;
+        }
+        if buffer.len() - taken > LONG_FRAME_BYTES
+            && let Some(frame) = self.backend.links[node].begin_fragment(&buffer[taken..])
+        {
+            taken = buffer.len();
+            has_response = true;
             self.take_frame(node, frame)?;
         }
         if has_response {

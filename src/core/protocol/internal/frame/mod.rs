@@ -18,7 +18,8 @@ mod status;
 
 pub use head::{REPLY_HEAD_BYTES, REQUEST_HEAD_BYTES, ReadLevel, ReplyHead, RequestHead};
 pub use pieces::{
-    Assembler, RawFrame, WholeMessage, append_piece, put_body, put_message, put_numbered, split_frame, split_numbered,
+    Assembler, PartialFrame, RawFrame, WholeMessage, append_piece, put_body, put_message, put_numbered, split_frame,
+    split_numbered,
 };
 pub use refusal::{Refusal, RefusalReason};
 pub use status::{Heartbeat, NodeStatus, Progress, ReplicaStatus, Role};

@@ -13,6 +13,31 @@ pub struct RawFrame<'a> {
     pub consumed: usize,
 }
 
+/// A frame whose payload is passed on as it arrives, which saves collecting it first.
+#[derive(Clone, Copy, Debug)]
+pub struct PartialFrame {
+    pub kind: Kind,
+    pub more: bool,
+    /// How much of the payload has not been taken yet.
+    pub missing: usize,
+}
+
+impl PartialFrame {
+    /// Reads a header that [`split_frame`] has accepted. Also returns the bytes after it.
+    pub fn begin(buffer: &[u8]) -> Option<(Self, &[u8])> {
+        let (&[length @ .., kind, flags], rest) = buffer.split_first_chunk::<HEADER_BYTES>()?;
+        let missing = (u32::from_le_bytes(length) as usize).checked_sub(2)?;
+        Some((Self { kind: Kind::from_byte(kind)?, more: flags & FLAG_MORE != 0, missing }, rest))
+    }
+
+    /// Takes its next bytes, as if they were a fragment of their own.
+    pub fn take<'a>(&mut self, buffer: &'a [u8]) -> RawFrame<'a> {
+        let consumed = self.missing.min(buffer.len());
+        self.missing -= consumed;
+        RawFrame { kind: self.kind, more: self.more || self.missing > 0, payload: &buffer[..consumed], consumed }
+    }
+}
+
 /// Parses the first frame in `buffer`. Returns `None` if it is incomplete. An invalid header fails at once.
 #[inline]
 pub fn split_frame(buffer: &[u8]) -> Result<Option<RawFrame<'_>>, FrameError> {
