@@ -24,7 +24,7 @@ const PATTERNS: &str = "%R~prices:* ~key:* +@all -@admin -@dangerous +info";
 pub type Work = Box<dyn FnMut(&Meter)>;
 type Prepare = fn() -> Work;
 
-pub const CASES: [(&str, Prepare); 23] = [
+pub const CASES: [(&str, Prepare); 27] = [
     ("codec: parse GET", || parsed(get)),
     ("codec: parse SET of 100 bytes", || parsed(set)),
     ("codec: end of a reply of 100 bytes", reply_ends),
@@ -36,6 +36,9 @@ pub const CASES: [(&str, Prepare); 23] = [
     ("proxy over Raft: SET, 32 of one client", || raft::turns(set, 1, 32, b"+OK\r\n".len())),
     ("proxy over Raft: MGET of 10, one of each of 64 clients", || {
         raft::turns(multi_get, 64, 1, b"*10\r\n".len() + 10 * VALUE_BYTES)
+    }),
+    ("proxy over Raft: MULTI with a SET, one of each of 64 clients", || {
+        raft::turns(transaction, 64, 1, b"+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n".len())
     }),
     ("proxy over Redis: GET, 32 of one client", || redis::turns(get, 1, 32, VALUE_BYTES)),
     ("proxy over Redis: GET, one of each of 64 clients", || redis::turns(get, 64, 1, VALUE_BYTES)),
@@ -51,7 +54,10 @@ pub const CASES: [(&str, Prepare); 23] = [
     ("apply: decode and apply HSET", || applied(hash_set)),
     ("apply: decode and apply RPUSH", || applied(list_push)),
     ("apply: decode and apply XADD", || applied(stream_add)),
-    ("apply: parse and read GET", reads),
+    ("apply: decode and apply SET with EX", || applied(set_expiring)),
+    ("apply: decode and apply a script that limits a rate", || applied(rate_limiter)),
+    ("apply: parse and read GET", || reads(get)),
+    ("apply: parse and read MGET of 10", || reads(multi_get)),
 ];
 
 /// Work all of which counts.
@@ -81,6 +87,19 @@ fn multi_get(number: usize) -> Vec<u8> {
 
 fn set(number: usize) -> Vec<u8> {
     request(&[b"SET", &key(number), &[b'x'; 100]])
+}
+
+fn set_expiring(number: usize) -> Vec<u8> {
+    request(&[b"SET", &key(number), &[b'x'; 100], b"EX", b"600"])
+}
+
+fn transaction(number: usize) -> Vec<u8> {
+    [request(&[b"MULTI"]), set(number), request(&[b"EXEC"])].concat()
+}
+
+fn rate_limiter(number: usize) -> Vec<u8> {
+    let script = b"local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('EXPIRE', KEYS[1], 60) end return n";
+    request(&[b"EVAL", script, b"1", &[b"rate:", &key(number)[..]].concat()])
 }
 
 fn increment(number: usize) -> Vec<u8> {
@@ -198,12 +217,13 @@ fn applied(of: fn(usize) -> Vec<u8>) -> Work {
             let entry = Entry::decode(black_box(entry)).expect("our own bytes");
             black_box(keyspace.apply(&entry, &mut out)).expect("a good entry");
         }
+        assert_ne!(out[0], b'-', "{}", out.escape_ascii());
     })
 }
 
-fn reads() -> Work {
+fn reads(of: fn(usize) -> Vec<u8>) -> Work {
     let (keyspace, mut out, mut spans) = (filled(), Vec::with_capacity(4096), Vec::with_capacity(16));
-    let requests: Vec<Vec<u8>> = (0..OPERATIONS).map(get).collect();
+    let requests: Vec<Vec<u8>> = (0..OPERATIONS).map(of).collect();
     let at = ReadAt { clock: LogTime(2_000), selection: Selection::DEFAULT, resp3: false };
     counted(move || {
         for request in &requests {

@@ -120,7 +120,12 @@ fn node_answers(catalog: &Catalog, node: NodeIndex, frames: &[u8]) -> Vec<u8> {
                 let (head, body) = RequestHead::decode(message.payload).expect("our own bytes");
                 put_message(&mut out, Kind::Reply, |out| {
                     ReplyHead { id: head.id, index: APPLIED }.encode(out);
-                    out.extend_from_slice(&answers(body));
+                    // A transaction starts with the number of its watched keys, and has one command here.
+                    let queued = body.strip_prefix(&[0; 4]);
+                    if queued.is_some() {
+                        out.extend_from_slice(b"*1\r\n");
+                    }
+                    out.extend_from_slice(&answers(queued.unwrap_or(body)));
                 });
             }
             _ => {}
