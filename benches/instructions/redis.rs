@@ -35,7 +35,7 @@ impl Proxy {
             text += &format!("[[shard]]\nname = 'r{group}'\nkind = 'redis'\nservers = ['h:{}']\n", group + 1);
         }
         text += users;
-        let Ok(ShardsFile::Redis(config)) = ShardsFile::parse(&text, "shards.toml") else { panic!("{text}") };
+        let Ok(ShardsFile::Groups(config)) = ShardsFile::parse(&text, "shards.toml") else { panic!("{text}") };
         proxy.engine.follow(&Arc::new(config));
         let off = Meter { is_on: false };
         let is_ready = |proxy: &mut Self| {

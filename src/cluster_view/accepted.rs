@@ -18,7 +18,7 @@ use crate::net::tls::Keyring;
 use crate::protocol::prose::os_reason;
 use crate::storage::replacement::Replacement;
 use crate::storage::small_file::{FileRead, read_small};
-use crate::topology::{ConfigError, RedisConfig, ShardsFile};
+use crate::topology::{ConfigError, GroupsConfig, ShardsFile};
 
 /// Appended to the name of the operator's file.
 const SUFFIX: &str = ".accepted";
@@ -52,9 +52,9 @@ impl AcceptedFile {
 
     /// Waits while the operator's file may be half written: it was just modified, and lacks something that the saved copy has.
     pub async fn await_rest(&self, config: &Path) {
-        let Some(last) = self.read().map(ShardsFile::Redis) else { return };
+        let Some(last) = self.read().map(ShardsFile::Groups) else { return };
         let mut rested = None;
-        while let Ok(file @ ShardsFile::Redis(_)) = load_known(config)
+        while let Ok(file @ ShardsFile::Groups(_)) = load_known(config)
             && is_fresh(config)
             && rested.as_deref() != Some(file.text())
             && let Some(reduction) = file.reduction_of(&last)
@@ -75,7 +75,7 @@ impl AcceptedFile {
         }
         let Some(last) = self.read() else { return file.map(|file| (file, None)) };
         let reason = match &file {
-            Ok(ShardsFile::Redis(edit)) => {
+            Ok(ShardsFile::Groups(edit)) => {
                 edit.may_follow(&last).and_then(|_| ServerCertificates::new(Keyring::default()).load(edit)).err()
             }
             Ok(ShardsFile::Cluster(_)) => None,
@@ -83,11 +83,11 @@ impl AcceptedFile {
         };
         match (file, reason) {
             (Ok(file), None) => Ok((file, None)),
-            (_, reason) => Ok((ShardsFile::Redis(last), reason)),
+            (_, reason) => Ok((ShardsFile::Groups(last), reason)),
         }
     }
 
-    fn read(&self) -> Option<RedisConfig> {
+    fn read(&self) -> Option<GroupsConfig> {
         let name = self.0.display().to_string();
         let parsed = match read_small(&self.0) {
             FileRead::Missing => return None,
@@ -95,7 +95,7 @@ impl AcceptedFile {
             FileRead::Bytes(bytes) => ShardsFile::parse_bytes(&bytes, &name),
         };
         match parsed {
-            Ok(ShardsFile::Redis(config)) => return Some(config),
+            Ok(ShardsFile::Groups(config)) => return Some(config),
             Ok(ShardsFile::Cluster(_)) => tracing::warn!("{name} does not describe Redis shards, and has no effect"),
             Err(error) => tracing::warn!("cannot read the last accepted configuration: {error}"),
         }
@@ -103,7 +103,7 @@ impl AcceptedFile {
     }
 
     /// Saves the configuration that is applied from now on.
-    pub fn keep(&self, config: &RedisConfig, beside: &Path) {
+    pub fn keep(&self, config: &GroupsConfig, beside: &Path) {
         if let Err(reason) = self.write(config, beside) {
             tracing::warn!(
                 "{} cannot be kept for the next start ({reason}): a proxy that starts then would follow an edit that is refused now. \
@@ -123,7 +123,7 @@ impl AcceptedFile {
         }
     }
 
-    fn write(&self, config: &RedisConfig, beside: &Path) -> Result<(), String> {
+    fn write(&self, config: &GroupsConfig, beside: &Path) -> Result<(), String> {
         let text = &*config.text;
         let is_public = if config.users.is_empty() { all_may_read(beside) } else { Some(false) };
         // Passwords may have been added to the operator's file since, and its permissions tightened.
@@ -177,7 +177,7 @@ mod tests {
         let version = || accepted.load(&path).map(|(file, reason)| (file.version(), reason.unwrap_or_default()));
         edit(&text(1, "", &["a", "b"]));
         assert_eq!(version().unwrap(), (1, String::new()), "nothing was accepted before");
-        let ShardsFile::Redis(one) = accepted.load(&path).unwrap().0 else { panic!("it is one") };
+        let ShardsFile::Groups(one) = accepted.load(&path).unwrap().0 else { panic!("it is one") };
         accepted.keep(&one, &path);
         for (edited, expected, why) in [
             (text(2, "", &["a", "b", "c"]), 1, "it would re-map"),
@@ -219,7 +219,7 @@ mod tests {
         std::fs::write(&path, text(1, "", &["a"])).unwrap();
         let accepted = AcceptedFile::beside(&path);
         accepted.forget();
-        let ShardsFile::Redis(config) = accepted.load(&path).unwrap().0 else { panic!("it is one") };
+        let ShardsFile::Groups(config) = accepted.load(&path).unwrap().0 else { panic!("it is one") };
         accepted.keep(&config, &path);
         std::fs::write(&path, "version = 2\n[[node").unwrap();
         assert!(accepted.load(&path).is_ok());
@@ -235,7 +235,7 @@ mod tests {
             std::fs::write(&path, text(1, "", &["a"])).unwrap();
             std::fs::set_permissions(&path, PermissionsExt::from_mode(mode)).unwrap();
             let accepted = AcceptedFile::beside(&path);
-            let ShardsFile::Redis(config) = accepted.load(&path).unwrap().0 else { panic!("it is one") };
+            let ShardsFile::Groups(config) = accepted.load(&path).unwrap().0 else { panic!("it is one") };
             accepted.keep(&config, &path);
             assert_eq!(std::fs::metadata(&accepted.0).unwrap().permissions().mode() & 0o777, expected);
             assert_eq!(read_small(&accepted.0), FileRead::Bytes(config.text.as_bytes().to_vec()));
@@ -252,7 +252,7 @@ mod tests {
         let (path, other) = (home.path().join("shards.toml"), home.path().join("other.toml"));
         std::fs::write(&path, text(1, "", &["a"])).unwrap();
         let accepted = AcceptedFile::at(other.clone());
-        let ShardsFile::Redis(config) = accepted.load(&path).unwrap().0 else { panic!("it is one") };
+        let ShardsFile::Groups(config) = accepted.load(&path).unwrap().0 else { panic!("it is one") };
         let cluster = "version = 1\n[[node]]\nname = \"n\"\naddr = \"h:1\"\n[[shard]]\nname = \"s\"\nnodes = [\"n\"]\n";
         for theirs in ["notes\n", cluster] {
             std::fs::write(&other, theirs).unwrap();

@@ -76,7 +76,7 @@ pub fn warn_if_exposed(file: &ShardsFile, path: &Path) {
 pub fn load_known(path: &Path) -> Result<ShardsFile, ConfigError> {
     let file = judge(path, read_small(path), ShardsFile::parse_known)?;
     // No catalog will validate this file.
-    if matches!(file, ShardsFile::Redis(_)) {
+    if matches!(file, ShardsFile::Groups(_)) {
         check_names(&file, &path.display().to_string())?;
     }
     if let ShardsFile::Cluster(ShardsConfig { beyond: Some(error), .. }) = &file {

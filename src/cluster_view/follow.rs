@@ -14,7 +14,7 @@ use super::security::ServerCertificates;
 use super::watcher::{ConfigWatcher, WatchEvent, log_wait};
 use crate::net::tls::Keyring;
 use crate::topology::config::listed;
-use crate::topology::{RedisConfig, ShardsFile};
+use crate::topology::{GroupsConfig, ShardsFile};
 
 /// How often the TLS files for the servers are checked for changes.
 const CERTIFICATES_POLL: Duration = Duration::from_secs(2);
@@ -22,7 +22,7 @@ const CERTIFICATES_POLL: Duration = Duration::from_secs(2);
 /// The applied configuration and its reload status, for reporting.
 #[derive(Clone, Debug)]
 pub struct Followed {
-    pub config: Arc<RedisConfig>,
+    pub config: Arc<GroupsConfig>,
     /// What the last edit re-mapped, if it did.
     pub remapped: Option<String>,
     /// Why the file on disk is not applied.
@@ -37,9 +37,9 @@ pub struct Follow<F> {
     watcher: ConfigWatcher,
     followed: Followed,
     /// A draft that is not applied until it has rested.
-    waiting: Option<RedisConfig>,
+    waiting: Option<GroupsConfig>,
     /// An edit that is refused only until its certificates can be loaded.
-    uncertified: Option<RedisConfig>,
+    uncertified: Option<GroupsConfig>,
     keyring: Keyring,
     certificates: ServerCertificates,
     report: F,
@@ -50,7 +50,7 @@ impl<F: Fn(&Followed)> Follow<F> {
     /// every change.
     pub fn start(
         path: &Path,
-        config: Arc<RedisConfig>,
+        config: Arc<GroupsConfig>,
         accepted: AcceptedFile,
         keyring: Keyring,
         certificates: ServerCertificates,
@@ -110,15 +110,15 @@ impl<F: Fn(&Followed)> Follow<F> {
     }
 
     fn take_edit(&mut self, edit: ShardsFile, is_draft: bool) {
-        let current = ShardsFile::Redis(RedisConfig::clone(&self.followed.config));
+        let current = ShardsFile::Groups(GroupsConfig::clone(&self.followed.config));
         let reduction = edit.reduction_of(&current).filter(|_| is_draft);
         (self.waiting, self.uncertified) = (None, None);
         match (edit, reduction) {
-            (ShardsFile::Redis(config), Some(reduction)) => {
+            (ShardsFile::Groups(config), Some(reduction)) => {
                 log_wait(&self.file, config.version, &reduction);
                 self.waiting = Some(config);
             }
-            (ShardsFile::Redis(config), None) => self.judge(config),
+            (ShardsFile::Groups(config), None) => self.judge(config),
             (ShardsFile::Cluster(_), _) => {
                 self.refuse(
                     "its shards are no longer groups of Redis servers: restart the proxy to use shards on nodes",
@@ -128,7 +128,7 @@ impl<F: Fn(&Followed)> Follow<F> {
         }
     }
 
-    fn judge(&mut self, config: RedisConfig) {
+    fn judge(&mut self, config: GroupsConfig) {
         let version = config.version;
         let lack = self.keyring.load().report().lack(config.access, "this proxy");
         let allowed = lack.map_or_else(|| config.may_follow(&self.followed.config), Err);

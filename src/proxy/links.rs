@@ -13,7 +13,7 @@ use super::redis::RedisShards;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::{Backend, Frontend};
-use crate::topology::{Catalog, ClusterId, NodeName, RedisConfig, ShardsConfig};
+use crate::topology::{Catalog, ClusterId, GroupsConfig, NodeName, ShardsConfig};
 
 /// A worker's upstream configuration, at startup and after each edit.
 #[derive(Clone, Debug)]
@@ -22,7 +22,7 @@ pub enum Upstreams {
     Seeds(Vec<(NodeName, String, Option<String>)>),
     /// The cluster to serve, or `None` while it is being chosen.
     Cluster(Option<ClusterId>),
-    Redis(Arc<RedisConfig>),
+    Redis(Arc<GroupsConfig>),
 }
 
 impl Upstreams {

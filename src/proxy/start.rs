@@ -355,7 +355,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     if let Some(BeanstalkOptions { space, job_bytes_max, .. }) = &options.ports.beanstalk {
         process.beanstalk = BeanstalkPort::new(space, *job_bytes_max);
     }
-    if let ShardsFile::Redis(config) = &options.file {
+    if let ShardsFile::Groups(config) = &options.file {
         process.access.adopt(config.version, || Some(config.users.clone()));
     }
     let process = Arc::new(process);
@@ -389,7 +389,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
         };
         workers.push(match options.file {
             ShardsFile::Cluster(_) => spawn_worker::<raft::RaftShards>(worker),
-            ShardsFile::Redis(_) => spawn_worker::<redis::RedisShards>(worker),
+            ShardsFile::Groups(_) => spawn_worker::<redis::RedisShards>(worker),
         }?);
     }
     let proxy = Proxy {
@@ -427,8 +427,8 @@ impl Listening {
     fn open(options: &ProxyOptions) -> Result<Self, ProxyError> {
         let OtherPorts { memcached, beanstalk, sentinel, replica } = &options.ports;
         match options.file {
-            ShardsFile::Redis(_) if memcached.is_some() => return Err(ProxyError::MemcachedOverRedis),
-            ShardsFile::Redis(_) if beanstalk.is_some() => return Err(ProxyError::BeanstalkOverRedis),
+            ShardsFile::Groups(_) if memcached.is_some() => return Err(ProxyError::MemcachedOverRedis),
+            ShardsFile::Groups(_) if beanstalk.is_some() => return Err(ProxyError::BeanstalkOverRedis),
             _ => {}
         }
         let mut listeners: Vec<Vec<Listener>> = (0..options.workers.max(1)).map(|_| Vec::new()).collect();
@@ -511,7 +511,7 @@ fn follower(
                 tokio::join!(reload.run(), tell, reach, choice.run(catalog));
             }))
         }
-        ShardsFile::Redis(config) => {
+        ShardsFile::Groups(config) => {
             let (process, workers) = (process.clone(), workers.to_vec());
             let (config, accepted) = (Arc::new(config.clone()), options.accepted.clone());
             let keyring = options.keyring.clone();
@@ -611,7 +611,7 @@ fn parameters(options: &ProxyOptions, address: SocketAddr, workers: usize) -> Re
         ("maxclients", (options.limits.connections_max * workers).to_string()),
     ];
     let parameters = Parameters::with(&values, &["maxclients", "tcp-keepalive", "timeout"]);
-    let has_redis_shards = matches!(options.file, ShardsFile::Redis(_));
+    let has_redis_shards = matches!(options.file, ShardsFile::Groups(_));
     for preset in &options.parameters {
         parameters.preset(preset, has_redis_shards).map_err(ProxyError::Parameter)?;
     }

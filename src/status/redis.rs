@@ -20,7 +20,7 @@ use crate::protocol::resp::request::write_array;
 use crate::proxy::redis::group::roles::{Choice, NamedServer, Seen, ServerRole, choose, run_of_info};
 use crate::proxy::redis::refusal::refuses_connection;
 use crate::topology::config::{Login, Remapped, TlsTarget, listed};
-use crate::topology::{HostPort, RedisConfig, RedisShard, ShardName};
+use crate::topology::{GroupConfig, GroupsConfig, HostPort, ShardName};
 
 /// The timeout for querying a server.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
@@ -56,7 +56,7 @@ pub struct GroupShare {
 
 /// `pontoon status --json`.
 #[derive(Serialize)]
-pub struct RedisStatus {
+pub struct GroupsStatus {
     pub kind: &'static str,
     pub version: u64,
     /// Why proxies rejected the current file.
@@ -101,7 +101,7 @@ pub struct ServerStatus {
 
 /// `pontoon plan --json`.
 #[derive(Serialize)]
-pub struct RedisPlan {
+pub struct GroupsPlan {
     /// The human-readable plan, if the file is not rejected.
     #[serde(skip)]
     pub text: String,
@@ -116,13 +116,13 @@ pub struct RedisPlan {
 }
 
 /// Describes a valid file, for `pontoon check`.
-pub fn valid<'a>(file: &'a str, config: &RedisConfig) -> Valid<'a> {
+pub fn valid<'a>(file: &'a str, config: &GroupsConfig) -> Valid<'a> {
     let (version, base, remap) = (config.version, config.base, config.remap);
     Valid { valid: true, kind: "redis", file, version, base, remap, shards: shares(config) }
 }
 
 /// The human-readable form of `valid`.
-pub fn summary(file: &str, config: &RedisConfig) -> String {
+pub fn summary(file: &str, config: &GroupsConfig) -> String {
     let servers: usize = config.shards.iter().map(|shard| shard.servers.len()).sum();
     let mut text = format!(
         "{file}: valid, version {}: {} shards of {servers} Redis servers; slots: {}",
@@ -136,9 +136,9 @@ pub fn summary(file: &str, config: &RedisConfig) -> String {
     text
 }
 
-impl RedisPlan {
+impl GroupsPlan {
     /// How a proxy that follows `current` would handle this file.
-    pub fn of(file: &RedisConfig, current: Option<&RedisConfig>) -> Self {
+    pub fn of(file: &GroupsConfig, current: Option<&GroupsConfig>) -> Self {
         let judged = current.map_or(Ok(Vec::new()), |current| file.may_follow(current));
         let users = current.map(|current| UsersPlan::of(&current.users, &file.users, None)).unwrap_or_default();
         let access = current.and_then(|current| AccessPlan::of(current.access, file.access, None));
@@ -165,13 +165,13 @@ impl GroupShare {
     }
 }
 
-fn slot_ranges(config: &RedisConfig) -> String {
+fn slot_ranges(config: &GroupsConfig) -> String {
     joined(shares(config).iter().map(|share| format!("{} {}", share.name, share.slots())))
 }
 
-fn shares(config: &RedisConfig) -> Vec<GroupShare> {
+fn shares(config: &GroupsConfig) -> Vec<GroupShare> {
     let runs = config.slots();
-    let share = |(at, shard): (usize, &RedisShard)| {
+    let share = |(at, shard): (usize, &GroupConfig)| {
         let run = runs.iter().find(|run| run.shard == at);
         GroupShare {
             name: shard.name.clone(),
@@ -185,7 +185,7 @@ fn shares(config: &RedisConfig) -> Vec<GroupShare> {
     config.shards.iter().enumerate().map(share).collect()
 }
 
-impl RedisStatus {
+impl GroupsStatus {
     pub fn table(&self) -> String {
         let mut text = format!("version {}: {} shards of Redis servers\n", self.version, self.shards.len());
         let mut rows = Vec::new();
@@ -231,10 +231,10 @@ impl RedisStatus {
 }
 
 /// Queries all servers and sentinels concurrently, so that one that hangs delays no other.
-pub async fn look(config: &RedisConfig) -> RedisStatus {
+pub async fn look(config: &GroupsConfig) -> GroupsStatus {
     let shards = shares(config).into_iter().zip(config.shards.iter().cloned());
     let shards = concurrently(shards.map(|(share, shard)| look_at(share, Arc::new(shard))).collect()).await;
-    RedisStatus {
+    GroupsStatus {
         kind: "redis",
         version: config.version,
         refused: None,
@@ -244,7 +244,7 @@ pub async fn look(config: &RedisConfig) -> RedisStatus {
     }
 }
 
-async fn look_at(share: GroupShare, shard: Arc<RedisShard>) -> GroupStatus {
+async fn look_at(share: GroupShare, shard: Arc<GroupConfig>) -> GroupStatus {
     let addrs = shard.sentinels.iter().flat_map(|sentinels| sentinels.addrs.clone());
     let sentinels = concurrently(addrs.map(|addr| ask_sentinel(shard.clone(), addr)).collect());
     let (sentinels, mut servers_seen) = tokio::join!(sentinels, ask_all(&shard, shard.servers.clone()));
@@ -277,11 +277,11 @@ async fn look_at(share: GroupShare, shard: Arc<RedisShard>) -> GroupStatus {
     GroupStatus { share, leader, problem, servers_seen, sentinels }
 }
 
-async fn ask_all(shard: &Arc<RedisShard>, addrs: Vec<HostPort>) -> Vec<ServerStatus> {
+async fn ask_all(shard: &Arc<GroupConfig>, addrs: Vec<HostPort>) -> Vec<ServerStatus> {
     concurrently(addrs.into_iter().map(|addr| ask(shard.clone(), addr)).collect()).await
 }
 
-async fn ask(shard: Arc<RedisShard>, addr: HostPort) -> ServerStatus {
+async fn ask(shard: Arc<GroupConfig>, addr: HostPort) -> ServerStatus {
     let addr_text = addr.to_string();
     let mut status = ServerStatus { addr: addr_text, role: None, offset: None, problem: None, seen: None, run: None };
     match exchange(&addr, shard.tls_target(&status.addr, false), shard.login.as_ref(), [&["INFO", "server"], &["ROLE"]])
@@ -306,7 +306,7 @@ async fn ask(shard: Arc<RedisShard>, addr: HostPort) -> ServerStatus {
     status
 }
 
-async fn ask_sentinel(shard: Arc<RedisShard>, addr: HostPort) -> SentinelStatus {
+async fn ask_sentinel(shard: Arc<GroupConfig>, addr: HostPort) -> SentinelStatus {
     let addr_text = addr.to_string();
     let sentinels = shard.sentinels.as_ref().expect("it is one of them");
     let master = sentinels.master.as_str();

@@ -42,7 +42,7 @@ pub fn run(args: &CheckArgs) -> anyhow::Result<()> {
                 .iter()
                 .for_each(|warning| tracing::warn!("{warning}"));
         }
-        Ok(ShardsFile::Redis(config)) => {
+        Ok(ShardsFile::Groups(config)) => {
             args.output.show(&redis::valid(&file, config), &redis::summary(&file, config))?
         }
         Err(error) if args.output.json => print_json(&invalid(error))?,

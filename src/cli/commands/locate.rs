@@ -11,10 +11,9 @@ use crate::topology::ShardsFile;
 pub async fn run(args: &WhereArgs) -> anyhow::Result<()> {
     let config = match AcceptedFile::beside(&args.files.config).load(&args.files.config)? {
         (ShardsFile::Cluster(config), _) => config,
-        (ShardsFile::Redis(config), _) => {
+        (ShardsFile::Groups(config), _) => {
             let bytes = args.key.as_bytes();
-            return super::redis_shards::locate(&config, &String::from_utf8_lossy(bytes), bytes, args.output.json)
-                .await;
+            return super::groups::locate(&config, &String::from_utf8_lossy(bytes), bytes, args.output.json).await;
         }
     };
     let operator = args.files.operator("where")?;

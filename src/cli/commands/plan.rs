@@ -14,15 +14,15 @@ use crate::topology::ShardsFile;
 pub async fn run(args: &PlanArgs) -> anyhow::Result<()> {
     let file = match config_file::load_edit(&args.file)? {
         ShardsFile::Cluster(config) => config,
-        ShardsFile::Redis(file) => {
+        ShardsFile::Groups(file) => {
             let current =
                 args.config.as_ref().map(|path| AcceptedFile::beside(path).judge(config_file::load_edit(path)));
             let current = match current.transpose()? {
-                Some((ShardsFile::Redis(current), _)) => Some(current),
+                Some((ShardsFile::Groups(current), _)) => Some(current),
                 Some((ShardsFile::Cluster(_), _)) => bail!("the file to compare with describes a cluster of nodes"),
                 None => None,
             };
-            return super::redis_shards::plan(&file, current.as_ref(), args.output.json);
+            return super::groups::plan(&file, current.as_ref(), args.output.json);
         }
     };
     let config = args.config.as_ref().unwrap_or(&args.file).clone();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::tls_client;
 use crate::net::tls::{CERTIFICATE_FILES, Keyring};
 use crate::storage::small_file::{FileRead, read_small};
-use crate::topology::RedisConfig;
+use crate::topology::GroupsConfig;
 use crate::topology::config::ServerTls;
 
 /// Publishes a proxy's TLS settings for Redis servers in its keyring.
@@ -22,7 +22,7 @@ impl ServerCertificates {
     }
 
     /// Loads and publishes all settings of a file. After an error, the previous ones stay.
-    pub fn load(&mut self, config: &RedisConfig) -> Result<(), String> {
+    pub fn load(&mut self, config: &GroupsConfig) -> Result<(), String> {
         let published = self.keyring.load();
         let (mut clients, mut contents) = (BTreeMap::new(), BTreeMap::new());
         for shard in &config.shards {
@@ -49,7 +49,7 @@ impl ServerCertificates {
     }
 
     /// Like [`Self::load`], but logs an error, once.
-    pub fn refresh(&mut self, config: &RedisConfig) {
+    pub fn refresh(&mut self, config: &GroupsConfig) {
         let problem = self.load(config).err();
         if let Some(problem) = problem.as_ref().filter(|_| problem != self.logged) {
             tracing::warn!("keeping the previous certificates: {problem}");

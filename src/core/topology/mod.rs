@@ -24,7 +24,7 @@ pub use catalog::decision::{CatalogCommand, CatalogOutcome};
 pub use catalog::memory::{MemoryChange, MemoryRecord};
 pub use catalog::{Catalog, CatalogError, NodeRecord, ReplicaRecord, ShardRecord, SlotRange};
 pub use config::{
-    ConfigError, EvictionPolicy, NodeConfig, RedisConfig, RedisShard, ShardConfig, ShardSettings, ShardsConfig,
+    ConfigError, EvictionPolicy, GroupConfig, GroupsConfig, NodeConfig, ShardConfig, ShardSettings, ShardsConfig,
     ShardsFile,
 };
 pub use database::{DATABASE_NUMBERS, Database, Selection, Spread};

@@ -16,10 +16,10 @@ use crate::net::{Clock, Moment};
 use crate::protocol::reports::vitals::{EVENTS_MAX, SAMPLE_MS, SAMPLES_MAX, TroubleKind};
 use crate::status::cluster_files::ClusterFiles;
 use crate::status::gather::{ClusterQuery, Gathered, Insights};
-use crate::status::redis::{self, RedisStatus};
+use crate::status::redis::{self, GroupsStatus};
 use crate::status::report::StatusReport;
 use crate::storage::small_file::{FileRead, read_small};
-use crate::topology::{RedisConfig, ShardsFile};
+use crate::topology::{GroupsConfig, ShardsFile};
 
 /// How long a snapshot is cached: slightly less than the viewers' one-second refresh interval.
 const FRESH: Duration = Duration::from_millis(900);
@@ -60,7 +60,7 @@ pub enum SeenCluster {
     /// A Raft cluster, with a client for further requests.
     Nodes(Box<Gathered>, Operator),
     /// Groups of Redis servers.
-    Redis(Box<RedisConfig>),
+    Redis(Box<GroupsConfig>),
 }
 
 impl ClusterPoller {
@@ -148,8 +148,8 @@ impl ClusterPoller {
                 let overview = Overview::of(facts, troubles, &mut self.onsets);
                 ClusterSnapshot { overview, cluster: SeenCluster::Nodes(Box::new(gathered), self.operator.clone()) }
             }
-            ShardsFile::Redis(config) => {
-                let status = RedisStatus { refused: self.refused.clone(), ..redis::look(config).await };
+            ShardsFile::Groups(config) => {
+                let status = GroupsStatus { refused: self.refused.clone(), ..redis::look(config).await };
                 let overview = Overview::of_redis(config, &status, &mut self.onsets, self.clock.wall().get());
                 ClusterSnapshot { overview, cluster: SeenCluster::Redis(Box::new(config.clone())) }
             }

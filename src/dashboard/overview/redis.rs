@@ -8,11 +8,11 @@ use super::{Finding, Overview, ProcessLine, Severity, ShardLine, StatusWithTroub
 use crate::protocol::prose::{count_of, joined, named};
 use crate::protocol::reports::vitals::TroubleKind;
 use crate::proxy::redis::group::roles::ServerRole;
-use crate::status::redis::{GroupStatus, PROMISE, RedisStatus, ServerStatus};
+use crate::status::redis::{GroupStatus, GroupsStatus, PROMISE, ServerStatus};
 use crate::topology::compact::CompactSort;
-use crate::topology::{RedisConfig, SLOT_COUNT};
+use crate::topology::{GroupsConfig, SLOT_COUNT};
 
-impl RedisStatus {
+impl GroupsStatus {
     /// All problems, most severe first.
     pub fn troubles(&self) -> Vec<Trouble> {
         let mut all: Vec<Trouble> = self.shards.iter().flat_map(troubles_of).collect();
@@ -89,7 +89,7 @@ fn slot_count(group: &GroupStatus) -> u64 {
 }
 
 impl Overview {
-    pub(super) fn of_redis(config: &RedisConfig, status: &RedisStatus, onsets: &mut Onsets, now_ms: u64) -> Self {
+    pub(super) fn of_redis(config: &GroupsConfig, status: &GroupsStatus, onsets: &mut Onsets, now_ms: u64) -> Self {
         let (mut troubles, groups) = (status.troubles(), &status.shards);
         onsets.carry(&mut troubles, now_ms);
         let names = |is: fn(&GroupStatus) -> bool| named(groups.iter().filter(|it| is(it)).map(|it| &it.share.name));

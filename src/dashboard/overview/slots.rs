@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use crate::topology::compact::CollectMap;
-use crate::topology::{Catalog, RedisConfig, SLOT_COUNT, ShardId, ShardName};
+use crate::topology::{Catalog, GroupsConfig, SLOT_COUNT, ShardId, ShardName};
 
 /// All slots in order. Empty if there is no cluster.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -60,7 +60,7 @@ impl SlotMap {
     }
 
     /// The map of groups of Redis servers. `waits` is called with a shard's index in the file.
-    pub fn of_redis(config: &RedisConfig, waits: impl Fn(usize) -> bool) -> Self {
+    pub fn of_redis(config: &GroupsConfig, waits: impl Fn(usize) -> bool) -> Self {
         let span = |run: crate::topology::config::SlotRun| {
             let shard = MappedShard { name: config.shards[run.shard].name.clone(), number: run.shard };
             SlotSpan { first: run.first, last: run.last, shard, to: None, waits: waits(run.shard) }

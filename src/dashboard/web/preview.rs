@@ -15,11 +15,11 @@ use crate::dashboard::overview::slots::SlotMap;
 use crate::status::gather::{Gathered, catalog_of};
 use crate::status::plan::edit::{ReshardAction, changed_lines};
 use crate::status::plan::estimate_plan;
-use crate::status::redis::RedisPlan;
+use crate::status::redis::GroupsPlan;
 use crate::topology::config::edit::{edited, raised};
 use crate::topology::password::{with_stand_ins, without_hashes};
 use crate::topology::plan::accepting;
-use crate::topology::{Catalog, RedisConfig, ShardsConfig, ShardsFile};
+use crate::topology::{Catalog, GroupsConfig, ShardsConfig, ShardsFile};
 
 /// The name of the edited file in error messages.
 pub const TRIED_FILE: &str = "the edit";
@@ -109,7 +109,7 @@ pub async fn preview_edit(cluster: &SeenCluster, edit: &ProposedEdit) -> anyhow:
             let catalog = Catalog { config_text: accepted, ..catalog_of(gathered)?.clone() };
             of_nodes(operator, gathered, &catalog, &file.cluster(TRIED_FILE)?).await?
         }
-        (SeenCluster::Redis(_), ShardsFile::Redis(_)) => {
+        (SeenCluster::Redis(_), ShardsFile::Groups(_)) => {
             of_redis(&redis_file(&accepted)?, &redis_file(&without_passwords(&text)?)?)?
         }
         (SeenCluster::Redis(_), ShardsFile::Cluster(_)) => {
@@ -146,15 +146,15 @@ async fn of_nodes(
     Ok(EditPreview { plan: serde_json::to_value(&estimate)?, after: before.arrived(), before, says, command: None })
 }
 
-fn redis_file(text: &str) -> anyhow::Result<RedisConfig> {
+fn redis_file(text: &str) -> anyhow::Result<GroupsConfig> {
     match ShardsFile::parse(text, TRIED_FILE)? {
-        ShardsFile::Redis(config) => Ok(config),
+        ShardsFile::Groups(config) => Ok(config),
         ShardsFile::Cluster(_) => bail!("the file does not describe Redis servers"),
     }
 }
 
-fn of_redis(current: &RedisConfig, file: &RedisConfig) -> anyhow::Result<EditPreview> {
-    let plan = RedisPlan::of(file, Some(current));
+fn of_redis(current: &GroupsConfig, file: &GroupsConfig) -> anyhow::Result<EditPreview> {
+    let plan = GroupsPlan::of(file, Some(current));
     let [before, after] = [current, file].map(|config| SlotMap::of_redis(config, |_| false));
     let says = plan.refused.clone().map_or_else(|| Ok(plan.text.clone()), Err);
     Ok(EditPreview { plan: serde_json::to_value(&plan)?, before, after, says, command: None })

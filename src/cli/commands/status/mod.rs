@@ -21,8 +21,8 @@ pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
     }
     let config = match AcceptedFile::beside(&args.files.config).load(&args.files.config)? {
         (ShardsFile::Cluster(config), _) => config,
-        (ShardsFile::Redis(config), refused) => {
-            return super::redis_shards::status(&config, refused, args.output.json).await;
+        (ShardsFile::Groups(config), refused) => {
+            return super::groups::status(&config, refused, args.output.json).await;
         }
     };
     let operator = args.files.operator("status")?;

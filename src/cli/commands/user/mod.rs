@@ -100,7 +100,7 @@ pub async fn run(args: &UserArgs, log: &Log) -> anyhow::Result<()> {
 fn base(args: &UserArgs, file: &ShardsFile, gathered: &Gathered) -> anyhow::Result<u64> {
     match file {
         ShardsFile::Cluster(config) => reshard::base(gathered, config, args.offline),
-        ShardsFile::Redis(_) => match AcceptedFile::beside(&args.files.config).judge(Ok(file.clone()))? {
+        ShardsFile::Groups(_) => match AcceptedFile::beside(&args.files.config).judge(Ok(file.clone()))? {
             (_, Some(reason)) => anyhow::bail!("proxies do not follow the file as it is: {reason}"),
             (_, None) => Ok(file.version()),
         },

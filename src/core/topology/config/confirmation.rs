@@ -146,7 +146,7 @@ impl Reader<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::{Catalog, CatalogOutcome, ClusterId, RedisConfig, ShardsFile, plan::Plan};
+    use crate::topology::{Catalog, CatalogOutcome, ClusterId, GroupsConfig, ShardsFile, plan::Plan};
 
     const NODES: &str = "[[node]]\nname = 'n1'\naddr = 'h:1'\n[[shard]]\nname = 'a'\nnodes = ['n1']\n";
     const SERVERS: &str = "[[shard]]\nname = 'a'\nkind = 'redis'\nservers = ['h:1']\n";
@@ -221,8 +221,8 @@ mod tests {
 
     #[test]
     fn a_proxy_for_redis_servers_needs_the_confirmation_even_if_it_missed_versions() {
-        let file = |head: &str, users: &str| -> RedisConfig {
-            let Ok(ShardsFile::Redis(config)) = ShardsFile::parse(&text(head, SERVERS, users), "f") else {
+        let file = |head: &str, users: &str| -> GroupsConfig {
+            let Ok(ShardsFile::Groups(config)) = ShardsFile::parse(&text(head, SERVERS, users), "f") else {
                 panic!("{head}")
             };
             config
@@ -253,7 +253,7 @@ mod tests {
             catalog.level = Level::NEWEST;
             assert_eq!(catalog.after(&file(&heads[1], CLOSED)).is_none(), opens, "{before} -> {after}");
             // Redis servers have no links.
-            if let [Ok(ShardsFile::Redis(old)), Ok(ShardsFile::Redis(new))] =
+            if let [Ok(ShardsFile::Groups(old)), Ok(ShardsFile::Groups(new))] =
                 heads.map(|head| ShardsFile::parse(&text(&head, SERVERS, CLOSED), "f"))
             {
                 assert_eq!(new.may_follow(&old).is_err(), opens, "{before} -> {after}");

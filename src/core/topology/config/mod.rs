@@ -1,5 +1,5 @@
 //! `shards.toml` as validated types: the desired state of a cluster (docs/internals/membership.md), or the groups of Redis servers that
-//! serve as shards ([`RedisConfig`]).
+//! serve as shards ([`GroupsConfig`]).
 //!
 //! Invariant: a [`ShardsConfig`] has passed every check that needs only the file. Checks against the cluster's current state (versions,
 //! permitted changes) are made by the catalog when it applies a proposal.
@@ -12,12 +12,12 @@ pub mod edit;
 mod edit_placement;
 pub mod edit_users;
 mod error;
+mod groups;
 pub mod hosts;
 mod memory;
 pub mod nearest;
 mod parse;
 mod placement;
-mod redis;
 mod reduction;
 mod room;
 mod scripts;
@@ -31,12 +31,12 @@ pub use access::{AccessConfig, ClientPolicy, LinkPolicy};
 pub use balance::BalanceConfig;
 pub use confirmation::{Confirmations, Risk, unconfirmed_opening};
 pub use error::{ConfigError, LineColumn};
+pub use groups::{
+    GroupConfig, GroupsConfig, Login, Remapped, SERVERS_MAX, Secret, Sentinels, ServerTls, SlotRun, TlsTarget, listed,
+};
 pub use memory::{EvictionPolicy, MemoryConfig, parse_bytes};
 pub use nearest::nearest;
 pub use placement::PlacementConfig;
-pub use redis::{
-    Login, RedisConfig, RedisShard, Remapped, SERVERS_MAX, Secret, Sentinels, ServerTls, SlotRun, TlsTarget, listed,
-};
 pub use scripts::{SCRIPT_STEPS_DEFAULT, SCRIPT_STEPS_MAX, SCRIPT_STEPS_ON_FORK};
 pub use shard::ShardSettings;
 pub use user::{DEFAULT_USER, UserConfig, UserList};
@@ -68,7 +68,7 @@ pub enum ShardsFile {
     /// Shards on Pontoon's own nodes.
     Cluster(ShardsConfig),
     /// Shards that are groups of Redis servers.
-    Redis(RedisConfig),
+    Groups(GroupsConfig),
 }
 
 impl ShardsFile {
@@ -109,7 +109,7 @@ impl ShardsFile {
     pub const fn version(&self) -> u64 {
         match self {
             Self::Cluster(config) => config.version,
-            Self::Redis(config) => config.version,
+            Self::Groups(config) => config.version,
         }
     }
 
@@ -117,14 +117,14 @@ impl ShardsFile {
     pub const fn access(&self) -> AccessConfig {
         match self {
             Self::Cluster(config) => config.access,
-            Self::Redis(config) => config.access,
+            Self::Groups(config) => config.access,
         }
     }
 
     pub fn text(&self) -> &str {
         match self {
             Self::Cluster(config) => &config.text,
-            Self::Redis(config) => &config.text,
+            Self::Groups(config) => &config.text,
         }
     }
 
@@ -132,7 +132,7 @@ impl ShardsFile {
     pub fn cluster(self, file: &str) -> Result<ShardsConfig, ConfigError> {
         match self {
             Self::Cluster(config) => Ok(config),
-            Self::Redis(redis) => Err(ConfigError::at(
+            Self::Groups(redis) => Err(ConfigError::at(
                 file,
                 redis.kind_place,
                 "the shards of this file are groups of Redis servers, which proxies use directly: there are no \

@@ -140,8 +140,8 @@ pub(super) struct TextValue<'a> {
 
 impl Reader<'_> {
     fn file(&mut self, root: &DeTable<'_>, text: &str) -> Option<ShardsFile> {
-        match self.redis_place(root) {
-            Some(place) => self.redis_config(root, text, place).map(ShardsFile::Redis),
+        match self.groups_place(root) {
+            Some(place) => self.groups_config(root, text, place).map(ShardsFile::Groups),
             None => self.config(root, text).map(ShardsFile::Cluster),
         }
     }

@@ -15,7 +15,7 @@ impl ShardsFile {
     pub fn check_room(&self, file: &str) -> Result<(), ConfigError> {
         let (version, base, text) = match self {
             Self::Cluster(config) => (config.version, config.base, &config.text),
-            Self::Redis(config) => (config.version, config.base, &config.text),
+            Self::Groups(config) => (config.version, config.base, &config.text),
         };
         if version <= FREE_MAX || base == Some(version - 1) {
             return Ok(());

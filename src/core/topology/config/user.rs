@@ -83,7 +83,7 @@ impl ShardsFile {
     pub const fn users(&self) -> &UserList {
         match self {
             Self::Cluster(config) => &config.users,
-            Self::Redis(config) => &config.users,
+            Self::Groups(config) => &config.users,
         }
     }
 }

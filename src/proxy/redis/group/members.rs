@@ -12,10 +12,10 @@ use crate::proxy::raft::LinkError;
 use crate::proxy::redis::advertised::{CachedInfo, Resp3, advertise};
 use crate::proxy::redis::link::{AnswerTo, Use};
 use crate::proxy::redis::{NO_LINK, NO_OWNER, RedisShards};
-use crate::topology::{NodeName, RedisConfig, RedisShard, SLOT_COUNT};
+use crate::topology::{GroupConfig, GroupsConfig, NodeName, SLOT_COUNT};
 
 impl Shard {
-    fn new(config: &RedisShard, env: &Env) -> Self {
+    fn new(config: &GroupConfig, env: &Env) -> Self {
         Self {
             config: config.clone(),
             listed: true,
@@ -100,7 +100,7 @@ impl RedisShards {
 
 impl Frontend<RedisShards> {
     /// Applies a new version of the file.
-    pub fn follow(&mut self, config: &Arc<RedisConfig>) {
+    pub fn follow(&mut self, config: &Arc<GroupsConfig>) {
         for shard in &mut self.backend.shards {
             shard.listed = false;
         }
@@ -139,7 +139,7 @@ impl Frontend<RedisShards> {
     }
 
     /// Creates or updates a shard's entry for a database, with the servers that the file lists. Returns its index.
-    pub(in crate::proxy::redis) fn place_shard(&mut self, config: &RedisShard, database: u32) -> usize {
+    pub(in crate::proxy::redis) fn place_shard(&mut self, config: &GroupConfig, database: u32) -> usize {
         let named = |shard: &Shard| shard.config.name == config.name;
         let is_free = |shard: &Shard| shard.database != 0 && database != 0 && !shard.listed;
         let shards = &self.backend.shards;
@@ -154,7 +154,7 @@ impl Frontend<RedisShards> {
         (self.backend.shards[at].database, self.backend.shards[at].group) = (database, at);
         let before = std::mem::replace(&mut self.backend.shards[at].config, config.clone());
         self.backend.shards[at].listed = true;
-        let sentinels_login = |of: &RedisShard| of.sentinels.as_ref().map(|it| (it.login.clone(), it.tls.clone()));
+        let sentinels_login = |of: &GroupConfig| of.sentinels.as_ref().map(|it| (it.login.clone(), it.tls.clone()));
         let servers_differ = before.login != config.login || before.tls != config.tls;
         let other_login = [servers_differ, sentinels_login(&before) != sentinels_login(config)];
         let wanted: Vec<String> = config.servers.iter().map(ToString::to_string).collect();

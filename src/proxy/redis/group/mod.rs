@@ -30,7 +30,7 @@ use crate::frontend::stats::metrics::{NodeStats, ReadStats, ShardStats};
 use crate::frontend::{Action, Actions, Env, Frontend};
 use crate::net::Moment;
 use crate::proxy::raft::LinkError;
-use crate::topology::{NodeName, RedisShard};
+use crate::topology::{GroupConfig, NodeName};
 use address_probe::AddressProbe;
 use backoff::Backoff;
 use roles::{Choice, NamedServer, ServerRole, choose};
@@ -48,7 +48,7 @@ const UNFIT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Shard {
     /// Its section of the file.
-    pub config: RedisShard,
+    pub config: GroupConfig,
     /// Whether the file lists it.
     pub listed: bool,
     /// The database that is selected on its connections.

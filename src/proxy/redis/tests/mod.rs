@@ -33,7 +33,7 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::resp::request::{Limits, Span, parse_first, write_array};
 use crate::proxy::raft::LinkError;
-use crate::topology::{LogTime, RedisConfig, SessionId, ShardsFile, Slot};
+use crate::topology::{GroupsConfig, LogTime, SessionId, ShardsFile, Slot};
 
 /// Two groups of two servers; the first of each leads.
 const FILE: &str = "version = 1
@@ -131,9 +131,9 @@ struct World {
     leads_to: BTreeMap<&'static str, Vec<&'static str>>,
 }
 
-fn config(text: &str) -> Arc<RedisConfig> {
+fn config(text: &str) -> Arc<GroupsConfig> {
     match ShardsFile::parse(text, "test").unwrap() {
-        ShardsFile::Redis(config) => Arc::new(config),
+        ShardsFile::Groups(config) => Arc::new(config),
         ShardsFile::Cluster(_) => panic!("no file of Redis shards"),
     }
 }

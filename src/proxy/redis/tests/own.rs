@@ -108,7 +108,7 @@ fn what_comes_while_a_client_waits_is_taken_when_it_waits_no_more() {
 }
 
 /// The file with the two groups the other way round, so that every slot is another group's.
-fn swapped() -> Arc<RedisConfig> {
+fn swapped() -> Arc<GroupsConfig> {
     let text = FILE.replace("'a'", "'x'").replace("'b'", "'a'").replace("'x'", "'b'");
     let text = text.replace("'h:1', 'h:2'", "'h:0', 'h:0'").replace("'h:3', 'h:4'", "'h:1', 'h:2'");
     config(&text.replace("'h:0', 'h:0'", "'h:3', 'h:4'").replace("version = 1", "version = 2\nremap = true"))

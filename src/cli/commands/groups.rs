@@ -4,8 +4,8 @@ use anyhow::bail;
 use serde::Serialize;
 
 use crate::cli::{print, print_json};
-use crate::status::redis::{RedisPlan, RedisStatus, look};
-use crate::topology::{RedisConfig, RedisShard, ShardName, Slot};
+use crate::status::redis::{GroupsPlan, GroupsStatus, look};
+use crate::topology::{GroupConfig, GroupsConfig, ShardName, Slot};
 
 /// `pontoon where --json`.
 #[derive(Serialize)]
@@ -18,8 +18,8 @@ struct KeyPlace<'a> {
 }
 
 /// `pontoon status`. `config` is the file that proxies follow, and `refused` is why they rejected the operator's file.
-pub async fn status(config: &RedisConfig, refused: Option<String>, json: bool) -> anyhow::Result<()> {
-    let status = RedisStatus { refused, ..look(config).await };
+pub async fn status(config: &GroupsConfig, refused: Option<String>, json: bool) -> anyhow::Result<()> {
+    let status = GroupsStatus { refused, ..look(config).await };
     let text = || format!("{}\n{}", status.table().trim_end(), status.logins.lines().join("\n"));
     super::status::show(&status, text, &status.troubles(), json)?;
     if status.shards.iter().all(|shard| shard.servers_seen.iter().all(|server| server.problem.is_some())) {
@@ -29,11 +29,11 @@ pub async fn status(config: &RedisConfig, refused: Option<String>, json: bool) -
 }
 
 /// `pontoon where`.
-pub async fn locate(config: &RedisConfig, key: &str, bytes: &[u8], json: bool) -> anyhow::Result<()> {
+pub async fn locate(config: &GroupsConfig, key: &str, bytes: &[u8], json: bool) -> anyhow::Result<()> {
     let slot = Slot::of_key(bytes);
     let run = config.slots().into_iter().find(|run| (run.first..=run.last).contains(&slot.number()));
     let shard = &config.shards[run.expect("all slots have an owner").shard];
-    let one = RedisConfig { shards: vec![RedisShard { weight: 1, ..shard.clone() }], ..config.clone() };
+    let one = GroupsConfig { shards: vec![GroupConfig { weight: 1, ..shard.clone() }], ..config.clone() };
     let status = look(&one).await;
     let leader = status.shards[0].leader.clone();
     let servers = shard.servers.iter().map(ToString::to_string).collect();
@@ -46,8 +46,8 @@ pub async fn locate(config: &RedisConfig, key: &str, bytes: &[u8], json: bool) -
 }
 
 /// `pontoon plan`: how a proxy that follows `current` would handle this file.
-pub fn plan(file: &RedisConfig, current: Option<&RedisConfig>, json: bool) -> anyhow::Result<()> {
-    let plan = RedisPlan::of(file, current);
+pub fn plan(file: &GroupsConfig, current: Option<&GroupsConfig>, json: bool) -> anyhow::Result<()> {
+    let plan = GroupsPlan::of(file, current);
     if json {
         print_json(&plan)?;
     }

@@ -53,7 +53,7 @@ const REDO: &str = "repeat your edit on a copy of the file in use, which the pro
 
 /// A valid file of Redis shards.
 #[derive(Clone, Debug)]
-pub struct RedisConfig {
+pub struct GroupsConfig {
     pub text: Arc<str>,
     /// Raised with every edit; at least 1.
     pub version: u64,
@@ -65,7 +65,7 @@ pub struct RedisConfig {
     /// The security requirements for client connections.
     pub access: AccessConfig,
     /// The shards in the order of the file; at least one, names unique, one weight not 0.
-    pub shards: Vec<RedisShard>,
+    pub shards: Vec<GroupConfig>,
     pub users: UserList,
     /// The position of the `kind` key that marks the shards as Redis groups.
     pub kind_place: LineColumn,
@@ -73,7 +73,7 @@ pub struct RedisConfig {
 
 /// A `[[shard]]` that is a group of Redis servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RedisShard {
+pub struct GroupConfig {
     /// The name that identifies the group.
     pub name: ShardName,
     /// Its servers, one of which leads; at least one, each in one group only.
@@ -104,7 +104,7 @@ pub struct TlsTarget {
     pub given: String,
 }
 
-impl RedisShard {
+impl GroupConfig {
     /// The TLS settings for one of its servers or sentinels, unless the connection is plaintext.
     pub fn tls_target(&self, address: &str, is_sentinel: bool) -> Option<TlsTarget> {
         let (tls, listed) = match &self.sentinels {
@@ -185,7 +185,7 @@ impl fmt::Display for Remapped {
     }
 }
 
-impl RedisConfig {
+impl GroupsConfig {
     /// Which shard has which slots: in order, without gaps.
     pub fn slots(&self) -> Vec<SlotRun> {
         let weights: Vec<u32> = self.shards.iter().map(|shard| shard.weight).collect();
@@ -275,7 +275,7 @@ pub fn listed(remapped: &[Remapped]) -> String {
 
 impl Reader<'_> {
     /// The position of the key that marks the shards as Redis groups, if there is one.
-    pub(super) fn redis_place(&mut self, root: &DeTable<'_>) -> Option<LineColumn> {
+    pub(super) fn groups_place(&mut self, root: &DeTable<'_>) -> Option<LineColumn> {
         let items = root.get("shard").and_then(|value| value.get_ref().as_array())?;
         let (mut redis_start, mut first_is_redis) = (None, None);
         for item in items.iter() {
@@ -301,12 +301,12 @@ impl Reader<'_> {
         redis_start.map(|start| LineColumn::of(self.text, start))
     }
 
-    pub(super) fn redis_config(
+    pub(super) fn groups_config(
         &mut self,
         root: &DeTable<'_>,
         text: &str,
         kind_place: LineColumn,
-    ) -> Option<RedisConfig> {
+    ) -> Option<GroupsConfig> {
         let root = Section { what: "the file", known: ROOT_KEYS, start: 0, table: root };
         self.check_keys(&root);
         for (key, what) in [("node", "[[node]]"), ("catalog", "[catalog]")] {
@@ -320,9 +320,9 @@ impl Reader<'_> {
         let confirmations = self.confirmations(&root, version);
         let remap = root.get("remap").and_then(|value| self.boolean(value, "remap")).unwrap_or(false);
         let access = self.access(&root, false);
-        let shards = self.redis_shards(&root);
+        let shards = self.groups(&root);
         let users = self.users(&root);
-        Some(RedisConfig {
+        Some(GroupsConfig {
             text: text.into(),
             version: version?,
             base,
@@ -343,7 +343,7 @@ impl Reader<'_> {
         boolean
     }
 
-    fn redis_shards(&mut self, root: &Section<'_>) -> Vec<RedisShard> {
+    fn groups(&mut self, root: &Section<'_>) -> Vec<GroupConfig> {
         let (mut names, mut addresses, mut shards) = (Definitions::default(), Definitions::default(), Vec::new());
         let sections = self.sections(root, "shard", SHARD_KEYS, SHARDS_MAX);
         for section in &sections {
@@ -358,7 +358,7 @@ impl Reader<'_> {
             let sentinels = self.sentinels(section, name.unwrap_or("?"), tls.as_ref());
             if let (Some(name), Some(weight)) = (name, weight) {
                 let name = ShardName::new(name);
-                shards.push(RedisShard { name, servers, weight, login, tls, sentinels });
+                shards.push(GroupConfig { name, servers, weight, login, tls, sentinels });
             }
         }
         let all_read = !sections.is_empty() && shards.len() == sections.len();
@@ -444,14 +444,14 @@ mod tests {
         format!("[[shard]]\nname = \"{name}\"\nkind = \"redis\"\nservers = [\"h:{port}\"]\nweight = {weight}\n")
     }
 
-    fn file(head: &str, shards: &[(&str, u32)]) -> RedisConfig {
+    fn file(head: &str, shards: &[(&str, u32)]) -> GroupsConfig {
         let shards: String = shards.iter().map(|(name, weight)| shard(name, *weight)).collect();
         redis(&format!("{head}\n{shards}"))
     }
 
-    fn redis(text: &str) -> RedisConfig {
+    fn redis(text: &str) -> GroupsConfig {
         match ShardsFile::parse(text, "f").unwrap() {
-            ShardsFile::Redis(config) => config,
+            ShardsFile::Groups(config) => config,
             ShardsFile::Cluster(_) => panic!("no file of Redis shards:\n{text}"),
         }
     }
