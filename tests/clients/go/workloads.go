@@ -1,8 +1,10 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"os"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -26,11 +28,15 @@ type client interface {
 }
 
 // A counter has one writer, so each reply exceeds the last by 1, plus at most 1 for each error in between.
-type counter struct{ last, unknown int64 }
+// A timeout does not cancel a request that was sent, so that request may also take effect after a later one.
+type counter struct{ last, unknown, abandoned int64 }
 
 func (c *counter) check(s setup, workload string, value int64, err error) error {
 	if err != nil {
 		c.unknown++
+		if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) {
+			c.abandoned++
+		}
 		return err
 	}
 	if value <= c.last {
@@ -38,7 +44,9 @@ func (c *counter) check(s setup, workload string, value int64, err error) error 
 	} else if value > c.last+c.unknown+1 {
 		s.report(workload, "doubled", value, " follows ", c.last)
 	}
-	*c = counter{last: value}
+	unapplied := c.last + c.unknown + 1 - value
+	abandoned := max(0, min(c.abandoned, unapplied))
+	*c = counter{last: value, unknown: abandoned, abandoned: abandoned}
 	return nil
 }
 
