@@ -225,7 +225,7 @@ groups:
           page: docs/alerts/cache-small.md
 
       # Six hours smooth out snapshots, the last hour confirms that the trend continues, and a new node has no trend
-      # yet.
+      # yet. The forecast is ignored while the log causes most of the growth, because the node can free that space.
       - alert: disk-fills
         expr: |
           count by (cluster, instance) (

@@ -277,6 +277,25 @@ tests:
           - { labels: '{alertname="memory-fills", cluster="x", instance="full"}', value: 1 }
           - { labels: '{alertname="memory-fills", cluster="x", instance="fills"}', value: 1 }
 
+  - name: a growing log is no filling disk, unless other files grow faster or the disk is full
+    interval: 5m
+    input_series:
+      - { series: 'pontoon_node_disk_free_bytes{cluster="x", instance="log"}', values: 3000-20x14 }
+      - { series: 'pontoon_node_disk_wanted_bytes{cluster="x", instance="log"}', values: 500x14 }
+      - { series: 'pontoon_node_log_excess_bytes{cluster="x", instance="log"}', values: 0+15x14 }
+      - { series: 'pontoon_node_disk_free_bytes{cluster="x", instance="data"}', values: 3000-20x14 }
+      - { series: 'pontoon_node_disk_wanted_bytes{cluster="x", instance="data"}', values: 500x14 }
+      - { series: 'pontoon_node_log_excess_bytes{cluster="x", instance="data"}', values: 0+5x14 }
+      - { series: 'pontoon_node_disk_is_full{cluster="x", instance="full"}', values: 0x11 1x2 }
+      - { series: 'pontoon_node_disk_free_bytes{cluster="x", instance="full"}', values: 730-20x14 }
+      - { series: 'pontoon_node_log_excess_bytes{cluster="x", instance="full"}', values: 0+15x14 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 70m
+        exp_samples:
+          - { labels: '{alertname="disk-fills", cluster="x", instance="data"}', value: 1 }
+          - { labels: '{alertname="disk-fills", cluster="x", instance="full"}', value: 1 }
+
   - name: with `disk`, the size of the data counts and full memory does not
     interval: 5m
     input_series:
