@@ -504,6 +504,12 @@ bugs! {
     ForceInherited,
     /// Delays that a node's own traffic explains make it a suspect.
     OwnTrafficIsSuspect,
+    /// A writable Tarantool server leads although another has been elected in a later term.
+    TarantoolOldTermLeads,
+    /// A Tarantool server gets reads although it does not follow its group's leader.
+    TarantoolForeignReplica,
+    /// A call is sent again after a read-only error.
+    TarantoolCallResent,
 }
 
 /// Whether this bug is active. Always `false` in a release build.

@@ -1,4 +1,5 @@
-//! Wire formats without I/O: RESP, the memcached and beanstalkd protocols, the internal frames, the command table and error messages.
+//! Wire formats without I/O: RESP, the protocols of memcached, beanstalkd and Tarantool, the internal
+//! frames, the command table and error messages.
 
 use crate::topology::gates::REDIS_8_FROM;
 pub mod access;
@@ -20,6 +21,7 @@ pub mod queue_parts;
 pub mod reports;
 pub mod resp;
 pub mod script;
+pub mod tarantool;
 pub mod wire;
 pub mod work_limit;
 

@@ -105,6 +105,16 @@ fn beanstalkd_requests() {
 }
 
 #[test]
+fn tarantool_frames() {
+    let examples: [&[u8]; 3] = [
+        b"\x14\x82\x00\x0a\x01\x07\x82\x22\xa1f\x21\x93\xd1\xfe\x00\x81\x01\xc0\xd4\x01\x00\x03\x81\x00\x40",
+        b"\xce\0\0\0\x0e\x81\x00\x07\x82\x23\xa1u\x21\x92\xa1m\xc4\x01s",
+        b"\x81\x30\x91\x84\xa4uuid\xa1b\xa6status\xa1r\xa2ro\xc3\xabreplication\x92\xc0\x81\xa4uuid\xa1a",
+    ];
+    fuzz("tarantool", targets::tarantool, &examples);
+}
+
+#[test]
 fn scripts() {
     let examples = [
         "local t = {1, 2, x = ...} for k, v in pairs(t) do t[k] = v .. '1' end return table.concat(t, ',')",

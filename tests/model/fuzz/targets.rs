@@ -10,6 +10,7 @@ use pontoon::protocol::cron::Cron;
 use pontoon::protocol::memcached::{Demand, MemcachedParser, Permissions};
 use pontoon::protocol::resp::reply_scan::bulk;
 use pontoon::protocol::resp::request::{Args, parse_array, request_of};
+use pontoon::protocol::tarantool::{frame::Frame, info::ServerInfo, request::Request};
 use pontoon::protocol::wire::Wire;
 use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot};
 
@@ -84,6 +85,19 @@ pub fn beanstalkd(bytes: &[u8]) {
         found
     };
     assert_eq!(requests(bytes.len()), requests(1));
+}
+
+/// The frames of a Tarantool client or server. Each keeps its meaning when its header is rewritten.
+pub fn tarantool(mut bytes: &[u8]) {
+    ServerInfo::parse(bytes);
+    while let Ok(Some(frame)) = Frame::split(&mut bytes, DATA_BYTES_MAX) {
+        let _ = Request::parse(&frame);
+        frame.error_text();
+        for head in [&frame.request_head()[..], &frame.reply_head()] {
+            let rewritten = [head, frame.body].concat();
+            assert_eq!(Frame::split(&mut &rewritten[..], usize::MAX), Ok(Some(Frame { stream: 0, ..frame })));
+        }
+    }
 }
 
 struct NoHost;

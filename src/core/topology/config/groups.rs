@@ -1,4 +1,4 @@
-//! The variant of `shards.toml` whose shards are groups of Redis or Valkey servers.
+//! The variant of `shards.toml` whose shards are groups of Redis, Valkey or Tarantool servers.
 //!
 //! Such a file needs no nodes, catalog or consensus: each proxy follows its own copy. The slot assignment therefore depends only on the
 //! file: slots are divided by weight in file order, regardless of earlier versions.
@@ -15,7 +15,9 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::parse::{Definitions, Keys, Reader, Section};
-use super::{AccessConfig, Confirmations, LineColumn, Risk, SHARDS_MAX, UserList, unconfirmed_opening};
+use super::{
+    AccessConfig, Confirmations, LineColumn, Risk, SHARDS_MAX, TarantoolConfig, UserList, unconfirmed_opening,
+};
 use crate::topology::assignment::apportion;
 use crate::topology::compact::CompactSort;
 use crate::topology::{HostPort, Level, SLOT_COUNT, ShardName};
@@ -31,9 +33,10 @@ const ROOT_KEYS: Keys = Keys::of_first_release(&[
     "catalog",
     "access",
     "user",
+    "tarantool",
     Risk::Open.key(),
 ]);
-const SHARD_KEYS: Keys = Keys::of_first_release(&[
+pub(super) const SHARD_KEYS: Keys = Keys::of_first_release(&[
     "name",
     "kind",
     "servers",
@@ -47,13 +50,43 @@ const SHARD_KEYS: Keys = Keys::of_first_release(&[
     "tls",
     "sentinel_tls",
 ]);
-const KIND: &str = "redis";
+
+const KIND_RULE: &str = "`kind` is \"redis\" or \"tarantool\", or left out for a shard on Pontoon's own nodes";
+const REDIS: &str = "Redis";
+const TARANTOOL: &str = "Tarantool";
 /// The cure for an edit of an outdated copy.
 const REDO: &str = "repeat your edit on a copy of the file in use, which the proxy saves as shards.toml.accepted";
 
-/// A valid file of Redis shards.
+/// What the servers of a file are. It is displayed as the product's name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum GroupKind {
+    Redis,
+    Tarantool(Arc<TarantoolConfig>),
+}
+
+impl GroupKind {
+    /// The value of `kind`.
+    pub const fn key(&self) -> &'static str {
+        match self {
+            Self::Redis => "redis",
+            Self::Tarantool(_) => "tarantool",
+        }
+    }
+}
+
+impl fmt::Display for GroupKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Redis => REDIS,
+            Self::Tarantool(_) => TARANTOOL,
+        })
+    }
+}
+
+/// A valid file whose shards are groups of servers.
 #[derive(Clone, Debug)]
 pub struct GroupsConfig {
+    pub kind: GroupKind,
     pub text: Arc<str>,
     /// Raised with every edit; at least 1.
     pub version: u64,
@@ -67,11 +100,11 @@ pub struct GroupsConfig {
     /// The shards in the order of the file; at least one, names unique, one weight not 0.
     pub shards: Vec<GroupConfig>,
     pub users: UserList,
-    /// The position of the `kind` key that marks the shards as Redis groups.
+    /// The position of the first `kind` key.
     pub kind_place: LineColumn,
 }
 
-/// A `[[shard]]` that is a group of Redis servers.
+/// A `[[shard]]` that is a group of servers. Only Redis servers have a login of their own, TLS and sentinels.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupConfig {
     /// The name that identifies the group.
@@ -144,7 +177,7 @@ impl Login {
 
 /// A string that is redacted in debug output.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Secret(String);
+pub struct Secret(pub(super) String);
 
 impl Secret {
     pub fn reveal(&self) -> &str {
@@ -220,7 +253,10 @@ impl GroupsConfig {
 
     /// Whether both files mean the same; versions, comments and the permission to re-map do not count.
     pub fn same_meaning(&self, other: &Self) -> bool {
-        self.shards == other.shards && self.access == other.access && self.users == other.users
+        self.kind == other.kind
+            && self.shards == other.shards
+            && self.access == other.access
+            && self.users == other.users
     }
 
     /// Checks whether this file may replace `current`, and returns the slots that it remaps. An equivalent file is allowed.
@@ -228,6 +264,13 @@ impl GroupsConfig {
     /// # Errors
     /// A human-readable reason why it may not.
     pub fn may_follow(&self, current: &Self) -> Result<Vec<Remapped>, String> {
+        if self.kind.key() != current.kind.key() {
+            return Err(format!(
+                "its shards are {} servers, and those in use are {} servers: stop the proxy, delete the saved copy \
+                 (shards.toml.accepted), and start the proxy again",
+                self.kind, current.kind
+            ));
+        }
         if self.version < current.version {
             return Err(format!(
                 "version {} is older than version {}, which is in use: {REDO}",
@@ -274,47 +317,61 @@ pub fn listed(remapped: &[Remapped]) -> String {
 }
 
 impl Reader<'_> {
-    /// The position of the key that marks the shards as Redis groups, if there is one.
-    pub(super) fn groups_place(&mut self, root: &DeTable<'_>) -> Option<LineColumn> {
+    /// If the shards are groups of servers, the name of their product and the position of the first `kind` key.
+    pub(super) fn groups_place(&mut self, root: &DeTable<'_>) -> Option<(&'static str, LineColumn)> {
         let items = root.get("shard").and_then(|value| value.get_ref().as_array())?;
-        let (mut redis_start, mut first_is_redis) = (None, None);
+        let mut first = None;
         for item in items.iter() {
             let Some(table) = item.get_ref().as_table() else { continue };
             let kind = table.get("kind");
-            if let Some(value) = kind.filter(|value| value.get_ref().as_str() != Some(KIND)) {
-                let rule = "`kind` is \"redis\", or left out for a shard on Pontoon's own nodes";
-                self.broken(value.span().start, rule);
-            }
-            let is_redis = kind.is_some();
-            if *first_is_redis.get_or_insert(is_redis) != is_redis {
-                let start = kind.map_or(item.span().start, |kind| kind.span().start);
-                let (this, others) =
-                    if is_redis { ("of Redis servers", "on nodes") } else { ("on nodes", "of Redis servers") };
+            let start = kind.unwrap_or(item).span().start;
+            let product = kind.map(|value| match value.get_ref().as_str() {
+                Some("redis") => REDIS,
+                Some("tarantool") => TARANTOOL,
+                _ => {
+                    self.broken(start, KIND_RULE);
+                    if root.contains_key("tarantool") { TARANTOOL } else { REDIS }
+                }
+            });
+            let (first_product, _) = *first.get_or_insert((product, start));
+            if product != first_product {
+                let describe =
+                    |product: Option<&str>| product.map_or("on nodes".to_owned(), |name| format!("of {name} servers"));
+                let [this, others] = [product, first_product].map(describe);
                 let rule = format!(
                     "the shards of a file are of one kind: this one is {this}, the first of the file is {others}"
                 );
                 self.broken(start, rule);
             }
-            redis_start = redis_start.or(kind.map(|kind| kind.span().start));
         }
-        first_is_redis.filter(|is_redis| *is_redis)?;
-        redis_start.map(|start| LineColumn::of(self.text, start))
+        let (product, start) = first?;
+        Some((product?, LineColumn::of(self.text, start)))
     }
 
     pub(super) fn groups_config(
         &mut self,
         root: &DeTable<'_>,
         text: &str,
+        product: &str,
         kind_place: LineColumn,
     ) -> Option<GroupsConfig> {
         let root = Section { what: "the file", known: ROOT_KEYS, start: 0, table: root };
         self.check_keys(&root);
         for (key, what) in [("node", "[[node]]"), ("catalog", "[catalog]")] {
             if let Some(value) = root.get(key) {
-                let rule = format!("a file of Redis shards has no {what}: its servers are in each shard's `servers`");
+                let rule =
+                    format!("a file of {product} shards has no {what}: its servers are in each shard's `servers`");
                 self.broken(value.span().start, rule);
             }
         }
+        let kind = match root.get("tarantool") {
+            _ if product == TARANTOOL => self.tarantool(&root).map(|table| GroupKind::Tarantool(Arc::new(table))),
+            Some(table) => {
+                self.broken(table.span().start, "[tarantool] is for shards with `kind = \"tarantool\"`");
+                None
+            }
+            None => Some(GroupKind::Redis),
+        };
         let version = self.version(&root);
         let base = self.base(&root, version);
         let confirmations = self.confirmations(&root, version);
@@ -323,6 +380,7 @@ impl Reader<'_> {
         let shards = self.groups(&root);
         let users = self.users(&root);
         Some(GroupsConfig {
+            kind: kind?,
             text: text.into(),
             version: version?,
             base,
@@ -508,7 +566,7 @@ mod tests {
             ),
             (
                 format!("version = 1\n{}", good.replace("\"redis\"", "\"memcached\"")),
-                "4:8: `kind` is \"redis\", or left out for a shard on Pontoon's own nodes",
+                "4:8: `kind` is \"redis\" or \"tarantool\", or left out for a shard on Pontoon's own nodes",
             ),
             (format!("version = 1\n{good}").replace("servers", "nodes"), "2:1: [[shard]] has no `servers`"),
             (

@@ -1,4 +1,4 @@
-//! `shards.toml` as validated types: the desired state of a cluster (docs/internals/membership.md), or the groups of Redis servers that
+//! `shards.toml` as validated types: the desired state of a cluster (docs/internals/membership.md), or the groups of other servers that
 //! serve as shards ([`GroupsConfig`]).
 //!
 //! Invariant: a [`ShardsConfig`] has passed every check that needs only the file. Checks against the cluster's current state (versions,
@@ -22,6 +22,7 @@ mod reduction;
 mod room;
 mod scripts;
 mod shard;
+mod tarantool;
 mod user;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,13 +33,15 @@ pub use balance::BalanceConfig;
 pub use confirmation::{Confirmations, Risk, unconfirmed_opening};
 pub use error::{ConfigError, LineColumn};
 pub use groups::{
-    GroupConfig, GroupsConfig, Login, Remapped, SERVERS_MAX, Secret, Sentinels, ServerTls, SlotRun, TlsTarget, listed,
+    GroupConfig, GroupKind, GroupsConfig, Login, Remapped, SERVERS_MAX, Secret, Sentinels, ServerTls, SlotRun,
+    TlsTarget, listed,
 };
 pub use memory::{EvictionPolicy, MemoryConfig, parse_bytes};
 pub use nearest::nearest;
 pub use placement::PlacementConfig;
 pub use scripts::{SCRIPT_STEPS_DEFAULT, SCRIPT_STEPS_MAX, SCRIPT_STEPS_ON_FORK};
 pub use shard::ShardSettings;
+pub use tarantool::{CallRoute, INFO_PROCEDURE, TarantoolConfig};
 pub use user::{DEFAULT_USER, UserConfig, UserList};
 
 use super::{HostPort, Level, NodeName, ShardName, Spread};
@@ -67,7 +70,7 @@ pub const REDO_ON_ACCEPTED: &str =
 pub enum ShardsFile {
     /// Shards on Pontoon's own nodes.
     Cluster(ShardsConfig),
-    /// Shards that are groups of Redis servers.
+    /// Shards that are groups of Redis or Tarantool servers.
     Groups(GroupsConfig),
 }
 
@@ -128,17 +131,27 @@ impl ShardsFile {
         }
     }
 
-    /// Fails if the file describes Redis shards. The error points to its `kind` key.
+    /// Fails if the file describes groups of servers. The error points to its `kind` key.
     pub fn cluster(self, file: &str) -> Result<ShardsConfig, ConfigError> {
         match self {
             Self::Cluster(config) => Ok(config),
-            Self::Groups(redis) => Err(ConfigError::at(
+            Self::Groups(groups) => Err(ConfigError::at(
                 file,
-                redis.kind_place,
-                "the shards of this file are groups of Redis servers, which proxies use directly: there are no \
-                 nodes, nothing is created, and no data is moved"
-                    .to_owned(),
+                groups.kind_place,
+                format!(
+                    "the shards of this file are groups of {} servers, which proxies use directly: there are no \
+                     nodes, nothing is created, and no data is moved",
+                    groups.kind
+                ),
             )),
+        }
+    }
+
+    /// The `[tarantool]` table, which a file has if its shards are Tarantool groups.
+    pub const fn tarantool(&self) -> Option<&Arc<TarantoolConfig>> {
+        match self {
+            Self::Groups(GroupsConfig { kind: GroupKind::Tarantool(table), .. }) => Some(table),
+            _ => None,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Parses and validates `shards.toml` into a [`ShardsFile`]. The parts specific to Redis shards are in `redis`.
+//! Parses and validates `shards.toml` into a [`ShardsFile`]. The parts specific to groups of servers are in `groups`.
 //!
 //! The text is parsed once into values with source spans. All validation errors are collected and the earliest in the file is reported,
 //! so that an operator can fix the file from the top. TOML syntax errors take priority, because nothing after one can be trusted.
@@ -141,7 +141,7 @@ pub(super) struct TextValue<'a> {
 impl Reader<'_> {
     fn file(&mut self, root: &DeTable<'_>, text: &str) -> Option<ShardsFile> {
         match self.groups_place(root) {
-            Some(place) => self.groups_config(root, text, place).map(ShardsFile::Groups),
+            Some((kind, place)) => self.groups_config(root, text, kind, place).map(ShardsFile::Groups),
             None => self.config(root, text).map(ShardsFile::Cluster),
         }
     }
@@ -438,7 +438,7 @@ impl Reader<'_> {
     }
 
     /// Whether a missing key is present but misspelled. The error is then reported for the misspelled key.
-    fn is_misspelled(&mut self, section: &Section<'_>, missing: &str) -> bool {
+    pub(super) fn is_misspelled(&mut self, section: &Section<'_>, missing: &str) -> bool {
         let is_misspelled = section.misspells(missing);
         self.is_misspelled |= is_misspelled;
         is_misspelled
