@@ -1,4 +1,4 @@
-//! Persists the last accepted `shards.toml` for Redis shards, for processes that start later.
+//! Persists the last accepted `shards.toml` for groups of servers, for processes that start later.
 //!
 //! There is no consensus on such a file, and proxies are stateless, but an edit is validated against the previously applied version. So
 //! that version is saved next to the operator's file, where all proxies and commands on the machine find it, or at a configured path. A
@@ -96,7 +96,9 @@ impl AcceptedFile {
         };
         match parsed {
             Ok(ShardsFile::Groups(config)) => return Some(config),
-            Ok(ShardsFile::Cluster(_)) => tracing::warn!("{name} does not describe Redis shards, and has no effect"),
+            Ok(ShardsFile::Cluster(_)) => {
+                tracing::warn!("{name} does not describe groups of servers, and has no effect")
+            }
             Err(error) => tracing::warn!("cannot read the last accepted configuration: {error}"),
         }
         None

@@ -1,4 +1,4 @@
-//! Hot reload of a proxy's own `shards.toml` for Redis shards. A permitted edit is applied; any other is logged in one line with the
+//! Hot reload of a proxy's own `shards.toml` for server groups. A permitted edit is applied; any other is logged in one line with the
 //! reason.
 //!
 //! The proxy decides alone, since there is no catalog. Invariants: the applied configuration is the valid file of this kind with the
@@ -120,9 +120,10 @@ impl<F: Fn(&Followed)> Follow<F> {
             }
             (ShardsFile::Groups(config), None) => self.judge(config),
             (ShardsFile::Cluster(_), _) => {
-                self.refuse(
-                    "its shards are no longer groups of Redis servers: restart the proxy to use shards on nodes",
-                );
+                let kind = &self.followed.config.kind;
+                self.refuse(&format!(
+                    "its shards are no longer groups of {kind} servers: restart the proxy to use shards on nodes"
+                ));
                 (self.report)(&self.followed);
             }
         }

@@ -16,7 +16,7 @@ pub const INPUT_MAX: Duration = Duration::from_secs(3);
 /// How long a client may take to receive what was written to it.
 pub const OUTPUT_MAX: Duration = Duration::from_secs(30);
 /// A client that has received everything and sent nothing for this long is not in the middle of a request.
-const QUIET: Duration = Duration::from_millis(500);
+pub const QUIET: Duration = Duration::from_millis(500);
 /// The limit per thread. Beyond it, the oldest socket is closed.
 const SOCKETS_MAX: usize = 1024;
 /// The maximum number of reads per socket and turn.

@@ -12,6 +12,7 @@ const CLIENT_BYTES: usize = 16 << 10;
 
 #[derive(Clone, Copy, Debug)]
 pub struct ProxyContainer {
+    limit_bytes: usize,
     /// What is left for clients.
     free_bytes: usize,
 }
@@ -19,10 +20,14 @@ pub struct ProxyContainer {
 impl ProxyContainer {
     pub fn find() -> Option<Self> {
         let bytes = Cgroups::system().limited().iter().map(|group| group.limit_bytes).min()? as usize;
-        let container = Self { free_bytes: bytes.saturating_sub(FIXED_BYTES).max(bytes / 2) };
+        let container = Self { limit_bytes: bytes, free_bytes: bytes.saturating_sub(FIXED_BYTES).max(bytes / 2) };
         let clients_max = container.clients_max();
         tracing::info!(container_mib = bytes >> 20, clients_max, "the proxy keeps within its cgroup's memory limit");
         Some(container)
+    }
+
+    pub const fn limit_bytes(self) -> usize {
+        self.limit_bytes
     }
 
     pub const fn clients_max(self) -> usize {
@@ -35,7 +40,7 @@ impl ProxyContainer {
 }
 
 /// The allocator would keep free pages for ten seconds, in which a proxy frees many times its container.
-fn purge_above(bytes: usize) {
+pub fn purge_above(bytes: usize) {
     if resident_and_anonymous_bytes().1 > bytes as u64 {
         Allocator::purge();
     }

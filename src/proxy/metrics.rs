@@ -161,15 +161,15 @@ fn command_label(name: &str) -> Labels {
 }
 
 /// For each label set, the bucket counts and the sum in microseconds.
-type Histograms = BTreeMap<Labels, (BucketCounts, u64)>;
+pub(super) type Histograms = BTreeMap<Labels, (BucketCounts, u64)>;
 
-fn add_latencies(histograms: &mut Histograms, labels: Labels, buckets: BucketCounts, sum_us: u64) {
+pub(super) fn add_latencies(histograms: &mut Histograms, labels: Labels, buckets: BucketCounts, sum_us: u64) {
     let entry = histograms.entry(labels).or_default();
     entry.0.iter_mut().zip(buckets).for_each(|(sum, bucket)| *sum += bucket);
     entry.1 += sum_us;
 }
 
-fn histogram_family(
+pub(super) fn histogram_family(
     encoder: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,
@@ -186,7 +186,7 @@ fn histogram_family(
     Ok(())
 }
 
-fn family(
+pub(super) fn family(
     encoder: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,
@@ -199,7 +199,7 @@ fn family(
     Ok(())
 }
 
-fn gauge_family<T: prometheus_client::encoding::EncodeGaugeValue>(
+pub(super) fn gauge_family<T: prometheus_client::encoding::EncodeGaugeValue>(
     encoder: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,

@@ -3,7 +3,7 @@
 //! The client-facing code is in [`frontend`](crate::frontend). This module has its two backends, which do no I/O: [`raft`] for Pontoon's
 //! nodes, and [`redis`] for groups of Redis servers. A `worker` is a thread that owns the sockets of one backend, and drives it through the
 //! interface in `links`. [`start()`] runs the workers and what they share: the file watcher, metrics and shutdown.
-//! `docs/internals/proxy.md` explains the design.
+//! `docs/internals/proxy.md` explains the design. [`tarantool`] is a proxy of its own, which shares none of that request path.
 
 mod cluster_choice;
 mod container;
@@ -13,6 +13,7 @@ mod metrics;
 pub mod raft;
 pub mod redis;
 pub mod start;
+pub mod tarantool;
 mod worker;
 
 pub use start::{BeanstalkOptions, MemcachedOptions, OtherPorts, Proxy, ProxyError, ProxyOptions, UnixSocket, start};

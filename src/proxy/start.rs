@@ -46,7 +46,7 @@ use crate::topology::compact::CollectMap;
 use crate::topology::{Catalog, HostPort, SessionId, ShardsFile};
 
 /// How long a graceful shutdown waits for outstanding requests.
-const DRAIN_MAX: Duration = Duration::from_secs(5);
+pub(super) const DRAIN_MAX: Duration = Duration::from_secs(5);
 /// How often a shutdown checks whether the workers have stopped.
 const DRAIN_LOOK: Duration = Duration::from_millis(5);
 
@@ -322,11 +322,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     }
     let Listening { address, memcached_address, beanstalk_address, sentinel_address, replica_address, listeners } =
         Listening::open(&options)?;
-    let admin = options.admin_listen.map(|address| {
-        let listener = TcpListener::bind(supported_address(address)).and_then(|l| l.set_nonblocking(true).map(|()| l));
-        listener.map_err(|error| refused("--admin-listen", address, &error))
-    });
-    let admin = admin.transpose()?;
+    let admin = options.admin_listen.map(listen_for_admin).transpose()?;
     let admin_address = admin.as_ref().and_then(|l| l.local_addr().ok());
     let count = listeners.len();
     let stats: Vec<_> = (0..count).map(|_| Arc::new(WorkerStats::default())).collect();
@@ -458,6 +454,11 @@ impl Listening {
         }
         Ok(Self { address, memcached_address, beanstalk_address, sentinel_address, replica_address, listeners })
     }
+}
+
+pub(super) fn listen_for_admin(address: SocketAddr) -> Result<TcpListener, ProxyError> {
+    let listener = TcpListener::bind(supported_address(address)).and_then(|l| l.set_nonblocking(true).map(|()| l));
+    listener.map_err(|error| refused("--admin-listen", address, &error))
 }
 
 fn lack(credentials: &TlsCredentials) -> Option<ProxyError> {
@@ -618,16 +619,16 @@ fn parameters(options: &ProxyOptions, address: SocketAddr, workers: usize) -> Re
     Ok(parameters)
 }
 
-fn refused(flag: &'static str, address: SocketAddr, error: &std::io::Error) -> ProxyError {
+pub(super) fn refused(flag: &'static str, address: SocketAddr, error: &std::io::Error) -> ProxyError {
     ProxyError::Listen { flag, address, reason: os_reason(error) }
 }
 
-fn descriptors_max() -> usize {
+pub(super) fn descriptors_max() -> usize {
     descriptors::limit().and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
 /// Caps a worker's connection limit so that some file descriptors remain for server connections, without which no client can be served.
-fn connections_max(wanted: usize, descriptors: usize, workers: usize) -> usize {
+pub(super) fn connections_max(wanted: usize, descriptors: usize, workers: usize) -> usize {
     let reserve = RESERVED_MAX.min(descriptors / 4);
     wanted.min((descriptors - reserve) / workers).max(1)
 }

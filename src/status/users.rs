@@ -59,6 +59,11 @@ fn assume_old_passwords(report: &mut UsersReport, users: &UserList) {
 }
 
 impl UsersOverview {
+    /// For a proxy that requires a login, and has no `[[user]]`.
+    pub fn closed() -> Self {
+        Self { open: false, users: Vec::new(), without_login: LastSeen::default() }
+    }
+
     pub fn of(users: &UserList, report: Option<UsersReport>) -> Self {
         let row = |user: &UserConfig| UserRow {
             name: user.name.clone(),

@@ -6,7 +6,7 @@ use crate::cli::args::CheckArgs;
 use crate::cli::print_json;
 use crate::cluster_view::config_file;
 use crate::protocol::prose::{count_of, joined};
-use crate::status::redis;
+use crate::status::groups;
 use crate::topology::{ConfigError, NodeName, ShardsConfig, ShardsFile};
 
 /// The `--json` output for a valid file.
@@ -43,7 +43,7 @@ pub fn run(args: &CheckArgs) -> anyhow::Result<()> {
                 .for_each(|warning| tracing::warn!("{warning}"));
         }
         Ok(ShardsFile::Groups(config)) => {
-            args.output.show(&redis::valid(&file, config), &redis::summary(&file, config))?
+            args.output.show(&groups::valid(&file, config), &groups::summary(&file, config))?
         }
         Err(error) if args.output.json => print_json(&invalid(error))?,
         Err(_) => {}

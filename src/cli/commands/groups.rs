@@ -1,10 +1,10 @@
-//! What `status`, `where` and `plan` print for a file whose shards are groups of Redis servers.
+//! What `status`, `where` and `plan` print for a file whose shards are groups of Redis or Tarantool servers.
 
 use anyhow::bail;
 use serde::Serialize;
 
 use crate::cli::{print, print_json};
-use crate::status::redis::{GroupsPlan, GroupsStatus, look};
+use crate::status::groups::{GroupsPlan, GroupsStatus, look};
 use crate::topology::{GroupConfig, GroupsConfig, ShardName, Slot};
 
 /// `pontoon where --json`.
@@ -22,7 +22,7 @@ pub async fn status(config: &GroupsConfig, refused: Option<String>, json: bool) 
     let status = GroupsStatus { refused, ..look(config).await };
     let text = || format!("{}\n{}", status.table().trim_end(), status.logins.lines().join("\n"));
     super::status::show(&status, text, &status.troubles(), json)?;
-    if status.shards.iter().all(|shard| shard.servers_seen.iter().all(|server| server.problem.is_some())) {
+    if status.shards.iter().all(|shard| shard.servers_seen.iter().all(|server| server.role.is_none())) {
         bail!("no server answered");
     }
     Ok(())

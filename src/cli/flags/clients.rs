@@ -82,6 +82,17 @@ enum ClientListScope {
 impl ClientFlags {
     /// Fails if one of the addresses cannot be listened on.
     pub fn check_addresses(&self) -> Result<(), ProxyError> {
+        for (flag, address) in self.addresses() {
+            TcpListener::bind(supported_address(address)).map_err(|error| ProxyError::Listen {
+                flag,
+                address,
+                reason: os_reason(&error),
+            })?;
+        }
+        Ok(())
+    }
+
+    fn addresses(&self) -> impl Iterator<Item = (&'static str, SocketAddr)> {
         let flags = [
             ("--listen", Some(self.listen)),
             ("--admin-listen", self.admin_listen),
@@ -90,14 +101,14 @@ impl ClientFlags {
             ("--memcached-listen", self.memcached.memcached_listen),
             ("--beanstalk-listen", self.beanstalk.beanstalk_listen),
         ];
-        for (flag, address) in flags.into_iter().filter_map(|(flag, address)| Some((flag, address?))) {
-            TcpListener::bind(supported_address(address)).map_err(|error| ProxyError::Listen {
-                flag,
-                address,
-                reason: os_reason(&error),
-            })?;
-        }
-        Ok(())
+        flags.into_iter().filter_map(|(flag, address)| Some((flag, address?)))
+    }
+
+    /// The first flag that asks for more than one plaintext TCP port for clients.
+    pub fn beyond_one_port(&self) -> Option<&'static str> {
+        let ports =
+            self.addresses().map(|(flag, _)| flag).filter(|flag| !["--listen", "--admin-listen"].contains(flag));
+        ports.chain(self.unix_sockets().map(|socket| socket.flag)).chain(self.keys.tls.as_ref().map(|_| "--tls")).next()
     }
 
     pub fn unix_sockets(&self) -> impl Iterator<Item = UnixSocket> {

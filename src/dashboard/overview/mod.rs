@@ -15,6 +15,7 @@ pub mod poller;
 mod redis;
 pub mod slots;
 pub mod tables;
+mod tarantool;
 pub mod text;
 pub mod timeline;
 mod tolerance;

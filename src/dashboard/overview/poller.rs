@@ -16,7 +16,7 @@ use crate::net::{Clock, Moment};
 use crate::protocol::reports::vitals::{EVENTS_MAX, SAMPLE_MS, SAMPLES_MAX, TroubleKind};
 use crate::status::cluster_files::ClusterFiles;
 use crate::status::gather::{ClusterQuery, Gathered, Insights};
-use crate::status::redis::{self, GroupsStatus};
+use crate::status::groups::{self, GroupsStatus};
 use crate::status::report::StatusReport;
 use crate::storage::small_file::{FileRead, read_small};
 use crate::topology::{GroupsConfig, ShardsFile};
@@ -67,7 +67,7 @@ impl ClusterPoller {
     /// Reads the files, without contacting the cluster yet.
     pub fn new(name: &str, files: ClusterFiles) -> anyhow::Result<Self> {
         let reads = [read_small(&files.config), read_small(&files.secret_path()?)];
-        let (file, refused) = AcceptedFile::beside(&files.config).load(&files.config)?;
+        let (file, refused) = load_supported(&files, name)?;
         let (operator, clock) = (files.operator(name)?, Clock::system());
         Ok(Self {
             files,
@@ -149,7 +149,7 @@ impl ClusterPoller {
                 ClusterSnapshot { overview, cluster: SeenCluster::Nodes(Box::new(gathered), self.operator.clone()) }
             }
             ShardsFile::Groups(config) => {
-                let status = GroupsStatus { refused: self.refused.clone(), ..redis::look(config).await };
+                let status = GroupsStatus { refused: self.refused.clone(), ..groups::look(config).await };
                 let overview = Overview::of_redis(config, &status, &mut self.onsets, self.clock.wall().get());
                 ClusterSnapshot { overview, cluster: SeenCluster::Redis(Box::new(config.clone())) }
             }
@@ -167,7 +167,7 @@ impl ClusterPoller {
             return;
         }
         self.reads = reads;
-        match AcceptedFile::beside(&self.files.config).load(&self.files.config) {
+        match load_supported(&self.files, &self.operator.name) {
             Ok(loaded) => (self.file, self.refused) = loaded,
             Err(error) => self.refused = Some(error.to_string()),
         }
@@ -182,4 +182,14 @@ impl ClusterPoller {
             Err(error) => self.refused = Some(format!("{error:#}")),
         }
     }
+}
+
+/// The file in use, and why the operator's is refused.
+fn load_supported(files: &ClusterFiles, command: &str) -> anyhow::Result<(ShardsFile, Option<String>)> {
+    let (file, refused) = AcceptedFile::beside(&files.config).load(&files.config)?;
+    anyhow::ensure!(
+        file.tarantool().is_none(),
+        "`pontoon {command}` does not show Tarantool shards: use `pontoon status`"
+    );
+    Ok((file, refused))
 }

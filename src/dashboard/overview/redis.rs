@@ -8,13 +8,18 @@ use super::{Finding, Overview, ProcessLine, Severity, ShardLine, StatusWithTroub
 use crate::protocol::prose::{count_of, joined, named};
 use crate::protocol::reports::vitals::TroubleKind;
 use crate::proxy::redis::group::roles::ServerRole;
-use crate::status::redis::{GroupStatus, GroupsStatus, PROMISE, ServerStatus};
+use crate::status::groups::{GroupStatus, GroupsStatus, ServerStatus};
 use crate::topology::compact::CompactSort;
+use crate::topology::config::GroupKind;
 use crate::topology::{GroupsConfig, SLOT_COUNT};
 
 impl GroupsStatus {
     /// All problems, most severe first.
     pub fn troubles(&self) -> Vec<Trouble> {
+        let troubles_of = match self.product {
+            GroupKind::Redis => troubles_of,
+            GroupKind::Tarantool(_) => super::tarantool::troubles_of,
+        };
         let mut all: Vec<Trouble> = self.shards.iter().flat_map(troubles_of).collect();
         all.extend(self.refused.iter().map(|reason| {
             let says = format!("the file is refused, and version {} is followed: {reason}", self.version);
@@ -129,7 +134,7 @@ impl Overview {
             load: None,
             lacks_shards: groups.iter().any(is_silent),
             placement: Vec::new(),
-            remarks: status.logins.notice().into_iter().chain([PROMISE.to_owned()]).collect(),
+            remarks: status.logins.notice().into_iter().chain([status.promise.to_owned()]).collect(),
             status: raw(&StatusWithTroubles { status, troubles: &troubles }),
             troubles,
         }

@@ -8,7 +8,9 @@ use crate::cli::process::logging::Log;
 use crate::cli::process::{signals, systemd};
 use crate::cluster_view::accepted::AcceptedFile;
 use crate::cluster_view::config_file;
+use crate::proxy::tarantool::TarantoolProxy;
 use crate::proxy::{self, ProxyOptions};
+use crate::topology::{GroupsConfig, ShardsFile};
 
 pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     let accepted = args.accepted.map_or_else(|| AcceptedFile::beside(&args.files.config), AcceptedFile::at);
@@ -22,6 +24,11 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
             args.files.config.display()
         );
     }
+    if file.tarantool().is_some()
+        && let Some(flag) = args.clients.beyond_one_port()
+    {
+        anyhow::bail!("remove {flag}: a proxy for Tarantool shards has one client port, --listen, without TLS");
+    }
     let keyring = args.clients.keys.watch(&args.files, &file)?;
     let mut options = ProxyOptions::new(args.files.config, file, args.clients.listen);
     options.keyring = keyring;
@@ -33,6 +40,11 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     options.limits.request_deadline = Duration::from_millis(args.deadline_ms);
     options.health.silence_max = Duration::from_millis(args.silence_ms);
     options.lost_lines = log.lost();
+    if let ShardsFile::Groups(config) = &options.file
+        && options.file.tarantool().is_some()
+    {
+        return run_tarantool(&options, config.clone(), args.drain_delay_ms).await;
+    }
     let proxy = proxy::start(options)?;
     crate::cli::flags::beanstalk::drain_on_signal(&proxy)?;
     let mut text = format!("proxy listens on {}\n", proxy.address());
@@ -61,12 +73,29 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     };
     systemd::stopping();
     proxy.announce_end();
-    if ended.is_ok() && args.drain_delay_ms > 0 {
-        tracing::info!("stopping in {} ms: /readyz answers 503", args.drain_delay_ms);
-        // A second signal skips the delay.
-        let _ = tokio::time::timeout(Duration::from_millis(args.drain_delay_ms), signals::stop()).await;
-    }
-    tracing::info!("stopping: no new connections, finishing open requests");
+    await_drain_delay(if ended.is_ok() { args.drain_delay_ms } else { 0 }).await;
     proxy.drain().await;
     ended
+}
+
+async fn run_tarantool(options: &ProxyOptions, config: GroupsConfig, drain_delay_ms: u64) -> anyhow::Result<()> {
+    let proxy = TarantoolProxy::start(options, config)?;
+    let metrics = proxy.admin_address().map(|address| format!("metrics on http://{address}/metrics"));
+    announce(format!("proxy listens on {}\n{}", proxy.address(), metrics.unwrap_or_default()));
+    systemd::ready();
+    signals::stop().await;
+    systemd::stopping();
+    proxy.announce_end();
+    await_drain_delay(drain_delay_ms).await;
+    proxy.drain().await;
+    Ok(())
+}
+
+async fn await_drain_delay(delay_ms: u64) {
+    if delay_ms > 0 {
+        tracing::info!("stopping in {delay_ms} ms: /readyz answers 503");
+        // A second signal skips the delay.
+        let _ = tokio::time::timeout(Duration::from_millis(delay_ms), signals::stop()).await;
+    }
+    tracing::info!("stopping: no new connections, finishing open requests");
 }

@@ -42,6 +42,7 @@ struct Edited {
 pub async fn run(args: &UserArgs, log: &Log) -> anyhow::Result<()> {
     let operator = args.files.operator("user")?;
     let file = config_file::load_edit(&args.files.config)?;
+    anyhow::ensure!(file.tarantool().is_none(), "Tarantool shards have one login: edit it in [tarantool]");
     let gathered = match &file {
         ShardsFile::Cluster(config) if !args.offline => gather(&operator, config).await,
         _ => Gathered::default(),

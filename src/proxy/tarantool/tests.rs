@@ -1,0 +1,332 @@
+//! A router with two groups, `a` on servers 1 to 3 and `b` on server 4. The tests play its client, its links and its clock.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::buffers::Outbox;
+use super::link::REPLY_BYTES_MAX;
+use super::replies::{Replies, UNKNOWN_OUTCOME};
+use super::roles::Heartbeat;
+use super::router::{CallRouter, LinkAction, RECONNECT_PAUSE, UNANSWERED_MAX, UNREAD_BYTES_MAX};
+use super::routes::{RouteTable, ServerId};
+use super::session::{LOGIN_MAX, REQUEST_BYTES_MAX, Session};
+use crate::net::Moment;
+use crate::protocol::tarantool::frame::Frame;
+use crate::protocol::tarantool::info::{RUNNING, ServerInfo};
+use crate::protocol::tarantool::login::Salt;
+use crate::protocol::tarantool::msgpack::Packer;
+use crate::protocol::tarantool::{ErrorCode, key, kind};
+use crate::topology::{GroupsConfig, ShardsFile};
+
+const FILE: &str = "version = 1
+    tarantool = { username = 'u', password = 'p', leader = ['put'], replica = ['peek'], keyless = ['take'] }
+    shard = [{ name = 'a', kind = 'tarantool', servers = ['h:1', 'h:2', 'h:3'] },
+             { name = 'b', kind = 'tarantool', servers = ['h:4'] }]";
+const IN_A: &str = "cat";
+const IN_B: &str = "ann";
+const SALT: Salt = Salt([1; 32]);
+const DEADLINE: Duration = Duration::from_secs(3);
+
+fn config(text: &str) -> Arc<GroupsConfig> {
+    let ShardsFile::Groups(config) = ShardsFile::parse(text, "f").unwrap() else { panic!("{text}") };
+    Arc::new(config)
+}
+
+fn call(sync: u64, procedure: &str, key: &str) -> Vec<u8> {
+    let body = Packer::body(2).number(key::PROCEDURE).text(procedure).number(key::ARGUMENTS).array(1).text(key);
+    Frame::new(kind::CALL, sync, &body.0).to_request()
+}
+
+/// Empties a buffer, and returns the `sync`, the type or error code, and the error text of each frame.
+fn frames(output: &mut Outbox) -> Vec<(u64, u32, String)> {
+    let mut bytes = Vec::new();
+    while !output.front().is_empty() {
+        bytes.extend_from_slice(output.front());
+        output.advance(output.front().len());
+    }
+    let mut rest = &bytes[..];
+    let frames = std::iter::from_fn(|| Frame::split(&mut rest, usize::MAX).unwrap());
+    frames.map(|frame| (frame.sync, frame.kind & !kind::ERROR, frame.error_text().unwrap_or_default())).collect()
+}
+
+struct Fixture {
+    table: RouteTable,
+    router: CallRouter,
+    now: Moment,
+}
+
+impl Fixture {
+    fn anonymous() -> Self {
+        let table = RouteTable::new(config(FILE), 1);
+        let now = Moment::default();
+        let replies = Replies { output: Outbox::default(), stats: Arc::default() };
+        let router = CallRouter::new(Arc::new(table.routes().clone()), Session::new(SALT, now), replies, DEADLINE, 1);
+        let mut fixture = Self { table, router, now };
+        fixture.servers("wrrw");
+        fixture
+    }
+
+    fn new() -> Self {
+        let mut fixture = Self::anonymous();
+        fixture.request(kind::AUTH, &SALT.login(&fixture.table.routes().table));
+        assert_eq!(fixture.replies(), [(0, kind::OK)]);
+        fixture
+    }
+
+    /// Each server is writable, read-only or silent.
+    fn servers(&mut self, states: &str) {
+        for (id, state) in (1..).zip(states.chars()) {
+            let info = ServerInfo {
+                uuid: id.to_string(),
+                status: RUNNING.to_owned(),
+                is_read_only: state == 'r',
+                members: (1..=3).map(|other| (other.to_string(), other != id)).collect(),
+                ..ServerInfo::default()
+            };
+            self.table.record(
+                ServerId(id),
+                if state == '-' { Heartbeat::Silent("down".to_owned()) } else { Heartbeat::Answered(info) },
+            );
+        }
+        self.router.follow(Arc::new(self.table.routes().clone()), self.now);
+        self.input(&[]);
+    }
+
+    fn input(&mut self, bytes: &[u8]) {
+        self.router.advance(bytes, self.now);
+    }
+
+    fn request(&mut self, kind: u32, body: &[u8]) {
+        self.input(&Frame::new(kind, 0, body).to_request());
+    }
+
+    fn call(&mut self, sync: u64, procedure: &str, key: &str) {
+        self.input(&call(sync, procedure, key));
+    }
+
+    /// Lets the time pass that the router asks for.
+    fn sleep(&mut self, expected: Duration) {
+        assert_eq!(self.router.wake_at(self.now), Some(self.now + expected));
+        self.now = self.now + expected;
+        self.input(&[]);
+    }
+
+    /// Opens the wanted links, and returns the server and `sync` of each call that is written.
+    fn sent(&mut self) -> Vec<(u64, u64)> {
+        while let Some(action) = self.router.next_action() {
+            if let LinkAction::Open(server) = action {
+                self.router.link_opened(server, Ok(()), self.now);
+            }
+        }
+        self.input(&[]);
+        let written = |id| {
+            self.router.link_output(ServerId(id)).map(frames).into_iter().flatten().map(move |(sync, ..)| (id, sync))
+        };
+        (1..=4).flat_map(written).collect()
+    }
+
+    fn answer(&mut self, server: u64, kind: u32, sync: u64) {
+        self.router.link_input(ServerId(server), &Frame::new(kind, sync, &[]).reply_head(), self.now);
+        self.input(&[]);
+    }
+
+    fn replies(&mut self) -> Vec<(u64, u32)> {
+        frames(self.router.client_output()).into_iter().map(|(sync, code, _)| (sync, code)).collect()
+    }
+
+    #[track_caller]
+    fn expect_error(&mut self, sync: u64, start: &str, part: &str) {
+        let replies = frames(self.router.client_output());
+        let is_right =
+            matches!(&replies[..], [(own, 32, text)] if *own == sync && text.starts_with(start) && text.contains(part));
+        assert!(is_right, "{replies:?}");
+    }
+}
+
+#[test]
+fn calls_go_by_their_key_and_replies_come_in_any_order() {
+    let mut test = Fixture::new();
+    for byte in [call(1, "put", IN_A), call(2, "put", IN_B), call(1, "put", IN_A), call(3, "put", IN_A)].concat() {
+        test.input(&[byte]);
+    }
+    assert_eq!(test.sent(), [(1, 1), (1, 1), (1, 3), (4, 2)]);
+    assert_eq!(test.router.wake_at(test.now), None, "a sent call has no deadline");
+    test.answer(1, kind::OK, 3);
+    test.answer(1, kind::PUSH, 1);
+    test.answer(1, kind::OK, 1);
+    assert_eq!(test.replies(), [(3, kind::OK), (1, kind::PUSH), (1, kind::OK)]);
+    test.router.link_broke(ServerId(1), test.now);
+    test.expect_error(1, UNKNOWN_OUTCOME, "");
+}
+
+#[test]
+fn no_call_is_sent_twice() {
+    let mut test = Fixture::new();
+    test.call(1, "put", IN_A);
+    test.call(2, "put", IN_A);
+    assert_eq!(test.sent(), [(1, 1), (1, 2)]);
+    test.servers("rwrw");
+    test.answer(1, ErrorCode::ReadOnly.kind(), 2);
+    assert_eq!(test.sent(), []);
+    assert_eq!(test.replies(), [(2, 7)], "a demoted server finishes its calls");
+    test.servers("-rrw");
+    assert_eq!(test.replies(), [], "silence may be a long procedure");
+    test.servers("-wrw");
+    test.expect_error(1, UNKNOWN_OUTCOME, "");
+    assert_eq!(test.sent(), []);
+    assert_eq!(test.table.routes().leader_changes, 1);
+}
+
+#[test]
+fn a_call_waits_for_a_leader_until_its_deadline_and_delays_no_other() {
+    let mut test = Fixture::new();
+    test.servers("wwrw");
+    test.call(1, "put", IN_A);
+    test.call(2, "put", IN_B);
+    assert_eq!(test.sent(), [(4, 2)]);
+    test.sleep(DEADLINE);
+    test.expect_error(1, "UNAVAILABLE", "writable, and none is used: h:1, h:2");
+    test.call(3, "put", IN_A);
+    test.servers("rwrw");
+    test.call(4, "put", IN_A);
+    assert_eq!(test.sent(), [(2, 3), (2, 4)]);
+}
+
+#[test]
+fn a_link_that_fails_to_open_is_retried_and_named() {
+    let mut test = Fixture::new();
+    test.call(1, "put", IN_A);
+    assert_eq!(test.router.next_action(), Some(LinkAction::Open(ServerId(1))));
+    test.router.link_opened(ServerId(1), Err("refused".to_owned()), test.now);
+    assert_eq!(test.sent(), []);
+    test.sleep(RECONNECT_PAUSE);
+    test.sleep(DEADLINE - RECONNECT_PAUSE);
+    test.expect_error(1, "UNAVAILABLE", "(h:1: refused)");
+    assert_eq!(test.router.next_action(), Some(LinkAction::Open(ServerId(1))));
+    assert_eq!(test.router.next_action(), None);
+}
+
+#[test]
+fn a_client_keeps_its_replica_and_falls_back_to_the_leader() {
+    let mut test = Fixture::new();
+    for (states, server) in [("w-rw", 3), ("wrrw", 3), ("-rrw", 3), ("-r-w", 2), ("w--w", 1)] {
+        test.servers(states);
+        test.input(&call(1, "peek", IN_A).repeat(20));
+        assert_eq!(test.sent(), [(server, 1); 20], "{states}");
+    }
+}
+
+#[test]
+fn keyless_calls_rotate_through_the_groups_with_slots_and_a_leader() {
+    let mut test = Fixture::new();
+    let twice = call(1, "take", "").repeat(2);
+    test.input(&twice);
+    assert_eq!(test.sent(), [(1, 1), (4, 1)]);
+    test.servers("rrrw");
+    test.input(&twice);
+    assert_eq!(test.sent(), [(4, 1); 2]);
+    test.table.follow(config(&FILE.replace("'b',", "'b', weight = 0,")));
+    test.servers("wrrw");
+    test.input(&twice);
+    assert_eq!(test.sent(), [(1, 1); 2]);
+}
+
+#[test]
+fn an_edit_applies_to_an_open_connection() {
+    let mut test = Fixture::new();
+    test.call(1, "put", IN_A);
+    test.call(2, "put", IN_B);
+    assert_eq!(test.sent().len(), 2);
+    test.table.follow(config(&FILE.replace("h:4", "h:5").replace("put", "add").replace("'p'", "'q'")));
+    test.servers("wrrw");
+    test.expect_error(2, UNKNOWN_OUTCOME, "");
+    test.call(3, "put", IN_A);
+    test.call(4, "add", IN_A);
+    assert_eq!(test.replies(), [(3, 33)]);
+    assert_eq!(test.sent(), [(1, 4)]);
+}
+
+#[test]
+fn a_client_without_a_login_reaches_no_server_and_is_disconnected() {
+    let mut test = Fixture::anonymous();
+    test.request(kind::AUTH, &Salt([2; 32]).login(&test.table.routes().table));
+    test.call(1, "put", IN_A);
+    for kind in [kind::WATCH, kind::PING, kind::ID, kind::SELECT] {
+        test.request(kind, &[]);
+    }
+    assert_eq!(test.replies(), [(0, 47), (1, 42), (0, 0), (0, 0), (0, 48)]);
+    assert_eq!(test.sent(), []);
+    assert!(!test.router.is_finished());
+    test.sleep(LOGIN_MAX);
+    assert!(test.router.is_finished());
+}
+
+#[test]
+fn a_frame_above_its_limit_is_refused_by_its_length() {
+    for (mut test, bytes) in [(Fixture::anonymous(), 4096), (Fixture::new(), REQUEST_BYTES_MAX)] {
+        test.input(&Frame::new(kind::CALL, 7, &vec![0; bytes]).request_head());
+        test.input(&[]);
+        assert_eq!(test.replies(), [(7, 20)]);
+        assert!(test.router.is_finished());
+    }
+    let mut test = Fixture::new();
+    test.call(1, "put", IN_A);
+    test.sent();
+    test.router.link_input(ServerId(1), &Frame::new(kind::OK, 1, &vec![0; REPLY_BYTES_MAX]).reply_head(), test.now);
+    test.expect_error(1, UNKNOWN_OUTCOME, "64 MiB");
+    assert!(!test.router.is_finished());
+}
+
+#[test]
+fn unanswered_calls_pause_the_client() {
+    let mut test = Fixture::new();
+    test.input(&call(1, "put", IN_A).repeat(UNANSWERED_MAX + 2));
+    assert_eq!(test.sent().len(), UNANSWERED_MAX);
+    for _ in 0..2 {
+        test.answer(1, kind::OK, 1);
+        assert_eq!(test.sent(), [(1, 1)]);
+        assert!(!test.router.reads_client());
+    }
+    test.answer(1, kind::OK, 1);
+    assert!(test.router.reads_client());
+}
+
+#[test]
+fn calls_behind_a_full_link_pause_the_client_and_expire_unsent() {
+    let mut test = Fixture::new();
+    test.call(1, "put", IN_A);
+    test.sent();
+    let long = format!("{{{IN_A}}}{}", "x".repeat(8 << 20));
+    test.call(2, "put", &long);
+    test.call(3, "put", &long);
+    assert!(!test.router.reads_client());
+    assert!(test.router.held_bytes() > 16 << 20);
+    test.sleep(DEADLINE);
+    test.expect_error(3, "UNAVAILABLE", "h:1");
+    assert_eq!(test.sent(), [(1, 2)]);
+    assert!(test.router.held_bytes() < 1000);
+}
+
+#[test]
+fn unread_replies_pause_the_client_and_its_links() {
+    let mut test = Fixture::new();
+    test.input(&Frame::new(kind::PING, 0, &[]).to_request().repeat(50_000));
+    assert!(!test.router.reads_client() && !test.router.reads_links());
+    assert!(test.router.client_output().unwritten_bytes() < UNREAD_BYTES_MAX + 100);
+    let first = test.replies().len();
+    test.input(&[]);
+    assert_eq!(first + test.replies().len(), 50_000);
+}
+
+#[test]
+fn a_drain_finishes_open_calls_and_sends_no_new_ones() {
+    let mut test = Fixture::new();
+    test.call(1, "put", IN_A);
+    test.router.drain();
+    test.call(2, "put", IN_A);
+    test.expect_error(2, "UNAVAILABLE", "shutting down");
+    assert_eq!(test.sent(), [(1, 1)]);
+    assert!(!test.router.is_finished());
+    test.answer(1, kind::OK, 1);
+    assert!(test.router.is_finished());
+}
