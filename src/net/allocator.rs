@@ -14,6 +14,9 @@ use tikv_jemallocator::Jemalloc;
 /// From this size on, jemalloc uses a separate arena (its `oversize_threshold`), so small allocations never reuse the memory.
 const LARGE_BYTES: usize = 8 << 20;
 
+/// Up to this size, jemalloc has fast paths for allocating and freeing, but none for reallocating.
+const SMALL_BYTES_MAX: usize = 4096;
+
 /// jemalloc, with a huge page hint for large allocations.
 pub struct Allocator;
 
@@ -171,6 +174,17 @@ unsafe impl GlobalAlloc for Allocator {
 
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         count(size, layout.size());
+        if size.max(layout.size()) <= SMALL_BYTES_MAX {
+            // SAFETY: the caller guarantees that the new layout is valid, and that `memory` has the old one.
+            unsafe {
+                let moved = Jemalloc.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+                if !moved.is_null() {
+                    moved.copy_from_nonoverlapping(memory, size.min(layout.size()));
+                    Jemalloc.dealloc(memory, layout);
+                }
+                return moved;
+            }
+        }
         // SAFETY: the caller upholds the same contract.
         advised(unsafe { Jemalloc.realloc(memory, layout, size) }, size)
     }

@@ -4,6 +4,8 @@
 //! stride that spreads evenly and visits each cell once per cycle. So no key appears twice in a sample, and none is skipped for long.
 
 use super::{Address, Eviction, Victim};
+use crate::keyspace::collections::cache_lines::{prefetch, prefetch_shared};
+use crate::keyspace::collections::chunk_map::ChunkMap;
 use crate::keyspace::store::cold::Depth;
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
@@ -26,6 +28,8 @@ const CHANGED_ONE_IN: u64 = 16;
 const CELLS_AGE_MAX_MS: u64 = 1000;
 /// If fewer than one in this many keys have an expiry, they are found through the expiry index.
 const SPARSE_ONE_IN: usize = 16;
+/// The cache misses of this many cells overlap.
+const PREFETCHED_CELLS: usize = 32;
 /// The golden ratio: this fraction of a circle as the stride spreads successive positions most evenly.
 const STRIDE_PART: f64 = 0.618_033_988_749_895;
 
@@ -134,6 +138,19 @@ impl Eviction {
 }
 
 impl Store {
+    fn prefetch_cells(&self, cells: &[Cell]) {
+        cells.iter().for_each(|cell| prefetch(&self.slots()[cell.slot.index()]));
+        cells.iter().filter_map(|cell| self.slot(cell.slot)).for_each(prefetch_shared);
+        let searches = Vec::from_iter(cells.iter().filter_map(|cell| {
+            let start = HashPosition(cell.range(1 << u32::BITS).start as u32);
+            Some((self.slot(cell.slot)?.table(cell.database)?.records(), start))
+        }));
+        ChunkMap::search_together(searches.iter().copied(), |record| record.position).for_each(drop);
+        for (records, start) in searches {
+            records.range_from(at_or_after(start)).take(CELL_KEYS as usize).for_each(Record::prefetch_body);
+        }
+    }
+
     fn visit(&self, cell: Cell, data: &SlotData, is_volatile: bool, mut each: impl FnMut(&Record)) {
         // Tasks and locks are not cache data, so they are never evicted.
         let may_go = |record: &&Record| {
@@ -198,17 +215,20 @@ impl Keyspace {
         }
         // Round stochastically, so that a small shard gets its fair share of a sample across many shards.
         let cells = (sampler.cells as f64 * part + random.next() as f64 / u64::MAX as f64) as u64;
-        let mut sample = Vec::new();
-        for _ in 0..cells.min(sampler.cells) {
-            let cell = sampler.next_cell();
-            let Some(data) = self.slot(cell.slot) else { continue };
-            self.visit(cell, data, is_volatile, |record| {
-                sample.push(SampledKey {
-                    worth: self.eviction.worth(cell, record, data, clock, random),
-                    bytes: record.bytes(),
-                    victim: Victim { address: cell.address(record.position), version: record.version },
+        let cells = Vec::from_iter((0..cells.min(sampler.cells)).map(|_| sampler.next_cell()));
+        let mut sample = Vec::with_capacity(cells.len());
+        for batch in cells.chunks(PREFETCHED_CELLS) {
+            self.prefetch_cells(batch);
+            for &cell in batch {
+                let Some(data) = self.slot(cell.slot) else { continue };
+                self.visit(cell, data, is_volatile, |record| {
+                    sample.push(SampledKey {
+                        worth: self.eviction.worth(cell, record, data, clock, random),
+                        bytes: record.bytes(),
+                        victim: Victim { address: cell.address(record.position), version: record.version },
+                    });
                 });
-            });
+            }
         }
         sample
     }

@@ -249,8 +249,13 @@ impl StreamWriter<'_> {
     /// Writes the unwritten part of one item. Returns whether the item is complete.
     pub(super) fn item<const PARTS: usize>(&mut self, parts: [&[u8]; PARTS]) -> bool {
         let mut skip = self.place.byte;
+        let length: usize = parts.iter().map(|part| LENGTH_BYTES + part.len()).sum();
+        let is_whole = skip == 0 && self.out.len() + length <= self.end;
         for part in parts {
-            if !self.write(&mut skip, &(part.len() as u32).to_le_bytes()) || !self.write(&mut skip, part) {
+            if is_whole {
+                self.out.extend_from_slice(&(part.len() as u32).to_le_bytes());
+                self.out.extend_from_slice(part);
+            } else if !self.write(&mut skip, &(part.len() as u32).to_le_bytes()) || !self.write(&mut skip, part) {
                 return false;
             }
         }

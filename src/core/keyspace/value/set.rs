@@ -2,6 +2,8 @@
 //!
 //! Invariant: only a `listpack` is in insertion order.
 
+use std::cmp::Ordering;
+
 use super::{ItemOrder, element_position};
 use crate::keyspace::collections::packed::Packed;
 use crate::keyspace::collections::relocation::Relocation;
@@ -15,6 +17,8 @@ const LISTPACK_ENTRIES_MAX: usize = 128;
 const LISTPACK_VALUE_BYTES_MAX: usize = 64;
 /// If more than one in this many members is removed at once, the set is rebuilt from the remaining ones.
 const REBUILD_FACTOR: usize = 4;
+/// Passing this many members costs about as much as one search.
+const MERGE_FACTOR: usize = 6;
 
 /// A set's encoding, as `OBJECT ENCODING` reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -120,8 +124,36 @@ impl Set {
         self.order.find(&self.members, member).is_some()
     }
 
+    /// Like `contains`, for members of `smaller` with their positions, in its storage order. Sets of similar size are merged.
+    pub fn finder_for<'a>(&'a self, smaller: &Self) -> impl FnMut(u64, &[u8]) -> bool + use<'a> {
+        let merges = self.order == ItemOrder::Hashed
+            && smaller.order == self.order
+            && self.len() <= smaller.len() * MERGE_FACTOR;
+        let mut items = self.members.iter().peekable();
+        move |position, member| {
+            if !merges {
+                return self.contains(member);
+            }
+            while let Some(item) = items.peek() {
+                match item.prefix().cmp(&position).then_with(|| item.part(0).cmp(member)) {
+                    Ordering::Less => items.next(),
+                    order => return order.is_eq(),
+                };
+            }
+            false
+        }
+    }
+
     /// Adds a member. Returns whether it is new.
     pub fn insert(&mut self, member: &[u8]) -> bool {
+        // A stream brings the members in hash order, so they need no search.
+        if self.encoding == SetEncoding::HashTable {
+            let position = element_position(member);
+            if self.members.last().is_some_and(|last| last.prefix() < position) {
+                self.members.push(position, &[member.into()]);
+                return true;
+            }
+        }
         self.add(member, self.order)
     }
 

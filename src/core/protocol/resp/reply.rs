@@ -252,7 +252,7 @@ impl<'a> ReplyWriter<'a> {
 
     /// Most lengths and counts are short, and a line of known length is appended without a call.
     #[inline(always)]
-    fn number(&mut self, kind: u8, number: i64) {
+    pub(super) fn number(&mut self, kind: u8, number: i64) {
         let digit = |unit: u16| b'0' + (number as u16 / unit % 10) as u8;
         match number {
             0..10 => self.out.extend_from_slice(&[kind, digit(1), b'\r', b'\n']),

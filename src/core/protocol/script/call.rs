@@ -5,6 +5,10 @@
 //! feature level 2 on, a bit among the flags announces a `u32` step limit before the source. From level 6 on, a mark
 //! announces `u32 length, subscribers` between that limit and the source.
 
+use std::sync::LazyLock;
+
+use memchr::memmem::Finder;
+
 use super::{ScriptFlags, Sha};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
@@ -193,14 +197,17 @@ fn from_name(request: &[u8]) -> &[u8] {
     }
 }
 
+/// Building a searcher takes longer than searching a short transaction.
+static CALL_FINDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(b"\nEVALSHA"));
+
 /// Whether it is worth parsing a transaction for calls.
 pub fn may_have_calls(transaction: &[u8]) -> bool {
-    memchr::memmem::find(transaction, b"\nEVALSHA").is_some()
+    CALL_FINDER.find(transaction).is_some()
 }
 
 /// How many calls a request or a transaction has at most.
 pub fn calls_max(bytes: &[u8]) -> usize {
-    memchr::memmem::find_iter(bytes, b"\nEVALSHA").count()
+    CALL_FINDER.find_iter(bytes).count()
 }
 
 /// Appends the internal redirect for a call that had no effect because its first key is in this slot. Clients never see it.

@@ -166,8 +166,14 @@ fn common<'a>(sets: &[Option<&'a Set>]) -> impl Iterator<Item = (u64, &'a [u8])>
     let mut sets: Vec<&Set> = sets.iter().copied().collect::<Option<_>>().unwrap_or_default();
     sets.sort_by_key(|set| set.len());
     let members = sets.first().copied().into_iter().flat_map(|set| set.positioned());
-    members.take_while(|_| meter::spend(1)).filter(move |&(_, member)| {
-        let has = |set: &Set| std::ptr::eq(set, sets[0]) || set.contains(member);
+    // Only the next set sees every member.
+    let mut find_in_second = sets.get(1).map(|second| second.finder_for(sets[0]));
+    members.take_while(|_| meter::spend(1)).filter(move |&(position, member)| {
+        let mut has = |set: &Set| match &mut find_in_second {
+            _ if std::ptr::eq(set, sets[0]) => true,
+            Some(find) if std::ptr::eq(set, sets[1]) => find(position, member),
+            _ => set.contains(member),
+        };
         sets[1..].iter().all(|set| meter::spend(meter::of_lookup(member, set.len())) && has(set))
     })
 }

@@ -3,9 +3,8 @@
 //! This is what proxies send to nodes and what the log keeps. [`parse_array`] is strict, so that equal requests have
 //! equal bytes.
 
-use std::io::Write;
-
 use super::Span;
+use crate::protocol::resp::reply::ReplyWriter;
 
 /// The input is not exactly one canonical request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -61,9 +60,9 @@ pub fn name_and_second_argument(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// Appends the canonical form of a request to `out`.
 pub fn write_array<'a>(out: &mut Vec<u8>, args: impl ExactSizeIterator<Item = &'a [u8]>) {
-    write!(out, "*{}\r\n", args.len()).expect("a Vec takes all bytes");
+    ReplyWriter::new(out, false).array(args.len());
     for arg in args {
-        write!(out, "${}\r\n", arg.len()).expect("a Vec takes all bytes");
+        ReplyWriter::new(out, false).number(b'$', arg.len() as i64);
         out.extend_from_slice(arg);
         out.extend_from_slice(b"\r\n");
     }
