@@ -16,7 +16,7 @@ use crate::topology::HostPort;
 use crate::topology::config::TarantoolConfig;
 
 /// A call has no deadline, so only TCP can notice that its server's machine is gone.
-const DEAD_AFTER: Duration = Duration::from_secs(60);
+const KEEPALIVE: Duration = Duration::from_secs(30);
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 const NOT_TARANTOOL: &str = "it is not the binary port of a Tarantool server";
 const CLOSED: &str = "it closed the connection";
@@ -32,7 +32,7 @@ impl ServerConnection {
         let addresses = resolver.look_up(&address.to_string()).await.map_err(reason)?;
         let mut stream = connect(&addresses).await.map_err(reason)?;
         stream.set_nodelay(true).map_err(reason)?;
-        descriptors::notice_death(&stream, DEAD_AFTER).map_err(reason)?;
+        descriptors::keep_alive(&stream, KEEPALIVE).map_err(reason)?;
         let mut greeting = [0; GREETING_BYTES];
         stream.read_exact(&mut greeting).await.map_err(reason)?;
         let salt = Salt::of_greeting(&greeting).ok_or(NOT_TARANTOOL)?;

@@ -12,6 +12,7 @@ pub mod connection;
 mod link;
 mod metrics;
 mod monitor;
+mod picker;
 mod replies;
 pub mod roles;
 mod router;

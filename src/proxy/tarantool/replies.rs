@@ -6,7 +6,7 @@ use super::buffers::Outbox;
 use super::metrics::{CallStats, GroupLatencies};
 use crate::frontend::stats::metrics::Outcome;
 use crate::net::Moment;
-use crate::protocol::errors::not_sent;
+
 use crate::protocol::tarantool::frame::{Frame, error_body};
 use crate::protocol::tarantool::{ErrorCode, kind};
 use crate::topology::config::CallRoute;
@@ -42,9 +42,9 @@ impl Replies {
     }
 
     /// For a call that never reached a link.
-    pub fn unavailable(&mut self, sync: u64, reason: &str) {
+    pub fn unavailable(&mut self, sync: u64, text: &str) {
         self.stats.unavailable.add(1);
-        self.put(Frame::new(ErrorCode::Procedure.kind(), sync, &error_body(&not_sent(reason))));
+        self.put(Frame::new(ErrorCode::Procedure.kind(), sync, &error_body(text)));
     }
 
     /// For a call that did. `text` starts with [`UNKNOWN_OUTCOME`].

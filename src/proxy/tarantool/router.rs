@@ -9,19 +9,21 @@ use std::time::Duration;
 
 use super::buffers::{Inbox, Outbox};
 use super::link::Link;
+use super::picker::ServerPicker;
 use super::replies::{Call, Replies};
-use super::routes::{GroupRoutes, Routes, ServerId};
-use super::session::Session;
+use super::routes::{Routes, ServerId};
+use super::session::{Session, Target};
 use crate::frontend::stats::metrics::Outcome;
 use crate::net::Moment;
+use crate::protocol::errors::not_sent;
 use crate::protocol::tarantool::frame::{Frame, FrameError};
-use crate::random::Random;
-use crate::topology::Slot;
-use crate::topology::config::CallRoute;
 
 pub const UNANSWERED_MAX: usize = 1024;
 const UNSENT_BYTES_MAX: usize = 16 << 20;
 pub const UNREAD_BYTES_MAX: usize = 1 << 20;
+/// So that clients without a login take little of the budget for buffers.
+const ANONYMOUS_UNREAD_BYTES_MAX: usize = 4 << 10;
+const SHUTTING_DOWN: &str = "UNAVAILABLE this request was not sent: the proxy is shutting down";
 pub const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 /// What the task must do with a socket.
@@ -42,8 +44,7 @@ struct Attempt {
 #[derive(Debug)]
 struct UnsentCall {
     call: Call,
-    /// A keyless call has none.
-    slot: Option<Slot>,
+    target: Target,
     /// Where it would go at present.
     server: Option<ServerId>,
 }
@@ -74,8 +75,7 @@ pub struct CallRouter {
 
 impl CallRouter {
     pub fn new(routes: Arc<Routes>, session: Session, replies: Replies, deadline: Duration, seed: u64) -> Self {
-        let mut random = Random::new(seed);
-        let picker = ServerPicker { turn: random.below(routes.slots.len()), replicas: Vec::new(), random };
+        let picker = ServerPicker::new(seed);
         Self {
             routes,
             session,
@@ -113,7 +113,8 @@ impl CallRouter {
     }
 
     pub fn reads_links(&self) -> bool {
-        self.replies.output.unwritten_bytes() < UNREAD_BYTES_MAX
+        let is_anonymous = self.session.login_deadline().is_some();
+        self.replies.output.unwritten_bytes() < if is_anonymous { ANONYMOUS_UNREAD_BYTES_MAX } else { UNREAD_BYTES_MAX }
     }
 
     /// Whether the client is disconnected once its output is written.
@@ -173,6 +174,7 @@ impl CallRouter {
     pub fn link_opened(&mut self, server: ServerId, result: Result<(), String>, now: Moment) {
         self.attempts.remove(&server).expect("the link was asked for");
         if let Err(reason) = result {
+            self.picker.forget(server);
             self.actions.push_back(LinkAction::Close(server));
             self.attempts.insert(server, Attempt { retry_at: Some(now + RECONNECT_PAUSE), last_failure: Some(reason) });
             return;
@@ -226,14 +228,14 @@ impl CallRouter {
         while self.has_room(unanswered, unsent_bytes)
             && let Some(frame @ Frame { sync, body, .. }) = self.session.split(input, &mut self.replies)?
         {
-            let Some((route, slot)) = self.session.admit(&frame, &self.routes.table, &mut self.replies) else {
+            let Some((route, target)) = self.session.admit(&frame, &self.routes.table, &mut self.replies) else {
                 continue;
             };
             if self.phase == Phase::Draining {
-                self.replies.unavailable(sync, "the proxy is shutting down");
+                self.replies.unavailable(sync, SHUTTING_DOWN);
                 continue;
             }
-            self.dispatch(UnsentCall { call: Call { sync, route, arrived: now }, slot, server: None }, body, now);
+            self.dispatch(UnsentCall { call: Call { sync, route, arrived: now }, target, server: None }, body, now);
             unanswered += 1;
             unsent_bytes += body.len();
         }
@@ -242,7 +244,7 @@ impl CallRouter {
 
     /// Sends a call, or lets it wait.
     fn dispatch(&mut self, mut unsent: UnsentCall, body: impl AsRef<[u8]> + Into<Box<[u8]>>, now: Moment) {
-        unsent.server = self.picker.pick(&self.routes, &unsent);
+        unsent.server = self.picker.pick(&self.routes, unsent.call.route, unsent.target, unsent.server);
         if let Some(server) = unsent.server {
             match self.links.get_mut(&server) {
                 Some(link) if link.has_room() => return link.send(unsent.call, body.as_ref()),
@@ -262,7 +264,10 @@ impl CallRouter {
     }
 
     fn expire(&mut self, unsent: &UnsentCall, now: Moment) {
-        let group = unsent.slot.map(|slot| self.routes.group_of_slot(slot));
+        let group = match unsent.target {
+            Target::Slot(slot) => Some(self.routes.group_of_slot(slot)),
+            Target::InTurn(_) => None,
+        };
         let reason = match unsent.server.and_then(|id| self.routes.servers.get_key_value(&id)) {
             Some((id, server)) => {
                 let failure = self.attempts.get(id).and_then(|attempt| attempt.last_failure.as_deref());
@@ -273,54 +278,9 @@ impl CallRouter {
                 None => self.routes.problem().unwrap_or_default().to_owned(),
             },
         };
-        self.replies.unavailable(unsent.call.sync, &reason);
+        self.replies.unavailable(unsent.call.sync, &not_sent(&reason));
         if let Some(group) = group {
             self.replies.record(&group.latencies, unsent.call, Outcome::TimedOut, now);
         }
-    }
-}
-
-/// One client's choices among the servers.
-#[derive(Debug)]
-struct ServerPicker {
-    /// The run of slots whose group had the last keyless call.
-    turn: usize,
-    /// The replicas that it reads from.
-    replicas: Vec<ServerId>,
-    random: Random,
-}
-
-impl ServerPicker {
-    fn follow(&mut self, routes: &Routes) {
-        self.replicas.retain(|id| routes.group_of_server(*id).is_some_and(|group| group.replicas.contains(id)));
-    }
-
-    fn pick(&mut self, routes: &Routes, unsent: &UnsentCall) -> Option<ServerId> {
-        let Some(slot) = unsent.slot else {
-            // A call that waits for its link keeps its turn.
-            let leads = |server: &ServerId| routes.groups_with_slots().any(|group| group.leader == Ok(*server));
-            return unsent.server.filter(leads).or_else(|| self.next_leader(routes));
-        };
-        let group = routes.group_of_slot(slot);
-        if unsent.call.route == CallRoute::Replica && !group.replicas.is_empty() {
-            return Some(self.replica(group));
-        }
-        group.leader.as_ref().ok().copied()
-    }
-
-    fn next_leader(&mut self, routes: &Routes) -> Option<ServerId> {
-        (0..routes.slots.len()).find_map(|_| {
-            self.turn = (self.turn + 1) % routes.slots.len();
-            routes.groups[routes.slots[self.turn].shard].leader.as_ref().ok().copied()
-        })
-    }
-
-    fn replica(&mut self, group: &GroupRoutes) -> ServerId {
-        if let Some(kept) = group.replicas.iter().find(|id| self.replicas.contains(id)) {
-            return *kept;
-        }
-        let picked = group.replicas[self.random.below(group.replicas.len())];
-        self.replicas.push(picked);
-        picked
     }
 }

@@ -22,6 +22,14 @@ const NO_LOGIN: &str = "access denied: log in with the username and password in 
 const NO_KEY: &str = "the first argument is the key, and must be a string or an integer";
 const UNLISTED: &str = "is not routed: add it to `leader`, `replica` or `keyless` in [tarantool]";
 
+/// What selects a call's group.
+#[derive(Clone, Copy, Debug)]
+pub enum Target {
+    Slot(Slot),
+    /// With a hash of the keyless procedure's name.
+    InTurn(u32),
+}
+
 #[derive(Debug)]
 pub struct Session {
     salt: Salt,
@@ -56,13 +64,13 @@ impl Session {
         })
     }
 
-    /// Answers a request, unless it is a call for a server. Such a call has a slot unless it is keyless.
+    /// Answers a request, unless it is a call for a server.
     pub fn admit(
         &mut self,
         frame: &Frame<'_>,
         table: &TarantoolConfig,
         replies: &mut Replies,
-    ) -> Option<(CallRoute, Option<Slot>)> {
+    ) -> Option<(CallRoute, Target)> {
         replies.stats.requests.add(1);
         let sync = frame.sync;
         match Request::parse(frame) {
@@ -70,8 +78,10 @@ impl Session {
                 replies.refuse(sync, ErrorCode::AccessDenied, NO_LOGIN)
             }
             Ok(Request::Call { procedure, slot }) => match table.procedures.get(procedure) {
-                Some(CallRoute::Keyless) => return Some((CallRoute::Keyless, None)),
-                Some(route) if slot.is_some() => return Some((*route, slot)),
+                Some(CallRoute::Keyless) => {
+                    return Some((CallRoute::Keyless, Target::InTurn(crc32fast::hash(procedure))));
+                }
+                Some(route) if slot.is_some() => return slot.map(|slot| (*route, Target::Slot(slot))),
                 Some(_) => replies.refuse(sync, ErrorCode::IllegalParameters, NO_KEY),
                 None if procedure == INFO_PROCEDURE.as_bytes() => replies.answer(sync, &ServerInfo::of_proxy()),
                 None => {

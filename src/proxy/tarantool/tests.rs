@@ -19,7 +19,7 @@ use crate::protocol::tarantool::{ErrorCode, key, kind};
 use crate::topology::{GroupsConfig, ShardsFile};
 
 const FILE: &str = "version = 1
-    tarantool = { username = 'u', password = 'p', leader = ['put'], replica = ['peek'], keyless = ['take'] }
+    tarantool = { username = 'u', password = 'p', leader = ['put'], replica = ['peek'], keyless = ['take', 'size'] }
     shard = [{ name = 'a', kind = 'tarantool', servers = ['h:1', 'h:2', 'h:3'] },
              { name = 'b', kind = 'tarantool', servers = ['h:4'] }]";
 const IN_A: &str = "cat";
@@ -217,11 +217,33 @@ fn a_client_keeps_its_replica_and_falls_back_to_the_leader() {
 }
 
 #[test]
+fn a_read_leaves_a_replica_that_refuses_its_link() {
+    let mut test = Fixture::new();
+    test.servers("w-rw");
+    test.call(1, "peek", IN_A);
+    test.servers("wrrw");
+    let mut tried = Vec::new();
+    for _ in 0..20 {
+        while let Some(action) = test.router.next_action() {
+            if let LinkAction::Open(server) = action {
+                tried.push(server);
+                test.router.link_opened(server, Err(String::new()), test.now);
+            }
+        }
+        test.sleep(RECONNECT_PAUSE);
+    }
+    assert!(tried.contains(&ServerId(2)));
+}
+
+#[test]
 fn keyless_calls_rotate_through_the_groups_with_slots_and_a_leader() {
     let mut test = Fixture::new();
     let twice = call(1, "take", "").repeat(2);
     test.input(&twice);
     assert_eq!(test.sent(), [(1, 1), (4, 1)]);
+    test.input(&[call(1, "take", ""), call(2, "size", "")].concat().repeat(2));
+    let sent = test.sent();
+    assert!(sent.contains(&(1, 1)) && sent.contains(&(4, 1)), "each procedure has its own turn");
     test.servers("rrrw");
     test.input(&twice);
     assert_eq!(test.sent(), [(4, 1); 2]);
@@ -256,6 +278,8 @@ fn a_client_without_a_login_reaches_no_server_and_is_disconnected() {
     }
     assert_eq!(test.replies(), [(0, 47), (1, 42), (0, 0), (0, 0), (0, 48)]);
     assert_eq!(test.sent(), []);
+    test.input(&call(1, "put", IN_A).repeat(100));
+    assert!(!test.router.reads_client());
     assert!(!test.router.is_finished());
     test.sleep(LOGIN_MAX);
     assert!(test.router.is_finished());
