@@ -507,6 +507,10 @@ impl Engine {
         replica.propose(self.conditions.is_crowded, &mut turn);
         self.send_term_checks(&mut replica);
         if !replica.log().backlog().is_empty() {
+            // A replica can run several times in one turn.
+            if self.run_queue.is_deferred(shard) {
+                replica.log().backlog().end_turn();
+            }
             self.apply(&mut replica, &mut group_actions, &mut turn);
         }
         while replica.failure().is_none() && replica.group_mut().collect(&mut group_actions) {

@@ -71,6 +71,10 @@ impl RunQueue {
         self.deferred.push(shard);
     }
 
+    pub fn is_deferred(&self, shard: ShardId) -> bool {
+        self.deferred.contains(&shard)
+    }
+
     pub fn pop_deferred(&mut self) -> Option<ShardId> {
         self.deferred.pop()
     }

@@ -69,6 +69,11 @@ impl SlowLimit {
         self.work.get().is_nearly_exhausted()
     }
 
+    /// Leaves no room for further entries in this turn.
+    pub fn exhaust(&self) {
+        self.work.update(|work| work.after(work.allowance()));
+    }
+
     /// Begins the next turn.
     pub fn renew(&self) {
         self.work.set(TurnWork::new(self.slow_steps()));

@@ -100,6 +100,11 @@ impl Backlog {
         std::mem::replace(&mut self.has_new_chunk, false)
     }
 
+    /// Makes all entries wait for the next turn.
+    pub fn end_turn(&self) {
+        self.steps.exhaust();
+    }
+
     /// Whether entries wait because this turn has done enough work.
     #[inline]
     pub fn awaits_next_turn(&self) -> bool {
