@@ -8,6 +8,7 @@ use pontoon::keyspace::{Entry, Keyspace, ReadAt};
 use pontoon::protocol::command::resolve;
 use pontoon::protocol::resp::reply_scan::{array_elements, reply_end};
 use pontoon::protocol::resp::request::{Args, Limits, Parsed, RequestParser, parse_array, write_array};
+use pontoon::protocol::script::{CallHead, Sha};
 use pontoon::topology::{Catalog, ClusterId, Epoch, Level, LogTime, Selection, ShardsConfig, Slot};
 
 use crate::{Meter, raft, redis};
@@ -99,7 +100,13 @@ fn transaction(number: usize) -> Vec<u8> {
 
 fn rate_limiter(number: usize) -> Vec<u8> {
     let script = b"local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('EXPIRE', KEYS[1], 60) end return n";
-    request(&[b"EVAL", script, b"1", &[b"rate:", &key(number)[..]].concat()])
+    let asked = request(&[b"EVAL", script, b"1", &[b"rate:", &key(number)[..]].concat()]);
+    let mut spans = Vec::new();
+    parse_array(&asked, &mut spans).expect("a request");
+    let mut call = Vec::new();
+    let head = CallHead { sha: Sha::of(script), source: Some(script), ..CallHead::default() };
+    head.write(Args::new(&asked, &spans), &mut call);
+    call
 }
 
 fn increment(number: usize) -> Vec<u8> {

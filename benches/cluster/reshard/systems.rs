@@ -9,7 +9,7 @@ use crate::support::processes::{Running, free_ports, redis_cli, redis_says, wait
 use pontoon::admin_client::operator::{Operator, Target};
 use pontoon::protocol::internal::control::{ControlReply, ControlRequest};
 
-/// The interval for polling Pontoon's progress. Each poll is a process that queries all nodes, which adds load.
+/// The interval for polling Pontoon's progress.
 const STATUS_LOOK: Duration = Duration::from_millis(250);
 /// So long after a Redis Cluster has a new node until all others know it well enough.
 const GOSSIP: Duration = Duration::from_secs(10);

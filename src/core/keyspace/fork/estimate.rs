@@ -399,12 +399,16 @@ impl<'a> Estimate<'a> {
             }
             // The guests are decoded and combined with the keys here, and each changed value is encoded.
             Operation::Host { selection, request, guests, .. } => {
-                self.add(guests.len() as u64 * ITEM_STEPS);
                 RequestBody::Command(request).any_command(spans, |args| {
                     self.add_command(selection.database, args);
-                    self.add(
-                        resolve(args).map_or(0, |spec| worst_case::of_contents(store, selection.database, spec, args)),
-                    );
+                    let Ok(spec) = resolve(args) else { return true };
+                    let guest_bytes = guests.len() as u64;
+                    self.add(match spec.name {
+                        "pfcount" | "pfmerge" => guest_bytes / ITEM_STEPS,
+                        // The smallest operand bounds the work and the result.
+                        name if name[1..].starts_with("inter") => guest_bytes * ITEM_STEPS.max(args.len() as u64),
+                        _ => guest_bytes * ITEM_STEPS + worst_case::of_contents(store, selection.database, spec, args),
+                    });
                     true
                 });
             }

@@ -75,6 +75,7 @@ pub(super) struct Executed {
     /// The most messages that one participant answered, one after another.
     pub round_trips: u32,
     pub locked_slots: usize,
+    pub answer_bytes: usize,
 }
 
 /// Does what the leaders do, with all shards in one keyspace.
@@ -85,6 +86,7 @@ pub(super) fn execute(
 ) -> Executed {
     let mut execution = Execution::new(members, keyspace.level(), owner);
     let (mut scratch, mut trials, mut round_trips) = (ScratchKeyspace::default(), Vec::new(), 0);
+    let mut answer_bytes = 0;
     let replies = loop {
         if let Some(replies) = execution.run(keyspace, owner) {
             break replies;
@@ -104,6 +106,7 @@ pub(super) fn execute(
                 execution.take_answers(part, None, &answers);
                 assert_eq!(execution.parts()[part].answered(), answered, "both sides count alike");
                 messages += 1;
+                answer_bytes += answers.len();
             }
             longest = longest.max(messages);
         }
@@ -113,7 +116,7 @@ pub(super) fn execute(
         log(keyspace, TxnStep::Finish { lock, work: &execution.work(part) });
     }
     let locked_slots = execution.parts().iter().map(|part| part.slots.len()).sum();
-    Executed { replies, rounds: execution.rounds(), round_trips, locked_slots }
+    Executed { replies, rounds: execution.rounds(), round_trips, locked_slots, answer_bytes }
 }
 
 #[test]

@@ -201,7 +201,7 @@ impl Text {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn form(bytes: &[u8], raw: bool) -> Self {
         if bytes.len() <= INLINE_BYTES_MAX {
             let mut inline = [0; INLINE_BYTES_MAX];

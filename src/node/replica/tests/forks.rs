@@ -121,6 +121,18 @@ fn requests_wait_beyond_their_deadlines_for_a_slow_write() {
 }
 
 #[test]
+fn writes_that_fill_a_turn_continue_in_the_next_without_a_fork() {
+    let mut trio = with_threshold(2_000);
+    trio.ask(0, &[&["RPUSH", "l"][..], &["y"; 200]].concat(), |head| head.kind = WRITE);
+    trio.ticks(2);
+    let forks = trio.replica(0).counts().slow_writes;
+    let writes = Vec::from_iter((0..300).map(|_| trio.ask(0, SLOW_WRITE, |head| head.kind = WRITE)));
+    trio.exchange();
+    assert!(writes.iter().all(|id| trio.reply(*id) == Some(":0\r\n")));
+    assert_eq!(trio.replica(0).counts().slow_writes, forks);
+}
+
+#[test]
 fn with_a_threshold_of_zero_every_command_forks_and_keeps_its_place() {
     let mut trio = with_threshold(0);
     let pair = |_| {

@@ -371,11 +371,16 @@ impl Frontend<RaftShards> {
         Ok(taken)
     }
 
+    #[inline(always)]
     fn take_frame(&mut self, node: NodeIndex, frame: RawFrame<'_>) -> Result<(), LinkError> {
-        let link = &mut self.backend.links[node];
-        if frame.kind.is_urgent() || (!frame.more && !link.is_cut()) {
+        if frame.kind.is_urgent() || (!frame.more && !self.backend.links[node].is_cut()) {
             return self.take_message(node, frame.kind, frame.payload, None);
         }
+        self.take_fragment(node, frame)
+    }
+
+    fn take_fragment(&mut self, node: NodeIndex, frame: RawFrame<'_>) -> Result<(), LinkError> {
+        let link = &mut self.backend.links[node];
         link.flow.note_received(self.env.now());
         let whole = link.gather(frame, self.env.settings().limits.reply_bytes_max)?;
         self.review_arriving_reply(node);

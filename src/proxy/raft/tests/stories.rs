@@ -441,6 +441,31 @@ fn large_values_pass_in_both_directions_whatever_the_pieces() {
 }
 
 #[test]
+fn a_long_reply_passes_however_reads_cut_its_fragments() {
+    let value = String::from_iter((0..200_000).map(|number| number.to_string()));
+    let reply = format!("${}\r\n{value}\r\n", value.len());
+    for read_bytes in [997, 65_536, 262_147, 700_000] {
+        let mut w = World::new();
+        let c = w.client();
+        let mut bytes = Vec::new();
+        for _ in 0..2 {
+            w.send(c, &["GETDEL", &key_of(0, 1)]);
+            let head = ReplyHead { id: w.take(0).head.id, index: LogIndex(11) };
+            put_message(&mut bytes, Kind::Reply, |out| {
+                head.encode(out);
+                out.extend(reply.as_bytes());
+            });
+        }
+        for read in bytes.chunks(read_bytes) {
+            w.feed(0, |out| out.extend(read));
+        }
+        w.turn();
+        assert!(w.read(c) == reply.repeat(2), "{read_bytes}");
+        w.nothing_left();
+    }
+}
+
+#[test]
 fn malformed_bytes_get_one_error_after_the_replies_before_and_the_end() {
     let mut w = World::new();
     let c = w.client();

@@ -205,7 +205,19 @@ impl Leaf {
 
     /// Inserts an item at `at`. The caller must have checked that it fits.
     pub fn insert<const PREFIX: usize>(&mut self, at: usize, prefix: u64, parts: &[PackedPart<'_>]) {
-        let mut out = self.0.insert(at, item_bytes::<PREFIX>(parts));
+        self.write::<PREFIX>(at, prefix, parts, |leaf| leaf.0.insert(at, item_bytes::<PREFIX>(parts)));
+    }
+
+    /// Encodes the item at `at` into the bytes that `place` provides.
+    #[inline]
+    fn write<const PREFIX: usize>(
+        &mut self,
+        at: usize,
+        prefix: u64,
+        parts: &[PackedPart<'_>],
+        place: impl FnOnce(&mut Self) -> &mut [u8],
+    ) {
+        let mut out = place(self);
         out[..PREFIX].copy_from_slice(&prefix.to_be_bytes()[8 - PREFIX..]);
         let mut from = PREFIX;
         for part in parts {
@@ -250,7 +262,12 @@ impl Leaf {
         prefix: u64,
         parts: &[PackedPart<'_>],
     ) -> bool {
-        let kept = self.0.used_bytes() - (self.0.start(at + 1) - self.0.start(at));
+        let old_bytes = self.0.start(at + 1) - self.0.start(at);
+        if old_bytes == item_bytes::<PREFIX>(parts) && self.0.large().is_empty() {
+            self.write::<PREFIX>(at, prefix, parts, |leaf| leaf.item_mut(at));
+            return true;
+        }
+        let kept = self.0.used_bytes() - old_bytes;
         if kept + item_bytes::<PREFIX>(parts) > LEAF_BYTES_MAX {
             return false;
         }

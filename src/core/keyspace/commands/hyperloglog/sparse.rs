@@ -77,6 +77,32 @@ fn runs_from(bytes: &[u8], start: RunStart) -> impl Iterator<Item = RankRun> {
     std::iter::successors(RankRun::at(bytes, start), |run| RankRun::at(bytes, run.end()))
 }
 
+/// The run that contains a register.
+fn run_of(bytes: &[u8], index: usize) -> Option<RankRun> {
+    const ONES: u64 = u64::MAX / 0xff;
+    const EVEN_BYTES: u64 = 0x00ff_00ff_00ff_00ff;
+    let mut start = RunStart::default();
+    // Passes up to eight runs of one byte at a time.
+    while let Some(word) = bytes[start.offset..].first_chunk().copied().map(u64::from_le_bytes) {
+        let ranked = word >> 7 & ONES;
+        let long = word >> 6 & ONES & !ranked;
+        let count = long.trailing_zeros() as usize / 8;
+        let before_long = long.wrapping_sub(1) & !long;
+        let lengths = word & ((63 * ONES) ^ (60 * ranked)) & before_long;
+        let pairs = (lengths & EVEN_BYTES) + (lengths >> 8 & EVEN_BYTES);
+        let registers = count + (pairs.wrapping_mul(ONES & EVEN_BYTES) >> 48) as usize;
+        let mut end = RunStart { offset: start.offset + count, index: start.index + registers };
+        if long != 0 && end.index <= index {
+            end = RankRun::at(bytes, end)?.end();
+        }
+        if end.index > index {
+            break;
+        }
+        start = end;
+    }
+    runs_from(bytes, start).find(|run| index < run.end().index)
+}
+
 /// Reports a scan over this many bytes of runs to the meter of a script.
 pub fn report_scan(bytes: usize) {
     meter::spend(bytes / BYTES_PER_STEP);
@@ -84,13 +110,13 @@ pub fn report_scan(bytes: usize) {
 
 /// Whether the bytes are runs that cover exactly all registers.
 pub fn is_whole(bytes: &[u8]) -> bool {
-    let end = runs(bytes).map(RankRun::end).find(|end| end.index >= REGISTERS);
+    let end = run_of(bytes, REGISTERS - 1).map(RankRun::end);
     report_scan(end.map_or(bytes.len(), |end| end.offset));
     end.is_some_and(|end| end.index == REGISTERS && end.offset == bytes.len())
 }
 
 pub fn get(bytes: &[u8], index: usize) -> u8 {
-    let found = runs(bytes).find(|run| index < run.end().index);
+    let found = run_of(bytes, index);
     found.inspect(|run| report_scan(run.start.offset)).map_or(0, |run| run.rank)
 }
 
@@ -148,6 +174,25 @@ fn join(bytes: &mut Vec<u8>, mut offset: usize) {
         match RankRun::at(bytes, run.end()).filter(fits) {
             Some(next) => drop(bytes.splice(offset..next.end().offset, encode(run.rank, run.length + next.length))),
             None => offset += run.bytes,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_search_by_words_agrees_with_one_by_runs() {
+        let mut random = crate::random::Random::new(1);
+        for _ in 0..5000 {
+            let bytes = Vec::from_iter((0..random.below(60)).map(|_| match random.next() as u8 {
+                0x42..0x80 => 0,
+                other => other,
+            }));
+            let index = random.below(1000);
+            let place = |run: RankRun| (run.start.offset, run.start.index);
+            assert_eq!(run_of(&bytes, index).map(place), runs(&bytes).find(|run| index < run.end().index).map(place));
         }
     }
 }

@@ -188,6 +188,19 @@ fn pops_from_a_large_value_decide_the_next_keys_in_few_rounds() {
 }
 
 #[test]
+fn small_intersections_do_not_fetch_their_large_operand() {
+    let mut pair = Pair::new(
+        "for i = 1, 20000 do r('ZADD', 'board', i, i) end for i = 1, 320 do r('SADD', 'friends' .. i % 16, i) end",
+    );
+    let members = (0..16).map(|at| {
+        let keys = [&format!("out{at}"), &format!("friends{at}"), "board"];
+        start(command(&format!("ZINTERSTORE {} 2 {} board", keys[0], keys[1])), false, &keys)
+    });
+    let executed = pair.group(&Vec::from_iter(members));
+    assert!(executed.answer_bytes < 100_000, "{} bytes", executed.answer_bytes);
+}
+
+#[test]
 fn a_linked_list_is_fetched_in_bulk() {
     let mut pair = Pair::new(
         "local n = 1 for i = 1, 10000 do local next = n * 48271 % 2147483647 \

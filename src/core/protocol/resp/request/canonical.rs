@@ -81,20 +81,21 @@ pub fn request_of(words: &[&[u8]]) -> Vec<u8> {
 pub(super) fn length_line(bytes: &[u8], at: usize, kind: u8) -> Result<(usize, usize), MalformedRequest> {
     let value = |digit: &u8| usize::from(digit - b'0');
     // Fast path for up to three digits: nearly all lengths are short, and every process parses several per request.
-    match bytes.get(at..) {
-        Some([first, ones @ b'0'..=b'9', b'\r', b'\n', ..]) if *first == kind => Ok((value(ones), at + 4)),
-        Some([first, tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..]) if *first == kind => {
-            Ok((value(tens) * 10 + value(ones), at + 5))
-        }
-        Some([first, hundreds @ b'1'..=b'9', tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..])
-            if *first == kind =>
-        {
+    let Some(line) = bytes.get(at..).and_then(<[u8]>::first_chunk::<6>).filter(|line| line[0] == kind) else {
+        return any_length_line(bytes, at, kind);
+    };
+    let ends_at = |end: usize| line[end..end + 2] == *b"\r\n";
+    match line {
+        [_, ones @ b'0'..=b'9', ..] if ends_at(2) => Ok((value(ones), at + 4)),
+        [_, tens @ b'1'..=b'9', ones @ b'0'..=b'9', ..] if ends_at(3) => Ok((value(tens) * 10 + value(ones), at + 5)),
+        [_, hundreds @ b'1'..=b'9', tens @ b'0'..=b'9', ones @ b'0'..=b'9', ..] if ends_at(4) => {
             Ok((value(hundreds) * 100 + value(tens) * 10 + value(ones), at + 6))
         }
         _ => any_length_line(bytes, at, kind),
     }
 }
 
+#[cold]
 fn any_length_line(bytes: &[u8], at: usize, kind: u8) -> Result<(usize, usize), MalformedRequest> {
     const DIGITS_MAX: usize = 10;
     if bytes.get(at) != Some(&kind) {

@@ -239,6 +239,7 @@ enum Line<'a> {
 }
 
 impl<'a> Line<'a> {
+    #[cold]
     fn find(bytes: &'a [u8], limits: &Limits) -> Self {
         // Lengths are short: a plain loop is faster than a vectorised search.
         const SHORT_BYTES: usize = 16;
@@ -293,6 +294,8 @@ fn bulk_length(line: &[u8], limits: &Limits) -> Result<usize, ProtocolError> {
 }
 
 /// Rewrites a request whose lines do not all end in CR LF into canonical form.
+#[cold]
+#[inline(never)]
 fn rewrite(buffer: &[u8], spans: &mut Vec<Span>, side: &mut Vec<u8>) -> Form {
     side.clear();
     write_array(side, Args::new(buffer, spans).from(0));
@@ -300,6 +303,7 @@ fn rewrite(buffer: &[u8], spans: &mut Vec<Span>, side: &mut Vec<u8>) -> Form {
     Form::Rewritten
 }
 
+#[inline(never)]
 fn parse_inline(
     buffer: &[u8],
     limits: &Limits,
