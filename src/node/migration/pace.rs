@@ -9,7 +9,7 @@ use crate::net::{Moment, lock};
 /// The burst size is the rate per second divided by this.
 const BURST_SHARE: u64 = 100;
 /// The minimum burst size, without which a low rate would never let a piece through.
-const BURST_BYTES_MIN: u64 = 64 * 1024;
+const BURST_BYTES_MIN: u64 = 32 * 1024;
 
 /// A node whose ticks are later than this has no CPU time to spare. Clients are waiting, so migrations back off.
 const LATE_MAX: Duration = Duration::from_millis(8);
@@ -114,7 +114,7 @@ impl Bucket {
         } else if gives_way {
             (level.parts - level.parts / 4).max(PARTS_MIN)
         } else if clients_wait {
-            (level.parts - level.parts / 16).max(PARTS_WAITED_FOR_MIN.min(level.parts))
+            (level.parts - level.parts / 8).max(PARTS_WAITED_FOR_MIN.min(level.parts))
         } else if limits {
             (level.parts + PARTS_BACK).min(PARTS)
         } else {

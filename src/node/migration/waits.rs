@@ -19,9 +19,9 @@ const CALM_MAX: u64 = 4_000;
 const CALM_MIN: u64 = 500;
 /// A write is slow if at most one baseline write in this many took as long.
 const SLOW_ONE_IN: u64 = 100;
-/// The percentage of writes that may be slow during a migration. Most are only slightly slow: the measured p99 about doubles. With 20,
-/// the p99 was the same and the migration took a third longer. With 45, the p99 was up to 2.9 times the baseline.
-const SLOW_HUNDREDTHS: u64 = 35;
+/// The percentage of writes that may be slow during a migration. Most are only slightly slow. A lower value prolongs a move, and barely
+/// improves the p99 of the `reshard` benchmark.
+const SLOW_HUNDREDTHS: u64 = 12;
 /// The initial weight of a sample, which decays by an eighth with each tick.
 const WEIGHT: u64 = 64;
 /// The least total weight of recent samples that is meaningful.
@@ -137,9 +137,9 @@ mod tests {
         let waits = Waits::default();
         (0..2_000).for_each(|write| waits.note(ms(1 + write % 10)));
         assert!(!waits.tick(false));
-        assert_eq!(slow_ticks(&waits, 100, 50, 15), 0, "three in ten are not too many");
+        assert_eq!(slow_ticks(&waits, 100, 50, 5), 0, "one in ten is not too many");
         assert!(slow_ticks(&waits, 100, 50, 25) > 90);
-        assert!(slow_ticks(&waits, 100, 50, 0) < 10);
+        assert!(slow_ticks(&waits, 100, 50, 0) < 12);
     }
 
     #[test]
