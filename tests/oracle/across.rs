@@ -1,14 +1,18 @@
 //! Cross-shard requests. The Pontoon side has three shards, assigned by slot number. Each prepares its operations on
 //! its own slots only, and applies only the write set that it is sent.
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
 use pontoon::keyspace::{Entry, Execution, ExecutionStart, Keyspace, ScratchKeyspace};
 use pontoon::protocol::internal::txn::{LockName, SlotList, TxnStep};
 use pontoon::protocol::wire::Wire;
-use pontoon::topology::{LogTime, ShardId, Slot, Term};
+use pontoon::topology::catalog::{SlotOwners, SlotRange};
+use pontoon::topology::{Catalog, ClusterId, LogTime, ShardId, ShardsConfig, Slot, Term};
 
 use crate::generate::{self, Mix};
 use crate::replay::Replay;
-use crate::support::RedisServer;
+use crate::support::{RedisServer, config_text};
 use crate::twins::apply_on_fork;
 use crate::{run_beside, setting, transactions};
 
@@ -34,6 +38,22 @@ pub fn owner(slot: Slot) -> ShardId {
     ShardId(1 + u64::from(slot.number() % 3))
 }
 
+/// The same owners, for a fork.
+fn owners() -> SlotOwners {
+    static CATALOG: LazyLock<Catalog> = LazyLock::new(|| {
+        let file = ShardsConfig::parse(&config_text(1, &[1], &[&[1]]), "f").unwrap();
+        let founded = Catalog::found(ClusterId(1), 0, &file, &BTreeMap::new());
+        let range = |slot: Slot| SlotRange {
+            first: slot.number(),
+            last: slot.number(),
+            owner: owner(slot),
+            ..founded.slots[0]
+        };
+        Catalog { slots: Slot::all().map(range).collect(), ..founded }
+    });
+    SlotOwners::new(&CATALOG, BTreeMap::new())
+}
+
 /// Does what the leaders do, and returns the reply.
 pub fn carry_out(
     keyspace: &mut Keyspace,
@@ -55,7 +75,7 @@ pub fn carry_out(
     };
     loop {
         let replies = if forks {
-            let mut run = execution.fork(keyspace, &owner);
+            let mut run = execution.fork(keyspace, owners());
             run.run();
             run.finish(&mut execution)
         } else {

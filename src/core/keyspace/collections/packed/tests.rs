@@ -184,7 +184,7 @@ fn queues_and_ordered_loads_fill_their_leaves() {
     let mut tree = Sequence::default();
     let before = 100_000;
     for number in 0..before {
-        let text = format!("element:{number}");
+        let text = format!("item:{number}");
         tree.insert(if number % 2 == 0 { 0 } else { tree.len() }, 0, &[text.as_bytes().into()]);
     }
     let leaves = |node: &Node| -> usize {
