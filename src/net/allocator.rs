@@ -154,6 +154,7 @@ fn count(allocated: usize, freed: usize) {
 
 // SAFETY: every call is forwarded to jemalloc, and the huge page hint does not change the memory's contents.
 unsafe impl GlobalAlloc for Allocator {
+    #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size(), 0);
         // SAFETY: the caller upholds the same contract.
@@ -166,6 +167,7 @@ unsafe impl GlobalAlloc for Allocator {
         unsafe { Jemalloc.alloc_zeroed(layout) }
     }
 
+    #[inline]
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
         count(0, layout.size());
         // SAFETY: the caller upholds the same contract.

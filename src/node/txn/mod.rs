@@ -295,8 +295,9 @@ impl TwoPhaseCommit {
         body: &[u8],
         catalog: &Catalog,
     ) {
+        let mut message = Vec::with_capacity(size_of::<TxnMessage<'_>>() + body.len());
         let Some(body) = TxnBody::decoded(body) else { return };
-        let message = TxnMessage { to: shard, from, replica, body }.encoded();
+        TxnMessage { to: shard, from, replica, body }.put(&mut message);
         let one = match to {
             _ if shard == from => Some(replica),
             Addressee::Replica(replica) => Some(replica),

@@ -9,7 +9,8 @@ use crate::keyspace::collections::chunk_map::ChunkMap;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::{Keyspace, Store};
-use crate::protocol::resp::request::second_argument;
+use crate::protocol::internal::split;
+use crate::protocol::resp::request::likely_key;
 use crate::topology::Database;
 
 /// The number of entries prefetched together. Their data fits easily in the L1 cache.
@@ -28,7 +29,7 @@ impl Store {
     /// The same for the first [`PREFETCHED_ENTRIES`] of these reads.
     pub fn prefetch_reads<'a>(&self, reads: impl ExactSizeIterator<Item = (Database, &'a [u8])>) {
         if reads.len() >= PREFETCHED_READS_MIN {
-            let key = |(database, request)| Some((self, FullKey::new(database, second_argument(request)?)));
+            let key = |(database, request)| Some((self, FullKey::new(database, likely_key(request)?)));
             Self::prefetch_keys(reads.take(PREFETCHED_ENTRIES).filter_map(key));
         }
     }
@@ -70,17 +71,17 @@ impl Keyspace {
         let sparse = shards.filter(|(_, reads)| reads.len() < PREFETCHED_READS_MIN);
         Store::prefetch_keys(sparse.flat_map(|(keyspace, reads)| {
             let store: &Store = keyspace;
-            reads
-                .filter_map(move |(database, request)| Some((store, FullKey::new(database, second_argument(request)?))))
+            reads.filter_map(move |(database, request)| Some((store, FullKey::new(database, likely_key(request)?))))
         }));
     }
 }
 
 fn key_of(entry: &[u8]) -> Option<FullKey<'_>> {
     match Entry::decode(entry) {
-        Ok(Entry::Write { request, selection, .. }) => {
-            Some(FullKey::new(selection.database, second_argument(request)?))
+        Ok(Entry::Split { body, selection, .. }) => {
+            Some(FullKey::new(selection.database, likely_key(split::first_request(body)?)?))
         }
+        Ok(Entry::Write { request, selection, .. }) => Some(FullKey::new(selection.database, likely_key(request)?)),
         _ => None,
     }
 }
@@ -114,6 +115,7 @@ mod tests {
         let entry = write(&[b"SET", b"{tag}k", b"v"]);
         assert_eq!(key_of(&entry), Some(FullKey::first(b"{tag}k")));
         assert_eq!(key_of(&write(&[b"FLUSHALL"])), None);
+        assert_eq!(key_of(&write(&[b"EVALSHA", b"head", b"1", b"k"])), Some(FullKey::first(b"k")));
         // Cut off somewhere, it may be the request of a shorter key, which is fetched in vain.
         (0..entry.len() - b"{tag}k\r\n$1\r\nv\r\n".len())
             .for_each(|end| assert_eq!(key_of(&entry[..end]), None, "{end}"));

@@ -385,7 +385,7 @@ impl Store {
         xxhash_rust::xxh3::xxh3_64_with_seed(&self.draws.fetch_add(1, Relaxed).to_le_bytes(), self.seed())
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn position(&self, key: &[u8]) -> HashPosition {
         HashPosition::of_key(key, self.seed())
     }

@@ -254,6 +254,7 @@ impl Value {
     }
 
     /// When the first of its fields expires, if any does.
+    #[inline(always)]
     pub fn next_field_expiry(&self) -> Option<ExpireAt> {
         match self {
             Self::Hash(hash) => hash.next_expiry(),

@@ -63,6 +63,11 @@ pub fn next_part<'a>(rest: &mut &'a [u8], spans: &mut Vec<Span>) -> Option<Split
     Some(SplitPart { ordinal: u32::from_le_bytes(*ordinal), request })
 }
 
+/// The bytes from the first part's request on.
+pub fn first_request(body: &[u8]) -> Option<&[u8]> {
+    body.get(ORDINAL_BYTES..)
+}
+
 /// How many parts a well-formed split command has.
 pub fn count(body: &[u8], spans: &mut Vec<Span>) -> usize {
     let mut rest = body;

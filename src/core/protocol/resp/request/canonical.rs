@@ -42,6 +42,21 @@ pub fn parse_first(bytes: &[u8], spans: &mut Vec<Span>) -> Result<usize, Malform
     Ok(at)
 }
 
+/// Peeks at the first key, without validating the rest of the request. It is nearly always the second argument, or a script's fourth.
+pub fn likely_key(bytes: &[u8]) -> Option<&[u8]> {
+    let (_, mut at) = length_line(bytes, 0, b'*').ok()?;
+    let (name_bytes, name_at) = length_line(bytes, at, b'$').ok()?;
+    at = name_at + name_bytes + 2;
+    if name_bytes >= 7 && bytes[name_at..].starts_with(b"EVALSHA") {
+        for _ in 0..2 {
+            let (length, start) = length_line(bytes, at, b'$').ok()?;
+            at = start + length + 2;
+        }
+    }
+    let (length, start) = length_line(bytes, at, b'$').ok()?;
+    bytes.get(start..)?.get(..length)
+}
+
 /// Peeks at the second argument, which is nearly always the key, without validating the rest of the request.
 pub fn second_argument(bytes: &[u8]) -> Option<&[u8]> {
     name_and_second_argument(bytes).map(|(_, second)| second)
@@ -79,19 +94,27 @@ pub fn request_of(words: &[&[u8]]) -> Vec<u8> {
 /// The number in the line that `kind` opens at `at`, and where the next line starts.
 #[inline(always)]
 pub(super) fn length_line(bytes: &[u8], at: usize, kind: u8) -> Result<(usize, usize), MalformedRequest> {
+    if let Some(line) = short_length_line(bytes, at, kind) {
+        return Ok(line);
+    }
+    // Unpacked, so that the fast path's result stays in registers.
+    let (number, next) = any_length_line(bytes, at, kind)?;
+    Ok((number, next))
+}
+
+#[inline(always)]
+fn short_length_line(bytes: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
     let value = |digit: &u8| usize::from(digit - b'0');
     // Fast path for up to three digits: nearly all lengths are short, and every process parses several per request.
-    let Some(line) = bytes.get(at..).and_then(<[u8]>::first_chunk::<6>).filter(|line| line[0] == kind) else {
-        return any_length_line(bytes, at, kind);
-    };
+    let line = bytes.get(at..)?.first_chunk::<6>().filter(|line| line[0] == kind)?;
     let ends_at = |end: usize| line[end..end + 2] == *b"\r\n";
     match line {
-        [_, ones @ b'0'..=b'9', ..] if ends_at(2) => Ok((value(ones), at + 4)),
-        [_, tens @ b'1'..=b'9', ones @ b'0'..=b'9', ..] if ends_at(3) => Ok((value(tens) * 10 + value(ones), at + 5)),
+        [_, ones @ b'0'..=b'9', ..] if ends_at(2) => Some((value(ones), at + 4)),
+        [_, tens @ b'1'..=b'9', ones @ b'0'..=b'9', ..] if ends_at(3) => Some((value(tens) * 10 + value(ones), at + 5)),
         [_, hundreds @ b'1'..=b'9', tens @ b'0'..=b'9', ones @ b'0'..=b'9', ..] if ends_at(4) => {
-            Ok((value(hundreds) * 100 + value(tens) * 10 + value(ones), at + 6))
+            Some((value(hundreds) * 100 + value(tens) * 10 + value(ones), at + 6))
         }
-        _ => any_length_line(bytes, at, kind),
+        _ => None,
     }
 }
 

@@ -11,7 +11,8 @@ mod parser;
 mod skipper;
 
 pub use canonical::{
-    MalformedRequest, name_and_second_argument, parse_array, parse_first, request_of, second_argument, write_array,
+    MalformedRequest, likely_key, name_and_second_argument, parse_array, parse_first, request_of, second_argument,
+    write_array,
 };
 pub use limits::Limits;
 pub use parser::{Form, Parsed, ProtocolError, RequestParser};
@@ -56,7 +57,7 @@ impl<'a> Args<'a> {
     }
 
     /// The argument at `position`. Panics if there is none.
-    #[inline]
+    #[inline(always)]
     pub fn get(&self, position: usize) -> &'a [u8] {
         let span = self.spans[position];
         &self.bytes[span.start as usize..span.end as usize]
