@@ -1,4 +1,4 @@
-//! Second tier: tests against real Redis, Valkey, memcached and beanstalkd servers. `tests/second-tier` installs them.
+//! Second tier: tests against real Redis, Valkey, Tarantool, memcached and beanstalkd servers. `tests/second-tier` installs them.
 //!
 //! This file is the differential oracle. The same random commands go to a server and to the keyspace, and every reply is compared byte for
 //! byte. Each allowed difference is a [`compare::Rule`]. After a difference both sides are emptied, so that one does not hide the next.
@@ -40,6 +40,7 @@ mod redis_shards;
 mod replay;
 mod scripts;
 mod streams;
+mod tarantool;
 mod transactions;
 mod twins;
 mod way_back;
