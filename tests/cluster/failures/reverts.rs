@@ -5,15 +5,20 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use pontoon::admin_client::operator::{Operator, Target};
+use pontoon::net::Entropy;
+use pontoon::net::tls::new_secret;
 use pontoon::protocol::internal::control::{ControlReply, ControlRequest};
 use pontoon::protocol::internal::frame::{
     Heartbeat, Kind, NodeStatus, PREAMBLE, put_message, put_numbered, split_frame,
 };
-use pontoon::topology::{Catalog, Level, NodeName, Revision};
+use pontoon::topology::config::LinkPolicy;
+use pontoon::topology::{Catalog, ClusterId, Level, NodeName, Revision, ShardsConfig};
 use redis::Commands;
 
+use crate::support::access::save;
 use crate::support::{
-    Cluster, ConfigFile, PATIENCE, await_text, config_text, free_ports, pontoon, printed, until, until_true, wipe,
+    Cluster, ConfigFile, PATIENCE, await_text, config_text, free_ports, pontoon, printed, program, until, until_true,
+    wipe,
 };
 
 const ALL: &[usize] = &[1, 2, 3];
@@ -54,10 +59,14 @@ fn ports(cluster: &Cluster) -> Vec<u16> {
     ConfigFile::of(cluster, 0, &[]).ports
 }
 
-fn catalog_at(node: &str, port: u16) -> Catalog {
+fn ask(node: &str, port: u16, request: &ControlRequest) -> Result<ControlReply, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let target = Target::at(NodeName::new(node), format!("127.0.0.1:{port}"));
-    until("a catalog", || match runtime.block_on(Operator::new("test").ask(&target, &ControlRequest::Catalog)) {
+    runtime.block_on(Operator::new("test").ask(&target, request)).map_err(|error| error.to_string())
+}
+
+fn catalog_at(node: &str, port: u16) -> Catalog {
+    until("a catalog", || match ask(node, port, &ControlRequest::Catalog) {
         Ok(ControlReply::Catalog(Some(catalog))) => Ok(*catalog),
         other => Err(format!("{other:?}")),
     })
@@ -145,6 +154,39 @@ fn without_proxies_nodes_learn_of_new_members_and_of_their_removal() {
     }
     await_text(&["removed"], || cluster.log("n4"));
     cluster.nodes.remove("n4");
+    cluster.end();
+}
+
+#[test]
+fn without_proxies_a_node_learns_of_a_feature_level_and_of_stricter_access() {
+    let ports = free_ports(2);
+    let text = config_text(1, &ports, &[&[1]]);
+    let mut cluster = Cluster::before_init(program(), 2, &text, &[]);
+    let incarnations =
+        [("n1", ports[0]), ("n2", ports[1])].map(|(node, port)| match ask(node, port, &ControlRequest::Identify) {
+            Ok(ControlReply::Identity(identity)) => (NodeName::new(node), identity.incarnation),
+            other => panic!("{other:?}"),
+        });
+    let founded = Catalog::found(ClusterId(1), 1, &ShardsConfig::parse(&text, "f").unwrap(), &incarnations.into());
+    ask("n1", ports[0], &ControlRequest::Init { catalog: Box::new(Catalog { level: Level(5), ..founded }) }).unwrap();
+    assert_eq!(catalog_at("n2", ports[1]).level, Level(5));
+    save(&cluster.data("shards.secret"), &new_secret(&Entropy::seeded(1)));
+    // Both changes need all nodes to answer, so the node misses them through a revert of its disk.
+    snapshot(&mut cluster, &["n2"]);
+    until_true("the upgrade is finished", || cluster.run(&["upgrade", "--finish"]).status.success());
+    revert(&mut cluster, &["n2"]);
+    snapshot(&mut cluster, &["n2"]);
+    until_true("n2 has the level", || catalog_at("n2", ports[1]).level == Level::NEWEST);
+    assert_ne!(catalog_at("n2", ports[1]).access.links, LinkPolicy::Secret);
+
+    save(&cluster.config(), &(config_text(2, &ports, &[&[1]]) + "[access]\nlinks = 'secret'\n"));
+    let refuses_plain_links =
+        |node, port| ask(node, port, &ControlRequest::Catalog).is_err_and(|error| error.contains("secret"));
+    until_true("the edit is accepted", || refuses_plain_links("n1", ports[0]));
+    revert(&mut cluster, &["n2"]);
+    save(&cluster.config(), &text);
+    cluster.start_node("n2");
+    until_true("n2 has the edit", || refuses_plain_links("n2", ports[1]));
     cluster.end();
 }
 
