@@ -1,7 +1,7 @@
 """How a row is measured: CPU time per operation, or resident memory per element."""
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass
 from statistics import median
@@ -57,11 +57,21 @@ class Row:
         # The first round only warms up.
         return CpuResult(*(median(column) for column in zip(*rounds[1:], strict=True)))
 
-    def _fill(self, pair: Pair) -> None:
+    def exercise(self, server: Server, cpu_seconds: float) -> None:
+        """Sends the row's requests without measuring them."""
+        self._fill([server])
+        with ExitStack() as stack:
+            clients = self.clients(stack, server, self.depth)
+            end = sum(server.cpu_seconds()) + cpu_seconds
+            while sum(server.cpu_seconds()) < end:
+                clients.send(self._wave())
+            clients.settle()
+
+    def _fill(self, servers: Iterable[Server]) -> None:
         requests = [encode("FLUSHALL")]
         requests += [array(["SCRIPT", "LOAD", source]) for source in SOURCES]
         requests += [encode(command) for command in self.data()]
-        for server in pair:
+        for server in servers:
             server.load(requests)
 
     def _wave(self) -> Wave:

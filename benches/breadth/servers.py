@@ -30,12 +30,22 @@ class Setup:
     shards: int = 1
     memory_limit: str | None = None
     tls: bool = False
+    replicas: int = 1
 
 
 def free_port() -> int:
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
         return int(listener.getsockname()[1])
+
+
+def stop(process: subprocess.Popen[bytes]) -> None:
+    """An instrumented program writes its profile only if it exits by itself."""
+    process.terminate()
+    try:
+        process.wait(START_TIMEOUT_SECONDS)
+    finally:
+        process.kill()
 
 
 class Server:
@@ -63,7 +73,7 @@ class Server:
         command = [program, *arguments.split()]
         process = subprocess.Popen(command, cwd=self.directory, stdin=DEVNULL, stdout=DEVNULL, stderr=DEVNULL)
         self._stack.enter_context(process)
-        self._stack.callback(process.kill)
+        self._stack.callback(stop, process)
         self._pids.append(process.pid)
 
     def connect(self) -> socket.socket:
@@ -107,12 +117,15 @@ def retry(action: Callable[[], None]) -> None:
 
 def start_pontoon(stack: ExitStack, setup: Setup) -> Server:
     server = Server(stack, setup.tls)
+    nodes = [f"n{i}" for i in range(setup.replicas)]
     with open(server.directory / "shards.toml", "w", encoding="utf-8") as file:
-        file.write(f'version = 1\n[[node]]\nname = "n"\naddr = "127.0.0.1:{free_port()}"\n')
-        file.writelines(f'[[shard]]\nname = "s{i}"\nnodes = ["n"]\n' for i in range(setup.shards))
+        file.write("version = 1\n")
+        file.writelines(f'[[node]]\nname = "{node}"\naddr = "127.0.0.1:{free_port()}"\n' for node in nodes)
+        file.writelines(f'[[shard]]\nname = "s{i}"\nnodes = {nodes}\n' for i in range(setup.shards))
         if setup.memory_limit:
             file.write(f'[memory]\nlimit = "{setup.memory_limit}"\npolicy = "allkeys-lru"\n')
-    server.spawn(PONTOON, "node --config shards.toml --name n --data data --threads 1")
+    for node in nodes:
+        server.spawn(PONTOON, f"node --config shards.toml --name {node} --data {node} --threads 1")
     retry(lambda: server.run(PONTOON, "init --config shards.toml"))
     flags = f"--workers 1 --listen 127.0.0.1:{server.port} --parameter slowlog-log-slower-than={SLOW_LOG_MICROSECONDS}"
     if setup.tls:
