@@ -10,7 +10,7 @@ use crate::keyspace::call::events::EventClass;
 use crate::keyspace::call::scope::{Caller, EntryState, Scope};
 use crate::keyspace::call::{AwaitedType, meter};
 use crate::keyspace::store::full_key::FullKey;
-use crate::keyspace::store::record::Record;
+use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::{Changed, Expired, Removal, SlotData};
 use crate::keyspace::store::slot_holds::SlotHolds;
 use crate::keyspace::value::{Collection, ExpireAt, Hash, RangeEditor, Text, Value, bloom};
@@ -108,7 +108,19 @@ impl KeyWriter<'_> {
     /// Sets a key in an owned slot, replacing any previous value.
     pub fn put(&mut self, key: &[u8], value: Value, expire_at: Option<ExpireAt>) {
         let key = self.selected(key);
-        let (slot, position, now_ms) = (key.slot(), self.position(key.bytes), self.log_time().get());
+        self.put_at(key.slot(), self.position(key.bytes), key, value, expire_at);
+    }
+
+    #[inline(always)]
+    fn put_at(
+        &mut self,
+        slot: Slot,
+        position: HashPosition,
+        key: FullKey<'_>,
+        value: Value,
+        expire_at: Option<ExpireAt>,
+    ) {
+        let now_ms = self.log_time().get();
         self.entry.journal.keep_key(&self.state.store, key);
         self.state.blocking.note_ready(key);
         self.state.moves.note_replaced(slot, key, &mut self.state.garbage);
@@ -202,13 +214,16 @@ impl KeyWriter<'_> {
     /// Replaces a key's string. An existing key keeps its expiry and its string's notes.
     #[inline]
     pub fn replace_text(&mut self, key: &[u8], mut text: Text) {
-        let record = self.peek(key);
+        let key = self.selected(key);
+        let slot = key.slot();
+        let position = self.position(key.bytes);
+        let record = self.slot(slot).and_then(|data| data.find(position, key));
         if let Some(Value::String(old)) = record.map(|record| &record.value)
             && old.has_notes()
         {
             text = text.with_notes(old.notes());
         }
-        self.put(key, Value::String(text), record.and_then(|record| record.expire_at));
+        self.put_at(slot, position, key, Value::String(text), record.and_then(|record| record.expire_at));
     }
 
     /// Modifies a string in place. Returns `None` if the key does not hold a string.
