@@ -8,6 +8,9 @@ use super::Value;
 use super::codec::{item, string_of};
 use super::patch::{END, HEADER_BYTES, document};
 
+/// Members are removed in batches, because a small sorted set is sorted for each lookup by position.
+const MEMBERS_AT_ONCE: usize = 32;
+
 /// Strings up to this length are rebuilt on completion, in the representation that suits their length.
 const SHORT_BYTES_MAX: u64 = 4096;
 
@@ -193,9 +196,16 @@ impl Patcher {
             }
             Value::SortedSet(set) => {
                 let set = Arc::make_mut(set);
-                for _ in 0..count {
-                    let member = set.iter_from_item(at).next().ok_or(GONE)?.1.to_vec();
-                    set.remove(&member);
+                for removed in (0..count).step_by(MEMBERS_AT_ONCE) {
+                    let wanted = MEMBERS_AT_ONCE.min(count - removed);
+                    let members =
+                        Vec::from_iter(set.iter_from_item(at).take(wanted).map(|(_, member, _)| member.to_vec()));
+                    if members.len() < wanted {
+                        return Err(GONE);
+                    }
+                    for member in members {
+                        set.remove(&member);
+                    }
                 }
             }
         }

@@ -39,8 +39,8 @@ impl MemberIndex {
         &self.tree
     }
 
-    pub const fn has_negative_zeros(&self) -> bool {
-        self.negative_zeros > 0
+    pub const fn negative_zeros(&self) -> usize {
+        self.negative_zeros
     }
 
     pub fn score(&self, member: &[u8]) -> Option<f64> {

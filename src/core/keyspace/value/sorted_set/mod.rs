@@ -351,7 +351,7 @@ impl SortedSet {
     fn member_of<'a>(&'a self, item: PackedItem<'a, 8>) -> (&'a [u8], f64) {
         let member = item.part(0);
         let score = match unsortable(item.prefix()) {
-            0.0 if self.index.as_ref().is_some_and(|index| index.has_negative_zeros()) => {
+            0.0 if self.index.as_ref().is_some_and(|index| index.negative_zeros() > 0) => {
                 self.score(member).unwrap_or_default()
             }
             score => score,

@@ -25,8 +25,8 @@ fn check(set: &SortedSet, model: &BTreeMap<Vec<u8>, f64>) {
     assert!(set.iter().rev().map(bits).eq(expected.iter().rev().cloned()));
     assert_eq!(set.len(), model.len());
     assert_eq!(
-        set.index.as_ref().is_some_and(|index| index.has_negative_zeros()),
-        model.values().filter(|score| is_negative_zero(**score)).count() > 0
+        set.index.as_ref().map_or(0, |index| index.negative_zeros()),
+        model.values().filter(|score| is_negative_zero(**score)).count()
     );
     for (rank, (member, score)) in ordered(model).into_iter().enumerate() {
         assert_eq!(set.rank(member).map(|(rank, score)| (rank, score.to_bits())), Some((rank, score.to_bits())));
