@@ -88,7 +88,8 @@ impl Call<'_, '_> {
             // Tools needlessly set `requirepass ""` and the like.
             if is_closed && parameters.value(name).as_bytes() != args.get(at + 1) {
                 let Err(BadValue(reason)) = kind.fit(args.get(at + 1), "") else { continue };
-                return self.config_failed(args.get(*at), &reason);
+                let advice = if *name == "requirepass" { "; set passwords with `pontoon user`" } else { "" };
+                return self.config_failed(args.get(*at), &format!("{reason}{advice}"));
             }
             if found[..index].iter().any(|(earlier, ..)| earlier == name) {
                 return self.config_failed(args.get(*at), "duplicate parameter");

@@ -23,6 +23,7 @@ use crate::topology::{GroupConfig, HostPort};
 const LIMITS: Limits =
     Limits { connect: ANSWER_MAX, silence: ANSWER_MAX, reply_time: ANSWER_MAX, reply_bytes: 64 << 10 };
 
+const CLUSTER_MODE: &str = "it is in cluster mode: restart it with `cluster-enabled no`";
 pub const PROMISE: &str = "Redis servers replicate asynchronously: a write that was acknowledged can be lost when its leader fails, \
     and reads from a replica may be stale. A write whose connection breaks is reported as having an unknown outcome, \
     and is never retried";
@@ -53,6 +54,9 @@ pub async fn look_at(share: GroupShare, shard: Arc<GroupConfig>) -> GroupStatus 
     let choice = choose(&seen.collect::<Vec<_>>(), None);
     let leader = if let Choice::Leader(leader) = choice { Some(servers_seen[leader].addr.clone()) } else { None };
     let problem = match choice {
+        _ if servers_seen.iter().any(|it| it.problem.as_deref() == Some(CLUSTER_MODE)) => {
+            Some("a server is in cluster mode, and rejects the keys of slots that it does not own".to_owned())
+        }
         Choice::Leader(_) => None,
         Choice::None => Some("no server is known to lead: requests wait".to_owned()),
         Choice::Several(_) => Some("several servers claim to lead, and none is used".to_owned()),
@@ -71,6 +75,7 @@ async fn ask(shard: Arc<GroupConfig>, addr: HostPort) -> ServerStatus {
         .await
     {
         Err(problem) => status.problem = Some(problem),
+        Ok([info, _]) if is_in_cluster_mode(&info) => status.problem = Some(CLUSTER_MODE.to_owned()),
         Ok([info, reply]) => match ServerRole::parse(&reply) {
             Some(role) => {
                 let is_leader = matches!(role, ServerRole::Leader { .. });
@@ -140,6 +145,11 @@ async fn exchange(
         Some(kind @ (ErrorKind::UnexpectedEof | ErrorKind::InvalidData)) => kind.to_string(),
         _ => reason(&error),
     })
+}
+
+/// Redis calls the field `redis_mode`, and Valkey `server_mode`.
+fn is_in_cluster_mode(info: &[u8]) -> bool {
+    memchr::memmem::find(info, b"_mode:cluster\r").is_some()
 }
 
 fn text_of(reply: &[u8]) -> String {

@@ -72,3 +72,12 @@ fn commands_know_such_files_or_say_why_not() {
     assert!(refused.contains("mixed.toml:7:1: the shards of a file are of one kind"), "{refused}");
     assert!(Proxy::start(&file(1, "", &[&[&leader]]), &[]).info().contains("shards_kind:redis"));
 }
+
+#[test]
+fn status_reports_a_server_in_cluster_mode() {
+    let server =
+        RedisServer::configured(&format!("cluster-enabled yes\ncluster-port {}", crate::support::free_ports(1)[0]));
+    let home = crate::support::cli::ConfigDir::with(&file(1, "", &[&[&server]]));
+    let said = crate::support::printed(&crate::support::cli::run(&["status", "--config", &home.config()]));
+    assert!(said.contains("a server is in cluster mode") && said.contains("`cluster-enabled no`"), "{said}");
+}

@@ -107,7 +107,7 @@ fn parameters_are_read_and_set() {
         > CONFIG SET dir /tmp
         -ERR CONFIG SET failed (possibly related to argument 'dir') - can't set protected config
         > CONFIG SET requirepass secret
-        -ERR CONFIG SET failed (possibly related to argument 'requirepass') - can't set immutable config
+        -ERR CONFIG SET failed (possibly related to argument 'requirepass') - can't set immutable config; set passwords with `pontoon user`
         > CONFIG SET repl-backlog-size 1mb
         +OK
         > CONFIG SET nope 1
