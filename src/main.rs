@@ -30,7 +30,7 @@ const PAGES: &[ManualPage] = pages! {
     "alerts/upgrade-open" "alerts/open-to-all" "alerts/backup-fails" "alerts/cpu-limit" "alerts/shard-stalls"
     "alerts/store-damaged" "alerts/store-behind" "alerts/thrashing" "alerts/cache-small" "guides/larger-than-memory"
     "alerts/poison-entry" "alerts/repair-blocked" "alerts/autopilot-paused" "operations/autopilot"
-    "alerts/uneven-shards" "alerts/followers" "operations/balance"
+    "alerts/uneven-shards" "alerts/followers" "operations/balance" "alerts/index-incomplete" "guides/search"
     "guarantees" "guides/eviction" "guides/redis-shards" "guides/transactions" "reference/errors"
     "operations/backup" "operations/dashboard" "operations/load" "operations/recovery" "operations/resharding"
     "operations/restarts" "operations/secure-cluster" "operations/security" "operations/upgrade" "operations/users"

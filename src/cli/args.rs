@@ -103,6 +103,8 @@ pub enum Command {
     Check(CheckArgs),
     /// Show the slot, shard and replicas of a key
     Where(WhereArgs),
+    /// Print the commands that create a server's search indexes
+    Indexes(super::commands::indexes::IndexesArgs),
     /// Compare the replicas of every shard
     Verify(VerifyArgs),
     /// Export all data as an RDB file that Redis can load

@@ -75,6 +75,7 @@ fn dispatch(command: Command, log: &Log, manual: Manual) -> anyhow::Result<ExitC
         Command::Dashboard(args) => block_on(commands::serve::dashboard::run("dashboard", &args, manual)),
         Command::Page(args) => block_on(commands::serve::dashboard::run("page", &args, manual)),
         Command::Top(args) => block_on(commands::top::run(&args)),
+        Command::Indexes(args) => commands::indexes::run(&args),
         Command::Check(args) => commands::check::run(&args),
         Command::Where(args) => block_on(commands::locate::run(&args)),
         Command::Plan(args) => block_on(commands::plan::run(&args)),

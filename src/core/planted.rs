@@ -510,6 +510,26 @@ bugs! {
     TarantoolForeignReplica,
     /// A call is sent again after a read-only error.
     TarantoolCallResent,
+    /// A value that is changed in place is not marked as stale (I1).
+    IndexMissesEdit,
+    /// A slot that arrives or leaves is not marked (I2).
+    IndexMissesMove,
+    /// A new index starts without stale slots (I3).
+    IndexStartsCurrent,
+    /// Publishing a build unmarks the keys that were written while it ran (I4).
+    BuildClearsLaterMarks,
+    /// The marks of a fork are not adopted (I5).
+    IndexMissesFork,
+    /// A search trusts the rows of keys that are due to expire (I6).
+    ExpiredKeyMatches,
+    /// A search counts the rows of slots that it does not cover (I7).
+    UncoveredRowsCount,
+    /// Apply counts the bytes of indexes toward the shard's ceiling (I8).
+    ApplyCountsIndexes,
+    /// A change of an index applies although the names that it looked up have changed.
+    IndexChangeUnchecked,
+    /// A client's write is sent while its earlier search is unanswered.
+    WriteOvertakesSearch,
 }
 
 /// Whether this bug is active. Always `false` in a release build.

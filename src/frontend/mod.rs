@@ -27,6 +27,7 @@ pub mod routing;
 #[cfg(test)]
 pub mod scripted;
 pub mod scripts;
+pub mod search;
 pub mod stats;
 #[cfg(test)]
 mod tests;

@@ -7,6 +7,7 @@
 //! | `redis/` | a running Redis, read by replication or by `SCAN` |
 //! | `files/` | an RDB or an AOF |
 //! | `memcached`, `gobeansdb` | servers that speak memcached's protocol, with `text_protocol` and `key_list` |
+//! | `indexes` | the search indexes of a server |
 //! | `put_back` | a replayed backup, for `pontoon restore --to` |
 //! | `writer`, `window`, `connection`, `backoff` | pipelined writes to the cluster, with backpressure and retries |
 //! | `job`, `state`, `account`, `evictions`, `meter` | the state that threads share, and the state that persists across runs |
@@ -19,11 +20,12 @@ mod advice;
 pub mod args;
 mod backoff;
 pub mod compare;
-mod connection;
+pub mod connection;
 mod copy;
 mod evictions;
 pub mod files;
 mod gobeansdb;
+pub mod indexes;
 pub mod job;
 mod key_list;
 mod memcached;
@@ -103,13 +105,13 @@ fn run(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
     if stage == ImportStage::Open {
         job.evictions.poll(job)?;
         if masters.is_empty() || args.merge || args.scan {
-            copy::run(job, source.as_mut())?;
+            copy_all(job, source.as_mut(), &masters)?;
         } else {
             match redis::follow(job, &masters) {
                 Err(error) if error.is::<ReplicaRefused>() && !args.switch => {
                     tracing::warn!("{error}. It is read by SCAN, so concurrent writes may be missed");
                     job.meter.clear_parts();
-                    copy::run(job, source.as_mut())?;
+                    copy_all(job, source.as_mut(), &masters)?;
                 }
                 followed => comparison = Some(followed?),
             }
@@ -130,6 +132,11 @@ fn run(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
          import it again, or add to them with --merge"
     );
     Ok((if args.switch { Ending::Switched } else { Ending::Imported }, comparison))
+}
+
+fn copy_all(job: &ImportJob, source: &mut dyn KeySource, masters: &[RedisMaster]) -> Result<()> {
+    copy::run(job, source)?;
+    masters.iter().try_for_each(|master| indexes::copy_indexes(job, master))
 }
 
 /// Opens the reader for a source. `masters` is empty unless the source is Redis.

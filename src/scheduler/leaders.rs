@@ -95,6 +95,7 @@ fn candidate(name: &NodeName, record: &NodeRecord, report: Option<&LeadersReport
         None => Some(Unfit::Silent),
         Some(report) if report.clock_is_far => Some(Unfit::WrongClock),
         Some(report) if report.disk_is_full => Some(Unfit::FullDisk),
+        Some(report) if report.has_cold_indexes => Some(Unfit::CatchingUp),
         Some(_) => None,
     };
     Candidate { name: name.to_string(), host: record.host(), zone: record.zone.clone(), weight: record.weight, unfit }

@@ -98,6 +98,16 @@ pub(super) fn needed_by(
         report.is_some_and(|it| it.role != Role::Learner) && is_caught_up(replica, report, leader, suspects)
     };
     let others = shard.all_replicas().filter(|it| it.id != here.id && leader.voters.contains(&it.id));
+    let is_cold = |replica: &&ReplicaRecord| {
+        let mut reports = gathered.report(&replica.node).into_iter().flat_map(|node| &node.replicas);
+        reports.any(|it| it.replica == replica.id && it.activity.indexes.is_some_and(|indexes| indexes.is_cold))
+    };
+    if let Some(cold) = shard.all_replicas().filter(|it| it.id != here.id).find(is_cold) {
+        return Some(Needed {
+            reason: format!("{what} is still building its search indexes on {}", cold.node),
+            is_permanent: false,
+        });
+    }
     let in_step = others.filter(is_able).count();
     let (reason, is_permanent) = match leader.voters.len() {
         voters if in_step * 2 > voters => return None,

@@ -37,6 +37,7 @@ pub struct Choices {
     pub has_pipelines: bool,
     /// Clients that retry with `ONCE`.
     pub has_payers: bool,
+    pub has_searchers: bool,
     pub has_autopilot: bool,
     pub has_disk: bool,
     /// In a cache, the number of its volatile eviction policy.
@@ -64,6 +65,7 @@ impl Choices {
             has_consumers: seed % 3 == 2,
             has_pipelines: seed.is_multiple_of(3),
             has_payers: seed % 5 < 3,
+            has_searchers: seed % 2 == 1,
             has_autopilot: seed % 5 < 2,
             has_disk: seed >= 100 && seed % 100 < SEEDS_WITH_DISK,
             cache_policy: seed.is_multiple_of(4).then_some((seed / 4 % 4) as usize),
@@ -85,6 +87,7 @@ impl Choices {
             has_disk: random.per_mille(10 * SEEDS_WITH_DISK),
             cache_policy: random.per_mille(250).then(|| random.below(4)),
             round_trip_ms: round_trip_ms(random.within(0, 15)),
+            has_searchers: random.per_mille(333) || has_all,
         }
     }
 }
@@ -108,7 +111,8 @@ pub fn command_to_repeat(seed: u64, seconds: u64) -> String {
 #[test]
 fn drawn_seeds_combine_every_pair_of_choices_in_every_way() {
     let flags = |it: Choices| {
-        let workloads = [it.has_workers, it.has_listeners, it.has_consumers, it.has_pipelines, it.has_payers];
+        let workloads =
+            [it.has_workers, it.has_listeners, it.has_consumers, it.has_pipelines, it.has_payers, it.has_searchers];
         let conditions = [it.has_autopilot, it.has_disk, it.cache_policy.is_some(), it.round_trip_ms > 0];
         [&workloads[..], &conditions].concat()
     };
@@ -119,6 +123,6 @@ fn drawn_seeds_combine_every_pair_of_choices_in_every_way() {
             assert_eq!(ways.len(), 4, "choices {first} and {second}");
         }
     }
-    let with_all_workloads = runs.iter().filter(|run| !run[..5].contains(&false)).count();
+    let with_all_workloads = runs.iter().filter(|run| !run[..6].contains(&false)).count();
     assert!((450..=550).contains(&with_all_workloads), "{with_all_workloads}");
 }

@@ -18,6 +18,7 @@ use super::workloads::cross_shard;
 use super::workloads::housekeepers::{self, Housekeepers};
 use super::workloads::payers::{self, Payers};
 use super::workloads::pipelines::{self, Pipelines};
+use super::workloads::searchers::{self, Searchers};
 use super::workloads::subscribers::{self, Listeners};
 use super::workloads::takers::{self, Takers};
 use super::workloads::workers::{self, Staff};
@@ -75,6 +76,7 @@ pub struct Clients {
     pub takers: Takers,
     pub pipelines: Pipelines,
     pub payers: Payers,
+    pub searchers: Searchers,
     pub housekeepers: Housekeepers,
     /// The unread input of each open connection of [`SCRIPTED`].
     pub scripted: BTreeMap<StreamId, Vec<u8>>,
@@ -102,6 +104,7 @@ impl Clients {
             takers: Takers::default(),
             pipelines: Pipelines::default(),
             payers: Payers::default(),
+            searchers: Searchers::default(),
             housekeepers: Housekeepers::default(),
             scripted: BTreeMap::new(),
             think_max_us,
@@ -129,6 +132,9 @@ impl Clients {
 
     /// A client does the next thing.
     pub fn act(&mut self, world: &mut World, client: usize) {
+        if client >= searchers::FIRST {
+            return self.searchers.act(world, client, self.stopped);
+        }
         if client >= housekeepers::FIRST {
             return self.housekeepers.act(world, client);
         }
@@ -261,6 +267,9 @@ impl Clients {
         if client == SCRIPTED {
             let Parcel::Bytes(bytes) = parcel else { return drop(self.scripted.remove(&stream)) };
             return self.scripted.entry(stream).or_default().extend(bytes);
+        }
+        if client >= searchers::FIRST {
+            return self.searchers.hear(world, client, stream, parcel);
         }
         if client >= housekeepers::FIRST {
             return self.housekeepers.hear(world, client, stream, parcel);

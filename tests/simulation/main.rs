@@ -62,7 +62,7 @@ use self::tiering::TierCounts;
 use self::workload::{ACCOUNTS, Key, Kind, command};
 use self::world::{Due, World};
 use pontoon::topology::gates::ONCE_FROM;
-use pontoon::topology::gates::{DETACHING_FROM, PLACEMENT_FROM};
+use pontoon::topology::gates::{DETACHING_FROM, PLACEMENT_FROM, SEARCH_FROM};
 
 /// How many seconds faults last, and how long a healed cluster may take until every key accepts writes again.
 const FAULTS_S: u64 = 10;
@@ -155,6 +155,9 @@ fn run(seed: u64, seconds: u64) -> Report {
     if setting.catalog.level >= ONCE_FROM && !setting.catalog.memory.config.policy.evicts() && choices.has_payers {
         clients.payers.start(&mut world);
     }
+    if setting.catalog.level >= SEARCH_FROM && !choices.has_disk && choices.has_searchers {
+        clients.searchers.start(&mut world);
+    }
     world.schedule(500_000, Due::NextFault);
     if let Some(every_us) = setting.transfer_every_us {
         world.schedule(every_us, Due::Transfers);
@@ -194,6 +197,7 @@ fn judge(world: &mut World, clients: &mut Clients) -> Report {
     clients.staff.stopped = true;
     while !(clients.idle()
         && clients.pipelines.is_idle()
+        && clients.searchers.is_idle()
         && world.unsettled().is_empty()
         && workloads::cross_shard::is_over(world)
         && agreed(world))
@@ -212,6 +216,7 @@ fn judge(world: &mut World, clients: &mut Clients) -> Report {
     clients.consumers.check(|key, words| ask(world, key, words));
     clients.staff.check(world, |words| ask_in(world, 0, words));
     clients.pipelines.check(|words| ask_in(world, 0, words));
+    clients.searchers.check();
     clients.payers.check(|words| ask_in(world, 0, words));
     let report = report(world, clients);
     if world.catalog.memory.config.policy.evicts() {

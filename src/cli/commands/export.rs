@@ -170,6 +170,7 @@ impl Exported {
             queues_left_out,
             module_keys_left_out,
             libraries_left_out,
+            indexes_left_out,
         } = self.counts;
         let mut lines = vec![format!("keys: {keys}, in {}; for {}", size(self.bytes), self.loaded_by)];
         let others = [
@@ -180,6 +181,7 @@ impl Exported {
                 "; those servers cannot load them, and a node's log says why",
             ),
             (without_field_expiries, "hashes whose fields lost their expiry", "; --for redis-7.4 or valkey-9 keeps it"),
+            (indexes_left_out, "search indexes that were left out", "; `pontoon indexes` prints their definitions"),
             (without_flags, "strings that lost memcached's flags", "; RDB cannot store them"),
             (queues_left_out, "queues and groups that were left out", "; RDB cannot store them, but a backup can"),
             (

@@ -8,6 +8,7 @@ pub mod evict;
 pub mod export;
 pub mod groups;
 pub mod import;
+pub mod indexes;
 pub mod init;
 pub mod locate;
 pub mod manual;

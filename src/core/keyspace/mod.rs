@@ -19,6 +19,7 @@
 //! The folders above them may need each other: `apply`, `blocking`, `scripts`, `snapshot`, `migration` and `txn` (two-phase commit).
 //! `tier` keeps keys on disk, for data that is larger than memory. `poison` limits the damage that a bug in a command can do.
 //! `cost` prices commands. `cut` compares two states of a whole cluster, for those who follow a backup.
+//! `search` finds hashes and documents by their contents.
 //! `state` lists the parts of a [`Keyspace`], and `apply::context` explains which of them a function can change.
 //!
 //! This module has no clocks, files or sockets. It does not know the memory limit either: the leader checks that before it proposes,
@@ -38,6 +39,7 @@ mod migration;
 mod poison;
 pub mod rdb;
 mod scripts;
+mod search;
 mod snapshot;
 mod state;
 mod store;
@@ -73,6 +75,7 @@ pub use migration::{
 pub use poison::{Panic, SkipEffect, contained, failpoint, note_contained_panic, request_panics};
 pub use rdb::aof::{AofError, AofReplay, ForeignEffect, ReplayedKey};
 pub use scripts::{SCRIPT_LOG_TARGET, ScriptCounts, SourceKind, SourcePin, is_panic_caught, uncaught};
+pub use search::{Build, BuildLimits, Built, Definitions, Indexes, check_paths, is_search};
 pub use snapshot::restore::{RestoredSlot, VERSIONS_SKIPPED};
 pub use snapshot::{Frozen, Loader, PIECE_BYTES_MAX, PIECE_BYTES_MIN, Pieces};
 pub use state::Keyspace;

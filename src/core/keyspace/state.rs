@@ -11,6 +11,7 @@ use super::commands::tasks::QueueNews;
 use super::eviction::Eviction;
 use super::migration::Moves;
 use super::scripts::Scripts;
+use super::search::Indexes;
 use super::store::Store;
 use super::store::garbage::Garbage;
 use super::store::slot_data::SlotData;
@@ -37,6 +38,7 @@ pub struct Keyspace {
     // Local to this replica.
     pub(super) eviction: Eviction,
     pub(super) tiering: Tiering,
+    pub(super) indexes: Indexes,
     pub(super) recorder: Recorder,
     pub(super) queue_news: QueueNews,
     pub(super) garbage: Garbage,
@@ -71,6 +73,7 @@ impl Keyspace {
             scripts: Scripts::default(),
             eviction: Eviction::default(),
             tiering: Tiering::default(),
+            indexes: Indexes::default(),
             recorder: Recorder::default(),
             queue_news: QueueNews::default(),
             garbage: Garbage::default(),

@@ -21,6 +21,7 @@ pub mod queue_parts;
 pub mod reports;
 pub mod resp;
 pub mod script;
+pub mod search;
 pub mod tarantool;
 pub mod wire;
 pub mod work_limit;

@@ -57,7 +57,7 @@ macro_rules! numbers {
         }
     )*};
 }
-numbers!(u8 u16 u32 u64 u128 i64);
+numbers!(u8 u16 u32 u64 u128 i64 f64);
 
 /// Implements `Wire` by converting to and from another type.
 macro_rules! written_as {
@@ -155,6 +155,28 @@ impl<'a, T: Wire<'a>> Wire<'a> for Option<T> {
 
     fn take(rest: &mut &'a [u8]) -> Option<Self> {
         if bool::take(rest)? { T::take(rest).map(Some) } else { Some(None) }
+    }
+}
+
+impl<'a, T: Wire<'a>> Wire<'a> for Vec<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.len() as u32).put(out);
+        self.iter().for_each(|value| value.put(out));
+    }
+
+    fn take(rest: &mut &'a [u8]) -> Option<Self> {
+        (0..u32::take(rest)?).map(|_| T::take(rest)).collect()
+    }
+}
+
+impl<'a, A: Wire<'a>, B: Wire<'a>> Wire<'a> for (A, B) {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+        self.1.put(out);
+    }
+
+    fn take(rest: &mut &'a [u8]) -> Option<Self> {
+        Some((A::take(rest)?, B::take(rest)?))
     }
 }
 

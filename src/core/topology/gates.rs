@@ -216,6 +216,8 @@ gates! {
         DOCUMENT_PATCHES_FROM,
         /// A user's rules may have `alldbs`, and may deny the categories of Redis 8.8 that Pontoon lacks.
         PASTED_RULES_FROM,
+        /// The `FT.` commands, the category `@search`, and the frames about indexes. A flush of database 0 drops the indexes.
+        SEARCH_FROM,
     }
 }
 

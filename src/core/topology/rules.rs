@@ -62,7 +62,7 @@ pub struct CommandRule {
 }
 
 impl CommandRule {
-    /// If it denies a category of Redis 8.8 that Pontoon lacks, how the names of those commands begin.
+    /// If it denies a category of Redis 8.8 that Pontoon lacks in whole or in part, how the names of those commands begin.
     pub fn denied_prefix(&self) -> Option<&'static str> {
         let prefix = match self.name.as_str() {
             "@array" => "ar",

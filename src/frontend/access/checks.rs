@@ -97,8 +97,14 @@ impl<B: Backend> Frontend<B> {
     /// Refuses and records a request. A `denial` of `None` means a script that would bypass the ACL rules.
     #[cold]
     fn deny(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>, denial: Option<Denial>) -> Taken {
-        let session = &mut self.clients[id].session;
-        session.note(spec, self.env.now);
+        self.clients[id].session.note(spec, self.env.now);
+        let error = self.record_denial(id, spec, args, denial);
+        self.refuse(id, spec, &error)
+    }
+
+    /// Returns the error for the client.
+    pub fn record_denial(&self, id: ClientId, spec: &CommandSpec, args: Args<'_>, denial: Option<Denial>) -> String {
+        let session = &self.clients[id].session;
         let user = &session.seat().expect("only a user is denied").user;
         user.count_denial();
         let error =
@@ -107,7 +113,7 @@ impl<B: Backend> Frontend<B> {
         let context = if session.in_multi() { "multi" } else { "toplevel" };
         let incident = Incident::new(reason, context, object, user.config.name.as_bytes());
         self.guard.record(&self.clients[id], incident, &self.env);
-        self.refuse(id, spec, &error)
+        error
     }
 
     /// Refuses a request. If it is `EXEC`, the transaction is discarded.

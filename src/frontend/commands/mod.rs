@@ -91,6 +91,8 @@ pub struct ServerState {
     pub hot_keys: arc_swap::ArcSwap<Vec<crate::protocol::reports::measures::HotKey>>,
     /// What `EVALSHA` finds without asking a shard.
     pub scripts: super::scripts::ScriptCache,
+    pub indexes: super::search::IndexCache,
+    pub cursors: super::search::Cursors,
     /// The properties of the backend's Redis servers, if it has any.
     pub behind: ArcSwapOption<Behind>,
 }

@@ -7,15 +7,20 @@ use crate::frontend::PortRole;
 use crate::protocol::command::CommandGroup;
 use crate::protocol::errors;
 use crate::topology::Level;
-use crate::topology::gates::MODULE_TYPES_FROM;
+use crate::topology::gates::{MODULE_TYPES_FROM, SEARCH_FROM};
 
 /// The version of the modules that come with Redis 8.8.
 pub(super) const MODULE_VERSION: i64 = 80800;
 
 /// The modules whose commands are built in, by the names that clients look for. Redis servers have modules of their own, which only they can list.
 pub(super) fn built_in_modules(behind: Option<&Behind>, level: Level) -> &'static [(&'static str, CommandGroup)] {
-    const ALL: &[(&str, CommandGroup)] = &[("ReJSON", CommandGroup::Json), ("bf", CommandGroup::Bloom)];
-    if behind.is_none() && level >= MODULE_TYPES_FROM { ALL } else { &[] }
+    const ALL: &[(&str, CommandGroup)] =
+        &[("ReJSON", CommandGroup::Json), ("bf", CommandGroup::Bloom), ("search", CommandGroup::Search)];
+    match behind {
+        None if level >= SEARCH_FROM => ALL,
+        None if level >= MODULE_TYPES_FROM => &ALL[..2],
+        _ => &[],
+    }
 }
 
 impl Call<'_, '_> {

@@ -15,6 +15,7 @@ use crate::frontend::protocols::codec::Codec;
 use crate::frontend::routing::request::{RequestKey, Requests};
 use crate::frontend::{Backend, ClientProtocol, ClientView, ConnectionInfo, Session, Transaction};
 use crate::net::Moment;
+use crate::protocol::command::{Route, by_id};
 
 /// The most input that is buffered for a blocked client.
 const BLOCKED_INPUT_BYTES_MAX: usize = 64 * 1024;
@@ -56,7 +57,8 @@ pub struct Client<B: Backend> {
     pub(super) output: Outbox,
     first: RequestKey,
     last: RequestKey,
-    /// The newest unanswered request that [may stray](crate::frontend::routing::request::Request::may_stray).
+    /// The newest unanswered request that [may stray](crate::frontend::routing::request::Request::may_stray), or is a search.
+    /// Only certain requests may follow either.
     last_unproven: RequestKey,
     /// How many requests are not answered, and how many may be.
     pub window: Window,
@@ -279,12 +281,19 @@ impl<B: Backend> Client<B> {
         self.in_flight_bytes
     }
 
-    /// Whether an unanswered request may stray.
+    /// Whether an unanswered request may stray, or is a search.
     pub const fn has_unproven(&self) -> bool {
         self.last_unproven.some().is_some()
     }
 
-    /// Records that its newest request may stray, until that request leaves the reply order.
+    pub fn is_searching(&self, requests: &Requests<B>) -> bool {
+        self.last_unproven
+            .some()
+            .and_then(|key| by_id(requests[key].command.id()))
+            .is_some_and(|spec| spec.route == Route::Search)
+    }
+
+    /// Records that its newest request may stray or is a search, until that request leaves the reply order.
     pub const fn mark_unproven(&mut self, key: RequestKey) {
         self.last_unproven = key;
     }

@@ -104,7 +104,12 @@ impl<B: Backend> Frontend<B> {
                 }
             }
         }
-        self.memory.publish(holders.iter().map(|(_, bytes)| bytes).sum(), holders.len(), self.env.now);
+        let cursor_bytes = self.env.server_state.cursors.bytes() / self.env.settings.workers.max(1);
+        self.memory.publish(
+            cursor_bytes + holders.iter().map(|(_, bytes)| bytes).sum::<usize>(),
+            holders.len(),
+            self.env.now,
+        );
         let part_bytes = self.memory.part_bytes().unwrap_or(usize::MAX);
         holders.retain(|&(id, bytes)| {
             if !was_tight {
@@ -252,7 +257,9 @@ impl<B: Backend> Frontend<B> {
             _ => (key, 0),
         };
         let is_next = client.is_next(whole) && client.output.is_empty();
-        let mark = if is_next || request.write { Mark::Reserve } else { Mark::Full };
+        // A later round of an earlier search may be queued behind it. Asking for it again would hold that up for ever.
+        let precedes_search = !is_next && client.output.is_empty() && client.is_searching(&self.requests);
+        let mark = if is_next || request.write || precedes_search { Mark::Reserve } else { Mark::Full };
         if bytes + other_bytes > self.memory.bytes_at(Mark::Message) {
             ReplyRoom::Never
         } else if self.memory.fits(other_bytes, mark)
@@ -260,6 +267,8 @@ impl<B: Backend> Frontend<B> {
             || client.blocked == Some(key)
         {
             ReplyRoom::Now
+        } else if precedes_search {
+            ReplyRoom::Never
         } else {
             ReplyRoom::Later
         }

@@ -118,7 +118,7 @@ fn can_be_item(spec: &CommandSpec, args: Args<'_>) -> bool {
         // The values of a split read may exceed what a coordinator can return.
         Route::Split(_) => spec.is_write() || args.len() == 2,
         Route::Script => true,
-        Route::Connection | Route::EveryShard(_) | Route::Cursor => false,
+        Route::Connection | Route::EveryShard(_) | Route::Cursor | Route::Search => false,
     };
     has_route
         && spec.id != CommandId::Watch

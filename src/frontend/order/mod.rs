@@ -107,6 +107,12 @@ impl<B: Backend> Client<B> {
         self.session.order().requests().is_none_or(|limit| self.count_unanswered(requests, limit + 1) <= limit)
     }
 
+    /// Whether a request that may write is unanswered.
+    pub fn is_writing(&self, requests: &Requests<B>) -> bool {
+        !self.is_searching(requests)
+            && self.records(requests).any(|request| request.write && !request.is_done_or_placeholder())
+    }
+
     fn records<'a>(&self, requests: &'a Requests<B>) -> impl Iterator<Item = &'a Request<B>> + use<'a, B> {
         let oldest = self.oldest().map(|key| &requests[key]);
         std::iter::successors(oldest, |request| request.next.some().map(|key| &requests[key]))
@@ -201,7 +207,7 @@ impl<B: Backend> Frontend<B> {
     /// Whether the backend keeps a request behind `earlier`. On nodes that takes the same slot: when a slot starts to move, its shard
     /// refuses the earlier request and executes the later one.
     fn shares_queue(&self, earlier: &Request<B>, spec: &CommandSpec, args: Args<'_>) -> bool {
-        if earlier.state == State::Scattered {
+        if earlier.state == State::Scattered || spec.route == Route::Search {
             return false;
         }
         if B::HAS_EXTERNAL_SERVERS || planted::is(Bug::OrderedByShard) {

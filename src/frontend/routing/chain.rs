@@ -2,6 +2,8 @@
 //!
 //! Invariant: while such a call is unanswered, all of its client's unanswered requests are in the queue of one shard. The backend keeps
 //! that queue in order if the call strays. A request to another shard could overtake the rerun, or be overtaken by the call.
+//!
+//! A search may also be rerun, and reaches some slots late. Only reads may follow it (R17).
 
 use super::cross_shard::Destination;
 use super::request::RequestKey;
@@ -9,14 +11,15 @@ use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::capabilities::{Capability, CrossShard};
 use crate::frontend::{Backend, ClientId, Frontend};
 use crate::planted::{self, Bug};
-use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Route};
+use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Flag, Route};
 use crate::protocol::resp::request::Args;
 
 impl<B: Backend> Frontend<B> {
-    /// For a client with an unanswered unproven call: whether its next request has to wait for all earlier ones.
+    /// For a client with an unanswered unproven call or search: whether its next request has to wait for all earlier ones.
     #[inline(never)]
     pub(super) fn waits_behind_unproven(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
         let may_follow = match (spec.id, spec.route) {
+            _ if self.clients[id].is_searching(&self.requests) => may_follow_search(spec, args),
             // Calls and `EXEC` are checked once their shards are known.
             (_, Route::Script) => !spec.keys.is_empty(),
             _ if self.clients[id].session.in_multi() => true,
@@ -58,5 +61,13 @@ impl<B: Backend> Frontend<B> {
             return true;
         }
         B::CrossShard::SUPPORT.is_none_or(|it| it.uses_only(self, id, shard))
+    }
+}
+
+fn may_follow_search(spec: &CommandSpec, args: Args<'_>) -> bool {
+    let is_read = spec.flags.has(Flag::Read) && !spec.is_write() || planted::is(Bug::WriteOvertakesSearch);
+    match spec.route {
+        Route::OneShard | Route::Split(_) | Route::Search => is_read && spec.queue.is_none() && !spec.may_wait(args),
+        _ => matches!(spec.id, CommandId::Ping | CommandId::Echo),
     }
 }

@@ -165,7 +165,7 @@ impl<B: Backend> Frontend<B> {
             Route::Script => self.take_scripting(id, spec, args),
             Route::Connection => self.take_connection(id, spec, args),
             _ if spec.is_about_home(self.selection(id).database) => self.take_one_shard(id, spec, args, large),
-            Route::OneShard | Route::EveryShard(_) | Route::Cursor => B::take(self, id, spec, args),
+            Route::OneShard | Route::EveryShard(_) | Route::Cursor | Route::Search => B::take(self, id, spec, args),
         }
     }
 

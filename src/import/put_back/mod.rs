@@ -76,6 +76,9 @@ pub fn run(
     spread: Spread,
     mode: PutBackMode,
 ) -> Result<(PutBackCounts, Vec<Shortfall>)> {
+    if state.defined_index_count() > 0 {
+        tracing::warn!("{}", crate::protocol::search::INDEXES_NOT_COPIED);
+    }
     let mut room = if mode == PutBackMode::Forced { None } else { Room::ask(job)? };
     if mode == PutBackMode::DryRun || room.is_some() {
         let counts = PutBack::new(job, None, room.as_mut()).pass(state, spread)?;

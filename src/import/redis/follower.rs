@@ -26,12 +26,14 @@ use super::ledger::{KeyLedger, NamedKey, StreamCommand, StreamStep};
 use super::scan::{scan_page, small_batches};
 use super::server::SLOTS_MOVED;
 use super::spool::{MasterSpool, SpoolHead, Superseded};
+use crate::import::indexes::copy_indexes;
 use crate::keyspace::rdb::file::{RdbItem, RdbKey, RdbReader};
 use crate::net::Moment;
 use crate::net::resp_client::server_info::ServerInfo;
 use crate::net::resp_client::{ErrorReply, RespConnection, RespValue};
 use crate::protocol::resp::reply_scan::ReplyScan;
 use crate::protocol::resp::request::{Args, parse_array, request_of};
+use crate::protocol::search::INDEXES_NOT_COPIED;
 use crate::topology::slot::redis_cluster_slot;
 
 const CHECKPOINT_FILE: &str = "applied.json";
@@ -198,6 +200,7 @@ impl Follower<'_> {
                     self.at.database = String::from_utf8_lossy(&value).parse().unwrap_or(0);
                 }
                 RdbItem::Aux { .. } => {}
+                RdbItem::Note(note) if note.starts_with(INDEXES_NOT_COPIED) => {}
                 RdbItem::Note(note) => self.job.leave_out(0, None, &note)?,
             }
             self.at.items = Some(items);
@@ -205,6 +208,7 @@ impl Follower<'_> {
             self.rest()?;
         }
         self.writer.drain()?;
+        copy_indexes(self.job, self.spool.master)?;
         self.at.items = None;
         self.save()
     }
@@ -257,6 +261,9 @@ impl Follower<'_> {
                     None,
                     "the source replicates scripts, not their effects: keys that they do not declare are missed",
                 )?,
+                StreamStep::Unknown if args.is(0, "FT.CREATE") || args.is(0, "FT._CREATEIFNX") => {
+                    copy_indexes(job, master)?
+                }
                 StreamStep::Unknown => self.take_unknown(&command)?,
                 StreamStep::Snapshot => {
                     self.spool.void()?;

@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 
 use super::super::copy::other_database;
 use crate::keyspace::{ForeignEffect, ImportedAdd, imported_add};
-use crate::protocol::command::{CommandId, CommandSpec, KeyFlag, Route, resolve};
+use crate::protocol::command::{CommandId, CommandSpec, KeyFlag, Route, resolve_replicated};
 use crate::protocol::resp::request::Args;
 use crate::topology::Slot;
 
@@ -82,7 +82,7 @@ impl KeyLedger {
         if args.is(0, "FUNCTION") && args.len() > 1 {
             return StreamStep::Function;
         }
-        let Ok(spec) = resolve(args) else {
+        let Ok(spec) = resolve_replicated(args) else {
             return match ForeignEffect::of(args) {
                 ForeignEffect::Keys(names) => {
                     let wanted = names.into_iter().filter(|name| wants(database, name));

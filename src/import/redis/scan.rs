@@ -153,8 +153,8 @@ impl<'a> RedisScan<'a> {
         };
         let info = try_ask(&["INFO", "modules"])?.into_text().unwrap_or_default();
         for name in info.lines().filter_map(|line| line.strip_prefix("module:name=")?.split(',').next()) {
-            let is_idle = name == "search" && try_ask(&["FT._LIST"])? == RespValue::List(Vec::new());
-            if !is_idle && !KEY_ONLY_MODULES.contains(&name) {
+            // Search indexes are copied after the keys.
+            if name != "search" && !KEY_ONLY_MODULES.contains(&name) {
                 to.left_out(0, None, &format!("whatever the module {name} keeps beside its keys"))?;
             }
         }

@@ -18,6 +18,7 @@ use super::guard::MinReplicas;
 use super::scan::RedisScan;
 use super::server::{RedisMaster, SLOTS_MOVED};
 use super::spool::MasterSpool;
+use crate::import::indexes::copy_indexes;
 use crate::net::lock;
 use crate::net::resp_client::server_info::ServerInfo;
 
@@ -69,6 +70,7 @@ impl Switch<'_> {
         let job = self.job;
         self.servers()?;
         self.approach()?;
+        self.masters.iter().try_for_each(|master| copy_indexes(job, master))?;
         self.check_account()?;
         self.fence()?;
         ensure!(self.catch_up(ARRIVAL_MAX, true)?, "the last writes have not arrived within 30 s");

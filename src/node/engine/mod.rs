@@ -365,6 +365,7 @@ impl Engine {
                 && replica.group().members().voters.iter().all(|id| self.peers.keeps_leases(id));
             let tick = Tick { catalog, spool_bytes, leases, checks, removals_max, probes, has_disk, apply_time_max };
             replica.tick(&tick, &mut turn);
+            replica.tick_indexes(self.conditions.indexes.as_ref());
             // A snapshot may have replaced the keyspace.
             if let Some(keyspace) = replica.log_mut().keyspace_mut() {
                 keyspace.count_work_in(&self.slot_work);

@@ -77,4 +77,6 @@ pub struct Conditions {
     pub replicas: usize,
     /// Whether any of them has a slot migration in progress.
     pub slots_move: bool,
+    /// The search indexes to keep, once a proxy has named them.
+    pub indexes: Option<crate::keyspace::Definitions>,
 }

@@ -32,6 +32,7 @@ pub struct ReplicaSummary {
     pub differs: bool,
     /// Whether a poison entry or a seal keeps it from applying its log.
     pub is_poisoned: bool,
+    pub has_cold_indexes: bool,
     /// `None` unless the shard is tiered.
     pub tier: Option<TierStats>,
     /// An upper bound on the size of its next snapshot.
@@ -92,6 +93,7 @@ fn summarize(replica: &Replica, now: Moment, wall: LogTime) -> ReplicaSummary {
         bytes: usage.bytes,
         differs: replica.log().health().differs() || counts.last_verdict == Some(Verdict::Different),
         is_poisoned: replica.poison_report().is_some_and(|report| report.reason(replica.shard()).is_some()),
+        has_cold_indexes: replica.has_cold_indexes(),
         tier: replica.tier_stats(),
         snapshot_bytes,
         reclaimable_bytes: disk_bytes - snapshot_bytes,

@@ -4,7 +4,7 @@
 //!   replica --- ForkJob ---> shell: ForkJob::run, on a blocking thread --- ForkDone ---> Engine::fork_done
 //! ```
 //!
-//! Each replica limits its own jobs: one write, and a configured number each of reads and of steps of cross-shard transactions. Those
+//! Each replica limits its own jobs: one write, one build of a search index, and a configured number each of reads and of steps of cross-shard transactions. Those
 //! have a lane of their own, since they hold locks while they wait.
 
 mod queue;
@@ -18,7 +18,7 @@ pub(super) use reads::{BehindSlowRead, ForkedRead, ReadResult, SlowReads, parse_
 use super::limits::fork_pool::{ForkPool, Tenancy};
 use super::machine::{EntryOutcome, Machine, MachineError};
 use super::txn::TxnFork;
-use crate::keyspace::{Keyspace, Panic, unpack};
+use crate::keyspace::{Build, Built, Keyspace, Panic, unpack};
 use crate::net::Moment;
 use crate::topology::{LogIndex, ShardId};
 
@@ -35,6 +35,7 @@ enum Task {
     Read(Box<ForkedRead>),
     Write(ForkedWrite),
     Retry(ForkedRetry),
+    Build(Box<Build>),
     Txn(TxnFork),
 }
 
@@ -50,6 +51,7 @@ pub(super) enum Outcome {
     Read(ReadResult),
     Write(Box<WriteResult>),
     Retry(RetryResult),
+    Build(Box<Built>),
     Txn(TxnFork),
 }
 
@@ -93,6 +95,14 @@ impl ForkJob {
         matches!(self.task, Task::Read(_))
     }
 
+    pub const fn is_search(&self) -> bool {
+        matches!(&self.task, Task::Read(read) if read.is_search)
+    }
+
+    pub const fn is_build(&self) -> bool {
+        matches!(self.task, Task::Build(_))
+    }
+
     /// Whether it applies a log entry, which the shard's later entries wait for.
     pub const fn is_write(&self) -> bool {
         matches!(self.task, Task::Write(_))
@@ -109,6 +119,7 @@ impl ForkJob {
             Task::Read(read) => Outcome::Read(read.run()),
             Task::Write(write) => Outcome::Write(Box::new(write.run())),
             Task::Retry(retry) => Outcome::Retry(retry.run()),
+            Task::Build(build) => Outcome::Build(Box::new(build.run())),
             Task::Txn(fork) => Outcome::Txn(fork.run()),
         });
         ForkDone { shard: self.shard, owner: self.owner, outcome, tenancy }

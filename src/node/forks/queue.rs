@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::{ForkDone, ForkJob, ForkedRetry, ForkedWrite, Outcome, SlowReads, Task};
-use crate::keyspace::Garbage;
+use crate::keyspace::{Build, Garbage};
 use crate::node::limits::fork_pool::ForkPool;
 use crate::node::txn::TxnFork;
 use crate::topology::ShardId;
@@ -19,6 +19,9 @@ pub struct ForkQueue {
     /// Bounded by the shard's locks and attempts.
     txns: VecDeque<TxnFork>,
     running_txns: usize,
+    build: Option<Box<Build>>,
+    /// Whether a build waits or runs.
+    has_build: bool,
     garbage: Garbage,
 }
 
@@ -49,6 +52,20 @@ impl ForkQueue {
         self.txns.push_back(fork);
     }
 
+    pub fn add_build(&mut self, build: Build) {
+        debug_assert!(!self.has_build, "a replica runs one build at a time");
+        self.build = Some(Box::new(build));
+        self.has_build = true;
+    }
+
+    pub const fn has_build(&self) -> bool {
+        self.has_build
+    }
+
+    pub const fn garbage(&mut self) -> &mut Garbage {
+        &mut self.garbage
+    }
+
     /// Has a value freed on another thread.
     pub fn discard(&mut self, value: impl Send + 'static) {
         self.garbage.add(value);
@@ -57,7 +74,11 @@ impl ForkQueue {
     /// Whether anything waits to be started or freed.
     #[inline]
     pub fn has_work(&self, reads: &SlowReads) -> bool {
-        self.entry.is_some() || !self.txns.is_empty() || !self.garbage.is_empty() || reads.has_work()
+        self.entry.is_some()
+            || self.build.is_some()
+            || !self.txns.is_empty()
+            || !self.garbage.is_empty()
+            || reads.has_work()
     }
 
     /// Passes the jobs that may start now to `run`. Returns what must be freed on another thread.
@@ -73,6 +94,9 @@ impl ForkQueue {
         let mut start = |task| run(ForkJob { shard, owner, task, pool: pool.clone() });
         if let Some(task) = self.entry.take() {
             start(task);
+        }
+        if let Some(build) = self.build.take() {
+            start(Task::Build(build));
         }
         while let Some(read) = reads.start(&mut self.garbage) {
             start(Task::Read(read));
@@ -97,6 +121,7 @@ impl ForkQueue {
             return None;
         }
         self.running_txns -= usize::from(matches!(done.outcome, Outcome::Txn(_)));
+        self.has_build &= !matches!(done.outcome, Outcome::Build(_));
         Some(done.outcome)
     }
 }

@@ -40,6 +40,7 @@ pub struct ForkedRead {
     pub deadline: Moment,
     pub body: Vec<u8>,
     pub covers: bool,
+    pub is_search: bool,
     pub after_writes: bool,
     pub at: ReadAt,
     pub state: Box<Keyspace>,
@@ -120,6 +121,8 @@ pub struct SlowReads {
     parked: ParkedRequests<BehindSlowRead>,
     waiting: VecDeque<Box<ForkedRead>>,
     running: usize,
+    /// The searches among those. They get at most half of the threads.
+    running_searches: Vec<Ticket>,
     threads: usize,
     /// Forks that will not run. They may hold the last reference to much data.
     dropped: VecDeque<Box<ForkedRead>>,
@@ -159,7 +162,11 @@ impl SlowReads {
     /// Whether more reads wait than there are free threads.
     #[inline]
     pub fn has_queue(&self) -> bool {
-        self.running + self.waiting.len() > self.threads
+        self.running + self.waiting.len() > self.threads || self.waiting.iter().any(|read| !self.may_start(read))
+    }
+
+    fn may_start(&self, read: &ForkedRead) -> bool {
+        !read.is_search || self.running_searches.len() < self.threads / 2
     }
 
     /// Whether a read of this request's client is among those that get no thread in this turn.
@@ -203,7 +210,10 @@ impl SlowReads {
         if self.running >= self.threads {
             return None;
         }
-        let read = self.waiting.pop_front()?;
+        let read = self.waiting.remove(self.waiting.iter().position(|read| self.may_start(read))?)?;
+        if read.is_search {
+            self.running_searches.push(read.ticket);
+        }
         self.running += 1;
         Some(read)
     }
@@ -211,6 +221,7 @@ impl SlowReads {
     /// Ends a read that has run. Returns what waits behind it, unless the read has been refused meanwhile.
     pub fn finish(&mut self, ticket: &Ticket) -> Option<ClientQueue<BehindSlowRead>> {
         self.running -= 1;
+        self.running_searches.retain(|it| it != ticket);
         self.parked.remove(ClientKey::of(ticket))
     }
 

@@ -59,6 +59,10 @@ const GRANTS_ONE_IN: u64 = 8;
 /// On a full node, nothing may grow once the excess is over both 1/N of the limit and the size of one value.
 const EXCESS_ONE_IN: u64 = 4;
 
+/// Search indexes leave 1/N of the limit free, so that they alone make no write fail.
+const INDEX_MARGIN_ONE_IN: u64 = 16;
+/// What the build of an index may copy. In a container, all builds together get one unit of the plan.
+const INDEX_COPY_BYTES_MAX: u64 = 32 << 20;
 /// The largest change that an engine keeps to itself.
 const STEP_BYTES: u64 = 64 << 10;
 
@@ -98,6 +102,8 @@ struct OfNode {
     evicted_keys: AtomicU64,
     expired_keys: AtomicU64,
     data_bytes: AtomicU64,
+    /// The part of that in search indexes.
+    index_bytes: AtomicU64,
     in_flight_bytes: AtomicU64,
     replicas: AtomicU64,
     reservations: Arc<Reservations>,
@@ -421,6 +427,34 @@ impl Memory {
     /// Records that a keyspace's size changed from `before` to `after`.
     pub fn account(&self, before: u64, after: u64) {
         self.count(&self.0.data_change, after.wrapping_sub(before));
+    }
+
+    /// Records how much of what was [accounted](Self::account) is in search indexes.
+    pub fn account_indexes(&self, before: u64, after: u64) {
+        self.0.node.index_bytes.fetch_add(after.wrapping_sub(before), Relaxed);
+    }
+
+    /// By how much one build may grow an index. All replicas may build at once. Keys are evicted for indexes until those
+    /// hold half of the limit.
+    pub fn index_room_bytes(&self) -> u64 {
+        let limit = self.limit_bytes();
+        if limit == 0 {
+            return u64::MAX;
+        }
+        let usable_bytes = limit - limit / INDEX_MARGIN_ONE_IN;
+        let free_bytes = usable_bytes.saturating_sub(self.used_bytes());
+        let freeable_bytes = if self.is_eviction_behind() {
+            0
+        } else {
+            (usable_bytes + self.evictable_bytes()).saturating_sub(self.used_bytes())
+        };
+        let below_half_bytes = (limit / 2).saturating_sub(self.0.node.index_bytes.load(Relaxed));
+        free_bytes.max(freeable_bytes.min(below_half_bytes)) / self.0.node.replicas.load(Relaxed).max(1)
+    }
+
+    pub fn index_copy_bytes(&self) -> usize {
+        let all_bytes = self.plan().map_or(u64::MAX, MemoryPlan::unit_bytes);
+        (all_bytes / self.0.node.replicas.load(Relaxed).max(1)).min(INDEX_COPY_BYTES_MAX) as usize
     }
 
     #[inline]

@@ -41,6 +41,8 @@ pub struct EvictionTarget {
 pub struct MemoryShare {
     memory: Memory,
     accounted_bytes: u64,
+    /// The part of that in search indexes.
+    index_bytes: u64,
     /// Whether arriving slots count as data, because keys are evicted for them.
     counts_imports: bool,
     target_bytes: u64,
@@ -75,7 +77,11 @@ impl MemoryShare {
     }
 
     /// Updates the node's memory accounting with the state's current size.
-    pub(super) fn account(&mut self, bytes: u64) {
+    pub(super) fn account(&mut self, data_bytes: u64, index_bytes: u64) {
+        if index_bytes != self.index_bytes {
+            self.memory.account_indexes(std::mem::replace(&mut self.index_bytes, index_bytes), index_bytes);
+        }
+        let bytes = data_bytes + index_bytes;
         self.memory.account(std::mem::replace(&mut self.accounted_bytes, bytes), bytes);
     }
 

@@ -77,6 +77,9 @@ impl Replica {
     /// Appends the forks that may start, and what is to be freed on another thread.
     #[inline]
     pub(in crate::node) fn start_forks(&mut self, actions: &mut Vec<EngineAction>) {
+        if self.is_build_due() {
+            self.start_build();
+        }
         if self.forks.has_work(self.reads.slow()) {
             let run = |job| actions.push(Job::Fork(job).into());
             let garbage =
@@ -121,6 +124,7 @@ impl Replica {
                 self.catch_up_tier(turn);
                 self.alarms.catch_up(&mut self.log, &mut self.proposals, turn);
             }
+            Some(Outcome::Build(built)) => self.finish_build(*built),
             Some(Outcome::Retry(retry)) => self.finish_retry(retry),
             Some(Outcome::Txn(fork)) => {
                 self.counts.slow_reads += u64::from(fork.is_prepare());

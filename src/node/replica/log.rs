@@ -121,6 +121,11 @@ impl AppliedLog {
         if let Machine::Data(keyspace) = &mut self.machine { is_open.then_some(keyspace) } else { None }
     }
 
+    /// Like [`Self::keyspace_mut`], only for its search indexes. They stay when a fork's state is adopted.
+    pub(super) fn indexed_keyspace(&mut self) -> Option<&mut Keyspace> {
+        if let Machine::Data(keyspace) = &mut self.machine { Some(keyspace) } else { None }
+    }
+
     /// The keyspace, if this replica acts as leader.
     pub(in crate::node) fn led_keyspace(&self) -> Option<&Keyspace> {
         self.keyspace().filter(|_| self.is_leading())

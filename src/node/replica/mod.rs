@@ -34,6 +34,7 @@ mod divergence;
 mod evicting;
 mod forks;
 mod health;
+mod indexing;
 mod leader_time;
 mod log;
 mod migration;
@@ -279,6 +280,9 @@ impl Replica {
             }
             RequestKind::CrossShard(kind) => txn::coordinate(&mut self.txn, request, *kind, context!(self, turn)),
             RequestKind::Listen => txn::listen(&mut self.txn.listeners, request, context!(self, turn)),
+            RequestKind::Read(kind) if kind.covers && self.leaves_search_to_leader(request.body, turn) => {
+                context!(self, turn).refuse(request.ticket, RefusalReason::Loading);
+            }
             RequestKind::Read(kind) => self.reads.read(request, *kind, &mut self.migration, context!(self, turn)),
             RequestKind::Write(kind) => self.write(request, kind, turn),
         }
@@ -415,7 +419,8 @@ impl Replica {
             && stops.first().is_none()
             && (!self.is_tiered() || tier.is_idle())
             && catalog.is_some_and(|catalog| migration.is_idle(log, catalog))
-            && share.accounted_bytes() == log.machine().bytes()
+            && share.accounted_bytes() == log.machine().bytes() + self.index_bytes()
+            && !self.is_build_due()
     }
 
     /// Asserts what holds at the end of every turn, in debug builds.
@@ -544,7 +549,7 @@ impl Replica {
         let is_reserved = aside_bytes > 0 && self.log.level() >= MOVE_ROOM_FROM && !evicts();
         let data_bytes = machine.bytes() + if is_reserved { 0 } else { aside_bytes };
         self.snapshots.note_size(data_bytes);
-        self.share.account(data_bytes);
+        self.share.account(data_bytes, self.index_bytes());
     }
 
     /// On a leader: drives this shard's migrations. Returns the messages to send.
@@ -654,7 +659,7 @@ impl Replica {
     /// Shuts down a replica that is being removed.
     pub fn dissolve(&mut self, turn: &mut Turn<'_>) {
         self.abandon(RefusalReason::NoReplica, turn);
-        self.share.account(0);
+        self.share.account(0, 0);
         self.tier.leave(turn.now);
     }
 

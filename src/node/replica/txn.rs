@@ -247,7 +247,7 @@ fn may_take_long(args: Args<'_>) -> bool {
     resolve(args).is_ok_and(|spec| match spec.route {
         Route::OneShard => spec.key_positions(args).count() > 1 || spec.name.starts_with("sort"),
         Route::Connection | Route::Split(_) => false,
-        Route::EveryShard(_) | Route::Cursor | Route::Script => true,
+        Route::EveryShard(_) | Route::Cursor | Route::Script | Route::Search => true,
     })
 }
 

@@ -9,6 +9,7 @@ mod clocks;
 mod disks;
 mod eviction;
 mod health;
+mod indexes;
 mod load;
 mod offers;
 mod peers;
@@ -77,6 +78,7 @@ pub struct Supervisor {
     health: Health,
     eviction: eviction::EvictionRounds,
     backups: backups::BackupReports,
+    indexes: indexes::WantedIndexes,
 }
 
 struct CatalogEngine {
@@ -106,6 +108,7 @@ impl Supervisor {
             notes: VecDeque::new(),
             has_new_status: false,
             stops: false,
+            indexes: indexes::WantedIndexes::default(),
             ticks: 0,
             peers: peers::Peers::default(),
             clocks: Clocks::default(),
@@ -322,11 +325,15 @@ impl Supervisor {
                     // Engines learn of it at the next tick, which must not be a sleep away.
                     Kind::Room if self.disks.receive(&payload, &self.peers) => self.engines.note_activity(),
                     Kind::Room => {}
+                    Kind::Indexes => self.indexes.receive(from, &payload, &self.engines),
                     Kind::Offer => self.offers.receive(&payload, now),
                     _ => return Some(Duty::Frame(from.id, kind, payload)),
                 }
             }
-            Note::Closed(id) => return Some(Duty::Closed(id)),
+            Note::Closed(id) => {
+                self.indexes.forget(id);
+                return Some(Duty::Closed(id));
+            }
             Note::Report(report) => {
                 self.peers.note_acknowledged(&report.summary.acknowledged);
                 self.has_new_status |= report.is_urgent;
@@ -462,6 +469,7 @@ impl Supervisor {
             memory: self.offers.reading(),
             offer: self.offers.own(),
             peer_offers: self.offers.of_peers(),
+            indexes: self.indexes.definitions(),
             slots_move: self.views.summaries().any(|summary| summary.slots_move),
         });
         let mut in_use: Vec<usize> = self.views.in_use().collect();

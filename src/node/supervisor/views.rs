@@ -68,7 +68,7 @@ impl Views {
         view.is_stalled() != was_stalled
     }
 
-    pub(super) fn summaries(&self) -> impl Iterator<Item = &Summary> {
+    pub fn summaries(&self) -> impl Iterator<Item = &Summary> {
         self.in_use().map(|engine| &self.0[engine].report.summary)
     }
 

@@ -15,7 +15,7 @@ use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::stats::metrics::{CommandClass, Outcome};
 use crate::frontend::{ClientId, Frontend};
 use crate::planted::{self, Bug};
-use crate::protocol::command::{ASK_AGAIN, Merge};
+use crate::protocol::command::{ASK_AGAIN, CommandId, Merge};
 use crate::protocol::errors::{self, Cause};
 use crate::protocol::internal::frame::{FrameError, ReadLevel, RefusalReason, ReplyHead, split_numbered};
 use crate::protocol::internal::{coverage, split};
@@ -55,12 +55,12 @@ impl Frontend<RaftShards> {
         let (client_id, shard) = (request.client, request.shard);
         let kind = request.backend.kind;
         let merged = match kind {
+            PendingKind::Cover if !self.backend.searches.admit_part(&request.answer, body.len()) => {
+                Some(format!("-{}\r\n", crate::protocol::search::errors::TOO_LARGE).into())
+            }
             PendingKind::Cover if covering::note_covered(&mut self.requests, key, body).is_none() => {
-                // An error for lack of memory replaces the whole reply, with its slots.
-                let is_dropped = [errors::REPLY_DROPPED, errors::PROXY_MEMORY]
-                    .iter()
-                    .any(|it| body.get(1..=it.len()) == Some(it.as_bytes()));
-                Some(if is_dropped { body.to_vec() } else { unexpected_reply() })
+                // An error for a panic or for lack of memory replaces the whole reply, with its slots.
+                Some(if is_error(body) { body.to_vec() } else { unexpected_reply() })
             }
             PendingKind::Split(parts) => Some(merge_split(body, parts.merge)),
             _ => None,
@@ -153,6 +153,12 @@ impl Frontend<RaftShards> {
             }
         }
         let left = self.requests[whole].backend.cover.as_ref().map_or(0, |cover| cover.slots_left());
+        if let Some(run) = self.backend.searches.remove(whole) {
+            return self.continue_search(whole, run, left);
+        }
+        if matches!(self.requests[whole].command.id(), CommandId::FlushAll | CommandId::FlushDb) {
+            self.env.server_state().indexes.poll_soon();
+        }
         let merged = self.merge_parts(whole, |part| !part.backend.probe || is_error(part.body()));
         self.answer_with(whole, covering::final_reply(merged, left));
     }
@@ -222,6 +228,9 @@ impl Frontend<RaftShards> {
 
 /// Reconstructs a request as its client sent it.
 pub fn original_request(request: &Request) -> Cow<'_, [u8]> {
+    if let Some(request) = super::search::without_additions(request) {
+        return request.into();
+    }
     match request.backend.kind {
         PendingKind::Split(_) => {
             let mut joined = Vec::new();

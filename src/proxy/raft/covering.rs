@@ -10,7 +10,8 @@
 //! whatever happens to the shard.
 //!
 //! Invariant: no later request of the client is accepted until such a command is answered, and one that writes starts only after all
-//! earlier requests are answered. The command touches every slot, and reaches some of them late.
+//! earlier requests are answered. The command touches every slot, and reaches some of them late. Reads may follow a
+//! [search](super::search).
 
 use std::time::Duration;
 
@@ -45,12 +46,25 @@ pub struct Cover {
     left: SlotRuns,
     /// Rounds alternate between the command and probes that locate slots.
     probes_next: bool,
+    /// Whether its reads are `strong`, whatever the client's read level.
+    is_strong: bool,
 }
 
 impl Cover {
     /// A command that has covered no slot yet.
     pub fn new(spec: &'static CommandSpec, request: &[u8], deadline: Deadline) -> Self {
-        Self { spec, request: request.to_vec(), deadline, left: SlotRuns::all(), probes_next: false }
+        let is_strong = false;
+        Self::of_slots(spec, request.to_vec(), deadline, SlotRuns::all(), is_strong)
+    }
+
+    pub const fn of_slots(
+        spec: &'static CommandSpec,
+        request: Vec<u8>,
+        deadline: Deadline,
+        left: SlotRuns,
+        is_strong: bool,
+    ) -> Self {
+        Self { spec, request, deadline, left, probes_next: false, is_strong }
     }
 
     pub fn slots_left(&self) -> usize {
@@ -62,7 +76,10 @@ impl Cover {
         let (is_probe, deadline) = (self.probes_next, self.deadline);
         self.probes_next = !is_probe;
         let spec = if is_probe { lookup(b"scan").expect("SCAN is a command") } else { self.spec };
-        (Round { spec, deadline, is_probe }, if is_probe { self.probes(routing) } else { self.parts(routing) })
+        (
+            Round { spec, deadline, is_probe, is_strong: is_probe || self.is_strong },
+            if is_probe { self.probes(routing) } else { self.parts(routing) },
+        )
     }
 
     /// The command for the owners of all remaining slots.
@@ -94,17 +111,20 @@ pub struct Round {
     pub spec: &'static CommandSpec,
     deadline: Deadline,
     is_probe: bool,
+    is_strong: bool,
 }
 
 impl Round {
     pub fn prepare(&self, part: &mut Request, body: Vec<u8>) {
         part.deadline.end_with(self.deadline);
         part.backend.probe = self.is_probe;
-        part.bytes = body;
+        part.fill_with(body);
+        if self.is_strong {
+            part.require_level(ReadLevel::Strong);
+        }
         if self.is_probe {
             // A cursor selects a slot only in a spread database.
             part.selection = Selection::DEFAULT;
-            part.require_level(ReadLevel::Strong);
         } else {
             part.backend.kind = PendingKind::Cover;
         }

@@ -25,6 +25,7 @@ mod recut;
 mod reply_memory;
 mod request;
 mod reroute;
+mod search;
 mod sending;
 mod straying;
 mod take;
@@ -48,6 +49,7 @@ use crate::frontend::routing::scatter::Cut;
 use crate::frontend::stats::load::slow::WaitedFor;
 use crate::frontend::stats::metrics::{NodeStats, ReadStats, ShardStats, WorkerStats};
 use crate::frontend::{Backend, ClientId, ClientRef, Frontend, ServerStats, Settings, Taken};
+use crate::keyspace::is_search;
 use crate::net::Moment;
 use crate::protocol::access::Rights;
 use crate::protocol::command::{CommandError, CommandId, CommandSpec, Merge, Route, resolve, resolve_at};
@@ -57,7 +59,7 @@ use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::resp::request::Args;
 use crate::random::Random;
 use crate::topology::gates::{
-    CROSS_SHARD_FROM, DATABASES_FROM, MESSAGES_FROM, ROSTER_FROM, SCRIPTS_FROM, SWAP_FROM, SYNC_FROM,
+    CROSS_SHARD_FROM, DATABASES_FROM, MESSAGES_FROM, ROSTER_FROM, SCRIPTS_FROM, SEARCH_FROM, SWAP_FROM, SYNC_FROM,
 };
 use crate::topology::{Catalog, Level, ShardName, Slot, Spread};
 use client::RaftClient;
@@ -105,6 +107,7 @@ pub struct RaftShards {
     shown: Vec<bool>,
     read_stats: Vec<Vec<(NodeIndex, Arc<ReadStats>)>>,
     write_ids: WriteIds,
+    searches: search::Searches,
     large_replies: LargeReplies,
     pubsub: Box<pubsub::PubSubState>,
     /// The last known leader node of each shard.
@@ -245,6 +248,7 @@ impl Backend for RaftShards {
             shown: Vec::new(),
             read_stats: Vec::new(),
             write_ids: WriteIds::new(),
+            searches: search::Searches::default(),
             large_replies: LargeReplies::default(),
             pubsub: Box::new(pubsub::PubSubState::new(now)),
             leaders: Vec::new(),
@@ -277,6 +281,9 @@ impl Backend for RaftShards {
         args: Args<'_>,
         error: CommandError,
     ) -> Result<&'static CommandSpec, Taken> {
+        if matches!(error, CommandError::UnknownCommand) && is_search(args) && frontend.backend.offered >= SEARCH_FROM {
+            return Err(frontend.refuse_known(client, &crate::protocol::search::errors::unsupported(args.name())));
+        }
         if !resolve(args).is_ok_and(|spec| frontend.backend.offers(spec.level).is_none()) {
             return Err(frontend.refuse_unresolved(client, args, error));
         }
@@ -289,6 +296,7 @@ impl Backend for RaftShards {
     fn take(frontend: &mut RaftFrontend, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
         match spec.route {
             Route::EveryShard(merge) => frontend.take_covering(client, spec, args, merge),
+            Route::Search => frontend.take_search(client, spec, args),
             Route::Cursor => frontend.take_cursor(client, spec, args),
             _ => frontend.take_blocking(client, spec, args),
         }
@@ -439,6 +447,7 @@ impl Backend for RaftShards {
         let level = frontend.backend.level();
         frontend.reporter().send_changes(level);
         frontend.backend.forward_load();
+        frontend.tick_searches();
     }
 
     fn tick_rate(frontend: &RaftFrontend) -> TickRate {

@@ -217,7 +217,8 @@ impl Frontend<RaftShards> {
                 self.leave_queue(key);
             }
             State::Waiting | State::Refused => self.leave_queue(key),
-            State::Scattered | State::Ready | State::Free => {}
+            State::Scattered => drop(self.backend.searches.remove(key)),
+            State::Ready | State::Free => {}
         }
         self.backend.large_replies.note_abandoned(&self.requests[key]);
         // It will not be retried, whatever its outcome.

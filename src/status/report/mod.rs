@@ -163,6 +163,8 @@ pub struct ShardStatus {
     /// Its scripts, if it has had any.
     #[serde(skip_serializing_if = "Option::is_none")]
     scripts: Option<crate::protocol::script::ScriptsReport>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    indexes: Option<crate::protocol::reports::indexes::IndexesReport>,
     /// Its locked slots, by coordinator.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     locks: Vec<LockStatus>,
@@ -352,6 +354,10 @@ impl StatusReport {
             super::queues::lines(&self.queues),
             self.shards.iter().filter_map(ShardStatus::contention).collect(),
             scripts.chain(steps).chain(super::subscribers::line(&self.proxies)).collect(),
+            self.shards
+                .iter()
+                .filter_map(|it| Some(format!("search indexes of shard {}: {}", it.name, it.indexes?)))
+                .collect(),
             other_ports(&self.proxies),
             proxy_flags(&self.proxies),
             proxy_zones(&self.proxies),
@@ -565,6 +571,7 @@ fn shard(gathered: &Gathered, catalog: &Catalog, record: &ShardRecord) -> ShardS
         clients_blocked: best.map_or(0, |(_, replica)| replica.activity.clients_blocked),
         clients_detached: best.map_or(0, |(_, replica)| replica.activity.clients_detached),
         scripts: best.and_then(|(_, replica)| replica.activity.scripts),
+        indexes: best.and_then(|(_, replica)| replica.activity.indexes),
         locks: locks.map(|locks| LockStatus::of(locks, gathered, catalog)).collect(),
         transactions: TransactionsReport::sum(reports.iter().filter_map(|(_, replica)| replica.activity.transactions)),
         catch_up: leader.and_then(|(_, replica)| replica.activity.catch_up.clone()),

@@ -1,6 +1,7 @@
 //! JSON documents and Bloom filters where they meet other features. The keys with the tags `{a}` and `{d}` are in different shards.
 
 mod copies;
+mod search;
 
 use redis::{Commands, Connection, cmd};
 

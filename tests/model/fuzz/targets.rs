@@ -10,6 +10,7 @@ use pontoon::protocol::cron::Cron;
 use pontoon::protocol::memcached::{Demand, MemcachedParser, Permissions};
 use pontoon::protocol::resp::reply_scan::bulk;
 use pontoon::protocol::resp::request::{Args, parse_array, request_of};
+use pontoon::protocol::search::{Allowance, Cell, Collector, Definition, Output, Plan, ResultRow, merge_rows};
 use pontoon::protocol::tarantool::{frame::Frame, info::ServerInfo, request::Request};
 use pontoon::protocol::wire::Wire;
 use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot};
@@ -85,6 +86,36 @@ pub fn beanstalkd(bytes: &[u8]) {
         found
     };
     assert_eq!(requests(bytes.len()), requests(1));
+}
+
+/// The arguments of a search command, one on each line. A definition keeps its meaning when it is stored.
+pub fn search(bytes: &[u8]) {
+    const SCHEMA: &str =
+        "SCHEMA t TEXT g TAG INDEXMISSING n NUMERIC p GEO v VECTOR HNSW 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2";
+    let words = Vec::from_iter(bytes.split(|byte| *byte == b'\n'));
+    if let Ok(definition) = Definition::parse(&words) {
+        drop(pontoon::keyspace::check_paths(&definition));
+        assert_eq!(Definition::decode(definition.canonical()), Ok(definition));
+    }
+    let definition = Definition::parse(&Vec::from_iter(SCHEMA.split(' ').map(str::as_bytes))).unwrap();
+    drop(Plan::parse(&words, false, &definition));
+    if let Ok(plan) = Plan::parse(&words, true, &definition)
+        && let Output::Rows(aggregation) = &plan.output
+    {
+        let allowance = &mut Allowance::new(1 << 20);
+        let mut collector = Collector::first_of(aggregation);
+        let mut part = Vec::new();
+        for cell in [Cell::Number(2.0), Cell::Number(f64::NAN), Cell::Text(bytes.into()), Cell::Null, Cell::Missing] {
+            drop(
+                collector.push(
+                    ResultRow { cells: vec![cell; plan.projection.names.len()], ..ResultRow::default() },
+                    allowance,
+                ),
+            );
+        }
+        drop(collector.put(&mut part, allowance));
+        drop(merge_rows(&plan, aggregation, &[&part, &part], allowance));
+    }
 }
 
 /// The frames of a Tarantool client or server. Each keeps its meaning when its header is rewritten.

@@ -53,10 +53,12 @@ pub const FAR_FORMS: &[&str] = &[
     "K MA aa",
 ];
 
-/// The rows that shards execute as commands. Scripts are the loops of the other rows.
+/// The rows that shards execute as commands. Scripts are the loops of the other rows. Search has cases of its own.
 pub fn specs() -> impl Iterator<Item = &'static CommandSpec> {
     let rows = all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
-    rows.filter(|spec| spec.subcommands.is_empty() && !matches!(spec.route, Route::Script | Route::Connection))
+    rows.filter(|spec| {
+        spec.subcommands.is_empty() && !matches!(spec.route, Route::Script | Route::Connection | Route::Search)
+    })
 }
 
 /// A shard with all the keys, under the hash tag `a`.

@@ -63,7 +63,7 @@ impl Maker {
             7 | 8 => format!("{sign}@{}", self.pick(&spec.categories.names().collect::<Vec<_>>())),
             9 => {
                 // The oracle has no modules, and so lacks their categories.
-                let known = Category::names().filter(|name| !matches!(*name, "json" | "bloom"));
+                let known = Category::names().filter(|name| !matches!(*name, "json" | "bloom" | "search"));
                 format!("{sign}@{}", self.pick(&known.collect::<Vec<_>>()))
             }
             _ => self.pick(&OTHER_RULES.split(' ').collect::<Vec<_>>()).to_owned(),

@@ -6,6 +6,7 @@ pub mod eviction;
 pub mod housekeepers;
 pub mod payers;
 pub mod pipelines;
+pub mod searchers;
 pub mod subscribers;
 pub mod takers;
 pub mod workers;

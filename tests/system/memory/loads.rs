@@ -57,10 +57,12 @@ pub enum Load {
     BlockedReaders,
     /// Many clients fetch one value through the log on the nodes' own ports, of which the leader's answers.
     OwnPorts,
+    /// An index is built and searched, through a proxy that runs in a container.
+    Search,
 }
 
 impl Load {
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::Fill,
         Self::Overwrite,
         Self::Turnover,
@@ -80,6 +82,7 @@ impl Load {
         Self::SmallProxy,
         Self::BlockedReaders,
         Self::OwnPorts,
+        Self::Search,
     ];
 
     pub fn run(self, site: &mut Site, random: &mut Random) -> Verdict {
@@ -102,6 +105,10 @@ impl Load {
             Self::Scripts => commands::run(site, Wrapping::Script, random),
             Self::Kill | Self::NewReplicas => return self.interrupt_node(site, random),
             Self::Move => return move_slots(site, random),
+            Self::Search => {
+                let proxy = site.start_small_proxy()?;
+                super::search::run(site, &proxy.address, random)
+            }
             Self::SmallProxy => {
                 let proxy = site.start_small_proxy()?;
                 write_together(site, &proxy.address, random)

@@ -15,6 +15,7 @@ mod commands;
 mod ledger;
 mod loads;
 mod scenario;
+mod search;
 #[allow(dead_code, reason = "the growth test uses the rest")]
 #[path = "../../model/growth/shard.rs"]
 mod shard;

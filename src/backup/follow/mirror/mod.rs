@@ -144,6 +144,9 @@ impl Mirror {
                 Progress::Cut(_) => self.link.publish(follower.take_cut(true)?, |cut, before| {
                     let difference = cut.since(Some(before));
                     self.report_left_out(&cut.cut);
+                    if difference.adds_indexes() {
+                        tracing::warn!("{}", crate::protocol::search::INDEXES_NOT_COPIED);
+                    }
                     if difference.changes_libraries() {
                         self.report_libraries(&cut.cut);
                     }

@@ -154,6 +154,9 @@ impl Mirror {
         socket.write_all(&[frame.tail(), end_marker.into_bytes()].concat())?;
         let counts = cursor.counts();
         self.link.metrics.libraries_left_out.set(counts.libraries_left_out.cast_signed());
+        if counts.indexes_left_out > 0 {
+            tracing::warn!("{}", crate::protocol::search::INDEXES_NOT_COPIED);
+        }
         tracing::info!(
             position = %mark.position,
             keys = counts.keys,

@@ -14,7 +14,7 @@ use crate::keyspace::commands::keys;
 use crate::keyspace::error::EntryError;
 use crate::keyspace::{Apply, Keyspace, Store};
 use crate::planted::{self, Bug};
-use crate::protocol::command::{CommandId, resolve, resolve_at};
+use crate::protocol::command::{CommandId, Route, resolve, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::internal::coverage::{self, SlotRuns};
 use crate::protocol::internal::identity::Identity;
@@ -76,6 +76,10 @@ impl Keyspace {
         let clock = at.clock.max(self.log_time());
         let (time, selection, caller) = (self.time_of(None, clock), at.selection, Caller::CURRENT);
         let done = match spec.id {
+            _ if spec.route == Route::Search && estimates == Estimates::Allowed => {
+                self.search(covered, args, at.resp3, out);
+                return Read::Answered;
+            }
             CommandId::DbSize => {
                 reply.integer(self.key_counts(covered, selection.database).all as i64);
                 Ok(())
@@ -181,7 +185,7 @@ impl Apply<'_> {
         let done = keys::check_flush(args);
         if done.is_ok() {
             let occupied: Vec<_> = covered.slots().filter(|slot| self.occupied().contains(*slot)).collect();
-            self.keys().clear(occupied, keys::flushed_by(flush, selection.database));
+            self.keys().flush(occupied, flush, selection.database);
             reply.ok();
         }
         write_error(done, &mut reply);

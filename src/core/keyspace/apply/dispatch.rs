@@ -25,6 +25,7 @@ const FAMILIES: &[&[Commands]] = &[
     keys::COMMANDS,
     lists::COMMANDS,
     memcached::COMMANDS,
+    &[crate::keyspace::search::COMMANDS],
     sets::COMMANDS,
     sorted_sets::COMMANDS,
     streams::COMMANDS,
@@ -92,6 +93,7 @@ mod tests {
         let mut wrong = Vec::new();
         for spec in all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands)) {
             let wanted = match spec.route {
+                Route::Search if !spec.is_write() => continue,
                 Route::Connection | Route::Script => continue,
                 _ if spec.is_blocking() && !spec.is_write() => "ReadOrBlock",
                 _ if spec.is_blocking() => "Block",

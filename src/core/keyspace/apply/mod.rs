@@ -133,7 +133,9 @@ impl Keyspace {
         }
         self.store.advance_time(entry.time());
         self.reply_cache.begin_entry(self.store.log_time());
-        if self.pauses(entry) {
+        let is_paused_by_bug = planted::is(Bug::ApplyCountsIndexes)
+            && self.usage().bytes + self.indexes.bytes() > self.ceiling().pause_bytes;
+        if self.pauses(entry) || is_paused_by_bug {
             self.store.gate_mut().pause();
             return Ok(Applied::Paused);
         }

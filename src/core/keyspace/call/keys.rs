@@ -1,7 +1,7 @@
 //! [`KeyWriter`]: the primitives on which all write commands are built.
 //!
 //! Every change to a key passes through here, and is reported to the parts that follow changes: the undo log, the slot's migration, blocked
-//! clients and subscribers. A key passed as plain bytes belongs to the selected database.
+//! clients, indexes and subscribers. A key passed as plain bytes belongs to the selected database.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -124,6 +124,7 @@ impl KeyWriter<'_> {
         self.entry.journal.keep_key(&self.state.store, key);
         self.state.blocking.note_ready(key);
         self.state.moves.note_replaced(slot, key, &mut self.state.garbage);
+        self.state.indexes.mark(key, slot, position);
         let old = self.state.store.change(slot, key.database, |data| data.put(position, key, value, expire_at, now_ms));
         self.state.recorder.changed(key, self.scope.writer);
         match old {
@@ -155,6 +156,9 @@ impl KeyWriter<'_> {
             return None;
         }
         self.entry.journal.keep_value(&self.state.store, key);
+        if !planted::is(Bug::IndexMissesEdit) {
+            self.state.indexes.mark(key, slot, position);
+        }
         if !self.state.moves.is_tracking(slot) && !self.state.recorder.recording().changes {
             return self.state.store.change(slot, key.database, |data| data.edit(position, key, now_ms, change));
         }
@@ -333,6 +337,7 @@ impl KeyWriter<'_> {
         self.state.moves.note_replaced(slot, key, &mut self.state.garbage);
         self.state.recorder.changed(key, self.scope.writer);
         self.state.blocking.note_removed(key);
+        self.state.indexes.mark(key, slot, position);
         let is_tracked = self.tracks_removal_of(key);
         self.state.store.change(slot, key.database, |data| {
             if is_tracked {
@@ -380,6 +385,7 @@ impl KeyWriter<'_> {
             && !self.state.is_locked(slot)
             && let Some((database, record)) = self.slot(slot).and_then(|data| data.first_due(now))
         {
+            let position = record.position;
             let due = self.state.moves.is_tracking(slot).then(|| record.key.clone());
             let before = due.and_then(|key| self.note_edit(slot, FullKey::new(database, key.as_bytes())));
             match self.state.store.change(slot, database, |data| data.remove_one_expired(now, left, removal)) {
@@ -388,6 +394,7 @@ impl KeyWriter<'_> {
                     let key = FullKey::new(database, record.key.as_bytes());
                     self.state.moves.note_replaced(slot, key, &mut self.state.garbage);
                     self.state.recorder.changed(key, self.scope.writer);
+                    self.state.indexes.mark(key, slot, position);
                     self.notify_expired(key, record.expire_at);
                     self.state.blocking.note_removed(key);
                     self.state.garbage.discard(record.into_value());
@@ -397,6 +404,7 @@ impl KeyWriter<'_> {
                     let key = FullKey::new(database, key.as_bytes());
                     before.into_iter().for_each(|before| self.note_edited(slot, key, before));
                     self.state.recorder.changed(key, self.scope.writer);
+                    self.state.indexes.mark(key, slot, position);
                     self.state.recorder.event(EventClass::Hash, "hexpired", key);
                 }
                 None => break,
@@ -417,6 +425,9 @@ impl KeyWriter<'_> {
             self.state.store.install(slot, data.without(&goes));
             for (mut database, _) in data.tables().filter(|(database, _)| goes(*database)) {
                 self.state.recorder.table_replaced(database, slot);
+                if database.is_first() {
+                    self.state.indexes.mark_slot(slot);
+                }
                 if planted::is(Bug::FlushNotedForFirst) {
                     database = Database::FIRST;
                 }

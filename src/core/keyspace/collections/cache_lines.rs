@@ -19,6 +19,19 @@ pub fn prefetch_whole<T>(value: &T) {
     (0..=size_of::<T>() / LINE_BYTES).for_each(|line| prefetch_line(start.wrapping_add(line * LINE_BYTES)));
 }
 
+/// Prefetches a row or a vector that is about to be read from start to end.
+#[inline]
+pub fn prefetch_bytes(bytes: &[u8]) {
+    const BYTES_MAX: usize = 8 << 10;
+    prefetch_span(bytes.as_ptr().addr(), bytes.len().min(BYTES_MAX));
+}
+
+/// Prefetches by address, where reading the real length would itself miss the cache.
+#[inline]
+pub fn prefetch_span(start: usize, bytes: usize) {
+    (start..start + bytes).step_by(LINE_BYTES).for_each(|address| prefetch_line(std::ptr::without_provenance(address)));
+}
+
 /// Prefetches the contents of an `Arc`, and the reference counts before them, which a copy-on-write change checks.
 #[inline]
 pub fn prefetch_shared<T>(contents: &T) {

@@ -1,6 +1,6 @@
 //! Lets the compiler use wider vector instructions than the build's target has, on the CPUs that have them.
 
-/// Runs a loop over integers. Only the code that is inlined into `work` gains.
+/// Runs a loop over numbers. Only the code that is inlined into `work` gains.
 #[inline(always)]
 pub fn with_wide_vectors<R>(work: impl FnOnce() -> R) -> R {
     #[cfg(target_arch = "x86_64")]

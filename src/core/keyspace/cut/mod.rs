@@ -119,6 +119,10 @@ impl Cut {
         Libraries::of(self.libraries(), dialect)
     }
 
+    pub fn defined_index_count(&self) -> usize {
+        Database::HIDDEN.home().map_or(0, |home| self.slots[home.index()].data().defined_index_count(self.seed))
+    }
+
     fn libraries(&self) -> Vec<&[u8]> {
         let table = Database::HIDDEN.home().and_then(|home| self.slots[home.index()].data().table(Database::HIDDEN));
         table.into_iter().flat_map(|table| library_sources(table, self.seed)).collect()
@@ -150,6 +154,10 @@ impl CutTable<'_> {
 impl Difference<'_> {
     pub fn changes_libraries(&self) -> bool {
         self.after.libraries() != self.before.map(Cut::libraries).unwrap_or_default()
+    }
+
+    pub fn adds_indexes(&self) -> bool {
+        self.after.defined_index_count() > self.before.map_or(0, Cut::defined_index_count)
     }
 
     /// Visits the keys that differ, among those that `wants` selects by database number and name.

@@ -23,6 +23,7 @@ use super::commands::tasks::QueueNews;
 use super::store::garbage::Garbage;
 use crate::keyspace::Keyspace;
 use crate::keyspace::call::events::Recorder;
+use crate::keyspace::search::Indexes;
 use crate::protocol::command::{Route, resolve};
 use crate::protocol::resp::request::Args;
 use crate::topology::{Selection, Slot};
@@ -39,6 +40,7 @@ impl Keyspace {
             scripts: self.scripts.fork(),
             eviction: self.eviction.fork(),
             tiering: self.tiering.fork(),
+            indexes: Indexes::of_fork(),
             // A client may subscribe while the entry runs.
             recorder: Recorder::of_everything(),
             queue_news: QueueNews::default(),
@@ -66,6 +68,7 @@ impl Keyspace {
             queue_news,
             garbage,
             time_jump_ms,
+            indexes,
             eviction: _,
             tiering: _,
             buffers: _,
@@ -80,6 +83,7 @@ impl Keyspace {
         std::mem::swap(&mut self.garbage, garbage);
         self.time_jump_ms += *time_jump_ms;
         self.scripts.adopt(scripts);
+        self.indexes.adopt(indexes);
         self.recorder.adopt(recorder);
         self.queue_news.adopt(queue_news);
     }
@@ -97,6 +101,7 @@ impl Keyspace {
             return self.fork_of(spec.slots(args, selection));
         }
         let mut fork = Self { store: self.store.fork(), ledger: self.ledger.clone(), ..Self::new(self.seed()) };
+        self.lend_index(args, &mut fork);
         fork.read_limit = self.read_limit;
         fork.track_reads_for(self);
         fork

@@ -159,6 +159,7 @@ impl<'a> Step<'a> {
 
 impl Keyspace {
     pub(in super::super) fn apply_step(&mut self, step: &Step<'_>) {
+        let owned = self.owned().clone();
         let Self { moves, store, reply_cache, garbage, .. } = self;
         match step {
             Step::ExportStart { to, revision, slots } => moves.start_export(*to, *revision, slots, store),
@@ -175,6 +176,7 @@ impl Keyspace {
             Step::ImportRefuse { slots } => moves.refuse_imports(slots, garbage),
             Step::Closing => moves.close(garbage),
         }
+        self.indexes.mark_moved(&owned, self.store.owned());
     }
 }
 

@@ -63,6 +63,9 @@ fn reset_thread() -> Panic {
 
 /// For the panic hook. Returns whether [`contained`] will catch this panic, in which case its caller reports it.
 pub fn note_contained_panic(panic: &PanicHookInfo<'_>) -> bool {
+    if crate::protocol::search::text::is_stemming() {
+        return true;
+    }
     let is_contained = IS_CONTAINED.get() && !is_panic_caught();
     if is_contained {
         let message = panic.payload().downcast_ref::<&'static str>().copied();

@@ -86,6 +86,13 @@ impl Frozen {
         Ok(())
     }
 
+    pub fn defined_index_count(&self) -> usize {
+        Database::HIDDEN
+            .home()
+            .and_then(|home| self.slot(home))
+            .map_or(0, |data| data.defined_index_count(self.header.seed))
+    }
+
     fn library_sources(&self) -> impl Iterator<Item = &[u8]> {
         let table = Database::HIDDEN.home().and_then(|home| self.slot(home)?.table(Database::HIDDEN));
         table.into_iter().flat_map(|table| library_sources(table, self.header.seed))
@@ -176,6 +183,7 @@ impl RdbCursor {
         libraries.loadable.iter().for_each(|source| functions::write_library(&mut self.written, source));
         self.counts.libraries = libraries.loadable.len() as u64;
         self.counts.libraries_left_out = libraries.left_out.len() as u64;
+        self.counts.indexes_left_out = state.defined_index_count() as u64;
         self.has_written_libraries = true;
     }
 

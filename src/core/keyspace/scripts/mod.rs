@@ -25,7 +25,7 @@ mod shared;
 mod sources;
 mod state;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 #[cfg(test)]
 mod work_tests;
 

@@ -36,12 +36,12 @@ fn request(words: &[&str]) -> Vec<u8> {
     bytes
 }
 
-pub(super) fn head(source: &str) -> CallHead<'_> {
+pub fn head(source: &str) -> CallHead<'_> {
     let (source, flags) = (source.as_bytes(), ScriptFlags::of_script(source.as_bytes()).unwrap_or_default());
     CallHead { sha: Sha::of(source), flags, source: Some(source), ..CallHead::default() }
 }
 
-pub(super) fn call(head: CallHead<'_>) -> Vec<u8> {
+pub fn call(head: CallHead<'_>) -> Vec<u8> {
     let (asked, mut spans, mut call) = (request(&["EVAL", "", "1", "{t}k", "argument"]), Vec::new(), Vec::new());
     parse_array(&asked, &mut spans).unwrap();
     head.write(Args::new(&asked, &spans), &mut call);

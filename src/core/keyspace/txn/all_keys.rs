@@ -7,7 +7,7 @@ use super::commands::{PendingReply, TxnCall};
 use super::parts::{Asked, Halt, Purpose};
 use crate::keyspace::Apply;
 use crate::keyspace::call::NOT_OF_A_SHARD;
-use crate::keyspace::commands::keys::{check_flush, flushed_by};
+use crate::keyspace::commands::keys::check_flush;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, Merge};
 use crate::protocol::internal::coverage::{self, SlotRuns};
@@ -93,6 +93,6 @@ impl Apply<'_> {
         let occupied: Vec<Slot> =
             self.occupied().iter().filter(|slot| slots.contains(*slot) && self.admits(*slot)).collect();
         let command = if database.is_some() { CommandId::FlushDb } else { CommandId::FlushAll };
-        self.keys().clear(occupied, flushed_by(command, database.unwrap_or_default()));
+        self.keys().flush(occupied, command, database.unwrap_or_default());
     }
 }

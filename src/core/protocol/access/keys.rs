@@ -114,7 +114,15 @@ impl KeyRights {
 
     /// Whether the user may read every key with this prefix.
     pub(super) fn allows_prefix(&self, start: &[u8]) -> bool {
-        self.letting(READ).any(|pattern| pattern.prefix.as_ref().is_some_and(|prefix| start.starts_with(prefix)))
+        self.lets_prefix(start, READ)
+    }
+
+    pub(super) fn allows_writing_prefix(&self, start: &[u8]) -> bool {
+        self.lets_prefix(start, WRITE)
+    }
+
+    fn lets_prefix(&self, start: &[u8], flags: KeyFlags) -> bool {
+        self.letting(flags).any(|pattern| pattern.prefix.as_ref().is_some_and(|prefix| start.starts_with(prefix)))
     }
 
     /// `BCAST` reveals the name of each written key under its prefixes, or of all keys if there is no prefix.

@@ -44,6 +44,8 @@ pub enum Denial {
     AllKeys,
     /// It lists keys by a pattern that may match those of others.
     Listing,
+    /// It uses an index that covers the keys of others.
+    Index,
     /// `SORT` reads other keys by this option.
     SortOption(&'static str),
 }
@@ -161,6 +163,19 @@ impl Rights {
         self.grants.iter().any(|grant| grant.keys.as_ref().is_none_or(|keys| keys.allows_prefix(prefix)))
     }
 
+    /// Checks that one selector allows a search command, and access to all keys with these prefixes.
+    pub fn check_index(&self, spec: &CommandSpec, args: Args<'_>, prefixes: &[&[u8]]) -> Result<(), Denial> {
+        self.check_any(|grant| {
+            grant.check(spec, args)?;
+            let allows = |keys: &KeyRights| {
+                prefixes.iter().all(|prefix| {
+                    keys.allows_prefix(prefix) && (!spec.is_write() || keys.allows_writing_prefix(prefix))
+                })
+            };
+            if grant.keys.as_ref().is_none_or(allows) { Ok(()) } else { Err(Denial::Index) }
+        })
+    }
+
     /// Describes a denial without naming the key or channel.
     pub fn reason(&self, denial: Denial, spec: &CommandSpec) -> String {
         let (user, name) = (&self.user, spec.name);
@@ -169,6 +184,7 @@ impl Rights {
             Denial::Key(_) => "No permissions to access a key".to_owned(),
             Denial::Channel(_) => "No permissions to access a channel".to_owned(),
             Denial::AllKeys => format!("No permissions to access all keys, which '{name}' needs"),
+            Denial::Index => "No permissions to access all keys that the index covers".to_owned(),
             Denial::Listing => {
                 format!(
                     "No permissions to access all keys: give '{name}' a pattern that begins with a prefix that user {user} may read"
@@ -215,7 +231,7 @@ impl Denial {
             Self::Command => ("command", spec.name.as_bytes()),
             Self::Key(at) => ("key", args.get(at)),
             Self::Channel(at) => ("channel", args.get(at)),
-            Self::AllKeys | Self::Listing | Self::SortOption(_) => ("key", b"*"),
+            Self::AllKeys | Self::Listing | Self::Index | Self::SortOption(_) => ("key", b"*"),
         }
     }
 }
@@ -225,7 +241,7 @@ impl Grant {
         let commands = selector.commands.iter().map(|rule| match rule.name.strip_prefix('@') {
             Some(category) => {
                 let known = Category::named(category.as_bytes()).map(Subject::Category);
-                Some((known.or_else(|| rule.denied_prefix().map(Subject::Prefix))?, rule.allows))
+                Some((rule.denied_prefix().map(Subject::Prefix).or(known)?, rule.allows))
             }
             None => Some((Subject::Name(rule.name.clone()), rule.allows)),
         });

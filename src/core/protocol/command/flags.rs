@@ -104,7 +104,7 @@ words! {
         Transaction "transaction"
         Scripting "scripting"
         Json "json"
-        Bloom "bloom"
+        Bloom "bloom" Search "search"
     }
 }
 

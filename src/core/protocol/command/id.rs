@@ -158,4 +158,16 @@ impl CommandId {
     pub const TaskRelease: Self = Self::named("task.release");
     pub const GroupJoin: Self = Self::named("group.join");
     pub const TaskTake: Self = Self::named("task.take");
+    pub const FtAggregate: Self = Self::named("ft.aggregate");
+    pub const FtAliasAdd: Self = Self::named("ft.aliasadd");
+    pub const FtAliasDel: Self = Self::named("ft.aliasdel");
+    pub const FtAliasUpdate: Self = Self::named("ft.aliasupdate");
+    pub const FtAlter: Self = Self::named("ft.alter");
+    pub const FtCreate: Self = Self::named("ft.create");
+    pub const FtCursor: Self = Self::named("ft.cursor");
+    pub const FtDropIndex: Self = Self::named("ft.dropindex");
+    pub const FtInfo: Self = Self::named("ft.info");
+    pub const FtList: Self = Self::named("ft._list");
+    pub const FtSearch: Self = Self::named("ft.search");
+    pub const FtTagVals: Self = Self::named("ft.tagvals");
 }

@@ -90,6 +90,14 @@ pub fn resolve(args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
     checked(lookup(args.name()).ok_or(CommandError::UnknownCommand)?, args)
 }
 
+/// Like [`resolve`], for a command in a server's log or replication stream. Search commands there are never executed.
+pub fn resolve_replicated(args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
+    match resolve(args) {
+        Ok(spec) if spec.group == CommandGroup::Search => Err(CommandError::UnknownCommand),
+        resolved => resolved,
+    }
+}
+
 /// Like [`resolve`], but limited to the commands of this feature level.
 #[inline]
 pub fn resolve_at(args: Args<'_>, level: Level) -> Result<&'static CommandSpec, CommandError> {

@@ -22,7 +22,8 @@ pub use flags::{Category, Flag, KeyFlag};
 pub use id::{CommandId, CommandRow};
 pub use keys::{KeyPlace, KeyPositions, KeySpec, set_reads_value};
 pub use lookup::{
-    CommandError, all, all_with_foreign, by_id, lookup, lookup_full, resolve, resolve_at, resolve_with_foreign,
+    CommandError, all, all_with_foreign, by_id, lookup, lookup_full, resolve, resolve_at, resolve_replicated,
+    resolve_with_foreign,
 };
 pub use slots::KeySlots;
 pub use sort_pattern::SortPattern;
@@ -48,6 +49,8 @@ pub enum Route {
     Cursor,
     /// One shard, after the process that has the connection has [prepared it](crate::protocol::script).
     Script,
+    /// A proxy, which turns it into [tasks](crate::protocol::search::Task) for all shards, or a change of the list of indexes.
+    Search,
 }
 
 /// How the replies to the parts of a request are merged.
@@ -186,7 +189,7 @@ impl CommandSpec {
 
     /// Whether Redis implements it in a module.
     pub const fn is_of_modules(&self) -> bool {
-        matches!(self.group, CommandGroup::Json | CommandGroup::Bloom)
+        matches!(self.group, CommandGroup::Json | CommandGroup::Bloom | CommandGroup::Search)
     }
 
     /// Whether a wait that times out returns an empty array instead of null, because task workers iterate over the result.
@@ -270,6 +273,7 @@ pub enum CommandGroup {
     List,
     PubSub,
     Scripting,
+    Search,
     Server,
     Set,
     SortedSet,
@@ -296,6 +300,7 @@ impl CommandGroup {
             Self::List => "list",
             Self::PubSub => "pubsub",
             Self::Scripting => "scripting",
+            Self::Search => "search",
             Self::Server => "server",
             Self::Set => "set",
             Self::SortedSet => "sorted-set",

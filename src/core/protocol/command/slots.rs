@@ -49,7 +49,7 @@ impl CommandSpec {
     const fn is_placed_by_keys(&self, database: Database) -> bool {
         !database.is_whole()
             && !matches!(self.id, CommandId::Copy | CommandId::Move | CommandId::SwapDb)
-            && !matches!(self.route, Route::Script | Route::Connection)
+            && !matches!(self.route, Route::Script | Route::Connection | Route::Search)
     }
 
     /// Whether it is about all keys of a database that lies in one slot, so that one shard answers it.
@@ -73,6 +73,9 @@ impl CommandSpec {
             && let Some(home) = home_slot(self, args)
         {
             return (ALL_OF_IT, [Some(home); 2]);
+        }
+        if self.route == Route::Search {
+            return (ALL_OF_IT, [Database::HIDDEN.home(); 2]);
         }
         let keys = match self.id {
             CommandId::Move => MOVED,

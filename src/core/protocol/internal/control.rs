@@ -483,6 +483,9 @@ pub struct LeadersReport {
     /// Whether its disk is nearly full.
     #[serde(default)]
     pub disk_is_full: bool,
+    /// Whether a follower on it has just started, and is still building its search indexes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_cold_indexes: bool,
     /// The shards that it leads, excluding the catalog.
     pub leading: Vec<LeaderReport>,
     /// Releases before 0.6.0 do not report it.
@@ -550,6 +553,8 @@ pub struct ActivityReport {
     /// Its scripts, if it has had any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scripts: Option<crate::protocol::script::ScriptsReport>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub indexes: Option<crate::protocol::reports::indexes::IndexesReport>,
     /// Its locked slots.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub locks: Vec<LockReport>,

@@ -106,6 +106,9 @@ pub struct ExportCounts {
     /// Function libraries that the target cannot load.
     #[serde(default)]
     pub libraries_left_out: u64,
+    /// Search indexes, which no export has.
+    #[serde(default)]
+    pub indexes_left_out: u64,
 }
 
 impl std::ops::AddAssign for ExportCounts {
@@ -117,5 +120,6 @@ impl std::ops::AddAssign for ExportCounts {
         self.queues_left_out += other.queues_left_out;
         self.module_keys_left_out += other.module_keys_left_out;
         self.libraries_left_out += other.libraries_left_out;
+        self.indexes_left_out += other.indexes_left_out;
     }
 }

@@ -5,6 +5,7 @@ pub mod backups;
 pub mod catch_up;
 pub mod cpu;
 pub mod health;
+pub mod indexes;
 pub mod key_counts;
 pub mod measures;
 pub mod memory;

@@ -48,6 +48,8 @@ pub enum TroubleKind {
     SlowDisk,
     /// Writes wait for checkpoints or compaction.
     StoreBehind,
+    /// Searches scan, because an index lacks memory or has failed.
+    IndexIncomplete,
     /// Most requests wait for keys that are on disk.
     Thrashing,
     /// The filters of a node's stores do not fit its block cache.
@@ -77,7 +79,7 @@ pub enum TroubleKind {
 }
 
 impl TroubleKind {
-    pub const ALL: [(Self, &'static str); 28] = [
+    pub const ALL: [(Self, &'static str); 29] = [
         (Self::ShardLost, "shard-lost"),
         (Self::PoisonEntry, "poison-entry"),
         (Self::ShardWithoutLeader, "shard-without-leader"),
@@ -93,6 +95,7 @@ impl TroubleKind {
         (Self::SuspectNode, "suspect-node"),
         (Self::SlowDisk, "slow-disk"),
         (Self::StoreBehind, "store-behind"),
+        (Self::IndexIncomplete, "index-incomplete"),
         (Self::Thrashing, "thrashing"),
         (Self::CacheSmall, "cache-small"),
         (Self::SlowAnswers, "slow-answers"),

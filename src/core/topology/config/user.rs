@@ -4,7 +4,7 @@
 
 use super::parse::{Definitions, Keys, Reader, Section};
 use super::{LineColumn, ShardsFile};
-use crate::topology::gates::{MODULE_TYPES_FROM, ONCE_FROM, PASTED_RULES_FROM};
+use crate::topology::gates::{MODULE_TYPES_FROM, ONCE_FROM, PASTED_RULES_FROM, SEARCH_FROM};
 use crate::topology::rules::UserRules;
 
 /// The user of a client that has not authenticated.
@@ -124,6 +124,7 @@ impl Reader<'_> {
             // Older releases accept any name with a dot, but report these as unknown.
             match rule.name.split('|').next() {
                 Some("@json" | "@bloom") => self.needs_level(MODULE_TYPES_FROM),
+                Some("@search") => self.needs_level(SEARCH_FROM),
                 Some("once") => self.needs_level(ONCE_FROM),
                 Some("hotkeys") if rule.name.contains('|') => self.needs_level(PASTED_RULES_FROM),
                 _ if rule.denied_prefix().is_some() => self.needs_level(PASTED_RULES_FROM),

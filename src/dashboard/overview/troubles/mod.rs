@@ -6,6 +6,7 @@
 mod autopilot;
 mod backup;
 mod engines;
+mod indexes;
 mod poison;
 mod processes;
 mod requests;
@@ -66,6 +67,7 @@ impl ClusterFacts<'_> {
         all.extend(processes::all(self));
         all.extend(suspects::all(self));
         all.extend(engines::all(self));
+        all.extend(indexes::all(self));
         all.extend(requests::all(self));
         all.extend(autopilot::all(self));
         all.extend(backup::all(self));

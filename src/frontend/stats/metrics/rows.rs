@@ -43,6 +43,7 @@ worker_stats! {
         avoided_followers: "avoided_followers", "Followers that get no reads for now because they were slow, summed over workers";
         names_open: "write_names_open", "Write IDs in use, from the oldest unanswered write to the newest";
         transaction_bytes: "transaction_bytes", "Size of clients' watched keys and queued commands";
+        search_bytes: "search_bytes", "Size of open cursors, and of the shards' parts of running searches";
         subscriptions: "subscriptions", "Channels and patterns with subscribers, counted once per worker";
         tracked_keys: "tracked_keys", "Keys tracked for client-side caching, counted once per worker";
     }

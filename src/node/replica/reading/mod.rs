@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::{AppliedLog, Context, Incoming, Migration};
 use crate::consensus::Group;
-use crate::keyspace::{PREFETCHED_ENTRIES, Read, ReadAt, SourcePin, contained};
+use crate::keyspace::{PREFETCHED_ENTRIES, Read, ReadAt, SourcePin, contained, is_search};
 use crate::net::Moment;
 use crate::node::TICK;
 use crate::node::answers::Ticket;
@@ -292,11 +292,22 @@ impl ReadPath {
             return refuse_read(ticket, RefusalReason::Superseded, cx);
         }
         let parsed = cx.log.keyspace().zip(parse_read(body, covers, cx.turn.spans));
+        let is_search = parsed.as_ref().is_some_and(|(_, (_, args))| is_search(*args));
         let Some(state) = parsed.map(|(keyspace, (_, args))| keyspace.fork_for_read(args, at.selection)) else {
             return refuse_read(ticket, RefusalReason::NoReplica, cx);
         };
         let (state, index) = (Box::new(state), cx.log.state_index());
-        self.slow.add(ForkedRead { ticket, deadline, body: body.to_vec(), covers, after_writes, at, state, index });
+        self.slow.add(ForkedRead {
+            ticket,
+            deadline,
+            body: body.to_vec(),
+            covers,
+            is_search,
+            after_writes,
+            at,
+            state,
+            index,
+        });
         true
     }
 
@@ -657,6 +668,7 @@ fn execute(
             keyspace.foreign_slot_of(args, at.selection).map(Read::NotOwner)
         }
         None => keyspace.read_unless_slow(args, at, slow_steps, out),
+        Some(wanted) if is_search(args) => Some(keyspace.search_unless_slow(&wanted, args, at, slow_steps, out)),
         Some(_) if keyspace.is_slow_read(args, at, slow_steps) => None,
         Some(wanted) => Some(keyspace.read_covering(&wanted, args, at, out)),
     });

@@ -108,6 +108,11 @@ pub fn leaders_report(
     leading.compact_sort_by_key(|leader| leader.shard);
     let proxies = connections.proxy_reports().iter().filter(|(connection, _)| !connection.is_silent(now)).count();
     LeadersReport {
+        has_cold_indexes: supervisor
+            .views()
+            .summaries()
+            .flat_map(|it| &it.replicas)
+            .any(|it| it.has_cold_indexes && it.status.role != Role::Leader),
         clock_is_far: supervisor.clocks().is_far(),
         disk_is_full: supervisor.disks().room() < Room::Enough,
         leading,
@@ -155,6 +160,7 @@ pub fn replica_report(
             transactions: replica.txn().counts().report(),
             queues: replica.queue_reports(now, wall, QUEUES_MAX),
             scripts: keyspace.scripts_report(),
+            indexes: keyspace.indexes_report(),
             backup_until_ms,
             catch_up: record.and_then(|record| replica.catch_up_report(record)),
             cpu: Some(ReplicaCpu {

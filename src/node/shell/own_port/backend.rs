@@ -170,6 +170,7 @@ impl Backend for OwnReplicas {
     fn take(frontend: &mut Clients, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
         let place = match spec.route {
             Route::Cursor => frontend.backend.place_of_cursor(args),
+            Route::Search => Err(crate::protocol::search::errors::NEEDS_PROXY),
             Route::EveryShard(_) => frontend.backend.only_shard(),
             _ if spec.group == CommandGroup::Stream => return frontend.take_stream_read(client, spec, args),
             _ => Err(errors::BLOCKING_NEEDS_A_PROXY),

@@ -70,6 +70,8 @@ pub struct Link {
     pub has_logged_refusal: bool,
     /// Whether it was sent the newest load report.
     pub has_load_report: bool,
+    /// The digest of the list of indexes that it was last sent.
+    pub told_indexes: u64,
     input: Vec<u8>,
     /// The fragment of a long reply that is arriving. `input` is empty meanwhile.
     partial: Option<PartialFrame>,
@@ -100,6 +102,7 @@ impl Link {
             hub: HubLink::default(),
             has_logged_refusal: false,
             has_load_report: false,
+            told_indexes: 0,
             input: Vec::new(),
             cut: None,
             partial: None,

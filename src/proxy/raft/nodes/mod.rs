@@ -427,6 +427,7 @@ impl Frontend<RaftShards> {
             Kind::Messages if open => self.take_from_hub(node, payload)?,
             Kind::Orphan if open => self.take_orphan_answer(payload)?,
             Kind::Clients if open => self.take_clients_message(node, payload)?,
+            Kind::Indexes if open => self.take_index_list(payload)?,
             Kind::Reach if open => self.backend.isolation.receive(payload, self.env.now())?,
             Kind::Roster if open => {
                 self.backend.links[node].roster.receive(payload, self.env.now())?;
@@ -472,6 +473,7 @@ impl Frontend<RaftShards> {
         }
         link.stage = Stage::Open;
         link.has_logged_refusal = false;
+        link.told_indexes = 0;
         if link.health.failures() > 0 {
             info!(node = %welcome.node, failures = link.health.failures(), "node connection is back");
         }

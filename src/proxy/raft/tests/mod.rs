@@ -294,6 +294,7 @@ impl World {
                         .extend(Some(heartbeat.revision).filter(|last_status| *last_status != Revision(u64::MAX)));
                 }
                 Kind::Proxy => self.nodes[node].report = Some(serde_json::from_slice(message.payload).unwrap()),
+                Kind::Indexes => {}
                 Kind::Load => self.nodes[node].loads += 1,
                 Kind::Catalog => {
                     let (revision, _) = split_numbered(message.payload).unwrap();

@@ -2,8 +2,11 @@
 
 use std::ops::Range;
 
+use super::Node;
 use super::Packed;
+use super::leaf::LEAF_BYTES_MAX;
 use super::leaf::{Leaf, PackedItem};
+use crate::keyspace::collections::cache_lines::prefetch_span;
 
 /// The items of a range (see [`Packed::range`]).
 #[derive(Clone, Debug)]
@@ -66,3 +69,40 @@ impl<const PREFIX: usize, const PARTS: usize> DoubleEndedIterator for Iter<'_, P
 }
 
 impl<const PREFIX: usize, const PARTS: usize> ExactSizeIterator for Iter<'_, PREFIX, PARTS> {}
+
+/// The items of one leaf.
+pub struct LeafItems<'a, const PREFIX: usize>(&'a Leaf, Range<usize>);
+
+impl<'a, const PREFIX: usize> Iterator for LeafItems<'a, PREFIX> {
+    type Item = PackedItem<'a, PREFIX>;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Self::Item> {
+        self.1.next().map(|at| self.0.item(at))
+    }
+}
+
+impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
+    /// Visits all leaves in order, and prefetches each next one. For a large tree, that is faster than iterating.
+    pub fn visit_leaves(&self, visit: &mut dyn FnMut(LeafItems<'_, PREFIX>)) {
+        if let Some(root) = &self.root {
+            root.visit_leaves(visit);
+        }
+    }
+}
+
+impl Node {
+    fn visit_leaves<const PREFIX: usize>(&self, visit: &mut dyn FnMut(LeafItems<'_, PREFIX>)) {
+        match self {
+            Self::Leaf(leaf) => visit(LeafItems(leaf, 0..leaf.len())),
+            Self::Inner(children) => {
+                for (at, child) in children.iter().enumerate() {
+                    if let Some(Self::Leaf(next)) = children.get(at + 1).map(|next| &next.node) {
+                        prefetch_span(next.place(), LEAF_BYTES_MAX);
+                    }
+                    child.node.visit_leaves(visit);
+                }
+            }
+        }
+    }
+}

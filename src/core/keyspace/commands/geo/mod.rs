@@ -13,6 +13,7 @@ mod query;
 mod search;
 mod shape;
 
+pub use point::GeoPoint;
 pub use search::candidates;
 
 use crate::keyspace::call::Commands;

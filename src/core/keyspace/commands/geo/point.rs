@@ -35,10 +35,15 @@ impl GeoPoint {
     pub fn parse(args: Args<'_>, position: usize) -> Result<Self, ErrorReply> {
         let number = |at| parse_double(args.get(at)).ok_or(errors::NOT_A_FLOAT);
         let (longitude, latitude) = (number(position)?, number(position + 1)?);
-        if longitude.abs() > LONGITUDE_MAX || latitude.abs() > LATITUDE_MAX {
+        let point = Self { longitude, latitude };
+        if !point.is_valid() {
             return Err(format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}").into());
         }
-        Ok(Self { longitude, latitude })
+        Ok(point)
+    }
+
+    pub const fn is_valid(self) -> bool {
+        self.longitude.abs() <= LONGITUDE_MAX && self.latitude.abs() <= LATITUDE_MAX
     }
 
     /// The distance in metres along a meridian to the latitude of another point.

@@ -12,7 +12,7 @@ mod whole;
 
 pub use expire::{Conditions, ttl_reply};
 pub use scan::{scan_number, scan_slot};
-pub use whole::{check_flush, flushed_by, keys_of, random_key_of};
+pub use whole::{check_flush, keys_of, random_key_of};
 
 use crate::keyspace::call::Commands;
 

@@ -3,13 +3,17 @@
 use std::borrow::Cow;
 
 use crate::keyspace::Store;
+use crate::keyspace::call::keys::KeyWriter;
 use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, meter};
 use crate::keyspace::store::cold::Depth;
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
 use crate::protocol::command::CommandId;
 use crate::protocol::resp::request::Args;
+use crate::protocol::script::registry_slot;
+use crate::protocol::search::REGISTRY_KEY;
 use crate::protocol::{errors, glob};
+use crate::topology::gates::SEARCH_FROM;
 use crate::topology::{Database, Slot};
 
 pub const COMMANDS: Commands = &[
@@ -29,14 +33,25 @@ fn flush(call: &mut WriteCall<'_>, command: CommandId) -> CommandResult {
     let selected = call.keyspace.selection().database;
     let scope = if command == CommandId::FlushDb { selected } else { Database::FIRST };
     let slots: Vec<_> = occupied(&call.keyspace, scope).filter(|slot| call.keyspace.admits(*slot)).collect();
-    call.keyspace.clear(slots, flushed_by(command, selected));
+    call.keyspace.flush(slots, command, selected);
     call.reply.ok();
     Ok(())
 }
 
 /// Which databases a flush empties.
-pub fn flushed_by(command: CommandId, selected: Database) -> impl Fn(Database) -> bool {
+fn flushed_by(command: CommandId, selected: Database) -> impl Fn(Database) -> bool {
     move |database| if command == CommandId::FlushDb { database == selected } else { database != Database::HIDDEN }
+}
+
+impl KeyWriter<'_> {
+    /// Applies `FLUSHALL` or `FLUSHDB` to these slots. The search indexes go with database 0.
+    pub fn flush(&mut self, slots: Vec<Slot>, command: CommandId, selected: Database) {
+        let goes = flushed_by(command, selected);
+        if self.level() >= SEARCH_FROM && goes(Database::FIRST) && slots.contains(&registry_slot()) {
+            self.within(Database::HIDDEN).remove(REGISTRY_KEY);
+        }
+        self.clear(slots, goes);
+    }
 }
 
 /// The slots that may hold keys of a database.

@@ -28,7 +28,7 @@ use crate::keyspace::value::ExpireAt;
 use crate::keyspace::value::bloom::BloomError;
 use crate::keyspace::value::{Collection, Json, Stream, StreamId, Value};
 use crate::keyspace::{ImportedAdd, KeyWriter, Keyspace, imported_add};
-use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, KeyFlag, resolve};
+use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, KeyFlag, resolve_replicated};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::{Args, request_of};
 use crate::protocol::script::{CallHead, ScriptFlags, Sha, registry_slot};
@@ -92,7 +92,7 @@ impl AofReplay {
 
     /// Calls `each` with every key that a command reads or writes. Returns false if it may access other keys too.
     pub fn names_in(args: Args<'_>, each: impl FnMut(&[u8])) -> bool {
-        let Ok(spec) = resolve(args) else {
+        let Ok(spec) = resolve_replicated(args) else {
             args.from(1).for_each(each);
             return !matches!(ForeignEffect::of(args), ForeignEffect::FlushSlots(_) | ForeignEffect::AnyKey);
         };
@@ -122,7 +122,7 @@ impl AofReplay {
 
     /// Executes a command other than `SELECT`, `MULTI` and `EXEC`.
     pub fn execute(&mut self, database: u32, args: Args<'_>) -> Result<(), AofError> {
-        let Ok(spec) = resolve(args) else { return self.unknown(database, args) };
+        let Ok(spec) = resolve_replicated(args) else { return self.unknown(database, args) };
         for name in spec.key_positions(args).map(|at| args.get(at)) {
             if !self.perhaps_created.is_empty()
                 && self.perhaps_created.contains(&xxh3_64(name))
@@ -352,7 +352,11 @@ impl AofReplay {
     /// Handles a command of a module or a newer server, by spoiling every key that it may have changed.
     fn unknown(&mut self, database: u32, args: Args<'_>) -> Result<(), AofError> {
         let name = args.name()[..args.name().len().min(REASON_BYTES_MAX)].to_ascii_uppercase();
-        let reason = format!("the AOF has the command {}, which is not known here", name.escape_ascii());
+        let reason = if matches!(&name[..], b"FT.CREATE" | b"FT._CREATEIFNX") {
+            crate::protocol::search::INDEXES_NOT_COPIED.to_owned()
+        } else {
+            format!("the AOF has the command {}, which is not known here", name.escape_ascii())
+        };
         match ForeignEffect::of(args) {
             ForeignEffect::Keys(names) => return names.iter().try_for_each(|name| self.spoil(database, name, &reason)),
             ForeignEffect::FlushSlots(slots) => {

@@ -158,11 +158,11 @@ impl<R: Read> RdbReader<R> {
             opcode::RESIZE => source.pass_lengths(2)?,
             opcode::SLOT_INFO => source.pass_lengths(3)?,
             opcode::KEY_META_OR_SLOT_IMPORT if origin.is_valkey_9() => self.slot_import()?,
-            opcode::MODULE_AUX => {
-                if let Some(name) = object::pass_module_aux(source)? {
-                    self.notes.add(&format!("the auxiliary data of module type {name} is left out"));
-                }
-            }
+            opcode::MODULE_AUX => match object::pass_module_aux(source)?.as_deref() {
+                Some("ft_index0") => self.notes.add(crate::protocol::search::INDEXES_NOT_COPIED),
+                Some(name) => self.notes.add(&format!("the auxiliary data of module type {name} is left out")),
+                None => {}
+            },
             opcode::END => self.end(origin)?,
             first => return self.key(first, origin).map(Some),
         }

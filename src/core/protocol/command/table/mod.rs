@@ -62,6 +62,7 @@ const TABLES: &[&[CommandSpec]] = &[
     transactions::TRANSACTIONS,
     extensions::modules::JSON,
     extensions::modules::BLOOM,
+    extensions::search::SEARCH,
 ];
 
 /// A command that needs no shard, unless the row says otherwise.
@@ -331,7 +332,7 @@ mod tests {
             for spec in std::iter::once(spec).chain(spec.subcommands) {
                 assert!(!spec.summary.is_empty() && !spec.since.is_empty(), "{}", spec.name);
                 let to_one_shard = matches!(spec.route, Route::OneShard | Route::Split(_));
-                let has_own_way = spec.route == Route::Script
+                let has_own_way = matches!(spec.route, Route::Script | Route::Search)
                     || spec.group == CommandGroup::PubSub
                     || matches!(spec.id, CommandId::Migrate | CommandId::SwapDb);
                 assert!(has_own_way || to_one_shard != spec.keys.is_empty(), "{}", spec.name);

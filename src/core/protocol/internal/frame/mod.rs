@@ -71,6 +71,8 @@ pub enum Kind {
     Clients = 42,
     /// Proxy to node (feature level 5): empty. The response is a JSON list with the nodes that each other live proxy lacks.
     Reach = 43,
+    /// Proxy to node and back (feature level 6): a [message](crate::protocol::search::ListMessage) about the list of indexes.
+    Indexes = 44,
     /// Node to node: one message of one Raft group (`consensus::codec`).
     Raft = 48,
     /// Node to node, on a dedicated connection: a snapshot chunk. The first chunk describes the snapshot.
@@ -124,6 +126,7 @@ impl Kind {
             41 => Self::Load,
             42 => Self::Clients,
             43 => Self::Reach,
+            44 => Self::Indexes,
             48 => Self::Raft,
             49 => Self::Snapshot,
             50 => Self::Clock,

@@ -9,6 +9,7 @@
 //! `pontoon plan` runs the same checks as a dry run ([`foresee`]).
 
 mod databases;
+mod indexes;
 mod needs;
 
 use std::cell::RefCell;
@@ -183,7 +184,9 @@ pub fn start_checks(preflight: &Rc<RefCell<Preflight>>, node: &Node, shared: &Sh
         let targets: Vec<Target> = asked.map(|(name, addr)| Target::at(name.clone(), addr.clone())).collect();
         let (text, hidden, access) = (inquiry.text.clone(), inquiry.needs.hidden.clone(), inquiry.needs.access);
         let checks_data = inquiry.needs.checks_data;
-        let counted = if hidden.is_empty() && !checks_data { Vec::new() } else { node.targets() };
+        let ends_search = inquiry.needs.ends_search;
+        let counted =
+            if hidden.is_empty() && ends_search.is_none() && !checks_data { Vec::new() } else { node.targets() };
         let (operator, shared, preflight) = (node.operator(), Rc::clone(shared), Rc::clone(preflight));
         spawn_local(async move {
             let (answers, reports, shut_out) = tokio::join!(
@@ -209,6 +212,9 @@ pub fn start_checks(preflight: &Rc<RefCell<Preflight>>, node: &Node, shared: &Sh
                 }
                 let mut hindrances = inquiry.needs.hindrances(&answers);
                 hindrances.extend(catalog.into_iter().flat_map(|it| databases::hindrances(it, &hidden, &replicas)));
+                hindrances.extend(
+                    catalog.zip(ends_search).and_then(|(it, setting)| indexes::hindrance(it, setting, &replicas)),
+                );
                 hindrances.extend(shut_out);
                 decide(preflight, node, inquiry, &hindrances, feasibility.unwrap_or_default());
             }

@@ -20,6 +20,8 @@ pub struct Needs {
     pub asked: BTreeSet<(NodeName, String)>,
     /// The databases that have to be empty.
     pub hidden: Vec<Database>,
+    /// The setting with which the change would end search.
+    pub ends_search: Option<&'static str>,
     /// The current and new `[access]`, if the new one is stricter. All processes must be ready for it.
     pub access: Option<(AccessConfig, AccessConfig)>,
     /// Whether the change moves data or changes the memory limit, so that its feasibility must be checked.
@@ -104,7 +106,15 @@ impl Needs {
         let asked = members.chain(moved).collect();
         let access = Some((before.access, after.access))
             .filter(|(now, wanted)| wanted.clients > now.clients || wanted.links > now.links);
-        Self { asked, access, hidden: super::databases::hidden(before, after), changes, moves, ..Self::default() }
+        Self {
+            asked,
+            access,
+            hidden: super::databases::hidden(before, after),
+            ends_search: super::indexes::ending_setting(before, after),
+            changes,
+            moves,
+            ..Self::default()
+        }
     }
 
     /// Stops waiting for new nodes that the catalog takes by default when the cluster reaches three. A node can start only once it is in the
@@ -126,6 +136,7 @@ impl Needs {
             && self.changes.is_empty()
             && self.moves.is_empty()
             && self.hidden.is_empty()
+            && self.ends_search.is_none()
             && self.access.is_none()
     }
 

@@ -43,6 +43,9 @@ pub struct Threads {
     jobs: Handle,
     /// Slow reads have a pool of their own, so that no write waits for them.
     reads: Handle,
+    /// So do searches, with half as many threads, and the builds of their indexes.
+    searches: Handle,
+    builds: Handle,
     fetches: Handle,
     checkpoints: Handle,
     compactions: Handle,
@@ -68,17 +71,28 @@ impl Runtimes {
         // At least two, so that one long job does not hold up all other shards.
         let (checkpoints, compactions) =
             (pool("checkpoint", (threads / 4).max(2))?, pool("compact", (threads / 4).max(2))?);
+        let searches = pool("search", READS_PER_THREAD * threads.max(2) / 2)?;
+        let builds = pool("index", threads.max(2))?;
         let handles = Threads {
             workers: workers.as_ref().map(|it| it.handle().clone()),
             jobs: jobs.handle().clone(),
             reads: reads.handle().clone(),
+            searches: searches.handle().clone(),
+            builds: builds.handle().clone(),
             fetches: fetches.handle().clone(),
             checkpoints: checkpoints.handle().clone(),
             compactions: compactions.handle().clone(),
             clock: Clock::system(),
             yields: Yields::new(threads),
         };
-        Ok((Self { workers, pools: vec![jobs, reads, fetches], writers: vec![checkpoints, compactions] }, handles))
+        Ok((
+            Self {
+                workers,
+                pools: vec![jobs, reads, searches, builds, fetches],
+                writers: vec![checkpoints, compactions],
+            },
+            handles,
+        ))
     }
 }
 
@@ -116,6 +130,8 @@ impl Threads {
             Job::Fork(fork) if fork.is_retry() => {
                 return drop(background::spawn("retry", move || job.run(&engines, || clock.now())));
             }
+            Job::Fork(fork) if fork.is_search() => &self.searches,
+            Job::Fork(fork) if fork.is_build() => &self.builds,
             Job::Fork(fork) if fork.is_read() => &self.reads,
             Job::Tier(job) => match job.pool() {
                 Pool::Fetches => &self.fetches,

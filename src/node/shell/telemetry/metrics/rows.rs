@@ -12,6 +12,7 @@ use crate::node::tier::TierStats;
 use crate::protocol::internal::control::LockReport;
 use crate::protocol::internal::frame::{ReplicaStatus, Role};
 use crate::protocol::reports::backups::{BackupState, BackupSummary};
+use crate::protocol::reports::indexes::IndexesReport;
 use crate::protocol::reports::slots::SlotReport;
 use crate::protocol::reports::verification::Verdict;
 use crate::scheduler::balancer::BalanceStats;
@@ -52,6 +53,7 @@ pub struct OfReplica<'a> {
     pub usage: Usage,
     remembered: ReplyCacheUsage,
     scripts: ScriptCounts,
+    indexes: IndexesReport,
     tier: TierStats,
     locks: Vec<LockReport>,
     catalog: Option<&'a Catalog>,
@@ -69,7 +71,21 @@ impl<'a> OfReplica<'a> {
         let locks = replica.keyspace().map(|it| it.ledger().report(status.log_time)).unwrap_or_default();
         let record = catalog.and_then(|catalog| catalog.shard(replica.shard()));
         let tier = replica.tier_stats().unwrap_or_default();
-        Self { replica, status, usage, remembered, scripts, tier, locks, catalog, record, backup_until_ms, now }
+        let indexes = replica.keyspace().and_then(Keyspace::indexes_report).unwrap_or_default();
+        Self {
+            replica,
+            status,
+            usage,
+            remembered,
+            scripts,
+            indexes,
+            tier,
+            locks,
+            catalog,
+            record,
+            backup_until_ms,
+            now,
+        }
     }
 
     /// The group's voters on a leader. Empty on a follower, whose view may be stale.
@@ -212,6 +228,14 @@ pub const LOAD_COUNTERS: &[LoadRow] =
 
 #[rustfmt::skip]
 pub const REPLICA_GAUGES: &[ReplicaRow] = &[
+    ("indexes", "Search indexes that the replica keeps", |of| of.indexes.kept),
+    ("index_bytes", "Memory of its search indexes", |of| of.indexes.bytes),
+    ("index_documents", "Documents in its search indexes", |of| of.indexes.documents),
+    ("index_rejected", "Documents that an index rejects for a value of the wrong type", |of| of.indexes.rejected),
+    ("index_stale_keys", "Changed keys that wait to be indexed", |of| of.indexes.stale_keys),
+    ("index_stale_slots", "Whole slots that wait to be indexed", |of| of.indexes.stale_slots),
+    ("index_deferred", "Keys and slots that are not indexed for lack of memory", |of| of.indexes.deferred),
+    ("indexes_failed", "Search indexes that were dropped after a panic", |of| of.indexes.failed),
     ("term", "Raft term", |of| of.status.term.0),
     ("committed_index", "Highest log index known to be committed", |of| of.status.committed.0),
     ("applied_index", "Highest applied log index", |of| of.status.applied.0),

@@ -4,4 +4,5 @@ pub(super) mod beanstalk;
 pub(super) mod groups;
 pub(super) mod memcached;
 pub(super) mod modules;
+pub(super) mod search;
 pub(super) mod tasks;

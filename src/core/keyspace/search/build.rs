@@ -1,0 +1,208 @@
+//! Brings some places of an index up to date. [`Build::gather`] runs on the engine, and [`Build::run`] on any thread.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::extract::{Extractor, is_document};
+use super::place::{Place, only};
+use super::row::Row;
+use super::stale::StaleSet;
+use super::trees::{DocumentId, Trees, Version};
+use crate::keyspace::poison::{Panic, contained};
+use crate::keyspace::store::Store;
+use crate::keyspace::store::record::Record;
+use crate::protocol::search::{Allowance, Definition};
+
+/// What looking at a key or a slot counts as, in addition to a document's size.
+const VISIT_BYTES: u64 = 128;
+/// A changed item may copy a leaf, which the published trees share.
+const COPIED_LEAF_BYTES: usize = 2 << 10;
+
+/// While a row's postings are sorted, they may take this many times its size.
+const POSTINGS_FACTOR: usize = 8;
+
+#[derive(Clone, Copy, Debug)]
+pub struct BuildLimits {
+    /// About how much it takes of the documents.
+    pub batch_bytes: u64,
+    /// By how much the index may grow. Rows can always be replaced or removed.
+    pub room_bytes: u64,
+    /// What the row of one document may take while it is made.
+    pub work_bytes: usize,
+    /// It stops early once it may have copied so much of the published trees.
+    pub copied_bytes: usize,
+}
+
+/// Sorted ranges that do not overlap. The allocation also identifies its build.
+pub(super) type Ranges = Arc<Vec<Range<Place>>>;
+
+pub struct Build {
+    definition: Arc<Definition>,
+    old: Arc<Trees>,
+    pub(super) ranges: Ranges,
+    /// The documents in those ranges, in order.
+    records: Vec<(Place, Record)>,
+    limits: BuildLimits,
+}
+
+pub struct Built {
+    pub(super) ranges: Ranges,
+    pub(super) outcome: Result<Progress, Panic>,
+}
+
+pub(super) struct Progress {
+    pub trees: Trees,
+    /// The build has not looked at the places from here on.
+    pub stopped_at: Place,
+    /// The places whose rows did not fit.
+    pub deferred: Vec<Range<Place>>,
+    /// The least room that one of them needs.
+    pub wanted_bytes: u64,
+}
+
+/// Sorts ranges, and joins those that overlap. Each stays within its slot.
+pub(super) fn merge_ranges(ranges: &mut Vec<Range<Place>>) {
+    ranges.sort_by_key(|range| range.start);
+    ranges.dedup_by(|next, range| {
+        let overlaps = next.start < range.end;
+        if overlaps {
+            range.end = range.end.max(next.end);
+        }
+        overlaps
+    });
+}
+
+fn id_of((place, record): &(Place, Record)) -> DocumentId<'_> {
+    DocumentId { place: *place, key: record.key.as_bytes() }
+}
+
+impl Build {
+    /// Takes a batch out of `pending`.
+    pub(super) fn gather(
+        store: &Store,
+        definition: &Arc<Definition>,
+        old: &Arc<Trees>,
+        pending: &mut StaleSet,
+        limits: BuildLimits,
+    ) -> Self {
+        let mut ranges = Vec::new();
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        while bytes < limits.batch_bytes {
+            // Keys and slots each get half of the batch, if they need it.
+            let key = if bytes < limits.batch_bytes / 2 { pending.take_key() } else { None };
+            let Some(mut range) = key.or_else(|| pending.take_slot()).or_else(|| pending.take_key()) else { break };
+            let mut last = None;
+            for (place, record) in store.records_in(range.clone()) {
+                if last.replace(place).is_some_and(|last| last != place) && bytes >= limits.batch_bytes {
+                    pending.mark(place..range.end);
+                    range.end = place;
+                    break;
+                }
+                bytes += VISIT_BYTES;
+                if is_document(definition, record) {
+                    bytes += record.bytes();
+                    records.push((place, record.clone()));
+                }
+            }
+            if last.is_none() {
+                bytes += VISIT_BYTES;
+            }
+            ranges.push(range);
+        }
+        merge_ranges(&mut ranges);
+        Self { definition: Arc::clone(definition), old: Arc::clone(old), ranges: ranges.into(), records, limits }
+    }
+
+    pub fn run(mut self) -> Built {
+        self.records.sort_by(|one, other| id_of(one).cmp(&id_of(other)));
+        self.records.dedup_by(|one, other| id_of(one) == id_of(other));
+        let outcome = match contained(|| self.update()) {
+            // The container is full for now, which is no fault of the index.
+            Err(panic) if panic.to_string().contains(crate::memory_hook::SHORTAGE) => Ok(Progress {
+                trees: Trees::clone(&self.old),
+                stopped_at: Place::MAX,
+                deferred: self.ranges.to_vec(),
+                wanted_bytes: self.limits.batch_bytes,
+            }),
+            outcome => outcome,
+        };
+        Built { outcome, ranges: self.ranges }
+    }
+
+    fn update(&self) -> Progress {
+        let mut updater = Updater {
+            definition: &self.definition,
+            extractor: Extractor::new(&self.definition, true)
+                .expect("the paths were checked when the index was created"),
+            allowance: Allowance::new(self.limits.work_bytes),
+            room_bytes: self.limits.room_bytes,
+            changes: 0,
+            progress: Progress {
+                trees: Trees::clone(&self.old),
+                stopped_at: Place::MAX,
+                deferred: Vec::new(),
+                wanted_bytes: u64::MAX,
+            },
+        };
+        let changes_max = self.limits.copied_bytes / COPIED_LEAF_BYTES;
+        let mut records = self.records.iter().peekable();
+        let mut last = None;
+        'ranges: for range in self.ranges.iter() {
+            let mut rows = self.old.rows_in(range.clone()).peekable();
+            loop {
+                let next_record = records.peek().map(|it| id_of(it)).filter(|id| id.place < range.end);
+                let Some(id) = next_record.into_iter().chain(rows.peek().map(|(id, _)| *id)).min() else { break };
+                if last.replace(id.place) != Some(id.place) && updater.changes > changes_max {
+                    updater.progress.stopped_at = id.place;
+                    break 'ranges;
+                }
+                let old = rows.next_if(|(it, _)| *it == id).map(|(_, row)| row);
+                let record = records.next_if(|it| id_of(it) == id).map(|(_, record)| record);
+                updater.update(id, old, record, range.end);
+            }
+        }
+        updater.progress.trees.renew_codes(&self.definition);
+        updater.progress
+    }
+}
+
+struct Updater<'a> {
+    definition: &'a Definition,
+    extractor: Extractor<'a>,
+    allowance: Allowance,
+    room_bytes: u64,
+    changes: usize,
+    progress: Progress,
+}
+
+impl Updater<'_> {
+    /// If the new row has no room, the places up to `end` are deferred with it.
+    fn update(&mut self, id: DocumentId<'_>, old: Option<Row<'_>>, record: Option<&Record>, end: Place) {
+        // Expiry is judged by each search (I6).
+        const BEFORE_ANY_EXPIRY: u64 = 0;
+        let Progress { trees, deferred, wanted_bytes, .. } = &mut self.progress;
+        if old.is_none() && deferred.last().is_some_and(|range| range.contains(&id.place)) {
+            return;
+        }
+        let new = record.and_then(|record| self.extractor.extract(record, BEFORE_ANY_EXPIRY, &mut self.allowance).ok());
+        let new = new.filter(|row| self.allowance.borrow(POSTINGS_FACTOR * row.0.len()).is_ok());
+        if record.is_some() && new.is_none() {
+            deferred.push(only(id.place));
+        }
+        if old.map(|row| row.0) == new.map(|row| row.0) {
+            return;
+        }
+        let [old, mut new] = [old, new].map(|row| row.map(|row| Version::of(row, self.definition)));
+        let [old_bytes, new_bytes] = [&old, &new].map(|version| version.as_ref().map_or(0, |it| it.bytes(id.key)));
+        self.room_bytes = self.room_bytes.saturating_add(old_bytes);
+        if new_bytes <= self.room_bytes {
+            self.room_bytes -= new_bytes;
+        } else {
+            *wanted_bytes = new_bytes.min(*wanted_bytes);
+            deferred.push(id.place..end);
+            new = None;
+        }
+        self.changes += trees.replace(id, old.as_ref(), new.as_ref(), self.definition);
+    }
+}

@@ -1,0 +1,227 @@
+//! Runs the [task](Task) that a proxy has sent, within the limits on its work and its memory.
+
+use std::collections::BTreeSet;
+
+use super::charge;
+use super::evaluate::{count_word, paid_values};
+use super::extract::{Extractor, is_document};
+use super::place::places_in;
+use super::results::Search;
+use super::row::{Row, terms};
+use super::trees::Trees;
+use super::view::{LOOKUP_STEPS, NEXT_STEPS, View};
+use crate::keyspace::call::meter;
+use crate::keyspace::{Keyspace, Read, ReadAt};
+use crate::protocol::internal::coverage::{self, SlotRuns};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Args;
+use crate::protocol::script::registry_slot;
+use crate::protocol::search::query::Query;
+use crate::protocol::search::{
+    Allowance, Definition, Envelope, IndexCounts, Plan, RESULT_BYTES_MAX, STEPS_MAX, SearchResult, Statistics, Task,
+    errors, text,
+};
+use crate::protocol::wire::Wire;
+
+/// A batch of `DD` ends at this many bytes of keys, or with the slot in which it has looked at this many keys.
+const BATCH_BYTES_MAX: usize = 16 << 10;
+const BATCH_VISITS_MAX: usize = 20_000;
+
+/// Whether a command is one of search, or would be in Redis.
+pub fn is_search(args: Args<'_>) -> bool {
+    args.name().get(..3).is_some_and(|start| start.eq_ignore_ascii_case(b"ft."))
+}
+
+fn envelope_of(args: Args<'_>) -> Option<Envelope<'_>> {
+    Envelope::decoded(args.get(args.len() - 1)).filter(|_| args.len() > 2)
+}
+
+/// Runs work that must not take more steps. What it returns after it was cut short is void.
+fn within(steps_max: u64, work: impl FnOnce() -> SearchResult) -> SearchResult {
+    let (result, steps) = meter::metered(steps_max, work);
+    if steps > steps_max { Err(errors::TIMEOUT.into()) } else { result }
+}
+
+impl Keyspace {
+    /// Like [`Self::read_covering`] for a search, but returns [`Read::Missed`] once it has taken `slow_steps`.
+    pub fn search_unless_slow(
+        &self,
+        wanted: &SlotRuns,
+        args: Args<'_>,
+        at: ReadAt,
+        slow_steps: u64,
+        out: &mut Vec<u8>,
+    ) -> Read {
+        let start = out.len();
+        let (read, steps) = meter::metered(slow_steps, || self.read_covering(wanted, args, at, out));
+        if steps <= slow_steps {
+            return read;
+        }
+        out.truncate(start);
+        Read::Missed
+    }
+
+    /// Gives a fork the index that a search needs, as of the same moment (I5).
+    pub(in crate::keyspace) fn lend_index(&self, args: Args<'_>, fork: &mut Self) {
+        if is_search(args)
+            && let Some(envelope) = envelope_of(args)
+        {
+            fork.indexes = self.indexes.copy_of(envelope.definition);
+        }
+    }
+
+    /// Appends the reply of the covered slots.
+    pub(in crate::keyspace) fn search(&self, covered: &SlotRuns, args: Args<'_>, resp3: bool, out: &mut Vec<u8>) {
+        let start = out.len();
+        // A part counts twice, because it is copied to its connection.
+        let mut allowance = Allowance::new(2 * RESULT_BYTES_MAX).reporting_to(meter::try_hold, meter::spend);
+        let done = meter::holding(self.read_limit, || {
+            Ok(within(STEPS_MAX, || self.put_part(covered, args, resp3, &mut allowance, out))?)
+        });
+        let length = out.len() - start;
+        match done {
+            Ok(()) => {
+                let mut reply = ReplyWriter::new(out, resp3);
+                reply.insert(start, |reply| reply.bulk_head(length));
+                reply.raw(b"\r\n");
+            }
+            Err(error) => {
+                out.truncate(start);
+                error.write(&mut ReplyWriter::new(out, resp3));
+            }
+        }
+    }
+
+    fn put_part(
+        &self,
+        covered: &SlotRuns,
+        args: Args<'_>,
+        resp3: bool,
+        allowance: &mut Allowance,
+        out: &mut Vec<u8>,
+    ) -> SearchResult {
+        charge(args.bytes().len() / 2)?;
+        let Envelope { task, definition: canonical } = envelope_of(args).ok_or(errors::MALFORMED)?;
+        if self.is_tiered() {
+            return Err(errors::NEEDS_MEMORY.into());
+        }
+        if covered.contains(registry_slot()) && self.stored_definition(args.get(1)) != Some(canonical) {
+            return Err(errors::OUTDATED.into());
+        }
+        let index = self.indexes.find(canonical);
+        let definition = match index {
+            Some(index) => &*index.definition,
+            None => &Definition::decode(canonical)?,
+        };
+        if task == Task::Keys {
+            return self.put_keys(definition, covered, allowance, out);
+        }
+        let empty;
+        let view = &match index {
+            Some(index) => View::of_index(self, index, covered)?,
+            None => {
+                empty = Trees::new(definition);
+                View::of_scan(self, definition, &empty, covered)?
+            }
+        };
+        let plan =
+            || Plan::parse(&Vec::from_iter(args.from(2).take(args.len() - 3)), args.is(0, "ft.aggregate"), definition);
+        match task {
+            Task::Statistics => {
+                let plan = plan()?;
+                within(plan.steps_max, || statistics(view, &plan.query, allowance).map(|it| it.put(out)))
+            }
+            Task::Results { statistics } => {
+                let search =
+                    Search { keyspace: self, view, plan: &plan()?, statistics: Statistics::decoded(statistics), resp3 };
+                within(search.plan.steps_max, || search.put_part(allowance, out))
+            }
+            Task::Tags { field } => put_tags(view, field as usize, allowance, out),
+            Task::Counts => {
+                let (documents, rejected) = view.count(allowance)?;
+                let stale_slots = view.stale_slot_count() as u64;
+                let is_indexing = stale_slots > 0
+                    && index.map_or_else(|| !self.indexes.has_failed(definition), |it| it.is_indexing());
+                let bytes = view.trees.bytes() * covered.len() as u64 / self.owned().len().max(1) as u64;
+                IndexCounts { documents, rejected, bytes, stale_slots, is_indexing }.put(out);
+                Ok(())
+            }
+            Task::Keys => unreachable!("it needs no view"),
+        }
+    }
+
+    fn put_keys(
+        &self,
+        definition: &Definition,
+        covered: &SlotRuns,
+        allowance: &mut Allowance,
+        out: &mut Vec<u8>,
+    ) -> SearchResult {
+        let mut extractor = Extractor::new(definition, false)?;
+        let mut keys = Vec::new();
+        let mut visits = 0;
+        let mut finished = SlotRuns::default();
+        'slots: for slot in covered.slots() {
+            let now_ms = self.search_time_ms(slot);
+            for (_, record) in self.records_in(places_in(slot)) {
+                // The next batch passes over the slot's other keys again. So batches grow with those, and the work stays linear.
+                if keys.len() >= BATCH_BYTES_MAX + visits {
+                    break 'slots;
+                }
+                charge(NEXT_STEPS)?;
+                visits += 1;
+                if is_document(definition, record)
+                    && !record.is_expired(now_ms)
+                    && !extractor.extract(record, now_ms, allowance)?.is_rejected()
+                {
+                    record.key.as_bytes().put(&mut keys);
+                }
+            }
+            finished.push(0..slot.index() + 1);
+            if visits >= BATCH_VISITS_MAX {
+                break;
+            }
+        }
+        coverage::put(out, &covered.without(&finished));
+        out.append(&mut keys);
+        Ok(())
+    }
+}
+
+fn statistics(view: &View<'_>, query: &Query, allowance: &mut Allowance) -> SearchResult<Statistics> {
+    let definition = view.definition;
+    let fields = Vec::from_iter(definition.text_fields().map(|(field, _)| field));
+    let mut totals = view.current_totals()?;
+    let mut frequencies = Vec::new();
+    for word in &query.words {
+        frequencies
+            .push(view.places(&view.trees.postings().of_word(word, &fields, definition), allowance)?.len() as u64);
+    }
+    view.visit_stale(true, allowance, &mut |_, row, _| {
+        totals.add(row, definition);
+        for (word, frequency) in query.words.iter().zip(&mut frequencies) {
+            charge(1)?;
+            *frequency += u64::from(fields.iter().any(|field| count_word(word, row, *field, definition) > 0));
+        }
+        Ok(())
+    })?;
+    Ok(Statistics { documents: totals.documents, lengths: totals.lengths, frequencies })
+}
+
+fn put_tags(view: &View<'_>, field: usize, allowance: &mut Allowance, out: &mut Vec<u8>) -> SearchResult {
+    let mut tags = BTreeSet::new();
+    let mut visit = |_, row: Row<'_>, allowance: &mut Allowance| {
+        for tag in terms(paid_values(row, field, 2)) {
+            if !tags.contains(tag) {
+                charge(LOOKUP_STEPS)?;
+                allowance.add(3 * (size_of::<Vec<u8>>() + tag.len()))?;
+                tags.insert(tag.to_vec());
+            }
+        }
+        charge(1)
+    };
+    view.visit_current(None, allowance, &mut visit)?;
+    view.visit_stale(false, allowance, &mut visit)?;
+    tags.iter().for_each(|tag| text::spelling(tag).as_slice().put(out));
+    Ok(())
+}

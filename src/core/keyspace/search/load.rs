@@ -1,0 +1,186 @@
+//! Loads the values that a search returns or sorts by. They come from the same state in which the document matched.
+
+use std::borrow::Cow;
+
+use super::charge;
+use super::extract::{FIELD_STEPS, parse_path, select};
+use super::place::{position_of, slot_of};
+use super::row::{Row, numbers};
+use super::trees::DocumentId;
+use super::view::LOOKUP_STEPS;
+use crate::keyspace::Keyspace;
+use crate::keyspace::call::meter;
+use crate::keyspace::store::record::Record;
+use crate::keyspace::value::Value;
+use crate::keyspace::value::json::{Kind, Node, Path, unescape};
+use crate::protocol::search::text::lowercase;
+use crate::protocol::search::{
+    Allowance, Cell, Definition, Field, FieldFlag, FieldType, Projection, ResultRow, SearchResult, Source, Weigh,
+};
+use crate::topology::Database;
+
+/// A document that matches.
+#[derive(Debug)]
+pub struct Match<'a> {
+    pub id: DocumentId<'a>,
+    pub score: f64,
+    /// Its distance from the vector of `KNN`, and in each vector range.
+    pub nearest: Option<f32>,
+    pub ranges: Vec<Option<f32>>,
+}
+
+/// A column's source, ready to be read from documents.
+pub struct Column<'a> {
+    keyspace: &'a Keyspace,
+    source: &'a Source,
+    field: Option<&'a Field>,
+    name: &'a [u8],
+    /// `None` for hashes, and for a name that is not a path.
+    path: Option<Path<'a>>,
+}
+
+impl Keyspace {
+    fn document(&self, id: DocumentId<'_>) -> SearchResult<&Record> {
+        charge(LOOKUP_STEPS)?;
+        let record = self.searched_table(slot_of(id.place)).and_then(|table| table.find(position_of(id.place), id.key));
+        Ok(record.expect("a row that is not stale has its document"))
+    }
+}
+
+impl<'a> Column<'a> {
+    pub fn new(keyspace: &'a Keyspace, definition: &'a Definition, source: &'a Source) -> SearchResult<Self> {
+        let field = if let Source::Field(number) | Source::Sortable(number) = source {
+            Some(&definition.fields[*number])
+        } else {
+            None
+        };
+        let name: &[u8] = if let Source::Path(path) = source { path } else { field.map_or(&[], |field| &field.path) };
+        let path = (definition.is_json && name.starts_with(b"$")).then(|| parse_path(name)).transpose()?;
+        Ok(Self { keyspace, source, field, name, path })
+    }
+
+    /// What `SORTBY` of `FT.SEARCH` compares: the first of the field's values.
+    pub fn sort_key(&self, found: &Match<'a>, row: Row<'_>) -> SearchResult<Cell<'a>> {
+        if let (Source::Sortable(number), Some(Field { kind: FieldType::Numeric, .. })) = (self.source, self.field)
+            && let Some(first) = numbers(row.values(*number)).next()
+        {
+            return Ok(Cell::Number(first));
+        }
+        let first_value = |node: Node<'a>| {
+            let is_value = |node: &Node<'_>| node.kind() != Kind::Null;
+            if node.kind() == Kind::Array { node.children().find(is_value) } else { Some(node).filter(is_value) }
+        };
+        self.read(found, first_value)
+    }
+
+    fn read(&self, found: &Match<'a>, choose: fn(Node<'a>) -> Option<Node<'a>>) -> SearchResult<Cell<'a>> {
+        let distance = |distance: Option<f32>| distance.map_or(Cell::Missing, |it| Cell::Number(it.into()));
+        let cell = match self.source {
+            Source::Key => Cell::Text(found.id.key.into()),
+            Source::Score => Cell::Number(found.score),
+            Source::Nearest => distance(found.nearest),
+            Source::Range(number) => distance(found.ranges[*number]),
+            Source::Computed => Cell::Missing,
+            Source::Field(_) | Source::Sortable(_) | Source::Path(_) => {
+                match (&self.keyspace.document(found.id)?.value, &self.path) {
+                    (Value::Hash(hash), _) => {
+                        let now_ms = self.keyspace.search_time_ms(slot_of(found.id.place));
+                        hash.live(self.name, now_ms).map_or(Cell::Missing, |field| Cell::Text(field.value.into()))
+                    }
+                    (Value::Json(document), Some(path)) => {
+                        let nodes = select(path, document)
+                            .ok_or_else(|| crate::keyspace::value::json::JsonError::TooCostly.to_string())?;
+                        nodes.into_iter().find_map(choose).map_or(Cell::Missing, cell_of)
+                    }
+                    _ => Cell::Missing,
+                }
+            }
+        };
+        charge(1 + meter::of_bytes(cell.encoded_bytes()))?;
+        let (Some(field), Cell::Text(text)) = (self.field, &cell) else { return Ok(cell) };
+        let is_lowercased = matches!(self.source, Source::Sortable(_))
+            && field.has(FieldFlag::Sortable)
+            && !field.has(FieldFlag::Unnormalized);
+        Ok(match field.kind {
+            FieldType::Numeric => cell.as_number().map_or(cell, Cell::Number),
+            _ if is_lowercased => Cell::Text(lowercase(text).into()),
+            _ => cell,
+        })
+    }
+}
+
+fn cell_of(node: Node<'_>) -> Cell<'_> {
+    match node.kind() {
+        Kind::Null => Cell::Null,
+        Kind::Boolean => Cell::Number((node.flat() == b"true").into()),
+        Kind::Number => node.number().map_or(Cell::Missing, |number| Cell::Number(number.as_float())),
+        Kind::String => Cell::Text(unescape(node.inside())),
+        Kind::Array | Kind::Object => Cell::Text(text_of(node)),
+    }
+}
+
+/// A long value is in pieces, and is copied only if the search can pay for that.
+fn text_of(node: Node<'_>) -> Cow<'_, [u8]> {
+    if !meter::spend(meter::of_bytes(node.text_len())) {
+        return Cow::default();
+    }
+    crate::memory_hook::announce(node.text_len());
+    node.text()
+}
+
+pub struct Loader<'a> {
+    keyspace: &'a Keyspace,
+    projection: &'a Projection,
+    columns: Vec<Column<'a>>,
+}
+
+impl<'a> Loader<'a> {
+    pub fn new(keyspace: &'a Keyspace, definition: &'a Definition, projection: &'a Projection) -> SearchResult<Self> {
+        let columns = projection.sources.iter().map(|source| Column::new(keyspace, definition, source));
+        Ok(Self { keyspace, projection, columns: columns.collect::<SearchResult<_>>()? })
+    }
+
+    /// Counts a document as used, for eviction.
+    pub fn note_read(&self, id: DocumentId<'_>) -> SearchResult {
+        let Keyspace { eviction, store, .. } = self.keyspace;
+        let is_logged = false;
+        eviction.note_read(store, Database::FIRST, self.keyspace.document(id)?, store.log_time(), is_logged);
+        Ok(())
+    }
+
+    pub fn load(&self, found: &Match<'a>, allowance: &mut Allowance) -> SearchResult<ResultRow<'a>> {
+        let mut row = ResultRow {
+            key: found.id.key.into(),
+            cells: Vec::with_capacity(self.columns.len()),
+            ..ResultRow::default()
+        };
+        let mut bytes = 0;
+        for column in &self.columns {
+            let cell = column.read(found, Some)?;
+            bytes += cell.heap_bytes();
+            allowance.borrow(bytes)?;
+            row.cells.push(cell);
+        }
+        if !self.projection.has_rest {
+            return Ok(row);
+        }
+        match &self.keyspace.document(found.id)?.value {
+            Value::Hash(hash) => {
+                charge(hash.len() * FIELD_STEPS + meter::of_bytes(hash.heap_bytes() as usize))?;
+                allowance.borrow(bytes + hash.len() * size_of::<(&[u8], Cell<'_>)>())?;
+                row.rest.reserve_exact(hash.len());
+                row.rest.extend(
+                    hash.iter_live(self.keyspace.search_time_ms(slot_of(found.id.place)))
+                        .map(|field| (field.name, Cell::Text(field.value.into()))),
+                );
+            }
+            Value::Json(document) => {
+                allowance.borrow(bytes + document.text_len())?;
+                row.rest = vec![(b"$", Cell::Text(text_of(document.root())))];
+            }
+            _ => unreachable!("a document is a hash or JSON"),
+        }
+        row.rest.retain(|(name, _)| self.projection.number_of(name).is_none());
+        Ok(row)
+    }
+}

@@ -1,0 +1,44 @@
+//! Searches one shard, and keeps the indexes that make that fast (docs/internals/search.md).
+//!
+//! A scan defines every result. `extract` turns a document into a `row`, and `evaluate` judges rows. An index is only a
+//! cache of rows (`trees`), with `postings` that propose candidates, and a set of the places where it is `stale`. A
+//! `view` joins the rows that are current with those that it extracts again. A `build` catches up on another thread.
+//!
+//! Invariants:
+//! - Where the rows of an index differ from the keyspace, the place is stale (I1 to I5).
+//! - Only `registry` is replicated. Apply marks places as stale, and never reads an index (I8).
+
+mod build;
+mod codes;
+mod distance;
+mod evaluate;
+mod execute;
+mod extract;
+mod indexes;
+mod load;
+mod place;
+mod postings;
+mod registry;
+mod results;
+mod row;
+mod spelling;
+mod stale;
+#[cfg(test)]
+mod tests;
+mod trees;
+mod view;
+
+pub use build::{Build, BuildLimits, Built};
+pub use execute::is_search;
+pub use extract::check_paths;
+pub use indexes::{Definitions, Indexes};
+pub use registry::COMMANDS;
+
+use crate::keyspace::call::meter;
+use crate::protocol::search::{SearchResult, errors};
+
+/// Reports work, and fails once the search has done too much.
+#[inline]
+fn charge(steps: usize) -> SearchResult {
+    if meter::spend(steps) { Ok(()) } else { Err(errors::TIMEOUT.into()) }
+}

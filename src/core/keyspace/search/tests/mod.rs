@@ -1,0 +1,158 @@
+//! Searches whole keyspaces, as a proxy would. `generator` draws histories, and `model` judges them independently.
+
+mod generator;
+mod model;
+mod replies;
+mod work;
+
+use std::sync::Arc;
+
+use super::BuildLimits;
+use crate::keyspace::{Entry, Garbage, Keyspace, ReadAt};
+use crate::protocol::command::lookup;
+use crate::protocol::internal::coverage::{self, SlotRuns};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::reply_scan::{array, bulk};
+use crate::protocol::resp::request::{Args, parse_array, request_of, split_words};
+use crate::protocol::search::{
+    Allowance, Definition, Envelope, IndexList, Output, Plan, SearchResult, Statistics, Task, merge_hits, merge_rows,
+};
+use crate::protocol::wire::Wire;
+use crate::topology::Selection;
+
+const UNLIMITED: BuildLimits =
+    BuildLimits { batch_bytes: 1 << 20, room_bytes: u64::MAX, work_bytes: usize::MAX, copied_bytes: 32 << 20 };
+
+/// Splits a line as `redis-cli` does.
+fn with_words<R>(line: &str, with: impl FnOnce(&[&[u8]]) -> R) -> R {
+    with(&Vec::from_iter(split_words(line.as_bytes()).expect(line).iter().map(Vec::as_slice)))
+}
+
+/// A vector as one word of a line.
+fn blob(elements: &[f32]) -> String {
+    format!("\"{}\"", Vec::from_iter(elements.iter().flat_map(|it| it.to_le_bytes())).escape_ascii())
+}
+
+fn shown(reply: &[u8]) -> String {
+    match array(reply) {
+        Some(items) => format!("[{}]", Vec::from_iter(items.into_iter().map(shown)).join(" ")),
+        None if reply.is_empty() => "no reply".to_owned(),
+        None => String::from_utf8_lossy(bulk(reply).unwrap_or(reply[1..].trim_ascii())).into_owned(),
+    }
+}
+
+fn log(keyspace: &mut Keyspace, request: &[u8]) -> Vec<u8> {
+    let entry = Entry::Write {
+        time: keyspace.log_time(),
+        seed: 0,
+        resp3: false,
+        identity: None,
+        seen: keyspace.ownership(),
+        selection: Selection::DEFAULT,
+        request,
+    };
+    let mut reply = Vec::new();
+    keyspace.apply(&entry, &mut reply).unwrap();
+    reply
+}
+
+fn write(keyspace: &mut Keyspace, line: &str) -> String {
+    shown(&log(keyspace, &with_words(line, request_of)))
+}
+
+fn list_of(keyspace: &Keyspace) -> IndexList {
+    IndexList::decode(&keyspace.index_list(0).unwrap()).unwrap()
+}
+
+/// Applies a change that was decided by this list.
+fn change_by(list: &IndexList, keyspace: &mut Keyspace, line: &str) -> String {
+    with_words(line, |words| match list.decide(lookup(words[0]).unwrap().id, words[1], &words[2..]) {
+        Ok(intent) => shown(&log(keyspace, &request_of(&[words, &[&intent.change.encoded()]].concat()))),
+        Err(error) => error,
+    })
+}
+
+fn change(keyspace: &mut Keyspace, line: &str) -> String {
+    change_by(&list_of(keyspace), keyspace, line)
+}
+
+/// Creates the index `i`.
+fn create(keyspace: &mut Keyspace, arguments: &str) -> Arc<Definition> {
+    assert_eq!(change(keyspace, &format!("FT.CREATE i {arguments}")), "OK");
+    Arc::clone(list_of(keyspace).resolve(b"i").unwrap().1)
+}
+
+fn keep(keyspace: &mut Keyspace, definitions: &[Arc<Definition>]) {
+    keyspace.keep_indexes(&definitions.into(), &mut Garbage::default());
+}
+
+fn build_all(keyspace: &mut Keyspace, limits: BuildLimits) {
+    keyspace.indexes_mut().tick(|| limits.room_bytes);
+    while let Some(build) = keyspace.start_build(limits) {
+        keyspace.indexes_mut().publish(build.run(), &mut Garbage::default()).unwrap();
+    }
+}
+
+/// Who answers a search: each shard once for each round.
+struct Searcher<'a> {
+    shards: &'a [Keyspace],
+    rounds: Vec<SlotRuns>,
+    definition: &'a Definition,
+    forks: bool,
+}
+
+impl<'a> Searcher<'a> {
+    fn of(keyspace: &'a Keyspace, definition: &'a Definition) -> Self {
+        Self { shards: std::slice::from_ref(keyspace), rounds: vec![SlotRuns::all()], definition, forks: false }
+    }
+
+    fn parts<R>(
+        &self,
+        words: &[&[u8]],
+        task: Task<'_>,
+        merge: impl FnOnce(&[&[u8]]) -> SearchResult<R>,
+    ) -> SearchResult<R> {
+        let request =
+            request_of(&[words, &[&Envelope { task, definition: self.definition.canonical() }.encoded()]].concat());
+        let mut spans = Vec::new();
+        parse_array(&request, &mut spans).unwrap();
+        let args = Args::new(&request, &spans);
+        let mut parts = Vec::new();
+        for shard in self.shards {
+            let shard = if self.forks { &shard.fork_for_read(args, Selection::DEFAULT) } else { shard };
+            for slots in &self.rounds {
+                let mut out = Vec::new();
+                shard.read_covering(
+                    slots,
+                    args,
+                    ReadAt { clock: shard.log_time(), resp3: false, selection: Selection::DEFAULT },
+                    &mut out,
+                );
+                let (_, reply) = coverage::split(&out).unwrap();
+                parts.push(bulk(reply).ok_or_else(|| shown(reply))?.to_vec());
+            }
+        }
+        merge(&Vec::from_iter(parts.iter().map(Vec::as_slice)))
+    }
+
+    fn ask(&self, line: &str) -> String {
+        let mut out = Vec::new();
+        let done = with_words(line, |words| {
+            let plan = Plan::parse(&words[2..], words[0] == b"FT.AGGREGATE", self.definition)?;
+            let statistics = if plan.needs_scores {
+                self.parts(words, Task::Statistics, Statistics::sum)?.encoded()
+            } else {
+                Vec::new()
+            };
+            let allowance = &mut Allowance::new(usize::MAX);
+            let reply = &mut ReplyWriter::new(&mut out, false);
+            self.parts(words, Task::Results { statistics: &statistics }, |parts| match &plan.output {
+                Output::Hits(page) => merge_hits(&plan, page, parts, allowance, reply),
+                Output::Rows(aggregation) => {
+                    merge_rows(&plan, aggregation, parts, allowance).map(|mut rows| rows.write_next(usize::MAX, reply))
+                }
+            })
+        });
+        done.err().unwrap_or_else(|| shown(&out))
+    }
+}

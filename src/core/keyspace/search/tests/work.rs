@@ -1,0 +1,128 @@
+//! How the work and the memory of a search grow, and what stops it.
+
+use super::*;
+use crate::keyspace::call::meter;
+use crate::keyspace::tests::newest;
+use crate::protocol::search::errors;
+use crate::protocol::work_limit::WorkLimit;
+use crate::random::Random;
+
+fn filled(documents: usize) -> (Keyspace, Arc<Definition>) {
+    let mut keyspace = newest();
+    let definition = create(&mut keyspace, "SCHEMA id TAG all TAG n NUMERIC t TEXT");
+    for number in 0..documents {
+        write(&mut keyspace, &format!("HSET k{number} id {number} all yes n {number} t 'w{number} filler'"));
+    }
+    keep(&mut keyspace, std::slice::from_ref(&definition));
+    (keyspace, definition)
+}
+
+#[test]
+fn the_work_of_a_narrow_search_does_not_grow_with_the_index() {
+    let [small, large] = [100, 5000].map(|documents| {
+        let (mut keyspace, definition) = filled(documents);
+        build_all(&mut keyspace, UNLIMITED);
+        ["'@all:{yes} @id:{7|8}'", "'@n:[3 (9]'", "w7"].map(|query| {
+            meter::metered(1 << 40, || Searcher::of(&keyspace, &definition).ask(&format!("FT.SEARCH i {query}")))
+        })
+    });
+    assert_eq!(small, large);
+    assert!(small.iter().all(|(reply, steps)| reply.contains("k7") && *steps > 0), "{small:?}");
+}
+
+#[test]
+fn a_search_beyond_its_time_or_its_memory_fails() {
+    let (mut keyspace, definition) = filled(5000);
+    keyspace.limit_reads(WorkLimit(100_000));
+    let ask = |line| Searcher::of(&keyspace, &definition).ask(line);
+    assert_eq!(ask("FT.SEARCH i *ller TIMEOUT 1"), errors::TIMEOUT);
+    assert_eq!(ask("FT.SEARCH i *ller LIMIT 0 1 NOCONTENT TIMEOUT 0"), "[5000 k0]");
+    for line in ["FT.SEARCH i * LIMIT 0 5000", "FT.AGGREGATE i * GROUPBY 1 @id", "FT.AGGREGATE i * LOAD *"] {
+        assert_eq!(ask(line), crate::protocol::errors::WORKING_MEMORY, "{line}");
+    }
+}
+
+#[test]
+fn an_index_without_room_stops_growing_and_continues_when_it_has_room() {
+    let (mut keyspace, definition) = filled(500);
+    let full = BuildLimits { room_bytes: 0, ..UNLIMITED };
+    build_all(&mut keyspace, BuildLimits { room_bytes: 20_000, ..UNLIMITED });
+    let report = keyspace.indexes_report().unwrap();
+    assert!(
+        report.bytes <= 20_000 && report.documents > 50 && report.deferred > 0 && report.stale_slots == 0,
+        "{report:?}"
+    );
+    keyspace.indexes_mut().tick(|| 0);
+    assert!(keyspace.start_build(full).is_none());
+    assert_eq!(Searcher::of(&keyspace, &definition).ask("FT.SEARCH i filler LIMIT 0 0"), "[500]");
+    build_all(&mut keyspace, UNLIMITED);
+    assert_eq!(keyspace.indexes_report().map(|it| (it.documents, it.deferred)), Some((500, 0)));
+    (0..500).for_each(|number| _ = write(&mut keyspace, &format!("DEL k{number}")));
+    build_all(&mut keyspace, full);
+    assert_eq!(keyspace.indexes().bytes(), 0);
+}
+
+#[test]
+fn only_the_indexes_that_a_replica_starts_with_make_it_cold() {
+    let (mut keyspace, _) = filled(10);
+    keyspace.indexes_mut().tick(|| u64::MAX);
+    assert!(keyspace.indexes().is_cold());
+    build_all(&mut keyspace, UNLIMITED);
+    keyspace.indexes_mut().tick(|| u64::MAX);
+    keep(&mut keyspace, &[with_words("SCHEMA n TAG", Definition::parse).unwrap().into()]);
+    assert!(keyspace.indexes().wants_build() && !keyspace.indexes().is_cold());
+}
+
+#[test]
+fn the_first_pass_finds_the_neighbours_with_less_work_and_keeps_filters_exact() {
+    let mut random = Random::new(1);
+    let mut noise = || Vec::from_iter((0..260).map(|_| random.below(1000) as f32 / 1000.0));
+    let topics = Vec::from_iter((0..100).map(|_| noise()));
+    let mut near =
+        |topic: usize| blob(&Vec::from_iter(topics[topic % 100].iter().zip(noise()).map(|(one, other)| one + other)));
+    for metric in ["L2", "COSINE"] {
+        let mut keyspace = newest();
+        let definition = create(
+            &mut keyspace,
+            &format!("SCHEMA n NUMERIC v VECTOR HNSW 6 TYPE FLOAT32 DIM 260 DISTANCE_METRIC {metric}"),
+        );
+        keep(&mut keyspace, std::slice::from_ref(&definition));
+        // The second round replaces codes, and the third stays stale.
+        for count in [6000, 100, 5] {
+            build_all(&mut keyspace, UNLIMITED);
+            (0..count)
+                .for_each(|number| _ = write(&mut keyspace, &format!("HSET k{number} n {number} v {}", near(number))));
+        }
+        for (topic, filter) in ["*", "*", "-@n:[0 3000]", "-@n:[20 inf]"].into_iter().enumerate() {
+            let vector = near(topic);
+            let [(fast, fast_steps), (exact, exact_steps)] = ["BATCHES", "ADHOC_BF"].map(|policy| {
+                let line = format!("FT.SEARCH i '({filter})=>[KNN 10 @v $q HYBRID_POLICY {policy} AS d]' RETURN 1 d PARAMS 2 q {vector} DIALECT 2");
+                meter::metered(1 << 40, || Searcher::of(&keyspace, &definition).ask(&line))
+            });
+            assert!(exact.starts_with("[10 "), "{exact}");
+            assert_eq!(fast, exact, "{metric} {filter}");
+            assert!(filter != "*" || 3 * fast_steps < exact_steps, "{fast_steps} and {exact_steps} steps");
+        }
+    }
+}
+
+#[test]
+fn an_expression_pays_for_the_length_of_its_operands() {
+    let (mut keyspace, definition) = filled(0);
+    write(&mut keyspace, &format!("HSET k long {}", "x".repeat(1 << 20)));
+    // After `LIMIT`, the proxy evaluates it.
+    for before in ["", "LIMIT 0 1"] {
+        let line = format!("FT.AGGREGATE i * LOAD 1 long {before} FILTER {}1", "@long==@long&&".repeat(50_000));
+        assert_eq!(Searcher::of(&keyspace, &definition).ask(&line), errors::TIMEOUT);
+    }
+}
+
+#[test]
+fn a_document_that_was_too_large_to_index_is_forgotten_when_it_goes() {
+    let (mut keyspace, _) = filled(0);
+    for (line, deferred) in [(format!("HSET k t {}", "x".repeat(2000)), 1), ("DEL k".to_owned(), 0)] {
+        write(&mut keyspace, &line);
+        build_all(&mut keyspace, BuildLimits { work_bytes: 1000, ..UNLIMITED });
+        assert_eq!(keyspace.indexes_report().unwrap().deferred, deferred);
+    }
+}

@@ -1,0 +1,54 @@
+//! The language of the `FT.` commands, and what proxies and shards exchange to answer them (docs/internals/search.md).
+//!
+//! A [`Definition`] describes an index, and the [`IndexList`] names all of them. A request and a definition give a
+//! [`Plan`], which the proxy and each shard derive for themselves. Shards return parts, and the proxy merges them.
+//!
+//! Invariant: an option or a query either has the result that Redis gives, or is refused.
+
+mod allowance;
+mod arguments;
+mod best;
+mod cell;
+mod definition;
+pub mod errors;
+mod expression;
+mod grouping;
+mod hits;
+mod info;
+mod pipeline;
+mod plan;
+pub mod query;
+mod registry;
+mod rows;
+mod steps;
+mod task;
+#[cfg(test)]
+mod tests;
+pub mod text;
+mod vector;
+
+pub use allowance::Allowance;
+pub use best::{Best, Weigh};
+pub use cell::Cell;
+pub use definition::{Definition, Field, FieldFlag, FieldType};
+pub use errors::SearchResult;
+pub use hits::{Hit, Rank, merge_hits};
+pub use info::{IndexCounts, write_info};
+pub use pipeline::{Collector, merge_rows};
+pub use plan::{CursorOptions, Output, Page, Plan, Projection, STEPS_MAX, Source};
+pub use registry::{Change, IndexList, Intent, ListMessage, REGISTRY_KEY, alias_target, limit_of};
+pub use rows::{ResultRow, ResultRows};
+pub use task::{Envelope, Statistics, Task};
+pub use vector::{Metric, VectorOptions};
+
+/// What the tools say that copy only keys.
+pub const INDEXES_NOT_COPIED: &str =
+    "search indexes are not copied; `pontoon indexes ADDRESS` prints the commands that create them";
+/// The most that a proxy worker holds of shards' parts, and a proxy in cursors.
+pub const RESULT_BYTES_MAX: usize = 256 << 20;
+/// The deepest nesting of a query or an expression.
+const DEPTH_MAX: usize = 64;
+/// The longest query, including the parameters that it uses. A request's names and expressions have the same limit.
+const QUERY_BYTES_MAX: usize = 1 << 20;
+/// The largest offset plus limit, and the most neighbours.
+const RESULTS_MAX: usize = 1_000_000;

@@ -1,0 +1,294 @@
+//! Reads the options of `FT.SEARCH` and `FT.AGGREGATE`, and decides what to load from each document.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::arguments::{Arguments, keyword};
+use super::errors::{self, SearchResult};
+use super::query::{Query, Syntax};
+use super::steps::{Aggregation, Step};
+use super::text::Language;
+use super::{Definition, QUERY_BYTES_MAX, RESULTS_MAX};
+
+/// The most work of one search in one shard: about ten seconds.
+pub const STEPS_MAX: u64 = 500_000_000;
+const STEPS_PER_MS: u64 = 50_000;
+pub(super) const DEFAULT_LIMIT: usize = 10;
+/// Twice the fields of the largest index.
+pub(super) const COLUMNS_MAX: usize = 2048;
+
+#[derive(Debug)]
+pub struct Plan {
+    pub query: Query,
+    pub output: Output,
+    pub projection: Projection,
+    /// Whether the scores of words matter, so that the statistics of all shards are needed first.
+    pub needs_scores: bool,
+    pub steps_max: u64,
+}
+
+#[derive(Debug)]
+pub enum Output {
+    Hits(Page),
+    Rows(Aggregation),
+}
+
+/// Which hits `FT.SEARCH` returns.
+#[derive(Debug, Default)]
+pub struct Page {
+    pub offset: usize,
+    pub limit: usize,
+    pub sort: Option<Source>,
+    pub is_descending: bool,
+    pub has_scores: bool,
+    pub has_content: bool,
+}
+
+/// Where a column's value comes from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Source {
+    Key,
+    Score,
+    /// The distance from the vector of `KNN`.
+    Nearest,
+    /// The distance from the centre of this vector range.
+    Range(usize),
+    /// A field of the index, as the document has it.
+    Field(usize),
+    /// The same, as it sorts.
+    Sortable(usize),
+    /// A hash field or a JSON path.
+    Path(Vec<u8>),
+    /// A later step sets it.
+    Computed,
+}
+
+/// The columns of a row.
+#[derive(Debug, Default)]
+pub struct Projection {
+    pub names: Vec<Vec<u8>>,
+    pub sources: Vec<Source>,
+    /// Whether the rest of the document follows them.
+    pub has_rest: bool,
+    numbers: BTreeMap<Vec<u8>, usize>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct CursorOptions {
+    pub count: usize,
+    pub idle_max: Duration,
+}
+
+impl CursorOptions {
+    pub const DEFAULT: Self = Self { count: 1000, idle_max: Duration::from_secs(300) };
+
+    fn take(mut self, arguments: &mut Arguments<'_>) -> SearchResult<Self> {
+        loop {
+            if arguments.accept("COUNT") {
+                self.count = Some(arguments.count("COUNT")?).filter(|count| *count > 0).unwrap_or(self.count);
+            } else if arguments.accept("MAXIDLE") {
+                let idle = Duration::from_millis(arguments.amount("MAXIDLE")? as u64);
+                if !idle.is_zero() {
+                    self.idle_max = idle.min(Self::DEFAULT.idle_max);
+                }
+            } else {
+                return Ok(self);
+            }
+        }
+    }
+
+    /// These options, changed by those of `FT.CURSOR READ`.
+    pub fn with(self, words: &[&[u8]]) -> SearchResult<Self> {
+        let mut arguments = Arguments(words);
+        let options = self.take(&mut arguments)?;
+        arguments.pop().map_or(Ok(options), |word| Err(errors::unsupported(word)))
+    }
+}
+
+impl Projection {
+    pub fn number_of(&self, name: &[u8]) -> Option<usize> {
+        self.numbers.get(name).copied()
+    }
+
+    /// Adds a column, unless there is one with this name. Returns its position.
+    pub(super) fn add(&mut self, name: &[u8], source: Source) -> SearchResult<usize> {
+        if let Some(number) = self.number_of(name) {
+            return Ok(number);
+        }
+        let number = self.names.len();
+        errors::check_limit(number + 1, COLUMNS_MAX, "columns in a result")?;
+        self.numbers.insert(name.to_vec(), number);
+        self.names.push(name.to_vec());
+        self.sources.push(source);
+        Ok(number)
+    }
+
+    /// Adds the columns that `RETURN` or `LOAD` lists.
+    pub(super) fn load(&mut self, mut list: Arguments<'_>, definition: &Definition, distances: &Self) -> SearchResult {
+        while let Some(word) = list.pop() {
+            let path = property(word);
+            let source = match (distances.number_of(path), definition.number_of(path)) {
+                (Some(number), _) => distances.sources[number].clone(),
+                (None, Some(field)) => Source::Field(field),
+                (None, None) if path == b"__key" => Source::Key,
+                (None, None) => Source::Path(path.to_vec()),
+            };
+            self.add(list.alias()?.unwrap_or(path), source)?;
+        }
+        Ok(())
+    }
+
+    /// The distances that a query yields.
+    pub(super) fn of_distances(query: &Query) -> SearchResult<Self> {
+        let mut projection = Self::default();
+        let ranges = query.ranges.iter().enumerate().map(|(number, probe)| (probe, Source::Range(number)));
+        for (probe, source) in ranges.chain(query.nearest.iter().map(|nearest| (&nearest.probe, Source::Nearest))) {
+            if let Some(name) = &probe.name {
+                projection.add(name, source)?;
+            }
+        }
+        Ok(projection)
+    }
+}
+
+/// A column's name without its optional `@`.
+pub(super) fn property(word: &[u8]) -> &[u8] {
+    word.strip_prefix(b"@").unwrap_or(word)
+}
+
+/// Reads the offset and the count of `LIMIT`.
+pub(super) fn take_limit(arguments: &mut Arguments<'_>) -> SearchResult<(usize, usize)> {
+    let offset = arguments.count("LIMIT")?;
+    let limit = arguments.count("LIMIT")?;
+    errors::check_limit(offset.saturating_add(limit), RESULTS_MAX, "results, including those that LIMIT skips")?;
+    if limit == 0 && offset > 0 {
+        return Err(errors::bad_argument("LIMIT", "the offset 0 with the count 0"));
+    }
+    Ok((offset, limit))
+}
+
+/// The options as they were given. They can be resolved only after the query, whose parameters may come last.
+struct Options<'a> {
+    syntax: Syntax<'a>,
+    page: Page,
+    timeout_ms: usize,
+    other_scorer: Option<&'a [u8]>,
+    sort: Option<&'a [u8]>,
+    returned: Option<Arguments<'a>>,
+    steps: Vec<Step<'a>>,
+    cursor: Option<CursorOptions>,
+}
+
+impl<'a> Options<'a> {
+    fn parse(mut arguments: Arguments<'a>, is_aggregation: bool, language: Language) -> SearchResult<Self> {
+        let mut options = Self {
+            syntax: Syntax { is_second_dialect: false, is_verbatim: false, language, parameters: BTreeMap::new() },
+            page: Page { limit: DEFAULT_LIMIT, has_content: true, ..Page::default() },
+            timeout_ms: 0,
+            other_scorer: None,
+            sort: None,
+            returned: None,
+            steps: Vec::new(),
+            cursor: None,
+        };
+        let bytes: usize = arguments.0.iter().map(|word| word.len() + 1).sum();
+        while let Some(word) = arguments.pop() {
+            match (&keyword(word)[..], is_aggregation) {
+                (b"PARAMS", _) => options.add_parameters(arguments.list("PARAMS")?)?,
+                (b"VERBATIM", _) => options.syntax.is_verbatim = true,
+                (b"LANGUAGE", _) => options.syntax.language = Language::parse(&mut arguments)?,
+                (b"DIALECT", _) => {
+                    options.syntax.is_second_dialect = arguments.choice("DIALECT", &[("1", false), ("2", true)])?
+                }
+                (b"TIMEOUT", _) => options.timeout_ms = arguments.count("TIMEOUT")?,
+                (b"SCORER", _) => {
+                    options.other_scorer =
+                        Some(arguments.value("SCORER")?).filter(|name| !name.eq_ignore_ascii_case(b"BM25STD"))
+                }
+                (b"WITHSCORES", false) | (b"ADDSCORES", true) => options.page.has_scores = true,
+                (b"WITHCOUNT", _) => {}
+                (b"NOCONTENT", false) => options.page.has_content = false,
+                (b"RETURN", false) if options.returned.is_some() => {
+                    return Err(errors::bad_argument("RETURN", "only one list"));
+                }
+                (b"RETURN", false) => options.returned = Some(arguments.list("RETURN")?),
+                (b"LIMIT", false) => (options.page.offset, options.page.limit) = take_limit(&mut arguments)?,
+                (b"SORTBY", false) if options.sort.is_some() => {
+                    return Err(errors::bad_argument("SORTBY", "only one field"));
+                }
+                (b"SORTBY", false) => {
+                    options.sort = Some(property(arguments.value("SORTBY")?));
+                    options.page.is_descending = arguments.direction();
+                }
+                (b"WITHCURSOR", true) => options.cursor = Some(CursorOptions::DEFAULT.take(&mut arguments)?),
+                (name, true) => options.steps.push(Step::parse(name, &mut arguments)?),
+                (_, false) => return Err(errors::unsupported(word)),
+            }
+        }
+        let parameter_bytes: usize = options.syntax.parameters.values().map(|value| value.len()).sum();
+        errors::check_limit(bytes - parameter_bytes, QUERY_BYTES_MAX, "bytes in the options of a request")?;
+        match options.other_scorer {
+            Some(name) if !is_aggregation || options.page.has_scores => Err(errors::unsupported_value("SCORER", name)),
+            _ => Ok(options),
+        }
+    }
+
+    fn add_parameters(&mut self, mut list: Arguments<'a>) -> SearchResult {
+        while let Some(name) = list.pop() {
+            if self.syntax.parameters.insert(name, list.value("PARAMS")?).is_some() {
+                return Err(errors::bad_argument("PARAMS", format_args!("`{}` only once", errors::shown(name))));
+            }
+        }
+        Ok(())
+    }
+
+    fn into_page(self, query: &Query, definition: &Definition) -> SearchResult<(Page, Projection)> {
+        let mut page = self.page;
+        let mut projection = Projection::of_distances(query)?;
+        if let Some(name) = self.sort {
+            let distance = projection.number_of(name).map(|number| projection.sources[number].clone());
+            let source = distance.or_else(|| definition.number_of(name).map(Source::Sortable));
+            page.sort = Some(source.ok_or_else(|| errors::unknown_property(name))?);
+        }
+        if let Some(list) = self.returned {
+            page.has_content &= !list.0.is_empty();
+            let distances = std::mem::take(&mut projection);
+            projection.load(list, definition, &distances)?;
+        } else {
+            projection.has_rest = true;
+            if let Some(Source::Sortable(number)) = page.sort {
+                let field = &definition.fields[number];
+                // A whole hash is returned with its numbers as they were written.
+                let source =
+                    if field.name == field.path { Source::Path(field.path.clone()) } else { Source::Field(number) };
+                projection.add(&field.name, source)?;
+            }
+        }
+        Ok((page, projection))
+    }
+}
+
+impl Plan {
+    /// Reads the arguments that follow the index's name.
+    pub fn parse(words: &[&[u8]], is_aggregation: bool, definition: &Definition) -> SearchResult<Self> {
+        let mut arguments = Arguments(words);
+        let text = arguments.value("the query")?;
+        let options = Options::parse(arguments, is_aggregation, definition.language)?;
+        let query = Query::parse(text, definition, &options.syntax)?;
+        let steps_max = match options.timeout_ms as u64 {
+            0 => STEPS_MAX,
+            ms => ms.saturating_mul(STEPS_PER_MS).min(STEPS_MAX),
+        };
+        let is_ranked = !is_aggregation && options.sort.is_none();
+        let needs_scores = !query.words.is_empty() && options.page.limit > 0 && (options.page.has_scores || is_ranked);
+        let (output, projection) = if is_aggregation {
+            let (aggregation, projection) =
+                Aggregation::plan(options.steps, options.page.has_scores, &query, definition)?;
+            (Output::Rows(Aggregation { cursor: options.cursor, ..aggregation }), projection)
+        } else {
+            let (page, projection) = options.into_page(&query, definition)?;
+            (Output::Hits(page), projection)
+        };
+        Ok(Self { query, output, projection, needs_scores, steps_max })
+    }
+}

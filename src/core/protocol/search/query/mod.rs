@@ -1,0 +1,171 @@
+//! Queries, in dialects 1 and 2. `scanner` reads tokens, `parser` combines clauses, and the other files parse one kind
+//! of clause each. Field names and parameters are resolved as they are read.
+
+mod numbers;
+mod parser;
+pub(super) mod scanner;
+mod terms;
+mod vectors;
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use super::text::Language;
+use super::{Definition, SearchResult, VectorOptions};
+
+/// The options of a request that affect how its query is read.
+#[derive(Debug)]
+pub(super) struct Syntax<'a> {
+    pub is_second_dialect: bool,
+    pub is_verbatim: bool,
+    pub language: Language,
+    pub parameters: BTreeMap<&'a [u8], &'a [u8]>,
+}
+
+#[derive(Debug, Default)]
+pub struct Query {
+    pub filter: Clause,
+    /// The distinct words, to which clauses refer by position.
+    pub words: Vec<Word>,
+    /// The same for the centres of vector ranges.
+    pub ranges: Vec<Probe>,
+    pub nearest: Option<Nearest>,
+}
+
+/// The positions of the text fields that a clause searches, in ascending order.
+pub type Scope = Arc<[usize]>;
+
+#[derive(Debug, Default)]
+pub enum Clause {
+    All,
+    #[default]
+    Nothing,
+    And(Vec<Self>),
+    Or(Vec<Self>),
+    Not(Box<Self>),
+    /// It matches everything, and only adds to the score.
+    Optional(Box<Self>),
+    Weighted(f64, Box<Self>),
+    Word {
+        scope: Scope,
+        word: usize,
+    },
+    /// Without words, it matches an empty value.
+    Phrase {
+        scope: Scope,
+        words: Vec<usize>,
+        needle: Needle,
+    },
+    Spelling {
+        scope: Scope,
+        pattern: Pattern,
+    },
+    /// `exact` is sorted.
+    Tags {
+        field: usize,
+        exact: Vec<Vec<u8>>,
+        patterns: Vec<Pattern>,
+    },
+    Numbers {
+        field: usize,
+        range: RangeInclusive<f64>,
+    },
+    Circle {
+        field: usize,
+        longitude: f64,
+        latitude: f64,
+        radius_m: f64,
+    },
+    Missing {
+        field: usize,
+    },
+    Near {
+        range: usize,
+        radius: f32,
+    },
+}
+
+/// Terms as a row has them: each between two [delimiters](super::text::TERM_END).
+#[derive(Clone, Debug)]
+pub struct Needle(Vec<u8>);
+
+impl Needle {
+    fn of(terms: &[u8]) -> Self {
+        let end = &[super::text::TERM_END][..];
+        Self([end, terms, end].concat())
+    }
+
+    pub fn delimited(&self) -> &[u8] {
+        &self.0
+    }
+
+    pub fn term(&self) -> &[u8] {
+        &self.0[1..self.0.len() - 1]
+    }
+}
+
+#[derive(Debug)]
+pub struct Word {
+    spelling: Needle,
+    /// `None` if the word matches only itself.
+    stem: Option<Needle>,
+    /// Whether a search for the stem finds this spelling too.
+    is_found_by_stem: bool,
+}
+
+/// Which of a text field's two lists a term is in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Form {
+    Spelling,
+    Stem,
+}
+
+impl Word {
+    /// The terms that count as this word in a field. No word of a document is found by two of them.
+    pub fn forms(&self, field_has_stems: bool) -> impl Iterator<Item = (Form, &Needle)> {
+        let stem = self.stem.as_ref().filter(|_| field_has_stems);
+        let spelling = (stem.is_none() || !self.is_found_by_stem).then_some((Form::Spelling, &self.spelling));
+        stem.into_iter().flat_map(|stem| [(Form::Spelling, stem), (Form::Stem, stem)]).chain(spelling)
+    }
+}
+
+#[derive(Debug)]
+pub enum Pattern {
+    Prefix(Vec<u8>),
+    Suffix(Vec<u8>),
+    Infix(Vec<u8>),
+    Wildcard(Vec<Wild>),
+    Fuzzy { word: String, distance: usize },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wild {
+    Any,
+    One,
+    Byte(u8),
+}
+
+/// A vector to which a field's vectors are compared.
+#[derive(Debug)]
+pub struct Probe {
+    pub field: usize,
+    pub options: VectorOptions,
+    /// Little-endian `f32`.
+    pub vector: Vec<u8>,
+    /// What results call the distance.
+    pub name: Option<Vec<u8>>,
+}
+
+/// `KNN`.
+#[derive(Debug)]
+pub struct Nearest {
+    pub count: usize,
+    pub probe: Probe,
+}
+
+impl Query {
+    pub(super) fn parse(text: &[u8], definition: &Definition, syntax: &Syntax<'_>) -> SearchResult<Self> {
+        parser::Parser::new(text, definition, syntax)?.parse()
+    }
+}
