@@ -224,6 +224,14 @@ groups:
           summary: "The filters of {{ $labels.instance }} do not fit its block cache"
           page: docs/alerts/cache-small.md
 
+      - alert: index-incomplete
+        expr: count by (cluster, instance) (pontoon_node_index_deferred > 0 or pontoon_node_indexes_failed > 0)
+        for: 5m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot complete its search indexes, so searches are slower"
+          page: docs/alerts/index-incomplete.md
+
       # Six hours smooth out snapshots, the last hour confirms that the trend continues, and a new node has no trend
       # yet. The forecast is ignored while the log causes most of the growth, because the node can free that space.
       - alert: disk-fills

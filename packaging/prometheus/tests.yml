@@ -345,6 +345,24 @@ tests:
           - { labels: '{alertname="thrashing", cluster="x", instance="n1"}', value: 1 }
           - { labels: '{alertname="cache-small", cluster="x", instance="n1"}', value: 1 }
 
+  - name: an index that lacks memory or has failed is one alert for its node, unless it recovers soon
+    interval: 30s
+    input_series:
+      - { series: 'pontoon_node_index_deferred{cluster="x", instance="full", shard="a"}', values: 7x20 0x20 }
+      - { series: 'pontoon_node_index_deferred{cluster="x", instance="full", shard="b"}', values: 3x20 0x20 }
+      - { series: 'pontoon_node_indexes_failed{cluster="x", instance="full", shard="a"}', values: 0x40 }
+      - { series: 'pontoon_node_index_deferred{cluster="x", instance="failed", shard="a"}', values: 0x40 }
+      - { series: 'pontoon_node_indexes_failed{cluster="x", instance="failed", shard="a"}', values: 1x20 0x20 }
+      - { series: 'pontoon_node_index_deferred{cluster="x", instance="brief", shard="a"}', values: 7x6 0x34 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 4m }
+      - { expr: *firing, eval_time: 15m }
+      - expr: *ever
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="index-incomplete", cluster="x", instance="full"}', value: 1 }
+          - { labels: '{alertname="index-incomplete", cluster="x", instance="failed"}', value: 1 }
+
   - name: a poison entry is reported at once, and as one alert until it is gone
     interval: 30s
     input_series:
