@@ -1,0 +1,75 @@
+#!/usr/bin/env python3
+"""Rates, memory, rebuild time and recall of search, each as a ratio with its goal and its floor.
+
+Pontoon is one node with one engine thread and four shards, behind a proxy with one worker. It holds a million
+documents, or 100,000 vectors of 768 dimensions. The two sides of a timed ratio alternate, and the median round counts.
+
+Needs Linux, redis-benchmark, and `pip install redis numpy faiss-cpu`. The first run of `text` or `recall` also needs
+Princeton University's WordNet 3.0 (Debian's wordnet-base). That of `recall` downloads all-MiniLM-L6-v2, and needs
+`pip install onnxruntime huggingface-hub 'tokenizers>=1'`. Text and embeddings are cached in target/search-bench.
+
+Exits with 1 if a measurement failed. A missed target is only printed.
+
+environment:
+  PONTOON          the program to measure (target/release/pontoon)
+  REDIS_BENCHMARK  the load generator (redis-benchmark)
+  WORDNET          the directory that has data.noun (/usr/share/wordnet)
+"""
+
+import argparse
+import shutil
+import signal
+import subprocess
+import sys
+
+import redis
+from cluster import PONTOON
+from documents import rebuild, tags, text, writes
+from targets import HEADER, Options
+from vectors import knn, recall
+
+GROUPS = {group.__name__: group for group in [tags, writes, rebuild, text, knn, recall]}
+
+
+def parse_arguments() -> tuple[list[str], Options]:
+    parser = argparse.ArgumentParser(
+        description=__doc__,
+        epilog="groups:\n" + "\n".join(f"  {name:9}{group.__doc__}" for name, group in GROUPS.items()),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("groups", nargs="*", metavar="GROUP", default=list(GROUPS), help="the groups to run (all)")
+    parser.add_argument("--scale", type=float, default=1, help="multiplies sizes and times; 0.01 is a smoke run (1)")
+    parser.add_argument("--rounds", type=int, default=3, help="rounds of each timed ratio (3)")
+    parser.add_argument("--pipeline", type=int, default=16, help="the depth on redis-benchmark's 16 connections (16)")
+    arguments = parser.parse_args()
+    if unknown := [name for name in arguments.groups if name not in GROUPS]:
+        parser.error(f"unknown group {unknown[0]}: choose from {', '.join(GROUPS)}")
+    options = Options(arguments.scale, arguments.rounds, arguments.pipeline)
+    if min(options) <= 0:
+        parser.error("--scale, --rounds and --pipeline must be positive")
+    return arguments.groups, options
+
+
+def main() -> int:
+    groups, options = parse_arguments()
+    if not shutil.which(PONTOON):
+        sys.exit(f"cannot run {PONTOON}: set PONTOON to the program's path")
+    # Exiting through an exception stops the servers and removes their files.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    print(subprocess.check_output([PONTOON, "--version"], text=True).strip())
+    if options.scale != 1:
+        print(f"The scale is {options.scale:g}. The targets apply only at 1.")
+    print(HEADER, flush=True)
+    status = 0
+    for name in groups:
+        try:
+            for result in GROUPS[name](options):
+                print(result, flush=True)
+        except (ImportError, OSError, RuntimeError, subprocess.SubprocessError, redis.RedisError) as error:
+            print(f"{name} failed: {error}", flush=True)
+            status = 1
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main())
