@@ -1,6 +1,7 @@
 """The processes of one layout, and what Pontoon and the Redis control have in common."""
 
 import contextlib
+import dataclasses
 import random
 import socket
 import subprocess
@@ -10,6 +11,16 @@ from balancer import HOST
 
 # Below the ephemeral range, so that no client takes the port of a server that is down.
 PORTS = iter(range(random.randrange(12_000, 30_000), 32_000))
+EVENTS = ("leader", "reshard", "restart", "depart", "crash", "hang", "join", "move", "idle")
+
+
+@dataclasses.dataclass
+class Layout:
+    events: tuple = EVENTS
+    control: bool = False
+    announced: bool = False
+    replica_port: bool = False
+    replicas: int = 3
 
 
 def free_port():
