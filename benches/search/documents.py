@@ -19,8 +19,7 @@ HASH_BYTES = 200
 SCHEMA = "id TAG group TAG price NUMERIC"
 # Numbers have 12 digits, like redis-benchmark's __rand_int__.
 FIELDS = b"id %012d group %012d price %012d"
-# Fills a hash's names and values up to HASH_BYTES. A value above 64 bytes would end its compact encoding, which would
-# make the index look smaller in comparison.
+# Fills a hash's names and values up to HASH_BYTES.
 PADDING = b" a %b b %b c %b" % (b"x" * 50, b"y" * 50, b"z" * 49)
 GROUPS = 100
 READ_SECONDS = 1.5
