@@ -39,7 +39,7 @@ jobs:
           - { arch: amd64, runner: ubuntu-24.04 }
           - { arch: arm64, runner: ubuntu-24.04-arm }
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    timeout-minutes: 120
     # The program needs the C library that it was built with, or a newer one. Debian 12 is also the image's base.
     container:
       image: rust:1.95-bookworm
