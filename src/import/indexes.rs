@@ -157,6 +157,10 @@ impl ServerIndex {
 
 /// Creates a server's indexes in the cluster, and records each that is left out. It can be repeated.
 pub fn copy_indexes(job: &ImportJob, master: &RedisMaster) -> Result<()> {
+    // Only database 0 can have indexes.
+    if !job.wants_database(0) {
+        return Ok(());
+    }
     let read = |connection: &mut RespConnection| {
         // A user that may not search is no obstacle if the server has no such module.
         connection.push(&["INFO", "modules"]);

@@ -202,6 +202,18 @@ mod tests {
     }
 
     #[test]
+    fn a_node_gets_no_leader_while_it_builds_its_indexes_after_a_start() {
+        let catalog = catalog();
+        let transfers = |has_cold_indexes| {
+            let led = (0..2).map(|shard| leads(&catalog, shard, "n1", 6, &["n2"])).collect();
+            let mut reports = reports(vec![("n1", led)]);
+            reports.insert(NodeName::new("n2"), LeadersReport { has_cold_indexes, ..LeadersReport::default() });
+            Placement::of(&Leaders::of(&catalog, &reports).situation, Weigh::Leaders).transfers.len()
+        };
+        assert_eq!([transfers(false), transfers(true)], [1, 0]);
+    }
+
+    #[test]
     fn leaders_go_to_the_leader_zones_while_a_node_there_can_lead() {
         let mut catalog = catalog();
         catalog.nodes.iter_mut().for_each(|(name, node)| node.zone = Some(name.to_string()));

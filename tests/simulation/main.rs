@@ -216,7 +216,7 @@ fn judge(world: &mut World, clients: &mut Clients) -> Report {
     clients.consumers.check(|key, words| ask(world, key, words));
     clients.staff.check(world, |words| ask_in(world, 0, words));
     clients.pipelines.check(|words| ask_in(world, 0, words));
-    clients.searchers.check();
+    clients.searchers.check(world.now_us + 1, |words| ask_in(world, 0, words));
     clients.payers.check(|words| ask_in(world, 0, words));
     let report = report(world, clients);
     if world.catalog.memory.config.policy.evicts() {

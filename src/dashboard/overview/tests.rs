@@ -201,6 +201,18 @@ fn replica_of_a(gathered: &mut Gathered, node: usize) -> &mut crate::protocol::i
     &mut gathered.answers[node].report.as_mut().unwrap().replicas[1]
 }
 
+#[test]
+fn an_index_is_a_trouble_only_if_it_cannot_be_completed() {
+    let mut gathered = cluster(1, &["n1", "n2", "n3"]);
+    replica_of_a(&mut gathered, 0).activity.indexes.get_or_insert_default().stale_slots = 5;
+    replica_of_a(&mut gathered, 1).activity.indexes.get_or_insert_default().deferred = 1;
+    replica_of_a(&mut gathered, 2).activity.indexes.get_or_insert_default().failed = 1;
+    assert_eq!(
+        kinds(&gathered, &insights(&["n1", "n2", "n3"], |_, _| {})),
+        ["index-incomplete n2", "index-incomplete n3"]
+    );
+}
+
 /// The first lines, each as one.
 fn lines(gathered: &Gathered, insights: &Insights) -> String {
     TextSheet::new(400).overview(&overview(gathered, insights, &mut Onsets::default(), NOW_MS), "").text()

@@ -6,9 +6,9 @@ use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Call, help};
-use crate::frontend::PortRole;
 use crate::frontend::routing::cluster_map::{ClusterMap, ClusterNode, ClusterShard, Presence};
 use crate::frontend::routing::masters::ClusterClients;
+use crate::frontend::{Backend, ClientId, Frontend, PortRole};
 use crate::protocol::errors;
 use crate::protocol::internal::roster::RosterEntry;
 use crate::topology::SLOT_COUNT;
@@ -16,6 +16,19 @@ use crate::topology::slot::redis_cluster_slot;
 
 const NOT_CHANGED: &str = "ERR the cluster is not changed by CLUSTER commands: edit shards.toml";
 const OTHER_SLOTS: &str = "ERR keys are not kept by the slots of Redis Cluster: use SCAN";
+
+impl<B: Backend> Frontend<B> {
+    /// The slots for which a cluster client sends its requests to this proxy.
+    pub fn own_cluster_slots(&self, id: ClientId) -> Option<RangeInclusive<usize>> {
+        let roster = self.backend.roster(self.env.now())?;
+        let process = self.env.process();
+        let state = self.env.server_state();
+        let local = self.clients[id].local_ip();
+        let own =
+            state.own_machine.entry(&state.cluster, &process.constant.run_id, process.is_draining(), local, roster);
+        ClusterMap::new(&state.cluster, &own, local, roster, &[]).own().slots.clone()
+    }
+}
 
 impl<'b> Call<'_, 'b> {
     pub(super) fn asking(&mut self) {

@@ -244,6 +244,12 @@ impl<B: Backend> Frontend<B> {
         skipped
     }
 
+    /// Whether a request's reply would be sent at once.
+    pub fn is_sent_next(&self, key: RequestKey) -> bool {
+        let client = &self.clients[self.requests[key].client];
+        client.is_next(key) && client.output.is_empty()
+    }
+
     /// Whether a reply that has arrived may be kept. The reserve is for those that can be sent at once, and for those of writes, which
     /// hold up their shards until they are received.
     pub fn room_for_reply(&self, key: RequestKey, bytes: usize) -> ReplyRoom {
@@ -256,7 +262,7 @@ impl<B: Backend> Frontend<B> {
             Answer::Part(whole) => (whole, self.request_bytes(whole)),
             _ => (key, 0),
         };
-        let is_next = client.is_next(whole) && client.output.is_empty();
+        let is_next = self.is_sent_next(whole);
         // A later round of an earlier search may be queued behind it. Asking for it again would hold that up for ever.
         let precedes_search = !is_next && client.output.is_empty() && client.is_searching(&self.requests);
         let mark = if is_next || request.write || precedes_search { Mark::Reserve } else { Mark::Full };

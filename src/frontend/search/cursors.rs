@@ -1,6 +1,7 @@
 //! The rows that clients have yet to read with `FT.CURSOR`. Any connection of the same user to this proxy may read them.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -9,6 +10,7 @@ use crate::net::Moment;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::search::{CursorOptions, Definition, ResultRows, SearchResult, Weigh, errors};
 use crate::random::Random;
+use crate::topology::slot::redis_cluster_slot;
 
 /// JavaScript clients read an ID as a double.
 const ID_BITS: u32 = f64::MANTISSA_DIGITS;
@@ -26,6 +28,13 @@ pub struct Cursor {
 }
 
 impl Cursor {
+    /// Endless random IDs. go-redis's cluster client routes `FT.CURSOR` by the slot of the ID, so they are in `slots`.
+    pub fn ids(slots: Option<RangeInclusive<usize>>, random: &mut Random) -> impl Iterator<Item = u64> {
+        let slot_of = |id: u64| usize::from(redis_cluster_slot(id.to_string().as_bytes()));
+        std::iter::repeat_with(|| random.next() >> (u64::BITS - ID_BITS))
+            .filter(move |id| *id != 0 && slots.as_ref().is_none_or(|slots| slots.contains(&slot_of(*id))))
+    }
+
     fn bytes(&self) -> usize {
         CURSOR_BYTES + self.rows.heap_bytes()
     }
@@ -66,15 +75,15 @@ impl Cursors {
         &self,
         mut cursor: Cursor,
         bytes_max: usize,
-        random: &mut Random,
+        mut ids: impl Iterator<Item = u64>,
         reply: &mut ReplyWriter<'_>,
     ) -> SearchResult {
         let mut by_id = self.lock();
         if cursor.outlasts_next_page() && self.bytes() + cursor.bytes() > bytes_max {
             return Err(errors::CURSORS_FULL.into());
         }
-        let mut ids = std::iter::repeat_with(|| random.next() >> (u64::BITS - ID_BITS));
-        let id = ids.find(|id| *id != 0 && !by_id.contains_key(id)).expect("the IDs never end");
+
+        let id = ids.find(|id| !by_id.contains_key(id)).expect("the IDs never end");
         if cursor.write_page(id, reply) {
             self.bytes.fetch_add(cursor.bytes(), Relaxed);
             by_id.insert(id, cursor);

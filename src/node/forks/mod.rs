@@ -13,7 +13,7 @@ mod reads;
 use bytes::Bytes;
 
 pub(super) use queue::ForkQueue;
-pub(super) use reads::{BehindSlowRead, ForkedRead, ReadResult, SlowReads, parse_read};
+pub(super) use reads::{BehindSlowRead, ForkedRead, ForkedSearch, ReadResult, SlowReads, parse_read};
 
 use super::limits::fork_pool::{ForkPool, Tenancy};
 use super::machine::{EntryOutcome, Machine, MachineError};
@@ -96,7 +96,7 @@ impl ForkJob {
     }
 
     pub const fn is_search(&self) -> bool {
-        matches!(&self.task, Task::Read(read) if read.is_search)
+        matches!(&self.task, Task::Read(read) if read.search.is_some())
     }
 
     pub const fn is_build(&self) -> bool {

@@ -4,8 +4,9 @@
 //! refused if the read is. Otherwise a retry of the read could show a write that was sent after it (C9).
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
-use crate::keyspace::{Garbage, Keyspace, Read, ReadAt, ReadError, ScriptCounts, contained};
+use crate::keyspace::{Garbage, Keyspace, Read, ReadAt, ReadError, ScriptCounts, SearchStop, contained};
 use crate::memory_hook;
 use crate::net::Moment;
 use crate::node::answers::Ticket;
@@ -14,10 +15,13 @@ use crate::node::reads::WaitingRead;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::coverage::{self, SlotRuns};
 use crate::protocol::resp::request::{Args, Span, parse_array};
+use crate::protocol::{deadlines, errors, search};
 use crate::topology::LogIndex;
 
 /// The most reads that wait for a thread.
 const WAITING_MAX: usize = 64;
+/// A fork keeps replaced data alive. So while the container is nearly full, a search may last only this long.
+const SHORT_SEARCH_MAX: Duration = Duration::from_secs(1);
 
 /// Parses the body of a read. If it `covers` all keys, it starts with the slots to cover.
 #[inline]
@@ -33,14 +37,29 @@ pub fn parse_read<'a>(body: &'a [u8], covers: bool, spans: &'a mut Vec<Span>) ->
     Some((wanted, Args::new(body, spans)))
 }
 
+/// The engine's hold on a search that has a fork.
+#[derive(Clone, Debug)]
+pub struct ForkedSearch {
+    ticket: Ticket,
+    since: Moment,
+    deadline: Moment,
+    stop: SearchStop,
+}
+
+impl ForkedSearch {
+    pub fn new(ticket: Ticket, since: Moment, deadline: Moment) -> Self {
+        Self { ticket, since, deadline, stop: SearchStop::default() }
+    }
+}
+
 /// A read, and a fork of the state at which it would have run.
 pub struct ForkedRead {
     pub ticket: Ticket,
-    /// It must start by then. Once it has started, it is answered however long it takes.
+    /// It must start by then. Once it has started, it is answered however long it takes, unless it is a search.
     pub deadline: Moment,
     pub body: Vec<u8>,
     pub covers: bool,
-    pub is_search: bool,
+    pub search: Option<ForkedSearch>,
     pub after_writes: bool,
     pub at: ReadAt,
     pub state: Box<Keyspace>,
@@ -66,10 +85,12 @@ impl ForkedRead {
         let Self { ticket, index, after_writes, at, .. } = self;
         let (mut spans, mut reply, mut outcome) = (Vec::new(), Vec::new(), Ok(Read::Answered));
         if let Some((wanted, args)) = parse_read(&self.body, self.covers, &mut spans) {
+            SearchStop::watch(self.search.take().map(|search| search.stop));
             let read = contained(|| match wanted {
                 None => self.state.read_blocking(args, at, &mut reply),
                 Some(wanted) => self.state.read_covering_blocking(&wanted, args, at, &mut reply),
             });
+            SearchStop::watch(None);
             // The engine copies the reply to its connection.
             let read = read.and_then(|read| contained(|| memory_hook::before_copy(&reply)).map(|()| read));
             match read {
@@ -122,7 +143,7 @@ pub struct SlowReads {
     waiting: VecDeque<Box<ForkedRead>>,
     running: usize,
     /// The searches among those. They get at most half of the threads.
-    running_searches: Vec<Ticket>,
+    running_searches: Vec<ForkedSearch>,
     threads: usize,
     /// Forks that will not run. They may hold the last reference to much data.
     dropped: VecDeque<Box<ForkedRead>>,
@@ -166,7 +187,7 @@ impl SlowReads {
     }
 
     fn may_start(&self, read: &ForkedRead) -> bool {
-        !read.is_search || self.running_searches.len() < self.threads / 2
+        read.search.is_none() || self.running_searches.len() < self.threads / 2
     }
 
     /// Whether a read of this request's client is among those that get no thread in this turn.
@@ -211,9 +232,7 @@ impl SlowReads {
             return None;
         }
         let read = self.waiting.remove(self.waiting.iter().position(|read| self.may_start(read))?)?;
-        if read.is_search {
-            self.running_searches.push(read.ticket);
-        }
+        self.running_searches.extend(read.search.clone());
         self.running += 1;
         Some(read)
     }
@@ -221,8 +240,19 @@ impl SlowReads {
     /// Ends a read that has run. Returns what waits behind it, unless the read has been refused meanwhile.
     pub fn finish(&mut self, ticket: &Ticket) -> Option<ClientQueue<BehindSlowRead>> {
         self.running -= 1;
-        self.running_searches.retain(|it| it != ticket);
+        self.running_searches.retain(|it| it.ticket != *ticket);
         self.parked.remove(ClientKey::of(ticket))
+    }
+
+    /// Stops the searches that nobody waits for, and the long ones if memory is short.
+    pub fn review_searches(&self, now: Moment, is_memory_short: bool, is_abandoned: impl Fn(Ticket) -> bool) {
+        for it in self.running_searches.iter().chain(self.waiting.iter().flat_map(|read| &read.search)) {
+            if now >= it.deadline + deadlines::LONGEST || is_abandoned(it.ticket) {
+                it.stop.stop(search::errors::TIMEOUT);
+            } else if is_memory_short && now.since(it.since) >= SHORT_SEARCH_MAX {
+                it.stop.stop(errors::WORKING_MEMORY);
+            }
+        }
     }
 
     /// Removes the matching reads that have no thread yet. Returns each one's ticket, and those that waited behind it.
@@ -252,15 +282,15 @@ mod tests {
     use crate::protocol::resp::request::request_of;
     use crate::topology::{Epoch, LogTime, Selection, ShardId, Slot};
 
-    #[test]
-    fn a_read_that_is_stopped_for_memory_frees_its_reply() {
+    fn large_read() -> ForkedRead {
         let (time, selection) = (LogTime(1), Selection::DEFAULT);
         let mut state = Box::new(Keyspace::new(1));
         state.own(Slot::of_key(b"k"), Epoch(1));
         let request = &request_of(&[&b"SET"[..], b"k", &vec![0; memory_hook::STEP_BYTES]]);
         let write = Entry::Write { time, seed: 0, resp3: false, identity: None, seen: 0, selection, request };
         state.apply_blocking(&write, &mut Vec::new()).unwrap();
-        let read = ForkedRead {
+        ForkedRead {
+            search: None,
             ticket: Ticket {
                 connection: 0,
                 connection_generation: 0,
@@ -276,7 +306,37 @@ mod tests {
             at: ReadAt { clock: time, resp3: false, selection },
             state,
             index: LogIndex(1),
+        }
+    }
+
+    #[test]
+    fn a_search_is_stopped_if_it_is_abandoned_or_overdue_or_long_in_a_full_container() {
+        let reply_after = |seconds, is_memory_short, is_abandoned| {
+            let mut read = ForkedRead { covers: true, body: Vec::new(), ..large_read() };
+            read.search = Some(ForkedSearch::new(read.ticket, Moment::default(), read.deadline));
+            coverage::put(&mut read.body, &SlotRuns::all());
+            read.body.extend(request_of(&[&b"FT.INFO"[..], b"i", b""]));
+            let mut reads = SlowReads::new(2);
+            reads.add(read);
+            let read = reads.start(&mut Garbage::default()).unwrap();
+            reads.review_searches(Moment::at(Duration::from_secs(seconds)), is_memory_short, |_| is_abandoned);
+            String::from_utf8_lossy(&read.run().reply).into_owned()
         };
+        // One that is not stopped gets as far as its missing definition.
+        for (reply, error) in [
+            (reply_after(0, false, true), search::errors::TIMEOUT),
+            (reply_after(30, false, false), search::errors::TIMEOUT),
+            (reply_after(1, true, false), errors::WORKING_MEMORY),
+            (reply_after(0, true, false), search::errors::MALFORMED),
+            (reply_after(29, false, false), search::errors::MALFORMED),
+        ] {
+            assert!(reply.contains(error), "{reply}");
+        }
+    }
+
+    #[test]
+    fn a_read_that_is_stopped_for_memory_frees_its_reply() {
+        let read = large_read();
         memory_hook::set(Some(|_| std::panic::panic_any(memory_hook::SHORTAGE)));
         let reply = read.run().reply;
         memory_hook::set(None);

@@ -577,7 +577,7 @@ impl Replica {
     pub(super) fn tick(&mut self, tick: &Tick<'_>, turn: &mut Turn<'_>) {
         self.reads.tick(self.log.group(), tick.leases, turn.now, turn.wall);
         self.writes.pace_writers(tick.spool_bytes, &self.log, turn.now);
-        self.tick_forks(turn.now);
+        self.tick_forks(turn);
         if tick.has_disk || self.is_tiered() {
             self.tick_tier(tick, turn);
         }

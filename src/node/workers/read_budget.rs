@@ -11,6 +11,8 @@ const TURN_MAX: Duration = Duration::from_millis(50);
 const EXPENSIVE_MIN: Duration = Duration::from_millis(1);
 /// Maximum number of reads between two clock checks.
 const INTERVAL_MAX: u32 = 16;
+/// A refusal is cheap, so the read after it gets a chance. After this many in a turn, none does.
+const REFUSALS_MAX: u32 = 8;
 
 /// The time budget for the reads of one turn. Without a clock it admits every read.
 #[derive(Default)]
@@ -19,6 +21,7 @@ pub struct ReadBudget {
     /// Reads to admit before the next clock check.
     unchecked: u32,
     interval: u32,
+    refusals: u32,
     /// The first and the latest clock check of this turn.
     looks: Option<(Moment, Moment)>,
 }
@@ -31,6 +34,7 @@ impl ReadBudget {
     /// Resets the budget at the end of a turn.
     pub const fn renew(&mut self) {
         (self.unchecked, self.interval, self.looks) = (1, 0, None);
+        self.refusals = 0;
     }
 
     /// Whether the next read is executed in this turn.
@@ -45,6 +49,9 @@ impl ReadBudget {
 
     #[inline(never)]
     fn check(&mut self) -> bool {
+        if self.refusals == REFUSALS_MAX {
+            return false;
+        }
         let now = self.clock.as_ref().map_or_else(Moment::default, Clock::now);
         let (first, latest) = self.looks.unwrap_or((now, now));
         self.looks = Some((first, now));
@@ -52,6 +59,7 @@ impl ReadBudget {
         let is_cheap = now.since(latest) < EXPENSIVE_MIN;
         self.unchecked = if is_cheap { self.interval } else { 0 };
         self.interval = if is_cheap { (self.interval * 4 + 3).min(INTERVAL_MAX) } else { 0 };
+        self.refusals += u32::from(is_spent);
         !is_spent
     }
 }
@@ -89,6 +97,8 @@ mod tests {
             budget.renew();
             assert_eq!(admitted(&mut budget, 10_000), 6);
             assert_eq!(admitted(&mut budget, 2), 1000);
+            let of_many_clients: usize = (0..100).map(|_| admitted(&mut budget, 10_000)).sum();
+            assert!(of_many_clients <= 30, "{of_many_clients}");
         }
     }
 }

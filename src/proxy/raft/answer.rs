@@ -153,7 +153,7 @@ impl Frontend<RaftShards> {
             }
         }
         let left = self.requests[whole].backend.cover.as_ref().map_or(0, |cover| cover.slots_left());
-        if let Some(run) = self.backend.searches.remove(whole) {
+        if let Some(run) = self.backend.searches.end_step(whole) {
             return self.continue_search(whole, run, left);
         }
         if matches!(self.requests[whole].command.id(), CommandId::FlushAll | CommandId::FlushDb) {

@@ -32,7 +32,7 @@ impl Frontend<RaftShards> {
     /// Drops a complete reply if there is no memory to keep it. Returns whether it did.
     #[inline(never)]
     pub(super) fn turns_reply_away(&mut self, key: RequestKey, head: ReplyHead, bytes: usize) -> bool {
-        let room = self.room_for_reply(key, bytes);
+        let room = self.room_for_search(key, bytes, self.room_for_reply(key, bytes));
         if room != ReplyRoom::Now {
             self.miss_reply(key, head, bytes, room);
         }

@@ -217,7 +217,7 @@ impl Frontend<RaftShards> {
                 self.leave_queue(key);
             }
             State::Waiting | State::Refused => self.leave_queue(key),
-            State::Scattered => drop(self.backend.searches.remove(key)),
+            State::Scattered => _ = self.backend.searches.remove(key),
             State::Ready | State::Free => {}
         }
         self.backend.large_replies.note_abandoned(&self.requests[key]);

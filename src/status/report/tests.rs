@@ -466,6 +466,26 @@ fn a_key_is_where_its_slots_owner_is() {
 }
 
 #[test]
+fn no_other_node_may_stop_while_a_replica_builds_its_indexes_after_a_start() {
+    let catalog = catalog();
+    let roles = [("n1", Role::Leader), ("n2", Role::Follower), ("n3", Role::Follower)];
+    let mut answers = roles.map(|(node, role)| answered(&catalog, node, role, 3, 90, 90)).to_vec();
+    let indexes = &mut answers[2].report.as_mut().unwrap().replicas[0].activity.indexes;
+    indexes.get_or_insert_default().is_cold = true;
+    let gathered = Gathered { doubt: None, answers, catalog: Some(catalog.clone()) };
+    let is_needed = |node| {
+        crate::status::upgrade::needed_by(
+            &gathered,
+            &gathered.suspects(),
+            &catalog.data_shards()[0],
+            &NodeName::new(node),
+        )
+        .is_some()
+    };
+    assert_eq!(["n1", "n2", "n3"].map(is_needed), [true, true, false]);
+}
+
+#[test]
 fn no_node_may_stop_while_a_new_replica_depends_on_the_old_members() {
     let catalog = catalog();
     let needed = |third: Role, is_joint: bool| {

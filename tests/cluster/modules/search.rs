@@ -99,6 +99,7 @@ fn an_index_and_its_cursors_answer_only_those_who_may_read_all_its_keys() {
         "
         AUTH split x -> OK
         FT.INFO items -> NOPERM
+        FT.ALTER items SCHEMA ADD kind TAG -> NOPERM
         AUTH viewer x -> OK
         FT.SEARCH current * LIMIT 0 0 -> [3]
         FT.DROPINDEX current -> NOPERM",
@@ -110,6 +111,23 @@ fn an_index_and_its_cursors_answer_only_those_who_may_read_all_its_keys() {
         format!("FT.CURSOR READ items {}", page.strip_prefix("[[3 [n 0] [n 1]] ").expect(&page).trim_end_matches(']'));
     assert_eq!(ask(owner, &read), "Cursor not found");
     assert_eq!(ask_all(viewer, &[&read, &read]), ["[[1 [n 2]] 0]", "Cursor not found"]);
+    cluster.end();
+}
+
+#[test]
+fn a_cursor_is_in_a_cluster_slot_of_its_proxy() {
+    let mut cluster = Cluster::start_patient(1, &[&[1]], &[]);
+    cluster.start_proxy(&[]);
+    let client = &mut cluster.connect();
+    fill(client, 3);
+    until_true("the proxies share the slots", || ask(client, "CLUSTER INFO").contains("cluster_size:2"));
+    let has_first_half =
+        ask(client, "CLUSTER NODES").lines().any(|line| line.contains("myself") && line.ends_with(" 0-8191"));
+    for page in ask_all(client, &["FT.AGGREGATE items * WITHCURSOR COUNT 1"; 20]) {
+        let id = page.trim_end_matches(']').rsplit(' ').next().unwrap();
+        let slot: u16 = ask(client, &format!("CLUSTER KEYSLOT {id}")).parse().unwrap();
+        assert_eq!(slot < 8192, has_first_half, "{page}");
+    }
     cluster.end();
 }
 

@@ -201,8 +201,10 @@ impl Searchers {
         }
     }
 
-    pub fn check(&self) {
-        for Document { key, history, writes, absences } in &self.documents {
+    pub fn check(&mut self, now_us: u64, ask: impl Fn(&[&str]) -> Reply) {
+        for Document { key, history, writes, absences } in &mut self.documents {
+            let last = Outcome::Done(ask(&["HGET", key, "value"]));
+            history.push(Operation::strong(self.last_number + 1, now_us, now_us + 1, Register::Get, last));
             register::check(history).unwrap_or_else(|violation| panic!("{key}: {violation}"));
             for (start_us, end_us) in absences {
                 let is_replaced = |write: &Written| {

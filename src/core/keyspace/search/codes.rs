@@ -37,7 +37,7 @@ pub struct Codes {
 
 /// A query's offset, with each element rounded to `lowest + step * level`.
 struct Rounded {
-    planes: Vec<[u64; PLANES]>,
+    planes: [Vec<u64>; PLANES],
     lowest: f32,
     step: f32,
     sum: f32,
@@ -162,10 +162,9 @@ impl Rounded {
         let lowest = offset.iter().copied().reduce(f32::min)?;
         let step = (offset.iter().copied().reduce(f32::max)? - lowest) / ((1 << PLANES) - 1) as f32;
         let levels = Vec::from_iter(offset.iter().map(|element| ((element - lowest) / step).round() as u8));
-        let planes = levels
-            .chunks(WORD_BITS)
-            .map(|chunk| std::array::from_fn(|plane| bits_of(chunk, |level| level >> plane & 1 == 1)))
-            .collect();
+        let planes = std::array::from_fn(|plane| {
+            levels.chunks(WORD_BITS).map(|chunk| bits_of(chunk, |level| level >> plane & 1 == 1)).collect()
+        });
         let sum: f32 = levels.iter().map(|level| lowest + step * f32::from(*level)).sum();
         sum.is_finite().then_some(Self { planes, lowest, step, sum })
     }
@@ -174,14 +173,14 @@ impl Rounded {
     fn estimate(&self, code: &[u8]) -> f32 {
         let (head, signs) = code.split_at(HEAD_BYTES);
         let [norm, factor, positives] = std::array::from_fn(|at| f32::from_le_bytes(head.as_chunks().0[at]));
-        let mut counts = [0_u64; PLANES];
-        for (signs, planes) in signs.as_chunks().0.iter().zip(&self.planes) {
-            for plane in 0..PLANES {
-                counts[plane] += u64::from((u64::from_le_bytes(*signs) & planes[plane]).count_ones());
-            }
+        let signs = signs.as_chunks().0;
+        let [ones, twos, fours, eights] = &self.planes;
+        let mut levels = 0;
+        for ((((signs, one), two), four), eight) in signs.iter().zip(ones).zip(twos).zip(fours).zip(eights) {
+            let count = |plane: &u64| u64::from((u64::from_le_bytes(*signs) & plane).count_ones());
+            levels += count(one) + 2 * count(two) + 4 * count(four) + 8 * count(eight);
         }
-        let levels = counts.iter().rev().fold(0, |sum, count| 2 * sum + *count as u32);
-        let product = 2.0 * (self.lowest * positives + self.step * levels as f32) - self.sum;
+        let product = 2.0 * (self.lowest * positives + self.step * levels as u32 as f32) - self.sum;
         norm - 2.0 * factor * product
     }
 }

@@ -26,6 +26,8 @@ use crate::protocol::wire::Wire;
 /// A batch of `DD` ends at this many bytes of keys, or with the slot in which it has looked at this many keys.
 const BATCH_BYTES_MAX: usize = 16 << 10;
 const BATCH_VISITS_MAX: usize = 20_000;
+/// The cost of parsing a query, most of which is for stemming its words.
+const QUERY_BYTE_STEPS: usize = 32;
 
 /// Whether a command is one of search, or would be in Redis.
 pub fn is_search(args: Args<'_>) -> bool {
@@ -39,7 +41,7 @@ fn envelope_of(args: Args<'_>) -> Option<Envelope<'_>> {
 /// Runs work that must not take more steps. What it returns after it was cut short is void.
 fn within(steps_max: u64, work: impl FnOnce() -> SearchResult) -> SearchResult {
     let (result, steps) = meter::metered(steps_max, work);
-    if steps > steps_max { Err(errors::TIMEOUT.into()) } else { result }
+    if steps > steps_max { Err(errors::TIMEOUT.into()) } else { super::SearchStop::check().and(result) }
 }
 
 impl Keyspace {
@@ -100,8 +102,8 @@ impl Keyspace {
         allowance: &mut Allowance,
         out: &mut Vec<u8>,
     ) -> SearchResult {
-        charge(args.bytes().len() / 2)?;
         let Envelope { task, definition: canonical } = envelope_of(args).ok_or(errors::MALFORMED)?;
+        charge(args.bytes().len() / 2)?;
         if self.is_tiered() {
             return Err(errors::NEEDS_MEMORY.into());
         }
@@ -124,8 +126,10 @@ impl Keyspace {
                 View::of_scan(self, definition, &empty, covered)?
             }
         };
-        let plan =
-            || Plan::parse(&Vec::from_iter(args.from(2).take(args.len() - 3)), args.is(0, "ft.aggregate"), definition);
+        let plan = || {
+            charge(args.get(2).len() * QUERY_BYTE_STEPS)?;
+            Plan::parse(&Vec::from_iter(args.from(2).take(args.len() - 3)), args.is(0, "ft.aggregate"), definition)
+        };
         match task {
             Task::Statistics => {
                 let plan = plan()?;

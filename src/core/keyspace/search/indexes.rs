@@ -51,6 +51,10 @@ impl Index {
         self.pending.ranges().chain(self.deferred.ranges()).chain(self.being_built().iter().cloned())
     }
 
+    fn keys_to_build(&self) -> usize {
+        self.pending.key_count() + self.being_built().iter().filter(|range| !is_wide(range)).count()
+    }
+
     fn slots_to_build(&self) -> usize {
         self.pending.slot_count() + self.being_built().iter().filter(|range| is_wide(range)).count()
     }
@@ -284,7 +288,7 @@ impl Keyspace {
             bytes: self.indexes.bytes(),
             documents: all.iter().map(|index| index.trees.totals().documents).sum(),
             rejected: all.iter().map(|index| index.trees.totals().rejected).sum(),
-            stale_keys: sum(|index| index.pending.key_count()),
+            stale_keys: sum(Index::keys_to_build),
             stale_slots: sum(Index::slots_to_build),
             deferred: sum(|index| index.deferred.key_count() + index.deferred.slot_count()),
             failed: failed.iter().filter(|it| wanted.as_ref().is_some_and(|wanted| wanted.contains(it))).count() as u64,

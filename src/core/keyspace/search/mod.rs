@@ -23,6 +23,7 @@ mod results;
 mod row;
 mod spelling;
 mod stale;
+mod stop;
 #[cfg(test)]
 mod tests;
 mod trees;
@@ -33,12 +34,13 @@ pub use execute::is_search;
 pub use extract::check_paths;
 pub use indexes::{Definitions, Indexes};
 pub use registry::COMMANDS;
+pub use stop::SearchStop;
 
 use crate::keyspace::call::meter;
 use crate::protocol::search::{SearchResult, errors};
 
-/// Reports work, and fails once the search has done too much.
+/// Reports work, and fails once the search has done too much or is stopped.
 #[inline]
 fn charge(steps: usize) -> SearchResult {
-    if meter::spend(steps) { Ok(()) } else { Err(errors::TIMEOUT.into()) }
+    if meter::spend(steps) { SearchStop::check() } else { Err(errors::TIMEOUT.into()) }
 }

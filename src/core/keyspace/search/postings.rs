@@ -110,7 +110,7 @@ impl Postings {
             for posting in postings.iter().filter(|posting| others.binary_search(posting).is_err()) {
                 let tree = &mut self.0[usize::from(posting.field)];
                 with_item(&[posting.value, &[end_of(posting.form)], place], |head, part| {
-                    match tree.search(head, part) {
+                    match tree.search_uncached(head, part) {
                         Ok(at) | Err(at) if is_added => tree.insert(at, head, &[part.into()]),
                         found => tree.remove(found.expect("every row has its postings")),
                     }
@@ -125,8 +125,14 @@ impl Postings {
         if !meter::spend(LOOKUP_STEPS) {
             return None;
         }
-        let [start, end] = [first, beyond]
-            .map(|pieces| with_item(pieces, |head, part| self.0[field].search(head, part).unwrap_or_else(|at| at)));
+        let tree = &self.0[field];
+        let start = with_item(first, |head, part| tree.search_uncached(head, part).unwrap_or_else(|at| at));
+        let end = with_item(beyond, |head, part| {
+            // Most spans of a tag have one item or none.
+            let mut next = tree.range(start..tree.len().min(start + 2));
+            let count = next.position(|item| (item.prefix(), item.part(0)) >= (head, part));
+            count.map_or_else(|| tree.search(head, part).unwrap_or_else(|at| at), |count| start + count)
+        });
         (start < end).then_some(Span { field, items: start..end })
     }
 

@@ -116,7 +116,7 @@ impl Trees {
 
     /// The number of rows before a place.
     pub fn rank(&self, place: Place) -> usize {
-        self.rows.search(place, b"").unwrap_or_else(|at| at)
+        self.rows.search_uncached(place, b"").unwrap_or_else(|at| at)
     }
 
     #[inline]

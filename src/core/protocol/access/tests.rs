@@ -13,6 +13,10 @@ fn verdict_on(spec: Option<&CommandSpec>, rules: &str, line: &str) -> Result<(),
     let spec = spec.unwrap_or_else(|| resolve_with_foreign(args).unwrap());
     let verdict = Rights::new("u", &rules).unwrap().indexed().check(spec, args);
     assert_eq!(Rights::decode(&Rights::encode("u", &rules)).check(spec, args), verdict);
+    // The proxy checks a search again once it knows the index's prefixes.
+    if spec.name.starts_with("ft.") {
+        return verdict.and_then(|()| Rights::new("u", &rules).unwrap().check_index(spec, args, &[b"1"]));
+    }
     verdict
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::prose::size;
+use crate::protocol::prose::{count_of, size};
 
 /// Sums over the indexes of one replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ pub struct IndexesReport {
 
 impl fmt::Display for IndexesReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}, with {} documents in {}", self.kept, self.documents, size(self.bytes))?;
+        write!(f, "{}, with {} in {}", self.kept, count_of(self.documents as usize, "document"), size(self.bytes))?;
         let others = [
             (self.rejected, "rejected documents"),
             (self.stale_slots, "slots still to index"),

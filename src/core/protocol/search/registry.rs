@@ -18,8 +18,9 @@ use crate::topology::ShardId;
 pub const REGISTRY_KEY: &[u8] = b"indexes";
 const INDEX: u8 = b'i';
 const ALIAS: u8 = b'a';
-/// The most indexes, and the most aliases.
-const NAMES_MAX: usize = 256;
+/// The tests of Redis OM for Python create 258.
+const INDEXES_MAX: usize = 512;
+const ALIASES_MAX: usize = 256;
 const NAME_BYTES_MAX: usize = 1024;
 
 fn field_of(kind: u8, name: &[u8]) -> Vec<u8> {
@@ -28,7 +29,7 @@ fn field_of(kind: u8, name: &[u8]) -> Vec<u8> {
 
 /// How many fields may start with the same byte as this one, and what they are.
 pub fn limit_of(field: &[u8]) -> (usize, &'static str) {
-    (NAMES_MAX, if field.starts_with(&[INDEX]) { "indexes" } else { "aliases" })
+    if field.starts_with(&[INDEX]) { (INDEXES_MAX, "indexes") } else { (ALIASES_MAX, "aliases") }
 }
 
 /// If a field is an alias, the field of its index.

@@ -18,7 +18,7 @@ use crate::keyspace::{PREFETCHED_ENTRIES, Read, ReadAt, SourcePin, contained, is
 use crate::net::Moment;
 use crate::node::TICK;
 use crate::node::answers::Ticket;
-use crate::node::forks::{ForkedRead, SlowReads, parse_read};
+use crate::node::forks::{ForkedRead, ForkedSearch, SlowReads, parse_read};
 use crate::node::options::ReadOptions;
 use crate::node::parking::ClientKey;
 use crate::node::reads::lease::Lease;
@@ -302,7 +302,7 @@ impl ReadPath {
             deadline,
             body: body.to_vec(),
             covers,
-            is_search,
+            search: is_search.then(|| ForkedSearch::new(ticket, cx.turn.now, deadline)),
             after_writes,
             at,
             state,

@@ -75,6 +75,10 @@ impl Admission {
         self.offer.pressure == Pressure::Short || self.memory.is_eviction_behind()
     }
 
+    pub(super) fn is_container_short(&self) -> bool {
+        self.offer.pressure > Pressure::None
+    }
+
     /// The resource shortage that rejects writes that add data, if any.
     pub fn shortage(&self) -> Option<Shortage> {
         match self.room.room {

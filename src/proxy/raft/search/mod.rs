@@ -5,9 +5,10 @@
 //! change of an index runs alone.
 
 mod polling;
+mod room;
 mod run;
 
-use std::collections::BTreeMap;
+pub use self::room::Searches;
 
 use self::run::{Context, Outcome, Run, Step};
 use super::RaftShards;
@@ -35,39 +36,6 @@ use crate::topology::Database;
 /// More than the longest query with the longest options. A request is copied for each shard.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
-/// One worker's unanswered search commands.
-#[derive(Debug, Default)]
-pub struct Searches {
-    /// By the record of the client's request, each with the size of the parts that have arrived.
-    runs: BTreeMap<u32, (Run, usize)>,
-    part_bytes: usize,
-}
-
-impl Searches {
-    fn add(&mut self, whole: RequestKey, run: Run) {
-        let earlier = self.runs.insert(whole.0, (run, 0));
-        debug_assert!(earlier.is_none(), "a run ends with its request");
-    }
-
-    pub fn remove(&mut self, whole: RequestKey) -> Option<Run> {
-        let (run, bytes) = self.runs.remove(&whole.0)?;
-        self.part_bytes -= bytes;
-        Some(run)
-    }
-
-    /// Counts a shard's reply, if it is part of a search. Returns whether it may be kept.
-    pub fn admit_part(&mut self, answer: &Answer<RaftShards>, bytes: usize) -> bool {
-        let Answer::Part(whole) = answer else { return true };
-        let Some((_, held_bytes)) = self.runs.get_mut(&whole.0) else { return true };
-        let fits = self.part_bytes + bytes <= RESULT_BYTES_MAX;
-        if fits {
-            *held_bytes += bytes;
-            self.part_bytes += bytes;
-        }
-        fits
-    }
-}
-
 impl Frontend<RaftShards> {
     pub(super) fn take_search(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
         if !self.backend.routing.is_charted() {
@@ -82,7 +50,12 @@ impl Frontend<RaftShards> {
         if self.has_misplaced(id) {
             return self.clients.postpone(id);
         }
+        let request_bytes = match self.admit_search(id, args) {
+            Ok(bytes) => bytes,
+            Err(taken) => return taken,
+        };
         let whole = self.claim_scatter(id, spec, args.bytes().len(), Scatter::new(Merge::Sum, spec.is_write()));
+        self.backend.searches.add(whole, request_bytes);
         self.requests[whole].fill(args.bytes(), None);
         if spec.is_write() {
             self.await_answer(whole);
@@ -109,7 +82,7 @@ impl Frontend<RaftShards> {
         let cursors = &self.env.server_state().cursors;
         cursors.expire(self.env.now());
         let cursor_bytes = cursors.bytes() / self.env.settings().workers.max(1);
-        self.env.stats().search_bytes.set((self.backend.searches.part_bytes + cursor_bytes) as u64);
+        self.env.stats().search_bytes.set((self.backend.searches.part_bytes() + cursor_bytes) as u64);
     }
 
     fn check_search(&self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> SearchResult {
@@ -132,8 +105,7 @@ impl Frontend<RaftShards> {
         let request = &self.requests[whole];
         let rights = self.clients[request.client].session.seat().map(|seat| &seat.user.rights);
         // Other workers may be merging too.
-        let work_bytes =
-            (self.memory.bytes_at(Mark::Message) / self.env.settings().workers.max(1)).min(2 * RESULT_BYTES_MAX);
+        let work_bytes = self.share_bytes(Mark::Message).min(2 * RESULT_BYTES_MAX);
         Context { spec, args, resp3: request.resp3, rights, cache: &self.env.server_state().indexes, work_bytes }
     }
 
@@ -161,7 +133,7 @@ impl Frontend<RaftShards> {
 
     fn take_step(&mut self, whole: RequestKey, run: Run, step: Step) {
         let is_strong = run.needs_strong_reads();
-        self.backend.searches.add(whole, run);
+        self.backend.searches.begin_step(whole, run);
         let deadline = Deadline::after(self.env.now(), self.env.settings().limits.request_deadline);
         let launched = match step {
             Step::End(outcome) => return self.finish_search(whole, outcome),
@@ -202,7 +174,9 @@ impl Frontend<RaftShards> {
     }
 
     fn finish_search(&mut self, whole: RequestKey, outcome: Outcome) {
-        self.backend.searches.remove(whole);
+        if self.backend.searches.remove(whole) {
+            self.clients.wake_postponed();
+        }
         let id = self.requests[whole].client;
         let mut out = Vec::new();
         let mut reply = ReplyWriter::new(&mut out, self.requests[whole].resp3);
@@ -218,9 +192,8 @@ impl Frontend<RaftShards> {
                     Cursor { user: self.user_of(id).to_owned(), definition, rows, options, used_at: self.env.now() };
                 // Cursors last for minutes, so they alone must not make memory tight.
                 let bytes_max = (self.memory.bytes_at(Mark::Tight) / 2).min(RESULT_BYTES_MAX);
-                if let Err(error) =
-                    self.env.server_state().cursors.open(cursor, bytes_max, &mut self.backend.rng, &mut reply)
-                {
+                let ids = Cursor::ids(self.own_cluster_slots(id), &mut self.backend.rng);
+                if let Err(error) = self.env.server_state().cursors.open(cursor, bytes_max, ids, &mut reply) {
                     reply.error(&error);
                 }
             }

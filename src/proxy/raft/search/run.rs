@@ -233,6 +233,12 @@ impl Run {
     }
 
     fn begin_change(&mut self, cx: &Context<'_>) -> SearchResult<Step> {
+        // An error from `decide` may reveal the index's fields.
+        if let Ok((_, existing)) = self.list.resolve(cx.args.get(1))
+            && let Some(denial) = cx.denial(std::slice::from_ref(existing))
+        {
+            return Ok(Step::End(Outcome::Deny(denial)));
+        }
         let intent = self.list.decide(cx.spec.id, cx.args.get(1), &Vec::from_iter(cx.args.from(2)))?;
         if let Some(denial) = cx.denial(&intent.definitions) {
             return Ok(Step::End(Outcome::Deny(denial)));

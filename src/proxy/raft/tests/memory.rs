@@ -37,6 +37,52 @@ impl World {
     }
 }
 
+/// The proxy knows an index `i`.
+fn searching_world() -> World {
+    use crate::protocol::search::{Definition, IndexList};
+    use crate::protocol::wire::Wire;
+
+    let w = small_world();
+    let definition = Definition::parse(&[b"SCHEMA", b"t", b"TAG"]).unwrap();
+    let list = IndexList::decode(&(&b"ii"[..], definition.canonical()).encoded()).unwrap();
+    let cache = &w.engine.env.server_state().indexes;
+    cache.replace(cache.list().digest(), &list.into());
+    w
+}
+
+impl World {
+    /// Takes the requests of all nodes.
+    fn take_parts(&mut self) -> Vec<(usize, Got)> {
+        self.nodes.iter_mut().enumerate().flat_map(|(at, node)| node.got.drain(..).map(move |got| (at, got))).collect()
+    }
+}
+
+#[test]
+fn large_searches_take_turns_and_one_whose_copies_do_not_fit_is_refused() {
+    let mut w = searching_world();
+    let [first, _, third] = [200_000, 200_000, MIB]
+        .map(|bytes| w.new_sender(&["FT.SEARCH", "i", "*", "PARAMS", "2", "p", &"v".repeat(bytes), "DIALECT", "2"]));
+    assert_eq!(w.read(third), format!("-{}\r\n", errors::PROXY_MEMORY));
+    let parts = w.take_parts();
+    assert_eq!(parts.len(), 2);
+    parts.iter().for_each(|(node, got)| w.cover(*node, got, &[], "-ERR any\r\n"));
+    assert_eq!(w.read(first), "-ERR any\r\n");
+    assert_eq!(w.take_parts().len(), 2);
+}
+
+#[test]
+fn the_parts_of_many_searches_leave_room_for_one_to_finish() {
+    let mut w = searching_world();
+    let searches = [(); 10].map(|()| (w.new_sender(&["FT.SEARCH", "i", "*"]), w.take_parts()));
+    let reply = bulk(900_000);
+    for (node, got) in [0, 1].into_iter().flat_map(|shard| searches.iter().map(move |(_, parts)| &parts[shard])) {
+        w.cover(*node, got, &[], &reply);
+        w.engine.note_input(reply.len());
+    }
+    let replies = String::from_iter(searches.iter().map(|(client, _)| w.read(*client)));
+    assert!(!replies.is_empty() && !replies.contains("OOM"), "{replies}");
+}
+
 #[test]
 fn a_request_that_is_too_long_is_dropped_and_aborts_its_transaction() {
     let mut w = small_world();

@@ -115,18 +115,11 @@ func (c check) aggregate() error {
 }
 
 // cursor uses Do, because FTAggregateWithArgs and FTCursorRead cannot parse the pair of a page and a cursor ID.
-func (c check) cursor() (err error) {
-	proxy := c.client
-	if cluster, ok := proxy.(*redis.ClusterClient); ok {
-		// The cluster client would route FT.CURSOR by the hash of its ID, not to the proxy that has the cursor.
-		if proxy, err = cluster.MasterForKey(ctx, c.index); err != nil {
-			return err
-		}
-	}
+func (c check) cursor() error {
 	command := []any{"FT.AGGREGATE", c.index, "*", "SORTBY", 1, "@price", "WITHCURSOR", "COUNT", 4}
 	var pages [][]any
 	for range documents {
-		reply, err := proxy.Do(ctx, command...).Slice()
+		reply, err := c.client.Do(ctx, command...).Slice()
 		if err != nil {
 			return err
 		}

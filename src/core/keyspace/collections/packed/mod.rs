@@ -21,6 +21,7 @@ mod overwrite;
 mod relocate;
 #[cfg(test)]
 mod tests;
+mod uncached;
 mod unshared;
 
 use std::ops::Range;

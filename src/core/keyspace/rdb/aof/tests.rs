@@ -135,7 +135,7 @@ fn commands_with_known_keys_leave_their_other_arguments_alone() {
     let lines =
         ["0 SET v kept", "0 TS.MADD a 1 v b 1 v", "0 BF.LOADCHUNK c 1 v", "0 VADD d VALUES 1 1 v", "0 FT.CREATE v"];
     let names: Vec<String> = keys_after(&lines).iter().map(|line| line[..4].to_owned()).collect();
-    assert_eq!(names, ["0 a!", "0 b!", "0 c!", "0 d!", "0 v:", "the "]);
+    assert_eq!(names, ["0 a!", "0 b!", "0 c!", "0 d!", "0 v:", "sear"]);
 }
 
 #[test]

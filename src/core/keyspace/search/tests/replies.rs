@@ -113,10 +113,10 @@ fn a_change_applies_only_if_its_names_still_mean_the_same() {
     assert_eq!(change_by(&outdated, &mut keyspace, "FT.ALTER i SCHEMA ADD g TAG"), "OK");
     assert_eq!(change(&mut keyspace, "FT.DROPINDEX other"), "OK");
     assert_eq!(change(&mut keyspace, "FT.ALIASDEL current"), errors::NO_ALIAS);
-    for number in 1..256 {
+    for number in 1..512 {
         assert_eq!(change(&mut keyspace, &format!("FT.CREATE {number} SCHEMA g TAG")), "OK");
     }
-    assert_eq!(change(&mut keyspace, "FT.CREATE more SCHEMA g TAG"), "ERR search allows at most 256 indexes");
+    assert_eq!(change(&mut keyspace, "FT.CREATE more SCHEMA g TAG"), "ERR search allows at most 512 indexes");
     write(&mut keyspace, "FLUSHDB");
     assert_eq!(keyspace.usage().keys, 0);
 }

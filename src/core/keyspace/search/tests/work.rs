@@ -43,6 +43,15 @@ fn a_search_beyond_its_time_or_its_memory_fails() {
 }
 
 #[test]
+fn a_long_query_is_slow_even_without_documents() {
+    let (keyspace, definition) = filled(0);
+    let query = Vec::from_iter((0..1000).map(|number| format!("w{number}"))).join("|");
+    let (_, steps) =
+        meter::metered(1 << 40, || Searcher::of(&keyspace, &definition).ask(&format!("FT.SEARCH i {query} LIMIT 0 0")));
+    assert!(steps > crate::keyspace::SLOW_STEPS, "{steps}");
+}
+
+#[test]
 fn an_index_without_room_stops_growing_and_continues_when_it_has_room() {
     let (mut keyspace, definition) = filled(500);
     let full = BuildLimits { room_bytes: 0, ..UNLIMITED };

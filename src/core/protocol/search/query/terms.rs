@@ -90,7 +90,9 @@ impl<'a> Parser<'a> {
         *self.word_numbers.entry((spelling, is_stemmed)).or_insert_with_key(|(spelling, _)| {
             let stem = self.syntax.language.stem(spelling);
             let is_found_by_stem = stem.is_none()
-                || spelling.len() >= STEMMED_BYTES_MIN && self.definition.language.stem(spelling) == stem;
+                || spelling.len() >= STEMMED_BYTES_MIN
+                    && (self.definition.language == self.syntax.language
+                        || self.definition.language.stem(spelling) == stem);
             let stem = is_stemmed.then(|| Needle::of(stem.as_ref().unwrap_or(spelling)));
             self.query.words.push(Word { spelling: Needle::of(spelling), stem, is_found_by_stem });
             self.query.words.len() - 1

@@ -1,0 +1,146 @@
+//! The memory of a worker's searches: which may start, and which of the shards' replies are kept.
+//!
+//! Invariant: searches that each hold some of their parts cannot block each other, because one of them may always finish or fail.
+
+use std::collections::BTreeMap;
+
+use super::run::Run;
+use crate::frontend::connection::memory::ReplyRoom;
+use crate::frontend::limits::memory::Mark;
+use crate::frontend::routing::request::{Answer, RequestKey};
+use crate::frontend::{ClientId, Frontend, Taken};
+use crate::protocol::deadlines;
+use crate::protocol::errors::PROXY_MEMORY;
+use crate::protocol::resp::request::Args;
+use crate::protocol::search::RESULT_BYTES_MAX;
+use crate::proxy::raft::RaftShards;
+
+/// A search that needs no more for its requests, or for its parts, never waits for other searches.
+const SMALL_BYTES_MAX: usize = 64 << 10;
+/// The most for the requests and plans of searches that run together. It also bounds the parsing in one turn.
+const REQUESTS_BYTES_MAX: usize = 32 << 20;
+/// A plan takes up to this many times the length of its query, until the limit on clauses is reached.
+const PLAN_FACTOR: usize = 48;
+const CLAUSES_BYTES_MAX: usize = 4 << 20;
+
+#[derive(Debug)]
+struct Held {
+    /// `None` while it decides on its next step.
+    run: Option<Run>,
+    request_bytes: usize,
+    part_bytes: usize,
+}
+
+/// One worker's unanswered search commands.
+#[derive(Debug, Default)]
+pub struct Searches {
+    /// By the record of the client's request.
+    all: BTreeMap<u32, Held>,
+    request_bytes: usize,
+    part_bytes: usize,
+    /// The search whose parts may exceed the share of all searches.
+    favoured: Option<RequestKey>,
+}
+
+impl Searches {
+    pub(super) fn add(&mut self, whole: RequestKey, request_bytes: usize) {
+        let earlier = self.all.insert(whole.0, Held { run: None, request_bytes, part_bytes: 0 });
+        debug_assert!(earlier.is_none(), "a search ends with its request");
+        self.request_bytes += request_bytes;
+    }
+
+    pub(super) fn begin_step(&mut self, whole: RequestKey, run: Run) {
+        self.all.get_mut(&whole.0).expect("the search has not ended").run = Some(run);
+    }
+
+    /// Counts its parts as freed. Returns `None` if the request is no search.
+    pub fn end_step(&mut self, whole: RequestKey) -> Option<Run> {
+        let held = self.all.get_mut(&whole.0)?;
+        self.part_bytes -= std::mem::take(&mut held.part_bytes);
+        self.favoured.take_if(|it| *it == whole);
+        held.run.take()
+    }
+
+    /// Returns whether it was large, so that another search may start now.
+    pub fn remove(&mut self, whole: RequestKey) -> bool {
+        self.end_step(whole);
+        let bytes = self.all.remove(&whole.0).map_or(0, |held| held.request_bytes);
+        self.request_bytes -= bytes;
+        bytes > 0
+    }
+
+    pub(super) const fn part_bytes(&self) -> usize {
+        self.part_bytes
+    }
+
+    /// Counts a shard's reply, if it is part of a search. Returns whether it may be kept.
+    pub fn admit_part(&mut self, answer: &Answer<RaftShards>, bytes: usize) -> bool {
+        let Answer::Part(whole) = answer else { return true };
+        let Some(held) = self.all.get_mut(&whole.0) else { return true };
+        let fits = self.part_bytes + bytes <= RESULT_BYTES_MAX;
+        if fits {
+            held.part_bytes += bytes;
+            self.part_bytes += bytes;
+        }
+        fits
+    }
+}
+
+impl Frontend<RaftShards> {
+    /// This worker's share of a level of usage.
+    pub(super) fn share_bytes(&self, mark: Mark) -> usize {
+        self.memory.bytes_at(mark) / self.env.settings().workers.max(1)
+    }
+
+    /// Returns what a search's requests and plan count as, or postpones or refuses it.
+    pub(super) fn admit_search(&mut self, id: ClientId, args: Args<'_>) -> Result<usize, Taken> {
+        let list = self.env.server_state().indexes.list();
+        let index = args.from(1).next().and_then(|name| list.resolve(name).ok());
+        let part_bytes = args.bytes().len() + index.map_or(0, |(_, definition)| definition.canonical().len());
+        // Each shard's request is in its record and in its link. The client's record, the round and the plan have the others.
+        let copies = 2 * self.backend.routing.slots_by_owner().len() + 4;
+        let query_bytes = args.from(0).nth(2).map_or(0, <[u8]>::len);
+        let bytes = copies * part_bytes + (PLAN_FACTOR * query_bytes).min(CLAUSES_BYTES_MAX);
+        let others_bytes = self.backend.searches.request_bytes;
+        if bytes <= SMALL_BYTES_MAX {
+            self.memory.add_input(bytes);
+            Ok(0)
+        } else if bytes > self.share_bytes(Mark::Message).min(RESULT_BYTES_MAX) {
+            Err(self.refuse_for_memory(id))
+        } else if others_bytes > 0 && others_bytes + bytes > self.share_bytes(Mark::Tight).min(REQUESTS_BYTES_MAX) {
+            Err(self.postpone_within(id, deadlines::LONGEST).unwrap_or_else(|| self.refuse_for_memory(id)))
+        } else {
+            self.memory.add_input(bytes / 2);
+            Ok(bytes)
+        }
+    }
+
+    fn refuse_for_memory(&mut self, id: ClientId) -> Taken {
+        self.env.stats().memory_refusals.add(1);
+        self.reject(id, PROXY_MEMORY)
+    }
+
+    /// Narrows the `room` that any reply would get, if this one is a part of a search.
+    pub(in crate::proxy::raft) fn room_for_search(
+        &mut self,
+        key: RequestKey,
+        bytes: usize,
+        room: ReplyRoom,
+    ) -> ReplyRoom {
+        let Answer::Part(whole) = self.requests[key].answer else { return room };
+        let Some(own_bytes) = self.backend.searches.all.get(&whole.0).map(|held| held.part_bytes + bytes) else {
+            return room;
+        };
+        let all_bytes = self.backend.searches.part_bytes + bytes;
+        let is_modest = own_bytes <= SMALL_BYTES_MAX || all_bytes <= self.share_bytes(Mark::Tight);
+        if is_modest || room == ReplyRoom::Never || !self.is_sent_next(whole) {
+            room
+        } else if *self.backend.searches.favoured.get_or_insert(whole) != whole {
+            ReplyRoom::Later
+        } else if room == ReplyRoom::Later && all_bytes + own_bytes > self.share_bytes(Mark::Reserve) {
+            ReplyRoom::Never
+        } else {
+            room
+        }
+    }
+}
