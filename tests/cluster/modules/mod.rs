@@ -38,7 +38,7 @@ fn they_work_across_shards_in_transactions_and_scripts_and_with_caches() {
     let cluster = Cluster::start_patient(2, &[&[1], &[2]], &[]);
     let address = &cluster.proxies[0].address;
     let [mut client, mut other] = [(); 2].map(|()| Line::to(address));
-    client.send("MODULE LIST").gets("[[name ReJSON ver 80800 path  args []] [name bf ver 80800 path  args []]]");
+    client.send("MODULE LIST").gets("[[name ReJSON ver 80800 path  args []] [name bf ver 80800 path  args []] [name search ver 80800 path  args []]]");
     client.send("JSON.MSET {a}j $ [1] {d}j $ [2];JSON.MGET {d}j none {a}j $[0]").gets("OK; [[2] nil [1]]");
     client.send("JSON.MSET {a}j $[0] 5 {d}none $[0] 5;JSON.GET {a}j").gets("ERR new objects; [1]");
     client.send(

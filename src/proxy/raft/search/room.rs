@@ -1,8 +1,9 @@
 //! The memory of a worker's searches: which may start, and which of the shards' replies are kept.
 //!
 //! Invariant: searches that each hold some of their parts cannot block each other, because one of them may always finish or fail.
+//! The others drop their parts, and start again one at a time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::run::Run;
 use crate::frontend::connection::memory::ReplyRoom;
@@ -29,6 +30,8 @@ struct Held {
     run: Option<Run>,
     request_bytes: usize,
     part_bytes: usize,
+    /// Whether its parts are dropped, so that it must start again.
+    is_deferred: bool,
 }
 
 /// One worker's unanswered search commands.
@@ -40,11 +43,13 @@ pub struct Searches {
     part_bytes: usize,
     /// The search whose parts may exceed the share of all searches.
     favoured: Option<RequestKey>,
+    /// The deferred searches that have no parts left.
+    queue: VecDeque<RequestKey>,
 }
 
 impl Searches {
     pub(super) fn add(&mut self, whole: RequestKey, request_bytes: usize) {
-        let earlier = self.all.insert(whole.0, Held { run: None, request_bytes, part_bytes: 0 });
+        let earlier = self.all.insert(whole.0, Held { run: None, request_bytes, part_bytes: 0, is_deferred: false });
         debug_assert!(earlier.is_none(), "a search ends with its request");
         self.request_bytes += request_bytes;
     }
@@ -57,16 +62,34 @@ impl Searches {
     pub fn end_step(&mut self, whole: RequestKey) -> Option<Run> {
         let held = self.all.get_mut(&whole.0)?;
         self.part_bytes -= std::mem::take(&mut held.part_bytes);
-        self.favoured.take_if(|it| *it == whole);
+
         held.run.take()
     }
 
     /// Returns whether it was large, so that another search may start now.
     pub fn remove(&mut self, whole: RequestKey) -> bool {
         self.end_step(whole);
+        self.favoured.take_if(|it| *it == whole);
+        self.queue.retain(|it| *it != whole);
         let bytes = self.all.remove(&whole.0).map_or(0, |held| held.request_bytes);
         self.request_bytes -= bytes;
         bytes > 0
+    }
+
+    /// Queues a search whose step has ended, if it is deferred.
+    pub(super) fn queues(&mut self, whole: RequestKey) -> bool {
+        let is_deferred = self.all.get_mut(&whole.0).is_some_and(|held| std::mem::take(&mut held.is_deferred));
+        self.queue.extend(is_deferred.then_some(whole));
+        is_deferred
+    }
+
+    /// The search that may start again now.
+    pub(super) fn favour_next(&mut self) -> Option<RequestKey> {
+        if self.favoured.is_some() {
+            return None;
+        }
+        self.favoured = self.queue.pop_front();
+        self.favoured
     }
 
     pub(super) const fn part_bytes(&self) -> usize {
@@ -77,7 +100,7 @@ impl Searches {
     pub fn admit_part(&mut self, answer: &Answer<RaftShards>, bytes: usize) -> bool {
         let Answer::Part(whole) = answer else { return true };
         let Some(held) = self.all.get_mut(&whole.0) else { return true };
-        let fits = self.part_bytes + bytes <= RESULT_BYTES_MAX;
+        let fits = !held.is_deferred && self.part_bytes + bytes <= RESULT_BYTES_MAX;
         if fits {
             held.part_bytes += bytes;
             self.part_bytes += bytes;
@@ -120,7 +143,7 @@ impl Frontend<RaftShards> {
         self.reject(id, PROXY_MEMORY)
     }
 
-    /// Narrows the `room` that any reply would get, if this one is a part of a search.
+    /// Adjusts the `room` that any reply would get, if this one is a part of a search.
     pub(in crate::proxy::raft) fn room_for_search(
         &mut self,
         key: RequestKey,
@@ -128,16 +151,21 @@ impl Frontend<RaftShards> {
         room: ReplyRoom,
     ) -> ReplyRoom {
         let Answer::Part(whole) = self.requests[key].answer else { return room };
-        let Some(own_bytes) = self.backend.searches.all.get(&whole.0).map(|held| held.part_bytes + bytes) else {
+        if !self.backend.searches.all.contains_key(&whole.0) {
             return room;
-        };
-        let all_bytes = self.backend.searches.part_bytes + bytes;
-        let is_modest = own_bytes <= SMALL_BYTES_MAX || all_bytes <= self.share_bytes(Mark::Tight);
-        if is_modest || room == ReplyRoom::Never || !self.is_sent_next(whole) {
-            room
-        } else if *self.backend.searches.favoured.get_or_insert(whole) != whole {
-            ReplyRoom::Later
-        } else if room == ReplyRoom::Later && all_bytes + own_bytes > self.share_bytes(Mark::Reserve) {
+        }
+        let [tight_bytes, reserve_bytes] = [Mark::Tight, Mark::Reserve].map(|mark| self.share_bytes(mark));
+        let may_restart = self.is_sent_next(whole) && !self.requests[whole].scatter_mut().write;
+        let searches = &mut self.backend.searches;
+        let held = searches.all.get_mut(&whole.0).expect("it is a search");
+        let own_bytes = held.part_bytes + bytes;
+        let all_bytes = searches.part_bytes + bytes;
+        let needs_favour = may_restart && own_bytes > SMALL_BYTES_MAX && all_bytes > tight_bytes;
+        held.is_deferred = held.is_deferred || needs_favour && *searches.favoured.get_or_insert(whole) != whole;
+        if held.is_deferred {
+            // `admit_part` drops it.
+            ReplyRoom::Now
+        } else if needs_favour && room == ReplyRoom::Later && all_bytes + own_bytes > reserve_bytes {
             ReplyRoom::Never
         } else {
             room

@@ -71,7 +71,7 @@ fn large_searches_take_turns_and_one_whose_copies_do_not_fit_is_refused() {
 }
 
 #[test]
-fn the_parts_of_many_searches_leave_room_for_one_to_finish() {
+fn the_parts_of_many_searches_do_not_block_each_other() {
     let mut w = searching_world();
     let searches = [(); 10].map(|()| (w.new_sender(&["FT.SEARCH", "i", "*"]), w.take_parts()));
     let reply = bulk(900_000);
@@ -79,8 +79,14 @@ fn the_parts_of_many_searches_leave_room_for_one_to_finish() {
         w.cover(*node, got, &[], &reply);
         w.engine.note_input(reply.len());
     }
-    let replies = String::from_iter(searches.iter().map(|(client, _)| w.read(*client)));
-    assert!(!replies.is_empty() && !replies.contains("OOM"), "{replies}");
+    for _ in &searches {
+        let parts = w.take_parts();
+        assert!(parts.len() <= 2, "they start again one at a time");
+        parts.iter().for_each(|(node, got)| w.cover(*node, got, &[], &reply));
+    }
+    let replies = searches.map(|(client, _)| w.read(client));
+    assert!(!replies[0].is_empty() && !replies[0].contains("memory"), "{replies:?}");
+    assert!(replies.iter().all(|reply| *reply == replies[0]), "{replies:?}");
 }
 
 #[test]
