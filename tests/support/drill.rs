@@ -209,6 +209,14 @@ impl Drill {
         self.followed = self.followed.max(self.written.partition_point(|(_, at)| *at + lag < asked));
     }
 
+    /// Waits until the follower has all writes so far.
+    pub fn await_followed(&mut self) {
+        until_true("the follower has all writes", || {
+            self.note_followed();
+            self.followed == self.written.len()
+        });
+    }
+
     /// Whether every step must succeed.
     pub fn is_healthy(&self) -> bool {
         self.lasting.is_empty()

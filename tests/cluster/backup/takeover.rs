@@ -139,6 +139,8 @@ fn a_backup_that_starts_again_removes_its_end_mark() {
     drill.inject(Fault::BackupKilled);
     let new = empty_nodes(1, &[&[1]]);
     let mut standby = stand_by(&drill, &new);
+    drill.write(10);
+    drill.await_followed();
     std::fs::write(new.data("takeover-position"), first_stop).unwrap();
     standby.signal("USR2");
     await_text(&["the backup continues after position"], || new.log("restore"));

@@ -9,9 +9,9 @@ fn start_at(cluster: &Cluster, address: &str) -> Process {
     Process::start(&args, &cluster.data("other.log")).unwrap()
 }
 
-/// The line of `CLUSTER NODES` about an address.
-fn line_of(cluster: &Cluster, proxy: usize, address: &str) -> String {
-    let nodes: String = redis::cmd("CLUSTER").arg("NODES").query(&mut cluster.connect_to(proxy)).unwrap();
+/// The line of `CLUSTER NODES` about an address. Each worker caches the roster, so only the replies on one connection must agree.
+fn line_of(connection: &mut redis::Connection, address: &str) -> String {
+    let nodes: String = redis::cmd("CLUSTER").arg("NODES").query(connection).unwrap();
     nodes.lines().find(|line| line.contains(address)).unwrap_or_default().to_owned()
 }
 
@@ -20,17 +20,20 @@ fn a_crashed_proxy_stays_listed_without_slots_and_returns_with_its_id() {
     let mut cluster = start("", 1, &[]);
     let address = format!("127.0.0.1:{}", free_ports(1)[0]);
     let mut other = start_at(&cluster, &address);
-    let id = await_text(&["master"], || line_of(&cluster, 0, &address))[..40].to_owned();
+    let id = await_text(&["master"], || line_of(&mut cluster.connect(), &address))[..40].to_owned();
     other.kill();
     // This one has never met the other.
     cluster.start_proxy(&[]);
     for proxy in 0..2 {
-        let line = await_text(&[&id, "disconnected"], || line_of(&cluster, proxy, &address));
+        let mut connection = cluster.connect_to(proxy);
+        let line = await_text(&[&id, "disconnected"], || line_of(&mut connection, &address));
         assert!(line.ends_with("disconnected") && !line.contains("master"), "{line}");
-        assert!(!client(&cluster, proxy).ask("cluster slots").contains(&id));
+        let slots: redis::Value = redis::cmd("CLUSTER").arg("SLOTS").query(&mut connection).unwrap();
+        let slots = format!("{slots:?}");
+        assert!(slots.contains("127.0.0.1") && !slots.contains(&id), "{slots}");
     }
     let _other = start_at(&cluster, &address);
-    await_text(&[&id, "master", " connected "], || line_of(&cluster, 0, &address));
+    await_text(&[&id, "master", " connected "], || line_of(&mut cluster.connect(), &address));
     cluster.end();
 }
 
@@ -46,8 +49,9 @@ fn a_draining_proxy_gives_up_its_slots_and_tells_its_clients() {
     let push = told.reply();
     assert!(push.contains("SMIGRATED") && push.split_once(&leaving).unwrap().1.contains(&staying), "{push}");
     for proxy in 0..2 {
-        until_true("the other has all slots", || line_of(&cluster, proxy, &staying).ends_with(" 0-16383"));
-        assert!(line_of(&cluster, proxy, &leaving).ends_with(" connected"));
+        let mut connection = cluster.connect_to(proxy);
+        until_true("the other has all slots", || line_of(&mut connection, &staying).ends_with(" 0-16383"));
+        assert!(line_of(&mut connection, &leaving).ends_with(" connected"));
     }
     assert!(told.ask("sentinel myid").starts_with("$40"));
     cluster.proxies.drain(..).for_each(|mut proxy| proxy.kill());
