@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
-use crate::net::Moment;
+use crate::net::{Moment, lock};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::search::{CursorOptions, Definition, ResultRows, SearchResult, Weigh, errors};
 use crate::random::Random;
@@ -62,10 +62,6 @@ pub struct Cursors {
 }
 
 impl Cursors {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Cursor>> {
-        self.by_id.lock().expect("no thread panics with the lock")
-    }
-
     pub fn bytes(&self) -> usize {
         self.bytes.load(Relaxed)
     }
@@ -78,7 +74,7 @@ impl Cursors {
         mut ids: impl Iterator<Item = u64>,
         reply: &mut ReplyWriter<'_>,
     ) -> SearchResult {
-        let mut by_id = self.lock();
+        let mut by_id = lock(&self.by_id);
         if cursor.outlasts_next_page() && self.bytes() + cursor.bytes() > bytes_max {
             return Err(errors::CURSORS_FULL.into());
         }
@@ -93,11 +89,13 @@ impl Cursors {
 
     /// The index of a user's cursor.
     pub fn definition_of(&self, id: u64, user: &str) -> SearchResult<Arc<Definition>> {
-        Ok(Arc::clone(&self.lock().get(&id).filter(|cursor| cursor.user == user).ok_or(errors::NO_CURSOR)?.definition))
+        Ok(Arc::clone(
+            &lock(&self.by_id).get(&id).filter(|cursor| cursor.user == user).ok_or(errors::NO_CURSOR)?.definition,
+        ))
     }
 
     pub fn read(&self, id: u64, options: &[&[u8]], now: Moment, reply: &mut ReplyWriter<'_>) -> SearchResult {
-        let mut by_id = self.lock();
+        let mut by_id = lock(&self.by_id);
         let cursor = by_id.get_mut(&id).ok_or(errors::NO_CURSOR)?;
         cursor.options = cursor.options.with(options)?;
         cursor.used_at = now;
@@ -108,13 +106,15 @@ impl Cursors {
     }
 
     pub fn delete(&self, id: u64) {
-        self.release(self.lock().remove(&id));
+        self.release(lock(&self.by_id).remove(&id));
     }
 
     pub fn expire(&self, now: Moment) {
         if self.bytes() > 0 {
             self.release(
-                self.lock().extract_if(.., |_, it| now >= it.used_at + it.options.idle_max).map(|(_, cursor)| cursor),
+                lock(&self.by_id)
+                    .extract_if(.., |_, it| now >= it.used_at + it.options.idle_max)
+                    .map(|(_, cursor)| cursor),
             );
         }
     }

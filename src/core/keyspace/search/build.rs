@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::extract::{Extractor, is_document};
 use super::place::{Place, only};
+use super::postings::PostingChanges;
 use super::row::Row;
 use super::stale::StaleSet;
 use super::trees::{DocumentId, Trees, Version};
@@ -138,6 +139,7 @@ impl Build {
             allowance: Allowance::new(self.limits.work_bytes),
             room_bytes: self.limits.room_bytes,
             changes: 0,
+            postings: PostingChanges::default(),
             progress: Progress {
                 trees: Trees::clone(&self.old),
                 stopped_at: Place::MAX,
@@ -162,7 +164,7 @@ impl Build {
                 updater.update(id, old, record, range.end);
             }
         }
-        updater.progress.trees.renew_codes(&self.definition);
+        updater.progress.trees.finish(updater.postings, &self.definition);
         updater.progress
     }
 }
@@ -173,6 +175,7 @@ struct Updater<'a> {
     allowance: Allowance,
     room_bytes: u64,
     changes: usize,
+    postings: PostingChanges,
     progress: Progress,
 }
 
@@ -203,6 +206,6 @@ impl Updater<'_> {
             deferred.push(id.place..end);
             new = None;
         }
-        self.changes += trees.replace(id, old.as_ref(), new.as_ref(), self.definition);
+        self.changes += trees.replace(id, old.as_ref(), new.as_ref(), self.definition, &mut self.postings);
     }
 }

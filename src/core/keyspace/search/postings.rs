@@ -19,6 +19,8 @@ const HEAD_BYTES: usize = 8;
 /// After a value, this sorts behind all items that start with it.
 const BEYOND: &[u8] = &[u8::MAX; 2];
 const LOOKUP_STEPS: usize = 40;
+/// The most changes that are sorted together. Tests reach the limit with a few rows.
+const CHANGES_MAX: usize = if cfg!(test) { 20 } else { 16 << 10 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Posting<'a> {
@@ -90,6 +92,31 @@ impl<'a> Posting<'a> {
     }
 }
 
+struct Change {
+    field: u16,
+    head: u64,
+    part: Range<usize>,
+    is_added: bool,
+}
+
+/// Changes that are not in the trees yet. They are applied in the trees' order, so that each finds most of its path in the CPU's caches.
+#[derive(Default)]
+pub struct PostingChanges {
+    all: Vec<Change>,
+    parts: Vec<u8>,
+}
+
+impl PostingChanges {
+    fn add(&mut self, posting: &Posting<'_>, place: Place, is_added: bool) {
+        let place = &place.to_be_bytes()[size_of::<Place>() - PLACE_BYTES..];
+        with_item(&[posting.value, &[end_of(posting.form)], place], |head, part| {
+            let start = self.parts.len();
+            self.parts.extend_from_slice(part);
+            self.all.push(Change { field: posting.field, head, part: start..self.parts.len(), is_added });
+        });
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct Postings(Vec<Packed<HEAD_BYTES, 1>>);
 
@@ -102,23 +129,43 @@ impl Postings {
         self.0.iter().filter(|tree| !tree.is_empty()).map(Packed::heap_bytes).sum()
     }
 
-    /// Replaces one row's postings. Returns how many have changed.
-    pub fn replace(&mut self, place: Place, old: &[Posting<'_>], new: &[Posting<'_>]) -> usize {
-        let place = &place.to_be_bytes()[size_of::<Place>() - PLACE_BYTES..];
-        let mut changes = 0;
+    /// Replaces one row's postings by the time that `changes` are applied. Returns how many differ.
+    pub fn replace(
+        &mut self,
+        place: Place,
+        old: &[Posting<'_>],
+        new: &[Posting<'_>],
+        changes: &mut PostingChanges,
+    ) -> usize {
+        let mut count = 0;
         for (postings, others, is_added) in [(old, new, false), (new, old, true)] {
             for posting in postings.iter().filter(|posting| others.binary_search(posting).is_err()) {
-                let tree = &mut self.0[usize::from(posting.field)];
-                with_item(&[posting.value, &[end_of(posting.form)], place], |head, part| {
-                    match tree.search_uncached(head, part) {
-                        Ok(at) | Err(at) if is_added => tree.insert(at, head, &[part.into()]),
-                        found => tree.remove(found.expect("every row has its postings")),
-                    }
-                });
-                changes += 1;
+                if changes.all.len() == CHANGES_MAX {
+                    self.apply(changes);
+                }
+                changes.add(posting, place, is_added);
+                count += 1;
             }
         }
-        changes
+        count
+    }
+
+    /// No row may have been replaced twice, because the order of its changes is lost.
+    pub fn apply(&mut self, changes: &mut PostingChanges) {
+        let PostingChanges { all, parts } = changes;
+        let part_of = |change: &Change| &parts[change.part.clone()];
+        all.sort_unstable_by(|one, other| {
+            (one.field, one.head).cmp(&(other.field, other.head)).then_with(|| part_of(one).cmp(part_of(other)))
+        });
+        for change in all.drain(..) {
+            let tree = &mut self.0[usize::from(change.field)];
+            let part = part_of(&change);
+            match tree.search_uncached(change.head, part) {
+                Ok(at) | Err(at) if change.is_added => tree.insert(at, change.head, &[part.into()]),
+                found => tree.remove(found.expect("every row has its postings")),
+            }
+        }
+        parts.clear();
     }
 
     fn span(&self, field: usize, first: &[&[u8]], beyond: &[&[u8]]) -> Option<Span> {

@@ -8,12 +8,12 @@
 //! - Text has its number of words, the length of their list, that list, and a list of the stems that differ from their
 //!   words. A [`MARKER`] parts the words of two values. So a substring search finds a word or a phrase.
 
+use crate::keyspace::value::sorted_set::{sortable, unsortable};
 use crate::protocol::search::query::Form;
 use crate::protocol::search::text::{MARKER, TERM_END};
 use crate::protocol::wire::take_varint;
 
 pub const NUMBER_BYTES: usize = 8;
-const SIGN: u64 = 1 << 63;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Row<'a>(pub &'a [u8]);
@@ -40,14 +40,11 @@ impl<'a> Row<'a> {
 }
 
 pub fn encode_number(number: f64) -> [u8; NUMBER_BYTES] {
-    // The addition turns -0 into 0.
-    let bits = (number + 0.0).to_bits();
-    (if bits & SIGN == 0 { bits | SIGN } else { !bits }).to_be_bytes()
+    sortable(number).to_be_bytes()
 }
 
 pub fn numbers(values: &[u8]) -> impl Iterator<Item = f64> {
-    let all = values.as_chunks().0.iter().map(|bytes| u64::from_be_bytes(*bytes));
-    all.map(|bits| f64::from_bits(if bits & SIGN == 0 { !bits } else { bits ^ SIGN }))
+    values.as_chunks().0.iter().map(|bytes| unsortable(u64::from_be_bytes(*bytes)))
 }
 
 pub fn terms(list: &[u8]) -> impl Iterator<Item = &[u8]> {

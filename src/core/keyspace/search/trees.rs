@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use super::codes::Codes;
 use super::place::{PLACE_BYTES, Place};
-use super::postings::{Posting, Postings};
+use super::postings::{Posting, PostingChanges, Postings};
 use super::row::{Row, TextValues};
 use crate::keyspace::collections::packed::Packed;
 use crate::protocol::search::{Definition, FieldType};
@@ -131,13 +131,14 @@ impl Trees {
         self.rows(self.rank(range.start)..self.rows.len()).take_while(move |(id, _)| id.place < range.end)
     }
 
-    /// Replaces a document's row. Returns how many items have changed.
+    /// Replaces a document's row, at most once before [`Self::finish`]. Returns how many items have changed.
     pub fn replace(
         &mut self,
         id: DocumentId<'_>,
         old: Option<&Version<'_>>,
         new: Option<&Version<'_>>,
         definition: &Definition,
+        changes: &mut PostingChanges,
     ) -> usize {
         if let Some(old) = old {
             self.totals.remove(old.row, definition);
@@ -152,11 +153,18 @@ impl Trees {
             None => self.rows.remove_found(id.place, id.key),
         };
         assert_eq!(existed, old.is_some(), "a row replaces the one that is there");
-        1 + self.postings.replace(id.place, old.map_or(&[], |it| &it.postings), new.map_or(&[], |it| &it.postings))
+        let [old, new] = [old, new].map(|version| version.map_or(&[][..], |it| &it.postings));
+        1 + self.postings.replace(id.place, old, new, changes)
+    }
+
+    /// Restores the invariant after rows were replaced.
+    pub fn finish(&mut self, mut changes: PostingChanges, definition: &Definition) {
+        self.postings.apply(&mut changes);
+        self.renew_codes(definition);
     }
 
     /// Makes new codes for the vector fields that have grown enough.
-    pub fn renew_codes(&mut self, definition: &Definition) {
+    fn renew_codes(&mut self, definition: &Definition) {
         for (number, field) in definition.fields.iter().enumerate() {
             let FieldType::Vector(options) = field.kind else { continue };
             let vectors = self.totals.lengths[number];

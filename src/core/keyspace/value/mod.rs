@@ -24,7 +24,7 @@ mod patcher;
 mod queue;
 mod set;
 mod short_bytes;
-mod sorted_set;
+pub(super) mod sorted_set;
 mod stream;
 mod text;
 

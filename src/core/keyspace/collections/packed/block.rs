@@ -27,6 +27,11 @@ struct LargeParts(Vec<Option<Arc<[u8]>>>);
 pub struct Block(ThinArc<Option<Box<LargeParts>>, u8>);
 
 impl Block {
+    /// The address of its reference count.
+    pub fn count_address(&self) -> usize {
+        self.0.heap_ptr().addr()
+    }
+
     /// An empty block with room for `count` items of `bytes` in total.
     pub fn with_room(count: usize, bytes: usize) -> Self {
         let allocated = size_class(HEADER_BYTES + NUMBER_BYTES * (1 + count) + bytes);

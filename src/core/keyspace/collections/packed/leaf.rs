@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use super::block::{Block, NUMBER_BYTES};
+use super::inner::Separator;
 use crate::keyspace::collections::relocation::Relocation;
 
 /// A leaf is split before it would hold more items than this.
@@ -34,6 +35,13 @@ impl<'a> From<&'a [u8]> for PackedPart<'a> {
 impl<'a> PackedPart<'a> {
     pub const fn is_inline(bytes: &[u8]) -> bool {
         bytes.len() <= INLINE_BYTES_MAX
+    }
+
+    pub(super) fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Bytes(bytes) => bytes,
+            Self::Shared(bytes) => bytes,
+        }
     }
 
     /// A part that goes into several trees: large bytes are copied once, here.
@@ -68,6 +76,10 @@ impl<'a, const PREFIX: usize> PackedItem<'a, PREFIX> {
             at = self.part_at(at).1;
         }
         self.part_at(at).0
+    }
+
+    pub(super) fn separator(&self) -> Separator {
+        Separator::of::<PREFIX>(self.prefix(), || self.part(0))
     }
 
     /// All parts.
@@ -117,6 +129,10 @@ impl Leaf {
         self.0.buffer().as_ptr().addr()
     }
 
+    pub fn count_address(&self) -> usize {
+        self.0.count_address()
+    }
+
     /// The approximate memory usage, excluding large parts shared with other leaves. Uses the same formula as the tree.
     pub fn own_bytes(&self) -> u64 {
         let large = self.0.large().iter().flatten().filter(|part| Arc::strong_count(part) == 1);
@@ -157,8 +173,8 @@ impl Leaf {
         PackedItem { bytes: &self.0.buffer()[self.0.start(at)..], block: &self.0 }
     }
 
-    pub fn first_prefix<const PREFIX: usize>(&self) -> u64 {
-        self.item::<PREFIX>(0).prefix()
+    pub(super) fn separator<const PREFIX: usize>(&self) -> Separator {
+        self.item::<PREFIX>(0).separator()
     }
 
     /// The index of the first item at or after the wanted one, and whether it matches exactly.

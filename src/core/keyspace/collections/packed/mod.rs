@@ -15,21 +15,25 @@
 
 mod block;
 mod compare;
+mod inner;
 mod iter;
 mod leaf;
 mod overwrite;
 mod relocate;
 #[cfg(test)]
 mod tests;
-mod uncached;
+
 mod unshared;
 
 use std::ops::Range;
 use std::sync::Arc;
 
+use inner::{Child, Children, Separator};
 pub use iter::Iter;
-use leaf::Leaf;
+use leaf::{LEAF_BYTES_MAX, Leaf};
 pub use leaf::{PackedItem, PackedPart};
+
+use super::cache_lines::prefetch_span;
 
 /// An inner node is split before it would have more children than this.
 const CHILDREN_MAX: usize = 64;
@@ -53,15 +57,7 @@ impl<const PREFIX: usize, const PARTS: usize> Default for Packed<PREFIX, PARTS> 
 #[derive(Clone, Debug)]
 enum Node {
     Leaf(Leaf),
-    Inner(Arc<Vec<Child>>),
-}
-
-#[derive(Clone, Debug)]
-struct Child {
-    /// In a sorted tree, a separator: at most the prefix of this child's first item, and at least that of the preceding item.
-    low: u64,
-    count: usize,
-    node: Node,
+    Inner(Arc<Children>),
 }
 
 impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
@@ -96,16 +92,32 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
 
     /// In a sorted tree, the index of the wanted item, or else its insertion point.
     pub fn search(&self, prefix: u64, part: &[u8]) -> Result<usize, usize> {
+        self.descend::<false>(prefix, part)
+    }
+
+    /// The same for a tree that is much larger than the CPU's caches. It spends more instructions, so that its cache misses overlap.
+    pub fn search_uncached(&self, prefix: u64, part: &[u8]) -> Result<usize, usize> {
+        self.descend::<true>(prefix, part)
+    }
+
+    #[inline]
+    fn descend<const PREFETCHES: bool>(&self, prefix: u64, part: &[u8]) -> Result<usize, usize> {
         let Some(mut node) = self.root.as_ref() else { return Err(0) };
         let mut before = 0;
         loop {
             match node {
                 Node::Leaf(leaf) => {
+                    if PREFETCHES {
+                        prefetch_span(leaf.place(), LEAF_BYTES_MAX);
+                    }
                     let (at, found) = leaf.search::<PREFIX>(prefix, part);
                     return if found { Ok(before + at) } else { Err(before + at) };
                 }
                 Node::Inner(children) => {
-                    let child = child_of::<PREFIX>(children, prefix, part);
+                    if PREFETCHES {
+                        prefetch_span(children.as_ptr().addr(), size_of_val(&children[..]));
+                    }
+                    let child = children.child_of::<PREFIX>(prefix, part);
                     before += children[..child].iter().map(|c| c.count).sum::<usize>();
                     node = &children[child].node;
                 }
@@ -122,7 +134,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
                     let (at, found) = leaf.search::<PREFIX>(prefix, part);
                     return found.then(|| leaf.item(at));
                 }
-                Node::Inner(children) => node = &children[child_of::<PREFIX>(children, prefix, part)].node,
+                Node::Inner(children) => node = &children[children.child_of::<PREFIX>(prefix, part)].node,
             }
         }
     }
@@ -156,9 +168,9 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
             return;
         };
         if let Some(sibling) = insert_into::<PREFIX, PARTS>(root, self.len - 1, index, prefix, parts) {
-            let low = root.first_prefix::<PREFIX>();
+            let low = root.separator::<PREFIX>();
             let first = Child { low, count: self.len - sibling.count, node: root.clone() };
-            *root = Node::Inner(Arc::new(vec![first, sibling]));
+            *root = Node::Inner(Arc::new(Children(vec![first, sibling])));
         }
     }
 
@@ -168,11 +180,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
 
     /// In a sorted tree, inserts an item or replaces its equal. Returns whether it is new.
     pub fn put(&mut self, prefix: u64, parts: &[PackedPart<'_>; PARTS]) -> bool {
-        let first = match &parts[0] {
-            PackedPart::Bytes(bytes) => bytes,
-            PackedPart::Shared(bytes) => &bytes[..],
-        };
-        match self.search(prefix, first) {
+        match self.search(prefix, parts[0].bytes()) {
             Ok(index) => {
                 self.replace(index, prefix, parts);
                 false
@@ -187,8 +195,8 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
     pub fn replace(&mut self, index: usize, prefix: u64, parts: &[PackedPart<'_>; PARTS]) {
         let old = self.get(index).expect("an item that is there is replaced");
         let old_bytes = bytes_of::<PREFIX, PARTS>(&old);
-        // A different prefix could violate the separators of inner nodes.
-        if old.prefix() == prefix {
+        // A different start could violate the separators of inner nodes.
+        if old.separator() == Separator::of::<PREFIX>(prefix, || parts[0].bytes()) {
             let (leaf, at) = self.leaf_mut(index);
             if leaf.replace::<PREFIX, PARTS>(at, prefix, parts) {
                 self.bytes = self.bytes - old_bytes + item_bytes::<PREFIX>(parts.iter().map(part_length));
@@ -298,8 +306,8 @@ impl Node {
         }
     }
 
-    fn first_prefix<const PREFIX: usize>(&self) -> u64 {
-        self.first_leaf().first_prefix::<PREFIX>()
+    fn separator<const PREFIX: usize>(&self) -> Separator {
+        self.first_leaf().separator::<PREFIX>()
     }
 }
 
@@ -336,23 +344,6 @@ fn child_to_put(children: &[Child], count: usize, rest: &mut usize) -> usize {
     }
 }
 
-/// The child that has the wanted item, if any has.
-fn child_of<const PREFIX: usize>(children: &[Child], prefix: u64, part: &[u8]) -> usize {
-    let (mut first, mut end) =
-        (children.partition_point(|child| child.low < prefix), children.partition_point(|child| child.low <= prefix));
-    // Among children that may start with the same prefix, their first items decide.
-    while first < end {
-        let middle = usize::midpoint(first, end);
-        let item = children[middle].node.first_leaf().item::<PREFIX>(0);
-        if item.prefix().cmp(&prefix).then_with(|| item.part(0).cmp(part)).is_le() {
-            first = middle + 1;
-        } else {
-            end = middle;
-        }
-    }
-    first.saturating_sub(1)
-}
-
 /// Inserts an item into a subtree. If the node splits, returns its new right sibling.
 fn insert_into<const PREFIX: usize, const PARTS: usize>(
     node: &mut Node,
@@ -368,15 +359,14 @@ fn insert_into<const PREFIX: usize, const PARTS: usize>(
                 return None;
             }
             // At either end, start a new leaf instead of splitting, so that queues and sorted loads fill their leaves.
-            let new =
-                |leaf: Leaf| Child { low: leaf.first_prefix::<PREFIX>(), count: leaf.len(), node: Node::Leaf(leaf) };
+            let new = |leaf: Leaf| Child { low: leaf.separator::<PREFIX>(), count: leaf.len(), node: Node::Leaf(leaf) };
             if index == leaf.len() {
                 return Some(new(Leaf::of::<PREFIX>(prefix, parts)));
             }
             if index == 0 {
                 let single = Leaf::of::<PREFIX>(prefix, parts);
                 let full = std::mem::replace(leaf, single);
-                return Some(Child { low: full.first_prefix::<PREFIX>(), count: full.len(), node: Node::Leaf(full) });
+                return Some(Child { low: full.separator::<PREFIX>(), count: full.len(), node: Node::Leaf(full) });
             }
             let middle = leaf.middle();
             let mut upper = leaf.split_off::<PREFIX, PARTS>(middle);
@@ -392,7 +382,9 @@ fn insert_into<const PREFIX: usize, const PARTS: usize>(
             let at = child_to_put(children, count, &mut rest);
             let child = &mut children[at];
             child.count += 1;
-            child.low = child.low.min(prefix);
+            if rest == 0 {
+                child.low = Separator::of::<PREFIX>(prefix, || parts[0].bytes());
+            }
             if let Some(sibling) = insert_into::<PREFIX, PARTS>(&mut child.node, child.count - 1, rest, prefix, parts) {
                 child.count -= sibling.count;
                 children.insert(at + 1, sibling);
@@ -407,7 +399,7 @@ fn insert_into<const PREFIX: usize, const PARTS: usize>(
                 };
                 let upper = children.split_off(at);
                 let (low, count) = (upper[0].low, upper.iter().map(|c| c.count).sum());
-                Child { low, count, node: Node::Inner(Arc::new(upper)) }
+                Child { low, count, node: Node::Inner(Arc::new(Children(upper))) }
             })
         }
     }
@@ -433,7 +425,7 @@ fn remove_from<const PREFIX: usize, const PARTS: usize>(node: &mut Node, count: 
             child.count -= here;
             if PREFIX > 0 && start == 0 {
                 // A stale separator would send searches past items later appended to the previous child.
-                child.low = child.node.first_prefix::<PREFIX>();
+                child.low = child.node.separator::<PREFIX>();
             }
         }
         at += 1;
@@ -470,10 +462,7 @@ fn join_with_previous<const PREFIX: usize, const PARTS: usize>(children: &mut Ve
 }
 
 fn part_length(part: &PackedPart<'_>) -> usize {
-    match part {
-        PackedPart::Bytes(bytes) => bytes.len(),
-        PackedPart::Shared(bytes) => bytes.len(),
-    }
+    part.bytes().len()
 }
 
 /// The accounted size of an item.

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use super::leaf::Leaf;
-use super::{Node, Packed, child_at, child_of};
+use super::{Node, Packed, child_at};
 
 impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
-    /// Overwrites an inline part with bytes of the same length.
+    /// Overwrites an inline part with bytes of the same length. It must not be the first, by which the tree may be sorted.
     pub fn overwrite(&mut self, index: usize, part: usize, bytes: &[u8]) {
+        debug_assert!(part > 0);
         let (leaf, at) = self.leaf_mut(index);
         leaf.part_mut::<PREFIX>(at, part).copy_from_slice(bytes);
     }
@@ -23,7 +24,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
                     return found.then(|| leaf.part_mut::<PREFIX>(at, part));
                 }
                 Node::Inner(children) => {
-                    let child = child_of::<PREFIX>(children, prefix, first);
+                    let child = children.child_of::<PREFIX>(prefix, first);
                     node = &mut Arc::make_mut(children)[child].node;
                 }
             }

@@ -18,7 +18,7 @@ impl Node {
             Self::Inner(children) => {
                 let Some(children) = step.unshared(children) else { return };
                 step.vector(children);
-                for child in children {
+                for child in children.iter_mut() {
                     step.items(child.count, |step| child.node.relocate(step));
                 }
             }

@@ -69,14 +69,14 @@ fn check_node(node: &Node, is_root: bool) -> (usize, usize) {
     }
 }
 
-/// Every child's low is between the prefixes on its two sides.
+/// Every child's low is between the starts of the items on its two sides.
 fn check_lows<const PREFIX: usize, const PARTS: usize>(tree: &Packed<PREFIX, PARTS>, node: &Node, start: usize) {
     let Node::Inner(children) = node else { return };
     let mut start = start;
     for (at, child) in children.iter().enumerate() {
-        let prefix = |index: usize| tree.get(index).unwrap().prefix();
-        assert!(child.low <= prefix(start));
-        assert!(at == 0 || prefix(start - 1) <= child.low);
+        let separator = |index: usize| tree.get(index).unwrap().separator();
+        assert!(child.low <= separator(start));
+        assert!(at == 0 || separator(start - 1) <= child.low);
         check_lows(tree, &child.node, start);
         start += child.count;
     }
@@ -260,4 +260,32 @@ fn the_search_for_shared_leaves_is_cheap_and_charged() {
     assert_eq!(end - base_end, 2000);
     assert!(visits < 1_000_000 - 10 && base_end < 200, "{visits} {base_end}");
     assert_eq!(base.next_shared(200_000, &base, 199_999, &mut 0), (200_000, 200_000));
+}
+
+#[test]
+fn items_with_equal_prefixes_are_found_wherever_their_parts_differ() {
+    use rand::{Rng, SeedableRng};
+    let mut random = rand::rngs::StdRng::seed_from_u64(1);
+    let mut tree = Packed::<8, 1>::default();
+    let mut model = Vec::new();
+    for _ in 0..60_000 {
+        let prefix = random.random_range(0..2);
+        let mut part = vec![0; random.random_range(0..10)];
+        part.extend((0..random.random_range(0..9)).map(|_| [0, 1, u8::MAX][random.random_range(0..3)]));
+        let found = model.binary_search(&(prefix, part.clone()));
+        assert_eq!([tree.search(prefix, &part), tree.search_uncached(prefix, &part)], [found; 2]);
+        match found {
+            Ok(at) => {
+                tree.remove(at);
+                model.remove(at);
+            }
+            Err(at) => {
+                tree.insert(at, prefix, &[part.as_slice().into()]);
+                model.insert(at, (prefix, part));
+            }
+        }
+    }
+    let root = tree.root.as_ref().unwrap();
+    assert_eq!(check_node(root, true), (model.len(), 2));
+    check_lows(&tree, root, 0);
 }

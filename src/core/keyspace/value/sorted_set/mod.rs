@@ -376,11 +376,11 @@ fn is_negative_zero(score: f64) -> bool {
 }
 
 /// An order-preserving integer encoding of a score, in which 0 and -0 are equal. At most `u64::MAX - 1`, since no score is NaN.
-fn sortable(score: f64) -> u64 {
+pub(in crate::keyspace) fn sortable(score: f64) -> u64 {
     let bits = (score + 0.0).to_bits();
     if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }
 }
 
-fn unsortable(number: u64) -> f64 {
+pub(in crate::keyspace) fn unsortable(number: u64) -> f64 {
     f64::from_bits(if number >> 63 == 1 { number & !(1 << 63) } else { !number })
 }
