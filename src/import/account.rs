@@ -13,6 +13,8 @@ use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 pub const ACCOUNT_FILE: &str = "left-out.jsonl";
 /// The number of example keys shown for each reason.
 pub const EXAMPLES_MAX: usize = 5;
+/// How the reasons for indexes start. Indexes hold no keys, so they excuse no missing one.
+pub const SEARCH_INDEX: &str = "the search index";
 const EVICTED: &str = "the cluster evicted keys at its memory limit during the import, and later writes may have \
     recreated them incompletely. Add memory or shards, empty the databases, and import again";
 /// A cluster that keys are put back into has other data, so it must not be emptied.
@@ -113,7 +115,7 @@ impl LeftOutAccount {
         if !self.seen.insert(xxh3_128(text.as_bytes())) {
             return false;
         }
-        self.has_unnamed |= key.is_none();
+        self.has_unnamed |= key.is_none() && !reason.starts_with(SEARCH_INDEX);
         self.keys.extend(key.as_ref().map(|key| hash_of(db, key)));
         let group = self.reasons.entry(reason.clone()).or_insert(LeftOutGroup { reason, ..LeftOutGroup::default() });
         group.count += 1;
@@ -142,4 +144,18 @@ pub fn key_text(database: u32, name: &str) -> String {
     let name =
         if name.len() > 100 { format!("{}...", name.chars().take(100).collect::<String>()) } else { name.to_owned() };
     if database == 0 { format!("\"{name}\"") } else { format!("\"{name}\" in database {database}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_index_that_is_left_out_excuses_no_missing_key() {
+        let mut account = LeftOutAccount::default();
+        account.add(0, None, &format!("{SEARCH_INDEX} i: unsupported")).unwrap();
+        assert_eq!((account.total(), account.keys_max()), (1, Some(0)));
+        account.add(0, None, "a script").unwrap();
+        assert_eq!(account.keys_max(), None);
+    }
 }

@@ -5,6 +5,7 @@
 
 use anyhow::{Context, Result};
 
+use super::account::SEARCH_INDEX;
 use super::connection::is_refusal;
 use super::job::ImportJob;
 use super::redis::server::RedisMaster;
@@ -169,7 +170,7 @@ pub fn copy_indexes(job: &ImportJob, master: &RedisMaster) -> Result<()> {
     };
     let indexes = match job.persist(&master.endpoint(), &mut None, read) {
         Err(error) if is_refusal(&error) => {
-            return job.leave_out(0, None, &format!("search indexes, if there are any: {error:#}"));
+            return job.leave_out(0, None, &format!("{SEARCH_INDEX}es, if there are any: {error:#}"));
         }
         indexes => indexes?,
     };
@@ -180,7 +181,7 @@ pub fn copy_indexes(job: &ImportJob, master: &RedisMaster) -> Result<()> {
             Some("--match and --db copy no indexes; `pontoon indexes` prints them".to_owned())
         };
         if let Some(reason) = reason {
-            job.leave_out(0, None, &format!("the search index {}: {reason}", index.name.escape_ascii()))?;
+            job.leave_out(0, None, &format!("{SEARCH_INDEX} {}: {reason}", index.name.escape_ascii()))?;
         }
     }
     if !indexes.is_empty() {
