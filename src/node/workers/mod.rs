@@ -19,6 +19,7 @@ mod read_budget;
 mod refused;
 mod replies;
 mod router;
+mod unflushed;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -20,7 +20,7 @@ use crate::topology::Level;
 /// A connection is not read while it has more unsent output than this, or more input that waits for an engine.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// Output of this size is queued as it is, instead of being copied behind other output.
-const CHUNK_BYTES: usize = 256 << 10;
+pub(super) const CHUNK_BYTES: usize = 256 << 10;
 /// Bytes of long messages to take at once, before other traffic gets a turn.
 const LONG_AHEAD_BYTES: usize = 512 << 10;
 /// A link with less unsent output than this is not behind.
@@ -109,9 +109,9 @@ impl Outlet {
         });
     }
 
-    /// Queues an engine's frames, and empties its buffer.
-    pub(super) fn append(&self, frames: &mut Vec<u8>, is_marked: bool) {
-        self.queue.put(|output| self.add(output, frames, is_marked));
+    /// Queues an engine's frames in one step, and empties their buffers.
+    pub(super) fn append<'a>(&self, buffers: impl IntoIterator<Item = &'a mut Vec<u8>>, is_marked: bool) {
+        self.queue.put(|output| buffers.into_iter().for_each(|frames| self.add(output, frames, is_marked)));
     }
 
     /// Queues an engine's messages for a peer, and tells it what the link has yet to send.

@@ -9,6 +9,7 @@ use slab::Slab;
 use super::feeds::{FeedSteps, queue_frame};
 use super::read_budget::ReadBudget;
 use super::refused::Refused;
+use super::unflushed::Unflushed;
 use super::{ConnectionId, Dialect, Engines, Outlet};
 use crate::keyspace::{Recording, SourcePin};
 use crate::net::{Clock, Moment};
@@ -30,20 +31,18 @@ const READ_REPLIES_BYTES_MAX: usize = 16 << 20;
 const DROPPED_BYTES_MIN: usize = 1 << 10;
 /// A proxy that was silent for this long may hang, and its waiters are detached. With blocked clients it sends a heartbeat every 100 ms.
 const STALLED_AFTER: Duration = Duration::from_millis(350);
-/// A larger buffer is freed at the next [`Replies::tidy`], because every engine has one for every connection.
-const KEEP_BYTES_MAX: usize = 16 << 10;
 
 /// One connection, as one engine sees it.
 pub(super) struct Line {
     pub outlet: Arc<Outlet>,
-    out: Vec<u8>,
+    out: Unflushed,
     pub refused: Refused,
     is_dirty: bool,
 }
 
 impl Line {
     fn new(outlet: Arc<Outlet>) -> Self {
-        Self { outlet, out: Vec::new(), refused: Refused::default(), is_dirty: false }
+        Self { outlet, out: Unflushed::default(), refused: Refused::default(), is_dirty: false }
     }
 
     pub(super) fn is_clogged(&self) -> bool {
@@ -204,7 +203,7 @@ impl Replies {
             let line = &mut self.lines[at];
             line.is_dirty = false;
             if !line.out.is_empty() {
-                line.outlet.append(&mut line.out, is_marked);
+                line.out.flush(&line.outlet, is_marked);
             }
         }
     }
@@ -213,9 +212,7 @@ impl Replies {
     pub(super) fn tidy(&mut self, now: Moment) {
         self.lines.retain(|_, line| {
             line.refused.age(now);
-            if line.out.capacity() > KEEP_BYTES_MAX {
-                line.out = Vec::new();
-            }
+            line.out.tidy();
             !(line.outlet.is_finished() && self.index.remove(&line.outlet.id).is_some())
         });
     }
@@ -227,8 +224,8 @@ impl Replies {
         let mut queue = |outlet: &Outlet, frame: FromHub<'_>| {
             let line = index.get(&outlet.id).map(|at| &mut lines[*at]).filter(|line| !line.out.is_empty());
             let Some(line) = line else { return queue_frame(outlet, frame) };
-            frame.frame(&mut line.out);
-            outlet.append(&mut line.out, false);
+            frame.frame(line.out.buffer());
+            line.out.flush(outlet, false);
         };
         engines.hub().with(&mut queue, |hub, out| {
             feeds.pass_to(hub, now, out);
@@ -255,14 +252,14 @@ impl Replies {
         let Some(line) = self.write_to(ticket) else { return };
         if let Some(reply) = control {
             let json = serde_json::to_vec(&reply).expect("an answer is plain data");
-            return put_numbered(&mut line.out, Kind::ControlReply, ticket.id, &json);
+            return put_numbered(line.out.buffer(), Kind::ControlReply, ticket.id, &json);
         }
         if ticket.is_of_proxy() && is_last {
             line.refused.note_last(ticket.client, ticket.shard, ticket.generation);
         } else if ticket.is_of_proxy() {
             line.refused.note(ticket.client, ticket.shard, ticket.generation);
         }
-        Refusal { reason: refusal.reason.known_at(line.outlet.level), ..refusal }.put(&mut line.out);
+        Refusal { reason: refusal.reason.known_at(line.outlet.level), ..refusal }.put(line.out.buffer());
     }
 }
 
@@ -302,7 +299,7 @@ impl Answers for Replies {
 
     fn read_nothing(&mut self, ticket: Ticket) {
         if let Some(line) = self.write_to(ticket).filter(|line| line.outlet.tracks_reads()) {
-            FromHub::ReadNothing { request: ticket.id }.frame(&mut line.out);
+            FromHub::ReadNothing { request: ticket.id }.frame(line.out.buffer());
         }
     }
 
@@ -315,13 +312,13 @@ impl Answers for Replies {
         }
         let Some(line) = self.write_to(ticket) else { return };
         if line.outlet.dialect == Dialect::Control {
-            put_numbered(&mut line.out, Kind::ControlReply, ticket.id, reply);
+            put_numbered(line.out.buffer(), Kind::ControlReply, ticket.id, reply);
         } else if line.refused.is_refused(ticket.client, ticket.shard, ticket.generation) {
             // A request that followed a refused one was not executed in its client's order. The proxy retries it, and a
             // write then gets this reply (docs/internals/consistency.md: in order, R1).
-            Refusal { id: ticket.id, reason: RefusalReason::Unknown, leader: None, moved: None }.put(&mut line.out);
+            Refusal { id: ticket.id, reason: RefusalReason::Unknown, leader: None, moved: None }.put(line.out.buffer());
         } else {
-            put_message(&mut line.out, Kind::Reply, |out| {
+            put_message(line.out.buffer(), Kind::Reply, |out| {
                 ReplyHead { id: ticket.id, index }.encode(out);
                 put_body(out, reply);
             });

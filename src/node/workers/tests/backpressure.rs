@@ -14,7 +14,7 @@ fn the_requests_of_a_clogged_connection_wait_in_order_while_others_pass() {
         slow.send(cluster.time());
         Heard::Reply(id, format!(":{}\r\n", count + 1))
     });
-    slow.outlet.append(&mut vec![0; BACKLOG_BYTES + 1], false);
+    slow.outlet.append([&mut vec![0; BACKLOG_BYTES + 1]], false);
     let other = cluster.write(0, &["INCR", "k"]);
     cluster.ticks(4);
     assert_eq!((cluster.reply(other), slow.router.wants_input()), (Some(":1\r\n"), false));
@@ -67,7 +67,7 @@ fn a_closed_connection_has_its_requests_executed_and_is_then_forgotten() {
     proxy.put(&cluster.request(&["INCR", "k"], |head| head.kind = WRITE).1);
     proxy.send(cluster.time());
     let outlet = Arc::clone(&proxy.outlet);
-    outlet.append(&mut vec![0; BACKLOG_BYTES + 1], false);
+    outlet.append([&mut vec![0; BACKLOG_BYTES + 1]], false);
     cluster.ticks(1);
     cluster.nodes[0].engines().close(&outlet);
     drop(proxy);
