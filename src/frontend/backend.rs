@@ -182,6 +182,11 @@ pub trait Backend: ShardMap + BackendStats + Sized + Debug + 'static {
 
     fn new_client(&self) -> Self::Client;
 
+    /// The memory of its subscriptions and tracked keys.
+    fn listener_bytes(&self) -> usize {
+        0
+    }
+
     /// Called before a batch of one client's requests is parsed.
     fn begin_intake(_client: &mut Self::Client) {}
 

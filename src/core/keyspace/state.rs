@@ -96,6 +96,11 @@ impl Keyspace {
         self.read_limit = limit;
     }
 
+    /// Sets the replica's share of a container for compiled scripts.
+    pub fn limit_compiled(&mut self, share_bytes: Option<usize>) {
+        self.scripts.limit_compiled(share_bytes);
+    }
+
     /// Raises the feature level before an entry of that level is applied.
     pub fn rise(&mut self, level: Level) {
         self.store.rise(level);

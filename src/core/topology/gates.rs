@@ -196,7 +196,7 @@ gates! {
         /// Collected garbage does not count against the memory limit of a script.
         LUA_COLLECTOR_FROM,
         /// Nodes offer memory to their leaders, whose ceilings limit a request's working memory and the cached replies. Proxies
-        /// acknowledge single replies, and know the refusal of a request that is too long.
+        /// acknowledge single replies, and know the refusal of a request that is too long and the allowance for subscriptions.
         OFFERS_FROM,
         /// Rosters mark the proxies that drain, and list those that have departed.
         DEPARTURES_FROM,

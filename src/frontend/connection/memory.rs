@@ -45,7 +45,7 @@ impl<B: Backend> Client<B> {
     /// What it holds besides its unanswered requests.
     /// Shared messages count once it has stalled, because it then keeps them alive.
     fn buffered_bytes(&self, now: Moment) -> usize {
-        let output_bytes = if self.has_stalled(now) { self.output.waiting_bytes() } else { self.output.own_bytes() };
+        let output_bytes = if self.has_stalled(now) { self.output.held_bytes() } else { self.output.own_bytes() };
         self.input.len() + self.transaction_bytes + output_bytes
     }
 
@@ -93,17 +93,22 @@ impl<B: Backend> Frontend<B> {
     #[cold]
     pub(in crate::frontend) fn review_memory(&mut self) {
         let was_tight = self.memory.part_bytes().is_some();
+        self.publish_listener_bytes();
         let mut holders = Vec::new();
+        let mut is_assembling = false;
         if self.memory.is_limited() || was_tight {
             for (id, client) in self.clients.iter().filter(|(id, _)| *id != NOBODY) {
                 let requests = std::iter::successors(client.oldest(), |key| self.requests[*key].next.some());
+                let requests = requests.chain(self.added_by_run(id));
                 let bytes =
                     client.buffered_bytes(self.env.now) + requests.map(|key| self.request_bytes(key)).sum::<usize>();
+                is_assembling |= client.oldest().is_some_and(|key| self.reservation_of(key).is_some());
                 if bytes > 0 || client.memory_turn != MemoryTurn::Ordinary {
                     holders.push((id, bytes));
                 }
             }
         }
+        self.memory.set_assembling(is_assembling);
         let cursor_bytes = self.env.server_state.cursors.bytes() / self.env.settings.workers.max(1);
         self.memory.publish(
             cursor_bytes + holders.iter().map(|(_, bytes)| bytes).sum::<usize>(),
@@ -125,13 +130,22 @@ impl<B: Backend> Frontend<B> {
         self.grant_turns(&holders);
     }
 
-    /// The size of a request or of its reply, with its parts.
+    /// Tells the other workers what this one's subscriptions and tracked keys take.
+    pub fn publish_listener_bytes(&mut self) {
+        self.memory.set_listener_bytes(self.backend.listener_bytes());
+    }
+
+    /// The size of a request or of its reply, with its parts and what is reserved for the missing ones.
     fn request_bytes(&self, key: RequestKey) -> usize {
+        self.received_bytes(key) + self.reserved_bytes(key)
+    }
+
+    pub(super) fn received_bytes(&self, key: RequestKey) -> usize {
         let request = &self.requests[key];
         let parts = if let Answer::Scatter(scatter) = &request.answer { &scatter.parts[..] } else { &[] };
         size_of::<Request<B>>()
             + request.body().len()
-            + parts.iter().map(|part| self.request_bytes(*part)).sum::<usize>()
+            + parts.iter().map(|part| self.received_bytes(*part)).sum::<usize>()
     }
 
     /// Closes stalled clients while memory is full, and others as a last resort. `heavy` starts with the largest.
@@ -250,6 +264,12 @@ impl<B: Backend> Frontend<B> {
         client.is_next(key) && client.output.is_empty()
     }
 
+    /// Whether a later round of an earlier search may be queued behind it. Asking for it again would hold that up for ever.
+    pub(super) fn precedes_search(&self, key: RequestKey) -> bool {
+        let client = &self.clients[self.requests[key].client];
+        !client.is_next(key) && client.output.is_empty() && client.is_searching(&self.requests)
+    }
+
     /// Whether a reply that has arrived may be kept. The reserve is for those that can be sent at once, and for those of writes, which
     /// hold up their shards until they are received.
     pub fn room_for_reply(&self, key: RequestKey, bytes: usize) -> ReplyRoom {
@@ -259,12 +279,11 @@ impl<B: Backend> Frontend<B> {
         let request = &self.requests[key];
         let client = &self.clients[request.client];
         let (whole, other_bytes) = match request.answer {
-            Answer::Part(whole) => (whole, self.request_bytes(whole)),
+            Answer::Part(whole) => (whole, self.received_bytes(whole)),
             _ => (key, 0),
         };
         let is_next = self.is_sent_next(whole);
-        // A later round of an earlier search may be queued behind it. Asking for it again would hold that up for ever.
-        let precedes_search = !is_next && client.output.is_empty() && client.is_searching(&self.requests);
+        let precedes_search = self.precedes_search(whole);
         let mark = if is_next || request.write || precedes_search { Mark::Reserve } else { Mark::Full };
         if bytes + other_bytes > self.memory.bytes_at(Mark::Message) {
             ReplyRoom::Never

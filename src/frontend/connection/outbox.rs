@@ -31,7 +31,8 @@ pub struct Outbox {
 struct Segment {
     bytes: Bytes,
     starts_frame: bool,
-    begun: bool,
+    /// What was sent of it, and is freed only with the rest.
+    sent_bytes: usize,
     counted: bool,
 }
 
@@ -50,9 +51,15 @@ impl Outbox {
         self.waiting
     }
 
-    /// The unsent bytes, without the messages that it shares with other subscribers.
+    /// The bytes that it keeps in memory, including the sent part of its first buffer.
+    pub fn held_bytes(&self) -> usize {
+        self.waiting + self.tail_sent + self.queue.front().map_or(0, |first| first.sent_bytes)
+    }
+
+    /// The same, without the messages that it shares with other subscribers.
     pub fn own_bytes(&self) -> usize {
-        self.waiting - self.queue.iter().filter(|it| !it.bytes.is_unique()).map(|it| it.bytes.len()).sum::<usize>()
+        let shared = self.queue.iter().filter(|it| !it.bytes.is_unique());
+        self.held_bytes() - shared.map(|it| it.sent_bytes + it.bytes.len()).sum::<usize>()
     }
 
     /// The stream offset of the next byte to be added, not counting urgent frames.
@@ -86,17 +93,17 @@ impl Outbox {
         self.seal_tail();
         self.waiting += bytes.len();
         self.put += bytes.len() as u64;
-        self.queue.push_back(Segment { bytes, starts_frame: false, begun: false, counted: true });
+        self.queue.push_back(Segment { bytes, starts_frame: false, sent_bytes: 0, counted: true });
     }
 
     /// Inserts a complete frame before all frames whose transmission has not started.
     pub fn put_urgent(&mut self, frame: &[u8]) {
-        let place = self.queue.iter().position(|s| s.starts_frame && !s.begun);
+        let place = self.queue.iter().position(|s| s.starts_frame && s.sent_bytes == 0);
         match place {
             Some(place) => {
                 self.waiting += frame.len();
                 let bytes = Bytes::copy_from_slice(frame);
-                self.queue.insert(place, Segment { bytes, starts_frame: true, begun: false, counted: false });
+                self.queue.insert(place, Segment { bytes, starts_frame: true, sent_bytes: 0, counted: false });
             }
             None => {
                 self.put(frame);
@@ -107,9 +114,9 @@ impl Outbox {
     fn seal_tail(&mut self) {
         if self.tail_sent < self.tail.len() {
             let mut bytes = Bytes::from(std::mem::take(&mut self.tail));
-            let begun = self.tail_sent > 0;
+
             bytes.advance(self.tail_sent);
-            self.queue.push_back(Segment { bytes, starts_frame: true, begun, counted: true });
+            self.queue.push_back(Segment { bytes, starts_frame: true, sent_bytes: self.tail_sent, counted: true });
         }
         self.tail.clear();
         self.tail_sent = 0;
@@ -148,7 +155,7 @@ impl Outbox {
             let Some(first) = self.queue.front_mut() else { break };
             let step = count.min(first.bytes.len());
             first.bytes.advance(step);
-            first.begun = true;
+            first.sent_bytes += step;
             count -= step;
             if first.counted {
                 self.sent += step as u64;
@@ -239,5 +246,15 @@ mod tests {
         assert_eq!(sent.len(), KEPT_BYTES_MAX / 2 + 2);
         assert_eq!(&sent[KEPT_BYTES_MAX / 2..], b"B!");
         assert_eq!(outbox.sent_position(), outbox.position());
+    }
+
+    #[test]
+    fn a_large_reply_is_held_whole_until_its_last_byte_is_sent() {
+        let mut outbox = Outbox::default();
+        outbox.put_shared(vec![0; 100_000].into());
+        outbox.advance(99_999);
+        assert_eq!((outbox.waiting_bytes(), outbox.own_bytes()), (1, 100_000));
+        outbox.advance(1);
+        assert_eq!(outbox.own_bytes(), 0);
     }
 }

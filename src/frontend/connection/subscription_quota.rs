@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::frontend::ClientId;
-use crate::protocol::internal::pubsub::{check_channel, check_pattern};
+use crate::protocol::internal::pubsub::{SUBSCRIPTION_BYTES, check_channel, check_pattern, topic_bytes};
 
 const CLIENT_MAX: SubscriptionUsage = SubscriptionUsage { channels: 1_000_000, patterns: 10_000, bytes: 64 << 20 };
 /// The limit for all clients together. A pattern counts once here, however many clients subscribe to it.
@@ -23,6 +23,18 @@ struct SubscriptionUsage {
 pub struct SubscriptionQuota {
     by_client: BTreeMap<ClientId, SubscriptionUsage>,
     total: SubscriptionUsage,
+    /// The memory of the distinct channels and patterns, and with all subscriptions to them.
+    topic_bytes: usize,
+    memory_bytes: usize,
+}
+
+/// The limits that follow from containers.
+#[derive(Clone, Copy, Debug)]
+pub struct SubscriptionRoom {
+    /// How much more the proxy can hold.
+    pub free_bytes: usize,
+    /// What all topics of the worker may take on the node with the least room.
+    pub node_bytes: usize,
 }
 
 /// One client's subscription to one name.
@@ -32,6 +44,18 @@ pub struct Subscription<'a> {
     pub is_pattern: bool,
     /// Whether another client of the worker has it.
     pub is_shared: bool,
+}
+
+impl Subscription<'_> {
+    const fn topic_bytes(self) -> usize {
+        if self.is_shared { 0 } else { topic_bytes(self.name) }
+    }
+}
+
+fn lacks_memory(who: &str) -> String {
+    format!(
+        "OOM too many subscriptions for the memory of {who}: use fewer channels, or give it more memory; nothing was subscribed"
+    )
 }
 
 impl SubscriptionUsage {
@@ -58,8 +82,15 @@ impl SubscriptionQuota {
     ///
     /// # Errors
     /// A name is invalid, or a limit would be exceeded. The text is the error reply.
-    pub fn admit<'a>(&self, client: ClientId, wanted: impl Iterator<Item = Subscription<'a>>) -> Result<(), String> {
+    pub fn admit<'a>(
+        &self,
+        client: ClientId,
+        wanted: impl Iterator<Item = Subscription<'a>>,
+        room: SubscriptionRoom,
+    ) -> Result<(), String> {
         let (mut own, mut total) = (self.by_client.get(&client).copied().unwrap_or_default(), self.total);
+        let mut topic_bytes = self.topic_bytes;
+        let mut free_bytes = room.free_bytes;
         let mut seen = BTreeSet::new();
         for it in wanted.filter(|it| seen.insert(it.name)) {
             if it.is_pattern { check_pattern(it.name) } else { check_channel(it.name) }?;
@@ -67,6 +98,13 @@ impl SubscriptionQuota {
             total.change(it, it.is_pattern && it.is_shared, 1);
             own.check(CLIENT_MAX, "one connection")?;
             total.check(WORKER_MAX, "one proxy thread")?;
+            free_bytes = free_bytes
+                .checked_sub(SUBSCRIPTION_BYTES + it.topic_bytes())
+                .ok_or_else(|| lacks_memory("this proxy"))?;
+            topic_bytes += it.topic_bytes();
+            if !it.is_shared && topic_bytes > room.node_bytes {
+                return Err(lacks_memory("a node"));
+            }
         }
         Ok(())
     }
@@ -79,6 +117,13 @@ impl SubscriptionQuota {
             self.by_client.remove(&client);
         }
         self.total.change(subscription, subscription.is_pattern && subscription.is_shared, sign);
+        let change = |total: &mut usize, bytes: usize| *total = total.saturating_add_signed(sign * bytes.cast_signed());
+        change(&mut self.topic_bytes, subscription.topic_bytes());
+        change(&mut self.memory_bytes, SUBSCRIPTION_BYTES + subscription.topic_bytes());
+    }
+
+    pub const fn memory_bytes(&self) -> usize {
+        self.memory_bytes
     }
 }
 
@@ -88,7 +133,10 @@ mod tests {
 
     fn refusal(quota: &SubscriptionQuota, client: u32, names: &[&str], is_pattern: bool, is_shared: bool) -> String {
         let wanted = names.iter().map(|name| Subscription { name: name.as_bytes(), is_pattern, is_shared });
-        quota.admit(ClientId(client), wanted).err().unwrap_or_default()
+        quota
+            .admit(ClientId(client), wanted, SubscriptionRoom { free_bytes: usize::MAX, node_bytes: usize::MAX })
+            .err()
+            .unwrap_or_default()
     }
 
     #[test]
@@ -121,5 +169,6 @@ mod tests {
             assert_eq!(quota.total.patterns, usize::from(begins || is_shared));
         }
         assert_eq!((quota.total, quota.by_client.len()), (SubscriptionUsage::default(), 0));
+        assert_eq!((quota.topic_bytes, quota.memory_bytes), (0, 0));
     }
 }

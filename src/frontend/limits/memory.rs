@@ -18,7 +18,7 @@ const PART_BYTES_MIN: usize = 4 << 10;
 /// How often a worker measures while memory is tight. Clients that are held back wait for that.
 const TIGHT_INTERVAL: Duration = Duration::from_millis(2);
 /// If no incomplete request could continue for this long, they block each other.
-const JAM_MAX: Duration = Duration::from_secs(3);
+pub const JAM_MAX: Duration = Duration::from_secs(3);
 
 /// Levels of usage, in eighths of the capacity.
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +40,8 @@ pub enum Mark {
 pub struct ClientMemory {
     capacity_bytes: AtomicUsize,
     held_bytes: AtomicUsize,
+    /// What subscriptions and tracked keys take. Waiting does not free it, so it lowers all marks instead of counting as held.
+    listener_bytes: AtomicUsize,
     /// Returns free pages to the system if the process takes more than so many bytes.
     purge_above: fn(usize),
 }
@@ -52,7 +54,12 @@ impl Default for ClientMemory {
 
 impl ClientMemory {
     pub fn new(capacity_bytes: Option<usize>, purge_above: fn(usize)) -> Self {
-        Self { capacity_bytes: capacity_bytes.unwrap_or(UNLIMITED).into(), held_bytes: 0.into(), purge_above }
+        Self {
+            capacity_bytes: capacity_bytes.unwrap_or(UNLIMITED).into(),
+            held_bytes: 0.into(),
+            listener_bytes: 0.into(),
+            purge_above,
+        }
     }
 
     pub fn limit(&self, capacity_bytes: Option<usize>) {
@@ -61,6 +68,11 @@ impl ClientMemory {
 
     pub fn capacity_bytes(&self) -> Option<usize> {
         Some(self.capacity_bytes.load(Relaxed)).filter(|bytes| *bytes != UNLIMITED)
+    }
+
+    /// What requests, replies, subscriptions and tracked keys take.
+    pub fn used_bytes(&self) -> usize {
+        self.capacity_bytes().map_or(0, |_| self.held_bytes() + self.listener_bytes.load(Relaxed))
     }
 
     /// It is measured only if there is a limit.
@@ -76,6 +88,9 @@ pub struct WorkerMemory {
     workers: usize,
     /// Its part of the shared total.
     published_bytes: usize,
+    listener_bytes: usize,
+    /// Whether a client waits for a reply that has a [reservation](crate::frontend::connection::reservation).
+    is_assembling: bool,
     /// The input since then, and the amount at which it measures again.
     unmeasured_bytes: usize,
     step_bytes: usize,
@@ -95,6 +110,8 @@ impl WorkerMemory {
             shared,
             workers: workers.max(1),
             published_bytes: 0,
+            listener_bytes: 0,
+            is_assembling: false,
             unmeasured_bytes: 0,
             step_bytes: 0,
             unpurged_bytes: 0,
@@ -110,7 +127,33 @@ impl WorkerMemory {
     }
 
     pub fn bytes_at(&self, mark: Mark) -> usize {
-        self.shared.capacity_bytes.load(Relaxed) / 8 * mark as usize
+        self.shared.capacity_bytes.load(Relaxed).saturating_sub(self.shared.listener_bytes.load(Relaxed)) / 8
+            * mark as usize
+    }
+
+    pub fn set_listener_bytes(&mut self, bytes: usize) {
+        if bytes != self.listener_bytes {
+            self.shared.listener_bytes.fetch_add(bytes.wrapping_sub(self.listener_bytes), Relaxed);
+            self.listener_bytes = bytes;
+        }
+    }
+
+    /// What new subscriptions may take. All listeners together get half of the capacity.
+    pub fn subscription_room_bytes(&self) -> usize {
+        (self.shared.capacity_bytes.load(Relaxed) / 2).saturating_sub(self.shared.listener_bytes.load(Relaxed))
+    }
+
+    /// What this worker's tracked keys may take. All workers together get a quarter of the capacity.
+    pub fn tracked_bytes_max(&self) -> usize {
+        self.shared.capacity_bytes.load(Relaxed) / 4 / self.workers
+    }
+
+    pub const fn is_assembling(&self) -> bool {
+        self.is_assembling
+    }
+
+    pub const fn set_assembling(&mut self, is_assembling: bool) {
+        self.is_assembling = is_assembling;
     }
 
     /// Whether the process stays within a mark if it takes so much more.

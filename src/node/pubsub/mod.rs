@@ -6,6 +6,7 @@
 //!
 //! Invariant: a worker that follows a feed receives all notifications for its topics in feed order, or is told that there is a gap.
 
+mod allowances;
 mod feed;
 mod relay;
 #[cfg(test)]
@@ -16,6 +17,7 @@ pub use self::feed::KEPT;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use self::allowances::Allowances;
 use self::feed::{KeptBatch, NodeFeed};
 use self::relay::{Relay, Unconfirmed};
 use crate::keyspace::Recording;
@@ -23,7 +25,7 @@ use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::FrameError;
 use crate::protocol::internal::pubsub::{
-    FeedPosition, FromHub, Notice, NoticeKind, RELAY, ToHub, TopicKind, Topics, event_messages, notices,
+    FeedPosition, FromHub, Notice, NoticeKind, RELAY, ToHub, TopicKind, Topics, event_messages, notices, topic_bytes,
 };
 use crate::topology::{LogIndex, LogTime, SessionId, ShardId};
 
@@ -76,6 +78,7 @@ pub struct Hub {
     topics: Topics<u32>,
     feeds: BTreeMap<ShardId, NodeFeed>,
     relay: Relay,
+    allowances: Allowances,
     recording: Recording,
     trimmed: Moment,
     audience: Audience,
@@ -141,6 +144,9 @@ impl Hub {
             ToHub::Topic { kind, name, clients } => {
                 // Workers that keep reconnecting must not add subscriptions faster than their old ones are freed.
                 self.topics.free_departed(1);
+                if TopicKind::SUBSCRIBED.contains(&kind) && self.topics.has(kind, name, key) != (clients > 0) {
+                    self.allowances.count(key, topic_bytes(name), clients > 0);
+                }
                 match clients {
                     0 => self.topics.remove(kind, name, key),
                     _ => self.topics.insert(kind, name, key, clients),
@@ -163,6 +169,7 @@ impl Hub {
 
     /// Handles a worker's heartbeat. Sends it the positions of its feeds, from which it can resume on another node.
     pub fn heartbeat(&mut self, key: u32, now: Moment, out: &mut dyn Outlets) {
+        self.allowances.send(key, self.topics.bytes(), out);
         let Some(listener) = self.listeners.get_mut(&key) else { return };
         listener.heard = now;
         listener.admit_gap(key, out);
@@ -171,6 +178,7 @@ impl Hub {
 
     /// Called when a worker's connection has closed.
     pub fn leave(&mut self, key: u32) {
+        self.allowances.forget(key);
         let Some(listener) = self.listeners.remove(&key) else { return };
         self.away.push((listener, recording_for(|kind| self.topics.count_of(kind, key) > 0)));
         self.topics.depart(key);
@@ -190,6 +198,11 @@ impl Hub {
             self.review_recording();
         }
         self.answer_publishers(now, out);
+    }
+
+    /// Sets how much memory the subscriptions of all workers may take.
+    pub const fn limit_topics(&mut self, bytes: Option<usize>) {
+        self.allowances.limit(bytes);
     }
 
     pub const fn topics(&self) -> &Topics<u32> {

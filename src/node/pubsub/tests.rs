@@ -149,3 +149,22 @@ fn many_channels_of_a_departed_worker_count_for_nothing_and_are_freed_in_steps()
     assert_eq!(story.hub.topics().all(kind).len(), 0);
     assert!(!story.hub.topics().has_departed(SUBSCRIBER));
 }
+
+#[test]
+fn workers_may_subscribe_until_their_topics_fill_the_limit_and_again_once_one_has_left() {
+    let mut story = Story::new();
+    story.hub.limit_topics(Some(1 << 20));
+    let allowance = |story: &mut Story, key| {
+        story.hub.heartbeat(key, story.now, &mut story.sent);
+        story.after(0)
+    };
+    assert_eq!(allowance(&mut story, 9), ["9: Allowance { bytes: 458752 }"], "it has not even joined");
+    assert_eq!(allowance(&mut story, 9), [""; 0]);
+    for byte in 0..16 {
+        story.says(SUBSCRIBER, ToHub::Topic { kind: TopicKind::Channel, name: &vec![byte; 64 << 10], clients: 1 });
+    }
+    assert_eq!(allowance(&mut story, SUBSCRIBER), ["1: Allowance { bytes: 1114112 }"]);
+    assert_eq!(allowance(&mut story, 9), ["9: Allowance { bytes: 65536 }"]);
+    story.hub.leave(SUBSCRIBER);
+    assert_eq!(allowance(&mut story, 9), ["9: Allowance { bytes: 524288 }"]);
+}

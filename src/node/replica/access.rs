@@ -241,6 +241,7 @@ impl Replica {
         self.admission.set_offer(common);
         if let Some(keyspace) = self.log.keyspace_mut() {
             keyspace.limit_reads(own.work);
+            keyspace.limit_compiled(own.work.is_set().then_some(own.reply_bytes as usize));
         }
     }
 

@@ -438,6 +438,7 @@ impl Supervisor {
     fn tick_offers(&mut self, now: Moment) {
         if self.offers.judge(&self.resources.memory, self.memory_used_bytes(), self.replica_count(), now) {
             self.engines.traffic().follow(self.offers.own(), self.options.threads);
+            self.engines.hub().follow(self.offers.own().work);
             for (_, link) in self.peers.links() {
                 self.offers.send(&self.node, link);
             }

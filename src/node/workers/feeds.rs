@@ -14,6 +14,7 @@ use crate::net::{Moment, lock};
 use crate::node::pubsub::{Hub, LogProgress, Outlets};
 use crate::protocol::internal::frame::FrameError;
 use crate::protocol::internal::pubsub::{FromHub, ToHub};
+use crate::protocol::work_limit::WorkLimit;
 use crate::topology::LogTime;
 
 #[derive(Default)]
@@ -96,8 +97,19 @@ impl SharedHub {
         self.with(&mut queue_frame, |hub, out| hub.turn(now, wall, out));
     }
 
-    pub fn heartbeat(&self, from: ConnectionId, now: Moment) {
-        self.with(&mut queue_frame, |hub, out| hub.heartbeat(from, now, out));
+    /// Subscriptions may take half of the node's working memory.
+    pub fn follow(&self, work: WorkLimit) {
+        lock(&self.locked).0.limit_topics(work.is_set().then_some(work.0 as usize / 2));
+    }
+
+    pub fn heartbeat(&self, from: &Arc<Outlet>, now: Moment) {
+        // A worker needs its allowance before it joins. A connection that has closed may have left already.
+        let mut locked = lock(&self.locked);
+        if from.dialect == super::Dialect::Proxy && from.is_open() {
+            let (hub, outlets) = &mut *locked;
+            outlets.entry(from.id).or_insert_with(|| Arc::clone(from));
+            hub.heartbeat(from.id, now, &mut Members { outlets, queue: &mut queue_frame });
+        }
     }
 
     pub(super) fn leave(&self, id: ConnectionId) {

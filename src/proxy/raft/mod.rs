@@ -260,6 +260,10 @@ impl Backend for RaftShards {
         }
     }
 
+    fn listener_bytes(&self) -> usize {
+        self.pubsub.listener_bytes()
+    }
+
     fn new_client(&self) -> RaftClient {
         RaftClient::new(self.routing.changes())
     }

@@ -6,6 +6,7 @@ use super::write_ids::ACKNOWLEDGMENT_TIMEOUT;
 use crate::cluster_view::routing::{NodeIndex, ShardIndex};
 use crate::frontend::Frontend;
 use crate::frontend::connection::memory::ReplyRoom;
+use crate::frontend::routing::request::Answer;
 use crate::frontend::routing::request::RequestKey;
 use crate::frontend::stats::metrics::CommandClass;
 use crate::protocol::errors;
@@ -32,7 +33,12 @@ impl Frontend<RaftShards> {
     /// Drops a complete reply if there is no memory to keep it. Returns whether it did.
     #[inline(never)]
     pub(super) fn turns_reply_away(&mut self, key: RequestKey, head: ReplyHead, bytes: usize) -> bool {
-        let room = self.room_for_search(key, bytes, self.room_for_reply(key, bytes));
+        let room = self.room_for_reply(key, bytes);
+        let room = match self.requests[key].answer {
+            Answer::Part(whole) if self.backend.searches.contains(whole) => self.room_for_search(whole, bytes, room),
+            Answer::Part(whole) if !self.is_of_round(key) => self.room_for_part(whole, bytes, room),
+            _ => room,
+        };
         if room != ReplyRoom::Now {
             self.miss_reply(key, head, bytes, room);
         }
@@ -60,8 +66,10 @@ impl Frontend<RaftShards> {
     #[cold]
     fn miss_reply(&mut self, key: RequestKey, head: ReplyHead, bytes: usize, room: ReplyRoom) {
         let request = &self.requests[key];
-        if room == ReplyRoom::Never {
-            self.env.stats().memory_refusals.add(1);
+        // A round holds its other replies while it waits, so it gives up instead. Its reads are then sent in another way.
+        let is_of_round = self.is_of_round(key);
+        if room == ReplyRoom::Never || is_of_round {
+            self.env.stats().memory_refusals.add(u64::from(!is_of_round));
             self.backend.large_replies.add(request, bytes);
             let error = if request.write && request.class != CommandClass::Read {
                 errors::REPLY_DROPPED

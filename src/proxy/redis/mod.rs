@@ -178,6 +178,10 @@ impl Backend for RedisShards {
         }
     }
 
+    fn listener_bytes(&self) -> usize {
+        self.subscriptions.memory_bytes()
+    }
+
     fn new_client(&self) -> RedisClient {
         RedisClient::default()
     }

@@ -102,7 +102,8 @@ impl Frontend<RedisShards> {
         if is_sharded && owners.any(|owner| owner != first) {
             return self.refuse_cross_slot(id);
         }
-        if let Err(error) = self.backend.subscriptions.admit(id, kind, args) {
+        self.publish_listener_bytes();
+        if let Err(error) = self.backend.subscriptions.admit(id, kind, args, self.memory.subscription_room_bytes()) {
             return self.reject(id, &error);
         }
         let request = self.claim_whole(id, spec, args.bytes().len());

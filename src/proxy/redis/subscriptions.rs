@@ -16,7 +16,7 @@ use super::group::first_line;
 use super::link::Links;
 use super::{Client, Requests};
 use crate::cluster_view::routing::ShardIndex;
-use crate::frontend::connection::subscription_quota::{Subscription, SubscriptionQuota};
+use crate::frontend::connection::subscription_quota::{Subscription, SubscriptionQuota, SubscriptionRoom};
 use crate::frontend::connection::subscriptions::write_change;
 use crate::frontend::routing::request::RequestKey;
 use crate::frontend::{ClientId, Env, ShardMap};
@@ -140,13 +140,17 @@ impl Subscriptions {
     }
 
     /// Checks a subscribe request against the quota.
-    pub fn admit(&self, id: ClientId, kind: SubscriptionKind, args: Args<'_>) -> Result<(), String> {
+    pub fn admit(&self, id: ClientId, kind: SubscriptionKind, args: Args<'_>, free_bytes: usize) -> Result<(), String> {
         let new = args.from(1).filter_map(|name| {
             let clients = self.subscribers(kind, name);
             let (is_pattern, is_shared) = (kind == SubscriptionKind::Pattern, clients.is_some());
             clients.is_none_or(|all| !all.contains(&id)).then_some(Subscription { name, is_pattern, is_shared })
         });
-        self.quota.admit(id, new)
+        self.quota.admit(id, new, SubscriptionRoom { free_bytes, node_bytes: usize::MAX })
+    }
+
+    pub const fn memory_bytes(&self) -> usize {
+        self.quota.memory_bytes()
     }
 
     /// The number of topics with current or pending subscribers.

@@ -273,7 +273,8 @@ impl Apply<'_> {
             }
             let request = fixed.as_deref().unwrap_or(request);
             let waiter = Waiter::new(identity.id, resp3, self.scope.selection.database, spec, args, request);
-            if self.blocking.waiting.has_room_for(&waiter) {
+            if self.blocking.waiting.has_room_for(&waiter) && self.blocking.waiting.fits_below(&waiter, self.ceiling())
+            {
                 self.watch_queues_of(&waiter);
                 Arc::make_mut(&mut self.state.blocking.waiting).add(waiter, Some(link));
                 return Ok(Applied::Waits(identity.id));

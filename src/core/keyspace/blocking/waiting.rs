@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use super::WaiterLink;
 use crate::keyspace::call::AwaitedType;
+use crate::keyspace::store::ceiling::Ceiling;
 use crate::keyspace::store::full_key::FullKey;
 use crate::topology::{Database, Slot, WriteId};
 
@@ -21,6 +22,10 @@ pub const WAITERS_BYTES_MAX: usize = 256 << 20;
 /// The fixed overhead per waiter and, below, per awaited key.
 const WAITER_BYTES: usize = 256;
 const WAITER_KEY_BYTES: usize = 160;
+/// In a container, each distinct key counts as this much more.
+const QUEUE_BYTES: usize = 512;
+/// A waiter with no more new keys than this is not limited by its shard's share of the container.
+const FEW_KEYS_MAX: usize = 64;
 
 /// A stream reader's consumer group, or `None` for `XREAD`.
 pub type GroupName = Option<Box<[u8]>>;
@@ -63,6 +68,7 @@ impl Waiter {
 pub struct WaitQueues {
     next_number: u64,
     bytes: usize,
+    distinct_keys: usize,
     /// How many waiters claim idle stream entries.
     claimers: usize,
     waiters: BTreeMap<u64, Arc<Waiter>>,
@@ -125,6 +131,18 @@ impl WaitQueues {
     /// Whether the limits allow adding this waiter.
     pub fn has_room_for(&self, waiter: &Waiter) -> bool {
         self.len() < WAITERS_MAX && self.bytes + waiter.bytes() <= WAITERS_BYTES_MAX
+    }
+
+    /// Whether the containers of the shard's members allow it too. All workers of a busy queue are in one shard, so they may take more
+    /// than its share.
+    pub fn fits_below(&self, waiter: &Waiter, ceiling: Ceiling) -> bool {
+        if !ceiling.work.is_set() {
+            return true;
+        }
+        let new_keys = waiter.keys.iter().filter(|key| !self.has_key(FullKey::new(waiter.database, key))).count();
+        let bytes = self.bytes + waiter.bytes() + QUEUE_BYTES * (self.distinct_keys + new_keys);
+        let is_within_share = (QUEUE_BYTES * self.distinct_keys) as u64 <= ceiling.reply_bytes;
+        bytes <= ceiling.work.request_bytes() && (new_keys <= FEW_KEYS_MAX || is_within_share)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -256,6 +274,7 @@ impl WaitQueues {
         for key in &waiter.keys {
             let queues = self.queues.entry((waiter.database.slot(key), waiter.database)).or_default();
             let queue = queues.entry(key.clone()).or_default();
+            self.distinct_keys += usize::from(queue.all.is_empty());
             queue.all.insert(number);
             queue.set_attached(number, &waiter, link.is_some());
         }
@@ -281,6 +300,7 @@ impl WaitQueues {
                 queue.set_attached(number, &waiter, false);
                 if queue.all.is_empty() {
                     queues.remove(key);
+                    self.distinct_keys -= 1;
                 }
             }
             if queues.is_empty() {
@@ -375,5 +395,27 @@ mod tests {
         assert!(!waiting.has_room_for(&large(3)) && waiting.has_room_for(&waiter(3, &["a"])));
         waiting.remove(id(1));
         assert!(waiting.has_room_for(&large(3)));
+    }
+
+    #[test]
+    fn a_container_limits_distinct_keys_sooner_than_the_workers_of_one_queue() {
+        let ceiling =
+            Ceiling { work: crate::protocol::work_limit::WorkLimit(40 << 20), reply_bytes: 1 << 20, ..Ceiling::NONE };
+        let wide = |sequence| Waiter {
+            keys: (0..1000).map(|key| format!("{sequence}:{key}").as_bytes().into()).collect(),
+            ..waiter(sequence, &[])
+        };
+        let mut waiting = WaitQueues::default();
+        while waiting.fits_below(&wide(waiting.next_number), ceiling) {
+            waiting.add(wide(waiting.next_number), None);
+        }
+        assert_eq!(waiting.len(), 3);
+        assert!(waiting.fits_below(&wide(0), ceiling) && waiting.fits_below(&wide(3), Ceiling::NONE));
+        while waiting.fits_below(&waiter(0, &["jobs"]), ceiling) {
+            waiting.add(waiter(waiting.next_number, &["jobs"]), None);
+        }
+        assert!((15_000..25_000).contains(&waiting.len()), "{}", waiting.len());
+        (0..waiting.next_number).for_each(|sequence| drop(waiting.remove(id(sequence))));
+        assert_eq!(waiting.distinct_keys, 0);
     }
 }

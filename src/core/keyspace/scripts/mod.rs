@@ -217,6 +217,10 @@ impl Scripts {
         self.state.sources.insert(Sha::of(source), source.into());
     }
 
+    pub(super) fn limit_compiled(&mut self, share_bytes: Option<usize>) {
+        self.compiled.get_mut().limit(share_bytes);
+    }
+
     /// Takes the keys that the last run has read.
     pub fn take_keys_read(&self) -> KeysRead {
         self.keys_read.take()

@@ -45,20 +45,45 @@ pub struct Compiled {
 pub struct CompiledCache {
     by_sha: BTreeMap<(Sha, SourceKind), Compiled>,
     bytes: usize,
+    /// The replica's share of a container.
+    share_bytes: Option<usize>,
 }
 
 impl CompiledCache {
+    pub const fn limit(&mut self, share_bytes: Option<usize>) {
+        self.share_bytes = share_bytes;
+    }
+
     pub fn get(&self, sha: Sha, kind: SourceKind) -> Option<&Compiled> {
         self.by_sha.get(&(sha, kind))
     }
 
     pub fn add(&mut self, sha: Sha, kind: SourceKind, source: &[u8]) -> Result<Arc<Bytecode>, ScriptError> {
         let code = kind.compile(source)?;
-        if self.by_sha.len() >= COMPILED_MAX || self.bytes > COMPILED_BYTES_MAX {
-            *self = Self::default();
+        let bytes_max = self.share_bytes.map_or(COMPILED_BYTES_MAX, |share| share.min(COMPILED_BYTES_MAX));
+        if self.by_sha.len() >= COMPILED_MAX || self.bytes > bytes_max {
+            self.by_sha.clear();
+            self.bytes = 0;
         }
         self.bytes += source.len() + code.size_bytes();
         self.by_sha.insert((sha, kind), Compiled { source: source.into(), code: Arc::clone(&code) });
         Ok(code)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cache_exceeds_its_share_by_one_script_at_most() {
+        let mut cache = CompiledCache::default();
+        cache.limit(Some(100_000));
+        for number in 0..100 {
+            let source = format!("return '{number:010000}'").into_bytes();
+            cache.add(Sha::of(&source), SourceKind::Script, &source).unwrap();
+            assert!(cache.get(Sha::of(&source), SourceKind::Script).is_some());
+            assert!(cache.by_sha.len() <= 6);
+        }
     }
 }

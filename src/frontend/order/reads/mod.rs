@@ -83,6 +83,11 @@ struct Run {
 }
 
 impl Run {
+    fn added_requests(&self) -> impl Iterator<Item = RequestKey> {
+        let of_exec = self.reads.iter().map(|read| read.request).filter(|_| self.exec.is_some());
+        of_exec.chain(self.round.as_ref().map(Round::fetch))
+    }
+
     /// The reads that the current or next round takes.
     fn of_round(&self) -> impl ExactSizeIterator<Item = &Read> {
         self.reads.iter().take(self.window.unwrap_or(READS_MAX))
@@ -350,11 +355,15 @@ impl<B: Backend> Frontend<B> {
         self.consider_resuming(id);
     }
 
-    /// Withdraws the requests that a run has added to those of a client that is being freed.
+    /// The requests that a client's run has added to those in its reply order.
+    pub(in crate::frontend) fn added_by_run(&self, id: ClientId) -> impl Iterator<Item = RequestKey> {
+        self.clients[id].order.reads.run.iter().flat_map(|run| run.added_requests())
+    }
+
+    /// Withdraws those requests of a client that is being freed.
     pub(in crate::frontend) fn forget_run(&mut self, id: ClientId) {
         let Some(run) = self.clients[id].order.reads.run.take() else { return };
-        let of_exec = run.reads.iter().map(|read| read.request).filter(|_| run.exec.is_some());
-        for whole in of_exec.chain(run.round.as_ref().map(Round::fetch)) {
+        for whole in run.added_requests() {
             for part in std::mem::take(&mut self.requests[whole].scatter_mut().parts) {
                 self.forget_request(part);
             }

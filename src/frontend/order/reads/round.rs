@@ -15,6 +15,7 @@ use crate::frontend::{Backend, ClientId, Frontend};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, Merge, by_id};
+use crate::protocol::errors::PROXY_MEMORY;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::outage::Outage;
 use crate::protocol::resp::reply::ReplyWriter;
@@ -173,12 +174,14 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Keeps the replies to a read's parts, and returns their size. They are dropped if they exceed `room`, or report
-    /// an outage.
+    /// an outage or a lack of memory.
     fn hold_replies(&mut self, whole: RequestKey, room: usize) -> usize {
         let parts = self.requests[whole].scatter_mut().parts.clone();
         let replies = || parts.iter().map(|part| self.requests[*part].body());
         let bytes = replies().map(<[u8]>::len).sum();
-        if bytes <= room && replies().all(|reply| !reply.starts_with(b"-") || Outage::of(reply, false).is_none()) {
+        let is_transient =
+            |error: &[u8]| Outage::of(error, false).is_some() || error[1..].starts_with(PROXY_MEMORY.as_bytes());
+        if bytes <= room && !replies().any(|reply| reply.starts_with(b"-") && is_transient(reply)) {
             return bytes;
         }
         self.drop_replies(whole);

@@ -111,8 +111,8 @@ pub fn handle_heartbeat(
     heartbeat: Heartbeat,
     now: Moment,
 ) {
-    supervisor.engines().hub().heartbeat(key, now);
     let Some(connection) = connections.peek(key) else { return };
+    supervisor.engines().hub().heartbeat(&connection.outlet, now);
     let (told, level, is_proxy) =
         (connection.told.max(heartbeat.revision), connection.outlet.level, connection.is_proxy());
     // Nodes only want the catalog, and do not route requests.

@@ -160,7 +160,7 @@ fn c5_the_replies_of_an_entry_precede_its_notices_and_the_feed_position_follows_
     cluster.exchange();
     let now = cluster.time().0;
     let node = &mut cluster.nodes[0];
-    node.engines().hub().heartbeat(node.proxy.outlet.id, now);
+    node.engines().hub().heartbeat(&node.proxy.outlet, now);
     let ok = |id| Heard::Reply(id, "+OK\r\n".to_owned());
     assert_eq!(node.proxy.receive(), [ok(first), Heard::Notices, ok(second), Heard::Notices, Heard::FeedEnd]);
 }

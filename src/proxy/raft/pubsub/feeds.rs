@@ -41,6 +41,8 @@ pub struct HubLink {
     overdue_sync: u64,
     /// Until this has ended, no feed is followed at the node, and no other `Sync` is sent to it.
     registration: Option<Registration>,
+    /// What the worker's topics may take on the node.
+    pub(super) allowance_bytes: Option<usize>,
 }
 
 impl HubLink {
@@ -153,6 +155,7 @@ impl Feeds {
         let is_starting = hub.number == 0 && now.since(self.started) < WARM_UP;
         hub.warm_at = if is_starting { now } else { now + WARM_UP };
         (hub.number, hub.synced, hub.owes_confirmation) = (hub.number + 1, 0, false);
+        hub.allowance_bytes = None;
         if self.is_joined {
             register(node, Some(hub.position), session, subscriptions, links);
         }

@@ -46,7 +46,7 @@ use crate::topology::Slot;
 /// When a client is sent an invalidation.
 #[derive(Clone, Copy, Debug)]
 enum Timing {
-    /// It reports a write, whose client may be about to use its cache.
+    /// It reports a write, whose client may be about to use its cache, or a key whose writes will no longer be reported.
     AtOnce,
     BehindReplies,
 }
@@ -98,6 +98,10 @@ impl PubSubState {
         may_lose_messages || self.placeholders.have_pending_effects()
     }
 
+    pub fn listener_bytes(&self) -> usize {
+        self.subscriptions.topics().bytes() + self.tracked.bytes()
+    }
+
     /// Updates the gauges for `INFO` and the metrics.
     fn report(&self, stats: &WorkerStats) {
         let (topics, (keys, items)) = (self.subscriptions.topics(), self.tracked.size());
@@ -132,17 +136,23 @@ impl Frontend<RaftShards> {
                     self.backend.pubsub.placeholders.leave(out.len(), Step::Sync);
                     self.backend.pubsub.placeholders.leave(out.len(), Step::Change(args.bytes().to_vec()));
                 }
-                _ => self.edit_topics(id, |topics, session| topics.change(session, spec, args, out)),
+                _ => self.change_topics(id, spec, args, out),
             }
             Step::Sync
         };
         self.backend.pubsub.placeholders.leave(out.len(), step);
     }
 
+    fn change_topics(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {
+        let free_bytes = self.memory.subscription_room_bytes();
+        self.edit_topics(id, |topics, session| topics.change(session, spec, args, free_bytes, out));
+    }
+
     fn edit_topics(&mut self, id: ClientId, edit: impl FnOnce(&mut Subscriber<'_>, &mut Session)) {
         let RaftShards { pubsub, links, .. } = &mut self.backend;
         edit(&mut pubsub.subscriptions.of(id, links, self.env.now()), &mut self.clients[id].session);
         pubsub.report(self.env.stats());
+        self.publish_listener_bytes();
     }
 
     fn follow_tracking(&mut self, id: ClientId) {
@@ -225,7 +235,7 @@ impl Frontend<RaftShards> {
                     if let Some((key, (spec, args))) = self.requests.find(request).zip(command_of(&command, &mut spans))
                     {
                         let id = self.requests[key].client;
-                        self.edit_topics(id, |topics, session| topics.change(session, spec, args, &mut lines));
+                        self.change_topics(id, spec, args, &mut lines);
                     }
                     self.fill(recipient, &lines);
                 }
@@ -335,7 +345,7 @@ impl Frontend<RaftShards> {
         let PubSubState { subscriptions, tracked, tracked_keys_max, .. } = &mut *self.backend.pubsub;
         let evicted =
             tracked_keys_max.map(|max| tracked.evict(max, Audience { subscriptions, clients: &self.clients }));
-        self.send_invalidations(evicted.into_iter().flatten(), Timing::BehindReplies);
+        self.send_invalidations(evicted.into_iter().flatten(), Timing::AtOnce);
     }
 
     fn follow_parameters(&mut self) {
@@ -351,6 +361,7 @@ impl Frontend<RaftShards> {
         match FromHub::decode(payload)? {
             FromHub::Batch { feed, position, age, notices } => self.take_batch((node, feed, position), age, notices),
             FromHub::Gap { kind, age } => self.take_gap(Some(node), kind, age),
+            FromHub::Allowance { bytes } => self.backend.links[node].hub.allowance_bytes = Some(bytes as usize),
             FromHub::Drained { feed } => self.backend.pubsub.feeds.note_drained(feed),
             FromHub::Synced { .. } if self.backend.links[node].hub.is_registering() => {
                 feeds::continue_registration(node, &self.backend.pubsub.subscriptions, &mut self.backend.links);
@@ -436,6 +447,8 @@ impl Frontend<RaftShards> {
     /// Tracks the keys that a request has read, just before its reply goes to the client.
     #[cold]
     pub(super) fn track(&mut self, key: RequestKey, node: NodeIndex, head: ReplyHead) {
+        // Before this reply's keys are added, because their invalidations must not overtake it.
+        self.shrink_tracking_table();
         let request = &self.requests[key];
         let (id, origin) = (request.client, (node, self.backend.routing.shard(request.shard).id));
         let outdated = self.backend.pubsub.tracked.track(request, head, origin, &self.clients);
@@ -448,6 +461,14 @@ impl Frontend<RaftShards> {
         let (request, id) = (&self.requests[key], self.requests[key].client);
         let outdated = self.backend.pubsub.tracked.track_listed(self.requests.id(key), request, list, &self.clients);
         self.send_invalidations(outdated.map(|news| (id, news)), Timing::BehindReplies);
+    }
+
+    fn shrink_tracking_table(&mut self) {
+        let PubSubState { subscriptions, tracked, .. } = &mut *self.backend.pubsub;
+        if let Some(keys_max) = tracked.keys_that_fit(self.memory.tracked_bytes_max()) {
+            let evicted = tracked.evict(keys_max, Audience { subscriptions, clients: &self.clients });
+            self.send_invalidations(evicted, Timing::AtOnce);
+        }
     }
 
     /// Sends the result of a change to the tracking table, and updates the gauges.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::barriers::UNSUBSCRIBES;
 use crate::frontend::connection::outbox::COPY_BYTES_MAX;
-use crate::frontend::connection::subscription_quota::{Subscription, SubscriptionQuota};
+use crate::frontend::connection::subscription_quota::{Subscription, SubscriptionQuota, SubscriptionRoom};
 use crate::frontend::connection::subscriptions::{DEFAULT_EVENTS, TrackingMode, write_change};
 use crate::frontend::{ClientId, Session};
 use crate::net::Moment;
@@ -48,7 +48,14 @@ pub struct Subscriber<'a> {
 
 impl Subscriber<'_> {
     /// Adds or removes the subscriptions that a request names, or removes all of its kind. Writes a confirmation for each.
-    pub fn change(&mut self, session: &mut Session, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {
+    pub fn change(
+        &mut self,
+        session: &mut Session,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        free_bytes: usize,
+        out: &mut Vec<u8>,
+    ) {
         let kind = match spec.name {
             "subscribe" | "unsubscribe" => TopicKind::Channel,
             "psubscribe" | "punsubscribe" => TopicKind::Pattern,
@@ -59,7 +66,14 @@ impl Subscriber<'_> {
             let is_shared = topics.listeners(kind, name).is_some();
             Subscription { name, is_pattern: kind == TopicKind::Pattern, is_shared }
         });
-        if let Err(error) = self.all.quota.admit(id, new) {
+        let node_bytes = self
+            .links
+            .iter()
+            .filter(|link| link.is_open())
+            .filter_map(|link| link.hub.allowance_bytes)
+            .min()
+            .unwrap_or(usize::MAX);
+        if let Err(error) = self.all.quota.admit(id, new, SubscriptionRoom { free_bytes, node_bytes }) {
             return ReplyWriter::new(out, false).error(&error);
         }
         let all = if args.len() == 1 { topics.names_of(kind, id) } else { Vec::new() };

@@ -30,6 +30,9 @@ use crate::topology::{ShardId, WriteId};
 
 /// The number of hash buckets for recent changes. A collision during a read causes a spurious invalidation.
 const RECENT_CHANGES: usize = 4096;
+/// What a key takes besides its name, in a table that may be half empty, and what each of its readers takes.
+const KEY_BYTES: usize = 128;
+const READER_BYTES: usize = 24;
 /// Flushes of different shards that follow each other within this time count as one.
 const SAME_FLUSH: Duration = Duration::from_secs(1);
 /// The channel on which RESP2 clients receive invalidations.
@@ -65,6 +68,9 @@ pub struct TrackedKeys {
     /// Each key's readers, sorted. A disconnected reader stays until its ID is reused.
     readers: HashMap<Box<[u8]>, Vec<ClientRef>>,
     items: usize,
+    name_bytes: usize,
+    /// Counts evictions, each of which starts at another place in the table.
+    evictions: u64,
     recent: Vec<RecentChange>,
     flushed: Option<Moment>,
     /// The shards that have reported the latest flush.
@@ -85,10 +91,23 @@ impl TrackedKeys {
         (self.readers.len(), self.items)
     }
 
+    /// The approximate memory usage.
+    pub fn bytes(&self) -> usize {
+        self.name_bytes + KEY_BYTES * self.readers.len() + READER_BYTES * self.items
+    }
+
+    /// If it is larger than this, how many keys to keep. They leave a sixteenth free, so that not every read has to evict.
+    pub fn keys_that_fit(&self, bytes_max: usize) -> Option<usize> {
+        (self.bytes() > bytes_max).then(|| bytes_max / 16 * 15 / self.bytes().div_ceil(self.readers.len()))
+    }
+
     fn add(&mut self, key: &[u8], reader: ClientRef) {
         let readers = match self.readers.get_mut(key) {
             Some(readers) => readers,
-            None => self.readers.entry(key.into()).or_insert(Vec::with_capacity(1)),
+            None => {
+                self.name_bytes += key.len();
+                self.readers.entry(key.into()).or_insert(Vec::with_capacity(1))
+            }
         };
         match readers.binary_search_by_key(&reader.id, |it| it.id) {
             Ok(at) => readers[at] = reader,
@@ -100,13 +119,16 @@ impl TrackedKeys {
     }
 
     fn take(&mut self, key: &[u8]) -> Vec<ClientRef> {
-        let readers = self.readers.remove(key).unwrap_or_default();
+        let Some(readers) = self.readers.remove(key) else { return Vec::new() };
+        self.name_bytes -= key.len();
         self.items -= readers.len();
         readers
     }
 
     pub fn clear(&mut self) {
-        (self.readers, self.items) = (HashMap::new(), 0);
+        self.readers = HashMap::new();
+        self.items = 0;
+        self.name_bytes = 0;
     }
 
     /// Records a shard's flush. Returns whether another shard has just reported the same one, and no key has been read since.
@@ -255,7 +277,12 @@ impl TrackedKeys {
     /// Invalidates keys until at most `keys_max` are left.
     pub fn evict(&mut self, keys_max: usize, audience: Audience<'_>) -> Invalidations {
         let (excess, mut out) = (self.readers.len().saturating_sub(keys_max), Vec::new());
-        let keys: Vec<Box<[u8]>> = self.readers.keys().take(excess).cloned().collect();
+        if excess == 0 {
+            return out;
+        }
+        self.evictions += 1;
+        let start = xxh3_64(&self.evictions.to_le_bytes()) as usize % self.readers.len();
+        let keys: Vec<Box<[u8]>> = self.readers.keys().cycle().skip(start).take(excess).cloned().collect();
         keys.iter().for_each(|key| self.invalidate_key(key, None, audience, &mut out));
         out
     }

@@ -54,6 +54,10 @@ impl Searches {
         self.request_bytes += request_bytes;
     }
 
+    pub fn contains(&self, whole: RequestKey) -> bool {
+        self.all.contains_key(&whole.0)
+    }
+
     pub(super) fn begin_step(&mut self, whole: RequestKey, run: Run) {
         self.all.get_mut(&whole.0).expect("the search has not ended").run = Some(run);
     }
@@ -143,17 +147,13 @@ impl Frontend<RaftShards> {
         self.reject(id, PROXY_MEMORY)
     }
 
-    /// Adjusts the `room` that any reply would get, if this one is a part of a search.
+    /// Adjusts the `room` that any reply would get, for a part of a search.
     pub(in crate::proxy::raft) fn room_for_search(
         &mut self,
-        key: RequestKey,
+        whole: RequestKey,
         bytes: usize,
         room: ReplyRoom,
     ) -> ReplyRoom {
-        let Answer::Part(whole) = self.requests[key].answer else { return room };
-        if !self.backend.searches.all.contains_key(&whole.0) {
-            return room;
-        }
         let [tight_bytes, reserve_bytes] = [Mark::Tight, Mark::Reserve].map(|mark| self.share_bytes(mark));
         let may_restart = self.is_sent_next(whole) && !self.requests[whole].scatter_mut().write;
         let searches = &mut self.backend.searches;

@@ -3,6 +3,7 @@
 use super::deadlines::pass;
 use super::*;
 use crate::protocol::errors;
+use crate::protocol::internal::pubsub::FromHub;
 use crate::protocol::resp::request::request_of;
 
 const MIB: usize = 1 << 20;
@@ -168,4 +169,78 @@ fn a_paused_write_does_not_hold_back_the_acknowledgment_of_a_later_reply() {
     let cancel = w.take(0);
     assert_eq!(cancel.cancels(), Some(CancelHow::Received));
     assert_eq!(cancel.identity().unwrap().id, answered.identity().unwrap().id);
+}
+
+/// Ten clients send an `MGET` to two shards, of which one is always faster. Returns their replies.
+fn concurrent_mgets(part_bytes: [usize; 2]) -> [String; 10] {
+    let mut w = small_world();
+    let clients = [(); 10].map(|()| w.new_sender(&["MGET", &key_of(0, 0), &key_of(1, 0)]));
+    for _ in 0..60 {
+        let mut parts = w.take_parts();
+        parts.sort_by_key(|(_, got)| got.head.shard);
+        for (node, got) in parts {
+            let reply = format!("*1\r\n{}", bulk(part_bytes[usize::from(got.head.shard != ShardId(1))]));
+            w.reply(node, &got, 0, &reply);
+            w.engine.note_input(reply.len());
+        }
+        pass(&mut w, 100);
+    }
+    clients.map(|client| w.read(client))
+}
+
+#[test]
+fn the_parts_of_many_long_replies_do_not_block_each_other() {
+    let expected = format!("*2\r\n{0}{0}", bulk(900_000));
+    assert_eq!(concurrent_mgets([900_000; 2]).map(|reply| reply == expected), [true; 10]);
+}
+
+#[test]
+fn replies_that_outgrow_their_reservations_end_too() {
+    let expected = format!("*2\r\n{}{}", bulk(300_000), bulk(2_500_000));
+    let replies = concurrent_mgets([300_000, 2_500_000]);
+    assert!(replies.contains(&expected));
+    assert_eq!(replies.map(|reply| reply == expected || reply.contains(errors::PROXY_MEMORY)), [true; 10]);
+}
+
+impl World {
+    /// Returns the reply to a command that waits for all hubs.
+    fn ask_hubs(&mut self, client: ClientId, words: &[&str], number: u64) -> String {
+        self.send(client, words);
+        (0..3).for_each(|node| self.feed(node, |out| FromHub::Synced { number }.frame(out)));
+        self.turn();
+        self.read(client)
+    }
+}
+
+#[test]
+fn subscriptions_end_at_the_memory_of_the_proxy_or_of_a_node() {
+    for (bytes, accepted, who) in [(u64::MAX, 69, "this proxy"), (200_000, 3, "a node")] {
+        let mut w = small_world();
+        w.feed(1, |out| FromHub::Allowance { bytes }.frame(out));
+        let [c, other] = [w.client(), w.client()];
+        let name = |number: u64| format!("{number:060000}");
+        for number in 1..=accepted {
+            assert!(w.ask_hubs(c, &["SUBSCRIBE", &name(number)], number).starts_with("*3"));
+        }
+        let refusal = w.ask_hubs(c, &["SUBSCRIBE", &name(0)], accepted + 1);
+        assert!(refusal.starts_with("-OOM") && refusal.contains(who));
+        assert!(w.ask_hubs(other, &["SUBSCRIBE", &name(1)], accepted + 2).starts_with("*3"), "the channel exists");
+        w.ask_hubs(c, &["UNSUBSCRIBE", &name(2)], accepted + 3);
+        assert!(w.ask_hubs(c, &["SUBSCRIBE", &name(0)], accepted + 4).starts_with("*3"));
+    }
+}
+
+#[test]
+fn tracked_keys_that_do_not_fit_are_invalidated() {
+    let mut w = small_world();
+    let c = w.new_sender(&["HELLO", "3"]);
+    w.ask_hubs(c, &["CLIENT", "TRACKING", "on"], 1);
+    for number in 0..100 {
+        w.send(c, &["GET", &format!("{number:060000}")]);
+        w.answer_only("_\r\n");
+        assert!(w.engine.backend.pubsub.listener_bytes() <= 2 * MIB + 61_000, "only the last key may exceed its share");
+    }
+    let kept = w.engine.backend.pubsub.listener_bytes() / 60_000;
+    assert!(kept >= 30);
+    assert_eq!(w.read(c).matches("invalidate").count(), 100 - kept);
 }

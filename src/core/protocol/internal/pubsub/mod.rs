@@ -6,4 +6,4 @@ mod topics;
 
 pub use frames::{FeedPosition, FromHub, LANES, RELAY, ToHub};
 pub use notice::{EventClass, Notice, NoticeKind, event_messages, notices};
-pub use topics::{TopicKind, Topics, check_channel, check_pattern};
+pub use topics::{SUBSCRIPTION_BYTES, TopicKind, Topics, check_channel, check_pattern, topic_bytes};

@@ -13,6 +13,14 @@ const NAME_BYTES_MAX: usize = 64 << 10;
 /// A publish cannot be rejected because of a subscriber's pattern, so this limit and the channel length bound the cost of matching.
 const RETRIED_BYTES_MAX: usize = 256;
 
+/// About what each subscription to a topic takes in memory.
+pub const SUBSCRIPTION_BYTES: usize = 48;
+
+/// About what a topic takes in memory. It is the unit of [`FromHub::Allowance`](super::FromHub::Allowance).
+pub const fn topic_bytes(name: &[u8]) -> usize {
+    384 + name.len()
+}
+
 /// Checks the name of a channel.
 ///
 /// # Errors
@@ -62,11 +70,12 @@ pub struct Topics<T, L = u32> {
     by_listener: [BTreeMap<L, BTreeSet<TopicName>>; KINDS],
     /// The subscribers that have left, and whose subscriptions are not all freed yet.
     departed: BTreeSet<L>,
+    bytes: usize,
 }
 
 impl<T, L> Default for Topics<T, L> {
     fn default() -> Self {
-        Self { by_name: Default::default(), by_listener: Default::default(), departed: BTreeSet::new() }
+        Self { by_name: Default::default(), by_listener: Default::default(), departed: BTreeSet::new(), bytes: 0 }
     }
 }
 
@@ -118,14 +127,31 @@ impl<T, L: Copy + Ord> Topics<T, L> {
     pub fn insert(&mut self, kind: TopicKind, name: &[u8], listener: L, value: T) {
         let topic = self.by_name[kind as usize].entry(name.into());
         self.by_listener[kind as usize].entry(listener).or_default().insert(Arc::clone(topic.key()));
-        topic.or_default().insert(listener, value);
+        let listeners = topic.or_default();
+        if listeners.is_empty() {
+            self.bytes += topic_bytes(name);
+        }
+        if listeners.insert(listener, value).is_none() {
+            self.bytes += SUBSCRIPTION_BYTES;
+        }
+    }
+
+    /// The approximate memory usage.
+    pub const fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Removes a subscription.
     pub fn remove(&mut self, kind: TopicKind, name: &[u8], listener: L) {
         let (by_name, by_listener) = (&mut self.by_name[kind as usize], &mut self.by_listener[kind as usize]);
-        if by_name.get_mut(name).is_some_and(|all| all.remove(&listener).is_some() && all.is_empty()) {
-            by_name.remove(name);
+        if let Some(listeners) = by_name.get_mut(name)
+            && listeners.remove(&listener).is_some()
+        {
+            self.bytes -= SUBSCRIPTION_BYTES;
+            if listeners.is_empty() {
+                self.bytes -= topic_bytes(name);
+                by_name.remove(name);
+            }
         }
         if by_listener.get_mut(&listener).is_some_and(|names| names.remove(name) && names.is_empty()) {
             by_listener.remove(&listener);
