@@ -2,12 +2,13 @@
 //! primary and two replicas, which all sync every write, behind twemproxy (Debian: `nutcracker`).
 //!
 //! `cargo bench --bench cluster -- one-redis` fails if a ratio misses its floor. The three nodes, or the Redis servers, share the first
-//! CPU. The proxy and `redis-benchmark` share the second. The three systems alternate in each of `ROUNDS` (5).
+//! CPU. The proxy and `redis-benchmark` share the second. The three systems alternate in each of `ROUNDS` (5). `PONTOON_BEFORE` names an older build
+//! to compare with too.
 
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
-use crate::support::cluster::{Cluster, binary};
+use crate::support::cluster::{Cluster, binary, binary_before};
 use crate::support::processes::{Running, free_port, listens, redis_says, wait};
 use crate::support::table::{Table, Target, alternate};
 
@@ -81,6 +82,12 @@ pub fn main() -> ExitCode {
     let single = single_redis(dir.path());
     let replicated = replicated_redis(dir.path());
     let ports = [cluster.proxy_port, single.port, replicated.port];
+    let older_dir = tempfile::tempdir().expect("a directory");
+    let older = binary_before().map(|program| Cluster::start(program, older_dir.path(), &["a"], 3, CPUS, &[]));
+    if let Some(older) = &older {
+        older.await_health("a");
+        rate(older.proxy_port, "set", 32, 500_000, KEYS);
+    }
     // Nearly every key exists after this.
     alternate(0, &ports, |port| rate(*port, "set", 32, 500_000, KEYS));
     let mut table = Table::new(std::env::var("ROUNDS").map_or(5, |text| text.parse().expect("a number")));
@@ -96,6 +103,12 @@ pub fn main() -> ExitCode {
             let [pontoon, single, replicated] =
                 alternate(round, &ports, |port| rate(*port, command, depth, requests, KEYS));
             table.add(name, target, [pontoon, single]);
+            if let Some(older) = older.as_ref().filter(|_| depth > 1) {
+                let rates = alternate(round, &[cluster.proxy_port, older.proxy_port], |port| {
+                    rate(*port, command, depth, requests, KEYS)
+                });
+                table.add(&format!("{name}, to the older build"), Target { goal: 1.0, floor: 0.95 }, rates);
+            }
             let name = format!("{name}, to replicated Redis behind twemproxy");
             of_replicated.add(&name, Target { goal: 1.0, floor: 0.0 }, [pontoon, replicated]);
         }
