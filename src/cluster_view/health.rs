@@ -164,6 +164,11 @@ impl Health {
         self.next_heartbeat = now;
     }
 
+    /// Whether it rests, and has sent no heartbeat at this moment.
+    pub fn is_between_idle_heartbeats(&self, now: Moment) -> bool {
+        self.is_up() && self.rests && self.asked < now
+    }
+
     /// Records a completed handshake.
     pub fn connected(&mut self, now: Moment) {
         self.phase = Phase::Up;

@@ -404,7 +404,12 @@ impl Backend for RaftShards {
             return Vec::new();
         }
         let is_ready = process.not_ready().is_none();
-        departures.get_or_insert_default().watch(&process.constant.run_id, is_ready, links, frontend.env.now())
+        let departures = departures.get_or_insert_default();
+        let gone = departures.watch(&process.constant.run_id, is_ready, links, frontend.env.now());
+        if departures.has_asked_at(frontend.env.now()) {
+            frontend.align_heartbeats();
+        }
+        gone
     }
 
     fn views_collected(frontend: &mut RaftFrontend, views: &[crate::frontend::ClientView]) {

@@ -554,6 +554,15 @@ impl Frontend<RaftShards> {
         self.contact(node);
     }
 
+    /// Lets the heartbeats of resting links share a packet with what has just been queued for all nodes.
+    pub(super) fn align_heartbeats(&mut self) {
+        for node in self.backend.links.nodes() {
+            if self.backend.links[node].health.is_between_idle_heartbeats(self.env.now()) {
+                self.ask_at_once(node);
+            }
+        }
+    }
+
     pub(super) fn tick_nodes(&mut self) {
         self.backend.links.nodes().for_each(|node| self.tick_node(node));
     }

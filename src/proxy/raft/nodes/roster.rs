@@ -103,6 +103,10 @@ pub struct Departures {
 }
 
 impl Departures {
+    pub fn has_asked_at(&self, now: Moment) -> bool {
+        self.asked == Some(now)
+    }
+
     /// Asks the nodes if that is due. Returns the proxies that were listed, and that no node lists as ready now. Each
     /// is returned twice, unless it comes back in between.
     pub fn watch(&mut self, own_id: &str, is_ready: bool, links: &mut Links, now: Moment) -> Vec<Departure> {
