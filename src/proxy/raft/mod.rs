@@ -15,6 +15,7 @@ mod cross_shard_waits;
 mod delay;
 mod dispatch;
 mod fallback;
+mod heartbeats;
 mod nodes;
 mod orphans;
 mod pacing;

@@ -1,4 +1,4 @@
-//! Node connections: the handshake, heartbeats, statuses, catalogs, and the frames that answer requests.
+//! Node connections: the handshake, statuses, catalogs, and the frames that answer requests.
 //!
 //! The submodules own their state and cannot reach the frontend. This file passes events to them.
 
@@ -31,8 +31,7 @@ use crate::frontend::stats::metrics::ShardStats;
 use crate::frontend::{Action, Frontend};
 use crate::protocol::internal::control::{Hello, PeerRole, Welcome};
 use crate::protocol::internal::frame::{
-    FrameError, Heartbeat, Kind, NodeStatus, PREAMBLE, RawFrame, Refusal, ReplyHead, put_message, split_frame,
-    split_numbered,
+    FrameError, Kind, NodeStatus, PREAMBLE, RawFrame, Refusal, ReplyHead, put_message, split_frame, split_numbered,
 };
 use crate::topology::{Catalog, CatalogError, ClusterId, Incarnation, Level, NodeName, Release, Revision};
 use link::{FRAME_BYTES_MAX, Link, Stage};
@@ -208,7 +207,7 @@ impl Frontend<RaftShards> {
     }
 
     /// Probes a node's accepted address if it is connected at another one.
-    fn probe_address(&mut self, node: NodeIndex) {
+    pub(super) fn probe_address(&mut self, node: NodeIndex) {
         let (route, link) = (self.backend.routing.node(node), &mut self.backend.links[node]);
         if link.is_open() && !link.leaving && link.address.start_probe(&route.addr, self.env.now()) {
             let (name, addr) = (route.name.clone(), route.addr.clone());
@@ -548,21 +547,6 @@ impl Frontend<RaftShards> {
         Ok(())
     }
 
-    /// Sends a node its next heartbeat early. This never closes a connection, because the caller may be handling one of its requests.
-    pub(super) fn ask_at_once(&mut self, node: NodeIndex) {
-        self.backend.links[node].health.hurry(self.env.now());
-        self.contact(node);
-    }
-
-    /// Lets the heartbeats of resting links share a packet with what has just been queued for all nodes.
-    pub(super) fn align_heartbeats(&mut self) {
-        for node in self.backend.links.nodes() {
-            if self.backend.links[node].health.is_between_idle_heartbeats(self.env.now()) {
-                self.ask_at_once(node);
-            }
-        }
-    }
-
     pub(super) fn tick_nodes(&mut self) {
         self.backend.links.nodes().for_each(|node| self.tick_node(node));
     }
@@ -598,33 +582,6 @@ impl Frontend<RaftShards> {
         if self.contact(node) == Due::GiveUp && !self.is_at_work(node) {
             self.give_up_link(node, &LinkError::Silent);
         }
-    }
-
-    /// Connects or sends a heartbeat, if that is due. Returns what was due.
-    fn contact(&mut self, node: NodeIndex) -> Due {
-        if !self.backend.routing.node(node).listed && !self.backend.links[node].leaving {
-            return Due::Nothing;
-        }
-        self.probe_address(node);
-        let due = self.backend.links[node].health.due(self.env.now());
-        match due {
-            Due::Nothing | Due::GiveUp => {}
-            Due::Connect => {
-                let route = self.backend.routing.node(node);
-                let local = self.backend.local_addresses.get(&route.name);
-                let addr = self.backend.links[node].address.next_attempt(&route.addr, local);
-                self.actions.push(Action::Connect(node, addr));
-            }
-            Due::Heartbeat(sequence) => {
-                let mut frame = Vec::with_capacity(40);
-                let revision = self.backend.catalog_fetch.heartbeat_revision(node, self.backend.routing.revision());
-                let link = self.backend.links.for_output(node);
-                Heartbeat { sequence, revision, known: link.last_status.version() }.put(&mut frame);
-                link.flow.note_heartbeat(sequence, self.env.now());
-                link.outbox.put_urgent(&frame);
-            }
-        }
-        due
     }
 
     fn handed_to(&self, node: NodeIndex) -> Vec<RequestKey> {
