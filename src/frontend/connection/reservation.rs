@@ -59,7 +59,7 @@ impl<B: Backend> Frontend<B> {
         if wanted_bytes == 0 {
             return ReplyRoom::Now;
         }
-        // Replies that wait for earlier ones may hold all up to that mark, so one at a time may exceed it.
+        // Replies that wait for earlier ones may hold all memory up to `Mark::Full`, so one at a time may exceed it.
         let is_next = self.is_sent_next(whole);
         let mark = if is_next && !self.memory.is_assembling() { Mark::Reserve } else { Mark::Full };
         if !self.memory.fits(wanted_bytes, mark) {

@@ -125,7 +125,7 @@ worker_stats! {
 
 #[rustfmt::skip]
 pub const PROCESS_GAUGES: &[Row] = &[
-    ("client_memory_bytes", "Memory that clients' requests and replies hold; measured only in a container",
+    ("client_memory_bytes", "Memory that clients' requests, replies, subscriptions and tracked keys hold; measured only in a container",
         |process| process.client_memory.used_bytes() as u64),
     ("client_memory_limit_bytes", "Memory of the proxy's container that is left for clients; 0 means no limit",
         |process| process.client_memory.capacity_bytes().unwrap_or(0) as u64),
