@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use pontoon::keyspace::{
-    Applied, Ceiling, Entry, Execution, ExecutionStart, Keyspace, Prepared, Read, ReadAt, SLOW_STEPS, ScratchKeyspace,
-    SlowLimit,
+    Applied, Ceiling, Entry, Execution, ExecutionStart, Frozen, Keyspace, Prepared, Read, ReadAt, SLOW_STEPS,
+    ScratchKeyspace, SlowLimit,
 };
 use pontoon::net::Allocations;
 use pontoon::net::usage::thread_time;
@@ -102,6 +102,10 @@ impl Shard {
     /// A copy that shares all values, so that its first change of each may copy it.
     pub fn copy(&self) -> Self {
         Self { keyspace: self.keyspace.fork(), sequence: self.sequence }
+    }
+
+    pub fn freeze(&self) -> Frozen {
+        self.keyspace.freeze()
     }
 
     pub fn bytes(&self) -> u64 {

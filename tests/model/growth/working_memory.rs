@@ -1,8 +1,11 @@
 //! Under a limit on working memory, a request takes no more than that by the allocator's count, and one that is refused changes nothing.
 
 use pontoon::keyspace::Ceiling;
+use pontoon::net::Allocations;
 use pontoon::protocol::command::Flag;
+use pontoon::protocol::internal::export::{ExportDialect, ExportPlan, LoadedModules};
 use pontoon::protocol::work_limit::WorkLimit;
+use pontoon::topology::Spread;
 
 use super::cases::{self, Case};
 use super::shard::{Command, Outcome, Shard, script_of, words};
@@ -95,4 +98,24 @@ fn a_large_request_is_refused_as_a_whole_and_runs_with_more_memory() {
         }
         limited(&original, 200_000).compare_attempt(&commands, 1000).unwrap();
     }
+}
+
+#[test]
+fn an_export_copies_no_large_value() {
+    let state = cases::filled_with(4000, 1000).freeze();
+    let plan = ExportPlan {
+        dialect: ExportDialect::Redis74,
+        modules: LoadedModules::ALL,
+        spread: Spread::DEFAULT,
+        functions_only: false,
+    };
+    let mut file_bytes = 0;
+    let mut count = |piece: &[u8]| {
+        file_bytes += piece.len();
+        Ok(())
+    };
+    let (_, allocated) = Allocations::of(|| state.write_rdb(plan, 4096, &mut count).unwrap());
+    assert!(file_bytes > 6 * 4_000_000, "{file_bytes}");
+    // The longest stream entry is copied into its listpack.
+    assert!(allocated.peak_bytes < 1_000_000, "{allocated:?}");
 }

@@ -10,7 +10,7 @@ use super::link::{CatchUp, Dismissed, Peer, Ticket};
 use super::probe::{Applicant, LoginRefused, Probe};
 use super::{Mirror, stream_id};
 use crate::backup::follow::FollowedCut;
-use crate::keyspace::rdb::{RdbCursor, RdbFrame};
+use crate::keyspace::rdb::RdbFrame;
 use crate::protocol::internal::export::ExportPlan;
 use crate::protocol::numbers::parse_i64;
 
@@ -137,22 +137,22 @@ impl Mirror {
             spread: mark.position.spread,
             functions_only: false,
         };
-        let (mut cursor, mut frame) = (RdbCursor::new(plan), RdbFrame::default());
+        let mut frame = RdbFrame::default();
         let end_marker = self.entropy.hex(MARKER_BITS);
         socket.write_all(format!("$EOF:{end_marker}\r\n").as_bytes())?;
-        let mut piece = RdbFrame::head(self.options.dialect, true, mark.resolved_ms / 1000);
+        let mut head = RdbFrame::head(self.options.dialect, true, mark.resolved_ms / 1000);
         // A replica that restarts from this very file then still knows whose data it has.
         for (name, value) in [("repl-stream-db", "0"), ("repl-id", id), ("repl-offset", "0")] {
-            RdbFrame::add_field(&mut piece, name, value);
+            RdbFrame::add_field(&mut head, name, value);
         }
-        while !piece.is_empty() {
-            frame.note(&piece);
-            socket.write_all(&piece)?;
-            piece = cursor.piece(&frozen, PIECE_BYTES);
-        }
-        frozen.check_reads().map_err(io::Error::other)?;
+        let mut send = |piece: &[u8]| {
+            frame.note(piece);
+            socket.write_all(piece)
+        };
+        send(&head)?;
+        let counts = frozen.write_rdb(plan, PIECE_BYTES, &mut send)?;
         socket.write_all(&[frame.tail(), end_marker.into_bytes()].concat())?;
-        let counts = cursor.counts();
+
         self.link.metrics.libraries_left_out.set(counts.libraries_left_out.cast_signed());
         if counts.indexes_left_out > 0 {
             tracing::warn!("{}", crate::protocol::search::INDEXES_NOT_COPIED);

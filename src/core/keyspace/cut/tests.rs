@@ -1,7 +1,7 @@
 //! Differences between cuts of one keyspace. `tests/oracle/way_back/` sends their commands to real servers.
 
 use super::*;
-use crate::keyspace::rdb::RdbCursor;
+
 use crate::keyspace::tests::{SEED, apply, tick, whole};
 use crate::protocol::internal::export::{ExportDialect, ExportPlan, LoadedModules};
 use crate::protocol::resp::request::{Args, parse_first};
@@ -105,8 +105,9 @@ fn a_key_stays_until_its_shard_removes_it() {
         spread: Spread::DEFAULT,
         functions_only: false,
     };
-    let mut cursor = RdbCursor::new(plan);
-    assert!(cursor.piece(&frozen, 1000).windows(8).any(|bytes| bytes == 1500_u64.to_le_bytes()));
+    let mut file = Vec::new();
+    frozen.write_rdb(plan, 1000, &mut |piece| std::io::Write::write_all(&mut file, piece)).unwrap();
+    assert!(file.windows(8).any(|bytes| bytes == 1500_u64.to_le_bytes()));
     assert_eq!(cuts.commands(2000, "DEL k"), "UNLINK k");
 }
 

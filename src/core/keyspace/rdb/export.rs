@@ -2,13 +2,16 @@
 //!
 //! Invariant: the same state and plan give the same bytes, so a file can be measured before it is sent.
 
+use std::io;
+
 use super::super::scripts::library_sources;
 use super::super::snapshot::Frozen;
 use super::super::value::{ExpireAt, Hash, Value, ValueType};
 use super::crc64::crc64_from;
 use super::file::opcode;
 use super::loadable::{Libraries, field_date, suits_modules};
-use super::write::{write_hash, write_length, write_object, write_plain_hash, write_string};
+use super::output::{Output, PieceOutput};
+use super::write::{write_form, write_hash, write_length, write_object, write_string};
 use super::{VERSION_OF_REDIS_4_0, VERSION_OF_REDIS_7_0, form, functions};
 use crate::keyspace::store::cold::Depth;
 use crate::keyspace::store::record::{HashPosition, Record};
@@ -86,6 +89,24 @@ impl Frozen {
         Ok(())
     }
 
+    /// Passes the state to `consume` in pieces of at most `piece_bytes`. Stops if that fails, and fails too if a key cannot be read.
+    pub fn write_rdb(
+        &self,
+        plan: ExportPlan,
+        piece_bytes: usize,
+        consume: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<ExportCounts> {
+        let out = PieceOutput::new(piece_bytes, consume);
+        let mut writer = RdbWriter { plan, selected: None, out, counts: ExportCounts::default() };
+        writer.write_libraries(self);
+        if !plan.functions_only {
+            writer.write_keys(self);
+        }
+        writer.out.finish()?;
+        self.check_reads().map_err(io::Error::other)?;
+        Ok(writer.counts)
+    }
+
     pub fn defined_index_count(&self) -> usize {
         Database::HIDDEN
             .home()
@@ -129,91 +150,38 @@ impl DumpedValue {
 }
 
 /// The progress of exporting one state.
-#[derive(Debug)]
-pub struct RdbCursor {
+struct RdbWriter<'a> {
     plan: ExportPlan,
-    has_written_libraries: bool,
-    /// The first key that is not encoded yet, or `None` when all are.
-    next: Option<(Slot, Database, HashPosition)>,
     selected: Option<u8>,
-    /// The encoded bytes, and how many of them have been returned. A value is always encoded in full.
-    written: Vec<u8>,
-    handed: usize,
+    out: PieceOutput<'a>,
     counts: ExportCounts,
 }
 
-impl RdbCursor {
-    pub fn new(plan: ExportPlan) -> Self {
-        let first = Slot::all().next().filter(|_| !plan.functions_only);
-        let next = first.map(|slot| (slot, Database::FIRST, HashPosition(0)));
-        Self {
-            plan,
-            has_written_libraries: false,
-            next,
-            selected: None,
-            written: Vec::new(),
-            handed: 0,
-            counts: ExportCounts::default(),
-        }
-    }
-
-    /// Counts of what has been written so far.
-    pub const fn counts(&self) -> ExportCounts {
-        self.counts
-    }
-
-    /// Returns the next piece of at most `bytes_max` bytes. An empty piece marks the end, which counts only if
-    /// [`Frozen::check_reads`] succeeds.
-    pub fn piece(&mut self, state: &Frozen, bytes_max: usize) -> Vec<u8> {
-        if !self.has_written_libraries {
-            self.write_libraries(state);
-        }
-        if self.written.len() - self.handed < bytes_max {
-            self.written = self.written.split_off(std::mem::take(&mut self.handed));
-            self.next = self.next.and_then(|from| self.write_from(state, from, bytes_max));
-        }
-        let from = self.handed;
-        self.handed = self.written.len().min(from + bytes_max);
-        self.written[from..self.handed].to_vec()
-    }
-
+impl RdbWriter<'_> {
     fn write_libraries(&mut self, state: &Frozen) {
         let libraries = Libraries::of(state.library_sources(), self.plan.dialect);
         libraries.log_left_out();
-        libraries.loadable.iter().for_each(|source| functions::write_library(&mut self.written, source));
+        libraries.loadable.iter().for_each(|source| functions::write_library(&mut self.out, source));
         self.counts.libraries = libraries.loadable.len() as u64;
         self.counts.libraries_left_out = libraries.left_out.len() as u64;
         self.counts.indexes_left_out = state.defined_index_count() as u64;
-        self.has_written_libraries = true;
     }
 
-    /// Encodes keys until the buffer reaches `bytes`. Returns the position at which to resume.
-    fn write_from(
-        &mut self,
-        state: &Frozen,
-        from: (Slot, Database, HashPosition),
-        bytes: usize,
-    ) -> Option<(Slot, Database, HashPosition)> {
-        let slots = Slot::all().skip(from.0.index()).filter_map(|slot| Some((slot, state.slot(slot)?)));
-        for (slot, data) in slots {
-            let spread = self.plan.spread;
-            let tables = data.tables().filter(|(it, _)| spread.shows(*it) && (slot, *it) >= (from.0, from.1));
-            for (database, table) in tables {
-                let start = if (slot, database) == (from.0, from.1) { from.2 } else { HashPosition(0) };
-                let (time, mut last) = (data.time(database, state.log_time(), state.header.clock.distance_ms), None);
-                for record in state.reader.records_from(table, start, Depth::Value) {
-                    // Keys that share a position stay together, since the cursor cannot tell them apart.
-                    if self.written.len() >= bytes && last != Some(record.position) {
-                        return Some((slot, database, record.position));
+    fn write_keys(&mut self, state: &Frozen) {
+        let spread = self.plan.spread;
+        for data in Slot::all().filter_map(|slot| state.slot(slot)) {
+            for (database, table) in data.tables().filter(|(database, _)| spread.shows(*database)) {
+                let time = data.time(database, state.log_time(), state.header.clock.distance_ms);
+                for record in state.reader.records_from(table, HashPosition(0), Depth::Value) {
+                    if self.out.has_failed() {
+                        return;
                     }
-                    last = Some(record.position);
                     if !record.is_expired(time.now_ms) {
                         self.write_record(database, &record, time);
                     }
                 }
             }
         }
-        None
     }
 
     fn write_record(&mut self, database: Database, record: &Record, time: SlotTime) {
@@ -225,30 +193,27 @@ impl RdbCursor {
             self.counts.module_keys_left_out += 1;
             return;
         }
-        let out = &mut self.written;
+        let out = &mut self.out;
         if self.selected.replace(database.number()) != Some(database.number()) {
-            out.push(opcode::SELECT);
+            out.put(&[opcode::SELECT]);
             write_length(out, database.number().into());
         }
         if let Some(at) = record.expire_at {
-            out.push(opcode::EXPIRY_MS);
-            out.extend_from_slice(&time.date_of(at).min(i64::MAX.unsigned_abs()).to_le_bytes());
+            out.put(&[opcode::EXPIRY_MS]);
+            out.put(&time.date_of(at).min(i64::MAX.unsigned_abs()).to_le_bytes());
         }
-        // In a file, the key comes between the object's type byte and its content.
-        let form_at = out.len();
-        out.push(0);
-        write_string(out, record.key.as_bytes());
-        out[form_at] = match (&record.value, self.plan.dialect) {
+        let key = Some(record.key.as_bytes());
+        match (&record.value, self.plan.dialect) {
             (Value::Hash(hash), ExportDialect::Plain) if first_expiry(hash, time).is_some() => {
                 self.counts.without_field_expiries += 1;
-                write_plain_hash(out, hash, time)
+                write_hash(out, key, hash, time, None);
             }
-            (Value::Hash(hash), ExportDialect::Redis74) => write_hash_of_redis(out, hash, time),
+            (Value::Hash(hash), ExportDialect::Redis74) => write_hash_of_redis(out, key, hash, time),
             (Value::Hash(hash), dialect @ ExportDialect::Valkey9) if first_expiry(hash, time).is_some() => {
-                write_hash(out, hash, time, Some(&|at| field_date(at, time, dialect)))
+                write_hash(out, key, hash, time, Some(&|at| field_date(at, time, dialect)));
             }
-            (value, _) => write_object(out, value, time),
-        };
+            (value, _) => write_object(out, key, value, time),
+        }
         self.counts.keys += 1;
         self.counts.without_flags += u64::from(matches!(&record.value, Value::String(text) if text.has_flags()));
     }
@@ -262,17 +227,17 @@ fn first_expiry(hash: &Hash, time: SlotTime) -> Option<ExpireAt> {
 }
 
 /// Writes the earliest expiry, then the fields. Each is preceded by its expiry's offset from the earliest plus one, or zero for none.
-fn write_hash_of_redis(out: &mut Vec<u8>, hash: &Hash, time: SlotTime) -> u8 {
+fn write_hash_of_redis(out: &mut impl Output, key: Option<&[u8]>, hash: &Hash, time: SlotTime) {
     let date_of = |at| field_date(at, time, ExportDialect::Redis74);
-    let Some(first) = first_expiry(hash, time).map(date_of) else { return write_plain_hash(out, hash, time) };
-    out.extend_from_slice(&first.to_le_bytes());
+    let Some(first) = first_expiry(hash, time).map(date_of) else { return write_hash(out, key, hash, time, None) };
+    write_form(out, form::HASH_OF_REDIS_7_4, key);
+    out.put(&first.to_le_bytes());
     write_length(out, hash.live_len(time.now_ms) as u64);
     for field in hash.iter().filter(|field| !field.is_expired(time.now_ms)) {
         write_length(out, field.expire_at.map_or(0, |at| date_of(at) - first + 1));
         write_string(out, field.name);
         write_string(out, field.value);
     }
-    form::HASH_OF_REDIS_7_4
 }
 
 #[cfg(test)]
@@ -281,16 +246,14 @@ mod tests {
     use super::*;
 
     fn exported(state: &Frozen, dialect: ExportDialect, piece_bytes: usize) -> (Vec<u8>, ExportCounts) {
-        let mut cursor = RdbCursor::new(ExportPlan {
-            dialect,
-            modules: Default::default(),
-            spread: Spread::DEFAULT,
-            functions_only: false,
+        let plan = ExportPlan { dialect, modules: Default::default(), spread: Spread::DEFAULT, functions_only: false };
+        let mut pieces = Vec::new();
+        let counts = state.write_rdb(plan, piece_bytes, &mut |piece| {
+            pieces.push(piece.to_vec());
+            Ok(())
         });
-        let pieces = std::iter::from_fn(|| Some(cursor.piece(state, piece_bytes)).filter(|piece| !piece.is_empty()));
-        let pieces: Vec<Vec<u8>> = pieces.collect();
         assert!(pieces.iter().all(|piece| piece.len() <= piece_bytes));
-        (pieces.concat(), cursor.counts())
+        (pieces.concat(), counts.unwrap())
     }
 
     #[test]

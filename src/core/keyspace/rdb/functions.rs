@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::input::Input;
+use super::output::Output;
 use super::write::write_string;
 use super::{RdbError, seal, unseal};
 
@@ -17,8 +18,8 @@ pub fn dump_libraries<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     payload
 }
 
-pub(super) fn write_library(out: &mut Vec<u8>, source: &[u8]) {
-    out.push(OPCODE_FUNCTION);
+pub(super) fn write_library(out: &mut impl Output, source: &[u8]) {
+    out.put(&[OPCODE_FUNCTION]);
     write_string(out, source);
 }
 

@@ -26,6 +26,7 @@ mod listpack;
 pub(super) mod loadable;
 mod lzf;
 mod modules;
+mod output;
 mod read;
 mod stream;
 mod write;
@@ -39,7 +40,7 @@ pub(super) mod tests;
 
 pub use contents::ValueContents;
 use crc64::crc64;
-pub use export::{DumpedValue, RdbCursor, RdbFrame};
+pub use export::{DumpedValue, RdbFrame};
 pub use functions::{decode_libraries, dump_libraries};
 pub use read::decode;
 pub use write::{dump, dump_string, dump_without_field_expiries};

@@ -5,8 +5,9 @@
 use std::borrow::Cow;
 
 use super::input::Input;
+use super::output::Output;
 use super::read::charge;
-use super::write::{write_length, write_raw};
+use super::write::write_length;
 use super::{RdbError, cbor};
 use crate::keyspace::call::meter;
 use crate::keyspace::value::bloom::{FILTER_BYTES_MAX, Growth, Layer};
@@ -128,24 +129,27 @@ fn filter(input: &mut Input<'_>, level: Level) -> Result<Bloom, RdbError> {
     if layers > 0 && filter.items() == items { Ok(filter) } else { Err(INVALID_FILTER) }
 }
 
-pub fn write_document(out: &mut Vec<u8>, document: &Json) {
+pub fn write_document(out: &mut impl Output, document: &Json) {
     write_length(out, JSON_AS_TEXT);
     write_length(out, STRING);
-    write_raw(out, &document.text());
+    write_length(out, document.text_len() as u64);
+    for part in document.root().parts() {
+        out.put(part);
+    }
     write_length(out, END);
 }
 
-fn write_unsigned(out: &mut Vec<u8>, number: u64) {
+fn write_unsigned(out: &mut impl Output, number: u64) {
     write_length(out, UNSIGNED);
     write_length(out, number);
 }
 
-fn write_double(out: &mut Vec<u8>, number: f64) {
+fn write_double(out: &mut impl Output, number: f64) {
     write_length(out, DOUBLE);
-    out.extend_from_slice(&number.to_le_bytes());
+    out.put(&number.to_le_bytes());
 }
 
-pub fn write_filter(out: &mut Vec<u8>, filter: &Bloom) {
+pub fn write_filter(out: &mut impl Output, filter: &Bloom) {
     write_length(out, BLOOM);
     write_unsigned(out, filter.items());
     write_unsigned(out, filter.layers().len() as u64);
@@ -162,7 +166,9 @@ pub fn write_filter(out: &mut Vec<u8>, filter: &Bloom) {
         write_unsigned(out, 0);
         write_length(out, STRING);
         write_length(out, layer.bytes());
-        filter.write_bits(index, &layer, out);
+        for page in filter.layer_bits(index, layer.bytes() as usize) {
+            out.put(page);
+        }
         write_unsigned(out, layer.items);
     }
     write_length(out, END);

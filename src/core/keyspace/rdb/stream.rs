@@ -10,6 +10,7 @@ use super::super::value::{ConsumerGroup, LastDelivery, Stream, StreamEntry, Stre
 use super::element::Element;
 use super::input::Input;
 use super::listpack::{Listpack, ListpackWriter};
+use super::output::Output;
 use super::read::charge;
 use super::write::{write_length, write_raw, write_string};
 use super::{EXPANDED_BYTES_MAX, RdbError, form};
@@ -152,19 +153,11 @@ fn count(node: &mut Listpack<'_>) -> Result<u64, RdbError> {
 }
 
 /// Appends a stream in the format of Redis 7.0, which does not record when consumers were last active.
-pub fn write(out: &mut Vec<u8>, stream: &Stream) {
-    let (mut entries, mut nodes, mut node_count) = (stream.entries(Stream::ALL).peekable(), Vec::new(), 0);
-    while entries.peek().is_some() {
-        let (mut node, mut bytes) = (Vec::new(), 0);
-        while let Some(entry) = entries.next_if(|_| node.len() < NODE_ENTRIES && bytes < NODE_BYTES) {
-            bytes += entry.fields.bytes();
-            node.push(entry);
-        }
-        write_node(&mut nodes, &node);
-        node_count += 1;
+pub fn write(out: &mut impl Output, stream: &Stream) {
+    write_length(out, nodes_of(stream).count() as u64);
+    for node in nodes_of(stream) {
+        write_node(out, &node);
     }
-    write_length(out, node_count);
-    out.append(&mut nodes);
     let head = stream.head();
     write_length(out, stream.length() as u64);
     [head.last, stream.first_id(), head.deleted].into_iter().for_each(|id| write_id(out, id));
@@ -173,7 +166,21 @@ pub fn write(out: &mut Vec<u8>, stream: &Stream) {
     stream.groups().for_each(|(name, group)| write_group(out, stream, name, group));
 }
 
-fn write_node(out: &mut Vec<u8>, entries: &[StreamEntry<'_>]) {
+/// The entries of each listpack.
+fn nodes_of(stream: &Stream) -> impl Iterator<Item = Vec<StreamEntry<'_>>> {
+    let mut entries = stream.entries(Stream::ALL).peekable();
+    std::iter::from_fn(move || {
+        let mut node = Vec::new();
+        let mut bytes = 0;
+        while let Some(entry) = entries.next_if(|_| node.len() < NODE_ENTRIES && bytes < NODE_BYTES) {
+            bytes += entry.fields.bytes();
+            node.push(entry);
+        }
+        (!node.is_empty()).then_some(node)
+    })
+}
+
+fn write_node(out: &mut impl Output, entries: &[StreamEntry<'_>]) {
     let (base, mut node) = (entries[0].id, ListpackWriter::default());
     let shared = || entries[0].fields.step_by(2);
     [entries.len(), 0, shared().len()].into_iter().for_each(|count| node.number(count as i64));
@@ -197,14 +204,14 @@ fn write_node(out: &mut Vec<u8>, entries: &[StreamEntry<'_>]) {
     write_raw(out, &node.finish());
 }
 
-fn write_group(out: &mut Vec<u8>, stream: &Stream, name: &[u8], group: ConsumerGroup) {
+fn write_group(out: &mut impl Output, stream: &Stream, name: &[u8], group: ConsumerGroup) {
     write_string(out, name);
     write_id(out, group.last);
     write_length(out, group.read.unwrap_or(NONE));
     write_length(out, stream.pending_count(group, None) as u64);
     for (id, delivery) in stream.pending(group, None, Stream::ALL) {
-        out.extend_from_slice(&id.to_bytes());
-        out.extend_from_slice(&delivery.date_ms().to_le_bytes());
+        out.put(&id.to_bytes());
+        out.put(&delivery.date_ms().to_le_bytes());
         write_length(out, delivery.count);
     }
     // This format has no entries without a consumer, so the released ones go to the consumer with the empty name.
@@ -213,7 +220,7 @@ fn write_group(out: &mut Vec<u8>, stream: &Stream, name: &[u8], group: ConsumerG
     let consumers = stream.consumers(group).map(|(name, consumer)| (name, Some(consumer)));
     for (name, consumer) in lacks_owner.then_some((&b""[..], None)).into_iter().chain(consumers) {
         write_string(out, name);
-        out.extend_from_slice(&consumer.map_or(0, |consumer| consumer.seen_ms).to_le_bytes());
+        out.put(&consumer.map_or(0, |consumer| consumer.seen_ms).to_le_bytes());
         let own = consumer.into_iter().flat_map(|consumer| stream.pending_ids(group, Some(consumer), Stream::ALL));
         let mut ids: Vec<StreamId> = own.collect();
         if name.is_empty() {
@@ -221,11 +228,11 @@ fn write_group(out: &mut Vec<u8>, stream: &Stream, name: &[u8], group: ConsumerG
             ids.sort_unstable();
         }
         write_length(out, ids.len() as u64);
-        ids.iter().for_each(|id| out.extend_from_slice(&id.to_bytes()));
+        ids.iter().for_each(|id| out.put(&id.to_bytes()));
     }
 }
 
-fn write_id(out: &mut Vec<u8>, id: StreamId) {
+fn write_id(out: &mut impl Output, id: StreamId) {
     write_length(out, id.ms);
     write_length(out, id.sequence);
 }

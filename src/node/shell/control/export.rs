@@ -1,6 +1,7 @@
 //! The node's side of an export (`protocol::internal::export`): leaders pause briefly, and the snapshots at a mark are read in pieces.
 
-use super::marks::{Marks, NextPiece};
+use super::export_stream::NextPiece;
+use super::marks::Marks;
 use super::{Requester, json};
 use crate::node::shell::runtime::Node;
 use crate::protocol::internal::control::ControlReply;

@@ -16,15 +16,15 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use super::export_stream::{ExportStream, NextPiece};
 use super::{NO_REPLICA, Requester, json};
 use crate::keyspace::Frozen;
-use crate::keyspace::rdb::RdbCursor;
 use crate::net::scheduling::yield_to_others;
 use crate::net::{Moment, spawn_local};
 use crate::node::machine::Marked;
 use crate::node::shell::runtime::SharedNode;
 use crate::protocol::internal::control::ControlReply;
-use crate::protocol::internal::export::{ExportContents, ExportCounts, ExportPlan};
+use crate::protocol::internal::export::{ExportContents, ExportPlan};
 use crate::protocol::internal::frame::Kind;
 use crate::protocol::reports::verification::{MarkDigests, MarkId};
 use crate::topology::{LogIndex, ShardId, Slot};
@@ -35,8 +35,6 @@ const KEPT: Duration = Duration::from_secs(60);
 const KEPT_PER_SHARD_MAX: usize = 6;
 /// Maximum keys per reply when listing a slot.
 const LISTED_KEYS_MAX: usize = 10_000;
-/// The bytes of one piece of an export. The main thread copies them.
-const PIECE_BYTES: usize = 256 * 1024;
 
 #[derive(Debug)]
 struct Kept {
@@ -45,7 +43,7 @@ struct Kept {
     index: LogIndex,
     since: Moment,
     state: Arc<Frozen>,
-    /// Whether `state` still has records that are also on disk. A digest would keep them in memory.
+    /// Whether `state` still has records that are also on disk. A digest or an export would keep them in memory.
     is_releasing: bool,
     /// `Some` once the digests have been requested, and holds the reply once they are computed.
     json: Option<Option<Arc<[u8]>>>,
@@ -58,20 +56,7 @@ enum Reading {
     #[default]
     Nothing,
     Begun(ExportPlan),
-    /// The next piece is being encoded.
-    Working,
-    /// The next piece is ready. An empty piece marks the end.
-    Ready(Box<RdbCursor>, Vec<u8>),
-}
-
-#[derive(Debug)]
-pub enum NextPiece {
-    Pending,
-    /// Bytes of the file.
-    Bytes(Vec<u8>),
-    End(ExportCounts),
-    /// A key could not be read from disk.
-    Unreadable,
+    Streaming(ExportStream),
 }
 
 enum Work {
@@ -93,19 +78,14 @@ enum Work {
         from: u64,
         to: Requester,
     },
-    Export {
-        shard: ShardId,
-        id: MarkId,
-        state: Arc<Frozen>,
-        cursor: Box<RdbCursor>,
-    },
+
     Free(Arc<Frozen>),
 }
 
 enum Done {
     Released { shard: ShardId, id: MarkId, state: Arc<Frozen> },
     Digested { shard: ShardId, id: MarkId, json: Arc<[u8]> },
-    Exported { shard: ShardId, id: MarkId, cursor: Box<RdbCursor>, piece: Vec<u8> },
+
     Nothing,
 }
 
@@ -172,33 +152,26 @@ impl Marks {
         self.kept.iter().map(|kept| kept.state.reads()).sum()
     }
 
-    /// Starts exporting a snapshot from its beginning. `None` if the mark is not retained, or a piece is being encoded.
+    /// Starts exporting a snapshot from its beginning. `None` if the mark is not retained.
     pub fn begin_export(&mut self, shard: ShardId, id: MarkId, plan: ExportPlan) -> Option<ExportContents> {
-        let kept = find(&mut self.kept, shard, id).filter(|kept| !matches!(kept.reading, Reading::Working))?;
+        let kept = find(&mut self.kept, shard, id)?;
         kept.reading = Reading::Begun(plan);
         Some(kept.state.contents())
     }
 
-    /// Returns a piece, and starts encoding the next. `None` if no export is reading that snapshot.
+    /// `None` if no export is reading that snapshot.
     pub fn next_piece(&mut self, shard: ShardId, id: MarkId, now: Moment) -> Option<NextPiece> {
         let kept = find(&mut self.kept, shard, id)?;
         kept.since = now;
-        let (cursor, next) = match std::mem::take(&mut kept.reading) {
-            Reading::Nothing => return None,
-            Reading::Ready(..) if kept.state.check_reads().is_err() => return Some(NextPiece::Unreadable),
-            Reading::Ready(cursor, piece) if piece.is_empty() => return Some(NextPiece::End(cursor.counts())),
-            Reading::Ready(cursor, piece) => (Some(cursor), NextPiece::Bytes(piece)),
-            Reading::Begun(plan) => (Some(Box::new(RdbCursor::new(plan))), NextPiece::Pending),
-            Reading::Working => (None, NextPiece::Pending),
-        };
-        kept.reading = Reading::Working;
-        self.others.waiting.extend(cursor.map(|cursor| Work::Export {
-            shard,
-            id,
-            state: Arc::clone(&kept.state),
-            cursor,
-        }));
-        Some(next)
+        match &kept.reading {
+            Reading::Nothing => None,
+            Reading::Begun(_) if kept.is_releasing => Some(NextPiece::Pending),
+            Reading::Begun(plan) => {
+                kept.reading = Reading::Streaming(ExportStream::start(Arc::clone(&kept.state), *plan));
+                Some(NextPiece::Pending)
+            }
+            Reading::Streaming(stream) => Some(stream.next_piece()),
+        }
     }
 
     /// Releases a mark's snapshots except those of these shards, whose retention is renewed.
@@ -243,11 +216,7 @@ impl Marks {
                     kept.json = Some(Some(json));
                 }
             }
-            Done::Exported { shard, id, cursor, piece } => {
-                if let Some(kept) = find(&mut self.kept, shard, id) {
-                    kept.reading = Reading::Ready(cursor, piece);
-                }
-            }
+
             Done::Released { shard, id, mut state } => {
                 if let Some(kept) = find(&mut self.kept, shard, id) {
                     std::mem::swap(&mut kept.state, &mut state);
@@ -281,10 +250,7 @@ impl Work {
                 to.reply(&checked(&state, ControlReply::SlotKeys(state.slot_keys(slot, from, LISTED_KEYS_MAX))));
                 Done::Nothing
             }
-            Self::Export { shard, id, state, mut cursor } => {
-                let piece = cursor.piece(&state, PIECE_BYTES);
-                Done::Exported { shard, id, cursor, piece }
-            }
+
             Self::Free(state) => {
                 drop(state);
                 Done::Nothing

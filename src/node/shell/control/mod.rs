@@ -6,6 +6,7 @@ mod balance;
 mod catalog;
 mod catalog_fetch;
 mod export;
+mod export_stream;
 mod marks;
 mod orphans;
 mod preflight;

@@ -134,15 +134,13 @@ impl Bloom {
         self.rows.range(0..self.totals.layers).map(|row| Layer::decode(row.part(1)).expect("it was checked"))
     }
 
-    /// Appends the bytes of a layer.
-    pub fn write_bits(&self, index: usize, layer: &Layer, out: &mut Vec<u8>) {
-        let start = out.len();
-        out.resize(start + layer.bytes() as usize, 0);
-        for (number, bytes) in (0..).zip(out[start..].chunks_mut(PAGE_BYTES)) {
-            if let Some(page) = self.rows.find(page_prefix(index, number), b"") {
-                bytes.copy_from_slice(&page.part(1)[..bytes.len()]);
-            }
-        }
+    /// The bits of a layer of this size, a page at a time.
+    pub fn layer_bits(&self, index: usize, layer_bytes: usize) -> impl Iterator<Item = &[u8]> {
+        (0..).zip((0..layer_bytes).step_by(PAGE_BYTES)).map(move |(number, start)| {
+            let stored = self.rows.find(page_prefix(index, number), b"");
+            let page = stored.map_or(&[0; PAGE_BYTES][..], |page| page.part(1));
+            &page[..PAGE_BYTES.min(layer_bytes - start)]
+        })
     }
 
     /// Whether some layer has all bits of the item. Counts the bits that it tests.

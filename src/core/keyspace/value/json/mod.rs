@@ -131,8 +131,7 @@ impl Json {
 
     /// The number of levels of containers. This reads the whole text.
     pub fn depth(&self) -> usize {
-        let text = self.text();
-        let mut bytes = text.iter();
+        let mut bytes = self.root().parts().into_iter().flatten();
         let mut is_in_string = false;
         let mut depth = 0;
         let mut deepest = 0;
