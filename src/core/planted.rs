@@ -530,6 +530,8 @@ bugs! {
     IndexChangeUnchecked,
     /// A client's write is sent while its earlier search is unanswered.
     WriteOvertakesSearch,
+    /// A proxy accepts more subscriptions than a node has memory for.
+TopicsExceedNode,
 }
 
 /// Whether this bug is active. Always `false` in a release build.

@@ -50,6 +50,11 @@ impl Subscription<'_> {
     const fn topic_bytes(self) -> usize {
         if self.is_shared { 0 } else { topic_bytes(self.name) }
     }
+
+    /// Includes two more copies of the name, because ending all subscriptions at once sends it to the nodes and to the client.
+    const fn proxy_bytes(self) -> usize {
+        SUBSCRIPTION_BYTES + self.topic_bytes() + if self.is_shared { 0 } else { 2 * self.name.len() }
+    }
 }
 
 fn lacks_memory(who: &str) -> String {
@@ -98,9 +103,7 @@ impl SubscriptionQuota {
             total.change(it, it.is_pattern && it.is_shared, 1);
             own.check(CLIENT_MAX, "one connection")?;
             total.check(WORKER_MAX, "one proxy thread")?;
-            free_bytes = free_bytes
-                .checked_sub(SUBSCRIPTION_BYTES + it.topic_bytes())
-                .ok_or_else(|| lacks_memory("this proxy"))?;
+            free_bytes = free_bytes.checked_sub(it.proxy_bytes()).ok_or_else(|| lacks_memory("this proxy"))?;
             topic_bytes += it.topic_bytes();
             if !it.is_shared && topic_bytes > room.node_bytes {
                 return Err(lacks_memory("a node"));
@@ -119,7 +122,7 @@ impl SubscriptionQuota {
         self.total.change(subscription, subscription.is_pattern && subscription.is_shared, sign);
         let change = |total: &mut usize, bytes: usize| *total = total.saturating_add_signed(sign * bytes.cast_signed());
         change(&mut self.topic_bytes, subscription.topic_bytes());
-        change(&mut self.memory_bytes, SUBSCRIPTION_BYTES + subscription.topic_bytes());
+        change(&mut self.memory_bytes, subscription.proxy_bytes());
     }
 
     pub const fn memory_bytes(&self) -> usize {

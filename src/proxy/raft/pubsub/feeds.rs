@@ -71,10 +71,6 @@ impl Links {
         }
     }
 
-    pub(super) fn send_to_hubs(&mut self, frame: ToHub<'_>) {
-        self.broadcast(|out| frame.frame(out));
-    }
-
     /// Confirms the position in a node's relay feed, once for all batches that arrived together.
     #[inline]
     pub(in crate::proxy::raft) fn confirm_to_hub(&mut self, node: NodeIndex) {

@@ -5,6 +5,7 @@
 //! A worker sends no pub/sub frames to nodes until a client first needs them.
 
 mod barriers;
+mod broadcast;
 mod feeds;
 mod fences;
 mod fencing;
@@ -99,7 +100,7 @@ impl PubSubState {
     }
 
     pub fn listener_bytes(&self) -> usize {
-        self.subscriptions.topics().bytes() + self.tracked.bytes()
+        self.subscriptions.memory_bytes() + self.tracked.bytes()
     }
 
     /// Updates the gauges for `INFO` and the metrics.

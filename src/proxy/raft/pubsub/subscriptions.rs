@@ -9,11 +9,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::barriers::UNSUBSCRIBES;
+use super::broadcast::HubBroadcast;
 use crate::frontend::connection::outbox::COPY_BYTES_MAX;
 use crate::frontend::connection::subscription_quota::{Subscription, SubscriptionQuota, SubscriptionRoom};
 use crate::frontend::connection::subscriptions::{DEFAULT_EVENTS, TrackingMode, write_change};
 use crate::frontend::{ClientId, Session};
 use crate::net::Moment;
+use crate::planted::{self, Bug};
 use crate::protocol::access::Rights;
 use crate::protocol::command::CommandSpec;
 use crate::protocol::internal::pubsub::{Notice, NoticeKind, ToHub, TopicKind, Topics, event_messages, notices};
@@ -42,7 +44,7 @@ pub struct Subscriptions {
 pub struct Subscriber<'a> {
     all: &'a mut Subscriptions,
     id: ClientId,
-    links: &'a mut Links,
+    hubs: HubBroadcast<'a>,
     now: Moment,
 }
 
@@ -67,10 +69,12 @@ impl Subscriber<'_> {
             Subscription { name, is_pattern: kind == TopicKind::Pattern, is_shared }
         });
         let node_bytes = self
-            .links
+            .hubs
+            .links()
             .iter()
             .filter(|link| link.is_open())
             .filter_map(|link| link.hub.allowance_bytes)
+            .filter(|_| !planted::is(Bug::TopicsExceedNode))
             .min()
             .unwrap_or(usize::MAX);
         if let Err(error) = self.all.quota.admit(id, new, SubscriptionRoom { free_bytes, node_bytes }) {
@@ -107,11 +111,13 @@ impl Subscriber<'_> {
             let (is_pattern, is_shared) = (kind == TopicKind::Pattern, clients > u32::from(listens));
             self.all.quota.count(id, Subscription { name, is_pattern, is_shared }, listens);
         }
-        self.links.send_to_hubs(ToHub::Topic { kind, name, clients });
+        self.hubs.send(ToHub::Topic { kind, name, clients });
     }
 
     pub fn end_topics(&mut self, kind: TopicKind) {
-        self.all.topics.names_of(kind, self.id).iter().for_each(|name| self.set_topic(kind, name, false));
+        for name in self.all.topics.names_of(kind, self.id) {
+            self.set_topic(kind, &name, false);
+        }
     }
 
     /// Makes nodes record keyspace events while this client may need them.
@@ -137,8 +143,13 @@ impl Subscriptions {
         &self.topics
     }
 
+    /// Only the quota reserves memory for ending subscriptions, and only the table has the prefixes of caching clients.
+    pub fn memory_bytes(&self) -> usize {
+        self.quota.memory_bytes().max(self.topics.bytes())
+    }
+
     pub const fn of<'a>(&'a mut self, id: ClientId, links: &'a mut Links, now: Moment) -> Subscriber<'a> {
-        Subscriber { all: self, id, links, now }
+        Subscriber { all: self, id, hubs: HubBroadcast::new(links), now }
     }
 
     /// Applies a new value of `notify-keyspace-events`.

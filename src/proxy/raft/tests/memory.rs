@@ -214,7 +214,7 @@ impl World {
 
 #[test]
 fn subscriptions_end_at_the_memory_of_the_proxy_or_of_a_node() {
-    for (bytes, accepted, who) in [(u64::MAX, 69, "this proxy"), (200_000, 3, "a node")] {
+    for (bytes, accepted, who) in [(u64::MAX, 23, "this proxy"), (200_000, 3, "a node")] {
         let mut w = small_world();
         w.feed(1, |out| FromHub::Allowance { bytes }.frame(out));
         let [c, other] = [w.client(), w.client()];
@@ -243,4 +243,44 @@ fn tracked_keys_that_do_not_fit_are_invalidated() {
     let kept = w.engine.backend.pubsub.listener_bytes() / 60_000;
     assert!(kept >= 30);
     assert_eq!(w.read(c).matches("invalidate").count(), 100 - kept);
+}
+
+#[test]
+fn an_evicted_key_is_invalidated_after_a_reply_that_was_still_queued() {
+    let mut w = small_world();
+    let c = w.new_sender(&["HELLO", "3"]);
+    w.ask_hubs(c, &["CLIENT", "TRACKING", "on"], 1);
+    w.send(c, &["GET", &key_of(0, 0)]);
+    let slow = w.take(0);
+    for number in 0..40 {
+        w.send(c, &["GET", &format!("{number:060000}")]);
+        w.answer_only("_\r\n");
+    }
+    let evicted = 40 - w.engine.backend.pubsub.listener_bytes() / 60_000;
+    assert!(evicted > 0);
+    w.reply(0, &slow, 0, "_\r\n");
+    let output = w.read(c);
+    let mut replies = 0;
+    let mut invalidated = 0;
+    for line in output.lines() {
+        replies += usize::from(line == "_");
+        if line.len() == 60_000 && replies >= line.parse::<usize>().unwrap() + 2 {
+            invalidated += 1;
+        }
+    }
+    assert_eq!((replies, invalidated), (41, evicted));
+}
+
+#[test]
+fn the_nodes_share_the_frames_that_end_many_subscriptions() {
+    let mut w = small_world();
+    let c = w.client();
+    for number in 1..=20 {
+        w.ask_hubs(c, &["SUBSCRIBE", &format!("{number:060000}")], number);
+    }
+    w.engine.stop_listening(c);
+    for link in w.engine.backend.links.iter() {
+        assert!(link.outbox.held_bytes() > 20 * 60_000);
+        assert!(link.outbox.own_bytes() < 60_000);
+    }
 }
