@@ -3,6 +3,9 @@
 use crate::protocol::reports::memory::{CgroupShare, OwnLimits};
 use crate::topology::config::MemoryConfig;
 
+/// A full node is slightly above its limit. Its data can still be restored if the excess is at most the limit divided by this.
+const OVERSHOOT_DIVISOR: u64 = 16;
+
 /// What bounds a node's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bound {
@@ -61,21 +64,29 @@ impl NodeCapacity {
         self.own.data_limit_bytes(self.config)
     }
 
+    pub const fn evicts(&self) -> bool {
+        self.config.policy.evicts()
+    }
+
     /// `None` if this much data fits.
     pub fn overflow(&self, bytes: u64, arrival: Arrival) -> Option<Overflow> {
-        let beyond = |(bound, limit_bytes): (Bound, u64), is_tolerated| {
+        let is_restored = matches!(arrival, Arrival::Restore { .. } | Arrival::Recovery);
+        let beyond = |(bound, limit_bytes): (Bound, u64), is_tolerated: bool| {
+            let is_slight = bytes.saturating_sub(limit_bytes) <= limit_bytes / OVERSHOOT_DIVISOR;
+            let is_tolerated = is_tolerated || is_restored && is_slight && bound != Bound::Container;
             (limit_bytes > 0 && bytes > limit_bytes).then_some(Overflow { bound, limit_bytes, is_tolerated })
         };
         let policy = self.config.policy;
         let (hard_bound, is_tolerated) = match arrival {
             // A volatile policy may find nothing to evict among the keys that arrive.
             Arrival::Edit { gains_data } => (None, policy.evicts() && !(gains_data && policy.is_volatile())),
-            // A full cluster is often slightly above `limit`, and an edit can raise it. So that must not stop a restore.
+            // An edit can raise `limit`, so it does not stop a restore.
             Arrival::Restore { was_on_disk: false } if !self.config.has_disk() => (self.bound_beyond_file(), true),
             Arrival::Restore { .. } | Arrival::PutBack => (None, false),
             Arrival::Recovery => (self.container(), policy.evicts_all_keys()),
         };
-        hard_bound.and_then(|bound| beyond(bound, false)).or_else(|| beyond(self.effective_bound(), is_tolerated))
+        let refusal = hard_bound.and_then(|bound| beyond(bound, false)).filter(|overflow| !overflow.is_tolerated);
+        refusal.or_else(|| beyond(self.effective_bound(), is_tolerated))
     }
 
     fn effective_bound(&self) -> (Bound, u64) {
@@ -125,21 +136,24 @@ mod tests {
             (Noeviction, [0, 0, 0, 480], "- - - - - -"),
             (Noeviction, [0, 700, 0, 700], "- - - - - -"),
             (Noeviction, [100, 100, 4000, 4000], "- - - - - -"),
-            (Noeviction, [0, 0, 0, 481], "Derived Derived Derived Derived Derived Derived"),
-            (VolatileLru, [0, 0, 0, 481], "Derived Derived? Derived Derived Derived Derived"),
-            (AllkeysLru, [0, 0, 0, 481], "Derived? Derived? Derived Derived Derived? Derived"),
-            (Noeviction, [0, 700, 0, 701], "FileLimit FileLimit FileLimit? FileLimit FileLimit FileLimit"),
-            (VolatileLru, [0, 100, 0, 481], "FileLimit FileLimit? Derived FileLimit FileLimit FileLimit"),
+            (Noeviction, [0, 0, 0, 481], "Derived Derived Derived? Derived? Derived? Derived"),
+            (Noeviction, [600, 0, 0, 637], "MaxMemory MaxMemory MaxMemory? MaxMemory? MaxMemory? MaxMemory"),
+            (Noeviction, [0, 100, 4000, 4001], "Disk Disk Disk? Disk? Disk? Disk"),
+            (Noeviction, [0, 0, 0, 511], "Derived Derived Derived Derived Derived Derived"),
+            (VolatileLru, [0, 0, 0, 511], "Derived Derived? Derived Derived Derived Derived"),
+            (AllkeysLru, [0, 0, 0, 511], "Derived? Derived? Derived Derived Derived? Derived"),
+            (Noeviction, [0, 700, 0, 744], "FileLimit FileLimit FileLimit? FileLimit FileLimit FileLimit"),
+            (VolatileLru, [0, 100, 0, 511], "FileLimit FileLimit? Derived FileLimit FileLimit FileLimit"),
             (AllkeysLru, [0, 700, 0, 960], "FileLimit? FileLimit? FileLimit? FileLimit FileLimit? FileLimit"),
-            (Noeviction, [600, 700, 0, 601], "MaxMemory MaxMemory MaxMemory MaxMemory MaxMemory MaxMemory"),
-            (VolatileLru, [600, 0, 0, 601], "MaxMemory MaxMemory? MaxMemory MaxMemory MaxMemory MaxMemory"),
-            (AllkeysLru, [600, 0, 0, 601], "MaxMemory? MaxMemory? MaxMemory MaxMemory MaxMemory? MaxMemory"),
+            (Noeviction, [600, 700, 0, 638], "MaxMemory MaxMemory MaxMemory MaxMemory MaxMemory MaxMemory"),
+            (VolatileLru, [600, 0, 0, 638], "MaxMemory MaxMemory? MaxMemory MaxMemory MaxMemory MaxMemory"),
+            (AllkeysLru, [600, 0, 0, 638], "MaxMemory? MaxMemory? MaxMemory MaxMemory MaxMemory? MaxMemory"),
             (Noeviction, [0, 4000, 0, 961], "- - Container - Container -"),
             (VolatileLru, [0, 700, 0, 961], "FileLimit FileLimit? Container FileLimit Container FileLimit"),
             (AllkeysLru, [0, 700, 0, 961], "FileLimit? FileLimit? Container FileLimit Container FileLimit"),
-            (Noeviction, [0, 100, 4000, 4001], "Disk Disk Disk Disk Disk Disk"),
-            (VolatileLru, [0, 100, 4000, 4001], "Disk Disk? Disk Disk Disk Disk"),
-            (AllkeysLru, [0, 100, 4000, 4001], "Disk? Disk? Disk Disk Disk? Disk"),
+            (Noeviction, [0, 100, 4000, 4251], "Disk Disk Disk Disk Disk Disk"),
+            (VolatileLru, [0, 100, 4000, 4251], "Disk Disk? Disk Disk Disk Disk"),
+            (AllkeysLru, [0, 100, 4000, 4251], "Disk? Disk? Disk Disk Disk? Disk"),
         ] {
             let [set_bytes, limit_bytes, disk_bytes, bytes] = sizes.map(|size: u64| size << 20);
             let own = OwnLimits { set_bytes, cgroup: Some(CgroupShare { cgroup_bytes: 2048 << 20, nodes: 2 }) };

@@ -87,6 +87,19 @@ fn a_restore_waits_for_a_node_that_starts_late() {
 }
 
 #[test]
+fn a_standby_waits_for_a_node_that_starts_late() {
+    let drill = Drill::start();
+    let mut new = empty_nodes(1, &[&[1]]);
+    new.nodes.get_mut("n1").unwrap().kill();
+    let _standby = drill.spawn(&new, &["restore", URL, "--standby"]);
+    await_text(&["waiting for node `n1`"], || new.log("restore"));
+    new.start_node("n1");
+    await_text(&["the standby is ready"], || new.log("restore"));
+    new.abandon();
+    drill.cluster.end();
+}
+
+#[test]
 fn a_silent_store_holds_up_neither_a_takeover_nor_a_stopping_backup() {
     let mut drill = Drill::start();
     let new = empty_nodes(1, &[&[1]]);

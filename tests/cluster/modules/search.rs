@@ -157,7 +157,12 @@ fn results_are_the_same_after_resharding_a_kill_a_restore_and_an_import() {
     );
     assert!(cluster.run(&["backup", &backup]).status.success());
     let mut copy = Cluster::before_init(program(), 1, &config_text(1, &free_ports(1), &[&[1]]), &[]);
-    assert!(copy.run(&["restore", &backup]).status.success());
+    let restored = copy.run(&["restore", &backup]);
+    assert!(restored.status.success() && printed(&restored).contains(": 100 keys"), "{}", printed(&restored));
+    let with_disk = config_text(1, &free_ports(1), &[&[1]]) + "[memory]\nlimit = '1mb'\ndisk = '1gb'\n";
+    let on_disk = Cluster::before_init(program(), 1, &with_disk, &[]);
+    assert!(printed(&on_disk.run(&["restore", &backup])).contains("warning: the backup has search indexes"));
+    on_disk.end();
     copy.start_proxy(&[]);
     assert_eq!(ask_all(&mut copy.connect(), &searches), expected);
 

@@ -98,7 +98,7 @@ pub(super) struct SentCluster {
 
 impl EmptyNodes {
     /// Repeats [`Self::check`] while a node does not answer, until [`NODES_TIMEOUT`].
-    async fn wait_for(args: &RestoreArgs, log: &Log) -> anyhow::Result<Self> {
+    pub async fn wait_for(args: &RestoreArgs, log: &Log) -> anyhow::Result<Self> {
         let clock = Clock::system();
         let deadline = clock.now() + NODES_TIMEOUT;
         let mut reported = BTreeSet::new();
@@ -170,9 +170,9 @@ impl EmptyNodes {
             slot.skip_versions(LATER_RECOVERIES_MAX * VERSIONS_SKIPPED);
         }
         let at_ms = restored.at_ms;
+        let keys = restored.slots.iter().map(RestoredSlot::keys).sum();
         let (catalog, states) = self.plan(manifest, restored.slots)?;
-        let [keys, bytes] =
-            states.values().fold([0, 0], |sum, it| [sum[0] + it.usage().keys, sum[1] + it.usage().bytes]);
+        let bytes = states.values().map(|state| state.usage().bytes).sum();
         // Warn first: the command may fail or be interrupted after the cluster exists.
         let mut warnings = settings::not_restored(manifest.config.as_deref(), config);
         let has_lost_settings = manifest.config.is_some() && !warnings.is_empty();
@@ -354,21 +354,31 @@ pub(super) fn check_memory(
     Ok(())
 }
 
-/// Warns of the nodes that would exceed `limit` in `[memory]`, which [`check_memory`] tolerates.
+/// Warns of each excess that [`check_memory`] tolerates, and of indexes that `disk` makes unusable.
 fn limit_warnings(catalog: &Catalog, states: &BTreeMap<ShardId, Keyspace>, gathered: &Gathered) -> Vec<String> {
     let effect = if catalog.memory.config.policy.evicts() { "evict keys" } else { "refuse writes that add data" };
     let warning = |report: &NodeReport| {
         let bytes = bytes_on(&report.node, catalog, states);
         let overflow = capacity_of(report, catalog).overflow(bytes, Arrival::Restore { was_on_disk: false })?;
+        let (name, cure) = match overflow.bound {
+            Bound::Disk => ("`disk` in [memory]", "raise it"),
+            Bound::FileLimit => ("its memory limit", "raise `limit` in [memory], set `disk`"),
+            Bound::MaxMemory | Bound::Derived | Bound::Container => {
+                ("its memory limit", "give it more memory, set `disk`")
+            }
+        };
         Some(format!(
-            "node `{}` gets {} of data, and its memory limit is {}, so it may {effect}: raise `limit` in [memory], set `disk`, \
-             or add shards and nodes",
+            "node `{}` gets {} of data, and {name} is {}, so it may {effect}: {cure}, or add shards and nodes",
             report.node,
             size(bytes),
             size(overflow.limit_bytes)
         ))
     };
-    gathered.reports().filter_map(warning).collect()
+    let mut warnings = Vec::from_iter(gathered.reports().filter_map(warning));
+    if catalog.memory.config.has_disk() && states.values().any(|state| state.defined_index_count() > 0) {
+        warnings.push("the backup has search indexes, which do not work with `disk` in [memory]".to_owned());
+    }
+    warnings
 }
 
 pub(super) fn capacity_of(report: &NodeReport, catalog: &Catalog) -> NodeCapacity {

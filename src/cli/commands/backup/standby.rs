@@ -35,7 +35,7 @@ pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<ExitCode> {
     let _watchdog = skips.watch();
     let follower = Follower::new(&archive, &mut workspace, &mut skips, args.followed.settings(), &metrics);
     let mut standby = Standby::new(follower.with_context(|| args.url.clone())?, &metrics);
-    let nodes = EmptyNodes::check(args).await?;
+    let nodes = EmptyNodes::wait_for(args, log).await?;
     while standby.newest().is_none() {
         sleep(standby.catch_up().with_context(|| args.url.clone())?).await;
     }

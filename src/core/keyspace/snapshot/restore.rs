@@ -69,8 +69,9 @@ impl RestoredSlot {
         self.data.bytes()
     }
 
+    /// Without the hidden keys that hold scripts, functions and the list of indexes.
     pub fn keys(&self) -> u64 {
-        self.data.keys()
+        self.data.keys() - self.data.table(Database::HIDDEN).map_or(0, |table| table.sums().keys)
     }
 
     pub(in crate::keyspace) fn data(&self) -> &SlotData {

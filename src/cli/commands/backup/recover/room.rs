@@ -6,7 +6,7 @@ use crate::admin_client::feasibility::{Arrival, Bound, NodeCapacity};
 use crate::protocol::prose::size;
 use crate::topology::NodeName;
 
-/// Fails if the data does not fit. A cache is expected to be full, so above its limit it gets only a warning.
+/// Fails if the data does not fit. A cache above its limit, or any node slightly above it, gets only a warning.
 pub(super) fn check(capacity: NodeCapacity, node: &NodeName, recovered: u64, others: u64) -> Result<Option<String>> {
     let Some(overflow) = capacity.overflow(recovered + others, Arrival::Recovery) else { return Ok(None) };
     let [recovered, others, limit] = [recovered, others, overflow.limit_bytes].map(size);
@@ -18,5 +18,6 @@ pub(super) fn check(capacity: NodeCapacity, node: &NodeName, recovered: u64, oth
         "node `{node}` would have {recovered} of recovered data beside {others} of its other shards, and {bound} {limit}"
     );
     ensure!(overflow.is_tolerated, "{excess}. {cure}, or delete keys of those shards, and run the command again");
-    Ok(Some(format!("{excess}, so keys will be evicted")))
+    let effect = if capacity.evicts() { "keys will be evicted" } else { "it will refuse writes that add data" };
+    Ok(Some(format!("{excess}, so {effect}")))
 }
