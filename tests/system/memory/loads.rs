@@ -8,6 +8,7 @@ use super::Verdict;
 use super::client::{Client, Pipeline, together};
 use super::commands::{self, Wrapping};
 use super::scenario::{MIB, magnitude, one_of};
+use super::sessions;
 use super::shard::words;
 use super::site::{NODES, Site};
 
@@ -59,10 +60,20 @@ pub enum Load {
     OwnPorts,
     /// An index is built and searched, through a proxy that runs in a container.
     Search,
+    /// One client subscribes to many channels, through each kind of proxy.
+    Subscriptions,
+    /// One caching client reads many keys, through a proxy that runs in a container.
+    TrackedKeys,
+    /// Many clients wait for many lists.
+    BlockedClients,
+    /// One client runs many different scripts.
+    DistinctScripts,
+    /// Many clients read from all shards at once, also in transactions, through a proxy that runs in a container.
+    CrossShardReads,
 }
 
 impl Load {
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 25] = [
         Self::Fill,
         Self::Overwrite,
         Self::Turnover,
@@ -83,6 +94,11 @@ impl Load {
         Self::BlockedReaders,
         Self::OwnPorts,
         Self::Search,
+        Self::Subscriptions,
+        Self::TrackedKeys,
+        Self::BlockedClients,
+        Self::DistinctScripts,
+        Self::CrossShardReads,
     ];
 
     pub fn run(self, site: &mut Site, random: &mut Random) -> Verdict {
@@ -108,6 +124,22 @@ impl Load {
             Self::Search => {
                 let proxy = site.start_small_proxy()?;
                 super::search::run(site, &proxy.address, random)
+            }
+            Self::Subscriptions => {
+                let proxy = site.start_small_proxy()?;
+                [&address, &proxy.address]
+                    .into_iter()
+                    .try_for_each(|address| sessions::subscribe(site, address, random))
+            }
+            Self::TrackedKeys => {
+                let proxy = site.start_small_proxy()?;
+                sessions::track_keys(site, &proxy.address, random)
+            }
+            Self::BlockedClients => sessions::block(site, random),
+            Self::DistinctScripts => sessions::compile_scripts(site, random),
+            Self::CrossShardReads => {
+                let proxy = site.start_small_proxy()?;
+                sessions::read_across_shards(site, &proxy.address, random)
             }
             Self::SmallProxy => {
                 let proxy = site.start_small_proxy()?;

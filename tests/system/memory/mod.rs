@@ -16,6 +16,7 @@ mod ledger;
 mod loads;
 mod scenario;
 mod search;
+mod sessions;
 #[allow(dead_code, reason = "the growth test uses the rest")]
 #[path = "../../model/growth/shard.rs"]
 mod shard;
