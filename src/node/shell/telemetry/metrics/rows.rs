@@ -163,7 +163,7 @@ pub const NODE_GAUGES: &[NodeRow] = &[
         |of| u64::from(of.supervisor.clocks().is_far())),
     ("peer_round_trip_microseconds", "Round-trip time to the most distant linked node",
         |of| of.supervisor.clocks().farthest().estimate().as_micros() as u64),
-    ("config_refused", "Whether the watched configuration file differs from the accepted one",
+    ("config_refused", "Whether the watched configuration file is invalid, refused or outdated",
         |of| u64::from(of.config_refused)),
     ("backups_continuous", "Continuous backups that the cluster expects to be running",
         |of| of.backups.iter().filter(|it| it.health.state != BackupState::OneOff).count() as u64),
