@@ -6,6 +6,7 @@ use super::charge;
 use super::evaluate::{count_word, paid_values};
 use super::extract::{Extractor, is_document};
 use super::place::places_in;
+use super::postings::is_ambiguous;
 use super::results::Search;
 use super::row::{Row, terms};
 use super::trees::Trees;
@@ -197,15 +198,26 @@ fn statistics(view: &View<'_>, query: &Query, allowance: &mut Allowance) -> Sear
     let fields = Vec::from_iter(definition.text_fields().map(|(field, _)| field));
     let mut totals = view.current_totals()?;
     let mut frequencies = Vec::new();
+    let occurs = |word, row: Row<'_>| fields.iter().any(|field| count_word(word, row, *field, definition) > 0);
     for word in &query.words {
-        frequencies
-            .push(view.places(&view.trees.postings().of_word(word, &fields, definition), allowance)?.len() as u64);
+        let mut places = view.places(&view.trees.postings().of_word(word, &fields, definition), allowance)?;
+        let proposed = places.len();
+        // Most places stand for exactly one document with the word. The rows of the others decide.
+        if !is_ambiguous(word) {
+            places.retain(|place| view.trees.is_shared(*place));
+        }
+        let mut frequency = (proposed - places.len()) as u64;
+        view.visit_current(Some(&places), allowance, &mut |_, row, _| {
+            frequency += u64::from(occurs(word, row));
+            charge(1)
+        })?;
+        frequencies.push(frequency);
     }
     view.visit_stale(true, allowance, &mut |_, row, _| {
         totals.add(row, definition);
         for (word, frequency) in query.words.iter().zip(&mut frequencies) {
             charge(1)?;
-            *frequency += u64::from(fields.iter().any(|field| count_word(word, row, *field, definition) > 0));
+            *frequency += u64::from(occurs(word, row));
         }
         Ok(())
     })?;

@@ -40,6 +40,11 @@ pub fn count_in(spans: &[Span]) -> usize {
     spans.iter().map(|span| span.items.len()).sum()
 }
 
+/// Whether longer words may have the same postings.
+pub fn is_ambiguous(word: &Word) -> bool {
+    word.forms(true).chain(word.forms(false)).any(|(_, needle)| needle.term().len() >= VALUE_BYTES_MAX)
+}
+
 fn cut(value: &[u8]) -> &[u8] {
     if value.is_empty() { &[MARKER] } else { &value[..value.len().min(VALUE_BYTES_MAX)] }
 }

@@ -1,11 +1,13 @@
 //! The contents of an index. A published copy never changes: a build changes a clone, which shares most nodes.
 //!
-//! Invariant: the postings, the codes and the totals are those of the rows.
+//! Invariant: the shared places, the postings, the codes and the totals are those of the rows.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::codes::Codes;
-use super::place::{PLACE_BYTES, Place};
+use super::place::{PLACE_BYTES, Place, only};
 use super::postings::{Posting, PostingChanges, Postings};
 use super::row::{Row, TextValues};
 use crate::keyspace::collections::packed::Packed;
@@ -76,6 +78,8 @@ impl<'a> Version<'a> {
 pub struct Trees {
     /// Place, key and row.
     rows: Packed<PLACE_BYTES, 2>,
+    /// The few places that have several rows.
+    shared_places: Arc<BTreeSet<Place>>,
     postings: Postings,
     codes: Vec<Codes>,
     totals: Totals,
@@ -85,6 +89,7 @@ impl Trees {
     pub fn new(definition: &Definition) -> Self {
         Self {
             rows: Packed::default(),
+            shared_places: Arc::default(),
             postings: Postings::new(definition),
             codes: Vec::new(),
             totals: Totals::new(definition),
@@ -93,6 +98,10 @@ impl Trees {
 
     pub const fn postings(&self) -> &Postings {
         &self.postings
+    }
+
+    pub fn is_shared(&self, place: Place) -> bool {
+        self.shared_places.contains(&place)
     }
 
     pub const fn totals(&self) -> &Totals {
@@ -153,8 +162,19 @@ impl Trees {
             None => self.rows.remove_found(id.place, id.key),
         };
         assert_eq!(existed, old.is_some(), "a row replaces the one that is there");
+        if old.is_some() != new.is_some() {
+            self.update_sharing(id.place);
+        }
         let [old, new] = [old, new].map(|version| version.map_or(&[][..], |it| &it.postings));
         1 + self.postings.replace(id.place, old, new, changes)
+    }
+
+    fn update_sharing(&mut self, place: Place) {
+        if self.rows_in(only(place)).nth(1).is_some() {
+            Arc::make_mut(&mut self.shared_places).insert(place);
+        } else if self.is_shared(place) {
+            Arc::make_mut(&mut self.shared_places).remove(&place);
+        }
     }
 
     /// Restores the invariant after rows were replaced.

@@ -284,3 +284,20 @@ fn i8_replicas_with_and_without_an_index_reach_their_ceiling_together() {
     });
     assert_eq!(indexed, plain);
 }
+
+#[test]
+fn scores_count_documents_that_share_a_place_or_the_start_of_a_long_word() {
+    let long = "x".repeat(64);
+    let mut keyspace = newest();
+    let definition = create(&mut keyspace, "SCHEMA t TEXT");
+    for (number, key) in keys().iter().enumerate() {
+        write(&mut keyspace, &format!("HSET {key} t 'cat {long}{number}'"));
+    }
+    let lines = ["cat".to_owned(), format!("{long}1")].map(|word| format!("FT.SEARCH i {word} WITHSCORES NOCONTENT"));
+    let results = |keyspace: &Keyspace| lines.each_ref().map(|line| Searcher::of(keyspace, &definition).ask(line));
+    let scanned = results(&keyspace);
+    assert!(scanned[0].starts_with("[26 ") && scanned[1].starts_with("[1 "), "{scanned:?}");
+    keep(&mut keyspace, std::slice::from_ref(&definition));
+    build_all(&mut keyspace, UNLIMITED);
+    assert_eq!(results(&keyspace), scanned);
+}
