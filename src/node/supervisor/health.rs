@@ -20,6 +20,7 @@ const STRIKE_GAP: Duration = Duration::from_secs(2);
 const QUIET_TIME: Duration = Duration::from_secs(30);
 /// A tick or a round trip may be this much later than usual.
 const DELAY_MAX: Duration = Duration::from_millis(100);
+const CLOCK_INTERVAL: Duration = TICK.saturating_mul(super::clocks::TELL_TICKS as u32);
 /// Clock messages come once a second, or one sleep later. Heartbeats of proxies come more often.
 const SILENCE_MAX: Duration = Duration::from_millis(1300);
 /// An echo waits for the peer's next message, and may just miss it.
@@ -30,6 +31,8 @@ const PERIOD: Duration = Duration::from_secs(3600);
 const BUSY_ONE_IN: u32 = 4;
 /// Bursts cause varying delays. After so many round trips in a row that are about equally late, the link itself is slow.
 const ALWAYS_LATE_FROM: u32 = 10;
+/// Regular bursts are at most this many clock messages apart.
+const BURST_GAP_MAX: usize = 5;
 /// Only a node that sends this much in a second is assumed to fill its link all the time.
 const SATURATING_BYTES_MIN: u64 = 1 << 20;
 
@@ -89,6 +92,8 @@ struct Bursts {
     began: Moment,
     bytes: u64,
     earlier_bytes: u64,
+    /// The last samples, newest first.
+    recent_bytes: [u64; 3 * BURST_GAP_MAX],
 }
 
 impl Bursts {
@@ -98,9 +103,15 @@ impl Bursts {
 
     fn add(&mut self, bytes: u64, now: Moment) {
         if now.since(self.began) >= QUIET_TIME + 2 * ECHO_TIME {
-            *self = Self { began: now, bytes: 0, earlier_bytes: self.bytes };
+            *self = Self { began: now, bytes: 0, earlier_bytes: self.bytes, ..*self };
         }
         self.bytes = self.bytes.max(bytes);
+        self.recent_bytes.rotate_right(1);
+        self.recent_bytes[0] = bytes;
+    }
+
+    fn are_regular(&self) -> bool {
+        self.recent_bytes.chunks(BURST_GAP_MAX).all(|samples| samples.iter().any(|bytes| *bytes > self.largest() / 4))
     }
 }
 
@@ -197,7 +208,7 @@ impl Health {
             link.follow_delay(delay);
         }
         if std::mem::replace(&mut link.was_heard, true) && silence > SILENCE_MAX + self.sleep_time {
-            link.strikes.add(silence, now);
+            link.strikes.add(delay.max(silence.saturating_sub(CLOCK_INTERVAL)), now);
         } else if delay > DELAY_MAX {
             link.strikes.add(delay, now);
         }
@@ -220,6 +231,7 @@ impl Health {
         let of_link = |link: &Link| LinkReport {
             strikes: link.strikes.report(now),
             burst_bytes: if may_saturate || link.late_in_a_row < ALWAYS_LATE_FROM { link.bursts.largest() } else { 0 },
+            is_busy: link.bursts.are_regular(),
             silent_ms: now.since(link.silent_since.min(link.echoed + ECHO_TIME)).as_millis() as u64,
         };
         // A new link is not known to work. Its peer may be dead.
@@ -307,5 +319,25 @@ mod tests {
             }
             assert_eq!(health.report(0, now).links[&peer].burst_bytes, burst_bytes);
         }
+    }
+
+    #[test]
+    fn the_delay_of_a_late_clock_message_excludes_the_usual_interval() {
+        let peer = NodeName::new("peer");
+        let mut health = Health::default();
+        health.expect([&peer].into_iter(), at(0));
+        health.hear(&peer, None, at(1000));
+        health.hear(&peer, None, at(2350));
+        assert_eq!(health.report(0, at(2350)).links[&peer].strikes, StrikesReport { count: 1, delay_ms: 350 });
+    }
+
+    #[test]
+    fn bursts_that_have_just_begun_or_have_ended_are_not_regular() {
+        let mut bursts = Bursts::default();
+        let regular = (0..30).filter(|second| {
+            bursts.add(if *second < 20 { 200_000 } else { 1000 }, at(second * 1000));
+            bursts.are_regular()
+        });
+        assert_eq!(Vec::from_iter(regular), Vec::from_iter(10..24));
     }
 }

@@ -120,7 +120,7 @@ fn excuse_own_traffic(
 ) {
     let undelayed =
         links.values().flat_map(BTreeMap::values).filter(|it| it.strikes.count == 0 && it.silent_ms < HEARD_MS);
-    let undelayed_bytes = undelayed.map(|it| it.burst_bytes).max().unwrap_or(0);
+    let undelayed_bytes = undelayed.filter(|it| it.is_busy).map(|it| it.burst_bytes).max().unwrap_or(0);
     let explains = |end: &NodeName, strikes: StrikesReport| {
         let bursts = || health.get(end).into_iter().flat_map(|it| it.links.values()).map(|it| it.burst_bytes);
         // Only some clock messages meet a burst, so one of two equal links may get its first strikes earlier.
@@ -154,7 +154,10 @@ impl<'a> Reports<'a> {
                     let link = links.entry(one).or_default().entry(other).or_default();
                     link.strikes = link.strikes.max(report.strikes);
                     link.silent_ms = link.silent_ms.max(report.silent_ms);
-                    link.burst_bytes = link.burst_bytes.max(report.burst_bytes);
+                    if report.burst_bytes > link.burst_bytes {
+                        link.burst_bytes = report.burst_bytes;
+                        link.is_busy = report.is_busy;
+                    }
                 }
             }
         }

@@ -37,4 +37,7 @@ pub struct LinkReport {
     /// The most that the node has lately sent to the peer between two such messages.
     #[serde(default)]
     pub burst_bytes: u64,
+    /// Whether it still sends such bursts regularly. Only then does a lack of strikes show that the link is fast enough for them.
+    #[serde(default)]
+    pub is_busy: bool,
 }
