@@ -25,6 +25,10 @@ struct Pair {
     known: BTreeMap<&'static str, [[String; 2]; 2]>,
 }
 
+fn is_arithmetic(request: &str) -> bool {
+    ["incr", "decr", "ma"].iter().any(|name| request.starts_with(name))
+}
+
 impl Pair {
     /// Asks both, and returns what Pontoon has said.
     fn compare(&mut self, request: &str, key: &str) -> Result<String, String> {
@@ -83,11 +87,30 @@ impl Pair {
         Ok(Some(length.to_owned()))
     }
 
+    /// For a counter of 2^63 or more, memcached 1.6.18 looks for a minus sign, and may find one in the memory after the value.
+    fn misreads_counter(&mut self, key: &str) -> bool {
+        let stored = self.clients[0].ask_bytes(format!("get {key}\r\n").as_bytes());
+        let number = stored.lines().nth(1).and_then(|value| value.split_whitespace().next()?.parse::<u64>().ok());
+        number.is_some_and(|number| number >= 1 << 63)
+            && self.clients[0].ask(&format!("incr {key} 0")).contains("non-numeric")
+    }
+
     fn step(&mut self, request: &str, key: &'static str) -> Result<String, String> {
+        let outcome = self.compare_effect(request, key);
+        if outcome.is_err() && is_arithmetic(request) && self.misreads_counter(key) {
+            for client in &mut self.clients {
+                client.ask(&format!("delete {key}"));
+            }
+            return Ok(String::new());
+        }
+        outcome
+    }
+
+    fn compare_effect(&mut self, request: &str, key: &'static str) -> Result<String, String> {
         let length = self.compare_key(key)?;
         let reply = self.compare(request, key)?;
         // memcached fills a counter that gets shorter up with spaces, and drops the marks of one that gets longer.
-        if ["incr", "decr", "ma"].iter().any(|name| request.starts_with(name)) && length.is_some() {
+        if is_arithmetic(request) && length.is_some() {
             let now = self.clients[1].ask(&format!("get {key}"));
             if now.split(['|', ' ']).nth(3) != length.as_deref() {
                 self.compare(&format!("delete {key}\r\n"), key)?;
