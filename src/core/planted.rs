@@ -531,7 +531,7 @@ bugs! {
     /// A client's write is sent while its earlier search is unanswered.
     WriteOvertakesSearch,
     /// A proxy accepts more subscriptions than a node has memory for.
-TopicsExceedNode,
+    TopicsExceedNode,
 }
 
 /// Whether this bug is active. Always `false` in a release build.

@@ -1,7 +1,6 @@
 //! Differences between cuts of one keyspace. `tests/oracle/way_back/` sends their commands to real servers.
 
 use super::*;
-
 use crate::keyspace::tests::{SEED, apply, tick, whole};
 use crate::protocol::internal::export::{ExportDialect, ExportPlan, LoadedModules};
 use crate::protocol::resp::request::{Args, parse_first};

@@ -78,14 +78,12 @@ enum Work {
         from: u64,
         to: Requester,
     },
-
     Free(Arc<Frozen>),
 }
 
 enum Done {
     Released { shard: ShardId, id: MarkId, state: Arc<Frozen> },
     Digested { shard: ShardId, id: MarkId, json: Arc<[u8]> },
-
     Nothing,
 }
 
@@ -216,7 +214,6 @@ impl Marks {
                     kept.json = Some(Some(json));
                 }
             }
-
             Done::Released { shard, id, mut state } => {
                 if let Some(kept) = find(&mut self.kept, shard, id) {
                     std::mem::swap(&mut kept.state, &mut state);
@@ -250,7 +247,6 @@ impl Work {
                 to.reply(&checked(&state, ControlReply::SlotKeys(state.slot_keys(slot, from, LISTED_KEYS_MAX))));
                 Done::Nothing
             }
-
             Self::Free(state) => {
                 drop(state);
                 Done::Nothing
