@@ -504,6 +504,8 @@ bugs! {
     ForceInherited,
     /// Delays that a node's own traffic explains make it a suspect.
     OwnTrafficIsSuspect,
+    /// A former leader's bursts count as proof that its link is fast.
+    OldBurstProvesSpeed,
     /// A writable Tarantool server leads although another has been elected in a later term.
     TarantoolOldTermLeads,
     /// A Tarantool server gets reads although it does not follow its group's leader.

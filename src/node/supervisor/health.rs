@@ -32,7 +32,7 @@ const BUSY_ONE_IN: u32 = 4;
 /// Bursts cause varying delays. After so many round trips in a row that are about equally late, the link itself is slow.
 const ALWAYS_LATE_FROM: u32 = 10;
 /// Regular bursts are at most this many clock messages apart.
-const BURST_GAP_MAX: usize = 5;
+const BURST_GAP_MAX: usize = 10;
 /// Only a node that sends this much in a second is assumed to fill its link all the time.
 const SATURATING_BYTES_MIN: u64 = 1 << 20;
 
@@ -93,7 +93,7 @@ struct Bursts {
     bytes: u64,
     earlier_bytes: u64,
     /// The last samples, newest first.
-    recent_bytes: [u64; 3 * BURST_GAP_MAX],
+    recent_bytes: [u64; 2 * BURST_GAP_MAX],
 }
 
 impl Bursts {
@@ -110,8 +110,10 @@ impl Bursts {
         self.recent_bytes[0] = bytes;
     }
 
-    fn are_regular(&self) -> bool {
-        self.recent_bytes.chunks(BURST_GAP_MAX).all(|samples| samples.iter().any(|bytes| *bytes > self.largest() / 4))
+    /// The size that bursts have reached in each of the recent periods.
+    fn regular(&self) -> u64 {
+        let peaks = self.recent_bytes.chunks(BURST_GAP_MAX).filter_map(|samples| samples.iter().copied().max());
+        peaks.min().unwrap_or(0)
     }
 }
 
@@ -231,7 +233,7 @@ impl Health {
         let of_link = |link: &Link| LinkReport {
             strikes: link.strikes.report(now),
             burst_bytes: if may_saturate || link.late_in_a_row < ALWAYS_LATE_FROM { link.bursts.largest() } else { 0 },
-            is_busy: link.bursts.are_regular(),
+            regular_bytes: link.bursts.regular(),
             silent_ms: now.since(link.silent_since.min(link.echoed + ECHO_TIME)).as_millis() as u64,
         };
         // A new link is not known to work. Its peer may be dead.
@@ -334,10 +336,23 @@ mod tests {
     #[test]
     fn bursts_that_have_just_begun_or_have_ended_are_not_regular() {
         let mut bursts = Bursts::default();
-        let regular = (0..30).filter(|second| {
-            bursts.add(if *second < 20 { 200_000 } else { 1000 }, at(second * 1000));
-            bursts.are_regular()
+        let regular = (0..40).filter(|second| {
+            bursts.add(if *second < 20 { 400_000 } else { 110_000 }, at(second * 1000));
+            bursts.regular() == 400_000
         });
-        assert_eq!(Vec::from_iter(regular), Vec::from_iter(10..24));
+        assert_eq!(Vec::from_iter(regular), Vec::from_iter(10..29));
+        assert_eq!((bursts.regular(), bursts.largest()), (110_000, 400_000));
+    }
+
+    #[test]
+    fn periodic_bursts_are_regular_even_after_a_spike() {
+        for period in [1, 6, 10] {
+            let mut bursts = Bursts::default();
+            bursts.add(9_000_000, at(0));
+            for second in 1..60 {
+                bursts.add(if second % period == 0 { 200_000 } else { 1000 }, at(second * 1000));
+                assert!(second < 10 || bursts.regular() == 200_000, "every {period} s, at {second} s");
+            }
+        }
     }
 }

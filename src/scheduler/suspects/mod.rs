@@ -112,6 +112,11 @@ fn usual(mut strikes: Vec<u32>) -> Option<u32> {
     strikes.get(strikes.len().checked_sub(1)? / 2).copied()
 }
 
+/// The burst that a link without strikes is known to carry in time. Older bursts prove nothing, because their strikes may have expired.
+fn proven_bytes(link: &LinkReport) -> u64 {
+    if planted::is(Bug::OldBurstProvesSpeed) { link.burst_bytes } else { link.regular_bytes }
+}
+
 /// Clears the strikes that the traffic of a link's end explains, because that traffic would follow the leaders to any node. This does not
 /// apply if another link carries about as much without delays.
 fn excuse_own_traffic(
@@ -120,7 +125,7 @@ fn excuse_own_traffic(
 ) {
     let undelayed =
         links.values().flat_map(BTreeMap::values).filter(|it| it.strikes.count == 0 && it.silent_ms < HEARD_MS);
-    let undelayed_bytes = undelayed.filter(|it| it.is_busy).map(|it| it.burst_bytes).max().unwrap_or(0);
+    let undelayed_bytes = undelayed.map(proven_bytes).max().unwrap_or(0);
     let explains = |end: &NodeName, strikes: StrikesReport| {
         let bursts = || health.get(end).into_iter().flat_map(|it| it.links.values()).map(|it| it.burst_bytes);
         // Only some clock messages meet a burst, so one of two equal links may get its first strikes earlier.
@@ -154,10 +159,8 @@ impl<'a> Reports<'a> {
                     let link = links.entry(one).or_default().entry(other).or_default();
                     link.strikes = link.strikes.max(report.strikes);
                     link.silent_ms = link.silent_ms.max(report.silent_ms);
-                    if report.burst_bytes > link.burst_bytes {
-                        link.burst_bytes = report.burst_bytes;
-                        link.is_busy = report.is_busy;
-                    }
+                    link.burst_bytes = link.burst_bytes.max(report.burst_bytes);
+                    link.regular_bytes = link.regular_bytes.max(report.regular_bytes);
                 }
             }
         }
@@ -262,7 +265,8 @@ impl<'a> Reports<'a> {
     fn is_fast_elsewhere(&self, node: &NodeName) -> bool {
         let busy =
             || self.links[node].values().filter(|it| it.burst_bytes >= BURST_BYTES_MIN && it.silent_ms < HEARD_MS);
-        busy().any(|it| is_bad(it.strikes.count)) && busy().any(|it| it.strikes.count == 0)
+        busy().any(|it| is_bad(it.strikes.count))
+            && busy().any(|it| it.strikes.count == 0 && proven_bytes(it) >= BURST_BYTES_MIN)
     }
 
     /// Picks few nodes that explain all faulty links, each with its peers on those. A link counts only if both of its ends have another

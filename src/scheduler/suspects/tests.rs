@@ -96,3 +96,21 @@ fn a_node_that_keeps_losing_the_proxies_is_a_suspect_unless_all_do() {
         assert_eq!(verdict(3, |it| (0..3).for_each(|node| it[node].proxy_outages = strikes(counts[node]))), expected);
     }
 }
+
+#[test]
+fn only_regular_bursts_prove_that_another_link_is_faster() {
+    let slow = "n2 has a slow or flapping link to n0, n1: the last delay was 300 ms";
+    for (regular_bytes, expected) in [(0, ""), (110_000, ""), (400_000, slow)] {
+        let load = |it: &mut [HealthReport]| {
+            for follower in [0, 1] {
+                link(it, 2, follower).burst_bytes = 400_000;
+                link(it, 2, follower).strikes = strikes(4);
+            }
+            link(it, 0, 1).burst_bytes = 400_000;
+            link(it, 0, 1).regular_bytes = regular_bytes;
+            // A former leader's larger burst in the other direction hides nothing.
+            link(it, 1, 0).burst_bytes = 410_000;
+        };
+        assert_eq!(verdict(3, load), expected);
+    }
+}

@@ -37,7 +37,7 @@ pub struct LinkReport {
     /// The most that the node has lately sent to the peer between two such messages.
     #[serde(default)]
     pub burst_bytes: u64,
-    /// Whether it still sends such bursts regularly. Only then does a lack of strikes show that the link is fast enough for them.
+    /// The size of the bursts that it still sends regularly. A lack of strikes shows only that the link is fast enough for these.
     #[serde(default)]
-    pub is_busy: bool,
+    pub regular_bytes: u64,
 }
