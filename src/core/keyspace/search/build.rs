@@ -155,13 +155,17 @@ impl Build {
             loop {
                 let next_record = records.peek().map(|it| id_of(it)).filter(|id| id.place < range.end);
                 let Some(id) = next_record.into_iter().chain(rows.peek().map(|(id, _)| *id)).min() else { break };
-                if last.replace(id.place) != Some(id.place) && updater.changes > changes_max {
+                let shares_place = last.replace(id.place) == Some(id.place);
+                if !shares_place && updater.changes > changes_max {
                     updater.progress.stopped_at = id.place;
                     break 'ranges;
                 }
                 let old = rows.next_if(|(it, _)| *it == id).map(|(_, row)| row);
                 let record = records.next_if(|it| id_of(it) == id).map(|(_, record)| record);
                 updater.update(id, old, record, range.end);
+                if shares_place {
+                    updater.progress.trees.update_sharing(id.place);
+                }
             }
         }
         updater.progress.trees.finish(updater.postings, &self.definition);

@@ -162,17 +162,16 @@ impl Trees {
             None => self.rows.remove_found(id.place, id.key),
         };
         assert_eq!(existed, old.is_some(), "a row replaces the one that is there");
-        if old.is_some() != new.is_some() {
-            self.update_sharing(id.place);
-        }
         let [old, new] = [old, new].map(|version| version.map_or(&[][..], |it| &it.postings));
         1 + self.postings.replace(id.place, old, new, changes)
     }
 
-    fn update_sharing(&mut self, place: Place) {
-        if self.rows_in(only(place)).nth(1).is_some() {
+    /// Restores the invariant after rows were replaced at a place that has, or had, several documents.
+    pub fn update_sharing(&mut self, place: Place) {
+        let has_several_rows = self.rows_in(only(place)).nth(1).is_some();
+        if has_several_rows && !self.is_shared(place) {
             Arc::make_mut(&mut self.shared_places).insert(place);
-        } else if self.is_shared(place) {
+        } else if !has_several_rows && self.is_shared(place) {
             Arc::make_mut(&mut self.shared_places).remove(&place);
         }
     }
