@@ -98,6 +98,10 @@ pub trait PubSub<B: Backend>: Capability {
     /// Whether the cluster's feature level has them.
     fn is_available(self, backend: &B) -> bool;
 
+    /// Checks whether there is memory for a caching client's new key prefixes. The error is the reply.
+    fn admit_prefixes(self, backend: &B, client: ClientId, prefixes: &[&[u8]], free_bytes: usize)
+    -> Result<(), String>;
+
     /// Executes a pub/sub command, or applies a change to a client's key tracking. It appends to the reply, and may leave blanks in it to
     /// be filled in later.
     fn execute(
@@ -131,6 +135,7 @@ pub trait PubSub<B: Backend>: Capability {
 #[rustfmt::skip]
 impl<B: Backend> PubSub<B> for Unsupported {
     fn is_available(self, _: &B) -> bool { match self {} }
+    fn admit_prefixes(self, _: &B, _: ClientId, _: &[&[u8]], _: usize) -> Result<(), String> { match self {} }
     fn execute(self, _: &mut Frontend<B>, _: ClientId, _: &CommandSpec, _: Args<'_>, _: &mut Vec<u8>) { match self {} }
     fn has_blanks(self, _: &B) -> bool { match self {} }
     fn hold_reply(self, _: &mut Frontend<B>, _: RequestKey, _: Vec<u8>) { match self {} }

@@ -8,6 +8,7 @@ use super::{ConnectionAction, Context, ProcessInfo, answer, needs_views};
 use crate::frontend::capabilities::{Capabilities, Capability, FanOut, PubSub};
 use crate::frontend::connection::pause::ClientPause;
 use crate::frontend::connection::unblock::Unblock;
+use crate::frontend::limits::memory::WorkerMemory;
 use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::frontend::routing::route::command_of;
 use crate::frontend::routing::scatter::Scatter;
@@ -27,6 +28,8 @@ use crate::topology::{DATABASE_NUMBERS, Level};
 struct ProcessView<'a, B> {
     process: &'a Process,
     backend: &'a B,
+    memory: &'a WorkerMemory,
+    caller: ClientId,
     now: Moment,
     keys: DatabaseKeys,
     /// All connections, where the request is about them.
@@ -53,6 +56,11 @@ impl<B: Backend> ProcessInfo for ProcessView<'_, B> {
 
     fn has_messages(&self) -> bool {
         B::PubSub::SUPPORT.is_some_and(|it| it.is_available(self.backend))
+    }
+
+    fn admit_prefixes(&self, prefixes: &[&[u8]]) -> Result<(), String> {
+        let free_bytes = self.memory.subscription_room_bytes();
+        B::PubSub::SUPPORT.map_or(Ok(()), |it| it.admit_prefixes(self.backend, self.caller, prefixes, free_bytes))
     }
 
     fn roster(&self) -> Option<&[RosterEntry]> {
@@ -178,8 +186,15 @@ impl<B: Backend> Frontend<B> {
         out: &mut Vec<u8>,
     ) -> ConnectionAction {
         let wall = self.env.wall();
-        let process_info =
-            ProcessView { process: &self.env.process, backend: &self.backend, now: self.env.now, keys, clients };
+        let process_info = ProcessView {
+            process: &self.env.process,
+            backend: &self.backend,
+            memory: &self.memory,
+            caller: id,
+            now: self.env.now,
+            keys,
+            clients,
+        };
         let client = &mut self.clients[id];
         let connection_info = caller_info(client, args);
         let context = Context {

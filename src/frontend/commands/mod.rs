@@ -124,6 +124,10 @@ pub trait ProcessInfo {
     fn has_messages(&self) -> bool {
         false
     }
+    /// Checks whether there is memory for the calling client to track these key prefixes. The error is the reply.
+    fn admit_prefixes(&self, _prefixes: &[&[u8]]) -> Result<(), String> {
+        Ok(())
+    }
     /// The known proxies that share the slots. `None` if the cluster's feature level does not support Redis Cluster clients.
     fn roster(&self) -> Option<&[RosterEntry]> {
         Some(&[])

@@ -69,7 +69,7 @@ impl<'a> Options<'a> {
     }
 
     /// Applies these options to a client's previous tracking state.
-    fn tracking(mut self, before: Option<&Tracking>) -> Result<Tracking, String> {
+    fn tracking(&self, before: Option<&Tracking>) -> Result<Tracking, String> {
         let mode = self.mode(before.map(|tracking| tracking.mode))?;
         let mut prefixes = before.map(|tracking| tracking.prefixes.clone()).unwrap_or_default();
         if prefixes.len() + self.prefixes.len() > PREFIXES_MAX {
@@ -91,9 +91,9 @@ impl<'a> Options<'a> {
             }
         }
         if self.broadcast && self.prefixes.is_empty() {
-            self.prefixes.push(b"");
+            prefixes.insert(Box::default());
         }
-        prefixes.extend(self.prefixes.into_iter().map(Box::from));
+        prefixes.extend(self.prefixes.iter().copied().map(Box::from));
         Ok(Tracking { mode, prefixes, no_loop: self.no_loop, redirect: self.redirect, ..Tracking::default() })
     }
 }
@@ -124,7 +124,9 @@ impl Call<'_, '_> {
             return Err("ERR CLIENT TRACKING is not supported: no invalidations are sent".into());
         }
         let options = Options::parse(self.args, |id| process.clients().iter().any(|client| client.id == id))?;
-        options.tracking(self.session.tracking()).map(Some)
+        let tracking = options.tracking(self.session.tracking())?;
+        process.admit_prefixes(&options.prefixes)?;
+        Ok(Some(tracking))
     }
 
     pub(super) fn client_caching(&mut self) {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::frontend::ClientId;
-use crate::protocol::internal::pubsub::{SUBSCRIPTION_BYTES, check_channel, check_pattern, topic_bytes};
+use crate::protocol::internal::pubsub::{SUBSCRIPTION_BYTES, TopicKind, check_channel, check_pattern, topic_bytes};
 
 const CLIENT_MAX: SubscriptionUsage = SubscriptionUsage { channels: 1_000_000, patterns: 10_000, bytes: 64 << 20 };
 /// The limit for all clients together. A pattern counts once here, however many clients subscribe to it.
@@ -12,7 +12,7 @@ const WORKER_MAX: SubscriptionUsage = SubscriptionUsage { channels: 4_000_000, p
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct SubscriptionUsage {
-    /// Includes sharded channels.
+    /// Includes sharded channels, and the key prefixes of caching clients.
     channels: usize,
     patterns: usize,
     /// The total length of the names.
@@ -38,35 +38,40 @@ pub struct SubscriptionRoom {
 }
 
 /// One client's subscription to one name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug)]
 pub struct Subscription<'a> {
     pub name: &'a [u8],
-    pub is_pattern: bool,
+    pub kind: TopicKind,
     /// Whether another client of the worker has it.
     pub is_shared: bool,
 }
 
 impl Subscription<'_> {
+    const fn is_pattern(self) -> bool {
+        matches!(self.kind, TopicKind::Pattern)
+    }
+
     const fn topic_bytes(self) -> usize {
         if self.is_shared { 0 } else { topic_bytes(self.name) }
     }
 
     /// Includes two more copies of the name, because ending all subscriptions at once sends it to the nodes and to the client.
     const fn proxy_bytes(self) -> usize {
-        SUBSCRIPTION_BYTES + self.topic_bytes() + if self.is_shared { 0 } else { 2 * self.name.len() }
+        let session_bytes = if matches!(self.kind, TopicKind::Prefix) { self.name.len() } else { 0 };
+        SUBSCRIPTION_BYTES + session_bytes + self.topic_bytes() + if self.is_shared { 0 } else { 2 * self.name.len() }
     }
 }
 
 fn lacks_memory(who: &str) -> String {
     format!(
-        "OOM too many subscriptions for the memory of {who}: use fewer channels, or give it more memory; nothing was subscribed"
+        "OOM too many subscriptions for the memory of {who}: use fewer channels or prefixes, or give it more memory; nothing was subscribed"
     )
 }
 
 impl SubscriptionUsage {
     /// Adds or removes a subscription. `is_free` means that it is a pattern that is already counted.
     fn change(&mut self, subscription: Subscription<'_>, is_free: bool, sign: isize) {
-        let count = if subscription.is_pattern { &mut self.patterns } else { &mut self.channels };
+        let count = if subscription.is_pattern() { &mut self.patterns } else { &mut self.channels };
         *count = count.saturating_add_signed(if is_free { 0 } else { sign });
         self.bytes = self.bytes.saturating_add_signed(sign * subscription.name.len().cast_signed());
     }
@@ -98,9 +103,9 @@ impl SubscriptionQuota {
         let mut free_bytes = room.free_bytes;
         let mut seen = BTreeSet::new();
         for it in wanted.filter(|it| seen.insert(it.name)) {
-            if it.is_pattern { check_pattern(it.name) } else { check_channel(it.name) }?;
+            if it.is_pattern() { check_pattern(it.name) } else { check_channel(it.name) }?;
             own.change(it, false, 1);
-            total.change(it, it.is_pattern && it.is_shared, 1);
+            total.change(it, it.is_pattern() && it.is_shared, 1);
             own.check(CLIENT_MAX, "one connection")?;
             total.check(WORKER_MAX, "one proxy thread")?;
             free_bytes = free_bytes.checked_sub(it.proxy_bytes()).ok_or_else(|| lacks_memory("this proxy"))?;
@@ -119,7 +124,7 @@ impl SubscriptionQuota {
         if *own == SubscriptionUsage::default() {
             self.by_client.remove(&client);
         }
-        self.total.change(subscription, subscription.is_pattern && subscription.is_shared, sign);
+        self.total.change(subscription, subscription.is_pattern() && subscription.is_shared, sign);
         let change = |total: &mut usize, bytes: usize| *total = total.saturating_add_signed(sign * bytes.cast_signed());
         change(&mut self.topic_bytes, subscription.topic_bytes());
         change(&mut self.memory_bytes, subscription.proxy_bytes());
@@ -135,7 +140,8 @@ mod tests {
     use super::*;
 
     fn refusal(quota: &SubscriptionQuota, client: u32, names: &[&str], is_pattern: bool, is_shared: bool) -> String {
-        let wanted = names.iter().map(|name| Subscription { name: name.as_bytes(), is_pattern, is_shared });
+        let kind = if is_pattern { TopicKind::Pattern } else { TopicKind::Channel };
+        let wanted = names.iter().map(|name| Subscription { name: name.as_bytes(), kind, is_shared });
         quota
             .admit(ClientId(client), wanted, SubscriptionRoom { free_bytes: usize::MAX, node_bytes: usize::MAX })
             .err()
@@ -168,7 +174,7 @@ mod tests {
     fn subscriptions_that_ended_count_for_nothing() {
         let mut quota = SubscriptionQuota::default();
         for (client, is_shared, begins) in [(1, false, true), (2, true, true), (1, true, false), (2, false, false)] {
-            quota.count(ClientId(client), Subscription { name: b"a*", is_pattern: true, is_shared }, begins);
+            quota.count(ClientId(client), Subscription { name: b"a*", kind: TopicKind::Pattern, is_shared }, begins);
             assert_eq!(quota.total.patterns, usize::from(begins || is_shared));
         }
         assert_eq!((quota.total, quota.by_client.len()), (SubscriptionUsage::default(), 0));

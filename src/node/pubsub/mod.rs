@@ -144,7 +144,7 @@ impl Hub {
             ToHub::Topic { kind, name, clients } => {
                 // Workers that keep reconnecting must not add subscriptions faster than their old ones are freed.
                 self.topics.free_departed(1);
-                if TopicKind::SUBSCRIBED.contains(&kind) && self.topics.has(kind, name, key) != (clients > 0) {
+                if kind.has_names() && self.topics.has(kind, name, key) != (clients > 0) {
                     self.allowances.count(key, topic_bytes(name), clients > 0);
                 }
                 match clients {

@@ -537,6 +537,16 @@ impl PubSub<RaftShards> for Supported {
         backend.offered >= MESSAGES_FROM
     }
 
+    fn admit_prefixes(
+        self,
+        backend: &RaftShards,
+        client: ClientId,
+        prefixes: &[&[u8]],
+        free_bytes: usize,
+    ) -> Result<(), String> {
+        backend.admit_prefixes(client, prefixes, free_bytes)
+    }
+
     fn execute(
         self,
         frontend: &mut RaftFrontend,

@@ -22,6 +22,7 @@ use crate::frontend::routing::request::RequestKey;
 use crate::frontend::{ClientId, Env, ShardMap};
 use crate::net::Moment;
 use crate::protocol::access::Rights;
+use crate::protocol::internal::pubsub::TopicKind;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::proxy::raft::LinkError;
@@ -34,6 +35,16 @@ pub enum SubscriptionKind {
     Pattern,
     /// One channel, on a single group.
     Sharded,
+}
+
+impl From<SubscriptionKind> for TopicKind {
+    fn from(kind: SubscriptionKind) -> Self {
+        match kind {
+            SubscriptionKind::Channel => Self::Channel,
+            SubscriptionKind::Pattern => Self::Pattern,
+            SubscriptionKind::Sharded => Self::Sharded,
+        }
+    }
 }
 
 /// A channel or pattern with current or pending subscribers.
@@ -131,7 +142,7 @@ impl Subscriptions {
         if is_change {
             let (is_pattern, is_shared) =
                 (topic.name.0 == SubscriptionKind::Pattern, topic.clients.len() > listens.into());
-            self.quota.count(id, Subscription { name: &topic.name.1, is_pattern, is_shared }, listens);
+            self.quota.count(id, Subscription { name: &topic.name.1, kind: topic.name.0.into(), is_shared }, listens);
             if is_shared && !is_pattern {
                 let is_sharded = topic.name.0 == SubscriptionKind::Sharded;
                 env.process().hidden_subscribers.change(is_sharded, &topic.name.1, listens);
@@ -143,8 +154,8 @@ impl Subscriptions {
     pub fn admit(&self, id: ClientId, kind: SubscriptionKind, args: Args<'_>, free_bytes: usize) -> Result<(), String> {
         let new = args.from(1).filter_map(|name| {
             let clients = self.subscribers(kind, name);
-            let (is_pattern, is_shared) = (kind == SubscriptionKind::Pattern, clients.is_some());
-            clients.is_none_or(|all| !all.contains(&id)).then_some(Subscription { name, is_pattern, is_shared })
+            let subscription = Subscription { name, kind: kind.into(), is_shared: clients.is_some() };
+            clients.is_none_or(|all| !all.contains(&id)).then_some(subscription)
         });
         self.quota.admit(id, new, SubscriptionRoom { free_bytes, node_bytes: usize::MAX })
     }

@@ -64,6 +64,8 @@ pub enum Load {
     Subscriptions,
     /// One caching client reads many keys, through a proxy that runs in a container.
     TrackedKeys,
+    /// Many caching clients track many key prefixes, through each kind of proxy.
+    TrackedPrefixes,
     /// Many clients wait for many lists.
     BlockedClients,
     /// One client runs many different scripts.
@@ -73,7 +75,7 @@ pub enum Load {
 }
 
 impl Load {
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::Fill,
         Self::Overwrite,
         Self::Turnover,
@@ -96,6 +98,7 @@ impl Load {
         Self::Search,
         Self::Subscriptions,
         Self::TrackedKeys,
+        Self::TrackedPrefixes,
         Self::BlockedClients,
         Self::DistinctScripts,
         Self::CrossShardReads,
@@ -134,6 +137,12 @@ impl Load {
             Self::TrackedKeys => {
                 let proxy = site.start_small_proxy()?;
                 sessions::track_keys(site, &proxy.address, random)
+            }
+            Self::TrackedPrefixes => {
+                let proxy = site.start_small_proxy()?;
+                [&address, &proxy.address]
+                    .into_iter()
+                    .try_for_each(|address| sessions::track_prefixes(site, address, random))
             }
             Self::BlockedClients => sessions::block(site, random),
             Self::DistinctScripts => sessions::compile_scripts(site, random),

@@ -45,6 +45,21 @@ pub fn track_keys(site: &Site, address: &str, random: &mut Random) -> io::Result
     Ok(())
 }
 
+pub fn track_prefixes(site: &Site, address: &str, random: &mut Random) -> io::Result<()> {
+    const PREFIXES_PER_CLIENT: usize = 100;
+    let mut clients = Vec::new();
+    let mut last_reply = String::new();
+    for prefixes in names(site, random).chunks(PREFIXES_PER_CLIENT).take(CLIENTS_MAX as usize) {
+        let line = format!("CLIENT TRACKING on BCAST PREFIX {}", prefixes.join(" PREFIX "));
+        let mut client = Client::connect(address)?;
+        last_reply = client.exchange(&Pipeline::of(&[words(&line)]))?.remove(0);
+        clients.push(client);
+    }
+    println!("  {} clients: {last_reply:.60}", clients.len());
+    drop(clients);
+    Client::connect(address)?.ask(&[b"PUBSUB", b"NUMPAT"]).map(drop)
+}
+
 pub fn block(site: &Site, random: &mut Random) -> io::Result<()> {
     let clients = magnitude(random, 50, CLIENTS_MAX);
     let names = names(site, random);

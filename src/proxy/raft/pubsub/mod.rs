@@ -115,6 +115,12 @@ impl PubSubState {
     }
 }
 
+impl RaftShards {
+    pub(super) fn admit_prefixes(&self, id: ClientId, prefixes: &[&[u8]], free_bytes: usize) -> Result<(), String> {
+        self.pubsub.subscriptions.admit(id, TopicKind::Prefix, prefixes.iter().copied(), &self.links, free_bytes)
+    }
+}
+
 impl Frontend<RaftShards> {
     /// Runs the pub/sub part of a connection command. `out` is the reply so far.
     pub(super) fn execute_pubsub(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {

@@ -64,20 +64,7 @@ impl Subscriber<'_> {
             _ => TopicKind::Sharded,
         };
         let (listens, id, topics) = (!UNSUBSCRIBES.contains(&spec.id), self.id, &self.all.topics);
-        let new = args.from(1).filter(|name| listens && !topics.has(kind, name, id)).map(|name| {
-            let is_shared = topics.listeners(kind, name).is_some();
-            Subscription { name, is_pattern: kind == TopicKind::Pattern, is_shared }
-        });
-        let node_bytes = self
-            .hubs
-            .links()
-            .iter()
-            .filter(|link| link.is_open())
-            .filter_map(|link| link.hub.allowance_bytes)
-            .filter(|_| !planted::is(Bug::TopicsExceedNode))
-            .min()
-            .unwrap_or(usize::MAX);
-        if let Err(error) = self.all.quota.admit(id, new, SubscriptionRoom { free_bytes, node_bytes }) {
+        if listens && let Err(error) = self.all.admit(id, kind, args.from(1), self.hubs.links(), free_bytes) {
             return ReplyWriter::new(out, false).error(&error);
         }
         let all = if args.len() == 1 { topics.names_of(kind, id) } else { Vec::new() };
@@ -107,9 +94,9 @@ impl Subscriber<'_> {
             _ => return,
         }
         let clients = topics.listeners(kind, name).map_or(0, |clients| clients.len() as u32);
-        if TopicKind::SUBSCRIBED.contains(&kind) {
-            let (is_pattern, is_shared) = (kind == TopicKind::Pattern, clients > u32::from(listens));
-            self.all.quota.count(id, Subscription { name, is_pattern, is_shared }, listens);
+        if kind.has_names() {
+            let is_shared = clients > u32::from(listens);
+            self.all.quota.count(id, Subscription { name, kind, is_shared }, listens);
         }
         self.hubs.send(ToHub::Topic { kind, name, clients });
     }
@@ -143,9 +130,29 @@ impl Subscriptions {
         &self.topics
     }
 
-    /// Only the quota reserves memory for ending subscriptions, and only the table has the prefixes of caching clients.
-    pub fn memory_bytes(&self) -> usize {
-        self.quota.memory_bytes().max(self.topics.bytes())
+    pub const fn memory_bytes(&self) -> usize {
+        self.quota.memory_bytes()
+    }
+
+    /// Checks whether the proxy and all nodes have room for a client's subscriptions. The error is the reply.
+    pub fn admit<'a>(
+        &self,
+        id: ClientId,
+        kind: TopicKind,
+        names: impl Iterator<Item = &'a [u8]>,
+        links: &Links,
+        free_bytes: usize,
+    ) -> Result<(), String> {
+        let new = names.filter(|name| !self.topics.has(kind, name, id));
+        let new = new.map(|name| Subscription { name, kind, is_shared: self.topics.listeners(kind, name).is_some() });
+        let node_bytes = links
+            .iter()
+            .filter(|link| link.is_open())
+            .filter_map(|link| link.hub.allowance_bytes)
+            .filter(|_| !planted::is(Bug::TopicsExceedNode))
+            .min()
+            .unwrap_or(usize::MAX);
+        self.quota.admit(id, new, SubscriptionRoom { free_bytes, node_bytes })
     }
 
     pub const fn of<'a>(&'a mut self, id: ClientId, links: &'a mut Links, now: Moment) -> Subscriber<'a> {

@@ -231,6 +231,30 @@ fn subscriptions_end_at_the_memory_of_the_proxy_or_of_a_node() {
 }
 
 #[test]
+fn key_prefixes_share_the_memory_of_subscriptions() {
+    for (bytes, accepted, who) in [(u64::MAX, 17, "this proxy"), (200_000, 3, "a node")] {
+        let mut w = small_world();
+        w.feed(1, |out| FromHub::Allowance { bytes }.frame(out));
+        let [c, other] = [w.client(), w.client()];
+        let name = |number: u64| format!("{number:060000}");
+        for number in 1..=accepted {
+            assert_eq!(
+                w.ask_hubs(c, &["CLIENT", "TRACKING", "on", "BCAST", "PREFIX", &name(number)], number),
+                "+OK\r\n"
+            );
+        }
+        w.send(other, &["CLIENT", "TRACKING", "on", "BCAST", "PREFIX", &name(0)]);
+        let refusal = w.read(other);
+        assert!(refusal.starts_with("-OOM") && refusal.contains(who), "{refusal}");
+        w.send(other, &["CLIENT", "GETREDIR"]);
+        assert_eq!(w.read(other), ":-1\r\n", "tracking stays off");
+        assert!(w.ask_hubs(other, &["SUBSCRIBE", &name(0)], accepted + 1).starts_with("-OOM"));
+        w.ask_hubs(c, &["CLIENT", "TRACKING", "off"], accepted + 2);
+        assert!(w.ask_hubs(other, &["SUBSCRIBE", &name(0)], accepted + 3).starts_with("*3"));
+    }
+}
+
+#[test]
 fn tracked_keys_that_do_not_fit_are_invalidated() {
     let mut w = small_world();
     let c = w.new_sender(&["HELLO", "3"]);

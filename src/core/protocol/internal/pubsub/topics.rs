@@ -86,6 +86,11 @@ impl TopicKind {
         [Self::Channel, Self::Pattern, Self::Sharded, Self::Prefix, Self::Reads, Self::Events];
     /// Those that clients subscribe to.
     pub const SUBSCRIBED: [Self; 3] = [Self::Channel, Self::Pattern, Self::Sharded];
+
+    /// Whether clients choose the names, so that their memory needs a limit.
+    pub const fn has_names(self) -> bool {
+        !matches!(self, Self::Reads | Self::Events)
+    }
 }
 
 /// A node's index, in which each worker has its number of clients. A worker can have so many channels that freeing them at once would
