@@ -2,7 +2,7 @@
 
 use pontoon::keyspace::Ceiling;
 use pontoon::net::Allocations;
-use pontoon::protocol::command::Flag;
+use pontoon::protocol::command::{CommandId, Flag};
 use pontoon::protocol::internal::export::{ExportDialect, ExportPlan, LoadedModules};
 use pontoon::protocol::work_limit::WorkLimit;
 use pontoon::topology::Spread;
@@ -15,6 +15,8 @@ const LIMIT_BYTES: u64 = 2 << 20;
 /// Enough for each collection to be larger than the limit, once its items are listed.
 const ITEMS: usize = 60_000;
 const SAMPLED: usize = 30;
+/// An import marks all slots, so each gets a head of its own, as with its first key. This does not depend on the data.
+const SLOT_HEADS_BYTES: u64 = 16_384 * 368;
 
 fn limited(original: &Shard, bytes: u64) -> Shard {
     let mut shard = original.copy();
@@ -28,13 +30,14 @@ fn is_refused(outcome: &Outcome) -> bool {
 
 fn check(original: &Shard, case: &Case) -> Verdict {
     let command = case.scaled("{a}d", 100);
+    let slot_bytes = if case.spec.id == CommandId::ImportHold { SLOT_HEADS_BYTES } else { 0 };
     let judge = |what: &str, run: &dyn Fn(&mut Shard) -> Outcome| {
         let outcome = run(&mut limited(original, LIMIT_BYTES));
         if is_refused(&outcome) && outcome.grown_bytes != 0 {
             return Err(format!("{what} was refused, but has changed data: {outcome:?}"));
         }
         // The allocator also counts the untouched half of a buffer that has doubled. A request's length has a limit of its own.
-        at_most(what, outcome.allocated.peak_bytes, 2 * LIMIT_BYTES + 4 * outcome.request_bytes, &outcome)
+        at_most(what, outcome.allocated.peak_bytes, 2 * LIMIT_BYTES + slot_bytes + 4 * outcome.request_bytes, &outcome)
     };
     judge("the command", &|shard| shard.run(&command))?;
     if case.spec.flags.has(Flag::NoMulti) {
@@ -50,7 +53,9 @@ fn check_all(cases: impl Iterator<Item = Case>, most: usize) {
     let small = cases::filled_with(100, 0);
     let large = cases::filled_with(ITEMS, 0);
     let valid = cases.filter(|case| !case.repeats_arguments() && is_valid(&small, case)).take(most);
-    let faulty = valid.filter(|case| check(&large, case).inspect_err(|fault| println!("{case}: {fault}")).is_err());
+    // `tests/long-runs` looks for this line, because its time limit may end the test before the assertion.
+    let faulty =
+        valid.filter(|case| check(&large, case).inspect_err(|fault| println!("  VIOLATION: {case}: {fault}")).is_err());
     assert_eq!(faulty.count(), 0);
 }
 
@@ -97,6 +102,16 @@ fn a_large_request_is_refused_as_a_whole_and_runs_with_more_memory() {
             assert_eq!(accepted.reply, run(&mut original.copy(), &commands).reply);
         }
         limited(&original, 200_000).compare_attempt(&commands, 1000).unwrap();
+    }
+}
+
+#[test]
+fn what_is_too_large_to_send_to_another_shard_is_not_built() {
+    let original = cases::filled_with(ITEMS, 0);
+    for line in ["XINFO STREAM {a}x FULL COUNT 0", "MOVE {a}q 1", "RENAME {a}q {b}d", "COPY {a}x {b}d"] {
+        let outcome = limited(&original, LIMIT_BYTES).exec_across(&[words(line)]);
+        assert!(is_refused(&outcome), "{line}: {outcome:?}");
+        at_most(line, outcome.allocated.peak_bytes, LIMIT_BYTES, &outcome).unwrap();
     }
 }
 

@@ -505,7 +505,8 @@ impl Apply<'_> {
         if spec.route == Route::Script {
             return self.apply_scripting(spec, args, seed, resp3, out);
         }
-        let mut reply = ReplyWriter::counting(out, resp3, reply_end, reply_spare);
+        let mut reply =
+            ReplyWriter::counting(out, resp3, reply_end, reply_spare).omitting_framing(self.scope.is_scratch);
         if !spec.is_write() {
             // A logged read sees exactly the state at its log position, so its clock is log time.
             let at = ReadAt { clock: now, resp3, selection };

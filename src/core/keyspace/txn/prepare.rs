@@ -36,14 +36,18 @@ impl Apply<'_> {
         answers: &mut Vec<u8>,
     ) -> Result<(), OperationAnswer<'static>> {
         let room = TRAVEL_BYTES_MAX.saturating_sub(answers.len());
+        let affordable_bytes = self.scope.work.traveling_bytes();
+        // Serializing stops at the working memory. That is the cause if the size is within the operation's own limit.
+        let lacks_memory = Err(OperationAnswer::Exceeds { limit: Excess::Memory });
         let (mut reply, mut changes, mut spans) = (Vec::new(), Vec::new(), Vec::new());
         let answer = match operation {
             Operation::Command { .. } => {
                 self.operate(operation, &mut reply);
                 OperationAnswer::Reply { reply: &reply }
             }
-            Operation::LendDatabase { database } => match self.lend_database(database, &mut reply) {
+            Operation::LendDatabase { database } => match self.lend_database(database, affordable_bytes, &mut reply) {
                 Ok(()) => OperationAnswer::Lent { value: &reply },
+                Err(bytes) if bytes == affordable_bytes as u64 => return lacks_memory,
                 Err(bytes) => OperationAnswer::TooLong { bytes },
             },
             Operation::PutDatabase { .. } => {
@@ -67,8 +71,10 @@ impl Apply<'_> {
                 if let Some(record) = record.filter(|_| bytes_max > 0) {
                     self.eviction.note_read(&self.store, database, record, self.log_time(), false);
                 }
-                match record.map(|record| self.lend(key, record, bytes_max as usize)) {
+                let serialized_max = affordable_bytes.max(1).min(bytes_max as usize);
+                match record.map(|record| self.lend(key, record, serialized_max)) {
                     None => OperationAnswer::Nothing,
+                    Some(Err(bytes)) if bytes <= bytes_max.into() => return lacks_memory,
                     Some(Err(bytes)) => OperationAnswer::TooLong { bytes },
                     Some(Ok(value)) => {
                         reply = value;
@@ -80,6 +86,7 @@ impl Apply<'_> {
                 let command = Operation::Command { selection, resp3, seed, request };
                 match self.host(command, &keys_of(request, selection, &mut spans), guests, &mut reply, &mut changes) {
                     Ok(()) => OperationAnswer::Hosted { reply: &reply, changes: &changes },
+                    Err(bytes) if bytes <= TRAVEL_BYTES_MAX as u64 => return lacks_memory,
                     Err(bytes) => OperationAnswer::TooLong { bytes },
                 }
             }
@@ -109,8 +116,8 @@ impl Apply<'_> {
         let omitted = std::mem::take(&mut self.entry.omitted_bytes);
         let bytes = reply.len() + changes.len() + omitted;
         let is_reply = matches!(answer, OperationAnswer::Reply { .. } | OperationAnswer::Hosted { .. });
-        if is_reply && lacked_memory(&reply) || bytes <= room && bytes > self.scope.work.traveling_bytes() {
-            return Err(OperationAnswer::Exceeds { limit: Excess::Memory });
+        if is_reply && lacked_memory(&reply) || bytes <= room && bytes > affordable_bytes {
+            return lacks_memory;
         }
         if bytes > room || omitted > 0 {
             return Err(OperationAnswer::TooLong { bytes: (answers.len() + bytes) as u64 });
@@ -129,6 +136,8 @@ impl Apply<'_> {
         changes: &mut Vec<u8>,
     ) -> Result<(), u64> {
         let slots: Vec<Slot> = keys.iter().map(|key| key.slot()).collect();
+        // A limit of zero would lend an empty string.
+        let bytes_max = self.scope.work.traveling_bytes().clamp(1, TRAVEL_BYTES_MAX);
         self.dry_run(&slots, |it| {
             // Guest keys inherit the expiry holds of the host's slots.
             let mut empty = SlotData::default();
@@ -147,7 +156,7 @@ impl Apply<'_> {
             it.state.set_recording(Recording::default());
             for (changed, _) in keys.iter().zip(before).filter(|(key, before)| version(it, key) != *before) {
                 let FullKey { database, bytes: key } = *changed;
-                match it.record(*changed).map(|record| it.lend(*changed, record, TRAVEL_BYTES_MAX)).transpose()? {
+                match it.record(*changed).map(|record| it.lend(*changed, record, bytes_max)).transpose()? {
                     Some(value) => Operation::Put { database, key, value: &value }.put(changes),
                     None => Operation::Remove { database, key }.put(changes),
                 }

@@ -38,22 +38,27 @@ impl Store {
     ///
     /// # Errors
     /// A lower bound on the size of a copy that would be too large.
-    pub(super) fn lend_database(&self, database: Database, copy: &mut Vec<u8>) -> Result<(), u64> {
-        let too_long = Err(COPY_BYTES_MAX as u64);
+    pub(super) fn lend_database(
+        &self,
+        database: Database,
+        affordable_bytes: usize,
+        copy: &mut Vec<u8>,
+    ) -> Result<(), u64> {
         if self.keys_of(database).all > SWAPPED_KEYS_MAX {
-            return too_long;
+            return Err(COPY_BYTES_MAX as u64);
         }
+        let bytes_max = COPY_BYTES_MAX.min(affordable_bytes);
         let (contents, mut stream) = (self.contents(database), Vec::new());
         contents.origin.put(copy);
         for (key, value, expire_at) in contents.keys() {
             stream.clear();
-            let rest = value.write_stream(StreamPlace::default(), COPY_BYTES_MAX - copy.len(), &mut stream);
+            let rest = value.write_stream(StreamPlace::default(), bytes_max.saturating_sub(copy.len()), &mut stream);
             let (form, size, expire_at) =
                 (value.stream_form(), value.stream_size(), expire_at.map_or(0, ExpireAt::get));
             LentKey { key, expire_at, form, size, stream: &stream }.put(copy);
-            if rest.is_some() || copy.len() > COPY_BYTES_MAX {
+            if rest.is_some() || copy.len() > bytes_max {
                 copy.clear();
-                return too_long;
+                return Err(bytes_max as u64);
             }
         }
         Ok(())

@@ -14,9 +14,10 @@ pub struct ReplyWriter<'a> {
     /// Where the reply starts, and where it must end.
     start: usize,
     most: usize,
-    /// The size of the strings that did not fit, and the size from which that makes the reply too long.
+    /// The size of what did not fit, and the size from which that makes the reply too long.
     omitted: usize,
     spare: usize,
+    omits_framing: bool,
 }
 
 impl<'a> ReplyWriter<'a> {
@@ -34,16 +35,28 @@ impl<'a> ReplyWriter<'a> {
     /// a reply with [omissions](Self::omitted_bytes) is of no use except to learn its size.
     pub const fn counting(out: &'a mut Vec<u8>, resp3: bool, most: usize, spare: usize) -> Self {
         let start = out.len();
-        Self { out, resp3, start, most, omitted: 0, spare }
+        Self { out, resp3, start, most, omitted: 0, spare, omits_framing: false }
     }
 
-    /// The size of the strings that were left out.
+    /// Sets whether the numbers and array heads between omitted strings are only counted too. A reply then becomes too long earlier, so a
+    /// log entry must not use this.
+    #[must_use]
+    pub const fn omitting_framing(self, omits_framing: bool) -> Self {
+        Self { omits_framing, ..self }
+    }
+
+    /// The size of what was left out.
     pub const fn omitted_bytes(&self) -> usize {
         self.omitted
     }
 
     #[cold]
-    const fn omit(&mut self, length: usize) {
+    fn omit(&mut self, length: usize) {
+        if self.omits_framing {
+            let end = self.most.max(self.start);
+            self.omitted += self.out.len().saturating_sub(end);
+            self.out.truncate(end);
+        }
         // Two line ends and the type, besides the digits of the length, which is not zero.
         self.omitted += length + length.ilog10() as usize + 6;
     }
@@ -85,8 +98,11 @@ impl<'a> ReplyWriter<'a> {
     pub fn insert(&mut self, position: usize, write: impl FnOnce(&mut Self)) {
         let end = self.out.len();
         write(self);
-        let added = self.out.len() - end;
-        self.out[position..].rotate_right(added);
+        // After an omission, only the size matters, and the position may be gone.
+        if self.omitted == 0 {
+            let added = self.out.len() - end;
+            self.out[position..].rotate_right(added);
+        }
     }
 
     /// Whether the client speaks RESP3.
@@ -343,5 +359,24 @@ mod tests {
             written(true),
             "%1\r\n$1\r\nk\r\n#t\r\n,1.5\r\n,-1e-300\r\n_\r\n_\r\n:-12\r\n=6\r\ntxt:hi\r\n-ERR a  b\r\n"
         );
+    }
+
+    #[test]
+    fn a_reply_is_measured_without_keeping_its_framing() {
+        let write = |reply: &mut ReplyWriter<'_>| {
+            for number in 0..1000 {
+                reply.integer(number);
+                let start = reply.position();
+                reply.bulk(b"x");
+                reply.insert(start, |reply| reply.array(1));
+            }
+        };
+        let mut whole = Vec::new();
+        write(&mut ReplyWriter::new(&mut whole, false));
+        let mut out = Vec::new();
+        let mut reply = ReplyWriter::counting(&mut out, false, 100, usize::MAX).omitting_framing(true);
+        write(&mut reply);
+        assert_eq!(reply.position() + reply.omitted_bytes(), whole.len());
+        assert!(out.capacity() < 300, "{}", out.capacity());
     }
 }
