@@ -83,7 +83,8 @@ impl Leaders {
     /// A shard's replica on a node, and its leader's report with the term. A leadership transfer request needs both.
     pub fn place(&self, catalog: &Catalog, shard: usize, node: usize) -> Option<(ReplicaId, &LeaderReport)> {
         let record = catalog.shard(self.shards[shard])?;
-        Some((record.replica_on(&self.nodes[node])?.id, self.reports[shard].as_ref()?))
+        let replica = record.all_replicas().find(|replica| replica.node == self.nodes[node])?;
+        Some((replica.id, self.reports[shard].as_ref()?))
     }
 }
 

@@ -21,6 +21,8 @@ const WIDESPREAD_LINGERS: Duration = Duration::from_secs(30);
 const SHUNNED_BEYOND: Duration = Duration::from_secs(4);
 /// Nodes that see different reports must not pass the catalog back and forth.
 const HANDOVER_PAUSE: Duration = Duration::from_secs(60);
+/// A replica that is leaving its shard may pass the leadership straight back, so it gets it at most this often.
+const LEAVING_PAUSE: Duration = Duration::from_secs(60);
 
 /// Tells lasting suspects from those that only appear because nodes report at different times.
 #[derive(Debug, Default)]
@@ -65,6 +67,8 @@ pub(super) struct Drain {
     suspicion: Suspicion,
     under_way: BTreeMap<ShardId, (LeaderTransfer, Moment)>,
     drained: BTreeMap<NodeName, Shunned>,
+    /// When each shard was last drained to a replica that is leaving.
+    to_leaving: BTreeMap<ShardId, Moment>,
 }
 
 impl Drain {
@@ -72,6 +76,7 @@ impl Drain {
     pub fn follow(&mut self, leaders: &Leaders, now: Moment) -> u64 {
         self.suspicion.follow(leaders, now);
         self.drained.retain(|_, shunned| now < shunned.until + SHUNNED_MAX);
+        self.to_leaving.retain(|_, at| now.since(*at) < LEAVING_PAUSE);
         // A node must not get leaders back merely because the trouble of another has displaced it as the suspect.
         for (node, shunned) in self.drained.iter_mut().filter(|(_, shunned)| now < shunned.until) {
             if leaders.suspects.get(node).is_some() || !leaders.suspects.widespread().is_empty() {
@@ -103,6 +108,9 @@ impl Drain {
                 && !self.under_way.contains_key(shard)
                 && let Some(transfer) = self.plan(number, catalog, leaders, now)
             {
+                if catalog.shard(*shard).is_some_and(|record| record.replica_on(&transfer.to).is_none()) {
+                    self.to_leaving.insert(*shard, now);
+                }
                 self.under_way.insert(*shard, (transfer.clone(), now));
                 started.push(transfer);
             }
@@ -121,10 +129,14 @@ impl Drain {
         let rate = |&node: &usize| {
             let name = &leaders.nodes[node];
             let is_shunned = self.shuns(name, now);
-            record.replica_on(name).filter(|_| !is_shunned || suspect.cause.stops_requests())?;
+            // A leaving replica is the last resort: its replacement may never catch up over the suspect's link.
+            let is_leaving = record.replica_on(name).is_none();
+            if is_shunned && !suspect.cause.stops_requests() || is_leaving && self.to_leaving.contains_key(&record.id) {
+                return None;
+            }
             let leading = leaders.situation.shards.iter().filter(|it| it.leader == Some(node)).count();
             let coming = self.under_way.values().filter(|(transfer, _)| transfer.to == *name).count();
-            Some((is_shunned, rank(&leaders.situation.candidates[node])?, leading + coming, node))
+            Some((is_shunned, is_leaving, rank(&leaders.situation.candidates[node])?, leading + coming, node))
         };
         let (.., to) = led.successors.iter().filter_map(rate).min()?;
         let (replica, leader) = leaders.place(catalog, number, to)?;

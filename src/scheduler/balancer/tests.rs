@@ -45,7 +45,7 @@ impl World {
     }
 
     fn seen(&self) -> Leaders {
-        let id = |shard: usize, node: usize| self.catalog.data_shards()[shard].replicas[node].id;
+        let id = |shard: usize, node: usize| self.catalog.data_shards()[shard].all_replicas().nth(node).unwrap().id;
         let mut reports: BTreeMap<NodeName, LeadersReport> = BTreeMap::new();
         for (node, name) in NODES.iter().enumerate().filter(|(node, _)| !self.dead.contains(node)) {
             let mine = self.leaders.iter().enumerate().filter(|(_, (leader, _))| *leader == node);
@@ -272,4 +272,25 @@ fn a_sick_node_gets_no_leaders_back_when_another_slows_down() {
     world.health[1].disk.count = 3;
     world.pass(20_000);
     assert_eq!(world.counts(), [0, 0, 6]);
+}
+
+#[test]
+fn a_leaving_replica_is_the_last_resort_of_a_drain() {
+    let world_with = |behind: Vec<usize>| {
+        let mut world = World::new(1, "");
+        let shard = world.catalog.shards.last_mut().unwrap();
+        shard.leaving.extend(shard.replicas.pop());
+        world.behind = behind;
+        world.health[0].disk.count = 3;
+        world.pass(3_000);
+        world
+    };
+    assert_eq!(world_with(Vec::new()).transfers, ["s0 n1-n2"]);
+    let mut world = world_with(vec![1]);
+    assert_eq!(world.transfers, ["s0 n1-n3"]);
+    world.leaders[0] = (0, 8);
+    world.pass(55_000);
+    assert_eq!(world.transfers.len(), 1, "it has passed the leadership back");
+    world.pass(10_000);
+    assert_eq!(world.transfers, ["s0 n1-n3"; 2]);
 }

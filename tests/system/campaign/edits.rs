@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use super::cluster::{Cluster, until};
 use super::faults;
+use super::faults::Fault;
 use crate::support::until_within;
 
 /// More shards than these only slow a run down.
@@ -60,6 +61,8 @@ pub struct Operator {
     underway: Underway,
     /// Whether a disk may be lost or full in this run.
     keeps_three: bool,
+    /// The fault that lasts throughout the run.
+    background: Option<Fault>,
     draft: Draft,
     before: Draft,
     names: u64,
@@ -69,11 +72,11 @@ pub struct Operator {
 }
 
 impl Operator {
-    pub fn new(cluster: &Cluster, underway: Underway, keeps_three: bool) -> Self {
+    pub fn new(cluster: &Cluster, underway: Underway, keeps_three: bool, background: Option<Fault>) -> Self {
         let wanted = |(name, nodes): (String, Vec<usize>)| Wanted { name, nodes, weight: 1 };
         let shards = cluster.first_shards().into_iter().map(wanted).collect();
         let draft = Draft { version: 1, shards, catalog: Vec::new() };
-        Self { underway, keeps_three, before: draft.clone(), draft, names: 0, evicted: None, wiped: false }
+        Self { underway, keeps_three, background, before: draft.clone(), draft, names: 0, evicted: None, wiped: false }
     }
 
     /// Starts an operation before a fault, and returns its description while it is still in progress.
@@ -87,6 +90,7 @@ impl Operator {
             told += self.blunder(cluster, random);
         }
         if self.underway == Underway::Members && !loses_files && random.random_bool(0.25) {
+            self.await_whole(cluster)?;
             let wiped = wipe(cluster, random)?;
             self.wiped = !wiped.is_empty();
             told += &wiped;
@@ -94,7 +98,7 @@ impl Operator {
         if self.underway == Underway::Members && random.random_bool(0.3) {
             // A node of the first release learns an address only from the catalog, which may need the wiped node to commit it.
             if self.wiped && cluster.has_old_nodes() {
-                cluster.await_whole()?;
+                self.await_whole(cluster)?;
             }
             told += &self.relocate(cluster, random)?;
         }
@@ -146,6 +150,17 @@ impl Operator {
         if let Some(node) = self.evicted.take() {
             self.tell_evicted(cluster, node, true);
         }
+    }
+
+    /// Waits until all replicas vote. A leader behind a full link has to move first, and the only voter that keeps up with it may be on
+    /// the evicted node. So the eviction ends, as docs/alerts/suspect-node.md advises.
+    pub fn await_whole(&self, cluster: &Cluster) -> Result<(), String> {
+        if self.background == Some(Fault::ThinLink)
+            && let Some(node) = self.evicted
+        {
+            self.tell_evicted(cluster, node, true);
+        }
+        cluster.await_whole()
     }
 
     /// Waits until the cluster has all it is to have.
@@ -368,7 +383,6 @@ fn replace(cluster: &Cluster, text: &str) {
 
 /// A node comes back with an empty disk. Its shards have two other voters each, and nothing of them is under way.
 fn wipe(cluster: &mut Cluster, random: &mut StdRng) -> Result<String, String> {
-    cluster.await_whole()?;
     let status = cluster.status()?;
     let mut safe: Vec<usize> = (0..cluster.nodes.len()).collect();
     for shard in status["shards"].as_array().into_iter().flatten().chain([&status["catalog"]]) {

@@ -225,7 +225,7 @@ fn trouble(plan: &Plan, cluster: &mut Cluster, report: &mut Report) -> Result<()
     let mut random = StdRng::seed_from_u64(plan.seed ^ 0xfa17);
     // A shard whose only replica is on a full disk rightly answers MISCONF.
     let keeps_three = plan.faults.iter().any(|fault| fault.loses_files() || *fault == Fault::DiskFullFiles);
-    let mut operator = Operator::new(cluster, plan.underway, keeps_three);
+    let mut operator = Operator::new(cluster, plan.underway, keeps_three, plan.background);
     std::thread::sleep(CALM);
     let mut behind = None;
     if let Some(fault) = plan.background {
@@ -252,7 +252,7 @@ fn trouble(plan: &Plan, cluster: &mut Cluster, report: &mut Report) -> Result<()
         // The next fault starts after partial or full healing, but one node's rebuild must finish before another
         // begins.
         if fault.loses_files() || operator.has_wiped() || random.random_bool(0.5) {
-            cluster.await_whole()?;
+            operator.await_whole(cluster)?;
         } else {
             std::thread::sleep(CALM);
         }
