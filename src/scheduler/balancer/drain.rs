@@ -136,7 +136,10 @@ impl Drain {
             }
             let leading = leaders.situation.shards.iter().filter(|it| it.leader == Some(node)).count();
             let coming = self.under_way.values().filter(|(transfer, _)| transfer.to == *name).count();
-            Some((is_shunned, is_leaving, rank(&leaders.situation.candidates[node])?, leading + coming, node))
+            let candidate = &leaders.situation.candidates[node];
+            let is_only_leaving = candidate.unfit == Some(Unfit::Leaving) && leaders.suspects.get(name).is_none();
+            let rank = if is_leaving && is_only_leaving { u8::MAX } else { rank(candidate)? };
+            Some((is_leaving, is_shunned, rank, leading + coming, node))
         };
         let (.., to) = led.successors.iter().filter_map(rate).min()?;
         let (replica, leader) = leaders.place(catalog, number, to)?;
@@ -152,7 +155,11 @@ impl Drain {
     }
 
     pub fn refused(&mut self, shard: ShardId) {
-        self.under_way.remove(&shard);
+        if let Some((_, began)) = self.under_way.remove(&shard)
+            && self.to_leaving.get(&shard) == Some(&began)
+        {
+            self.to_leaving.remove(&shard);
+        }
     }
 
     pub fn is_busy(&self) -> bool {

@@ -274,19 +274,45 @@ fn a_sick_node_gets_no_leaders_back_when_another_slows_down() {
     assert_eq!(world.counts(), [0, 0, 6]);
 }
 
+/// The suspect n1 leads the only shard, whose replica on n3 is leaving.
+fn world_with_leaving_replica(behind: Vec<usize>) -> World {
+    let mut world = World::new(1, "");
+    let shard = world.catalog.shards.last_mut().unwrap();
+    shard.leaving.extend(shard.replicas.pop());
+    world.behind = behind;
+    world.health[0].disk.count = 3;
+    world
+}
+
+#[test]
+fn a_drain_uses_a_node_that_is_being_removed_but_not_an_evicted_one() {
+    for (is_evicted, counts) in [(false, [0, 0, 1]), (true, [1, 0, 0])] {
+        let mut world = world_with_leaving_replica(vec![1]);
+        let node = world.catalog.nodes.get_mut(&NodeName::new("n3")).unwrap();
+        node.leaving = true;
+        node.evicted = is_evicted;
+        world.pass(3_000);
+        assert_eq!(world.counts(), counts);
+    }
+}
+
+#[test]
+fn a_refused_drain_to_a_leaving_replica_is_retried_at_once() {
+    let mut world = world_with_leaving_replica(vec![1]);
+    world.declines = Some(2);
+    world.pass(2_500);
+    world.spreader.drain.refused(world.catalog.data_shards()[0].id);
+    world.pass(250);
+    assert_eq!(world.transfers, ["s0 n1-n3"; 2]);
+}
+
 #[test]
 fn a_leaving_replica_is_the_last_resort_of_a_drain() {
-    let world_with = |behind: Vec<usize>| {
-        let mut world = World::new(1, "");
-        let shard = world.catalog.shards.last_mut().unwrap();
-        shard.leaving.extend(shard.replicas.pop());
-        world.behind = behind;
-        world.health[0].disk.count = 3;
-        world.pass(3_000);
-        world
-    };
-    assert_eq!(world_with(Vec::new()).transfers, ["s0 n1-n2"]);
-    let mut world = world_with(vec![1]);
+    let mut world = world_with_leaving_replica(Vec::new());
+    world.pass(3_000);
+    assert_eq!(world.transfers, ["s0 n1-n2"]);
+    let mut world = world_with_leaving_replica(vec![1]);
+    world.pass(3_000);
     assert_eq!(world.transfers, ["s0 n1-n3"]);
     world.leaders[0] = (0, 8);
     world.pass(55_000);
