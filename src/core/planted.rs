@@ -83,6 +83,8 @@ bugs! {
     DrainObeysZones,
     /// A suspect keeps the shards whose slots are moving.
     DrainObeysHeld,
+    /// A suspect keeps a shard if the only replica that could take over is leaving.
+    DrainSkipsLeaving,
     /// Each late message of one outage counts as a strike.
     OneStrikeIsBad,
     /// A candidate waits no longer for its votes after failed elections.

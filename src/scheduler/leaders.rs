@@ -17,6 +17,8 @@ pub struct Leaders {
     pub situation: Situation,
     /// The node of each candidate.
     pub nodes: Vec<NodeName>,
+    /// What is wrong with each node. Its candidate does not show this while it is evicted or leaving.
+    pub faults: Vec<Option<Unfit>>,
     pub shards: Vec<ShardId>,
     /// The report of each shard's leader, if known.
     pub reports: Vec<Option<LeaderReport>>,
@@ -31,7 +33,9 @@ impl Leaders {
         for (number, (name, record)) in catalog.nodes.iter().enumerate() {
             numbers.insert(name, number);
             leaders.nodes.push(name.clone());
-            leaders.situation.candidates.push(candidate(name, record, reports.get(name), &leaders.suspects));
+            let fault = fault_of(name, reports.get(name), &leaders.suspects);
+            leaders.faults.push(fault);
+            leaders.situation.candidates.push(candidate(name, record, fault));
         }
         prefer_leader_zones(catalog, &mut leaders.situation.candidates);
         let moves = |shard: &ShardRecord| {
@@ -88,16 +92,22 @@ impl Leaders {
     }
 }
 
-fn candidate(name: &NodeName, record: &NodeRecord, report: Option<&LeadersReport>, suspects: &Suspects) -> Candidate {
-    let unfit = match report {
-        _ if record.evicted => Some(Unfit::Evicted),
-        _ if record.leaving => Some(Unfit::Leaving),
+fn fault_of(name: &NodeName, report: Option<&LeadersReport>, suspects: &Suspects) -> Option<Unfit> {
+    match report {
         _ if suspects.get(name).is_some() => Some(Unfit::Suspect),
         None => Some(Unfit::Silent),
         Some(report) if report.clock_is_far => Some(Unfit::WrongClock),
         Some(report) if report.disk_is_full => Some(Unfit::FullDisk),
         Some(report) if report.has_cold_indexes => Some(Unfit::CatchingUp),
         Some(_) => None,
+    }
+}
+
+fn candidate(name: &NodeName, record: &NodeRecord, fault: Option<Unfit>) -> Candidate {
+    let unfit = match record {
+        NodeRecord { evicted: true, .. } => Some(Unfit::Evicted),
+        NodeRecord { leaving: true, .. } => Some(Unfit::Leaving),
+        _ => fault,
     };
     Candidate { name: name.to_string(), host: record.host(), zone: record.zone.clone(), weight: record.weight, unfit }
 }

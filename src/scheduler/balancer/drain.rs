@@ -131,13 +131,15 @@ impl Drain {
             let is_shunned = self.shuns(name, now);
             // A leaving replica is the last resort: its replacement may never catch up over the suspect's link.
             let is_leaving = record.replica_on(name).is_none();
-            if is_shunned && !suspect.cause.stops_requests() || is_leaving && self.to_leaving.contains_key(&record.id) {
+            let skips_leaving = self.to_leaving.contains_key(&record.id) || planted::is(Bug::DrainSkipsLeaving);
+            if is_shunned && !suspect.cause.stops_requests() || is_leaving && skips_leaving {
                 return None;
             }
             let leading = leaders.situation.shards.iter().filter(|it| it.leader == Some(node)).count();
             let coming = self.under_way.values().filter(|(transfer, _)| transfer.to == *name).count();
             let candidate = &leaders.situation.candidates[node];
-            let is_only_leaving = candidate.unfit == Some(Unfit::Leaving) && leaders.suspects.get(name).is_none();
+            let is_healthy = matches!(leaders.faults[node], None | Some(Unfit::CatchingUp));
+            let is_only_leaving = candidate.unfit == Some(Unfit::Leaving) && is_healthy;
             let rank = if is_leaving && is_only_leaving { u8::MAX } else { rank(candidate)? };
             Some((is_leaving, is_shunned, rank, leading + coming, node))
         };

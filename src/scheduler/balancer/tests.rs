@@ -14,6 +14,8 @@ struct World {
     leaders: Vec<(usize, u64)>,
     dead: Vec<usize>,
     behind: Vec<usize>,
+    full_disks: Vec<usize>,
+    wrong_clocks: Vec<usize>,
     health: [HealthReport; 3],
     held: Option<String>,
     spreader: Spreader,
@@ -35,6 +37,8 @@ impl World {
             leaders: vec![(0, 6); shards],
             dead: Vec::new(),
             behind: Vec::new(),
+            full_disks: Vec::new(),
+            wrong_clocks: Vec::new(),
             health: Default::default(),
             held: None,
             spreader: Spreader::default(),
@@ -67,6 +71,8 @@ impl World {
                 LeadersReport {
                     leading: leading.collect(),
                     health: Some(self.health[node].clone()),
+                    disk_is_full: self.full_disks.contains(&node),
+                    clock_is_far: self.wrong_clocks.contains(&node),
                     ..LeadersReport::default()
                 },
             );
@@ -293,6 +299,16 @@ fn a_drain_uses_a_node_that_is_being_removed_but_not_an_evicted_one() {
         node.evicted = is_evicted;
         world.pass(3_000);
         assert_eq!(world.counts(), counts);
+    }
+}
+
+#[test]
+fn a_drain_avoids_a_leaving_node_with_a_full_disk_or_a_wrong_clock() {
+    for (full_disks, wrong_clocks) in [(vec![2], Vec::new()), (Vec::new(), vec![2])] {
+        let mut world = World { full_disks, wrong_clocks, ..world_with_leaving_replica(vec![1]) };
+        world.catalog.nodes.get_mut(&NodeName::new("n3")).unwrap().leaving = true;
+        world.pass(3_000);
+        assert_eq!(world.counts(), [1, 0, 0]);
     }
 }
 
