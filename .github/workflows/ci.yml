@@ -69,15 +69,15 @@ jobs:
             target/long-runs
             .fuzz/artifacts
 
-  # The simulation finds more with every hour, and has only a small share of the long runs.
-  simulation:
+  # These find more with every hour, and have only a small share of the long runs. The fuzz targets may need all of theirs to build.
+  open-ended:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-latest
     timeout-minutes: 330
     strategy:
       fail-fast: false
       matrix:
-        part: [simulation, simulation-disk]
+        part: [simulation, simulation-disk, fuzz]
     container:
       image: rust:1.95-bookworm
       options: --init
@@ -92,4 +92,7 @@ jobs:
         if: always()
         with:
           name: ${{ matrix.part }}
-          path: target/long-runs
+          include-hidden-files: true
+          path: |
+            target/long-runs
+            .fuzz/artifacts
