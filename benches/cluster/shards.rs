@@ -1,7 +1,8 @@
-//! What many shards cost: the same load on 1, 3, 64 and 512 shards of three nodes, in this build and in an earlier release.
+//! What many shards cost: the same load on 1, 3, 64 and 512 shards of three nodes.
 //!
-//! `RELEASE=0.5.0 cargo bench --bench cluster -- shards` fails if a ratio of this build misses its floor. The nodes have their default
-//! threads, and no process is pinned. In each of `ROUNDS` (3), every cluster is new and runs alone.
+//! `cargo bench --bench cluster -- shards` fails if a ratio of this build misses its floor. The nodes have their default
+//! threads, and no process is pinned. In each of `ROUNDS` (3), every cluster is new and runs alone. `RELEASE` names an earlier build to
+//! measure too: a path, or a commit.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -105,19 +106,22 @@ fn add_round(table: &mut Table, program: &str) -> Figures {
 }
 
 pub fn main() -> ExitCode {
-    let release = baseline("RELEASE", "0.5.0");
+    let release = std::env::var_os("RELEASE").map(|_| baseline("RELEASE", "0.5.0"));
     let mut table = Table::new(std::env::var("ROUNDS").map_or(3, |text| text.parse().expect("a number")));
     let mut of_release = table.continuation();
     for _ in 0..table.rounds() {
-        let before = add_round(&mut of_release, &release);
+        let before = release.as_ref().map(|release| add_round(&mut of_release, release));
         let now = add_round(&mut table, &binary());
+        let Some(before) = before else { continue };
         for load in Load::ALL {
             let rates = [now.rates[load as usize], before.rates[load as usize]];
             table.add(&format!("{}, 1 shard, to the release", load.name()), Target { goal: 1.0, floor: 0.95 }, rates);
         }
     }
     table.print_rows();
-    println!("| **the release** | | | | | | |");
-    of_release.print_rows();
+    if release.is_some() {
+        println!("| **the release** | | | | | | |");
+        of_release.print_rows();
+    }
     if table.floors_hold() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
