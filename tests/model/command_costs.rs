@@ -1,7 +1,7 @@
 //! Freezes the costs in the command table that apply reads. Releases that differed in one would apply the same log
 //! entry differently.
 
-use pontoon::protocol::command::{self, CommandSpec, Cost, Flag};
+use pontoon::protocol::command::{self, CommandSpec, Flag};
 
 const LIST: &str = "tests/compat/command-costs.txt";
 
@@ -10,14 +10,10 @@ fn recorded_lines() -> Vec<String> {
 }
 
 fn line_of(spec: &CommandSpec) -> String {
-    let cost = match spec.cost() {
-        Cost::Constant => "Constant",
-        Cost::Draws => "Draws",
-        _ => "other",
-    };
+    let cost = spec.cost();
     let returns_values = if spec.returns_values { " returns_values" } else { "" };
     let deny_oom = if spec.flags.has(Flag::DenyOom) { " DenyOom" } else { "" };
-    format!("{} work={:?} cost={cost}{returns_values}{deny_oom}", spec.name, spec.work())
+    format!("{} work={:?} cost={cost:?}{returns_values}{deny_oom}", spec.name, spec.work())
 }
 
 fn name_in(line: &str) -> &str {

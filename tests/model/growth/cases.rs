@@ -171,14 +171,14 @@ impl std::fmt::Display for Case {
 /// The longest reference of LZF, which takes three bytes.
 const RUN_BYTES: u32 = 264;
 
-fn compressed_string(runs: u32) -> Vec<u8> {
+pub fn compressed_string(runs: u32) -> Vec<u8> {
     // One literal byte, and then references to it.
     let compressed = [vec![0, b'x'], [0xe0, 0xff, 0].repeat(runs as usize)].concat();
     compressed_payload(&[0], compressed, 1 + runs * RUN_BYTES)
 }
 
 /// A list of ones in a single listpack.
-fn compressed_list(runs: u32) -> Vec<u8> {
+pub fn compressed_list(runs: u32) -> Vec<u8> {
     let bytes = 9 + runs * RUN_BYTES;
     let start = [&[7][..], &bytes.to_le_bytes(), &[0xff, 0xff, 1, 1]].concat();
     let compressed = [start, [0xe0, 0xff, 0].repeat(runs as usize), vec![0, 0xff]].concat();

@@ -11,6 +11,7 @@
 
 mod cases;
 mod expansion;
+mod released_limits;
 mod shard;
 mod shortage;
 mod working_memory;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pontoon::keyspace::{
     Applied, Ceiling, Entry, Execution, ExecutionStart, Frozen, Keyspace, Prepared, Read, ReadAt, SLOW_STEPS,
-    ScratchKeyspace, SlowLimit,
+    ScratchKeyspace, SlowLimit, WaiterLink,
 };
 use pontoon::net::Allocations;
 use pontoon::net::usage::thread_time;
@@ -92,9 +92,13 @@ pub struct Shard {
 
 impl Shard {
     pub fn new() -> Self {
+        Self::at_level(Level::NEWEST)
+    }
+
+    pub fn at_level(level: Level) -> Self {
         let mut keyspace = Keyspace::new(1);
         Slot::all().for_each(|slot| keyspace.own(slot, Epoch(1)));
-        keyspace.rise(Level::NEWEST);
+        keyspace.rise(level);
         keyspace.apply(&Entry::Tick { time: TIME }, &mut Vec::new()).unwrap();
         Self { keyspace, sequence: 0 }
     }
@@ -136,6 +140,22 @@ impl Shard {
         self.measure(request.len(), |keyspace, out| {
             keyspace.apply_blocking(&write_entry(&request, identity), out).unwrap()
         })
+    }
+
+    /// Applies a blocking command. If it has to wait, the reply is empty.
+    pub fn block(&mut self, command: &Command) -> Outcome {
+        let request = &encoded(command);
+        let entry = Entry::Block {
+            time: TIME,
+            seed: 0,
+            resp3: false,
+            identity: self.next_identity(),
+            link: WaiterLink(1),
+            seen: 0,
+            selection: SELECTION,
+            request,
+        };
+        self.measure(request.len(), |keyspace, out| keyspace.apply_blocking(&entry, out).unwrap())
     }
 
     const fn next_identity(&mut self) -> Identity {

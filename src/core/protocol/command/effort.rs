@@ -1,4 +1,5 @@
-//! The kinds of work that commands do. Scripts pay by one classification, and the other decides what runs on a fork.
+//! The kinds of work that commands do. Scripts pay by one classification, and the other decides what runs on a fork,
+//! and how much working memory a request needs.
 //!
 //! Both can decide the result of a log entry. `tests/compat/command-costs.txt` records what apply reads of each command,
 //! and changing a released command's line needs a feature level.
@@ -48,8 +49,8 @@ pub enum Work {
 
 /// What a command's work depends on, apart from the size of its request.
 ///
-/// The limits of a request (`keyspace/apply/bounds/`) distinguish `Constant`, `Draws` and the rest, so moving a released
-/// command between these three needs a feature level. The choice among the rest only affects forks.
+/// It decides whether the command runs on a fork. Apply also reads the exact kind, to limit a request's work, reply and working
+/// memory (`keyspace/apply/bounds/`, `keyspace/cost/memory.rs`). So changing a released command's kind needs a feature level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cost {
     /// Nothing. A string that it returns is copied into the output on the engine's thread in any case.
