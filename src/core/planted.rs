@@ -133,6 +133,8 @@ bugs! {
     LockedLeasesRun,
     /// A leader with damaged data transfers its leadership only to a voter that stays in the group.
     DamagedLeaderStays,
+    /// A leader with damaged data lets a follower wait for a snapshot of entries that it cannot apply.
+    DamagedLeaderHoldsSnapshot,
     /// A replica whose store did not open acts as a full leader once it is elected.
     RelayServes,
     /// Such a replica stays leader although no other takes over.

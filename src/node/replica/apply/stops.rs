@@ -5,6 +5,7 @@
 
 use crate::node::actions::EngineAction;
 use crate::node::replica::Replica;
+use crate::planted::{self, Bug};
 use crate::topology::LogIndex;
 
 /// The most calls that wait. A further one is made at once.
@@ -40,9 +41,11 @@ impl Replica {
     #[inline]
     pub(in crate::node) fn pass_stops(&mut self, actions: &mut Vec<EngineAction>) -> bool {
         let Some(first) = self.stops.first() else { return false };
-        // A replica that has stopped may never get any further.
+        // A replica that has stopped or is damaged may never get any further. Meanwhile, a follower that waits for its snapshot would
+        // get no entries, and the group may need that follower to commit.
         let is_stopped = self.log.quarantine().is_stopped() || self.log.has_failed();
-        let applied = if is_stopped { LogIndex(u64::MAX) } else { self.applied() };
+        let is_damaged = self.log.health().is_damaged() && !planted::is(Bug::DamagedLeaderHoldsSnapshot);
+        let applied = if is_stopped || is_damaged { LogIndex(u64::MAX) } else { self.applied() };
         if first > applied {
             return false;
         }

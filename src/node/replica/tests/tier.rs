@@ -313,3 +313,28 @@ fn x1_a_checkpoint_that_outlives_a_panic_does_not_keep_the_repair_out() {
     story.trio.carry_states(FOLLOWER);
     assert!(story.replica().log().health().is_readable() && story.replica().poison_report().is_none());
 }
+
+#[test]
+fn damaged_replicas_elect_a_leader_although_they_still_wait_for_a_snapshot() {
+    let Story { mut trio, .. } = Story::new(FOLLOWER, SLOW_STEPS, "old");
+    let survivors = [1, 2];
+    let now = trio.now();
+    for node in survivors {
+        trio.engines[node].replica_mut(SHARD).unwrap().log.note_damage(now);
+    }
+    trio.write(LEADER, "new");
+    trio.exchange();
+    // They request snapshots, which never arrive.
+    trio.ticks(8);
+    for node in survivors {
+        assert!(!trio.replica(node).log().backlog().is_empty());
+        assert!(trio.replica(node).group().has_requested(trio.replica(node).group().committed()));
+        trio.separate(LEADER, node);
+    }
+
+    trio.ticks(10_000 / TICK.as_millis() as usize);
+    let [leader] = trio.leaders()[..] else { panic!("no survivor leads") };
+    let read = trio.read(leader, ReadLevel::Strong);
+    trio.ticks(4);
+    assert_eq!(trio.reply(read), Some("$3\r\nnew\r\n"));
+}
