@@ -395,7 +395,7 @@ impl Frontend<RaftShards> {
         let is_arriving = |(id, bytes)| {
             id == self.requests.id(key) && !due.with_grace(deadlines::for_bytes(bytes)).has_passed(self.env.now())
         };
-        link.flow.may_bring(due, self.env.now()) || link.coming().is_some_and(is_arriving)
+        link.flow.may_bring(due, self.env.now()) || link.reader.arriving_reply().is_some_and(is_arriving)
     }
 
     pub(super) fn is_handed_to(&self, key: RequestKey, node: NodeIndex) -> bool {

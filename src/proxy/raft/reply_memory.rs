@@ -47,11 +47,11 @@ impl Frontend<RaftShards> {
 
     /// Counts the partly received messages, and stops keeping this node's reply if it outgrows the memory.
     pub(super) fn review_arriving_reply(&mut self, node: NodeIndex) {
-        let arriving_bytes = self.backend.links.iter().map(|link| link.gathered_bytes()).sum();
+        let arriving_bytes = self.backend.links.iter().map(|link| link.reader.gathered_bytes()).sum();
         self.memory.set_arriving(arriving_bytes);
         let link = &mut self.backend.links[node];
-        if link.coming().is_some() && !self.memory.may_gather(link.gathered_bytes()) {
-            link.skip_reply();
+        if link.reader.arriving_reply().is_some() && !self.memory.may_gather(link.reader.gathered_bytes()) {
+            link.reader.skip_reply();
         }
     }
 

@@ -1,7 +1,4 @@
-//! Node connections: their input and output buffers, and the reassembly of fragmented messages.
-//!
-//! A reply goes to its client only when it is complete, so losing the node connection in the middle costs a retry, not the client's
-//! connection. The reassembly buffer starts with room for one fragment, and grows only with the bytes actually received.
+//! The state of each node connection, and its output buffer.
 
 use std::ops::{Index, IndexMut};
 use std::time::Duration;
@@ -9,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::addresses::LinkAddress;
+use super::frame_reader::FrameReader;
 use super::rest::LinkRest;
 use super::reverts::NodeHistory;
 use super::roster::CachedRoster;
@@ -16,10 +14,7 @@ use crate::cluster_view::health::Health;
 use crate::cluster_view::last_status::LastStatus;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::connection::outbox::{COPY_BYTES_MAX, Outbox};
-use crate::protocol::internal::frame::{
-    FLAG_MORE, FrameError, HEADER_BYTES, Kind, PIECE_BYTES_MAX, PartialFrame, RawFrame, ReplyHead, RequestHead,
-    put_message,
-};
+use crate::protocol::internal::frame::{FLAG_MORE, Kind, PIECE_BYTES_MAX, RequestHead, put_message};
 use crate::protocol::reports::memory::MemoryReport;
 use crate::proxy::raft::pacing::Flow;
 use crate::proxy::raft::pubsub::HubLink;
@@ -72,12 +67,7 @@ pub struct Link {
     pub has_load_report: bool,
     /// The digest of the list of indexes that it was last sent.
     pub told_indexes: u64,
-    input: Vec<u8>,
-    /// The fragment of a long reply that is arriving. `input` is empty meanwhile.
-    partial: Option<PartialFrame>,
-    cut: Option<(Kind, Vec<u8>)>,
-    /// How much of that message was dropped, if it is a reply that does not fit the memory.
-    skipped_bytes: Option<usize>,
+    pub reader: FrameReader,
 }
 
 impl Link {
@@ -103,10 +93,7 @@ impl Link {
             has_logged_refusal: false,
             has_load_report: false,
             told_indexes: 0,
-            input: Vec::new(),
-            cut: None,
-            partial: None,
-            skipped_bytes: None,
+            reader: FrameReader::default(),
         }
     }
 
@@ -126,37 +113,7 @@ impl Link {
         self.last_status = LastStatus::default();
         self.merged_at = None;
         self.roster = CachedRoster::default();
-        self.input = Vec::new();
-        self.cut = None;
-        self.partial = None;
-        self.skipped_bytes = None;
-    }
-
-    /// Takes the buffered bytes of an incomplete frame.
-    pub fn take_input(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.input)
-    }
-
-    /// Buffers the bytes of an incomplete frame.
-    pub fn keep_input(&mut self, mut bytes: Vec<u8>) {
-        if let Some((frame, arrived)) = PartialFrame::begin(&bytes) {
-            bytes.reserve(frame.missing - arrived.len());
-        }
-        self.input = bytes;
-    }
-
-    /// If this incomplete frame is a fragment of a reply, returns what has arrived. The rest then comes from [`Self::continue_fragment`].
-    pub fn begin_fragment<'a>(&mut self, bytes: &'a [u8]) -> Option<RawFrame<'a>> {
-        let (frame, arrived) = PartialFrame::begin(bytes)?;
-        self.partial = Some(frame).filter(|frame| frame.kind == Kind::Reply && (frame.more || self.is_cut()));
-        self.continue_fragment(arrived)
-    }
-
-    #[inline]
-    pub fn continue_fragment<'a>(&mut self, bytes: &'a [u8]) -> Option<RawFrame<'a>> {
-        let frame = self.partial.as_mut()?.take(bytes);
-        self.partial.take_if(|partial| partial.missing == 0);
-        Some(frame)
+        self.reader = FrameReader::default();
     }
 
     /// Appends a request to the output buffer.
@@ -195,53 +152,6 @@ impl Link {
             at = end;
             room = PIECE_BYTES_MAX;
         }
-    }
-
-    /// Adds a frame to a fragmented message, and returns the message once it is complete.
-    pub fn gather(&mut self, frame: RawFrame<'_>, bytes_max: usize) -> Result<Option<Bytes>, FrameError> {
-        let (kind, pieces) =
-            self.cut.get_or_insert_with(|| (frame.kind, Vec::with_capacity(PIECE_BYTES_MAX + COPY_BYTES_MAX)));
-        if *kind != frame.kind {
-            return Err(FrameError::Interleaved);
-        }
-        if pieces.len() + frame.payload.len() > bytes_max {
-            return Err(FrameError::MessageTooLong(bytes_max));
-        }
-        match &mut self.skipped_bytes {
-            Some(skipped) => *skipped += frame.payload.len(),
-            None => pieces.extend_from_slice(frame.payload),
-        }
-        if frame.more { Ok(None) } else { Ok(self.cut.take().map(|(_, pieces)| Bytes::from(pieces))) }
-    }
-
-    /// The ID of the request whose reply is partly received, and the bytes received so far.
-    pub fn coming(&self) -> Option<(u64, usize)> {
-        let (_, pieces) = self.cut.as_ref().filter(|(kind, _)| *kind == Kind::Reply)?;
-        ReplyHead::decode(pieces).ok().map(|(head, body)| (head.id, body.len() + self.skipped_bytes.unwrap_or(0)))
-    }
-
-    pub fn gathered_bytes(&self) -> usize {
-        self.cut.as_ref().map_or(0, |(_, pieces)| pieces.len())
-    }
-
-    /// Keeps only the head of the reply that is [coming](Self::coming).
-    pub fn skip_reply(&mut self) {
-        if let Some((_, pieces)) = &mut self.cut
-            && let Ok((_, body)) = ReplyHead::decode(pieces)
-        {
-            *self.skipped_bytes.get_or_insert(0) += body.len();
-            *pieces = pieces[..pieces.len() - body.len()].to_vec();
-        }
-    }
-
-    /// The length of the reply that has just ended, if it was skipped.
-    pub const fn take_skipped(&mut self) -> Option<usize> {
-        self.skipped_bytes.take()
-    }
-
-    /// Whether a message is partly received.
-    pub const fn is_cut(&self) -> bool {
-        self.cut.is_some()
     }
 }
 
@@ -335,6 +245,3 @@ impl IndexMut<NodeIndex> for Links {
         &mut self.all[node.at()]
     }
 }
-
-/// The maximum size of a frame, including its header.
-pub const FRAME_BYTES_MAX: usize = PIECE_BYTES_MAX + HEADER_BYTES;

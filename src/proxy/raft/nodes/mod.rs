@@ -5,6 +5,7 @@
 pub(super) mod addresses;
 pub(super) mod arrivals;
 pub(super) mod catalog_sync;
+mod frame_reader;
 pub(super) mod isolation;
 pub(super) mod link;
 pub(super) mod memory;
@@ -34,7 +35,7 @@ use crate::protocol::internal::frame::{
     FrameError, Kind, NodeStatus, PREAMBLE, RawFrame, Refusal, ReplyHead, put_message, split_frame, split_numbered,
 };
 use crate::topology::{Catalog, CatalogError, ClusterId, Incarnation, Level, NodeName, Release, Revision};
-use link::{FRAME_BYTES_MAX, Link, Stage};
+use link::{Link, Stage};
 use report::Reporter;
 use reverts::Verdict;
 
@@ -314,7 +315,7 @@ impl Frontend<RaftShards> {
             return;
         }
         self.backend.links[node].health.heard_anything(self.env.now());
-        let mut kept = self.backend.links[node].take_input();
+        let mut kept = self.backend.links[node].reader.take_input();
         let taken = if kept.is_empty() {
             self.take_frames(node, bytes)
         } else {
@@ -329,7 +330,6 @@ impl Frontend<RaftShards> {
                     kept.drain(..taken);
                     kept
                 };
-                debug_assert!(rest.len() < FRAME_BYTES_MAX);
                 let link = &mut self.backend.links[node];
                 if rest.len() > LONG_FRAME_BYTES {
                     link.health.heard(self.env.now());
@@ -337,7 +337,7 @@ impl Frontend<RaftShards> {
                 if !rest.is_empty() {
                     link.flow.note_received(self.env.now());
                 }
-                link.keep_input(rest);
+                link.reader.keep_input(rest);
             }
             Err(reason) => self.give_up_link(node, &reason),
         }
@@ -346,7 +346,7 @@ impl Frontend<RaftShards> {
     fn take_frames(&mut self, node: NodeIndex, buffer: &[u8]) -> Result<usize, LinkError> {
         let mut taken = 0;
         let mut has_response = false;
-        if let Some(frame) = self.backend.links[node].continue_fragment(buffer) {
+        if let Some(frame) = self.backend.links[node].reader.continue_fragment(buffer) {
             taken = frame.consumed;
             has_response = true;
             self.take_frame(node, frame)?;
@@ -357,7 +357,7 @@ impl Frontend<RaftShards> {
             self.take_frame(node, frame)?;
         }
         if buffer.len() - taken > LONG_FRAME_BYTES
-            && let Some(frame) = self.backend.links[node].begin_fragment(&buffer[taken..])
+            && let Some(frame) = self.backend.links[node].reader.begin_fragment(&buffer[taken..])
         {
             taken = buffer.len();
             has_response = true;
@@ -372,7 +372,7 @@ impl Frontend<RaftShards> {
 
     #[inline(always)]
     fn take_frame(&mut self, node: NodeIndex, frame: RawFrame<'_>) -> Result<(), LinkError> {
-        if frame.kind.is_urgent() || (!frame.more && !self.backend.links[node].is_cut()) {
+        if frame.kind.is_urgent() || (!frame.more && !self.backend.links[node].reader.is_within_message()) {
             return self.take_message(node, frame.kind, frame.payload, None);
         }
         self.take_fragment(node, frame)
@@ -381,10 +381,10 @@ impl Frontend<RaftShards> {
     fn take_fragment(&mut self, node: NodeIndex, frame: RawFrame<'_>) -> Result<(), LinkError> {
         let link = &mut self.backend.links[node];
         link.flow.note_received(self.env.now());
-        let whole = link.gather(frame, self.env.settings().limits.reply_bytes_max)?;
+        let whole = link.reader.gather(frame, self.env.settings().limits.reply_bytes_max)?;
         self.review_arriving_reply(node);
         let Some(whole) = whole else { return Ok(()) };
-        if let Some(bytes) = self.backend.links[node].take_skipped() {
+        if let Some(bytes) = self.backend.links[node].reader.take_skipped() {
             self.take_skipped_reply(node, ReplyHead::decode(&whole)?.0, bytes);
             return Ok(());
         }
