@@ -11,7 +11,7 @@ use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::scheduler::leaders::Leaders;
 use crate::scheduler::suspects::{Cause, Suspect};
-use crate::topology::balance::{Candidate, Unfit};
+use crate::topology::balance::Unfit;
 use crate::topology::{Catalog, NodeName, ShardId};
 
 const UNDER_WAY_MAX: usize = 16;
@@ -52,12 +52,12 @@ impl Suspicion {
     }
 }
 
-/// How well a node is suited to lead in place of a suspect, best first. `None` if it must not.
-fn rank(candidate: &Candidate) -> Option<u8> {
-    match candidate.unfit {
-        None if candidate.weight > 0 => Some(0),
+/// How well a node with this fault and weight is suited to lead in place of a suspect, best first. `None` if it must not.
+fn rank(fault: Option<Unfit>, weight: u32) -> Option<u8> {
+    match fault {
+        None if weight > 0 => Some(0),
         Some(Unfit::OutsideLeaderZones) if planted::is(Bug::DrainObeysZones) => None,
-        None | Some(Unfit::OutsideLeaderZones | Unfit::CatchingUp) => Some(1 + u8::from(candidate.weight == 0)),
+        None | Some(Unfit::OutsideLeaderZones | Unfit::CatchingUp) => Some(1 + u8::from(weight == 0)),
         Some(_) => None,
     }
 }
@@ -138,10 +138,10 @@ impl Drain {
             let leading = leaders.situation.shards.iter().filter(|it| it.leader == Some(node)).count();
             let coming = self.under_way.values().filter(|(transfer, _)| transfer.to == *name).count();
             let candidate = &leaders.situation.candidates[node];
-            let is_healthy = matches!(leaders.faults[node], None | Some(Unfit::CatchingUp));
-            let is_only_leaving = candidate.unfit == Some(Unfit::Leaving) && is_healthy;
-            let rank = if is_leaving && is_only_leaving { u8::MAX } else { rank(candidate)? };
-            Some((is_leaving, is_shunned, rank, leading + coming, node))
+            // That the whole node is leaving is no fault in a last resort, but it may hide one.
+            let is_node_leaving = is_leaving && candidate.unfit == Some(Unfit::Leaving);
+            let fault = if is_node_leaving { leaders.faults[node] } else { candidate.unfit };
+            Some((is_leaving, is_shunned, is_node_leaving, rank(fault, candidate.weight)?, leading + coming, node))
         };
         let (.., to) = led.successors.iter().filter_map(rate).min()?;
         let (replica, leader) = leaders.place(catalog, number, to)?;
@@ -202,7 +202,8 @@ impl CatalogHandover {
         }
         let able =
             leaders.nodes.iter().zip(&leaders.situation.candidates).filter(|(node, _)| successors.contains(node));
-        let (_, to) = able.filter_map(|(node, candidate)| Some((rank(candidate)?, node))).min()?;
+        let (_, to) =
+            able.filter_map(|(node, candidate)| Some((rank(candidate.unfit, candidate.weight)?, node))).min()?;
         self.last = Some(now);
         self.suspicion.since.clear();
         Some(to)
