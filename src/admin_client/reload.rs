@@ -50,25 +50,44 @@ pub enum FileStanding {
 #[derive(Clone, Debug, Default)]
 pub struct FileTrouble(Arc<Mutex<Troubles>>);
 
+/// Why a process's file is not in effect, with the text for operators.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FileProblem {
+    /// The edit is retried, and may still be accepted.
+    Waiting(String),
+    /// An operator has to change the file.
+    Refused(String),
+}
+
 #[derive(Debug, Default)]
 struct Troubles {
     /// The problem of an edit, with the file version that it applies to.
-    of_edit: Option<(u64, String)>,
+    of_edit: Option<(u64, FileProblem)>,
     /// Why the process could not start again with its file.
     outdated: Option<String>,
 }
 
 impl FileTrouble {
-    /// The reason, given the accepted version. A problem with a file that is older than that version no longer matters.
-    pub fn reason(&self, accepted: u64) -> Option<String> {
+    /// The problem, given the accepted version. A problem with a file that is older than that version no longer matters.
+    pub fn problem(&self, accepted: u64) -> Option<FileProblem> {
         let troubles = lock(&self.0);
         let of_edit = troubles.of_edit.as_ref().filter(|(version, _)| *version >= accepted);
-        troubles.outdated.clone().or_else(|| of_edit.map(|(_, reason)| reason.clone()))
+        troubles.outdated.clone().map(FileProblem::Refused).or_else(|| of_edit.map(|(_, problem)| problem.clone()))
     }
 
-    /// Sets or clears the problem, with the file version that it applies to.
-    pub fn set(&self, trouble: Option<(u64, String)>) {
-        lock(&self.0).of_edit = trouble;
+    /// The text of the [problem](Self::problem).
+    pub fn reason(&self, accepted: u64) -> Option<String> {
+        let (FileProblem::Waiting(reason) | FileProblem::Refused(reason)) = self.problem(accepted)?;
+        Some(reason)
+    }
+
+    /// Sets a refusal, with the file version that it applies to, or clears the problem.
+    pub fn set(&self, refusal: Option<(u64, String)>) {
+        lock(&self.0).of_edit = refusal.map(|(version, reason)| (version, FileProblem::Refused(reason)));
+    }
+
+    fn set_waiting(&self, version: u64, reason: String) {
+        lock(&self.0).of_edit = Some((version, FileProblem::Waiting(reason)));
     }
 
     /// Sets the result of [`outdated`]. Returns whether it has changed.
@@ -292,7 +311,7 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
                         if self.last_trouble.as_ref() != Some(&trouble) {
                             tracing::warn!(version = config.version, "{} {trouble}", self.path);
                             let reason = format!("version {} {trouble}", config.version);
-                            self.trouble.set(Some((config.version, reason)));
+                            self.trouble.set_waiting(config.version, reason);
                             self.last_trouble = Some(trouble);
                         }
                         return false;
@@ -392,5 +411,16 @@ mod tests {
             assert!(reload.advance().await);
             assert_eq!(reload.trouble.reason(4).is_some(), is_trouble, "version {version}");
         }
+    }
+
+    #[test]
+    fn the_kind_of_a_problem_does_not_depend_on_its_text() {
+        let trouble = FileTrouble::default();
+        let text = || "the name `it is waiting here` is invalid".to_owned();
+        trouble.set(Some((2, text())));
+        assert_eq!(trouble.problem(1), Some(FileProblem::Refused(text())));
+        trouble.set_waiting(2, text());
+        assert_eq!(trouble.problem(1), Some(FileProblem::Waiting(text())));
+        assert_eq!(trouble.problem(3), None);
     }
 }

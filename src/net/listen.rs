@@ -1,4 +1,5 @@
-//! Lets several threads accept connections on one port, each with its own socket (`SO_REUSEPORT`), or on one Unix socket.
+//! Opens listening sockets. Several threads can accept connections on one port, each with its own socket (`SO_REUSEPORT`),
+//! or on one Unix socket.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
@@ -11,7 +12,7 @@ use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 const BACKLOG: i32 = 4096;
 
 /// `[::]` means all addresses, so it becomes `0.0.0.0` on a kernel without IPv6. One setting then serves every machine.
-pub fn supported_address(address: SocketAddr) -> SocketAddr {
+fn supported_address(address: SocketAddr) -> SocketAddr {
     let is_unsupported = |error: io::Error| error.raw_os_error() == Some(libc::EAFNOSUPPORT);
     if address.ip() == Ipv6Addr::UNSPECIFIED && Socket::new(Domain::IPV6, Type::STREAM, None).is_err_and(is_unsupported)
     {
@@ -20,10 +21,15 @@ pub fn supported_address(address: SocketAddr) -> SocketAddr {
     address
 }
 
+/// Opens one nonblocking listener, which shares its port with no other.
+pub fn listen_single(address: SocketAddr) -> io::Result<TcpListener> {
+    bind(supported_address(address), false)
+}
+
 /// Opens `count` listeners on one address. Port 0 picks a free port. Also returns the bound address.
 pub fn listen(address: SocketAddr, count: usize) -> io::Result<(SocketAddr, Vec<TcpListener>)> {
     // `SO_REUSEPORT` would also share the port with another process. Binding without it first detects that.
-    let first = bind(supported_address(address), false)?;
+    let first = listen_single(address)?;
     Ok((first.local_addr()?, several(first, count)?))
 }
 

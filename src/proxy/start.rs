@@ -18,7 +18,7 @@ use super::links::{BackendLinks, Upstreams};
 use super::metrics::ProxyMetrics;
 use super::worker::{self, Listener, Mail, Postbox, WorkerOptions, postbox};
 use super::{load_reports, raft, redis};
-use crate::admin_client::reload::{Reload, watch_reach};
+use crate::admin_client::reload::{FileProblem, Reload, watch_reach};
 use crate::cluster_view::accepted::AcceptedFile;
 use crate::cluster_view::admin::{self, LostLines};
 use crate::cluster_view::follow::Follow;
@@ -34,7 +34,7 @@ use crate::frontend::stats::metrics::WorkerStats;
 use crate::frontend::stats::process::Process;
 use crate::frontend::{ClientProtocol, OrderLimit, PortRole};
 use crate::frontend::{Parameters, Preset, ServerState, ServerStats, Settings, Shared};
-use crate::net::listen::{listen, listen_unix, supported_address};
+use crate::net::listen::{listen, listen_single, listen_unix};
 use crate::net::tls::{Keyring, TlsCredentials};
 use crate::net::{Clock, Entropy, descriptors};
 use crate::protocol::internal::frame::ReadLevel;
@@ -260,8 +260,8 @@ impl Proxy {
     }
 
     /// Why its file is not the accepted one, if it is not.
-    pub fn file_trouble(&self) -> Option<String> {
-        self.process.file_trouble()
+    pub fn file_problem(&self) -> Option<FileProblem> {
+        self.process.file_problem()
     }
 
     /// Waits until the cluster requires credentials that this proxy lacks. It cannot serve any client then.
@@ -457,8 +457,7 @@ impl Listening {
 }
 
 pub(super) fn listen_for_admin(address: SocketAddr) -> Result<TcpListener, ProxyError> {
-    let listener = TcpListener::bind(supported_address(address)).and_then(|l| l.set_nonblocking(true).map(|()| l));
-    listener.map_err(|error| refused("--admin-listen", address, &error))
+    listen_single(address).map_err(|error| refused("--admin-listen", address, &error))
 }
 
 fn lack(credentials: &TlsCredentials) -> Option<ProxyError> {

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::super::operator::{Operator, OperatorConnection, OperatorError, Target};
-use super::{ASK_INTERVAL, Exporter, NO_LEADER};
+use super::{ASK_INTERVAL, CutError, Exporter};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::protocol::internal::export::{ExportAnswer, ExportContents, ExportPlan, ExportRequest};
 use crate::protocol::reports::verification::MarkId;
@@ -65,12 +65,12 @@ enum CutStep {
 
 impl MarkCut {
     /// Makes one attempt at a cut.
-    pub async fn make(exporter: &Exporter, may_skip: bool) -> Result<Self, String> {
+    pub async fn make(exporter: &Exporter, may_skip: bool) -> Result<Self, CutError> {
         let (catalog, nodes, mut leaders) = find_leaders(exporter).await?;
         let leaderless = catalog.data_shards().iter().filter(|shard| leaders.iter().all(|it| it.shard != shard.id));
         let skipped = Vec::from_iter(leaderless.map(|shard| (shard.id, shard.name.clone())));
         if let Some((_, name)) = skipped.first().filter(|_| !may_skip || leaders.is_empty()) {
-            return Err(format!("shard {name} {NO_LEADER}"));
+            return Err(CutError::NoLeader(name.clone()));
         }
         let Exporter { dialect, modules, functions_only, .. } = *exporter;
         let plan = ExportPlan { dialect, modules, spread: catalog.spread, functions_only };
@@ -124,7 +124,7 @@ impl MarkCut {
     }
 
     /// Runs one step on all leaders, and waits until each has answered or failed.
-    async fn step(&self, leaders: &mut Vec<Leader>, step: CutStep) -> Result<(), String> {
+    async fn step(&self, leaders: &mut Vec<Leader>, step: CutStep) -> Result<(), CutError> {
         let (mut steps, operator, id) = (JoinSet::new(), Arc::new(self.operator.clone()), self.id);
         for mut leader in leaders.drain(..) {
             let (operator, skipped) = (Arc::clone(&operator), Vec::from_iter(self.skipped.iter().map(|it| it.0)));
@@ -133,14 +133,14 @@ impl MarkCut {
         let (outcomes, back): (Vec<_>, Vec<_>) = steps.join_all().await.into_iter().unzip();
         *leaders = back;
         leaders.compact_sort_by_key(|leader| leader.shard);
-        outcomes.into_iter().collect::<Result<(), OperatorError>>().map_err(|error| error.to_string())
+        outcomes.into_iter().collect::<Result<(), OperatorError>>().map_err(CutError::Node)
     }
 
-    fn has_each_slot_once(&self) -> Result<(), String> {
+    fn has_each_slot_once(&self) -> Result<(), CutError> {
         let mut owners = vec![0_u32; SLOT_COUNT];
         self.shards.iter().flat_map(|shard| &shard.contents.slots).for_each(|slot| owners[slot.index()] += 1);
         match owners.iter().position(|owners| *owners > 1 || *owners == 0 && self.skipped.is_empty()) {
-            Some(slot) => Err(format!("{} shards serve slot {slot}", owners[slot])),
+            Some(slot) => Err(CutError::SlotOwners { slot, owners: owners[slot] }),
             None => Ok(()),
         }
     }
@@ -198,16 +198,17 @@ async fn ask(
 }
 
 /// The newest catalog, the nodes that answer, and the leaders.
-async fn find_leaders(exporter: &Exporter) -> Result<(Catalog, Vec<Target>, Vec<Leader>), String> {
+async fn find_leaders(exporter: &Exporter) -> Result<(Catalog, Vec<Target>, Vec<Leader>), CutError> {
     let Exporter { operator, targets, .. } = exporter;
     let answers = operator.ask_all_within(targets, &ControlRequest::Catalog, NODE_TIMEOUT).await;
-    let problem = answers.iter().find_map(|answer| answer.as_ref().err()).map(ToString::to_string);
+    let (answers, failures): (Vec<_>, Vec<_>) = answers.into_iter().partition(Result::is_ok);
+    let problem = failures.into_iter().find_map(Result::err);
     let catalogs = answers.into_iter().filter_map(|answer| match answer {
         Ok(ControlReply::Catalog(catalog)) => catalog,
         _ => None,
     });
     let catalog = catalogs.max_by_key(|catalog| catalog.revision);
-    let catalog = catalog.ok_or_else(|| problem.unwrap_or_else(|| "there is no cluster yet".to_owned()))?;
+    let catalog = catalog.ok_or_else(|| problem.map_or(CutError::NoCluster, CutError::Node))?;
     let known = |node| targets.iter().find(|target| target.node == node).cloned();
     let all = catalog
         .nodes

@@ -32,13 +32,27 @@ const TRY_INTERVAL: Duration = Duration::from_millis(500);
 const KEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// No shard is skipped before it has had this long to elect a leader.
 const ELECTION_MAX: Duration = Duration::from_secs(2);
-const NO_LEADER: &str = "has no leader";
+
+/// Why an attempt at a consistent cut has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum CutError {
+    #[error("there is no cluster yet")]
+    NoCluster,
+    #[error("shard {0} has no leader")]
+    NoLeader(ShardName),
+    /// A node did not answer, or refused a step.
+    #[error("{0}")]
+    Node(OperatorError),
+    /// A slot is between two shards.
+    #[error("{owners} shards serve slot {slot}")]
+    SlotOwners { slot: usize, owners: u32 },
+}
 
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
     /// No consistent cut was reached before the timeout.
     #[error("the cluster cannot be exported now: {0}")]
-    NoCut(String),
+    NoCut(CutError),
     /// A node failed while it was read.
     #[error("the export was interrupted: {0}")]
     Node(OperatorError),
@@ -48,7 +62,7 @@ pub enum ExportError {
 
 impl ExportError {
     pub fn lacks_leader(&self) -> bool {
-        matches!(self, Self::NoCut(reason) if reason.ends_with(NO_LEADER))
+        matches!(self, Self::NoCut(CutError::NoLeader(_)))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The flags for serving clients, which `proxy` and `dev` share.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -12,7 +12,7 @@ use super::memcached::MemcachedFlags;
 use crate::cli::args::{listen_address, read_level};
 use crate::frontend::routing::masters::SentinelMaster;
 use crate::frontend::{ClientProtocol, OrderLimit, Preset};
-use crate::net::listen::supported_address;
+use crate::net::listen::listen_single;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::prose::os_reason;
@@ -83,11 +83,7 @@ impl ClientFlags {
     /// Fails if one of the addresses cannot be listened on.
     pub fn check_addresses(&self) -> Result<(), ProxyError> {
         for (flag, address) in self.addresses() {
-            TcpListener::bind(supported_address(address)).map_err(|error| ProxyError::Listen {
-                flag,
-                address,
-                reason: os_reason(&error),
-            })?;
+            listen_single(address).map_err(|error| ProxyError::Listen { flag, address, reason: os_reason(&error) })?;
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::command_stats::CommandTotals;
 use super::metrics::{Counter, WorkerStats};
 use super::server_stats::ServerStats;
-use crate::admin_client::reload::FileTrouble;
+use crate::admin_client::reload::{FileProblem, FileTrouble};
 use crate::cluster_view::admin::LostLines;
 use crate::cluster_view::follow::Followed;
 use crate::frontend::access::AccessControl;
@@ -147,6 +147,11 @@ impl Process {
     /// Why the file is not what the catalog accepted, if it is not.
     pub fn file_trouble(&self) -> Option<String> {
         self.file_trouble.get()?.reason(self.highest(|w| &w.config_version))
+    }
+
+    /// The same with the kind of the problem.
+    pub fn file_problem(&self) -> Option<FileProblem> {
+        self.file_trouble.get()?.problem(self.highest(|w| &w.config_version))
     }
 
     /// Whether the file on disk differs from the accepted or applied configuration.

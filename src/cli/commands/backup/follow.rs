@@ -27,7 +27,7 @@ use crate::cluster_view::admin::METRICS;
 use crate::keyspace::LineFormat;
 use crate::net::Clock;
 use crate::net::http::{self, HttpLimits, TEXT};
-use crate::net::listen::supported_address;
+use crate::net::listen::listen_single;
 use crate::protocol::prose::os_reason;
 use crate::storage::text_file::read_password;
 use crate::topology::password::PasswordHash;
@@ -117,7 +117,7 @@ fn start(text: &str) -> Result<Start, &'static str> {
 }
 
 fn listen(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(supported_address(address)).map_err(|error| {
+    listen_single(address).map_err(|error| {
         anyhow!("cannot listen on {address}: {}; choose another address with {flag}", os_reason(&error))
     })
 }
@@ -137,7 +137,6 @@ pub(super) fn attend(
     let entered = runtime.enter();
     let requests = TakeoverRequests::listen()?;
     if let Some(listener) = listener {
-        listener.set_nonblocking(true)?;
         tracing::info!(address = %listener.local_addr()?, "metrics are served");
         let metrics = Arc::clone(metrics);
         runtime.spawn(http::serve(tokio::net::TcpListener::from_std(listener)?, HTTP_LIMITS, move |request| {
@@ -205,6 +204,7 @@ pub fn mirror(args: &MirrorArgs) -> anyhow::Result<()> {
     }
     args.follow.run(FollowerKind::Mirror, args.followed.settings(), |follower, archive, metrics| {
         let listener = listen(args.listen, "--listen")?;
+        listener.set_nonblocking(false)?;
         let address = listener.local_addr()?;
         let mirror = Arc::new(Mirror::new(archive.clone(), options, Arc::clone(metrics)));
         let accepting = Arc::clone(&mirror);

@@ -18,7 +18,7 @@ use crate::dashboard::web::routes::Site;
 use crate::dashboard::web::runbooks::Manual;
 use crate::net::Entropy;
 use crate::net::http::{self, HttpLimits};
-use crate::net::listen::supported_address;
+use crate::net::listen::listen_single;
 use crate::protocol::prose::os_reason;
 use crate::status::cluster_files::ClusterFiles;
 use crate::topology::password::masked;
@@ -42,7 +42,7 @@ pub struct DashboardArgs {
 /// `name` is the subcommand as typed, which scripts look for in the first line of output.
 pub async fn run(name: &str, args: &DashboardArgs, manual: Manual) -> anyhow::Result<()> {
     let poller = ClusterPoller::new(name, args.files.clone())?;
-    let listening = TcpListener::bind(supported_address(args.listen)).await;
+    let listening = listen_single(args.listen).and_then(TcpListener::from_std);
     let listener = listening.map_err(|error| {
         anyhow!("cannot listen on {}: {}; choose another address with --listen", args.listen, os_reason(&error))
     })?;

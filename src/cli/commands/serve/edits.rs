@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::admin_client::reload::FileProblem;
 use crate::cli::announce;
 use crate::protocol::prose::count_of;
 use crate::proxy::Proxy;
@@ -25,7 +26,7 @@ pub async fn first_catalog(proxy: &Proxy) -> Option<Arc<Catalog>> {
 
 /// Prints a line for each edit that is accepted or refused, and one when its slots have moved.
 pub async fn report(proxy: &Proxy, mut known: Option<Arc<Catalog>>) -> Infallible {
-    let mut trouble = None;
+    let mut problem = None;
     let mut is_moving = false;
     loop {
         if let Some(catalog) = proxy.catalog() {
@@ -42,9 +43,14 @@ pub async fn report(proxy: &Proxy, mut known: Option<Arc<Catalog>>) -> Infallibl
                 announce(format!("The move is done: the keys are in {}\n", count_of(shards, "shard")));
             }
         }
-        let before = std::mem::replace(&mut trouble, proxy.file_trouble());
-        if let Some(reason) = trouble.as_ref().filter(|_| trouble != before) {
-            let verdict = if reason.contains(" is waiting ") { "Not applied yet" } else { "Refused the edit" };
+        let before = std::mem::replace(&mut problem, proxy.file_problem());
+        if problem != before
+            && let Some(problem) = &problem
+        {
+            let (verdict, reason) = match problem {
+                FileProblem::Waiting(reason) => ("Not applied yet", reason),
+                FileProblem::Refused(reason) => ("Refused the edit", reason),
+            };
             announce(format!("{verdict}: {}\n", reason.lines().next().unwrap_or_default()));
         }
         tokio::time::sleep(POLL_EVERY).await;

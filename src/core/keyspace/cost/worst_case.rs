@@ -11,7 +11,7 @@ use crate::keyspace::commands::arguments::index_range;
 use crate::keyspace::commands::{bloom, geo, json, sorted_sets, streams};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{Bloom, Collection, Json, List, SortedSet, Stream, Value};
-use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Cost};
+use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Cost, Work};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::topology::Database;
@@ -20,6 +20,26 @@ use crate::topology::Database;
 const PROBED_MAX: usize = 256;
 /// The most that the length of a pattern multiplies the cost of matching a key.
 const PATTERN_FACTOR_MAX: u64 = 256;
+
+/// How a command combines sets or sorted sets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SetOperation {
+    Union,
+    Intersection,
+    Difference,
+}
+
+impl SetOperation {
+    fn of(spec: &CommandSpec) -> Option<Self> {
+        match spec.name {
+            "sinter" | "sintercard" | "sinterstore" | "zinter" | "zintercard" | "zinterstore" => {
+                Some(Self::Intersection)
+            }
+            "sdiff" | "sdiffstore" | "zdiff" | "zdiffstore" => Some(Self::Difference),
+            _ => (spec.cost() == Cost::Combines).then_some(Self::Union),
+        }
+    }
+}
 
 pub const fn of_bytes(bytes: usize) -> u64 {
     meter::of_bytes(bytes) as u64
@@ -35,8 +55,18 @@ fn of_all(value: &Value, each: u64) -> u64 {
 }
 
 /// The cost of rebuilding all values that a command names.
-pub fn of_contents(store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
+fn of_contents(store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
     Command { store, database, spec, args }.values().flatten().map(|value| of_all(value, BUILD_STEPS)).sum()
+}
+
+/// What a command costs in addition if some of its keys are copies from other shards, of `guest_bytes` in all.
+pub fn of_hosting(store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>, guest_bytes: u64) -> u64 {
+    match (spec.work(), SetOperation::of(spec)) {
+        (Work::Unites, _) => guest_bytes / ITEM_STEPS,
+        // The smallest operand bounds the work and the result.
+        (_, Some(SetOperation::Intersection)) => guest_bytes * ITEM_STEPS.max(args.len() as u64),
+        _ => guest_bytes * ITEM_STEPS + of_contents(store, database, spec, args),
+    }
 }
 
 pub fn of_command(store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
@@ -190,15 +220,13 @@ impl<'a> Command<'a> {
     }
 
     fn combines(self) -> Option<u64> {
-        let (name, skipped) = (&self.spec.name[1..], usize::from(self.spec.is_write()));
+        let skipped = usize::from(self.spec.is_write());
         let inputs = || self.values().skip(skipped);
         let each = BUILD_STEPS + SEARCH_STEPS * inputs().count() as u64;
-        if name.starts_with("inter") {
-            inputs().map(|input| input.map_or(0, |value| of_all(value, each))).min()
-        } else if name.starts_with("diff") {
-            inputs().next()?.map(|first| of_all(first, each))
-        } else {
-            Some(inputs().flatten().map(|value| of_all(value, BUILD_STEPS)).sum())
+        match SetOperation::of(self.spec)? {
+            SetOperation::Intersection => inputs().map(|input| input.map_or(0, |value| of_all(value, each))).min(),
+            SetOperation::Difference => inputs().next()?.map(|first| of_all(first, each)),
+            SetOperation::Union => Some(inputs().flatten().map(|value| of_all(value, BUILD_STEPS)).sum()),
         }
     }
 }

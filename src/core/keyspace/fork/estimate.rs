@@ -402,13 +402,7 @@ impl<'a> Estimate<'a> {
                 RequestBody::Command(request).any_command(spans, |args| {
                     self.add_command(selection.database, args);
                     let Ok(spec) = resolve(args) else { return true };
-                    let guest_bytes = guests.len() as u64;
-                    self.add(match spec.name {
-                        "pfcount" | "pfmerge" => guest_bytes / ITEM_STEPS,
-                        // The smallest operand bounds the work and the result.
-                        name if name[1..].starts_with("inter") => guest_bytes * ITEM_STEPS.max(args.len() as u64),
-                        _ => guest_bytes * ITEM_STEPS + worst_case::of_contents(store, selection.database, spec, args),
-                    });
+                    self.add(worst_case::of_hosting(store, selection.database, spec, args, guests.len() as u64));
                     true
                 });
             }

@@ -21,12 +21,42 @@ wire_struct! {
     }
 }
 
+/// The limits on a serialized copy.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LendLimits {
+    /// What the operation allows.
+    pub bytes_max: usize,
+    /// What the request's working memory allows.
+    pub affordable_bytes: usize,
+}
+
+/// The limit that has stopped a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LendError {
+    /// The operation's own limit. The size is approximate, and at least that limit.
+    TooLong { bytes: u64 },
+    /// The working memory. With more of it, the copy may succeed.
+    LacksMemory,
+}
+
 impl Store {
+    /// Serializes a key's value within both limits. If it seems to exceed both, the operation's own limit is reported, because the
+    /// coordinator may then do without a copy.
+    pub(super) fn lend(&self, key: FullKey<'_>, record: &Record, limits: LendLimits) -> Result<Vec<u8>, LendError> {
+        let LendLimits { bytes_max, affordable_bytes } = limits;
+        // A limit of zero would lend an empty string.
+        let affordable_bytes = affordable_bytes.max(1);
+        if affordable_bytes < bytes_max && record.value.heap_bytes() <= bytes_max {
+            return self.serialize(key, record, affordable_bytes).map_err(|_| LendError::LacksMemory);
+        }
+        self.serialize(key, record, bytes_max.min(affordable_bytes)).map_err(|bytes| LendError::TooLong { bytes })
+    }
+
     /// Serializes a key's value. If `bytes_max` is zero, an empty string stands in for it.
     ///
     /// # Errors
     /// The value's approximate size, if it exceeds `bytes_max`.
-    pub(super) fn lend(&self, key: FullKey<'_>, record: &Record, bytes_max: usize) -> Result<Vec<u8>, u64> {
+    pub(super) fn serialize(&self, key: FullKey<'_>, record: &Record, bytes_max: usize) -> Result<Vec<u8>, u64> {
         let any = Value::String(Text::plain(b""));
         let value = if bytes_max == 0 { &any } else { &record.value };
         if value.stream_bytes_min() > bytes_max as u64 {

@@ -1,5 +1,6 @@
 //! The prepare phase: what each operation does on the [scratch copy](super::scratch) of the locked slots, and what it answers.
 
+use super::lent::{LendError, LendLimits};
 use super::scan::ScanStreak;
 use crate::keyspace::Apply;
 use crate::keyspace::apply::bounds::memory::lacked_memory;
@@ -37,7 +38,6 @@ impl Apply<'_> {
     ) -> Result<(), OperationAnswer<'static>> {
         let room = TRAVEL_BYTES_MAX.saturating_sub(answers.len());
         let affordable_bytes = self.scope.work.traveling_bytes();
-        // Serializing stops at the working memory. That is the cause if the size is within the operation's own limit.
         let lacks_memory = Err(OperationAnswer::Exceeds { limit: Excess::Memory });
         let (mut reply, mut changes, mut spans) = (Vec::new(), Vec::new(), Vec::new());
         let answer = match operation {
@@ -47,8 +47,8 @@ impl Apply<'_> {
             }
             Operation::LendDatabase { database } => match self.lend_database(database, affordable_bytes, &mut reply) {
                 Ok(()) => OperationAnswer::Lent { value: &reply },
-                Err(bytes) if bytes == affordable_bytes as u64 => return lacks_memory,
-                Err(bytes) => OperationAnswer::TooLong { bytes },
+                Err(LendError::LacksMemory) => return lacks_memory,
+                Err(LendError::TooLong { bytes }) => OperationAnswer::TooLong { bytes },
             },
             Operation::PutDatabase { .. } => {
                 self.operate(operation, &mut reply);
@@ -71,11 +71,11 @@ impl Apply<'_> {
                 if let Some(record) = record.filter(|_| bytes_max > 0) {
                     self.eviction.note_read(&self.store, database, record, self.log_time(), false);
                 }
-                let serialized_max = affordable_bytes.max(1).min(bytes_max as usize);
-                match record.map(|record| self.lend(key, record, serialized_max)) {
+                let limits = LendLimits { bytes_max: bytes_max as usize, affordable_bytes };
+                match record.map(|record| self.lend(key, record, limits)) {
                     None => OperationAnswer::Nothing,
-                    Some(Err(bytes)) if bytes <= bytes_max.into() => return lacks_memory,
-                    Some(Err(bytes)) => OperationAnswer::TooLong { bytes },
+                    Some(Err(LendError::LacksMemory)) => return lacks_memory,
+                    Some(Err(LendError::TooLong { bytes })) => OperationAnswer::TooLong { bytes },
                     Some(Ok(value)) => {
                         reply = value;
                         OperationAnswer::Lent { value: &reply }
@@ -86,8 +86,8 @@ impl Apply<'_> {
                 let command = Operation::Command { selection, resp3, seed, request };
                 match self.host(command, &keys_of(request, selection, &mut spans), guests, &mut reply, &mut changes) {
                     Ok(()) => OperationAnswer::Hosted { reply: &reply, changes: &changes },
-                    Err(bytes) if bytes <= TRAVEL_BYTES_MAX as u64 => return lacks_memory,
-                    Err(bytes) => OperationAnswer::TooLong { bytes },
+                    Err(LendError::LacksMemory) => return lacks_memory,
+                    Err(LendError::TooLong { bytes }) => OperationAnswer::TooLong { bytes },
                 }
             }
             Operation::Survey { selection, resp3, seed, request } => {
@@ -134,10 +134,9 @@ impl Apply<'_> {
         guests: &[u8],
         reply: &mut Vec<u8>,
         changes: &mut Vec<u8>,
-    ) -> Result<(), u64> {
+    ) -> Result<(), LendError> {
         let slots: Vec<Slot> = keys.iter().map(|key| key.slot()).collect();
-        // A limit of zero would lend an empty string.
-        let bytes_max = self.scope.work.traveling_bytes().clamp(1, TRAVEL_BYTES_MAX);
+        let limits = LendLimits { bytes_max: TRAVEL_BYTES_MAX, affordable_bytes: self.scope.work.traveling_bytes() };
         self.dry_run(&slots, |it| {
             // Guest keys inherit the expiry holds of the host's slots.
             let mut empty = SlotData::default();
@@ -156,7 +155,7 @@ impl Apply<'_> {
             it.state.set_recording(Recording::default());
             for (changed, _) in keys.iter().zip(before).filter(|(key, before)| version(it, key) != *before) {
                 let FullKey { database, bytes: key } = *changed;
-                match it.record(*changed).map(|record| it.lend(*changed, record, bytes_max)).transpose()? {
+                match it.record(*changed).map(|record| it.lend(*changed, record, limits)).transpose()? {
                     Some(value) => Operation::Put { database, key, value: &value }.put(changes),
                     None => Operation::Remove { database, key }.put(changes),
                 }

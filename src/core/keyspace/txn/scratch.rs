@@ -500,7 +500,7 @@ impl Prepared {
         Some(if bytes > 8 * bytes_max || record.value.is_head() {
             Err(bytes as u64)
         } else {
-            state.lend(key, record, bytes_max)
+            state.serialize(key, record, bytes_max)
         })
     }
 

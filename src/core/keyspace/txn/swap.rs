@@ -4,6 +4,7 @@
 //! A copy is an `Origin`, followed by a `LentKey` for each key.
 
 use super::commands::{PendingReply, TxnCall};
+use super::lent::LendError;
 use super::parts::{Halt, Purpose};
 use crate::keyspace::call::origin::Origin;
 use crate::keyspace::call::replace::SWAPPED_KEYS_MAX;
@@ -35,17 +36,15 @@ wire_struct! {
 
 impl Store {
     /// Serializes a whole database into the empty buffer `copy`.
-    ///
-    /// # Errors
-    /// A lower bound on the size of a copy that would be too large.
     pub(super) fn lend_database(
         &self,
         database: Database,
         affordable_bytes: usize,
         copy: &mut Vec<u8>,
-    ) -> Result<(), u64> {
+    ) -> Result<(), LendError> {
+        let too_long = LendError::TooLong { bytes: COPY_BYTES_MAX as u64 };
         if self.keys_of(database).all > SWAPPED_KEYS_MAX {
-            return Err(COPY_BYTES_MAX as u64);
+            return Err(too_long);
         }
         let bytes_max = COPY_BYTES_MAX.min(affordable_bytes);
         let (contents, mut stream) = (self.contents(database), Vec::new());
@@ -58,7 +57,7 @@ impl Store {
             LentKey { key, expire_at, form, size, stream: &stream }.put(copy);
             if rest.is_some() || copy.len() > bytes_max {
                 copy.clear();
-                return Err(bytes_max as u64);
+                return Err(if affordable_bytes <= COPY_BYTES_MAX { LendError::LacksMemory } else { too_long });
             }
         }
         Ok(())

@@ -17,7 +17,7 @@ use super::{Server, watchdog};
 use crate::admin_client::reload::Reload;
 use crate::cluster_view::admin::{self, LostLines};
 use crate::net::cgroup::machine_memory_bytes;
-use crate::net::listen::supported_address;
+use crate::net::listen::listen_single;
 use crate::net::tls::Keyring;
 use crate::net::{Allocator, Clock, Entropy, descriptors, spawn_local};
 use crate::node::TICK;
@@ -354,7 +354,7 @@ fn check_access(options: &NodeOptions, catalog: Option<&Catalog>) -> Result<(), 
 async fn listen(name: &NodeName, addr: &str) -> Result<TcpListener, NodeError> {
     let listen = |error| NodeError::Listen { name: name.clone(), addr: addr.to_owned(), error };
     match addr.parse() {
-        Ok(address) => TcpListener::bind(supported_address(address)).await.map_err(listen),
+        Ok(address) => listen_single(address).and_then(TcpListener::from_std).map_err(listen),
         Err(_) => TcpListener::bind(addr).await.map_err(listen),
     }
 }
