@@ -29,8 +29,7 @@ jobs:
         with:
           path: |
             /usr/local/cargo/registry
-            target/debug
-            target/tools
+            ~/.cache/pontoon/target
           key: gate-1.95-${{ hashFiles('Cargo.*', '.cargo/*', '.ci/*') }}
       - run: .ci/run
 
