@@ -18,6 +18,10 @@ DOWNTIME = 6
 OVERLAP = 3
 
 
+def reaches_all_shards(port, *login):
+    return any(word[0] == ":" for word in ask(port, *login, "DBSIZE"))
+
+
 class Proxy:
     def __init__(self):
         self.port = free_port()
@@ -26,35 +30,17 @@ class Proxy:
         self.process = None
 
 
-class Pontoon:
+class Cluster:
+    """The nodes and their configuration, without users or proxies."""
+
     def __init__(self, program, processes, folder, layout):
         self.program = program
         self.processes = processes
         self.folder = folder
         self.layout = layout
         self.config = folder / "shards.toml"
+        self.nodes = {}
         self.write_config()
-        self.password = self.cli("user", "add", "shop", "--offline").strip()
-        self.cli("user", "set", "default", "off", "--offline")
-        self.nodes = {name: self.start_node(name) for name in NODES}
-        wait_until("the nodes are initialized", self.try_init)
-
-        self.proxies = [Proxy() for _ in range(3)]
-        self.balancer = Balancer(free_port(), [], checks_health=True)
-        self.sentinels = [Balancer(free_port(), []) for _ in self.proxies]
-        for balancer in [self.balancer, *self.sentinels]:
-            processes.callback(balancer.close)
-        for proxy in self.proxies:
-            self.start_proxy(proxy)
-        self.update_addresses()
-
-    def environment(self):
-        variables = {f"CLIENTS_{mode}": address(self.balancer.port) for mode in ["PLAIN", "CLUSTER", "READONLY"]}
-        variables["CLIENTS_SENTINEL"] = address(*(sentinel.port for sentinel in self.sentinels))
-        variables["CLIENTS_PASSWORD"] = self.password
-        if self.layout.announced:
-            variables["CLIENTS_ANNOUNCED"] = "1"
-        return variables
 
     def write_config(self):
         text = "version = 1\n"
@@ -82,6 +68,42 @@ class Pontoon:
     def start_node(self, name):
         return self.processes.start(name, self.command("node", "--name", name, "--data", self.folder / name))
 
+    def start_nodes(self):
+        self.nodes = {name: self.start_node(name) for name in NODES}
+        wait_until("the nodes are initialized", self.try_init)
+
+    def start_open_proxy(self, port, *flags):
+        """Returns the process of a proxy that needs no login, once it serves."""
+        command = self.command("proxy", "--workers", "1", "--listen", address(port), *flags)
+        process = self.processes.start(f"proxy-{port}", command)
+        wait_until("the proxy serves", lambda: reaches_all_shards(port))
+        return process
+
+
+class Pontoon(Cluster):
+    def __init__(self, program, processes, folder, layout):
+        super().__init__(program, processes, folder, layout)
+        self.password = self.cli("user", "add", "shop", "--offline").strip()
+        self.cli("user", "set", "default", "off", "--offline")
+        self.start_nodes()
+
+        self.proxies = [Proxy() for _ in range(3)]
+        self.balancer = Balancer(free_port(), [], checks_health=True)
+        self.sentinels = [Balancer(free_port(), []) for _ in self.proxies]
+        for balancer in [self.balancer, *self.sentinels]:
+            processes.callback(balancer.close)
+        for proxy in self.proxies:
+            self.start_proxy(proxy)
+        self.update_addresses()
+
+    def environment(self):
+        variables = {f"CLIENTS_{mode}": address(self.balancer.port) for mode in ["PLAIN", "CLUSTER", "READONLY"]}
+        variables["CLIENTS_SENTINEL"] = address(*(sentinel.port for sentinel in self.sentinels))
+        variables["CLIENTS_PASSWORD"] = self.password
+        if self.layout.announced:
+            variables["CLIENTS_ANNOUNCED"] = "1"
+        return variables
+
     def start_proxy(self, proxy):
         flags = ["--workers", "1", "--listen", address(proxy.port)]
         flags += ["--sentinel-listen", address(proxy.sentinel_port), "--sentinel-master", "agreed"]
@@ -91,7 +113,7 @@ class Pontoon:
             flags += ["--replica-listen", address(proxy.replica_port)]
         proxy.process = self.processes.start(f"proxy-{proxy.port}", self.command("proxy", *flags))
         login = f"AUTH shop {self.password}"
-        wait_until("the proxy serves", lambda: any(word[0] == ":" for word in ask(proxy.port, login, "DBSIZE")))
+        wait_until("the proxy serves", lambda: reaches_all_shards(proxy.port, login))
 
     def stop_proxy(self, proxy):
         proxy.process.terminate()
