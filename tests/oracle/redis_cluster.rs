@@ -136,6 +136,7 @@ fn islands(told: &Value) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn masters_go_through_a_third_host_where_that_is_the_only_way() {
     // Host 1 can give to host 2 alone, which has its share, and gives to host 3 in turn.
     let cluster = RedisCluster::start(&[(1, 2), (1, 2), (1, 2), (2, 3), (2, 3), (3, 4)]);
@@ -170,6 +171,7 @@ fn key_owner(key: &str) -> usize {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn each_of_two_islands_is_balanced_and_a_failover_that_does_not_come_about_stops_it() {
     let cluster = RedisCluster::start(&[(1, 2), (1, 2), (1, 2), (3, 4), (3, 4), (3, 4)]);
     let plan = cluster.balance_json(&["--dry-run"]);

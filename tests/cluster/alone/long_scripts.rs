@@ -39,6 +39,7 @@ fn scripts_with_ten_thousand_calls_on_undeclared_keys_meet_the_deadline() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn an_endless_script_leaves_documents_and_filters_unchanged() {
     let _alone = Alone::wait();
     let cluster = Cluster::start_patient(2, &[&[1], &[2]], &[]);

@@ -92,11 +92,13 @@ fn slow_commands_delay_no_other_shard(threads: &str) {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn slow_commands_delay_no_other_shard_with_one_thread() {
     slow_commands_delay_no_other_shard("1");
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn slow_commands_delay_no_other_shard_with_two_threads() {
     slow_commands_delay_no_other_shard("2");
 }

@@ -22,6 +22,7 @@ fn unreliable() -> impl FnMut(&Request) -> Option<Response> + Send {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_mistyped_destination_creates_nothing() {
     let (cluster, dir) = (Cluster::start(1, &[&[1]], &[]), tempfile::tempdir().unwrap());
     for (url, reason) in [
@@ -123,6 +124,7 @@ fn denied() -> Response {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_refusal_to_delete_does_not_stop_a_backup() {
     let bucket = FakeS3::start(|request| matches!(request.method.as_str(), "DELETE" | "POST").then(denied));
     let cluster = Cluster::start(1, &[&[1]], &[]);
@@ -143,6 +145,7 @@ fn a_refusal_to_delete_does_not_stop_a_backup() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn failing_full_copies_are_a_problem_although_segments_are_stored() {
     let (bucket, cluster) = (FakeS3::start(|_| None), Cluster::start(1, &[&[1]], &[]));
     let follower = follow_with_frequent_copies(&cluster, &bucket);

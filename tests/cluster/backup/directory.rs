@@ -87,6 +87,7 @@ fn all_that_a_cluster_has_comes_back_in_another_shape() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_gap_is_told_and_old_copies_go() {
     let mut old = Cluster::start(1, &[&[1]], &["--snapshot-entries", "5"]);
     let (mut client, dir) = (old.connect(), old.data("backup"));

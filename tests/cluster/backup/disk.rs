@@ -30,6 +30,7 @@ fn write(client: &mut Connection, numbers: std::ops::Range<usize>, tail: impl Fn
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn cold_keys_are_restored_into_clusters_with_and_without_disk() {
     let old = Cluster::start_with(1, &(config_text(1, &free_ports(1), &[&[1], &[1]]) + WITH_DISK), &[]);
     let (mut client, dir, work) = (old.connect(), old.data("backup"), old.data("work"));

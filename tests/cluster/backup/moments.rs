@@ -60,6 +60,7 @@ fn reshard(cluster: &Cluster, args: &[&str]) {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn any_moment_of_a_run_with_resharding_is_restored() {
     let asked = std::env::var("PONTOON_BACKUP_MOMENTS").ok().map(|count| count.parse().unwrap());
     let (moments, seed, weight) = asked.map_or((3, 1, 15), |count| (count, now_ms(), 1));

@@ -109,6 +109,7 @@ fn skip(cluster: &Cluster, label: &str, flags: &[&str]) -> std::process::Output 
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_panic_stops_one_shard_and_an_operator_skips_its_entry() {
     for memory in crate::support::one_or_all(1, &["", TINY_MEMORY]) {
         let mut cluster = with_bug(memory);
@@ -182,6 +183,7 @@ fn one_replica_that_panics_is_repaired_without_an_operator() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_fixed_release_needs_no_command_and_an_old_backup_can_skip_the_entry() {
     let mut cluster = with_bug("");
     let backup = cluster.data("backup");
@@ -217,6 +219,7 @@ fn a_fixed_release_needs_no_command_and_an_old_backup_can_skip_the_entry() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn an_endless_loop_costs_each_node_one_restart() {
     for memory in crate::support::one_or_all(0, &["", TINY_MEMORY]) {
         let mut cluster = start(memory, &["--apply-timeout-ms=3000"], |_| format!("loop:{BAD}"));
@@ -245,6 +248,7 @@ fn an_endless_loop_costs_each_node_one_restart() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_commit_is_skipped_whole_and_a_write_set_only_with_consent() {
     let mut cluster = with_bug("");
     let (in_a, in_b) = (key(A, "old"), key(B, "old"));
@@ -291,6 +295,7 @@ fn x6_an_interrupted_recovery_leaves_the_old_replicas_sealed_and_can_be_run_agai
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_panic_in_a_read_or_a_prepare_fails_only_that_request() {
     for (failpoint, memory) in [("panic", ""), ("panic", TINY_MEMORY), ("panic-in-prepare", "")] {
         let cluster = start(memory, &[], |_| format!("{failpoint}:{BAD}"));

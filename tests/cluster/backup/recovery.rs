@@ -45,6 +45,7 @@ fn lose(cluster: &mut Cluster, nodes: &[&str], advice: &str) {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_survivor_and_a_healthy_shard_are_copied_without_the_catalog() {
     for memory in crate::support::one_or_all(0, &["", TINY_MEMORY]) {
         let (mut old, mut client) = filled(3, &[&[3], &[1, 2, 3]], memory);
@@ -66,6 +67,7 @@ fn a_survivor_and_a_healthy_shard_are_copied_without_the_catalog() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_lost_shard_is_skipped_by_an_export_and_replaced_in_place() {
     for memory in crate::support::one_or_all(1, &["", TINY_MEMORY]) {
         let (mut cluster, mut client) = filled(5, &[&[1, 2, 3], &[3, 4, 5]], memory);
@@ -91,6 +93,7 @@ fn a_lost_shard_is_skipped_by_an_export_and_replaced_in_place() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_shard_without_a_survivor_comes_from_a_backup_or_starts_empty() {
     let (mut cluster, mut client) = filled(4, &[&[1], &[4]], "");
     let backup = cluster.data("backup");
@@ -161,6 +164,7 @@ fn keys_that_do_not_fit_are_put_back_only_by_force_and_evictions_are_reported() 
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_shard_is_not_recovered_onto_a_node_that_its_other_shards_have_filled() {
     let (mut cluster, mut client) = filled(5, &[&[1, 2, 4], &[3, 4, 5]], "[memory]\nlimit = '1700kb'\n");
     let tag = |is_first: bool| {

@@ -39,6 +39,7 @@ fn a_drill_loses_no_write_unless_a_step_of_the_takeover_says_so() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_takeover_that_cannot_read_the_store_exits_with_code_3() {
     let mut drill = Drill::start();
     let new = empty_nodes(1, &[&[1]]);
@@ -52,6 +53,7 @@ fn a_takeover_that_cannot_read_the_store_exits_with_code_3() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_standby_is_ready_only_while_its_nodes_run_and_the_data_fits() {
     let mut drill = Drill::start();
     let mut new =
@@ -100,6 +102,7 @@ fn a_standby_waits_for_a_node_that_starts_late() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_silent_store_holds_up_neither_a_takeover_nor_a_stopping_backup() {
     let mut drill = Drill::start();
     let new = empty_nodes(1, &[&[1]]);

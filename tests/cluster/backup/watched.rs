@@ -68,6 +68,7 @@ fn a_backup_that_fails_or_stops_is_a_problem_until_it_is_retired() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn lost_objects_are_not_reported_as_restorable_and_a_full_copy_repairs_the_backup() {
     let old = Cluster::start(1, &[&[1]], &[]);
     let (mut client, dir) = (old.connect(), old.data("backup"));

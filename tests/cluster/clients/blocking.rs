@@ -79,6 +79,7 @@ fn push_all(address: &str, acknowledged: &AtomicU64, stop: &AtomicBool) -> (BTre
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn every_element_is_popped_once_while_leaders_die_and_hang() {
     let mut cluster = Cluster::start(3, &[ALL], &["--snapshot-entries", "200"]);
     let acknowledged = AtomicU64::new(0);
@@ -207,6 +208,7 @@ fn assert_nobody_is_served(control: &mut Connection) {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn waiters_get_nothing_without_a_live_proxy_and_keep_their_places() {
     let mut cluster = Cluster::start(3, &[ALL], &[]);
     let mut control = cluster.connect();
@@ -274,6 +276,7 @@ fn a_closed_client_is_not_served_however_much_it_sent_behind_its_wait() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn the_urgent_task_comes_first_of_more_than_the_leader_moves_in_one_step() {
     let cluster = Cluster::start(1, &[&[1]], &[]);
     let mut client = cluster.connect();

@@ -159,6 +159,7 @@ fn reads_and_writes_of_one_key_take_effect_in_the_order_in_which_they_were_piped
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn big_values_and_binary_keys_go_through() {
     let mut cluster = cluster();
     // Three copies of 64 MiB are written and synced: on a busy machine that takes longer than requests usually may.

@@ -104,6 +104,7 @@ fn a_connection_keeps_its_order_and_its_limits() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn flags_marks_and_tokens_outlive_leaders_moves_and_restarts() {
     let (ports, all) = (free_ports(3), &[1, 2, 3][..]);
     let mut cluster = Cluster::start_with(3, &config_text(1, &ports, &[all]), &["--snapshot-entries", "300"]);

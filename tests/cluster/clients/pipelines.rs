@@ -145,6 +145,7 @@ fn a_pipeline_of_expensive_reads_does_not_silence_its_node() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_long_pipeline_of_scripts_and_commands_runs_in_order_and_an_outage_looks_like_a_restart() {
     let mut cluster = Cluster::start(1, &[&[1], &[1], &[1]], &[]);
     cluster.start_proxy(&["--order", "all", "--outage-errors", "redis"]);

@@ -16,6 +16,7 @@ fn ask<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn workers_wait_for_what_comes_due_and_keep_their_leases() {
     let ports = free_ports(4);
     let mut cluster = Cluster::start_with(3, &config_text(1, &ports[..3], &[&[1, 2, 3]]), &[]);

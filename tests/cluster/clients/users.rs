@@ -28,6 +28,7 @@ fn log_in(address: &str, password: &str) -> Connection {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn users_are_turned_on_and_rotated_under_load() {
     let mut cluster = Cluster::start(1, &[&[1]], &[]);
     let admin = format!("127.0.0.1:{}", free_ports(1)[0]);

@@ -36,6 +36,7 @@ fn the_plan_names_a_full_list_which_can_then_be_drained_but_not_grown() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_cross_shard_transaction_deletes_more_than_its_working_set() {
     let mut cluster = start(1, &[&[1], &[1]], MEMORY);
     let client = &mut cluster.connect();
@@ -46,6 +47,7 @@ fn a_cross_shard_transaction_deletes_more_than_its_working_set() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn popular_keys_outlive_unread_ones_although_they_are_cold() {
     for policy in crate::support::one_or_all(0, &["allkeys-lru", "allkeys-lfu"]) {
         let cluster = start(1, &[&[1]], &format!("[memory]\nlimit = '1mb'\ndisk = '16mb'\npolicy = '{policy}'\n"));
@@ -62,6 +64,7 @@ fn popular_keys_outlive_unread_ones_although_they_are_cold() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_store_that_does_not_open_is_rebuilt_while_its_node_serves() {
     let mut cluster = start(3, &[ALL], MEMORY);
     sample::write(&mut cluster.connect(), KEYS);
@@ -103,6 +106,7 @@ fn a_shard_with_damage_on_every_replica_serves_its_other_keys_after_an_election(
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_replica_whose_store_does_not_open_passes_on_the_write_that_only_it_has() {
     let mut cluster = start(3, &[ALL], MEMORY);
     let client = &mut cluster.connect();

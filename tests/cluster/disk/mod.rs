@@ -41,6 +41,7 @@ fn key_count(cluster: &Cluster) -> usize {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn ten_times_the_limit_is_served_and_survives_restarts() {
     let mut cluster = start(3, &[ALL, &[2, 3, 1]], MEMORY);
     let client = &mut cluster.connect();
@@ -78,6 +79,7 @@ fn ten_times_the_limit_is_served_and_survives_restarts() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn cold_keys_move_to_a_new_shard_and_a_new_node_and_are_exported() {
     // It compares dates exactly. A target takes a delay of half a second for a difference between the shards' clocks.
     let _alone = crate::support::Alone::wait();
@@ -125,6 +127,7 @@ fn cold_keys_move_to_a_new_shard_and_a_new_node_and_are_exported() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_cluster_without_disk_converts_while_it_serves() {
     let shards: [(&str, &[usize]); 2] = [("a", ALL), ("b", &[2, 3, 1])];
     let mut cluster = start(3, &shards.map(|(_, nodes)| nodes), "");
@@ -155,6 +158,7 @@ fn flip_bytes(store: &Path, attempt: u64) -> std::io::Result<()> {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_follower_with_a_damaged_table_is_rebuilt() {
     let cluster = start(3, &[ALL], MEMORY);
     sample::write(&mut cluster.connect(), KEYS);
@@ -204,6 +208,7 @@ fn cold_keys_expire_without_being_read() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn the_policy_acts_at_disk_and_not_at_the_limit() {
     const DISK: u64 = 10 << 20;
     const VALUE_BYTES: u64 = 50_000;
@@ -227,6 +232,7 @@ fn the_policy_acts_at_disk_and_not_at_the_limit() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn the_space_returns_after_flushall_without_further_writes() {
     let cluster = start(1, &[&[1]], MEMORY);
     let (client, value) = (&mut cluster.connect(), vec![b'v'; 1 << 19]);

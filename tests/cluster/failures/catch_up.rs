@@ -28,6 +28,7 @@ fn snapshots_received(cluster: &Cluster, node: &str) -> usize {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_follower_that_was_away_gets_its_entries_although_the_leader_has_died() {
     let mut cluster = Cluster::start(3, &[&[1, 2, 3]], &["--log-window-bytes", "64kb"]);
     cluster.await_health();
@@ -111,6 +112,7 @@ fn add_a_replica_under_writes(keys: u64, writers: usize, patience: Duration, fla
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_busy_shard_gets_a_new_replica_with_one_snapshot() {
     add_a_replica_under_writes(20_000, 2, BULK_PATIENCE, &["--log-window-bytes", "128kb", "--spool-bytes", "8mb"], &[]);
 }

@@ -144,6 +144,7 @@ fn the_death_of_a_leader_pauses_its_shard_only() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_damaged_log_is_refused_with_its_place() {
     let mut cluster = Cluster::start(3, &[ALL], &[]);
     let mut connection = cluster.connect();
@@ -209,6 +210,7 @@ fn wakings(process: &crate::support::Process) -> u64 {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn idle_nodes_sleep_and_replace_a_leader_that_hangs_though_nobody_asks() {
     let cluster = Cluster::start(3, &[&[1, 2, 3]], &[]);
     redis::cmd("SET").arg("k").arg("v").exec(&mut cluster.connect()).unwrap();

@@ -142,6 +142,7 @@ fn a_paused_leader_answers_no_strong_read_with_what_was_true_before_b1() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_paused_leader_with_a_lease_answers_no_strong_read_with_what_was_true_before_b2() {
     let mut cluster = Cluster::start(3, &[ALL], &["--read-lease"]);
     let admin = format!("127.0.0.1:{}", free_ports(1)[0]);
@@ -197,6 +198,7 @@ fn a_replica_that_is_cut_off_answers_any_for_max_staleness_and_then_says_why_not
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn orphans_are_read_until_the_majority_is_back_and_nothing_is_lost() {
     let mut cluster = Cluster::start(3, &[ALL], &["--orphan-reads", "--max-staleness-ms", "500"]);
     cluster.start_proxy(&["--deadline-ms", "4000"]);
@@ -302,6 +304,7 @@ fn never_goes_back(connection: &mut Connection, keys: &[String], reads: &AtomicU
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn sessions_see_their_own_writes_and_never_go_back_whoever_dies_and_comes_back() {
     let mut cluster = Cluster::start(3, &[ALL, ALL, ALL], &["--snapshot-entries", "50"]);
     cluster.start_proxy(&[]);

@@ -14,6 +14,7 @@ fn identity(cluster: &Cluster, node: &str) -> String {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn nodes_that_lose_their_disks_one_after_the_other_get_all_data_back_while_writes_go_on() {
     let mut cluster = Cluster::start(3, &[ALL, &[2, 3, 1]], &["--snapshot-entries", "200"]);
     let written = under_load(&mut cluster, |cluster| {
@@ -49,6 +50,7 @@ fn nodes_that_lose_their_disks_one_after_the_other_get_all_data_back_while_write
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn leaders_that_die_at_any_step_of_a_rebuild_do_not_stop_it() {
     let mut cluster = Cluster::start(3, &[ALL, &[2, 3, 1]], &["--snapshot-entries", "50"]);
     let mut connection = cluster.connect();
@@ -75,6 +77,7 @@ fn leaders_that_die_at_any_step_of_a_rebuild_do_not_stop_it() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_node_without_a_log_does_not_help_anybody_to_a_majority() {
     let mut cluster = Cluster::start(3, &[ALL], &[]);
     let mut connection = cluster.connect();
@@ -109,6 +112,7 @@ fn a_node_without_a_log_does_not_help_anybody_to_a_majority() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_disk_that_was_replaced_never_returns_and_a_living_node_is_not_replaced() {
     let mut cluster = Cluster::start(3, &[ALL], &[]);
     let mut connection = cluster.connect();

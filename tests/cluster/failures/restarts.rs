@@ -188,6 +188,7 @@ fn a_client_that_reads_nothing_learns_of_the_end_at_once() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_shard_without_a_leader_takes_no_process_out_of_its_balancer() {
     let mut cluster = Cluster::start(2, &[&[1], &[1, 2]], &[]);
     let admins = admin_addresses(3);

@@ -73,6 +73,7 @@ fn catalog_at(node: &str, port: u16) -> Catalog {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_later_snapshot_is_sealed_and_the_proxy_exits() {
     let text = config_text(1, &free_ports(3), &[ALL]).replacen("\n", "\ncatalog = { nodes = [\"n1\"] }\n", 1);
     let mut cluster = Cluster::start_with(3, &text, &[]);

@@ -117,6 +117,7 @@ fn they_count_toward_the_memory_limit_and_are_evicted() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn they_survive_the_disk_a_slot_move_and_kills_while_they_are_written() {
     const COUNT: usize = 200;
     const BYTES: usize = 30_000;

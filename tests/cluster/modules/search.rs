@@ -132,6 +132,7 @@ fn a_cursor_is_in_a_cluster_slot_of_its_proxy() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn results_are_the_same_after_resharding_a_kill_a_restore_and_an_import() {
     let searches =
         ["FT.SEARCH items filler|word WITHSCORES LIMIT 20 5", "FT.AGGREGATE items * GROUPBY 1 @kind REDUCE AVG 1 @n"];

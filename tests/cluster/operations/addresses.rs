@@ -60,6 +60,7 @@ fn wrong_addresses_wait_with_the_reason_and_the_right_file_is_accepted() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn nodes_that_all_come_back_at_new_addresses_find_each_other_by_their_files() {
     let mut cluster = Cluster::start(3, &[ALL, ALL], &[]);
     let mut connection = cluster.connect();

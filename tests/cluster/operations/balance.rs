@@ -118,6 +118,7 @@ fn await_calm(cluster: &Cluster) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn the_cluster_spreads_its_leaders_by_itself_also_when_nodes_die_and_come_back() {
     let mut cluster = start_led_by_one_node(9);
     let written = under_load(&mut cluster, |cluster| {
@@ -149,6 +150,7 @@ fn the_cluster_spreads_its_leaders_by_itself_also_when_nodes_die_and_come_back()
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn an_evicted_node_stays_empty_and_gets_its_share_when_it_may() {
     let shards = vec![&[1, 2, 3][..]; 6];
     let mut cluster = Cluster::start_with(3, &file(3, &shards, true), &[]);

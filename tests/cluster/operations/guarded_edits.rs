@@ -36,6 +36,7 @@ fn await_open(cluster: &Cluster, is_open: bool) {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_raised_old_copy_does_not_open_the_cluster() {
     let mut cluster = Cluster::start(1, &[&[1]], &[]);
     let first = read(&cluster);
@@ -61,6 +62,7 @@ fn a_raised_old_copy_does_not_open_the_cluster() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_shard_that_does_not_fit_elsewhere_is_removed_only_on_purpose() {
     let cluster = Cluster::start(2, &[&[1], &[2]], &["--max-memory", "400kb"]);
     let mut pipe = redis::pipe();

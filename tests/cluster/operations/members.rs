@@ -14,6 +14,7 @@ fn states(cluster: &Cluster, node: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_shard_grows_from_one_replica_to_three_and_five_and_shrinks_again_while_clients_write() {
     let mut cluster = Cluster::start(5, &[&[1]], &["--snapshot-entries", "300"]);
     let mut file = ConfigFile::of(&cluster, 5, &[("a", &[1])]);
@@ -78,6 +79,7 @@ fn a_node_is_replaced_and_leaves_the_cluster_with_nothing_in_its_hands() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn the_catalog_moves_to_other_nodes_and_the_cluster_goes_on() {
     let mut cluster = Cluster::start(5, &[&[3, 4, 5]], &[]);
     let mut file = ConfigFile::of(&cluster, 5, &[("a", &[3, 4, 5])]);
@@ -102,6 +104,7 @@ fn the_catalog_moves_to_other_nodes_and_the_cluster_goes_on() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_disk_that_is_lost_while_members_change_is_made_up_for() {
     let mut cluster = Cluster::start(4, &[&[1, 2, 3]], &["--snapshot-entries", "100"]);
     let mut file = ConfigFile::of(&cluster, 4, &[("a", &[1, 2, 3])]);
@@ -126,6 +129,7 @@ fn plan(cluster: &Cluster) -> Value {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn what_cannot_be_done_now_waits_with_the_reason_and_is_done_when_it_can() {
     let mut cluster = Cluster::start(4, &[&[1, 2, 3]], &[]);
     let mut file = ConfigFile::of(&cluster, 4, &[("a", &[1, 2, 3])]);

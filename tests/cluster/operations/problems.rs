@@ -10,6 +10,7 @@ use crate::support::{Cluster, Process, await_text, wipe};
 const ALL: &[usize] = &[1, 2, 3];
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn nodes_and_proxies_that_die_or_hang_are_missed_and_those_that_are_stopped_are_not() {
     let mut scene = Scene::of(Cluster::start(3, &[ALL, &[2, 3, 1]], &[]));
     let one =

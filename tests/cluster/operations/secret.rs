@@ -61,6 +61,7 @@ fn load(mut connection: redis::Connection, name: usize, stop: &AtomicBool) {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn the_secret_is_turned_on_and_replaced_under_load() {
     let mut cluster = Cluster::start(3, &[&[1, 2, 3], &[2, 3, 1]], &[]);
     let (file, copy) = (cluster.dir.path().join("shards.secret"), cluster.dir.path().join("copy.secret"));
@@ -125,6 +126,7 @@ fn the_secret_is_turned_on_and_replaced_under_load() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn snapshots_and_slots_travel_over_secured_links() {
     let mut cluster = Cluster::start(2, &[&[1]], &["--snapshot-entries", "20"]);
     let file = cluster.dir.path().join("shards.secret");

@@ -50,6 +50,7 @@ fn replicas_are_compared_while_writes_go_on_and_let_go_of_afterwards() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_replica_that_cannot_be_asked_is_named_and_the_others_are_compared() {
     let mut cluster = Cluster::start(3, &[ALL], &[]);
     let mut connection = cluster.connect();

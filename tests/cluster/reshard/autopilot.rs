@@ -85,6 +85,7 @@ fn says(cluster: &Cluster, args: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_cluster_grows_from_three_nodes_to_six_and_shrinks_back() {
     let Zoned { mut cluster, mut file } = Zoned::start(placement(4), 3);
     under_load(&mut cluster, |cluster| {
@@ -116,6 +117,7 @@ fn a_cluster_grows_from_three_nodes_to_six_and_shrinks_back() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_killed_node_is_replaced_and_a_lost_zone_moves_only_leaders() {
     let Zoned { mut cluster, .. } = Zoned::start(placement(2) + "[balance]\nleader_zones = ['b']\n", 4);
     let leaders_are = |cluster: &Cluster, is_wanted: &dyn Fn(&str) -> bool| {
@@ -143,6 +145,7 @@ fn a_killed_node_is_replaced_and_a_lost_zone_moves_only_leaders() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_converted_cluster_moves_nothing_and_places_its_new_shards() {
     let shard = |name: &str| format!("[[shard]]\nname = '{name}'\nnodes = ['n1', 'n2', 'n3']\n");
     let Zoned { cluster, .. } = Zoned::start(shard("a") + &shard("b"), 3);

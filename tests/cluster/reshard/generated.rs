@@ -117,6 +117,7 @@ fn lacks_room(status: &Value, slot_move: &Value) -> Option<bool> {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn every_accepted_edit_finishes_or_waits_for_a_true_reason() {
     for_seeds(1, |random| {
         let policy = POLICIES[random.below(POLICIES.len())];

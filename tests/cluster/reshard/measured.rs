@@ -84,6 +84,7 @@ fn a_hot_hash_tag_is_named_and_a_skewed_load_evens_out() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn growing_data_gets_a_new_shard_without_an_edit() {
     let mut cluster = start("shards = 1\nmax_shards = 2\nshard_size = '2mb'\n");
     under_load(&mut cluster, |cluster| {

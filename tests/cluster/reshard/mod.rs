@@ -116,6 +116,7 @@ fn shards_come_change_and_go_under_load_and_nobody_notices() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn operators_commands_do_it_too() {
     let cluster = Cluster::start(3, &[ALL], &[]);
     let mut connection = cluster.connect();
@@ -143,6 +144,7 @@ fn operators_commands_do_it_too() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn edits_back_and_forth_during_a_move_end_in_what_the_last_one_says() {
     let mut cluster = Cluster::start(3, &[ALL, ALL], &[]);
     cluster.start_proxy(&[]);
@@ -162,6 +164,7 @@ fn edits_back_and_forth_during_a_move_end_in_what_the_last_one_says() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn files_that_are_wrong_or_old_or_in_conflict_change_nothing_during_a_move() {
     let mut cluster = Cluster::start(3, &[ALL, ALL], &["--move-bytes-per-second", "200000"]);
     let other = cluster.dir.path().join("other.toml");
@@ -195,6 +198,7 @@ fn files_that_are_wrong_or_old_or_in_conflict_change_nothing_during_a_move() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn nodes_die_every_few_seconds_while_slots_move() {
     let mut cluster =
         Cluster::start(3, &[ALL, ALL], &["--snapshot-entries", "1000", "--move-bytes-per-second", "100000"]);
@@ -217,6 +221,7 @@ fn nodes_die_every_few_seconds_while_slots_move() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_large_value_and_a_large_set_move_in_pieces_while_they_are_written() {
     let mut cluster = Cluster::start(3, &[ALL], &["--snapshot-entries", "20000"]);
     let shape = Shape::of(&cluster, &[("a", 1)]);
@@ -225,6 +230,7 @@ fn a_large_value_and_a_large_set_move_in_pieces_while_they_are_written() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_proxy_that_stood_still_and_one_with_an_old_file_find_everything() {
     let mut cluster = Cluster::start(3, &[ALL, ALL], &[]);
     let old = cluster.dir.path().join("old.toml");
@@ -251,6 +257,7 @@ fn a_proxy_that_stood_still_and_one_with_an_old_file_find_everything() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn leaders_leave_a_node_and_come_back_without_an_error() {
     let mut cluster = Cluster::start(3, &[ALL, &[2, 3, 1], &[3, 1, 2]], &[]);
     cluster.start_proxy(&[]);

@@ -14,6 +14,7 @@ fn fill(client: &mut Client, tag: &str, count: usize) {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_large_slot_waits_for_room_on_every_node_and_holds_back_no_other() {
     let tables = "[placement]\nshards = 1\nreplicas = 3\n[memory]\nlimit = '20mb'\n";
     let text = config_text(1, &free_ports(3), &[]) + tables;
@@ -43,6 +44,7 @@ fn a_large_slot_waits_for_room_on_every_node_and_holds_back_no_other() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_copy_is_undone_when_clients_use_its_room() {
     let cluster = Cluster::start(2, &[&[1], &[2]], &["--max-memory", "20mb", "--move-bytes-per-second", "100kb"]);
     let mut client = Client::open(&cluster.proxies[0].address, PATIENCE).unwrap();
@@ -76,6 +78,7 @@ fn a_forced_restore_stops_when_the_cluster_is_full() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_volatile_cache_evicts_for_a_move_that_cannot_proceed_otherwise() {
     let tables = "[placement]\nshards = 3\nreplicas = 1\n[memory]\nlimit = '12mb'\npolicy = 'volatile-lru'\n";
     let cluster = Cluster::start_with(1, &(config_text(1, &free_ports(1), &[]) + tables), &[]);

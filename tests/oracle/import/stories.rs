@@ -156,6 +156,7 @@ fn a_hold_moves_with_its_slots_until_it_is_given_up() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn an_import_writes_only_while_the_hold_is_its_own() {
     let (cluster, source) = (two_shards(), RedisServer::configured(""));
     let (mut theirs, mut ours, url) = (source.connect(), cluster.connect(), source.url());

@@ -166,11 +166,13 @@ fn batches_keep_redis_7_equal() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn batches_keep_redis_8_equal() {
     run_all(&RedisServer::redis_8(&[]), ExportDialect::Redis74);
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn batches_keep_valkey_equal() {
     run_all(&RedisServer::valkey(&[]), ExportDialect::Valkey9);
 }

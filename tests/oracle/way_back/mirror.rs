@@ -185,11 +185,13 @@ fn follows_through_faults(mut replica: RedisServer, dialect: &str, memory: &'sta
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn redis_7_follows_through_faults() {
     follows_through_faults(RedisServer::start(&[]), "any", "");
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn redis_8_follows_a_cluster_with_disk_through_faults() {
     follows_through_faults(RedisServer::redis_8(&[]), "redis-7.4", "[memory]\nlimit = '1mb'\ndisk = '1gb'\n");
 }

@@ -12,6 +12,7 @@ fn mirrored(flags: &[&str]) -> Mirrored {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_drill_loses_no_write_unless_the_drain_fails() {
     for_seeds(2, |random| {
         let mut drill = Drill::start();

@@ -122,6 +122,7 @@ fn stored(replies: &[String]) -> usize {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_pipeline_of_large_results_stops_at_the_limit_and_stays_there_after_a_crash() {
     for memory in [LIMIT, "[memory]\nlimit = '8mb'\ndisk = '9mb'\n"] {
         let (mut cluster, mut client) = with_large_set(memory);
@@ -141,6 +142,7 @@ fn a_pipeline_of_large_results_stops_at_the_limit_and_stays_there_after_a_crash(
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn many_clients_stop_at_the_limit_whichever_way_they_write() {
     let (cluster, mut client) = with_large_set(LIMIT);
     let proxy = &cluster.proxies[0].address;
@@ -166,6 +168,7 @@ fn many_clients_stop_at_the_limit_whichever_way_they_write() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn paused_writes_wait_for_eviction_and_keep_their_order_when_the_leader_is_killed() {
     const ROUNDS: usize = 100;
     let (mut cluster, mut client) = with_large_set(&format!("{LIMIT}policy = 'volatile-lru'\n"));
