@@ -1,12 +1,13 @@
 //! Tells Redis Cluster clients of a new proxy, and of this one's drain, if they have sent
 //! `CLIENT MAINT_NOTIFICATIONS ON`.
 //!
-//! A proxy never sends `MOVED`, so redis-py would fetch the slot map only after an error. By then, all proxies that it
+//! A data port never sends `MOVED`, so redis-py would fetch the slot map only after an error. By then, all proxies that it
 //! knows may be gone. An `SMIGRATED` push makes it fetch the map, and other clients ignore it.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::roster::{self, FRESH, WATCH_EVERY};
 use crate::frontend::routing::cluster_map::ClusterMap;
@@ -68,18 +69,51 @@ fn number_of(entry: &RosterEntry) -> u32 {
 /// The source for an arrival. A real one makes redis-py reconnect, and node-redis move its queued commands.
 const UNKNOWN_SOURCE: &str = "0.0.0.0:0";
 
-fn notification(number: u32, source: &str, target: &str, slots: &str) -> Vec<u8> {
+/// Of each so many slots, one goes to the last target of a drain.
+const BLOCK_SLOTS: usize = 128;
+
+/// `moves` has each target's address and slots.
+fn notification(number: u32, source: &str, moves: &[(String, String)]) -> Vec<u8> {
     let mut message = Vec::new();
     let mut writer = ReplyWriter::new(&mut message, true);
     writer.array(3);
     writer.bulk(b"SMIGRATED");
     writer.integer(number.into());
-    writer.array(1);
-    writer.array(3);
-    for field in [source, target, slots] {
-        writer.bulk(field.as_bytes());
+    writer.array(moves.len());
+    for (target, slots) in moves {
+        writer.array(3);
+        for field in [source, target, slots] {
+            writer.bulk(field.as_bytes());
+        }
     }
     message
+}
+
+/// The slots that a drain gives to each target, whose ranges cover all slots.
+///
+/// node-redis does not fetch the map, and its copy may be of any age, so the drain has to name every slot. It applies the targets in
+/// order, and fails at one that it knows but whose slots have all gone to earlier ones. So the last target also gets a few slots from all
+/// over the map, which each of the others keeps until then. They differ from one drain to the next.
+fn slots_of_targets(ranges: &[RangeInclusive<usize>], number: u32) -> Vec<String> {
+    let Some((last, others)) = ranges.split_last() else { return Vec::new() };
+    let offset = |block: usize| xxh3_64_with_seed(&block.to_le_bytes(), number.into()) as usize % BLOCK_SLOTS;
+    let mut of_last = String::new();
+    let mut lists = Vec::new();
+    for range in others {
+        let mut list = String::new();
+        let mut first = *range.start();
+        for block in first / BLOCK_SLOTS..=range.end() / BLOCK_SLOTS {
+            let spared = block * BLOCK_SLOTS + offset(block);
+            if first < spared && spared < *range.end() {
+                list += &format!("{first}-{},", spared - 1);
+                of_last += &format!("{spared},");
+                first = spared + 1;
+            }
+        }
+        lists.push(format!("{list}{first}-{}", range.end()));
+    }
+    lists.push(format!("{of_last}{}-{}", last.start(), last.end()));
+    lists
 }
 
 impl Frontend<RaftShards> {
@@ -101,7 +135,11 @@ impl Frontend<RaftShards> {
                     let own = self.env.server_state().cluster.masters("", client.local_ip(), &[]).remove(0);
                     self.push_in_order(
                         id,
-                        &notification(number, UNKNOWN_SOURCE, &format!("{}:{}", own.host, own.port), "0"),
+                        &notification(
+                            number,
+                            UNKNOWN_SOURCE,
+                            &[(format!("{}:{}", own.host, own.port), "0".to_owned())],
+                        ),
                         None,
                     );
                     self.env.stats().arrival_notifications.add(1);
@@ -132,13 +170,54 @@ impl Frontend<RaftShards> {
         let state = self.env.server_state();
         let live = roster::known(&self.backend.links, &self.backend.routing, self.env.now());
         let own = live.iter().find(|entry| entry.run_id == self.env.process().constant.run_id)?;
-        let [before, after] = [false, true].map(|is_draining| {
-            ClusterMap::new(&state.cluster, &RosterEntry { is_draining, ..own.clone() }, client.local_ip(), live, &[])
-        });
-        let slots = before.own().slots.as_ref().filter(|_| after.own().slots.is_none())?;
-        let (target, _) = after.serving().find(|(_, range)| range.contains(slots.start()))?;
-        let slots = format!("{}-{}", slots.start(), slots.end());
+        let draining = RosterEntry { is_draining: true, ..own.clone() };
+        let map = ClusterMap::new(&state.cluster, &draining, client.local_ip(), live, &[]);
+        if map.own().slots.is_some() {
+            return None;
+        }
         // Clients ignore a number that they have seen at the arrival.
-        Some(notification(number_of(own) ^ 1, &before.own().master.address(), &target.master.address(), &slots))
+        let number = number_of(own) ^ 1;
+        let ranges = Vec::from_iter(map.serving().map(|(_, slots)| slots.clone()));
+        let targets = map.serving().map(|(shard, _)| shard.master.address());
+        let moves = Vec::from_iter(targets.zip(slots_of_targets(&ranges, number)));
+        Some(notification(number, &map.own().master.address(), &moves))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::random::Random;
+    use crate::topology::SLOT_COUNT;
+
+    fn ranges(count: usize) -> Vec<RangeInclusive<usize>> {
+        (0..count).map(|at| at * SLOT_COUNT / count..=(at + 1) * SLOT_COUNT / count - 1).collect()
+    }
+
+    #[test]
+    fn a_client_that_only_applies_notices_follows_a_rolling_update() {
+        let mut random = Random::new(1);
+        for count in [1, 2, 2, 2, 3, 3, 5, 20] {
+            let mut proxies = Vec::from_iter(0..count);
+            let mut owners =
+                Vec::from_iter(ranges(count).into_iter().zip(0..).flat_map(|(slots, at)| slots.map(move |_| at)));
+            for leaving in 0..count {
+                let new = count + leaving;
+                proxies.insert(random.below(count + 1), new);
+                proxies.retain(|proxy| *proxy != leaving);
+                let mut named = 0;
+                for (target, slots) in proxies.iter().zip(slots_of_targets(&ranges(count), random.next() as u32)) {
+                    assert!(*target == new || owners.contains(target), "proxy {target} of {count} has lost all slots");
+                    for part in slots.split(',') {
+                        let (first, last) = part.split_once('-').unwrap_or((part, part));
+                        let moved = &mut owners[first.parse::<usize>().unwrap()..=last.parse().unwrap()];
+                        moved.fill(*target);
+                        named += moved.len();
+                    }
+                }
+                assert_eq!(named, SLOT_COUNT);
+                assert!(!owners.contains(&leaving));
+            }
+        }
     }
 }
