@@ -9,6 +9,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
+use indexmap::IndexMap;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::feeds::BatchSource;
@@ -66,10 +67,10 @@ pub type Invalidations = Vec<(ClientId, Invalidation)>;
 #[derive(Debug, Default)]
 pub struct TrackedKeys {
     /// Each key's readers, sorted. A disconnected reader stays until its ID is reused.
-    readers: HashMap<Box<[u8]>, Vec<ClientRef>>,
+    readers: IndexMap<Box<[u8]>, Vec<ClientRef>>,
     items: usize,
     name_bytes: usize,
-    /// Counts evictions, each of which starts at another place in the table.
+    /// Counts evictions, and so seeds the choice of the next.
     evictions: u64,
     recent: Vec<RecentChange>,
     flushed: Option<Moment>,
@@ -119,14 +120,14 @@ impl TrackedKeys {
     }
 
     fn take(&mut self, key: &[u8]) -> Vec<ClientRef> {
-        let Some(readers) = self.readers.remove(key) else { return Vec::new() };
+        let Some(readers) = self.readers.swap_remove(key) else { return Vec::new() };
         self.name_bytes -= key.len();
         self.items -= readers.len();
         readers
     }
 
     pub fn clear(&mut self) {
-        self.readers = HashMap::new();
+        self.readers = IndexMap::new();
         self.items = 0;
         self.name_bytes = 0;
     }
@@ -276,15 +277,21 @@ impl TrackedKeys {
 
     /// Invalidates keys until at most `keys_max` are left.
     pub fn evict(&mut self, keys_max: usize, audience: Audience<'_>) -> Invalidations {
-        let (excess, mut out) = (self.readers.len().saturating_sub(keys_max), Vec::new());
-        if excess == 0 {
-            return out;
+        let mut out = Vec::new();
+        while let Some(key) = self.next_victim(keys_max) {
+            self.invalidate_key(&key, None, audience, &mut out);
+        }
+        out
+    }
+
+    /// A random key, if there are more than `keys_max`. It visits no other entry.
+    fn next_victim(&mut self, keys_max: usize) -> Option<Box<[u8]>> {
+        if self.readers.len() <= keys_max {
+            return None;
         }
         self.evictions += 1;
-        let start = xxh3_64(&self.evictions.to_le_bytes()) as usize % self.readers.len();
-        let keys: Vec<Box<[u8]>> = self.readers.keys().cycle().skip(start).take(excess).cloned().collect();
-        keys.iter().for_each(|key| self.invalidate_key(key, None, audience, &mut out));
-        out
+        let at = xxh3_64(&self.evictions.to_le_bytes()) as usize % self.readers.len();
+        self.readers.get_index(at).map(|(key, _)| key.clone())
     }
 
     /// The client of this worker that has this serial number.
@@ -360,6 +367,26 @@ pub fn write_invalidation(out: &mut Vec<u8>, news: &Invalidation, session: &Sess
 mod tests {
     use super::*;
     use crate::protocol::internal::pubsub::FeedPosition;
+
+    #[test]
+    fn eviction_takes_only_the_excess_from_all_over_the_table() {
+        let mut tracked = TrackedKeys::default();
+        for number in 0..1000_u16 {
+            tracked.add(&number.to_be_bytes(), ClientRef { id: ClientId(1), serial: 1 });
+        }
+        let mut evict_to = |keys_max| {
+            let mut victims = Vec::new();
+            while let Some(key) = tracked.next_victim(keys_max) {
+                assert_eq!(tracked.take(&key).len(), 1);
+                victims.push(u16::from_be_bytes([key[0], key[1]]));
+            }
+            assert_eq!(tracked.size(), (keys_max, keys_max));
+            victims
+        };
+        assert_eq!(BTreeSet::from_iter(evict_to(900).into_iter().map(|number| number / 100)).len(), 10);
+        assert_eq!([3, 3, 2, 0].map(|keys_max| evict_to(keys_max).len()), [897, 0, 1, 2]);
+        assert_eq!(tracked.evictions, 1000, "each draw evicts a key");
+    }
 
     #[test]
     fn a_read_that_was_forked_within_a_pack_may_have_missed_its_later_parts() {
