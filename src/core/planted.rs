@@ -538,6 +538,16 @@ bugs! {
     WriteOvertakesSearch,
     /// A proxy accepts more subscriptions than a node has memory for.
     TopicsExceedNode,
+    /// A deferred message is sent although an earlier write of its client is unanswered.
+    MessageOvertakesWrite,
+    /// A client's deferred messages are sent together although they use the lanes of different sharded channels.
+    ShardedMessagesRace,
+    /// At the order limit `all`, a deferred message is sent although a request before it has failed.
+    MessageOutlivesFailure,
+    /// A write that may have been executed fails early, as not executed.
+    SentWriteFailsEarly,
+    /// All items of a batch run in the database of the first.
+    BatchKeepsDatabase,
 }
 
 /// Whether this bug is active. Always `false` in a release build.

@@ -67,6 +67,11 @@ pub trait ShardMap {
         0
     }
 
+    /// Whether the shard of any of these slots has had no leader for a whole deadline. A request for it should hold up no others.
+    fn is_any_down(&self, _slots: impl Iterator<Item = Slot>) -> bool {
+        false
+    }
+
     /// The round-trip time to the most distant node, or zero if all are near.
     fn round_trip(&self) -> std::time::Duration {
         std::time::Duration::ZERO

@@ -113,6 +113,9 @@ pub trait PubSub<B: Backend>: Capability {
         out: &mut Vec<u8>,
     );
 
+    /// Sends the `PUBLISH` or `SPUBLISH` of a request, and answers that when it has arrived.
+    fn publish(self, frontend: &mut Frontend<B>, request: RequestKey, command: Vec<u8>);
+
     /// Whether the reply that is being written has blanks.
     fn has_blanks(self, backend: &B) -> bool;
 
@@ -137,6 +140,7 @@ impl<B: Backend> PubSub<B> for Unsupported {
     fn is_available(self, _: &B) -> bool { match self {} }
     fn admit_prefixes(self, _: &B, _: ClientId, _: &[&[u8]], _: usize) -> Result<(), String> { match self {} }
     fn execute(self, _: &mut Frontend<B>, _: ClientId, _: &CommandSpec, _: Args<'_>, _: &mut Vec<u8>) { match self {} }
+    fn publish(self, _: &mut Frontend<B>, _: RequestKey, _: Vec<u8>) { match self {} }
     fn has_blanks(self, _: &B) -> bool { match self {} }
     fn hold_reply(self, _: &mut Frontend<B>, _: RequestKey, _: Vec<u8>) { match self {} }
     fn track_keys_read(self, _: &mut Frontend<B>, _: RequestKey, _: &[u8]) { match self {} }

@@ -45,11 +45,13 @@ pub use connection::client::{ClientId, ClientRef};
 pub use connection::session::{PortRole, Session};
 pub use env::Env;
 pub use order::OrderLimit;
+pub use order::messages::{lane_of, slot_of};
 pub use protocols::codec::ClientProtocol;
 pub use stats::server_stats::{ClientView, ConnectionInfo, ServerStats};
 pub use transaction::Transaction;
 
 use self::access::guard::Guard;
+use self::capabilities::Capability;
 use self::commands::peer_views::PeerViews;
 use self::connection::backpressure::Backpressure;
 use self::connection::client::Client;
@@ -260,7 +262,7 @@ impl<B: Backend> Frontend<B> {
     /// Whether [`Self::settle`] or the shell has more to do.
     #[inline]
     pub fn is_unsettled(&self) -> bool {
-        self.clients.has_resumable() || self.has_actions() || self.backend.has_deferred_work()
+        self.clients.has_due_clients() || self.has_actions() || self.backend.has_deferred_work()
     }
 
     pub fn tick_rate(&self) -> TickRate {
@@ -287,6 +289,11 @@ impl<B: Backend> Frontend<B> {
         }
         while let Some(id) = self.clients.next_resumed(&self.env.stats) {
             self.resume_client(id);
+        }
+        while let Some(pubsub) = B::PubSub::SUPPORT
+            && let Some(id) = self.clients.next_publisher()
+        {
+            self.send_deferred(pubsub, id);
         }
     }
 

@@ -71,6 +71,13 @@ pub fn keep_alive(stream: &impl AsFd, period: Duration) -> std::io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&probes)
 }
 
+/// Replaces the settings of [`notice_death`] with those of [`keep_alive`].
+pub fn keep_while_alive(stream: &impl AsFd, period: Duration) -> std::io::Result<()> {
+    // Zero selects the system's default.
+    limit_silence(stream, Duration::ZERO)?;
+    keep_alive(stream, period)
+}
+
 /// Makes a connection fail if sent data stays unacknowledged for this long (`TCP_USER_TIMEOUT`). Outside Linux the system's default
 /// applies, which is minutes.
 #[cfg_attr(not(target_os = "linux"), allow(unused_variables, reason = "the limit cannot be set"))]
@@ -128,6 +135,11 @@ mod tests {
         assert_eq!(socket.tcp_keepalive_interval().expect("it stands"), Duration::from_secs(15));
         #[cfg(target_os = "linux")]
         assert_eq!(socket.tcp_user_timeout().expect("it stands"), Some(Duration::from_secs(285)));
+
+        keep_while_alive(&stream, Duration::from_secs(60)).unwrap();
+        assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(60));
+        #[cfg(target_os = "linux")]
+        assert_eq!(socket.tcp_user_timeout().unwrap(), None, "a busy client stays connected");
     }
 
     #[test]

@@ -53,7 +53,7 @@ pub fn usage(gathered: &Gathered) -> Option<UsersReport> {
 fn assume_old_passwords(report: &mut UsersReport, users: &UserList) {
     for (name, usage) in &mut report.usage {
         if users.get(name).is_some_and(|user| user.rules.passwords.len() > 1) {
-            usage.old_password = usage.connections;
+            usage.old_password = usage.connections.saturating_sub(usage.by_certificate);
         }
     }
 }
@@ -93,6 +93,11 @@ impl UsersOverview {
             [user.name.clone()].into_iter().chain(counts).chain([rules]).collect()
         });
         let mut lines = if self.users.is_empty() { Vec::new() } else { table(&head, rows) };
+        for user in &self.users {
+            if let Some(count @ 1..) = user.usage.map(|usage| usage.by_certificate) {
+                lines.push(format!("connections of user {} that logged in by certificate: {count}", user.name));
+            }
+        }
         lines.extend(self.notice());
         lines
     }
@@ -189,8 +194,11 @@ impl UsersPlan {
 
 fn closed(old: &UserConfig, new: &UserConfig, usage: UserUsage) -> u64 {
     let passwords = &old.rules.passwords;
-    if !new.rules.admits(passwords.last()) {
+    if !new.rules.is_on {
         return usage.connections;
+    }
+    if !new.rules.admits(passwords.last()) {
+        return usage.connections.saturating_sub(usage.by_certificate);
     }
     if passwords.iter().all(|hash| new.rules.admits(Some(hash))) { 0 } else { usage.old_password }
 }

@@ -165,6 +165,29 @@ fn tls_and_then_certificates_are_demanded_when_all_proxies_can() {
 }
 
 #[test]
+fn a_client_certificate_is_the_login() {
+    let authority = Authority::new();
+    let dir = authority.issue("server", 90);
+    let (mut cluster, [proxy, node]) = start(&dir, &["--parameter=tls-auth-clients-user=CN"]);
+    cluster.proxies[0].kill();
+    exchange(&mut socket(&node), "CONFIG SET tls-auth-clients-user CN\r\n", "+OK\r\n");
+    let users = "[[user]]\nname = 'default'\nrules = 'off'\n[[user]]\nname = 'shop'\nrules = 'on ~* +@all'";
+    demand(&cluster, 2, &format!("clients = 'certificate'\n{users}"));
+    let [shop, stranger] = ["shop", "stranger"].map(|name| authority.issue(name, 90));
+    let shown = "--tls --insecure --cert tls.crt --key tls.key";
+    for address in [&proxy, &node] {
+        await_text(&["NOAUTH"], || redis_cli(address, &stranger, shown));
+        await_text(&["PONG"], || redis_cli(address, &shop, shown));
+    }
+    await_text(&["login by certificate failed"], || redis_cli(&proxy, &stranger, shown) + &cluster.log("proxy1"));
+    let mut worker = Command::new("redis-cli");
+    worker.args(["-p", proxy.rsplit(':').next().unwrap()]).args(shown.split(' ')).args(["blpop", "jobs", "0"]);
+    let _connected = Process::spawn(worker.current_dir(&shop));
+    await_status(&cluster, "connections of user shop that logged in by certificate: 1");
+    cluster.abandon();
+}
+
+#[test]
 fn a_certificate_is_replaced_only_by_a_whole_pair() {
     let authority = Authority::new();
     let dir = authority.issue_between("server", -85 * DAY, 5 * DAY);

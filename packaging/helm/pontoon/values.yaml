@@ -71,7 +71,6 @@ placement:
 # The [[user]] tables of shards.toml, by name. Rules contain the SHA-256 hash of a password, never the password.
 users:
   default: {rules: "off"}
-  # Without +config|get, StackExchange.Redis takes the proxies for a Redis Cluster.
   # shop: {rules: "on #HASH ~shop:* +@all -@admin -@dangerous +info +config|get +role", connections: 200}
 
 config:

@@ -219,6 +219,10 @@ gates! {
         /// The `FT.` commands, the category `@search`, and the frames about indexes. A flush of database 0 drops the indexes.
         SEARCH_FROM,
     }
+    7 => {
+        /// The items of a batch may use different databases.
+        BATCH_DATABASES_FROM,
+    }
 }
 
 #[cfg(test)]

@@ -21,11 +21,12 @@ const TEXT_BYTES_MAX: usize = 1024;
 const LINES_PER_SECOND_MAX: u32 = 20;
 
 /// The denial reasons, each with the name of its `INFO` counter.
-pub const REASONS: [(&str, &str); 4] = [
+pub const REASONS: [(&str, &str); 5] = [
     ("auth", "acl_access_denied_auth"),
     ("command", "acl_access_denied_cmd"),
     ("key", "acl_access_denied_key"),
     ("channel", "acl_access_denied_channel"),
+    ("tls-cert", "acl_access_denied_tls_cert"),
 ];
 
 /// A login that failed, or a request that was denied.
@@ -144,6 +145,8 @@ pub(super) fn tell_incident(entry: &AclLogEntry, users: &Users, client: &str) {
     let user = users.get(user).map_or("(unknown)", |user| &user.config.name);
     if *reason == "auth" {
         tracing::warn!(target: AUDIT, user, client, count, "login failed");
+    } else if *reason == "tls-cert" {
+        tracing::warn!(target: AUDIT, user, client, count, "login by certificate failed: it names no enabled user");
     } else {
         let object = &*String::from_utf8_lossy(object);
         tracing::warn!(target: AUDIT, user, client, reason, context, object, count, "request denied");

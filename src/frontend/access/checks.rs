@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::audit::Incident;
-use super::{Seat, User, UsersSource};
+use super::{Credential, Seat, User, UsersSource};
 use crate::cluster_view::AUDIT;
 use crate::frontend::capabilities::{Capabilities, Capability, Subscribers};
 use crate::frontend::connection::client::Client;
@@ -45,8 +45,9 @@ impl<B: Backend> Frontend<B> {
             Ok(()) if B::HAS_EXTERNAL_SERVERS && escapes_rules(&seat.user, spec) => {
                 Some(self.deny(id, spec, args, None))
             }
-            Ok(()) if role == PortRole::Replica && (spec.is_write() || spec.name == "script|flush") => {
-                Some(self.refuse(id, spec, errors::READ_ONLY_PORT))
+            Ok(()) if role == PortRole::Replica && spec.is_write() => {
+                let moved = self.redirect_to_master(id, spec, args);
+                Some(self.refuse(id, spec, moved.as_deref().unwrap_or(errors::READ_ONLY_PORT)))
             }
             Ok(()) => None,
             Err(denial) => Some(self.deny(id, spec, args, Some(denial))),
@@ -66,10 +67,10 @@ impl<B: Backend> Frontend<B> {
         if spec.flags.has(Flag::NoAuth) {
             return None;
         }
-        let Some(user) = users.admit(DEFAULT_USER.as_bytes(), None) else {
+        let Some(user) = users.admit(DEFAULT_USER.as_bytes(), Credential::None) else {
             return Some(self.refuse(id, spec, errors::NO_AUTH));
         };
-        let Some(seat) = Seat::take(user, None, None) else {
+        let Some(seat) = Seat::take(user, Credential::None, None) else {
             return Some(self.refuse(id, spec, errors::TOO_MANY_CLIENTS));
         };
         client.session.set_seat(Some(seat));
@@ -117,7 +118,8 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Refuses a request. If it is `EXEC`, the transaction is discarded.
-    pub(in crate::frontend) fn refuse(&mut self, id: ClientId, spec: &CommandSpec, error: &str) -> Taken {
+    pub(in crate::frontend) fn refuse(&mut self, id: ClientId, spec: &'static CommandSpec, error: &str) -> Taken {
+        self.clients[id].session.note(spec, self.env.now);
         self.env.stats.command_stats.refused(spec.row());
         if spec.id != CommandId::Exec {
             return self.refuse_known(id, error);
@@ -147,10 +149,14 @@ impl<B: Backend> Frontend<B> {
             if has_users {
                 session.break_transaction();
             }
+            if session.awaits_certificate_login()
+                && let Some(name) = session.labels_mut().certified_name.take()
+            {
+                self.log_in_by_certificate(id, &name);
+            }
             return true;
         };
-        let Some(user) = self.guard.users().admit(held.user.config.name.as_bytes(), held.password.as_ref()).cloned()
-        else {
+        let Some(user) = self.guard.users().admit(held.user.config.name.as_bytes(), held.credential).cloned() else {
             return false;
         };
         if Arc::ptr_eq(&user, &held.user) {
@@ -158,7 +164,7 @@ impl<B: Backend> Frontend<B> {
         }
         let is_same = user.script_rights == held.user.script_rights
             && user.config.unchecked_scripts == held.user.config.unchecked_scripts;
-        session.set_seat(Seat::take(&user, held.password, Some(held)));
+        session.set_seat(Seat::take(&user, held.credential, Some(held)));
         if is_same {
             return true;
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::audit::{Incident, tell_incident};
 use super::rate::FailedLogins;
-use super::{AccessControl, Users, UsersSource};
+use super::{AccessControl, Credential, Users, UsersSource};
 use crate::cluster_view::AUDIT;
 use crate::frontend::connection::client::Client;
 use crate::frontend::connection::table::ClientTable;
@@ -43,8 +43,11 @@ impl Guard {
     }
 
     /// Whether a client has to log in before it may do anything.
+    #[inline]
     pub fn lacks_login(&self, session: &Session) -> bool {
-        session.seat().is_none() && (self.users.needs_login || session.role() == PortRole::Sentinel)
+        session.seat().is_none()
+            && (self.users.needs_login || session.role() == PortRole::Sentinel)
+            && !session.awaits_certificate_login()
     }
 
     /// Whether any client is throttled, and so waits for a tick.
@@ -109,7 +112,8 @@ impl Guard {
         if now >= self.next_visitor_scan && !self.users.needs_login {
             self.next_visitor_scan = now + VISITOR_SCAN;
             let clients = clients.connected().map(|(_, client)| client);
-            let unnamed = clients.filter(|client| client.session.seat().is_some_and(|seat| seat.password.is_none()));
+            let unnamed =
+                clients.filter(|client| client.session.seat().is_some_and(|seat| seat.credential == Credential::None));
             access.without_login.note(unnamed.filter_map(Client::ip), now);
         }
     }

@@ -6,10 +6,11 @@
 //! A connection has no user until it logs in. At its first request that needs a login it becomes `default`, if that user has no password.
 //! So a client that is about to log in neither counts as `default` nor is disconnected along with that user.
 //!
-//! Invariants: no request reaches a shard while the users are unknown. A connection lives only while its user is enabled and the password
+//! Invariants: no request reaches a shard while the users are unknown. A connection lives only while its user is enabled and any password
 //! that it used is valid. Requests of an unrestricted user are not checked.
 
 pub mod audit;
+mod certificate;
 pub(super) mod checks;
 pub(super) mod guard;
 mod rate;
@@ -21,7 +22,7 @@ pub mod visitors;
 use std::sync::{Arc, Mutex};
 
 pub use rate::FailedLogins;
-pub use users::{Seat, User, Users, UsersSource};
+pub use users::{Credential, Seat, User, Users, UsersSource};
 
 use self::audit::AclLog;
 use self::visitors::Visitors;

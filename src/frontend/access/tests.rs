@@ -59,6 +59,16 @@ impl Side {
         client
     }
 
+    fn allow_certificate_logins(&self) {
+        self.0.env.server_state.parameters.preset(&"tls-auth-clients-user=cn".parse().unwrap(), true).unwrap();
+    }
+
+    fn connect_as(&mut self, common_name: &str) -> ClientId {
+        let client = self.connect();
+        self.0.client_certified(client, || Some(common_name.to_owned()));
+        client
+    }
+
     /// Sends requests that `;` divides. What reaches a shard is answered by `+shard`.
     fn ask(&mut self, client: ClientId, requests: &str) -> String {
         self.0.client_data(client, format!("{}\r\n", requests.replace(';', "\r\n")).as_bytes());
@@ -251,4 +261,46 @@ fn administrators_see_who_was_refused_and_no_password() {
     assert_eq!(side.ask(admin, "ACL LOG RESET;ACL LOG;CLIENT KILL USER shop;CLIENT KILL USER default"), "+OK *0 :1 :0");
     assert_ne!(side.ask(admin, "ACL GENPASS"), side.ask(admin, "ACL GENPASS"));
     assert!(side.ask(admin, "ACL GENPASS 5").starts_with("$2 "));
+}
+
+#[test]
+fn a_certificate_logs_in_only_an_enabled_user_and_only_if_that_is_turned_on() {
+    let mut side = Side::new("off", "'on $1 ~shop:* +@all'");
+    let early = side.connect_as("shop");
+    side.allow_certificate_logins();
+    assert_eq!(side.ask(early, "GET shop:1"), NO_AUTH);
+    for name in ["default", "nobody", "SHOP", "shop\0.example", ""] {
+        let client = side.connect_as(name);
+        assert_eq!(side.ask(client, "GET shop:1;AUTH shop one"), format!("{NO_AUTH} +OK"), "{name}");
+    }
+    let client = side.connect_as("shop");
+    assert!(side.ask(client, "ACL WHOAMI;GET shop:1;GET other").starts_with("$4 shop +shard -NOPERM"));
+    assert!(side.ask(client, "INFO stats").contains("acl_access_denied_tls_cert:5"));
+    assert_eq!(side.ask(client, "RESET;GET shop:1"), format!("+RESET {NO_AUTH}"));
+}
+
+#[test]
+fn a_certificate_login_outlives_passwords_but_not_its_user() {
+    let mut side = Side::new(OPEN, "'on $1 +@all', connections = 1");
+    side.allow_certificate_logins();
+    let [client, surplus] = ["shop"; 2].map(|name| side.connect_as(name));
+    assert_eq!(side.ask(surplus, "GET k"), "-ERR max number of clients reached");
+    side.edit(OPEN, "'on $2 +@all'");
+    side.pass(60_000);
+    assert_eq!(side.are_connected([client, surplus]), [true, false]);
+    assert_eq!(side.report().usage["shop"].by_certificate, 1);
+    assert_eq!(side.report().usage["shop"].old_password, 0);
+    assert!(side.report().without_login.is_empty());
+    side.edit(OPEN, "'off $2 +@all'");
+    assert_eq!(side.are_connected([client]), [false]);
+}
+
+#[test]
+fn a_certificate_that_arrives_before_the_users_counts_once_they_are_known() {
+    let mut side = Side::awaiting(&users("off", "'on ~* +@all'"));
+    side.allow_certificate_logins();
+    let [known, unknown] = ["shop", "nobody"].map(|name| side.connect_as(name));
+    assert!(side.ask(known, &format!("*3;$3;SET;$1;k;$20000;{}", "x".repeat(20_000))).starts_with("-UNAVAILABLE"));
+    side.edit("off", "'on ~* +@all'");
+    assert_eq!([known, unknown].map(|client| side.ask(client, "GET k")), ["+shard", NO_AUTH]);
 }

@@ -53,17 +53,26 @@ pub struct User {
 struct Counts {
     connections: AtomicU64,
     old_password: AtomicU64,
+    by_certificate: AtomicU64,
     rejected: AtomicU64,
     throttled: AtomicU64,
     denied: AtomicU64,
+}
+
+/// What a connection has logged in with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Credential {
+    None,
+    Password(PasswordHash),
+    /// A verified client certificate with the user's name.
+    Certificate,
 }
 
 /// A connection's login. It counts toward the user's connection limit until it is dropped.
 #[derive(Debug)]
 pub struct Seat {
     pub user: Arc<User>,
-    /// The password that the connection logged in with, or `None` if it never sent one.
-    pub(super) password: Option<PasswordHash>,
+    pub(super) credential: Credential,
     /// The time that the rate limiter has reserved for the next request.
     pub(super) turn: Option<Moment>,
     /// The worker's request counter for this user, set at the first request.
@@ -86,7 +95,7 @@ impl Users {
         let by_name = configs.filter_map(|config| Some((config.name.clone().into_bytes(), self.renewed(config)?)));
         let source = if implied.is_some() { UsersSource::Implied } else { UsersSource::Listed };
         let mut next = Self { version, source, needs_login: true, by_name: by_name.collect_map() };
-        next.needs_login = next.admit(DEFAULT_USER.as_bytes(), None).is_none();
+        next.needs_login = next.admit(DEFAULT_USER.as_bytes(), Credential::None).is_none();
         next
     }
 
@@ -116,9 +125,13 @@ impl Users {
         self.by_name.get(name)
     }
 
-    /// The user of this name, if it accepts this password, or no password for `None`.
-    pub fn admit(&self, name: &[u8], password: Option<&PasswordHash>) -> Option<&Arc<User>> {
-        self.get(name).filter(|user| user.config.rules.admits(password))
+    /// The user of this name, if it is enabled and accepts this credential.
+    pub fn admit(&self, name: &[u8], credential: Credential) -> Option<&Arc<User>> {
+        self.get(name).filter(|user| match &credential {
+            Credential::None => user.config.rules.admits(None),
+            Credential::Password(hash) => user.config.rules.admits(Some(hash)),
+            Credential::Certificate => user.config.rules.is_on,
+        })
     }
 
     /// All, by name.
@@ -143,6 +156,7 @@ impl User {
         UserUsage {
             connections: counts.connections.load(Relaxed),
             old_password: counts.old_password.load(Relaxed),
+            by_certificate: counts.by_certificate.load(Relaxed),
             rejected: counts.rejected.load(Relaxed),
             throttled: counts.throttled.load(Relaxed),
             denied: counts.denied.load(Relaxed),
@@ -157,7 +171,7 @@ impl User {
 impl Seat {
     /// Acquires a seat for a connection whose current one is `held`. Returns `None` at the connection limit, unless the user stays the
     /// same.
-    pub fn take(user: &Arc<User>, password: Option<PasswordHash>, held: Option<&Self>) -> Option<Self> {
+    pub fn take(user: &Arc<User>, credential: Credential, held: Option<&Self>) -> Option<Self> {
         let counts = &user.counts;
         let stays = held.is_some_and(|held| held.user.config.name == user.config.name);
         let most = user.config.connections.filter(|_| !stays).unwrap_or(u64::MAX);
@@ -165,13 +179,19 @@ impl Seat {
             counts.rejected.fetch_add(1, Relaxed);
             return None;
         }
-        let seat = Self { user: user.clone(), password, turn: None, stats: None };
+        let seat = Self { user: user.clone(), credential, turn: None, stats: None };
         counts.old_password.fetch_add(seat.has_old_password().into(), Relaxed);
+        counts.by_certificate.fetch_add(seat.has_certificate().into(), Relaxed);
         Some(seat)
     }
 
     fn has_old_password(&self) -> bool {
-        self.user.config.rules.passwords.last().is_some_and(|newest| self.password != Some(*newest))
+        let newest = self.user.config.rules.passwords.last();
+        !self.has_certificate() && newest.is_some_and(|newest| self.credential != Credential::Password(*newest))
+    }
+
+    fn has_certificate(&self) -> bool {
+        self.credential == Credential::Certificate
     }
 
     /// The time until which the user's rate limit delays the next request, if it does.
@@ -192,5 +212,6 @@ impl Drop for Seat {
     fn drop(&mut self) {
         self.user.counts.connections.fetch_sub(1, Relaxed);
         self.user.counts.old_password.fetch_sub(self.has_old_password().into(), Relaxed);
+        self.user.counts.by_certificate.fetch_sub(self.has_certificate().into(), Relaxed);
     }
 }

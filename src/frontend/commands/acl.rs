@@ -2,7 +2,7 @@
 
 use super::{Call, ConnectionAction, help};
 use crate::frontend::access::audit::{AclLogEntry, Incident};
-use crate::frontend::access::{Seat, UsersSource};
+use crate::frontend::access::{Credential, Seat, UsersSource};
 use crate::protocol::access::Denial;
 use crate::protocol::command::{Category, CommandError, CommandId, all_with_foreign, resolve, resolve_with_foreign};
 use crate::protocol::errors;
@@ -34,12 +34,12 @@ impl Call<'_, '_> {
             return self.refuse_login(errors::AUTH_WITHOUT_PASSWORD);
         }
         // Hash first, so that timing does not reveal which user names exist.
-        let hash = PasswordHash::of(password);
-        let Some(user) = self.context.users.admit(name, Some(&hash)) else {
+        let credential = Credential::Password(PasswordHash::of(password));
+        let Some(user) = self.context.users.admit(name, credential) else {
             self.reply.error(errors::WRONG_PASSWORD);
             return Err(ConnectionAction::LoginFailed(Incident::new("auth", "toplevel", self.args.name(), name)));
         };
-        let Some(seat) = Seat::take(user, Some(hash), self.session.seat()) else {
+        let Some(seat) = Seat::take(user, credential, self.session.seat()) else {
             return self.refuse_login(errors::TOO_MANY_CLIENTS);
         };
         self.session.set_seat(Some(seat));

@@ -29,7 +29,7 @@ impl Behind {
         "loglevel", "maxclients", "port", "proto-max-bulk-len", "protected-mode", "requirepass", "slowlog-log-slower-than",
         "slowlog-max-len", "commandlog-execution-slower-than", "commandlog-large-reply-max-len", "commandlog-large-request-max-len",
         "commandlog-reply-larger-than", "commandlog-request-larger-than", "commandlog-slow-execution-max-len",
-        "supervised", "tcp-backlog", "tcp-keepalive", "timeout", "unixsocket",
+        "supervised", "tcp-backlog", "tcp-keepalive", "timeout", "tls-auth-clients-user", "unixsocket",
     ];
 
     /// The version by which clients choose their commands.

@@ -7,10 +7,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Call, help};
 use crate::frontend::routing::cluster_map::{ClusterMap, ClusterNode, ClusterShard, Presence};
-use crate::frontend::routing::masters::ClusterClients;
 use crate::frontend::{Backend, ClientId, Frontend, PortRole};
+use crate::protocol::command::CommandSpec;
 use crate::protocol::errors;
 use crate::protocol::internal::roster::RosterEntry;
+use crate::protocol::resp::request::Args;
 use crate::topology::SLOT_COUNT;
 use crate::topology::slot::redis_cluster_slot;
 
@@ -20,13 +21,35 @@ const OTHER_SLOTS: &str = "ERR keys are not kept by the slots of Redis Cluster: 
 impl<B: Backend> Frontend<B> {
     /// The slots for which a cluster client sends its requests to this proxy.
     pub fn own_cluster_slots(&self, id: ClientId) -> Option<RangeInclusive<usize>> {
+        self.cluster_map_for(id)?.own().slots.clone()
+    }
+
+    /// The error that sends a cluster client's write from the replica port to this proxy's data port. As in Redis, a write without keys
+    /// is not redirected.
+    pub(in crate::frontend) fn redirect_to_master(
+        &self,
+        id: ClientId,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) -> Option<String> {
+        let session = &self.clients[id].session;
+        if !session.is_read_only() || self.env.server_state().hides_cluster_from(session) {
+            return None;
+        }
+        let slot = redis_cluster_slot(args.get(spec.key_positions(args).next()?));
+        let address = self.cluster_map_for(id)?.own().master.address();
+        self.env.stats().replica_redirects.add(1);
+        Some(format!("MOVED {slot} {address}"))
+    }
+
+    fn cluster_map_for(&self, id: ClientId) -> Option<ClusterMap> {
         let roster = self.backend.roster(self.env.now())?;
         let process = self.env.process();
         let state = self.env.server_state();
         let local = self.clients[id].local_ip();
         let own =
             state.own_machine.entry(&state.cluster, &process.constant.run_id, process.is_draining(), local, roster);
-        ClusterMap::new(&state.cluster, &own, local, roster, &[]).own().slots.clone()
+        Some(ClusterMap::new(&state.cluster, &own, local, roster, &[]))
     }
 }
 
@@ -39,7 +62,7 @@ impl<'b> Call<'_, 'b> {
 
     /// The proxies to advertise. Returns `None` after replying that cluster support is disabled.
     fn roster(&mut self) -> Option<&'b [RosterEntry]> {
-        let is_on = self.context.server_state.cluster.clients != ClusterClients::Off;
+        let is_on = !self.context.server_state.hides_cluster_from(self.session);
         let roster = self.context.process_info.roster().filter(|_| is_on);
         if roster.is_none() {
             self.reply.error(errors::CLUSTER_DISABLED);

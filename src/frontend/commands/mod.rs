@@ -42,7 +42,7 @@ use arc_swap::ArcSwapOption;
 use super::access::audit::Incident;
 use super::access::{AccessControl, Users};
 use super::routing::cluster_map::OwnMachine;
-use super::routing::masters::ClusterPresence;
+use super::routing::masters::{ClusterClients, ClusterPresence};
 use super::{ClientView, ConnectionInfo, ServerStats, Session};
 use crate::net::clock::Moment;
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec};
@@ -101,6 +101,12 @@ impl ServerState {
     #[inline]
     pub(super) fn is_monitored(&self) -> bool {
         self.monitors.load(Relaxed) > 0
+    }
+
+    /// Whether a client gets the replies of a standalone Redis to `CLUSTER`. Even in its standalone mode, StackExchange.Redis would use all
+    /// listed masters in turn, and so lose the order of its commands.
+    pub fn hides_cluster_from(&self, session: &Session) -> bool {
+        self.cluster.clients == ClusterClients::Off || !self.cluster.says_enabled && session.is_stack_exchange()
     }
 
     /// The value that the Redis servers report for one of their parameters. The outer `None` means that the parameter is this process's

@@ -67,6 +67,7 @@ const TABLE: &[(&str, &str, ParameterKind)] = &[
     ("stop-writes-on-bgsave-error", "yes", Switch), ("stream-node-max-bytes", "4096", Bytes(0)),
     ("stream-node-max-entries", "100", COUNT), ("supervised", "no", Fixed), ("tcp-backlog", "511", Fixed),
     (KEEPALIVE_SECONDS, "300", INT), (IDLE_SECONDS, "0", INT), ("tracking-table-max-keys", "1000000", COUNT),
+    (CERTIFICATE_USER, "off", Words(&["CN", "off"])),
     ("unixsocket", "", Fixed), ("zset-max-listpack-entries", "128", COUNT), ("zset-max-listpack-value", "64", Bytes(0)),
 ];
 
@@ -107,10 +108,11 @@ const LIMITS: &[(&str, &str)] = &[
 const OF_A_PROXY: &[&str] = &[
     "acllog-max-len", LARGE_ENTRIES[1], LARGE_ENTRIES[0], LARGE_BYTES[1], LARGE_BYTES[0], "latency-tracking",
     "latency-tracking-info-percentiles", CLIENTS_MAX, "notify-keyspace-events", SLOW_LOG_MICROSECONDS, SLOW_LOG_ENTRIES,
-    KEEPALIVE_SECONDS, IDLE_SECONDS, "tracking-table-max-keys",
+    KEEPALIVE_SECONDS, IDLE_SECONDS, CERTIFICATE_USER, "tracking-table-max-keys",
 ];
 
 const KEEPALIVE_SECONDS: &str = "tcp-keepalive";
+const CERTIFICATE_USER: &str = "tls-auth-clients-user";
 const CLIENTS_MAX: &str = "maxclients";
 const IDLE_SECONDS: &str = "timeout";
 pub(super) const MEMORY_LIMIT: &str = "maxmemory";
@@ -220,6 +222,11 @@ impl Parameters {
     /// The value of `tcp-keepalive`; zero: no probes.
     pub fn keepalive(&self) -> Duration {
         Duration::from_secs(self.keepalive_seconds.load(Ordering::Relaxed))
+    }
+
+    /// Whether the common name in a client's certificate is its user.
+    pub fn logs_in_by_certificate(&self) -> bool {
+        self.value(CERTIFICATE_USER) == "CN"
     }
 
     /// Sets a parameter at a proxy's start, or returns why it cannot have that value.
@@ -382,7 +389,8 @@ mod tests {
         }
         let proxy = Parameters::with(&[(CLIENTS_MAX, "500".to_owned())], OF_A_PROXY);
         for name in OF_A_PROXY {
-            let preset: Preset = ["7", "no", "xE"].iter().find_map(|it| format!("{name}={it}").parse().ok()).unwrap();
+            let preset: Preset =
+                ["7", "no", "xE", "CN"].iter().find_map(|it| format!("{name}={it}").parse().ok()).unwrap();
             assert_ne!(proxy.value(name), preset.value, "{name}");
             proxy.preset(&preset, false).unwrap();
             assert_eq!(proxy.value(name), preset.value, "{name}");

@@ -13,7 +13,7 @@ use crate::net::Moment;
 pub struct Backlog(u32);
 
 impl Backlog {
-    pub(super) const fn is_empty(&self) -> bool {
+    pub const fn is_empty(&self) -> bool {
         self.0 == 0
     }
 }

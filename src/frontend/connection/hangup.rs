@@ -24,7 +24,7 @@ impl<B: Backend> Client<B> {
         let is_waiting = is_buffered && (self.draining || self.awaits_answer() || self.is_answered());
         // A node's own port frees a client together with its socket.
         B::FanOut::SUPPORT.is_some()
-            && (is_waiting || self.order.has_batch())
+            && (is_waiting || self.order.has_batch() || self.order.has_deferred())
             && self.blocked.is_none()
             && !self.is_blocked_unrouted
             && !self.is_paused

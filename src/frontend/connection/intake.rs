@@ -288,7 +288,7 @@ impl<B: Backend> Frontend<B> {
             if client.blocked.is_some() {
                 break;
             }
-            let lacks_login = needs_login && client.session.seat().is_none();
+            let lacks_login = needs_login && self.guard.lacks_login(&client.session);
             if !self.backpressure.has_room(client, self.env.now) || lacks_login && must_read_first(client) {
                 self.clients.stall(id, &self.env.stats);
                 break;

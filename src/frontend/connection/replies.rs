@@ -86,6 +86,9 @@ impl<B: Backend> Frontend<B> {
                 if plan.is_shards_alone() {
                     return self.conclude(key, body, large);
                 }
+                if plan.is_deferred {
+                    return self.deferred_exec_answered(key, plan, body, large);
+                }
                 if !is_aborted && !is_error(answer) && self.holds_exec(key, &plan, answer) {
                     self.requests[key].answer = Answer::Exec(plan);
                     return;
@@ -123,6 +126,7 @@ impl<B: Backend> Frontend<B> {
                 return self.conclude(key, if is_empty { b"*0\r\n" } else { body }, large);
             }
             Answer::Batch(_) => return self.batch_answered(key, answer),
+            Answer::Deferred(_) => unreachable!("no shard has a request that waits for its turn"),
             Answer::Backend(hook) => return hook.answered(self, key, body, large),
             Answer::Plain | Answer::Part(_) | Answer::Scatter(_) => return self.conclude(key, body, large),
         }

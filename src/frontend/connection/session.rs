@@ -57,6 +57,8 @@ pub(in crate::frontend) struct Labels {
     pub(in crate::frontend) library_name: Vec<u8>,
     pub(in crate::frontend) library_version: Vec<u8>,
     pub(in crate::frontend) sync_wish: SyncWish,
+    /// The common name in its certificate, until the users are known.
+    pub(in crate::frontend) certified_name: Option<String>,
 }
 
 /// Which replies a client gets.
@@ -111,8 +113,8 @@ impl Session {
         self.replies = if skips { Replies::SkipNext } else { Replies::On };
     }
 
-    /// The command of the last accepted request.
-    pub(super) fn last_command(&self) -> CommandId {
+    /// The command of the last request that was accepted or refused.
+    pub(in crate::frontend) fn last_command(&self) -> CommandId {
         self.last_command.map_or(CommandId::Foreign, |spec| spec.id)
     }
 
@@ -142,7 +144,7 @@ impl Session {
         self.order
     }
 
-    pub(in crate::frontend) const fn set_order(&mut self, order: OrderLimit) {
+    pub const fn set_order(&mut self, order: OrderLimit) {
         self.order = order;
     }
 
@@ -280,6 +282,21 @@ impl Session {
     /// The name that its library has reported, or empty.
     pub fn library_name(&self) -> &[u8] {
         self.labels.as_ref().map_or(&[], |labels| &labels.library_name)
+    }
+
+    /// Whether its library is StackExchange.Redis. Older versions report no library name, but put it into their default client name.
+    pub fn is_stack_exchange(&self) -> bool {
+        [self.library_name(), self.name()].into_iter().any(|name| memchr::memmem::find(name, b"SE.Redis").is_some())
+    }
+
+    /// Whether it has sent `READONLY`, as cluster clients do.
+    pub(in crate::frontend) const fn is_read_only(&self) -> bool {
+        self.falls_back
+    }
+
+    /// Whether its certificate names a user, who cannot be looked up yet.
+    pub(in crate::frontend) fn awaits_certificate_login(&self) -> bool {
+        self.labels.as_ref().is_some_and(|labels| labels.certified_name.is_some())
     }
 
     /// Notes a request, for `CLIENT LIST`.
@@ -432,6 +449,7 @@ impl Session {
         self.transaction = None;
         if let Some(labels) = &mut self.labels {
             labels.name = Vec::new();
+            labels.certified_name = None;
         }
     }
 }

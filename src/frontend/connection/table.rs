@@ -8,7 +8,7 @@ use slab::Slab;
 use super::client::Client;
 use super::outbox::{KEPT_BYTES_MAX, Outbox};
 use super::pushes::first_byte;
-use crate::frontend::routing::request::{RequestKey, Requests, State};
+use crate::frontend::routing::request::{Answer, RequestKey, Requests, State};
 use crate::frontend::stats::metrics::{Counter, WorkerStats};
 use crate::frontend::{Backend, ClientId, ClientRef, ClientView, NOBODY, Taken};
 use crate::net::Moment;
@@ -28,13 +28,23 @@ pub struct ClientTable<B: Backend> {
     postponed: Vec<ClientRef>,
     /// Subscribers to disconnect at the end of the turn.
     dismissed: Vec<ClientRef>,
+    /// Clients whose deferred messages are due.
+    publishers: Vec<ClientRef>,
 }
 
 impl<B: Backend> ClientTable<B> {
     /// Creates a table that holds only [`NOBODY`].
     pub(in crate::frontend) fn new(nobody: Client<B>) -> Self {
-        let (buffers, dirty, resumable, postponed, dismissed) = Default::default();
-        Self { slab: Slab::from_iter([(NOBODY.index(), nobody)]), buffers, dirty, resumable, postponed, dismissed }
+        let (buffers, dirty, resumable, postponed, dismissed, publishers) = Default::default();
+        Self {
+            slab: Slab::from_iter([(NOBODY.index(), nobody)]),
+            buffers,
+            dirty,
+            resumable,
+            postponed,
+            dismissed,
+            publishers,
+        }
     }
 
     pub(super) fn insert(&mut self, client: Client<B>) -> ClientId {
@@ -158,8 +168,8 @@ impl<B: Backend> ClientTable<B> {
         self.resumable.extend(clients);
     }
 
-    pub(in crate::frontend) const fn has_resumable(&self) -> bool {
-        !self.resumable.is_empty()
+    pub(in crate::frontend) const fn has_due_clients(&self) -> bool {
+        !self.resumable.is_empty() || !self.publishers.is_empty()
     }
 
     /// Ends the stall of the next client that was woken, and returns it.
@@ -269,7 +279,28 @@ impl<B: Backend> ClientTable<B> {
             client.remove_first(requests);
             requests.free(key);
         }
+        let is_deferred = |key| matches!(requests[key].answer, Answer::Deferred(_));
+        if client.order.has_deferred() && client.oldest().is_some_and(is_deferred) {
+            self.note_publisher(id);
+        }
         self.mark_dirty(id);
+    }
+
+    /// Notes that a client's oldest request is a deferred one.
+    #[cold]
+    pub(in crate::frontend) fn note_publisher(&mut self, id: ClientId) {
+        self.publishers.push(self.reference(id));
+    }
+
+    /// The next such client that is still connected.
+    #[inline]
+    pub(in crate::frontend) fn next_publisher(&mut self) -> Option<ClientId> {
+        loop {
+            let publisher = self.publishers.pop()?;
+            if self.find(publisher).is_some() {
+                return Some(publisher.id);
+            }
+        }
     }
 
     /// Sends a client an unsolicited message between two replies. `message` is a RESP2 array, which becomes a push in RESP3. For a large

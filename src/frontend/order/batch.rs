@@ -3,11 +3,13 @@
 //! Each *item* keeps its own record and its place in the reply order, but is not dispatched. A further record, the *carrier*, takes their
 //! bodies along under one write ID. The coordinator commits and answers a prefix, and the other items get a new carrier or go singly.
 //!
-//! Invariants: the carrier or a single item is its client's only request in flight; the items of a carrier never change.
+//! Invariants: the carrier or a single item is its client's only read or write in flight; the items of a carrier never change.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use super::failure::is_tie_breaker;
+use super::reads::is_versioned_read;
 use super::{OrderLimit, Stage};
 use crate::frontend::capabilities::Capability;
 use crate::frontend::routing::cross_shard::Destination;
@@ -17,14 +19,15 @@ use crate::frontend::scripts::Callee;
 use crate::frontend::stats::metrics::CommandClass;
 use crate::frontend::{Backend, ClientId, ClientProtocol, Frontend};
 use crate::planted::{self, Bug};
-use crate::protocol::command::{CommandId, CommandSpec, Flag, Route, by_id};
+use crate::protocol::command::{CommandId, CommandSpec, Flag, Merge, Route, by_id};
 use crate::protocol::errors::{self, Cause};
 use crate::protocol::internal::request_body::RequestBody;
+use crate::protocol::internal::transaction::put_select;
 use crate::protocol::internal::txn::batch::{self, Pace};
 use crate::protocol::outage::Outage;
 use crate::protocol::resp::request::Args;
 use crate::topology::Slot;
-use crate::topology::gates::BATCHES_FROM;
+use crate::topology::gates::{BATCH_DATABASES_FROM, BATCHES_FROM};
 
 const ITEMS_MAX: usize = 256;
 const BYTES_MAX: usize = 256 << 10;
@@ -115,8 +118,7 @@ const fn is_transaction<B: Backend>(request: &Request<B>) -> bool {
 fn can_be_item(spec: &CommandSpec, args: Args<'_>) -> bool {
     let has_route = match spec.route {
         Route::OneShard => !spec.may_wait(args) && !spec.is_sort() && spec.queue.is_none(),
-        // The values of a split read may exceed what a coordinator can return.
-        Route::Split(_) => spec.is_write() || args.len() == 2,
+        Route::Split(_) => spec.is_write() || args.len() == 2 || is_versioned_read(spec, args),
         Route::Script => true,
         Route::Connection | Route::EveryShard(_) | Route::Cursor | Route::Search => false,
     };
@@ -124,6 +126,14 @@ fn can_be_item(spec: &CommandSpec, args: Args<'_>) -> bool {
         && spec.id != CommandId::Watch
         && !spec.flags.has(Flag::NoMulti)
         && spec.key_positions(args).next().is_some()
+}
+
+/// How the replies are merged, if a command is a read that can be sent in parts. It then needs no coordinator.
+const fn merge_of_read(spec: &CommandSpec) -> Option<Merge> {
+    match spec.route {
+        Route::Split(merge) if !spec.is_write() => Some(merge),
+        _ => None,
+    }
 }
 
 /// Forming a batch.
@@ -134,7 +144,7 @@ impl<B: Backend> Frontend<B> {
         B::CrossShard::SUPPORT.is_some()
             && self.backend.offered_level() >= BATCHES_FROM
             && client.protocol() == ClientProtocol::Redis
-            && !client.session.listens()
+            && client.session.tracking().is_none()
             && !self.env.server_state.is_monitored()
     }
 
@@ -148,11 +158,15 @@ impl<B: Backend> Frontend<B> {
     pub(super) fn joins_batch(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
         let session = &self.clients[id].session;
         let joins = match (session.transaction().filter(|_| session.in_multi()), spec.id) {
-            (Some(it), CommandId::Exec) => it.can_be_batched() && self.fits_batch(id, spec, args, it.bytes()),
+            (Some(it), CommandId::Exec) => {
+                it.can_be_batched() && (!it.concerns_shard() || self.fits_batch(id, spec, args, it.bytes()))
+            }
             (Some(_), CommandId::Quit | CommandId::Reset) => false,
             // It is only queued, unless it goes to the script registry.
             (Some(_), _) => spec.route != Route::Script || !spec.keys.is_empty(),
             (None, CommandId::Multi) => true,
+            (None, CommandId::Select) => self.backend.offered_level() >= BATCH_DATABASES_FROM,
+            (None, _) if is_tie_breaker(session, spec, args) => false,
             (None, _) => can_be_item(spec, args) && self.fits_batch(id, spec, args, args.bytes().len()),
         };
         if !joins {
@@ -168,15 +182,16 @@ impl<B: Backend> Frontend<B> {
             slots.push(slot);
             slots.len() <= SLOTS_MAX.into()
         });
-        if !is_small || bytes > BYTES_MAX {
+        if !is_small || bytes > BYTES_MAX || self.backend.is_any_down(slots.iter().copied()) {
             return false;
         }
-        let Some(batch) = &client.order.batch else { return true };
+        let is_split_read = merge_of_read(spec).is_some() && slots.len() > 1;
+        let Some(batch) = &client.order.batch else { return !is_split_read };
         let added = slots.iter().filter(|slot| !batch.slots.contains(slot)).count();
         let budget = if added < slots.len() { SLOTS_MAX } else { client.order.pacer.slot_budget };
         let ends_run = batch.one_shard_run >= ONE_SHARD_RUN_MAX
             && client.session.order() != OrderLimit::ALL
-            && self.are_in_one_shard(&slots);
+            && (is_split_read || self.are_in_one_shard(&slots));
         // A second item always fits, or a budget that has shrunk below two items could not grow again.
         let is_within_budget = batch.slots.len() + added <= budget.into() || batch.items.len() == 1;
         batch.items.len() < ITEMS_MAX && batch.bytes + bytes <= BYTES_MAX && is_within_budget && !ends_run
@@ -204,7 +219,7 @@ impl<B: Backend> Frontend<B> {
         let mut slots = Vec::from_iter(place.slot);
         let parsed = if is_transaction(request) { RequestBody::Transaction(body) } else { RequestBody::Command(body) };
         parsed.put_slots(request.selection, &mut Vec::new(), &mut slots);
-        if is_first && slots.len() > SLOTS_MAX.into() {
+        if is_first && (slots.len() > SLOTS_MAX.into() || self.backend.is_any_down(slots.iter().copied())) {
             return self.launch_alone(key, destination);
         }
         if let Destination::Coordinator(coordinator, _) = &mut destination
@@ -221,13 +236,14 @@ impl<B: Backend> Frontend<B> {
         // Its shard would need it with a write ID for each slot (R10).
         let is_split =
             place.many && by_id(request.command.id()).is_some_and(|spec| matches!(spec.route, Route::Split(_)));
+        let needs_locks = is_cross_shard && by_id(request.command.id()).and_then(merge_of_read).is_none();
         let order = &mut self.clients[id].order;
         order.stage = Stage::Batching;
         let batch = order.batch.get_or_insert_default();
         debug_assert!(batch.carrier.is_none(), "the items of a carrier never change");
         batch.slots.extend(&slots);
         batch.bytes += body.len();
-        batch.one_shard_run = if is_cross_shard { 0 } else { batch.one_shard_run + 1 };
+        batch.one_shard_run = if needs_locks { 0 } else { batch.one_shard_run + 1 };
         batch.items.push_back(Item { key, slots, is_coordinated: is_cross_shard || is_split });
         let request = &mut self.requests[key];
         request.state = State::Scattered;
@@ -299,6 +315,9 @@ impl<B: Backend> Frontend<B> {
         }
         let request = &mut self.requests[key];
         debug_assert_eq!(request.state, State::Scattered, "an item is neither in flight nor answered");
+        if is_coordinated && let Some(merge) = by_id(request.command.id()).and_then(merge_of_read) {
+            return self.send_item_in_parts(key, merge);
+        }
         request.state = State::Waiting;
         self.await_answer(key);
         self.launch_alone(key, destination);
@@ -308,7 +327,14 @@ impl<B: Backend> Frontend<B> {
         let Some(batch) = &mut self.clients[id].order.batch else { return };
         let mut body = Vec::new();
         let mut callees: Vec<Arc<Callee>> = Vec::new();
+        let Request { selection, resp3, level, .. } = self.requests[batch.items[0].key];
+        let mut database = selection.database;
         for request in batch.items.iter().map(|item| &self.requests[item.key]) {
+            if request.selection.database != database && !planted::is(Bug::BatchKeepsDatabase) {
+                debug_assert!(self.backend.offered_level() >= BATCH_DATABASES_FROM, "an older node would misread it");
+                database = request.selection.database;
+                put_select(&mut body, database);
+            }
             batch::put_item(&mut body, is_transaction(request), request.body());
             for callee in request.callees() {
                 if callees.iter().all(|known| known.sha != callee.sha) {
@@ -316,7 +342,6 @@ impl<B: Backend> Frontend<B> {
                 }
             }
         }
-        let Request { selection, resp3, level, .. } = self.requests[batch.items[0].key];
         let key = self.requests.claim(
             id,
             self.env.now,

@@ -2,25 +2,32 @@
 //!
 //! A request waits, unparsed, until its client's earlier requests are answered, unless all of them use only its slot. It skips the wait if
 //! the pipeline is longer than the client's [`OrderLimit`]. `batch` saves the waits by sending several requests to one coordinator, `reads`
-//! saves those between reads, and `failure` decides what follows a request that an outage has failed.
+//! saves those between reads, `messages` saves those for pub/sub messages, and `failure` decides what follows a request that an outage has
+//! failed.
 //!
-//! Invariant: unless a wait was skipped, a client's unanswered requests are one request, one batch, one run of reads, or all in one slot.
+//! Invariant: unless a wait was skipped, a client's unanswered reads and writes are one request, one batch, one run of reads, or all in
+//! one slot.
 
 mod batch;
 mod failure;
 mod limit;
+pub mod messages;
 mod reads;
 
 use self::batch::{Batch, BatchPacer};
 pub use self::limit::OrderLimit;
+use self::messages::DeferredRequests;
 use self::reads::OrderedReads;
 use super::capabilities::{Capabilities, Capability};
+use super::commands::local::wants_key_counts;
 use super::connection::client::Client;
 use super::routing::request::{Request, Requests, State};
 use super::{Backend, ClientId, ClientProtocol, Frontend, Taken};
 use crate::cluster_view::routing::ShardIndex;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Route};
+use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::numbers::parse_i64;
 use crate::protocol::queue_parts::PartedName;
 use crate::protocol::resp::request::{Args, Form, Parsed, RequestParser, Span};
 use crate::topology::Slot;
@@ -63,6 +70,9 @@ pub struct PipelineOrder {
     batch: Option<Box<Batch>>,
     pacer: BatchPacer,
     reads: OrderedReads,
+    deferred: DeferredRequests,
+    /// Whether the request that waits in the input fails as soon as another arrives.
+    yields_to_next: bool,
 }
 
 impl PipelineOrder {
@@ -75,6 +85,12 @@ impl PipelineOrder {
     #[inline]
     pub const fn has_batch(&self) -> bool {
         self.batch.is_some()
+    }
+
+    /// Whether any accepted request has [messages] or connection commands that have not run yet.
+    #[inline]
+    pub const fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
     }
 
     pub fn is_aborted(&self) -> bool {
@@ -96,10 +112,11 @@ impl<B: Backend> Client<B> {
 
     /// Whether it is read although its next request waits, because more requests would end the wait.
     pub(super) fn reads_ahead(&self) -> bool {
-        self.waits_for_order()
+        let may_skip_wait = self.waits_for_order()
             && self.session.order() != OrderLimit::ALL
             && !self.order.reads.has_run()
-            && self.input().len() < LOOKAHEAD_BYTES_MAX
+            && self.input().len() < LOOKAHEAD_BYTES_MAX;
+        may_skip_wait || self.order.yields_to_next
     }
 
     /// Whether its unanswered requests are few enough to be promised their order.
@@ -128,7 +145,7 @@ impl<B: Backend> Client<B> {
 impl<B: Backend> Frontend<B> {
     /// Returns `None` if a request may proceed, and otherwise whether it was refused or has to wait.
     #[inline(never)]
-    pub(super) fn keep_order(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Option<Taken> {
+    pub(super) fn keep_order(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Option<Taken> {
         let client = &mut self.clients[id];
         let is_gone = client.hangup.is_some() && client.protocol() == ClientProtocol::Redis;
         if is_gone && spec.may_wait(args) && !client.session.in_multi() {
@@ -146,6 +163,7 @@ impl<B: Backend> Frontend<B> {
             Stage::Comparing | Stage::Batching | Stage::Reading => {}
         }
         let joins = match self.clients[id].order.stage {
+            Stage::Batching | Stage::Reading if self.is_neutral(id, spec, args) => true,
             Stage::Batching => self.joins_batch(id, spec, args),
             Stage::Reading => self.joins_run(id, spec, args),
             _ => false,
@@ -168,8 +186,25 @@ impl<B: Backend> Frontend<B> {
         if !client.order.has_skipped && self.shares_queue(oldest, spec, args) { None } else { self.wait_for_order(id) }
     }
 
-    /// Whether a connection command has to wait for the earlier replies, because it may change the limit.
-    pub(super) fn waits_to_change_order(&mut self, id: ClientId, spec: &CommandSpec) -> bool {
+    /// Whether a command uses no key, and changes nothing for the requests around it. It ends no batch, run of reads or chain of scripts.
+    pub(super) fn is_neutral(&self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
+        let session = &self.clients[id].session;
+        match spec.id {
+            CommandId::Select => parse_i64(args.get(1)) == Some(session.database().into()),
+            CommandId::ReadOnly => session.is_read_only(),
+            CommandId::ReadWrite => !session.is_read_only() && session.reads() == ReadLevel::Strong,
+            CommandId::Info => !wants_key_counts(spec, args),
+            CommandId::Client if matches!(spec.own_name(), "getname" | "setname" | "setinfo") => true,
+            _ => spec.publishes() || is_stateless(spec),
+        }
+    }
+
+    /// Whether a connection command has to wait for the earlier replies, because it may change the limit, or how deferred requests run.
+    pub(super) fn waits_to_change_order(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
+        let passes_deferred = spec.id == CommandId::Select || self.is_neutral(id, spec, args);
+        if !passes_deferred && self.waits_for_deferred(id) {
+            return true;
+        }
         let is_change = spec.name == "client|order" || spec.id == CommandId::Reset;
         let order = &mut self.clients[id].order;
         if is_change && order.stage == Stage::Unordered {
@@ -253,8 +288,18 @@ impl<B: Backend> Frontend<B> {
         scratch: &mut Vec<u8>,
     ) -> bool {
         let client = &self.clients[id];
+        if client.order.deferred.wants_length() {
+            self.measure_pipeline(id, behind, spans, scratch);
+            return true;
+        }
         if !client.waits_for_order() {
-            return false;
+            let is_hopeless = self.awaits_registry_in_outage(id);
+            let fails = is_hopeless && !behind.is_empty();
+            self.clients[id].order.yields_to_next = is_hopeless && !fails;
+            if fails {
+                self.fail_lookup(id);
+            }
+            return fails;
         }
         let Some(limit) = client.session.order().requests() else {
             if self.may_batch(id) && self.has_buffered(id, behind, UNBATCHED_MAX, spans, scratch) {
@@ -321,7 +366,10 @@ impl<B: Backend> Frontend<B> {
     #[inline]
     pub(super) fn begin_ordering(&mut self, id: ClientId) {
         let client = &mut self.clients[id];
+        debug_assert!(!(client.is_answered() && client.order.has_deferred()), "a deferred request is unanswered");
         client.order.has_skipped &= !client.is_answered();
+        client.order.deferred.forget_length();
+        client.order.yields_to_next = false;
     }
 
     /// Called when no more of that input can be accepted for now.
@@ -342,6 +390,25 @@ impl<B: Backend> Frontend<B> {
         } else if order.reads.has_run() {
             self.continue_run(id);
         }
+    }
+}
+
+/// Whether the proxy answers a command at once, and its other requests do not depend on when that happens.
+fn is_stateless(spec: &CommandSpec) -> bool {
+    use CommandId as C;
+    match spec.id {
+        C::Ping
+        | C::Echo
+        | C::Time
+        | C::Wait
+        | C::WaitAof
+        | C::Unwatch
+        | C::Asking
+        | C::Role
+        | C::LastSave
+        | C::Command => true,
+        C::Client => spec.own_name() == "id",
+        _ => false,
     }
 }
 

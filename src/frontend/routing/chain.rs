@@ -19,11 +19,12 @@ impl<B: Backend> Frontend<B> {
     #[inline(never)]
     pub(super) fn waits_behind_unproven(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
         let may_follow = match (spec.id, spec.route) {
+            _ if self.is_neutral(id, spec, args) => true,
             _ if self.clients[id].is_searching(&self.requests) => may_follow_search(spec, args),
             // Calls and `EXEC` are checked once their shards are known.
             (_, Route::Script) => !spec.keys.is_empty(),
             _ if self.clients[id].session.in_multi() => true,
-            (CommandId::Multi | CommandId::Ping | CommandId::Echo | CommandId::Select, _) => true,
+            (CommandId::Multi | CommandId::Select, _) => true,
             _ if spec.group == CommandGroup::Transactions || spec.queue.is_some() || spec.may_wait(args) => false,
             (_, Route::OneShard | Route::Split(_)) => {
                 let place = self.backend.place(spec, args, self.selection(id));
@@ -68,6 +69,6 @@ fn may_follow_search(spec: &CommandSpec, args: Args<'_>) -> bool {
     let is_read = spec.flags.has(Flag::Read) && !spec.is_write() || planted::is(Bug::WriteOvertakesSearch);
     match spec.route {
         Route::OneShard | Route::Split(_) | Route::Search => is_read && spec.queue.is_none() && !spec.may_wait(args),
-        _ => matches!(spec.id, CommandId::Ping | CommandId::Echo),
+        _ => false,
     }
 }

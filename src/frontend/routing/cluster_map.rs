@@ -1,7 +1,7 @@
 //! Presents the proxies as the nodes of a Redis Cluster.
 //!
 //! Its slots only balance requests across the proxies. Every proxy serves all keys, so a stale map is harmless and
-//! clients are never redirected. They are unrelated to the [slots of shards](crate::topology::Slot).
+//! only a replica port redirects clients. They are unrelated to the [slots of shards](crate::topology::Slot).
 //!
 //! Invariants: the map covers all slots; a node's ID depends only on its address, because clients follow it by both.
 

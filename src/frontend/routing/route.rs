@@ -170,7 +170,7 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn take_connection(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        if self.waits_to_change_order(id, spec) {
+        if self.waits_to_change_order(id, spec, args) {
             return Taken::Later;
         }
         if needs_views(spec, args)

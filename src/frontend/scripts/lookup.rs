@@ -102,7 +102,16 @@ impl RegistryView {
         if let Stage::Answered(result) = &self.waiters.get(&serial)?.stage { Some(result) } else { None }
     }
 
-    /// Whether that lookup found a script.
+    pub(super) fn is_waiting(&self, serial: u64) -> bool {
+        self.waiters.contains_key(&serial) && self.result(serial).is_none()
+    }
+
+    /// Gives one waiting client a result before its lookup ends.
+    pub(super) fn fail(&mut self, serial: u64, error: ScriptError) {
+        self.waiters.get_mut(&serial).expect("it waits").stage = Stage::Answered(Err(error));
+    }
+
+    /// Whether a client's lookup found a script.
     pub(super) fn was_found(&self, serial: u64, sha: Sha) -> bool {
         matches!(self.result(serial), Some(Ok(()))) && self.found.contains(&sha)
     }

@@ -38,6 +38,17 @@ impl<B: Backend> Frontend<B> {
         Ok(())
     }
 
+    /// Whether a client waits for a lookup although the registry's shard is down.
+    pub(in crate::frontend) fn awaits_registry_in_outage(&self, id: ClientId) -> bool {
+        self.registry.is_waiting(self.clients[id].serial) && self.backend.is_any_down(std::iter::once(registry_slot()))
+    }
+
+    /// Ends that wait, because it holds up other requests.
+    pub(in crate::frontend) fn fail_lookup(&mut self, id: ClientId) {
+        self.env.stats.early_failures.add(1);
+        self.registry.fail(self.clients[id].serial, errors::Cause::NoLeader.not_executed().as_str().into());
+    }
+
     fn send_lookup(&mut self) {
         let Some(body) = self.registry.begin(&self.env.server_state.scripts, self.env.now) else { return };
         let Some(place) = self.backend.place_of(registry_slot()) else {

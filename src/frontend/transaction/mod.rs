@@ -17,7 +17,9 @@ use std::ops::Range;
 
 pub use self::memory::TransactionMemory;
 use super::Session;
-use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route, resolve_with_foreign};
+use crate::protocol::command::{
+    CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route, resolve, resolve_with_foreign,
+};
 use crate::protocol::errors;
 use crate::protocol::internal::transaction::{put, put_select};
 use crate::protocol::resp::reply::ReplyWriter;
@@ -26,6 +28,8 @@ use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::script::is_call;
 use crate::topology::{Database, Selection, Slot};
 
+/// The shard's reply to an empty transaction.
+pub(super) const NO_REPLIES: &[u8] = b"*0\r\n";
 /// The memory overhead of a queued request or a watched key.
 const ITEM_BYTES: usize = 48;
 
@@ -159,6 +163,8 @@ pub struct ReplyPlan {
     bytes: Vec<u8>,
     /// Whether the transaction changes libraries or flushes scripts.
     pub(super) changes_registry: bool,
+    /// Whether its client's later requests are accepted before its connection commands have run.
+    pub(super) is_deferred: bool,
     /// The scripts and functions whose sources the transaction does not carry.
     pub(super) omitted: Vec<std::sync::Arc<super::scripts::Callee>>,
 }
@@ -203,11 +209,11 @@ impl Transaction {
         queued || !self.watched.is_empty()
     }
 
-    /// Whether it only runs commands on keys that it names, so that it can be an item of a batch.
+    /// Whether it can be an item of a batch: it only uses keys that it names, and later requests need not wait for it.
     pub(super) fn can_be_batched(&self) -> bool {
         let is_special =
             self.is_watching() || self.is_about_all || self.may_reach_others || self.scripts.changes_registry;
-        !is_special && self.plan().is_some_and(ReplyPlan::is_shards_alone)
+        !is_special && self.plan().is_some_and(ReplyPlan::can_be_deferred)
     }
 
     fn refusal(&self) -> Option<&'static str> {
@@ -372,6 +378,11 @@ impl Transaction {
     }
 }
 
+/// Resolves a queued request that the frontend executes itself. Pontoon's own row of a command precedes the one for Redis servers.
+fn resolve_queued(args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
+    resolve(args).or_else(|_| resolve_with_foreign(args))
+}
+
 impl ReplyPlan {
     fn add_here(&mut self, requests_before: usize, request: &[u8]) {
         self.places.resize(requests_before, None);
@@ -402,7 +413,7 @@ impl ReplyPlan {
         self.here().filter_map(move |request| {
             parse_array(request, &mut spans).ok()?;
             let args = Args::new(request, &spans);
-            find(resolve_with_foreign(args).ok()?, args)
+            find(resolve_queued(args).ok()?, args)
         })
     }
 
@@ -454,7 +465,6 @@ impl ReplyPlan {
 mod tests {
     use super::*;
     use crate::net::Moment;
-    use crate::protocol::command::resolve;
     use crate::protocol::internal::frame::ReadLevel;
     use crate::protocol::internal::transaction::split;
     use crate::protocol::resp::request::{Span, write_array};

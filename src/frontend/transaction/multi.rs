@@ -3,11 +3,11 @@
 //!
 //! Two answers affect the client's later requests, which are therefore not accepted until the answer arrives. One is the answer to `WATCH`:
 //! later reads must not be older than the watched versions (floors, R3). The other is the answer to an `EXEC` that includes connection
-//! commands, which are executed only if the shard executed its part.
+//! commands, which are executed only if the shard executed its part, unless they can be [deferred](crate::frontend::order::messages).
 
 use std::cell::Cell;
 
-use super::{Misplaced, ReplyPlan, TransactionStep, next_step};
+use super::{Misplaced, NO_REPLIES, ReplyPlan, TransactionStep, next_step, resolve_queued};
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::capabilities::{Capabilities, Capability, ExternalServers};
 use crate::frontend::commands::local::wants_key_counts;
@@ -17,7 +17,7 @@ use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::frontend::routing::route::Place;
 use crate::frontend::stats::metrics::CommandClass;
 use crate::frontend::{Backend, ClientId, Frontend, Session, ShardMap, Taken, Transaction, needs_views};
-use crate::protocol::command::{Category, CommandId, CommandSpec, Route, resolve, resolve_with_foreign};
+use crate::protocol::command::{Category, CommandId, CommandSpec, Route};
 use crate::protocol::errors;
 use crate::protocol::internal::transaction::selected;
 use crate::protocol::once::Once;
@@ -25,9 +25,6 @@ use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::topology::{Selection, Slot};
-
-/// The shard's reply to an empty transaction.
-const NO_REPLIES: &[u8] = b"*0\r\n";
 
 impl<B: Backend> Frontend<B> {
     /// Accepts a transaction command, or queues a request in a transaction. Returns `None` for an ordinary request.
@@ -135,7 +132,11 @@ impl<B: Backend> Frontend<B> {
         args: Args<'_>,
     ) -> Taken {
         let before = self.next_selection(id);
-        let selection = selected(args, before).filter(|_| self.backend.has_databases() == Some(true)).unwrap_or(before);
+        let chosen = selected(args, before).filter(|_| self.backend.has_databases() == Some(true));
+        if chosen == Some(before) {
+            return self.queue_reply(id, b"+OK\r\n");
+        }
+        let selection = chosen.unwrap_or(before);
         let is_of_all = spec.is_beyond_locks(selection.database) && !self.coordinates_all_keys();
         let is_of_servers = B::ExternalServers::SUPPORT.is_some_and(|it| it.executes(spec));
         if is_of_all && self.backend.shards().nth(1).is_some() || is_of_servers {
@@ -243,11 +244,15 @@ impl<B: Backend> Frontend<B> {
         let (is_guarded, may_stray) = (transaction.watches(), transaction.scripts.may_stray);
         let is_of_messages = |spec: &CommandSpec, _: Args<'_>| spec.categories.has(Category::PubSub);
         let has_messages = transaction.plan().is_some_and(|plan| plan.any_here(is_of_messages));
+        let has_local = transaction.plan().is_some_and(|plan| !plan.is_shards_alone());
         let slots = if many { transaction.slots().collect() } else { Vec::new() };
         if many && B::must_wait_for(self, id, slots.into_iter()) {
             return self.clients.postpone(id);
         }
-        if (has_messages || B::HAS_EXTERNAL_SERVERS && is_guarded) && self.clients.must_drain(id) {
+        let Some(is_deferred) = (if has_local { self.defers_exec(id) } else { Some(false) }) else {
+            return Taken::Later;
+        };
+        if (has_messages && !is_deferred || B::HAS_EXTERNAL_SERVERS && is_guarded) && self.clients.must_drain(id) {
             return Taken::Later;
         }
         if self.waits_for_chain(id, destination, may_stray) {
@@ -257,13 +262,18 @@ impl<B: Backend> Frontend<B> {
         let selection = transaction.first_selection();
         self.env.stats.transactions.add(1);
         let mut body = Vec::new();
-        let plan = transaction.send(&mut body);
+        let mut plan = transaction.send(&mut body);
+        if is_deferred {
+            self.defer_exec(id, &mut plan);
+        }
         let Some(destination) = destination else {
-            if plan.any_here(|spec, _| spec.name == "client|unblock") {
+            if is_deferred || plan.any_here(|spec, _| spec.name == "client|unblock") {
                 let whole = self.claim_whole(id, spec, 0);
                 self.requests[whole].state = State::Scattered;
                 self.requests[whole].answer = Answer::Exec(Box::new(plan));
-                self.await_answer(whole);
+                if !is_deferred {
+                    self.await_answer(whole);
+                }
                 self.answer(whole, NO_REPLIES, None);
                 return Taken::Yes;
             }
@@ -286,7 +296,7 @@ impl<B: Backend> Frontend<B> {
             }
             return self.write_here(id, |out| out.raw(&reply));
         };
-        let is_awaited = !plan.is_shards_alone() || B::HAS_EXTERNAL_SERVERS && is_guarded;
+        let is_awaited = has_local && !is_deferred || B::HAS_EXTERNAL_SERVERS && is_guarded;
         let request_key = self.claim_whole(id, spec, body.len());
         let request = &mut self.requests[request_key];
         (request.write, request.class, request.answer) = (true, CommandClass::Write, Answer::Exec(Box::new(plan)));
@@ -349,7 +359,7 @@ impl<B: Backend> Frontend<B> {
             return;
         }
         let args = Args::new(request, &spans);
-        match resolve(args).or_else(|_| resolve_with_foreign(args)) {
+        match resolve_queued(args) {
             Ok(spec) => self.answer_queued(id, spec, args, keys.clone(), out),
             Err(error) => error.write(args, out),
         }

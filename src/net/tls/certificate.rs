@@ -44,6 +44,11 @@ pub enum CertificateError {
     Mismatch,
 }
 
+pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
+    let parsed = X509::from_der(certificate).ok()?;
+    parsed.tbs_certificate().subject().common_name().ok()?.map(String::from)
+}
+
 /// A certificate with its key.
 #[derive(Clone)]
 pub struct Certificate {

@@ -89,6 +89,12 @@ impl TlsSession {
         self.key
     }
 
+    /// The common name (CN) in the certificate that the peer has proved to own. Of several, the first counts, as in Redis.
+    pub fn peer_common_name(&self) -> Option<String> {
+        assert!(!self.connection.is_handshaking(), "a certificate is unproven until the handshake ends");
+        super::certificate::common_name(self.connection.peer_certificates()?.first()?)
+    }
+
     /// Advances the handshake as far as the socket allows. `Ok` means that it is complete and fully sent.
     ///
     /// # Errors

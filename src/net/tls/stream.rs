@@ -66,6 +66,10 @@ impl Stream {
         lock(self.tls.as_ref()?).key()
     }
 
+    pub fn peer_common_name(&self) -> Option<String> {
+        lock(self.tls.as_ref()?).peer_common_name()
+    }
+
     /// Replaces the socket by the result of `change`, which must be the same connection.
     pub fn map_socket(self, change: impl FnOnce(TcpStream) -> io::Result<TcpStream>) -> io::Result<Self> {
         Ok(Self { socket: change(self.socket)?, tls: self.tls })

@@ -22,16 +22,16 @@ pub struct Batch {
 impl Batch {
     /// Splits a request into its items, if it is a batch, and removes the duplicates from its slots.
     pub fn of(start: &mut ExecutionStart) -> Option<Self> {
-        let items = batch::items(&start.body);
-        let Item { is_transaction, body } = items.first()?;
+        let items = batch::items(&start.body, start.selection);
+        let Item { is_transaction, body, .. } = items.first()?;
         let first = if *is_transaction { RequestBody::Transaction(body) } else { RequestBody::Command(body) };
         let mut first_slots = vec![start.slots[0]];
         first.put_slots(start.selection, &mut Vec::new(), &mut first_slots);
         let mut seen = std::collections::BTreeSet::new();
         start.slots.retain(|slot| seen.insert(*slot));
-        let items = items.into_iter().zip(0_u64..).map(|(Item { is_transaction, body }, number)| {
+        let items = items.into_iter().zip(0_u64..).map(|(Item { is_transaction, selection, body }, number)| {
             let seed = xxhash_rust::xxh3::xxh3_64_with_seed(&number.to_le_bytes(), start.seed);
-            ExecutionStart { body: body.into(), is_transaction, slots: Vec::new(), seed, ..*start }
+            ExecutionStart { body: body.into(), is_transaction, selection, slots: Vec::new(), seed, ..*start }
         });
         Some(Self { items: items.collect(), first_slots, is_shortened: false })
     }

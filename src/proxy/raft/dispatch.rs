@@ -54,6 +54,7 @@ impl Frontend<RaftShards> {
             let Some(client) = self.clients.find(listed) else { continue };
             let at = client.backend.queue_at(shard);
             client.backend.queues[at].unlist();
+            self.backend.leaderless.check_later(listed);
             match client.backend.stuck_wait(at, &self.requests) {
                 Some(wait) => self.recall_from(vec![wait], |_| true),
                 None => self.dispatch(listed.id, at),
@@ -415,6 +416,7 @@ impl Frontend<RaftShards> {
     #[inline]
     pub(super) fn end_intake(&mut self, client_id: ClientId) {
         let client = &mut self.clients[client_id];
+        self.backend.leaderless.check_later(client.reference(client_id));
         if std::mem::replace(&mut client.backend.intake, Intake::Idle) == Intake::ReadWaits {
             self.dispatch_all(client_id);
         }

@@ -14,10 +14,10 @@ mod covering;
 mod cross_shard_waits;
 mod delay;
 mod dispatch;
-mod fallback;
 mod heartbeats;
 mod nodes;
 mod orphans;
+mod outages;
 mod pacing;
 mod pubsub;
 mod queue;
@@ -101,7 +101,7 @@ pub struct RaftShards {
     isolation: nodes::isolation::Isolation,
     slow_followers: nodes::slow_followers::SlowFollowers,
     local_addresses: nodes::addresses::LocalAddresses,
-    leaderless: fallback::LeaderlessShards,
+    leaderless: outages::LeaderlessShards,
     node_stats: Vec<Arc<NodeStats>>,
     shard_stats: Vec<Arc<ShardStats>>,
     /// Whether each shard appears in the metrics. It does once more than its ID is known.
@@ -144,6 +144,11 @@ impl ShardMap for RaftShards {
 
     fn routing_changes(&self) -> u64 {
         self.routing.changes()
+    }
+
+    fn is_any_down(&self, slots: impl Iterator<Item = Slot>) -> bool {
+        let mut shards = slots.filter_map(|slot| self.routing.owner(slot));
+        self.leaderless.has_down() && shards.any(|shard| self.leaderless.is_down(shard, &self.routing))
     }
 
     fn round_trip(&self) -> std::time::Duration {
@@ -243,7 +248,7 @@ impl Backend for RaftShards {
             isolation: nodes::isolation::Isolation::default(),
             slow_followers: nodes::slow_followers::SlowFollowers::default(),
             local_addresses: nodes::addresses::LocalAddresses::new(),
-            leaderless: fallback::LeaderlessShards::default(),
+            leaderless: outages::LeaderlessShards::default(),
             node_stats: Vec::new(),
             shard_stats: Vec::new(),
             shown: Vec::new(),
@@ -289,9 +294,10 @@ impl Backend for RaftShards {
         if matches!(error, CommandError::UnknownCommand) && is_search(args) && frontend.backend.offered >= SEARCH_FROM {
             return Err(frontend.refuse_known(client, &crate::protocol::search::errors::unsupported(args.name())));
         }
-        if !resolve(args).is_ok_and(|spec| frontend.backend.offers(spec.level).is_none()) {
+        let Some(spec) = resolve(args).ok().filter(|spec| frontend.backend.offers(spec.level).is_none()) else {
             return Err(frontend.refuse_unresolved(client, args, error));
-        }
+        };
+        frontend.clients[client].session.note(spec, frontend.env.now());
         Err(match frontend.wait_for_owner(client) {
             Taken::Later => Taken::Later,
             Taken::Yes => frontend.refuse_known(client, errors::NO_OWNER),
@@ -330,6 +336,9 @@ impl Backend for RaftShards {
             CommandId::Sync => frontend.take_sync(client, spec),
             CommandId::SwapDb if frontend.backend.offers(SWAP_FROM).is_none() => {
                 Some(frontend.refuse_without_owner(client))
+            }
+            CommandId::Cluster if frontend.env.server_state().hides_cluster_from(&frontend.clients[client].session) => {
+                None
             }
             CommandId::Cluster => frontend.await_roster(client),
             CommandId::Sentinel => frontend.await_readiness(client),
@@ -419,7 +428,7 @@ impl Backend for RaftShards {
 
     #[inline]
     fn has_deferred_work(&self) -> bool {
-        self.recheck
+        self.recheck || self.leaderless.has_clients_to_check()
     }
 
     fn settle(frontend: &mut RaftFrontend) {
@@ -427,6 +436,9 @@ impl Backend for RaftShards {
             frontend.follow_leaders();
             frontend.review_pubsub();
             frontend.retry_queues();
+        }
+        if frontend.backend.leaderless.has_clients_to_check() {
+            frontend.fail_early();
         }
     }
 
@@ -448,6 +460,8 @@ impl Backend for RaftShards {
     }
 
     fn expire(frontend: &mut RaftFrontend) {
+        let deadline = frontend.env.settings().limits.request_deadline;
+        frontend.backend.leaderless.observe(&frontend.backend.routing, deadline, frontend.env.now());
         frontend.extend_deadlines();
         frontend.expire_requests();
         frontend.review_nodes();
@@ -518,6 +532,8 @@ impl CrossShard<RaftShards> for Supported {
 
     fn launch(self, frontend: &mut RaftFrontend, request: RequestKey) {
         frontend.requests[request].make_cross_shard();
+        frontend.requests[request].backend.down_participant =
+            frontend.backend.down_participant(&frontend.requests[request]);
         RaftShards::launch(frontend, request, false);
     }
 }
@@ -556,6 +572,10 @@ impl PubSub<RaftShards> for Supported {
         out: &mut Vec<u8>,
     ) {
         frontend.execute_pubsub(client, spec, args, out);
+    }
+
+    fn publish(self, frontend: &mut RaftFrontend, request: RequestKey, command: Vec<u8>) {
+        frontend.publish(request, command);
     }
 
     fn has_blanks(self, backend: &RaftShards) -> bool {

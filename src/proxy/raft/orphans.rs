@@ -11,7 +11,7 @@ use super::{Clients, Request, Requests};
 use crate::cluster_view::routing::{NodeIndex, RoutingTable};
 use crate::frontend::routing::request::{RequestKey, State};
 use crate::net::Moment;
-use crate::protocol::command::{CommandId, resolve};
+use crate::protocol::command::resolve;
 use crate::protocol::internal::frame::{Kind, put_numbered};
 use crate::protocol::internal::orphan::OrphanRequest;
 use crate::protocol::resp::request::{Args, parse_array};
@@ -43,8 +43,7 @@ impl OrphanRequests {
         if requests.used() == 0 || routing.owners().all(|shard| routing.leader_node(shard).is_some()) {
             return;
         }
-        let is_of_queues = |id| matches!(id, CommandId::TaskTake | CommandId::TaskRelease | CommandId::TaskGet);
-        let all = requests.select(|it| is_of_queues(it.command.id()));
+        let all = requests.select(|it| it.command.id().may_run_orphaned());
         for key in all.into_iter().filter(|key| waits_for_leader(*key, requests, clients, routing)) {
             let (id, request) = (requests.id(key), &requests[key]);
             let Some(node) = replica_for(request, routing, rng).filter(|_| !self.0.contains_key(&id)) else { continue };

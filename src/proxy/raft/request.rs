@@ -6,7 +6,7 @@ use super::Request;
 use super::covering::Cover;
 use super::read_order::Logging;
 use super::write_ids::WriteIds;
-use crate::cluster_view::routing::NodeIndex;
+use crate::cluster_view::routing::{NodeIndex, ShardIndex};
 use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::protocol::command::{Flag, Merge, resolve};
 use crate::protocol::internal::frame::ReadLevel;
@@ -123,6 +123,8 @@ pub struct RaftRequest {
     pub refused: Option<RefusalReason>,
     /// Whether it has followed its slot to another shard.
     pub has_moved: bool,
+    /// For a cross-shard request, a participant that was [down](super::outages) when it arrived.
+    pub down_participant: Option<ShardIndex>,
     /// For a command over all keys, the slots that remain to be covered.
     pub cover: Option<Box<Cover>>,
 }
@@ -148,6 +150,7 @@ impl Default for RaftRequest {
             is_guarded: false,
             refused: None,
             has_moved: false,
+            down_participant: None,
             cover: None,
         }
     }

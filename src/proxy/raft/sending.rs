@@ -113,11 +113,12 @@ impl Sender<'_> {
         }
         let request = &self.requests[key];
         let level = self.queue.level_for(request, &self.shards.routing);
-        let target = if self.queue.is_backing_off(self.env.now()) {
-            None
-        } else {
-            target(&self.shards.routing, self.queue, request, level, &mut self.shards.rng)
-        };
+        let target =
+            if self.queue.is_backing_off(self.env.now()) || self.shards.awaits_participant(request, self.env.now()) {
+                None
+            } else {
+                target(&self.shards.routing, self.queue, request, level, &mut self.shards.rng)
+            };
         let Some(node) = target.filter(|node| self.has_room(*node)) else {
             self.wait_for_node(key, target);
             return None;

@@ -45,6 +45,10 @@ impl CursorRanges for RaftShards {
 impl Frontend<RaftShards> {
     /// Accepts a blocking command.
     pub(super) fn take_blocking(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
+        // A blocked client is freed as soon as it disconnects, and its deferred messages would be lost with it.
+        if self.waits_for_deferred(id) {
+            return Taken::Later;
+        }
         let waited = self.clients[id].waits_since().map(|since| self.env.now().since(since)).unwrap_or_default();
         let timeout = match blocking_timeout(spec, args) {
             Ok(timeout) => timeout.map(|timeout| timeout.saturating_sub(waited)),

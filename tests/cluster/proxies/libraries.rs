@@ -1,4 +1,4 @@
-//! What Java and Go libraries rely on. `tests/clients` runs the libraries themselves.
+//! What Java, Go and .NET libraries rely on. `tests/clients` runs most of the libraries themselves.
 
 use std::io::{Read, Write};
 
@@ -8,6 +8,55 @@ use crate::support::{Cluster, LONGEST_DEADLINE, PATIENCE, TINY_MEMORY, await_tex
 
 fn await_blocked(client: &mut Client, id: &str) {
     until_true("it is blocked", || client.ask(&format!("client list id {id}")).contains("flags=b"));
+}
+
+#[test]
+fn stack_exchange_redis_sees_a_standalone_server_unless_cluster_mode_is_enabled() {
+    let mut cluster = Cluster::start_patient(1, &[&[1]], &[]);
+    cluster.start_proxy(&["--cluster-enabled", LONGEST_DEADLINE]);
+    for (greeting, is_stack_exchange) in [
+        ("client setname web1(SE.Redis-v2.6.45)", true),
+        ("hello 3 setname web1(SE.Redis-v2.8.58)", true),
+        ("client setinfo lib-name SE.Redis-aspnet", true),
+        ("client setinfo lib-name redis-py", false),
+    ] {
+        for proxy in 0..2 {
+            let mut client = client(&cluster, proxy);
+            client.ask(greeting);
+            for line in ["cluster nodes", "cluster slots"] {
+                let reply = client.ask(line);
+                if is_stack_exchange && proxy == 0 {
+                    assert_eq!(reply, "-ERR This instance has cluster support disabled");
+                } else {
+                    assert!(reply.contains("16383"), "{greeting}: {reply}");
+                }
+            }
+        }
+    }
+    cluster.end();
+}
+
+#[test]
+fn a_subscriber_can_read_what_a_long_pipeline_wrote_before_each_message() {
+    const PAIRS: usize = 40;
+    let cluster = start("", 2, &[LONGEST_DEADLINE]);
+    let [mut writer, mut subscriber, mut reader] = [0, 1, 1].map(|proxy| client(&cluster, proxy));
+    subscriber.ask("subscribe news");
+    let forms = ["set KEY 1;publish news KEY", "multi;set KEY 1;incr count;publish news KEY;exec;select 0"];
+    for (round, (limit, form)) in ["4", "all"].into_iter().flat_map(|limit| forms.map(|form| (limit, form))).enumerate()
+    {
+        assert_eq!(writer.ask(&format!("client order {limit}")), "+OK");
+        let keys = Vec::from_iter((0..PAIRS).map(|number| format!("item:{round}:{number}")));
+        let lines = Vec::from_iter(keys.iter().map(|key| form.replace("KEY", key))).join(";");
+        let requests = Vec::from_iter(lines.split(';').map(|line| Vec::from_iter(line.split(' '))));
+        writer.write(&requests).unwrap();
+        for key in &keys {
+            assert!(subscriber.reply().ends_with(key), "{key}");
+            assert_eq!(reader.ask(&format!("get {key}")), "$1 1");
+        }
+        assert_eq!(requests.iter().filter(|_| writer.reply().ends_with(":1")).count(), PAIRS);
+    }
+    cluster.end();
 }
 
 #[test]
@@ -55,6 +104,7 @@ fn client_unblock_replies_1_only_if_the_wait_got_nothing() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn client_unblock_times_out_while_the_shard_hangs() {
     let cluster = start("", 1, &[]);
     let [mut worker, mut canceller] = [0, 0].map(|proxy| client(&cluster, proxy));

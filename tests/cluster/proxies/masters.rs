@@ -48,6 +48,7 @@ fn a_draining_proxy_gives_up_its_slots_and_tells_its_clients() {
     let [leaving, staying] = [0, 1].map(|proxy| cluster.proxies[proxy].address.clone());
     let push = told.reply();
     assert!(push.contains("SMIGRATED") && push.split_once(&leaving).unwrap().1.contains(&staying), "{push}");
+    assert!(push.ends_with(" 0-16383"), "the client's map may be older than any proxy: {push}");
     for proxy in 0..2 {
         let mut connection = cluster.connect_to(proxy);
         until_true("the other has all slots", || line_of(&mut connection, &staying).ends_with(" 0-16383"));

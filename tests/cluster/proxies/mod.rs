@@ -59,6 +59,7 @@ fn a_client_id_names_one_connection_at_any_proxy() {
 }
 
 #[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_hung_proxy_is_left_out_of_lists_and_makes_an_unknown_id_time_out() {
     let mut cluster = start("", 3, &["--client-list", "cluster"]);
     let mut clients = [0, 1, 2].map(|proxy| client(&cluster, proxy));
@@ -154,6 +155,26 @@ fn info_memory_describes_the_data_without_a_limit() {
     client.ask("del large");
     until_true("the value is gone", || figure(&mut client, "used_memory") < 1 << 20);
     assert!(figure(&mut client, "used_memory_peak") > 40_000_000);
+    cluster.end();
+}
+
+#[test]
+fn each_item_of_a_batch_uses_its_own_database() {
+    let cluster = start("", 1, &["--order", "all", LONGEST_DEADLINE]);
+    let mut client = client(&cluster, 0);
+    let [a, b] = [key(0, "a"), key(1, "b")];
+    let script = "return redis.call('incr', KEYS[1])";
+    let in_database = |number| {
+        let call = vec!["eval", script, "1", &b];
+        [vec!["select", number], vec!["exists", &a, &b], vec!["incr", &a], call]
+    };
+    let databases = ["0", "1", "2"].repeat(20);
+    client.write(&Vec::from_iter(databases.iter().copied().flat_map(in_database))).unwrap();
+    for at in 0..databases.len() {
+        let existing = if at < 3 { ":0" } else { ":2" };
+        let count = format!(":{}", at / 3 + 1);
+        assert_eq!([(); 4].map(|()| client.reply()), ["+OK", existing, &count, &count], "{at}");
+    }
     cluster.end();
 }
 

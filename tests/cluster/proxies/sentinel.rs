@@ -98,9 +98,7 @@ fn the_replica_port_reads_and_refuses_writes() {
     assert_eq!([replica.ask("get k"), replica.ask("eval return(redis.call('get','k')) 0")], ["$1 v"; 2]);
     replica.ask("reset");
     assert!(replica.ask("role").starts_with("*5 $5 slave") && replica.ask("info replication").contains("role:slave"));
-    for write in
-        ["set k w", "eval return(redis.call('del','k')) 0", "blpop q 0", "flushall", "script flush", "task.put q x"]
-    {
+    for write in ["set k w", "eval return(redis.call('del','k')) 0", "blpop q 0", "flushall", "task.put q x"] {
         assert!(replica.ask(write).starts_with("-READONLY"), "{write}");
     }
     let replies = ["multi", "del k", "exec"].map(|line| replica.ask(line));
@@ -110,6 +108,24 @@ fn the_replica_port_reads_and_refuses_writes() {
 }
 
 #[test]
+fn the_replica_port_redirects_the_writes_of_cluster_clients() {
+    let (cluster, ports) = start(1, 1);
+    let mut replica = open(ports[0].replica);
+    let moved = format!("-MOVED {} {}", &replica.ask("cluster keyslot k")[1..], cluster.proxies[0].address);
+    assert_eq!(["script flush", "readonly", "script flush"].map(|line| replica.ask(line)), ["+OK"; 3]);
+    for write in ["set k v", "georadius k 1 1 1 km", "blpop k 0", "eval return(redis.call('del',KEYS[1])) 1 k"] {
+        assert_eq!(replica.ask(write), moved, "{write}");
+    }
+    let replies = ["multi", "del k", "exec"].map(|line| replica.ask(line));
+    assert!(replies[1] == moved && replies[2].starts_with("-EXECABORT"), "{replies:?}");
+    assert!(replica.ask("flushall").starts_with("-READONLY"));
+    assert_eq!([replica.ask("get k"), replica.ask("readwrite")], ["$-1", "+OK"]);
+    assert!(replica.ask("set k v").starts_with("-READONLY"));
+    cluster.end();
+}
+
+#[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn a_proxy_that_stops_dies_or_hangs_is_announced_twice_and_a_restart_of_a_node_is_not() {
     let (mut cluster, ports) = start(3, 4);
     let (mut sentinel, mut on_data_port) = (open(ports[0].sentinel), client(&cluster, 0));

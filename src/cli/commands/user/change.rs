@@ -10,7 +10,7 @@ use crate::topology::password::PasswordHash;
 use crate::topology::rules::UserRules;
 
 /// Default rules that client libraries work with: pools send `PING` and `CLIENT SETNAME`, pipelines `MULTI`, and ioredis waits for `INFO`.
-/// StackExchange.Redis needs `CONFIG GET` to learn that it may use several databases. Sentinel clients check their master with `ROLE`.
+/// Some libraries read settings with `CONFIG GET`. Sentinel clients check their master with `ROLE`.
 const APPLICATION: &str = "on +@all -@admin -@dangerous +info +config|get +role";
 /// Password hashes are fast and unsalted, so a generated password must be too long to brute-force.
 const PASSWORD_BITS: usize = 256;

@@ -43,6 +43,11 @@ impl CommandId {
         COMMANDS.get(self.number()).is_some_and(|spec| spec.returns_values)
     }
 
+    /// Whether a replica without a leader may answer it, for a task queue with `ORPHAN yes`.
+    pub const fn may_run_orphaned(self) -> bool {
+        matches!(self, Self::TaskTake | Self::TaskRelease | Self::TaskGet)
+    }
+
     /// Defined by hand, like those below, because the command's name is not a Rust identifier.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const RestoreAsking: Self = Self::named("restore-asking");

@@ -28,6 +28,8 @@ pub struct UserUsage {
     pub connections: u64,
     /// The connections that authenticated with a password other than the newest.
     pub old_password: u64,
+    /// The connections that their client certificate logged in.
+    pub by_certificate: u64,
     /// Logins rejected by the connection limit.
     pub rejected: u64,
     /// Requests delayed by the rate limit.
@@ -47,6 +49,7 @@ impl UsersReport {
             let sum = self.usage.entry(name.clone()).or_default();
             sum.connections += usage.connections;
             sum.old_password += usage.old_password;
+            sum.by_certificate += usage.by_certificate;
             sum.rejected += usage.rejected;
             sum.throttled += usage.throttled;
             sum.denied += usage.denied;
@@ -64,7 +67,7 @@ impl UserUsage {
     }
 
     pub const fn fields(&self) -> [(&'static str, u64); 5] {
-        let Self { connections, old_password, rejected, throttled, denied } = *self;
+        let Self { connections, old_password, rejected, throttled, denied, by_certificate: _ } = *self;
         [
             ("connections", connections),
             ("old_password", old_password),

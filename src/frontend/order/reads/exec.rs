@@ -41,7 +41,7 @@ impl<B: Backend> Frontend<B> {
     /// The commands of a transaction, if their replies depend only on the versions of their keys.
     fn reads_of(&self, exec: RequestKey) -> Option<Vec<(&'static CommandSpec, Vec<u8>)>> {
         let request = &self.requests[exec];
-        let is_possible = matches!(request.answer, Answer::Exec(_))
+        let is_possible = matches!(&request.answer, Answer::Exec(plan) if plan.is_shards_alone())
             && request.level == ReadLevel::Strong
             && self.backend.offered_level() >= WATCH_EXACT_FROM;
         if !is_possible {

@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use self::round::Round;
+use super::failure::is_tie_breaker;
 use super::{OrderLimit, Stage};
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::capabilities::Capability;
@@ -123,7 +124,7 @@ impl OrderedReads {
 }
 
 /// Whether the reply to a command depends only on the versions of the keys that it names.
-fn is_versioned_read(spec: &CommandSpec, args: Args<'_>) -> bool {
+pub(super) fn is_versioned_read(spec: &CommandSpec, args: Args<'_>) -> bool {
     matches!(spec.route, Route::OneShard | Route::Split(_))
         && spec.route != Route::Split(Merge::Concatenate)
         && spec.flags.has(Flag::Read)
@@ -158,7 +159,10 @@ impl<B: Backend> Frontend<B> {
     fn is_read_for_run(&self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
         let mut slots = spec.slots(args, self.selection(id));
         let first = slots.next();
-        is_versioned_read(spec, args) && (spec.route != Route::OneShard || slots.all(|slot| Some(slot) == first))
+        is_versioned_read(spec, args)
+            && (spec.route != Route::OneShard || slots.all(|slot| Some(slot) == first))
+            && !self.backend.is_any_down(spec.slots(args, self.selection(id)))
+            && !is_tie_breaker(&self.clients[id].session, spec, args)
     }
 
     fn reads_min(&self) -> usize {
@@ -203,8 +207,10 @@ impl<B: Backend> Frontend<B> {
             let Ok(Parsed::Request { consumed, form }) = parsed else { break };
             let args = Args::new(if form == Form::InPlace { &input[..consumed] } else { scratch }, spans);
             input = &input[consumed..];
-            let Some(spec) = self.backend.resolve(args).ok().filter(|spec| self.is_read_for_run(id, spec, args)) else {
-                break;
+            let spec = match self.backend.resolve(args) {
+                Ok(spec) if self.is_read_for_run(id, spec, args) => spec,
+                Ok(spec) if self.is_neutral(id, spec, args) => continue,
+                _ => break,
             };
             let mut slots = spec.slots(args, self.selection(id));
             let only = slots.next().filter(|first| slots.all(|slot| slot == *first));
@@ -289,6 +295,15 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
+    /// Sends a read of several slots that a batch has left unanswered. Its parts meet none of a coordinator's limits.
+    pub(super) fn send_item_in_parts(&mut self, read: RequestKey, merge: Merge) {
+        self.requests[read].answer = Answer::Scatter(Box::new(Scatter::new(merge, false)));
+        self.await_answer(read);
+        if !self.send_in_parts(read, Sending::Singly(Duration::ZERO)) {
+            self.fail_read(read, errors::NO_OWNER);
+        }
+    }
+
     /// Whether a request is a part of a round's read or fetch.
     pub fn is_of_round(&self, key: RequestKey) -> bool {
         let Answer::Part(whole) = self.requests[key].answer else { return false };
@@ -306,14 +321,14 @@ impl<B: Backend> Frontend<B> {
 
     /// Sends the read in a record to the shards of its keys. Returns `false` if an owner is unknown.
     fn send_in_parts(&mut self, whole: RequestKey, sending: Sending) -> bool {
-        let (id, database) = (self.requests[whole].client, self.requests[whole].selection.database);
+        let selection = self.requests[whole].selection;
         let (body, mut spans) = (self.requests[whole].body().to_vec(), Vec::new());
         let (spec, args) = command_of(&body, &mut spans).expect("it has been accepted");
         let is_split = spec.id == CommandId::Watch || spec.route != Route::OneShard;
-        let cut = is_split.then(|| Cut::new(spec, args, database, |slot| self.backend.owner(slot)));
+        let cut = is_split.then(|| Cut::new(spec, args, selection.database, |slot| self.backend.owner(slot)));
         let places = match &cut {
             Some(cut) => cut.as_ref().map(|cut| cut.parts.clone()),
-            None => self.backend.place(spec, args, self.selection(id)).ok().map(|place| vec![place]),
+            None => self.backend.place(spec, args, selection).ok().map(|place| vec![place]),
         };
         let (Some(places), cut) = (places, cut.flatten()) else { return false };
         let scatter = self.requests[whole].scatter_mut();
@@ -328,6 +343,8 @@ impl<B: Backend> Frontend<B> {
                 None => part.fill(args.bytes(), None),
             }
             part.class = class;
+            // The client of a batch may have selected another database by now.
+            part.selection = selection;
             let timeout = match sending {
                 Sending::InRound(level) => {
                     part.require_level(level);

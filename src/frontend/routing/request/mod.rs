@@ -13,6 +13,7 @@ pub use self::deadline::{Deadline, QueueProgress};
 use super::scatter::Scatter;
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::connection::outbox::COPY_BYTES_MAX;
+use crate::frontend::order::messages::Deferred;
 use crate::frontend::stats::metrics::CommandClass;
 use crate::frontend::transaction::ReplyPlan;
 use crate::frontend::{Backend, ClientId, NOBODY};
@@ -74,6 +75,8 @@ pub enum Answer<B: Backend> {
     Script(crate::frontend::scripts::ScriptAnswer),
     /// It is distributed to the items of a batch. Their calls may lack the sources of these scripts.
     Batch(Box<[std::sync::Arc<crate::frontend::scripts::Callee>]>),
+    /// It has messages, which wait for its client's earlier requests.
+    Deferred(Deferred),
     /// Its client is blocked until it comes.
     Block,
     /// The backend processes it first.
@@ -318,6 +321,11 @@ impl<B: Backend> Requests<B> {
             return Some(RequestKey(key));
         }
         (request.state != State::Free && u64::from(request.serial) == id >> 32).then_some(RequestKey(key))
+    }
+
+    /// A request, and those behind it in its client's reply order.
+    pub fn chain_from(&self, first: Option<RequestKey>) -> impl Iterator<Item = RequestKey> {
+        std::iter::successors(first, |key| self[*key].next.some())
     }
 
     pub const fn used(&self) -> usize {

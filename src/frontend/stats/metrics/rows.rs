@@ -65,6 +65,8 @@ worker_stats! {
         read_rounds: "read_rounds", "Rounds in which the reads of a pipeline or transaction were sent together and validated";
         validated_reads: "validated_reads", "Reads that such a round answered";
         outage_disconnects: "outage_disconnects", "Connections closed because an outage failed one of their requests";
+        early_failures: "early_failures", "Requests for a shard that is down that failed before their deadline, because others waited behind them";
+        deferred_messages: "deferred_messages", "Publishing requests that waited for earlier ones while their pipeline continued";
         logged_reads: "logged_reads", "Reads sent through the log because a conflicting write was pipelined behind them";
         moves_learned: "slot_moves_learned", "Refusals that first revealed a slot's new owner";
         transactions: "transactions", "Transactions submitted for execution";
@@ -72,6 +74,8 @@ worker_stats! {
         sentinel_requests: "sentinel_requests", "Requests on the Sentinel port";
         arrival_notifications: "arrival_notifications", "Pushes that told a cluster client of a new proxy";
         drain_notifications: "drain_notifications", "Pushes that told a cluster client to leave this draining proxy";
+        replica_redirects: "replica_redirects", "Writes on the replica port that were redirected with MOVED";
+        certificate_logins: "certificate_logins", "Connections that their client certificate logged in";
         fallback_reads: "fallback_reads", "Reads after READONLY whose read level was lowered because their shard had no reachable leader";
         sentinel_announcements: "sentinel_announcements", "Messages that told a Sentinel client that another proxy has left";
         transactions_aborted: "transactions_aborted",
@@ -145,6 +149,9 @@ pub const PROCESS_GAUGES: &[Row] = &[
 pub const PROCESS_COUNTERS: &[Row] = &[
     (LOST_LINES.0, LOST_LINES.1, |process| process.lost_lines.get()),
     ("logins_failed", "Logins with a wrong name or password", |process| process.access.log.total("auth")),
+    ("certificate_logins_failed", "Client certificates that named an unknown or disabled user", |process| {
+        process.access.log.total("tls-cert")
+    }),
 ];
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::stats::load::LoadMeter;
 use crate::frontend::{Action, ClientId, ClientRef, Parameters, ServerState, ServerStats, Session};
 use crate::net::tls::Stream;
-use crate::net::{Entropy, Moment, spawn_local};
+use crate::net::{Entropy, Moment, descriptors, spawn_local};
 use crate::node::shell::runtime::{Node, SharedNode, handshake};
 use crate::node::workers::{Batches, Outlet, Scope};
 use crate::protocol::internal::frame::{Assembler, ReadLevel, split_frame};
@@ -237,6 +237,12 @@ fn open(own_port: &OwnPort, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> ClientRe
     let serial = clients.env.process().client_id_base + sockets.opened;
     let session = Session::new(serial, ReadLevel::default(), clock.now());
     let id = clients.client_opened(session, stream.socket().peer_addr().ok(), stream.socket().local_addr().ok());
+    clients.client_certified(id, || stream.peer_common_name());
+    if clients.dirty_count() > 0 {
+        node.wake();
+    }
+    // The socket was set up for a peer, which must never leave its input unread for long. A client may.
+    let _ = descriptors::keep_while_alive(stream.socket(), server_state.parameters.keepalive());
     let (stream, go_on) = (Rc::clone(stream), Rc::clone(go_on));
     sockets.list.put(id, Socket { serial, stream, go_on, waits: false });
     ClientRef { id, serial }

@@ -13,11 +13,8 @@ use super::placeholders::Recipient;
 use crate::cluster_view::routing::{NodeIndex, RoutingTable};
 use crate::frontend::limits::WorkerLimits;
 use crate::net::Moment;
-use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::internal::pubsub::{LANES, ToHub};
-use crate::protocol::resp::request::Args;
 use crate::proxy::raft::nodes::link::Links;
-use crate::topology::Slot;
 
 const NOT_RELAYED: &str = "UNAVAILABLE no node could be reached in time; nothing was published";
 const RELAY_SILENT: &str = "TIMEOUT no node answered in time; a message may or may not reach its subscribers";
@@ -43,15 +40,6 @@ pub struct PublishLane {
     last_sequence: u64,
     /// The highest sequence number sent to any relay.
     sent: u64,
-}
-
-/// The slot of a request's channel, if that is sharded.
-pub fn slot_of(spec: &CommandSpec, args: Args<'_>) -> Option<Slot> {
-    (spec.id == CommandId::SPublish).then(|| Slot::of_key(args.get(1)))
-}
-
-pub fn lane_of(slot: Option<Slot>) -> usize {
-    slot.map_or(0, |slot| 1 + slot.index() % (LANES - 1))
 }
 
 impl PublishLane {

@@ -21,18 +21,19 @@ use self::barriers::{Barriers, UNSUBSCRIBES, Wait, can_receive_own_messages};
 pub use self::feeds::HubLink;
 use self::feeds::{BatchSource, Feeds};
 use self::fences::{Fences, Held, Questions};
-use self::lanes::{MESSAGE_BYTES_MAX, PublishLane, lane_of, slot_of};
+use self::lanes::{MESSAGE_BYTES_MAX, PublishLane};
 use self::placeholders::{Placeholders, Recipient, Step};
 use self::subscriptions::{Subscriber, Subscriptions};
 pub use self::tracking::mark_tracked;
 use self::tracking::{Audience, TrackedKeys};
 use super::RaftShards;
 use crate::cluster_view::routing::NodeIndex;
+use crate::frontend::capabilities::Supported;
 use crate::frontend::connection::subscriptions::{Invalidation, Redirected};
 use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::routing::route::command_of;
 use crate::frontend::stats::metrics::WorkerStats;
-use crate::frontend::{Action, ClientId, Frontend, Session, Taken};
+use crate::frontend::{Action, ClientId, Frontend, Session, Taken, lane_of, slot_of};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::access::Rights;
@@ -190,24 +191,16 @@ impl Frontend<RaftShards> {
     }
 
     /// Accepts `PUBLISH` or `SPUBLISH`. It is sent once the client's earlier requests are answered, so that subscribers see their writes.
-    /// It may also directly follow a message in the same lane.
     pub(super) fn take_publish(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
         if let Err(error) = check_channel(args.get(1)) {
             return self.reject(id, &error);
         }
-        let slot = slot_of(spec, args);
-        let last = self.clients[id].newest().map(|last| &self.requests[last]);
-        let follows = last.is_some_and(|it| {
-            it.state == State::Scattered && it.command.id() == spec.id && lane_of(it.slot) == lane_of(slot)
-        });
-        if !follows && self.clients.must_drain(id) {
-            return Taken::Later;
-        }
+        self.take_published(Supported, id, spec, args)
+    }
+
+    pub(super) fn publish(&mut self, request: RequestKey, command: Vec<u8>) {
         self.join_hubs();
-        let request = self.claim_whole(id, spec, args.bytes().len());
-        (self.requests[request].state, self.requests[request].slot) = (State::Scattered, slot);
-        self.relay(slot, args.bytes().to_vec(), Recipient::Request(self.requests.id(request)));
-        Taken::Yes
+        self.relay(self.requests[request].slot, command, Recipient::Request(self.requests.id(request)));
     }
 
     fn relay(&mut self, slot: Option<Slot>, request: Vec<u8>, recipient: Recipient) {

@@ -2,13 +2,14 @@
 
 use super::order::OK;
 use super::*;
+use crate::protocol::internal::pubsub::FromHub;
 use crate::protocol::internal::txn::batch::{self, Pace};
 use crate::topology::Level;
 use crate::topology::gates::BATCHES_FROM;
 
 const CROSS: &str = "RENAME @a @b;";
 
-fn world(level: Level, limit: &str, lines: &str) -> (World, ClientId) {
+pub(super) fn world(level: Level, limit: &str, lines: &str) -> (World, ClientId) {
     let mut w = World::new();
     w.change_catalog(|catalog| catalog.level = level);
     w.tick(1);
@@ -19,17 +20,17 @@ fn world(level: Level, limit: &str, lines: &str) -> (World, ClientId) {
 
 impl World {
     /// Answers up to `most` items of the next request. Returns how many it has, or 0 if it is not a batch.
-    fn commit_items(&mut self, most: usize, pace: Pace) -> Option<usize> {
+    pub(super) fn commit_items(&mut self, most: usize, pace: Pace) -> Option<usize> {
         let node = (0..3).find(|node| !self.nodes[*node].got.is_empty())?;
         let got = self.take(node);
-        let count = batch::items(&got.body).len();
+        let count = batch::items(&got.body, crate::topology::Selection::DEFAULT).len();
         assert!(count == 0 || self.nodes.iter().all(|node| node.got.is_empty()), "a batch is alone in flight");
         let reply = if count == 0 { OK.into() } else { batch::encode_reply(pace, &vec![OK.into(); count.min(most)]) };
         self.reply(node, &got, 1, std::str::from_utf8(&reply).unwrap());
         Some(count)
     }
 
-    fn batch_sizes(&mut self) -> Vec<usize> {
+    pub(super) fn batch_sizes(&mut self) -> Vec<usize> {
         std::iter::from_fn(|| self.commit_items(usize::MAX, Pace::Grow)).collect()
     }
 }
@@ -39,7 +40,9 @@ fn a_cross_shard_request_takes_the_requests_behind_it_along() {
     for (limit, lines, sizes) in [
         ("4", CROSS.repeat(300), &[256, 44][..]),
         ("1", "MULTI; DEL @a; DEL @b; EXEC;".repeat(3), &[3]),
-        ("4", format!("{CROSS} GET @a; MSET @a 1 @b 1; PING; {CROSS}"), &[3, 0]),
+        ("4", format!("{CROSS} GET @a; MSET @a 1 @b 1; CLIENT READS any; {CROSS}"), &[3, 0]),
+        ("4", format!("{CROSS} PING; SELECT 0; UNWATCH; WAIT 0 0; CLIENT ID; MGET @a @b;").repeat(3), &[6]),
+        ("4", format!("{CROSS} {CROSS} SELECT 1; DEL @a;"), &[2, 0]),
         ("4", format!("{CROSS} BLPOP @a 0; {CROSS}"), &[0, 0, 0]),
         ("4", format!("{CROSS} SET @a {};", "x".repeat(60_000)).repeat(5), &[9, 0]),
         ("4", CROSS.to_owned() + &"DEL @a;".repeat(10), &[9, 0, 0]),
@@ -113,4 +116,41 @@ fn the_deadlines_of_items_that_go_singly_do_not_add_up() {
     w.outwait_deadline();
     assert_eq!(w.batch_sizes(), [0]);
     assert_eq!(w.reply_codes(c), "+OK -UNAVAILABLE -UNAVAILABLE -UNAVAILABLE +OK");
+}
+
+#[test]
+fn a_subscriber_forms_batches_but_a_caching_client_does_not() {
+    for (line, sizes) in [("SUBSCRIBE news", &[3][..]), ("CLIENT TRACKING ON", &[0; 3])] {
+        let (mut w, c) = world(Level::NEWEST, "all", &format!("HELLO 3; {line}"));
+        (0..3).for_each(|node| w.feed(node, |out| FromHub::Synced { number: 1 }.frame(out)));
+        w.send_together(c, &CROSS.repeat(3));
+        assert_eq!(w.batch_sizes(), sizes, "{line}");
+    }
+}
+
+#[test]
+fn a_read_that_is_too_large_for_its_coordinator_goes_to_its_shards() {
+    let (mut w, c) = world(BATCHES_FROM, "all", &format!("{CROSS} MGET @a @b; DEL @a"));
+    assert_eq!(w.commit_items(1, Pace::Singly), Some(3));
+    let parts = w.answer_all("*1\r\n$-1\r\n");
+    assert!(parts.len() == 2 && !parts.iter().any(Got::is_write));
+    assert_eq!(w.waves(), [1]);
+    assert_eq!(w.reply_codes(c), "+OK *2 $-1 $-1 +OK");
+    w.nothing_left();
+}
+
+#[test]
+fn a_batch_spans_databases_once_all_nodes_understand_that() {
+    let lines = format!("{CROSS} {CROSS} SELECT 1; DEL @a; SELECT 0; {CROSS}");
+    for (level, sizes) in [(Level(6), &[2, 0, 0][..]), (Level(7), &[4])] {
+        let (mut w, _) = world(level, "all", &lines);
+        assert_eq!(w.batch_sizes(), sizes);
+    }
+}
+
+#[test]
+fn health_checks_and_labels_do_not_end_a_batch() {
+    let lines = format!("{CROSS} INFO server; CLIENT SETNAME web; READWRITE;").repeat(3);
+    let (mut w, _) = world(BATCHES_FROM, "4", &lines);
+    assert_eq!(w.batch_sizes(), [3]);
 }

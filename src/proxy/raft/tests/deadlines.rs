@@ -31,15 +31,29 @@ fn halves(got: &Got, body_bytes: usize) -> (Vec<u8>, Vec<u8>) {
 fn a_large_request_and_those_behind_it_may_wait_longer() {
     let mut w = World::new();
     let (small, large) = (w.client(), w.client());
-    w.cut(0);
+    w.send(small, &["SET", &key_of(0, 2), "1"]);
     w.send(large, &["SET", &key_of(0, 1), &"x".repeat(8 << 20)]);
     w.send(large, &["SET", &key_of(0, 1), "1"]);
-    w.send(small, &["SET", &key_of(0, 2), "1"]);
+    w.flush_link(0);
+    w.cut(0);
     pass(&mut w, 2_600);
-    assert!(w.read(small).starts_with("-UNAVAILABLE "));
+    assert!(w.read(small).starts_with("-TIMEOUT "));
     assert_eq!(w.read(large), "");
     pass(&mut w, 1_100);
-    assert_eq!(w.read(large).matches("-UNAVAILABLE ").count(), 2);
+    assert_eq!(w.read(large).matches("-TIMEOUT ").count(), 2);
+    w.nothing_left();
+}
+
+#[test]
+fn a_lone_large_request_waits_longer_for_a_leader() {
+    let mut w = World::new();
+    let c = w.client();
+    w.cut(0);
+    w.send(c, &["SET", &key_of(0, 1), &"x".repeat(8 << 20)]);
+    pass(&mut w, 2_600);
+    assert_eq!(w.read(c), "");
+    pass(&mut w, 1_100);
+    assert!(w.read(c).starts_with("-UNAVAILABLE "));
     w.nothing_left();
 }
 

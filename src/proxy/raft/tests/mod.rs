@@ -46,6 +46,7 @@ use crate::protocol::internal::frame::{
     RequestHead, Role, put_message, split_frame, split_numbered,
 };
 use crate::protocol::internal::identity::{CancelHow, Identity};
+use crate::protocol::internal::pubsub::ToHub;
 use crate::protocol::internal::request_kind::{ReadKind, RequestKind, WriteKind};
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::resp::request::Limits;
@@ -112,6 +113,8 @@ struct FakeNode {
     connected: bool,
     input: Vec<u8>,
     got: Vec<Got>,
+    /// The lane and sequence number of each message that it has not relayed yet.
+    messages: Vec<(u8, u64)>,
     heartbeats: u64,
     /// The revisions with which it was asked for a newer catalog.
     asked: Vec<Revision>,
@@ -216,7 +219,7 @@ impl World {
             let nodes = self.engine.dirty_nodes();
             let clients = self.engine.dirty_clients();
             let actions = self.engine.take_actions();
-            if nodes.is_empty() && clients.is_empty() && actions.is_empty() {
+            if nodes.is_empty() && clients.is_empty() && actions.is_empty() && !self.engine.is_unsettled() {
                 return;
             }
             nodes.into_iter().for_each(|node| self.send_to_node(node));
@@ -254,6 +257,13 @@ impl World {
         self.engine.node_sent(node, bytes.len());
         self.nodes[node.at()].input.extend(bytes);
         self.read_node(node.at());
+    }
+
+    /// Sends a node all of its output, which a single turn does not do for a large request.
+    fn flush_link(&mut self, node: u32) {
+        while !self.engine.node_output(NodeIndex(node)).is_empty() {
+            self.send_to_node(NodeIndex(node));
+        }
     }
 
     fn read_node(&mut self, node: usize) {
@@ -294,6 +304,9 @@ impl World {
                         .extend(Some(heartbeat.revision).filter(|last_status| *last_status != Revision(u64::MAX)));
                 }
                 Kind::Proxy => self.nodes[node].report = Some(serde_json::from_slice(message.payload).unwrap()),
+                Kind::Messages if let Ok(ToHub::Relay { lane, sequence, .. }) = ToHub::decode(message.payload) => {
+                    self.nodes[node].messages.push((lane, sequence));
+                }
                 Kind::Indexes => {}
                 Kind::Load => self.nodes[node].loads += 1,
                 Kind::Catalog => {

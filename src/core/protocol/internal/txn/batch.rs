@@ -1,11 +1,14 @@
 //! A batch: consecutive requests of one client, its *items*, that travel as one cross-shard request with one write ID.
 //!
 //! The body is a [transaction] without watched keys, in which a header precedes the commands of each item. No client can queue a header.
-//! So the code that validates a transaction, finds its slots or adds script sources to it serves batches too.
+//! So the code that validates a transaction, finds its slots or adds script sources to it serves batches too. From feature level 7, a
+//! `SELECT` between two items applies to all later ones. No item contains one.
 //!
 //! The reply is `& | u8 pace`, and then `u32 length | reply` (little endian) for each item of the prefix that has committed.
 
 use crate::protocol::internal::transaction::{self, next_request};
+use crate::protocol::resp::request::Args;
+use crate::topology::Selection;
 
 /// The start of a transaction that watches no key.
 const UNWATCHED: &[u8] = &[0; 4];
@@ -17,6 +20,7 @@ const REPLY_MARK: u8 = b'&';
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
     pub is_transaction: bool,
+    pub selection: Selection,
     /// The body that it would have on its own.
     pub body: Vec<u8>,
 }
@@ -40,16 +44,19 @@ pub fn put_item(batch: &mut Vec<u8>, is_transaction: bool, body: &[u8]) {
     }
 }
 
-/// The items of a cross-shard request. There are none if it is not a batch.
-pub fn items(body: &[u8]) -> Vec<Item> {
+/// The items of a cross-shard request. There are none if it is not a batch. `selection` is that of the first.
+pub fn items(body: &[u8], mut selection: Selection) -> Vec<Item> {
     let mut rest = body.strip_prefix(UNWATCHED).unwrap_or_default();
     let mut items: Vec<Item> = Vec::new();
     let mut spans = Vec::new();
     while let Some(request) = next_request(&mut rest, &mut spans) {
         match (request, items.last_mut()) {
-            (COMMAND_HEADER, _) => items.push(Item { is_transaction: false, body: Vec::new() }),
-            (TRANSACTION_HEADER, _) => items.push(Item { is_transaction: true, body: UNWATCHED.into() }),
-            (_, Some(item)) => item.body.extend_from_slice(request),
+            (COMMAND_HEADER, _) => items.push(Item { is_transaction: false, selection, body: Vec::new() }),
+            (TRANSACTION_HEADER, _) => items.push(Item { is_transaction: true, selection, body: UNWATCHED.into() }),
+            (_, Some(item)) => match transaction::selected(Args::new(request, &spans), selection) {
+                Some(selected) => selection = selected,
+                None => item.body.extend_from_slice(request),
+            },
             (_, None) => break,
         }
     }
@@ -101,14 +108,23 @@ mod tests {
         let command = request_of(&[b"SET", b"&", COMMAND_HEADER]);
         let mut multi = Vec::new();
         transaction::put(&mut multi, std::iter::empty(), &command.repeat(2));
-        assert!(items(&command).is_empty() && items(&multi).is_empty());
-        let sent = [Item { is_transaction: true, body: multi }, Item { is_transaction: false, body: command }];
+        let first = Selection::DEFAULT;
+        let second = first.select(3).unwrap();
+        assert!(items(&command, first).is_empty() && items(&multi, first).is_empty());
+        let sent = [
+            Item { is_transaction: true, selection: first, body: multi },
+            Item { is_transaction: false, selection: second, body: command.clone() },
+            Item { is_transaction: false, selection: second, body: command },
+        ];
         let mut batch = Vec::new();
         for item in &sent {
             put_item(&mut batch, item.is_transaction, &item.body);
+            if item.selection == first {
+                transaction::put_select(&mut batch, second.database);
+            }
         }
         assert!(transaction::split(&batch, &mut Vec::new()).is_ok());
-        assert_eq!(items(&batch), sent);
+        assert_eq!(items(&batch, first), sent);
     }
 
     #[test]

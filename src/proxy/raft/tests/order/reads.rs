@@ -249,3 +249,11 @@ fn a_transaction_whose_reads_do_not_fit_the_memory_takes_locks() {
     assert_eq!(round(&mut w, &format!("$1000000\r\n{}\r\n", "v".repeat(1_000_000)), None), 8);
     assert_coordinated(&mut w, c);
 }
+
+#[test]
+fn commands_without_keys_do_not_end_a_run() {
+    let (mut w, c) = sent("all", &gets(6).replace(';', "; PING; SELECT 0;"));
+    assert_eq!(round(&mut w, ":1\r\n", None), 6);
+    assert_eq!(w.reply_codes(c), [":1"; 6].join(" +PONG +OK "));
+    w.nothing_left();
+}

@@ -1,0 +1,136 @@
+//! Messages in a pipeline: what they wait for, and what waits for them.
+
+use super::super::batches::world;
+use super::*;
+use crate::protocol::internal::pubsub::FromHub;
+use crate::protocol::internal::txn::batch::Pace;
+use crate::topology::Level;
+
+const PAIRS: &str = "DEL @a; PUBLISH news 1; DEL @b; PUBLISH news 2;";
+const COMMITTED: &str = "*1\r\n+OK\r\n";
+
+fn sent(limit: &str, lines: &str) -> (World, ClientId) {
+    world(Level::NEWEST, limit, lines)
+}
+
+/// Answers the messages in flight. Returns how many there were.
+fn relay(w: &mut World) -> usize {
+    let mut count = 0;
+    for node in 0..3 {
+        for (lane, sequence) in std::mem::take(&mut w.nodes[node].messages) {
+            w.feed(node, |out| FromHub::Relayed { lane, sequence, is_settled: true, reply: b":1\r\n" }.frame(out));
+            count += 1;
+        }
+    }
+    w.turn();
+    count
+}
+
+fn relay_waves(w: &mut World) -> Vec<usize> {
+    std::iter::repeat_with(|| relay(w)).take_while(|count| *count > 0).collect()
+}
+
+/// Answers a node's requests until no more come. Returns how many there were.
+fn answer_at(w: &mut World, node: usize, reply: &str) -> usize {
+    let mut count = 0;
+    while !w.nodes[node].got.is_empty() {
+        let got = w.take(node);
+        w.reply(node, &got, 1, reply);
+        count += 1;
+    }
+    count
+}
+
+#[test]
+fn a_short_pipeline_waits_for_each_message() {
+    for limit in ["4", "all"] {
+        let (mut w, c) = sent(limit, PAIRS);
+        for _ in 0..2 {
+            assert_eq!(relay(&mut w), 0);
+            assert_eq!(w.waves(), [1]);
+            assert_eq!(relay(&mut w), 1);
+        }
+        assert_eq!(w.reply_codes(c), "+OK :1 +OK :1");
+    }
+}
+
+#[test]
+fn a_message_in_a_long_pipeline_follows_earlier_writes_and_holds_up_no_later_ones() {
+    let in_transactions = "MULTI; DEL @a; PUBLISH news 1; EXEC; MULTI; SELECT 0; DEL @b; PUBLISH news 2; EXEC;";
+    let alone_in_transactions = "DEL @a; MULTI; PUBLISH news 1; EXEC; DEL @b; MULTI; PUBLISH news 2; EXEC;";
+    for lines in [PAIRS, &PAIRS.replace("PUBLISH", "SPUBLISH"), in_transactions, alone_in_transactions] {
+        let (mut w, c) = sent("4", &lines.repeat(5));
+        assert_eq!(relay(&mut w), 0);
+        assert_eq!(answer_at(&mut w, 0, COMMITTED), 5, "{lines}");
+        assert_eq!(relay_waves(&mut w), [1], "{lines}");
+        assert_eq!(answer_at(&mut w, 1, COMMITTED), 5, "{lines}");
+        assert_eq!(relay_waves(&mut w), [2, 7], "{lines}");
+        assert_eq!(w.read(c).matches(":1").count(), 10);
+        w.nothing_left();
+    }
+}
+
+#[test]
+fn messages_do_not_end_a_batch() {
+    let (mut w, c) = sent("all", &PAIRS.repeat(5));
+    assert_eq!(w.batch_sizes(), [0]);
+    assert_eq!(relay_waves(&mut w), [1]);
+    assert_eq!(w.commit_items(4, Pace::Grow), Some(9));
+    assert_eq!(relay_waves(&mut w), [4]);
+    assert_eq!(w.batch_sizes(), [5]);
+    assert_eq!(relay_waves(&mut w), [5]);
+    assert_eq!(w.reply_codes(c), ["+OK :1"; 10].join(" "));
+    w.nothing_left();
+}
+
+#[test]
+fn sharded_messages_in_different_lanes_keep_their_order() {
+    let (mut w, _) =
+        sent("4", "DEL @a; SPUBLISH one 1; PUBLISH news 1; SPUBLISH one 2; SPUBLISH three 1; SPUBLISH one 3");
+    assert_eq!(w.waves(), [1]);
+    assert_eq!(relay_waves(&mut w), [3, 1, 1]);
+}
+
+#[test]
+fn at_all_a_failure_stops_exactly_the_messages_behind_it() {
+    let pairs = "DEL @a; PUBLISH news 1;".repeat(3);
+    let (mut w, c) = sent("all", &format!("{pairs} MULTI; PUBLISH news 1; EXEC"));
+    let writes = [(); 3].map(|()| w.take(0));
+    w.reply(0, &writes[0], 1, OK);
+    w.reply(0, &writes[1], 1, OK);
+    w.reply(0, &writes[2], 1, "-TIMEOUT the outcome is unknown\r\n");
+    assert_eq!(relay_waves(&mut w), [1, 1]);
+    assert_eq!(w.reply_codes(c), "+OK :1 +OK :1 -TIMEOUT -UNAVAILABLE +OK +QUEUED -EXECABORT");
+    assert_eq!(w.closed, [c]);
+    w.nothing_left();
+}
+
+#[test]
+fn a_transaction_that_fails_publishes_nothing() {
+    let (mut w, _) = sent("4", &"MULTI; DEL @a; PUBLISH news 1; EXEC;".repeat(5));
+    assert_eq!(answer_at(&mut w, 0, "-EXECABORT no memory\r\n"), 5);
+    assert_eq!(relay(&mut w), 0);
+    w.nothing_left();
+}
+
+#[test]
+fn deferred_messages_survive_a_disconnect() {
+    for end in [RaftFrontend::client_ended, RaftFrontend::client_broke] {
+        for last in ["", "BLPOP @a 0", "QUIT"] {
+            let (mut w, c) = sent("4", &(PAIRS.repeat(3) + last));
+            end(&mut w.engine, c);
+            assert_eq!(w.waves(), [6]);
+            assert_eq!(relay_waves(&mut w).iter().sum::<usize>(), 6, "{last}");
+            w.tick(1);
+            assert!(w.engine.is_drained(), "{last}");
+        }
+    }
+}
+
+#[test]
+fn a_later_command_does_not_change_the_reply_of_a_deferred_transaction() {
+    let (mut w, c) = sent("4", "MULTI; DEL @a; PING; EXEC; DEL @a; CLIENT REPLY OFF; DEL @a");
+    assert_eq!(w.answer_all(COMMITTED).len(), 2);
+    assert_eq!(w.waves(), [1]);
+    assert_eq!(w.reply_codes(c), "+OK +QUEUED +QUEUED *2 +OK +PONG *1 +OK");
+}
