@@ -74,7 +74,7 @@ const AGREE_WITHIN_US: u64 = 30_000_000;
 /// The seeds of an exhaustive run. The last six keep data on disk.
 const SEEDS: u64 = 106;
 /// The seeds that `cargo test` runs.
-const SAMPLED_SEEDS: [Range<u64>; 2] = [0..30, 100..SEEDS];
+const SAMPLED_SEEDS: [Range<u64>; 2] = [0..40, 100..SEEDS];
 /// A long run reports progress after this many seeds.
 const PROGRESS_SEEDS: usize = 500;
 
