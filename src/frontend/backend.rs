@@ -72,6 +72,11 @@ pub trait ShardMap {
         false
     }
 
+    /// Whether that holds for this slot's shard, and none of its followers could answer a read either.
+    fn is_unreadable(&self, _slot: Slot) -> bool {
+        false
+    }
+
     /// The round-trip time to the most distant node, or zero if all are near.
     fn round_trip(&self) -> std::time::Duration {
         std::time::Duration::ZERO

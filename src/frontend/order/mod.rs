@@ -201,7 +201,8 @@ impl<B: Backend> Frontend<B> {
 
     /// Whether a connection command has to wait for the earlier replies, because it may change the limit, or how deferred requests run.
     pub(super) fn waits_to_change_order(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
-        let passes_deferred = spec.id == CommandId::Select || self.is_neutral(id, spec, args);
+        let affects_only_later = spec.id == CommandId::Select || spec.name == "client|caching";
+        let passes_deferred = affects_only_later || self.is_neutral(id, spec, args);
         if !passes_deferred && self.waits_for_deferred(id) {
             return true;
         }

@@ -57,6 +57,8 @@ pub enum ScriptAnswer {
 enum NotSent {
     Later,
     Error(ScriptError),
+    /// The registry did not answer, so the script may well exist.
+    LookupFailed(ScriptError),
 }
 
 impl<E: Into<ScriptError>> From<E> for NotSent {
@@ -80,7 +82,14 @@ impl<B: Backend> Frontend<B> {
         };
         let taken = result.unwrap_or_else(|not_sent| match not_sent {
             NotSent::Later => Taken::Later,
-            NotSent::Error(error) => self.reply_or_queue(id, |out| error.write(out)),
+            // The transaction must not commit without its script.
+            NotSent::LookupFailed(error) if self.clients[id].session.in_multi() => {
+                self.clients[id].session.break_transaction();
+                self.reply_unless_muted(id, |out| error.write(out));
+                self.account_transaction(id);
+                Taken::Yes
+            }
+            NotSent::Error(error) | NotSent::LookupFailed(error) => self.reply_or_queue(id, |out| error.write(out)),
         });
         if taken == Taken::Yes {
             self.registry.forget(serial);

@@ -20,7 +20,7 @@ impl<B: Backend> Frontend<B> {
         if self.registry.enqueue(client, wanted) {
             self.send_lookup();
         }
-        Ok(self.registry.result(client.serial).ok_or(NotSent::Later)?.clone()?)
+        self.registry.result(client.serial).ok_or(NotSent::Later)?.clone().map_err(NotSent::LookupFailed)
     }
 
     /// Succeeds if the view is fresh, or the registry is unreachable. `wanted` is fetched too, since it may have been flushed and reloaded.
@@ -40,7 +40,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Whether a client waits for a lookup although the registry's shard is down.
     pub(in crate::frontend) fn awaits_registry_in_outage(&self, id: ClientId) -> bool {
-        self.registry.is_waiting(self.clients[id].serial) && self.backend.is_any_down(std::iter::once(registry_slot()))
+        self.registry.is_waiting(self.clients[id].serial) && self.backend.is_unreadable(registry_slot())
     }
 
     /// Ends that wait, because it holds up other requests.

@@ -151,6 +151,10 @@ impl ShardMap for RaftShards {
         self.leaderless.has_down() && shards.any(|shard| self.leaderless.is_down(shard, &self.routing))
     }
 
+    fn is_unreadable(&self, slot: Slot) -> bool {
+        self.routing.owner(slot).is_some_and(|shard| self.leaderless.is_down_for_nodes(shard, &self.routing))
+    }
+
     fn round_trip(&self) -> std::time::Duration {
         self.links.round_trip()
     }

@@ -94,11 +94,33 @@ fn a_request_for_a_dead_shard_fails_as_soon_as_another_waits_behind_it() {
     }
 }
 
-#[test]
-fn a_lookup_in_a_dead_registry_holds_up_no_other_request() {
+/// The proxy has not reached the leader of the registry's shard for a whole deadline. Its followers may still do so.
+fn without_registry_leader(do_followers_reach_it: bool) -> (World, ClientId) {
     let (mut w, c) = world(Level::NEWEST, "4", "");
+    w.lone_leaders = !do_followers_reach_it;
     w.cut(usize::from(crate::protocol::script::registry_slot().index() >= 8192));
     w.outwait_deadline();
+    (w, c)
+}
+
+#[test]
+fn a_lookup_that_a_follower_can_answer_does_not_fail_early() {
+    let (mut w, c) = without_registry_leader(true);
+    w.send_together(c, &format!("EVALSHA {} 1 @b; PING", "a".repeat(40)));
+    assert_eq!(w.read(c), "");
+    assert_eq!(w.engine.env.stats().early_failures.get(), 0);
+}
+
+#[test]
+fn a_transaction_does_not_commit_without_a_script_that_cannot_be_looked_up() {
+    let (mut w, c) = without_registry_leader(false);
+    w.send_together(c, &format!("MULTI; DEL @b; EVALSHA {} 1 @b; EXEC", "a".repeat(40)));
+    assert_eq!(w.reply_codes(c), "+OK +QUEUED -UNAVAILABLE -EXECABORT");
+}
+
+#[test]
+fn a_lookup_in_a_dead_registry_holds_up_no_other_request() {
+    let (mut w, c) = without_registry_leader(false);
     for line in [&format!("EVALSHA {} 1 @b", "a".repeat(40)), "FCALL unknown 1 @b"] {
         w.send_together(c, line);
         assert_eq!(w.read(c), "", "a lone request waits: {line}");

@@ -71,6 +71,12 @@ fn a_message_in_a_long_pipeline_follows_earlier_writes_and_holds_up_no_later_one
 }
 
 #[test]
+fn opting_into_caching_does_not_wait_for_a_deferred_message() {
+    let (mut w, _) = sent("4", &"DEL @a; PUBLISH news 1; CLIENT CACHING YES; DEL @a;".repeat(10));
+    assert_eq!(w.waves(), [20]);
+}
+
+#[test]
 fn messages_do_not_end_a_batch() {
     let (mut w, c) = sent("all", &PAIRS.repeat(5));
     assert_eq!(w.batch_sizes(), [0]);
