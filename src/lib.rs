@@ -39,7 +39,7 @@ pub mod storage;
 mod test_size;
 pub mod workspace;
 
-pub use pontoon_core::{keyspace, lua, memory_hook, planted, protocol, random, topology};
+pub use pontoon_core::{keyspace, lua, memory_hook, planted, protocol, random, reclaim, topology};
 
 /// Tests and benches of this crate get it too: they measure what runs.
 #[global_allocator]

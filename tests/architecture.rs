@@ -22,7 +22,7 @@ const LAYERS: &[&[&str]] = &[
     &["protocol"],
     &["topology"],
     &["lua", "random"],
-    &["planted", "memory_hook", "test_size"],
+    &["planted", "memory_hook", "reclaim", "test_size"],
 ];
 /// The same for the modules of `node`, with its shell on top.
 const NODE_LAYERS: &[&[&str]] = &[
@@ -42,7 +42,8 @@ const NODE_LAYERS: &[&[&str]] = &[
     &["txn", "reads", "migration", "members", "spool", "audit"],
     &["machine", "parking"],
     &["answers"],
-    &["limits", "pubsub"],
+    &["pubsub"],
+    &["limits"],
 ];
 /// The lower half of `keyspace`, from the top. Its other modules are above these, and may import each other.
 const KEYSPACE_LAYERS: &[&str] = &["commands", "call", "store", "value", "collections", "error"];
@@ -439,4 +440,70 @@ fn every_error_for_clients_has_its_line() {
         }
     }
     complain(&missing);
+}
+
+/// Each constant of 8 MiB or more in a node, and why the node's memory suffices all the same (docs/internals/containers.md).
+#[rustfmt::skip]
+const LARGE_LIMITS: &[(&str, &str, &str)] = &[
+    ("node/pubsub/feed.rs", "KEPT_BYTES_MAX", "a `Reclaim`"),
+    ("node/replica/writing/scripts.rs", "SOURCES_BYTES_MAX", "a `Reclaim`"),
+
+    ("node/parking.rs", "BYTES_MAX", "covered by permits"),
+    ("node/replica/writing/backpressure.rs", "HELD_BYTES_MAX", "covered by permits"),
+    ("node/txn/queue.rs", "WAITING_BYTES_MAX", "covered by permits"),
+    ("node/txn/waiting.rs", "WAITING_BYTES_MAX", "covered by permits"),
+
+    ("node/limits/fork_pool.rs", "SCRIPT_BYTES", "the plan lowers it"),
+    ("node/limits/fork_pool.rs", "SMALL_BYTES_MAX", "the plan lowers it"),
+    ("node/limits/memory.rs", "INDEX_COPY_BYTES_MAX", "the plan lowers it"),
+    ("node/limits/memory.rs", "OVERSHOOT_BYTES_MAX", "the plan lowers it"),
+    ("node/shell/data_dir/mod.rs", "LOADED_BYTES_MAX", "the plan lowers it"),
+    ("node/shell/own_port/mod.rs", "OUTPUT_BYTES_MAX", "the plan limits all clients of the own port together"),
+    ("node/workers/outlet.rs", "BACKLOG_BYTES_MAX", "the plan limits all connections together"),
+    ("node/workers/replies.rs", "READ_REPLIES_BYTES_MAX", "the plan limits all connections together"),
+    ("node/workers/router.rs", "MESSAGE_BYTES_MAX", "the plan limits the length of requests, and so of entries"),
+    ("node/workers/inbox.rs", "MESSAGE_BYTES_MAX", "the plan limits what leaders have in flight"),
+    ("node/replica/apply/backlog.rs", "BYTES_MAX", "a short node lowers it"),
+
+    ("consensus/spool.rs", "UNWRITTEN_BYTES_MAX", "it grows only by admitted writes, which stop when the node is short"),
+    ("node/engine/eviction.rs", "BACKLOG_BYTES_MAX", "it only drops small messages"),
+    ("node/engine/snapshots.rs", "LOGGED_AGAIN_BYTES_MAX", "it holds entries of the log windows, which the plan limits"),
+    ("node/migration/target.rs", "WAITING_BYTES_MAX", "the pieces become data, for which the move has reserved room"),
+    ("node/shell/control/catalog_fetch.rs", "CATALOG_BYTES_MAX", "a node has one catalog, whose size no client decides"),
+    ("node/shell/data_dir/orphans.rs", "BYTES_MAX", "it grows by small results, only while a shard has no leader"),
+    ("node/shell/data_dir/snapshots.rs", "BATCH_BYTES", "it lasts for one commit of an arriving snapshot"),
+    ("node/tier/budget.rs", "SLACK_BYTES", "fetches of large values need permits, and a short node drops clean records"),
+    ("node/txn/coordinator.rs", "DECISION_BYTES_MAX", "it grows only by admitted writes, which stop when the node is short"),
+
+    ("node/engine/defragmenter.rs", "WASTE_BYTES_MIN", "no limit on memory"),
+    ("node/engine/spools.rs", "SPARE_BYTES", "no limit on memory"),
+    ("node/engine/spools.rs", "SPARE_BYTES_MIN", "no limit on memory"),
+    ("node/limits/disk_room.rs", "AGAIN_BYTES", "no limit on memory"),
+    ("node/limits/disk_room.rs", "LEAST_BYTES", "no limit on memory"),
+    ("node/migration/pace.rs", "LONG_WAY_BYTES_PER_SECOND", "no limit on memory"),
+    ("node/replica/snapshots.rs", "DATA_BYTES_PER_SECOND", "no limit on memory"),
+    ("node/shell/runtime/background.rs", "DISK_BYTES_PER_SECOND", "no limit on memory"),
+    ("node/supervisor/disks.rs", "KEPT_BYTES", "no limit on memory"),
+    ("node/tier/budget.rs", "LOG_BYTES_MAX", "no limit on memory"),
+];
+
+/// The name of a constant that this line defines as `N << SHIFT`, if it is a size of 8 MiB or more.
+fn large_size(line: &str) -> Option<&str> {
+    let (name, rest) = line.split_once("const ")?.1.split_once(':')?;
+    let (number, shift) = rest.split_once("= ")?.1.strip_suffix(';')?.split_once(" << ")?;
+    let bytes = number.parse::<u64>().ok()? << shift.parse::<u32>().ok()?;
+    (name.contains("BYTES") && bytes >= 8 << 20).then_some(name)
+}
+
+#[test]
+fn every_large_limit_of_a_node_says_why_its_memory_suffices() {
+    let mut found = BTreeSet::new();
+    for (path, text) in ["src/node", "src/consensus"].into_iter().flat_map(sources).filter(|(path, _)| !is_test(path)) {
+        let file = path.strip_prefix("src").unwrap().display();
+        found.extend(without_tests(&text).lines().filter_map(large_size).map(|name| format!("{file}: {name}")));
+    }
+    let listed = BTreeSet::from_iter(LARGE_LIMITS.iter().map(|(file, name, _)| format!("{file}: {name}")));
+    let cure =
+        "make it a `Reclaim`, cover it by permits or derive it from the plan, and keep `LARGE_LIMITS` up to date";
+    complain(&Vec::from_iter(found.symmetric_difference(&listed).map(|limit| format!("{limit}: {cure}"))));
 }

@@ -198,9 +198,11 @@ pub struct DevArgs {
     #[arg(long, env = "PONTOON_DATA", default_value = super::commands::serve::dev::DATA_DEFAULT)]
     pub data: PathBuf,
     /// Memory limit for each node's data, like 512mb or 4gb, above which keys are evicted or writes refused (0: no limit)
-    /// [default: derived from the cgroup's memory limit, if there is one]
+    /// [default: derived from the cgroup's memory limit or --total-memory; with neither, only a cache has a limit]
     #[arg(long, env = "PONTOON_MAX_MEMORY", value_name = "BYTES", value_parser = bytes)]
     pub max_memory: Option<u64>,
+    #[command(flatten)]
+    pub total_memory: TotalMemoryFlag,
     /// Eviction policy, as in Redis's maxmemory-policy, like allkeys-lru; written to the shards.toml of a new cluster
     #[arg(long, env = "PONTOON_MAX_MEMORY_POLICY", value_name = "POLICY")]
     pub max_memory_policy: Option<EvictionPolicy>,
@@ -257,9 +259,11 @@ pub struct NodeArgs {
     #[arg(long, env = "PONTOON_LOG_SEGMENT_BYTES", value_parser = bytes_within(1 << 16..=1 << 32))]
     pub log_segment_bytes: Option<u64>,
     /// Memory limit for the node's data, like 512mb or 4gb, above which keys are evicted or writes refused (0: no limit)
-    /// [default: derived from the cgroup's memory limit, if there is one]
+    /// [default: derived from the cgroup's memory limit or --total-memory; with neither, only a cache has a limit]
     #[arg(long, env = "PONTOON_MAX_MEMORY", value_name = "BYTES", value_parser = bytes)]
     pub max_memory: Option<u64>,
+    #[command(flatten)]
+    pub total_memory: TotalMemoryFlag,
     /// Transfer leadership away if the node's clock is more than this many milliseconds off the median of the nodes it shares shards with,
     /// because the leader's clock decides when keys expire (0: no limit)
     #[arg(long, env = "PONTOON_CLOCK_OFF_MAX_MS", default_value_t = 5_000)]
@@ -303,6 +307,16 @@ impl MoveArgs {
     }
 }
 
+/// The flag that stands in for a cgroup's memory limit.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct TotalMemoryFlag {
+    /// Memory that the whole process may take, like 2gb, on a machine that it shares with others; it acts like a cgroup's limit
+    /// [default: the cgroup's memory limit, or else the machine's memory]
+    #[arg(id = "total_memory", long = "total-memory", env = "PONTOON_TOTAL_MEMORY", value_name = "BYTES")]
+    #[arg(value_parser = bytes_within(32 << 20..=1 << 50))]
+    pub bytes: Option<u64>,
+}
+
 /// The flags for reads from a node's replicas.
 #[derive(Clone, Copy, Debug, Args)]
 #[command(next_help_heading = "Reads")]
@@ -336,6 +350,8 @@ pub struct ProxyArgs {
     pub name: Option<String>,
     #[command(flatten)]
     pub clients: ClientFlags,
+    #[command(flatten)]
+    pub total_memory: TotalMemoryFlag,
     /// Prefer replicas in this zone for reads
     #[arg(long, env = "PONTOON_ZONE")]
     pub zone: Option<String>,

@@ -9,6 +9,7 @@ pub mod memory_hook;
 pub mod planted;
 pub mod protocol;
 pub mod random;
+pub mod reclaim;
 #[cfg(test)]
 mod test_size;
 pub mod topology;

@@ -31,6 +31,12 @@ bugs! {
     SubscribersCountedAtApply,
     /// A leader limits requests by its own node's memory, and not by that of its followers.
     OfferIgnored,
+    /// A leader drops unacknowledged replies although its members have free memory.
+    RepliesNeverExcused,
+    /// A critical node admits every write that Redis does not flag as adding data.
+    CriticalIgnored,
+    /// Every request and every fetch gets its permit.
+    PermitsIgnored,
     /// Snapshots lack the limit on working memory.
     WorkLimitNotInSnapshots,
     /// No snapshot follows a write that has borrowed memory, so its replay may find that memory in use.

@@ -7,6 +7,8 @@ use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::ffi::CStr;
 use std::ptr::null_mut;
+use std::sync::atomic::AtomicIsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use tikv_jemalloc_sys::mallctl;
 use tikv_jemallocator::Jemalloc;
@@ -17,13 +19,24 @@ const LARGE_BYTES: usize = 8 << 20;
 /// Up to this size, jemalloc has fast paths for allocating and freeing, but none for reallocating.
 const SMALL_BYTES_MAX: usize = 4096;
 
+/// A thread adds its changes to the process's total whenever they reach this size.
+const UNPUBLISHED_BYTES_MAX: isize = 256 << 10;
+
+static PROCESS_NET_BYTES: AtomicIsize = AtomicIsize::new(0);
+
 /// jemalloc, with a huge page hint for large allocations.
 pub struct Allocator;
 
 impl Allocator {
     /// What this thread has allocated, less what it has freed. The count wraps, so only differences have a meaning.
     pub fn thread_net_bytes() -> usize {
-        NET_BYTES.get()
+        PUBLISHED_BYTES.get().wrapping_add(UNPUBLISHED_BYTES.get()).cast_unsigned()
+    }
+
+    /// The same for the whole process, to within 256 KiB for each thread. It costs one load.
+    #[inline]
+    pub fn process_net_bytes() -> i64 {
+        PROCESS_NET_BYTES.load(Relaxed) as i64
     }
 
     /// The allocator and its version, as Redis names them.
@@ -127,7 +140,8 @@ pub struct Allocations {
 
 thread_local! {
     static COUNTED: Cell<Option<Allocations>> = const { Cell::new(None) };
-    static NET_BYTES: Cell<usize> = const { Cell::new(0) };
+    static PUBLISHED_BYTES: Cell<isize> = const { Cell::new(0) };
+    static UNPUBLISHED_BYTES: Cell<isize> = const { Cell::new(0) };
 }
 
 impl Allocations {
@@ -139,9 +153,16 @@ impl Allocations {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn count(allocated: usize, freed: usize) {
-    NET_BYTES.set(NET_BYTES.get().wrapping_add(allocated).wrapping_sub(freed));
+    let bytes = UNPUBLISHED_BYTES.get().wrapping_add_unsigned(allocated).wrapping_sub_unsigned(freed);
+    UNPUBLISHED_BYTES.set(bytes);
+    // Most callers pass a constant zero, which leaves one comparison.
+    if (freed == 0 || allocated > freed) && bytes >= UNPUBLISHED_BYTES_MAX
+        || freed != 0 && bytes <= -UNPUBLISHED_BYTES_MAX
+    {
+        publish();
+    }
     if cfg!(debug_assertions)
         && let Some(mut counted) = COUNTED.get()
     {
@@ -150,6 +171,13 @@ fn count(allocated: usize, freed: usize) {
         counted.peak_bytes = counted.peak_bytes.max(counted.kept_bytes);
         COUNTED.set(Some(counted));
     }
+}
+
+#[cold]
+fn publish() {
+    let bytes = UNPUBLISHED_BYTES.replace(0);
+    PUBLISHED_BYTES.set(PUBLISHED_BYTES.get().wrapping_add(bytes));
+    PROCESS_NET_BYTES.fetch_add(bytes, Relaxed);
 }
 
 // SAFETY: every call is forwarded to jemalloc, and the huge page hint does not change the memory's contents.

@@ -10,6 +10,7 @@ pub mod descriptors;
 pub mod entropy;
 mod exit_request;
 pub mod file_events;
+pub mod gauge;
 pub mod http;
 pub mod lingering;
 pub mod listen;

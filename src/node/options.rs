@@ -124,8 +124,8 @@ mod tests {
     #[test]
     fn a_plan_lowers_the_default_sizes_and_raises_none() {
         let plan = |mib: u64| {
-            let cgroup = Some(CgroupShare { cgroup_bytes: mib << 20, nodes: 1 });
-            OwnLimits { set_bytes: 0, cgroup }.plan(0).unwrap()
+            let cgroup = Some(CgroupShare::new(mib << 20, 1));
+            OwnLimits::new(0, cgroup).plan(0).unwrap()
         };
         let sizes = |options: EngineOptions| [options.window_bytes_max >> 10, options.gathered_bytes_max >> 10];
         let defaults = EngineOptions::default();

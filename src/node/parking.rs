@@ -15,6 +15,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::answers::Ticket;
+use super::limits::permits::Permit;
 use crate::net::Moment;
 use crate::protocol::deadlines;
 use crate::protocol::internal::frame::RequestHead;
@@ -41,6 +42,11 @@ impl ClientKey {
         let &Ticket { connection, connection_generation, client, generation, .. } = ticket;
         Self { connection, connection_generation, client, generation }
     }
+
+    /// A number that stays the same when the client's requests start over. Two clients rarely share one.
+    pub const fn permit_owner(self) -> u64 {
+        self.client ^ (self.connection_generation as u64).rotate_right(20)
+    }
 }
 
 #[derive(Debug)]
@@ -51,6 +57,7 @@ pub struct ParkedRequest {
     pub deadline: Moment,
     /// The random bits of the turn in which it arrived.
     pub seed: u64,
+    pub permit: Permit,
 }
 
 impl ParkedRequest {
@@ -226,7 +233,14 @@ mod tests {
     fn request(client: u64, generation: u32, id: u64) -> ParkedRequest {
         let ticket = Ticket { connection: 1, connection_generation: 1, id, client, generation, shard: ShardId(1) };
         let (head, _) = RequestHead::decode(&[0; REQUEST_HEAD_BYTES]).unwrap();
-        ParkedRequest { head, body: vec![0; 10], ticket, deadline: Moment::default(), seed: 0 }
+        ParkedRequest {
+            head,
+            body: vec![0; 10],
+            ticket,
+            deadline: Moment::default(),
+            seed: 0,
+            permit: Permit::default(),
+        }
     }
 
     #[test]

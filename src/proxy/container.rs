@@ -1,8 +1,9 @@
-//! What follows from the memory limit of a proxy's cgroup (docs/internals/memory.md). It is read once, at startup.
+//! What follows from the memory that a proxy can get (docs/internals/memory.md). It is read once, at startup.
 
 use crate::frontend::limits::memory::ClientMemory;
+use crate::frontend::limits::process_gauge::ProcessGauge;
 use crate::net::Allocator;
-use crate::net::cgroup::Cgroups;
+use crate::net::cgroup::{Cgroups, machine_memory_bytes};
 use crate::net::usage::resident_and_anonymous_bytes;
 
 /// For code, threads and caches.
@@ -10,19 +11,37 @@ const FIXED_BYTES: usize = 32 << 20;
 /// What a connection may take without being counted: its state, its TLS session, and a few short requests.
 const CLIENT_BYTES: usize = 16 << 10;
 
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ContainerOptions {
+    /// `--total-memory`.
+    pub total_bytes: Option<u64>,
+    /// Whether nodes run in the same process. Closing clients would not free their memory, and would keep out those that delete keys.
+    pub has_nodes: bool,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct ProxyContainer {
     limit_bytes: usize,
     /// What is left for clients.
     free_bytes: usize,
+    /// Whether it is only the machine's memory, which does not lower the limit on clients.
+    is_of_machine: bool,
+    has_nodes: bool,
 }
 
 impl ProxyContainer {
-    pub fn find() -> Option<Self> {
-        let bytes = Cgroups::system().limited().iter().map(|group| group.limit_bytes).min()? as usize;
-        let container = Self { limit_bytes: bytes, free_bytes: bytes.saturating_sub(FIXED_BYTES).max(bytes / 2) };
-        let clients_max = container.clients_max();
-        tracing::info!(container_mib = bytes >> 20, clients_max, "the proxy keeps within its cgroup's memory limit");
+    /// The smaller of the cgroup's limit and `--total-memory`, or else the machine's memory.
+    pub fn find(options: ContainerOptions) -> Option<Self> {
+        let limit = Cgroups::system().limited().iter().map(|group| group.limit_bytes).chain(options.total_bytes).min();
+        let bytes = limit.or(Some(machine_memory_bytes()).filter(|bytes| *bytes > 0))? as usize;
+        let free_bytes = bytes.saturating_sub(FIXED_BYTES).max(bytes / 2);
+        let container =
+            Self { limit_bytes: bytes, free_bytes, is_of_machine: limit.is_none(), has_nodes: options.has_nodes };
+        if limit.is_some() {
+            let source = if limit == options.total_bytes { "--total-memory" } else { "its cgroup's memory limit" };
+            let clients_max = container.clients_max();
+            tracing::info!(container_mib = bytes >> 20, clients_max, "the proxy keeps within {source}");
+        }
         Some(container)
     }
 
@@ -31,11 +50,12 @@ impl ProxyContainer {
     }
 
     pub const fn clients_max(self) -> usize {
-        self.free_bytes / CLIENT_BYTES
+        if self.is_of_machine { usize::MAX } else { self.free_bytes / CLIENT_BYTES }
     }
 
     pub fn client_memory(self) -> ClientMemory {
-        ClientMemory::new(Some(self.free_bytes), purge_above)
+        let memory = ClientMemory::new(Some(self.free_bytes), purge_above);
+        if self.has_nodes { memory } else { memory.with_gauge(ProcessGauge::new(self.limit_bytes as u64)) }
     }
 }
 

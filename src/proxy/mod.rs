@@ -16,4 +16,5 @@ pub mod start;
 pub mod tarantool;
 mod worker;
 
+pub use container::ContainerOptions;
 pub use start::{BeanstalkOptions, MemcachedOptions, OtherPorts, Proxy, ProxyError, ProxyOptions, UnixSocket, start};

@@ -13,7 +13,7 @@ use arc_swap::ArcSwapOption;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::cluster_choice::ClusterChoice;
-use super::container::ProxyContainer;
+use super::container::{ContainerOptions, ProxyContainer};
 use super::links::{BackendLinks, Upstreams};
 use super::metrics::ProxyMetrics;
 use super::worker::{self, Listener, Mail, Postbox, WorkerOptions, postbox};
@@ -131,6 +131,7 @@ pub struct ProxyOptions {
     /// The process type that `INFO` reports: `proxy` or `dev`.
     pub process: String,
     pub limits: WorkerLimits,
+    pub container: ContainerOptions,
     /// The timeouts for detecting node failures.
     pub health: HealthTimes,
     /// How many lines the process could not write to its log.
@@ -168,6 +169,7 @@ impl ProxyOptions {
             zone: None,
             process: "proxy".to_owned(),
             limits: WorkerLimits::default(),
+            container: ContainerOptions::default(),
             health: HealthTimes::default(),
             lost_lines: LostLines::default(),
             keyring: Keyring::default(),
@@ -309,7 +311,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
         return Err(lack);
     }
     descriptors::raise_limit();
-    let container = ProxyContainer::find();
+    let container = ProxyContainer::find(options.container);
     if let Some(container) = container {
         options.limits.connections_max =
             options.limits.connections_max.min(container.clients_max() / options.workers.max(1));

@@ -6,7 +6,9 @@ use serde::Serialize;
 
 use super::gather::Gathered;
 use crate::protocol::prose::{count_of, joined, size};
-use crate::protocol::reports::memory::{CgroupShare, MemoryPlan, ProcessMemory, WorkingMemory};
+use crate::protocol::reports::memory::{
+    CacheLimit, CgroupShare, MachineShare, MemoryPlan, ProcessMemory, WorkingMemory,
+};
 use crate::protocol::reports::store::StoreReport;
 use crate::topology::NodeName;
 use crate::topology::compact::CollectMap;
@@ -14,6 +16,8 @@ use crate::topology::config::MemoryConfig;
 
 const SHORT: &str =
     "the container is nearly full, so writes that add data fail: delete keys, or give the node more memory";
+const CRITICAL: &str = "the container is nearly full, and memory is critical, so only reads and removals work: \
+                        delete keys, or give the node more memory";
 
 /// `memory` of `pontoon status --json`.
 #[derive(Debug, Serialize)]
@@ -27,6 +31,12 @@ pub struct MemoryStatus {
     /// The nodes whose limit is derived from their cgroup's.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     cgroups: BTreeMap<NodeName, CgroupShare>,
+    /// The nodes that plan with their machine's memory, because they have no cgroup limit.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    machines: BTreeMap<NodeName, MachineShare>,
+    /// The nodes whose limit is derived from that, by the size of their share.
+    #[serde(skip)]
+    machine_caches: BTreeMap<u64, Vec<NodeName>>,
     /// The nodes whose cgroup cannot hold a process that reaches its limit on data.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     above_cgroup: Vec<NodeName>,
@@ -55,9 +65,15 @@ impl MemoryStatus {
         });
         let mut above_cgroup = Vec::new();
         let mut warnings: BTreeMap<String, Vec<NodeName>> = BTreeMap::new();
+        let mut machine_caches: BTreeMap<u64, Vec<NodeName>> = BTreeMap::new();
         for report in gathered.reports() {
-            if report.working_memory.is_some_and(|it| it.is_short) {
-                warnings.entry(SHORT.to_owned()).or_default().push(report.node.clone());
+            let machine = report.own_limits.and_then(|limits| limits.unconfigured_machine(record.config.limit_bytes));
+            if let Some(machine) = machine.filter(|it| it.cache_limit == CacheLimit::InForce) {
+                machine_caches.entry(machine.bytes).or_default().push(report.node.clone());
+            }
+            if let Some(working) = report.working_memory.filter(|it| it.is_short) {
+                let warning = if working.is_critical { CRITICAL } else { SHORT };
+                warnings.entry(warning.to_owned()).or_default().push(report.node.clone());
             }
             let plan = report.own_limits.and_then(|limits| limits.plan(record.config.limit_bytes));
             if let Some(warning) = plan.and_then(MemoryPlan::warning) {
@@ -70,6 +86,11 @@ impl MemoryStatus {
             processes: processes.collect_map(),
             working: gathered.reports().filter_map(|it| Some((it.node.clone(), it.working_memory?))).collect_map(),
             tightest: tightest_container(gathered),
+            machines: gathered
+                .reports()
+                .filter_map(|it| Some((it.node.clone(), it.own_limits?.machine?)))
+                .collect_map(),
+            machine_caches,
             above_cgroup,
             warnings,
             cgroups: cgroups.collect_map(),
@@ -87,6 +108,10 @@ impl MemoryStatus {
         let derived = alike
             .into_iter()
             .map(|(share, nodes)| format!("memory limit of {}: {}, {share}", joined(nodes), size(share.limit_bytes())));
+        let of_machines = self.machine_caches.iter().map(|(&bytes, nodes)| {
+            let limit = size(MachineShare { bytes, cache_limit: CacheLimit::InForce }.cache_limit_bytes());
+            format!("memory limit of {}: {limit}, derived from {} of the machine's memory", joined(nodes), size(bytes))
+        });
         let warnings = self.warnings.iter().map(|(warning, nodes)| format!("warning: on {}, {warning}", joined(nodes)));
         let least = self.working.values().map(|it| it.limit_bytes).min();
         let working = least.map(|bytes| format!("working memory: one request may take {}", size(bytes)));
@@ -94,6 +119,7 @@ impl MemoryStatus {
             .settings()
             .into_iter()
             .chain(derived)
+            .chain(of_machines)
             .chain(self.tightest.clone())
             .chain(working)
             .chain(warnings)
@@ -111,10 +137,16 @@ impl MemoryStatus {
 
 fn tightest_container(gathered: &Gathered) -> Option<String> {
     let contained = gathered.reports().filter_map(|report| {
-        Some((&report.node, report.process_memory?.anonymous_bytes, report.own_limits?.cgroup?.bytes()))
+        let limits = report.own_limits?;
+        Some((&report.node, report.process_memory?.anonymous_bytes, limits.plan(0)?.container_bytes(), limits.cgroup))
     });
-    let (node, used, container) = contained.max_by_key(|(_, used, container)| used * 100 / container.max(&1))?;
-    Some(format!("fullest container: {node} takes {} of {}", size(used), size(container)))
+    let (node, used, container, cgroup) = contained.max_by_key(|(_, used, all, _)| used * 100 / all.max(&1))?;
+    let source = match cgroup {
+        Some(share) if share.is_declared => " (--total-memory)",
+        Some(_) => "",
+        None => " (the machine's memory)",
+    };
+    Some(format!("fullest container: {node} takes {} of {}{source}", size(used), size(container)))
 }
 
 /// One line about the data of a node with `disk`.

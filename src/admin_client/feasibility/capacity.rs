@@ -156,7 +156,7 @@ mod tests {
             (AllkeysLru, [0, 100, 4000, 4251], "Disk? Disk? Disk Disk Disk? Disk"),
         ] {
             let [set_bytes, limit_bytes, disk_bytes, bytes] = sizes.map(|size: u64| size << 20);
-            let own = OwnLimits { set_bytes, cgroup: Some(CgroupShare { cgroup_bytes: 2048 << 20, nodes: 2 }) };
+            let own = OwnLimits::new(set_bytes, Some(CgroupShare::new(2048 << 20, 2)));
             let capacity = NodeCapacity::new(own, MemoryConfig { policy, limit_bytes, disk_bytes });
             let text = |it: Overflow| format!("{:?}{}", it.bound, if it.is_tolerated { "?" } else { "" });
             let verdicts = arrivals.map(|arrival| capacity.overflow(bytes, arrival).map_or("-".to_owned(), text));

@@ -158,5 +158,5 @@ fn own_limits(report: Option<&NodeReport>, catalog: &Catalog) -> OwnLimits {
     let Some(report) = report else { return OwnLimits::default() };
     let is_own = report.memory_limit_bytes != catalog.memory.config.limit_bytes;
     let set_bytes = if is_own { report.memory_limit_bytes } else { 0 };
-    report.own_limits.unwrap_or(OwnLimits { set_bytes, cgroup: None })
+    report.own_limits.unwrap_or(OwnLimits::new(set_bytes, None))
 }

@@ -35,7 +35,7 @@ fn reports(catalog: &Catalog, set_bytes: u64) -> Vec<NodeReport> {
             })
         });
         let report = json!({"node": node, "revision": 1, "version": 1, "replicas": replicas.collect::<Vec<_>>()});
-        let own_limits = Some(OwnLimits { set_bytes, cgroup: None });
+        let own_limits = Some(OwnLimits::new(set_bytes, None));
         NodeReport { own_limits, ..serde_json::from_value(report).unwrap() }
     };
     catalog.nodes.keys().map(report).collect()
@@ -115,8 +115,7 @@ fn while_older_releases_run_only_a_comment_confirms() {
 fn removing_the_limit_leaves_the_one_of_the_cgroup() {
     let catalog = founded("memory.limit = 1000", "a:1");
     let mut reports = reports(&catalog, 0);
-    reports[0].own_limits =
-        Some(OwnLimits { set_bytes: 0, cgroup: Some(CgroupShare { cgroup_bytes: 2000, nodes: 1 }) });
+    reports[0].own_limits = Some(OwnLimits::new(0, Some(CgroupShare::new(2000, 1))));
     assert_eq!(judge(&catalog, &file(2, "", "a:1"), &reports, &SlotUsages::new()).hindrances.len(), 1);
 }
 
@@ -163,6 +162,6 @@ fn a_node_above_its_limit_can_be_replaced_by_an_equal_one() {
     let blocked =
         |reports: &[NodeReport]| judge(&catalog, &file(2, "", "a:2 b:2"), reports, &SlotUsages::new()).hindrances.len();
     assert_eq!(blocked(&reports), 0);
-    reports[1].own_limits = Some(OwnLimits { set_bytes: 1300, cgroup: None });
+    reports[1].own_limits = Some(OwnLimits::new(1300, None));
     assert_eq!(blocked(&reports), 1);
 }

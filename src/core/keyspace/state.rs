@@ -96,6 +96,16 @@ impl Keyspace {
         self.read_limit = limit;
     }
 
+    /// Shrinks each of the replica's local caches that is larger than this.
+    pub fn reclaim(&mut self, bytes_max: usize) {
+        self.scripts.reclaim(bytes_max);
+    }
+
+    /// The size of the script sources that are in the replicated state.
+    pub fn logged_source_bytes(&self) -> usize {
+        self.scripts.logged_bytes()
+    }
+
     /// Sets the replica's share of a container for compiled scripts.
     pub fn limit_compiled(&mut self, share_bytes: Option<usize>) {
         self.scripts.limit_compiled(share_bytes);

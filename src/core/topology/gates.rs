@@ -222,6 +222,14 @@ gates! {
     7 => {
         /// The items of a batch may use different databases.
         BATCH_DATABASES_FROM,
+        /// A cache without a configured limit gets one from its machine's memory.
+        MACHINE_LIMITS_FROM,
+        /// An offer may say that its node is critical, and a grant of zero binds every transaction.
+        CRITICAL_NODES_FROM,
+        /// A ceiling may allow for more cached replies than the reply cache otherwise keeps.
+        KEPT_REPLIES_FROM,
+        /// A lone removal by range needs no working memory. In a script or transaction, it may build what remains instead.
+        FREE_TRIMS_FROM,
     }
 }
 

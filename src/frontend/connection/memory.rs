@@ -20,6 +20,8 @@ const SILENT_AFTER: Duration = Duration::from_millis(100);
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 /// The least that a client is expected to take in its turn.
 const TURN_BYTES_MIN: usize = 64 << 10;
+/// While memory is critical, each round closes 1/N of the clients.
+const CLOSED_ONE_IN: usize = 32;
 
 /// Whether a client may take more memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -98,10 +100,7 @@ impl<B: Backend> Frontend<B> {
         let mut is_assembling = false;
         if self.memory.is_limited() || was_tight {
             for (id, client) in self.clients.iter().filter(|(id, _)| *id != NOBODY) {
-                let requests = std::iter::successors(client.oldest(), |key| self.requests[*key].next.some());
-                let requests = requests.chain(self.added_by_run(id));
-                let bytes =
-                    client.buffered_bytes(self.env.now) + requests.map(|key| self.request_bytes(key)).sum::<usize>();
+                let bytes = self.bytes_held_by(id);
                 is_assembling |= client.oldest().is_some_and(|key| self.reservation_of(key).is_some());
                 if bytes > 0 || client.memory_turn != MemoryTurn::Ordinary {
                     holders.push((id, bytes));
@@ -128,6 +127,30 @@ impl<B: Backend> Frontend<B> {
         holders.sort_unstable_by_key(|(_, bytes)| Reverse(*bytes));
         self.shed_holders(&mut holders);
         self.grant_turns(&holders);
+    }
+
+    fn bytes_held_by(&self, id: ClientId) -> usize {
+        let client = &self.clients[id];
+        let requests = std::iter::successors(client.oldest(), |key| self.requests[*key].next.some());
+        let request_bytes: usize = requests.chain(self.added_by_run(id)).map(|key| self.request_bytes(key)).sum();
+        client.buffered_bytes(self.env.now) + request_bytes
+    }
+
+    /// Closes a few clients of a process whose memory is critical: those that hold the most, or else the newest. What a connection takes
+    /// besides its requests and replies is not known, so the caller measures again before it closes more.
+    #[cold]
+    pub fn close_for_memory(&mut self) {
+        let open = self.clients.iter().filter(|(id, _)| *id != NOBODY);
+        let mut ranked =
+            Vec::from_iter(open.map(|(id, client)| (self.bytes_held_by(id) / TURN_BYTES_MIN, client.serial, id)));
+        ranked.sort_unstable_by_key(|(turns, serial, _)| Reverse((*turns, *serial)));
+        let heavy = ranked.iter().take_while(|(turns, ..)| *turns > 0).count();
+        let count = if heavy > 0 { heavy } else { ranked.len() }.div_ceil(CLOSED_ONE_IN);
+        let closed = ranked[..count].iter().filter(|(.., id)| self.clients.close_at_once(*id)).count();
+        self.env.stats.memory_disconnects.add(closed as u64);
+        if closed > 0 {
+            tracing::warn!(closed, "clients disconnected: the proxy is critically short of memory");
+        }
     }
 
     /// Tells the other workers what this one's subscriptions and tracked keys take.

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use super::process_gauge::{ProcessGauge, Scarcity};
 use crate::net::Moment;
 
 const UNLIMITED: usize = usize::MAX / 2;
@@ -44,6 +45,7 @@ pub struct ClientMemory {
     listener_bytes: AtomicUsize,
     /// Returns free pages to the system if the process takes more than so many bytes.
     purge_above: fn(usize),
+    gauge: ProcessGauge,
 }
 
 impl Default for ClientMemory {
@@ -59,7 +61,17 @@ impl ClientMemory {
             held_bytes: 0.into(),
             listener_bytes: 0.into(),
             purge_above,
+            gauge: ProcessGauge::default(),
         }
+    }
+
+    #[must_use]
+    pub fn with_gauge(self, gauge: ProcessGauge) -> Self {
+        Self { gauge, ..self }
+    }
+
+    pub const fn gauge(&self) -> &ProcessGauge {
+        &self.gauge
     }
 
     pub fn limit(&self, capacity_bytes: Option<usize>) {
@@ -126,6 +138,10 @@ impl WorkerMemory {
         self.shared.capacity_bytes().is_some()
     }
 
+    fn is_short(&self) -> bool {
+        self.shared.gauge.scarcity() > Scarcity::Ample
+    }
+
     pub fn bytes_at(&self, mark: Mark) -> usize {
         self.shared.capacity_bytes.load(Relaxed).saturating_sub(self.shared.listener_bytes.load(Relaxed)) / 8
             * mark as usize
@@ -140,6 +156,9 @@ impl WorkerMemory {
 
     /// What new subscriptions may take. All listeners together get half of the capacity.
     pub fn subscription_room_bytes(&self) -> usize {
+        if self.is_short() {
+            return 0;
+        }
         (self.shared.capacity_bytes.load(Relaxed) / 2).saturating_sub(self.shared.listener_bytes.load(Relaxed))
     }
 
@@ -208,7 +227,7 @@ impl WorkerMemory {
         self.measured_at = now;
         self.set_published(bytes + self.arriving_bytes);
         let part_bytes = self.bytes_at(Mark::Tight) / self.workers / holders.max(1);
-        self.part_bytes = (!self.fits(0, Mark::Tight)).then_some(part_bytes.max(PART_BYTES_MIN));
+        self.part_bytes = (!self.fits(0, Mark::Tight) || self.is_short()).then_some(part_bytes.max(PART_BYTES_MIN));
     }
 
     /// Counts what a client is about to receive, until the next measurement.
@@ -231,5 +250,23 @@ impl WorkerMemory {
     pub fn stays_jammed(&mut self, is_jammed: bool, now: Moment) -> bool {
         self.jammed_since = is_jammed.then(|| self.jammed_since.unwrap_or(now));
         self.jammed_since.is_some_and(|since| now.since(since) >= JAM_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_process_takes_no_subscription_and_reads_heavy_clients_in_turns() {
+        for (used_mib, scarcity) in [(80, Scarcity::Ample), (81, Scarcity::Short), (89, Scarcity::Critical)] {
+            let gauge = ProcessGauge::supplied(100 << 20, used_mib << 20);
+            assert_eq!(gauge.scarcity(), scarcity);
+            let shared = ClientMemory::new(Some(68 << 20), |_| ()).with_gauge(gauge);
+            let mut memory = WorkerMemory::new(Arc::new(shared), 1);
+            memory.publish(0, 1, Moment::default());
+            let is_short = scarcity > Scarcity::Ample;
+            assert_eq!([memory.subscription_room_bytes() == 0, memory.part_bytes().is_some()], [is_short; 2]);
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! The limits of one proxy worker. Every queue and wait is bounded here.
 
 pub mod memory;
+pub mod process_gauge;
 pub mod window;
 
 use std::time::Duration;

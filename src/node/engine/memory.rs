@@ -28,7 +28,7 @@ impl Engine {
                 home => home.and_then(|node| self.conditions.peer_offers.get(node)).copied().unwrap_or(unknown),
             };
             let common = replica.group().members().all().map(offer_of).fold(own, Offer::and);
-            replica.set_offers(own, common);
+            replica.set_offers(own, common, self.conditions.reclaiming);
         }
     }
 

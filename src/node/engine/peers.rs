@@ -14,7 +14,6 @@ use crate::consensus::{
 use crate::node::actions::Extent;
 use crate::node::replica::MoveEnvelope;
 use crate::protocol::internal::frame::{Kind, put_message};
-use crate::protocol::internal::offer::Pressure;
 use crate::protocol::internal::term_check::TermCheck;
 use crate::protocol::wire::Wire;
 use crate::topology::{Catalog, Level, NodeName, ReplicaId, ShardId, Term};
@@ -255,7 +254,7 @@ impl Engine {
         let (length, is_slow) = (bytes.len(), self.is_log_behind());
         let message = decode_message(bytes);
         let is_full = message.as_ref().is_ok_and(|message| !self.find_room_for(shard, message, length));
-        let is_short = self.conditions.offer.pressure > Pressure::None;
+        let is_short = self.shared.memory.permits().is_short();
         let replica = self.replicas.get_mut(&shard);
         let id = replica.as_ref().map_or(ReplicaId(0), |replica| replica.id());
         match (message, replica) {

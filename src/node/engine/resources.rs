@@ -13,6 +13,7 @@ use crate::node::limits::disk_room::Room;
 use crate::node::limits::log_budget::LogBudget;
 use crate::node::limits::memory::Memory;
 use crate::node::limits::process::MemoryReading;
+use crate::node::limits::reclaiming::Reclaiming;
 use crate::node::limits::script_pace::NodeScriptPace;
 use crate::node::migration::{Bucket, MoveRoom};
 use crate::node::options::EngineOptions;
@@ -59,6 +60,7 @@ impl Resources {
 #[derive(Clone, Debug, Default)]
 pub struct Conditions {
     pub memory: MemoryReading,
+    pub reclaiming: Reclaiming,
     /// The memory that this node offers, and that its peers have offered.
     pub offer: Offer,
     pub peer_offers: Arc<BTreeMap<NodeName, Offer>>,

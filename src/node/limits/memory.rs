@@ -28,18 +28,23 @@ use std::sync::{Arc, Mutex};
 
 use super::counter::Counter;
 use super::fork_pool::ForkPool;
+use super::permits::Permits;
+use super::reclaiming::Spills;
 use super::reservations::{Reservation, Reservations};
 use super::weight::Weight;
 use crate::keyspace::{Keyspace, Reach, put_rejected, record_slot};
 use crate::net::lock;
 use crate::planted::{self, Bug};
-use crate::protocol::command::{Flag, Route, resolve};
+use crate::protocol::command::{CommandSpec, Flag, Route, resolve};
 use crate::protocol::excess::{GROWTH_WHILE_FULL_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::request_kind::WriteKind;
 use crate::protocol::internal::split::next_part;
-use crate::protocol::reports::memory::{CgroupShare, MemoryPlan, MemoryReport, OwnLimits, lower_limit};
+use crate::protocol::reports::memory::{
+    CacheLimit, CgroupShare, MachineShare, MemoryPlan, MemoryReport, OwnLimits, lower_limit,
+};
 use crate::protocol::resp::request::{Args, Span};
+use crate::topology::gates::MACHINE_LIMITS_FROM;
 use crate::topology::{EvictionPolicy, Level, MemoryRecord, Revision, Selection, Slot};
 
 /// The command name's header starts within this many bytes, after the argument count.
@@ -108,6 +113,8 @@ struct OfNode {
     replicas: AtomicU64,
     reservations: Arc<Reservations>,
     fork_pool: ForkPool,
+    permits: Permits,
+    spills: Spills,
 }
 
 /// What a node with a memory limit can still take.
@@ -124,6 +131,12 @@ pub struct Headroom {
     pub grant_bytes: u64,
 }
 
+impl Headroom {
+    /// That of a shard with a critical member, whatever the limit on data is.
+    pub const CRITICAL: Self =
+        Self { room_bytes: 0, slack_bytes: SLACK_BYTES_MIN, is_evicting: false, is_full: true, grant_bytes: 0 };
+}
+
 /// Counts a replica among those that share a node's headroom, until it is dropped.
 #[derive(Debug)]
 pub struct Tenant(Arc<OfNode>);
@@ -138,6 +151,8 @@ impl Drop for Tenant {
 struct Settings {
     own_limit_bytes: u64,
     cgroup: Option<CgroupShare>,
+    /// The node's share of its machine's memory, which counts only without a cgroup. Zero means that it is unknown.
+    machine_bytes: u64,
     cluster: MemoryRecord,
     /// Where `cluster` is from. Engines adopt a catalog at different times, and a late one must not undo a newer setting.
     version: (Revision, Level),
@@ -145,7 +160,14 @@ struct Settings {
 
 impl Settings {
     fn own_limits(&self) -> OwnLimits {
-        OwnLimits { set_bytes: self.own_limit_bytes, cgroup: self.cgroup }
+        let cache_limit = match self.cluster.config.policy.evicts() {
+            false => CacheLimit::None,
+            true if self.version.1 < MACHINE_LIMITS_FROM => CacheLimit::Pending,
+            true => CacheLimit::InForce,
+        };
+        let has_machine = self.cgroup.is_none() && self.machine_bytes > 0;
+        let machine = has_machine.then_some(MachineShare { bytes: self.machine_bytes, cache_limit });
+        OwnLimits { set_bytes: self.own_limit_bytes, cgroup: self.cgroup, machine }
     }
 
     fn plan(&self) -> Option<MemoryPlan> {
@@ -188,11 +210,21 @@ impl Memory {
         self.change(|settings| std::mem::replace(&mut settings.cgroup, share) != share)
     }
 
-    /// Sets the cluster's limit and policy, unless a newer version is set. Returns whether they changed.
+    /// Sets the node's share of its machine's memory. Zero means that it is unknown.
+    pub fn share_machine(&self, bytes: u64) {
+        self.change(|settings| std::mem::replace(&mut settings.machine_bytes, bytes) != bytes);
+    }
+
+    /// Sets the cluster's limit and policy, unless a newer version is set. Returns whether they or their effect changed.
     pub fn configure(&self, record: MemoryRecord, version: (Revision, Level)) -> bool {
         self.change(|settings| {
-            settings.version = settings.version.max(version);
-            settings.version == version && std::mem::replace(&mut settings.cluster, record).config != record.config
+            if version < settings.version {
+                return false;
+            }
+            let before = (settings.cluster.config, settings.own_limits());
+            settings.version = version;
+            settings.cluster = record;
+            before != (record.config, settings.own_limits())
         })
     }
 
@@ -208,6 +240,7 @@ impl Memory {
             let overshoot = settings.plan().map_or(u64::MAX, MemoryPlan::overshoot_bytes);
             node.overshoot_bytes.store(overshoot.min(OVERSHOOT_BYTES_MAX), Relaxed);
             node.fork_pool.follow_limit(resident, settings.plan());
+            node.permits.follow(settings.plan());
             node.has_disk.store(config.disk_bytes > 0, Relaxed);
             node.baseline_bytes.store(limit.max(self.data_bytes()), Relaxed);
             node.limit_bytes.store(limit, Relaxed);
@@ -244,13 +277,15 @@ impl Memory {
     pub fn report(&self) -> MemoryReport {
         let settings = *lock(&self.0.node.settings);
         let MemoryRecord { config, changed, .. } = settings.cluster;
-        let OwnLimits { set_bytes: own_limit_bytes, cgroup } = settings.own_limits();
+        let OwnLimits { set_bytes: own_limit_bytes, cgroup, machine } = settings.own_limits();
+        let limiting_machine = machine.filter(|_| own_limit_bytes == 0 && settings.version.1 >= MACHINE_LIMITS_FROM);
         let evicted_keys = self.0.node.evicted_keys.load(Relaxed);
         MemoryReport {
             used_bytes: self.used_bytes(),
             process: None,
             own_limit_bytes,
             cgroup: cgroup.filter(|_| own_limit_bytes == 0),
+            cache_limit_bytes: limiting_machine.map_or(0, MachineShare::cache_limit_bytes),
             container_bytes: cgroup.map_or(0, CgroupShare::bytes),
             machine_bytes: 0,
             config,
@@ -409,6 +444,14 @@ impl Memory {
 
     pub fn fork_pool(&self) -> &ForkPool {
         &self.0.node.fork_pool
+    }
+
+    pub fn permits(&self) -> &Permits {
+        &self.0.node.permits
+    }
+
+    pub fn spills(&self) -> &Spills {
+        &self.0.node.spills
     }
 
     /// What cannot be evicted.
@@ -579,6 +622,12 @@ pub fn request_adds(kind: &WriteKind, body: &[u8], spans: &mut Vec<Span>) -> boo
     }
 }
 
+/// Whether a request has a write command that is not known to free memory. Scripts are left to the grant.
+pub fn may_take_memory(body: RequestBody<'_>, spans: &mut Vec<Span>) -> bool {
+    let may_take = |spec: &CommandSpec| spec.flags.has(Flag::Write) && !spec.frees && spec.route != Route::Script;
+    body.any_command(spans, |args| resolve(args).is_ok_and(may_take)) && !planted::is(Bug::CriticalIgnored)
+}
+
 /// Encodes the parts of a `Reject` entry for a write with a write ID, each with the slot that caches its reply. `slot` is the slot of the
 /// write's first key.
 pub fn rejected_parts(
@@ -656,6 +705,20 @@ mod tests {
         assert!(memory.configure(newer, (Revision(2), Level::NEWEST)));
         assert!(!memory.for_engine().configure(MemoryRecord::default(), (Revision(1), Level::NEWEST)));
         assert_eq!(memory.limit_bytes(), 100);
+    }
+
+    #[test]
+    fn a_cache_on_a_plain_machine_gets_a_limit_once_the_feature_level_allows_it() {
+        let memory = Memory::new(0);
+        memory.share_machine(1600 << 20);
+        let mut cache = MemoryRecord::default();
+        cache.config.policy = EvictionPolicy::AllkeysLru;
+        let steps = [(cache, Level(6), 0), (cache, Level(7), 1024 << 20), (MemoryRecord::default(), Level(7), 0)];
+        for (revision, (record, level, limit_bytes)) in (1..).zip(steps) {
+            assert!(memory.configure(record, (Revision(revision), level)));
+            assert_eq!([memory.limit_bytes(), memory.report().limit_bytes()], [limit_bytes; 2]);
+            assert_eq!(memory.report().cgroup, None);
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use crate::net::gauge::Anchor;
 use crate::net::usage::resident_and_anonymous_bytes;
 use crate::net::{Allocator, Moment};
 use crate::protocol::reports::memory::{MemoryPlan, ProcessMemory};
@@ -59,6 +60,7 @@ fn anonymous_bytes() -> u64 {
 pub struct MemoryReading {
     /// Anonymous resident memory. It is measured only in a container.
     pub resident_bytes: u64,
+    pub anchor: Anchor,
     pub allocated_bytes: u64,
     /// The free space in partly used pages.
     pub waste_bytes: u64,
@@ -81,12 +83,15 @@ impl MemoryGauge {
             self.last.waste_bytes = (Allocator::active_bytes() / nodes).saturating_sub(self.last.allocated_bytes);
         }
         self.last.resident_bytes = plan.map_or(0, |plan| self.resident_bytes(plan, data_bytes, now));
+        self.last.anchor = Anchor::now(NODES.load(Relaxed).max(1) as u32);
         self.last
     }
 
     fn resident_bytes(&mut self, plan: MemoryPlan, data_bytes: u64, now: Moment) -> u64 {
         let bytes = anonymous_bytes();
-        let limits_lending = bytes + plan.unused_bytes(data_bytes) > plan.tight_bytes();
+        // A machine has no share for data that the free pages would take from requests, until it is half full.
+        let lendable_bytes = if plan.is_of_machine() { bytes } else { plan.unused_bytes(data_bytes) };
+        let limits_lending = bytes + lendable_bytes > plan.tight_bytes();
         if bytes > plan.tight_bytes() || limits_lending && now.since(self.purged_at) >= LENDING_INTERVAL {
             Allocator::purge();
             self.purged_at = now;

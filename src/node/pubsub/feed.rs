@@ -6,8 +6,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use crate::net::Moment;
+use crate::node::limits::reclaiming::Reclaiming;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::pubsub::{FeedPosition, FromHub, NoticeKind, notices};
+use crate::reclaim::Reclaim;
 
 /// The retention time, which is longer than a proxy needs to fail over to another node.
 pub const KEPT: Duration = Duration::from_secs(10);
@@ -44,22 +46,38 @@ impl KeptBatch {
     }
 }
 
+impl Reclaim for NodeFeed {
+    fn bytes(&self) -> usize {
+        self.kept_bytes
+    }
+
+    fn shrink(&mut self, bytes_max: usize) {
+        while self.kept_bytes > bytes_max {
+            self.drop_oldest();
+        }
+    }
+}
+
 impl NodeFeed {
-    pub fn keep(&mut self, batch: KeptBatch) {
+    pub fn keep(&mut self, batch: KeptBatch, reclaiming: Reclaiming) {
         let now = batch.came;
         self.kept_bytes += batch.bytes();
         self.kept.push_back(batch);
+        self.keep_within(reclaiming.kept_bytes_max().min(KEPT_BYTES_MAX));
         self.trim(now);
     }
 
-    /// Drops batches that exceed the time or size limit.
+    /// Drops the batches that are older than the retention time.
     pub fn trim(&mut self, now: Moment) {
-        while self.kept.front().is_some_and(|first| self.kept_bytes > KEPT_BYTES_MAX || now.since(first.came) > KEPT)
-            && let Some(first) = self.kept.pop_front()
-        {
-            self.kept_bytes -= first.bytes();
-            notices(&first.notices).for_each(|notice| self.lose(notice.kind(), first.position, first.came));
+        while self.kept.front().is_some_and(|first| now.since(first.came) > KEPT) {
+            self.drop_oldest();
         }
+    }
+
+    fn drop_oldest(&mut self) {
+        let first = self.kept.pop_front().expect("the kept bytes are those of the kept batches");
+        self.kept_bytes -= first.bytes();
+        notices(&first.notices).for_each(|notice| self.lose(notice.kind(), first.position, first.came));
     }
 
     pub fn lose(&mut self, kind: NoticeKind, position: FeedPosition, when: Moment) {
@@ -84,5 +102,22 @@ impl NodeFeed {
             return self.kept.range(..0);
         }
         self.kept.range(self.kept.partition_point(|it| it.position <= after)..)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shrunk_feed_keeps_its_newest_batches() {
+        let mut feed = NodeFeed::default();
+        for index in 1..=10 {
+            let position = FeedPosition { index, part: 0 };
+            let batch = KeptBatch { position, came: Moment::default(), age_then: Duration::ZERO, notices: Vec::new() };
+            feed.keep(batch, Reclaiming::default());
+        }
+        feed.keep_within(feed.bytes() / 5);
+        assert_eq!(Vec::from_iter(feed.after(FeedPosition::default()).map(|it| it.position.index)), [9, 10]);
     }
 }

@@ -22,11 +22,13 @@ use self::feed::{KeptBatch, NodeFeed};
 use self::relay::{Relay, Unconfirmed};
 use crate::keyspace::Recording;
 use crate::net::Moment;
+use crate::node::limits::reclaiming::Reclaiming;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::FrameError;
 use crate::protocol::internal::pubsub::{
     FeedPosition, FromHub, Notice, NoticeKind, RELAY, ToHub, TopicKind, Topics, event_messages, notices, topic_bytes,
 };
+use crate::reclaim::Reclaim;
 use crate::topology::{LogIndex, LogTime, SessionId, ShardId};
 
 /// How long after its last heartbeat a disconnected worker is still expected to reconnect.
@@ -81,6 +83,7 @@ pub struct Hub {
     allowances: Allowances,
     recording: Recording,
     trimmed: Moment,
+    reclaiming: Reclaiming,
     audience: Audience,
 }
 
@@ -187,6 +190,12 @@ impl Hub {
         self.relay.forget_sender(key);
     }
 
+    /// Shrinks the replay buffers that are larger than the node's memory allows, and keeps them so.
+    pub fn reclaim(&mut self, reclaiming: Reclaiming) {
+        self.reclaiming = reclaiming;
+        self.feeds.values_mut().for_each(|feed| feed.keep_within(reclaiming.kept_bytes_max()));
+    }
+
     /// Called at each tick and after a worker's frames: answers publishers, and discards expired data.
     pub fn turn(&mut self, now: Moment, wall: LogTime, out: &mut dyn Outlets) {
         self.start_relay(now, wall);
@@ -282,7 +291,7 @@ impl Hub {
             *told = batch.position;
             out.send(*key, frame_of(id, &batch, batch.came));
         }
-        feed.keep(batch);
+        feed.keep(batch, self.reclaiming);
         clients
     }
 

@@ -19,6 +19,7 @@ use super::answers::Ticket;
 use crate::consensus::Reign;
 use crate::keyspace::{Keyspace, SourcePin};
 use crate::net::Moment;
+use crate::node::limits::permits::Permit;
 use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, Selection, SlotEpoch};
 
@@ -51,9 +52,9 @@ pub struct WaitingRead {
     /// When the read arrived.
     pub came: Moment,
     pub deadline: Moment,
-    /// The source of a script call that must not be refused for lack of it.
-    #[expect(dead_code, reason = "a pin is only held")]
-    pub sources: Vec<SourcePin>,
+    /// The source of a script call that must not be refused for lack of it, and the permit of a long request.
+    #[expect(dead_code, reason = "they are only held")]
+    pub held: (Vec<SourcePin>, Permit),
 }
 
 #[derive(Debug)]
@@ -310,7 +311,7 @@ mod tests {
             floor,
             came,
             deadline,
-            sources: Vec::new(),
+            held: Default::default(),
         }
     }
 

@@ -13,6 +13,7 @@ use crate::consensus::Group;
 use crate::keyspace::Keyspace;
 use crate::net::Moment;
 use crate::node::limits::disk_room::ShardRoom;
+use crate::node::limits::reclaiming::Reclaiming;
 use crate::node::machine::Machine;
 use crate::node::txn::TwoPhaseCommit;
 use crate::protocol::internal::backup::BackupProgress;
@@ -237,11 +238,13 @@ impl Replica {
     }
 
     /// Sets the memory that this node offers, which limits reads, and that all members offer, which limits writes.
-    pub(in crate::node) fn set_offers(&mut self, own: Offer, common: Offer) {
+    pub(in crate::node) fn set_offers(&mut self, own: Offer, common: Offer, reclaiming: Reclaiming) {
         self.admission.set_offer(common);
+        self.admission.set_reclaiming(reclaiming);
         if let Some(keyspace) = self.log.keyspace_mut() {
             keyspace.limit_reads(own.work);
             keyspace.limit_compiled(own.work.is_set().then_some(own.reply_bytes as usize));
+            keyspace.reclaim(reclaiming.kept_bytes_max());
         }
     }
 

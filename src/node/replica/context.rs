@@ -8,6 +8,7 @@ use super::proposals::Proposals;
 use crate::keyspace::Entry;
 use crate::net::Moment;
 use crate::node::answers::{Answers, Ticket};
+use crate::node::limits::permits::Permit;
 use crate::node::parking::ParkedRequest;
 use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::reports::verification::Verdict;
@@ -56,12 +57,21 @@ pub struct Incoming<'a> {
     pub body: &'a [u8],
     pub ticket: Ticket,
     pub deadline: Moment,
+    /// Whatever keeps the request beyond this call takes the permit with it.
+    pub permit: &'a Permit,
 }
 
 impl Incoming<'_> {
     /// A copy that can wait. `seed` is that of the turn.
     pub fn to_parked(&self, seed: u64) -> ParkedRequest {
-        ParkedRequest { head: *self.head, body: self.body.into(), ticket: self.ticket, deadline: self.deadline, seed }
+        ParkedRequest {
+            head: *self.head,
+            body: self.body.into(),
+            ticket: self.ticket,
+            deadline: self.deadline,
+            seed,
+            permit: self.permit.transfer(),
+        }
     }
 }
 

@@ -186,8 +186,8 @@ impl Replica {
         self.reads.resume_ready(queue.reason.take_ready(turn.now), &mut self.migration, context!(self, turn));
         while !self.reads.slow().precedes(answered) {
             let Some((request, ())) = queue.pop() else { return };
-            let ParkedRequest { head, body, ticket, deadline, seed } = request.renewed(turn.now);
-            let request = Incoming { head: &head, body: &body, ticket, deadline };
+            let ParkedRequest { head, body, ticket, deadline, seed, permit } = request.renewed(turn.now);
+            let request = Incoming { head: &head, body: &body, ticket, deadline, permit: &permit };
             if let Some(reason) = self.reason_to_refuse_parked(&request, turn) {
                 context!(self, turn).refuse(ticket, reason);
             } else {

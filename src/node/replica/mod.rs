@@ -64,11 +64,11 @@ use crate::net::Moment;
 use crate::node::limits::apply_watch::ApplyWatch;
 use crate::node::limits::disk_room::Room;
 use crate::node::limits::memory::Memory;
+use crate::node::limits::permits::Permit;
 use crate::node::limits::script_pace::ScriptPace;
 use crate::node::options::EngineOptions;
 use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::internal::migration::MoveMessage;
-use crate::protocol::internal::offer::Pressure;
 use crate::protocol::internal::request_kind::{RequestKind, WriteKind};
 use crate::protocol::reports::verification::MarkId;
 use crate::topology::gates::MOVE_ROOM_FROM;
@@ -229,27 +229,18 @@ impl Replica {
         if head.remaining_ms == 0 {
             return context!(self, turn).refuse(ticket, RefusalReason::DeadlinePassed);
         }
-        if body.len() >= LONG_REQUEST_BYTES
-            && let Some(reason) = self.lacks_memory_for(head, body.len())
-        {
-            return context!(self, turn).refuse(ticket, reason);
+        let mut permit = Permit::default();
+        if body.len() >= LONG_REQUEST_BYTES {
+            match self.admission.permit_for(&head.kind, body.len(), &ticket, turn.now) {
+                Ok(granted) => permit = granted,
+                Err(reason) => return context!(self, turn).refuse(ticket, reason),
+            }
         }
         let deadline = turn.now + Duration::from_millis(u64::from(head.remaining_ms));
-        let request = Incoming { head, body, ticket, deadline };
+        let request = Incoming { head, body, ticket, deadline, permit: &permit };
         if !self.is_tiered() || self.passes_tier(&request, turn) {
             self.enter(&request, turn);
         }
-    }
-
-    /// The reason to refuse a long request before it is copied into any queue.
-    #[inline(never)]
-    fn lacks_memory_for(&self, head: &RequestHead, bytes: usize) -> Option<RefusalReason> {
-        let offer = self.admission.offer();
-        let may_be_parked = || !self.reads.slow().is_empty() || self.txn.is_busy() || !self.tier.parking.is_empty();
-        if head.kind.is_write() && bytes > offer.work.request_bytes() {
-            return Some(RefusalReason::TooLong);
-        }
-        (offer.pressure > Pressure::None && may_be_parked()).then_some(RefusalReason::Backpressure)
     }
 
     /// Continues with a request whose keys are in memory.
@@ -277,6 +268,9 @@ impl Replica {
                 }) =>
             {
                 context!(self, turn).refuse(request.ticket, RefusalReason::Backpressure);
+            }
+            RequestKind::CrossShard(kind) if self.admission.delays_cross_shard(*kind, request.body, turn.spans) => {
+                context!(self, turn).refuse(request.ticket, RefusalReason::Busy);
             }
             RequestKind::CrossShard(kind) => txn::coordinate(&mut self.txn, request, *kind, context!(self, turn)),
             RequestKind::Listen => txn::listen(&mut self.txn.listeners, request, context!(self, turn)),
@@ -585,6 +579,7 @@ impl Replica {
             self.tick_quarantine(tick.apply_time_max, turn.now);
             self.follow_time(tick.removals_max, turn);
             writing::ceiling::review(&self.admission, context!(self, turn));
+            self.admission.reclaim_sources(context!(self, turn));
             if let Some(entry) = self.log.check_divergence(turn) {
                 context!(self, turn).propose(&entry);
             }

@@ -11,6 +11,7 @@ use crate::keyspace::{Entry, Pack};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::limits::memory::InFlight;
+use crate::node::limits::permits::Permit;
 use crate::topology::{Level, LogTime};
 
 /// A larger request gets its own log entry, which saves copying it.
@@ -25,12 +26,13 @@ pub struct EntryWaiter {
     pub deadline: Moment,
     /// Counts the entry as used memory while the request waits.
     pub _in_flight: Option<InFlight>,
+    pub permit: Permit,
 }
 
 impl EntryWaiter {
     /// A waiter whose entry does not count as used memory.
-    pub const fn new(ticket: Ticket, deadline: Moment) -> Self {
-        Self { ticket, deadline, _in_flight: None }
+    pub fn new(ticket: Ticket, deadline: Moment) -> Self {
+        Self { ticket, deadline, _in_flight: None, permit: Permit::default() }
     }
 }
 
@@ -62,6 +64,10 @@ pub struct Proposals {
 }
 
 impl Proposals {
+    pub const fn logged_sources(&self) -> &LoggedSources {
+        &self.sources
+    }
+
     /// Adds an unpacked log entry, with the requests that wait for it.
     pub fn push(&mut self, entry: impl Into<Bytes>, waiting: impl IntoIterator<Item = EntryWaiter>) {
         let position = Position { entry: self.seal(), part: 0 };
@@ -217,7 +223,7 @@ mod tests {
     fn waiting(id: u64) -> Option<EntryWaiter> {
         let (connection, connection_generation, client, generation, shard) = (0, 0, 0, 0, ShardId(1));
         let ticket = Ticket { connection, connection_generation, id, client, generation, shard };
-        Some(EntryWaiter { ticket, deadline: Moment::at(Duration::ZERO), _in_flight: None })
+        Some(EntryWaiter::new(ticket, Moment::at(Duration::ZERO)))
     }
 
     #[test]

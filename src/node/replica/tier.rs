@@ -13,7 +13,7 @@ use crate::node::limits::disk_room::{Room, ShardRoom};
 use crate::node::limits::memory;
 use crate::node::options::EngineOptions;
 use crate::node::parking::{ClientKey, ClientQueue, ParkedRequest};
-use crate::node::tier::{ColdKeys, ReplicaStore, Tier, TierDone, TierEvent, TierStats, Waiter};
+use crate::node::tier::{ApplyPosition, ColdKeys, ReplicaStore, Tier, TierDone, TierEvent, TierStats, Waiter};
 use crate::planted::{self, Bug};
 use crate::protocol::command::resolve;
 use crate::protocol::errors::{self, SizeLimit};
@@ -206,9 +206,9 @@ impl Replica {
         }
         let Some((request, pins)) = queue.pop_fetched() else { return false };
         self.tier.parking.count(pins.is_empty());
-        let ParkedRequest { head, body, ticket, deadline, seed } = request.renewed(turn.now);
+        let ParkedRequest { head, body, ticket, deadline, seed, permit } = request.renewed(turn.now);
         self.keep_until_run(&head, pins, turn.now);
-        let request = Incoming { head: &head, body: &body, ticket, deadline };
+        let request = Incoming { head: &head, body: &body, ticket, deadline, permit: &permit };
         if let Some(reason) = self.reason_to_refuse_parked(&request, turn) {
             context!(self, turn).refuse(ticket, reason);
         } else if has_failed {
@@ -434,7 +434,8 @@ impl Replica {
         let answered = self.reads.answered_until(READ_PIN_MAX, now);
         self.log.keyspace_mut().into_iter().for_each(|keyspace| self.tier.pins().release(keyspace, applied, answered));
         self.report_load(now);
-        self.log.keyspace_mut().into_iter().for_each(|keyspace| self.tier.work(keyspace, clock, now));
+        let apply = ApplyPosition { next: applied.next(), is_within_entry: self.log.backlog().is_within_entry() };
+        self.log.keyspace_mut().into_iter().for_each(|keyspace| self.tier.work(keyspace, apply, clock, now));
     }
 
     fn report_load(&mut self, now: Moment) {

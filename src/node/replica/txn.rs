@@ -120,7 +120,7 @@ impl Replica {
             date_ms: self.log.clock_at(turn.now, turn.wall).get().saturating_add_signed(keyspace.wall_distance_ms()),
             shortage: self.admission.shortage(),
             room_bytes: memory.room_bytes(),
-            slack_bytes: memory.headroom().map(|headroom| headroom.slack_bytes),
+            slack_bytes: self.admission.headroom().map(|headroom| headroom.slack_bytes),
             may_lock: room.room > Room::Nothing
                 && !self.is_full()
                 && !self.admission.delays_growth()
@@ -175,7 +175,8 @@ impl Replica {
     }
 
     /// Processes a request that waited for a lock. A read gets a position in the log, before the next lock.
-    fn resume(&mut self, ParkedRequest { mut head, body, ticket, deadline, .. }: ParkedRequest, turn: &mut Turn<'_>) {
+    fn resume(&mut self, request: ParkedRequest, turn: &mut Turn<'_>) {
+        let ParkedRequest { mut head, body, ticket, deadline, permit, .. } = request;
         if turn.answers.is_refused(ticket) {
             return context!(self, turn).refuse(ticket, RefusalReason::Superseded);
         }
@@ -193,13 +194,13 @@ impl Replica {
             &ticket.id.to_le_bytes(),
             turn.seed ^ self.log.clock_at(turn.now, turn.wall).get(),
         );
-        self.dispatch(&Incoming { head: &head, body: &body, ticket, deadline }, turn);
+        self.dispatch(&Incoming { head: &head, body: &body, ticket, deadline, permit: &permit }, turn);
     }
 }
 
 /// Accepts a transaction for this shard to coordinate.
 pub fn coordinate(txn: &mut TwoPhaseCommit, request: &Incoming<'_>, kind: TxnKind, cx: &mut Context<'_, '_>) {
-    let &Incoming { head, body, ticket, deadline } = request;
+    let &Incoming { head, body, ticket, deadline, permit } = request;
     if !cx.log.accepts_proposals() {
         return cx.refuse(ticket, RefusalReason::NotLeader);
     }
@@ -216,6 +217,7 @@ pub fn coordinate(txn: &mut TwoPhaseCommit, request: &Incoming<'_>, kind: TxnKin
         ExecutionStart { body: body.into(), is_transaction, selection, resp3, slots, seed: cx.turn.seed, date_us: 0 };
     let mut request = TxnRequest::new(named.identity, ticket, cx.turn.now, deadline, start);
     (request.sources, request.is_retry) = (sources, named.retried);
+    request.permit = permit.transfer();
     request.is_light = !request.is_batch()
         && body.len() <= LIGHT_BYTES_MAX
         && !kind.body(body).any_command(cx.turn.spans, may_take_long);

@@ -396,8 +396,8 @@ impl Supervisor {
     }
 
     /// Records the node's real memory. Call it before each tick.
-    pub const fn memory_has(&mut self, reading: MemoryReading) {
-        self.offers.measure(reading);
+    pub fn memory_has(&mut self, reading: MemoryReading) {
+        self.offers.measure(reading, &self.resources.memory);
     }
 
     /// Advances all timers, and sends the engines their ticks. `passed` is more than one tick if the node has slept. `is_crowded` means
@@ -436,12 +436,16 @@ impl Supervisor {
     }
 
     fn tick_offers(&mut self, now: Moment) {
+        let reclaiming = self.offers.reclaiming();
         if self.offers.judge(&self.resources.memory, self.memory_used_bytes(), self.replica_count(), now) {
             self.engines.traffic().follow(self.offers.own(), self.options.threads);
             self.engines.hub().follow(self.offers.own().work);
             for (_, link) in self.peers.links() {
                 self.offers.send(&self.node, link);
             }
+        }
+        if self.offers.reclaiming() != reclaiming {
+            self.engines.hub().reclaim(self.offers.reclaiming());
         }
     }
 
@@ -468,6 +472,7 @@ impl Supervisor {
             is_crowded,
             replicas: self.replica_count(),
             memory: self.offers.reading(),
+            reclaiming: self.offers.reclaiming(),
             offer: self.offers.own(),
             peer_offers: self.offers.of_peers(),
             indexes: self.indexes.definitions(),

@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::keyspace::Ceiling;
 use crate::net::Moment;
 use crate::node::limits::memory::Memory;
 use crate::node::limits::process::MemoryReading;
+use crate::node::limits::reclaiming::Reclaiming;
 use crate::node::workers::Outlet;
 use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::internal::offer::{Offer, Pressure};
@@ -21,14 +23,14 @@ const FULL_AFTER: Duration = Duration::from_millis(1500);
 /// A node repeats its offer while it is short. Its peers stop believing it when it falls silent, or it would block their writes for good.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 const BELIEVED_FOR: Duration = Duration::from_secs(3);
-/// The bounds of one shard's cached replies. The upper one is below the size at which the reply cache evicts.
+/// The least that one shard's cached replies may take.
 const REPLY_BYTES_MIN: u64 = 256 << 10;
-const REPLY_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Debug, Default)]
 pub struct Offers {
     reading: MemoryReading,
     own: Offer,
+    reclaiming: Reclaiming,
     short_since: Option<Moment>,
     sent_at: Moment,
     /// The last offer of each peer. It outlives the link, because that node will apply all writes when it returns.
@@ -46,31 +48,50 @@ impl Offers {
         self.reading
     }
 
+    pub const fn reclaiming(&self) -> Reclaiming {
+        self.reclaiming
+    }
+
     /// `None` without a container.
     pub fn report(&self) -> Option<WorkingMemory> {
         let Offer { work, pressure, .. } = self.own;
-        work.is_set().then_some(WorkingMemory { limit_bytes: work.0, is_short: pressure == Pressure::Full })
+        let is_critical = self.own.stays_critical();
+        work.is_set().then_some(WorkingMemory {
+            limit_bytes: work.0,
+            is_short: pressure == Pressure::Full,
+            is_critical,
+        })
     }
 
     pub(super) fn of_peers(&self) -> Arc<BTreeMap<NodeName, Offer>> {
         Arc::clone(&self.of_peers)
     }
 
-    pub(super) const fn measure(&mut self, reading: MemoryReading) {
+    pub(super) fn measure(&mut self, reading: MemoryReading, memory: &Memory) {
         self.reading = reading;
+        // Running requests have a share of their own. What they have borrowed beyond it is not free for data.
+        let running_bytes =
+            memory.plan().map_or(0, |plan| memory.fork_pool().held_bytes().min(plan.reserved_work_bytes()));
+        memory.permits().gauge().record(reading.resident_bytes.saturating_sub(running_bytes), reading.anchor);
     }
 
     /// Updates the offer of a node with so much data in memory. Returns whether its peers must be told.
     pub(super) fn judge(&mut self, memory: &Memory, data_bytes: u64, replicas: usize, now: Moment) -> bool {
         self.forget_silent_shortages(now);
-        let reply_share = |bytes: u64| (bytes / replicas.max(1) as u64).clamp(REPLY_BYTES_MIN, REPLY_BYTES_MAX);
-        let offer = match (memory.plan(), memory.resident_limit_bytes()) {
+        let reply_share =
+            |bytes: u64| (bytes / replicas.max(1) as u64).clamp(REPLY_BYTES_MIN, Ceiling::OFFERED_REPLY_BYTES_MAX);
+        let plan = memory.plan();
+        let resident_bytes = memory.permits().gauge().used_bytes();
+        self.reclaiming.tick(plan, resident_bytes);
+        memory.spills().set_wanted(self.reclaiming.is_exhausted());
+        // Writes wait for a spill however long it takes, because it will end the shortage.
+        if memory.spills().running() > 0 {
+            self.short_since = None;
+        }
+        let offer = match (plan, memory.resident_limit_bytes()) {
             (None, 0) => Offer::UNLIMITED,
             (None, limit) => Offer { reply_bytes: reply_share(MemoryPlan::unit_for_limit(limit)), ..Offer::UNLIMITED },
             (Some(plan), _) => {
-                // Running requests have a share of their own. What they have borrowed beyond it is not free for data.
-                let running_bytes = memory.fork_pool().held_bytes().min(plan.reserved_work_bytes());
-                let resident_bytes = self.reading.resident_bytes.saturating_sub(running_bytes);
                 let unit = plan.unit_bytes();
                 let work = steadied(self.own.work.0, plan.work_limit(data_bytes, resident_bytes).0, unit / 2);
                 let traffic =
@@ -80,11 +101,12 @@ impl Offers {
                     reply_bytes: reply_share(traffic),
                     in_flight_bytes: traffic,
                     pressure: self.pressure(resident_bytes > plan.tight_bytes(), now),
+                    is_critical: resident_bytes > plan.critical_bytes(),
                 }
             }
         };
         let before = std::mem::replace(&mut self.own, offer);
-        self.log_change(before.pressure);
+        self.log_change(before);
         let is_due = offer != before || offer.pressure > Pressure::None && now.since(self.sent_at) >= REPEAT_INTERVAL;
         if is_due {
             self.sent_at = now;
@@ -101,9 +123,12 @@ impl Offers {
         }
     }
 
-    fn log_change(&self, before: Pressure) {
+    fn log_change(&self, before: Offer) {
         let resident_mib = self.reading.resident_bytes >> 20;
-        match (before == Pressure::Full, self.own.pressure == Pressure::Full) {
+        if self.own.stays_critical() && !before.stays_critical() {
+            tracing::warn!(resident_mib, "memory is critical: refusing every write that is not known to free memory");
+        }
+        match (before.pressure == Pressure::Full, self.own.pressure == Pressure::Full) {
             (false, true) => {
                 tracing::warn!(resident_mib, "the container is nearly full: refusing writes that add data")
             }
@@ -117,6 +142,7 @@ impl Offers {
             let is_believed = now.since(*heard) < BELIEVED_FOR;
             if !is_believed && let Some(offer) = Arc::make_mut(&mut self.of_peers).get_mut(node) {
                 offer.pressure = Pressure::None;
+                offer.is_critical = false;
             }
             is_believed
         });
@@ -137,7 +163,7 @@ impl Offers {
         if link.level >= OFFERS_FROM {
             link.send(|out| {
                 put_message(out, Kind::Offer, |out| {
-                    self.own.put(out);
+                    self.own.put(link.level, out);
                     out.extend_from_slice(own.as_str().as_bytes());
                 });
             });

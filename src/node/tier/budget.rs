@@ -7,10 +7,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::HotValues;
+use super::fetch_permits::{FetchPermits, GrantOrder};
 use crate::keyspace::{Keyspace, ReadTable};
 use crate::net::{Moment, lock};
 use crate::node::TICK;
 use crate::node::limits::memory::Memory;
+use crate::topology::ShardId;
 
 /// The default of [`EngineOptions::slack_bytes`](crate::node::options::EngineOptions::slack_bytes).
 pub const SLACK_BYTES: u64 = 64 << 20;
@@ -32,6 +34,7 @@ pub struct Budget {
     memory: Memory,
     slack_bytes: u64,
     node: Arc<Mutex<OfNode>>,
+    grant_order: GrantOrder,
 }
 
 #[derive(Debug, Default)]
@@ -130,7 +133,11 @@ impl Default for Verdict {
 impl Budget {
     /// The thresholds that derive from the limit are at least about `slack_bytes`, so that a tiny limit does not cripple the node.
     pub fn new(memory: Memory, slack_bytes: u64) -> Self {
-        Self { memory, slack_bytes, node: Arc::default() }
+        Self { memory, slack_bytes, node: Arc::default(), grant_order: GrantOrder::default() }
+    }
+
+    pub(super) fn fetch_permits(&self, shard: ShardId) -> FetchPermits {
+        FetchPermits::new(self.memory.permits().clone(), self.grant_order.clone(), shard.0)
     }
 
     /// The memory that the data of all tiered replicas takes.
@@ -227,7 +234,11 @@ impl Share {
         let limit = Some(self.budget.memory.resident_limit_bytes()).filter(|limit| *limit > 0).unwrap_or(u64::MAX / 4);
         let mut node = lock(&self.budget.node);
         node.load.replace(&std::mem::replace(&mut self.load, load), &load);
-        node.begin_round_if_due(limit - Budget::cache_bytes(limit), now);
+        // Clean records are only a cache, so a node that is short drops them whatever its limit allows.
+        let records = limit - Budget::cache_bytes(limit);
+        let spared_bytes = if self.budget.memory.permits().is_short() { node.load.clean_bytes / 2 } else { 0 };
+        let kept_bytes = if spared_bytes > 0 { records.min(node.load.resident_bytes - spared_bytes) } else { records };
+        node.begin_round_if_due(kept_bytes, now);
         if std::mem::replace(&mut self.round, node.round) != node.round {
             self.owed_bytes = (load.clean_bytes as f64 * node.fraction).ceil() as u64;
         }

@@ -2,15 +2,19 @@
 //!
 //! The values of known size that are being read have a limit, and a fetch stops at the head of a huge one. While memory is short, requests fetch one address at a time, in the order of arrival, so that one
 //! of them completes before the next has pinned much (D7). What apply waits for is exempt: only apply frees the pins of writes (D13).
+//! A large value also needs a [permit](super::fetch_permits), whoever waits for it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use super::fetch_permits::{FetchPermits, LARGE_BYTES_MIN, Urgency};
+use super::pins::Pins;
 use super::{Parking, Verdict};
 use crate::keyspace::{Address, Depth, Fetch, Fetched, Keyspace, Need};
 use crate::net::Moment;
 use crate::node::parking::ClientKey;
 use crate::planted::{self, Bug};
+use crate::topology::LogIndex;
 
 /// The most jobs of one replica at a time, which is half of the node's threads for them.
 const JOBS_MAX: usize = 16;
@@ -36,6 +40,14 @@ pub enum Waiter {
     Apply,
 }
 
+/// Where apply stands.
+#[derive(Clone, Copy, Debug)]
+pub struct ApplyPosition {
+    /// The entry that it is at.
+    pub next: LogIndex,
+    pub is_within_entry: bool,
+}
+
 /// Counts since startup.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FetchCounts {
@@ -51,6 +63,7 @@ pub struct FetchCounts {
 struct Wanted {
     depth: Depth,
     is_running: bool,
+    has_permit: bool,
     /// What it adds to `running_bytes`.
     bytes: u64,
     waiters: Vec<Waiter>,
@@ -62,6 +75,9 @@ pub struct Fetches {
     /// These may list addresses that have been started from the other queue.
     queue: VecDeque<Address>,
     for_apply: VecDeque<Address>,
+    /// The large fetches that wait for their permits, those for apply first.
+    unpermitted: VecDeque<Address>,
+    permits: FetchPermits,
     jobs: usize,
     /// The mean time of the last job's fetches, if they were quick.
     quick_time: Option<Duration>,
@@ -78,6 +94,18 @@ pub struct Fetches {
 }
 
 impl Fetches {
+    pub fn new(permits: FetchPermits) -> Self {
+        Self { permits, ..Self::default() }
+    }
+
+    pub const fn permits(&self) -> &FetchPermits {
+        &self.permits
+    }
+
+    pub const fn permits_mut(&mut self) -> &mut FetchPermits {
+        &mut self.permits
+    }
+
     /// Fetches what the page cache has, which costs less than a job, and removes it from `missing`. After a miss, only jobs fetch until
     /// one of them is quick.
     pub fn run_inline(&mut self, keyspace: &mut Keyspace, missing: &mut Vec<Need>, verdict: &Verdict) {
@@ -101,7 +129,7 @@ impl Fetches {
         for &Need { address, depth } in needs {
             let wanted = self.wanted.entry(address).or_insert_with(|| {
                 self.queue.push_back(address);
-                Wanted { depth, is_running: false, bytes: 0, waiters: Vec::new() }
+                Wanted { depth, is_running: false, has_permit: false, bytes: 0, waiters: Vec::new() }
             });
             // If a running fetch reads too little, its waiter asks again.
             wanted.depth = wanted.depth.max(depth);
@@ -111,6 +139,44 @@ impl Fetches {
                 self.for_apply.push_back(address);
             }
         }
+    }
+
+    /// Queues the large fetches again that get their permits now, and returns whether there was one. One that no request needs yet is
+    /// dropped instead of waiting, because its value would stay pinned until its turn.
+    pub fn claim_permits(
+        &mut self,
+        keyspace: &mut Keyspace,
+        pins: &mut Pins,
+        apply: ApplyPosition,
+        now: Moment,
+    ) -> bool {
+        let mut has_any = false;
+        while let Some(&address) = self.unpermitted.front() {
+            if let Some(wanted) =
+                self.wanted.get_mut(&address).filter(|wanted| !wanted.has_permit && !wanted.is_running)
+            {
+                let urgency = if wanted.waiters.contains(&Waiter::Apply) {
+                    Urgency::Apply { is_within_entry: apply.is_within_entry }
+                } else if wanted.waiters.is_empty() {
+                    Urgency::Ahead
+                } else {
+                    Urgency::Request
+                };
+                if matches!(urgency, Urgency::Apply { .. }) && !self.permits.is_empty() {
+                    pins.release_after(keyspace, apply.next);
+                }
+                wanted.has_permit = self.permits.admits(address, urgency, keyspace, pins, now);
+                has_any |= wanted.has_permit;
+                match urgency {
+                    Urgency::Ahead if !wanted.has_permit => drop(self.wanted.remove(&address)),
+                    _ if !wanted.has_permit => break,
+                    Urgency::Apply { .. } => self.for_apply.push_back(address),
+                    _ => self.queue.push_front(address),
+                }
+            }
+            self.unpermitted.pop_front();
+        }
+        has_any
     }
 
     /// The fetches for one more job, if one may start.
@@ -133,6 +199,15 @@ impl Fetches {
             if is_short && wanted.waiters.is_empty() {
                 // It would stay pinned until its turn, when it is asked for again.
                 self.wanted.remove(&address);
+                self.permits.fetched(address);
+            } else if !wanted.has_permit
+                && wanted.depth > Depth::Head
+                && keyspace.known_bytes_at(address) >= LARGE_BYTES_MIN
+            {
+                match wanted.waiters.contains(&Waiter::Apply) {
+                    true => self.unpermitted.push_front(address),
+                    false => self.unpermitted.push_back(address),
+                }
             } else {
                 let fetch = keyspace.start_fetch(Need { address, depth: wanted.depth });
                 (wanted.is_running, wanted.bytes) = (true, fetch.known_bytes());
@@ -168,6 +243,7 @@ impl Fetches {
             let has_failed = keyspace.install(fetched).is_err();
             self.failed.extend(has_failed.then_some(address));
             self.counts.failures += u64::from(has_failed);
+            self.permits.fetched(address);
             let Some(wanted) = self.wanted.remove(&address) else { continue };
             self.running_bytes -= wanted.bytes;
             for waiter in wanted.waiters {
@@ -209,7 +285,7 @@ impl Fetches {
     }
 
     pub fn is_idle(&self) -> bool {
-        self.wanted.is_empty()
+        self.wanted.is_empty() && self.permits.is_empty()
     }
 
     pub fn is_silent_for(&self, span: Duration, now: Moment) -> bool {

@@ -11,6 +11,7 @@
 //! Invariant: nothing here blocks, apart from [`TierJob::run`] and the methods of [`ReplicaStore`] (D14).
 
 mod budget;
+mod fetch_permits;
 mod fetches;
 mod hot_values;
 mod jobs;
@@ -40,7 +41,7 @@ use pins::Pins;
 use upkeep::Upkeep;
 
 pub use budget::{Budget, SLACK_BYTES, Verdict};
-pub use fetches::{FetchCounts, Waiter};
+pub use fetches::{ApplyPosition, FetchCounts, Waiter};
 pub use jobs::{Pool, TierDone, TierJob};
 pub(super) use parking::{ColdKeys, Parking};
 pub use search::Search;
@@ -152,6 +153,7 @@ impl Tier {
 
     /// Connects it to its node. `owner` should be random.
     pub(super) fn attach(&mut self, budget: Budget, owner: u64) {
+        self.fetches = Fetches::new(budget.fetch_permits(self.replica.0));
         (self.share, self.owner, self.random) = (Share::of(budget), owner, Random::new(owner));
     }
 
@@ -162,6 +164,7 @@ impl Tier {
         (self.files, self.random) = (old.files.take(), Random::new(self.owner));
         std::mem::swap(&mut self.share, &mut old.share);
         std::mem::swap(&mut self.parking, &mut old.parking);
+        self.fetches = Fetches::new(old.fetches.permits_mut().renewed());
         self.fetches.continue_counts_of(&old.fetches);
         self.garbage.add(old);
     }
@@ -233,7 +236,8 @@ impl Tier {
         let shrunk_bytes = self.stored_bytes.saturating_sub(keyspace.usage().bytes + keyspace.aside_bytes());
         let one_in = if self.upkeep.is_space_scarce() { 16 } else { 4 };
         let has_shrunk = shrunk_bytes > SHRUNK_BYTES_MIN.max(self.stored_bytes / one_in);
-        self.files.is_some() && (self.verdict().wants_checkpoint || has_shrunk || keyspace.view().is_none())
+        let is_wanted = self.verdict().wants_checkpoint || self.fetches.permits().wants_checkpoint();
+        self.files.is_some() && (is_wanted || has_shrunk || keyspace.view().is_none())
     }
 
     /// Freezes the state at `point`, and queues the job that writes its changes. Returns whether it did.
@@ -242,6 +246,7 @@ impl Tier {
         debug_assert!(!self.is_checkpointing, "one checkpoint is written at a time");
         let Some(checkpoint) = keyspace.begin_checkpoint() else { return false };
         (self.is_checkpointing, self.stored_bytes) = (true, keyspace.usage().bytes + keyspace.aside_bytes());
+        self.fetches.permits_mut().checkpoint_begins(keyspace);
         let store = ReplicaStore::of(keyspace).cloned();
         self.tasks.push(Task::Checkpoint { checkpoint: Box::new(checkpoint), point, store, files });
         true
@@ -365,6 +370,7 @@ impl Tier {
                     debug_assert!(self.is_checkpointing, "the result is that of this keyspace's checkpoint");
                     self.hot_values = hot_values;
                     keyspace.finish_checkpoint(&commit, view);
+                    self.fetches.permits_mut().checkpoint_ended();
                     self.garbage.add(commit);
                     self.is_checkpointing = false;
                 }
@@ -384,14 +390,20 @@ impl Tier {
     }
 
     /// Ends a turn: drops what the node's memory has no room for, and queues the jobs that may start.
-    pub(super) fn work(&mut self, keyspace: &mut Keyspace, clock: LogTime, now: Moment) {
+    pub(super) fn work(&mut self, keyspace: &mut Keyspace, apply: ApplyPosition, clock: LogTime, now: Moment) {
+        self.fetches.permits_mut().review(keyspace, now);
         keyspace.remember_cold_reads(|| self.share.cold_reads());
         let owed = self.share.owed_bytes();
         if owed > 0 {
             self.share.pay(keyspace.shrink(owed, DROPS_MAX, clock, &mut self.random));
         }
-        while let Some(batch) = self.fetches.next_batch(keyspace, self.share.verdict(), now) {
-            self.tasks.push(Task::Fetch(batch));
+        loop {
+            while let Some(batch) = self.fetches.next_batch(keyspace, self.share.verdict(), now) {
+                self.tasks.push(Task::Fetch(batch));
+            }
+            if !self.fetches.claim_permits(keyspace, &mut self.pins, apply, now) {
+                break;
+            }
         }
         if let Some(most) = self.expired.start() {
             self.tasks.push(Task::FindDue { state: Box::new(keyspace.fork_for_due(clock, most)), clock, most });

@@ -46,6 +46,18 @@ impl Pins {
         entries.chain(reads).for_each(|address| keyspace.unpin_after_use(address));
     }
 
+    /// Ends the pins of the entries after `next`, so that values which were fetched ahead do not fill the memory that it needs.
+    pub fn release_after(&mut self, keyspace: &mut Keyspace, next: LogIndex) {
+        for address in self.by_index.split_off(&next.next()).into_values().flatten() {
+            keyspace.unpin(address);
+        }
+    }
+
+    pub fn contains(&self, address: Address) -> bool {
+        let lists = self.by_index.values().chain(self.by_time.values());
+        lists.chain([&self.proposed]).any(|addresses| addresses.contains(&address))
+    }
+
     pub fn is_empty(&self) -> bool {
         self.proposed.is_empty() && self.by_index.is_empty() && self.by_time.is_empty()
     }

@@ -14,6 +14,7 @@ use super::queue::Group;
 use super::{Addressee, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
 use crate::keyspace::{Execution, ExecutionStart, ForkedRun, SourcePin};
 use crate::net::Moment;
+use crate::node::limits::permits::Permit;
 use crate::planted::{self, Bug};
 use crate::protocol::deadlines;
 use crate::protocol::internal::frame::RefusalReason;
@@ -47,6 +48,8 @@ pub struct TxnRequest {
     pub start: ExecutionStart,
     /// The script sources that it refers to by their hashes.
     pub sources: Vec<SourcePin>,
+    /// Covers all copies of the request on this node, until it is decided.
+    pub permit: Permit,
     /// Whether an earlier copy of the request may have been decided.
     pub is_retry: bool,
     /// Whether it is so quick that it may share a group with requests that it does not conflict with.
@@ -77,6 +80,7 @@ impl TxnRequest {
             deadline,
             start,
             sources: Vec::new(),
+            permit: Permit::default(),
             is_retry: false,
             is_light: false,
             is_alone: false,

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use super::{ConnectionId, Outlet};
 use crate::keyspace::Recording;
 use crate::net::{Moment, lock};
+use crate::node::limits::reclaiming::Reclaiming;
 use crate::node::pubsub::{Hub, LogProgress, Outlets};
 use crate::protocol::internal::frame::FrameError;
 use crate::protocol::internal::pubsub::{FromHub, ToHub};
@@ -100,6 +101,10 @@ impl SharedHub {
     /// Subscriptions may take half of the node's working memory.
     pub fn follow(&self, work: WorkLimit) {
         lock(&self.locked).0.limit_topics(work.is_set().then_some(work.0 as usize / 2));
+    }
+
+    pub fn reclaim(&self, reclaiming: Reclaiming) {
+        lock(&self.locked).0.reclaim(reclaiming);
     }
 
     pub fn heartbeat(&self, from: &Arc<Outlet>, now: Moment) {

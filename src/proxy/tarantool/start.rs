@@ -49,7 +49,7 @@ impl TarantoolProxy {
         let file = follow_file(options, Arc::clone(&config))?;
         let table = RouteTable::new(config, options.workers);
         let (publisher, routes) = watch::channel(Arc::new(table.routes().clone()));
-        let container = ProxyContainer::find();
+        let container = ProxyContainer::find(options.container);
         let sockets_max = sockets_max(options, container, table.routes().servers.len());
         let shared = Arc::new(Shared {
             routes: routes.clone(),

@@ -10,6 +10,7 @@ use super::client_tls::Transport;
 use super::inflow::{Inflow, Inflowing};
 use super::listener::UNIX_ADDRESS;
 use super::{Port, Socket, Worker};
+use crate::frontend::limits::process_gauge::Scarcity;
 use crate::frontend::{ClientId, ClientRef, PortRole, Session};
 use crate::net::descriptors;
 use crate::net::readiness::Ready;
@@ -19,6 +20,8 @@ use crate::topology::config::ClientPolicy;
 
 /// How long no connection is accepted after the process ran out of file descriptors.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);
+/// The time between two rounds of closing clients for their memory.
+const RELIEF_INTERVAL: Duration = Duration::from_millis(20);
 /// The maximum number of accepts per turn, so that a burst of new connections cannot stall existing ones.
 const ACCEPTED_PER_TURN_MAX: u32 = 64;
 /// The maximum number of reads per client and turn, so that a fast sender cannot stall the others.
@@ -100,7 +103,8 @@ impl<B: BackendLinks> Worker<B> {
         }
         let connections_max = self.engine.env.settings().limits.connections_max;
         let clients_max = self.shared.server_state.parameters.clients_max();
-        if self.engine.client_count() >= connections_max || self.shared.process.clients() >= clients_max {
+        let is_short = self.shared.process.client_memory.gauge().refresh(self.now) > Scarcity::Ample;
+        if self.engine.client_count() >= connections_max || self.shared.process.clients() >= clients_max || is_short {
             self.stats.connections_rejected.add(1);
             let reply = port.refusal(errors::TOO_MANY_CLIENTS);
             // The send buffer is empty, so this succeeds unless the connection is broken.
@@ -129,6 +133,22 @@ impl<B: BackendLinks> Worker<B> {
         self.clients[id.index()] =
             Some(ClientSocket { serial, stream, from, inflow, transport, policy, blocked: false });
         self.expect_handshake(ClientRef { id, serial });
+    }
+
+    /// Whether no client may be read until some have been closed.
+    #[inline]
+    pub(super) fn is_memory_critical(&self) -> bool {
+        let gauge = self.shared.process.client_memory.gauge();
+        gauge.scarcity() == Scarcity::Critical && gauge.refresh(self.now) == Scarcity::Critical
+    }
+
+    /// Closes some clients if memory is critical, and if the last ones have had the time to free theirs.
+    #[inline]
+    pub(super) fn relieve_memory(&mut self) {
+        if self.is_memory_critical() && self.now.since(self.relieved_at) >= RELIEF_INTERVAL {
+            self.relieved_at = self.now;
+            self.engine.close_for_memory();
+        }
     }
 
     /// Closes the socket of a client that the engine has dropped, unless its ID has been reused.
@@ -192,6 +212,9 @@ impl<B: BackendLinks> Worker<B> {
 
     #[inline]
     pub(super) fn read_client(&mut self, id: ClientId) {
+        if self.is_memory_critical() {
+            return self.again.push(Socket::Client(id));
+        }
         for _ in 0..READS_PER_TURN_MAX {
             let Some(socket) = self.clients.get_mut(id.index()).and_then(Option::as_mut) else { return };
             if !socket.inflow.is_readable() {

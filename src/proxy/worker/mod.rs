@@ -124,6 +124,8 @@ struct Worker<B: BackendLinks> {
     /// The time of the last poll.
     now: Moment,
     ticked: Moment,
+    /// When it last closed clients for their memory.
+    relieved_at: Moment,
     stats: Arc<WorkerStats>,
     shared: Shared,
     catalog: Arc<ArcSwapOption<Catalog>>,
@@ -176,6 +178,7 @@ impl<B: BackendLinks> Worker<B> {
             scratch: vec![0; READ_BYTES_MAX].into_boxed_slice(),
             now,
             ticked: now,
+            relieved_at: now,
             clock: options.clock,
             stats: options.shared.stats.clone(),
             shared: options.shared.clone(),
@@ -253,12 +256,14 @@ impl<B: BackendLinks> Worker<B> {
         for socket in again {
             self.read(socket);
         }
+        self.relieve_memory();
         if !self.tls.knows_catalog {
             self.take_first_catalog();
         }
         if self.now >= self.next_tick() {
             self.ticked = self.now;
             self.engine.tick(self.now, self.clock.wall());
+            self.shared.process.client_memory.gauge().refresh(self.now);
             self.accept_after_exhaustion();
             self.pass_over_silent();
             self.end_late_handshakes();

@@ -22,7 +22,7 @@ use pontoon::keyspace::Ceiling;
 use pontoon::protocol::command::{CommandSpec, Flag};
 use pontoon::protocol::errors;
 use pontoon::random::Random;
-use pontoon::topology::SLOT_COUNT;
+use pontoon::topology::{Level, SLOT_COUNT};
 
 use self::cases::{Case, FAR_FORMS, VALUE_BYTES};
 use self::shard::{Command, Outcome, Shard, script_of, words};
@@ -118,6 +118,9 @@ fn check_while_full(original: &Shard, case: &Case) -> Verdict {
     let mut shard = original.copy();
     shard.set_ceiling(Ceiling { full_bytes: 0, ..Ceiling::NONE });
     let outcome = shard.run(&case.command("{a}d"));
+    if case.spec.frees {
+        return at_most("growth of a command that frees", outcome.grown_bytes, outcome.reply_bytes, &outcome);
+    }
     at_most(
         "growth while memory is full",
         outcome.grown_bytes,
@@ -337,6 +340,31 @@ fn requests_that_add_data_keep_to_their_grant_and_free_what_they_overwrite() {
         check_grant(&shard, &case)
             .and_then(|()| check_peak(&shard, &case))
             .unwrap_or_else(|fault| panic!("{case}: {fault}"));
+    }
+}
+
+#[test]
+fn m20_no_command_that_a_critical_node_admits_adds_more_than_its_reply() {
+    let shard = cases::filled();
+    let freeing = cases::specs().filter(|spec| spec.frees).flat_map(Case::all_of);
+    for case in freeing.filter(|case| !case.repeats_arguments() && is_valid(&shard, case)) {
+        assert!(!case.spec.flags.has(Flag::DenyOom), "{case}");
+        check_while_full(&shard, &case).unwrap_or_else(|fault| panic!("{case}: {fault}"));
+    }
+}
+
+#[test]
+fn a_grant_of_zero_binds_every_transaction_from_level_7() {
+    for (level, is_bound) in [(Level(6), false), (Level(7), true)] {
+        let mut shard = Shard::at_level(level);
+        shard.run(&words("XADD {a}s 1 f v"));
+        shard.run(&words("XGROUP CREATE {a}s g 0"));
+        shard.run(&words("RPUSH {a}jobs a b"));
+        shard.set_ceiling(Ceiling { full_bytes: 0, grant_bytes: 0, ..Ceiling::NONE });
+        let outcome = shard.exec(&[words("XREADGROUP GROUP g c STREAMS {a}s >")]);
+        assert_eq!(outcome.reply.contains("OOM"), is_bound, "{outcome:?}");
+        assert!(!shard.exec(&[words("LPOP {a}jobs")]).is_error());
+        assert!(!shard.run(&script_of(&[words("LPOP {a}jobs")], 1)).is_error());
     }
 }
 

@@ -134,3 +134,28 @@ fn an_export_copies_no_large_value() {
     // The longest stream entry is copied into its listpack.
     assert!(allocated.peak_bytes < 1_000_000, "{allocated:?}");
 }
+
+#[test]
+fn m22_a_large_sorted_set_can_be_trimmed_within_a_small_limit() {
+    let mut original = Shard::new();
+    for batch in 0..60 {
+        let members = String::from_iter((batch * 1000..(batch + 1) * 1000).map(|it| format!(" {it} {it:040}")));
+        original.run(&words(&format!("ZADD {{a}}finished{members}")));
+    }
+    let oldest_third = words("ZREMRANGEBYSCORE {a}finished -inf (20000");
+    assert!(original.is_slow(&oldest_third, 1000), "with enough memory, it gets a fork");
+    let mut shard = limited(&original, LIMIT_BYTES);
+    assert!(!shard.is_slow(&oldest_third, 1000));
+    drop(original);
+    let outcome = shard.run(&oldest_third);
+    assert!(outcome.reply.starts_with(":20000") && outcome.allocated.peak_bytes < 256 << 10, "{outcome:?}");
+
+    let nearly_all = words("ZREMRANGEBYRANK {a}finished 50 -51");
+    let mut removed = shard.copy();
+    removed.run(&nearly_all);
+    let outcome = shard.exec(&[nearly_all]);
+    assert!(outcome.reply.contains(":39900"), "{outcome:?}");
+    for line in ["ZRANGE {a}finished 45 55 WITHSCORES", "OBJECT ENCODING {a}finished", "MEMORY USAGE {a}finished"] {
+        assert_eq!(shard.read(&words(line)).reply, removed.read(&words(line)).reply, "{line}");
+    }
+}

@@ -167,7 +167,7 @@ fn start_nodes(
     log: &Log,
 ) -> Result<Vec<NodeHandle>> {
     let (mut nodes, idle_sleep) = (Vec::new(), IdleSleep::together());
-    let cgroup = node::CgroupLimit::unless_disabled(args.max_memory, config.nodes.len());
+    let cgroup = node::CgroupLimit::unless_disabled(args.max_memory, args.total_memory.bytes, config.nodes.len());
     let threads = args.threads.of_dev_node(Cpus::detect(), config.nodes.len());
     for record in &config.nodes {
         let options = NodeOptions {
@@ -206,6 +206,7 @@ fn start_proxy(
 ) -> Result<proxy::Proxy> {
     let mut options = ProxyOptions::new(path.to_path_buf(), config.clone(), args.clients.listen);
     options.process = "dev".to_owned();
+    options.container = proxy::ContainerOptions { total_bytes: args.total_memory.bytes, has_nodes: true };
     options.workers = args.workers.map_or_else(|| share(Cpus::detect().available, config.nodes.len() + 1), usize::from);
     args.clients.apply(&mut options)?;
     options.keyring = keyring.clone();

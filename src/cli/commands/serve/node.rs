@@ -61,7 +61,7 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
         config,
         config_path: Some(args.files.config.clone()),
         engine,
-        cgroup: node::CgroupLimit::unless_disabled(args.max_memory, 1),
+        cgroup: node::CgroupLimit::unless_disabled(args.max_memory, args.total_memory.bytes, 1),
         lost_lines: log.lost(),
         log: LogOptions {
             // Direct I/O requires whole blocks.

@@ -37,6 +37,7 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     options.workers = args.workers.map_or(options.workers, usize::from);
     args.clients.apply(&mut options)?;
     options.zone = args.zone;
+    options.container.total_bytes = args.total_memory.bytes;
     options.limits.request_deadline = Duration::from_millis(args.deadline_ms);
     options.health.silence_max = Duration::from_millis(args.silence_ms);
     options.lost_lines = log.lost();

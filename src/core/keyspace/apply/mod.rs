@@ -22,6 +22,7 @@ pub(super) mod watch;
 use self::bounds::memory::{excess_of_reply, needs_memory, read_holding, write_holding};
 use super::commands::changed_bytes::keep_changed_bytes;
 use super::commands::keys::scan_slot;
+use super::cost::memory::is_too_large_for_fork;
 use super::error::EntryError;
 use super::fork::Attempt;
 use super::poison::failpoint::{self, Site};
@@ -412,6 +413,11 @@ impl Apply<'_> {
             {
                 let may_fork = true;
                 apply.apply_bounded(spec, args, seed, resp3, may_fork, out)
+            }
+            // It is the cure for a full node, so it must not lack working memory (M22).
+            Some(spec) if is_too_large_for_fork(apply, apply.scope.selection.database, spec, args) => {
+                let in_place = Scope { work: WorkLimit::NONE, ..apply.scope };
+                apply.with(in_place).apply_command(spec, args, seed, resp3, out)
             }
             Some(spec) if apply.wants_attempt() || apply.ceiling().has_grant() && needs_grant(spec, args) => {
                 apply.attempt_command(spec, args, seed, resp3, out)

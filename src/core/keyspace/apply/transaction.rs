@@ -28,7 +28,7 @@ use crate::protocol::once::{Once, write_repeat};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::random::Random;
-use crate::topology::gates::{PARTS_KEPT_FROM, REQUEST_BOUNDS_FROM};
+use crate::topology::gates::{CRITICAL_NODES_FROM, PARTS_KEPT_FROM, REQUEST_BOUNDS_FROM};
 use crate::topology::{Selection, Slot};
 
 pub const COMMANDS: Commands = &[("watch", Read(watch)), ("once", Write(once))];
@@ -131,7 +131,8 @@ impl Apply<'_> {
                 apply.store_record(once, &out[start..], resp3, spans);
             }
         };
-        let has_grant = self.ceiling().has_grant() && (has_scripts || risk.needs_grant());
+        let may_add_nothing = self.ceiling().grant_bytes == 0 && self.level() >= CRITICAL_NODES_FROM;
+        let has_grant = self.ceiling().has_grant() && (has_scripts || risk.needs_grant() || may_add_nothing);
         let granted_beyond = has_grant.then(|| transaction.requests().len());
         let request = Undoable { is_transaction: true, has_scripts, granted_beyond };
         if is_bounded {

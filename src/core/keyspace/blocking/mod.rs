@@ -225,7 +225,7 @@ impl Keyspace {
     }
 
     fn remember(&mut self, id: WriteId, slot: Slot, answer: CachedAnswer) {
-        self.reply_cache.keep(id, Some(slot), answer, self.store.log_time());
+        self.reply_cache.keep(id, Some(slot), answer, self.store.log_time(), self.store.ceiling());
     }
 }
 
@@ -325,7 +325,7 @@ impl Apply<'_> {
             if identity.low > 0 {
                 self.state.reply_cache.hear(identity, self.log_time());
             }
-            self.state.reply_cache.drop_reply(identity.id);
+            self.state.reply_cache.drop_reply(identity.id, self.state.store.ceiling());
             return Applied::Nothing;
         }
         if how == CancelHow::Timeout {

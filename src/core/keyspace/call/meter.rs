@@ -71,6 +71,21 @@ pub fn holding<T>(limit: WorkLimit, command: impl FnOnce() -> Result<T, ErrorRep
     result.map_err(|error| if is_exceeded { errors::WORKING_MEMORY.into() } else { error })
 }
 
+/// A reference to an item, in a list that grows and is sorted.
+pub const LISTED_BYTES: u64 = 48;
+/// What a member of a new sorted set takes besides its bytes, while the set is built.
+pub const SCORED_BYTES: u64 = 64;
+
+/// What removing so many scattered items copies of a value of this size.
+pub fn of_removing(value_bytes: u64, count: u64) -> u64 {
+    count * LISTED_BYTES + (count * LEAF_BYTES).min(value_bytes)
+}
+
+/// Whether the running command has a limit on the memory that it may [hold].
+pub fn is_holding() -> bool {
+    BYTES_LEFT.get().is_some()
+}
+
 /// Counts memory that the command is about to allocate, until it ends. Returns whether it may. A fork may have to wait here.
 #[inline]
 pub fn try_hold(bytes: usize) -> bool {

@@ -7,6 +7,7 @@
 
 use super::prices::items;
 use crate::keyspace::Store;
+use crate::keyspace::call::meter::{LISTED_BYTES, SCORED_BYTES};
 use crate::keyspace::call::{CommandResult, meter};
 use crate::keyspace::commands::{sorted_sets, streams};
 use crate::keyspace::store::full_key::FullKey;
@@ -15,11 +16,7 @@ use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Cost};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::topology::Database;
-
-/// A reference to an item, in a list that grows and is sorted.
-const LISTED_BYTES: u64 = 48;
-/// What a member of a new sorted set takes besides its bytes, while the set is built.
-const SCORED_BYTES: u64 = 64;
+use crate::topology::gates::FREE_TRIMS_FROM;
 
 /// A delivery takes several searches of a stream, and adds to its indexes.
 const STREAM_SEARCH_BYTES: u64 = 32;
@@ -28,6 +25,17 @@ const STREAM_SEARCH_BYTES: u64 = 32;
 pub fn hold_for(store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) -> CommandResult {
     let bytes = Command { store, database, spec, args }.needed_bytes().unwrap_or(0);
     meter::hold(usize::try_from(bytes).unwrap_or(usize::MAX))
+}
+
+/// Whether a lone `ZREMRANGEBY*` must run in place although it is slow, because a fork would copy more than the shard's working memory.
+#[inline]
+pub fn is_too_large_for_fork(store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) -> bool {
+    let copied_bytes = || {
+        let value = Command { store, database, spec, args }.value(1)?;
+        Some(of_removing(value, sorted_sets::selected_count(spec, args, SortedSet::of(value)?) as u64))
+    };
+    let removes_range = spec.frees && spec.cost() == Cost::SortedRange;
+    removes_range && store.level() >= FREE_TRIMS_FROM && copied_bytes().is_some_and(|it| it > store.ceiling().work.0)
 }
 
 /// The expected length of the reply to a blocking command that returns many items. No undo log covers it, so it cannot be measured.
@@ -49,7 +57,7 @@ fn share_of(value: &Value, count: u64) -> u64 {
 
 /// What removing so many scattered items copies.
 fn of_removing(value: &Value, count: u64) -> u64 {
-    count * LISTED_BYTES + (count * meter::LEAF_BYTES).min(value.heap_bytes() as u64)
+    meter::of_removing(value.heap_bytes() as u64, count)
 }
 
 /// A command and the state that it finds. Its methods return `None` where it needs next to nothing.
@@ -122,7 +130,8 @@ impl<'a> Command<'a> {
         Some(if stores {
             count * (LISTED_BYTES + SCORED_BYTES) + share_of(value, count)
         } else {
-            of_removing(value, count)
+            sorted_sets::of_rebuilding(SortedSet::of(value)?, count, self.store.level())
+                .unwrap_or_else(|| of_removing(value, count))
         })
     }
 

@@ -11,6 +11,7 @@ use std::cell::{Cell, RefCell};
 
 use super::{Attempt, SlotWork, TurnWork};
 use crate::keyspace::call::meter::as_u64::ITEM_STEPS;
+use crate::keyspace::cost::memory::is_too_large_for_fork;
 use crate::keyspace::cost::prices::SEARCH_STEPS;
 use crate::keyspace::cost::worst_case::{self, of_bytes};
 use crate::keyspace::store::full_key::FullKey;
@@ -172,6 +173,16 @@ impl Keyspace {
                 _ => return false,
             },
             _ => return false,
+        }
+        if let Entry::Write { request, .. } = *entry
+            && estimate.is_slow()
+            && RequestBody::Command(request).any_command(spans, |args| {
+                resolve(args).is_ok_and(|spec| is_too_large_for_fork(self, selection.database, spec, args))
+            })
+        {
+            limit.work.update(|turn| turn.with_attempt(false));
+            limit.exhaust();
+            return false;
         }
         if spans.capacity() > KEPT_SPANS_MAX {
             *spans = Vec::new();

@@ -10,6 +10,7 @@ use super::super::blocking::Waiter;
 use super::super::value::{Patcher, Value, ValueBuilder};
 use super::Moves;
 use super::piece::{self, PieceItem};
+use crate::keyspace::Ceiling;
 use crate::keyspace::apply::reply_cache::{Kept, ReplyCache};
 use crate::keyspace::store::cold::{Depth, Reader};
 use crate::keyspace::store::fields::{Fault, Fields, KeyHead};
@@ -160,6 +161,7 @@ const OF_ANOTHER_MOVE: Fault = "a slot of another move";
 struct Staging<'a> {
     import: &'a mut Import,
     reply_cache: &'a mut ReplyCache,
+    ceiling: Ceiling,
     reader: &'a Reader,
     seed: u64,
     now_ms: u64,
@@ -214,7 +216,7 @@ impl Staging<'_> {
                 PieceItem::Session(session) => self.reply_cache.merge_session(session),
                 PieceItem::Answer { id, answer } => {
                     let kept = Kept { sequence: id.sequence, slot: self.slot, answer };
-                    self.reply_cache.merge_answer(id.session, kept);
+                    self.reply_cache.merge_answer(id.session, kept, self.ceiling);
                 }
                 PieceItem::Shift(shift_ms) => Arc::make_mut(&mut self.imported(self.slot)?.data).shift_ms = shift_ms,
                 PieceItem::LeaseTime(ms) => Arc::make_mut(&mut self.imported(self.slot)?.data).lease_lag_ms = ms,
@@ -347,8 +349,17 @@ impl Moves {
         }
         import.next += 1;
         import.cursor = cursor.to_vec();
-        let result =
-            Staging { import, reply_cache, reader: store.reader(), garbage, seed, now_ms, slot: None }.take(body);
+        let result = Staging {
+            import,
+            reply_cache,
+            ceiling: store.ceiling(),
+            reader: store.reader(),
+            garbage,
+            seed,
+            now_ms,
+            slot: None,
+        }
+        .take(body);
         if result.is_err() {
             self.drop_imports(garbage, |import| import.id == id);
         }

@@ -61,6 +61,7 @@ use crate::protocol::internal::txn::NEEDS_LOCKS;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::{CallHead, KeysRead, NO_SCRIPT, ScriptError, ScriptFlags, Sha, write_elsewhere};
+use crate::reclaim::Reclaim;
 use crate::topology::gates::WORK_PRICED_FROM;
 use crate::topology::{Database, Level, Slot};
 
@@ -215,6 +216,14 @@ impl Scripts {
             self.state.sources.clear();
         }
         self.state.sources.insert(Sha::of(source), source.into());
+    }
+
+    pub(super) fn logged_bytes(&self) -> usize {
+        self.state.sources.values().map(|source| source.len()).sum()
+    }
+
+    pub(super) fn reclaim(&mut self, bytes_max: usize) {
+        self.compiled.get_mut().keep_within(bytes_max);
     }
 
     pub(super) fn limit_compiled(&mut self, share_bytes: Option<usize>) {

@@ -9,6 +9,7 @@ use super::ScriptStop;
 use super::fault::caught;
 use crate::lua::{self, Bytecode};
 use crate::protocol::script::{ScriptError, Sha, without_shebang};
+use crate::reclaim::Reclaim;
 
 const COMPILED_MAX: usize = 1024;
 const COMPILED_BYTES_MAX: usize = 32 << 20;
@@ -49,6 +50,17 @@ pub struct CompiledCache {
     share_bytes: Option<usize>,
 }
 
+impl Reclaim for CompiledCache {
+    fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn shrink(&mut self, _: usize) {
+        self.by_sha.clear();
+        self.bytes = 0;
+    }
+}
+
 impl CompiledCache {
     pub const fn limit(&mut self, share_bytes: Option<usize>) {
         self.share_bytes = share_bytes;
@@ -62,8 +74,7 @@ impl CompiledCache {
         let code = kind.compile(source)?;
         let bytes_max = self.share_bytes.map_or(COMPILED_BYTES_MAX, |share| share.min(COMPILED_BYTES_MAX));
         if self.by_sha.len() >= COMPILED_MAX || self.bytes > bytes_max {
-            self.by_sha.clear();
-            self.bytes = 0;
+            self.shrink(0);
         }
         self.bytes += source.len() + code.size_bytes();
         self.by_sha.insert((sha, kind), Compiled { source: source.into(), code: Arc::clone(&code) });

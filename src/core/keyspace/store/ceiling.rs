@@ -24,6 +24,9 @@ pub struct Ceiling {
 }
 
 impl Ceiling {
+    /// The most that a node offers for one shard's replies. Only from feature level 7 can a ceiling exceed it.
+    pub const OFFERED_REPLY_BYTES_MAX: u64 = 64 << 20;
+
     /// For a node without a memory limit.
     pub const NONE: Self = Self {
         pause_bytes: u64::MAX,

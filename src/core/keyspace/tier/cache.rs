@@ -127,6 +127,15 @@ impl Keyspace {
         }
     }
 
+    pub fn is_pinned(&self, address: Address) -> bool {
+        self.tiering.pins.contains_key(&address)
+    }
+
+    /// The size that the records at an address have with their values, or 0 unless their heads are in memory.
+    pub fn known_bytes_at(&self, address: Address) -> u64 {
+        self.records_at(address).map(Record::bytes).sum()
+    }
+
     /// The size of the records at an address, if the view may lack their last change.
     pub fn dirty_bytes_at(&self, address: Address) -> u64 {
         let table = self.table_at(address).filter(|table| table.is_dirty(address.position));
@@ -174,8 +183,7 @@ impl Keyspace {
             self.pin(need.address);
         }
         let id = self.table_at(need.address).filter(|table| table.is_stored()).and_then(Table::id);
-        let known_bytes = self.records_at(need.address).map(Record::bytes).sum();
-        Fetch { need, known_bytes, source: id.zip(self.view().cloned()) }
+        Fetch { need, known_bytes: self.known_bytes_at(need.address), source: id.zip(self.view().cloned()) }
     }
 
     /// Brings an address into memory if that needs no wait for the disk, and returns the size of the values that it read. Errors are

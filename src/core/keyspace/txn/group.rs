@@ -48,7 +48,7 @@ impl Apply<'_> {
             // A full cache may have moved past this write ID to make room for an earlier member.
             if self.reply_cache.judge(identity, now) == CacheLookup::New {
                 let answer = CachedAnswer::Reply(Reply::of_write(reply, self.ceiling()));
-                self.state.reply_cache.keep(identity.id, Some(slot), answer, now);
+                self.state.reply_cache.keep(identity.id, Some(slot), answer, now, self.state.store.ceiling());
             }
         }
         Applied::Reply

@@ -147,6 +147,8 @@ pub struct CommandSpec {
     pub taking: Option<Taking>,
     /// Whether it removes whole keys and changes no value.
     pub only_removes: bool,
+    /// Whether it adds nothing but its cached reply, so that a node that is critically short of memory still runs it.
+    pub frees: bool,
     /// Whether an import can repeat it and get Redis's result. Not if it reads undeclared keys, or its last bits depend on the platform.
     pub is_repeatable: bool,
     /// Whether its arguments come in pairs, which an arity cannot express.

@@ -3,6 +3,10 @@
 
 use crate::protocol::wire::Wire;
 use crate::protocol::work_limit::WorkLimit;
+use crate::topology::Level;
+use crate::topology::gates::CRITICAL_NODES_FROM;
+
+const CRITICAL_BIT: u8 = 4;
 
 /// Whether a node can take more data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,6 +27,8 @@ pub struct Offer {
     /// The writes that a leader's node may have proposed and not applied.
     pub in_flight_bytes: u64,
     pub pressure: Pressure,
+    /// Whether the node is so short that only the writes known to be safe may run.
+    pub is_critical: bool,
 }
 
 impl Default for Offer {
@@ -32,8 +38,13 @@ impl Default for Offer {
 }
 
 impl Offer {
-    pub const UNLIMITED: Self =
-        Self { work: WorkLimit::NONE, reply_bytes: u64::MAX, in_flight_bytes: u64::MAX, pressure: Pressure::None };
+    pub const UNLIMITED: Self = Self {
+        work: WorkLimit::NONE,
+        reply_bytes: u64::MAX,
+        in_flight_bytes: u64::MAX,
+        pressure: Pressure::None,
+        is_critical: false,
+    };
 
     /// What both nodes can hold.
     #[must_use]
@@ -43,22 +54,49 @@ impl Offer {
             reply_bytes: self.reply_bytes.min(other.reply_bytes),
             in_flight_bytes: self.in_flight_bytes.min(other.in_flight_bytes),
             pressure: self.pressure.max(other.pressure),
+            is_critical: self.is_critical || other.is_critical,
         }
     }
 
-    pub fn put(self, out: &mut Vec<u8>) {
+    /// Whether a critical state has lasted so long that writes fail instead of waiting.
+    pub fn stays_critical(self) -> bool {
+        self.is_critical && self.pressure == Pressure::Full
+    }
+
+    /// Encodes it for a peer of this feature level. An older one would ignore an offer that says it is critical.
+    pub fn put(self, level: Level, out: &mut Vec<u8>) {
         self.work.0.put(out);
         self.reply_bytes.put(out);
         self.in_flight_bytes.put(out);
-        out.push(self.pressure as u8);
+        out.push(match self.is_critical {
+            false => self.pressure as u8,
+            true if level < CRITICAL_NODES_FROM => Pressure::Full as u8,
+            true => self.pressure as u8 | CRITICAL_BIT,
+        });
     }
 
     pub fn take(rest: &mut &[u8]) -> Option<Self> {
-        Some(Self {
-            work: WorkLimit(u64::take(rest)?),
-            reply_bytes: u64::take(rest)?,
-            in_flight_bytes: u64::take(rest)?,
-            pressure: *[Pressure::None, Pressure::Short, Pressure::Full].get(usize::from(u8::take(rest)?))?,
-        })
+        let work = WorkLimit(u64::take(rest)?);
+        let reply_bytes = u64::take(rest)?;
+        let in_flight_bytes = u64::take(rest)?;
+        let state = u8::take(rest)?;
+        let pressure = *[Pressure::None, Pressure::Short, Pressure::Full].get(usize::from(state & !CRITICAL_BIT))?;
+        Some(Self { work, reply_bytes, in_flight_bytes, pressure, is_critical: state & CRITICAL_BIT != 0 })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_critical_node_is_full_to_a_peer_of_an_older_release() {
+        let critical = Offer { pressure: Pressure::Short, is_critical: true, ..Offer::UNLIMITED };
+        let full = Offer { pressure: Pressure::Full, ..Offer::UNLIMITED };
+        for (level, expected) in [(CRITICAL_NODES_FROM, critical), (Level(6), full)] {
+            let mut bytes = Vec::new();
+            critical.put(level, &mut bytes);
+            assert_eq!(Offer::take(&mut &bytes[..]), Some(expected));
+        }
     }
 }

@@ -21,6 +21,10 @@ const UNITS: u64 = 10;
 const UNIT_BYTES_MIN: u64 = 4 << 20;
 /// The units that are kept free for one large request.
 const WORK_UNITS: u64 = 4;
+/// A node with fewer free units is critical.
+const CRITICAL_UNITS: u64 = 3;
+/// The unit of a node that has only its machine's memory to go by, as a percentage of that.
+const MACHINE_UNIT_PERCENT: u64 = 3;
 /// The lower limit of `--log-window-bytes`.
 const WINDOW_BYTES_MIN: u64 = 64 << 10;
 
@@ -36,6 +40,9 @@ pub struct MemoryReport {
     /// Its share of its cgroup, if it derives a limit from that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cgroup: Option<CgroupShare>,
+    /// The limit that its machine's memory gives a cache, unless one is configured; zero: none.
+    #[serde(default)]
+    pub cache_limit_bytes: u64,
     /// Its share of its cgroup, whatever its limit is; zero: none, or a release before 0.7.0.
     #[serde(default)]
     pub container_bytes: u64,
@@ -60,8 +67,10 @@ impl MemoryReport {
     /// The effective limit, or zero for no limit.
     pub fn limit_bytes(&self) -> u64 {
         // A merged report can have both: the limit of one node, and the cgroup of another.
-        let of_others = OwnLimits { set_bytes: 0, cgroup: self.cgroup }.limit_bytes(self.config.limit_bytes);
-        lower_limit(self.own_limit_bytes, of_others)
+        let of_others = OwnLimits::new(0, self.cgroup).limit_bytes(self.config.limit_bytes);
+        let is_derived = self.config.limit_bytes == 0 && self.config.policy.evicts();
+        let of_machines = if is_derived { self.cache_limit_bytes } else { 0 };
+        lower_limit(self.own_limit_bytes, lower_limit(of_others, of_machines))
     }
 
     /// The memory that the node could use at most, or zero if that is unknown.
@@ -77,6 +86,7 @@ impl MemoryReport {
             used_bytes: self.used_bytes.max(other.used_bytes),
             process: std::cmp::max_by_key(self, other, |it| (it.used_bytes, it.process.is_some())).process,
             own_limit_bytes: lower_limit(self.own_limit_bytes, other.own_limit_bytes),
+            cache_limit_bytes: lower_limit(self.cache_limit_bytes, other.cache_limit_bytes),
             container_bytes: lower_limit(self.container_bytes, other.container_bytes),
             machine_bytes: lower_limit(self.machine_bytes, other.machine_bytes),
             cgroup: self.cgroup.into_iter().chain(other.cgroup).min_by_key(|share| share.bytes()),
@@ -112,6 +122,9 @@ pub struct WorkingMemory {
     pub limit_bytes: u64,
     /// Whether its container is so full that its shards take no more data.
     pub is_short: bool,
+    /// Whether it is so full that they run only reads, removals, and scripts and transactions that add nothing.
+    #[serde(default)]
+    pub is_critical: bool,
 }
 
 /// The limits that a node has in addition to the cluster's.
@@ -122,9 +135,21 @@ pub struct OwnLimits {
     /// Its share of its cgroup, unless it was started with `--max-memory 0`. Before 0.7.0, any `--max-memory` hid it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cgroup: Option<CgroupShare>,
+    /// Its share of its machine's memory, if it has no cgroup. It is a field of its own, because 0.7.0 derives a limit from `cgroup`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<MachineShare>,
 }
 
 impl OwnLimits {
+    pub const fn new(set_bytes: u64, cgroup: Option<CgroupShare>) -> Self {
+        Self { set_bytes, cgroup, machine: None }
+    }
+
+    /// The share of the machine, if no limit is configured that would win over the one that it gives a cache.
+    pub fn unconfigured_machine(self, cluster_bytes: u64) -> Option<MachineShare> {
+        self.machine.filter(|_| self.set_bytes == 0 && cluster_bytes == 0)
+    }
+
     /// The share that determines the limit, if one does. Any configured limit wins.
     pub fn deciding_share(self, cluster_bytes: u64) -> Option<CgroupShare> {
         self.cgroup.filter(|_| self.set_bytes == 0 && cluster_bytes == 0)
@@ -137,23 +162,68 @@ impl OwnLimits {
 
     /// The plan under this limit of the cluster. A node without a container has none.
     pub fn plan(self, cluster_bytes: u64) -> Option<MemoryPlan> {
-        Some(MemoryPlan { share: self.cgroup?, limit_bytes: self.limit_bytes(cluster_bytes) })
+        let limit_bytes = self.limit_bytes(cluster_bytes);
+        let of_cgroup = self.cgroup.map(|share| MemoryPlan { share, limit_bytes, is_of_machine: false });
+        of_cgroup.or(self.machine.map(MachineShare::plan))
     }
 
     /// The effective limit under this limit of the cluster, or zero for no limit.
     pub fn limit_bytes(self, cluster_bytes: u64) -> u64 {
-        self.deciding_share(cluster_bytes).map_or(lower_limit(self.set_bytes, cluster_bytes), CgroupShare::limit_bytes)
+        if let Some(share) = self.deciding_share(cluster_bytes) {
+            return share.limit_bytes();
+        }
+        match self.unconfigured_machine(cluster_bytes) {
+            Some(machine) if machine.cache_limit == CacheLimit::InForce => machine.cache_limit_bytes(),
+            _ => lower_limit(self.set_bytes, cluster_bytes),
+        }
     }
 }
 
-/// A cgroup's memory limit, and the number of nodes that share it.
+/// The memory of a machine without a cgroup limit, divided among the nodes of one process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MachineShare {
+    pub bytes: u64,
+    pub cache_limit: CacheLimit,
+}
+
+/// Whether a machine's memory limits the data of a node that has no configured limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CacheLimit {
+    /// The policy evicts nothing.
+    None,
+    /// It will once the feature level has risen.
+    Pending,
+    InForce,
+}
+
+impl MachineShare {
+    pub fn cache_limit_bytes(self) -> u64 {
+        self.plan().limit_bytes
+    }
+
+    /// The plan sets aside the largest share for data, whatever limit is configured.
+    fn plan(self) -> MemoryPlan {
+        let plan = MemoryPlan { share: CgroupShare::new(self.bytes, 1), limit_bytes: 0, is_of_machine: true };
+        MemoryPlan { limit_bytes: plan.limit_bytes_max(), ..plan }
+    }
+}
+
+/// A cgroup's memory limit or `--total-memory`, and the number of nodes that share it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CgroupShare {
     pub cgroup_bytes: u64,
     pub nodes: u64,
+    /// Whether the size is that of `--total-memory`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_declared: bool,
 }
 
 impl CgroupShare {
+    pub const fn new(cgroup_bytes: u64, nodes: u64) -> Self {
+        Self { cgroup_bytes, nodes, is_declared: false }
+    }
+
     /// The memory that one node may use in all.
     pub fn bytes(self) -> u64 {
         self.cgroup_bytes / self.nodes.max(1)
@@ -172,7 +242,8 @@ impl CgroupShare {
 
 impl std::fmt::Display for CgroupShare {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "derived from a cgroup's limit of {}", size(self.cgroup_bytes))?;
+        let source = if self.is_declared { "--total-memory" } else { "a cgroup's limit" };
+        write!(f, "derived from {source} of {}", size(self.cgroup_bytes))?;
         if self.nodes > 1 { write!(f, " that {} nodes share", self.nodes) } else { Ok(()) }
     }
 }
@@ -183,9 +254,15 @@ pub struct MemoryPlan {
     share: CgroupShare,
     /// The effective limit on the data in memory.
     limit_bytes: u64,
+    /// Whether the container is only the machine's memory, for which the rules are milder.
+    is_of_machine: bool,
 }
 
 impl MemoryPlan {
+    pub const fn is_of_machine(self) -> bool {
+        self.is_of_machine
+    }
+
     pub fn container_bytes(self) -> u64 {
         self.share.bytes()
     }
@@ -202,6 +279,9 @@ impl MemoryPlan {
 
     /// The unit of all other shares: a tenth of what remains after the data, the allocator's waste and the fixed part.
     pub fn unit_bytes(self) -> u64 {
+        if self.is_of_machine {
+            return (self.container_bytes() / 100 * MACHINE_UNIT_PERCENT).max(UNIT_BYTES_MIN);
+        }
         let data_bytes = self.limit_bytes.min(self.limit_bytes_max());
         let left_bytes = self.container_bytes().saturating_sub(FIXED_BYTES + data_bytes + data_bytes / 4);
         (left_bytes / UNITS).max(UNIT_BYTES_MIN)
@@ -228,6 +308,16 @@ impl MemoryPlan {
         self.container_bytes().saturating_sub(UNITS / 2 * self.unit_bytes())
     }
 
+    /// The used memory above which a node gives back what it keeps only for convenience, so that it need not become short.
+    pub fn reclaiming_bytes(self) -> u64 {
+        self.tight_bytes().saturating_sub(self.unit_bytes() * 3 / 2)
+    }
+
+    /// The used memory above which a node is *critical*, and admits only what is known to be safe.
+    pub fn critical_bytes(self) -> u64 {
+        self.container_bytes().saturating_sub(CRITICAL_UNITS * self.unit_bytes())
+    }
+
     /// The working memory that is always there for one request.
     pub fn reserved_work_bytes(self) -> u64 {
         WORK_UNITS * self.unit_bytes()
@@ -241,7 +331,8 @@ impl MemoryPlan {
     /// The limit for one request. It may borrow what the data does not use, as far as that is really free.
     pub fn work_limit(self, data_bytes: u64, resident_bytes: u64) -> WorkLimit {
         let free_bytes = self.tight_bytes().saturating_sub(resident_bytes);
-        WorkLimit(self.reserved_work_bytes() + self.unused_bytes(data_bytes).min(free_bytes))
+        let lent_bytes = if self.is_of_machine { free_bytes } else { self.unused_bytes(data_bytes).min(free_bytes) };
+        WorkLimit(self.reserved_work_bytes() + lent_bytes)
     }
 
     /// What writes in flight may take, and likewise cached replies. Each may borrow a part of the free memory.
@@ -261,7 +352,7 @@ impl MemoryPlan {
 
     /// How much of the log a restart may load into memory.
     pub fn loaded_log_bytes(self) -> u64 {
-        self.unit_bytes() / 2
+        if self.is_of_machine { self.unit_bytes() } else { self.unit_bytes() / 2 }
     }
 
     /// How much deleted data a restart may revive in each replica, while the node has `used_bytes` of data.
@@ -290,6 +381,13 @@ impl std::fmt::Display for MemoryPlan {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let [container, data, waste, fixed, unit] =
             [self.container_bytes(), self.limit_bytes, self.limit_bytes / 4, FIXED_BYTES, self.unit_bytes()].map(size);
+        if self.is_of_machine {
+            let tight = size(self.tight_bytes());
+            return write!(
+                f,
+                "of {container} of the machine's memory, the node fills at most {tight}, in units of {unit}"
+            );
+        }
         write!(
             f,
             "of {container}, data gets {data}, the allocator {waste}, and the program {fixed}; \
@@ -309,9 +407,9 @@ mod tests {
 
     #[test]
     fn a_configured_limit_wins_over_the_derived_one() {
-        let cgroup = Some(CgroupShare { cgroup_bytes: 2048 << 20, nodes: 2 });
+        let cgroup = Some(CgroupShare::new(2048 << 20, 2));
         for (own, cluster, expected) in [(0, 0, 480), (4000, 0, 4000), (0, 100, 100), (0, 700, 700), (0, 4000, 4000)] {
-            assert_eq!(OwnLimits { set_bytes: own << 20, cgroup }.limit_bytes(cluster << 20), expected << 20);
+            assert_eq!(OwnLimits::new(own << 20, cgroup).limit_bytes(cluster << 20), expected << 20);
         }
         assert_eq!(OwnLimits::default().limit_bytes(0), 0);
     }
@@ -332,8 +430,8 @@ mod tests {
     }
 
     fn plan_of(container_mib: u64, limit_mib: u64) -> MemoryPlan {
-        let cgroup = Some(CgroupShare { cgroup_bytes: container_mib << 20, nodes: 1 });
-        OwnLimits { set_bytes: limit_mib << 20, cgroup }.plan(0).unwrap()
+        let cgroup = Some(CgroupShare::new(container_mib << 20, 1));
+        OwnLimits::new(limit_mib << 20, cgroup).plan(0).unwrap()
     }
 
     #[test]
@@ -344,7 +442,7 @@ mod tests {
             assert!(plan.fits() && total <= plan.container_bytes(), "{plan}");
         }
         assert!(plan_of(32, 0).fits() && plan_of(32, 0).unit_bytes() == UNIT_BYTES_MIN);
-        assert_eq!(OwnLimits { set_bytes: 1, cgroup: None }.plan(0), None);
+        assert_eq!(OwnLimits::new(1, None).plan(0), None);
     }
 
     #[test]
@@ -353,5 +451,22 @@ mod tests {
         assert_eq!(fitting.warning(), None);
         assert!(excessive.warning().unwrap().contains(&format!("lower the limit to {}", size(128 << 20))));
         assert_eq!((excessive.limit_bytes, excessive.unit_bytes()), (1024 << 20, fitting.unit_bytes()));
+    }
+
+    #[test]
+    fn a_machine_limits_only_a_cache_without_a_configured_limit() {
+        let limits = |set_bytes, cache_limit| {
+            let machine = Some(MachineShare { bytes: 1600 << 20, cache_limit });
+            OwnLimits { set_bytes, cgroup: None, machine }
+        };
+        assert_eq!(limits(0, CacheLimit::None).limit_bytes(0), 0);
+        assert_eq!(limits(0, CacheLimit::Pending).limit_bytes(0), 0);
+        assert_eq!(limits(0, CacheLimit::InForce).limit_bytes(0), 1024 << 20);
+        assert_eq!(limits(0, CacheLimit::InForce).limit_bytes(1 << 40), 1 << 40);
+
+        let plan = limits(1 << 40, CacheLimit::InForce).plan(0).unwrap();
+        assert_eq!(plan.warning(), None);
+        assert_eq!(plan.unit_bytes(), 48 << 20);
+        assert_eq!(plan.work_limit(1200 << 20, 1260 << 20), WorkLimit((4 * 48 + 100) << 20), "all free memory is lent");
     }
 }

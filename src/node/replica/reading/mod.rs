@@ -19,6 +19,7 @@ use crate::net::Moment;
 use crate::node::TICK;
 use crate::node::answers::Ticket;
 use crate::node::forks::{ForkedRead, ForkedSearch, SlowReads, parse_read};
+use crate::node::limits::permits::Permit;
 use crate::node::options::ReadOptions;
 use crate::node::parking::ClientKey;
 use crate::node::reads::lease::Lease;
@@ -139,7 +140,7 @@ impl ReadPath {
         migration: &mut Migration,
         cx: &mut Context<'_, '_>,
     ) {
-        let &Incoming { head, body, ticket, deadline } = request;
+        let &Incoming { head, body, ticket, deadline, permit } = request;
         let (ReadKind { after_writes, covers }, selection) = (kind, head.selection);
         let leads = cx.log.group().leads_surely();
         if after_writes && !leads {
@@ -204,8 +205,9 @@ impl ReadPath {
         let (request, resp3, at) = (body.to_vec(), head.resp3, known(head));
         let floor = if head.level == ReadLevel::Any { LogIndex(0) } else { head.floor };
         let came = cx.turn.now;
+        let held = (sources, permit.transfer());
         let mut read =
-            WaitingRead { ticket, request, resp3, selection, covers, at, after_writes, floor, came, deadline, sources };
+            WaitingRead { ticket, request, resp3, selection, covers, at, after_writes, floor, came, deadline, held };
         if planted::is(Bug::WaitingReadLosesDatabase) {
             read.selection = Selection::DEFAULT;
         }
@@ -343,9 +345,10 @@ impl ReadPath {
     fn defer(&mut self, asked: ReadRequest<'_>, cx: &mut Context<'_, '_>) {
         let ReadRequest { body, resp3, selection, covers, at, ticket, deadline, .. } = asked;
         let (request, floor, came) = (body.to_vec(), cx.log.applied(), cx.turn.now);
-        let (after_writes, sources) = (true, pin_source(body, cx).unwrap_or_default());
+        let after_writes = true;
+        let held = (pin_source(body, cx).unwrap_or_default(), Permit::default());
         let read =
-            WaitingRead { ticket, request, resp3, selection, covers, at, after_writes, floor, came, deadline, sources };
+            WaitingRead { ticket, request, resp3, selection, covers, at, after_writes, floor, came, deadline, held };
         self.after_proposals.push((cx.proposals.seal(), read));
     }
 

@@ -6,8 +6,11 @@ use std::path::Path;
 use super::forks::with_threshold;
 use super::*;
 use crate::keyspace::SLOW_STEPS;
+use crate::net::gauge::Anchor;
 use crate::node::actions::Job;
+use crate::node::limits::permits::{Lane, Permits};
 use crate::node::tier::{Pool, ReplicaFiles, ReplicaStore, TierStats};
+use crate::protocol::reports::memory::CgroupShare;
 use crate::storage::snapshot::Replaced;
 use crate::storage::store::model::ModelStore;
 use crate::storage::{Disk, SimulatedDisk, SnapshotWriter, StorageError};
@@ -151,6 +154,63 @@ fn d6_a_fetch_is_discarded_if_a_snapshot_has_replaced_its_keyspace() {
     assert_eq!(story.trio.reply(read), None);
     story.run_all();
     assert_eq!(story.trio.reply(read), Some("$3\r\nnew\r\n"));
+}
+
+impl Story {
+    /// Two keys have large values, which are only on disk. The node has no free memory, so it fetches one at a time.
+    fn with_large_values(node: usize) -> Self {
+        let value = "v".repeat(1 << 20);
+        let mut story = Self::new(node, SLOW_STEPS, &value);
+        story.write(&[&["RENAME", "k", "{k}1"], &["SET", "{k}2", &value]]);
+        story.run_all();
+        story.ask_for_checkpoint();
+        story.run_all();
+        let keyspace = story.replica().log.keyspace_mut().unwrap();
+        keyspace.drop_records(keyspace.cached_addresses());
+        let memory = story.trio.engines[node].memory();
+        memory.share_cgroup(Some(CgroupShare::new(64 << 20, 1)));
+        memory.permits().gauge().record(memory.plan().unwrap().tight_bytes(), Anchor::default());
+        story
+    }
+
+    fn permits(&self) -> Permits {
+        self.trio.engines[self.node].memory().permits().clone()
+    }
+
+    fn run_for_ticks(&mut self, ticks: usize) {
+        for _ in 0..ticks {
+            self.trio.ticks(1);
+            self.run_all();
+        }
+    }
+}
+
+#[test]
+fn m23_a_large_fetch_waits_for_its_permit_and_a_read_of_two_values_finishes() {
+    let mut story = Story::with_large_values(LEADER);
+    let of_other_shard = story.permits().force(Lane::Fetches, 3 << 20);
+    let read = story.trio.ask(LEADER, &["LCS", "{k}1", "{k}2", "NOSUCHOPTION"], |head| head.client = 3);
+    story.run_for_ticks(4);
+    assert_eq!(story.trio.reply(read), None);
+    drop(of_other_shard);
+    story.run_for_ticks(4);
+    assert!(story.trio.reply(read).is_some());
+    assert_eq!(story.permits().held_bytes(), 0);
+}
+
+#[test]
+fn m23_apply_takes_a_checkpoint_between_two_large_values_unless_they_share_a_pack() {
+    let [first, second]: [&[&str]; 2] = [&["SETRANGE", "{k}1", "0", "x"], &["SETRANGE", "{k}2", "0", "x"]];
+    for (packs, is_stored) in [(&[&[first][..], &[second]][..], true), (&[&[first, second][..]], false)] {
+        let mut story = Story::with_large_values(FOLLOWER);
+        let before = story.stored().0;
+        for pack in packs {
+            story.write(pack);
+        }
+        story.run_for_ticks(8);
+        assert_eq!(story.replica().applied(), story.replica().group().committed());
+        assert_eq!(story.stored().0 > before, is_stored, "{packs:?}");
+    }
 }
 
 #[test]

@@ -8,7 +8,7 @@
 
 use super::Admission;
 use super::raised_grant::RaisedGrant;
-use super::reply_wait::ReplyWait;
+use super::reply_wait::{ReplyWait, UnacknowledgedReplies};
 use crate::keyspace::{Ceiling, Entry};
 use crate::node::limits::memory::{Headroom, Memory};
 use crate::node::replica::Context;
@@ -68,7 +68,7 @@ fn renew(admission: &Admission, bytes: u64, cx: &mut Context<'_, '_>) {
     let group = cx.log.group();
     let own = cx.proposals.ceiling().last.filter(|(term, _)| *term == group.term());
     let current = own.map_or(keyspace.ceiling(), |(_, ceiling)| ceiling);
-    let (ceiling, credit_bytes) = match admission.memory().headroom() {
+    let (ceiling, credit_bytes) = match admission.headroom() {
         Some(headroom) => {
             let unapplied_bytes = group.log_bytes(cx.log.applied(), group.last_index()) + cx.proposals.bytes() + bytes;
             let headroom = if has_grants {
@@ -83,6 +83,7 @@ fn renew(admission: &Admission, bytes: u64, cx: &mut Context<'_, '_>) {
         None => (Ceiling::NONE, u64::MAX),
     };
     let Offer { work, reply_bytes, .. } = offer_to_log(admission, cx);
+    let reply_bytes = reply_bytes.saturating_add(cx.proposals.ceiling().reply_wait.excused_bytes());
     let ceiling = Ceiling { work, reply_bytes, ..ceiling };
     // The unapplied part of the log may have a limit that an earlier leader has raised.
     if ceiling != current || own.is_none() && (ceiling.has_grant() || ceiling.has_offer()) {
@@ -118,20 +119,29 @@ fn fit(current: Ceiling, data_bytes: u64, unapplied_bytes: u64, headroom: Headro
     (ceiling, ceiling.pause_bytes - foreseen - slack / 4)
 }
 
-/// Repeats `Resume`, since the last one may have been dropped, and drops the replies that nobody acknowledges. It also keeps the ceiling
-/// up to date on a full node and when offers change, because cross-shard transactions obey it, but do not renew it.
+/// Repeats `Resume`, since the last one may have been dropped, and deals with the replies that no proxy acknowledges. It also keeps the
+/// ceiling up to date on a full node and when offers change, because cross-shard transactions obey it, but do not renew it.
 pub fn review(admission: &Admission, cx: &mut Context<'_, '_>) {
     cx.proposals.ceiling().is_resuming = false;
     let Some(keyspace) = cx.log.led_keyspace() else {
         cx.proposals.ceiling().reply_wait = ReplyWait::default();
         return;
     };
-    let has_new_offer = keyspace.ceiling().work != offer_to_log(admission, cx).work;
-    if has_new_offer || keyspace.is_memory_full() || admission.memory().is_full() {
+    let offer = offer_to_log(admission, cx);
+    let level = cx.log.entry_level();
+    let wait = &mut cx.proposals.ceiling().reply_wait;
+    let excused_bytes = wait.excused_bytes();
+    let replies = UnacknowledgedReplies {
+        bytes: keyspace.reply_cache_usage().transient_bytes,
+        oldest_excess: keyspace.oldest_excess_reply(),
+    };
+    let must_drop = wait.review(replies, offer, level, cx.turn.now);
+    let has_changed = keyspace.ceiling().work != offer.work || wait.excused_bytes() != excused_bytes;
+    if has_changed || keyspace.is_memory_full() || admission.memory().is_full() || offer.stays_critical() {
         renew(admission, 0, cx);
         cx.proposals.ceiling().end_batch();
     }
-    if cx.proposals.ceiling().reply_wait.is_over(keyspace.oldest_excess_reply(), cx.turn.now) {
+    if must_drop {
         for entry in keyspace.reply_drops(cx.clock()) {
             cx.proposals.pack(&entry, cx.log.entry_level(), |_| None);
         }

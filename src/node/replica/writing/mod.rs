@@ -19,19 +19,31 @@ use super::blocked::waking::Alarms;
 use super::proposals::EntryWaiter;
 use super::{AppliedLog, Context, Incoming, Migration, timing};
 use crate::keyspace::{Entry, Keyspace};
+use crate::net::Moment;
+use crate::node::answers::Ticket;
 use crate::node::limits::disk_room::{Room, ShardRoom};
-use crate::node::limits::memory::{self, Memory, Tenant};
+use crate::node::limits::memory::{self, Headroom, Memory, Tenant};
+use crate::node::limits::permits::{Claim, Lane, Permit};
+use crate::node::limits::reclaiming::{KEPT_BYTES_MIN, Reclaiming};
+use crate::node::parking::ClientKey;
 use crate::planted::{self, Bug};
+use crate::protocol::command::{Flag, resolve};
 use crate::protocol::errors::SizeLimit;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::offer::{Offer, Pressure};
-use crate::protocol::internal::request_kind::{Named, WriteKind};
+use crate::protocol::internal::request_kind::{Named, RequestKind, TxnKind, WriteKind};
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::request::Span;
+use crate::protocol::resp::request::{Args, Span};
 use crate::protocol::script::Shortage;
-use crate::topology::gates::{CEILINGS_FROM, GUARDS_FROM, NAMED_LIMITS_FROM};
+use crate::reclaim::Reclaim;
+use crate::topology::gates::{CEILINGS_FROM, CRITICAL_NODES_FROM, GUARDS_FROM, NAMED_LIMITS_FROM};
 use crate::topology::{LogTime, Slot};
+
+/// How often a request is in a node's memory at once: as it arrives, in a queue, in the log, and in what it stores or returns.
+const COPIES: u64 = 4;
+/// A request that spans shards is also in its prepares and in their write sets.
+const CROSS_SHARD_COPIES: u64 = 6;
 
 /// Admission control for writes, by the memory and disk space that are left.
 #[derive(Default)]
@@ -42,11 +54,12 @@ pub struct Admission {
     room: ShardRoom,
     /// The memory that all members of the shard offer.
     offer: Offer,
+    reclaiming: Reclaiming,
 }
 
 impl Admission {
     pub fn new(memory: Memory) -> Self {
-        Self { _tenant: Some(memory.add_tenant()), memory, room: ShardRoom::default(), offer: Offer::UNLIMITED }
+        Self { _tenant: Some(memory.add_tenant()), memory, ..Self::default() }
     }
 
     pub const fn memory(&self) -> &Memory {
@@ -69,6 +82,23 @@ impl Admission {
         self.offer = offer;
     }
 
+    pub const fn set_reclaiming(&mut self, reclaiming: Reclaiming) {
+        self.reclaiming = reclaiming;
+    }
+
+    /// On a leader: drops the logged script sources if this node needs their memory, or any member is short.
+    pub fn reclaim_sources(&self, cx: &mut Context<'_, '_>) {
+        if cx.log.accepts_proposals() && self.room.room > Room::Nothing {
+            let bytes_max = if self.is_container_short() { KEPT_BYTES_MIN } else { self.reclaiming.kept_bytes_max() };
+            scripts::ReplicatedSources(cx).keep_within(bytes_max);
+        }
+    }
+
+    /// What the shard may still take. `None` if nothing limits that.
+    pub fn headroom(&self) -> Option<Headroom> {
+        if self.offer.stays_critical() { Some(Headroom::CRITICAL) } else { self.memory.headroom() }
+    }
+
     /// Whether writes that add data must wait, for eviction or for a member that is short of memory.
     #[inline]
     pub fn delays_growth(&self) -> bool {
@@ -89,6 +119,42 @@ impl Admission {
         }
     }
 
+    /// Admits a long request of any kind before it is copied into any queue (M18).
+    #[inline(never)]
+    pub fn permit_for(
+        &self,
+        kind: &RequestKind,
+        length: usize,
+        ticket: &Ticket,
+        now: Moment,
+    ) -> Result<Permit, RefusalReason> {
+        if kind.is_write() && length > self.offer.work.request_bytes() {
+            return Err(RefusalReason::TooLong);
+        }
+        let copies = match kind {
+            RequestKind::Write(WriteKind::Cancel { .. }) => return Ok(Permit::default()),
+            RequestKind::CrossShard(_) => CROSS_SHARD_COPIES,
+            _ => COPIES,
+        };
+        let bytes = copies * length as u64;
+        // The node's own port cannot retry, and limits its clients itself.
+        if !ticket.is_of_proxy() {
+            return Ok(self.memory.permits().force(Lane::Requests, bytes));
+        }
+        let claim = Claim { lane: Lane::Requests, owner: ClientKey::of(ticket).permit_owner(), bytes };
+        self.memory.permits().claim(claim, now).ok_or(RefusalReason::Backpressure)
+    }
+
+    /// Whether a command that spans shards must wait for a critical member. One that adds data is rejected by its prepare instead.
+    #[inline]
+    pub fn delays_cross_shard(&self, kind: TxnKind, body: &[u8], spans: &mut Vec<Span>) -> bool {
+        let adds = |args: Args<'_>| resolve(args).is_ok_and(|spec| spec.flags.has(Flag::DenyOom));
+        self.offer.is_critical
+            && !kind.is_transaction
+            && memory::may_take_memory(kind.body(body), spans)
+            && !kind.body(body).any_command(spans, adds)
+    }
+
     /// On a leader: adds a write to the proposals, or answers it.
     pub fn write(
         &self,
@@ -99,7 +165,7 @@ impl Admission {
         alarms: &Alarms,
         cx: &mut Context<'_, '_>,
     ) {
-        let &Incoming { head, body, ticket, deadline } = request;
+        let &Incoming { head, body, ticket, deadline, permit } = request;
         if let Some(slot) = head.slot {
             if migration.is_frozen(slot) {
                 return migration.redirect_or_hold(ticket, slot, deadline, cx);
@@ -135,6 +201,9 @@ impl Admission {
             && memory::request_adds(kind, body, cx.turn.spans)
         {
             return reject(request, kind, SizeLimit::Memory, cx);
+        }
+        if self.offer.is_critical && self.refuses_while_critical(request, kind, cx) {
+            return;
         }
         if self.delays_growth() && (memory::request_adds(kind, body, cx.turn.spans) || scripts::may_call(kind, body)) {
             cx.counts.eviction_waits += u64::from(self.offer.pressure == Pressure::None);
@@ -180,8 +249,30 @@ impl Admission {
         propose_guard(kind, head.slot, time, cx);
         let overhead_bytes = memory::key_overhead_bytes(&self.memory, kind, body, cx.turn.spans);
         let carry = |bytes: usize| self.memory.carry(bytes + overhead_bytes, growth);
-        let waiting = |bytes| Some(EntryWaiter { ticket, deadline, _in_flight: Some(carry(bytes)) });
+        let waiting =
+            |bytes| Some(EntryWaiter { ticket, deadline, _in_flight: Some(carry(bytes)), permit: permit.transfer() });
         cx.proposals.add(&entry, body.len(), cx.log.entry_level(), waiting);
+    }
+
+    /// Answers a write that is not known to be safe on a critical member (M20). Returns whether it did. Like a write that adds data, it
+    /// first waits for the shortage to end. After that, a transaction is left to the grant of zero.
+    #[cold]
+    fn refuses_while_critical(&self, request: &Incoming<'_>, kind: &WriteKind, cx: &mut Context<'_, '_>) -> bool {
+        if matches!(kind, WriteKind::Cancel { .. }) || !memory::may_take_memory(kind.body(request.body), cx.turn.spans)
+        {
+            return false;
+        }
+        if !self.offer.stays_critical() {
+            cx.refuse(request.ticket, RefusalReason::Busy);
+            return true;
+        }
+        let is_bound_by_grant =
+            matches!(kind, WriteKind::Transaction(_)) && cx.log.entry_level() >= CRITICAL_NODES_FROM;
+        let is_rejected = !is_bound_by_grant && may_reject(request, kind, cx.log);
+        if is_rejected {
+            reject(request, kind, SizeLimit::Memory, cx);
+        }
+        is_rejected
     }
 
     /// The reason to refuse a write for lack of disk space on the shard, if any. A write that may already have been executed must not be
@@ -298,7 +389,7 @@ pub fn reject_if_sure(request: &Incoming<'_>, kind: &WriteKind, limit: SizeLimit
 /// Rejects a write for lack of memory. If it has a write ID, the rejection goes through the log, in order with its client's other
 /// writes. So a retry after memory is freed does not execute behind them.
 fn reject(
-    &Incoming { head, body, ticket, deadline }: &Incoming<'_>,
+    &Incoming { head, body, ticket, deadline, .. }: &Incoming<'_>,
     kind: &WriteKind,
     limit: SizeLimit,
     cx: &mut Context<'_, '_>,

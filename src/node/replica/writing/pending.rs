@@ -8,6 +8,7 @@ use super::backpressure::{HOLD_MAX, ShardSizes, Throttle};
 use crate::consensus::{Group, LagStage, ProposeError, SnapshotPoint};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
+use crate::node::limits::permits::Permit;
 use crate::node::machine::EntryOutcome;
 use crate::node::migration::Waits;
 use crate::node::replica::blocked::Blocked;
@@ -88,6 +89,8 @@ pub struct PendingWrites {
     queue: VecDeque<WaitingWrite>,
     /// Writes whose entries were truncated from this replica's log. Another replica may still have and commit them.
     displaced: Vec<WaitingWrite>,
+    /// The permits of writes that have timed out, but whose entries are still in memory, each with its index.
+    timed_out: Vec<(LogIndex, Permit)>,
     throttle: Throttle,
     /// The write latency that the node's clients see.
     waits: Waits,
@@ -95,7 +98,7 @@ pub struct PendingWrites {
 
 impl PendingWrites {
     pub fn new(waits: Waits) -> Self {
-        Self { queue: VecDeque::new(), displaced: Vec::new(), throttle: Throttle::default(), waits }
+        Self { waits, ..Self::default() }
     }
 
     pub fn len(&self) -> usize {
@@ -191,11 +194,13 @@ impl PendingWrites {
             let is_late = write.waiting.deadline + grace <= cx.turn.now;
             if is_late {
                 cx.refuse(write.waiting.ticket, RefusalReason::Unknown);
+                self.timed_out.push((write.index, write.waiting.permit.transfer()));
             }
             !is_late
         };
         self.queue.retain(&mut stays);
         self.displaced.retain(stays);
+        self.timed_out.retain(|(index, _)| *index > cx.log.applied() && cx.log.is_leading());
     }
 
     /// Adjusts the backpressure on writers; to be called at each tick.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 
 use super::subscribers::{ChannelCache, SubscriberCounter};
-use crate::keyspace::Entry;
+use crate::keyspace::{Entry, Keyspace};
 use crate::node::replica::proposals::Proposals;
 use crate::node::replica::{AppliedLog, Context};
 use crate::protocol::internal::frame::RefusalReason;
@@ -15,6 +15,7 @@ use crate::protocol::internal::request_kind::WriteKind;
 use crate::protocol::internal::transaction::{self, next_request};
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::script::{CallHead, SHORT_SOURCE_BYTES_MAX, Sha, Shortage, is_call, is_read_call, may_have_calls};
+use crate::reclaim::Reclaim;
 use crate::topology::gates::SUBSCRIBER_COUNTS_FROM;
 use crate::topology::{LogTime, Term};
 
@@ -27,7 +28,30 @@ pub struct LoggedSources {
     term: Term,
     shas: BTreeSet<Sha>,
     bytes: usize,
+    /// Whether these have replaced all earlier sources.
+    has_replaced: bool,
     channels: ChannelCache,
+}
+
+/// A leader's view of the sources in its shard's replicated state.
+pub struct ReplicatedSources<'c, 'a, 't>(pub &'c mut Context<'a, 't>);
+
+impl Reclaim for ReplicatedSources<'_, '_, '_> {
+    fn bytes(&self) -> usize {
+        let logged = self.0.proposals.logged_sources();
+        if logged.term == self.0.log.group().term() && logged.has_replaced {
+            return logged.bytes;
+        }
+        self.0.log.keyspace().map_or(0, Keyspace::logged_source_bytes)
+    }
+
+    /// The leader forgets what it has logged in the same step, or it would propose a call whose source apply no longer has.
+    fn shrink(&mut self, _: usize) {
+        let cx = &mut *self.0;
+        let term = cx.log.group().term();
+        *cx.proposals.sources() = LoggedSources { term, has_replaced: true, ..LoggedSources::default() };
+        cx.propose(&Entry::Source { time: cx.clock(), replaces_all: true, source: b"" });
+    }
 }
 
 /// Whether a write has to go through [`prepare_calls`].
@@ -135,6 +159,7 @@ fn log_source(
     let source = head.source.or(known.as_deref()).ok_or(RefusalReason::NoSource)?;
     let logged = proposals.sources();
     let replaces_all = logged.shas.is_empty();
+    logged.has_replaced = true;
     logged.shas.insert(head.sha);
     logged.bytes += source.len();
     proposals.push_entry(&Entry::Source { time, replaces_all, source }, log.entry_level(), None);

@@ -296,6 +296,11 @@ impl NodeData {
         self.dir.disk().free_bytes(self.dir.path())
     }
 
+    /// Where a temporary file can go.
+    pub fn scratch_place(&self) -> (Disk, PathBuf) {
+        (self.dir.disk().clone(), self.dir.path().to_owned())
+    }
+
     /// The snapshots, for another thread.
     pub fn snapshots(&self) -> SnapshotDir {
         let (disk, dir) = (self.dir.disk().clone(), self.dir.snapshot_dir());

@@ -29,7 +29,7 @@ use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::request_kind::{ReadKind, RequestKind, WriteKind};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::reports::key_counts::DatabaseKeys;
-use crate::protocol::reports::memory::{MemoryReport, OwnLimits};
+use crate::protocol::reports::memory::{CacheLimit, MachineShare, MemoryReport, OwnLimits};
 use crate::protocol::resp::request::Args;
 use crate::topology::gates::DATABASES_FROM;
 use crate::topology::{Catalog, Epoch, Level, LogIndex, ShardId, ShardName, Slot, Spread, WriteId};
@@ -126,7 +126,10 @@ impl BackendStats for OwnReplicas {
         let Some(facts) = &self.facts else {
             let config = self.catalog.as_ref().map(|catalog| catalog.memory.config).unwrap_or_default();
             let cgroup = self.own_limits.deciding_share(0);
-            return ServerStats { memory: MemoryReport { config, cgroup, ..MemoryReport::default() }, ..stats };
+            let machine = self.own_limits.unconfigured_machine(0).filter(|it| it.cache_limit == CacheLimit::InForce);
+            let cache_limit_bytes = machine.map_or(0, MachineShare::cache_limit_bytes);
+            let memory = MemoryReport { config, cgroup, cache_limit_bytes, ..MemoryReport::default() };
+            return ServerStats { memory, ..stats };
         };
         ServerStats {
             uptime: facts.uptime,

@@ -1,6 +1,8 @@
 //! Tells a node the size of its container, from which it derives its memory plan, and its limit on data unless one is configured. Replicas
 //! fill up together, so without a limit the kernel would kill all nodes of a shard at about the same time.
 //!
+//! The container is the smaller of the cgroup's limit and `--total-memory`. With neither, it is the machine's memory.
+//!
 //! All nodes in a cgroup get equal shares of it, whether they run in one process or in several. The cgroup is polled, because its limit
 //! can change and nodes can start later.
 
@@ -8,12 +10,12 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::net::cgroup::Cgroups;
+use crate::net::cgroup::{Cgroups, machine_memory_bytes};
 use crate::net::spawn_blocking;
 use crate::node::limits::memory::Memory;
 use crate::node::shell::runtime::SharedNode;
 use crate::protocol::prose::size;
-use crate::protocol::reports::memory::{CgroupShare, MemoryPlan, lower_limit};
+use crate::protocol::reports::memory::{CacheLimit, CgroupShare, MachineShare, MemoryPlan, OwnLimits, lower_limit};
 
 /// The start of the name of a node's main thread.
 pub const THREAD_PREFIX: &str = "node-";
@@ -23,6 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 pub struct CgroupLimit {
     cgroups: Cgroups,
     nodes_in_process: usize,
+    /// `--total-memory`, for the whole process.
+    total_bytes: Option<u64>,
     /// The most nodes seen in each cgroup. A node that is restarting needs its share back, so the others must not grow into it.
     nodes_seen: BTreeMap<PathBuf, usize>,
     logged_plan: Option<MemoryPlan>,
@@ -30,28 +34,44 @@ pub struct CgroupLimit {
 
 impl CgroupLimit {
     fn new(nodes_in_process: usize) -> Self {
-        Self { cgroups: Cgroups::system(), nodes_in_process, nodes_seen: BTreeMap::new(), logged_plan: None }
+        let cgroups = Cgroups::system();
+        Self { cgroups, nodes_in_process, total_bytes: None, nodes_seen: BTreeMap::new(), logged_plan: None }
     }
 
     /// A node follows its cgroup whatever its `--max-memory` is, unless that is zero.
-    pub fn unless_disabled(max_memory: Option<u64>, nodes_in_process: usize) -> Option<Self> {
-        (max_memory != Some(0)).then(|| Self::new(nodes_in_process))
+    pub fn unless_disabled(max_memory: Option<u64>, total_bytes: Option<u64>, nodes_in_process: usize) -> Option<Self> {
+        (max_memory != Some(0)).then(|| Self { total_bytes, ..Self::new(nodes_in_process) })
     }
 
-    /// The smallest share that any enclosing cgroup leaves to a node.
-    pub(super) fn measure(&mut self) -> Option<CgroupShare> {
+    /// The limits of a node that has not read its catalog yet.
+    pub(super) fn limits_at_start(mut self, set_bytes: u64) -> OwnLimits {
+        let cgroup = self.measure();
+        let machine = MachineShare { bytes: self.machine_share_bytes(), cache_limit: CacheLimit::None };
+        OwnLimits { set_bytes, cgroup, machine: (cgroup.is_none() && machine.bytes > 0).then_some(machine) }
+    }
+
+    /// Other processes are not counted, because nothing says how much of the machine is theirs.
+    fn machine_share_bytes(&self) -> u64 {
+        machine_memory_bytes() / self.nodes_in_process.max(1) as u64
+    }
+
+    /// The smallest share that `--total-memory` or any enclosing cgroup leaves to a node.
+    fn measure(&mut self) -> Option<CgroupShare> {
+        let nodes = self.nodes_in_process as u64;
+        let declared = self.total_bytes.map(|cgroup_bytes| CgroupShare { cgroup_bytes, nodes, is_declared: true });
         let shares = self.cgroups.limited().into_iter().map(|group| {
             let running = self.cgroups.count_threads(&group, THREAD_PREFIX);
             let nodes = self.nodes_seen.entry(group.dir).or_insert(self.nodes_in_process);
             *nodes = running.max(*nodes);
-            CgroupShare { cgroup_bytes: group.limit_bytes, nodes: *nodes as u64 }
+            CgroupShare::new(group.limit_bytes, *nodes as u64)
         });
-        shares.min_by_key(|share| share.bytes())
+        shares.chain(declared).min_by_key(|share| share.bytes())
     }
 
     /// Applies the limit now, and returns the task that keeps it up to date.
     pub(super) fn follow(mut self, shared: &SharedNode) -> impl Future<Output = ()> + use<> {
         let memory = shared.borrow().supervisor().memory().clone();
+        memory.share_machine(self.machine_share_bytes());
         let share = self.measure();
         self.apply(&memory, share);
         async move {
@@ -68,7 +88,7 @@ impl CgroupLimit {
 
     fn apply(&mut self, memory: &Memory, share: Option<CgroupShare>) {
         let process_bytes = share.map_or(0, |share| share.bytes() * self.nodes_in_process as u64);
-        memory.fork_pool().set_process_bytes(lower_limit(process_bytes, crate::net::cgroup::machine_memory_bytes()));
+        memory.fork_pool().set_process_bytes(lower_limit(process_bytes, machine_memory_bytes()));
         if memory.share_cgroup(share) {
             log_change(share);
         }
@@ -115,10 +135,13 @@ mod tests {
             ("proc/1/task/2/comm", "node-n1\n"),
             ("proc/1/task/7/comm", "node-n1\n"),
         ]);
-        let share = |cgroup_bytes, nodes| Some(CgroupShare { cgroup_bytes, nodes });
+        let share = |cgroup_bytes, nodes| Some(CgroupShare::new(cgroup_bytes, nodes));
         let mut limit = CgroupLimit { cgroups, ..CgroupLimit::new(1) };
         assert_eq!(CgroupLimit { nodes_in_process: 4, ..limit.clone() }.measure(), share(2000, 4));
         assert_eq!(limit.measure(), share(2000, 1));
+        let declaring = |bytes| CgroupLimit { total_bytes: Some(bytes), ..limit.clone() }.measure();
+        assert_eq!(declaring(2500), share(2000, 1));
+        assert_eq!(declaring(1500), Some(CgroupShare { cgroup_bytes: 1500, nodes: 1, is_declared: true }));
         write(&[
             ("v2/slice/two/cgroup.procs", "3\n6\n"),
             ("proc/3/comm", "pontoon\n"),
@@ -136,7 +159,7 @@ mod tests {
 
     #[test]
     fn only_a_limit_of_zero_keeps_a_node_from_following_its_cgroup() {
-        let follows = |max_memory| CgroupLimit::unless_disabled(max_memory, 1).is_some();
+        let follows = |max_memory| CgroupLimit::unless_disabled(max_memory, None, 1).is_some();
         assert_eq!([None, Some(96 << 20), Some(0)].map(follows), [true, true, false]);
     }
 }

@@ -263,8 +263,8 @@ async fn open(
     let name = &options.name;
     let addr = address_of(name, &options.config, &options.data).ok_or_else(|| NodeError::UnknownName(name.clone()))?;
     let (clock, entropy) = (Clock::system(), Entropy::system());
-    let cgroup = options.cgroup.clone().and_then(|mut cgroup| cgroup.measure());
-    let own_limits = OwnLimits { set_bytes: options.engine.memory_bytes_max, cgroup };
+    let set_bytes = options.engine.memory_bytes_max;
+    let own_limits = options.cgroup.clone().map_or(OwnLimits::new(set_bytes, None), |it| it.limits_at_start(set_bytes));
     let log_options = LogOptions { loaded_bytes_max: loaded_log_bytes(options, own_limits), ..options.log.clone() };
     let (mut data, mut log) = open_data(options, &log_options, &entropy).await?;
     let mut catalog = data.catalog()?;

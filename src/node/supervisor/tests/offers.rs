@@ -13,7 +13,7 @@ impl Cluster {
     fn with_contained_follower(level: Level) -> Self {
         let mut trio = Self::trio();
         trio.adopt_level(level);
-        trio.nodes[FOLLOWER].supervisor.memory().share_cgroup(Some(CgroupShare { cgroup_bytes: 256 << 20, nodes: 1 }));
+        trio.nodes[FOLLOWER].supervisor.memory().share_cgroup(Some(CgroupShare::new(256 << 20, 1)));
         trio.follower_takes(200);
         trio
     }
@@ -54,7 +54,7 @@ fn below_level_6_no_limit_is_logged() {
 #[test]
 fn a_follower_that_is_short_delays_growth_and_then_fails_it_until_it_falls_silent() {
     let mut trio = Cluster::with_contained_follower(Level::NEWEST);
-    trio.follower_takes(230);
+    trio.follower_takes(220);
     assert_eq!(trio.outcome(0, &["SET", "k", "v"]), Err(RefusalReason::Busy));
     trio.ticks(5 * TICKS_PER_SECOND);
     assert!(trio.outcome(0, &["SET", "k", "v"]).unwrap().starts_with("-OOM"));
@@ -68,7 +68,59 @@ fn a_follower_that_is_short_delays_growth_and_then_fails_it_until_it_falls_silen
 }
 
 #[test]
-fn the_replies_of_a_dead_proxy_pause_writes_for_two_seconds() {
+fn m20_a_critical_follower_lets_in_only_what_is_known_to_be_safe() {
+    let mut trio = Cluster::with_contained_follower(Level::NEWEST);
+    for words in
+        [&["RPUSH", "jobs", "a", "b", "c"][..], &["XADD", "s", "1", "f", "v"], &["XGROUP", "CREATE", "s", "g", "0"]]
+    {
+        trio.outcome(0, words).unwrap();
+    }
+    let read = &["XREADGROUP", "GROUP", "g", "c", "STREAMS", "s", ">"];
+    trio.follower_takes(240);
+    assert_eq!(trio.outcome(0, read), Err(RefusalReason::Busy), "the shortage may pass");
+    assert_eq!(trio.outcome(0, &["LPOP", "jobs"]).unwrap(), "$1\r\na\r\n");
+
+    trio.ticks(3 * TICKS_PER_SECOND);
+    assert!(trio.nodes[FOLLOWER].supervisor.offers().report().unwrap().is_critical);
+    for words in [&read[..], &["EXPIRE", "jobs", "9"], &["RENAME", "jobs", "{jobs}2"]] {
+        assert!(trio.outcome(0, words).unwrap().starts_with("-OOM"), "{words:?}");
+    }
+    assert_eq!(trio.outcome(0, &["LPOP", "jobs"]).unwrap(), "$1\r\nb\r\n");
+
+    trio.follower_takes(100);
+    assert!(trio.outcome(0, read).unwrap().starts_with("*1"));
+}
+
+#[test]
+fn m18_long_requests_wait_for_permits_which_they_keep_until_they_are_applied() {
+    let mut trio = Cluster::trio();
+    trio.adopt_level(Level::NEWEST);
+    let memory = trio.nodes[0].supervisor.memory().clone();
+    memory.share_cgroup(Some(CgroupShare::new(256 << 20, 1)));
+    trio.nodes[0].supervisor.memory_has(MemoryReading { resident_bytes: 185 << 20, ..MemoryReading::default() });
+    trio.ticks(2);
+    for follower in &mut trio.nodes[1..] {
+        follower.stall(A);
+    }
+    let value = "v".repeat(2 << 20);
+    let ids = [1, 2, 3].map(|client| {
+        trio.ask(0, &["SET", "k", &value], |head| {
+            head.client = client;
+            head.kind = RequestKind::Write(WriteKind::Command(None));
+        })
+    });
+    trio.exchange();
+    assert_eq!(ids.map(|id| trio.refusal(id)), [None, None, Some(RefusalReason::Backpressure)]);
+    assert_eq!(memory.permits().held_bytes() >> 20, 16);
+    for follower in &mut trio.nodes[1..] {
+        follower.resume();
+    }
+    trio.ticks(10);
+    assert_eq!((trio.reply(ids[1]), memory.permits().held_bytes()), (Some("+OK\r\n"), 0));
+}
+
+#[test]
+fn m21_the_replies_of_a_dead_proxy_pause_writes_for_two_seconds_and_stay_unless_memory_is_critical() {
     let mut trio = Cluster::with_contained_follower(Level::NEWEST);
     trio.outcome(0, &["SETRANGE", "k", "199999", "x"]).unwrap();
     let paused = (1..100).find(|sequence| trio.write_as(*sequence, &["GETEX", "k"]).is_err()).unwrap();
@@ -77,6 +129,12 @@ fn the_replies_of_a_dead_proxy_pause_writes_for_two_seconds() {
     assert!(trio.write_as(1, &["GETEX", "k"]).unwrap().starts_with("$200000"), "a retry passes the pause");
     trio.ticks(2 * TICKS_PER_SECOND);
     assert_eq!(trio.write_as(paused, &["INCR", "n"]).unwrap(), ":1\r\n");
+    trio.ticks(3 * TICKS_PER_SECOND);
+    assert!(trio.write_as(1, &["GETEX", "k"]).unwrap().starts_with("$200000"));
+
+    trio.follower_takes(240);
+    trio.ticks(3 * TICKS_PER_SECOND);
+    trio.follower_takes(100);
     assert!(trio.write_as(1, &["GETEX", "k"]).unwrap().contains(errors::REPLY_DROPPED));
 }
 

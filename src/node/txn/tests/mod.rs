@@ -345,7 +345,7 @@ fn behind_a_request_that_waits_for_a_lock_all_of_its_client_do() {
     let free = b.keyspace.owned().iter().find(|slot| *slot != locked).unwrap();
     let (head, deadline) = (RequestHead::decode(&[0; REQUEST_HEAD_BYTES]).unwrap().0, b.now + Duration::from_secs(60));
     let taken = [(ticket(1, 1), locked), (ticket(1, 2), free), (ticket(2, 3), free)].map(|(ticket, slot)| {
-        let held = || ParkedRequest { head, body: Vec::new(), ticket, deadline, seed: 0 };
+        let held = || ParkedRequest { head, body: Vec::new(), ticket, deadline, seed: 0, permit: Default::default() };
         b.txn.admit(&b.keyspace, (ticket, false), vec![slot], held).unwrap()
     });
     assert_eq!(taken, [false, false, true]);

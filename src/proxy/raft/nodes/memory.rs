@@ -80,6 +80,7 @@ pub fn total(catalog: Option<&Catalog>, links: &Links) -> MemoryReport {
             used_bytes: 0,
             process: None,
             own_limit_bytes: 0,
+            cache_limit_bytes: 0,
             container_bytes: 0,
             machine_bytes: 0,
             cgroup: None,
@@ -125,7 +126,8 @@ pub fn receive(node: NodeIndex, payload: &[u8], links: &mut Links) -> Result<boo
 
 /// The lowest limit that would apply if the cluster had none.
 fn limit_of_nodes(present: &MemoryReport) -> u64 {
-    MemoryReport { config: MemoryConfig::default(), ..*present }.limit_bytes()
+    let config = MemoryConfig { policy: present.config.policy, ..MemoryConfig::default() };
+    MemoryReport { config, ..*present }.limit_bytes()
 }
 
 /// The configuration that the request asks for. Fails if it does not fit `disk`, or has no effect because a node's own limit is lower.

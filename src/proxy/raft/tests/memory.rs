@@ -308,3 +308,16 @@ fn the_nodes_share_the_frames_that_end_many_subscriptions() {
         assert!(link.outbox.own_bytes() < 60_000);
     }
 }
+
+#[test]
+fn a_critical_proxy_closes_the_client_that_holds_the_most_and_then_the_newest() {
+    let mut w = small_world();
+    let [oldest, heavy, newest] = [(); 3].map(|()| w.client());
+    w.send_raw(heavy, &request_of(&[b"SET", b"k", &vec![b'v'; MIB]])[..MIB / 2]);
+    for expected in [[true, false, true], [true, false, false]] {
+        w.engine.close_for_memory();
+        w.turn();
+        let is_open = |id| w.engine.clients.iter().any(|(other, _)| other == id);
+        assert_eq!([oldest, heavy, newest].map(is_open), expected);
+    }
+}

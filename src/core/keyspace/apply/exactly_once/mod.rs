@@ -66,7 +66,7 @@ impl Apply<'_> {
         if applied == Applied::Reply {
             memory_hook::before_copy(&out[start..]);
             let answer = CachedAnswer::Reply(Reply::of_write(&out[start..], self.ceiling()));
-            self.state.reply_cache.keep(identity.id, slot, answer, self.log_time());
+            self.state.reply_cache.keep(identity.id, slot, answer, self.log_time(), self.ceiling());
         }
         applied
     }

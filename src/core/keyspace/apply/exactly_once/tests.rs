@@ -417,7 +417,7 @@ fn a_guarded_write_is_skipped_for_good_unless_the_one_before_it_has_taken_effect
     write(&mut k, 1, "INCR a");
     assert_eq!(guarded(&mut k, 2, 1), ":2\r\n");
     let strayed = CachedAnswer::Reply(Reply::new(NEEDS_LOCKS));
-    k.reply_cache.keep(identity(3).id, None, strayed, NOW);
+    k.reply_cache.keep(identity(3).id, None, strayed, NOW, k.ceiling());
     assert_eq!([guarded(&mut k, 4, 3), guarded(&mut k, 5, 4), guarded(&mut k, 7, 6)], ["@@"; 3]);
     assert_eq!(write(&mut k, 4, "INCR a").1, "@@", "a late copy without its guard");
     assert_eq!(guarded(&mut k, 2, 6), ":2\r\n", "a retry of a write that was executed");

@@ -27,6 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use crate::keyspace::Ceiling;
 use crate::planted::{self, Bug};
 use crate::protocol::errors;
 use crate::protocol::internal::identity::Identity;
@@ -40,7 +41,7 @@ pub const BORN_MS: u64 = 60_000;
 /// A session that has been idle for longer than this is forgotten.
 pub const SILENT_MS: u64 = 120_000;
 const REPLIES_MAX: usize = 1 << 20;
-/// The maximum total size of cached replies, apart from the newest.
+/// The maximum total size of cached replies, apart from the newest, unless the ceiling allows for more than half as much.
 const REPLIES_BYTES_MAX: u64 = 128 << 20;
 const SESSIONS_MAX: usize = 1 << 18;
 /// What a session costs besides its replies.
@@ -172,13 +173,13 @@ impl ReplyCache {
     }
 
     /// Caches an answer, evicting others if the cache is full.
-    pub fn keep(&mut self, id: WriteId, slot: Option<Slot>, answer: CachedAnswer, now: LogTime) {
+    pub fn keep(&mut self, id: WriteId, slot: Option<Slot>, answer: CachedAnswer, now: LogTime, ceiling: Ceiling) {
         self.change(id.session, now, |session| session.keep(Kept { sequence: id.sequence, slot, answer }));
-        self.evict();
+        self.evict(ceiling);
     }
 
     /// Replaces a transient reply with a short error, which still shows that the write was executed (M16).
-    pub fn drop_reply(&mut self, id: WriteId) {
+    pub fn drop_reply(&mut self, id: WriteId, ceiling: Ceiling) {
         let Some(session) = self.find(id.session) else { return };
         let found = session.kept_from(id.sequence).next();
         let Some(kept) = found.filter(|kept| kept.sequence == id.sequence && kept.transient_bytes() > 0) else {
@@ -188,7 +189,7 @@ impl ReplyCache {
             return self.remove(id.session);
         }
         let marker = Reply::new(format!("-{}\r\n", errors::REPLY_DROPPED).as_bytes());
-        self.keep(id, kept.slot, CachedAnswer::Reply(marker), session.heard);
+        self.keep(id, kept.slot, CachedAnswer::Reply(marker), session.heard, ceiling);
     }
 
     /// The size of the transient replies, without those that this write acknowledges.
@@ -214,10 +215,17 @@ impl ReplyCache {
         found
     }
 
-    fn evict(&mut self) {
-        while self.usage.replies > 1
-            && (self.usage.replies as usize > REPLIES_MAX || self.usage.bytes > REPLIES_BYTES_MAX)
-        {
+    #[inline]
+    fn evict(&mut self, ceiling: Ceiling) {
+        if self.usage.replies as usize > REPLIES_MAX || self.usage.bytes > REPLIES_BYTES_MAX {
+            self.evict_excess(if ceiling.limits_replies() { ceiling.reply_bytes.saturating_mul(2) } else { 0 });
+        }
+    }
+
+    #[cold]
+    fn evict_excess(&mut self, allowed_bytes: u64) {
+        let bytes_max = allowed_bytes.max(REPLIES_BYTES_MAX);
+        while self.usage.replies > 1 && (self.usage.replies as usize > REPLIES_MAX || self.usage.bytes > bytes_max) {
             let Some((heard, oldest)) = self.loaded.first().copied() else { break };
             self.change(oldest, heard, |session| {
                 session.evict(1);
@@ -303,12 +311,12 @@ impl ReplyCache {
     }
 
     /// Merges an answer from another shard, unless it is acknowledged or already cached.
-    pub fn merge_answer(&mut self, id: SessionId, kept: Kept) {
+    pub fn merge_answer(&mut self, id: SessionId, kept: Kept, ceiling: Ceiling) {
         let known = self.find(id).filter(|session| session.low <= kept.sequence);
         let Some(session) = known.filter(|session| session.find(kept.sequence).is_none()) else { return };
         let heard = session.heard;
         self.change(id, heard, |session| session.keep(kept));
-        self.evict();
+        self.evict(ceiling);
     }
 
     /// Merges another shard's `forgotten_until`.

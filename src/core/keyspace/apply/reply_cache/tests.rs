@@ -8,7 +8,7 @@ fn identity(session: u128, sequence: u64, low: u64, born: u64) -> Identity {
 
 fn keep(reply_cache: &mut ReplyCache, session: u128, sequence: u64, reply: &[u8], now: u64) {
     let id = WriteId { session: SessionId(session), sequence };
-    reply_cache.keep(id, Some(Slot::of_key(b"k")), CachedAnswer::Reply(Reply::new(reply)), LogTime(now));
+    reply_cache.keep(id, Some(Slot::of_key(b"k")), CachedAnswer::Reply(Reply::new(reply)), LogTime(now), Ceiling::NONE);
 }
 
 fn answered(reply: &[u8]) -> CacheLookup {
@@ -161,5 +161,18 @@ fn a_frozen_copy_is_stable_and_loads_to_the_same_state() {
             (Some(CacheItem::Reply(id, a)), Some(CacheItem::Reply(other, b))) => assert_eq!((id, a), (other, b)),
             other => panic!("{other:?}"),
         }
+    }
+}
+
+#[test]
+fn replies_that_the_ceiling_allows_for_cause_no_eviction() {
+    let answer = CachedAnswer::Reply(Reply::new(&vec![b'+'; 50 << 20]));
+    for (reply_bytes, expected) in [(u64::MAX, 2), (Ceiling::OFFERED_REPLY_BYTES_MAX, 2), (150 << 20, 3)] {
+        let mut reply_cache = ReplyCache::default();
+        for sequence in 0..3 {
+            let id = WriteId { session: SessionId(1), sequence };
+            reply_cache.keep(id, None, answer.clone(), LogTime(1), Ceiling { reply_bytes, ..Ceiling::NONE });
+        }
+        assert_eq!(reply_cache.usage().replies, expected, "{reply_bytes}");
     }
 }

@@ -15,6 +15,7 @@ mod tests;
 pub use add::{AddOptions, add_members};
 pub use pop::{PopForm, PopFrom, pop, pop_members};
 pub use range::{selected_count, store};
+pub use remove::of_rebuilding;
 
 use crate::keyspace::call::Commands;
 

@@ -181,6 +181,12 @@ impl SortedSet {
         self.scores.remove_range(range);
     }
 
+    /// Has the effect of [`Self::remove_range`], but builds what remains, and so copies nothing else of a shared set.
+    pub fn rebuild_without(&mut self, range: Range<usize>) {
+        let left = Vec::from_iter(self.range(0..range.start).chain(self.range(range.end..self.len())));
+        *self = Self::of_ordered(&left, self.encoding == SortedSetEncoding::SkipList);
+    }
+
     /// The members of a range of ranks with their scores, from either end.
     pub fn range(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = (&[u8], f64)> + ExactSizeIterator {
         self.scores.range(range).map(|item| self.member_of(item))

@@ -4,7 +4,7 @@ use super::*;
 
 #[rustfmt::skip]
 pub(super) const HASHES: &[CommandSpec] = &[
-    command("hdel", -3).flags(&[Write, Fast])
+    command("hdel", -3).frees().flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Delete])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "2.0.0", "O(N)",
             "Removes fields from a hash."),
@@ -87,7 +87,7 @@ pub(super) const HASHES: &[CommandSpec] = &[
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "9.0.0", "O(N)",
             "Returns when hash fields expire, as Unix time in seconds."),
-    command("hgetdel", -5).flags(&[Write, Fast])
+    command("hgetdel", -5).frees().flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Access, Delete])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "9.1.0", "O(N)",
             "Returns the values of fields of a hash and removes them.").returns_values(),

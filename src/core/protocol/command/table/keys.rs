@@ -20,7 +20,7 @@ pub(super) const KEYS: &[CommandSpec] = &[
     command("dbsize", 1).flags(&[Read, Fast]).every_shard(Merge::Sum).categories(&[Keyspace])
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
         .docs(CommandGroup::Server, "1.0.0", "O(1)", "Returns the number of keys."),
-    command("del", -2).flags(&[Write]).only_removes()
+    command("del", -2).frees().flags(&[Write]).only_removes()
         .keys(&[key(1, &[Rm, Delete]).through(-1, 1)]).split(Merge::Sum).categories(&[Keyspace])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .docs(CommandGroup::Generic, "1.0.0", "O(N)", "Deletes keys.")
@@ -40,10 +40,10 @@ pub(super) const KEYS: &[CommandSpec] = &[
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[Keyspace])
         .docs(CommandGroup::Generic, "7.0.0", "O(1)", "Returns when a key expires, as Unix time in seconds.")
         .ignores_values(),
-    command("flushall", -1).flags(&[Write]).every_shard(Merge::AllOk).categories(&[Keyspace, Dangerous]).only_removes()
+    command("flushall", -1).frees().flags(&[Write]).every_shard(Merge::AllOk).categories(&[Keyspace, Dangerous]).only_removes()
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .docs(CommandGroup::Server, "1.0.0", "O(N)", "Deletes all keys.").does(Work::Slots).costs(Cost::Prepaid),
-    command("flushdb", -1).flags(&[Write]).every_shard(Merge::AllOk).categories(&[Keyspace, Dangerous]).only_removes()
+    command("flushdb", -1).frees().flags(&[Write]).every_shard(Merge::AllOk).categories(&[Keyspace, Dangerous]).only_removes()
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .docs(CommandGroup::Server, "1.0.0", "O(N)", "Deletes all keys of the selected database.")
         .does(Work::Slots).costs(Cost::Prepaid),
@@ -53,7 +53,7 @@ pub(super) const KEYS: &[CommandSpec] = &[
         .docs(CommandGroup::Server, "7.2.0", "O(1)", "Suspends expiry in the selected database, for an import."),
     command("import.holder", 1).flags(&[Read, NoScript, NoMulti]).every_shard(Merge::Sum).categories(&[Keyspace]).level(Level(1))
         .docs(CommandGroup::Server, "7.2.0", "O(1)", "Returns the number of the import that holds the selected database."),
-    command("import.release", 1).flags(&[Write, NoScript, NoMulti]).every_shard(Merge::AllOk).categories(&[Keyspace, Dangerous]).level(Level(1))
+    command("import.release", 1).frees().flags(&[Write, NoScript, NoMulti]).every_shard(Merge::AllOk).categories(&[Keyspace, Dangerous]).level(Level(1))
         .docs(CommandGroup::Server, "7.2.0", "O(1)", "Resumes expiry in the selected database."),
     command("keys", 2).flags(&[Read]).every_shard(Merge::Concatenate).categories(&[Keyspace, Dangerous])
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
@@ -127,7 +127,7 @@ pub(super) const KEYS: &[CommandSpec] = &[
         .ignores_values(),
     command("type", 2).flags(&[Read, Fast]).keys(&[key(1, &[Ro])]).one_shard().categories(&[Keyspace])
         .docs(CommandGroup::Generic, "1.0.0", "O(1)", "Returns the type of the value of a key.").ignores_values(),
-    command("unlink", -2).flags(&[Write, Fast]).only_removes()
+    command("unlink", -2).frees().flags(&[Write, Fast]).only_removes()
         .keys(&[key(1, &[Rm, Delete]).through(-1, 1)]).split(Merge::Sum).categories(&[Keyspace])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .docs(CommandGroup::Generic, "4.0.0", "O(1)", "Deletes keys and frees their memory later.").ignores_values(),

@@ -21,12 +21,12 @@ pub(super) const LISTS: &[CommandSpec] = &[
         .docs(CommandGroup::List, "6.2.0", "O(1)",
             "Moves an element from one end of a list to an end of another one.")
         .does(Work::Little).costs(Cost::Constant).returns_values(),
-    command("lmpop", -4).flags(&[Write, MovableKeys]).takes(Taking::First)
+    command("lmpop", -4).frees().flags(&[Write, MovableKeys]).takes(Taking::First)
         .keys(&[counted_keys(1, &[Rw, Access, Delete])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "7.0.0", "O(N+M)",
             "Pops elements from the first list that is not empty.")
         .does(Work::Little).costs(Cost::Pops).returns_values(),
-    command("lpop", -2).flags(&[Write, Fast])
+    command("lpop", -2).frees().flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Access, Delete])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(N)",
             "Pops elements from the head of a list.").costs(Cost::Pops).returns_values(),
@@ -46,7 +46,7 @@ pub(super) const LISTS: &[CommandSpec] = &[
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(S+N)",
             "Returns a range of elements of a list.").does(Work::Little).costs(Cost::ListRange),
-    command("lrem", 4).flags(&[Write])
+    command("lrem", 4).frees().flags(&[Write])
         .keys(&[key(1, &[Rw, Delete])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(N+M)",
             "Removes matching elements from a list.").does(Work::Passes).costs(Cost::Seeks),
@@ -54,11 +54,11 @@ pub(super) const LISTS: &[CommandSpec] = &[
         .keys(&[key(1, &[Rw, Update])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(N)",
             "Replaces the element at an index of a list.").does(Work::Little).costs(Cost::Constant),
-    command("ltrim", 4).flags(&[Write])
+    command("ltrim", 4).frees().flags(&[Write])
         .keys(&[key(1, &[Rw, Delete])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(N)",
             "Keeps a range of elements of a list and removes the others.").does(Work::Little).costs(Cost::ListRange),
-    command("rpop", -2).flags(&[Write, Fast])
+    command("rpop", -2).frees().flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Access, Delete])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(N)",
             "Pops elements from the tail of a list.").costs(Cost::Pops).returns_values(),

@@ -84,6 +84,7 @@ const fn command(name: &'static str, arity: i8) -> CommandSpec {
         ignores_values: false,
         taking: None,
         only_removes: false,
+        frees: false,
         is_repeatable: true,
         takes_pairs: false,
         categories: Categories::of(&[Slow]),
@@ -167,6 +168,11 @@ impl CommandSpec {
 
     const fn only_removes(mut self) -> Self {
         self.only_removes = true;
+        self
+    }
+
+    const fn frees(mut self) -> Self {
+        self.frees = true;
         self
     }
 

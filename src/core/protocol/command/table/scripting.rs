@@ -45,7 +45,7 @@ const fn read_only_call(name: &'static str, summary: &'static str) -> CommandSpe
 /// `FUNCTION FLUSH` predates support for functions. At a feature level without them, it needs no shard.
 pub(in crate::protocol::command) static FLUSH_WITHOUT_FUNCTIONS: CommandSpec = CommandSpec {
     id: CommandId::Function,
-    ..local("function|flush", -2, &[Write, NoScript], "7.0.0", "").level(Level::FIRST)
+    ..local("function|flush", -2, &[Write, NoScript], "7.0.0", "").frees().level(Level::FIRST)
 };
 
 #[rustfmt::skip]
@@ -59,9 +59,9 @@ pub(super) const SCRIPTING: &[CommandSpec] = &[
     command("function", -2)
         .docs(CommandGroup::Scripting, "7.0.0", "Depends on subcommand.", "Libraries of functions.")
         .subcommands(&[
-            routed("function|delete", 3, &[Write, NoScript], "7.0.0", "Deletes a library.").tips(ALL_SHARDS),
+            routed("function|delete", 3, &[Write, NoScript], "7.0.0", "Deletes a library.").frees().tips(ALL_SHARDS),
             routed("function|dump", 2, &[NoScript], "7.0.0", "Returns all libraries as one payload."),
-            routed("function|flush", -2, &[Write, NoScript], "7.0.0", "Deletes all libraries.").tips(ALL_SHARDS),
+            routed("function|flush", -2, &[Write, NoScript], "7.0.0", "Deletes all libraries.").frees().tips(ALL_SHARDS),
             local("function|help", 2, &[Loading, Stale], "7.0.0", "Lists the subcommands."),
             local("function|kill", 2, &[NoScript, AllowBusy], "7.0.0", "Reports that no function is running.").tips(ANY_SHARD),
             routed("function|list", -2, &[NoScript], "7.0.0", "Describes libraries.").tips(&["nondeterministic_output_order"]),

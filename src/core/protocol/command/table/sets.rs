@@ -51,7 +51,7 @@ pub(super) const SETS: &[CommandSpec] = &[
         .keys(&[key(1, &[Rw, Access, Delete]), key(2, &[Rw, Insert])]).one_shard().categories(&[SetCategory])
         .docs(CommandGroup::Set, "1.0.0", "O(1)",
             "Moves a member from one set to another."),
-    command("spop", -2).flags(&[Write, Fast])
+    command("spop", -2).frees().flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Access, Delete])]).one_shard().categories(&[SetCategory])
         .tips(&["nondeterministic_output"])
         .docs(CommandGroup::Set, "1.0.0", "O(1)",
@@ -61,7 +61,7 @@ pub(super) const SETS: &[CommandSpec] = &[
         .tips(&["nondeterministic_output"])
         .docs(CommandGroup::Set, "1.0.0", "O(1)",
             "Returns random members of a set.").does(Work::Draws).costs(Cost::Draws),
-    command("srem", -3).flags(&[Write, Fast])
+    command("srem", -3).frees().flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Delete])]).one_shard().categories(&[SetCategory])
         .docs(CommandGroup::Set, "1.0.0", "O(N)",
             "Removes members from a set."),

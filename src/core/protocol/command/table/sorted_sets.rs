@@ -44,7 +44,7 @@ pub(super) const SORTED_SETS: &[CommandSpec] = &[
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[SortedSet])
         .docs(CommandGroup::SortedSet, "2.8.9", "O(log(N))",
             "Returns how many members of a sorted set are in a lexicographical range."),
-    command("zmpop", -4).flags(&[Write, MovableKeys]).takes(Taking::First)
+    command("zmpop", -4).frees().flags(&[Write, MovableKeys]).takes(Taking::First)
         .keys(&[counted_keys(1, &[Rw, Access, Delete])]).one_shard().categories(&[SortedSet])
         .docs(CommandGroup::SortedSet, "7.0.0", "O(K)",
             "Pops the members with the lowest or highest scores from the first sorted set that is not empty.")
@@ -53,11 +53,11 @@ pub(super) const SORTED_SETS: &[CommandSpec] = &[
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[SortedSet])
         .docs(CommandGroup::SortedSet, "6.2.0", "O(N)",
             "Returns the scores of several members of a sorted set."),
-    command("zpopmax", -2).flags(&[Write, Fast])
+    command("zpopmax", -2).frees().flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Access, Delete])]).one_shard().categories(&[SortedSet])
         .docs(CommandGroup::SortedSet, "5.0.0", "O(log(N)*M)",
             "Pops the members with the highest scores from a sorted set.").costs(Cost::Pops).returns_values(),
-    command("zpopmin", -2).flags(&[Write, Fast])
+    command("zpopmin", -2).frees().flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Access, Delete])]).one_shard().categories(&[SortedSet])
         .docs(CommandGroup::SortedSet, "5.0.0", "O(log(N)*M)",
             "Pops the members with the lowest scores from a sorted set.").costs(Cost::Pops).returns_values(),
@@ -88,20 +88,20 @@ pub(super) const SORTED_SETS: &[CommandSpec] = &[
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[SortedSet])
         .docs(CommandGroup::SortedSet, "2.0.0", "O(log(N))",
             "Returns the rank of a member of a sorted set, lowest score first."),
-    command("zrem", -3).flags(&[Write, Fast])
+    command("zrem", -3).frees().flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Delete])]).one_shard().categories(&[SortedSet])
         .docs(CommandGroup::SortedSet, "1.2.0", "O(M*log(N))",
             "Removes members from a sorted set."),
-    command("zremrangebylex", 4).flags(&[Write])
+    command("zremrangebylex", 4).frees().flags(&[Write])
         .keys(&[key(1, &[Rw, Delete])]).one_shard().categories(&[SortedSet])
         .docs(CommandGroup::SortedSet, "2.8.9", "O(log(N)+M)",
             "Removes the members of a sorted set in a lexicographical range.")
         .does(Work::Little).costs(Cost::SortedRange),
-    command("zremrangebyrank", 4).flags(&[Write])
+    command("zremrangebyrank", 4).frees().flags(&[Write])
         .keys(&[key(1, &[Rw, Delete])]).one_shard().categories(&[SortedSet])
         .docs(CommandGroup::SortedSet, "2.0.0", "O(log(N)+M)",
             "Removes the members of a sorted set in a range of ranks.").does(Work::Little).costs(Cost::SortedRange),
-    command("zremrangebyscore", 4).flags(&[Write])
+    command("zremrangebyscore", 4).frees().flags(&[Write])
         .keys(&[key(1, &[Rw, Delete])]).one_shard().categories(&[SortedSet])
         .docs(CommandGroup::SortedSet, "1.2.0", "O(log(N)+M)",
             "Removes the members of a sorted set with scores in a range.")

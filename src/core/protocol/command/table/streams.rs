@@ -35,9 +35,9 @@ const RUN: &str = "O(log(N)+M) for M entries";
 
 #[rustfmt::skip]
 pub(super) const STREAMS: &[CommandSpec] = &[
-    row("xack", -4, &[Write, Fast], UPDATES).about("5.0.0", EACH, "Acknowledges entries that were delivered to a group.")
+    row("xack", -4, &[Write, Fast], UPDATES).frees().about("5.0.0", EACH, "Acknowledges entries that were delivered to a group.")
         .does(Work::Streams),
-    row("xackdel", -6, &[Write, Fast], ACKNOWLEDGES).about("8.2.0", EACH, "Acknowledges entries, and deletes them.")
+    row("xackdel", -6, &[Write, Fast], ACKNOWLEDGES).frees().about("8.2.0", EACH, "Acknowledges entries, and deletes them.")
         .level(REDIS_8_FROM).does(Work::Streams).costs(Cost::Streams),
     row("xadd", -5, &[Write, DenyOom, Fast], ADDS).tips(VARIES).waiter_effect(WaiterEffect::TrimsStream)
         .about("5.0.0", ONE, "Appends an entry to a stream.").does(Work::Streams).costs(Cost::Streams),
@@ -48,14 +48,14 @@ pub(super) const STREAMS: &[CommandSpec] = &[
         .level(REDIS_8_FROM).does(Work::Streams),
     row("xclaim", -6, &[Write, Fast], UPDATES).tips(VARIES).about("5.0.0", EACH, "Gives pending entries to another consumer.")
         .does(Work::Streams).returns_values(),
-    row("xdel", -3, &[Write, Fast], DELETES).about("5.0.0", EACH, "Deletes entries of a stream.").does(Work::Streams),
-    row("xdelex", -5, &[Write, Fast], DELETES).about("8.2.0", EACH, "Deletes entries, with regard to the groups.")
+    row("xdel", -3, &[Write, Fast], DELETES).frees().about("5.0.0", EACH, "Deletes entries of a stream.").does(Work::Streams),
+    row("xdelex", -5, &[Write, Fast], DELETES).frees().about("8.2.0", EACH, "Deletes entries, with regard to the groups.")
         .level(REDIS_8_FROM).does(Work::Streams).costs(Cost::Streams),
     command("xgroup", -2).about("5.0.0", "Depends on subcommand.", "Changes consumer groups.").subcommands(&[
         row("xgroup|create", -5, &[Write, DenyOom], SECOND_INSERT).about("5.0.0", ONE, "Creates a consumer group."),
         row("xgroup|createconsumer", 5, &[Write, DenyOom], SECOND_INSERT).about("6.2.0", ONE, "Creates a consumer."),
-        row("xgroup|delconsumer", 5, &[Write], SECOND_DELETE).about("5.0.0", EACH, "Deletes a consumer and its pending entries."),
-        row("xgroup|destroy", 4, &[Write], SECOND_DELETE).about("5.0.0", RUN, "Deletes a consumer group."),
+        row("xgroup|delconsumer", 5, &[Write], SECOND_DELETE).frees().about("5.0.0", EACH, "Deletes a consumer and its pending entries."),
+        row("xgroup|destroy", 4, &[Write], SECOND_DELETE).frees().about("5.0.0", RUN, "Deletes a consumer group."),
         help("xgroup|help"),
         row("xgroup|setid", -5, &[Write], &[key(2, &[Rw, Update])]).about("5.0.0", ONE, "Sets the last delivered id of a consumer group."),
     ]).does(Work::Streams).costs(Cost::Streams),
@@ -83,6 +83,6 @@ pub(super) const STREAMS: &[CommandSpec] = &[
     row("xrevrange", -4, &[Read], READS).about("5.0.0", RUN, "Returns the entries in a range of ids, the last first.")
         .does(Work::Streams).costs(Cost::Streams),
     row("xsetid", -3, &[Write, DenyOom, Fast], UPDATES).about("5.0.0", ONE, "Sets the last id of a stream."),
-    row("xtrim", -4, &[Write], DELETES).tips(VARIES).waiter_effect(WaiterEffect::TrimsStream)
+    row("xtrim", -4, &[Write], DELETES).frees().tips(VARIES).waiter_effect(WaiterEffect::TrimsStream)
         .about("5.0.0", RUN, "Deletes the oldest entries of a stream.").does(Work::Streams).costs(Cost::Streams),
 ];

@@ -36,7 +36,7 @@ pub(super) const STRINGS: &[CommandSpec] = &[
         .docs(CommandGroup::String, "1.0.0", "O(1)", "Returns the value of a key.").costs(Cost::Constant),
     command("getbit", 3).flags(&[Read, Fast]).keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[Bitmap])
         .docs(CommandGroup::Bitmap, "2.2.0", "O(1)", "Returns one bit of a string."),
-    command("delex", -2).flags(&[Write, Fast]).level(REDIS_8_FROM)
+    command("delex", -2).frees().flags(&[Write, Fast]).level(REDIS_8_FROM)
         .keys(&[key(1, &[Rw, Delete, VariableFlags])]).one_shard().categories(&[String])
         .docs(CommandGroup::String, "8.4.0", "O(1), or O(N) to compare a string of N bytes",
             "Deletes a key, or only if its value or digest passes a test."),
@@ -53,11 +53,11 @@ pub(super) const STRINGS: &[CommandSpec] = &[
         .docs(CommandGroup::String, "8.4.0", "O(N) where N is the number of keys to set.",
             "Sets several keys with one expiry, all of them or none.")
         .does(Work::Little).costs(Cost::Constant).ignores_values(),
-    command("delifeq", 3).flags(&[Write]).level(Level(1))
+    command("delifeq", 3).frees().flags(&[Write]).level(Level(1))
         .keys(&[key(1, &[Rm, Access, Delete])]).one_shard().categories(&[String])
         .docs(CommandGroup::String, "9.0.0", "O(1)", "Deletes a key if it has this value.")
         .does(Work::Little).costs(Cost::Constant),
-    command("getdel", 2).flags(&[Write, Fast])
+    command("getdel", 2).frees().flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Access, Delete])]).one_shard().categories(&[String])
         .docs(CommandGroup::String, "6.2.0", "O(1)", "Returns the value of a key and deletes the key.")
         .returns_values(),

@@ -7,23 +7,25 @@
 mod births;
 mod entries;
 mod recovery;
+mod spill;
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use self::births::Arriving;
 pub use self::births::UploadLock;
 pub use self::recovery::seed_replica;
+use self::spill::{PieceReceiver, SpillPlace};
 use super::{NO_REPLICA, registration};
 use crate::consensus::{LogEntry, SpoolOutcome, SpoolTask};
-use crate::keyspace::ReadError;
 use crate::net::tls::Stream;
 use crate::net::{Moment, spawn_blocking};
 use crate::node::answers::Ticket;
+use crate::node::limits::reclaiming::Spills;
 use crate::node::replica::Replica;
 use crate::node::shell::runtime::{Node, SharedNode, background, handshake, snapshot_transfer};
 use crate::node::spool::SpoolJob;
@@ -40,7 +42,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(120);
 #[derive(Default)]
 struct Conversation {
     /// The pieces of the snapshot being sent.
-    pieces: Option<mpsc::Receiver<Result<Vec<u8>, ReadError>>>,
+    pieces: Option<PieceReceiver>,
     arriving: Option<Arriving>,
     /// The block of a spool that is being read, and its shard.
     spooled: Option<(ShardId, Arc<[LogEntry]>)>,
@@ -108,9 +110,8 @@ impl Conversation {
             }
             BackupRequest::State { shard, at_least } => return self.freeze(shared, shard, at_least).await,
             BackupRequest::Next => {
-                let piece = self.pieces.as_mut().ok_or("no snapshot is open")?.recv().await;
-                let piece = piece.transpose().map_err(|error| error.to_string())?;
-                return Ok(BackupAnswer::Piece { bytes: &piece.unwrap_or_default() }.encoded());
+                let piece = self.pieces.as_mut().ok_or("no snapshot is open")?.next().await?;
+                return Ok(BackupAnswer::Piece { bytes: &piece }.encoded());
             }
             BackupRequest::Birth { cluster, shard } => {
                 self.arriving = Some(Arriving::begin(shared, upload_lock, (cluster, shard), None).await?);
@@ -126,11 +127,7 @@ impl Conversation {
             }
             BackupRequest::Summary { shard, lost } => {
                 let [answer, json] = recovery::summarize(shared, shard, ShardId::all_in(lost).collect()).await?;
-                let (sender, pieces) = mpsc::channel(json.len().div_ceil(ANSWERED_BYTES));
-                for piece in json.chunks(ANSWERED_BYTES) {
-                    sender.try_send(Ok(piece.to_vec())).expect("all pieces fit");
-                }
-                self.pieces = Some(pieces);
+                self.pieces = Some(PieceReceiver::of_bytes(&json, ANSWERED_BYTES));
                 return Ok(answer);
             }
             BackupRequest::Finish { shard, coordinator, lock, is_last, work } => {
@@ -180,15 +177,19 @@ impl Conversation {
         };
         with_replica(shared, shard, stop).await?;
         let (state, index, newest_target) = frozen.await.unwrap_or(Err(NO_REPLICA))?;
-        let (sender, pieces) = mpsc::channel(1);
-        let mut state = state.pieces(ANSWERED_BYTES);
+        let (sender, pieces) = {
+            let node = shared.borrow();
+            let (disk, dir) = node.data().scratch_place();
+            // A copy with cold keys is far larger than the memory that it keeps, so it is never spilled.
+            let spills =
+                if state.is_on_disk() { Spills::default() } else { node.supervisor().memory().spills().clone() };
+            let kept_bytes = 2 * node.supervisor().disks().wanted_bytes();
+            spill::channel(spills, SpillPlace { disk, dir, kept_bytes })
+        };
+        let state = state.pieces(ANSWERED_BYTES);
         // The thread ends after the last piece, or when the channel closes.
         drop(background::spawn("backup", move || {
-            if state.all(|piece| sender.blocking_send(Ok(piece)).is_ok())
-                && let Err(error) = state.check_reads()
-            {
-                drop(sender.blocking_send(Err(error)));
-            }
+            sender.deliver(state, |state| state.check_reads().map_err(|error| error.to_string()));
         }));
         self.pieces = Some(pieces);
         Ok(BackupAnswer::Frozen { index, newest_target }.encoded())

@@ -35,7 +35,7 @@ pub(in crate::protocol::command::table) const BEANSTALK: &[CommandSpec] = &[
         .costs(Cost::Constant),
     row("bs.take", -2, WRITE, TAKES, "Internal: beanstalkd's reserve, where it does not wait.").costs(Cost::Constant),
     row("bs.takejob", 3, WRITE, CHANGES, "Internal: beanstalkd's reserve-job.").costs(Cost::Constant),
-    row("bs.delete", 5, WRITE, DELETES, "Internal: beanstalkd's delete.").costs(Cost::Constant),
+    row("bs.delete", 5, WRITE, DELETES, "Internal: beanstalkd's delete.").frees().costs(Cost::Constant),
     row("bs.release", 6, WRITE, CHANGES, "Internal: beanstalkd's release.").costs(Cost::Constant),
     row("bs.abandon", 5, WRITE, CHANGES, "Internal: beanstalkd's bury.").costs(Cost::Constant),
     row("bs.touch", 4, WRITE, CHANGES, "Internal: beanstalkd's touch.").costs(Cost::Constant),

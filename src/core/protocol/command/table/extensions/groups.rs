@@ -28,7 +28,7 @@ pub(in crate::protocol::command::table) const GROUPS: &[CommandSpec] = &[
         .costs(Cost::Constant),
     row("group.join", -4, &[Write, DenyOom, Blocking], UPDATES, "Joins a group, blocking while it is full.").categories(&[Blocks])
         .costs(Cost::Passes),
-    row("group.leave", 4, &[Write], UPDATES, "Leaves a group.").costs(Cost::Passes),
+    row("group.leave", 4, &[Write], UPDATES, "Leaves a group.").frees().costs(Cost::Passes),
     row("group.members", 2, &[Read], READS, "Lists the members of a group.").costs(Cost::Passes),
     row("group.set", 4, &[Write, DenyOom], UPDATES, "Sets the number of shares that are divided among the members.")
         .costs(Cost::Passes),

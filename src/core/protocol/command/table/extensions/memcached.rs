@@ -34,7 +34,7 @@ pub(in crate::protocol::command::table) const MEMCACHED: &[CommandSpec] = &[
     row("mc.gat", -3, WRITE, TOUCHES_ALL, "Internal: memcached's gat.").split(Merge::Concatenate).returns_values(),
     row("mc.gats", -3, WRITE, TOUCHES_ALL, "Internal: memcached's gats.").split(Merge::Concatenate).returns_values(),
     row("mc.store", -6, GROW, STORES, "Internal: memcached's set, add, replace, append, prepend and cas."),
-    row("mc.delete", 2, WRITE, &[key(1, &[Rm, Delete])], "Internal: memcached's delete.").ignores_values().only_removes(),
+    row("mc.delete", 2, WRITE, &[key(1, &[Rm, Delete])], "Internal: memcached's delete.").frees().ignores_values().only_removes(),
     row("mc.touch", 3, WRITE, STORES, "Internal: memcached's touch."),
     row("mc.incr", 3, GROW, CHANGES, "Internal: memcached's incr."),
     row("mc.decr", 3, GROW, CHANGES, "Internal: memcached's decr."),

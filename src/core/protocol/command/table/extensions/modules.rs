@@ -57,9 +57,9 @@ pub(in crate::protocol::command::table) const JSON: &[CommandSpec] = &[
     json("json.arrindex", -4, &[Read], READS, "Returns the first index of a value in arrays."),
     json("json.arrinsert", -5, ADDS, INSERTS, "Inserts values into arrays."),
     json("json.arrlen", -2, &[Read], READS, "Returns the lengths of arrays."),
-    json("json.arrpop", -2, &[Write], DELETES, "Removes and returns an element of arrays.").returns_values(),
-    json("json.arrtrim", 5, &[Write], DELETES, "Keeps only a range of arrays."),
-    json("json.clear", -2, &[Write], DELETES, "Empties arrays and objects, and sets numbers to zero."),
+    json("json.arrpop", -2, &[Write], DELETES, "Removes and returns an element of arrays.").frees().returns_values(),
+    json("json.arrtrim", 5, &[Write], DELETES, "Keeps only a range of arrays.").frees(),
+    json("json.clear", -2, &[Write], DELETES, "Empties arrays and objects, and sets numbers to zero.").frees(),
     command("json.debug", -2).level(MODULE_TYPES_FROM).does(Work::Little).costs(Cost::Documents)
         .docs(CommandGroup::Json, "8.0.0", "Depends on subcommand.", "Inspects a document.")
         .subcommands(&[
@@ -67,8 +67,8 @@ pub(in crate::protocol::command::table) const JSON: &[CommandSpec] = &[
                 .docs(CommandGroup::Json, "8.0.0", "O(1)", "Lists the subcommands."),
             json("json.debug|memory", -3, &[Read], &[key(2, &[Ro, Access])], "Returns the sizes of values."),
         ]),
-    json("json.del", -2, &[Write], DELETES, "Removes values."),
-    json("json.forget", -2, &[Write], DELETES, "Removes values."),
+    json("json.del", -2, &[Write], DELETES, "Removes values.").frees(),
+    json("json.forget", -2, &[Write], DELETES, "Removes values.").frees(),
     json("json.get", -2, &[Read], READS, "Returns values as JSON text."),
     json("json.merge", 4, ADDS, UPDATES, "Applies a merge patch to values."),
     json("json.mget", -3, &[Read], &[key(1, &[Ro, Access]).through(-2, 1)], "Returns the values at a path in several documents.")

@@ -22,8 +22,8 @@ const fn row(
 
 #[rustfmt::skip]
 pub(in crate::protocol::command::table) const TASKS: &[CommandSpec] = &[
-    row("task.ack", -4, &[Write, Fast], DELETES, "Acknowledges completed tasks.").does(Work::Tasks),
-    row("task.del", -3, &[Write, Fast], DELETES, "Deletes tasks in any state.").does(Work::Tasks),
+    row("task.ack", -4, &[Write, Fast], DELETES, "Acknowledges completed tasks.").frees().does(Work::Tasks),
+    row("task.del", -3, &[Write, Fast], DELETES, "Deletes tasks in any state.").frees().does(Work::Tasks),
     row("task.fail", -4, &[Write, Fast], UPDATES, "Reports a failed attempt: the task is retried after a backoff.")
         .does(Work::Tasks),
     row("task.get", -3, &[Read, Fast], READS, "Returns the data of tasks."),

@@ -1,0 +1,274 @@
+//! The node's one admission check (docs/internals/memory.md). Whatever is about to take much memory first gets a [`Permit`] for it, and
+//! keeps that until the memory is free again.
+//!
+//! Invariants:
+//! - Permits total at most the memory that is free below the mark for *short*, or one unit if that is more. The exception is one permit
+//!   of any size in each [`Lane`], which is granted while the lane is nearly empty (M18).
+//! - The oldest refused claim is granted next, as long as it is repeated. So no legal request starves (M19).
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::net::gauge::Gauge;
+use crate::net::{Moment, lock};
+use crate::planted::{self, Bug};
+use crate::protocol::reports::memory::MemoryPlan;
+
+/// A lane that holds at most 1/N of a unit is nearly empty. Small claims pass within that, so one stuck request does not stop them.
+const NEARLY_EMPTY_ONE_IN: u64 = 4;
+/// A claim loses its place unless it is repeated within this time, plus the time to send its bytes again.
+const CLAIM_TIME: Duration = Duration::from_millis(300);
+const RESENT_BYTES_PER_MS: u64 = 64 << 10;
+/// Further claimants get a place when they ask again.
+const CLAIMANTS_MAX: usize = 256;
+
+/// Each lane has its own queue, because a request keeps its permit while it waits for that of its fetch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lane {
+    Requests,
+    Fetches,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Claim {
+    pub lane: Lane,
+    /// Identifies a client or a replica. Its claims never wait for each other, because it may have to repeat an earlier one first.
+    pub owner: u64,
+    pub bytes: u64,
+}
+
+/// Clones share the same state.
+#[derive(Clone, Debug, Default)]
+pub struct Permits(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    gauge: Gauge,
+    /// Both are zero without a plan.
+    tight_bytes: AtomicU64,
+    unit_bytes: AtomicU64,
+    lanes: [LaneState; 2],
+    refusals: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct LaneState {
+    held_bytes: AtomicU64,
+    /// Whether `claimants` has any, for reading without the lock.
+    is_contended: AtomicBool,
+    /// The oldest first.
+    claimants: Mutex<VecDeque<Claimant>>,
+}
+
+#[derive(Debug)]
+struct Claimant {
+    owner: u64,
+    bytes: u64,
+    expires: Moment,
+}
+
+/// Counts memory as taken until it is dropped. The default counts nothing.
+#[derive(Default)]
+pub struct Permit(std::cell::Cell<Option<Held>>);
+
+struct Held {
+    shared: Arc<Shared>,
+    lane: Lane,
+    bytes: u64,
+}
+
+impl Permit {
+    /// Moves the permit to whatever keeps its request.
+    #[inline]
+    #[must_use]
+    pub fn transfer(&self) -> Self {
+        Self(self.0.take().into())
+    }
+}
+
+impl std::fmt::Debug for Permit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Permit")
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        let before = self.shared.lanes[self.lane as usize].held_bytes.fetch_sub(self.bytes, Relaxed);
+        debug_assert!(before >= self.bytes, "only granted bytes are returned");
+    }
+}
+
+impl Permits {
+    pub fn follow(&self, plan: Option<MemoryPlan>) {
+        self.0.tight_bytes.store(plan.map_or(0, MemoryPlan::tight_bytes), Relaxed);
+        self.0.unit_bytes.store(plan.map_or(0, MemoryPlan::unit_bytes), Relaxed);
+    }
+
+    pub fn gauge(&self) -> &Gauge {
+        &self.0.gauge
+    }
+
+    /// Whether the node is short right now. Its offer says so only from the next tick.
+    pub fn is_short(&self) -> bool {
+        self.0.unit_bytes.load(Relaxed) > 0 && self.0.gauge.used_bytes() > self.0.tight_bytes.load(Relaxed)
+    }
+
+    pub fn held_bytes(&self) -> u64 {
+        self.0.lanes.iter().map(|lane| lane.held_bytes.load(Relaxed)).sum()
+    }
+
+    /// How many claims have been refused since startup.
+    pub fn refusals(&self) -> u64 {
+        self.0.refusals.load(Relaxed)
+    }
+
+    /// Whether any claim is waiting in this lane.
+    pub fn is_contended(&self, lane: Lane, now: Moment) -> bool {
+        let lane = &self.0.lanes[lane as usize];
+        lane.is_contended.load(Relaxed) && lock(&lane.claimants).iter().any(|claimant| claimant.expires > now)
+    }
+
+    /// Grants a claim, or gives it a place in the queue, which it keeps as long as it is repeated.
+    pub fn claim(&self, claim: Claim, now: Moment) -> Option<Permit> {
+        self.take_if_free(claim.lane, claim.bytes).or_else(|| self.claim_in_turn(claim, now))
+    }
+
+    /// Grants a permit only if it fits and no claim is waiting.
+    pub fn take_if_free(&self, lane: Lane, bytes: u64) -> Option<Permit> {
+        if self.0.unit_bytes.load(Relaxed) == 0 || planted::is(Bug::PermitsIgnored) {
+            return Some(Permit::default());
+        }
+        if self.0.lanes[lane as usize].is_contended.load(Relaxed) {
+            return None;
+        }
+        let room_bytes = self.room_bytes(lane);
+        self.take_if(lane, bytes, |held_bytes| held_bytes + bytes <= room_bytes)
+    }
+
+    /// Grants a permit whatever is free, to what cannot wait.
+    pub fn force(&self, lane: Lane, bytes: u64) -> Permit {
+        self.take_if(lane, bytes, |_| true).expect("nothing refuses it")
+    }
+
+    #[cold]
+    fn claim_in_turn(&self, Claim { lane, owner, bytes }: Claim, now: Moment) -> Option<Permit> {
+        let state = &self.0.lanes[lane as usize];
+        let mut claimants = lock(&state.claimants);
+        claimants.retain(|claimant| claimant.expires > now);
+        let reserved_bytes = claimants.front().filter(|oldest| oldest.owner != owner).map(|oldest| oldest.bytes);
+        let room_bytes = self.room_bytes(lane);
+        let nearly_empty_bytes = self.0.unit_bytes.load(Relaxed) / NEARLY_EMPTY_ONE_IN;
+        let permit = self.take_if(lane, bytes, |held_bytes| match reserved_bytes {
+            None => held_bytes + bytes <= room_bytes || held_bytes <= nearly_empty_bytes,
+            Some(reserved_bytes) => {
+                held_bytes + bytes + reserved_bytes <= room_bytes || held_bytes + bytes <= nearly_empty_bytes
+            }
+        });
+        let place = claimants.iter().position(|claimant| claimant.owner == owner);
+        let expires = now + CLAIM_TIME + Duration::from_millis(bytes / RESENT_BYTES_PER_MS);
+        match (&permit, place) {
+            // A smaller request may only be an earlier one of the same pipeline.
+            (Some(_), Some(place)) if bytes >= claimants[place].bytes => drop(claimants.remove(place)),
+            (None, Some(place)) => claimants[place] = Claimant { owner, bytes, expires },
+            (None, None) if claimants.len() < CLAIMANTS_MAX => claimants.push_back(Claimant { owner, bytes, expires }),
+            _ => {}
+        }
+        state.is_contended.store(!claimants.is_empty(), Relaxed);
+        self.0.refusals.fetch_add(u64::from(permit.is_none()), Relaxed);
+        permit
+    }
+
+    /// What the permits of a lane may total. The floor lets a short node serve reads and removals.
+    fn room_bytes(&self, lane: Lane) -> u64 {
+        let other = if lane == Lane::Requests { Lane::Fetches } else { Lane::Requests };
+        let taken_bytes = self.0.gauge.used_bytes() + self.0.lanes[other as usize].held_bytes.load(Relaxed);
+        self.0.tight_bytes.load(Relaxed).saturating_sub(taken_bytes).max(self.0.unit_bytes.load(Relaxed))
+    }
+
+    fn take_if(&self, lane: Lane, bytes: u64, allows: impl Fn(u64) -> bool) -> Option<Permit> {
+        let held_bytes = &self.0.lanes[lane as usize].held_bytes;
+        held_bytes.fetch_update(Relaxed, Relaxed, |held| allows(held).then_some(held + bytes)).ok()?;
+        Some(Permit(Some(Held { shared: Arc::clone(&self.0), lane, bytes }).into()))
+    }
+}
+
+#[cfg(test)]
+pub(in crate::node) mod tests {
+    use super::*;
+    use crate::net::gauge::Anchor;
+    use crate::protocol::reports::memory::{CgroupShare, OwnLimits};
+    use crate::random::Random;
+
+    const MIB: u64 = 1 << 20;
+
+    /// The permits of a container of 256 MiB, whose unit is 10.4 MiB, with so much free below the mark for short.
+    pub(in crate::node) fn with_free_mib(free_mib: u64) -> Permits {
+        let plan = OwnLimits::new(0, Some(CgroupShare::new(256 * MIB, 1))).plan(0).unwrap();
+        let permits = Permits::default();
+        permits.follow(Some(plan));
+        permits.gauge().record(plan.tight_bytes() - free_mib * MIB, Anchor::default());
+        permits
+    }
+
+    fn claim(permits: &Permits, owner: u64, mib: u64, ms: u64) -> Option<Permit> {
+        let now = Moment::at(Duration::from_millis(ms));
+        permits.claim(Claim { lane: Lane::Requests, owner, bytes: mib * MIB }, now)
+    }
+
+    #[test]
+    fn m18_permits_share_the_free_memory_and_only_one_exceeds_it() {
+        let permits = with_free_mib(40);
+        let held = [1, 2].map(|owner| claim(&permits, owner, 20, 0).unwrap());
+        assert!(claim(&permits, 3, 60, 0).is_none());
+        drop(held);
+        let _oversized = claim(&permits, 3, 60, 0).unwrap();
+        assert!(claim(&permits, 4, 1, 0).is_none());
+        assert_eq!((permits.held_bytes(), permits.refusals()), (60 * MIB, 2));
+    }
+
+    #[test]
+    fn m19_a_refused_claim_keeps_its_place_only_while_it_is_repeated() {
+        let permits = with_free_mib(40);
+        let first = claim(&permits, 1, 20, 0).unwrap();
+        assert!(claim(&permits, 2, 30, 0).is_none());
+        assert!(claim(&permits, 3, 5, 1).is_none(), "it would take what the older one waits for");
+        assert!(claim(&permits, 3, 5, 2000).is_some());
+        drop(first);
+        assert!(claim(&permits, 2, 30, 2000).is_some());
+        assert!(!permits.is_contended(Lane::Requests, Moment::default()));
+    }
+
+    #[test]
+    fn m19_no_claim_starves_whatever_the_sizes() {
+        const OWNERS: u64 = 20;
+        for seed in 0..50 {
+            let mut random = Random::new(seed);
+            let permits = with_free_mib(random.next() % 60);
+            let sizes = Vec::from_iter((0..OWNERS).map(|_| 1 << (random.next() % 7)));
+            let mut granted_at = [0; OWNERS as usize];
+            for round in 1..200 {
+                // Everyone asks in each round, and keeps a permit until its end.
+                let mut held = Vec::new();
+                for owner in 0..OWNERS {
+                    if let Some(permit) = claim(&permits, owner, sizes[owner as usize], round) {
+                        granted_at[owner as usize] = round;
+                        held.push(permit);
+                    }
+                }
+                assert!(granted_at.iter().all(|at| round - at <= OWNERS), "seed {seed}: {granted_at:?}");
+                assert!(permits.held_bytes() <= (64 + 3) * MIB, "seed {seed}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_node_without_a_plan_refuses_nothing() {
+        let permits = Permits::default();
+        let held = [1, 2].map(|owner| claim(&permits, owner, 1 << 20, 0));
+        assert!(held.iter().all(Option::is_some));
+    }
+}
