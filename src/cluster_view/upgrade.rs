@@ -76,11 +76,11 @@ mod tests {
     fn an_upgrade_that_would_evict_keys_asks_for_a_limit() {
         let hindrances_of = |used_mib: u64, limit_mib: u64| {
             let report = serde_json::json!({
-                "node": "n1", "revision": 1, "version": 1, "replicas": [], "release": Release::own(),
+                "node": "n1", "revision": 1, "version": 1, "replicas": [],
                 "memory_bytes": used_mib << 20, "memory_limit_bytes": limit_mib << 20,
                 "own_limits": { "set_bytes": 0, "machine": { "bytes": 1600 << 20, "cache_limit": "pending" } },
             });
-            let report: NodeReport = serde_json::from_value(report).unwrap();
+            let report = NodeReport { release: Release::own(), ..serde_json::from_value(report).unwrap() };
             hindrances(MACHINE_LIMITS_FROM, [(&report.node, Ok(&report))].into_iter())
         };
         assert!(hindrances_of(1024, 0).is_empty());

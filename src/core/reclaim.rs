@@ -1,4 +1,4 @@
-//! The one way in which a process gives back memory that it keeps only for convenience (docs/internals/memory.md).
+//! The one way in which a process gives back memory that it keeps only for convenience (docs/internals/containers.md).
 
 /// A cache or buffer whose loss costs time, but changes no result.
 pub trait Reclaim {

@@ -1,4 +1,4 @@
-//! The memory that a process uses right now (docs/internals/memory.md): the last reading of its resident memory, plus what it has
+//! The memory that a process uses right now (docs/internals/containers.md): the last reading of its resident memory, plus what it has
 //! allocated since. A reading takes a system call, so it is always a little old. The allocator's count is never late.
 
 use std::sync::atomic::Ordering::Relaxed;

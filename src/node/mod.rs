@@ -19,7 +19,7 @@
 //! | a replica | `replica` |
 //! | between these and the shell | `options` (settings), `actions` (work for other threads) |
 //! | a replica's mechanisms | `forks` (slow commands) and `tier` (data on disk), then `txn` (two-phase commit), `reads` (ReadIndex), `migration`, `members`, `spool`, `audit` |
-//! | what they share | `machine`, `parking` (requests that wait), then `answers`, then `limits` (memory, CPU, disk) and `pubsub` |
+//! | what they share | `machine`, `parking` (requests that wait), then `answers`, then `pubsub`, then `limits` (memory, CPU, disk) |
 //!
 //! An engine owns its replicas, so a request takes no lock. Tasks pass each other batches.
 

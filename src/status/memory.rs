@@ -16,7 +16,7 @@ use crate::topology::config::MemoryConfig;
 
 const SHORT: &str =
     "the container is nearly full, so writes that add data fail: delete keys, or give the node more memory";
-const CRITICAL: &str = "the container is nearly full, and memory is critical, so only reads and removals work: \
+const CRITICAL: &str = "the container is nearly full, and memory is critical, so only requests that add nothing work: \
                         delete keys, or give the node more memory";
 
 /// `memory` of `pontoon status --json`.

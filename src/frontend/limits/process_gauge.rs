@@ -1,4 +1,4 @@
-//! Whether a proxy is short of memory (docs/internals/memory.md). It judges by all that the process uses, and so also covers what no
+//! Whether a proxy is short of memory (docs/internals/containers.md). It judges by all that the process uses, and so also covers what no
 //! other limit counts, such as the buffers of TLS sessions.
 
 use std::sync::Mutex;

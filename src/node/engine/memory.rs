@@ -35,7 +35,13 @@ impl Engine {
     /// Whether the node's container is too small for its data and for snapshots that replace it.
     pub fn lacks_room_for_snapshots(&self) -> bool {
         let used_bytes = self.shared.memory.used_bytes();
-        self.shared.memory.plan().is_some_and(|plan| used_bytes > plan.unused_bytes(used_bytes))
+        let Some(plan) = self.shared.memory.plan() else { return false };
+        if !plan.is_of_machine() {
+            return used_bytes > plan.unused_bytes(used_bytes);
+        }
+        // A machine has no share for data, so only what is really free counts.
+        let largest_bytes = self.replicas.values().map(|replica| replica.machine().bytes()).max().unwrap_or(0);
+        self.shared.memory.permits().gauge().used_bytes() + 2 * largest_bytes > plan.tight_bytes()
     }
 
     /// Frees the state that an arriving snapshot at `index` will replace, if the replica can do without it.

@@ -1,4 +1,4 @@
-//! The node's one admission check (docs/internals/memory.md). Whatever is about to take much memory first gets a [`Permit`] for it, and
+//! The node's one admission check (docs/internals/containers.md). Whatever is about to take much memory first gets a [`Permit`] for it, and
 //! keeps that until the memory is free again.
 //!
 //! Invariants:

@@ -1,4 +1,4 @@
-//! Decides how much each [`Reclaim`](crate::reclaim::Reclaim) of a node may keep (docs/internals/memory.md).
+//! Decides how much each [`Reclaim`](crate::reclaim::Reclaim) of a node may keep (docs/internals/containers.md).
 //!
 //! They belong to different threads, so nothing compares them. One size applies to all, and it falls while memory is scarce. That shrinks
 //! the largest first, and stops as soon as enough is free.

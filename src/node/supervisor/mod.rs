@@ -437,7 +437,8 @@ impl Supervisor {
 
     fn tick_offers(&mut self, now: Moment) {
         let reclaiming = self.offers.reclaiming();
-        if self.offers.judge(&self.resources.memory, self.memory_used_bytes(), self.replica_count(), now) {
+        if self.offers.judge(&self.resources.memory, self.memory_used_bytes(), self.replica_count(), self.level(), now)
+        {
             self.engines.traffic().follow(self.offers.own(), self.options.threads);
             self.engines.hub().follow(self.offers.own().work);
             for (_, link) in self.peers.links() {

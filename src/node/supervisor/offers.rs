@@ -15,8 +15,8 @@ use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::internal::offer::{Offer, Pressure};
 use crate::protocol::reports::memory::{MemoryPlan, WorkingMemory};
 use crate::protocol::work_limit::WorkLimit;
-use crate::topology::NodeName;
-use crate::topology::gates::OFFERS_FROM;
+use crate::topology::gates::{KEPT_REPLIES_FROM, OFFERS_FROM};
+use crate::topology::{Level, NodeName};
 
 /// Writes wait this long for a shortage to end, and then fail. It is below their shortest deadline, so that the error names the cause.
 const FULL_AFTER: Duration = Duration::from_millis(1500);
@@ -76,7 +76,14 @@ impl Offers {
     }
 
     /// Updates the offer of a node with so much data in memory. Returns whether its peers must be told.
-    pub(super) fn judge(&mut self, memory: &Memory, data_bytes: u64, replicas: usize, now: Moment) -> bool {
+    pub(super) fn judge(
+        &mut self,
+        memory: &Memory,
+        data_bytes: u64,
+        replicas: usize,
+        level: Level,
+        now: Moment,
+    ) -> bool {
         self.forget_silent_shortages(now);
         let reply_share =
             |bytes: u64| (bytes / replicas.max(1) as u64).clamp(REPLY_BYTES_MIN, Ceiling::OFFERED_REPLY_BYTES_MAX);
@@ -88,17 +95,22 @@ impl Offers {
         if memory.spills().running() > 0 {
             self.short_since = None;
         }
-        let offer = match (plan, memory.resident_limit_bytes()) {
-            (None, 0) => Offer::UNLIMITED,
-            (None, limit) => Offer { reply_bytes: reply_share(MemoryPlan::unit_for_limit(limit)), ..Offer::UNLIMITED },
-            (Some(plan), _) => {
+        let unplanned_reply_bytes = match memory.resident_limit_bytes() {
+            0 => u64::MAX,
+            limit => reply_share(MemoryPlan::unit_for_limit(limit)),
+        };
+        let offer = match plan {
+            None => Offer { reply_bytes: unplanned_reply_bytes, ..Offer::UNLIMITED },
+            Some(plan) => {
                 let unit = plan.unit_bytes();
                 let work = steadied(self.own.work.0, plan.work_limit(data_bytes, resident_bytes).0, unit / 2);
                 let traffic =
                     steadied(self.own.in_flight_bytes, plan.traffic_bytes(resident_bytes), unit / 4).max(unit);
+                // A leader could not yet keep all the replies that a plain machine has kept without a plan.
+                let keeps_old_limit = plan.is_of_machine() && level < KEPT_REPLIES_FROM;
                 Offer {
                     work: WorkLimit(work.max(plan.reserved_work_bytes())),
-                    reply_bytes: reply_share(traffic),
+                    reply_bytes: if keeps_old_limit { unplanned_reply_bytes } else { reply_share(traffic) },
                     in_flight_bytes: traffic,
                     pressure: self.pressure(resident_bytes > plan.tight_bytes(), now),
                     is_critical: resident_bytes > plan.critical_bytes(),

@@ -1,4 +1,4 @@
-//! The [permits](crate::node::limits::permits) of a replica's large fetches (docs/internals/memory.md).
+//! The [permits](crate::node::limits::permits) of a replica's large fetches (docs/internals/containers.md).
 //!
 //! A large value cannot be dropped again until it has been used, and stored if that has changed it. Its permit lasts that long, so that
 //! the replicas of a node cannot each load one at the same time, whether for a client, for apply or during a replay.

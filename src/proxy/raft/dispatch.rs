@@ -158,7 +158,7 @@ impl Frontend<RaftShards> {
         self.requests[key].deadline.outlasts_refusal(self.env.now())
     }
 
-    /// Handles a node that stopped responding. A slow read may be the cause, so a read that has stalled two nodes is not sent to a third.
+    /// Handles a node that stopped responding. A slow read may be the cause, so a read that has met two silences is not sent again.
     pub(super) fn give_up_deadly_reads(&mut self, node: NodeIndex) {
         let sent = self.backend.links[node].outbox.sent_position();
         let suspects = self.requests.select(|f| {

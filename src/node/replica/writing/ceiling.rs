@@ -8,7 +8,7 @@
 
 use super::Admission;
 use super::raised_grant::RaisedGrant;
-use super::reply_wait::{ReplyWait, UnacknowledgedReplies};
+use super::reply_wait::ReplyWait;
 use crate::keyspace::{Ceiling, Entry};
 use crate::node::limits::memory::{Headroom, Memory};
 use crate::node::replica::Context;
@@ -82,9 +82,9 @@ fn renew(admission: &Admission, bytes: u64, cx: &mut Context<'_, '_>) {
         }
         None => (Ceiling::NONE, u64::MAX),
     };
-    let Offer { work, reply_bytes, .. } = offer_to_log(admission, cx);
-    let reply_bytes = reply_bytes.saturating_add(cx.proposals.ceiling().reply_wait.excused_bytes());
-    let ceiling = Ceiling { work, reply_bytes, ..ceiling };
+    let offer = offer_to_log(admission, cx);
+    let reply_bytes = cx.proposals.ceiling().reply_wait.reply_bytes(keyspace, offer, cx.log.entry_level());
+    let ceiling = Ceiling { work: offer.work, reply_bytes, ..ceiling };
     // The unapplied part of the log may have a limit that an earlier leader has raised.
     if ceiling != current || own.is_none() && (ceiling.has_grant() || ceiling.has_offer()) {
         cx.proposals.pack(&Entry::Ceiling { time: cx.clock(), ceiling }, cx.log.entry_level(), |_| None);
@@ -130,13 +130,9 @@ pub fn review(admission: &Admission, cx: &mut Context<'_, '_>) {
     let offer = offer_to_log(admission, cx);
     let level = cx.log.entry_level();
     let wait = &mut cx.proposals.ceiling().reply_wait;
-    let excused_bytes = wait.excused_bytes();
-    let replies = UnacknowledgedReplies {
-        bytes: keyspace.reply_cache_usage().transient_bytes,
-        oldest_excess: keyspace.oldest_excess_reply(),
-    };
-    let must_drop = wait.review(replies, offer, level, cx.turn.now);
-    let has_changed = keyspace.ceiling().work != offer.work || wait.excused_bytes() != excused_bytes;
+    let had_excused = wait.excuses_any();
+    let must_drop = wait.review(keyspace, offer, level, cx.turn.now);
+    let has_changed = keyspace.ceiling().work != offer.work || had_excused || wait.excuses_any();
     if has_changed || keyspace.is_memory_full() || admission.memory().is_full() || offer.stays_critical() {
         renew(admission, 0, cx);
         cx.proposals.ceiling().end_batch();

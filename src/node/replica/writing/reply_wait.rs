@@ -1,4 +1,4 @@
-//! What a leader does about cached replies that hold up its writes, because no proxy acknowledges them (docs/internals/memory.md).
+//! What a leader does about cached replies that hold up its writes, because no proxy acknowledges them (docs/internals/containers.md).
 //!
 //! Such a reply may be the only copy of a popped job. So the leader *excuses* it: it raises the ceiling's limit on replies by its size.
 //! That is replicated like any ceiling, and needs no state for each reply.
@@ -7,53 +7,65 @@
 
 use std::time::Duration;
 
-use crate::keyspace::Ceiling;
+use crate::keyspace::{Ceiling, Keyspace};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
-use crate::protocol::internal::offer::Offer;
+use crate::protocol::internal::offer::{Offer, Pressure};
 use crate::topology::gates::KEPT_REPLIES_FROM;
 use crate::topology::{Level, WriteId};
 
 /// A proxy that acknowledges nothing for this long may be dead.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// The long replies in a shard's reply cache.
-#[derive(Clone, Copy, Debug)]
-pub struct UnacknowledgedReplies {
-    pub bytes: u64,
-    /// The oldest, if they exceed the ceiling.
-    pub oldest_excess: Option<WriteId>,
-}
-
 #[derive(Debug, Default)]
 pub struct ReplyWait {
     /// While there are too many replies: the oldest, and since when it has been so.
     oldest: Option<(WriteId, Moment)>,
-    excused_bytes: u64,
+    /// `None` until this leader has taken over what the last one excused.
+    excused_bytes: Option<u64>,
 }
 
 impl ReplyWait {
-    /// By how much the ceiling exceeds the members' offer.
-    pub const fn excused_bytes(&self) -> u64 {
-        self.excused_bytes
+    /// The limit on replies that the ceiling should have.
+    pub fn reply_bytes(&mut self, keyspace: &Keyspace, offer: Offer, level: Level) -> u64 {
+        let bytes = offer.reply_bytes.saturating_add(*self.excused(keyspace, offer));
+        // An older release would evict replies that a higher ceiling makes this one keep.
+        let is_capped = level < KEPT_REPLIES_FROM && bytes != u64::MAX;
+        if is_capped { bytes.min(Ceiling::OFFERED_REPLY_BYTES_MAX) } else { bytes }
+    }
+
+    /// Whether the ceiling exceeds the members' offer.
+    pub fn excuses_any(&self) -> bool {
+        self.excused_bytes.is_some_and(|bytes| bytes > 0)
+    }
+
+    fn excused(&mut self, keyspace: &Keyspace, offer: Offer) -> &mut u64 {
+        self.excused_bytes.get_or_insert_with(|| {
+            let logged = keyspace.ceiling();
+            let raised_bytes =
+                if logged.limits_replies() { logged.reply_bytes.saturating_sub(offer.reply_bytes) } else { 0 };
+            raised_bytes.min(keyspace.reply_cache_usage().transient_bytes)
+        })
     }
 
     /// Follows the replies. Returns whether it is time to drop some.
-    pub fn review(&mut self, replies: UnacknowledgedReplies, offer: Offer, level: Level, now: Moment) -> bool {
+    pub fn review(&mut self, keyspace: &Keyspace, offer: Offer, level: Level, now: Moment) -> bool {
+        // A member of an older release does not say when it is critical.
+        let may_be_critical = offer.is_critical || level < KEPT_REPLIES_FROM && offer.pressure > Pressure::None;
         // Without a plan, a node never becomes critical, so nothing else would bound the replies.
-        let may_excuse = offer.work.is_set() && !offer.is_critical && !planted::is(Bug::RepliesNeverExcused);
-        let are_needed = replies.bytes > offer.reply_bytes / 2;
-        self.excused_bytes = if may_excuse && are_needed { self.excused_bytes.min(replies.bytes) } else { 0 };
-        if self.oldest.map(|(id, _)| id) != replies.oldest_excess {
-            self.oldest = replies.oldest_excess.map(|id| (id, now));
+        let may_excuse = offer.work.is_set() && !may_be_critical && !planted::is(Bug::RepliesNeverExcused);
+        let bytes = keyspace.reply_cache_usage().transient_bytes;
+        let excused_bytes = self.excused(keyspace, offer);
+        *excused_bytes = if may_excuse && bytes > offer.reply_bytes / 2 { bytes.min(*excused_bytes) } else { 0 };
+        let oldest = keyspace.oldest_excess_reply();
+        if self.oldest.map(|(id, _)| id) != oldest {
+            self.oldest = oldest.map(|id| (id, now));
         }
         if self.oldest.take_if(|(_, since)| now.since(*since) >= WAIT_MAX).is_none() {
             return false;
         }
-        let is_expressible = level >= KEPT_REPLIES_FROM
-            || offer.reply_bytes.saturating_add(replies.bytes) <= Ceiling::OFFERED_REPLY_BYTES_MAX;
-        if may_excuse && is_expressible {
-            self.excused_bytes = replies.bytes;
+        if may_excuse && (level >= KEPT_REPLIES_FROM || bytes <= Ceiling::OFFERED_REPLY_BYTES_MAX) {
+            self.excused_bytes = Some(bytes);
             return false;
         }
         true

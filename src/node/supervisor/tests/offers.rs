@@ -139,6 +139,18 @@ fn m21_the_replies_of_a_dead_proxy_pause_writes_for_two_seconds_and_stay_unless_
 }
 
 #[test]
+fn below_level_7_a_short_member_is_enough_to_drop_replies() {
+    let mut trio = Cluster::with_contained_follower(crate::topology::gates::OFFERS_FROM);
+    trio.outcome(0, &["SETRANGE", "k", "199999", "x"]).unwrap();
+    (1..100).find(|sequence| trio.write_as(*sequence, &["GETEX", "k"]).is_err()).unwrap();
+    trio.ticks(3 * TICKS_PER_SECOND);
+    assert!(trio.write_as(1, &["GETEX", "k"]).unwrap().starts_with("$200000"));
+    trio.follower_takes(220);
+    trio.ticks(3 * TICKS_PER_SECOND);
+    assert!(trio.write_as(1, &["GETEX", "k"]).unwrap().contains(errors::REPLY_DROPPED));
+}
+
+#[test]
 fn a_pipeline_beyond_the_limit_on_writes_in_flight_has_its_first_writes_answered() {
     let mut trio = Cluster::with_contained_follower(Level::NEWEST);
     for follower in &mut trio.nodes[1..] {

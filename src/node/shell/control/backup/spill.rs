@@ -1,4 +1,4 @@
-//! Passes the pieces of a frozen copy to a backup that may read them slowly (docs/internals/memory.md).
+//! Passes the pieces of a frozen copy to a backup that may read them slowly (docs/internals/containers.md).
 //!
 //! The copy keeps every value alive that is replaced meanwhile. Dropping it would restart the backup, perhaps forever. So a node that
 //! needs the memory writes the rest of the pieces to a temporary file, frees the copy, and serves the backup from that file.
