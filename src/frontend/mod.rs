@@ -266,7 +266,7 @@ impl<B: Backend> Frontend<B> {
     }
 
     pub fn tick_rate(&self) -> TickRate {
-        if self.clients.has_postponed() || self.unblocks.holds_execs() || self.memory.part_bytes().is_some() {
+        if self.clients.has_postponed() || self.unblocks.holds_execs() || self.memory.has_waiters() {
             return TickRate::Fast;
         }
         match B::tick_rate(self) {

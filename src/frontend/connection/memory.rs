@@ -6,7 +6,6 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use super::client::Client;
-use super::outbox::COPY_BYTES_MAX;
 use crate::frontend::limits::memory::Mark;
 use crate::frontend::protocols::codec::Codec;
 use crate::frontend::routing::request::{Answer, Request, RequestKey};
@@ -33,14 +32,6 @@ pub(super) enum MemoryTurn {
     Granted,
     /// It is not read.
     Waiting,
-}
-
-/// When a reply can be kept.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplyRoom {
-    Now,
-    Later,
-    Never,
 }
 
 impl<B: Backend> Client<B> {
@@ -97,17 +88,14 @@ impl<B: Backend> Frontend<B> {
         let was_tight = self.memory.part_bytes().is_some();
         self.publish_listener_bytes();
         let mut holders = Vec::new();
-        let mut is_assembling = false;
         if self.memory.is_limited() || was_tight {
             for (id, client) in self.clients.iter().filter(|(id, _)| *id != NOBODY) {
                 let bytes = self.bytes_held_by(id);
-                is_assembling |= client.oldest().is_some_and(|key| self.reservation_of(key).is_some());
                 if bytes > 0 || client.memory_turn != MemoryTurn::Ordinary {
                     holders.push((id, bytes));
                 }
             }
         }
-        self.memory.set_assembling(is_assembling);
         let cursor_bytes = self.env.server_state.cursors.bytes() / self.env.settings.workers.max(1);
         self.memory.publish(
             cursor_bytes + holders.iter().map(|(_, bytes)| bytes).sum::<usize>(),
@@ -126,13 +114,14 @@ impl<B: Backend> Frontend<B> {
         });
         holders.sort_unstable_by_key(|(_, bytes)| Reverse(*bytes));
         self.shed_holders(&mut holders);
+        self.review_reply_queue();
         self.grant_turns(&holders);
     }
 
     fn bytes_held_by(&self, id: ClientId) -> usize {
         let client = &self.clients[id];
         let requests = std::iter::successors(client.oldest(), |key| self.requests[*key].next.some());
-        let request_bytes: usize = requests.chain(self.added_by_run(id)).map(|key| self.request_bytes(key)).sum();
+        let request_bytes: usize = requests.chain(self.added_by_run(id)).map(|key| self.received_bytes(key)).sum();
         client.buffered_bytes(self.env.now) + request_bytes
     }
 
@@ -158,11 +147,7 @@ impl<B: Backend> Frontend<B> {
         self.memory.set_listener_bytes(self.backend.listener_bytes());
     }
 
-    /// The size of a request or of its reply, with its parts and what is reserved for the missing ones.
-    fn request_bytes(&self, key: RequestKey) -> usize {
-        self.received_bytes(key) + self.reserved_bytes(key)
-    }
-
+    /// The size of a request or of its reply, with its parts.
     pub(super) fn received_bytes(&self, key: RequestKey) -> usize {
         let request = &self.requests[key];
         let parts = if let Answer::Scatter(scatter) = &request.answer { &scatter.parts[..] } else { &[] };
@@ -279,46 +264,5 @@ impl<B: Backend> Frontend<B> {
             *codec = Codec::default();
         }
         skipped
-    }
-
-    /// Whether a request's reply would be sent at once.
-    pub fn is_sent_next(&self, key: RequestKey) -> bool {
-        let client = &self.clients[self.requests[key].client];
-        client.is_next(key) && client.output.is_empty()
-    }
-
-    /// Whether a later round of an earlier search may be queued behind it. Asking for it again would hold that up for ever.
-    pub(super) fn precedes_search(&self, key: RequestKey) -> bool {
-        let client = &self.clients[self.requests[key].client];
-        !client.is_next(key) && client.output.is_empty() && client.is_searching(&self.requests)
-    }
-
-    /// Whether a reply that has arrived may be kept. The reserve is for those that can be sent at once, and for those of writes, which
-    /// hold up their shards until they are received.
-    pub fn room_for_reply(&self, key: RequestKey, bytes: usize) -> ReplyRoom {
-        if self.memory.fits(bytes, Mark::Tight) {
-            return ReplyRoom::Now;
-        }
-        let request = &self.requests[key];
-        let client = &self.clients[request.client];
-        let (whole, other_bytes) = match request.answer {
-            Answer::Part(whole) => (whole, self.received_bytes(whole)),
-            _ => (key, 0),
-        };
-        let is_next = self.is_sent_next(whole);
-        let precedes_search = self.precedes_search(whole);
-        let mark = if is_next || request.write || precedes_search { Mark::Reserve } else { Mark::Full };
-        if bytes + other_bytes > self.memory.bytes_at(Mark::Message) {
-            ReplyRoom::Never
-        } else if self.memory.fits(other_bytes, mark)
-            || is_next && bytes <= COPY_BYTES_MAX
-            || client.blocked == Some(key)
-        {
-            ReplyRoom::Now
-        } else if precedes_search {
-            ReplyRoom::Never
-        } else {
-            ReplyRoom::Later
-        }
     }
 }

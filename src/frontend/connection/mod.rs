@@ -13,7 +13,7 @@ pub mod outbox;
 pub(super) mod pause;
 pub mod pushes;
 pub mod replies;
-pub mod reservation;
+pub mod reply_room;
 pub(super) mod session;
 pub mod subscriber_counts;
 pub mod subscription_quota;

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::process_gauge::{ProcessGauge, Scarcity};
+use super::reply_queue::{Arrival, Place, ReplyQueue, ReplyRoom, Usage};
 use crate::net::Moment;
 
 const UNLIMITED: usize = usize::MAX / 2;
@@ -41,6 +42,8 @@ pub enum Mark {
 pub struct ClientMemory {
     capacity_bytes: AtomicUsize,
     held_bytes: AtomicUsize,
+    /// What the workers have reserved for replies that they ask for again.
+    reserved_bytes: AtomicUsize,
     /// What subscriptions and tracked keys take. Waiting does not free it, so it lowers all marks instead of counting as held.
     listener_bytes: AtomicUsize,
     /// Returns free pages to the system if the process takes more than so many bytes.
@@ -59,6 +62,7 @@ impl ClientMemory {
         Self {
             capacity_bytes: capacity_bytes.unwrap_or(UNLIMITED).into(),
             held_bytes: 0.into(),
+            reserved_bytes: 0.into(),
             listener_bytes: 0.into(),
             purge_above,
             gauge: ProcessGauge::default(),
@@ -101,8 +105,7 @@ pub struct WorkerMemory {
     /// Its part of the shared total.
     published_bytes: usize,
     listener_bytes: usize,
-    /// Whether a client waits for a reply that has a [reservation](crate::frontend::connection::reservation).
-    is_assembling: bool,
+    replies: ReplyQueue,
     /// The input since then, and the amount at which it measures again.
     unmeasured_bytes: usize,
     step_bytes: usize,
@@ -123,7 +126,7 @@ impl WorkerMemory {
             workers: workers.max(1),
             published_bytes: 0,
             listener_bytes: 0,
-            is_assembling: false,
+            replies: ReplyQueue::default(),
             unmeasured_bytes: 0,
             step_bytes: 0,
             unpurged_bytes: 0,
@@ -142,9 +145,12 @@ impl WorkerMemory {
         self.shared.gauge.scarcity() > Scarcity::Ample
     }
 
+    fn capacity_bytes(&self) -> usize {
+        self.shared.capacity_bytes.load(Relaxed).saturating_sub(self.shared.listener_bytes.load(Relaxed))
+    }
+
     pub fn bytes_at(&self, mark: Mark) -> usize {
-        self.shared.capacity_bytes.load(Relaxed).saturating_sub(self.shared.listener_bytes.load(Relaxed)) / 8
-            * mark as usize
+        self.capacity_bytes() / 8 * mark as usize
     }
 
     pub fn set_listener_bytes(&mut self, bytes: usize) {
@@ -167,12 +173,36 @@ impl WorkerMemory {
         self.shared.capacity_bytes.load(Relaxed) / 4 / self.workers
     }
 
-    pub const fn is_assembling(&self) -> bool {
-        self.is_assembling
+    #[inline]
+    pub const fn replies(&self) -> &ReplyQueue {
+        &self.replies
     }
 
-    pub const fn set_assembling(&mut self, is_assembling: bool) {
-        self.is_assembling = is_assembling;
+    pub fn judge_reply(&mut self, reply: Arrival) -> ReplyRoom {
+        self.with_replies(|replies, usage| replies.judge(reply, usage))
+    }
+
+    pub fn review_replies(&mut self, now: Moment, is_deliverable: impl Fn(Place) -> Option<bool>) {
+        self.with_replies(|replies, usage| replies.review(usage, now, is_deliverable));
+    }
+
+    /// Lets the queue decide, and tells the other workers what it has reserved.
+    fn with_replies<R>(&mut self, decide: impl FnOnce(&mut ReplyQueue, Usage) -> R) -> R {
+        let usage = Usage {
+            capacity_bytes: self.capacity_bytes(),
+            held_bytes: self.shared.held_bytes() + self.unmeasured_bytes,
+            reserved_bytes: self.shared.reserved_bytes.load(Relaxed),
+        };
+        let before = self.replies.reserved_bytes();
+        let result = decide(&mut self.replies, usage);
+        self.shared.reserved_bytes.fetch_add(self.replies.reserved_bytes().wrapping_sub(before), Relaxed);
+        result
+    }
+
+    /// Whether clients or replies wait for memory, so that it must be measured often.
+    #[inline]
+    pub fn has_waiters(&self) -> bool {
+        self.part_bytes.is_some() || !self.replies.is_empty()
     }
 
     /// Whether the process stays within a mark if it takes so much more.
@@ -199,7 +229,7 @@ impl WorkerMemory {
 
     #[inline]
     pub fn is_review_due(&self, now: Moment) -> bool {
-        self.part_bytes.is_some() && now.since(self.measured_at) >= TIGHT_INTERVAL
+        self.has_waiters() && now.since(self.measured_at) >= TIGHT_INTERVAL
     }
 
     pub const fn set_arriving(&mut self, bytes: usize) {

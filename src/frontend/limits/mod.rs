@@ -2,6 +2,7 @@
 
 pub mod memory;
 pub mod process_gauge;
+pub mod reply_queue;
 pub mod window;
 
 use std::time::Duration;

@@ -8,7 +8,6 @@ use super::request::RequestKey;
 use super::route::Place;
 use super::scan::Scan;
 use crate::cluster_view::routing::ShardIndex;
-use crate::frontend::connection::reservation::Reservation;
 use crate::frontend::transaction::ReplyPlan;
 use crate::protocol::command::{CommandSpec, Merge};
 use crate::protocol::errors;
@@ -40,7 +39,6 @@ pub struct Scatter {
     pub scan: Option<Box<Scan>>,
     /// Whether it belongs to a round of validated reads, which decides whether its replies count.
     pub is_of_round: bool,
-    pub reservation: Option<Reservation>,
 }
 
 impl Scatter {
@@ -57,7 +55,6 @@ impl Scatter {
             watched: Vec::new(),
             scan: None,
             is_of_round: false,
-            reservation: None,
         }
     }
 

@@ -1,12 +1,13 @@
 //! The memory that long replies take (docs/internals/memory.md): on nodes until they are acknowledged, and here until their clients have
-//! read them. A proxy never stops reading from a node, so it drops a reply that does not fit, and asks for it again.
+//! read them. A proxy never stops reading from a node, so it drops a reply that does not fit, and asks for it again when its
+//! [queue](crate::frontend::limits::reply_queue) has reserved the memory.
 
 use super::RaftShards;
 use super::write_ids::ACKNOWLEDGMENT_TIMEOUT;
 use crate::cluster_view::routing::{NodeIndex, ShardIndex};
 use crate::frontend::Frontend;
-use crate::frontend::connection::memory::ReplyRoom;
-use crate::frontend::routing::request::Answer;
+use crate::frontend::connection::reply_room::Recourse;
+use crate::frontend::limits::reply_queue::ReplyRoom;
 use crate::frontend::routing::request::RequestKey;
 use crate::frontend::stats::metrics::CommandClass;
 use crate::protocol::errors;
@@ -33,12 +34,7 @@ impl Frontend<RaftShards> {
     /// Drops a complete reply if there is no memory to keep it. Returns whether it did.
     #[inline(never)]
     pub(super) fn turns_reply_away(&mut self, key: RequestKey, head: ReplyHead, bytes: usize) -> bool {
-        let room = self.room_for_reply(key, bytes);
-        let room = match self.requests[key].answer {
-            Answer::Part(whole) if self.backend.searches.contains(whole) => self.room_for_search(whole, bytes, room),
-            Answer::Part(whole) if !self.is_of_round(key) => self.room_for_part(whole, bytes, room),
-            _ => room,
-        };
+        let room = self.room_for_reply(key, bytes, self.recourse_of(key, Recourse::Retry));
         if room != ReplyRoom::Now {
             self.miss_reply(key, head, bytes, room);
         }
@@ -58,18 +54,24 @@ impl Frontend<RaftShards> {
     /// Handles the end of a reply that was not kept.
     pub(super) fn take_skipped_reply(&mut self, node: NodeIndex, head: ReplyHead, bytes: usize) {
         match self.requests.find(head.id).filter(|key| self.is_handed_to(*key, node)) {
-            Some(key) => self.miss_reply(key, head, bytes, self.room_for_reply(key, bytes)),
+            Some(key) => {
+                let room = self.room_for_reply(key, bytes, self.recourse_of(key, Recourse::Lost));
+                self.miss_reply(key, head, bytes, room);
+            }
             None => self.backend.large_replies.add_late(bytes),
         }
+    }
+
+    /// A round holds its other replies while it waits, so it gives up instead. Its reads are then sent in another way.
+    fn recourse_of(&self, key: RequestKey, usual: Recourse) -> Recourse {
+        if self.is_of_round(key) { Recourse::None } else { usual }
     }
 
     #[cold]
     fn miss_reply(&mut self, key: RequestKey, head: ReplyHead, bytes: usize, room: ReplyRoom) {
         let request = &self.requests[key];
-        // A round holds its other replies while it waits, so it gives up instead. Its reads are then sent in another way.
-        let is_of_round = self.is_of_round(key);
-        if room == ReplyRoom::Never || is_of_round {
-            self.env.stats().memory_refusals.add(u64::from(!is_of_round));
+        if room != ReplyRoom::Later {
+            self.env.stats().memory_refusals.add(u64::from(!self.is_of_round(key)));
             self.backend.large_replies.add(request, bytes);
             let error = if request.write && request.class != CommandClass::Read {
                 errors::REPLY_DROPPED
@@ -81,7 +83,9 @@ impl Frontend<RaftShards> {
         self.env.stats().retries(RefusalReason::Backpressure).add(1);
         if let Some(queue) = self.clients[request.client].backend.queue_mut(request.shard) {
             queue.progress().note_congestion(request.born, self.env.now());
-            queue.back_off(RefusalReason::Backpressure, true, self.env.now());
+            if request.backend.holds {
+                queue.back_off(RefusalReason::Backpressure, true, self.env.now());
+            }
         }
         self.recall_from(vec![key], |_| true);
     }

@@ -29,6 +29,13 @@ impl Frontend<RaftShards> {
         loop {
             let queue = &client.backend.queues[at];
             let Some(key) = queue.waiting().filter(|_| !queue.is_closed()) else { return };
+            if !self.memory.replies().is_empty() {
+                if self.waits_for_reply_room(id, at, key) {
+                    return;
+                }
+                client = &mut self.clients[id];
+            }
+            let queue = &client.backend.queues[at];
             let request = &self.requests[key];
             let needs_decision =
                 !request.write && queue.follows_writes() && request.backend.read.logging == Logging::Undecided;
@@ -59,6 +66,22 @@ impl Frontend<RaftShards> {
         client.backend.held > 0 && !self.requests[key].backend.holds
             || client.order.is_aborted() && !self.requests[key].backend.kind.is_blocking()
             || client.is_paced() && self.waits_for_window(id, at, key)
+    }
+
+    /// Whether the request waits until there is memory for its reply. Its queue is then retried at each tick.
+    #[cold]
+    fn waits_for_reply_room(&mut self, id: ClientId, at: usize, key: RequestKey) -> bool {
+        // Earlier requests may be waiting for one that holds its client's other queues.
+        if self.requests[key].backend.holds || !self.awaits_reply_room(key) {
+            return false;
+        }
+        let client = &mut self.clients[id];
+        let queue = &mut client.backend.queues[at];
+        queue.progress().note_congestion(self.requests[key].born, self.env.now());
+        if queue.list() {
+            self.backend.listed.push((ClientRef { id, serial: client.serial }, queue.shard()));
+        }
+        true
     }
 
     /// Decides whether a read behind writes goes into the log. Returns `false` if that depends on requests that are still being parsed.

@@ -11,8 +11,9 @@ use super::waits::{OwnWaits, named};
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::backend::{BackendStats, ShardMap, TickRate};
 use crate::frontend::capabilities::Unsupported;
-use crate::frontend::connection::memory::ReplyRoom;
 use crate::frontend::connection::outbox::COPY_BYTES_MAX;
+use crate::frontend::connection::reply_room::Recourse;
+use crate::frontend::limits::reply_queue::ReplyRoom;
 use crate::frontend::routing::request::{Request, RequestKey, State};
 use crate::frontend::routing::route::Place;
 use crate::frontend::stats::load::slow::WaitedFor;
@@ -447,7 +448,7 @@ impl Clients {
             return self.finish(key, format!("-{}\r\n", errors::OVERLOADED).as_bytes());
         }
         self.acknowledge(key, reply);
-        if reply.len() > COPY_BYTES_MAX && self.room_for_reply(key, reply.len()) != ReplyRoom::Now {
+        if reply.len() > COPY_BYTES_MAX && self.room_for_reply(key, reply.len(), Recourse::None) != ReplyRoom::Now {
             return self.finish(key, format!("-{}\r\n", errors::REPLY_DROPPED).as_bytes());
         }
         self.finish(key, reply);

@@ -78,7 +78,6 @@ impl Frontend<RaftShards> {
     }
 
     pub(super) fn tick_searches(&mut self) {
-        self.restart_search();
         self.poll_indexes();
         let cursors = &self.env.server_state().cursors;
         cursors.expire(self.env.now());
@@ -118,10 +117,6 @@ impl Frontend<RaftShards> {
     pub(super) fn continue_search(&mut self, whole: RequestKey, mut run: Run, left: usize) {
         let parts = std::mem::take(&mut self.requests[whole].scatter_mut().parts);
         self.requests[whole].backend.cover = None;
-        if self.backend.searches.queues(whole) {
-            parts.into_iter().for_each(|part| self.requests.free(part));
-            return self.restart_search();
-        }
         let answered =
             parts.iter().map(|part| &self.requests[*part]).filter(|part| !part.backend.probe || is_error(part.body()));
         let incomplete = (left > 0).then(|| format!("-{}\r\n", not_covered(false, left)));
@@ -133,16 +128,6 @@ impl Frontend<RaftShards> {
         if spec.is_write() {
             self.poll_indexes();
         }
-        self.take_step(whole, run, step);
-        self.restart_search();
-    }
-
-    /// Starts a search again that has waited for memory, if it is its turn.
-    fn restart_search(&mut self) {
-        let Some(whole) = self.backend.searches.favour_next() else { return };
-        let mut spans = Vec::new();
-        let (spec, args) = self.search_command(whole, &mut spans);
-        let (run, step) = Run::start(&self.search_context(whole, spec, args));
         self.take_step(whole, run, step);
     }
 

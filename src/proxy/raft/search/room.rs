@@ -1,12 +1,8 @@
-//! The memory of a worker's searches: which may start, and which of the shards' replies are kept.
-//!
-//! Invariant: searches that each hold some of their parts cannot block each other, because one of them may always finish or fail.
-//! The others drop their parts, and start again one at a time.
+//! The memory of a worker's searches: which may start, and how much their results may total.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use super::run::Run;
-use crate::frontend::connection::memory::ReplyRoom;
 use crate::frontend::limits::memory::Mark;
 use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::{ClientId, Frontend, Taken};
@@ -16,7 +12,7 @@ use crate::protocol::resp::request::Args;
 use crate::protocol::search::RESULT_BYTES_MAX;
 use crate::proxy::raft::RaftShards;
 
-/// A search that needs no more for its requests, or for its parts, never waits for other searches.
+/// A search that needs no more for its requests never waits for other searches.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 /// The most for the requests and plans of searches that run together. It also bounds the parsing in one turn.
 const REQUESTS_BYTES_MAX: usize = 32 << 20;
@@ -30,8 +26,6 @@ struct Held {
     run: Option<Run>,
     request_bytes: usize,
     part_bytes: usize,
-    /// Whether its parts are dropped, so that it must start again.
-    is_deferred: bool,
 }
 
 /// One worker's unanswered search commands.
@@ -41,21 +35,13 @@ pub struct Searches {
     all: BTreeMap<u32, Held>,
     request_bytes: usize,
     part_bytes: usize,
-    /// The search whose parts may exceed the share of all searches.
-    favoured: Option<RequestKey>,
-    /// The deferred searches that have no parts left.
-    queue: VecDeque<RequestKey>,
 }
 
 impl Searches {
     pub(super) fn add(&mut self, whole: RequestKey, request_bytes: usize) {
-        let earlier = self.all.insert(whole.0, Held { run: None, request_bytes, part_bytes: 0, is_deferred: false });
+        let earlier = self.all.insert(whole.0, Held { run: None, request_bytes, part_bytes: 0 });
         debug_assert!(earlier.is_none(), "a search ends with its request");
         self.request_bytes += request_bytes;
-    }
-
-    pub fn contains(&self, whole: RequestKey) -> bool {
-        self.all.contains_key(&whole.0)
     }
 
     pub(super) fn begin_step(&mut self, whole: RequestKey, run: Run) {
@@ -73,27 +59,9 @@ impl Searches {
     /// Returns whether it was large, so that another search may start now.
     pub fn remove(&mut self, whole: RequestKey) -> bool {
         self.end_step(whole);
-        self.favoured.take_if(|it| *it == whole);
-        self.queue.retain(|it| *it != whole);
         let bytes = self.all.remove(&whole.0).map_or(0, |held| held.request_bytes);
         self.request_bytes -= bytes;
         bytes > 0
-    }
-
-    /// Queues a search whose step has ended, if it is deferred.
-    pub(super) fn queues(&mut self, whole: RequestKey) -> bool {
-        let is_deferred = self.all.get_mut(&whole.0).is_some_and(|held| std::mem::take(&mut held.is_deferred));
-        self.queue.extend(is_deferred.then_some(whole));
-        is_deferred
-    }
-
-    /// The search that may start again now.
-    pub(super) fn favour_next(&mut self) -> Option<RequestKey> {
-        if self.favoured.is_some() {
-            return None;
-        }
-        self.favoured = self.queue.pop_front();
-        self.favoured
     }
 
     pub(super) const fn part_bytes(&self) -> usize {
@@ -104,7 +72,7 @@ impl Searches {
     pub fn admit_part(&mut self, answer: &Answer<RaftShards>, bytes: usize) -> bool {
         let Answer::Part(whole) = answer else { return true };
         let Some(held) = self.all.get_mut(&whole.0) else { return true };
-        let fits = !held.is_deferred && self.part_bytes + bytes <= RESULT_BYTES_MAX;
+        let fits = self.part_bytes + bytes <= RESULT_BYTES_MAX;
         if fits {
             held.part_bytes += bytes;
             self.part_bytes += bytes;
@@ -145,30 +113,5 @@ impl Frontend<RaftShards> {
     fn refuse_for_memory(&mut self, id: ClientId) -> Taken {
         self.env.stats().memory_refusals.add(1);
         self.reject(id, PROXY_MEMORY)
-    }
-
-    /// Adjusts the `room` that any reply would get, for a part of a search.
-    pub(in crate::proxy::raft) fn room_for_search(
-        &mut self,
-        whole: RequestKey,
-        bytes: usize,
-        room: ReplyRoom,
-    ) -> ReplyRoom {
-        let [tight_bytes, reserve_bytes] = [Mark::Tight, Mark::Reserve].map(|mark| self.share_bytes(mark));
-        let may_restart = self.is_sent_next(whole) && !self.requests[whole].scatter_mut().write;
-        let searches = &mut self.backend.searches;
-        let held = searches.all.get_mut(&whole.0).expect("it is a search");
-        let own_bytes = held.part_bytes + bytes;
-        let all_bytes = searches.part_bytes + bytes;
-        let needs_favour = may_restart && own_bytes > SMALL_BYTES_MAX && all_bytes > tight_bytes;
-        held.is_deferred = held.is_deferred || needs_favour && *searches.favoured.get_or_insert(whole) != whole;
-        if held.is_deferred {
-            // `admit_part` drops it.
-            ReplyRoom::Now
-        } else if needs_favour && room == ReplyRoom::Later && all_bytes + own_bytes > reserve_bytes {
-            ReplyRoom::Never
-        } else {
-            room
-        }
     }
 }

@@ -81,6 +81,7 @@ fn the_parts_of_many_searches_do_not_block_each_other() {
         w.engine.note_input(reply.len());
     }
     for _ in &searches {
+        pass(&mut w, 100);
         let parts = w.take_parts();
         assert!(parts.len() <= 2, "they start again one at a time");
         parts.iter().for_each(|(node, got)| w.cover(*node, got, &[], &reply));
