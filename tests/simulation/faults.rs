@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use pontoon::keyspace::failpoint;
+use pontoon::node::limits::process::MemoryReading;
 use pontoon::scheduler::leaders::Leaders;
 use pontoon::topology::balance::{Placement, Weigh};
 
@@ -306,6 +307,7 @@ pub fn undo(world: &mut World, fault: Fault) {
         Fault::FullDisk { node } => world.members[node].disk.limit_bytes(None),
         Fault::TightMemory { node } => {
             let memory = world.members[node].running.as_ref().map(|running| running.supervisor.memory());
+            memory.into_iter().for_each(|memory| memory.share_machine(0));
             memory.filter(|memory| !memory.has_disk()).into_iter().for_each(|memory| memory.limit(0));
         }
         Fault::TightDisk => world.widen_disk(),
@@ -521,7 +523,23 @@ fn spoil_disk(world: &mut World, node: usize, kind: Kind) {
     }
 }
 
+/// Gives a node a small machine, and a reading by which it is short or critical.
+fn fill_machine(world: &mut World, node: usize) {
+    const MACHINE_BYTES: u64 = 256 << 20;
+    let percent = [87, 95][world.random.below(2)];
+    if let Some(running) = &mut world.members[node].running {
+        running.supervisor.memory().share_machine(MACHINE_BYTES);
+        running
+            .supervisor
+            .memory_has(MemoryReading { resident_bytes: MACHINE_BYTES / 100 * percent, ..MemoryReading::default() });
+        until(world, 100_000, 4_000_000, Fault::TightMemory { node });
+    }
+}
+
 fn tighten_memory(world: &mut World, node: usize) {
+    if world.random.below(3) == 0 {
+        return fill_machine(world, node);
+    }
     if let Some(running) = &world.members[node].running {
         let memory = running.supervisor.memory();
         let limit_bytes = memory.used_bytes() + 200;

@@ -70,6 +70,19 @@ impl Client {
         Ok(self.exchange(&pipeline)?.remove(0))
     }
 
+    /// Reads and drops all that arrives while `work` runs, and then closes the connection.
+    pub fn discarding_during<R>(mut self, work: impl FnOnce() -> R) -> io::Result<R> {
+        let stream = self.0.get_ref().try_clone()?;
+        stream.set_read_timeout(None)?;
+        std::thread::scope(|scope| {
+            scope.spawn(move || drop(io::copy(&mut self.0, &mut io::sink())));
+            let result = work();
+            // The proxy may have closed it already.
+            drop(stream.shutdown(Shutdown::Both));
+            Ok(result)
+        })
+    }
+
     fn skip_reply(&mut self) -> io::Result<String> {
         let mut first = None;
         let mut line = String::new();

@@ -8,9 +8,9 @@ use super::Verdict;
 use super::client::{Client, Pipeline, together};
 use super::commands::{self, Wrapping};
 use super::scenario::{MIB, magnitude, one_of};
-use super::sessions;
 use super::shard::words;
 use super::site::{NODES, Site};
+use super::{sessions, sums};
 
 pub const CLIENTS_MAX: u64 = 500;
 /// What one load may transfer, in containers. More would only take longer.
@@ -72,10 +72,22 @@ pub enum Load {
     DistinctScripts,
     /// Many clients read from all shards at once, also in transactions, through a proxy that runs in a container.
     CrossShardReads,
+    /// Many clients write to all shards at once, in transactions.
+    CrossShardWrites,
+    /// Scripts in all shards publish to a subscriber that keeps up.
+    Messages,
+    /// Consumer groups read a stream, and acknowledge nothing.
+    PendingEntries,
+    /// Many clients each change one field of several large hashes.
+    LargeHashes,
+    /// Thousands of TLS clients use a proxy that runs in a container.
+    TlsClients,
+    /// Keys are replaced while a slow backup copies them.
+    SlowBackup,
 }
 
 impl Load {
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 32] = [
         Self::Fill,
         Self::Overwrite,
         Self::Turnover,
@@ -102,19 +114,45 @@ impl Load {
         Self::BlockedClients,
         Self::DistinctScripts,
         Self::CrossShardReads,
+        Self::CrossShardWrites,
+        Self::Messages,
+        Self::PendingEntries,
+        Self::LargeHashes,
+        Self::TlsClients,
+        Self::SlowBackup,
     ];
 
-    pub fn run(self, site: &mut Site, random: &mut Random) -> Verdict {
-        let address = site.address().to_owned();
+    /// Whether two loads can run at the same time. A step takes down at most one node, and moves no slots meanwhile.
+    pub fn can_join(self, other: Self) -> bool {
+        let changes_cluster = |load| matches!(load, Self::Kill | Self::NewReplicas | Self::Move);
+        let needs_all_nodes = |load| load == Self::OwnPorts;
+        let conflicts = |one, other| changes_cluster(one) && (changes_cluster(other) || needs_all_nodes(other));
+        // The small proxy may close any client of one load to make room for the other.
+        let share_small_proxy = self.uses_small_proxy() && other.uses_small_proxy();
+        self != other && !share_small_proxy && !conflicts(self, other) && !conflicts(other, self)
+    }
+
+    const fn uses_small_proxy(self) -> bool {
+        use Load::{CrossShardReads, Search, SmallProxy, Subscriptions, TlsClients, TrackedKeys, TrackedPrefixes};
+        matches!(
+            self,
+            CrossShardReads | Search | SmallProxy | Subscriptions | TlsClients | TrackedKeys | TrackedPrefixes
+        )
+    }
+
+    /// Runs its clients.
+    pub fn run(self, site: &Site, random: &mut Random) -> Verdict {
+        let address = site.address();
+        let small_proxy = site.small_proxy_address();
         let outcome = match self {
             Self::Fill => fill(site, random),
             Self::Overwrite => overwrite(site, random),
             Self::Turnover => turn_over(site, random),
             Self::ShiftingSizes => shift_sizes(site, random),
-            Self::ManyWriters => write_together(site, &address, random),
-            Self::ManyReaders => read_together(site, &address, &["GET hot"], random),
-            Self::ManyTransactions => read_together(site, &address, &["MULTI", "GET hot", "TTL hot", "EXEC"], random),
-            Self::StalledReaders => stall(site, &address, random).and_then(|_stalled| overwrite(site, random)),
+            Self::ManyWriters => write_together(site, address, random),
+            Self::ManyReaders => read_together(site, address, &["GET hot"], random),
+            Self::ManyTransactions => read_together(site, address, &["MULTI", "GET hot", "TTL hot", "EXEC"], random),
+            Self::StalledReaders => stall(site, address, random).and_then(|_stalled| overwrite(site, random)),
             Self::OwnPorts => site.own_ports().try_for_each(|port| read_together(site, &port, &["GETEX hot"], random)),
             Self::BlockedReaders => wake_together(site, random),
             Self::LargeString => store_large_string(site, random),
@@ -122,52 +160,49 @@ impl Load {
             Self::Pipelines => commands::run(site, Wrapping::Pipeline, random),
             Self::Transactions => commands::run(site, Wrapping::Transaction, random),
             Self::Scripts => commands::run(site, Wrapping::Script, random),
-            Self::Kill | Self::NewReplicas => return self.interrupt_node(site, random),
-            Self::Move => return move_slots(site, random),
-            Self::Search => {
-                let proxy = site.start_small_proxy()?;
-                super::search::run(site, &proxy.address, random)
-            }
+            Self::Kill | Self::NewReplicas | Self::SlowBackup => overwrite(site, random),
+            Self::Move => Ok(()),
+            Self::CrossShardWrites => sums::store_in_transactions(site, random),
+            Self::Messages => sums::publish_from_scripts(site, random),
+            Self::PendingEntries => sums::leave_entries_pending(site, random),
+            Self::LargeHashes => sums::edit_large_hashes(site, random),
+            Self::TlsClients => sums::pool_tls_clients(site, small_proxy, random),
+            Self::Search => super::search::run(site, small_proxy, random),
             Self::Subscriptions => {
-                let proxy = site.start_small_proxy()?;
-                [&address, &proxy.address]
-                    .into_iter()
-                    .try_for_each(|address| sessions::subscribe(site, address, random))
+                [address, small_proxy].into_iter().try_for_each(|address| sessions::subscribe(site, address, random))
             }
-            Self::TrackedKeys => {
-                let proxy = site.start_small_proxy()?;
-                sessions::track_keys(site, &proxy.address, random)
-            }
-            Self::TrackedPrefixes => {
-                let proxy = site.start_small_proxy()?;
-                [&address, &proxy.address]
-                    .into_iter()
-                    .try_for_each(|address| sessions::track_prefixes(site, address, random))
-            }
+            Self::TrackedKeys => sessions::track_keys(site, small_proxy, random),
+            Self::TrackedPrefixes => [address, small_proxy]
+                .into_iter()
+                .try_for_each(|address| sessions::track_prefixes(site, address, random)),
             Self::BlockedClients => sessions::block(site, random),
             Self::DistinctScripts => sessions::compile_scripts(site, random),
-            Self::CrossShardReads => {
-                let proxy = site.start_small_proxy()?;
-                sessions::read_across_shards(site, &proxy.address, random)
-            }
-            Self::SmallProxy => {
-                let proxy = site.start_small_proxy()?;
-                write_together(site, &proxy.address, random)
-                    .and_then(|()| stall(site, &proxy.address, random))
-                    .and_then(|_stalled| read_together(site, &proxy.address, &["GET hot"], random))
-            }
+            Self::CrossShardReads => sessions::read_across_shards(site, small_proxy, random),
+            Self::SmallProxy => write_together(site, small_proxy, random)
+                .and_then(|()| stall(site, small_proxy, random))
+                .and_then(|_stalled| read_together(site, small_proxy, &["GET hot"], random)),
         };
-        outcome.map_err(|error| format!("a client has lost its connection: {error}"))
+        outcome.map_err(|error| format!("{self:?}: a client has lost its connection: {error}"))
     }
 
-    fn interrupt_node(self, site: &mut Site, random: &mut Random) -> Verdict {
-        let name = one_of(random, &NODES);
-        site.kill_node(name);
-        if self == Self::NewReplicas {
-            site.erase_disk(name);
+    /// Changes the cluster before the clients of a step start.
+    pub fn begin(self, site: &mut Site, random: &mut Random) -> Verdict {
+        match self {
+            Self::Kill | Self::NewReplicas => {
+                let name = one_of(random, &NODES);
+                site.kill_node(name);
+                if self == Self::NewReplicas {
+                    site.erase_disk(name);
+                }
+            }
+            Self::Move => return move_slots(site, random),
+            Self::SlowBackup => {
+                fill(site, random).map_err(|error| error.to_string())?;
+                site.start_backup(magnitude(random, 100_000, 3_000_000));
+            }
+            _ => {}
         }
-        overwrite(site, random).map_err(|error| error.to_string())?;
-        site.start_node(name)
+        Ok(())
     }
 }
 
@@ -353,5 +388,6 @@ fn move_slots(site: &mut Site, random: &mut Random) -> Verdict {
     let before = site.scenario.shards;
     let shards = if before > 1 && random.below(2) == 0 { before / 2 } else { before + 1 };
     println!("  from {before} to {shards} shards");
-    site.reshard(shards)
+    site.reshard(shards);
+    Ok(())
 }

@@ -1,7 +1,9 @@
 //! The memory generator: a node lives within its container, whatever its clients send (docs/internals/testing.md).
 //!
-//! Three nodes run in real memory cgroups. A seed draws their settings and a few [loads](Load), and each run ends with a restart of all
-//! nodes. Any reply to a load is right, including an error. A run fails if the kernel kills a process, a replica stops, an acknowledged
+//! Three nodes run in real memory cgroups. A seed draws their settings and a few steps of up to three concurrent [loads](Load), and most
+//! runs end with a restart of all nodes.
+//!
+//! Any reply to a load is right, including an error. A run fails if the kernel kills a process, a replica stops, an acknowledged
 //! write is lost, the replicas differ, or a cluster with free memory refuses an ordinary request.
 //!
 //! `PONTOON_SEED` and `PONTOON_RUNS` select the seeds. `PONTOON_LOADS` selects the loads to draw from: `all`, or names with commas between
@@ -21,13 +23,14 @@ mod sessions;
 #[path = "../../model/growth/shard.rs"]
 mod shard;
 mod site;
+mod sums;
 
 use std::time::Instant;
 
 use pontoon::random::Random;
 
 use self::client::Client;
-use self::ledger::Ledger;
+use self::ledger::{Acknowledged, Ledger};
 use self::loads::Load;
 use self::scenario::Scenario;
 use self::site::Site;
@@ -47,18 +50,41 @@ fn chosen_loads() -> Vec<Load> {
     }
 }
 
+fn run_step(site: &mut Site, loads: &[Load], random: &mut Random) -> Verdict {
+    for load in loads {
+        load.begin(site, random)?;
+    }
+    std::thread::scope(|scope| {
+        let site = &*site;
+        let running = Vec::from_iter(loads.iter().map(|load| {
+            let mut random = Random::new(random.next());
+            scope.spawn(move || load.run(site, &mut random))
+        }));
+        running.into_iter().try_for_each(|thread| thread.join().unwrap())
+    })?;
+    site.end_step()
+}
+
 fn run(site: &mut Site, scenario: &Scenario, random: &mut Random) -> Verdict {
     let ledger = Ledger::start(site.address());
-    for load in &scenario.loads {
+    for step in &scenario.steps {
         let began = Instant::now();
-        let outcome = load.run(site, random);
-        site.judge(outcome).map_err(|reason| format!("{load:?}: {reason}"))?;
-        println!("  {load:?} took {} s; the peak so far is {} MiB", began.elapsed().as_secs(), site.peak_bytes() >> 20);
+        let outcome = run_step(site, step, random);
+        site.judge(outcome).map_err(|reason| format!("{step:?}: {reason}"))?;
+        println!("  {step:?} took {} s; the peak so far is {} MiB", began.elapsed().as_secs(), site.peak_bytes() >> 20);
     }
     let acknowledged = ledger.stop();
+    // A restart would hide a node that does not recover by itself, and a flush would leave the restart nothing to load.
+    if random.below(3) == 0 {
+        return finish(site, scenario, &acknowledged);
+    }
     let outcome = site.restart_all();
     site.judge(outcome).map_err(|reason| format!("the restart: {reason}"))?;
     println!("  the restart had a peak of {} MiB", site.peak_bytes() >> 20);
+    finish(site, scenario, &acknowledged)
+}
+
+fn finish(site: &mut Site, scenario: &Scenario, acknowledged: &Acknowledged) -> Verdict {
     let outcome = acknowledged.check(site.address(), scenario.evicts_any_key()).and_then(|()| site.verify());
     site.judge(outcome).map_err(|reason| format!("the final checks: {reason}"))?;
     let outcome = site.flush();
@@ -97,7 +123,7 @@ fn a_large_request_borrows_the_memory_of_an_empty_node() {
         threads: 2,
         policy: "noeviction",
         has_disk: false,
-        loads: Vec::new(),
+        steps: Vec::new(),
     };
     let mut site = Site::start(&scenario);
     let mut client = Client::connect(site.address()).unwrap();

@@ -5,7 +5,8 @@ use pontoon::random::Random;
 use super::loads::Load;
 
 pub const MIB: u64 = 1 << 20;
-const LOADS_PER_RUN: usize = 4;
+const STEPS_PER_RUN: usize = 3;
+const LOADS_PER_STEP_MAX: usize = 3;
 
 #[derive(Clone, Debug)]
 pub struct Scenario {
@@ -14,18 +15,19 @@ pub struct Scenario {
     pub threads: usize,
     pub policy: &'static str,
     pub has_disk: bool,
-    pub loads: Vec<Load>,
+    /// The loads of a step run at the same time.
+    pub steps: Vec<Vec<Load>>,
 }
 
 impl Scenario {
     pub fn draw(random: &mut Random, loads: &[Load]) -> Self {
         Self {
             container_mib: one_of(random, &[256, 256, 256, 384, 512]),
-            shards: one_of(random, &[1, 2, 6, 16]),
+            shards: magnitude(random, 1, 65).min(64) as usize,
             threads: one_of(random, &[1, 2, 8]),
             policy: one_of(random, &["noeviction", "noeviction", "allkeys-lru", "volatile-lru"]),
             has_disk: random.below(5) == 0,
-            loads: (0..LOADS_PER_RUN).map(|_| one_of(random, loads)).collect(),
+            steps: (0..STEPS_PER_RUN).map(|_| draw_step(random, loads)).collect(),
         }
     }
 
@@ -46,6 +48,17 @@ impl Scenario {
     pub fn evicts_any_key(&self) -> bool {
         self.policy.starts_with("allkeys")
     }
+}
+
+fn draw_step(random: &mut Random, loads: &[Load]) -> Vec<Load> {
+    let mut step: Vec<Load> = Vec::new();
+    for _ in 0..=random.below(LOADS_PER_STEP_MAX) {
+        let load = one_of(random, loads);
+        if step.iter().all(|other| load.can_join(*other)) {
+            step.push(load);
+        }
+    }
+    step
 }
 
 pub fn one_of<T: Copy>(random: &mut Random, choices: &[T]) -> T {

@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
+use std::process::Stdio;
 
 use super::Verdict;
 use super::client::Client;
 use super::scenario::Scenario;
+use crate::support::certificates::Authority;
 use crate::support::{
-    BULK_PATIENCE, Cluster, Container, LONGEST_DEADLINE, Process, connect, free_ports, printed, program, until_within,
+    BULK_PATIENCE, Cluster, Container, LONGEST_DEADLINE, Process, connect, free_ports, pontoon, printed, program,
+    until_within,
 };
 
 pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -21,11 +24,16 @@ pub struct Site {
     pub scenario: Scenario,
     ports: Vec<u16>,
     version: u64,
+    /// A proxy in a container, and its CA.
+    small_proxy: Option<Process>,
+    authority_certificate: Vec<u8>,
+    backup: Option<Process>,
 }
 
 impl Drop for Site {
     fn drop(&mut self) {
         // The processes must leave their containers first. A run reports its own verdict.
+        self.small_proxy = None;
         self.cluster.take().expect("it is dropped once").abandon();
     }
 }
@@ -38,12 +46,22 @@ impl Site {
         let text = config_text(scenario, &ports, 1);
         let threads = scenario.threads.to_string();
         let cluster = Some(Cluster::before_init(program(), 0, &text, &["--threads", &threads]));
-        let mut site = Self { cluster, containers, scenario: scenario.clone(), ports, version: 1 };
+        let mut site = Self {
+            cluster,
+            containers,
+            scenario: scenario.clone(),
+            ports,
+            version: 1,
+            small_proxy: None,
+            authority_certificate: Vec::new(),
+            backup: None,
+        };
         for name in NODES {
             site.start_node(name).unwrap();
         }
         site.cluster().init();
         site.cluster_mut().start_proxy(&[LONGEST_DEADLINE]);
+        site.start_small_proxy();
         site.await_serving().unwrap();
         site
     }
@@ -65,12 +83,48 @@ impl Site {
         self.ports.iter().map(|port| format!("127.0.0.1:{port}"))
     }
 
-    /// Starts a proxy in a container.
-    pub fn start_small_proxy(&self) -> Result<Process, String> {
+    pub fn small_proxy_address(&self) -> &str {
+        &self.small_proxy.as_ref().expect("it starts with the site").address
+    }
+
+    pub fn authority_certificate(&self) -> &[u8] {
+        &self.authority_certificate
+    }
+
+    fn start_small_proxy(&mut self) {
+        let authority = Authority::new();
+        let issued = authority.issue("proxy", 1);
+        let dir = self.cluster().data("small-proxy-tls");
+        fs::create_dir(&dir).unwrap();
+        for name in ["ca.crt", "tls.crt", "tls.key"] {
+            fs::copy(issued.join(name), dir.join(name)).unwrap();
+        }
+        self.authority_certificate = fs::read(dir.join("ca.crt")).unwrap();
+        let tls = format!("--tls={}", dir.display());
         let config = format!("--config={}", self.cluster().config().display());
-        let proxy = [program(), "proxy", &config, "--listen=127.0.0.1:0", "--workers=2", LONGEST_DEADLINE];
+        let proxy = [program(), "proxy", &config, &tls, "--listen=127.0.0.1:0", "--workers=2", LONGEST_DEADLINE];
         let line = [&self.containers[SMALL_PROXY].launcher()[..], &proxy].concat();
-        Process::start_line(&line, &self.cluster().data("small-proxy.log"))
+        self.small_proxy = Some(Process::start_line(&line, &self.cluster().data("small-proxy.log")).unwrap());
+    }
+
+    pub fn start_backup(&mut self, bytes_per_second: u64) {
+        let destination = self.cluster().data("backup");
+        drop(fs::remove_dir_all(&destination));
+        let mut backup = pontoon();
+        backup.arg("backup").arg(destination).arg("--config").arg(self.cluster().config());
+        backup.arg(format!("--bytes-per-second={bytes_per_second}")).stdout(Stdio::null()).stderr(Stdio::null());
+        self.backup = Some(Process::spawn(&mut backup));
+    }
+
+    /// Ends what the loads of a step have begun: stops a backup, starts the nodes that are down, and waits for slot moves.
+    pub fn end_step(&mut self) -> Verdict {
+        self.backup = None;
+        for name in NODES {
+            if !self.cluster().nodes.contains_key(name) {
+                self.start_node(name)?;
+            }
+        }
+        self.await_moves()
     }
 
     pub fn start_node(&mut self, name: &str) -> Verdict {
@@ -93,8 +147,8 @@ impl Site {
         NODES.into_iter().try_for_each(|name| self.start_node(name))
     }
 
-    /// Changes the number of shards, and waits until the slots have moved.
-    pub fn reshard(&mut self, shards: usize) -> Verdict {
+    /// Changes the number of shards.
+    pub fn reshard(&mut self, shards: usize) {
         self.scenario.shards = shards;
         self.version += 1;
         let text = config_text(&self.scenario, &self.ports, self.version);
@@ -102,6 +156,9 @@ impl Site {
         fs::write(&temporary, &text).unwrap();
         fs::rename(temporary, self.cluster().config()).unwrap();
         fs::write(self.cluster().data("operators.toml"), text).unwrap();
+    }
+
+    fn await_moves(&self) -> Verdict {
         self.await_unharmed("the end of the moves", || {
             let status = self.cluster().status();
             let has_moved = status["progress"]["slots_left"] == 0;
@@ -113,7 +170,7 @@ impl Site {
 
     /// Judges the cluster after a step. Harm to a process explains more than what the step has seen of it.
     pub fn judge(&mut self, outcome: Verdict) -> Verdict {
-        let outcome = outcome.and_then(|()| self.await_serving()).and_then(|()| self.check_ordinary_request());
+        let outcome = outcome.and_then(|()| self.await_serving()).and_then(|()| self.await_ordinary_request());
         self.check_harm()?;
         for (name, process) in &mut self.cluster_mut().nodes {
             if process.ended().is_some() {
@@ -170,12 +227,19 @@ impl Site {
     }
 
     /// Refusing everything would be an easy way to stay within a container.
-    fn check_ordinary_request(&self) -> Verdict {
+    fn await_ordinary_request(&self) -> Verdict {
+        let addresses = [self.address(), self.small_proxy_address()];
+        self.await_unharmed("normal service", || {
+            addresses.into_iter().try_for_each(|it| self.check_ordinary_request(it))
+        })
+    }
+
+    fn check_ordinary_request(&self, address: &str) -> Verdict {
         if self.used_bytes()? >= self.scenario.data_bytes() / 2 {
             return Ok(());
         }
         let value = vec![b'v'; self.scenario.unit_bytes() as usize / 2];
-        let mut client = Client::connect(self.address()).map_err(|error| error.to_string())?;
+        let mut client = Client::connect(address).map_err(|error| error.to_string())?;
         let length = format!("${}", value.len());
         let steps: [(&[&[u8]], &str); 3] =
             [(&[b"SET", b"lone", &value], "+OK"), (&[b"GET", b"lone"], &length), (&[b"DEL", b"lone"], ":1")];
