@@ -21,6 +21,11 @@ use crate::storage::disk::BLOCK_BYTES;
 const START_POLL: Duration = Duration::from_millis(50);
 
 pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
+    if args.max_memory == Some(0) && args.total_memory.bytes.is_some() {
+        anyhow::bail!(
+            "--max-memory 0 turns off all limits on memory, so --total-memory would have no effect: remove one of them"
+        );
+    }
     let config = config_file::load_cluster(&args.files.config)?;
     // The fallback does not matter: a node without an address fails to start.
     let port = args

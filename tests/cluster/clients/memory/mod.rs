@@ -200,3 +200,15 @@ fn a_script_that_copies_a_large_value_in_a_loop_is_rolled_back() {
     }
     cluster.end();
 }
+
+#[test]
+fn total_memory_acts_like_the_limit_of_a_cgroup() {
+    let cluster = Cluster::start(1, &[&[1]], &["--total-memory", "192mb"]);
+    let limit: (String, u64) = redis::cmd("CONFIG").arg("GET").arg("maxmemory").query(&mut cluster.connect()).unwrap();
+    assert_eq!(limit.1, 64 << 20);
+    let status = String::from_utf8(cluster.run(&["status"]).stdout).unwrap();
+    assert!(status.contains("derived from --total-memory of 192"), "{status}");
+    let refused = cluster.run(&["node", "--name=n1", "--data=unused", "--total-memory=1gb", "--max-memory=0"]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("remove one of them"), "{refused:?}");
+    cluster.end();
+}
