@@ -537,7 +537,8 @@ fn fill_machine(world: &mut World, node: usize) {
 }
 
 fn tighten_memory(world: &mut World, node: usize) {
-    if world.random.below(3) == 0 {
+    // A short node takes no writes, so a cache would evict less.
+    if !world.catalog.memory.config.policy.evicts() && world.random.below(2) == 0 {
         return fill_machine(world, node);
     }
     if let Some(running) = &world.members[node].running {

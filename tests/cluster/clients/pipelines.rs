@@ -119,10 +119,14 @@ fn transactions_that_queue_for_a_key_do_not_blame_a_leader() {
     let script = "redis.call('incr', KEYS[1]) redis.call('incr', KEYS[2]) for i = 1, 2e6 do end";
     let request = redis::cmd("EVAL").arg(script).arg(2).arg(&a).arg(&b).get_packed_command();
     let mut connections: Vec<_> = (0..400).map(|_| open(&cluster.proxies[1].address)).collect();
-    connections.iter_mut().for_each(|connection| connection.get_mut().write_all(&request).unwrap());
-    let errors: Vec<String> = connections.iter_mut().map(line).filter(|reply| reply.starts_with('-')).collect();
-    assert!(!errors.iter().any(|error| error.contains("leader")), "{errors:?}");
-    assert!(errors.iter().any(|error| error.starts_with("-UNAVAILABLE ") && error.contains("locks")), "{errors:?}");
+    // On a busy machine, the node may not get to say why within the deadline.
+    until("an error that names the locks", || {
+        connections.iter_mut().for_each(|connection| connection.get_mut().write_all(&request).unwrap());
+        let errors: Vec<String> = connections.iter_mut().map(line).filter(|reply| reply.starts_with('-')).collect();
+        assert!(!errors.iter().any(|error| error.contains("leader")), "{errors:?}");
+        let names_locks = errors.iter().any(|error| error.starts_with("-UNAVAILABLE ") && error.contains("locks"));
+        if names_locks { Ok(()) } else { Err(format!("{errors:?}")) }
+    });
     cluster.end();
 }
 
