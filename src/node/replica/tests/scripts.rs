@@ -1,9 +1,12 @@
 //! Long scripts share a time budget, and a replica whose scripts diverged gets a snapshot from the leader.
 
 use super::*;
+use crate::node::limits::reclaiming::Reclaiming;
 use crate::node::machine::MachineLoader;
+use crate::node::replica::{Context, TurnBuffers};
 use crate::protocol::internal::request_kind::TxnKind;
 use crate::protocol::internal::transaction;
+use crate::protocol::reports::memory::{CgroupShare, OwnLimits};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::script::{CallHead, Sha};
 
@@ -56,6 +59,31 @@ impl Trio {
             self.engines[from].snapshot_sent((SHARD, sender), to, true);
         }
         self.exchange();
+    }
+}
+
+#[test]
+fn a_leader_drops_its_logged_sources_when_memory_is_scarce_and_logs_them_again() {
+    let mut trio = Trio::with_scripts();
+    let source = format!("{READS} --{}", "x".repeat(100_000));
+    let plan = OwnLimits::new(0, Some(CgroupShare::new(256 << 20, 1))).plan(0);
+    let mut scarce = Reclaiming::default();
+    scarce.tick(plan, 256 << 20);
+    for _ in 0..2 {
+        let call = trio.call(0, &source, WRITE);
+        trio.ticks(4);
+        assert_eq!(trio.reply(call), Some("$1\r\n1\r\n"));
+        assert_eq!(trio.replica(1).keyspace().unwrap().logged_source_bytes(), source.len());
+
+        let (now, wall) = (trio.now(), trio.wall());
+        let mut buffers = TurnBuffers::default();
+        let turn = &mut buffers.turn(now, wall, &mut trio.told);
+        let leader = trio.engines[0].replica_mut(SHARD).unwrap();
+        leader.admission.set_reclaiming(scarce);
+        leader.admission.reclaim_sources(context!(leader, turn));
+        leader.admission.set_reclaiming(Reclaiming::default());
+        trio.ticks(4);
+        assert_eq!(trio.replica(1).keyspace().unwrap().logged_source_bytes(), 0);
     }
 }
 
