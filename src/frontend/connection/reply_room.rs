@@ -43,8 +43,11 @@ impl<B: Backend> Frontend<B> {
         let is_lost = recourse == Recourse::Lost;
         let request = &self.requests[key];
         // A blocked client has been served, and may not be served again.
-        let mark = if self.clients[request.client].blocked == Some(key) { None } else { Some(Mark::Tight) };
-        let fits = mark.map_or(bytes <= self.memory.bytes_at(Mark::Message), |mark| self.memory.fits(bytes, mark));
+        let fits = if self.clients[request.client].blocked == Some(key) {
+            bytes <= self.memory.bytes_at(Mark::Message)
+        } else {
+            self.memory.fits(bytes, Mark::Tight)
+        };
         if fits && !is_lost {
             return ReplyRoom::Now;
         }

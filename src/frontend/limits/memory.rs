@@ -37,6 +37,12 @@ pub enum Mark {
     Last = 7,
 }
 
+impl Mark {
+    pub const fn of(self, capacity_bytes: usize) -> usize {
+        capacity_bytes / 8 * self as usize
+    }
+}
+
 /// The total of all workers, and its limit.
 #[derive(Debug)]
 pub struct ClientMemory {
@@ -150,7 +156,7 @@ impl WorkerMemory {
     }
 
     pub fn bytes_at(&self, mark: Mark) -> usize {
-        self.capacity_bytes() / 8 * mark as usize
+        mark.of(self.capacity_bytes())
     }
 
     pub fn set_listener_bytes(&mut self, bytes: usize) {

@@ -11,10 +11,9 @@
 use std::collections::BTreeMap;
 
 use super::memory::{JAM_MAX, Mark};
+use crate::frontend::connection::outbox::COPY_BYTES_MAX;
 use crate::net::Moment;
 
-/// A shorter reply is not worth a second request.
-pub const SHORT_BYTES_MAX: usize = 16 << 10;
 /// A reply is in memory twice: in its parts, and merged.
 const COPIES: usize = 2;
 
@@ -70,7 +69,7 @@ pub struct Usage {
 
 impl Usage {
     const fn bytes_at(self, mark: Mark) -> usize {
-        self.capacity_bytes / 8 * mark as usize
+        mark.of(self.capacity_bytes)
     }
 
     const fn fits(self, bytes: usize, mark: Mark) -> bool {
@@ -145,7 +144,8 @@ impl ReplyQueue {
 
     /// Whether a reply without a reservation may stay.
     fn has_room_for(&self, reply: Arrival, usage: Usage) -> bool {
-        let is_short = reply.bytes <= SHORT_BYTES_MAX;
+        // Such a reply is not worth a second request.
+        let is_short = reply.bytes <= COPY_BYTES_MAX;
         let mark = match reply.kind {
             ReplyKind::Write | ReplyKind::Impatient => Mark::Reserve,
             // It would stay incomplete, or pass those that wait.
@@ -184,7 +184,7 @@ impl ReplyQueue {
                 self.reserved_bytes += COPIES * queued.wanted_bytes;
                 has_progress |= is_deliverable;
             } else if is_deliverable {
-                // A request whose client is not ready for it holds up no other.
+                // Younger requests wait for this one. They do not for one whose client is not ready.
                 break;
             }
         }

@@ -112,7 +112,7 @@ impl Permits {
         &self.0.gauge
     }
 
-    /// Whether the node is short right now. Its offer says so only from the next tick.
+    /// Whether the node is short right now. Its offer reports that only from the next tick.
     pub fn is_short(&self) -> bool {
         self.0.unit_bytes.load(Relaxed) > 0 && self.0.gauge.used_bytes() > self.0.tight_bytes.load(Relaxed)
     }
@@ -197,7 +197,7 @@ impl Permits {
 }
 
 #[cfg(test)]
-pub(in crate::node) mod tests {
+mod tests {
     use super::*;
     use crate::net::gauge::Anchor;
     use crate::protocol::reports::memory::{CgroupShare, OwnLimits};
@@ -206,7 +206,7 @@ pub(in crate::node) mod tests {
     const MIB: u64 = 1 << 20;
 
     /// The permits of a container of 256 MiB, whose unit is 10.4 MiB, with so much free below the mark for short.
-    pub(in crate::node) fn with_free_mib(free_mib: u64) -> Permits {
+    fn with_free_mib(free_mib: u64) -> Permits {
         let plan = OwnLimits::new(0, Some(CgroupShare::new(256 * MIB, 1))).plan(0).unwrap();
         let permits = Permits::default();
         permits.follow(Some(plan));

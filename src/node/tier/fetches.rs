@@ -2,7 +2,7 @@
 //!
 //! The values of known size that are being read have a limit, and a fetch stops at the head of a huge one. While memory is short, requests fetch one address at a time, in the order of arrival, so that one
 //! of them completes before the next has pinned much (D7). What apply waits for is exempt: only apply frees the pins of writes (D13).
-//! A large value also needs a [permit](super::fetch_permits), whoever waits for it.
+//! A large value also needs a [permit](super::fetch_permits), for a request and for apply alike.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
