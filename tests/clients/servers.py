@@ -45,8 +45,8 @@ def ask(port, *commands):
         return []
 
 
-def wait_until(what, condition, pause=0.2):
-    deadline = time.monotonic() + 60
+def wait_until(what, condition, pause=0.2, seconds=60):
+    deadline = time.monotonic() + seconds
     while not (result := condition()):
         if time.monotonic() > deadline:
             raise TimeoutError(f"timed out waiting until {what}")
