@@ -33,6 +33,28 @@ jobs:
           key: gate-1.95-${{ hashFiles('Cargo.*', '.cargo/*', '.ci/*') }}
       - run: .ci/run
 
+  macos:
+    if: github.event_name == 'push' || github.event_name == 'pull_request'
+    runs-on: macos-latest
+    timeout-minutes: 45
+    env:
+      CARGO_INCREMENTAL: 0
+      RUSTUP_TOOLCHAIN: "1.95"
+    steps:
+      - uses: actions/checkout@v7
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - uses: actions/cache@v6
+        with:
+          path: |
+            ~/.cargo/registry
+            target/debug
+          key: macos-1.95-${{ hashFiles('Cargo.*', '.cargo/*') }}
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: cargo build --locked --bin pontoon
+      - run: PONTOON=target/debug/pontoon tests/machines/try-dev
+
   long-runs:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-latest
