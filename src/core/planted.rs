@@ -173,6 +173,10 @@ bugs! {
     CeilingNotInSnapshots,
     /// Each cross-shard transaction may use up the free memory, whatever the others have prepared.
     PreparedGrowthIgnored,
+    /// A new claim for a permit takes the memory that the oldest refused one waits for.
+    OldestClaimOvertaken,
+    /// A lone removal by range needs working memory like any other command.
+    TrimNeedsMemory,
     /// A task that is taken again keeps the token of its last worker.
     TokenGivenAgain,
     /// A task of a lane is ready while another one is taken.

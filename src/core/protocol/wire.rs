@@ -89,7 +89,7 @@ written_as! {
     LogTime => u64: LogTime::get, |number| Some(LogTime(number));
     Slot => u16: Slot::number, Slot::new;
     Database => u8: Database::byte, Database::from_byte;
-    Shortage => bool: |it| it == Shortage::Disk, |is_disk| Some(if is_disk { Shortage::Disk } else { Shortage::Memory });
+    Shortage => u8: |it| it as u8, |byte| [Shortage::Memory, Shortage::Disk, Shortage::CriticalMemory].get(usize::from(byte)).copied();
 }
 
 impl Wire<'_> for Selection {

@@ -10,6 +10,7 @@ use crate::keyspace::{Garbage, Keyspace, Read, ReadAt, ReadError, ScriptCounts, 
 use crate::memory_hook;
 use crate::net::Moment;
 use crate::node::answers::Ticket;
+use crate::node::limits::permits::Permit;
 use crate::node::parking::{ClientKey, ClientQueue, ParkedRequest, ParkedRequests, Reason, renewed_deadline};
 use crate::node::reads::WaitingRead;
 use crate::planted::{self, Bug};
@@ -65,6 +66,7 @@ pub struct ForkedRead {
     pub state: Box<Keyspace>,
     /// The log index of that state.
     pub index: LogIndex,
+    pub _permit: Permit,
 }
 
 pub struct ReadResult {
@@ -290,6 +292,7 @@ mod tests {
         let write = Entry::Write { time, seed: 0, resp3: false, identity: None, seen: 0, selection, request };
         state.apply_blocking(&write, &mut Vec::new()).unwrap();
         ForkedRead {
+            _permit: Permit::default(),
             search: None,
             ticket: Ticket {
                 connection: 0,

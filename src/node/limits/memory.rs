@@ -29,6 +29,7 @@ use std::sync::{Arc, Mutex};
 use super::counter::Counter;
 use super::fork_pool::ForkPool;
 use super::permits::Permits;
+use super::prepare_permits::PreparePermits;
 use super::reclaiming::Spills;
 use super::reservations::{Reservation, Reservations};
 use super::weight::Weight;
@@ -114,6 +115,7 @@ struct OfNode {
     reservations: Arc<Reservations>,
     fork_pool: ForkPool,
     permits: Permits,
+    prepare_permits: PreparePermits,
     spills: Spills,
 }
 
@@ -448,6 +450,16 @@ impl Memory {
 
     pub fn permits(&self) -> &Permits {
         &self.0.node.permits
+    }
+
+    /// What is left of the container, apart from the plan's spare unit. Files in a tmpfs have no more space than that.
+    pub fn unused_bytes(&self) -> Option<u64> {
+        let plan = self.plan()?;
+        Some(plan.container_bytes().saturating_sub(plan.unit_bytes() + self.permits().gauge().used_bytes()))
+    }
+
+    pub fn prepare_permits(&self) -> &PreparePermits {
+        &self.0.node.prepare_permits
     }
 
     pub fn spills(&self) -> &Spills {

@@ -7,6 +7,7 @@ pub mod fork_pool;
 pub mod log_budget;
 pub mod memory;
 pub mod permits;
+pub mod prepare_permits;
 pub mod process;
 pub mod reclaiming;
 pub mod reservations;

@@ -17,6 +17,9 @@ use crate::net::{Moment, lock};
 use crate::planted::{self, Bug};
 use crate::protocol::reports::memory::MemoryPlan;
 
+/// How often a request is in a node's memory at once: as it arrives, in a queue, in the log, and in what it stores or returns.
+pub const COPIES: u64 = 4;
+
 /// A lane that holds at most 1/N of a unit is nearly empty. Small claims pass within that, so one stuck request does not stop them.
 const NEARLY_EMPTY_ONE_IN: u64 = 4;
 /// A claim loses its place unless it is repeated within this time, plus the time to send its bytes again.
@@ -25,11 +28,12 @@ const RESENT_BYTES_PER_MS: u64 = 64 << 10;
 /// Further claimants get a place when they ask again.
 const CLAIMANTS_MAX: usize = 256;
 
-/// Each lane has its own queue, because a request keeps its permit while it waits for that of its fetch.
+/// Each lane has its own queue, because a request keeps its permit while it waits for those of its fetches and prepares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
     Requests,
     Fetches,
+    Prepares,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -50,8 +54,7 @@ struct Shared {
     /// Both are zero without a plan.
     tight_bytes: AtomicU64,
     unit_bytes: AtomicU64,
-    lanes: [LaneState; 2],
-    refusals: AtomicU64,
+    lanes: [LaneState; 3],
 }
 
 #[derive(Debug, Default)]
@@ -121,9 +124,13 @@ impl Permits {
         self.0.lanes.iter().map(|lane| lane.held_bytes.load(Relaxed)).sum()
     }
 
-    /// How many claims have been refused since startup.
-    pub fn refusals(&self) -> u64 {
-        self.0.refusals.load(Relaxed)
+    /// Whether a lane would be nearly empty without so many bytes of its permits.
+    pub fn is_nearly_empty_without(&self, lane: Lane, bytes: u64) -> bool {
+        self.0.lanes[lane as usize].held_bytes.load(Relaxed).saturating_sub(bytes) <= self.nearly_empty_bytes()
+    }
+
+    fn nearly_empty_bytes(&self) -> u64 {
+        self.0.unit_bytes.load(Relaxed) / NEARLY_EMPTY_ONE_IN
     }
 
     /// Whether any claim is waiting in this lane.
@@ -159,9 +166,12 @@ impl Permits {
         let state = &self.0.lanes[lane as usize];
         let mut claimants = lock(&state.claimants);
         claimants.retain(|claimant| claimant.expires > now);
-        let reserved_bytes = claimants.front().filter(|oldest| oldest.owner != owner).map(|oldest| oldest.bytes);
+        let mut reserved_bytes = claimants.front().filter(|oldest| oldest.owner != owner).map(|oldest| oldest.bytes);
+        if planted::is(Bug::OldestClaimOvertaken) {
+            reserved_bytes = None;
+        }
         let room_bytes = self.room_bytes(lane);
-        let nearly_empty_bytes = self.0.unit_bytes.load(Relaxed) / NEARLY_EMPTY_ONE_IN;
+        let nearly_empty_bytes = self.nearly_empty_bytes();
         let permit = self.take_if(lane, bytes, |held_bytes| match reserved_bytes {
             None => held_bytes + bytes <= room_bytes || held_bytes <= nearly_empty_bytes,
             Some(reserved_bytes) => {
@@ -178,14 +188,14 @@ impl Permits {
             _ => {}
         }
         state.is_contended.store(!claimants.is_empty(), Relaxed);
-        self.0.refusals.fetch_add(u64::from(permit.is_none()), Relaxed);
         permit
     }
 
     /// What the permits of a lane may total. The floor lets a short node serve reads and removals.
     fn room_bytes(&self, lane: Lane) -> u64 {
-        let other = if lane == Lane::Requests { Lane::Fetches } else { Lane::Requests };
-        let taken_bytes = self.0.gauge.used_bytes() + self.0.lanes[other as usize].held_bytes.load(Relaxed);
+        let others = self.0.lanes.iter().enumerate().filter(|(number, _)| *number != lane as usize);
+        let others_bytes: u64 = others.map(|(_, other)| other.held_bytes.load(Relaxed)).sum();
+        let taken_bytes = self.0.gauge.used_bytes() + others_bytes;
         self.0.tight_bytes.load(Relaxed).saturating_sub(taken_bytes).max(self.0.unit_bytes.load(Relaxed))
     }
 
@@ -227,7 +237,7 @@ mod tests {
         drop(held);
         let _oversized = claim(&permits, 3, 60, 0).unwrap();
         assert!(claim(&permits, 4, 1, 0).is_none());
-        assert_eq!((permits.held_bytes(), permits.refusals()), (60 * MIB, 2));
+        assert_eq!(permits.held_bytes(), 60 * MIB);
     }
 
     #[test]

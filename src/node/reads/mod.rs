@@ -53,7 +53,6 @@ pub struct WaitingRead {
     pub came: Moment,
     pub deadline: Moment,
     /// The source of a script call that must not be refused for lack of it, and the permit of a long request.
-    #[expect(dead_code, reason = "they are only held")]
     pub held: (Vec<SourcePin>, Permit),
 }
 

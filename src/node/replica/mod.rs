@@ -67,7 +67,7 @@ use crate::node::limits::memory::Memory;
 use crate::node::limits::permits::Permit;
 use crate::node::limits::script_pace::ScriptPace;
 use crate::node::options::EngineOptions;
-use crate::protocol::internal::frame::{RefusalReason, RequestHead};
+use crate::protocol::internal::frame::{LONG_REQUEST_BYTES, RefusalReason, RequestHead};
 use crate::protocol::internal::migration::MoveMessage;
 use crate::protocol::internal::request_kind::{RequestKind, WriteKind};
 use crate::protocol::reports::verification::MarkId;
@@ -99,9 +99,6 @@ pub use sweeping::REMOVALS_MAX;
 
 /// On a full disk, a leader appends nothing while this many entries are uncommitted. Its ticks would use up the last space.
 const UNCOMMITTED_ON_FULL_DISK_MAX: u64 = 256;
-
-/// Shorter requests are limited only by their number.
-const LONG_REQUEST_BYTES: usize = 1 << 10;
 
 /// What the replicas of a node share.
 #[derive(Clone)]
@@ -268,9 +265,6 @@ impl Replica {
                 }) =>
             {
                 context!(self, turn).refuse(request.ticket, RefusalReason::Backpressure);
-            }
-            RequestKind::CrossShard(kind) if self.admission.delays_cross_shard(*kind, request.body, turn.spans) => {
-                context!(self, turn).refuse(request.ticket, RefusalReason::Busy);
             }
             RequestKind::CrossShard(kind) => txn::coordinate(&mut self.txn, request, *kind, context!(self, turn)),
             RequestKind::Listen => txn::listen(&mut self.txn.listeners, request, context!(self, turn)),

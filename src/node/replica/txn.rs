@@ -111,6 +111,7 @@ impl Replica {
         let (memory, room) = (self.admission.memory(), self.admission.room());
         let context = TxnContext {
             shard: self.log.shard(),
+            replica: self.id(),
             term: self.log.group().term(),
             level: self.log.entry_level(),
             keyspace,
@@ -118,9 +119,11 @@ impl Replica {
             now: turn.now,
             round_trip: self.reads.round_trip(),
             date_ms: self.log.clock_at(turn.now, turn.wall).get().saturating_add_signed(keyspace.wall_distance_ms()),
-            shortage: self.admission.shortage(),
+            shortage: self.admission.shortage_of_prepares(self.log.entry_level()),
             room_bytes: memory.room_bytes(),
             slack_bytes: self.admission.headroom().map(|headroom| headroom.slack_bytes),
+            memory,
+            kept_bytes_max: self.admission.kept_bytes_max(),
             may_lock: room.room > Room::Nothing
                 && !self.is_full()
                 && !self.admission.delays_growth()

@@ -330,6 +330,10 @@ impl TxnAttempt {
         self.delayed_at.is_some_and(|at| now.since(at) < deadlines::SHORT)
     }
 
+    pub fn reclaim(&mut self, bytes_max: usize) {
+        self.execution.reclaim(bytes_max);
+    }
+
     /// Whether its run has been on a fork for long.
     pub fn has_long_run(&self, now: Moment) -> bool {
         self.fork.as_ref().is_some_and(|fork| fork.is_long(now))

@@ -577,6 +577,7 @@ impl Coordinator {
         let running = self.attempts.iter().filter(|(_, attempt)| !attempt.is_deciding);
         for number in running.map(|(number, _)| *number).collect::<Vec<_>>() {
             let attempt = self.attempts.get_mut(&number).expect("only itself ends an attempt");
+            attempt.reclaim(context.kept_bytes_max);
             if attempt.has_long_run(context.now) {
                 attempt.note_delay(context.now);
             }

@@ -47,6 +47,7 @@ use self::pause::LeaderPause;
 use super::answers::Ticket;
 use crate::keyspace::{Garbage, Keyspace, Step};
 use crate::net::Moment;
+use crate::node::limits::memory::Memory;
 use crate::node::parking::ParkedRequest;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::RefusalReason;
@@ -77,6 +78,7 @@ const fn time_for(bytes: usize) -> Duration {
 /// The inputs of a leader's transaction logic.
 pub struct TxnContext<'a> {
     pub shard: ShardId,
+    pub replica: ReplicaId,
     pub term: Term,
     /// The feature level of the entries that are proposed now.
     pub level: Level,
@@ -94,6 +96,10 @@ pub struct TxnContext<'a> {
     pub room_bytes: u64,
     /// How much the shard may grow without its leader having foreseen it. `None` if the node has no memory limit.
     pub slack_bytes: Option<u64>,
+    /// The source of permits.
+    pub memory: &'a Memory,
+    /// The size above which the predictions of an attempt are dropped.
+    pub kept_bytes_max: usize,
     /// Whether the log has capacity for new locks.
     pub may_lock: bool,
     /// Whether the disks of a majority are too full for any write.
@@ -123,6 +129,12 @@ impl TxnContext<'_> {
         if self.level >= DELAYS_FROM {
             actions.send(shard, to, TxnBody::Delayed { name });
         }
+    }
+
+    /// Whether a replica of a shard is on this node.
+    fn is_on_this_node(&self, shard: ShardId, replica: ReplicaId) -> bool {
+        let node_of = |shard, id| Some(&self.catalog.shard(shard)?.all_replicas().find(|it| it.id == id)?.node);
+        node_of(shard, replica).is_some_and(|node| Some(node) == node_of(self.shard, self.replica))
     }
 
     /// Whether a shard has been removed permanently. A shard that is too new for this catalog has not.

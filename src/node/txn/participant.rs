@@ -16,9 +16,11 @@ use super::waiting::{Claim, Claimant, LockRequest, WaitingRoom};
 use super::{AWAITED_MARK, Addressee, OBSERVED_MARK, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
 use crate::keyspace::{AwaitedKeys, ForkedPrepare, Garbage, Keyspace, Prepared, ScratchKeyspace, Step};
 use crate::net::Moment;
+use crate::node::limits::permits::COPIES;
+use crate::node::limits::prepare_permits::PreparePermit;
 use crate::node::parking::ParkedRequest;
 use crate::planted::{self, Bug};
-use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::internal::frame::{LONG_REQUEST_BYTES, RefusalReason};
 use crate::protocol::internal::txn::{LockName, SlotList, TxnBody, TxnMessage, TxnStep};
 use crate::protocol::wire::Wire;
 use crate::topology::gates::{BATCHES_FROM, GROUPS_FROM};
@@ -69,9 +71,21 @@ struct Tried {
     fork: Option<ForkWait>,
     /// Whether any operation was slow, so that the trial may be slow to free.
     is_large: bool,
+    permits: Vec<PreparePermit>,
 }
 
 impl Tried {
+    /// Takes the permit that long operations need, unless their request has one on this node (M18). Returns `false` if it is refused.
+    fn take_permit(&mut self, name: LockName, asker: Addressee, bytes: usize, context: &TxnContext<'_>) -> bool {
+        let is_local = || matches!(asker, Addressee::Replica(id) if context.is_on_this_node(name.coordinator, id));
+        if bytes < LONG_REQUEST_BYTES || is_local() {
+            return true;
+        }
+        let memory = context.memory;
+        let permit = memory.prepare_permits().claim(memory.permits(), name, COPIES * bytes as u64, context.now);
+        permit.map(|permit| self.permits.push(permit)).is_some()
+    }
+
     /// Notes that the latest operations of a lock have this many answers. Returns `false` if they add too much for now.
     fn note_answers(&mut self, lock: u64, count: u32, growth: &mut PreparedGrowth, context: &TxnContext<'_>) -> bool {
         self.count += count;
@@ -385,6 +399,7 @@ impl Participant {
                 mark: None,
                 fork: None,
                 is_large: false,
+                permits: Vec::new(),
             };
             lock.tried = context.keyspace.trial(number, context.room_bytes).map(begin);
         }
@@ -399,6 +414,9 @@ impl Participant {
         };
         let is_new = tried.fork.is_none() && from == tried.count && !operations.is_empty();
         if is_new {
+            if !tried.take_permit(name, asker, operations.len(), context) {
+                return self.give_way(number, actions);
+            }
             (tried.from, tried.answers) = (from, Vec::new());
             tried.operation_bytes += operations.len() as u64;
             if context.level >= GROUPS_FROM && tried.awaited.are_taken_by(operations, context.keyspace) {

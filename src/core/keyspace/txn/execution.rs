@@ -22,6 +22,7 @@ use crate::keyspace::{Keyspace, Panic, contained};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::txn::TRAVEL_BYTES_MAX;
 use crate::protocol::script::Shortage;
+use crate::reclaim::Reclaim;
 use crate::topology::catalog::SlotOwners;
 use crate::topology::{Level, Selection, ShardId, Slot};
 
@@ -126,6 +127,13 @@ impl Execution {
     /// Notes that a part is locked, and takes the answers to a prefix of its [untried](AttemptPart::untried) operations.
     pub fn take_answers(&mut self, part: usize, shortage: Option<Shortage>, answers: &[u8]) {
         self.parts.take_answers(part, shortage, answers);
+    }
+
+    /// Drops its predictions if they take more than this. That costs only round trips.
+    pub fn reclaim(&mut self, bytes_max: usize) {
+        if let Some(predictions) = self.parts.predictions() {
+            predictions.keep_within(bytes_max);
+        }
     }
 
     /// The write set of a part. It is final once there are replies.

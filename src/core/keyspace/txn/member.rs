@@ -10,6 +10,7 @@ use super::super::apply::ReadAt;
 use super::super::scripts::{RemoteRun, ScriptCounts, ScriptStop};
 use super::commands::{PendingReply, TxnCall};
 use super::execution::ExecutionStart;
+use super::part::Growth;
 use super::parts::{Asked, Halt, OPERATIONS_MAX, Parts, Purpose};
 use crate::keyspace::Keyspace;
 use crate::keyspace::apply::watch::is_unchanged;
@@ -228,7 +229,8 @@ impl Member {
         if once.key.len() > parts.key_bytes_max {
             return Err(Interruption::Error(errors::too_large("the key", parts.key_bytes_max)));
         }
-        (parts.adds, parts.guesses) = (false, false);
+        parts.growth = Growth::None;
+        parts.guesses = false;
         let asked = self.ask_about_record(once, Purpose::Answer, &request_of(&[b"GET", once.key]), parts)?;
         match parts.reply(asked) {
             Err(Halt::Waits) => parts.speculate(),
@@ -249,7 +251,7 @@ impl Member {
         let mut spans = Vec::new();
         let once = self.start.once(&mut spans).expect("it has been checked");
         let request = once.store(&self.write_replies(parts)?, self.start.resp3);
-        parts.adds = true;
+        parts.growth = Growth::Certain;
         self.ask_about_record(once, Purpose::Work, &request, parts).map(drop)
     }
 
@@ -358,7 +360,11 @@ impl Member {
         if !call.may_begin(owner) {
             return Err(Halt::Waits);
         }
-        (call.parts.adds, call.parts.guesses) = (spec.flags.has(Flag::DenyOom), self.is_once);
+        // The grant limits the other commands of a transaction.
+        let is_unknown = spec.flags.has(Flag::Write) && !spec.frees && !self.start.is_transaction;
+        let otherwise = if is_unknown { Growth::Possible } else { Growth::None };
+        call.parts.growth = if spec.flags.has(Flag::DenyOom) { Growth::Certain } else { otherwise };
+        call.parts.guesses = self.is_once;
         match call.carry_out(owner) {
             Err(Halt::Waits) if call.parts.predicts() && (self.start.is_transaction || !call.parts.is_certain()) => {
                 call.parts.back_to(position);
@@ -490,7 +496,8 @@ impl ScriptCalls<'_> {
             return Err(Halt::Waits);
         }
         // A script that has already written is not stopped halfway by the memory limit.
-        call.parts.adds = spec.flags.has(Flag::DenyOom) && !self.has_written && !self.allows_oom;
+        let adds = spec.flags.has(Flag::DenyOom) && !self.has_written && !self.allows_oom;
+        call.parts.growth = if adds { Growth::Certain } else { Growth::None };
         call.parts.guesses = true;
         let replied = call.carry_out(run.owner).and_then(|reply| reply.write(run.parts, out));
         let steps = run.parts.steps_since(position);

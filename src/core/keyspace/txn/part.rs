@@ -32,13 +32,27 @@ pub(super) enum Purpose {
     Both,
 }
 
+/// Whether an operation adds data, which decides the shortages that fail its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Growth {
+    None,
+    /// Its command is neither flagged as adding data nor known to free memory.
+    Possible,
+    Certain,
+}
+
+impl Growth {
+    pub(super) fn is_refused_by(self, shortage: Shortage) -> bool {
+        self == Self::Certain || self == Self::Possible && shortage == Shortage::CriticalMemory
+    }
+}
+
 /// An operation that some run has issued.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Issued {
     start: usize,
     purpose: Purpose,
-    /// Whether it must be refused when memory or disks are full.
-    pub adds: bool,
+    pub growth: Growth,
     /// Where its answer starts, once it is prepared.
     answer_start: usize,
     /// What a script pays for it.
@@ -195,7 +209,7 @@ impl AttemptPart {
             self.issued.push(Issued {
                 start: self.operations.len(),
                 purpose,
-                adds: false,
+                growth: Growth::None,
                 answer_start: 0,
                 steps: OPERATION_STEPS_MIN,
                 steps_max: None,

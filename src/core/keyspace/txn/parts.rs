@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 pub(super) use super::part::Purpose;
-use super::part::{ANSWER_BYTES_MAX, AttemptPart};
+use super::part::{ANSWER_BYTES_MAX, AttemptPart, Growth};
 use super::prediction::{Predictor, Subject, ValueGuesses, reseeded};
 use super::scan::ScanStreak;
 use crate::keyspace::Keyspace;
@@ -18,6 +18,7 @@ use crate::protocol::resp::request::Span;
 use crate::protocol::script::Shortage;
 use crate::protocol::wire::Wire;
 use crate::random::Random;
+use crate::reclaim::Reclaim;
 use crate::topology::gates::PREDICTION_FROM;
 use crate::topology::{Level, SLOT_COUNT, ShardId, Slot};
 
@@ -66,8 +67,8 @@ pub(super) struct Parts {
     pub all: Vec<AttemptPart>,
     /// The coordinator's feature level when the attempt began.
     pub level: Level,
-    /// Whether writes queued from now on must be refused when memory or disks are full.
-    pub adds: bool,
+    /// That of the writes that are queued from now on.
+    pub growth: Growth,
     /// Whether operations queued from now on get a guess in place of a missing answer.
     pub guesses: bool,
     /// The step limit of the script that queues operations from now on, if any.
@@ -111,7 +112,7 @@ impl Parts {
         let mut parts = Self {
             all: Vec::new(),
             level,
-            adds: false,
+            growth: Growth::None,
             guesses: false,
             steps_max: None,
             key_bytes_max: usize::MAX,
@@ -233,7 +234,7 @@ impl Parts {
         self.encoded.clear();
         operation.put(&mut self.encoded);
         let issued = self.all[part].issue(&self.encoded, purpose, self.predictor.as_deref_mut());
-        issued.adds = self.adds && purpose != Purpose::Answer;
+        issued.growth = if purpose == Purpose::Answer { Growth::None } else { self.growth };
         // A write whose answer nobody reads must not be cut short, since it would be committed in full.
         issued.steps_max = self.steps_max.filter(|_| self.predictor.is_some() && purpose != Purpose::Work);
         let (is_seen, mut guess) = (issued.is_seen, None);
@@ -339,7 +340,7 @@ impl Parts {
         self.all.iter().find_map(|part| part.shortage)?;
         self.trail[position..].iter().find_map(|(asked, _)| {
             let part = &self.all[asked.part];
-            part.shortage.filter(|_| part.issued[asked.index].adds)
+            part.shortage.filter(|shortage| part.issued[asked.index].growth.is_refused_by(*shortage))
         })
     }
 
@@ -419,6 +420,10 @@ impl Parts {
         }
         self.all.iter_mut().for_each(AttemptPart::request_answers);
         self.first_open = self.all.len();
+    }
+
+    pub fn predictions(&mut self) -> Option<&mut impl Reclaim> {
+        self.predictor.as_deref_mut()
     }
 
     pub fn take_answers(&mut self, part: usize, shortage: Option<Shortage>, answers: &[u8]) {

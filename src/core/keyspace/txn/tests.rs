@@ -84,6 +84,16 @@ pub(super) fn execute(
     members: Vec<ExecutionStart>,
     owner: &dyn Fn(Slot) -> ShardId,
 ) -> Executed {
+    execute_reclaiming(keyspace, members, owner, usize::MAX)
+}
+
+/// The same on a node that drops predictions of more than `kept_bytes_max`.
+pub(super) fn execute_reclaiming(
+    keyspace: &mut Keyspace,
+    members: Vec<ExecutionStart>,
+    owner: &dyn Fn(Slot) -> ShardId,
+    kept_bytes_max: usize,
+) -> Executed {
     let mut execution = Execution::new(members, keyspace.level(), owner);
     let (mut scratch, mut trials, mut round_trips) = (ScratchKeyspace::default(), Vec::new(), 0);
     let mut answer_bytes = 0;
@@ -105,6 +115,7 @@ pub(super) fn execute(
                     of.answered() + scratch.try_all(keyspace, &mut trials[part].1, of.untried(), &mut answers);
                 execution.take_answers(part, None, &answers);
                 assert_eq!(execution.parts()[part].answered(), answered, "both sides count alike");
+                execution.reclaim(kept_bytes_max);
                 messages += 1;
                 answer_bytes += answers.len();
             }

@@ -41,13 +41,15 @@ pub enum Shortage {
     Memory,
     /// The shard's disks are nearly full.
     Disk,
+    /// A member has so little memory that only commands that free some may run. Only prepares report this, from feature level 7.
+    CriticalMemory,
 }
 
 impl Shortage {
     /// The error for a command that adds data.
     pub const fn error(self) -> &'static str {
         match self {
-            Self::Memory => errors::OUT_OF_MEMORY,
+            Self::Memory | Self::CriticalMemory => errors::OUT_OF_MEMORY,
             Self::Disk => errors::DISK_FULL,
         }
     }

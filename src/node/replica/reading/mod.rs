@@ -51,6 +51,7 @@ struct ReadRequest<'a> {
     at: Option<SlotEpoch>,
     ticket: Ticket,
     deadline: Moment,
+    permit: &'a Permit,
 }
 
 /// The request's slot, with the epoch that its proxy knows.
@@ -187,6 +188,7 @@ impl ReadPath {
                 at: known(head),
                 ticket,
                 deadline,
+                permit,
             };
             if self.deferred.contains(&ClientKey::of(&ticket)) {
                 return self.defer(asked, cx);
@@ -309,6 +311,7 @@ impl ReadPath {
             at,
             state,
             index,
+            _permit: asked.permit.transfer(),
         });
         true
     }
@@ -346,7 +349,7 @@ impl ReadPath {
         let ReadRequest { body, resp3, selection, covers, at, ticket, deadline, .. } = asked;
         let (request, floor, came) = (body.to_vec(), cx.log.applied(), cx.turn.now);
         let after_writes = true;
-        let held = (pin_source(body, cx).unwrap_or_default(), Permit::default());
+        let held = (pin_source(body, cx).unwrap_or_default(), asked.permit.transfer());
         let read =
             WaitingRead { ticket, request, resp3, selection, covers, at, after_writes, floor, came, deadline, held };
         self.after_proposals.push((cx.proposals.seal(), read));
@@ -444,6 +447,7 @@ impl ReadPath {
                 at: read.at,
                 ticket: read.ticket,
                 deadline: read.deadline,
+                permit: &read.held.1,
             };
             if !read.after_writes && self.deferred.contains(&ClientKey::of(&read.ticket)) {
                 self.defer(asked, cx);

@@ -23,25 +23,22 @@ use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::limits::disk_room::{Room, ShardRoom};
 use crate::node::limits::memory::{self, Headroom, Memory, Tenant};
-use crate::node::limits::permits::{Claim, Lane, Permit};
+use crate::node::limits::permits::{COPIES, Claim, Lane, Permit};
 use crate::node::limits::reclaiming::{KEPT_BYTES_MIN, Reclaiming};
 use crate::node::parking::ClientKey;
 use crate::planted::{self, Bug};
-use crate::protocol::command::{Flag, resolve};
 use crate::protocol::errors::SizeLimit;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::offer::{Offer, Pressure};
-use crate::protocol::internal::request_kind::{Named, RequestKind, TxnKind, WriteKind};
+use crate::protocol::internal::request_kind::{Named, RequestKind, WriteKind};
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::request::{Args, Span};
+use crate::protocol::resp::request::Span;
 use crate::protocol::script::Shortage;
 use crate::reclaim::Reclaim;
 use crate::topology::gates::{CEILINGS_FROM, CRITICAL_NODES_FROM, GUARDS_FROM, NAMED_LIMITS_FROM};
-use crate::topology::{LogTime, Slot};
+use crate::topology::{Level, LogTime, Slot};
 
-/// How often a request is in a node's memory at once: as it arrives, in a queue, in the log, and in what it stores or returns.
-const COPIES: u64 = 4;
 /// A request that spans shards is also in its prepares and in their write sets.
 const CROSS_SHARD_COPIES: u64 = 6;
 
@@ -119,6 +116,16 @@ impl Admission {
         }
     }
 
+    /// The shortage that the shard reports with its prepares.
+    pub fn shortage_of_prepares(&self, level: Level) -> Option<Shortage> {
+        let is_critical = self.offer.stays_critical() && level >= CRITICAL_NODES_FROM;
+        if is_critical && !planted::is(Bug::CriticalIgnored) { Some(Shortage::CriticalMemory) } else { self.shortage() }
+    }
+
+    pub const fn kept_bytes_max(&self) -> usize {
+        self.reclaiming.kept_bytes_max()
+    }
+
     /// Admits a long request of any kind before it is copied into any queue (M18).
     #[inline(never)]
     pub fn permit_for(
@@ -143,16 +150,6 @@ impl Admission {
         }
         let claim = Claim { lane: Lane::Requests, owner: ClientKey::of(ticket).permit_owner(), bytes };
         self.memory.permits().claim(claim, now).ok_or(RefusalReason::Backpressure)
-    }
-
-    /// Whether a command that spans shards must wait for a critical member. One that adds data is rejected by its prepare instead.
-    #[inline]
-    pub fn delays_cross_shard(&self, kind: TxnKind, body: &[u8], spans: &mut Vec<Span>) -> bool {
-        let adds = |args: Args<'_>| resolve(args).is_ok_and(|spec| spec.flags.has(Flag::DenyOom));
-        self.offer.is_critical
-            && !kind.is_transaction
-            && memory::may_take_memory(kind.body(body), spans)
-            && !kind.body(body).any_command(spans, adds)
     }
 
     /// On a leader: adds a write to the proposals, or answers it.

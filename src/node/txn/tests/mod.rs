@@ -4,6 +4,7 @@ mod batches;
 mod forks;
 mod groups;
 mod lanes;
+mod memory;
 mod once;
 #[cfg(debug_assertions)]
 mod panics;
@@ -47,6 +48,8 @@ struct Leader {
     /// How many `Freeze` steps were released after waiting.
     freezes: usize,
     is_disk_full: bool,
+    shortage: Option<Shortage>,
+    memory: Memory,
     slow_steps: u64,
     is_stalled: bool,
     /// Forks that have not run.
@@ -89,6 +92,8 @@ impl Leader {
             level: Level::NEWEST,
             freezes: 0,
             is_disk_full: false,
+            shortage: None,
+            memory: Memory::default(),
             slow_steps: u64::MAX,
             is_stalled: false,
             forks: Vec::new(),
@@ -123,6 +128,7 @@ impl Leader {
     fn with(&mut self, work: impl FnOnce(&mut TwoPhaseCommit, &TxnContext<'_>)) {
         let context = TxnContext {
             shard: self.shard,
+            replica: ReplicaId(self.shard.0),
             term: self.term,
             level: self.level,
             keyspace: &self.keyspace,
@@ -130,7 +136,9 @@ impl Leader {
             now: self.now,
             round_trip: self.round_trip,
             date_ms: TIME.get(),
-            shortage: None,
+            shortage: self.shortage,
+            memory: &self.memory,
+            kept_bytes_max: usize::MAX,
             room_bytes: u64::MAX,
             slack_bytes: None,
             may_lock: !self.is_disk_full,

@@ -99,6 +99,10 @@ impl Copies {
         }
     }
 
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(super) fn hash(&self, key: FullKey<'_>) -> u64 {
         hash_of(self.seed, key.database, key.bytes)
     }

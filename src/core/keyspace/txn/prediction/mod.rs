@@ -38,6 +38,7 @@ use crate::protocol::internal::txn::{Operation, OperationAnswer};
 use crate::protocol::resp::reply_scan::is_error;
 use crate::protocol::wire::Wire;
 use crate::random::Random;
+use crate::reclaim::Reclaim;
 
 /// The blind guesses that any run may make, and those that each new answer earns in addition to one per byte.
 const BASE_CREDIT: usize = 128;
@@ -145,6 +146,25 @@ pub(super) struct Predictor {
     poor_runs: u32,
     /// Whether any of the poor runs has dropped an operation, which a wrong guess had caused.
     was_wrong: bool,
+}
+
+/// It may shrink only between two runs.
+impl Reclaim for Predictor {
+    fn bytes(&self) -> usize {
+        let entries = self.remembered.len() + self.examples.len();
+        self.memory.capacity() + self.example_bytes + ENTRY_BYTES * entries + self.copies.bytes()
+    }
+
+    /// The copies go last, because they take round trips to fetch again.
+    fn shrink(&mut self, bytes_max: usize) {
+        self.memory = Vec::new();
+        self.remembered = ByHash::default();
+        self.examples = ByHash::default();
+        self.example_bytes = 0;
+        if self.copies.bytes() > bytes_max {
+            self.copies = Copies::new(self.seed);
+        }
+    }
 }
 
 impl Predictor {

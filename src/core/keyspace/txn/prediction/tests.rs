@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::super::tests::{Executed, execute, lock};
+use super::super::tests::{Executed, execute, execute_reclaiming, lock};
 use super::super::{Execution, ExecutionStart, ScratchKeyspace};
 use crate::keyspace::tests::{apply, read, tick, whole};
 use crate::keyspace::{Entry, Keyspace};
@@ -409,6 +409,15 @@ fn random_member(random: &mut Random, keyspace: &Keyspace) -> ExecutionStart {
 }
 
 #[test]
+fn reclaiming_predictions_costs_only_rounds() {
+    let counting = [script("local n = 0 for i = 1, 20 do n = r('INCRBY', 'counter', n + 1) end return n", &["a"])];
+    let [kept, reclaimed] =
+        [usize::MAX, 0].map(|bytes| execute_reclaiming(&mut Pair::new("").three, counting.to_vec(), &owner, bytes));
+    assert_eq!(kept.replies, reclaimed.replies);
+    assert!(kept.rounds < reclaimed.rounds, "{} and {}", kept.rounds, reclaimed.rounds);
+}
+
+#[test]
 fn random_groups_behave_as_their_members_do_on_one_shard() {
     for seed in 0..crate::test_size::sampled_or(8, 30) {
         println!("seed {seed}");
@@ -422,7 +431,8 @@ fn random_groups_behave_as_their_members_do_on_one_shard() {
             };
             let group = Random::new(random.next());
             let (one, three) = (members(&pair.one, group.clone()), members(&pair.three, group));
-            let replies = execute(&mut pair.three, three, &owner).replies;
+            let kept_bytes_max = if seed % 4 == 3 { 0 } else { usize::MAX };
+            let replies = execute_reclaiming(&mut pair.three, three, &owner, kept_bytes_max).replies;
             for (member, reply) in one.iter().zip(replies).filter(|(_, reply)| !reply.is_empty()) {
                 assert_eq!(shown(&reply), alone(&mut pair.one, member), "{}", shown(&member.body));
             }

@@ -28,6 +28,8 @@ pub use status::{Heartbeat, NodeStatus, Progress, ReplicaStatus, Role};
 pub const PREAMBLE: [u8; 8] = *b"\0PONTOO\x04";
 /// The maximum payload of one frame. Longer messages are fragmented.
 pub const PIECE_BYTES_MAX: usize = 256 * 1024;
+/// A node may refuse a request of this length for lack of memory. It limits shorter ones only by their number.
+pub const LONG_REQUEST_BYTES: usize = 1 << 10;
 /// `u32 length | u8 kind | u8 flags`.
 pub const HEADER_BYTES: usize = 6;
 /// Set if the message continues in the next frame of the same kind.
