@@ -74,6 +74,11 @@ impl Default for SlowStart {
 }
 
 impl SlowStart {
+    /// Holds nothing back.
+    pub const FINISHED: Self = Self { limit: u32::MAX, is_reached: false };
+    /// Begins with a single request.
+    pub const FROM_ONE: Self = Self { limit: 1, is_reached: false };
+
     /// Whether the next request has to wait for the `sent` ones. `applies` says whether it is of a kind that is limited.
     #[inline]
     pub fn holds(&mut self, sent: u32, applies: impl FnOnce() -> bool) -> bool {

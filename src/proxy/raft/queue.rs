@@ -80,6 +80,8 @@ pub struct RequestQueue {
     progress: QueueProgress,
     /// For requests that a node cannot refuse once it knows how large their replies are.
     slow_start: SlowStart,
+    /// For long writes, after the node has had no memory for one. Sending a whole pipeline again would only have it discarded again.
+    resends: SlowStart,
     chain: Chain,
     sent_reads: Option<Box<SentReads>>,
     first: RequestKey,
@@ -108,6 +110,7 @@ impl RequestQueue {
             refusals: 0,
             progress: QueueProgress::default(),
             slow_start: SlowStart::default(),
+            resends: SlowStart::FINISHED,
             chain: Chain::new(),
             sent_reads: None,
             first: RequestKey::NONE,
@@ -216,6 +219,9 @@ impl RequestQueue {
             return;
         }
         self.refusals += 1;
+        if reason == RefusalReason::Backpressure {
+            self.resends = SlowStart::FROM_ONE;
+        }
         let is_cured_elsewhere =
             matches!(reason, NotLeader | Behind | ExpiryUnsettled | Dropped) || !is_write && reason != NotOwner;
         if self.refusals > 1 || !is_cured_elsewhere {
@@ -229,10 +235,17 @@ impl RequestQueue {
         self.slow_start.holds(self.handed, is_limited)
     }
 
+    /// The same for a write whose request `is_long`, after `Backpressure`.
+    #[inline]
+    pub fn waits_for_resends(&mut self, is_long: impl FnOnce() -> bool) -> bool {
+        self.resends.holds(self.handed, is_long)
+    }
+
     /// Starts the next round of slow start, if nothing is in flight.
     pub fn end_round(&mut self) {
         if self.handed == 0 {
             self.slow_start.end_round();
+            self.resends.end_round();
         }
     }
 

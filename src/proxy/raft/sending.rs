@@ -12,7 +12,7 @@ use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::stats::load::slow::WaitedFor;
 use crate::frontend::{ClientId, ClientRef, Env, Frontend, NOBODY};
-use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::internal::frame::{LONG_REQUEST_BYTES, ReadLevel};
 
 /// One queue, with the parts of the worker that sending changes.
 struct Sender<'a> {
@@ -212,6 +212,7 @@ impl Sender<'_> {
         queue.delays_writes(self.shards.links[node].level)
             || is_ordered.is_some_and(|is_ordered| queue.has_conflicting_read(requests, is_ordered))
             || queue.waits_for_slow_start(may_have_large_reply)
+            || queue.waits_for_resends(|| requests[key].body().len() >= LONG_REQUEST_BYTES)
     }
 
     /// Gives a write its ID, and appends the request to the node's output. `after` is the write that it must not overtake.

@@ -227,3 +227,21 @@ fn errors_name_what_a_request_waited_for() {
         w.nothing_left();
     }
 }
+
+#[test]
+fn long_writes_that_a_node_had_no_memory_for_are_resent_one_at_a_time_at_first() {
+    let (mut w, c, [k, _]) = world();
+    w.pipeline(c, &vec![format!("SET {k} {}", "v".repeat(2000)); 8]);
+    let sent = w.take_all(0);
+    assert_eq!(sent.len(), 8);
+    w.refuse(0, &sent[0], RefusalReason::Backpressure, None);
+    sent[1..].iter().for_each(|got| w.refuse(0, got, RefusalReason::Superseded, None));
+    for expected in [1, 4, 3] {
+        w.tick(10);
+        let round = w.take_all(0);
+        assert_eq!(round.len(), expected);
+        round.iter().for_each(|got| w.reply(0, got, 11, "+OK\r\n"));
+    }
+    assert_eq!(w.read(c), "+OK\r\n".repeat(8));
+    w.nothing_left();
+}
