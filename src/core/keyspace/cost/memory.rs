@@ -12,6 +12,7 @@ use crate::keyspace::call::{CommandResult, meter};
 use crate::keyspace::commands::{sorted_sets, streams};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{Collection, SortedSet, Stream, Value};
+use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Cost};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
@@ -20,6 +21,10 @@ use crate::topology::gates::FREE_TRIMS_FROM;
 
 /// A delivery takes several searches of a stream, and adds to its indexes.
 const STREAM_SEARCH_BYTES: u64 = 32;
+/// A removal in place stalls its engine. One of more members builds what remains on a fork instead, if that fits.
+const QUICK_REMOVAL_MEMBERS_MAX: u64 = 1 << 19;
+/// No larger removal runs in place, because the watchdog would end every node of the shard.
+const IN_PLACE_MEMBERS_MAX: u64 = 1 << 23;
 
 /// Holds what a command needs. Those of constant cost need nothing.
 pub fn hold_for(store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) -> CommandResult {
@@ -30,12 +35,22 @@ pub fn hold_for(store: &Store, database: Database, spec: &CommandSpec, args: Arg
 /// Whether a lone `ZREMRANGEBY*` must run in place although it is slow, because a fork would copy more than the shard's working memory.
 #[inline]
 pub fn is_too_large_for_fork(store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) -> bool {
-    let copied_bytes = || {
-        let value = Command { store, database, spec, args }.value(1)?;
-        Some(of_removing(value, sorted_sets::selected_count(spec, args, SortedSet::of(value)?) as u64))
-    };
-    let removes_range = spec.frees && spec.cost() == Cost::SortedRange;
-    removes_range && store.level() >= FREE_TRIMS_FROM && copied_bytes().is_some_and(|it| it > store.ceiling().work.0)
+    spec.frees && needs_place(Command { store, database, spec, args }) == Some(true)
+}
+
+#[inline(never)]
+fn needs_place(command: Command<'_>) -> Option<bool> {
+    let Command { store, spec, args, .. } = command;
+    if spec.cost() != Cost::SortedRange || store.level() < FREE_TRIMS_FROM || planted::is(Bug::TrimNeedsMemory) {
+        return None;
+    }
+    let value = command.value(1)?;
+    let set = SortedSet::of(value)?;
+    let count = sorted_sets::selected_count(spec, args, set) as u64;
+    let work_bytes = store.ceiling().work.0;
+    let may_rebuild = count > QUICK_REMOVAL_MEMBERS_MAX
+        && sorted_sets::of_rebuilding(set, count, store.level()).is_some_and(|bytes| bytes <= work_bytes);
+    Some(of_removing(value, count) > work_bytes && !may_rebuild && count <= IN_PLACE_MEMBERS_MAX)
 }
 
 /// The expected length of the reply to a blocking command that returns many items. No undo log covers it, so it cannot be measured.
