@@ -3,7 +3,7 @@
 //!
 //! A replica that applies a mark freezes its state, which is cheap. Reading keys and freeing a snapshot happen on other threads. A digest
 //! of cold keys takes minutes, so digests have a queue of their own. A snapshot makes writes copy what they change (copy-on-write), so it
-//! is released when the operator is done, or has not returned for `KEPT`.
+//! is released when the operator is done, or has not returned for `KEPT`. While memory is scarce, those of exports are replaced by files.
 //!
 //! Invariant: at most `KEPT_PER_SHARD_MAX` snapshots are retained per shard. The least recently used is evicted first.
 
@@ -16,11 +16,13 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::export_stream::{ExportStream, NextPiece};
+use super::export_stream::{ExportStream, NextPiece, SpilledExport};
+use super::spill_file::SpillPlace;
 use super::{NO_REPLICA, Requester, json};
 use crate::keyspace::Frozen;
 use crate::net::scheduling::yield_to_others;
 use crate::net::{Moment, spawn_local};
+use crate::node::limits::reclaiming::{RunningSpill, Spills};
 use crate::node::machine::Marked;
 use crate::node::shell::runtime::SharedNode;
 use crate::protocol::internal::control::ControlReply;
@@ -36,27 +38,37 @@ const KEPT_PER_SHARD_MAX: usize = 6;
 /// Maximum keys per reply when listing a slot.
 const LISTED_KEYS_MAX: usize = 10_000;
 
-#[derive(Debug)]
 struct Kept {
     shard: ShardId,
     id: MarkId,
     index: LogIndex,
     since: Moment,
-    state: Arc<Frozen>,
-    /// Whether `state` still has records that are also on disk. A digest or an export would keep them in memory.
+    source: Source,
+    /// Whether it has been tried to write it to a file.
+    has_tried_spill: bool,
+    /// Whether its state still has records that are also on disk. A digest or an export would keep them in memory.
     is_releasing: bool,
     /// `Some` once the digests have been requested, and holds the reply once they are computed.
     json: Option<Option<Arc<[u8]>>>,
-    reading: Reading,
+    reading: Option<Reading>,
+}
+
+enum Source {
+    Memory(Arc<Frozen>),
+    /// It serves only the export that it was written for.
+    File(Arc<SpilledExport>),
+}
+
+impl Kept {
+    const fn state(&self) -> Option<&Arc<Frozen>> {
+        if let Source::Memory(state) = &self.source { Some(state) } else { None }
+    }
 }
 
 /// The progress of an export through a snapshot.
-#[derive(Debug, Default)]
-enum Reading {
-    #[default]
-    Nothing,
-    Begun(ExportPlan),
-    Streaming(ExportStream),
+struct Reading {
+    plan: ExportPlan,
+    stream: Option<ExportStream>,
 }
 
 enum Work {
@@ -78,12 +90,21 @@ enum Work {
         from: u64,
         to: Requester,
     },
-    Free(Arc<Frozen>),
+    Spill {
+        shard: ShardId,
+        id: MarkId,
+        state: Arc<Frozen>,
+        plan: ExportPlan,
+        place: SpillPlace,
+        running: RunningSpill,
+    },
+    Free(Source),
 }
 
 enum Done {
     Released { shard: ShardId, id: MarkId, state: Arc<Frozen> },
     Digested { shard: ShardId, id: MarkId, json: Arc<[u8]> },
+    Spilled { shard: ShardId, id: MarkId, file: Arc<SpilledExport>, _running: RunningSpill },
     Nothing,
 }
 
@@ -115,9 +136,23 @@ impl Marks {
     /// Retains a replica's snapshot at a mark.
     pub fn keep(&mut self, shard: ShardId, marked: Marked, now: Moment) {
         let Marked { id, index, state } = marked;
-        let (is_releasing, state, reading) = (state.is_on_disk(), Arc::new(state), Reading::Nothing);
+        let is_releasing = state.is_on_disk();
+        let state = Arc::new(state);
         self.others.waiting.extend(is_releasing.then(|| Work::Release { shard, id, state: Arc::clone(&state) }));
-        self.kept.push(Kept { shard, id, index, since: now, state, is_releasing, json: None, reading });
+        let source = Source::Memory(state);
+        // A snapshot with cold keys is far larger than the memory that it keeps, so it is never spilled.
+        let has_tried_spill = is_releasing;
+        self.kept.push(Kept {
+            shard,
+            id,
+            index,
+            since: now,
+            source,
+            has_tried_spill,
+            is_releasing,
+            json: None,
+            reading: None,
+        });
         let of_shard = || self.kept.iter().enumerate().filter(|(_, kept)| kept.shard == shard);
         if of_shard().count() > KEPT_PER_SHARD_MAX
             && let Some((oldest, _)) = of_shard().min_by_key(|(_, kept)| kept.since)
@@ -133,13 +168,9 @@ impl Marks {
         if kept.is_releasing {
             return Some(None);
         }
+        let state = Arc::clone(kept.state()?);
         let json = kept.json.get_or_insert_with(|| {
-            self.digests.waiting.push_back(Work::Digest {
-                shard,
-                id,
-                index: kept.index,
-                state: Arc::clone(&kept.state),
-            });
+            self.digests.waiting.push_back(Work::Digest { shard, id, index: kept.index, state });
             None
         });
         Some(json.clone())
@@ -147,28 +178,49 @@ impl Marks {
 
     /// A counter that changes while any job reads cold keys.
     fn reads(&self) -> u64 {
-        self.kept.iter().map(|kept| kept.state.reads()).sum()
+        self.kept.iter().filter_map(Kept::state).map(|state| state.reads()).sum()
     }
 
     /// Starts exporting a snapshot from its beginning. `None` if the mark is not retained.
     pub fn begin_export(&mut self, shard: ShardId, id: MarkId, plan: ExportPlan) -> Option<ExportContents> {
         let kept = find(&mut self.kept, shard, id)?;
-        kept.reading = Reading::Begun(plan);
-        Some(kept.state.contents())
+        let contents = match &kept.source {
+            Source::Memory(state) => state.contents(),
+            Source::File(file) => (file.plan == plan).then(|| file.contents.clone())?,
+        };
+        kept.reading = Some(Reading { plan, stream: None });
+        Some(contents)
     }
 
     /// `None` if no export is reading that snapshot.
     pub fn next_piece(&mut self, shard: ShardId, id: MarkId, now: Moment) -> Option<NextPiece> {
         let kept = find(&mut self.kept, shard, id)?;
         kept.since = now;
-        match &kept.reading {
-            Reading::Nothing => None,
-            Reading::Begun(_) if kept.is_releasing => Some(NextPiece::Pending),
-            Reading::Begun(plan) => {
-                kept.reading = Reading::Streaming(ExportStream::start(Arc::clone(&kept.state), *plan));
-                Some(NextPiece::Pending)
-            }
-            Reading::Streaming(stream) => Some(stream.next_piece()),
+        let Reading { plan, stream } = kept.reading.as_mut()?;
+        if kept.is_releasing {
+            return Some(NextPiece::Pending);
+        }
+        let stream = stream.get_or_insert_with(|| match &kept.source {
+            Source::Memory(state) => ExportStream::of_state(Arc::clone(state), *plan),
+            Source::File(file) => ExportStream::of_file(Arc::clone(file), 0),
+        });
+        Some(stream.next_piece())
+    }
+
+    /// Has the snapshots of exports written to files, if the node needs their memory.
+    pub fn spill_exports(&mut self, spills: &Spills, place: impl Fn() -> SpillPlace) {
+        for kept in self.kept.iter_mut().filter(|kept| !kept.has_tried_spill) {
+            let (Source::Memory(state), Some(reading)) = (&kept.source, &kept.reading) else { continue };
+            let Some(running) = spills.begin_if_wanted() else { return };
+            self.digests.waiting.push_back(Work::Spill {
+                shard: kept.shard,
+                id: kept.id,
+                state: Arc::clone(state),
+                plan: reading.plan,
+                place: place(),
+                running,
+            });
+            kept.has_tried_spill = true;
         }
     }
 
@@ -182,7 +234,7 @@ impl Marks {
 
     /// Queues a reply with the keys of a slot.
     pub fn list(&mut self, shard: ShardId, id: MarkId, slot: Slot, from: u64, to: Requester) {
-        match find(&mut self.kept, shard, id).map(|kept| Arc::clone(&kept.state)) {
+        match find(&mut self.kept, shard, id).and_then(|kept| kept.state().cloned()) {
             Some(state) => self.others.waiting.push_back(Work::List { state, slot, from, to }),
             None => to.reply(&ControlReply::Error("the snapshot for this mark has been discarded".to_owned())),
         }
@@ -203,8 +255,10 @@ impl Marks {
 
     fn free(&mut self, position: usize) {
         let kept = self.kept.remove(position);
-        kept.state.cancel_reads();
-        self.others.waiting.push_back(Work::Free(kept.state));
+        if let Some(state) = kept.state() {
+            state.cancel_reads();
+        }
+        self.others.waiting.push_back(Work::Free(kept.source));
     }
 
     fn done(&mut self, done: Done) {
@@ -214,12 +268,23 @@ impl Marks {
                     kept.json = Some(Some(json));
                 }
             }
-            Done::Released { shard, id, mut state } => {
+            Done::Released { shard, id, state } => {
+                let mut source = Source::Memory(state);
                 if let Some(kept) = find(&mut self.kept, shard, id) {
-                    std::mem::swap(&mut kept.state, &mut state);
+                    std::mem::swap(&mut kept.source, &mut source);
                     kept.is_releasing = false;
                 }
-                self.others.waiting.push_back(Work::Free(state));
+                self.others.waiting.push_back(Work::Free(source));
+            }
+            Done::Spilled { shard, id, file, .. } => {
+                let mut source = Source::File(Arc::clone(&file));
+                if let Some(kept) = find(&mut self.kept, shard, id)
+                    && let Some(reading) = kept.reading.as_mut().filter(|reading| reading.plan == file.plan)
+                {
+                    reading.stream = reading.stream.take().map(|stream| ExportStream::of_file(file, stream.offset()));
+                    std::mem::swap(&mut kept.source, &mut source);
+                }
+                self.others.waiting.push_back(Work::Free(source));
             }
             Done::Nothing => {}
         }
@@ -247,8 +312,18 @@ impl Work {
                 to.reply(&checked(&state, ControlReply::SlotKeys(state.slot_keys(slot, from, LISTED_KEYS_MAX))));
                 Done::Nothing
             }
-            Self::Free(state) => {
-                drop(state);
+            Self::Spill { shard, id, state, plan, place, running } => {
+                tracing::info!(%shard, "memory is scarce: writing the copy of an export to a temporary file");
+                match SpilledExport::write(&state, plan, place) {
+                    Ok(file) => Done::Spilled { shard, id, file: Arc::new(file), _running: running },
+                    Err(error) => {
+                        tracing::warn!(%shard, "an export's copy stays in memory, because it cannot be written to disk: {error}");
+                        Done::Nothing
+                    }
+                }
+            }
+            Self::Free(source) => {
+                drop(source);
                 Done::Nothing
             }
         }
@@ -334,4 +409,76 @@ async fn on_a_thread(work: Work) -> Option<Done> {
     };
     thread::Builder::new().name("marks".to_owned()).spawn(run).ok()?;
     done.await.ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::{Entry, Keyspace};
+    use crate::protocol::internal::export::{ExportDialect, LoadedModules};
+    use crate::protocol::resp::request::request_of;
+    use crate::storage::Disk;
+    use crate::topology::{Epoch, LogTime, Selection};
+
+    const SHARD: ShardId = ShardId(1);
+    const ID: MarkId = MarkId(7);
+
+    /// Marks with a snapshot of 3 MB, and the plan for exporting it.
+    fn marked() -> (Marks, ExportPlan) {
+        let mut keyspace = Keyspace::new(1);
+        Slot::all().for_each(|slot| keyspace.own(slot, Epoch(1)));
+        for number in 0..30_u8 {
+            let request = &request_of(&[b"SET", &[number], &vec![number; 100_000]]);
+            let (time, selection) = (LogTime(1), Selection::DEFAULT);
+            let entry = Entry::Write { time, seed: 1, resp3: false, identity: None, seen: 0, selection, request };
+            keyspace.apply(&entry, &mut Vec::new()).unwrap();
+        }
+        let mut marks = Marks::default();
+        marks.keep(SHARD, Marked { id: ID, index: LogIndex(30), state: keyspace.freeze() }, Moment::default());
+        let modules = LoadedModules::default();
+        (
+            marks,
+            ExportPlan { dialect: ExportDialect::Plain, modules, spread: Default::default(), functions_only: false },
+        )
+    }
+
+    /// Reads so many pieces, or up to the end.
+    fn read(marks: &mut Marks, pieces: usize) -> Vec<u8> {
+        let next = || loop {
+            match marks.next_piece(SHARD, ID, Moment::default()).unwrap() {
+                NextPiece::Pending => thread::yield_now(),
+                NextPiece::Bytes(bytes) => return Some(bytes),
+                NextPiece::End(_) => return None,
+                NextPiece::Unreadable => panic!("the export has failed"),
+            }
+        };
+        std::iter::from_fn(next).take(pieces).flatten().collect()
+    }
+
+    #[test]
+    fn an_export_continues_from_a_file_once_memory_is_scarce_unless_the_disk_is_full() {
+        for (kept_bytes, is_spilled) in [(0, true), (u64::MAX, false)] {
+            let (mut marks, plan) = marked();
+            let contents = marks.begin_export(SHARD, ID, plan);
+            let whole = read(&mut marks, usize::MAX);
+            marks.begin_export(SHARD, ID, plan);
+            let start = read(&mut marks, 3);
+
+            let dir = tempfile::tempdir().unwrap();
+            let place = || SpillPlace { disk: Disk::system(), dir: dir.path().to_owned(), kept_bytes };
+            let spills = Spills::default();
+            marks.spill_exports(&spills, place);
+            assert!(marks.digests.waiting.is_empty(), "memory is ample");
+            spills.set_wanted(true);
+            marks.spill_exports(&spills, place);
+            assert_eq!(spills.running(), 1);
+            let done = marks.digests.next().unwrap().run();
+            marks.done(done);
+            assert_eq!((marks.kept[0].state().is_none(), spills.running()), (is_spilled, 0));
+
+            assert!([start, read(&mut marks, usize::MAX)].concat() == whole);
+            assert_eq!(marks.begin_export(SHARD, ID, plan), contents);
+            assert!(read(&mut marks, usize::MAX) == whole, "it can be read again");
+        }
+    }
 }

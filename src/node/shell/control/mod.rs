@@ -14,6 +14,7 @@ mod registration;
 mod removal;
 mod reporting;
 mod slots;
+mod spill_file;
 pub(super) mod status;
 mod upgrade;
 
@@ -129,6 +130,8 @@ impl ControlPlane {
 
     /// Starts the background work that this turn has queued.
     pub fn start_jobs(&self, node: &Node) {
+        let spills = node.supervisor().memory().spills();
+        self.marks.borrow_mut().spill_exports(spills, || spill_file::SpillPlace::of(node));
         marks::start_jobs(&self.marks);
         preflight::start_checks(&self.preflight, node, &self.node);
     }

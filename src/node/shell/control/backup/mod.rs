@@ -19,7 +19,8 @@ use tokio::time::timeout;
 use self::births::Arriving;
 pub use self::births::UploadLock;
 pub use self::recovery::seed_replica;
-use self::spill::{PieceReceiver, SpillPlace};
+use self::spill::PieceReceiver;
+use super::spill_file::SpillPlace;
 use super::{NO_REPLICA, registration};
 use crate::consensus::{LogEntry, SpoolOutcome, SpoolTask};
 use crate::net::tls::Stream;
@@ -179,12 +180,10 @@ impl Conversation {
         let (state, index, newest_target) = frozen.await.unwrap_or(Err(NO_REPLICA))?;
         let (sender, pieces) = {
             let node = shared.borrow();
-            let (disk, dir) = node.data().scratch_place();
             // A copy with cold keys is far larger than the memory that it keeps, so it is never spilled.
             let spills =
                 if state.is_on_disk() { Spills::default() } else { node.supervisor().memory().spills().clone() };
-            let kept_bytes = 2 * node.supervisor().disks().wanted_bytes();
-            spill::channel(spills, SpillPlace { disk, dir, kept_bytes })
+            spill::channel(spills, SpillPlace::of(&node))
         };
         let state = state.pieces(ANSWERED_BYTES);
         // The thread ends after the last piece, or when the channel closes.

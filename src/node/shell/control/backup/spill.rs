@@ -6,10 +6,7 @@
 //! Invariant: the reader gets all pieces in order and then the end, or else an error.
 
 use std::collections::VecDeque;
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, Thread};
 
@@ -17,18 +14,7 @@ use tokio::sync::mpsc;
 
 use crate::node::TICK;
 use crate::node::limits::reclaiming::{RunningSpill, Spills};
-use crate::storage::Disk;
-
-/// Unwritten pages count against a container and cannot be dropped, so the file is synced whenever it has grown by this much.
-const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
-
-/// Where the file goes.
-pub struct SpillPlace {
-    pub disk: Disk,
-    pub dir: PathBuf,
-    /// The free space that it must leave.
-    pub kept_bytes: u64,
-}
+use crate::node::shell::control::spill_file::{SpillFile, SpillPlace};
 
 /// An empty piece is the end.
 type Delivery = Result<Vec<u8>, String>;
@@ -44,17 +30,13 @@ pub struct PieceSender {
     spills: Spills,
     /// `None` once a file has been tried.
     place: Option<SpillPlace>,
-    file: Option<SpillFile>,
+    file: Option<SpilledPieces>,
 }
 
-/// It has no name, so a crash leaves nothing behind.
-struct SpillFile {
-    file: File,
-    place: SpillPlace,
+struct SpilledPieces {
+    file: SpillFile,
     /// The offset and length of each piece that has not been delivered.
     pieces: VecDeque<(u64, usize)>,
-    end: u64,
-    synced: u64,
     running: Option<RunningSpill>,
 }
 
@@ -122,14 +104,13 @@ impl PieceSender {
         pass(&self.pieces, piece)
     }
 
-    fn open_if_wanted(&mut self) -> Option<SpillFile> {
+    fn open_if_wanted(&mut self) -> Option<SpilledPieces> {
         let running = self.place.as_ref().and_then(|_| self.spills.begin_if_wanted())?;
         let place = self.place.take()?;
         tracing::info!("memory is scarce: writing the rest of a backup's copy to a temporary file");
-        let file = tempfile::tempfile_in(&place.dir)
-            .inspect_err(|error| tracing::warn!("cannot create that file: {error}"))
-            .ok()?;
-        Some(SpillFile { file, place, pieces: VecDeque::new(), end: 0, synced: 0, running: Some(running) })
+        let file =
+            SpillFile::create(place).inspect_err(|error| tracing::warn!("cannot create that file: {error}")).ok()?;
+        Some(SpilledPieces { file, pieces: VecDeque::new(), running: Some(running) })
     }
 
     fn deliver_file(&mut self) -> Result<(), String> {
@@ -146,30 +127,24 @@ fn pass(pieces: &mpsc::Sender<Delivery>, piece: Vec<u8>) -> Result<(), String> {
     pieces.blocking_send(Ok(piece)).map_err(|_| "the connection has closed".to_owned())
 }
 
-impl SpillFile {
+impl SpilledPieces {
     fn append(&mut self, piece: &[u8]) -> io::Result<()> {
-        self.place.disk.leave_free(&self.place.dir, self.place.kept_bytes).map_err(io::Error::other)?;
-        self.file.write_all_at(piece, self.end)?;
-        if self.end - self.synced >= UNSYNCED_BYTES_MAX {
-            self.file.sync_data()?;
-            self.synced = self.end;
-        }
-        self.pieces.push_back((self.end, piece.len()));
-        self.end += piece.len() as u64;
+        let offset = self.file.length();
+        self.file.append(piece)?;
+        self.pieces.push_back((offset, piece.len()));
         Ok(())
     }
 
     fn take_next(&mut self) -> Option<Delivery> {
         let (offset, length) = self.pieces.pop_front()?;
-        let mut piece = vec![0; length];
-        let read = self.file.read_exact_at(&mut piece, offset);
-        Some(read.map(|()| piece).map_err(|error| format!("its temporary file cannot be read: {error}")))
+        Some(self.file.read(offset, length).map_err(|error| format!("its temporary file cannot be read: {error}")))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::Disk;
 
     /// Sends 100 pieces from a copy, and reads them. If `spills`, it first waits until the copy is freed.
     async fn read_all(kept_bytes: u64, spills: bool) {
