@@ -135,7 +135,8 @@ impl<L: Default + std::fmt::Debug + 'static> FanOut<Scripted<L>> for Supported {
 pub fn parts(limits: super::limits::WorkerLimits) -> (Settings, super::Shared) {
     let stats = std::sync::Arc::new(WorkerStats::default());
     let clock = crate::net::Clock::system();
-    let process = super::stats::process::Process::new(vec![stats.clone()], super::ServerStats::default(), clock);
+    let constant = super::ServerStats { clients_max: limits.connections_max as u64, ..super::ServerStats::default() };
+    let process = super::stats::process::Process::new(vec![stats.clone()], constant, clock);
     let settings = Settings {
         limits,
         request_limits: crate::protocol::resp::request::Limits::default(),

@@ -9,6 +9,9 @@ use socket2::{SockRef, TcpKeepalive};
 /// Descriptors that incoming connections may not use, because files and connections to other nodes need some.
 const RESERVED: u64 = 64;
 
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 32 << 10;
+
 /// The real limit on macOS, whatever hard limit it reports (setrlimit(2)).
 #[cfg(target_os = "macos")]
 const MOST: u64 = 10_240;
@@ -87,6 +90,21 @@ pub fn limit_silence(stream: &impl AsFd, at_most: Duration) -> std::io::Result<(
     Ok(())
 }
 
+/// Keeps a slow client's backlog in the process, whose limits can see it. The kernel would buffer up to 4 MiB for each client, and charge
+/// that to the container. Data in flight is not limited, so long links keep their throughput. Other systems keep their default.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables, reason = "the limit is not set"))]
+pub fn limit_unsent(stream: &impl AsFd) {
+    // Some sandboxes lack the option.
+    #[cfg(target_os = "linux")]
+    let _ = SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+}
+
+/// Makes the close of a socket discard its unsent output, which the kernel would otherwise keep for minutes.
+pub fn discard_output_at_close(stream: &impl AsFd) {
+    // This fails only on a broken socket.
+    let _ = SockRef::from(stream).set_linger(Some(Duration::ZERO));
+}
+
 /// Corks a socket, so that its remaining output is sent together with the FIN. A peer that has read the output then also sees the close.
 #[cfg(target_os = "linux")]
 pub fn send_rest_with_end(stream: &std::net::TcpStream) {
@@ -151,5 +169,20 @@ mod tests {
             #[cfg(target_os = "linux")]
             assert_eq!(socket.tcp_user_timeout().unwrap(), None, "a busy client stays connected");
         }
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn the_kernel_takes_little_for_a_client_that_does_not_read() {
+        use std::io::Write;
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+        client.set_recv_buffer_size(16 << 10).unwrap();
+        client.connect(&listener.local_addr().unwrap().into()).unwrap();
+        let (mut stream, _) = listener.accept().unwrap();
+        stream.set_nonblocking(true).unwrap();
+        limit_unsent(&stream);
+        let taken_bytes: usize = std::iter::from_fn(|| stream.write(&[0; 4096]).ok()).sum();
+        assert!((1..256 << 10).contains(&taken_bytes), "{taken_bytes}");
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::frontend::limits::memory::ClientMemory;
 use crate::frontend::limits::process_gauge::ProcessGauge;
-use crate::net::Allocator;
 use crate::net::cgroup::{Cgroups, machine_memory_bytes};
-use crate::net::usage::resident_and_anonymous_bytes;
+use crate::net::gauge::read_purging_above;
+use crate::net::kernel_memory;
 
 /// For code, threads and caches.
 const FIXED_BYTES: usize = 32 << 20;
@@ -32,7 +32,11 @@ pub struct ProxyContainer {
 impl ProxyContainer {
     /// The smaller of the cgroup's limit and `--total-memory`, or else the machine's memory.
     pub fn find(options: ContainerOptions) -> Option<Self> {
-        let limit = Cgroups::system().limited().iter().map(|group| group.limit_bytes).chain(options.total_bytes).min();
+        let cgroup = Cgroups::system().tightest();
+        let limit = cgroup.iter().map(|group| group.limit_bytes).chain(options.total_bytes).min();
+        if let Some(cgroup) = cgroup.filter(|group| Some(group.limit_bytes) == limit && !options.has_nodes) {
+            kernel_memory::watch(Some((&cgroup.dir, 1.0)));
+        }
         let bytes = limit.or(Some(machine_memory_bytes()).filter(|bytes| *bytes > 0))? as usize;
         let free_bytes = bytes.saturating_sub(FIXED_BYTES).max(bytes / 2);
         let container =
@@ -59,9 +63,6 @@ impl ProxyContainer {
     }
 }
 
-/// The allocator would keep free pages for ten seconds, in which a proxy frees many times its container.
 pub fn purge_above(bytes: usize) {
-    if resident_and_anonymous_bytes().1 > bytes as u64 {
-        Allocator::purge();
-    }
+    read_purging_above(bytes as u64);
 }

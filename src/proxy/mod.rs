@@ -5,6 +5,7 @@
 //! interface in `links`. [`start()`] runs the workers and what they share: the file watcher, metrics and shutdown.
 //! `docs/internals/proxy.md` explains the design. [`tarantool`] is a proxy of its own, which shares none of that request path.
 
+mod client_limit;
 mod cluster_choice;
 mod container;
 mod links;

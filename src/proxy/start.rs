@@ -12,6 +12,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::client_limit::clients_max;
 use super::cluster_choice::ClusterChoice;
 use super::container::{ContainerOptions, ProxyContainer};
 use super::links::{BackendLinks, Upstreams};
@@ -35,6 +36,7 @@ use crate::frontend::stats::process::Process;
 use crate::frontend::{ClientProtocol, OrderLimit, PortRole};
 use crate::frontend::{Parameters, Preset, ServerState, ServerStats, Settings, Shared};
 use crate::net::listen::{listen, listen_single, listen_unix};
+use crate::net::scheduling::Cpus;
 use crate::net::tls::{Keyring, TlsCredentials};
 use crate::net::{Clock, Entropy, descriptors};
 use crate::protocol::internal::frame::ReadLevel;
@@ -49,10 +51,6 @@ use crate::topology::{Catalog, HostPort, SessionId, ShardsFile};
 pub(super) const DRAIN_MAX: Duration = Duration::from_secs(5);
 /// How often a shutdown checks whether the workers have stopped.
 const DRAIN_LOOK: Duration = Duration::from_millis(5);
-
-/// File descriptors that are reserved from clients, up to a quarter of the limit. Server connections, the file and metrics need some,
-/// and a client that blocks or watches keys needs a second one.
-const RESERVED_MAX: usize = 512;
 
 /// A proxy's ports besides its data port.
 #[derive(Clone, Debug, Default)]
@@ -144,7 +142,7 @@ pub struct ProxyOptions {
 }
 
 impl ProxyOptions {
-    /// The default options for a file: one worker per CPU, and `strong` reads.
+    /// The default options for a file: one worker per usable CPU, and `strong` reads.
     pub fn new(config: PathBuf, file: impl Into<ShardsFile>, listen: SocketAddr) -> Self {
         Self {
             name: "proxy".to_owned(),
@@ -162,7 +160,7 @@ impl ProxyOptions {
             cluster_enabled: false,
             lists_cluster: false,
             admin_listen: None,
-            workers: std::thread::available_parallelism().map_or(1, usize::from),
+            workers: Cpus::detect(None).available,
             reads: ReadLevel::default(),
             order: OrderLimit::DEFAULT,
             outage_errors: OutageErrors::default(),
@@ -306,29 +304,20 @@ impl Proxy {
 }
 
 /// Starts a proxy on its own threads, and returns once it is listening.
-pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
+pub fn start(options: ProxyOptions) -> Result<Proxy, ProxyError> {
     if let Some(lack) = lack(&options.keyring.load()) {
         return Err(lack);
     }
     descriptors::raise_limit();
     let container = ProxyContainer::find(options.container);
-    if let Some(container) = container {
-        options.limits.connections_max =
-            options.limits.connections_max.min(container.clients_max() / options.workers.max(1));
-    }
-    let wanted = options.limits.connections_max;
-    options.limits.connections_max = connections_max(wanted, descriptors_max(), options.workers.max(1));
-    if options.limits.connections_max < wanted {
-        let clients_max = options.limits.connections_max * options.workers.max(1);
-        tracing::info!(clients_max, "the file descriptor limit caps the number of clients");
-    }
     let Listening { address, memcached_address, beanstalk_address, sentinel_address, replica_address, listeners } =
         Listening::open(&options)?;
     let admin = options.admin_listen.map(listen_for_admin).transpose()?;
     let admin_address = admin.as_ref().and_then(|l| l.local_addr().ok());
     let count = listeners.len();
+    let clients_max = clients_max(&options, container, listeners[0].len());
     let stats: Vec<_> = (0..count).map(|_| Arc::new(WorkerStats::default())).collect();
-    let mut process = Process::new(stats.clone(), server_stats(&options, address), options.clock.clone());
+    let mut process = Process::new(stats.clone(), server_stats(&options, address, clients_max), options.clock.clone());
     process.client_id_base = client_id_base(options.entropy.next(), count);
     if let Some(container) = container {
         process.client_memory = Arc::new(container.client_memory());
@@ -358,7 +347,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     }
     let process = Arc::new(process);
     let server_state = Arc::new(ServerState {
-        parameters: parameters(&options, address, count)?,
+        parameters: parameters(&options, address, clients_max)?,
         cluster: ClusterPresence { replica: replica_address, ..cluster_presence(&options, address) },
         sentinel_names: options.sentinel_names.clone(),
         lists_cluster: options.lists_cluster,
@@ -573,7 +562,7 @@ fn settings(options: &ProxyOptions, workers: usize) -> Settings {
     }
 }
 
-fn server_stats(options: &ProxyOptions, address: SocketAddr) -> ServerStats {
+fn server_stats(options: &ProxyOptions, address: SocketAddr, clients_max: usize) -> ServerStats {
     let digits = format!("{:032x}{:016x}", options.entropy.next_u128(), options.entropy.next());
     ServerStats {
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -583,7 +572,7 @@ fn server_stats(options: &ProxyOptions, address: SocketAddr) -> ServerStats {
         port: address.port(),
         executable: std::env::current_exe().map(|p| p.display().to_string()).unwrap_or_default(),
         config_file: options.config.display().to_string(),
-        clients_max: (options.limits.connections_max * options.workers) as u64,
+        clients_max: clients_max as u64,
         system_bytes: crate::net::cgroup::machine_memory_bytes(),
         ..ServerStats::default()
     }
@@ -603,14 +592,14 @@ fn cluster_presence(options: &ProxyOptions, address: SocketAddr) -> ClusterPrese
     }
 }
 
-fn parameters(options: &ProxyOptions, address: SocketAddr, workers: usize) -> Result<Parameters, ProxyError> {
+fn parameters(options: &ProxyOptions, address: SocketAddr, clients_max: usize) -> Result<Parameters, ProxyError> {
     let unix_socket = options.unix_sockets.iter().find(|socket| socket.protocol == ClientProtocol::Redis);
     let values = [
         ("port", address.port().to_string()),
         ("cluster-enabled", if options.cluster_enabled { "yes" } else { "no" }.to_owned()),
         ("bind", address.ip().to_string()),
         ("unixsocket", unix_socket.map(|socket| socket.path.display().to_string()).unwrap_or_default()),
-        ("maxclients", (options.limits.connections_max * workers).to_string()),
+        ("maxclients", clients_max.to_string()),
     ];
     let parameters = Parameters::with(&values, &["maxclients", "tcp-keepalive", "timeout"]);
     let has_redis_shards = matches!(options.file, ShardsFile::Groups(_));
@@ -622,28 +611,4 @@ fn parameters(options: &ProxyOptions, address: SocketAddr, workers: usize) -> Re
 
 pub(super) fn refused(flag: &'static str, address: SocketAddr, error: &std::io::Error) -> ProxyError {
     ProxyError::Listen { flag, address, reason: os_reason(error) }
-}
-
-pub(super) fn descriptors_max() -> usize {
-    descriptors::limit().and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
-}
-
-/// Caps a worker's connection limit so that some file descriptors remain for server connections, without which no client can be served.
-pub(super) fn connections_max(wanted: usize, descriptors: usize, workers: usize) -> usize {
-    let reserve = RESERVED_MAX.min(descriptors / 4);
-    wanted.min((descriptors - reserve) / workers).max(1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn clients_leave_descriptors_for_servers() {
-        assert_eq!(connections_max(50_000, 1_048_576, 4), 50_000);
-        assert_eq!(connections_max(50_000, usize::MAX, 1), 50_000);
-        assert_eq!(connections_max(50_000, 20_000, 2), 9_744);
-        assert_eq!(connections_max(100, 1024, 4), 100, "what was asked for is not raised");
-        assert_eq!(connections_max(50_000, 16, 64), 1);
-    }
 }

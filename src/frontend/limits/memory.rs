@@ -3,13 +3,14 @@
 //! Nothing is counted per request. A worker adds up what its clients hold whenever a certain amount of input has arrived, and assumes
 //! that all input since then is still held.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::process_gauge::{ProcessGauge, Scarcity};
 use super::reply_queue::{Arrival, Place, ReplyQueue, ReplyRoom, Usage};
+use super::worker_part::WorkerPart;
 use crate::net::Moment;
 
 const UNLIMITED: usize = usize::MAX / 2;
@@ -52,6 +53,11 @@ pub struct ClientMemory {
     reserved_bytes: AtomicUsize,
     /// What subscriptions and tracked keys take. Waiting does not free it, so it lowers all marks instead of counting as held.
     listener_bytes: AtomicUsize,
+    /// The totals of the workers' tracked keys, and of their searches' requests.
+    tracked_bytes: Arc<AtomicUsize>,
+    search_bytes: Arc<AtomicUsize>,
+    /// Held by the worker whose search merges more than an equal part.
+    large_merge: Mutex<()>,
     /// Returns free pages to the system if the process takes more than so many bytes.
     purge_above: fn(usize),
     gauge: ProcessGauge,
@@ -70,6 +76,9 @@ impl ClientMemory {
             held_bytes: 0.into(),
             reserved_bytes: 0.into(),
             listener_bytes: 0.into(),
+            tracked_bytes: Arc::default(),
+            search_bytes: Arc::default(),
+            large_merge: Mutex::default(),
             purge_above,
             gauge: ProcessGauge::default(),
         }
@@ -111,6 +120,8 @@ pub struct WorkerMemory {
     /// Its part of the shared total.
     published_bytes: usize,
     listener_bytes: usize,
+    tracked: WorkerPart,
+    searches: WorkerPart,
     replies: ReplyQueue,
     /// The input since then, and the amount at which it measures again.
     unmeasured_bytes: usize,
@@ -128,6 +139,8 @@ pub struct WorkerMemory {
 impl WorkerMemory {
     pub fn new(shared: Arc<ClientMemory>, workers: usize) -> Self {
         Self {
+            tracked: WorkerPart::new(Arc::clone(&shared.tracked_bytes), workers),
+            searches: WorkerPart::new(Arc::clone(&shared.search_bytes), workers),
             shared,
             workers: workers.max(1),
             published_bytes: 0,
@@ -147,7 +160,7 @@ impl WorkerMemory {
         self.shared.capacity_bytes().is_some()
     }
 
-    fn is_short(&self) -> bool {
+    pub fn is_short(&self) -> bool {
         self.shared.gauge.scarcity() > Scarcity::Ample
     }
 
@@ -174,9 +187,24 @@ impl WorkerMemory {
         (self.shared.capacity_bytes.load(Relaxed) / 2).saturating_sub(self.shared.listener_bytes.load(Relaxed))
     }
 
-    /// What this worker's tracked keys may take. All workers together get a quarter of the capacity.
-    pub fn tracked_bytes_max(&self) -> usize {
-        self.shared.capacity_bytes.load(Relaxed) / 4 / self.workers
+    /// Notes what this worker's tracked keys take, and returns what they may take. They lower the limit on the length of a reply, so all
+    /// workers together get only a quarter of the capacity.
+    pub fn limit_tracked(&mut self, bytes: usize) -> usize {
+        self.tracked.set(bytes);
+        self.tracked.bytes_max(self.shared.capacity_bytes.load(Relaxed) / 4)
+    }
+
+    /// Notes what the requests of this worker's searches take.
+    pub fn set_search_bytes(&mut self, bytes: usize) {
+        self.searches.set(bytes);
+    }
+
+    pub fn search_bytes_max(&self) -> usize {
+        self.searches.bytes_max(self.bytes_at(Mark::Tight))
+    }
+
+    pub fn large_merge(&self) -> &Mutex<()> {
+        &self.shared.large_merge
     }
 
     #[inline]

@@ -4,6 +4,7 @@ pub mod memory;
 pub mod process_gauge;
 pub mod reply_queue;
 pub mod window;
+pub mod worker_part;
 
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ pub struct WorkerLimits {
     pub outputs_bytes_max: usize,
     /// How long a client at its output limit may read nothing before it is disconnected.
     pub unread_max: Duration,
-    /// Client connections of one worker; more are answered with an error and closed.
+    /// What each worker adds to the process's limit on client connections. Further ones are answered with an error and closed.
     pub connections_max: usize,
     /// Requests that wait for a node, of all clients. Past it a client that has a waiting request is not read.
     pub waiting_requests_max: usize,

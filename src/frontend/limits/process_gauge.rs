@@ -1,20 +1,19 @@
 //! Whether a proxy is short of memory (docs/internals/containers.md). It judges by all that the process uses, and so also covers what no
-//! other limit counts, such as the buffers of TLS sessions.
+//! other limit counts, such as the buffers of TLS sessions and of sockets.
 
 use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::net::gauge::{Anchor, Gauge};
-use crate::net::usage::resident_and_anonymous_bytes;
-use crate::net::{Allocator, Moment};
+use crate::net::Moment;
+use crate::net::gauge::{Anchor, Gauge, read_purging_above};
 
 /// The container has this many units.
 const UNITS: u64 = 25;
 /// The process is short, or critical, when fewer units than these are free.
 const SHORT_UNITS: u64 = 5;
 const CRITICAL_UNITS: u64 = 3;
-/// How often resident memory is read while it is ample, and while it is scarce.
-const AMPLE_INTERVAL: Duration = Duration::from_millis(250);
+/// How often the memory is read while it is ample, and while it is scarce. Sockets fill without any allocation.
+const AMPLE_INTERVAL: Duration = Duration::from_millis(50);
 const SCARCE_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,7 +37,7 @@ pub struct ProcessGauge {
 impl Default for ProcessGauge {
     /// A gauge that is never short.
     fn default() -> Self {
-        Self { read_at: None, ..Self::new(u64::MAX) }
+        Self { read_at: None, ..Self::new(1 << 60) }
     }
 }
 
@@ -60,6 +59,12 @@ impl ProcessGauge {
         gauge
     }
 
+    #[cfg(test)]
+    pub fn supply(&self, scarcity: Scarcity) {
+        let used_bytes = [0, self.short_bytes + 1, self.critical_bytes + 1][scarcity as usize];
+        self.gauge.record(used_bytes, Anchor::default());
+    }
+
     #[inline]
     pub fn scarcity(&self) -> Scarcity {
         match self.gauge.used_bytes() {
@@ -77,12 +82,8 @@ impl ProcessGauge {
             && now.since(*read_at) >= interval
         {
             *read_at = now;
-            let mut resident_bytes = resident_and_anonymous_bytes().1;
-            if resident_bytes > self.short_bytes {
-                Allocator::purge();
-                resident_bytes = resident_and_anonymous_bytes().1;
-            }
-            self.gauge.record(resident_bytes, Anchor::now(1));
+            let used_bytes = read_purging_above(self.short_bytes);
+            self.gauge.record(used_bytes, Anchor::now(1));
         }
         self.scarcity()
     }

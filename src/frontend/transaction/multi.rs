@@ -243,8 +243,8 @@ impl<B: Backend> Frontend<B> {
         let many = matches!(destination, Some(Destination::Shard(Place { many: true, .. })));
         let (is_guarded, may_stray) = (transaction.watches(), transaction.scripts.may_stray);
         let is_of_messages = |spec: &CommandSpec, _: Args<'_>| spec.categories.has(Category::PubSub);
-        let has_messages = transaction.plan().is_some_and(|plan| plan.any_here(is_of_messages));
         let has_local = transaction.plan().is_some_and(|plan| !plan.is_shards_alone());
+        let has_messages = has_local && transaction.plan().is_some_and(|plan| plan.any_here(is_of_messages));
         let slots = if many { transaction.slots().collect() } else { Vec::new() };
         if many && B::must_wait_for(self, id, slots.into_iter()) {
             return self.clients.postpone(id);

@@ -60,6 +60,7 @@ struct Client<'a> {
 pub async fn serve(worker: Rc<Worker>, stream: TcpStream, _permit: OwnedSemaphorePermit) {
     let connections = &worker.stats.connections;
     connections.add(1);
+    descriptors::limit_unsent(&stream);
     if stream.set_nodelay(true).and_then(|()| descriptors::keep_alive(&stream, KEEPALIVE)).is_ok() {
         Client::new(&worker, stream).run().await;
     }

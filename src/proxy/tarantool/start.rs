@@ -23,8 +23,9 @@ use crate::cluster_view::security::ServerCertificates;
 use crate::net::listen::listen;
 use crate::net::{Resolver, descriptors};
 use crate::protocol::prose::os_reason;
+use crate::proxy::client_limit::{WORKER_DESCRIPTORS, descriptors_max, within_descriptors};
 use crate::proxy::container::ProxyContainer;
-use crate::proxy::start::{DRAIN_MAX, connections_max, descriptors_max, listen_for_admin, refused};
+use crate::proxy::start::{DRAIN_MAX, listen_for_admin, refused};
 use crate::proxy::{ProxyError, ProxyOptions};
 use crate::topology::GroupsConfig;
 
@@ -161,7 +162,9 @@ fn sockets_max(options: &ProxyOptions, container: Option<ProxyContainer>, server
     // Buffers may take half of a container, and a socket here holds up to twice as much uncounted memory as a Redis client's.
     let by_memory = container.map_or(usize::MAX, |container| container.clients_max() / 4);
     let wanted = by_memory.min(options.limits.connections_max * options.workers);
-    let sockets_max = connections_max(wanted, descriptors_max().saturating_sub(servers), 1);
+    // Links are among these sockets.
+    let of_workers = options.workers * (1 + WORKER_DESCRIPTORS);
+    let sockets_max = within_descriptors(wanted, descriptors_max().saturating_sub(servers), of_workers);
     tracing::info!("the proxy holds at most {sockets_max} connections, to clients and servers together");
     sockets_max
 }

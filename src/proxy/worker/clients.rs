@@ -96,15 +96,16 @@ impl<B: BackendLinks> Worker<B> {
                 return Ok(());
             }
             stream.set_nodelay(true)?;
+            descriptors::limit_unsent(&stream);
             descriptors::keep_alive(&stream, self.shared.server_state.parameters.keepalive())
         };
         if let Err(error) = set_up() {
             return tracing::debug!(%error, "a connection failed while being accepted");
         }
-        let connections_max = self.engine.env.settings().limits.connections_max;
-        let clients_max = self.shared.server_state.parameters.clients_max();
+        let clients_max =
+            self.shared.server_state.parameters.clients_max().min(self.shared.process.constant.clients_max);
         let is_short = self.shared.process.client_memory.gauge().refresh(self.now) > Scarcity::Ample;
-        if self.engine.client_count() >= connections_max || self.shared.process.clients() >= clients_max || is_short {
+        if self.shared.process.clients() >= clients_max || is_short {
             self.stats.connections_rejected.add(1);
             let reply = port.refusal(errors::TOO_MANY_CLIENTS);
             // The send buffer is empty, so this succeeds unless the connection is broken.
@@ -161,6 +162,9 @@ impl<B: BackendLinks> Worker<B> {
     fn close_socket(&mut self, socket: ClientSocket) {
         if let Some(drain) = &mut self.drain {
             return drain.linger(socket, self.now);
+        }
+        if self.shared.process.client_memory.gauge().scarcity() == Scarcity::Critical {
+            return descriptors::discard_output_at_close(&socket.stream);
         }
         if !socket.inflow.is_exhausted()
             && let Ok(stream) = socket.stream.try_clone()

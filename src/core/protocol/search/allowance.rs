@@ -11,6 +11,7 @@ pub struct Allowance {
     held_bytes: usize,
     peak_bytes: usize,
     limit_bytes: usize,
+    is_exceeded: bool,
     /// Is told by how much the peak rises, and returns whether it may.
     hold: fn(usize) -> bool,
     steps_left: usize,
@@ -20,12 +21,25 @@ pub struct Allowance {
 
 impl Allowance {
     pub const fn new(limit_bytes: usize) -> Self {
-        Self { held_bytes: 0, peak_bytes: 0, limit_bytes, hold: |_| true, steps_left: PROXY_STEPS_MAX, spend: |_| true }
+        Self {
+            held_bytes: 0,
+            peak_bytes: 0,
+            limit_bytes,
+            is_exceeded: false,
+            hold: |_| true,
+            steps_left: PROXY_STEPS_MAX,
+            spend: |_| true,
+        }
     }
 
     /// For a shard, whose meter has the limit on steps.
     pub const fn reporting_to(self, hold: fn(usize) -> bool, spend: fn(usize) -> bool) -> Self {
         Self { hold, spend, steps_left: usize::MAX, ..self }
+    }
+
+    /// Whether it has refused any memory.
+    pub const fn is_exceeded(&self) -> bool {
+        self.is_exceeded
     }
 
     pub fn spend(&mut self, steps: usize) -> SearchResult {
@@ -38,6 +52,7 @@ impl Allowance {
         let total_bytes = self.held_bytes + bytes;
         if total_bytes > self.peak_bytes {
             if total_bytes > self.limit_bytes || !(self.hold)(total_bytes - self.peak_bytes) {
+                self.is_exceeded = true;
                 return Err(errors::TOO_LARGE.into());
             }
             self.peak_bytes = total_bytes;

@@ -131,6 +131,8 @@ worker_stats! {
 pub const PROCESS_GAUGES: &[Row] = &[
     ("client_memory_bytes", "Memory that clients' requests, replies, subscriptions and tracked keys hold; measured only in a container",
         |process| process.client_memory.used_bytes() as u64),
+    ("memory_kernel_bytes", "Socket buffers and other kernel memory that count against the proxy's container",
+        |_| crate::net::kernel_memory::bytes()),
     ("client_memory_limit_bytes", "Memory of the proxy's container that is left for clients; 0 means no limit",
         |process| process.client_memory.capacity_bytes().unwrap_or(0) as u64),
     ("catalog_revision", "Catalog revision; with Redis shards, the version of the configuration file",

@@ -243,6 +243,7 @@ fn open(own_port: &OwnPort, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> ClientRe
     }
     // The socket was set up for a peer, which must never leave its input unread for long. A client may.
     let _ = descriptors::keep_while_alive(stream.socket(), server_state.parameters.keepalive());
+    descriptors::limit_unsent(stream.socket());
     let (stream, go_on) = (Rc::clone(stream), Rc::clone(go_on));
     sockets.list.put(id, Socket { serial, stream, go_on, waits: false });
     ClientRef { id, serial }

@@ -43,6 +43,7 @@ use crate::protocol::internal::frame::{FrameError, ReplyHead};
 use crate::protocol::internal::pubsub::{FromHub, LANES, Notice, NoticeKind, TopicKind, check_channel, notices};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
+use crate::reclaim::Reclaim;
 use crate::topology::Slot;
 
 /// When a client is sent an invalidation.
@@ -119,6 +120,23 @@ impl PubSubState {
 impl RaftShards {
     pub(super) fn admit_prefixes(&self, id: ClientId, prefixes: &[&[u8]], free_bytes: usize) -> Result<(), String> {
         self.pubsub.subscriptions.admit(id, TopicKind::Prefix, prefixes.iter().copied(), &self.links, free_bytes)
+    }
+}
+
+/// A worker's tracked keys, with the clients that must be told when one is dropped.
+struct TrackingTable<'a>(&'a mut Frontend<RaftShards>);
+
+impl Reclaim for TrackingTable<'_> {
+    fn bytes(&self) -> usize {
+        self.0.backend.pubsub.tracked.bytes()
+    }
+
+    fn shrink(&mut self, bytes_max: usize) {
+        let PubSubState { subscriptions, tracked, .. } = &mut *self.0.backend.pubsub;
+        if let Some(keys_max) = tracked.keys_that_fit(bytes_max) {
+            let evicted = tracked.evict(keys_max, Audience { subscriptions, clients: &self.0.clients });
+            self.0.send_invalidations(evicted, Timing::AtOnce);
+        }
     }
 }
 
@@ -346,6 +364,11 @@ impl Frontend<RaftShards> {
         let evicted =
             tracked_keys_max.map(|max| tracked.evict(max, Audience { subscriptions, clients: &self.clients }));
         self.send_invalidations(evicted.into_iter().flatten(), Timing::AtOnce);
+        self.shrink_tracking_table();
+        if self.memory.is_short() {
+            let mut table = TrackingTable(self);
+            table.keep_within(table.bytes() / 2);
+        }
     }
 
     fn follow_parameters(&mut self) {
@@ -464,11 +487,8 @@ impl Frontend<RaftShards> {
     }
 
     fn shrink_tracking_table(&mut self) {
-        let PubSubState { subscriptions, tracked, .. } = &mut *self.backend.pubsub;
-        if let Some(keys_max) = tracked.keys_that_fit(self.memory.tracked_bytes_max()) {
-            let evicted = tracked.evict(keys_max, Audience { subscriptions, clients: &self.clients });
-            self.send_invalidations(evicted, Timing::AtOnce);
-        }
+        let bytes_max = self.memory.limit_tracked(self.backend.pubsub.tracked.bytes());
+        TrackingTable(self).keep_within(bytes_max);
     }
 
     /// Sends the result of a change to the tracking table, and updates the gauges.

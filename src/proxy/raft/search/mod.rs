@@ -56,6 +56,7 @@ impl Frontend<RaftShards> {
         };
         let whole = self.claim_scatter(id, spec, args.bytes().len(), Scatter::new(Merge::Sum, spec.is_write()));
         self.backend.searches.add(whole, request_bytes);
+        self.publish_search_bytes();
         self.requests[whole].fill(args.bytes(), None);
         if spec.is_write() {
             self.await_answer(whole);
@@ -79,6 +80,7 @@ impl Frontend<RaftShards> {
 
     pub(super) fn tick_searches(&mut self) {
         self.poll_indexes();
+        self.publish_search_bytes();
         let cursors = &self.env.server_state().cursors;
         cursors.expire(self.env.now());
         let cursor_bytes = cursors.bytes() / self.env.settings().workers.max(1);
@@ -104,9 +106,8 @@ impl Frontend<RaftShards> {
     fn search_context<'a>(&'a self, whole: RequestKey, spec: &'static CommandSpec, args: Args<'a>) -> Context<'a> {
         let request = &self.requests[whole];
         let rights = self.clients[request.client].session.seat().map(|seat| &seat.user.rights);
-        // Other workers may be merging too.
-        let work_bytes = self.share_bytes(Mark::Message).min(2 * RESULT_BYTES_MAX);
-        Context { spec, args, resp3: request.resp3, rights, cache: &self.env.server_state().indexes, work_bytes }
+        let room = self.merge_room();
+        Context { spec, args, resp3: request.resp3, rights, cache: &self.env.server_state().indexes, room }
     }
 
     fn search_command<'a>(&'a self, whole: RequestKey, spans: &'a mut Vec<Span>) -> (&'static CommandSpec, Args<'a>) {
@@ -175,6 +176,7 @@ impl Frontend<RaftShards> {
 
     fn finish_search(&mut self, whole: RequestKey, outcome: Outcome) {
         if self.backend.searches.remove(whole) {
+            self.publish_search_bytes();
             self.clients.wake_postponed();
         }
         let id = self.requests[whole].client;

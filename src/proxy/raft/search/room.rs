@@ -1,6 +1,7 @@
 //! The memory of a worker's searches: which may start, and how much their results may total.
 
 use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
 
 use super::run::Run;
 use crate::frontend::limits::memory::Mark;
@@ -9,7 +10,7 @@ use crate::frontend::{ClientId, Frontend, Taken};
 use crate::protocol::deadlines;
 use crate::protocol::errors::PROXY_MEMORY;
 use crate::protocol::resp::request::Args;
-use crate::protocol::search::RESULT_BYTES_MAX;
+use crate::protocol::search::{Allowance, RESULT_BYTES_MAX};
 use crate::proxy::raft::RaftShards;
 
 /// A search that needs no more for its requests never waits for other searches.
@@ -81,10 +82,41 @@ impl Searches {
     }
 }
 
+/// The memory for merging the shards' results.
+#[derive(Clone, Copy)]
+pub struct MergeRoom<'a> {
+    part_bytes: usize,
+    whole_bytes: usize,
+    turn: &'a Mutex<()>,
+}
+
+impl MergeRoom<'_> {
+    /// Runs `merge` within a worker's equal part. If that is too small, runs it again with the whole, which one worker at a time may use.
+    pub fn run<T>(self, merge: impl Fn(&mut Allowance) -> T) -> T {
+        let mut part = Allowance::new(self.part_bytes);
+        let result = merge(&mut part);
+        if !part.is_exceeded() || self.part_bytes == self.whole_bytes {
+            return result;
+        }
+        drop(result);
+        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        merge(&mut Allowance::new(self.whole_bytes))
+    }
+}
+
 impl Frontend<RaftShards> {
-    /// This worker's share of a level of usage.
-    pub(super) fn share_bytes(&self, mark: Mark) -> usize {
-        self.memory.bytes_at(mark) / self.env.settings().workers.max(1)
+    pub(super) fn merge_room(&self) -> MergeRoom<'_> {
+        let bytes = self.memory.bytes_at(Mark::Message);
+        MergeRoom {
+            part_bytes: (bytes / self.env.settings().workers.max(1)).min(2 * RESULT_BYTES_MAX),
+            whole_bytes: bytes.min(2 * RESULT_BYTES_MAX),
+            turn: self.memory.large_merge(),
+        }
+    }
+
+    /// Tells the other workers what this one's searches take.
+    pub(super) fn publish_search_bytes(&mut self) {
+        self.memory.set_search_bytes(self.backend.searches.request_bytes);
     }
 
     /// Returns what a search's requests and plan count as, or postpones or refuses it.
@@ -96,13 +128,12 @@ impl Frontend<RaftShards> {
         let copies = 2 * self.backend.routing.slots_by_owner().len() + 4;
         let query_bytes = args.from(0).nth(2).map_or(0, <[u8]>::len);
         let bytes = copies * part_bytes + (PLAN_FACTOR * query_bytes).min(CLAUSES_BYTES_MAX);
-        let others_bytes = self.backend.searches.request_bytes;
         if bytes <= SMALL_BYTES_MAX {
             self.memory.add_input(bytes);
             Ok(0)
-        } else if bytes > self.share_bytes(Mark::Message).min(RESULT_BYTES_MAX) {
+        } else if bytes > self.memory.bytes_at(Mark::Message).min(RESULT_BYTES_MAX) {
             Err(self.refuse_for_memory(id))
-        } else if others_bytes > 0 && others_bytes + bytes > self.share_bytes(Mark::Tight).min(REQUESTS_BYTES_MAX) {
+        } else if !self.has_room_for_search(bytes) {
             Err(self.postpone_within(id, deadlines::LONGEST).unwrap_or_else(|| self.refuse_for_memory(id)))
         } else {
             self.memory.add_input(bytes / 2);
@@ -110,8 +141,30 @@ impl Frontend<RaftShards> {
         }
     }
 
+    /// A worker without searches may run any one, if it is within its part or no other worker has any.
+    fn has_room_for_search(&self, bytes: usize) -> bool {
+        let room_bytes = self.memory.search_bytes_max();
+        match self.backend.searches.request_bytes {
+            0 => bytes <= room_bytes || room_bytes == self.memory.bytes_at(Mark::Tight),
+            held_bytes => held_bytes + bytes <= room_bytes.min(REQUESTS_BYTES_MAX),
+        }
+    }
+
     fn refuse_for_memory(&mut self, id: ClientId) -> Taken {
         self.env.stats().memory_refusals.add(1);
         self.reject(id, PROXY_MEMORY)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_merge_beyond_a_workers_part_takes_the_turn_and_may_use_the_whole() {
+        let turn = Mutex::default();
+        let room = MergeRoom { part_bytes: 100, whole_bytes: 6400, turn: &turn };
+        let has_turn = |bytes| room.run(|allowance| allowance.add(bytes).ok().map(|()| turn.try_lock().is_err()));
+        assert_eq!([100, 6400, 6401].map(has_turn), [Some(false), Some(true), None]);
     }
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::room::MergeRoom;
 use crate::frontend::search::IndexCache;
 use crate::keyspace::check_paths;
 use crate::protocol::access::{Denial, Rights};
@@ -59,8 +60,7 @@ pub struct Context<'a> {
     pub resp3: bool,
     pub rights: Option<&'a Rights>,
     pub cache: &'a IndexCache,
-    /// What merging may take.
-    pub work_bytes: usize,
+    pub room: MergeRoom<'a>,
 }
 
 impl Context<'_> {
@@ -162,15 +162,17 @@ impl Run {
                 SlotRuns::all(),
                 cx,
             ),
-            Stage::Results(plan) => self.merge(&plan, parts, cx),
+            Stage::Results(plan) => cx.room.run(|allowance| self.merge(&plan, parts, cx, allowance)),
             Stage::Counts => {
                 let (name, definition) = self.list.resolve(cx.args.get(1))?;
                 Ok(cx.reply(|reply| IndexCounts::sum(parts).map(|counts| write_info(name, definition, counts, reply))))
             }
             Stage::Tags => {
                 let tags = || parts.iter().flat_map(|part| <&[u8]>::all_in(part));
-                Allowance::new(cx.work_bytes).add(tags().map(|tag| 3 * size_of::<&[u8]>() + tag.len()).sum())?;
-                Ok(cx.reply_with_set(BTreeSet::from_iter(tags()).into_iter()))
+                cx.room.run(|allowance| {
+                    allowance.add(tags().map(|tag| 3 * size_of::<&[u8]>() + tag.len()).sum())?;
+                    Ok(cx.reply_with_set(BTreeSet::from_iter(tags()).into_iter()))
+                })
             }
             Stage::Listing(change) => self.unlink(change, parts, cx),
             Stage::Unlinking(change, left) => self.delete_and_change(change, left, cx),
@@ -214,8 +216,7 @@ impl Run {
         self.ask(stage, task, SlotRuns::all(), cx)
     }
 
-    fn merge(&self, plan: &Plan, parts: &[&[u8]], cx: &Context<'_>) -> SearchResult<Step> {
-        let allowance = &mut Allowance::new(cx.work_bytes);
+    fn merge(&self, plan: &Plan, parts: &[&[u8]], cx: &Context<'_>, allowance: &mut Allowance) -> SearchResult<Step> {
         let aggregation = match &plan.output {
             Output::Hits(page) => return Ok(cx.reply(|reply| merge_hits(plan, page, parts, allowance, reply))),
             Output::Rows(aggregation) => aggregation,

@@ -2,6 +2,7 @@
 
 use super::deadlines::pass;
 use super::*;
+use crate::frontend::limits::process_gauge::Scarcity;
 use crate::protocol::errors;
 use crate::protocol::internal::pubsub::FromHub;
 use crate::protocol::resp::request::request_of;
@@ -268,6 +269,12 @@ fn tracked_keys_that_do_not_fit_are_invalidated() {
     let kept = w.engine.backend.pubsub.listener_bytes() / 60_000;
     assert!(kept >= 30);
     assert_eq!(w.read(c).matches("invalidate").count(), 100 - kept);
+
+    w.engine.env.process().client_memory.gauge().supply(Scarcity::Short);
+    w.tick(100);
+    let left = w.engine.backend.pubsub.listener_bytes() / 60_000;
+    assert!(left <= kept / 2, "a short proxy reclaims them");
+    assert_eq!(w.read(c).matches("invalidate").count(), kept - left);
 }
 
 #[test]
