@@ -28,6 +28,7 @@ pub use crate::dashboard::web::runbooks::{Manual, ManualPage};
 
 /// Runs the command line that the process was started with.
 pub fn run(command_line: impl IntoIterator<Item = OsString>, manual: Manual) -> ExitCode {
+    crate::net::Allocator::avoid_huge_pages();
     let command_line: Vec<OsString> = command_line.into_iter().collect();
     let mut parsed = match CommandLine::read(command_line.clone()) {
         Ok(parsed) => parsed,

@@ -1,12 +1,10 @@
-//! The global allocator: jemalloc, with transparent huge pages for large allocations.
-//!
-//! jemalloc returns large allocations to the operating system immediately. Each copy of a 64 MiB value would therefore cause 16,384 page
-//! faults, half of the time for which it stalls a node. Small allocations use normal pages, because huge pages would waste memory.
+//! The global allocator: jemalloc, with a count of the allocated bytes.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
-use std::ffi::CStr;
+use std::ffi::{CStr, CString, c_uint};
 use std::ptr::null_mut;
+use std::sync::LazyLock;
 use std::sync::atomic::AtomicIsize;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -19,18 +17,17 @@ const LARGE_BYTES: usize = 8 << 20;
 /// Up to this size, jemalloc has fast paths for allocating and freeing, but none for reallocating.
 const SMALL_BYTES_MAX: usize = 4096;
 
-/// A thread adds its changes to the process's total whenever they reach this size.
+/// A thread adds its changes to the process's total whenever it has allocated or freed this much.
 const UNPUBLISHED_BYTES_MAX: isize = 256 << 10;
 
 static PROCESS_NET_BYTES: AtomicIsize = AtomicIsize::new(0);
 
-/// jemalloc, with a huge page hint for large allocations.
 pub struct Allocator;
 
 impl Allocator {
     /// What this thread has allocated, less what it has freed. The count wraps, so only differences have a meaning.
     pub fn thread_net_bytes() -> usize {
-        PUBLISHED_BYTES.get().wrapping_add(UNPUBLISHED_BYTES.get()).cast_unsigned()
+        PUBLISHED_BYTES.get().wrapping_add(unpublished_bytes()).cast_unsigned()
     }
 
     /// The same for the whole process, to within 256 KiB for each thread. It costs one load.
@@ -59,6 +56,30 @@ impl Allocator {
     pub fn active_bytes() -> u64 {
         // SAFETY: the statistic is a `usize`.
         unsafe { read::<usize>(c"stats.active") }.unwrap_or(0) as u64
+    }
+
+    /// The largest allocation that shares its pages with others. That depends on the page size that jemalloc was built for: 14 KiB with
+    /// pages of 4 KiB, and 224 KiB with those of 64 KiB, as on ARM Linux.
+    pub fn slab_bytes_max() -> usize {
+        static BYTES: LazyLock<Option<usize>> = LazyLock::new(|| {
+            // SAFETY: the number of bins is an `unsigned`.
+            let bins = unsafe { read::<c_uint>(c"arenas.nbins") }?;
+            let name = CString::new(format!("arenas.bin.{}.size", bins - 1)).ok()?;
+            // SAFETY: the size is a `usize`.
+            unsafe { read(&name) }
+        });
+        BYTES.unwrap_or(0)
+    }
+
+    /// Turns off transparent huge pages for the process, as Redis does. Each thread's arena would otherwise take at least 4 MiB, so a
+    /// machine with many CPUs would fill a small container. Only Linux has them.
+    pub fn avoid_huge_pages() {
+        // An old kernel or a sandbox may refuse, and the default number of threads then still fits.
+        #[cfg(target_os = "linux")]
+        // SAFETY: the call takes only integers.
+        unsafe {
+            libc::prctl(libc::PR_SET_THP_DISABLE, 1_usize, 0_usize, 0_usize, 0_usize)
+        };
     }
 
     /// Whether more than an eighth of an allocation's slab is free.
@@ -141,7 +162,9 @@ pub struct Allocations {
 thread_local! {
     static COUNTED: Cell<Option<Allocations>> = const { Cell::new(None) };
     static PUBLISHED_BYTES: Cell<isize> = const { Cell::new(0) };
-    static UNPUBLISHED_BYTES: Cell<isize> = const { Cell::new(0) };
+    /// What the thread may still allocate and free before it publishes. Counting down costs the fewest instructions.
+    static ALLOCATION_CREDIT: Cell<isize> = const { Cell::new(UNPUBLISHED_BYTES_MAX) };
+    static FREEING_CREDIT: Cell<isize> = const { Cell::new(UNPUBLISHED_BYTES_MAX) };
 }
 
 impl Allocations {
@@ -154,15 +177,18 @@ impl Allocations {
 }
 
 #[inline(always)]
-fn count(allocated: usize, freed: usize) {
-    let bytes = UNPUBLISHED_BYTES.get().wrapping_add_unsigned(allocated).wrapping_sub_unsigned(freed);
-    UNPUBLISHED_BYTES.set(bytes);
-    // Most callers pass a constant zero, which leaves one comparison.
-    if (freed == 0 || allocated > freed) && bytes >= UNPUBLISHED_BYTES_MAX
-        || freed != 0 && bytes <= -UNPUBLISHED_BYTES_MAX
-    {
+fn count(allocated: Option<usize>, freed: Option<usize>) {
+    let spend = |credit: &Cell<isize>, bytes| {
+        credit.set(credit.get().wrapping_sub_unsigned(bytes));
+        credit.get() < 0
+    };
+    let has_allocated_much = allocated.is_some_and(|bytes| ALLOCATION_CREDIT.with(|credit| spend(credit, bytes)));
+    let has_freed_much = freed.is_some_and(|bytes| FREEING_CREDIT.with(|credit| spend(credit, bytes)));
+    if has_allocated_much || has_freed_much {
         publish();
     }
+    let allocated = allocated.unwrap_or(0);
+    let freed = freed.unwrap_or(0);
     if cfg!(debug_assertions)
         && let Some(mut counted) = COUNTED.get()
     {
@@ -173,37 +199,43 @@ fn count(allocated: usize, freed: usize) {
     }
 }
 
+fn unpublished_bytes() -> isize {
+    FREEING_CREDIT.get().wrapping_sub(ALLOCATION_CREDIT.get())
+}
+
 #[cold]
 fn publish() {
-    let bytes = UNPUBLISHED_BYTES.replace(0);
+    let bytes = unpublished_bytes();
+    ALLOCATION_CREDIT.set(UNPUBLISHED_BYTES_MAX);
+    FREEING_CREDIT.set(UNPUBLISHED_BYTES_MAX);
     PUBLISHED_BYTES.set(PUBLISHED_BYTES.get().wrapping_add(bytes));
     PROCESS_NET_BYTES.fetch_add(bytes, Relaxed);
 }
 
-// SAFETY: every call is forwarded to jemalloc, and the huge page hint does not change the memory's contents.
+// SAFETY: every call is forwarded to jemalloc.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count(layout.size(), 0);
+        count(Some(layout.size()), None);
         // SAFETY: the caller upholds the same contract.
-        advised(unsafe { Jemalloc.alloc(layout) }, layout.size())
+        unsafe { Jemalloc.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        count(layout.size(), 0);
+        count(Some(layout.size()), None);
         // SAFETY: the caller upholds the same contract.
         unsafe { Jemalloc.alloc_zeroed(layout) }
     }
 
     #[inline]
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
-        count(0, layout.size());
+        count(None, Some(layout.size()));
         // SAFETY: the caller upholds the same contract.
         unsafe { Jemalloc.dealloc(memory, layout) }
     }
 
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        count(size, layout.size());
+        count(Some(size), Some(layout.size()));
         if size.max(layout.size()) <= SMALL_BYTES_MAX {
             // SAFETY: the caller guarantees that the new layout is valid, and that `memory` has the old one.
             unsafe {
@@ -216,32 +248,9 @@ unsafe impl GlobalAlloc for Allocator {
             }
         }
         // SAFETY: the caller upholds the same contract.
-        advised(unsafe { Jemalloc.realloc(memory, layout, size) }, size)
+        unsafe { Jemalloc.realloc(memory, layout, size) }
     }
 }
-
-#[inline]
-fn advised(memory: *mut u8, bytes: usize) -> *mut u8 {
-    if bytes >= LARGE_BYTES && !memory.is_null() {
-        advise(memory, bytes);
-    }
-    memory
-}
-
-#[cold]
-#[cfg(target_os = "linux")]
-fn advise(memory: *mut u8, bytes: usize) {
-    const HUGE_PAGE_BYTES: usize = 2 << 20;
-    let start = memory.addr().next_multiple_of(HUGE_PAGE_BYTES) - memory.addr();
-    let length = (bytes - start) / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES;
-    // If huge pages are unavailable, the call has no effect.
-    // SAFETY: the range lies within the new allocation, and its contents do not change.
-    unsafe { libc::madvise(memory.wrapping_add(start).cast(), length, libc::MADV_HUGEPAGE) };
-}
-
-/// Other systems have no such hint. They choose the page size themselves, so copying large values may cost more.
-#[cfg(not(target_os = "linux"))]
-const fn advise(_: *mut u8, _: usize) {}
 
 #[cfg(test)]
 mod tests {
@@ -254,6 +263,13 @@ mod tests {
             assert!(bytes[kept..].iter().all(|byte| *byte == (size % 251) as u8));
             assert_eq!(bytes[0], 1);
         }
+    }
+
+    #[test]
+    fn slabs_hold_allocations_of_up_to_three_and_a_half_pages() {
+        // SAFETY: the page size is a `usize`.
+        let page_bytes = unsafe { super::read::<usize>(c"arenas.page") }.unwrap();
+        assert_eq!(super::Allocator::slab_bytes_max(), page_bytes * 7 / 2);
     }
 
     #[test]

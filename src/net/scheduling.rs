@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+use super::cgroup::{Cgroups, machine_memory_bytes};
+
+/// Each thread has its own buffers, and its own arena in the allocator. So by default, a process runs one thread per this much memory.
+const BYTES_PER_THREAD: u64 = 32 << 20;
+
 /// The nice value of background threads. Such a thread gets about a tenth of a core that a normal thread also wants, and all of an
 /// idle one.
 #[cfg(target_os = "linux")]
@@ -10,18 +15,26 @@ const NICENESS: i32 = 10;
 /// The number of CPUs.
 #[derive(Clone, Copy, Debug)]
 pub struct Cpus {
-    /// What the process's affinity and cgroup quota allow.
+    /// What the process's affinity, cgroup quota and memory allow.
     pub available: usize,
     /// All that are online.
     pub machine: usize,
 }
 
 impl Cpus {
-    pub fn detect() -> Self {
+    /// `total_bytes` is `--total-memory`.
+    pub fn detect(total_bytes: Option<u64>) -> Self {
         let available = std::thread::available_parallelism().map_or(1, usize::from);
         // SAFETY: the call takes only an integer.
         let online = unsafe { libc::sysconf(libc::_SC_NPROCESSORS_ONLN) };
-        Self { available, machine: usize::try_from(online).unwrap_or(0).max(available) }
+        let cpus = Self { available, machine: usize::try_from(online).unwrap_or(0).max(available) };
+        let cgroup_bytes = Cgroups::system().tightest().map(|group| group.limit_bytes);
+        let machine_bytes = Some(machine_memory_bytes()).filter(|bytes| *bytes > 0);
+        [total_bytes, cgroup_bytes, machine_bytes].into_iter().flatten().fold(cpus, Self::within_memory)
+    }
+
+    fn within_memory(self, bytes: u64) -> Self {
+        Self { available: self.available.min((bytes / BYTES_PER_THREAD).max(1) as usize), ..self }
     }
 }
 
@@ -77,5 +90,12 @@ mod tests {
         let yielded = yielding.join().expect("it does not panic");
         assert!(yielded >= 10 || !cfg!(target_os = "linux"));
         assert_eq!(niceness(), before);
+    }
+
+    #[test]
+    fn a_small_container_gets_few_threads_however_many_cpus_there_are() {
+        let threads = |mib: u64| Cpus { available: 192, machine: 192 }.within_memory(mib << 20).available;
+        assert_eq!([16, 256, 4096, 65_536].map(threads), [1, 8, 128, 192]);
+        assert_eq!(Cpus::detect(Some(32 << 20)).available, 1);
     }
 }

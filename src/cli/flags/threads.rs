@@ -8,7 +8,7 @@ use crate::net::scheduling::Cpus;
 #[derive(Clone, Copy, Debug, Args)]
 pub struct ThreadsFlag {
     /// Number of threads on which a node runs its shards; it may differ at every start
-    /// [default: the number of CPUs, divided by the nodes that the shards.toml puts on this host]
+    /// [default: the number of CPUs, divided by the nodes that the shards.toml puts on this host, and at most one per 32 MiB of memory]
     #[arg(long, env = "PONTOON_THREADS", value_parser = clap::value_parser!(u16).range(1..=THREADS_MAX as i64))]
     threads: Option<u16>,
 }

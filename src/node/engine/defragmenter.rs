@@ -58,7 +58,8 @@ impl Defragmenter {
 
     fn step(&mut self, replicas: &mut Replicas, budget: usize) {
         // SAFETY: a relocation asks only about the contents of live allocations, which follow their start or a reference count.
-        let mut step = Relocation::new(|address| unsafe { Allocator::is_sparse(address) }, budget);
+        let is_sparse = |address| unsafe { Allocator::is_sparse(address) };
+        let mut step = Relocation::new(is_sparse, Allocator::slab_bytes_max(), budget);
         while let Some(shard) = self.shards.last() {
             let keyspace = replicas.get_mut(shard).and_then(|replica| replica.log_mut().keyspace_mut());
             if keyspace.is_some_and(|keyspace| !keyspace.defragment(&mut self.cursor, &mut step)) {

@@ -168,7 +168,7 @@ fn start_nodes(
 ) -> Result<Vec<NodeHandle>> {
     let (mut nodes, idle_sleep) = (Vec::new(), IdleSleep::together());
     let cgroup = node::CgroupLimit::unless_disabled(args.max_memory, args.total_memory.bytes, config.nodes.len());
-    let threads = args.threads.of_dev_node(Cpus::detect(), config.nodes.len());
+    let threads = args.threads.of_dev_node(Cpus::detect(args.total_memory.bytes), config.nodes.len());
     for record in &config.nodes {
         let options = NodeOptions {
             name: record.name.clone(),
@@ -207,7 +207,9 @@ fn start_proxy(
     let mut options = ProxyOptions::new(path.to_path_buf(), config.clone(), args.clients.listen);
     options.process = "dev".to_owned();
     options.container = proxy::ContainerOptions { total_bytes: args.total_memory.bytes, has_nodes: true };
-    options.workers = args.workers.map_or_else(|| share(Cpus::detect().available, config.nodes.len() + 1), usize::from);
+    options.workers = args
+        .workers
+        .map_or_else(|| share(Cpus::detect(args.total_memory.bytes).available, config.nodes.len() + 1), usize::from);
     args.clients.apply(&mut options)?;
     options.keyring = keyring.clone();
     options.lost_lines = log.lost();

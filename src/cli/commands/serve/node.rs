@@ -34,7 +34,7 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
         .or_else(|| Some(node::address_of(&args.name, &config, &args.data)?.port()))
         .unwrap_or(0);
     let defaults = EngineOptions::default();
-    let threads = args.threads.of_node(Cpus::detect(), config.nodes_on_host_of(&args.name));
+    let threads = args.threads.of_node(Cpus::detect(args.total_memory.bytes), config.nodes_on_host_of(&args.name));
     let engine = EngineOptions {
         threads,
         snapshot_entries: args.snapshot_entries.unwrap_or(defaults.snapshot_entries),

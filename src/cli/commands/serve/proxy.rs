@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use crate::cli::announce;
 use crate::cli::args::ProxyArgs;
+use crate::cli::flags::threads::share;
 use crate::cli::process::logging::Log;
 use crate::cli::process::{signals, systemd};
 use crate::cluster_view::accepted::AcceptedFile;
 use crate::cluster_view::config_file;
+use crate::net::scheduling::Cpus;
 use crate::proxy::tarantool::TarantoolProxy;
 use crate::proxy::{self, ProxyOptions};
 use crate::topology::{GroupsConfig, ShardsFile};
@@ -34,7 +36,8 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     options.keyring = keyring;
     options.accepted = accepted;
     options.name = args.name.unwrap_or_else(|| format!("proxy-{}", std::process::id()));
-    options.workers = args.workers.map_or(options.workers, usize::from);
+    options.workers =
+        args.workers.map_or_else(|| share(Cpus::detect(args.total_memory.bytes).available, 1), usize::from);
     args.clients.apply(&mut options)?;
     options.zone = args.zone;
     options.container.total_bytes = args.total_memory.bytes;

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-/// Larger allocations have pages of their own.
-const MOVED_BYTES_MAX: usize = 14 << 10;
+/// Copying this many bytes costs about as much as examining an allocation.
+const BYTES_PER_ALLOCATION: usize = 2 << 10;
 
 /// Tells whether the live allocation that contains an address shares its pages with much free space.
 pub type IsSparse = fn(*const u8) -> bool;
@@ -13,7 +13,9 @@ pub type IsSparse = fn(*const u8) -> bool;
 /// One bounded step of a walk over the data. A large value takes several, each of which skips the items that are done.
 pub struct Relocation {
     is_sparse: IsSparse,
-    /// How many more allocations it may examine.
+    /// Larger allocations have pages of their own.
+    slab_bytes_max: usize,
+    /// How many more allocations it may examine. Large copies count as several.
     budget: usize,
     /// In the current value: the items that earlier steps have covered, and those that this one has skipped or covered.
     resume_at: usize,
@@ -24,8 +26,8 @@ pub struct Relocation {
 }
 
 impl Relocation {
-    pub const fn new(is_sparse: IsSparse, budget: usize) -> Self {
-        Self { is_sparse, budget, resume_at: 0, position: 0, is_cut: false, moved_bytes: 0 }
+    pub const fn new(is_sparse: IsSparse, slab_bytes_max: usize, budget: usize) -> Self {
+        Self { is_sparse, slab_bytes_max, budget, resume_at: 0, position: 0, is_cut: false, moved_bytes: 0 }
     }
 
     pub const fn is_spent(&self) -> bool {
@@ -59,9 +61,11 @@ impl Relocation {
     pub(in crate::keyspace) fn wants<T: ?Sized>(&mut self, allocated: &T) -> bool {
         let bytes = size_of_val(allocated);
         self.budget = self.budget.saturating_sub(1);
-        let wants = (1..=MOVED_BYTES_MAX).contains(&bytes) && (self.is_sparse)(std::ptr::from_ref(allocated).cast());
+        let wants =
+            (1..=self.slab_bytes_max).contains(&bytes) && (self.is_sparse)(std::ptr::from_ref(allocated).cast());
         if wants {
             self.moved_bytes += bytes as u64;
+            self.budget = self.budget.saturating_sub(bytes / BYTES_PER_ALLOCATION);
         }
         wants
     }
@@ -81,5 +85,21 @@ impl Relocation {
             *shared = Arc::new(std::mem::take(contents));
         }
         Arc::get_mut(shared)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_moves_what_the_allocator_keeps_in_slabs_and_ends_after_few_large_copies() {
+        let value = vec![0_u8; 40 << 10];
+        assert!(!Relocation::new(|_| true, 14 << 10, 100).wants(&value[..]));
+        let mut step = Relocation::new(|_| true, 224 << 10, 100);
+        while !step.is_spent() {
+            assert!(step.wants(&value[..]));
+        }
+        assert_eq!(step.moved_bytes(), 200 << 10);
     }
 }

@@ -89,7 +89,7 @@ mod tests {
         let mut cursor = DefragmentCursor::default();
         let mut moved = Vec::new();
         loop {
-            let mut step = Relocation::new(|_| true, 10);
+            let mut step = Relocation::new(|_| true, 14 << 10, 10);
             let has_ended = keyspace.defragment(&mut cursor, &mut step);
             moved.push(step.moved_bytes());
             if has_ended {
