@@ -4,26 +4,42 @@
 
 #![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
 
+#[cfg(target_os = "linux")]
 mod apply;
+#[cfg(target_os = "linux")]
 mod autopilot;
+#[cfg(target_os = "linux")]
 mod balance;
+#[cfg(target_os = "linux")]
 mod codec;
+#[cfg(target_os = "linux")]
 mod lists;
+#[cfg(target_os = "linux")]
 mod log;
+#[cfg(target_os = "linux")]
 mod lua;
+#[cfg(target_os = "linux")]
 mod memory;
+#[cfg(target_os = "linux")]
 mod moves;
+#[cfg(target_os = "linux")]
 mod plan;
+#[cfg(target_os = "linux")]
 mod sorted_sets;
+#[cfg(target_os = "linux")]
 mod store;
+#[cfg(target_os = "linux")]
 #[path = "../support/mod.rs"]
 mod support;
 
 use std::process::ExitCode;
 
+#[cfg(target_os = "linux")]
 use criterion::Criterion;
+#[cfg(target_os = "linux")]
 use support::parts::{self, Part};
 
+#[cfg(target_os = "linux")]
 const PARTS: &[Part] = &[
     ("codec", "parsing, command lookup and hashing", || sample(&[codec::requests, codec::pieces])),
     ("apply", "the state machine, with a million keys", || sample(&[apply::bench])),
@@ -39,15 +55,23 @@ const PARTS: &[Part] = &[
     ("balance", "planning the leaders of 1,000 shards", || sample(&[balance::plans])),
 ];
 
+#[cfg(target_os = "linux")]
 fn main() -> ExitCode {
     parts::run(PARTS)
 }
 
 /// Runs Criterion's benchmarks, or only those whose names match the argument.
+#[cfg(target_os = "linux")]
 fn sample(groups: &[fn(&mut Criterion)]) -> ExitCode {
     let mut criterion = Criterion::default().with_filter(parts::arguments().join("|"));
     for group in groups {
         group(&mut criterion);
     }
     ExitCode::SUCCESS
+}
+
+#[cfg(not(target_os = "linux"))]
+fn main() -> ExitCode {
+    eprintln!("these benchmarks run only on Linux");
+    ExitCode::FAILURE
 }

@@ -20,12 +20,26 @@ pub struct LimitedGroup {
 
 /// The machine's memory, or zero if it is unknown.
 pub fn machine_memory_bytes() -> u64 {
-    static BYTES: std::sync::LazyLock<Option<u64>> = std::sync::LazyLock::new(|| {
-        let text = fs::read_to_string("/proc/meminfo").ok()?;
-        let kib = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?.split_whitespace().next()?;
-        Some(kib.parse::<u64>().ok()? << 10)
-    });
+    static BYTES: std::sync::LazyLock<Option<u64>> = std::sync::LazyLock::new(read_machine_memory);
     BYTES.unwrap_or(0)
+}
+
+#[cfg(not(target_os = "macos"))]
+fn read_machine_memory() -> Option<u64> {
+    let text = fs::read_to_string("/proc/meminfo").ok()?;
+    let kib = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?.split_whitespace().next()?;
+    Some(kib.parse::<u64>().ok()? << 10)
+}
+
+#[cfg(target_os = "macos")]
+fn read_machine_memory() -> Option<u64> {
+    let mut bytes = 0_u64;
+    let mut size = size_of_val(&bytes);
+    // SAFETY: the value is a 64-bit integer, and the call writes at most `size` bytes.
+    let status = unsafe {
+        libc::sysctlbyname(c"hw.memsize".as_ptr(), (&raw mut bytes).cast(), &raw mut size, std::ptr::null_mut(), 0)
+    };
+    (status == 0).then_some(bytes)
 }
 
 /// The CPU quota of a cgroup that contains this process.
@@ -67,6 +81,11 @@ impl Cgroups {
             Some(LimitedGroup { dir: dir.to_owned(), limit_bytes })
         };
         own.ancestors().take_while(|dir| dir.starts_with(&mount)).filter_map(limited).collect()
+    }
+
+    /// The one of them with the lowest limit.
+    pub fn tightest(&self) -> Option<LimitedGroup> {
+        self.limited().into_iter().min_by_key(|group| group.limit_bytes)
     }
 
     /// The quotas of the process's cgroup and of its visible ancestors.

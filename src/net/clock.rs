@@ -2,11 +2,13 @@
 //!
 //! Pure code takes `now` as an argument instead. The two kinds of time are never mixed. A [`Moment`] comes from the monotonic clock, and is
 //! for timeouts and intervals. The wall clock may jump, so it is only used to propose log time, never for a decision.
+//!
+//! The monotonic clock includes the time for which the machine sleeps. Rust's `Instant` does not, so keys would outlive their expiries.
 
 use std::fmt;
 use std::ops::{Add, Sub};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::topology::LogTime;
 
@@ -57,9 +59,8 @@ pub trait TimeSource: Send + Sync {
 pub struct Clock(Arc<dyn TimeSource>);
 
 impl Clock {
-    #[allow(clippy::disallowed_methods, reason = "this is the seam")]
     pub fn system() -> Self {
-        Self(Arc::new(System { start: Instant::now() }))
+        Self(Arc::new(System { start: time_since_boot() }))
     }
 
     pub fn of(source: Arc<dyn TimeSource>) -> Self {
@@ -89,16 +90,39 @@ impl fmt::Debug for Clock {
 }
 
 struct System {
-    start: Instant,
+    start: Duration,
+}
+
+/// On macOS, `CLOCK_MONOTONIC` includes sleep.
+#[inline]
+fn time_since_boot() -> Duration {
+    #[cfg(target_os = "linux")]
+    const CLOCK: libc::clockid_t = libc::CLOCK_BOOTTIME;
+    #[cfg(not(target_os = "linux"))]
+    const CLOCK: libc::clockid_t = libc::CLOCK_MONOTONIC;
+    read_clock(CLOCK).expect("every supported system has this clock")
+}
+
+#[inline]
+fn read_clock(clock: libc::clockid_t) -> Option<Duration> {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the call writes one `timespec` to the given memory.
+    let status = unsafe { libc::clock_gettime(clock, &raw mut time) };
+    (status == 0).then(|| Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
+}
+
+/// The CPU time of the calling thread, if the kernel reports it.
+pub fn thread_time() -> Option<Duration> {
+    read_clock(libc::CLOCK_THREAD_CPUTIME_ID).filter(|time| !time.is_zero())
 }
 
 impl TimeSource for System {
     fn thread_time(&self) -> Option<Duration> {
-        Some(super::usage::thread_time()).filter(|time| !time.is_zero())
+        thread_time()
     }
 
     fn now(&self) -> Moment {
-        Moment(self.start.elapsed())
+        Moment(time_since_boot().saturating_sub(self.start))
     }
 
     #[allow(clippy::disallowed_methods, reason = "this is the seam")]

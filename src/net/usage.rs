@@ -22,18 +22,34 @@ fn status_bytes(names: [&str; 2]) -> [u64; 2] {
     names.map(|name| kib(name).unwrap_or(0) * 1024)
 }
 
-/// Other systems do not tell the two apart.
-#[cfg(not(target_os = "linux"))]
+/// On macOS, the second is the *footprint*, which also includes compressed pages.
+#[cfg(target_os = "macos")]
 pub fn resident_and_anonymous_bytes() -> (u64, u64) {
-    resident_bytes()
+    let mut usage = std::mem::MaybeUninit::<libc::rusage_info_v2>::zeroed();
+    // SAFETY: the call writes one `rusage_info_v2` to the given memory, and all zeroes is a valid value.
+    let usage = unsafe {
+        libc::proc_pid_rusage(libc::getpid(), libc::RUSAGE_INFO_V2, usage.as_mut_ptr().cast());
+        usage.assume_init()
+    };
+    (usage.ri_resident_size, usage.ri_phys_footprint)
 }
 
-/// Resident memory in bytes. Outside Linux only the peak is portably available, so it is returned for both values.
-#[cfg(not(target_os = "linux"))]
+#[cfg(target_os = "macos")]
 pub fn resident_bytes() -> (u64, u64) {
-    // macOS reports bytes, and all other systems KiB.
-    let unit = if cfg!(target_os = "macos") { 1 } else { 1024 };
-    let peak = u64::try_from(usage().ru_maxrss).unwrap_or(0) * unit;
+    let now = resident_and_anonymous_bytes().0;
+    (now, u64::try_from(usage().ru_maxrss).unwrap_or(0).max(now))
+}
+
+/// On other systems, both count as unknown. Only the peak is portably available, by which a node would stay short of memory forever.
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
+pub const fn resident_and_anonymous_bytes() -> (u64, u64) {
+    (0, 0)
+}
+
+/// The peak stands in for the current value.
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
+pub fn resident_bytes() -> (u64, u64) {
+    let peak = u64::try_from(usage().ru_maxrss).unwrap_or(0) << 10;
     (peak, peak)
 }
 
@@ -45,10 +61,7 @@ pub fn processor_seconds() -> (f64, f64) {
 
 /// The CPU time of the calling thread, or zero if the kernel does not report it.
 pub fn thread_time() -> std::time::Duration {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the call writes one `timespec` to the given memory.
-    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
-    std::time::Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+    super::clock::thread_time().unwrap_or_default()
 }
 
 fn usage() -> libc::rusage {
