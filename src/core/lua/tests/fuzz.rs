@@ -136,10 +136,11 @@ fn strings_that_share_bytes_keep_them() {
 #[test]
 fn digits_are_rounded_as_by_the_standard_library() {
     rounds(|random| {
-        let near_power =
-            f64::from_bits(10f64.powi(random.random_range(-7..40)).to_bits() - 9 + random.random_range(0..18));
-        let any =
-            (random.random::<u64>() >> random.random_range(0..64)) as f64 * 2f64.powi(random.random_range(-80..80));
+        let near_power = f64::from_bits(
+            libm::pow(10.0, random.random_range(-7..40).into()).to_bits() - 9 + random.random_range(0..18),
+        );
+        let any = (random.random::<u64>() >> random.random_range(0..64)) as f64
+            * libm::ldexp(1.0, random.random_range(-80..80));
         for number in [near_power, any] {
             let (digits, mut text) = (random.random_range(1..20), Vec::new());
             format_general(number, digits, &mut text);
