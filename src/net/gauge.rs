@@ -4,7 +4,24 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU32};
 
-use super::Allocator;
+use super::usage::resident_and_anonymous_bytes;
+use super::{Allocator, kernel_memory};
+
+/// Takes a reading of all that the kernel holds against the process: its anonymous memory, and its [`kernel_memory`].
+pub fn read_process_bytes() -> u64 {
+    resident_and_anonymous_bytes().1 + kernel_memory::bytes()
+}
+
+/// The same, but if that exceeds `bytes_max`, the allocator first returns its free pages. It would otherwise keep them for ten seconds, in
+/// which a process can free many times its container.
+pub fn read_purging_above(bytes_max: u64) -> u64 {
+    let bytes = read_process_bytes();
+    if bytes <= bytes_max {
+        return bytes;
+    }
+    Allocator::purge();
+    read_process_bytes()
+}
 
 /// Ties a reading to the allocator's count at that time. The default follows no allocations, so that tests and the simulation can supply
 /// the whole value.

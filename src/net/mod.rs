@@ -12,6 +12,7 @@ mod exit_request;
 pub mod file_events;
 pub mod gauge;
 pub mod http;
+pub mod kernel_memory;
 pub mod lingering;
 pub mod listen;
 pub mod readiness;

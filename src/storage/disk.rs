@@ -48,6 +48,10 @@ pub trait Volume: Send + Sync {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
     /// The free bytes that the directory's file system reports.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
+    /// Whether the directory's files are kept in memory, as in a tmpfs.
+    fn is_in_memory(&self, _path: &Path) -> bool {
+        false
+    }
 }
 
 /// An open file of a [`Volume`].
@@ -234,6 +238,11 @@ impl Disk {
     /// The free bytes of the directory's file system. `None` if it does not report them.
     pub fn free_bytes(&self, dir: &Path) -> Option<u64> {
         self.0.free_bytes(dir).ok()
+    }
+
+    /// Whether the directory's files take memory, and are lost when the machine restarts.
+    pub fn is_in_memory(&self, dir: &Path) -> bool {
+        self.0.is_in_memory(dir)
     }
 
     /// Fails with a disk-full error if fewer than `bytes` are free. Succeeds if the free space is unknown.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::keyspace::uncaught;
 use crate::memory_hook;
-use crate::net::usage::resident_and_anonymous_bytes;
+use crate::net::gauge::read_process_bytes;
 use crate::net::{Allocator, Clock, Moment, lock};
 use crate::planted::{self, Bug};
 use crate::protocol::reports::memory::MemoryPlan;
@@ -224,7 +224,7 @@ impl Tenancy {
     fn check_process(&mut self, bytes: u64, coming_bytes: u64) {
         let State { process_bytes: Some(process_bytes), plan, .. } = *lock(&self.pool.0.state) else { return };
         let margin_bytes = plan.map_or(process_bytes / MARGIN_ONE_IN, MemoryPlan::unit_bytes);
-        let fits = || resident_and_anonymous_bytes().1 + coming_bytes + margin_bytes <= process_bytes;
+        let fits = || read_process_bytes() + coming_bytes + margin_bytes <= process_bytes;
         // The margin is there for the small forks.
         let small_bytes =
             if plan.is_some() { margin_bytes / 2 } else { margin_bytes.clamp(SMALL_BYTES_MAX, SCRIPT_BYTES) };

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use crate::net::gauge::Anchor;
+use crate::net::gauge::{Anchor, read_process_bytes, read_purging_above};
 use crate::net::usage::resident_and_anonymous_bytes;
 use crate::net::{Allocator, Moment};
 use crate::protocol::reports::memory::{MemoryPlan, ProcessMemory};
@@ -43,22 +43,20 @@ pub fn measure() -> ProcessMemory {
     }
 }
 
-/// Returns the allocator's free memory to the system if the node is near the end of its container. The allocator would otherwise keep it for
-/// ten seconds, and a node can free many times its container in that time.
+/// Returns the allocator's free memory to the system if the node is near the end of its container.
 pub fn purge_if_tight(plan: Option<MemoryPlan>) {
-    let Some(plan) = plan else { return };
-    if anonymous_bytes() > plan.tight_bytes() {
-        Allocator::purge();
+    if let Some(plan) = plan {
+        read_purging_above(plan.tight_bytes() * NODES.load(Relaxed).max(1));
     }
 }
 
-fn anonymous_bytes() -> u64 {
-    resident_and_anonymous_bytes().1 / NODES.load(Relaxed).max(1)
+fn used_bytes() -> u64 {
+    read_process_bytes() / NODES.load(Relaxed).max(1)
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MemoryReading {
-    /// Anonymous resident memory. It is measured only in a container.
+    /// Anonymous resident memory, and what the kernel charges besides. It is measured only in a container.
     pub resident_bytes: u64,
     pub anchor: Anchor,
     pub allocated_bytes: u64,
@@ -88,14 +86,14 @@ impl MemoryGauge {
     }
 
     fn resident_bytes(&mut self, plan: MemoryPlan, data_bytes: u64, now: Moment) -> u64 {
-        let bytes = anonymous_bytes();
+        let bytes = used_bytes();
         // A machine has no share for data that the free pages would take from requests, until it is half full.
         let lendable_bytes = if plan.is_of_machine() { bytes } else { plan.unused_bytes(data_bytes) };
         let limits_lending = bytes + lendable_bytes > plan.tight_bytes();
         if bytes > plan.tight_bytes() || limits_lending && now.since(self.purged_at) >= LENDING_INTERVAL {
             Allocator::purge();
             self.purged_at = now;
-            return anonymous_bytes();
+            return used_bytes();
         }
         bytes
     }

@@ -57,6 +57,12 @@ impl Volume for System {
         let about = rustix::fs::statvfs(path)?;
         Ok(about.f_bavail * about.f_frsize)
     }
+
+    #[cfg(target_os = "linux")]
+    fn is_in_memory(&self, path: &Path) -> bool {
+        const TMPFS_MAGIC: u32 = 0x0102_1994;
+        rustix::fs::statfs(path).is_ok_and(|about| about.f_type as u32 == TMPFS_MAGIC)
+    }
 }
 
 impl VolumeFile for File {

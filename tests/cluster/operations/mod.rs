@@ -11,6 +11,7 @@ mod errors;
 mod files;
 mod guarded_edits;
 mod load;
+mod machines;
 mod members;
 mod problems;
 mod reload;

@@ -133,6 +133,7 @@ impl NodeDataError {
 
 pub struct NodeData {
     dir: DataDir,
+    is_in_memory: bool,
     /// The length of a segment of the log.
     segment_bytes: u64,
     stores: Arc<StoreDir>,
@@ -218,6 +219,7 @@ impl NodeData {
         Ok((
             Self {
                 dir,
+                is_in_memory: disk.is_in_memory(path),
                 segment_bytes,
                 stores: StoreDir::new(Arc::new(LsmFactory::default()), path.join(STORES_DIR)),
                 poison: PoisonFiles::new(disk.clone(), path.to_path_buf()),
@@ -294,6 +296,11 @@ impl NodeData {
     /// The free disk space, if the file system reports it.
     pub fn free_bytes(&self) -> Option<u64> {
         self.dir.disk().free_bytes(self.dir.path())
+    }
+
+    /// Whether the directory is a tmpfs.
+    pub const fn is_in_memory(&self) -> bool {
+        self.is_in_memory
     }
 
     /// Where a temporary file can go.

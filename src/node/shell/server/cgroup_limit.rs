@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::net::cgroup::{Cgroups, machine_memory_bytes};
-use crate::net::spawn_blocking;
+use crate::net::{kernel_memory, spawn_blocking};
 use crate::node::limits::memory::Memory;
 use crate::node::shell::runtime::SharedNode;
 use crate::protocol::prose::size;
@@ -29,13 +29,22 @@ pub struct CgroupLimit {
     total_bytes: Option<u64>,
     /// The most nodes seen in each cgroup. A node that is restarting needs its share back, so the others must not grow into it.
     nodes_seen: BTreeMap<PathBuf, usize>,
+    /// The cgroup that gave the last share, unless `--total-memory` did.
+    deciding_dir: Option<PathBuf>,
     logged_plan: Option<MemoryPlan>,
 }
 
 impl CgroupLimit {
     fn new(nodes_in_process: usize) -> Self {
         let cgroups = Cgroups::system();
-        Self { cgroups, nodes_in_process, total_bytes: None, nodes_seen: BTreeMap::new(), logged_plan: None }
+        Self {
+            cgroups,
+            nodes_in_process,
+            total_bytes: None,
+            nodes_seen: BTreeMap::new(),
+            deciding_dir: None,
+            logged_plan: None,
+        }
     }
 
     /// A node follows its cgroup whatever its `--max-memory` is, unless that is zero.
@@ -61,11 +70,14 @@ impl CgroupLimit {
         let declared = self.total_bytes.map(|cgroup_bytes| CgroupShare { cgroup_bytes, nodes, is_declared: true });
         let shares = self.cgroups.limited().into_iter().map(|group| {
             let running = self.cgroups.count_threads(&group, THREAD_PREFIX);
-            let nodes = self.nodes_seen.entry(group.dir).or_insert(self.nodes_in_process);
+            let nodes = self.nodes_seen.entry(group.dir.clone()).or_insert(self.nodes_in_process);
             *nodes = running.max(*nodes);
-            CgroupShare::new(group.limit_bytes, *nodes as u64)
+            (CgroupShare::new(group.limit_bytes, *nodes as u64), Some(group.dir))
         });
-        shares.chain(declared).min_by_key(|share| share.bytes())
+        let (share, dir) =
+            shares.chain(declared.map(|share| (share, None))).min_by_key(|(share, _)| share.bytes()).unzip();
+        self.deciding_dir = dir.flatten();
+        share
     }
 
     /// Applies the limit now, and returns the task that keeps it up to date.
@@ -87,6 +99,8 @@ impl CgroupLimit {
     }
 
     fn apply(&mut self, memory: &Memory, share: Option<CgroupShare>) {
+        let part = share.map(|share| self.nodes_in_process as f64 / share.nodes.max(1) as f64);
+        kernel_memory::watch(self.deciding_dir.as_deref().zip(part));
         let process_bytes = share.map_or(0, |share| share.bytes() * self.nodes_in_process as u64);
         memory.fork_pool().set_process_bytes(lower_limit(process_bytes, machine_memory_bytes()));
         if memory.share_cgroup(share) {

@@ -116,7 +116,8 @@ impl Server {
         if is_due(DISK_LOOK_TICKS)
             && let Some(free) = node.data().free_bytes()
         {
-            node.supervisor_mut().disk_has(free);
+            let memory_bytes = node.supervisor().memory().unused_bytes().filter(|_| node.data().is_in_memory());
+            node.supervisor_mut().disk_has(memory_bytes.map_or(free, |bytes| bytes.min(free)));
         }
         let wall = node.wall();
         let was_active = node.supervisor_mut().tick(passed, is_crowded, now, wall);

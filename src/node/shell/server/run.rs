@@ -277,6 +277,12 @@ async fn open(
         (data, log) = open_data(options, &log_options, &entropy).await?;
     }
     data.limit_memory(own_limits);
+    if data.is_in_memory() {
+        tracing::warn!(
+            "{} is a tmpfs: its files count as this node's memory, and are lost when the machine restarts; put --data on a disk",
+            options.data.display()
+        );
+    }
     check_access(options, catalog.as_ref())?;
     let (listener, listens) = match options.listen {
         Some(addr) => (listen(name, &addr.to_string()).await?, None),
