@@ -14,7 +14,7 @@ use crate::topology::{LogIndex, ShardId};
 const KEPT: Duration = Duration::from_secs(15 * 60);
 /// How long a new shard retains its whole log, for backups that have not discovered it yet.
 const KEPT_WHOLE: Duration = Duration::from_secs(30);
-/// A backup that reported within this time counts as running: more is retained for it, and shard removal waits for it.
+/// A backup that has read or reported within this time counts as running: more is retained for it, and shard removal waits for it.
 const AWAITED: Duration = Duration::from_secs(5);
 /// The most retention holds at a time. The oldest is dropped first.
 const HOLDS_MAX: usize = 8;
@@ -46,10 +46,12 @@ impl Backups {
         self.hold(Hold { backup: None, after: LogIndex(0), renewed: now }, group);
     }
 
-    /// Retains the entries after `after` for a backup, unless it already has a hold.
+    /// Retains the entries after `after` for a backup that is reading the log, or renews its hold. It reports no progress before its first
+    /// segment, which may follow a long copy.
     pub(super) fn hold_for(&mut self, backup: u64, after: LogIndex, group: &mut Group, now: Moment) {
-        if !self.holds.iter().any(|hold| hold.backup == Some(backup)) {
-            self.hold(Hold { backup: Some(backup), after, renewed: now }, group);
+        match self.holds.iter_mut().find(|hold| hold.backup == Some(backup)) {
+            Some(hold) => hold.renewed = now,
+            None => self.hold(Hold { backup: Some(backup), after, renewed: now }, group),
         }
     }
 

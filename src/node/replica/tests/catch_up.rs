@@ -170,3 +170,17 @@ fn a_shard_whose_initial_slots_have_left_may_have_published_messages() {
         assert_eq!(trio.replica(1).log().progress().unwrap().is_unused, !had_slot);
     }
 }
+
+#[test]
+fn a_backup_that_reads_the_log_counts_as_running_before_it_has_stored_anything() {
+    const TICKS_PER_SECOND: usize = 40;
+    let mut trio = Trio::led(ReadOptions::default(), true);
+    for _ in 0..8 {
+        let now = trio.now();
+        trio.engines[0].replica_mut(SHARD).unwrap().hold_for(7, LogIndex(1), now);
+        trio.ticks(TICKS_PER_SECOND);
+        assert!(trio.replica(0).backups.is_awaited(), "only then does the spool keep its entries");
+    }
+    trio.ticks(6 * TICKS_PER_SECOND);
+    assert!(!trio.replica(0).backups.is_awaited());
+}
