@@ -3,10 +3,13 @@
 //!
 //! It counts as used memory, and never lowers the size of the container, from which the limit on data derives.
 
-use std::path::{Path, PathBuf};
 use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use super::cgroup::LimitedGroup;
+use super::usage::resident_and_anonymous_bytes;
 use super::{Clock, Moment, lock};
 
 /// The rows of `memory.stat` that count in version 2 of cgroups.
@@ -15,40 +18,57 @@ const ROWS: [&str; 5] = ["sock", "shmem", "slab_unreclaimable", "pagetables", "k
 const ROW_OF_VERSION_1: &str = "total_shmem";
 /// The kernel adds up counters of all CPUs for each reading, so one serves for this long.
 const READ_INTERVAL: Duration = Duration::from_millis(50);
+/// Files in a tmpfs must leave 1/N of the container free.
+const SPARE_ONE_IN: u64 = 16;
 
 static WATCHED: Mutex<Option<Watched>> = Mutex::new(None);
+static LAST_BYTES: AtomicU64 = AtomicU64::new(0);
 
 struct Watched {
-    file: PathBuf,
+    group: LimitedGroup,
+    /// The process's part of the cgroup.
     share: f64,
     clock: Clock,
     due: Moment,
-    bytes: u64,
 }
 
-/// Counts a share of what is charged to the cgroup in this directory from now on. `None` counts nothing.
-pub fn watch(cgroup: Option<(&Path, f64)>) {
-    *lock(&WATCHED) = cgroup.map(|(dir, share)| Watched {
-        file: dir.join("memory.stat"),
-        share,
-        clock: Clock::system(),
-        due: Moment::default(),
-        bytes: 0,
-    });
-}
-
-pub fn bytes() -> u64 {
-    let mut watched = lock(&WATCHED);
-    let Some(watched) = watched.as_mut() else { return 0 };
-    let now = watched.clock.now();
-    // Without a free descriptor the file cannot be read, and the last value is the best estimate.
-    if now >= watched.due
-        && let Ok(stat) = std::fs::read_to_string(&watched.file)
-    {
-        watched.bytes = (sum_of(&stat) as f64 * watched.share) as u64;
-        watched.due = now + READ_INTERVAL;
+impl Watched {
+    fn read(&mut self) {
+        // Without a free descriptor the file cannot be read, and the last value is the best estimate.
+        if let Ok(stat) = std::fs::read_to_string(self.group.dir.join("memory.stat")) {
+            LAST_BYTES.store((sum_of(&stat) as f64 * self.share) as u64, Relaxed);
+        }
+        self.due = self.clock.now() + READ_INTERVAL;
     }
-    watched.bytes
+}
+
+/// Counts a share of what is charged to this cgroup from now on. `None` counts nothing.
+pub fn watch(cgroup: Option<(LimitedGroup, f64)>) {
+    let mut watched = lock(&WATCHED);
+    *watched = cgroup.map(|(group, share)| Watched { group, share, clock: Clock::system(), due: Moment::default() });
+    if watched.is_none() {
+        LAST_BYTES.store(0, Relaxed);
+    }
+}
+
+/// A recent reading. It never waits for another thread's.
+pub fn bytes() -> u64 {
+    if let Ok(mut watched) = WATCHED.try_lock()
+        && let Some(watched) = watched.as_mut().filter(|watched| watched.clock.now() >= watched.due)
+    {
+        watched.read();
+    }
+    LAST_BYTES.load(Relaxed)
+}
+
+/// How much the process may still write to a tmpfs, by a new reading. `None` if it has no cgroup limit.
+pub fn tmpfs_room_bytes() -> Option<u64> {
+    let mut watched = lock(&WATCHED);
+    let watched = watched.as_mut()?;
+    watched.read();
+    let limit_bytes = (watched.group.limit_bytes as f64 * watched.share) as u64;
+    let used_bytes = resident_and_anonymous_bytes().1 + LAST_BYTES.load(Relaxed);
+    Some(limit_bytes.saturating_sub(limit_bytes / SPARE_ONE_IN + used_bytes))
 }
 
 fn sum_of(stat: &str) -> u64 {

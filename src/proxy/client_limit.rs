@@ -18,16 +18,32 @@ pub(super) fn clients_max(options: &ProxyOptions, container: Option<ProxyContain
     let workers = options.workers.max(1);
     let by_memory = container.map_or(usize::MAX, ProxyContainer::clients_max);
     let wanted = by_memory.min(options.limits.connections_max.saturating_mul(workers));
-    let servers = match &options.file {
-        ShardsFile::Cluster(config) => config.nodes.len(),
-        ShardsFile::Groups(config) => config.shards.iter().map(|group| group.servers.len()).sum(),
-    };
+    let servers = count_servers(&options.file);
     let clients_max =
         within_descriptors(wanted, descriptors_max(), workers * (servers + listeners + WORKER_DESCRIPTORS));
     if clients_max < wanted {
         tracing::info!(clients_max, "the file descriptor limit caps the number of clients");
     }
     clients_max
+}
+
+/// The most workers that a proxy starts by default. Their descriptors take no more than is reserved anyway, or an eighth of the limit, so
+/// more CPUs cost few clients.
+pub fn default_workers_max(file: &ShardsFile) -> usize {
+    descriptors::raise_limit();
+    workers_within(descriptors_max(), count_servers(file))
+}
+
+fn workers_within(descriptors: usize, servers: usize) -> usize {
+    let spare = RESERVED_MAX.min(descriptors / 4).saturating_sub(OTHER_DESCRIPTORS);
+    (spare.max(descriptors / 8) / (servers + 1 + WORKER_DESCRIPTORS)).max(1)
+}
+
+fn count_servers(file: &ShardsFile) -> usize {
+    match file {
+        ShardsFile::Cluster(config) => config.nodes.len(),
+        ShardsFile::Groups(config) => config.shards.iter().map(|group| group.servers.len()).sum(),
+    }
 }
 
 pub(super) fn descriptors_max() -> usize {
@@ -53,5 +69,10 @@ mod tests {
         assert_eq!(within_descriptors(100_000, 20_000, 64 * 105), 13_216, "64 workers and 100 nodes");
         assert_eq!(within_descriptors(100, 1024, 32), 100, "what was asked for is not raised");
         assert_eq!(within_descriptors(50_000, 16, 64), 1);
+    }
+
+    #[test]
+    fn few_descriptors_lower_the_default_number_of_workers() {
+        assert_eq!([64, 1024, 4096, 1_048_576].map(|descriptors| workers_within(descriptors, 3)), [1, 24, 64, 16_384]);
     }
 }

@@ -3,8 +3,8 @@
 use crate::frontend::limits::memory::ClientMemory;
 use crate::frontend::limits::process_gauge::ProcessGauge;
 use crate::net::cgroup::{Cgroups, machine_memory_bytes};
-use crate::net::gauge::read_purging_above;
-use crate::net::kernel_memory;
+use crate::net::usage::resident_and_anonymous_bytes;
+use crate::net::{Allocator, kernel_memory};
 
 /// For code, threads and caches.
 const FIXED_BYTES: usize = 32 << 20;
@@ -35,7 +35,7 @@ impl ProxyContainer {
         let cgroup = Cgroups::system().tightest();
         let limit = cgroup.iter().map(|group| group.limit_bytes).chain(options.total_bytes).min();
         if let Some(cgroup) = cgroup.filter(|group| Some(group.limit_bytes) == limit && !options.has_nodes) {
-            kernel_memory::watch(Some((&cgroup.dir, 1.0)));
+            kernel_memory::watch(Some((cgroup, 1.0)));
         }
         let bytes = limit.or(Some(machine_memory_bytes()).filter(|bytes| *bytes > 0))? as usize;
         let free_bytes = bytes.saturating_sub(FIXED_BYTES).max(bytes / 2);
@@ -63,6 +63,9 @@ impl ProxyContainer {
     }
 }
 
+/// The allocator would keep free pages for ten seconds, in which a proxy frees many times its container.
 pub fn purge_above(bytes: usize) {
-    read_purging_above(bytes as u64);
+    if resident_and_anonymous_bytes().1 > bytes as u64 {
+        Allocator::purge();
+    }
 }

@@ -17,5 +17,6 @@ pub mod start;
 pub mod tarantool;
 mod worker;
 
+pub use client_limit::default_workers_max;
 pub use container::ContainerOptions;
 pub use start::{BeanstalkOptions, MemcachedOptions, OtherPorts, Proxy, ProxyError, ProxyOptions, UnixSocket, start};

@@ -144,7 +144,7 @@ fn tightest_container(gathered: &Gathered) -> Option<String> {
     let source = match cgroup {
         Some(share) if share.is_declared => " (--total-memory)",
         Some(_) => "",
-        None => " (the machine's memory)",
+        None => " (the machine's memory: it sees no cgroup limit)",
     };
     Some(format!("fullest container: {node} takes {} of {}{source}", size(used), size(container)))
 }

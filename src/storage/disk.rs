@@ -240,6 +240,11 @@ impl Disk {
         self.0.free_bytes(dir).ok()
     }
 
+    /// Sets the function that tells how much of the process's memory a tmpfs may still take.
+    pub fn limit_tmpfs(room_bytes: fn() -> Option<u64>) {
+        system::limit_tmpfs(room_bytes);
+    }
+
     /// Whether the directory's files take memory, and are lost when the machine restarts.
     pub fn is_in_memory(&self, dir: &Path) -> bool {
         self.0.is_in_memory(dir)

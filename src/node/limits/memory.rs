@@ -452,12 +452,6 @@ impl Memory {
         &self.0.node.permits
     }
 
-    /// What is left of the container, apart from the plan's spare unit. Files in a tmpfs have no more space than that.
-    pub fn unused_bytes(&self) -> Option<u64> {
-        let plan = self.plan()?;
-        Some(plan.container_bytes().saturating_sub(plan.unit_bytes() + self.permits().gauge().used_bytes()))
-    }
-
     pub fn prepare_permits(&self) -> &PreparePermits {
         &self.0.node.prepare_permits
     }

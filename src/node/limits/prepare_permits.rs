@@ -38,7 +38,9 @@ impl PreparePermits {
         let permit = if is_alone {
             permits.force(Lane::Prepares, bytes)
         } else {
-            permits.claim(Claim { lane: Lane::Prepares, owner: name.coordinator.get(), bytes }, now)?
+            // A retry has a new name but the same size. The coordinator's smaller transactions must not use up its place.
+            let owner = name.coordinator.get() << 6 | u64::from(bytes.max(1).ilog2());
+            permits.claim(Claim { lane: Lane::Prepares, owner, bytes }, now)?
         };
         *holders.entry(attempt).or_default() += bytes;
         Some(PreparePermit { _permit: permit, holders: self.clone(), attempt, bytes })
@@ -78,6 +80,8 @@ mod tests {
         let second = claim(1, 1, 1).expect("it is alone");
         drop((first, second));
         assert!(claim(1, 2, 0).is_none(), "the other coordinator has waited longer");
+        let smaller = LockName { coordinator: ShardId(2), term: Term(1), attempt: 9, part: 0 };
+        assert!(holders.claim(&permits, smaller, 4 << 20, Moment::default()).is_none(), "it has a place of its own");
         drop([0, 1].map(|part| claim(2, 2, part).unwrap()));
         assert_eq!((permits.held_bytes(), lock(&holders.0).len()), (0, 0));
     }

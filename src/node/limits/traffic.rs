@@ -9,8 +9,10 @@ use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::offer::{Offer, Pressure};
 use crate::protocol::work_limit::WorkLimit;
 
-/// However many connections and threads there are, each may hold this much.
+/// What each thread may hold, and each connection unless there are very many.
 pub const PART_BYTES_MIN: usize = 256 << 10;
+/// The parts of all connections total at most this many times their queue.
+const OVERCOMMIT_MAX: usize = 4;
 
 #[derive(Debug)]
 pub struct Traffic {
@@ -77,7 +79,9 @@ impl Traffic {
 
     /// One connection's equal part of a queue.
     pub fn part_bytes(&self) -> usize {
-        (self.queue_bytes_max.load(Relaxed) / self.connections.load(Relaxed).max(1)).max(PART_BYTES_MIN)
+        let equal_bytes = self.queue_bytes_max.load(Relaxed) / self.connections.load(Relaxed).max(1);
+        // Each worker of each proxy has a connection, so a fixed minimum would let their CPUs decide this node's memory.
+        equal_bytes.max(PART_BYTES_MIN.min(equal_bytes.saturating_mul(OVERCOMMIT_MAX)))
     }
 
     /// Whether a connection may get another reply to a read, after those in its queue and those of this turn.

@@ -123,7 +123,7 @@ impl Replica {
             room_bytes: memory.room_bytes(),
             slack_bytes: self.admission.headroom().map(|headroom| headroom.slack_bytes),
             memory,
-            kept_bytes_max: self.admission.kept_bytes_max(),
+            kept_bytes_max: self.admission.prediction_bytes_max(),
             may_lock: room.room > Room::Nothing
                 && !self.is_full()
                 && !self.admission.delays_growth()

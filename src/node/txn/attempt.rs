@@ -253,6 +253,11 @@ impl TxnAttempt {
         self.parts.get(part).and_then(|it| it.inquiry).is_some_and(|inquiry| inquiry.patience_ms == u32::MAX)
     }
 
+    /// Whether a part has its lock, so that a refusal is not due to lock ordering either.
+    pub fn has_lock(&self, part: usize) -> bool {
+        self.parts.get(part).is_some_and(|it| it.lock.is_some())
+    }
+
     /// What a member that arrived at `came` spent most of its time on, when its deadline has passed.
     pub fn cause_of_timeout(&self, came: Moment, now: Moment) -> RefusalReason {
         let is_long = |since: Moment| now.since(since) >= now.since(came) / 2;

@@ -427,6 +427,7 @@ impl Coordinator {
         }
         let Some(attempt) = self.attempts.get_mut(&name.attempt).filter(|_| name.term == context.term) else { return };
         let (could_wait, has_discovered) = (attempt.could_wait(name.part as usize), attempt.has_discovered());
+        let had_lock = attempt.has_lock(name.part as usize);
         if attempt.hear(shard, name.part as usize, body) == AttemptFate::GoesOn {
             return self.advance(name.attempt, context, own, actions);
         }
@@ -436,8 +437,8 @@ impl Coordinator {
         }
         let is_news = matches!(message.body, TxnBody::Refused { moved: Some(moved), .. } if self.learn(moved));
         let (group, approach) = self.fail(name.attempt, shard, actions);
-        if could_wait && !is_news {
-            // A slot is migrating, or the shard is at capacity.
+        if (could_wait || had_lock) && !is_news {
+            // A slot is migrating, or the shard is at capacity or lacks the memory for a prepare.
             self.queue.note_held_up(group.id);
             self.paused.push((group, approach));
         } else if has_discovered && group.id > 0 && group.members.len() == 1 {

@@ -163,7 +163,7 @@ impl<B: BackendLinks> Worker<B> {
         if let Some(drain) = &mut self.drain {
             return drain.linger(socket, self.now);
         }
-        if self.shared.process.client_memory.gauge().scarcity() == Scarcity::Critical {
+        if socket.blocked && self.shared.process.client_memory.gauge().scarcity() == Scarcity::Critical {
             return descriptors::discard_output_at_close(&socket.stream);
         }
         if !socket.inflow.is_exhausted()

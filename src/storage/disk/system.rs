@@ -4,6 +4,7 @@ use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::OnceLock;
 
 use super::{Volume, VolumeFile, calls};
 
@@ -11,6 +12,13 @@ pub struct System;
 
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
+
+static TMPFS_ROOM: OnceLock<fn() -> Option<u64>> = OnceLock::new();
+
+/// Makes every tmpfs report no more free space than `room_bytes` returns, because its files take the process's memory.
+pub fn limit_tmpfs(room_bytes: fn() -> Option<u64>) {
+    TMPFS_ROOM.get_or_init(|| room_bytes);
+}
 
 impl Volume for System {
     fn create_dir(&self, path: &Path) -> io::Result<()> {
@@ -55,13 +63,19 @@ impl Volume for System {
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         let about = rustix::fs::statvfs(path)?;
-        Ok(about.f_bavail * about.f_frsize)
+        // The kernel would kill the process long before such a file system is full.
+        let memory_bytes =
+            if self.is_in_memory(path) { TMPFS_ROOM.get().and_then(|room_bytes| room_bytes()) } else { None };
+        Ok((about.f_bavail * about.f_frsize).min(memory_bytes.unwrap_or(u64::MAX)))
     }
 
     #[cfg(target_os = "linux")]
     fn is_in_memory(&self, path: &Path) -> bool {
         const TMPFS_MAGIC: u32 = 0x0102_1994;
-        rustix::fs::statfs(path).is_ok_and(|about| about.f_type as u32 == TMPFS_MAGIC)
+        // The directory may not exist yet.
+        let existing = path.ancestors().map(|dir| if dir.as_os_str().is_empty() { Path::new(".") } else { dir });
+        let about = existing.map(rustix::fs::statfs).find_map(Result::ok);
+        about.is_some_and(|about| about.f_type as u32 == TMPFS_MAGIC)
     }
 }
 

@@ -36,8 +36,9 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     options.keyring = keyring;
     options.accepted = accepted;
     options.name = args.name.unwrap_or_else(|| format!("proxy-{}", std::process::id()));
+    let cpus = share(Cpus::detect(args.total_memory.bytes).available, 1);
     options.workers =
-        args.workers.map_or_else(|| share(Cpus::detect(args.total_memory.bytes).available, 1), usize::from);
+        args.workers.map_or_else(|| cpus.min(crate::proxy::default_workers_max(&options.file)), usize::from);
     args.clients.apply(&mut options)?;
     options.zone = args.zone;
     options.container.total_bytes = args.total_memory.bytes;

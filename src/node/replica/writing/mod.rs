@@ -41,6 +41,8 @@ use crate::topology::{Level, LogTime, Slot};
 
 /// A request that spans shards is also in its prepares and in their write sets.
 const CROSS_SHARD_COPIES: u64 = 6;
+/// Smaller predictions are reclaimed only while a member is critical.
+const PREDICTION_BYTES_MIN: usize = 1 << 20;
 
 /// Admission control for writes, by the memory and disk space that are left.
 #[derive(Default)]
@@ -122,8 +124,10 @@ impl Admission {
         if is_critical && !planted::is(Bug::CriticalIgnored) { Some(Shortage::CriticalMemory) } else { self.shortage() }
     }
 
-    pub const fn kept_bytes_max(&self) -> usize {
-        self.reclaiming.kept_bytes_max()
+    /// What an attempt may keep of its predictions. Without any, a script takes a round trip for each step, and may time out.
+    pub fn prediction_bytes_max(&self) -> usize {
+        let least_bytes = if self.offer.is_critical { 0 } else { PREDICTION_BYTES_MIN };
+        self.reclaiming.kept_bytes_max().max(least_bytes)
     }
 
     /// Admits a long request of any kind before it is copied into any queue (M18).

@@ -113,6 +113,7 @@ enum Done {
 pub struct Marks {
     kept: Vec<Kept>,
     digests: Jobs,
+    spills: Jobs,
     others: Jobs,
 }
 
@@ -212,7 +213,7 @@ impl Marks {
         for kept in self.kept.iter_mut().filter(|kept| !kept.has_tried_spill) {
             let (Source::Memory(state), Some(reading)) = (&kept.source, &kept.reading) else { continue };
             let Some(running) = spills.begin_if_wanted() else { return };
-            self.digests.waiting.push_back(Work::Spill {
+            self.spills.waiting.push_back(Work::Spill {
                 shard: kept.shard,
                 id: kept.id,
                 state: Arc::clone(state),
@@ -255,6 +256,9 @@ impl Marks {
 
     fn free(&mut self, position: usize) {
         let kept = self.kept.remove(position);
+        self.spills
+            .waiting
+            .retain(|work| !matches!(work, Work::Spill { shard, id, .. } if (*shard, *id) == (kept.shard, kept.id)));
         if let Some(state) = kept.state() {
             state.cancel_reads();
         }
@@ -374,6 +378,7 @@ pub async fn send_digests(
 /// Starts a worker for each queue that has jobs and no worker.
 pub fn start_jobs(marks: &Rc<RefCell<Marks>>) {
     start_worker(marks, |marks| &mut marks.digests);
+    start_worker(marks, |marks| &mut marks.spills);
     start_worker(marks, |marks| &mut marks.others);
 }
 
@@ -468,11 +473,11 @@ mod tests {
             let place = || SpillPlace { disk: Disk::system(), dir: dir.path().to_owned(), kept_bytes };
             let spills = Spills::default();
             marks.spill_exports(&spills, place);
-            assert!(marks.digests.waiting.is_empty(), "memory is ample");
+            assert!(marks.spills.waiting.is_empty(), "memory is ample");
             spills.set_wanted(true);
             marks.spill_exports(&spills, place);
             assert_eq!(spills.running(), 1);
-            let done = marks.digests.next().unwrap().run();
+            let done = marks.spills.next().unwrap().run();
             marks.done(done);
             assert_eq!((marks.kept[0].state().is_none(), spills.running()), (is_spilled, 0));
 

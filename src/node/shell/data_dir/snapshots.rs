@@ -163,6 +163,10 @@ impl SnapshotDir {
         pieces: impl Iterator<Item = Vec<u8>>,
     ) -> Result<(u64, Replaced), StorageError> {
         let mut writer = self.writer(shard, id, point, None)?;
+        // A tmpfs reports no error before the container's memory ends.
+        if self.disk.is_in_memory(&self.dir) {
+            writer.leave_free(self.segment_bytes.min(LEFT_BYTES));
+        }
         for piece in pieces {
             writer.push(&piece)?;
         }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::net::cgroup::{Cgroups, machine_memory_bytes};
+use crate::net::cgroup::{Cgroups, LimitedGroup, machine_memory_bytes};
 use crate::net::{kernel_memory, spawn_blocking};
 use crate::node::limits::memory::Memory;
 use crate::node::shell::runtime::SharedNode;
@@ -30,7 +30,7 @@ pub struct CgroupLimit {
     /// The most nodes seen in each cgroup. A node that is restarting needs its share back, so the others must not grow into it.
     nodes_seen: BTreeMap<PathBuf, usize>,
     /// The cgroup that gave the last share, unless `--total-memory` did.
-    deciding_dir: Option<PathBuf>,
+    deciding_group: Option<LimitedGroup>,
     logged_plan: Option<MemoryPlan>,
 }
 
@@ -42,7 +42,7 @@ impl CgroupLimit {
             nodes_in_process,
             total_bytes: None,
             nodes_seen: BTreeMap::new(),
-            deciding_dir: None,
+            deciding_group: None,
             logged_plan: None,
         }
     }
@@ -72,11 +72,11 @@ impl CgroupLimit {
             let running = self.cgroups.count_threads(&group, THREAD_PREFIX);
             let nodes = self.nodes_seen.entry(group.dir.clone()).or_insert(self.nodes_in_process);
             *nodes = running.max(*nodes);
-            (CgroupShare::new(group.limit_bytes, *nodes as u64), Some(group.dir))
+            (CgroupShare::new(group.limit_bytes, *nodes as u64), Some(group))
         });
-        let (share, dir) =
+        let (share, group) =
             shares.chain(declared.map(|share| (share, None))).min_by_key(|(share, _)| share.bytes()).unzip();
-        self.deciding_dir = dir.flatten();
+        self.deciding_group = group.flatten();
         share
     }
 
@@ -100,7 +100,7 @@ impl CgroupLimit {
 
     fn apply(&mut self, memory: &Memory, share: Option<CgroupShare>) {
         let part = share.map(|share| self.nodes_in_process as f64 / share.nodes.max(1) as f64);
-        kernel_memory::watch(self.deciding_dir.as_deref().zip(part));
+        kernel_memory::watch(self.deciding_group.clone().zip(part));
         let process_bytes = share.map_or(0, |share| share.bytes() * self.nodes_in_process as u64);
         memory.fork_pool().set_process_bytes(lower_limit(process_bytes, machine_memory_bytes()));
         if memory.share_cgroup(share) {

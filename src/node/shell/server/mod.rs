@@ -116,8 +116,7 @@ impl Server {
         if is_due(DISK_LOOK_TICKS)
             && let Some(free) = node.data().free_bytes()
         {
-            let memory_bytes = node.supervisor().memory().unused_bytes().filter(|_| node.data().is_in_memory());
-            node.supervisor_mut().disk_has(memory_bytes.map_or(free, |bytes| bytes.min(free)));
+            node.supervisor_mut().disk_has(free);
         }
         let wall = node.wall();
         let was_active = node.supervisor_mut().tick(passed, is_crowded, now, wall);

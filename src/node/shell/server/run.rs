@@ -159,6 +159,7 @@ pub fn start(options: NodeOptions) -> Result<NodeHandle, NodeError> {
     let name = options.name.clone();
     descriptors::raise_limit();
     Allocator::purge_in_background();
+    Disk::limit_tmpfs(crate::net::kernel_memory::tmpfs_room_bytes);
     let work = move || {
         let _running = RunningNode::count();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -265,7 +266,9 @@ async fn open(
     let (clock, entropy) = (Clock::system(), Entropy::system());
     let set_bytes = options.engine.memory_bytes_max;
     let own_limits = options.cgroup.clone().map_or(OwnLimits::new(set_bytes, None), |it| it.limits_at_start(set_bytes));
-    let log_options = LogOptions { loaded_bytes_max: loaded_log_bytes(options, own_limits), ..options.log.clone() };
+    let loaded_bytes_max = loaded_log_bytes(options, own_limits);
+    let log_options =
+        LogOptions { loaded_bytes_max, segment_bytes: segment_bytes(options, own_limits), ..options.log.clone() };
     let (mut data, mut log) = open_data(options, &log_options, &entropy).await?;
     let mut catalog = data.catalog()?;
     if catalog.take_if(|catalog| data.is_added_again(catalog, &options.config)).is_some() {
@@ -279,7 +282,7 @@ async fn open(
     data.limit_memory(own_limits);
     if data.is_in_memory() {
         tracing::warn!(
-            "{} is a tmpfs: its files count as this node's memory, and are lost when the machine restarts; put --data on a disk",
+            "{} is a tmpfs: its files take memory, and are lost when the machine restarts; put --data on a disk",
             options.data.display()
         );
     }
@@ -327,6 +330,15 @@ async fn open(
     control.destroy_leftovers(&leftovers);
     start_tasks(&node, workers, log);
     Ok((Rc::new(Server { node, control, telemetry, own_port }), listener, admin))
+}
+
+/// The log keeps several segments. In a tmpfs they take memory, so they must be small compared with the container.
+fn segment_bytes(options: &NodeOptions, own_limits: OwnLimits) -> u64 {
+    const CONTAINER_ONE_IN: u64 = 64;
+    let container = own_limits.cgroup.filter(|_| Disk::system().is_in_memory(&options.data));
+    let fitting_bytes =
+        container.map_or(u64::MAX, |share| (share.bytes() / CONTAINER_ONE_IN).next_multiple_of(1 << 20));
+    options.log.segment_bytes.min(fitting_bytes.max(1 << 20))
 }
 
 /// How much of its log a starting node may hold in memory. The catalog is not read yet, so the file's limit stands in for the cluster's.
