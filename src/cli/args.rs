@@ -365,7 +365,7 @@ pub struct ProxyArgs {
     /// After SIGTERM, keep serving for this many milliseconds while /readyz returns 503, so that a load balancer can notice
     #[arg(long, env = "PONTOON_DRAIN_DELAY_MS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=3_600_000))]
     pub drain_delay_ms: u64,
-    /// Number of threads that serve clients [default: the number of CPUs, and at most one per 32 MiB of memory]
+    /// Number of threads that serve clients [default: the number of CPUs, but at most 64, and one per 32 MiB of memory]
     #[arg(long, env = "PONTOON_WORKERS", value_parser = clap::value_parser!(u16).range(1..=256))]
     pub workers: Option<u16>,
 }

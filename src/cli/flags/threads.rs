@@ -8,12 +8,14 @@ use crate::net::scheduling::Cpus;
 #[derive(Clone, Copy, Debug, Args)]
 pub struct ThreadsFlag {
     /// Number of threads on which a node runs its shards; it may differ at every start
-    /// [default: the number of CPUs, divided by the nodes that the shards.toml puts on this host, and at most one per 32 MiB of memory]
+    /// [default: the number of CPUs, divided by the nodes that the shards.toml puts on this host, but at most 64, and one per 32 MiB of memory]
     #[arg(long, env = "PONTOON_THREADS", value_parser = clap::value_parser!(u16).range(1..=THREADS_MAX as i64))]
     threads: Option<u16>,
 }
 
 const THREADS_MAX: usize = 256;
+/// A node has no more engines than this. Each worker of a proxy takes over half a MiB, and has a connection to every node.
+const DEFAULT_THREADS_MAX: usize = 64;
 
 impl ThreadsFlag {
     /// For a node in its own process. The CPUs available to it may already be its share, as in a container, so only the machine's CPUs
@@ -30,7 +32,7 @@ impl ThreadsFlag {
 
 /// The threads for one of several equal users of these CPUs.
 pub fn share(cpus: usize, users: usize) -> usize {
-    (cpus / users.max(1)).clamp(1, THREADS_MAX)
+    (cpus / users.max(1)).clamp(1, DEFAULT_THREADS_MAX)
 }
 
 #[cfg(test)]
@@ -44,7 +46,7 @@ mod tests {
         let threads = |available, machine, nodes| DEFAULT.of_node(Cpus { available, machine }, nodes);
         assert_eq!([1, 3, 16, 17].map(|nodes| threads(16, 16, nodes)), [16, 5, 1, 1]);
         assert_eq!([1, 4, 8].map(|nodes| threads(4, 16, nodes)), [4, 4, 2], "with a quota of 4 CPUs");
-        assert_eq!((threads(512, 512, 1), threads(2, 2, 0)), (THREADS_MAX, 2));
+        assert_eq!((threads(512, 512, 1), threads(2, 2, 0)), (DEFAULT_THREADS_MAX, 2));
     }
 
     #[test]

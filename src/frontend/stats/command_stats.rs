@@ -58,7 +58,7 @@ pub struct CommandStats {
     failures: [Counter; FAILURE_CODES.len()],
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Answers {
     calls: Counter,
     microseconds: Counter,
@@ -73,7 +73,9 @@ struct Answers {
 
 impl Default for CommandStats {
     fn default() -> Self {
-        let commands = (0..CommandRow::COUNT).map(|_| Answers::default()).collect();
+        // Zeroed pages take no memory until they are written, and most commands are never used.
+        // SAFETY: the rows hold only atomic integers.
+        let commands = unsafe { Box::new_zeroed_slice(CommandRow::COUNT).assume_init() };
         Self { commands, errors: Mutex::default(), failures: Default::default() }
     }
 }

@@ -42,7 +42,7 @@ fn nodes_with_different_counts_serve_together_and_open_what_other_counts_wrote()
 fn a_node_that_has_its_host_to_itself_uses_all_cpus() {
     let mut cluster = Cluster::before_init(program(), 0, &config_text(1, &free_ports(1), &[&[1], &[1]]), &[]);
     let node = cluster.try_start_node_under(&["env", "-u", "PONTOON_THREADS"], "n1").unwrap();
-    let cpus = std::thread::available_parallelism().unwrap().get();
+    let cpus = std::thread::available_parallelism().unwrap().get().min(64);
     until_true("a worker for each CPU", || cpus == 1 || workers(&node, "n1") >= cpus);
     cluster.nodes.insert("n1".to_owned(), node);
     cluster.init();
