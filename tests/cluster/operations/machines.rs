@@ -1,12 +1,6 @@
 //! Machines with many CPUs, huge pages or a tmpfs. `tests/machines` tries them under a real kernel.
 
-use std::path::Path;
-
-use crate::support::{Cluster, Process, connect, program, until_true};
-
-fn status_of(process: &Process) -> String {
-    std::fs::read_to_string(format!("/proc/{}/status", process.id())).unwrap()
-}
+use crate::support::{Cluster, Process, connect, program};
 
 #[test]
 fn many_workers_share_maxclients() {
@@ -32,12 +26,12 @@ fn many_workers_share_maxclients() {
 #[cfg(target_os = "linux")]
 fn a_process_turns_huge_pages_off_and_warns_of_a_tmpfs() {
     let logs = tempfile::tempdir().unwrap();
-    let data = tempfile::tempdir_in(Path::new("/dev/shm")).unwrap();
+    let data = tempfile::tempdir_in("/dev/shm").unwrap();
     let args =
         ["dev", "--replicas", "1", "--shards", "1", "--listen", "127.0.0.1:0", "--data", data.path().to_str().unwrap()];
     let log = logs.path().join("log");
     let dev = Process::start(&args, &log).unwrap();
     // Not every sandbox has that line.
-    assert!(!status_of(&dev).contains("THP_enabled:\t1"));
-    until_true("the warning", || std::fs::read_to_string(&log).unwrap().contains("is a tmpfs"));
+    assert!(!std::fs::read_to_string(format!("/proc/{}/status", dev.id())).unwrap().contains("THP_enabled:\t1"));
+    crate::support::until_true("the warning", || std::fs::read_to_string(&log).unwrap().contains("is a tmpfs"));
 }
