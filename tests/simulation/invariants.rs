@@ -83,9 +83,12 @@ impl Invariants {
                 );
             }
             self.compare_entries(node, before + 1..=applied, replica);
+            // A replica that has freed its state to make room for a snapshot needs one too, and has neither fault.
+            let health = replica.log().health();
+            assert!(!health.differs(), "node {node} at {now_us} us: scripts of shard {shard} ran differently");
             assert!(
-                !replica.log().health().needs_snapshot() || damage.is_some() || replica.log().quarantine().is_stopped(),
-                "node {node} at {now_us} us: scripts of shard {shard} ran differently"
+                !health.has_damaged_store() || damage.is_some() || replica.log().quarantine().is_stopped(),
+                "node {node} at {now_us} us: the replica of shard {shard} has lost its state"
             );
             let one_in = if self.watched_slots.is_some() { LARGE_COMPARED_ONE_IN } else { COMPARED_ONE_IN };
             if mixed(applied).is_multiple_of(one_in) && replica.log().backlog().is_empty() {
@@ -93,6 +96,12 @@ impl Invariants {
             }
         }
         mixed(applied) ^ mixed(term.0 << 16 | shard.0 << 8 | node as u64)
+    }
+
+    /// Whether several shards have owned a slot. The catalog learns that only later.
+    pub fn has_moved(&self, slot: Slot) -> bool {
+        let mut owners = self.owners.range((slot, Epoch(0))..=(slot, Epoch(u64::MAX))).map(|(_, owner)| owner);
+        owners.next().is_some_and(|first| owners.any(|owner| owner != first))
     }
 
     /// A slot has one owner per epoch, on every replica and at all times.

@@ -215,7 +215,8 @@ impl Listeners {
 
     /// Checks that no message was duplicated, or overtook an earlier one that its publisher sent by the same route.
     pub fn check_order(&self, world: &World) {
-        let has_moved = world.catalog.range_of(Slot::of_key(self.tag.as_bytes())).epoch.0 > 1;
+        let slot = Slot::of_key(self.tag.as_bytes());
+        let has_moved = world.catalog.range_of(slot).epoch.0 > 1 || world.invariants.has_moved(slot);
         for connection in self.connections.values().chain(&self.ended) {
             let (mut seen, mut last) = (BTreeSet::new(), BTreeMap::new());
             for id in &connection.heard {
