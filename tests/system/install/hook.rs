@@ -4,6 +4,7 @@
 use std::fs;
 use std::process::Command;
 
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{PACKAGING, sh};
@@ -22,7 +23,8 @@ const SETUP: &str = r#"
     mkdir bin config release
     echo 'version = 1' > config/shards.toml
     echo 'version = 3' > shards.toml
-    echo '[ "$1" != status ] || cat status' > bin/pontoon
+    echo '{"waits":null}' > plan
+    echo 'case $* in status*) cat status ;; plan*--json) cat plan ;; esac' > bin/pontoon
     echo 'cat "${5%.pontoon-nodes}" 2>/dev/null || echo "Name or service not known"' > bin/timeout
     echo 'exit 2' > bin/getent
     chmod +x bin/*"#;
@@ -42,6 +44,21 @@ impl Hook {
 
     fn write(&self, file: &str, content: &str) {
         fs::write(self.0.path().join(file), content).unwrap();
+    }
+
+    /// A cluster of three nodes, whose plan has these waits.
+    fn waiting_for(reasons: &[&str]) -> Self {
+        let hook = Self::new(THREE_NODES);
+        let waits: Vec<Value> = reasons.iter().map(|reason| json!({"shard": "s1", "reason": reason})).collect();
+        hook.write("plan", &json!({"waits": waits}).to_string());
+        hook.write("release/node-count", "3");
+        hook
+    }
+
+    #[track_caller]
+    fn assert_held_back(&self, variables: &[&str], reason: &str) {
+        let output = self.env().args(variables).args(["bash", "prepare", "upgrade", "3"]).output().unwrap();
+        assert!(!output.status.success() && printed(&output).contains(reason), "{}", printed(&output));
     }
 
     fn env(&self) -> Command {
@@ -116,6 +133,59 @@ fn a_restore_without_a_cluster_can_only_be_kept_or_abandoned() {
         hook.assert_passes(&["KEEP_RESTORE=true"]);
         hook.assert_passes(&["ABANDON_RESTORE=true"]);
     }
+}
+
+#[test]
+fn an_upgrade_fails_only_for_waits_that_it_cannot_resolve() {
+    let tolerated = [
+        "a replica would be created on node `pontoon-2`, which cannot take it: [::1]:7001 is silent",
+        "of its current nodes (`pontoon-2`) none answers, which is not a majority (`pontoon-2`: timeout)",
+        "`spread` changes database 1, and no leader has reported whether it has keys here",
+        "`clients = \"tls\"` needs a certificate, and proxy p has none: start it with --tls DIR",
+        "`links = \"secret\"` would lock out a process: no information about node pontoon-2",
+    ];
+    Hook::waiting_for(&tolerated).assert_passes(&[]);
+    for reason in [
+        "`spread` changes database 1, which has 5 keys here that would become unreachable",
+        "`spread` changes database 1, whose keys cannot be counted while slots move",
+        "search does not work with `disk`, and the cluster has search indexes",
+        "node `pontoon-0` would hold 9.0 MiB, and its `disk` limit is 8.0 MiB",
+        "a replica would be created on node `pontoon-2`, which cannot take it: its data directory was retired",
+        "a reason of a later release",
+    ] {
+        let mut reasons = tolerated.to_vec();
+        reasons.push(reason);
+        Hook::waiting_for(&reasons).assert_held_back(&["NODE_MAX_MEMORY=1gb"], reason);
+    }
+}
+
+#[test]
+fn a_wait_for_memory_passes_only_if_the_data_fits_the_upgraded_pods() {
+    let reason = "node `pontoon-0` would hold 1.2 GiB, and its memory limit is 992.0 MiB";
+    let hook = Hook::waiting_for(&[reason]);
+    let large_pod = "NODE_POD_MEMORY=4294967296";
+    for enough in [large_pod, "NODE_MAX_MEMORY=2GB", "NODE_MAX_MEMORY=0"] {
+        hook.assert_passes(&[enough]);
+    }
+    hook.assert_held_back(&[], reason);
+    for too_little in ["NODE_POD_MEMORY=2147483648", "NODE_MAX_MEMORY=1100mb", "NODE_TOTAL_MEMORY=2gb"] {
+        hook.assert_held_back(&[large_pod, too_little], reason);
+    }
+
+    // No pod lifts the cluster's own limit, but the new file can.
+    hook.write("status", &THREE_NODES.replace(r#""nodes""#, r#""memory":{"limit_bytes":1040187392},"nodes""#));
+    hook.assert_held_back(&[large_pod], reason);
+    hook.write("plan", &json!({"memory": {"limit_bytes": 0}, "waits": [{"reason": reason}]}).to_string());
+    hook.assert_passes(&[large_pod]);
+}
+
+#[test]
+fn client_certificates_need_a_ca_in_the_new_secret() {
+    let hook = Hook::waiting_for(&["`clients = \"certificate\"` needs a ca.crt, and proxy p has none"]);
+    hook.write("tls.crt", "a certificate");
+    hook.assert_held_back(&["PONTOON_TLS=."], "proxies.tlsSecret has no ca.crt");
+    hook.write("ca.crt", "a certificate");
+    hook.assert_passes(&["PONTOON_TLS=."]);
 }
 
 #[test]

@@ -77,6 +77,15 @@ SKIP_DRAIN: true
 {{- if $values.restore.abandon }}
 ABANDON_RESTORE: true
 {{- end }}
+{{- $nodeEnv := $values.nodes.env | default dict }}
+{{- range $name, $default := dict "MAX_MEMORY" (include "pontoon.maxMemory" (first .)) "TOTAL_MEMORY" "" }}
+{{- with dig (print "PONTOON_" $name) $default $nodeEnv | toJson | trimAll "\"" }}
+NODE_{{ $name }}: {{ quote . }}
+{{- end }}
+{{- end }}
+{{- with (($values.nodes.resources).limits).memory }}
+NODE_POD_MEMORY: {{ include "pontoon.quantity" . | float64 | int64 | quote }}
+{{- end }}
 {{- with lookup "apps/v1" "StatefulSet" $namespace "pontoon" }}
 OLD_NODE_COUNT: {{ int .spec.replicas }}
 {{- if not (lookup "v1" "Secret" $namespace "pontoon-release") }}
