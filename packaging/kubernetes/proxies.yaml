@@ -21,6 +21,8 @@ metadata:
     app.kubernetes.io/component: proxy
     app.kubernetes.io/instance: "pontoon"
 spec:
+  # Sends all connections of a client to one proxy, which CLIENT TRACKING REDIRECT needs.
+  # sessionAffinity: ClientIP
   # Connects clients to a proxy in their own zone, if one is ready. Needs Kubernetes 1.34; from 1.31, use PreferClose.
   # trafficDistribution: PreferSameZone
   selector: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: proxy}
@@ -91,6 +93,15 @@ spec:
       containers:
         - name: proxy
           image: pontoon
+          # Announces the pod's address, which the nodes cannot see behind a sidecar or source NAT. Only IPv6 takes brackets.
+          command:
+            - sh
+            - -c
+            - |
+              case $POD_IP in *:*) host="[$POD_IP]" ;; *) host=$POD_IP ;; esac
+              export PONTOON_ANNOUNCE="${PONTOON_ANNOUNCE-$host:6379}"
+              exec pontoon "$@"
+            - sh
           args: [proxy, --listen, "[::]:6379", --admin-listen, "[::]:9379"]
           env:
             - {name: PONTOON_CONFIG, value: "/etc/pontoon/shards.toml"}
@@ -102,6 +113,8 @@ spec:
             - {name: PONTOON_WORKERS, value: "2"}
             # A pod gets SIGTERM while some machines still send new connections to it.
             - {name: PONTOON_DRAIN_DELAY_MS, value: "10000"}
+            - name: POD_IP
+              valueFrom: {fieldRef: {fieldPath: "status.podIP"}}
           ports:
             - {name: redis, containerPort: 6379}
             - {name: admin, containerPort: 9379}

@@ -102,6 +102,8 @@ proxies:
     # PreferSameZone connects clients to a proxy in their own zone, if one is ready. Like PreferSameNode, it needs
     # Kubernetes 1.34. Its older name, PreferClose, works from 1.31. The Service `pontoon-sentinel` gets this too.
     trafficDistribution: ""
+    # ClientIP sends all connections of a client to one proxy, which CLIENT TRACKING REDIRECT needs.
+    sessionAffinity: ""
   # A port for Sentinel clients, at the Service `pontoon-sentinel`. It needs no login, and returns the addresses of pods.
   # PONTOON_SENTINEL_MASTER defaults to `agreed`, unless trafficDistribution is set. With `own`, the Service has session affinity.
   sentinel:

@@ -112,6 +112,7 @@ fn bad_values_are_refused_by_name() {
         ("proxies.zones={eu 1}", "zones"),
         (r"proxies.zones={a},proxies.nodeSelector.topology\.kubernetes\.io/zone=b", "from proxies.nodeSelector"),
         ("proxies.service.trafficDistribution=Nearby", "trafficDistribution"),
+        ("proxies.service.sessionAffinity=Cookie", "sessionAffinity"),
         ("proxies.env.PONTOON_LISTEN=0.0.0.0:7000", "must end in :6379"),
         ("nodes.env.PONTOON_NAME=n1", "remove nodes.env.PONTOON_NAME"),
         ("nodes.env.PONTOON_DATA=/var/tmp", "remove nodes.env.PONTOON_DATA"),
@@ -300,9 +301,45 @@ fn automatic_requests_yield_to_the_values_and_to_limits() {
 
 #[test]
 fn proxies_announce_the_service_only_if_asked() {
-    assert!(!Value::from(render("nodes.count=3")).to_string().contains("PONTOON_ANNOUNCE"));
+    assert!(!Value::from(render("nodes.count=3")).to_string().contains(".svc:6379"));
     let output = printed(&helm(&["template", "--namespace", "shop", "pontoon"], "proxies.announceService=true"));
     assert!(output.contains("{name: PONTOON_ANNOUNCE, value: \"pontoon.shop.svc:6379\"}"), "{output}");
+}
+
+#[test]
+fn proxies_announce_their_pod_in_either_address_family_unless_an_address_is_set() {
+    let dir = tempfile::tempdir().unwrap();
+    let bin = dir.path().display();
+    fs::write(dir.path().join("script"), "#!/bin/sh\necho \"$PONTOON_ANNOUNCE $1\"\n").unwrap();
+    sh(&format!("install '{bin}/script' '{bin}/pontoon'"));
+    let objects = render("nodes.count=3");
+    let proxies = find(&objects, "Deployment", "pontoon-proxy");
+    assert_eq!(variable(proxies, "POD_IP")["valueFrom"]["fieldRef"]["fieldPath"], "status.podIP");
+    for (variables, expected) in [
+        ("POD_IP=10.0.0.7", "10.0.0.7:6379 proxy\n"),
+        ("POD_IP=fd00::7", "[fd00::7]:6379 proxy\n"),
+        // As after an edit of the plain manifests.
+        ("POD_IP=10.0.0.7 PONTOON_ANNOUNCE=cache:1", "cache:1 proxy\n"),
+    ] {
+        let mut command = Command::new("env");
+        command.arg("-i").arg(format!("PATH={bin}:/usr/bin:/bin")).args(variables.split(' '));
+        for key in ["command", "args"] {
+            command.args(list(&container(proxies)[key]).iter().map(text));
+        }
+        assert_eq!(String::from_utf8(command.output().unwrap().stdout).unwrap(), expected);
+    }
+    for values in ["proxies.announceService=true", "proxies.env.PONTOON_ANNOUNCE=cache:1"] {
+        assert!(!Value::from(render(values)).to_string().contains("POD_IP"), "{values}");
+    }
+}
+
+#[test]
+fn session_affinity_is_optional() {
+    for (values, affinity) in [("nodes.count=3", None), ("proxies.service.sessionAffinity=ClientIP", Some("ClientIP"))]
+    {
+        let objects = render(values);
+        assert_eq!(find(&objects, "Service", "pontoon")["spec"]["sessionAffinity"].as_str(), affinity);
+    }
 }
 
 #[test]
@@ -325,6 +362,19 @@ fn overrides_do_not_reach_the_hook_of_a_later_rollback() {
     for name in ["SKIP_DRAIN", "ABANDON_RESTORE"] {
         assert_eq!(variable(find(&objects, "Job", "pontoon-upgrade"), name)["value"], "true");
         assert!(!find(&objects, "Job", "pontoon-rollback").to_string().contains(name));
+    }
+}
+
+#[test]
+fn the_hook_gets_the_memory_of_the_upgraded_nodes() {
+    for (values, name, expected) in [
+        ("nodes.resources.limits.memory=1.5Gi", "NODE_POD_MEMORY", "1610612736"),
+        ("nodes.resources.limits=null", "NODE_MAX_MEMORY", "1gb"),
+        ("nodes.maxMemory=64mb,nodes.env.PONTOON_MAX_MEMORY=0", "NODE_MAX_MEMORY", "0"),
+        ("nodes.env.PONTOON_TOTAL_MEMORY=3000000000", "NODE_TOTAL_MEMORY", "3000000000"),
+    ] {
+        let objects = render(values);
+        assert_eq!(variable(find(&objects, "Job", "pontoon-upgrade"), name)["value"], expected, "{values}");
     }
 }
 

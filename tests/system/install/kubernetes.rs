@@ -214,10 +214,12 @@ impl Kubernetes {
             let variables = fs::read_to_string(self.dir.join(text(&source["secretRef"]["name"]))).unwrap();
             command.envs(variables.lines().map(|line| line.split_once('=').unwrap()));
         }
+        let pod_ip = host.address.to_string();
         for variable in list(&container["env"]) {
             let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
                 None => text(&variable["value"]),
                 Some("metadata.name") => name,
+                Some("status.podIP") => pod_ip.as_str(),
                 // As on a cluster that does not label pods with their zone.
                 Some(ZONE_FIELD) => "",
                 Some(field) => panic!("unknown field {field}"),
@@ -394,7 +396,15 @@ fn one_value_grows_the_cluster_and_shrinks_it_before_a_pod_is_deleted() {
         let proxy = k8s.start("proxy", 0);
         nodes.iter().chain([&proxy]).for_each(Pod::await_ready);
 
-        while_counting(log_in(&proxy.address("redis"), "shop", "password"), || {
+        // The cluster would hold back a file whose limit is below its data.
+        let mut client = log_in(&proxy.address("redis"), "shop", "password");
+        redis::cmd("SET").arg("large").arg("x".repeat(2 << 20)).exec(&mut client).unwrap();
+        k8s.set_values(&format!("{},config.extra=memory.limit = '1mb'", values(2, 3)));
+        assert!(fails(k8s.start_hook("upgrade")));
+        k8s.set_values(&format!("{},config.extra=memory.limit = '64mb'", values(2, 3)));
+        k8s.start_hook("upgrade").process.wait();
+
+        while_counting(client, || {
             k8s.set_values(&values(2, 4));
             k8s.start_hook("upgrade").process.wait();
             k8s.apply_secret();

@@ -2,6 +2,7 @@
 {{- $service := .Values.proxies.service | default dict -}}
 {{- $sentinel := .Values.proxies.sentinel | default dict -}}
 {{- $replica := .Values.proxies.replicaPort | default dict -}}
+{{- $announcesPod := not (or .Values.proxies.announceService (hasKey (.Values.proxies.env | default dict) "PONTOON_ANNOUNCE")) -}}
 {{- /* An agreed master ignores zones, so it would undo trafficDistribution. */ -}}
 {{- $master := dig "PONTOON_SENTINEL_MASTER" (empty $service.trafficDistribution | ternary "agreed" "own") (.Values.proxies.env | default dict) | toString -}}
 apiVersion: v1
@@ -19,7 +20,12 @@ spec:
   {{- with $service.trafficDistribution }}
   trafficDistribution: {{ . }}
   {{- end }}
+  {{- with $service.sessionAffinity }}
+  sessionAffinity: {{ . }}
+  {{- end }}
   {{- if .Values.kustomize }}
+  # Sends all connections of a client to one proxy, which CLIENT TRACKING REDIRECT needs.
+  # sessionAffinity: ClientIP
   # Connects clients to a proxy in their own zone, if one is ready. Needs Kubernetes 1.34; from 1.31, use PreferClose.
   # trafficDistribution: PreferSameZone
   {{- end }}
@@ -102,6 +108,17 @@ spec:
       containers:
         - name: proxy
           {{- include "pontoon.containerImage" $ | nindent 10 }}
+          {{- if $announcesPod }}
+          # Announces the pod's address, which the nodes cannot see behind a sidecar or source NAT. Only IPv6 takes brackets.
+          command:
+            - sh
+            - -c
+            - |
+              case $POD_IP in *:*) host="[$POD_IP]" ;; *) host=$POD_IP ;; esac
+              export PONTOON_ANNOUNCE="${PONTOON_ANNOUNCE-$host:6379}"
+              exec pontoon "$@"
+            - sh
+          {{- end }}
           args: [proxy
             {{- include "pontoon.listenFlag" (list $proxies "listen" 6379) }}
             {{- include "pontoon.listenFlag" (list $proxies "admin-listen" 9379) }}
@@ -124,7 +141,9 @@ spec:
             {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_WORKERS" (int $proxies.workers | toString)) | nindent 12 }}
             # A pod gets SIGTERM while some machines still send new connections to it.
             {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_DRAIN_DELAY_MS" "10000") | nindent 12 }}
-            {{- if $proxies.announceService }}
+            {{- if $announcesPod }}
+            {{- include "pontoon.defaultVariable" (list $proxies "POD_IP" (dict "fieldPath" "status.podIP")) | nindent 12 }}
+            {{- else if $proxies.announceService }}
             {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_ANNOUNCE" (printf "pontoon.%s.svc:6379" $.Release.Namespace)) | nindent 12 }}
             {{- end }}
             {{- if and $sentinel.enabled (eq $master "agreed") }}
