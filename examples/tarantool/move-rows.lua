@@ -48,8 +48,13 @@ local function text_of(key)
         return key
     end
     local marker = msgpack.encode(key):byte()
+    -- Tarantool 3 decodes binary data as a varbinary object, and earlier versions as a string.
+    local is_binary = marker >= 0xc4 and marker <= 0xc6
+    if is_binary then
+        return tostring(key)
+    end
     local is_integer = marker <= 0x7f or marker >= 0xe0 or (marker >= 0xcc and marker <= 0xd3)
-    check(is_integer, 'the key is neither a string nor an integer')
+    check(is_integer, 'the key is not a string, binary data or an integer')
     -- tostring rounds large numbers, and appends LL or ULL to 64-bit integers.
     return type(key) == 'number' and ('%.0f'):format(key) or tostring(key):match('^-?%d+')
 end
