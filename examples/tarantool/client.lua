@@ -1,10 +1,11 @@
--- Calls each procedure of tokens.lua and checks the results. It acknowledges every job that it takes.
+-- Stores tokens that are due soon, waits until a refresher has replaced them, and revokes one.
 
 local fiber = require('fiber')
 local net_box = require('net.box')
 local uuid = require('uuid')
 
 local KEY_COUNT = 10
+local REFRESH_SECONDS = 0.5
 local TIMEOUT_SECONDS = 10
 
 local password = os.getenv('TOKENS_PASSWORD')
@@ -27,29 +28,26 @@ local function wait_until(failure, condition)
     end
 end
 
-local pending = {}
+local tokens = {}
 for i = 1, KEY_COUNT do
     local key = 'user:' .. i
-    local token = uuid.str()
-    call('put', key, token)
-    assert(call('get', key) == token, 'the leader returned another token')
-    wait_until('the replica did not catch up', function()
-        return call('peek', key) == token
-    end)
-    call('enqueue', key)
-    pending[key] = true
+    tokens[key] = uuid.str()
+    call('put', key, tokens[key], REFRESH_SECONDS)
 end
 
--- Each `take` waits at one group, so an empty result says nothing about the others. Keep its timeout short.
-wait_until('some jobs were not delivered', function()
-    local key = call('take', 0.05)
-    if key ~= nil then
-        assert(call('ack', key) == true, 'this session no longer holds its job')
-        assert(call('ack', key) == false, 'a job was acknowledged twice')
-        pending[key] = nil
-    end
-    return next(pending) == nil
-end)
+for key, token in pairs(tokens) do
+    wait_until('a token was not refreshed: is refresher.lua running?', function()
+        local current = call('get', key)
+        assert(current ~= nil, 'a token is missing')
+        return current ~= token
+    end)
+    wait_until('the replica did not catch up', function()
+        return call('peek', key) == call('get', key)
+    end)
+end
 
-print(('stored %d tokens and finished their jobs'):format(KEY_COUNT))
+call('revoke', 'user:1')
+assert(call('get', 'user:1') == nil, 'a revoked token is still stored')
+
+print(('stored %d tokens, saw each refreshed, and revoked one'):format(KEY_COUNT))
 os.exit(0)

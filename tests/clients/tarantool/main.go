@@ -87,13 +87,13 @@ func checkQueue(send sender) {
 	pending := map[any]bool{}
 	for i := range jobCount {
 		key := fmt.Sprint("go:", i)
-		result("enqueue", send.call("enqueue", key))
+		result("put", send.call("put", key, "due", 0))
 		pending[key] = true
 	}
 	await("some jobs were not delivered", func() bool {
 		if key := result("take", send.call("take", 0.05)); key != nil {
-			expect("ack", send.call("ack", key), true)
-			expect("second ack", send.call("ack", key), false)
+			expect("ack", send.call("ack", key, "fresh"), true)
+			expect("second ack", send.call("ack", key, "fresh"), false)
 			delete(pending, key)
 		}
 		return len(pending) == 0

@@ -1,5 +1,6 @@
 //! Tarantool servers that run the example's service, and a proxy in front of them.
 
+use std::ffi::OsString;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
@@ -13,11 +14,15 @@ use pontoon::topology::ShardsFile;
 use crate::support::cli::{ConfigDir, run};
 use crate::support::{PATIENCE, Process, await_text, free_ports, metric, printed, probe, program, until, until_true};
 
-const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/tarantool");
+pub const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/tarantool");
 const TEST_SERVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/oracle/tarantool/server.lua");
 
+pub fn tarantool_program() -> OsString {
+    std::env::var_os("PONTOON_TARANTOOL").unwrap_or_else(|| "tarantool".into())
+}
+
 fn tarantool(script: &str) -> Command {
-    let mut command = Command::new(std::env::var_os("PONTOON_TARANTOOL").unwrap_or_else(|| "tarantool".into()));
+    let mut command = Command::new(tarantool_program());
     command.arg(Path::new(EXAMPLE).join(script)).env("EXAMPLE", EXAMPLE).env("TOKENS_PASSWORD", "change-me");
     command
 }
@@ -39,7 +44,7 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// The example as it is.
+    /// The example's service, with fixed leaders.
     pub fn of_example() -> Self {
         Self::start("tokens.lua", &[2, 2])
     }
@@ -71,9 +76,12 @@ impl Groups {
                     tarantool(script)
                         .args([address, role])
                         .args(&group)
+                        .env("TOKENS_ELECTIONS", "off")
                         .current_dir(dir.path(address))
                         .stderr(Stdio::null()),
                 ));
+                // Servers that join at the same time can fail to follow each other.
+                until_true("the server listens", || TcpStream::connect(address).is_ok());
             }
             servers.extend(group);
         }

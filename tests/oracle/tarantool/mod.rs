@@ -1,5 +1,6 @@
 //! A proxy in front of real Tarantool servers, with `net.box` as the client. `PONTOON_TARANTOOL` names the program.
 
+mod example;
 mod groups;
 
 use std::io::{Read, Write};
@@ -19,10 +20,9 @@ fn call(procedure: &str, number: u32) -> Vec<u8> {
 }
 
 #[test]
-fn the_example_runs_and_its_rows_move_to_their_new_owners() {
+fn the_rows_of_the_example_move_to_their_new_owners() {
     let groups = Groups::of_example();
     let proxy = groups.proxy(&[], &[]);
-    run_script("client.lua", std::slice::from_ref(&proxy.address));
     let each_key = |code| {
         format!("for i = -30, 30 do for _, key in ipairs({{i, 'k' .. i, 'a{{' .. i .. '}}'}}) do {code} end end")
     };
@@ -40,7 +40,7 @@ fn the_example_runs_and_its_rows_move_to_their_new_owners() {
     groups.script(
         &proxy.address,
         "local a, b = connect(servers[1]).space.tokens:select(), connect(servers[3]).space.tokens:select()
-         assert(#a + #b == 193 and #b > 2 * #a)",
+         assert(#a + #b == 183 and #b > 2 * #a)",
     );
 }
 
@@ -52,9 +52,9 @@ fn a_session_holds_its_job_until_its_client_leaves_or_its_proxy_is_killed() {
         expect_error(4242, 'revoked', failing)
         for _, pushed in failing:pairs() do assert(pushed == 'first') break end
         expect_error(32, '64 MiB', start('bytes', 'k', 64 * 2^20))
-        proxy:call('enqueue', {'job'})
+        proxy:call('put', {'job', 'old', 0})
         local worker = connect(arg[1])
-        assert(worker:call('take', {0}) == 'job' and proxy:call('ack', {'job'}) == false)
+        assert(worker:call('take', {0}) == 'job' and proxy:call('ack', {'job', 'new'}) == false)
         local waiting = start('take', 60)
         assert(#proxy:call('bytes', {'k', 3e6}) == 3e6 and not waiting:is_ready())
         worker:close()
