@@ -506,6 +506,18 @@ bugs! {
     BackupAwaitsLostEntries,
     /// A backup keeps the catalog from before a revert.
     BackupKeepsCatalog,
+    /// A Tarantool replica that had stopped replicating is used again once its leader is lost.
+    TarantoolBrokenReplicaReturns,
+    /// A Tarantool server of another replica set may lead a group.
+    TarantoolForeignLeads,
+    /// A cluster that was refused a backup may try again.
+    RefusalForgotten,
+    /// A backup takes over from a running backup of another cluster with the same ID.
+    CloneTakesOver,
+    /// A move's target dates an import by a clock that an earlier, uncommitted import is about to raise.
+    JumpOvertaken,
+    /// A move's target takes the delay of the last piece for a difference between the shards' clocks.
+    TransitIgnored,
     /// A proxy or tool takes the cluster of the first node that answers.
     FirstClusterWins,
     /// A file is proposed to a cluster that only a minority of its nodes has named.

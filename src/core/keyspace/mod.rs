@@ -91,7 +91,7 @@ pub use store::garbage::Garbage;
 pub use store::holdings::{Holding, Holdings};
 pub use store::limits::ValueLimits;
 pub use store::slot_set::SlotSet;
-pub use store::slot_time::SlotTime;
+pub use store::slot_time::{RAISED_MS, SlotTime};
 pub use store::totals::Usage;
 pub use tier::{BlockingError, Change, Checkpoint, Commit, DueKeys, Fetch, Fetched, Generations, Need, Needs, Opened};
 pub use txn::{

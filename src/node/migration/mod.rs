@@ -32,6 +32,7 @@ mod source;
 mod target;
 #[cfg(test)]
 mod tests;
+mod transit;
 mod waits;
 
 use crate::keyspace::Step;
@@ -45,6 +46,7 @@ pub use progress::TransferStats;
 pub use room::{MoveRoom, RoomRequest};
 pub use source::{ExportPieces, ExportPosition, Moved, Source, SourceContext};
 pub use target::{MoveTarget, TargetContext};
+pub use transit::Echoes;
 pub use waits::Waits;
 
 /// Bytes of a piece, roughly. Clients' log entries queue behind pieces: with 32 KiB they waited longer at times; with 8 KiB they waited
@@ -87,6 +89,6 @@ pub fn reserves_room(catalog: &Catalog) -> bool {
 
 pub(super) fn encoded(to: ShardId, from: (ShardId, ReplicaId), id: MoveId, body: MoveBody<'_>) -> Vec<u8> {
     let mut out = Vec::new();
-    MoveMessage { to, from: from.0, replica: from.1, id, body }.encode(&mut out);
+    MoveMessage { to, from: from.0, replica: from.1, id, body, stamps: None }.encode(&mut out);
     out
 }

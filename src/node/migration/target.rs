@@ -6,12 +6,14 @@ use std::time::Duration;
 use super::pace::{Quickest, in_log_bytes_max};
 use super::progress::{Stall, TransferStats};
 use super::source::unnamed;
+use super::transit::transit_time;
 use super::{MoveAction, encoded};
-use crate::keyspace::{DataSize, Keyspace, Step};
+use crate::keyspace::{DataSize, Keyspace, RAISED_MS, Step};
 use crate::net::Moment;
+use crate::planted::{self, Bug};
 use crate::protocol::internal::control::{MoveDirection, MovesReport, StallReport};
 use crate::protocol::internal::migration::{ImportState, MoveBody, MoveMessage};
-use crate::topology::{Catalog, MoveId, ReplicaId, ShardId, Slot, SlotEpoch};
+use crate::topology::{Catalog, LogTime, MoveId, ReplicaId, ShardId, Slot, SlotEpoch};
 
 /// The most bytes of pieces queued for proposing. More are dropped, and the source resends them.
 const WAITING_BYTES_MAX: usize = 16 << 20;
@@ -23,6 +25,9 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(300);
 const QUIET: Duration = Duration::from_secs(3);
 /// After this long without a message from its source, a move's in-memory record is dropped. Its replicated state stays.
 const FORGET_AFTER: Duration = Duration::from_secs(30);
+/// The age of an uncommitted [`Jump`] during which other imports wait for it. An earlier one raises log time too little to shift any
+/// slot. After this, the jump is presumed lost.
+const JUMP_AWAITED: std::ops::Range<Duration> = Duration::from_millis(RAISED_MS / 2)..Duration::from_secs(10);
 
 pub struct TargetContext<'a> {
     /// Its shard, and this replica of it.
@@ -50,6 +55,23 @@ pub struct MoveTarget {
     stats: BTreeMap<ShardId, TransferStats>,
     /// The minimum time from proposing a piece to applying it.
     quickest: Quickest,
+    jump: Option<Jump>,
+}
+
+/// A proposed import that will raise log time, as a shard's first one does. Until it is applied, the leader stamps entries with the old
+/// clock. A later import would then look like a second jump, and extend all expiries by the time between the two.
+#[derive(Clone, Copy)]
+struct Jump {
+    id: MoveId,
+    proposed: Moment,
+}
+
+impl Jump {
+    fn delays(self, step: &Step<'_>, now: Moment) -> bool {
+        matches!(step, Step::ImportFinish { id, .. } if *id != self.id)
+            && JUMP_AWAITED.contains(&now.since(self.proposed))
+            && !planted::is(Bug::JumpOvertaken)
+    }
 }
 
 struct Incoming {
@@ -71,6 +93,8 @@ struct Proposal {
     sequence: u64,
     bytes: usize,
     step: Step<'static>,
+    arrived: Moment,
+    transit: Duration,
 }
 
 impl MoveTarget {
@@ -85,7 +109,13 @@ impl MoveTarget {
     }
 
     /// Handles a message from a source's leader.
-    pub fn hear(&mut self, message: &MoveMessage<'_>, context: &TargetContext<'_>, actions: &mut Vec<MoveAction>) {
+    pub fn hear(
+        &mut self,
+        message: &MoveMessage<'_>,
+        wall: LogTime,
+        context: &TargetContext<'_>,
+        actions: &mut Vec<MoveAction>,
+    ) {
         let (id, from) = (message.id, (message.from, message.replica));
         // A move's ID contains its source, which must be the sender.
         if id.source != message.from {
@@ -106,10 +136,13 @@ impl MoveTarget {
                 self.decide(message, context, actions);
             }
             MoveBody::Piece { urgent, sequence, body, .. } => {
-                self.take(message, (*urgent, *sequence, body.len()), context, actions);
+                self.take(message, (*urgent, *sequence, body.len()), Duration::ZERO, context, actions);
             }
             MoveBody::Finish { sequence, body, .. } => {
-                self.take(message, (true, *sequence, body.len()), context, actions);
+                // The source resends a piece that is dropped here.
+                if let Some(transit) = transit_time(message.stamps, context.now, wall) {
+                    self.take(message, (true, *sequence, body.len()), transit, context, actions);
+                }
             }
             MoveBody::State { .. } | MoveBody::NotLeader { .. } | MoveBody::Reserve { .. } | MoveBody::Room(_) => {}
         }
@@ -152,6 +185,7 @@ impl MoveTarget {
         &mut self,
         message: &MoveMessage<'_>,
         (urgent, sequence, bytes): (bool, u64, usize),
+        transit: Duration,
         context: &TargetContext<'_>,
         actions: &mut Vec<MoveAction>,
     ) {
@@ -180,7 +214,7 @@ impl MoveTarget {
         }
         let Some(step) = step_of(message) else { return };
         incoming.taken += 1;
-        let proposal = Proposal { urgent, sequence, bytes, step };
+        let proposal = Proposal { urgent, sequence, bytes, step, arrived: context.now, transit };
         // Pieces of one move keep their order, since a non-urgent piece never follows an urgent one.
         let place =
             if urgent { self.waiting.partition_point(|(_, waiting)| waiting.urgent) } else { self.waiting.len() };
@@ -188,8 +222,8 @@ impl MoveTarget {
         self.waiting_bytes += bytes;
     }
 
-    /// Proposes queued pieces as the window allows, and reports changes to the sources.
-    pub fn work(&mut self, context: &TargetContext<'_>, actions: &mut Vec<MoveAction>) {
+    /// Proposes queued pieces as the window allows, and reports changes to the sources. `clock` gives the timestamp of a new entry.
+    pub fn work(&mut self, context: &TargetContext<'_>, clock: impl Fn() -> LogTime, actions: &mut Vec<MoveAction>) {
         if self.incoming.is_empty() {
             return;
         }
@@ -205,8 +239,11 @@ impl MoveTarget {
         let mut proposed: usize = in_log.map(|(_, bytes, _)| bytes).sum();
         let bytes_max = in_log_bytes_max(self.quickest.least());
         let has_room = |proposal: &Proposal, proposed: usize| proposal.urgent || proposed < bytes_max;
-        while self.waiting.front().is_some_and(|(_, proposal)| has_room(proposal, proposed)) {
-            let Some((id, proposal)) = self.waiting.pop_front() else { break };
+        self.jump.take_if(|jump| context.keyspace.imports().all(|import| import.id != jump.id));
+        while let Some(place) =
+            self.next_waiting(context.now).filter(|place| has_room(&self.waiting[*place].1, proposed))
+        {
+            let (id, mut proposal) = self.waiting.remove(place).expect("it was just found");
             proposed += proposal.bytes;
             self.waiting_bytes -= proposal.bytes;
             let Some(incoming) = self.incoming.get_mut(&id) else { continue };
@@ -214,10 +251,23 @@ impl MoveTarget {
             let stats = self.stats.entry(id.source).or_default();
             stats.begin(context.now);
             stats.bytes += proposal.bytes as u64;
+            if let Step::ImportFinish { log_time, .. } = &mut proposal.step {
+                // The source's clock has advanced since it was read.
+                let age = proposal.transit + context.now.since(proposal.arrived);
+                log_time.0 = log_time.0.saturating_add(age.as_millis() as u64);
+                if log_time.0 > clock().0 + RAISED_MS {
+                    self.jump.get_or_insert(Jump { id, proposed: context.now });
+                }
+            }
             actions.push(MoveAction::Log(proposal.step));
         }
         let is_old = |incoming: &Incoming| context.now.since(incoming.heard) >= FORGET_AFTER;
         self.incoming.retain(|_, incoming| !is_old(incoming));
+    }
+
+    /// The place of the next piece to propose. Only the last piece of a move is ever skipped, so each move keeps its order.
+    fn next_waiting(&self, now: Moment) -> Option<usize> {
+        self.waiting.iter().position(|(_, proposal)| !self.jump.is_some_and(|jump| jump.delays(&proposal.step, now)))
     }
 
     /// Called periodically: updates statistics, and aborts abandoned imports.

@@ -14,14 +14,15 @@ use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::machine::Machine;
 use crate::node::migration::{
-    Bucket, ExportPieces, ExportPosition, MoveAction, MoveOptions, MoveTarget, Moved, PendingRequest, PendingRequests,
-    Source, SourceContext, TargetContext, failpoints,
+    Bucket, Echoes, ExportPieces, ExportPosition, MoveAction, MoveOptions, MoveTarget, Moved, PendingRequest,
+    PendingRequests, Source, SourceContext, TargetContext, failpoints,
 };
 use crate::node::txn::TwoPhaseCommit;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::control::MovesReport;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::migration::{MoveMessage, set_finish_time};
+use crate::topology::gates::MOVE_STAMPS_FROM;
 use crate::topology::{Catalog, Epoch, ReplicaId, Revision, ShardId, Slot, SlotEpoch, SlotLocation, SlotRange};
 
 /// The size of unserved data is recomputed after this many queries, even if no migration step was applied.
@@ -36,6 +37,7 @@ const LOG_AGAIN: Duration = Duration::from_secs(1);
 pub struct Migration {
     source: Source,
     target: MoveTarget,
+    echoes: Echoes,
     held: PendingRequests,
     /// The frozen slots, as of the last applied step.
     frozen: BTreeSet<Slot>,
@@ -256,7 +258,7 @@ impl Migration {
         };
         let taken_before = self.source.has_taken();
         self.source.work(&source, &mut self.actions);
-        self.target.work(&target, &mut self.actions);
+        self.target.work(&target, || cx.clock(), &mut self.actions);
         let closes = catalog.shard(log.shard()).is_some_and(|record| record.closing) && !source.keyspace.is_closing();
         if closes && self.closing.is_none_or(|at| now.since(at) >= LOG_AGAIN) {
             self.closing = Some(now);
@@ -280,9 +282,12 @@ impl Migration {
         let Some((source, target)) = self.contexts(cx.log, catalog, bucket, cx.turn.now) else { return Vec::new() };
         let (leads, leader) = (cx.log.is_leading() && cx.log.group().leads_surely(), cx.log.group().leader());
         if !message.body.is_for_source() {
-            self.target.hear(message, &TargetContext { leads, leader, ..target }, &mut self.actions);
+            self.target.hear(message, cx.turn.wall, &TargetContext { leads, leader, ..target }, &mut self.actions);
         } else if leads {
             failpoints::heard(message);
+            if let Some(stamps) = message.stamps {
+                self.echoes.receive(message.replica, stamps, cx.turn.now);
+            }
             self.source.hear(message, &source, &mut self.actions);
         }
         self.perform_actions(txn, cx)
@@ -351,6 +356,9 @@ impl Migration {
                 MoveAction::Send { to, mut message } => {
                     if counts_elapsed(cx.log.machine().level()) {
                         set_finish_time(&mut message, cx.clock());
+                    }
+                    if cx.log.entry_level() >= MOVE_STAMPS_FROM {
+                        self.echoes.stamps_for(to, cx.turn.now, cx.turn.wall).attach(&mut message);
                     }
                     messages.push((to, message));
                 }

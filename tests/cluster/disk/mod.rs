@@ -81,8 +81,6 @@ fn ten_times_the_limit_is_served_and_survives_restarts() {
 #[test]
 #[ignore = "a long run: tests/long-runs slow"]
 fn cold_keys_move_to_a_new_shard_and_a_new_node_and_are_exported() {
-    // It compares dates exactly. A target takes a delay of half a second for a difference between the shards' clocks.
-    let _alone = crate::support::Alone::wait();
     let mut cluster = start(4, &[ALL], MEMORY);
     let mut file = ConfigFile { memory: MEMORY, ..ConfigFile::of(&cluster, 4, &[("a", ALL)]) };
     sample::write(&mut cluster.connect(), KEYS);

@@ -17,12 +17,12 @@
 //! | 21 reserved, 22 no room, 23 no limit | the source | nothing |
 //!
 //! where slots are `u16 count`, then `u16 slot | u64 epoch` each, in ascending order, and a seal is
-//! `u64 version | u64 last removal version | u64 digest`.
+//! `u64 version | u64 last removal version | u64 digest`. If the highest bit of the kind is set, the message ends with [`MoveStamps`].
 //!
 //! Messages may be lost, duplicated, delayed, or reordered with those of an earlier leader. They are therefore validated when the resulting
 //! log entries are applied, and a move's status is always reported from applied state. A malformed message is an error.
 
-use crate::protocol::wire::Wire;
+use crate::protocol::wire::{Wire, wire_struct};
 use crate::topology::{Epoch, LogTime, MoveId, ReplicaId, ShardId, Slot, SlotEpoch};
 
 pub const MOVE_SLOTS_MAX: usize = 64;
@@ -73,6 +73,27 @@ pub struct SlotSeal {
     pub digest: u64,
 }
 
+wire_struct! {
+    /// When a message was sent.
+    pub struct MoveStamps {
+        /// By the sender's wall clock.
+        pub wall_ms: u64,
+        /// By the sender's monotonic clock.
+        pub sent_us: u64,
+        /// A lower bound by the receiver's monotonic clock: its last `sent_us`, plus the time since that arrived. Zero if unknown.
+        pub echo_us: u64,
+    }
+}
+
+impl MoveStamps {
+    /// Adds them to an encoded message.
+    pub fn attach(self, message: &mut Vec<u8>) {
+        debug_assert_eq!(message[KIND_OFFSET] & STAMPED, 0, "a message is stamped once");
+        message[KIND_OFFSET] |= STAMPED;
+        self.put(message);
+    }
+}
+
 /// A migration message with its addressing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MoveMessage<'a> {
@@ -84,6 +105,7 @@ pub struct MoveMessage<'a> {
     pub replica: ReplicaId,
     pub id: MoveId,
     pub body: MoveBody<'a>,
+    pub stamps: Option<MoveStamps>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,6 +157,8 @@ pub enum MoveBody<'a> {
 #[error("malformed message about a move: {0}")]
 pub struct MalformedMove(&'static str);
 
+const KIND_OFFSET: usize = 24;
+const STAMPED: u8 = 0x80;
 const KIND_ASK: u8 = 1;
 const KIND_START: u8 = 2;
 const KIND_PIECE: u8 = 3;
@@ -153,7 +177,7 @@ const KIND_NO_LIMIT: u8 = 23;
 impl<'a> MoveMessage<'a> {
     pub fn encode(&self, out: &mut Vec<u8>) {
         [self.to.0, self.from.0, self.replica.0].iter().for_each(|n| n.put(out));
-        out.push(self.body.kind());
+        out.push(self.body.kind() | if self.stamps.is_some() { STAMPED } else { 0 });
         self.id.put(out);
         match &self.body {
             MoveBody::Ask { slots } | MoveBody::Start { slots } | MoveBody::Refuse { slots } => put_slots(out, slots),
@@ -185,6 +209,9 @@ impl<'a> MoveMessage<'a> {
             }
             MoveBody::NotLeader { leader } => leader.map_or(0, ReplicaId::get).put(out),
         }
+        if let Some(stamps) = self.stamps {
+            stamps.put(out);
+        }
     }
 
     /// Reads one message that fills `bytes`.
@@ -192,13 +219,19 @@ impl<'a> MoveMessage<'a> {
         let mut rest = bytes;
         let (to, from) = (ShardId(take(&mut rest)?), ShardId(take(&mut rest)?));
         let replica = ReplicaId(take(&mut rest)?);
-        let kind = take(&mut rest)?;
+        let kind: u8 = take(&mut rest)?;
         let id = take(&mut rest)?;
-        let body = take_body(kind, &mut rest)?;
+        let mut stamps = None;
+        if kind & STAMPED != 0 {
+            let (front, mut back) = rest.split_at(rest.len().saturating_sub(size_of::<MoveStamps>()));
+            stamps = Some(take(&mut back)?);
+            rest = front;
+        }
+        let body = take_body(kind & !STAMPED, &mut rest)?;
         if !rest.is_empty() {
             return Err(MalformedMove("longer than its kind needs"));
         }
-        Ok(Self { to, from, replica, id, body })
+        Ok(Self { to, from, replica, id, body, stamps })
     }
 }
 
@@ -207,7 +240,7 @@ const FINISH_TIME: std::ops::Range<usize> = 49..57;
 
 /// Updates the time in an encoded `Finish` message, which may have been built long before it is sent. Leaves other messages unchanged.
 pub fn set_finish_time(message: &mut [u8], time: LogTime) {
-    if message.get(24) == Some(&KIND_FINISH)
+    if message.get(KIND_OFFSET) == Some(&KIND_FINISH)
         && let Some(place) = message.get_mut(FINISH_TIME)
     {
         place.copy_from_slice(&time.0.to_le_bytes());
@@ -354,7 +387,8 @@ mod tests {
             MoveBody::NotLeader { leader: None },
         ];
         let id = MoveId { source: ShardId(2), number: 41 };
-        let message = |body| MoveMessage { to: ShardId(1), from: ShardId(2), replica: ReplicaId(3), id, body };
+        let message =
+            |body| MoveMessage { to: ShardId(1), from: ShardId(2), replica: ReplicaId(3), id, body, stamps: None };
         bodies.into_iter().map(message).collect()
     }
 
@@ -382,6 +416,18 @@ mod tests {
     fn messages_read_back_what_they_wrote() {
         for message in examples() {
             assert_eq!(MoveMessage::decode(&encoded(&message)), Ok(message));
+        }
+    }
+
+    #[test]
+    fn any_message_can_be_stamped() {
+        let stamps = MoveStamps { wall_ms: 1, sent_us: 2, echo_us: 3 };
+        for message in examples() {
+            let mut bytes = encoded(&message);
+            stamps.attach(&mut bytes);
+            let stamped = MoveMessage { stamps: Some(stamps), ..message };
+            assert_eq!(encoded(&stamped), bytes);
+            assert_eq!(MoveMessage::decode(&bytes), Ok(stamped));
         }
     }
 
@@ -467,7 +513,7 @@ mod tests {
                 _ => MoveBody::NotLeader { leader: Some(ReplicaId(last)).filter(|leader| leader.0 != 0) },
             };
             let id = MoveId { source: ShardId(source), number };
-            let message = MoveMessage { to: ShardId(to), from: ShardId(from), replica: ReplicaId(replica), id, body };
+            let message = MoveMessage { to: ShardId(to), from: ShardId(from), replica: ReplicaId(replica), id, body, stamps: None };
             let bytes = encoded(&message);
             prop_assert_eq!(MoveMessage::decode(&bytes), Ok(message));
         }

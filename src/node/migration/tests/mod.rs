@@ -1,5 +1,6 @@
 //! Slots move between two shards on three nodes while leaders change, messages are lost and the catalog's plan changes.
 
+mod expiry;
 mod nodes;
 mod stuck;
 
@@ -187,6 +188,7 @@ fn r13_a_frozen_slot_comes_back_when_the_target_has_refused_it_and_requests_are_
     assert!(nodes.told.held.contains(&write));
     let export = nodes.keyspace(A, leader).exports().next().unwrap();
     let message = crate::protocol::internal::migration::MoveMessage {
+        stamps: None,
         to: B,
         from: A,
         replica: nodes.replica(A, leader).id(),
@@ -234,6 +236,7 @@ fn an_old_answer_that_knows_nothing_of_it_does_not_end_a_frozen_move() {
     let export = nodes.keyspace(A, leader).exports().next().unwrap();
     let target = nodes.leader(B).unwrap();
     let message = crate::protocol::internal::migration::MoveMessage {
+        stamps: None,
         to: A,
         from: B,
         replica: nodes.replica(B, target).id(),

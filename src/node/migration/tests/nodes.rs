@@ -18,6 +18,7 @@ use crate::node::options::EngineOptions;
 use crate::node::replica::Replica;
 use crate::protocol::internal::frame::{Kind, ReadLevel, RefusalReason, RequestHead, split_frame};
 use crate::protocol::internal::identity::Identity;
+use crate::protocol::internal::migration::{MoveBody, MoveMessage};
 use crate::protocol::internal::request_kind::{Named, ReadKind, RequestKind, WriteKind};
 use crate::protocol::resp::request::write_array;
 use crate::topology::assignment::TargetRange;
@@ -85,6 +86,8 @@ pub(super) struct Nodes {
     pub(super) lost_once_frozen: Option<Slot>,
     /// Delayed migration messages.
     pub(super) late: Vec<(usize, Vec<u8>)>,
+    /// While this is set, it collects the last pieces of moves instead of their receivers.
+    pub(super) held_finishes: Option<Vec<(usize, Vec<u8>)>>,
 }
 
 pub(super) fn name(node: usize) -> NodeName {
@@ -114,6 +117,7 @@ impl Nodes {
             doubled: 0,
             lost_once_frozen: None,
             late,
+            held_finishes: None,
         };
         for node in 0..NODES {
             let engine = nodes.engine(node, options);
@@ -246,6 +250,12 @@ impl Nodes {
                 let Some(message) = assembler.push(frame).unwrap() else { continue };
                 match message.kind {
                     Kind::Move => {
+                        if let Some(held) = &mut self.held_finishes
+                            && let MoveBody::Finish { .. } = MoveMessage::decode(message.payload).unwrap().body
+                        {
+                            held.push((to, message.payload.to_vec()));
+                            continue;
+                        }
                         let (lost, doubled) = (self.draw(1000) < self.lost, self.draw(1000) < self.doubled);
                         if doubled {
                             self.late.push((to, message.payload.to_vec()));

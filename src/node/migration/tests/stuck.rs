@@ -107,7 +107,7 @@ fn give_away(
                     }
                     let body = MoveBody::State { leads: true, state: answer(&message) };
                     let (to, from, replica) = (A, message.to, ReplicaId(replica(message.to).0));
-                    let said = MoveMessage { to, from, replica, id: message.id, body };
+                    let said = MoveMessage { to, from, replica, id: message.id, body, stamps: None };
                     source.hear(
                         &said,
                         &SourceContext { me, keyspace: shard, steps, catalog, now, bucket },
