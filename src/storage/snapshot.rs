@@ -318,6 +318,35 @@ pub fn sizes(disk: &Disk, dir: &Path) -> Result<BTreeMap<u64, u64>, StorageError
     Ok(sizes)
 }
 
+/// The space that is taken twice because snapshots are being replaced, and that returns when they are finished. An unfinished snapshot
+/// counts only up to the length of the one that it replaces.
+pub fn duplicate_bytes(disk: &Disk, dir: &Path) -> Result<u64, StorageError> {
+    let mut groups = BTreeMap::<u64, Vec<(u64, String)>>::new();
+    for name in disk.list_dir(dir)?.unwrap_or_default() {
+        if let Some((group, index)) = parse_name(name.trim_end_matches(".tmp").trim_end_matches(OLD)) {
+            groups.entry(group).or_default().push((index, name));
+        }
+    }
+    let length = |name: &str| {
+        // Another thread may have advanced the file to one of its later names.
+        let finished = name.trim_end_matches(".tmp");
+        for name in [name, finished, &format!("{finished}{OLD}")] {
+            if let Some(file) = disk.open(&dir.join(name))? {
+                return file.len();
+            }
+        }
+        Ok(0)
+    };
+    let mut total = 0;
+    for mut files in groups.into_values().filter(|files| files.len() > 1) {
+        files.sort_unstable();
+        let (_, newest) = files.pop().expect("there are several");
+        let older_bytes = files.iter().map(|(_, name)| length(name)).sum::<Result<u64, _>>()?;
+        total += if newest.ends_with(".tmp") { older_bytes.min(length(&newest)?) } else { older_bytes };
+    }
+    Ok(total)
+}
+
 /// The indexes of a group's snapshots, in ascending order.
 fn indexes_of(disk: &Disk, dir: &Path, group: u64) -> Result<Vec<u64>, StorageError> {
     let names = disk.list_dir(dir)?.unwrap_or_default();
@@ -611,5 +640,27 @@ mod tests {
         assert!(error.contains("0000000000000002.snapshot.tmp: cannot write at byte 0: No space left"), "{error}");
         assert_eq!(read(&disk).unwrap().unwrap().0, 1);
         assert_eq!(names(&disk).len(), 1);
+    }
+
+    #[test]
+    fn only_the_space_that_a_snapshot_gives_back_is_duplicate() {
+        let machine = SimulatedDisk::new(1);
+        let disk = machine.disk();
+        let dir = Path::new(DIR);
+        open_directory(&disk, dir).unwrap();
+        let duplicate_mib = || duplicate_bytes(&disk, dir).unwrap() >> 20;
+        write(&disk, 1, &[vec![0; 3 << 20]]).unwrap();
+        let mut first_of_its_group = SnapshotWriter::create(&disk, dir, GROUP + 1, 1, 3, b"").unwrap();
+        first_of_its_group.push(&vec![0; 2 << 20]).unwrap();
+        assert_eq!(duplicate_mib(), 0);
+        let mut writer = SnapshotWriter::create(&disk, dir, GROUP, 2, 3, b"").unwrap();
+        for expected in [2, 3] {
+            writer.push(&vec![0; 2 << 20]).unwrap();
+            assert_eq!(duplicate_mib(), expected);
+        }
+        let (_, replaced) = writer.finish().unwrap();
+        assert_eq!(duplicate_mib(), 3);
+        replaced.remove().unwrap();
+        assert_eq!(duplicate_mib(), 0);
     }
 }

@@ -377,13 +377,22 @@ impl Supervisor {
         std::mem::take(&mut self.has_new_status)
     }
 
-    /// Records the free space on the node's disk. Call it every [`DISK_LOOK_TICKS`], before the tick.
-    pub fn disk_has(&mut self, free_bytes: u64) {
+    /// Whether so much space is free that snapshots in progress affect neither writes nor the log's budget, and need not be measured.
+    pub fn is_disk_ample(&self, free_bytes: u64) -> bool {
+        let snapshot_bytes: u64 = self.views.replicas().map(|replica| replica.snapshot_bytes).sum();
+        free_bytes / 4 > self.disks.wanted_bytes() + snapshot_bytes
+    }
+
+    /// Records the free space on the node's disk, and the space that snapshots in progress will give back. Call it every
+    /// [`DISK_LOOK_TICKS`], before the tick.
+    pub fn disk_has(&mut self, free_bytes: u64, duplicate_bytes: u64) {
         let largest = self.views.replicas().map(|replica| replica.snapshot_bytes).max().unwrap_or_default();
         let tiers = self.views.replicas().filter_map(|replica| replica.tier);
         let unwritten: u64 = tiers.map(|tier| tier.cache.dirty_bytes + tier.cache.writing_bytes).sum();
-        self.disks.measure(free_bytes, largest + unwritten, self.resources.log.written_bytes());
-        let fitting = (free_bytes / self.disks.wanted_bytes()) as usize;
+        // A snapshot in progress uses the space that was kept for it.
+        let in_use = duplicate_bytes.min(largest);
+        self.disks.measure(free_bytes, largest - in_use + unwritten, self.resources.log.written_bytes());
+        let fitting = (free_bytes / (self.disks.wanted_bytes() + in_use)) as usize;
         self.resources.snapshots.set_count(fitting.min(self.options.threads / THREADS_PER_SNAPSHOT));
         if self.level() >= LONG_LOGS_FROM {
             let in_memory = self.views.replicas().filter(|replica| replica.tier.is_none());

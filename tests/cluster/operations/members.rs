@@ -47,6 +47,38 @@ fn a_shard_grows_from_one_replica_to_three_and_five_and_shrinks_again_while_clie
 }
 
 #[test]
+fn a_node_that_was_removed_while_it_was_down_joins_again_on_its_old_directory() {
+    let mut cluster = Cluster::start(4, &[&[2, 3, 4]], &[]);
+    let mut file = ConfigFile::of(&cluster, 4, &[("a", &[2, 3, 4])]);
+    cluster.nodes.remove("n4").unwrap().kill();
+    file.nodes = vec![1, 2, 3];
+    file.shards = vec![("a", vec![1, 2, 3])];
+    file.save(&cluster);
+    file.await_done(&cluster);
+    let await_nodes = |count: usize| {
+        until("the listed nodes", || {
+            let status = cluster.status();
+            if status["nodes"].as_array().unwrap().len() == count { Ok(()) } else { Err(status.to_string()) }
+        });
+    };
+    await_nodes(3);
+    file.nodes.push(4);
+    file.save(&cluster);
+    await_nodes(4);
+
+    // It learns of its removal only from the other nodes.
+    if let Ok(mut node) = cluster.try_start_node("n4") {
+        assert_eq!(node.wait(), Some(1));
+    }
+    assert!(cluster.log("n4").contains("added again: restart it"), "{}", cluster.log("n4"));
+    cluster.start_node("n4");
+    file.shards = vec![("a", vec![2, 3, 4])];
+    file.save(&cluster);
+    file.await_done(&cluster);
+    cluster.end();
+}
+
+#[test]
 fn a_node_is_replaced_and_leaves_the_cluster_with_nothing_in_its_hands() {
     let mut cluster = Cluster::start(4, &[&[1, 2, 3], &[2, 3, 1]], &["--snapshot-entries", "300"]);
     let mut file = ConfigFile::of(&cluster, 4, &[("a", &[1, 2, 3]), ("b", &[2, 3, 1])]);

@@ -61,8 +61,11 @@ pub async fn follow(shared: SharedNode, removals: Removals, disk_lost: bool) {
 /// Destroys the replicas of a removed node, and stops the node once none is left.
 fn end_removed(node: &mut Node, removals: &Removals, catalog: &Catalog, removed: &NodeDataError) {
     removals.destroy_unlisted(node, catalog);
-    if removals.is_empty() {
-        node.leave(&removed.to_string());
+    match removed {
+        _ if !removals.is_empty() => {}
+        // A service manager restarts only a process that has failed.
+        NodeDataError::AddedAgain { .. } => node.fail(removed.to_string()),
+        _ => node.leave(&removed.to_string()),
     }
 }
 
@@ -84,8 +87,10 @@ async fn act(shared: &SharedNode, catalog: &Catalog, removals: &Removals, disk_l
     let is_kept = shared.borrow_mut().keep_catalog(catalog);
     match retired {
         Ok(()) => {}
-        Err(NodeDataError::Removed { .. }) if !is_kept => return Err(Hindrance::NoRoom),
-        Err(removed @ NodeDataError::Removed { .. }) => {
+        Err(NodeDataError::Removed { .. } | NodeDataError::AddedAgain { .. }) if !is_kept => {
+            return Err(Hindrance::NoRoom);
+        }
+        Err(removed @ (NodeDataError::Removed { .. } | NodeDataError::AddedAgain { .. })) => {
             end_removed(&mut shared.borrow_mut(), removals, catalog, &removed);
             return Ok(());
         }

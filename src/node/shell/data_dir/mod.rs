@@ -83,6 +83,11 @@ pub enum NodeDataError {
          data; to add the node back, start it with a newer shards.toml that lists it"
     )]
     Removed { dir: PathBuf, node: NodeName, incarnation: Incarnation },
+    /// The node was removed, and its name is listed again without a directory.
+    #[error(
+        "{dir}: node `{node}` was removed from the cluster and added again: restart it, and it joins as an empty node"
+    )]
+    AddedAgain { dir: PathBuf, node: NodeName },
     /// Another data directory has taken over the node's name.
     #[error(
         "{dir}: the cluster has replaced this data directory (incarnation {incarnation}) with another one for node `{node}`, \
@@ -124,9 +129,12 @@ impl NodeDataError {
                  others. Move the old directory aside instead of deleting it: \
                  it may hold the only copy of a shard"
             }
-            Self::Lost { .. } | Self::Retired { .. } | Self::Removed { .. } | Self::OldCopy { .. } | Self::Init(_) => {
-                ""
-            }
+            Self::Lost { .. }
+            | Self::Retired { .. }
+            | Self::Removed { .. }
+            | Self::AddedAgain { .. }
+            | Self::OldCopy { .. }
+            | Self::Init(_) => "",
         }
     }
 }
@@ -298,6 +306,11 @@ impl NodeData {
         self.dir.disk().free_bytes(self.dir.path())
     }
 
+    /// See [`snapshot::duplicate_bytes`](crate::storage::snapshot::duplicate_bytes). Zero if that is unknown.
+    pub fn duplicate_bytes(&self) -> u64 {
+        crate::storage::snapshot::duplicate_bytes(self.dir.disk(), &self.dir.snapshot_dir()).unwrap_or(0)
+    }
+
     /// Whether the directory is a tmpfs.
     pub const fn is_in_memory(&self) -> bool {
         self.is_in_memory
@@ -336,16 +349,21 @@ impl NodeData {
             return Ok(());
         }
         let (dir, node, incarnation) = (self.dir.path().to_path_buf(), node.clone(), *incarnation);
-        Err(match catalog.nodes.contains_key(&node) {
-            true => NodeDataError::Retired { dir, node, incarnation },
-            false => NodeDataError::Removed { dir, node, incarnation },
+        Err(match catalog.nodes.get(&node).map(|record| record.incarnation) {
+            Some(Some(_)) => NodeDataError::Retired { dir, node, incarnation },
+            Some(None) => NodeDataError::AddedAgain { dir, node },
+            None => NodeDataError::Removed { dir, node, incarnation },
         })
     }
 
-    /// Whether the cluster has removed this directory's node, and a newer file adds it again. The directory then holds no data of the cluster.
+    /// Whether the cluster has removed this directory's node, and it or a newer file lists the name again. The directory
+    /// then holds no data of the cluster.
     pub fn is_added_again(&self, catalog: &Catalog, file: &ShardsConfig) -> bool {
-        let is_removed = matches!(self.check_not_retired(catalog), Err(NodeDataError::Removed { .. }));
-        is_removed && file.version > catalog.version && file.node(&self.dir.identity().node).is_some()
+        match self.check_not_retired(catalog) {
+            Err(NodeDataError::AddedAgain { .. }) => true,
+            Err(NodeDataError::Removed { node, .. }) => file.version > catalog.version && file.node(&node).is_some(),
+            _ => false,
+        }
     }
 
     /// See [`DataDir::give_up`].

@@ -113,10 +113,12 @@ impl Server {
     /// Advances all timers by `passed` ticks, after `before`. Returns whether the node has had work since the last call.
     fn tick(&self, node: &mut Node, (before, passed): (u64, u64), is_crowded: bool, now: Moment) -> bool {
         let is_due = |every: u64| (before + passed) / every != before / every;
-        if is_due(DISK_LOOK_TICKS)
+        // Without a check at the first tick, a node that catches up could exhaust a nearly full disk.
+        if (before == 0 || is_due(DISK_LOOK_TICKS))
             && let Some(free) = node.data().free_bytes()
         {
-            node.supervisor_mut().disk_has(free);
+            let duplicate = if node.supervisor().is_disk_ample(free) { 0 } else { node.data().duplicate_bytes() };
+            node.supervisor_mut().disk_has(free, duplicate);
         }
         let wall = node.wall();
         let was_active = node.supervisor_mut().tick(passed, is_crowded, now, wall);

@@ -38,7 +38,7 @@ fn snapshots_of_all_engines_share_the_permits_that_threads_and_disk_space_allow(
         [(4, 1000, &[1, 1, 1][..]), (8, 1000, &[2, 1]), (16, 1000, &[3]), (16, 70, &[2, 1])]
     {
         let mut cluster = Cluster::new(1, 3, EngineOptions { threads, ..EngineOptions::default() });
-        cluster.nodes[0].supervisor.disk_has(free_mib << 20);
+        cluster.nodes[0].supervisor.disk_has(free_mib << 20, 0);
         for shard in (1..=3).map(ShardId) {
             cluster.nodes[0].engines().post(shard, move |it| it.engine.snapshot(shard));
         }
@@ -111,4 +111,22 @@ fn work_in_any_engine_and_a_lost_link_keep_the_node_awake() {
     assert!(trio.nodes[0].engines().is_active() && trio.nodes[0].engines().main().has_mail());
     trio.disconnect(0, 2);
     assert!(trio.nodes[0].supervisor.is_restless());
+}
+
+#[test]
+fn a_snapshot_in_progress_uses_the_space_that_was_kept_for_it() {
+    let mut cluster = Cluster::new(1, 1, EngineOptions::default());
+    cluster.write(0, &["SETRANGE", &cluster.key_of(A), "4000000", "v"]);
+    cluster.ticks(80);
+    let supervisor = &mut cluster.nodes[0].supervisor;
+    let mut spare_bytes = |written_bytes: u64, duplicate_bytes| {
+        let free_bytes = (100 << 20) - written_bytes;
+        supervisor.disk_has(free_bytes, duplicate_bytes);
+        assert!(!supervisor.is_disk_ample(free_bytes));
+        free_bytes - supervisor.disks().wanted_bytes()
+    };
+    let before = spare_bytes(0, 0);
+    assert_eq!(spare_bytes(3 << 20, 3 << 20), before);
+    assert_eq!(spare_bytes(3 << 20, 0), before - (3 << 20));
+    assert_eq!(spare_bytes(60 << 20, 60 << 20), 8 << 20, "the space for the log stays reserved");
 }

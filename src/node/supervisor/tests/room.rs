@@ -11,7 +11,7 @@ impl Cluster {
     /// Sets the free space on each node's disk. The nodes judge it at the next tick, and their peers' engines learn of it one tick later.
     fn disks_have(&mut self, mib: [u64; 3]) {
         for (node, mib) in self.nodes.iter_mut().zip(mib) {
-            node.supervisor.disk_has(mib * MIB);
+            node.supervisor.disk_has(mib * MIB, 0);
         }
         self.ticks(2);
     }
