@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use super::{PACKAGING, Running, await_backup, log_in, on_own_machine, package, sh};
+use crate::network;
 use crate::support::{PATIENCE, await_unready, probe, until};
 
 /// A unit that runs, and what it tells systemd.
@@ -166,6 +167,42 @@ fn the_package_runs_a_closed_cluster_and_never_takes_its_data() {
         sh("dpkg --purge pontoon");
         assert!(!Path::new("/usr/bin/pontoon").exists() && Path::new("/var/lib/pontoon/n1/identity").exists());
         assert_eq!(fs::read("/etc/pontoon/shards.toml").unwrap(), file);
+    });
+}
+
+#[test]
+fn a_node_with_a_full_disk_finishes_starting_so_that_the_proxy_can_start() {
+    on_own_machine(|_| {
+        sh(&format!("dpkg --install '{}'", package().display()));
+        let disk = "/var/lib/pontoon/n3";
+        fs::create_dir_all(disk).unwrap();
+        network::mount_memory(Path::new(disk), 200 << 20);
+        fs::write("/etc/pontoon/node.env", "PONTOON_LOG_SEGMENT_BYTES=1048576\n").unwrap();
+        pontoon("secret");
+        let _others = ["pontoon-node@n1", "pontoon-node@n2"].map(Unit::start);
+        let node = Unit::start("pontoon-node@n3");
+        let proxy = Unit::start("pontoon-proxy");
+        pontoon("init");
+        let password = pontoon("user add shop '~shop:*'");
+        let mut client = log_in("127.0.0.1:6379", "shop", &password);
+        until("n3 is ready", || probe("127.0.0.1:9003", "/readyz"));
+
+        // The node misses 15 MiB, and has 6 MiB of free space.
+        node.stop();
+        sh(&format!("fallocate -l $(($(df -k --output=avail {disk} | tail -1) - 6144))K {disk}/other"));
+        let value = "x".repeat(256 << 10);
+        for number in 0..60 {
+            redis::cmd("SET").arg(format!("shop:{number}")).arg(&value).exec(&mut client).unwrap();
+        }
+        proxy.stop();
+
+        let _node = Unit::start("pontoon-node@n3");
+        let _proxy = Unit::start("pontoon-proxy");
+        let mut client = log_in("127.0.0.1:6379", "shop", &password);
+        redis::cmd("SET").arg("shop:0").arg("served").exec(&mut client).unwrap();
+        await_unready("127.0.0.1:9003", "/readyz", "the disk lacks free space");
+        fs::remove_file(format!("{disk}/other")).unwrap();
+        until("n3 has caught up", || probe("127.0.0.1:9003", "/readyz"));
     });
 }
 

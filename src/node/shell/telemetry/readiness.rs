@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::survey::Survey;
 use crate::cluster_view::readiness::ELECTION_GRACE;
 use crate::net::Moment;
+use crate::node::limits::disk_room::Room;
 use crate::node::replica::Replica;
 use crate::node::shell::runtime::SharedNode;
 use crate::node::workers::Scope;
@@ -82,7 +83,19 @@ impl NodeReadiness {
         let mut all: Vec<Self> = replicas.chain(silent).chain(missing).collect();
         let first = all.iter().position(|it| matches!(it, Self::CatchesUp(_)));
         let first = first.or_else(|| all.iter().position(|it| *it != Self::Ready));
-        first.map_or(Self::Ready, |first| all.swap_remove(first))
+        let room = shared.borrow().supervisor().disks().room();
+        first.map_or(Self::Ready, |first| all.swap_remove(first)).given_disk_space(room)
+    }
+
+    /// A replica may never catch up until an operator frees disk space. The units that start after the node must not
+    /// wait for that.
+    fn given_disk_space(self, room: Room) -> Self {
+        match self {
+            Self::CatchesUp(reason) if room < Room::Enough => {
+                Self::Waits(format!("{reason}, and the disk lacks free space"))
+            }
+            other => other,
+        }
     }
 
     fn of_replica(replica: &Replica, catalog: &Catalog, is_connected: bool, now: Moment) -> Self {
