@@ -57,8 +57,11 @@ impl<'a, W: Write> Feed<'a, W> {
         metrics: &'a FollowerMetrics,
         out: W,
     ) -> Result<Self, FeedError> {
-        if let Some(position) = start.position {
-            follower.start_at(position)?;
+        while let Some(position) = start.position
+            && let Some(pause) = follower.start_at(position)?
+        {
+            std::thread::sleep(pause);
+            follower.refresh();
         }
         let is_at_start = |follower: &Follower<'_>| match start.position {
             Some(position) => follower.mark().is_some_and(|mark| mark.position.segment >= position.segment),

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use super::manifests::{ClusterRule, Doubt, ManifestView};
 use super::{CutMark, CutPosition, FollowedCut, FollowerMetrics};
+use crate::backup::archive::MISSING;
 use crate::backup::manifest::{BackupSpan, FullCopy};
 use crate::backup::replay::{Finality, Replay, ReplayError};
 use crate::backup::{Archive, BackupError, Manifest, Skips, segment};
@@ -178,12 +179,12 @@ impl<'a> Follower<'a> {
         self.replay.waiting_bytes_max = bytes_max;
     }
 
-    /// Makes this the first cut that the follower reports.
+    /// Makes this the first cut that the follower reports. If its segment has yet to arrive, returns when to call this again.
     ///
     /// # Errors
     /// The position is not in this backup.
-    pub fn start_at(&mut self, position: CutPosition) -> Result<(), BackupError> {
-        let manifest = self.manifest();
+    pub fn start_at(&mut self, position: CutPosition) -> Result<Option<Duration>, BackupError> {
+        let manifest = &Arc::clone(self.manifests.newest());
         let refusal = |what: &str| {
             BackupError::Refused(format!(
                 "position {position} {what}: start over with `--from now`, which prints all keys"
@@ -202,13 +203,16 @@ impl<'a> Follower<'a> {
             }
             _ => return Err(refusal("is not in this backup")),
         }
-        let bytes = self.archive.read_or_blame(&manifest.segment_name(position.segment))?;
+        let bytes = match self.archive.read_or_blame(&manifest.segment_name(position.segment)) {
+            Err(error) if self.waits_for(&error, position.segment) => return Ok(Some(RETRY_PAUSE)),
+            read => read?,
+        };
         let sealed =
             segment::decode(&bytes).and_then(|(head, _)| head.sealed).ok_or_else(|| refusal("names no cut"))?;
         let target = Target { position, resolved_ms: sealed.complete_ms, copies_end: position.segment + 1 };
         target.copy_in(manifest).ok_or_else(expired)?;
         self.state = State::Loading(Opening::Before(target));
-        Ok(())
+        Ok(None)
     }
 
     pub fn manifest(&self) -> &Manifest {
@@ -443,8 +447,24 @@ impl Follower<'_> {
         let Some(damage) = self.judge(error, place.next.segment)? else { return Ok(Some(self.wait())) };
         // The backup removes what has expired, and the manifest may be old.
         self.refresh();
-        let reason = self.span_of(*place).err().unwrap_or(Break::Damaged(damage));
+        let reason = match self.span_of(*place).err() {
+            Some(reason) => reason,
+            None if self.waits_for(&damage, place.next.segment) => return Ok(Some(self.wait())),
+            None => Break::Damaged(damage),
+        };
         Ok(Some(Progress::Broken(reason)))
+    }
+
+    /// Whether an error only means that this segment has yet to arrive: a replicated bucket may get the manifest first. A segment that is
+    /// really lost is followed by a new full copy.
+    fn waits_for(&mut self, error: &BackupError, segment: u64) -> bool {
+        let is_missing = matches!(error, BackupError::Damaged { what, .. } if what == MISSING);
+        let newest_copy = self.manifest().spans.last().and_then(|span| span.copies.last());
+        let may_arrive = is_missing && newest_copy.is_some_and(|copy| copy.first_segment <= segment);
+        if may_arrive {
+            self.note_stall(error.to_string());
+        }
+        may_arrive
     }
 
     /// Returns `None` if the segment seals no cut. After a failed read, it can be called again.

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::read_ahead::ReadAhead;
+use super::archive::MISSING;
 use super::dependencies::{Dependencies, ShardProgress, released_slots};
 use super::manifest::{BackupSpan, FullCopy, Manifest};
 use super::objects::segment_number;
@@ -25,6 +26,7 @@ use crate::consensus::BIRTH_INDEX;
 use crate::keyspace::{ChangedKeys, Entry, Keyspace, RestoredSlot, unpack};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::txn::TxnStep;
+use crate::protocol::prose::date;
 use crate::protocol::wire::Wire;
 use crate::topology::compact::CompactSort;
 use crate::topology::{Epoch, LogIndex, SLOT_COUNT, ShardId, Slot};
@@ -92,6 +94,7 @@ pub fn restore(
 ) -> Result<RestoredCluster, BackupError> {
     let at_ms = if let RestoreTarget::At(at_ms) = target { Some(at_ms) } else { None };
     let mut failed = None;
+    let mut usable_ms = None;
     for span in manifest.spans.iter().rev().take(if at_ms.is_some() { usize::MAX } else { 1 }) {
         let moment_ms = at_ms.unwrap_or(span.until_ms);
         let covers = |copy: &&FullCopy| (copy.first_ms()..=span.until_ms).contains(&moment_ms);
@@ -109,7 +112,16 @@ pub fn restore(
                 Err(error @ BackupError::Damaged { .. }) => failed = failed.or(Some(error)),
                 restored => return restored,
             }
+            if replay.reached_ms >= copy.first_ms() {
+                usable_ms = usable_ms.max(Some(replay.reached_ms));
+            }
         }
+    }
+    if let (Some(BackupError::Damaged { what, .. }), Some(usable_ms)) = (&mut failed, usable_ms) {
+        if what == MISSING {
+            *what += ", or has not been replicated yet";
+        }
+        *what += &format!("; to restore the latest time before it, use --at {}", date(usable_ms));
     }
     Err(failed.unwrap_or_else(|| BackupError::Refused("the backup does not cover that point in time".to_owned())))
 }
@@ -205,8 +217,9 @@ impl<'a> Replay<'a> {
         self.load(manifest, copy)?;
         self.released = Some(Vec::new());
         for number in copy.first_segment..span.end_segment {
-            self.read_segment(manifest, number..span.end_segment)?;
+            let head = self.read_segment(manifest, number..span.end_segment)?;
             self.apply_while(|_, _| true)?;
+            self.reached_ms = head.sealed.map_or(self.reached_ms, |sealed| sealed.complete_ms);
             if self.unmet().is_none() {
                 self.released = Some(Vec::new());
             }

@@ -297,3 +297,42 @@ fn a_standby_follows_a_backup_that_has_continued_from_an_older_state_of_its_stor
         });
     }
 }
+
+#[test]
+fn without_the_last_segment_a_feed_waits_and_a_restore_names_the_latest_usable_time() {
+    let mut world = World::with_accounts([0; 3]);
+    world.copy(|_| ()).unwrap();
+    world.write(B, "INCR y");
+    world.segment().unwrap();
+    let archive = world.archive.clone();
+    let store_without_segment = |world: &mut World| {
+        world.write(B, "INCR y");
+        world.segment().unwrap();
+        let name = world.manifest.segment_name(world.manifest.next_segment - 1);
+        let bytes = archive.store().get(&name).unwrap().unwrap();
+        archive.store().remove(&name).unwrap();
+        (name, bytes)
+    };
+    let mut out = Vec::new();
+    with_workspace(|workspace| {
+        let mut skips = Skips::default();
+        let metrics = FollowerMetrics::new(Clock::system(), FollowerKind::Feed);
+        let follower = Follower::new(&archive, workspace, &mut skips, FEED_SETTINGS, &metrics).unwrap();
+        let start = FeedStart { position: None, prints_all: false };
+        let mut feed = Feed::open(follower, start, LineFormat::default(), &metrics, &mut out).unwrap();
+        let (name, bytes) = store_without_segment(&mut world);
+        assert!(feed.step().unwrap().is_some());
+
+        let error = world.restored(None).map(drop).unwrap_err().to_string();
+        let usable_ms = crate::backup::times::moment(error.split_once("--at ").expect(&error).1).unwrap();
+        assert_eq!(read(&world.restored(Some(usable_ms)).unwrap(), "GET y"), "11");
+
+        archive.store().put(&name, bytes.to_vec()).unwrap();
+        assert_eq!(feed.step().unwrap(), None);
+
+        store_without_segment(&mut world);
+        world.copy(|_| ()).unwrap();
+        assert!(feed.step().is_err(), "a new full copy shows that the segment is lost");
+    });
+    assert!(String::from_utf8(out).unwrap().contains(r#""12""#));
+}
