@@ -12,7 +12,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::sync::{OwnedSemaphorePermit, SemaphorePermit};
+use tokio::sync::SemaphorePermit;
 use tokio::time::{Sleep, sleep, timeout};
 
 use super::budget::BudgetShare;
@@ -22,6 +22,7 @@ use super::replies::Replies;
 use super::router::{CallRouter, LinkAction};
 use super::routes::ServerId;
 use super::session::Session;
+use super::sockets::ClientPermit;
 use super::worker::Worker;
 use crate::net::{Moment, descriptors, lingering};
 use crate::protocol::prose::size;
@@ -57,7 +58,7 @@ struct Client<'a> {
     timer: Option<(Moment, Pin<Box<Sleep>>)>,
 }
 
-pub async fn serve(worker: Rc<Worker>, stream: TcpStream, _permit: OwnedSemaphorePermit) {
+pub async fn serve(worker: Rc<Worker>, stream: TcpStream, _permit: ClientPermit) {
     let connections = &worker.stats.connections;
     connections.add(1);
     descriptors::limit_unsent(&stream);
@@ -204,7 +205,7 @@ impl<'a> Client<'a> {
         let address = self.router.routes().servers[&server].address.clone();
         let login = Arc::clone(&self.router.routes().table);
         LinkSocket::Opening(Box::pin(async move {
-            let _permit = shared.connections.try_acquire().map_err(|_| NO_CONNECTIONS)?;
+            let _permit = shared.sockets.admit_link().ok_or(NO_CONNECTIONS)?;
             let opening =
                 timeout(OPEN_MAX.max(shared.deadline), ServerConnection::open(&shared.resolver, &address, &login));
             let connection = opening.await.map_err(|_| NO_ANSWER)??;

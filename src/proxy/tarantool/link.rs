@@ -13,8 +13,9 @@ use super::replies::{Call, Replies, UNKNOWN_OUTCOME};
 use crate::frontend::stats::metrics::Outcome;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
+use crate::protocol::tarantool::features::Features;
 use crate::protocol::tarantool::frame::{Frame, FrameError};
-use crate::protocol::tarantool::{ErrorCode, kind};
+use crate::protocol::tarantool::{ErrorCode, kind, shutdown};
 
 pub const REPLY_BYTES_MAX: usize = 64 << 20;
 /// Beyond this, calls wait in the router, where they can still expire or follow a new leader.
@@ -30,19 +31,34 @@ pub struct Link {
     pub latencies: Arc<GroupLatencies>,
     /// Counts the links to its server.
     gauge: Gauge,
+    /// Whether its server knows `ID`, and the client's features that it was last told.
+    negotiates: bool,
+    announced: Option<Features>,
+    /// The `sync` of an unanswered `ID`. No call is sent meanwhile, so none can have the same.
+    negotiation: Option<u64>,
+    /// Whether its server has announced its shutdown.
+    is_stopping: bool,
     /// Only a planted bug fills it.
     last_request: Vec<u8>,
 }
 
 impl Link {
-    pub fn new(latencies: Arc<GroupLatencies>, gauge: Gauge) -> Self {
+    pub fn new(latencies: Arc<GroupLatencies>, gauge: Gauge, server_features: Features) -> Self {
         gauge.inc();
+        let mut output = Outbox::default();
+        if server_features.has_watchers() {
+            output.put(&shutdown::watch_request());
+        }
         Self {
             input: Inbox::default(),
-            output: Outbox::default(),
+            output,
             unanswered: VecDeque::new(),
             latencies,
             gauge,
+            negotiates: server_features != Features::default(),
+            announced: None,
+            negotiation: None,
+            is_stopping: false,
             last_request: Vec::new(),
         }
     }
@@ -55,12 +71,33 @@ impl Link {
         self.input.held_bytes() + self.output.held_bytes() + self.unanswered.len() * size_of::<Call>()
     }
 
-    pub fn has_room(&self) -> bool {
+    /// Whether its server is stopping, and only waits for this link to close.
+    pub fn is_drained(&self) -> bool {
+        self.is_stopping && self.unanswered.is_empty()
+    }
+
+    pub const fn is_paused(&self) -> bool {
+        self.is_stopping || self.negotiation.is_some()
+    }
+
+    /// Returns whether it can take a call now. If the server does not know the client's features yet, they are sent first.
+    pub fn prepare(&mut self, features: Features) -> bool {
+        if self.is_paused() {
+            return false;
+        }
+        if self.negotiates && self.announced.replace(features) != Some(features) {
+            let is_unused = |sync: &u64| self.unanswered.iter().all(|call| call.sync != *sync);
+            let sync = (0..u64::MAX).find(is_unused).expect("the calls are limited");
+            self.output.put(&Frame::new(kind::ID, sync, &features.union(Features::WATCHERS).body()).to_request());
+            self.negotiation = Some(sync);
+            return false;
+        }
         self.output.unwritten_bytes() < UNWRITTEN_BYTES_MAX
     }
 
     pub fn send(&mut self, call: Call, body: &[u8]) {
-        let frame = Frame::new(kind::CALL, call.sync, body);
+        debug_assert!(!self.is_paused(), "the link is prepared");
+        let frame = Frame::new(call.kind, call.sync, body);
         self.output.put(&frame.request_head());
         self.output.put(body);
         self.unanswered.push_back(call);
@@ -73,6 +110,16 @@ impl Link {
     pub fn receive(&mut self, bytes: &[u8], replies: &mut Replies, now: Moment) -> Result<(), FrameError> {
         self.input.feed(bytes, |input| {
             while let Some(frame) = Frame::split(input, REPLY_BYTES_MAX)? {
+                if frame.kind == kind::EVENT {
+                    self.is_stopping |= shutdown::is_announced(frame.body);
+                    if !self.is_stopping {
+                        self.output.put(&shutdown::watch_request());
+                    }
+                    continue;
+                }
+                if self.negotiation.take_if(|sync| *sync == frame.sync).is_some() {
+                    continue;
+                }
                 // Even a read-only error is final: the procedure may have committed a write before it.
                 if planted::is(Bug::TarantoolCallResent) && frame.kind == ErrorCode::ReadOnly.kind() {
                     self.output.put(&self.last_request);

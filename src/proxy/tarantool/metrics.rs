@@ -132,6 +132,15 @@ impl Collector for TarantoolMetrics {
             (vec![("node", server.address.to_string())], with_heartbeats)
         });
         gauge_family(&mut encoder, "node_connections", "Usable connections to servers", &usable.collect_map())?;
+        let used = routes.servers.iter().map(|(id, server)| {
+            (vec![("node", server.address.to_string())], u64::from(routes.groups[server.group].uses(*id)))
+        });
+        gauge_family(
+            &mut encoder,
+            "server_is_used",
+            "Whether a server is a leader or a fit replica",
+            &used.collect_map(),
+        )?;
         let mut histograms = Histograms::new();
         for group in &routes.groups {
             group.latencies.add_to(&mut histograms, &group.name.to_string());

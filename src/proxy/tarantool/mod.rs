@@ -9,6 +9,7 @@ mod budget;
 mod buffers;
 mod client;
 pub mod connection;
+mod history;
 mod link;
 mod metrics;
 mod monitor;
@@ -18,6 +19,7 @@ pub mod roles;
 mod router;
 mod routes;
 mod session;
+mod sockets;
 mod start;
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,6 @@
 //! Sends heartbeats to all servers, and publishes the routes when an answer or the file changes.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +14,16 @@ use super::connection::{NO_ANSWER, ServerConnection};
 use super::roles::Heartbeat;
 use super::routes::{RouteTable, Routes, ServerId};
 use crate::cluster_view::follow::Followed;
-use crate::net::Resolver;
+use crate::net::{Clock, Moment, Resolver};
+use crate::protocol::tarantool::info::ServerInfo;
 use crate::topology::HostPort;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// How long an overdue answer is awaited. After a partition, a new connection works sooner than TCP retransmits.
 const OVERDUE_MAX: Duration = Duration::from_secs(5);
+/// A stopping server accepts no heartbeats. For this long, that does not count as silence, which would close its links.
+const STOPPING_MAX: Duration = Duration::from_secs(30);
 const QUEUED_MAX: usize = 1024;
 
 pub struct Monitor {
@@ -29,6 +31,7 @@ pub struct Monitor {
     pub file: watch::Receiver<Followed>,
     pub routes: watch::Sender<Arc<Routes>>,
     pub resolver: Resolver,
+    pub clock: Clock,
     pub silence_max: Duration,
 }
 
@@ -50,6 +53,8 @@ impl Monitor {
                         silence_max: self.silence_max,
                         heartbeats: sender.clone(),
                         backoff: INTERVAL,
+                        clock: self.clock.clone(),
+                        stopping_since: None,
                     };
                     AbortOnDropHandle::new(tokio::spawn(poller.run().boxed()))
                 });
@@ -67,7 +72,7 @@ impl Monitor {
                 _ = receiver.recv_many(&mut heartbeats, QUEUED_MAX) => {}
             }
             for (id, heartbeat) in heartbeats.drain(..) {
-                has_changed |= self.table.record(id, heartbeat);
+                has_changed |= self.table.record(id, heartbeat, self.clock.now());
             }
         }
     }
@@ -82,25 +87,37 @@ struct Poller {
     silence_max: Duration,
     heartbeats: mpsc::Sender<(ServerId, Heartbeat)>,
     backoff: Duration,
+    clock: Clock,
+    stopping_since: Option<Moment>,
 }
 
 impl Poller {
     async fn run(mut self) {
         loop {
-            let Err(reason) = self.poll_until_failure().await;
-            self.report(Heartbeat::Silent(reason)).await;
+            match self.poll_until_shutdown().await {
+                Ok(()) => {
+                    self.stopping_since = Some(self.clock.now());
+                    self.report(Heartbeat::Stopping).await;
+                }
+                Err(reason) => self.report_silence(reason).await,
+            }
             sleep(self.backoff).await;
             self.backoff = BACKOFF_MAX.min(2 * self.backoff);
         }
     }
 
     /// The connection outlasts an edit of the login, because a password cannot change in the file and on the servers at once.
-    async fn poll_until_failure(&mut self) -> Result<Infallible, String> {
+    async fn poll_until_shutdown(&mut self) -> Result<(), String> {
         let login = Arc::clone(&self.routes.borrow().table);
         let mut connection = self.await_answer(ServerConnection::open(&self.resolver, &self.address, &login)).await?;
+        let features = self.await_answer(connection.negotiate()).await?;
         loop {
-            let info = self.await_answer(connection.info()).await?;
-            self.report(Heartbeat::Answered(info)).await;
+            let info = self.await_answer(connection.info()).await;
+            if connection.is_stopping() {
+                return Ok(());
+            }
+            self.report(Heartbeat::Answered(ServerInfo { features, ..info? })).await;
+            self.stopping_since = None;
             self.backoff = INTERVAL;
             sleep(INTERVAL).await;
         }
@@ -111,8 +128,14 @@ impl Poller {
         if let Ok(answer) = timeout(self.silence_max, &mut answer).await {
             return answer;
         }
-        self.report(Heartbeat::Silent(NO_ANSWER.to_owned())).await;
+        self.report_silence(NO_ANSWER.to_owned()).await;
         timeout(OVERDUE_MAX, answer).await.map_err(|_| NO_ANSWER)?
+    }
+
+    async fn report_silence(&self, reason: String) {
+        if self.stopping_since.is_none_or(|since| self.clock.now().since(since) > STOPPING_MAX) {
+            self.report(Heartbeat::Silent(reason)).await;
+        }
     }
 
     async fn report(&self, heartbeat: Heartbeat) {

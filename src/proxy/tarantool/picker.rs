@@ -30,6 +30,10 @@ impl ServerPicker {
         self.replicas.retain(|replica| *replica != server);
     }
 
+    pub fn reads_from(&self, server: ServerId) -> bool {
+        self.replicas.contains(&server)
+    }
+
     /// `earlier` is the last result for the same call, which keeps its turn while it waits for a link.
     pub fn pick(
         &mut self,

@@ -16,6 +16,8 @@ pub const UNKNOWN_OUTCOME: &str = "TIMEOUT the outcome of this call is unknown";
 /// What is needed to answer a call.
 #[derive(Clone, Copy, Debug)]
 pub struct Call {
+    /// The type of its request.
+    pub kind: u32,
     pub sync: u64,
     pub route: CallRoute,
     pub arrived: Moment,

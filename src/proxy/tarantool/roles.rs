@@ -13,6 +13,8 @@ pub enum Heartbeat {
     Pending,
     /// With the reason.
     Silent(String),
+    /// It has announced its shutdown, and still finishes its calls.
+    Stopping,
     Answered(ServerInfo),
 }
 
@@ -28,62 +30,138 @@ pub enum Role {
     Replica,
     /// It is writable, but may not be the only such server.
     Claimant,
+    /// Its replica set is not known to be that of the group.
+    Foreign(String),
     /// With the reason.
     Unused(String),
 }
 
-/// The role of each server. `last_leader` is the UUID of the one that led most recently.
-pub fn decide(servers: &[&Heartbeat], last_leader: Option<&str>) -> Vec<Role> {
-    let answers = || servers.iter().filter_map(|server| server.info());
+impl Role {
+    /// Why the server gets no calls.
+    pub fn problem(&self) -> Option<String> {
+        match self {
+            Self::Leader | Self::Replica => None,
+            Self::Claimant => Some("it is one of several writable servers".to_owned()),
+            Self::Foreign(set) => Some(format!("it belongs to another replica set, {set}")),
+            Self::Unused(reason) => Some(reason.clone()),
+        }
+    }
+}
+
+/// A server's last heartbeat, and what earlier ones have shown.
+#[derive(Clone, Copy, Debug)]
+pub struct ServerFacts<'a> {
+    pub heartbeat: &'a Heartbeat,
+    /// The one that it last reported.
+    pub replica_set: Option<&'a str>,
+    /// Whether it still followed the last leader when that was lost.
+    pub was_in_sync: bool,
+}
+
+impl<'a> ServerFacts<'a> {
+    pub fn without_history(heartbeat: &'a Heartbeat) -> Self {
+        Self {
+            heartbeat,
+            replica_set: heartbeat.info().and_then(|info| info.replica_set.as_deref()),
+            was_in_sync: false,
+        }
+    }
+}
+
+/// The group's replica set: that of the last leader while any server counts for it, or else the one with the most servers.
+fn choose_set<'a>(servers: &[ServerFacts<'a>], last_leader: Option<&ServerInfo>) -> Option<&'a str> {
+    let sets = || servers.iter().filter_map(|server| server.replica_set);
+    let last_set = last_leader.and_then(|leader| leader.replica_set.as_deref());
+    if let Some(kept) = sets().find(|set| Some(*set) == last_set) {
+        return Some(kept);
+    }
+    let count = |set: &str| sets().filter(|other| *other == set).count();
+    let largest = sets().max_by_key(|set| count(set))?;
+    sets().all(|set| set == largest || count(set) < count(largest)).then_some(largest)
+}
+
+/// The role of each server. `last_leader` is the answer of the one that led most recently.
+pub fn decide(servers: &[ServerFacts<'_>], last_leader: Option<&ServerInfo>) -> Vec<Role> {
+    let own_set = choose_set(servers, last_leader);
+    let is_foreign = |info: &ServerInfo| {
+        info.replica_set.is_some() && info.replica_set.as_deref() != own_set && !planted::is(Bug::TarantoolForeignLeads)
+    };
+    let answers = || servers.iter().filter_map(|server| server.heartbeat.info()).filter(|info| !is_foreign(info));
     // A lone candidate raises its term without deposing the leader.
     let elected_term = answers().filter(|info| info.knows_winner).filter_map(|info| info.term).max();
     let is_deposed = |info: &ServerInfo| info.term < elected_term && !planted::is(Bug::TarantoolOldTermLeads);
     let claims = |info: &ServerInfo| info.status == RUNNING && !info.is_read_only && !is_deposed(info);
     // A server that has not answered yet may be writable too. Adding one does not interrupt the present leader.
-    let is_complete = !servers.contains(&&Heartbeat::Pending);
+    let is_complete = servers.iter().all(|server| *server.heartbeat != Heartbeat::Pending);
     let leader = match Vec::from_iter(answers().filter(|info| claims(info)))[..] {
-        [only] if is_complete || last_leader == Some(&only.uuid) => Some(only.uuid.as_str()),
+        [only] if is_complete || last_leader.is_some_and(|last| last.uuid == only.uuid) => Some(only),
         _ => None,
     };
-    let replicates = |info: &ServerInfo| {
-        let is_source = |(uuid, is_followed): &(String, bool)| match leader {
-            Some(leader) => uuid == leader && *is_followed,
-            None => last_leader == Some(uuid),
-        };
-        info.members.iter().any(is_source) || planted::is(Bug::TarantoolForeignReplica)
+    let replicates = |info: &ServerInfo, was_in_sync: bool| match (leader, last_leader) {
+        _ if planted::is(Bug::TarantoolForeignReplica) => true,
+        (Some(leader), _) => info.follows(&leader.uuid),
+        (None, Some(last)) if was_in_sync || planted::is(Bug::TarantoolBrokenReplicaReturns) => {
+            info.members.iter().any(|(uuid, _)| *uuid == last.uuid)
+        }
+        (None, last) => last.is_some_and(|last| info.follows(&last.uuid)),
     };
-    let role = |server: &&Heartbeat| {
-        let info = match server {
+    let role = |server: &ServerFacts<'_>| {
+        let info = match server.heartbeat {
             Heartbeat::Pending => return Role::Unused("it has not answered yet".to_owned()),
             Heartbeat::Silent(reason) => return Role::Unused(reason.clone()),
+            Heartbeat::Stopping => return Role::Unused("it has announced its shutdown".to_owned()),
             Heartbeat::Answered(info) => info,
         };
         match leader {
+            _ if is_foreign(info) => Role::Foreign(info.replica_set.clone().unwrap_or_default()),
             _ if info.status != RUNNING => Role::Unused(format!("its status is `{}`", info.status)),
+            _ if info.is_starting => Role::Unused("it is still loading its application".to_owned()),
             Some(_) if claims(info) => Role::Leader,
-            _ if replicates(info) => Role::Replica,
+            _ if replicates(info, server.was_in_sync) => Role::Replica,
             None if claims(info) => Role::Claimant,
             _ if !info.is_read_only => Role::Unused("it is writable, but a later term has a leader".to_owned()),
             Some(_) => Role::Unused("it does not follow the leader".to_owned()),
-            None => Role::Unused("it is read-only".to_owned()),
+            None => Role::Unused(read_only(info)),
         }
     };
     servers.iter().map(role).collect()
 }
 
-/// Why a group without a leader has none.
-pub fn why_leaderless(addresses: &[HostPort], servers: &[&Heartbeat]) -> String {
-    let roles = decide(servers, None);
-    let each = addresses.iter().zip(&roles);
-    let claimants =
-        Vec::from_iter(each.clone().filter(|(_, role)| **role == Role::Claimant).map(|(address, _)| address));
-    if claimants.len() > 1 {
-        return format!("several servers are writable, and none is used: {}", joined(claimants));
+fn read_only(info: &ServerInfo) -> String {
+    match &info.read_only_reason {
+        Some(reason) => format!("it is read-only (ro_reason: {reason})"),
+        None => "it is read-only".to_owned(),
     }
-    let reasons = each.filter_map(|(address, role)| match role {
-        Role::Unused(reason) => Some(format!("{address}: {reason}")),
-        _ => None,
-    });
+}
+
+/// Whether the group's replica set is unknown, because several have equally many servers.
+pub fn is_tied(servers: &[ServerFacts<'_>], last_leader: Option<&ServerInfo>) -> bool {
+    servers.iter().any(|server| server.replica_set.is_some()) && choose_set(servers, last_leader).is_none()
+}
+
+/// Why a group without a leader has none.
+pub fn why_leaderless(addresses: &[HostPort], servers: &[ServerFacts<'_>], last_leader: Option<&ServerInfo>) -> String {
+    if is_tied(servers, last_leader) {
+        let sets =
+            addresses.iter().zip(servers).filter_map(|(address, it)| Some(format!("{address} in {}", it.replica_set?)));
+        return format!(
+            "its servers are split evenly between replica sets ({}): remove those without the group's data from the file",
+            joined(sets)
+        );
+    }
+    // Without the last leader's UUID, no writable server is hidden as its replica.
+    let only_set =
+        last_leader.map(|last| ServerInfo { replica_set: last.replica_set.clone(), ..ServerInfo::default() });
+    let roles = decide(servers, only_set.as_ref());
+    let each = addresses.iter().zip(&roles);
+    let (claimants, others): (Vec<_>, Vec<_>) = each.partition(|(_, role)| **role == Role::Claimant);
+    if claimants.len() > 1 {
+        return format!(
+            "several servers are writable, and none is used: {}",
+            joined(claimants.iter().map(|(address, _)| address))
+        );
+    }
+    let reasons = others.iter().filter_map(|(address, role)| Some(format!("{address}: {}", role.problem()?)));
     format!("no server is known to lead; {}", Vec::from_iter(reasons).join("; "))
 }
 
@@ -106,7 +184,9 @@ mod tests {
                 term: words.split(' ').find_map(|word| word.parse().ok()),
                 knows_winner: has("won"),
                 members: members.collect(),
-                signature: None,
+                replica_set: Some(if has("stranger") { "other" } else { "own" }.to_owned()),
+                is_starting: has("starting"),
+                ..ServerInfo::default()
             }),
         }
     }
@@ -128,12 +208,24 @@ mod tests {
             (["rw 2 won", "2 won", "9 cut"], None, "LR-"),
             (["rw", "ro", "pending"], None, "C--"),
             (["rw", "ro", "pending"], Some("0"), "LR-"),
+            (["rw", "starting", "ro"], None, "L-R"),
+            (["rw starting", "ro", "ro"], None, "-RR"),
+            (["rw stranger", "ro", "ro"], None, "F--"),
+            (["rw stranger 9 won", "rw 2 won", "2 won"], None, "FLR"),
+            (["rw stranger", "rw", "silent"], None, "FF-"),
+            (["rw stranger", "stranger", "rw"], None, "LRF"),
+            (["rw stranger", "stranger", "rw"], Some("0"), "FFL"),
+            (["rw stranger", "stranger", "stranger"], Some("0"), "LRR"),
         ] {
             let heartbeats: [_; 3] = std::array::from_fn(|at| server(at, servers[at]));
-            let letters = decide(&heartbeats.each_ref(), last_leader).into_iter().map(|role| match role {
+            let facts =
+                heartbeats.each_ref().map(|it| ServerFacts { was_in_sync: true, ..ServerFacts::without_history(it) });
+            let last = last_leader.map(|position: &str| server(position.parse().unwrap(), "rw"));
+            let letters = decide(&facts, last.as_ref().and_then(Heartbeat::info)).into_iter().map(|role| match role {
                 Role::Leader => 'L',
                 Role::Replica => 'R',
                 Role::Claimant => 'C',
+                Role::Foreign(_) => 'F',
                 Role::Unused(_) => '-',
             });
             assert_eq!(String::from_iter(letters), expected, "{servers:?} after {last_leader:?}");

@@ -180,14 +180,16 @@ impl CallRouter {
             return;
         }
         let route = &self.routes.servers[&server];
-        self.links
-            .insert(server, Link::new(Arc::clone(&self.routes.groups[route.group].latencies), route.links.clone()));
+        let latencies = Arc::clone(&self.routes.groups[route.group].latencies);
+        self.links.insert(server, Link::new(latencies, route.links.clone(), route.features.unwrap_or_default()));
     }
 
     pub fn link_input(&mut self, server: ServerId, bytes: &[u8], now: Moment) {
         let link = self.links.get_mut(&server).expect("the link is open");
         if let Err(error) = link.receive(bytes, &mut self.replies, now) {
             self.close_link(server, Some(error), now);
+        } else if link.is_drained() {
+            self.close_link(server, None, now);
         }
     }
 
@@ -199,6 +201,11 @@ impl CallRouter {
         self.attempts.remove(&server);
         self.actions.push_back(LinkAction::Close(server));
         if let Some(link) = self.links.remove(&server) {
+            // Calls still wait for such a link, and would otherwise reopen it without a pause.
+            if link.is_paused() {
+                self.picker.forget(server);
+                self.attempts.insert(server, Attempt { retry_at: Some(now + RECONNECT_PAUSE), last_failure: None });
+            }
             link.close(cause, &mut self.replies, now);
         }
     }
@@ -226,16 +233,20 @@ impl CallRouter {
         let mut unanswered = self.unanswered();
         let mut unsent_bytes = self.unsent_bytes();
         while self.has_room(unanswered, unsent_bytes)
-            && let Some(frame @ Frame { sync, body, .. }) = self.session.split(input, &mut self.replies)?
+            && let Some(frame @ Frame { kind, sync, body, .. }) = self.session.split(input, &mut self.replies)?
         {
-            let Some((route, target)) = self.session.admit(&frame, &self.routes.table, &mut self.replies) else {
+            let Some((route, target)) = self.session.admit(&frame, &self.routes, &mut self.replies) else {
                 continue;
             };
             if self.phase == Phase::Draining {
                 self.replies.unavailable(sync, SHUTTING_DOWN);
                 continue;
             }
-            self.dispatch(UnsentCall { call: Call { sync, route, arrived: now }, target, server: None }, body, now);
+            self.dispatch(
+                UnsentCall { call: Call { kind, sync, route, arrived: now }, target, server: None },
+                body,
+                now,
+            );
             unanswered += 1;
             unsent_bytes += body.len();
         }
@@ -247,8 +258,11 @@ impl CallRouter {
         unsent.server = self.picker.pick(&self.routes, unsent.call.route, unsent.target, unsent.server);
         if let Some(server) = unsent.server {
             match self.links.get_mut(&server) {
-                Some(link) if link.has_room() => return link.send(unsent.call, body.as_ref()),
-                Some(_) => {}
+                Some(link) => {
+                    if link.prepare(self.session.features()) {
+                        return link.send(unsent.call, body.as_ref());
+                    }
+                }
                 None => self.open_link(server, now),
             }
         }
@@ -259,7 +273,20 @@ impl CallRouter {
     fn open_link(&mut self, server: ServerId, now: Moment) {
         let attempt = self.attempts.entry(server).or_insert(Attempt { retry_at: Some(now), last_failure: None });
         if attempt.retry_at.take_if(|at| *at <= now).is_some() {
+            self.close_replaced_links(now);
             self.actions.push_back(LinkAction::Open(server));
+        }
+    }
+
+    /// Closes the idle links to former leaders and replicas, so that failovers do not add to the client's share of the sockets.
+    fn close_replaced_links(&mut self, now: Moment) {
+        let is_replaced = |server: &ServerId| {
+            let leader = self.routes.group_of_server(*server).and_then(|group| group.leader.as_ref().ok());
+            leader.is_some_and(|leader| leader != server) && !self.picker.reads_from(*server)
+        };
+        let idle = self.links.iter().filter(|(_, link)| link.unanswered() == 0).map(|(server, _)| *server);
+        for server in Vec::from_iter(idle.filter(is_replaced)) {
+            self.close_link(server, None, now);
         }
     }
 

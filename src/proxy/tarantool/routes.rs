@@ -5,9 +5,13 @@ use std::sync::Arc;
 
 use prometheus_client::metrics::gauge::Gauge;
 
+use super::history::ServerHistory;
 use super::metrics::GroupLatencies;
 use super::roles::{Heartbeat, Role, decide, why_leaderless};
-use crate::topology::config::{GroupKind, SlotRun, TarantoolConfig};
+use crate::net::Moment;
+use crate::protocol::tarantool::features::Features;
+use crate::protocol::tarantool::info::ServerInfo;
+use crate::topology::config::{CallRoute, GroupKind, SlotRun, TarantoolConfig};
 use crate::topology::{GroupConfig, GroupsConfig, HostPort, ShardName, Slot};
 
 /// It stands for an address as long as that stays in the file, and is never reused.
@@ -22,6 +26,8 @@ pub struct Routes {
     pub groups: Vec<GroupRoutes>,
     pub servers: BTreeMap<ServerId, ServerRoute>,
     pub leader_changes: u64,
+    /// What a client needs to use every route: a link to each leader, and to one replica of each group.
+    pub links_per_client: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -31,8 +37,15 @@ pub struct GroupRoutes {
     pub leader: Result<ServerId, String>,
     pub replicas: Vec<ServerId>,
     pub latencies: Arc<GroupLatencies>,
-    /// The UUID of the most recent leader.
-    last_leader: Option<String>,
+    /// The most recent leader, and the time of its last heartbeat as leader.
+    last_leader: Option<ServerInfo>,
+    leader_seen: Moment,
+}
+
+impl GroupRoutes {
+    pub fn uses(&self, server: ServerId) -> bool {
+        self.leader == Ok(server) || self.replicas.contains(&server)
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -43,6 +56,9 @@ pub struct ServerRoute {
     pub heartbeat: Heartbeat,
     /// The open links of all clients.
     pub links: Gauge,
+    /// Those that it last reported.
+    pub features: Option<Features>,
+    history: ServerHistory,
 }
 
 impl Routes {
@@ -60,10 +76,25 @@ impl Routes {
     }
 
     /// Whether links to a server stay open. Silence alone may be a long procedure.
-    pub fn keeps_links(&self, server: ServerId) -> bool {
-        self.servers
-            .get(&server)
-            .is_some_and(|server| server.heartbeat.info().is_some() || self.groups[server.group].leader.is_err())
+    pub fn keeps_links(&self, id: ServerId) -> bool {
+        let Some(server) = self.servers.get(&id) else { return false };
+        let group = &self.groups[server.group];
+        match server.heartbeat {
+            _ if group.leader.is_err() || group.uses(id) => true,
+            Heartbeat::Answered(_) | Heartbeat::Stopping => !server.history.is_cut_off(),
+            Heartbeat::Pending | Heartbeat::Silent(_) => false,
+        }
+    }
+
+    /// The features to offer to clients: the encodings of all servers that have ever answered.
+    pub fn common_features(&self) -> Features {
+        let common = self.servers.values().filter_map(|server| server.features).reduce(Features::intersection);
+        common.unwrap_or_default().intersection(Features::ENCODINGS)
+    }
+
+    /// Whether each server's first heartbeat has succeeded or failed.
+    pub fn is_complete(&self) -> bool {
+        self.servers.values().all(|server| server.heartbeat != Heartbeat::Pending)
     }
 
     /// Why some slots have no leader.
@@ -90,6 +121,7 @@ impl RouteTable {
             groups: Vec::new(),
             servers: BTreeMap::new(),
             leader_changes: 0,
+            links_per_client: 0,
         };
         let mut table = Self { config: Arc::clone(&config), routes, ids: BTreeMap::new(), last_id: 0, workers };
         table.follow(config);
@@ -115,6 +147,8 @@ impl RouteTable {
                         group,
                         heartbeat: Heartbeat::Pending,
                         links: Gauge::default(),
+                        features: None,
+                        history: ServerHistory::default(),
                     },
                 };
                 self.routes.servers.insert(id, server);
@@ -124,14 +158,38 @@ impl RouteTable {
         self.routes.groups = config.shards.iter().map(|shard| self.carried_over(shard)).collect();
         self.routes.slots = config.slots();
         self.routes.table = table_of(&config);
+        let reads_replicas = self.routes.table.procedures.values().any(|route| *route == CallRoute::Replica);
+        let links_to = |run: &SlotRun| config.shards[run.shard].servers.len().min(1 + usize::from(reads_replicas));
+        self.routes.links_per_client = self.routes.slots.iter().map(links_to).sum();
         self.config = config;
         for group in 0..self.routes.groups.len() {
             self.decide(group);
         }
     }
 
+    /// Returns whether the routes may have changed.
+    pub fn record(&mut self, id: ServerId, heartbeat: Heartbeat, now: Moment) -> bool {
+        let has_changed = self.replace_heartbeat(id, heartbeat);
+        self.update_history(id, now) || has_changed
+    }
+
+    /// Returns whether the server has become cut off, or no longer is.
+    fn update_history(&mut self, id: ServerId, now: Moment) -> bool {
+        let Some(server) = self.routes.servers.get_mut(&id) else { return false };
+        let group = &mut self.routes.groups[server.group];
+        let (Some(info), Some(leader)) = (server.heartbeat.info(), &group.last_leader) else { return false };
+        if group.leader == Ok(id) {
+            group.leader_seen = now;
+        }
+        let has_changed = server.history.note_leader(info, leader, group.leader.is_ok(), now);
+        if has_changed && server.history.is_cut_off() {
+            tracing::warn!("server {} does not follow the leader, so its links are closed", server.address);
+        }
+        has_changed
+    }
+
     /// Returns whether the heartbeat differs from the last one.
-    pub fn record(&mut self, id: ServerId, mut heartbeat: Heartbeat) -> bool {
+    fn replace_heartbeat(&mut self, id: ServerId, mut heartbeat: Heartbeat) -> bool {
         if let Heartbeat::Answered(info) = &mut heartbeat {
             // It changes with every write.
             info.signature = None;
@@ -141,8 +199,15 @@ impl RouteTable {
         };
         match (&server.heartbeat, &heartbeat) {
             (_, Heartbeat::Silent(reason)) => tracing::warn!("server {} is not used: {reason}", server.address),
-            (Heartbeat::Silent(_), _) => tracing::info!("server {} answers again", server.address),
+            (_, Heartbeat::Stopping) => tracing::info!("server {} is shutting down", server.address),
+            (Heartbeat::Silent(_) | Heartbeat::Stopping, _) => {
+                tracing::info!("server {} answers again", server.address)
+            }
             _ => {}
+        }
+        if let Some(info) = heartbeat.info() {
+            server.features = Some(info.features);
+            server.history.note_replica_set(info);
         }
         server.heartbeat = heartbeat;
         let group = server.group;
@@ -158,6 +223,7 @@ impl RouteTable {
             replicas: Vec::new(),
             latencies: Arc::new(GroupLatencies::new(self.workers)),
             last_leader: None,
+            leader_seen: Moment::default(),
         })
     }
 
@@ -165,13 +231,15 @@ impl RouteTable {
         let addresses = &self.config.shards[group].servers;
         let group = &mut self.routes.groups[group];
         let ids = Vec::from_iter(addresses.iter().map(|address| self.ids[address]));
-        let heartbeats = Vec::from_iter(ids.iter().map(|id| &self.routes.servers[id].heartbeat));
-        let roles = decide(&heartbeats, group.last_leader.as_deref());
+        let servers = ids.iter().map(|id| &self.routes.servers[id]);
+        let facts = Vec::from_iter(servers.map(|server| server.history.facts(&server.heartbeat, group.leader_seen)));
+        let roles = decide(&facts, group.last_leader.as_ref());
         group.replicas =
             ids.iter().zip(&roles).filter(|(_, role)| **role == Role::Replica).map(|(id, _)| *id).collect();
         let Some(leader) = roles.iter().position(|role| *role == Role::Leader) else {
-            let problem = format!("shard {}: {}", group.name, why_leaderless(addresses, &heartbeats));
-            if group.leader.as_ref() != Err(&problem) && !heartbeats.contains(&&Heartbeat::Pending) {
+            let problem =
+                format!("shard {}: {}", group.name, why_leaderless(addresses, &facts, group.last_leader.as_ref()));
+            if group.leader.as_ref() != Err(&problem) && facts.iter().all(|it| *it.heartbeat != Heartbeat::Pending) {
                 tracing::warn!("{problem}");
             }
             group.leader = Err(problem);
@@ -180,9 +248,9 @@ impl RouteTable {
         if group.leader != Ok(ids[leader]) {
             tracing::info!("shard {} is led by {}", group.name, addresses[leader]);
         }
-        let uuid = heartbeats[leader].info().map(|info| info.uuid.clone());
-        self.routes.leader_changes += u64::from(group.last_leader.is_some() && group.last_leader != uuid);
-        group.last_leader = uuid;
+        let info = facts[leader].heartbeat.info().expect("a leader has answered");
+        let earlier = group.last_leader.replace(info.clone());
+        self.routes.leader_changes += u64::from(earlier.is_some_and(|earlier| earlier.uuid != info.uuid));
         group.leader = Ok(ids[leader]);
     }
 }

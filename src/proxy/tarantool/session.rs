@@ -3,16 +3,18 @@
 use std::time::Duration;
 
 use super::replies::Replies;
+use super::routes::Routes;
 use crate::net::Moment;
 use crate::protocol::prose::size;
 use crate::protocol::reports::measures::key_text;
 use crate::protocol::tarantool::ErrorCode;
+use crate::protocol::tarantool::features::Features;
 use crate::protocol::tarantool::frame::{Frame, FrameError};
 use crate::protocol::tarantool::info::ServerInfo;
 use crate::protocol::tarantool::login::Salt;
-use crate::protocol::tarantool::request::{EMPTY_BODY, Request, no_features, no_rows};
+use crate::protocol::tarantool::request::{EMPTY_BODY, Request, no_rows};
 use crate::topology::Slot;
-use crate::topology::config::{CallRoute, INFO_PROCEDURE, TarantoolConfig};
+use crate::topology::config::{CallRoute, INFO_PROCEDURE};
 
 pub const REQUEST_BYTES_MAX: usize = 16 << 20;
 const ANONYMOUS_BYTES_MAX: usize = 4 << 10;
@@ -35,11 +37,17 @@ pub struct Session {
     salt: Salt,
     /// `None` once the client has logged in.
     login_deadline: Option<Moment>,
+    features: Features,
 }
 
 impl Session {
     pub fn new(salt: Salt, now: Moment) -> Self {
-        Self { salt, login_deadline: Some(now + LOGIN_MAX) }
+        Self { salt, login_deadline: Some(now + LOGIN_MAX), features: Features::default() }
+    }
+
+    /// The encodings that the client has announced.
+    pub const fn features(&self) -> Features {
+        self.features
     }
 
     pub const fn login_deadline(&self) -> Option<Moment> {
@@ -65,14 +73,10 @@ impl Session {
     }
 
     /// Answers a request, unless it is a call for a server.
-    pub fn admit(
-        &mut self,
-        frame: &Frame<'_>,
-        table: &TarantoolConfig,
-        replies: &mut Replies,
-    ) -> Option<(CallRoute, Target)> {
+    pub fn admit(&mut self, frame: &Frame<'_>, routes: &Routes, replies: &mut Replies) -> Option<(CallRoute, Target)> {
         replies.stats.requests.add(1);
         let sync = frame.sync;
+        let table = &routes.table;
         match Request::parse(frame) {
             Ok(Request::Call { .. }) if self.login_deadline.is_some() => {
                 replies.refuse(sync, ErrorCode::AccessDenied, NO_LOGIN)
@@ -83,7 +87,9 @@ impl Session {
                 }
                 Some(route) if slot.is_some() => return slot.map(|slot| (*route, Target::Slot(slot))),
                 Some(_) => replies.refuse(sync, ErrorCode::IllegalParameters, NO_KEY),
-                None if procedure == INFO_PROCEDURE.as_bytes() => replies.answer(sync, &ServerInfo::of_proxy()),
+                None if procedure == INFO_PROCEDURE.as_bytes() => {
+                    replies.answer(sync, &ServerInfo::of_proxy(frame.kind))
+                }
                 None => {
                     let text = format!("Procedure '{}' {UNLISTED}", key_text(procedure));
                     replies.refuse(sync, ErrorCode::NoSuchProcedure, &text);
@@ -98,7 +104,10 @@ impl Session {
                 replies.refuse(sync, ErrorCode::WrongPassword, WRONG_LOGIN);
             }
             Ok(Request::Ping) => replies.answer(sync, EMPTY_BODY),
-            Ok(Request::Features) => replies.answer(sync, &no_features()),
+            Ok(Request::Features(announced)) => {
+                self.features = announced.intersection(Features::ENCODINGS);
+                replies.answer(sync, &routes.common_features().body());
+            }
             Ok(Request::Schema) => replies.answer(sync, &no_rows()),
             Ok(Request::Watch) => {}
             Err((code, text)) => replies.refuse(sync, code, text),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::LocalSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -15,7 +15,8 @@ use tokio_util::task::TaskTracker;
 use super::budget::BufferBudget;
 use super::metrics::{CallStats, TarantoolMetrics};
 use super::monitor::Monitor;
-use super::routes::RouteTable;
+use super::routes::{RouteTable, Routes};
+use super::sockets::SocketLimit;
 use super::worker::{self, Shared};
 use crate::cluster_view::admin;
 use crate::cluster_view::follow::{Follow, Followed};
@@ -51,11 +52,10 @@ impl TarantoolProxy {
         let table = RouteTable::new(config, options.workers);
         let (publisher, routes) = watch::channel(Arc::new(table.routes().clone()));
         let container = ProxyContainer::find(options.container);
-        let sockets_max = sockets_max(options, container, table.routes().servers.len());
         let shared = Arc::new(Shared {
             routes: routes.clone(),
             drain: CancellationToken::new(),
-            connections: Arc::new(Semaphore::new(sockets_max)),
+            sockets: socket_limit(options, container, table.routes()),
             budget: BufferBudget::new(container),
             deadline: options.limits.request_deadline,
             instance: options.entropy.next_u128(),
@@ -68,6 +68,7 @@ impl TarantoolProxy {
             file: file.clone(),
             routes: publisher,
             resolver: shared.resolver.clone(),
+            clock: options.clock.clone(),
             silence_max: options.health.silence_max,
         };
         let runtime = new_runtime()?;
@@ -158,13 +159,17 @@ fn follow_file(options: &ProxyOptions, config: Arc<GroupsConfig>) -> Result<watc
 }
 
 /// The limit on clients and links together.
-fn sockets_max(options: &ProxyOptions, container: Option<ProxyContainer>, servers: usize) -> usize {
+fn socket_limit(options: &ProxyOptions, container: Option<ProxyContainer>, routes: &Routes) -> SocketLimit {
     // Buffers may take half of a container, and a socket here holds up to twice as much uncounted memory as a Redis client's.
     let by_memory = container.map_or(usize::MAX, |container| container.clients_max() / 4);
-    let wanted = by_memory.min(options.limits.connections_max * options.workers);
+    let wanted = by_memory.min(options.limits.connections_max * options.workers * (1 + routes.links_per_client));
     // Links are among these sockets.
     let of_workers = options.workers * (1 + WORKER_DESCRIPTORS);
-    let sockets_max = within_descriptors(wanted, descriptors_max().saturating_sub(servers), of_workers);
-    tracing::info!("the proxy holds at most {sockets_max} connections, to clients and servers together");
-    sockets_max
+    let sockets_max = within_descriptors(wanted, descriptors_max().saturating_sub(routes.servers.len()), of_workers);
+    let limit = SocketLimit::new(sockets_max);
+    let clients_max = limit.clients_max(routes.links_per_client);
+    tracing::info!(
+        "the proxy holds at most {sockets_max} connections, to clients and servers together, and so {clients_max} clients"
+    );
+    limit
 }

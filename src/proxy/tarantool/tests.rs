@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::buffers::Outbox;
+use super::history::CUT_OFF_AFTER;
 use super::link::REPLY_BYTES_MAX;
 use super::replies::{Replies, UNKNOWN_OUTCOME};
 use super::roles::Heartbeat;
@@ -11,11 +12,12 @@ use super::router::{CallRouter, LinkAction, RECONNECT_PAUSE, UNANSWERED_MAX, UNR
 use super::routes::{RouteTable, ServerId};
 use super::session::{LOGIN_MAX, REQUEST_BYTES_MAX, Session};
 use crate::net::Moment;
+use crate::protocol::tarantool::features::Features;
 use crate::protocol::tarantool::frame::Frame;
 use crate::protocol::tarantool::info::{RUNNING, ServerInfo};
 use crate::protocol::tarantool::login::Salt;
 use crate::protocol::tarantool::msgpack::Packer;
-use crate::protocol::tarantool::{ErrorCode, key, kind};
+use crate::protocol::tarantool::{ErrorCode, key, kind, shutdown};
 use crate::topology::{GroupsConfig, ShardsFile};
 
 const FILE: &str = "version = 1
@@ -37,13 +39,18 @@ fn call(sync: u64, procedure: &str, key: &str) -> Vec<u8> {
     Frame::new(kind::CALL, sync, &body.0).to_request()
 }
 
-/// Empties a buffer, and returns the `sync`, the type or error code, and the error text of each frame.
-fn frames(output: &mut Outbox) -> Vec<(u64, u32, String)> {
+fn drain(output: &mut Outbox) -> Vec<u8> {
     let mut bytes = Vec::new();
     while !output.front().is_empty() {
         bytes.extend_from_slice(output.front());
         output.advance(output.front().len());
     }
+    bytes
+}
+
+/// Empties a buffer, and returns the `sync`, the type or error code, and the error text of each frame.
+fn frames(output: &mut Outbox) -> Vec<(u64, u32, String)> {
+    let bytes = drain(output);
     let mut rest = &bytes[..];
     let frames = std::iter::from_fn(|| Frame::split(&mut rest, usize::MAX).unwrap());
     frames.map(|frame| (frame.sync, frame.kind & !kind::ERROR, frame.error_text().unwrap_or_default())).collect()
@@ -53,6 +60,8 @@ struct Fixture {
     table: RouteTable,
     router: CallRouter,
     now: Moment,
+    /// Those of servers 1 to 4.
+    features: [Features; 4],
 }
 
 impl Fixture {
@@ -61,7 +70,7 @@ impl Fixture {
         let now = Moment::default();
         let replies = Replies { output: Outbox::default(), stats: Arc::default() };
         let router = CallRouter::new(Arc::new(table.routes().clone()), Session::new(SALT, now), replies, DEADLINE, 1);
-        let mut fixture = Self { table, router, now };
+        let mut fixture = Self { table, router, now, features: Default::default() };
         fixture.servers("wrrw");
         fixture
     }
@@ -73,23 +82,45 @@ impl Fixture {
         fixture
     }
 
-    /// Each server is writable, read-only or silent.
+    /// Each server is writable (`w`), read-only (`r`), cut off from its peers (`c`), the writable founder of another replica set
+    /// (`f`), stopping (`s`) or silent.
     fn servers(&mut self, states: &str) {
         for (id, state) in (1..).zip(states.chars()) {
             let info = ServerInfo {
                 uuid: id.to_string(),
                 status: RUNNING.to_owned(),
-                is_read_only: state == 'r',
-                members: (1..=3).map(|other| (other.to_string(), other != id)).collect(),
+                is_read_only: "rc".contains(state),
+                replica_set: Some((state == 'f').to_string()),
+                features: self.features[id as usize - 1],
+                members: (1..=3).map(|other| (other.to_string(), other != id && state != 'c')).collect(),
                 ..ServerInfo::default()
             };
-            self.table.record(
-                ServerId(id),
-                if state == '-' { Heartbeat::Silent("down".to_owned()) } else { Heartbeat::Answered(info) },
-            );
+            let heartbeat = match state {
+                '-' => Heartbeat::Silent("down".to_owned()),
+                's' => Heartbeat::Stopping,
+                _ => Heartbeat::Answered(info),
+            };
+            self.table.record(ServerId(id), heartbeat, self.now);
         }
         self.router.follow(Arc::new(self.table.routes().clone()), self.now);
         self.input(&[]);
+    }
+
+    fn servers_for(&mut self, states: &str, span: Duration) {
+        self.servers(states);
+        self.servers(states);
+        self.now = self.now + span;
+        self.servers(states);
+    }
+
+    /// The bytes that are written to an open link.
+    fn written(&mut self, server: u64) -> Vec<u8> {
+        drain(self.router.link_output(ServerId(server)).unwrap())
+    }
+
+    fn shutdown_event(&mut self, server: u64, is_stopping: bool) {
+        let body = Packer::body(1).number(key::EVENT_DATA).boolean(is_stopping).0;
+        self.router.link_input(ServerId(server), &Frame::new(kind::EVENT, 0, &body).to_request(), self.now);
     }
 
     fn input(&mut self, bytes: &[u8]) {
@@ -353,4 +384,108 @@ fn a_drain_finishes_open_calls_and_sends_no_new_ones() {
     assert!(!test.router.is_finished());
     test.answer(1, kind::OK, 1);
     assert!(test.router.is_finished());
+}
+
+#[test]
+fn another_replica_set_leads_only_once_no_listed_server_counts_for_the_old_one() {
+    let mut test = Fixture::new();
+    test.servers("f--w");
+    test.call(1, "put", IN_A);
+    assert_eq!(test.sent(), []);
+    test.sleep(DEADLINE);
+    test.expect_error(1, "UNAVAILABLE", "h:1: it belongs to another replica set");
+    test.servers("ffww");
+    test.call(2, "put", IN_A);
+    assert_eq!(test.sent(), [(3, 2)]);
+    test.table.follow(config(&FILE.replace(", 'h:2', 'h:3'", "")));
+    assert_eq!(test.table.routes().groups[0].leader, Ok(ServerId(1)));
+}
+
+#[test]
+fn a_replica_that_broke_before_its_leader_was_lost_stays_unused() {
+    let mut test = Fixture::new();
+    test.servers_for("wrcw", Duration::from_secs(10));
+    // The healthy replica notices the loss before the proxy does.
+    test.servers_for("wccw", Duration::from_millis(100));
+    test.servers_for("-ccw", Duration::from_secs(60));
+    assert_eq!(test.table.routes().groups[0].replicas, [ServerId(2)]);
+}
+
+#[test]
+fn calls_end_at_a_former_leader_only_if_it_does_not_follow_the_new_one() {
+    let mut test = Fixture::new();
+    test.call(1, "put", IN_A);
+    test.sent();
+    test.servers_for("crrw", 10 * CUT_OFF_AFTER);
+    test.servers_for("cwrw", CUT_OFF_AFTER / 2);
+    test.servers_for("rwrw", 10 * CUT_OFF_AFTER);
+    assert_eq!(test.replies(), []);
+    test.servers_for("cwrw", CUT_OFF_AFTER);
+    test.expect_error(1, UNKNOWN_OUTCOME, "");
+}
+
+#[test]
+fn a_new_link_replaces_the_idle_one_to_a_former_leader() {
+    let mut test = Fixture::new();
+    test.call(1, "put", IN_A);
+    test.sent();
+    test.answer(1, kind::OK, 1);
+    test.servers("rwrw");
+    test.call(2, "put", IN_A);
+    let actions = Vec::from_iter(std::iter::from_fn(|| test.router.next_action()));
+    assert_eq!(actions, [LinkAction::Close(ServerId(1)), LinkAction::Open(ServerId(2))]);
+    assert_eq!(test.table.routes().links_per_client, 3);
+}
+
+#[test]
+fn a_call_of_the_older_type_keeps_its_type() {
+    let mut test = Fixture::new();
+    test.call(1, "put", IN_B);
+    test.sent();
+    let newer = call(2, "put", IN_B);
+    let older = Frame { kind: kind::CALL_16, ..Frame::split(&mut &newer[..], 100).unwrap().unwrap() }.to_request();
+    test.input(&older);
+    assert_eq!(test.written(4), older);
+}
+
+/// Group `a` runs Tarantool 3, and `b` 2.10. Call 0 is running on server 1.
+fn with_modern_servers() -> Fixture {
+    let mut test = Fixture::new();
+    test.features = [Features::ENCODINGS.union(Features::WATCHERS); 4];
+    test.features[3] = Features::parse(b"\x81\x55\x92\x02\x03");
+    test.servers("wrrw");
+    test.call(0, "put", IN_A);
+    assert_eq!(test.sent().len(), 2, "WATCH and ID");
+    test.shutdown_event(1, false);
+    assert_eq!(test.written(1), shutdown::watch_request());
+    test.answer(1, kind::OK, 0);
+    assert_eq!(test.written(1), call(0, "put", IN_A));
+    assert_eq!(test.replies(), []);
+    test
+}
+
+#[test]
+fn a_client_is_offered_the_common_features_and_its_own_reach_even_an_open_link() {
+    let mut test = with_modern_servers();
+    test.request(kind::ID, b"\x81\x55\x93\x00\x02\x08");
+    assert!(drain(test.router.client_output()).ends_with(b"\x55\x91\x02"));
+    test.call(1, "put", IN_A);
+    assert_eq!(test.written(1), Frame::new(kind::ID, 1, b"\x82\x54\x07\x55\x93\x02\x03\x08").to_request());
+    test.answer(1, kind::OK, 0);
+    test.answer(1, kind::OK, 1);
+    assert_eq!(test.replies(), [(0, kind::OK)]);
+    assert_eq!(test.written(1), call(1, "put", IN_A));
+}
+
+#[test]
+fn a_stopping_server_gets_no_new_call_and_its_link_closes_after_the_last_reply() {
+    let mut test = with_modern_servers();
+    test.shutdown_event(1, true);
+    test.call(1, "put", IN_A);
+    assert_eq!(test.sent(), []);
+    test.servers_for("swrw", 2 * DEADLINE / 3);
+    assert_eq!(test.router.next_action(), Some(LinkAction::Open(ServerId(2))));
+    test.answer(1, kind::OK, 0);
+    assert_eq!(test.replies(), [(0, kind::OK)]);
+    assert_eq!(test.router.next_action(), Some(LinkAction::Close(ServerId(1))));
 }

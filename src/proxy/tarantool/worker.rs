@@ -6,26 +6,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::budget::BufferBudget;
 use super::client;
 use super::metrics::CallStats;
 use super::routes::Routes;
+use super::sockets::SocketLimit;
 use crate::net::{Clock, Entropy, Resolver, spawn_local};
 
 const READ_BYTES: usize = 64 << 10;
 /// The pause after a failed `accept`, which is usually for lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// How long the first clients wait for the first heartbeats, which show the features that can be offered to them.
+const STARTUP_MAX: Duration = Duration::from_secs(1);
 
 /// What all workers have in common.
 #[derive(Debug)]
 pub struct Shared {
     pub routes: watch::Receiver<Arc<Routes>>,
     pub drain: CancellationToken,
-    /// A permit for each client and each link.
-    pub connections: Arc<Semaphore>,
+    pub sockets: SocketLimit,
     pub budget: BufferBudget,
     pub deadline: Duration,
     /// The ID in the greeting.
@@ -53,6 +55,7 @@ pub struct Worker {
 /// Runs on a `LocalSet` until the drain has begun and all clients have gone.
 pub async fn run(listener: TcpListener, shared: Arc<Shared>, stats: Arc<CallStats>) {
     let mut routes = shared.routes.clone();
+    drop(tokio::time::timeout(STARTUP_MAX, routes.wait_for(|routes| routes.is_complete())).await);
     let view = watch::Sender::new(WorkerView { routes: Arc::clone(&routes.borrow_and_update()), is_draining: false });
     let worker = Rc::new(Worker { shared, stats, view, scratch: RefCell::new(vec![0; READ_BYTES].into()) });
     let follower = Rc::clone(&worker);
@@ -72,9 +75,9 @@ async fn accept(listener: TcpListener, worker: &Rc<Worker>) {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        match Arc::clone(&worker.shared.connections).try_acquire_owned() {
-            Ok(permit) => drop(spawn_local(client::serve(Rc::clone(worker), stream, permit))),
-            Err(_) => worker.stats.rejected.add(1),
+        match worker.shared.sockets.admit_client(worker.view.borrow().routes.links_per_client) {
+            Some(permit) => drop(spawn_local(client::serve(Rc::clone(worker), stream, permit))),
+            None => worker.stats.rejected.add(1),
         }
     }
 }

@@ -86,7 +86,7 @@ pub struct ServerStatus {
     pub problem: Option<String>,
     /// Only for Tarantool.
     #[serde(flatten)]
-    election: Option<tarantool::Election>,
+    pub election: Option<tarantool::Election>,
     #[serde(skip)]
     pub seen: Option<ServerRole>,
     #[serde(skip)]

@@ -10,7 +10,7 @@ use crate::net::{Resolver, concurrently};
 use crate::protocol::prose::named;
 use crate::protocol::reports::measures::key_text;
 use crate::proxy::tarantool::connection::{NO_ANSWER, ServerConnection};
-use crate::proxy::tarantool::roles::{Heartbeat, Role, decide, why_leaderless};
+use crate::proxy::tarantool::roles::{Heartbeat, Role, ServerFacts, decide, is_tied, why_leaderless};
 use crate::topology::HostPort;
 use crate::topology::config::TarantoolConfig;
 
@@ -20,6 +20,14 @@ pub const PROMISE: &str = "Durability and freshness are those of each Tarantool 
 #[derive(Serialize)]
 pub struct Election {
     term: Option<u64>,
+    replica_set: Option<String>,
+    ro_reason: Option<String>,
+    #[serde(skip)]
+    pub is_enabled: bool,
+    #[serde(skip)]
+    pub is_foreign: bool,
+    #[serde(skip)]
+    pub is_tied: bool,
 }
 
 impl Election {
@@ -31,24 +39,37 @@ impl Election {
 pub async fn look_at(share: GroupShare, addresses: Vec<HostPort>, login: Arc<TarantoolConfig>) -> GroupStatus {
     let heartbeats =
         concurrently(addresses.iter().map(|address| ask(address.clone(), Arc::clone(&login))).collect()).await;
-    let heartbeats = Vec::from_iter(&heartbeats);
-    let roles = decide(&heartbeats, None);
+    let facts = Vec::from_iter(heartbeats.iter().map(ServerFacts::without_history));
+    let roles = decide(&facts, None);
+    let is_tied = is_tied(&facts, None);
     let leader = roles.iter().position(|role| *role == Role::Leader).map(|at| addresses[at].to_string());
-    let problem = leader.is_none().then(|| why_leaderless(&addresses, &heartbeats));
+    let problem = leader.is_none().then(|| why_leaderless(&addresses, &facts, None));
     let servers = roles.into_iter().enumerate().map(|(at, role)| {
         let info = heartbeats[at].info();
-        let (role, problem) = match role {
-            Role::Leader => ("leader", None),
-            Role::Replica => ("replica", None),
-            Role::Claimant => ("unused", Some("it is one of several writable servers".to_owned())),
-            Role::Unused(reason) => ("unused", Some(reason)),
+        let election = Election {
+            term: info.and_then(|info| info.term),
+            replica_set: info.and_then(|info| info.replica_set.clone()),
+            ro_reason: info.and_then(|info| info.read_only_reason.clone()),
+            is_enabled: info.is_some_and(|info| info.has_elections),
+            is_foreign: matches!(role, Role::Foreign(_)) && !is_tied,
+            is_tied,
+        };
+        let problem = match &role {
+            // It may have the only good copy.
+            Role::Foreign(set) if is_tied => Some(format!("its replica set, {set}, has no majority")),
+            _ => role.problem(),
+        };
+        let role = match role {
+            Role::Leader => "leader",
+            Role::Replica => "replica",
+            Role::Claimant | Role::Foreign(_) | Role::Unused(_) => "unused",
         };
         ServerStatus {
             addr: addresses[at].to_string(),
             role: info.map(|_| role),
             offset: info.and_then(|info| info.signature),
             problem,
-            election: Some(Election { term: info.and_then(|info| info.term) }),
+            election: Some(election),
             ..ServerStatus::default()
         }
     });

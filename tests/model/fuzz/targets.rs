@@ -11,7 +11,7 @@ use pontoon::protocol::memcached::{Demand, MemcachedParser, Permissions};
 use pontoon::protocol::resp::reply_scan::bulk;
 use pontoon::protocol::resp::request::{Args, parse_array, request_of};
 use pontoon::protocol::search::{Allowance, Cell, Collector, Definition, Output, Plan, ResultRow, merge_rows};
-use pontoon::protocol::tarantool::{frame::Frame, info::ServerInfo, request::Request};
+use pontoon::protocol::tarantool::{features::Features, frame::Frame, info::ServerInfo, request::Request, shutdown};
 use pontoon::protocol::wire::Wire;
 use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot};
 
@@ -121,6 +121,9 @@ pub fn search(bytes: &[u8]) {
 /// The frames of a Tarantool client or server. Each keeps its meaning when its header is rewritten.
 pub fn tarantool(mut bytes: &[u8]) {
     ServerInfo::parse(bytes);
+    shutdown::is_announced(bytes);
+    let features = Features::parse(bytes);
+    assert_eq!(Features::parse(&features.body()), features);
     while let Ok(Some(frame)) = Frame::split(&mut bytes, DATA_BYTES_MAX) {
         let _ = Request::parse(&frame);
         frame.error_text();

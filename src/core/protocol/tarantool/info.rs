@@ -1,16 +1,24 @@
 //! `box.info`, from which a proxy learns a server's role, and a connection pool that of a proxy.
 
-use super::key;
+use super::features::Features;
 use super::msgpack::{Packer, Unpacker};
+use super::{key, kind};
 use crate::topology::config::INFO_PROCEDURE;
 
 pub const RUNNING: &str = "running";
+const NIL_UUID: &str = "00000000-0000-0000-0000-000000000000";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerInfo {
     pub uuid: String,
+    /// The UUID of its replica set, once it has joined one.
+    pub replica_set: Option<String>,
     pub status: String,
+    /// Whether Tarantool 3 is still applying its configuration, which loads the application last.
+    pub is_starting: bool,
     pub is_read_only: bool,
+    pub read_only_reason: Option<String>,
+    pub has_elections: bool,
     /// Releases before 2.6.1 have no elections.
     pub term: Option<u64>,
     /// Whether it knows the winner of that term.
@@ -19,6 +27,8 @@ pub struct ServerInfo {
     pub members: Vec<(String, bool)>,
     /// The sum of its vector clock.
     pub signature: Option<i64>,
+    /// From its reply to `ID`.
+    pub features: Features,
 }
 
 impl ServerInfo {
@@ -28,9 +38,14 @@ impl ServerInfo {
     }
 
     /// The body of a proxy's own reply. Pools send writes only to a server that answers like this.
-    pub fn of_proxy() -> Vec<u8> {
-        let result = Packer::body(1).number(key::DATA).array(1);
+    pub fn of_proxy(call_kind: u32) -> Vec<u8> {
+        let results = Packer::body(1).number(key::DATA).array(1);
+        let result = if call_kind == kind::CALL_16 { results.array(1) } else { results };
         result.map(2).text("status").text(RUNNING).text("ro").boolean(false).0
+    }
+
+    pub fn follows(&self, uuid: &str) -> bool {
+        self.members.iter().any(|(member, is_followed)| member == uuid && *is_followed)
     }
 
     /// Parses the body of a server's reply.
@@ -42,14 +57,24 @@ impl ServerInfo {
             let upstream = member.named("upstream").and_then(|upstream| text(upstream, "status"));
             Some((text(member, "uuid")?, upstream.as_deref() == Some("follow")))
         });
+        let nested = |table, name| text(info.named(table)?, name);
+        let replica_set = nested("replicaset", "uuid").or_else(|| nested("cluster", "uuid"));
+        let knows_winner = election("leader").is_some_and(|id| id != 0);
+        // From 2.10 on, only servers with elections report this.
+        let has_idle_time = info.named("election").is_some_and(|election| election.named("leader_idle").is_some());
         Some(Self {
             uuid: text(info, "uuid")?,
+            replica_set: replica_set.filter(|uuid| uuid != NIL_UUID),
             status: text(info, "status")?,
+            is_starting: nested("config", "status").as_deref() == Some("startup_in_progress"),
             is_read_only: info.named("ro")?.boolean()?,
+            read_only_reason: text(info, "ro_reason"),
+            has_elections: has_idle_time || knows_winner || election("term") > Some(1),
             term: election("term"),
-            knows_winner: election("leader").is_some_and(|id| id != 0),
+            knows_winner,
             members: members.collect(),
             signature: info.named("signature").and_then(|mut sum| sum.integer()?.try_into().ok()),
+            features: Features::default(),
         })
     }
 }

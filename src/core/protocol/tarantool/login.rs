@@ -15,6 +15,12 @@ pub const GREETING_BYTES: usize = 128;
 const VERSION: &str = "2.10.0";
 const SCRAMBLE_BYTES: usize = 20;
 
+/// Whether the server with this greeting knows `ID`. An older one would log an error for it.
+pub fn knows_features(greeting: &[u8; GREETING_BYTES]) -> bool {
+    let words = greeting.split(|byte| b" .".contains(byte)).skip(1).take(2);
+    words.map(|word| std::str::from_utf8(word).ok()?.parse::<u32>().ok()).ge([Some(2), Some(10)])
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Salt(pub [u8; 32]);
 

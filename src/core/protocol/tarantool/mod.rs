@@ -3,11 +3,13 @@
 //! A connection starts with the server's greeting. Each frame after it is three MessagePack values: a length, a header and a body. The
 //! last two are maps with numeric keys. Parsing requests allocates nothing, and never recurses.
 
+pub mod features;
 pub mod frame;
 pub mod info;
 pub mod login;
 pub mod msgpack;
 pub mod request;
+pub mod shutdown;
 #[cfg(test)]
 mod tests;
 
@@ -15,12 +17,15 @@ mod tests;
 pub mod kind {
     pub const OK: u32 = 0;
     pub const SELECT: u32 = 1;
+    /// The older form of a call, whose results are wrapped in tuples.
+    pub const CALL_16: u32 = 6;
     pub const AUTH: u32 = 7;
     pub const CALL: u32 = 10;
     pub const PING: u32 = 64;
     pub const ID: u32 = 73;
     pub const WATCH: u32 = 74;
     pub const UNWATCH: u32 = 75;
+    pub const EVENT: u32 = 76;
     /// A message from a call that is still running.
     pub const PUSH: u32 = 128;
     /// The bit that marks an error. The lower bits are its code.
@@ -41,6 +46,8 @@ pub mod key {
     pub const ERROR_TEXT: u8 = 0x31;
     pub const VERSION: u8 = 0x54;
     pub const FEATURES: u8 = 0x55;
+    pub const EVENT_KEY: u8 = 0x57;
+    pub const EVENT_DATA: u8 = 0x58;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

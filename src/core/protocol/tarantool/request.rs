@@ -2,6 +2,7 @@
 
 use std::io::{Cursor, Write};
 
+use super::features::Features;
 use super::frame::Frame;
 use super::msgpack::{Packer, Unpacker};
 use super::{ErrorCode, key, kind};
@@ -19,7 +20,7 @@ pub type Refusal = (ErrorCode, &'static str);
 #[derive(Debug, PartialEq, Eq)]
 pub enum Request<'a> {
     Ping,
-    Features,
+    Features(Features),
     Schema,
     /// `WATCH` and `UNWATCH`, which have no reply.
     Watch,
@@ -38,7 +39,7 @@ impl<'a> Request<'a> {
     pub fn parse(frame: &Frame<'a>) -> Result<Self, Refusal> {
         match frame.kind {
             kind::WATCH | kind::UNWATCH => return Ok(Self::Watch),
-            kind::CALL | kind::PING | kind::ID | kind::AUTH | kind::SELECT => {}
+            kind::CALL | kind::CALL_16 | kind::PING | kind::ID | kind::AUTH | kind::SELECT => {}
             _ => return Err(NOT_A_CALL),
         }
         if frame.stream != 0 {
@@ -53,9 +54,9 @@ impl<'a> Request<'a> {
         };
         let text = |field: Option<Unpacker<'a>>| field.and_then(|mut value| value.text()).ok_or(MALFORMED);
         match frame.kind {
-            kind::CALL => Ok(Self::Call { procedure: text(procedure)?, slot: slot_of(arguments) }),
+            kind::CALL | kind::CALL_16 => Ok(Self::Call { procedure: text(procedure)?, slot: slot_of(arguments) }),
             kind::PING => Ok(Self::Ping),
-            kind::ID => Ok(Self::Features),
+            kind::ID => Ok(Self::Features(Features::parse(frame.body))),
             kind::AUTH => {
                 let scramble = arguments.value().and_then(|_method| arguments.bytes());
                 Ok(Self::Login { user: text(user)?, scramble: scramble.unwrap_or_default() })
@@ -76,11 +77,6 @@ fn slot_of(mut key: Unpacker<'_>) -> Option<Slot> {
     let mut digits = Cursor::new([0; 20]);
     write!(digits, "{}", key.integer()?).expect("64 bits take at most 20 characters");
     Some(Slot::of_key(&digits.get_ref()[..digits.position() as usize]))
-}
-
-/// The reply to [`Request::Features`]: the first version of the protocol, and no features.
-pub fn no_features() -> Vec<u8> {
-    Packer::body(2).number(key::VERSION).number(1).number(key::FEATURES).array(0).0
 }
 
 /// The reply to [`Request::Schema`].

@@ -1,10 +1,12 @@
 //! Frames as connectors and servers write them.
 
+use super::features::Features;
 use super::frame::{Frame, FrameError};
 use super::info::ServerInfo;
-use super::login::Salt;
+use super::login::{Salt, knows_features};
+use super::msgpack::Packer;
 use super::request::Request;
-use super::{ErrorCode, kind};
+use super::{ErrorCode, key, kind};
 use crate::topology::Slot;
 
 #[test]
@@ -77,5 +79,34 @@ fn a_replica_set_with_gaps_is_an_array_or_a_map() {
         assert_eq!(info.members, [("a".to_owned(), true)]);
         assert_eq!((info.is_read_only, info.term, info.knows_winner), (true, Some(3), false));
     }
-    assert_eq!(ServerInfo::parse(&ServerInfo::of_proxy()), None, "a proxy that is listed as a server never leads");
+    assert_eq!(
+        ServerInfo::parse(&ServerInfo::of_proxy(kind::CALL)),
+        None,
+        "a proxy that is listed as a server never leads"
+    );
+}
+
+#[test]
+fn features_are_negotiated_from_2_10_on_and_unknown_ones_are_dropped() {
+    for (version, expected) in [("1.10.15", false), ("2.6.0", false), ("2.10.0", true), ("3.0.1", true), ("x", false)] {
+        let greeting = format!("{:128}", format!("Tarantool {version} (Binary)"));
+        assert_eq!(knows_features(greeting.as_bytes().try_into().unwrap()), expected, "{version}");
+    }
+    let announced = Features::parse(b"\x82\x54\x0a\x55\x95\x00\x02\x03\x08\xcc\xff");
+    assert_eq!(announced.intersection(Features::ENCODINGS).body(), b"\x82\x54\x07\x55\x92\x02\x08");
+    assert_eq!(Features::parse(b"").body(), b"\x82\x54\x01\x55\x90");
+}
+
+#[test]
+fn both_versions_report_their_replica_set_and_version_3_its_startup() {
+    let info = |table: &str, name: &str, value: &str| {
+        let start =
+            Packer::body(1).number(key::DATA).array(1).map(4).text("uuid").text("a").text("status").text("running");
+        ServerInfo::parse(&start.text("ro").boolean(true).text(table).map(1).text(name).text(value).0).unwrap()
+    };
+    assert_eq!(info("replicaset", "uuid", "s").replica_set.as_deref(), Some("s"));
+    assert_eq!(info("cluster", "uuid", "s").replica_set.as_deref(), Some("s"));
+    assert_eq!(info("cluster", "uuid", "00000000-0000-0000-0000-000000000000").replica_set, None);
+    assert!(info("config", "status", "startup_in_progress").is_starting);
+    assert!(!info("config", "status", "uninitialized").is_starting, "it has no declarative configuration");
 }
