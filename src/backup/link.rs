@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::timeout;
 
-use crate::admin_client::census::Confirmation;
+use crate::admin_client::census::{Confirmation, UNCONFIRMED};
 use crate::admin_client::feasibility::reports_in;
 use crate::admin_client::operator::{Operator, OperatorConnection, STORE_TIMEOUT, Target};
 use crate::admin_client::reload::outdated;
@@ -14,16 +15,19 @@ use crate::cluster_view::config_file;
 use crate::net::Clock;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::backup::{BackupAnswer, BackupRequest, LogPositions};
-use crate::protocol::internal::control::{ControlReply, ControlRequest};
+use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport};
 use crate::protocol::internal::frame::{Kind, Role};
+use crate::protocol::reports::backups::BackupReport;
 use crate::protocol::wire::Wire;
+use crate::topology::catalog::backups::BackupChange;
 use crate::topology::compact::CompactSort;
-use crate::topology::{Catalog, NodeName, ShardId, ShardsConfig};
+use crate::topology::{Catalog, CatalogOutcome, NodeName, ShardId, ShardsConfig};
 
 /// The timeout for a node's status report.
 pub const PATIENCE: Duration = Duration::from_secs(1);
 /// The delay before retrying a shard's replicas.
 pub const RETRY: Duration = Duration::from_millis(200);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 pub const UNEXPECTED: &str = "a response to a different request";
 
 /// The view of the cluster that a backup's tasks share.
@@ -77,10 +81,31 @@ impl ReadCluster {
         let known = self.catalog();
         let nodes = Target::of_both(&known, &self.file);
         let reports = reports_in(self.operator.ask_all_within(&nodes, &self.status_request(), PATIENCE).await);
-        let mut replicas = reports.iter().flat_map(|report| &report.replicas);
-        let has_leader = replicas.any(|replica| replica.shard == ShardId::CATALOG && replica.role == Role::Leader);
-        if has_leader && reports.iter().all(|report| report.revision < known.revision) {
+        if reports.iter().any(leads_catalog)
+            && reports.iter().all(|report| report.revision < known.revision)
+        {
             self.reload().await;
+        }
+    }
+
+    /// The last reports that backups have sent to the nodes. Returns `None` without the catalog's leader, because the nodes that answer
+    /// may then be cut off.
+    pub async fn backup_reports(&self) -> Option<Vec<BackupReport>> {
+        let reports = reports_in(self.operator.ask_all_within(&self.nodes(), &self.status_request(), PATIENCE).await);
+        let has_leader = reports.iter().any(leads_catalog);
+        has_leader.then(|| reports.into_iter().flat_map(|report| report.backups).collect())
+    }
+
+    pub async fn change_backups(&self, change: BackupChange) -> Result<(), String> {
+        let catalog = self.catalog();
+        if timeout(CHANGE_TIMEOUT, self.confirmation.check(&self.operator, &self.file, &catalog)).await != Ok(true) {
+            return Err(UNCONFIRMED.to_owned());
+        }
+        let request = ControlRequest::ChangeBackups { change };
+        let reply = timeout(CHANGE_TIMEOUT, self.operator.ask_leader(&self.nodes(), &request)).await;
+        match reply.map_err(|_| "the catalog does not answer")?.map_err(|error| error.to_string())? {
+            ControlReply::Decided(CatalogOutcome::Refused { reason, .. }) | ControlReply::Error(reason) => Err(reason),
+            _ => Ok(()),
         }
     }
 
@@ -162,6 +187,10 @@ impl ReadCluster {
         found.compact_sort_by_key(|(rank, _)| *rank);
         if found.is_empty() { Err(trouble) } else { Ok(found.into_iter().map(|(_, target)| target).collect()) }
     }
+}
+
+fn leads_catalog(report: &NodeReport) -> bool {
+    report.replicas.iter().any(|replica| replica.shard == ShardId::CATALOG && replica.role == Role::Leader)
 }
 
 /// A connection to one node.

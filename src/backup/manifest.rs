@@ -58,6 +58,18 @@ pub struct Manifest {
     /// The end mark: the writer has stopped cleanly after the last segment. Releases before 0.7.0 ignore it, and drop it when they write.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_ended: bool,
+    /// Releases before 0.8.0 ignore it, and drop it when they write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) heartbeat: Option<WriterHeartbeat>,
+}
+
+/// Shows whether the writer is running, even while it has no span. The times are Unix milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriterHeartbeat {
+    /// Until when it has read all logs of its cluster, or zero.
+    pub read_ms: u64,
+    /// When it starts to store its next segment, at the latest.
+    pub due_ms: u64,
 }
 
 /// A time range in which no log entry is missing.
@@ -172,6 +184,7 @@ impl Manifest {
             lost,
             orphans_until_ms,
             has_ended: false,
+            heartbeat: None,
         }
     }
 

@@ -66,3 +66,10 @@ pub fn lines(backups: &[BackupSummary], latest: Option<&BackupStatus>) -> Vec<St
         _ => backups.iter().map(line).collect(),
     }
 }
+
+pub fn refusal_line(destination: &str) -> String {
+    format!(
+        "backup: {destination} is refused, because another cluster with this ID was writing there; unless this cluster \
+         is the clone, run `pontoon backup --force`"
+    )
+}

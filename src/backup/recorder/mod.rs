@@ -2,6 +2,7 @@
 //!
 //! After any failure it restarts from the manifest, just as a killed process would, so there is only one recovery path.
 
+mod clones;
 mod expiry;
 mod recording;
 mod reporter;
@@ -16,6 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use self::clones::CloneCheck;
 use self::recording::{SpanEnd, SpanRecording};
 use self::reporter::Reporter;
 use self::scrubber::Scrubber;
@@ -24,7 +26,7 @@ pub use self::shutdown::StopSignals;
 use super::follow::CutPosition;
 use super::link::ReadCluster;
 use super::losses::Losses;
-use super::manifest::{CONFLICTS_MAX, CONTENDED, Manifest, ManifestVersions, TimeSpan};
+use super::manifest::{CONFLICTS_MAX, CONTENDED, Manifest, ManifestVersions, TimeSpan, WriterHeartbeat};
 use super::{Archive, BackupError, objects};
 use crate::admin_client::operator::Operator;
 use crate::net::{Entropy, lock};
@@ -47,6 +49,8 @@ const GAPS_MAX: u32 = 3;
 pub struct BackupOptions {
     /// Whether the backup continues after its first full copy.
     pub follows: bool,
+    /// Whether it takes over even from another cluster with the same ID.
+    pub forces: bool,
     /// The maximum interval between segments.
     pub every: Duration,
     /// The maximum interval between full copies.
@@ -180,6 +184,11 @@ impl Recorder {
         self.archive.at_level(self.cluster.catalog().level)
     }
 
+    fn heartbeat(&self, read_ms: u64) -> WriterHeartbeat {
+        let due_ms = self.cluster.clock.wall().get().saturating_add(self.options.every.as_millis() as u64);
+        WriterHeartbeat { read_ms, due_ms }
+    }
+
     /// Takes over the store, and starts the background tasks.
     async fn start(&mut self, tasks: &mut JoinSet<()>) -> Result<Manifest, BackupError> {
         let mut manifest = self.take_over(None).await?;
@@ -280,6 +289,9 @@ impl Recorder {
                 distance.as_secs()
             )));
         }
+        if let (None, Some(destination)) = (last, self.reporter.destination()) {
+            CloneCheck::new(&self.archive, &self.cluster, self.options).admit(destination).await?;
+        }
         for _ in 0..CONFLICTS_MAX {
             if let Some(manifest) = self.try_taking_over(last).await? {
                 return Ok(manifest);
@@ -313,6 +325,7 @@ impl Recorder {
         manifest.writers.retain(|(first, _)| *first < manifest.next_segment);
         manifest.writers.push((manifest.next_segment, writer));
         manifest.describe(&catalog);
+        manifest.heartbeat = Some(self.heartbeat(0));
         manifest.has_ended &= planted::is(Bug::EndMarkKept);
         // A listing may take longer than the other process needs for its next manifest, so retries keep the first.
         if self.found.is_empty() {

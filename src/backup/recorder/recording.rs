@@ -380,6 +380,7 @@ impl<'a> SpanRecording<'a> {
             next.keep_from(until_ms.saturating_sub(self.recorder.options.keep.as_millis() as u64));
         }
         self.upload(name, bytes).await?;
+        next.heartbeat = Some(self.recorder.heartbeat(until_ms));
         self.has_lost_objects &= copied_bytes.is_none();
         self.commit(next, copied_bytes.is_some()).await?;
         lock(&self.recorder.shutdown).set_failure(None);

@@ -10,22 +10,20 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::BackupOptions;
-use crate::admin_client::census::UNCONFIRMED;
 use crate::backup::BackupError;
 use crate::backup::link::{PATIENCE, ReadCluster};
 use crate::backup::manifest::{LogEnds, Manifest};
 use crate::protocol::internal::backup::BackupProgress;
-use crate::protocol::internal::control::{ControlReply, ControlRequest};
+use crate::protocol::internal::control::ControlRequest;
 use crate::protocol::reports::backups::{BackupHealth, BackupState};
 use crate::topology::catalog::backups::{BackupChange, BackupRecord};
 use crate::topology::gates::{BACKUP_RECORDS_FROM, OUTDATED_FILES_FROM};
-use crate::topology::{CatalogOutcome, LogIndex, Release, ShardId};
+use crate::topology::{LogIndex, Release, ShardId};
 
 /// The maximum interval between reports to the nodes.
-const REPORT_PAUSE: Duration = Duration::from_secs(1);
+pub const REPORT_PAUSE: Duration = Duration::from_secs(1);
 /// How far the catalog's restore point may fall behind. Every update is sent to all processes of the cluster.
 const RECORDED_MS: u64 = 10 * 60_000;
-const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 /// A backup lags once its latest restore point is older than two segment intervals plus this.
 const LAG_MAX: Duration = Duration::from_secs(15);
 const REASON_CHARS_MAX: usize = 500;
@@ -75,6 +73,10 @@ impl Facts {
 impl Reporter {
     pub fn new(cluster: ReadCluster, destination: Option<String>, options: BackupOptions) -> Self {
         Self { cluster, destination, options, facts: watch::Sender::default() }
+    }
+
+    pub fn destination(&self) -> Option<&str> {
+        self.destination.as_deref()
     }
 
     /// Publishes what can be restored and, with `ends`, how far the logs are stored.
@@ -211,17 +213,7 @@ impl Reporter {
         if self.cluster.catalog().level < BACKUP_RECORDS_FROM || self.destination.is_none() {
             return Ok(());
         }
-        let ReadCluster { confirmation, operator, file, .. } = &self.cluster;
-        if timeout(RECORD_TIMEOUT, confirmation.check(operator, file, &self.cluster.catalog())).await != Ok(true) {
-            return Err(UNCONFIRMED.to_owned());
-        }
-        let change = BackupChange::Record { record: self.own_record(), supersedes };
-        let (nodes, request) = (self.cluster.nodes(), ControlRequest::ChangeBackups { change });
-        let reply = timeout(RECORD_TIMEOUT, self.cluster.operator.ask_leader(&nodes, &request)).await;
-        match reply.map_err(|_| "the catalog does not answer")?.map_err(|error| error.to_string())? {
-            ControlReply::Decided(CatalogOutcome::Refused { reason, .. }) => Err(reason),
-            _ => Ok(()),
-        }
+        self.cluster.change_backups(BackupChange::Record { record: self.own_record(), supersedes }).await
     }
 }
 
@@ -237,8 +229,16 @@ mod tests {
     fn lag_is_measured_in_segment_intervals_and_a_first_copy_is_no_problem() {
         let (every, long) = (Duration::from_secs(60), Duration::MAX);
         let (full_every, check_every, keep, patience) = (long, long, long, long);
-        let options =
-            BackupOptions { follows: true, every, full_every, check_every, keep, bytes_per_second: 1, patience };
+        let options = BackupOptions {
+            follows: true,
+            forces: false,
+            every,
+            full_every,
+            check_every,
+            keep,
+            bytes_per_second: 1,
+            patience,
+        };
         let state = |facts: &Facts, now_ms| facts.health(&options, now_ms).state;
         let running = Facts { until_ms: Some(1000), is_current: true, ..Facts::default() };
         assert_eq!(state(&Facts::default(), u64::MAX), BackupState::Starting);

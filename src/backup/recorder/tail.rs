@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::admin_client::operator::Target;
-use crate::backup::link::{BackupLink, RETRY, ReadCluster, UNEXPECTED};
+use crate::backup::link::{BackupLink, PATIENCE, RETRY, ReadCluster, UNEXPECTED};
 use crate::net::Moment;
+use crate::planted::{self, Bug};
 use crate::protocol::internal::backup::{ANSWERED_BYTES, BackupAnswer, BackupRequest, EntryId};
 use crate::topology::ShardId;
 
@@ -52,6 +53,7 @@ impl LogTail {
     pub async fn run(mut self) {
         let mut tries = 0;
         let mut unknown_since = None;
+        let mut last_known_since = self.cluster.clock.now();
         while !self.cluster.has_removed(self.shard) {
             let now = self.cluster.clock.now();
             if self.shard < self.cluster.catalog().next_shard {
@@ -72,11 +74,17 @@ impl LogTail {
                 let left = self.read(target).await;
                 if self.last != before {
                     (tries, forgotten) = (0, 0);
+                    last_known_since = self.cluster.clock.now();
                 }
                 match left {
                     Ok(Left::Drained) => return,
                     Ok(Left::Forgotten) => forgotten += 1,
-                    Err(trouble) => self.tell(TailEvent::Trouble(trouble)).await,
+                    Err(trouble) => {
+                        self.tell(TailEvent::Trouble(trouble)).await;
+                        if self.ends_earlier(target, last_known_since).await {
+                            return self.tell(TailEvent::Gap("its log ends before the backup's last entry")).await;
+                        }
+                    }
                 }
             }
             tries += u32::from(forgotten > 0);
@@ -119,6 +127,25 @@ impl LogTail {
                 _ => return Err(UNEXPECTED.to_owned()),
             }
         }
+    }
+
+    /// Whether a replica has all that its shard had committed after `known_since`, and yet lacks the last entry, which was committed before
+    /// that. A replica that merely lags, or a deposed leader, cannot prove such freshness.
+    async fn ends_earlier(&self, target: &Target, known_since: Moment) -> bool {
+        let Some(last) = self.last else { return false };
+        let asked = self.cluster.clock.now();
+        let probe = async {
+            let mut link = BackupLink::open(&self.cluster.operator, target).await.ok()?;
+            match link.ask(BackupRequest::Log { backup: self.backup, shard: self.shard, after: None, skip: 0 }).await {
+                // The two machines' clocks may run at different rates.
+                Ok(BackupAnswer::Entries { last: end, age: Some(age), .. }) if age < asked.since(known_since) / 2 => {
+                    Some(end)
+                }
+                _ => None,
+            }
+        };
+        let end = timeout(PATIENCE, probe).await.ok().flatten();
+        end.is_some_and(|end| end.index < last.index) && !planted::is(Bug::BackupAwaitsLostEntries)
     }
 
     async fn tell(&self, news: TailEvent) {

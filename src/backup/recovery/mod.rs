@@ -54,6 +54,7 @@ impl Recovery {
         let (scratch, day) = (scratch(workspace, "healthy")?, Duration::from_hours(24));
         let options = BackupOptions {
             follows: false,
+            forces: false,
             every: Duration::from_secs(10),
             full_every: day,
             check_every: day,

@@ -77,6 +77,10 @@ impl Place for Directory {
         Ok(self.disk.list_dir(&self.path)?.unwrap_or_default())
     }
 
+    fn is_locked(&self) -> bool {
+        self.lock.get().is_some()
+    }
+
     fn claim(&self) -> Result<(), BackupError> {
         if self.lock.get().is_none() {
             // A missing parent means a typo or a volume that is not mounted.

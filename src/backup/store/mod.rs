@@ -48,6 +48,11 @@ pub(super) trait Place: Send + Sync {
     /// Prepares the destination for writing, and locks out other processes if possible.
     fn claim(&self) -> Result<(), BackupError>;
 
+    /// Whether this process has locked out all others.
+    fn is_locked(&self) -> bool {
+        false
+    }
+
     /// A number that changes while responses arrive, even in the middle of a long call.
     fn progress(&self) -> u64 {
         0

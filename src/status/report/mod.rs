@@ -90,6 +90,9 @@ pub struct StatusReport {
     pub backup: Option<BackupStatus>,
     /// Each backup with its health.
     pub backups: Vec<crate::protocol::reports::backups::BackupSummary>,
+    /// The destinations that this cluster may not take over.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    refused_backups: Vec<String>,
     /// The distribution of leaders over hosts.
     balance: HostLeaders,
     /// Present with `[placement]`.
@@ -248,6 +251,11 @@ impl StatusReport {
             memory: MemoryStatus::of(gathered),
             backup: BackupStatus::of(gathered, &backups),
             backups,
+            refused_backups: catalog
+                .iter()
+                .flat_map(|it| &it.refused_backups)
+                .map(|it| it.destination.clone())
+                .collect(),
             balance: catalog.map_or_else(HostLeaders::default, |c| HostLeaders::of(c, gathered)),
             autopilot: catalog.and_then(|c| AutopilotStatus::of(c, gathered)),
             slot_balance: catalog.and_then(|c| SlotStatus::of(c, gathered)),
@@ -366,6 +374,7 @@ impl StatusReport {
             self.slot_balance.iter().flat_map(SlotStatus::lines).collect(),
             self.autopilot.iter().flat_map(AutopilotStatus::lines).chain(loss_lines("now", &self.losses)).collect(),
             self.cluster.map_or_else(Vec::new, |_| super::backup::lines(&self.backups, self.backup.as_ref())),
+            self.refused_backups.iter().map(|destination| super::backup::refusal_line(destination)).collect(),
             self.logins.iter().flat_map(UsersOverview::lines).collect(),
             self.progress.summary().into_iter().chain(self.remarks()).collect(),
         ];

@@ -1,6 +1,7 @@
 //! Backups of real clusters, and restores into others.
 
 mod bucket;
+mod clones;
 mod directory;
 mod disk;
 mod followers;

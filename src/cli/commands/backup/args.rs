@@ -42,6 +42,9 @@ pub struct BackupArgs {
     /// Make the cluster forget a backup that you have stopped on purpose; its objects are kept
     #[arg(long, group = "action")]
     pub retire: bool,
+    /// Take over even from the backup of another cluster with the same ID, such as a clone, and lift an earlier refusal
+    #[arg(long, conflicts_with_all = ["check", "print_config", "retire"])]
+    pub force: bool,
     #[command(flatten)]
     pub key: KeyFlag,
     /// Retention period, like 36h or 7d; older data is removed after each full copy

@@ -48,6 +48,7 @@ async fn use_store(args: &BackupArgs) -> anyhow::Result<()> {
     let catalog = catalog_of(&gathered)?.clone();
     let options = BackupOptions {
         follows: args.follow,
+        forces: args.force,
         every: args.every,
         full_every: args.full_every,
         check_every: args.check_every,

@@ -4,7 +4,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::topology::compact::CompactSort;
-use crate::topology::{Catalog, CatalogOutcome};
+use crate::topology::gates::{BACKUP_RECORDS_FROM, REFUSED_BACKUPS_FROM};
+use crate::topology::{Catalog, CatalogOutcome, Level};
 
 /// The most continuous backups of one cluster. Of the one-off backups, only the newest is recorded.
 pub const BACKUPS_MAX: usize = 16;
@@ -22,6 +23,21 @@ pub struct BackupRecord {
     pub until_ms: Option<u64>,
 }
 
+/// A backup that another cluster with this ID was writing. One of the two clusters is a clone.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RefusedBackup {
+    /// The ID in its manifest.
+    pub id: u64,
+    pub destination: String,
+}
+
+impl RefusedBackup {
+    /// A destination can be spelled in several ways, and gets a new ID if it is emptied.
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.id == other.id || self.destination == other.destination
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupChange {
@@ -34,26 +50,49 @@ pub enum BackupChange {
     },
     /// Forgets the backups with this destination.
     Retire { destination: String },
+    /// Records or lifts a refusal.
+    Refuse { backup: RefusedBackup, is_refused: bool },
+}
+
+impl BackupChange {
+    /// The feature level that it needs.
+    pub const fn level(&self) -> Level {
+        if matches!(self, Self::Refuse { .. }) { REFUSED_BACKUPS_FROM } else { BACKUP_RECORDS_FROM }
+    }
 }
 
 impl Catalog {
     pub(super) fn apply_backup(&mut self, change: &BackupChange) -> CatalogOutcome {
         match self.backups_after(change) {
             Err(reason) => self.refused(reason),
-            Ok(backups) if backups == self.backups => CatalogOutcome::Same { version: self.version },
-            Ok(backups) => {
+            Ok((backups, refused)) if backups == self.backups && refused == self.refused_backups => {
+                CatalogOutcome::Same { version: self.version }
+            }
+            Ok((backups, refused)) => {
+                self.refused_backups = refused;
                 self.backups = backups;
                 self.changed()
             }
         }
     }
 
-    fn backups_after(&self, change: &BackupChange) -> Result<Vec<BackupRecord>, String> {
+    fn backups_after(&self, change: &BackupChange) -> Result<(Vec<BackupRecord>, Vec<RefusedBackup>), String> {
+        let mut refused = self.refused_backups.clone();
         let mut backups = self.backups.clone();
         match change {
             BackupChange::Retire { destination } => backups.retain(|it| it.destination != *destination),
-            BackupChange::Record { record, .. } if record.destination.len() > DESTINATION_BYTES_MAX => {
+            BackupChange::Record { record: BackupRecord { destination, .. }, .. }
+            | BackupChange::Refuse { backup: RefusedBackup { destination, .. }, .. }
+                if destination.len() > DESTINATION_BYTES_MAX =>
+            {
                 return Err(format!("a destination has at most {DESTINATION_BYTES_MAX} bytes"));
+            }
+            BackupChange::Refuse { backup, is_refused } => {
+                refused.retain(|it| !it.is_same(backup));
+                if *is_refused {
+                    refused.insert(0, backup.clone());
+                    refused.truncate(BACKUPS_MAX);
+                }
             }
             BackupChange::Record { record, supersedes } => {
                 let is_same = |it: &BackupRecord| {
@@ -69,7 +108,7 @@ impl Catalog {
         if backups.iter().filter(|it| it.is_continuous).count() > BACKUPS_MAX {
             return Err(format!("there are {BACKUPS_MAX} continuous backups already: `--retire` one of them"));
         }
-        Ok(backups)
+        Ok((backups, refused))
     }
 }
 

@@ -50,6 +50,7 @@ impl Catalog {
             memory: MemoryRecord::of_file(config.memory, Revision(0)),
             restored_from: None,
             backups: Vec::new(),
+            refused_backups: Vec::new(),
             recovery: None,
             planned_moves: Vec::new(),
             autopilot: AutopilotRecord { placement: config.placement, ..AutopilotRecord::default() },

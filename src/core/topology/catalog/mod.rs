@@ -34,7 +34,7 @@ use super::{
     ShardName, Slot, Spread,
 };
 use autopilot::AutopilotRecord;
-use backups::BackupRecord;
+use backups::{BackupRecord, RefusedBackup};
 use memory::MemoryRecord;
 use recovery::RecoveryRun;
 pub use slot_owners::SlotOwners;
@@ -208,6 +208,9 @@ pub struct Catalog {
     /// The continuous backups and the newest one-off backup, by destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<BackupRecord>,
+    /// The backups that this cluster may take over only with `--force`, newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused_backups: Vec<RefusedBackup>,
     /// The recovery that may upload snapshots, until it has replaced its shards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<RecoveryRun>,
@@ -373,6 +376,7 @@ impl Catalog {
             raised,
             memory,
             backups,
+            refused_backups,
             recovery,
             autopilot,
             restored_from: _,
@@ -386,6 +390,7 @@ impl Catalog {
             && (next_shard, next_replica, memory) == (&other.next_shard, &other.next_replica, &other.memory)
             && (spread, level, raised, access) == (&other.spread, &other.level, &other.raised, &other.access)
             && (script_steps, backups, recovery) == (&other.script_steps, &other.backups, &other.recovery)
+            && *refused_backups == other.refused_backups
             && *autopilot == other.autopilot
     }
 

@@ -34,7 +34,7 @@ use crate::protocol::internal::control::{ControlReply, ControlRequest, ReleasedS
 use crate::protocol::internal::frame::{FrameError, Kind, RefusalReason, put_numbered, split_numbered};
 use crate::protocol::reports::verification::SlotKeys;
 use crate::topology::catalog::autopilot::Pause;
-use crate::topology::gates::{BACKUP_RECORDS_FROM, MEASURED_SLOTS_FROM, PLACEMENT_FROM, RECOVERY_FROM};
+use crate::topology::gates::{MEASURED_SLOTS_FROM, PLACEMENT_FROM, RECOVERY_FROM};
 use crate::topology::{Catalog, CatalogCommand, LogIndex, Release, ReplicaId, ShardId};
 use backup::UploadLock;
 use marks::Marks;
@@ -254,7 +254,7 @@ impl ControlPlane {
             }
             ControlRequest::ChangeBackups { change } => {
                 let ticket = from.ticket(node);
-                backup::propose_from(BACKUP_RECORDS_FROM, node, ticket, &CatalogCommand::ChangeBackups { change });
+                backup::propose_from(change.level(), node, ticket, &CatalogCommand::ChangeBackups { change });
             }
             ControlRequest::Recover { step } => {
                 let ticket = from.ticket(node);

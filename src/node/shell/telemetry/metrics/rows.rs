@@ -179,6 +179,8 @@ pub const NODE_GAUGES: &[NodeRow] = &[
         |of| of.backups.iter().filter(|it| it.health.state != BackupState::OneOff).count() as u64),
     ("backups_failing", "Continuous backups that have stopped, lag, fail or cannot be restored",
         |of| of.backups.iter().filter(|it| it.health.state.is_problem()).count() as u64),
+    ("backups_refused", "Backups that this cluster may not take over, because another cluster with its ID was writing them",
+        |of| of.supervisor.catalog().map_or(0, |catalog| catalog.refused_backups.len() as u64)),
     ("moves_rate_bytes",
         "Rate limit for slot moves from this node, in bytes per second; lowered while nodes or clients are waiting",
         |of| of.supervisor.resources().moves.rate()),

@@ -1,0 +1,82 @@
+//! Two clusters with one ID, because one was started from a copy of the other's disk, and one bucket.
+
+use std::fs;
+use std::process::{Command, Stdio};
+
+use super::{Follower, done, empty_nodes, refused};
+use crate::failures::reverts::{snapshot, write};
+use crate::support::s3::FakeS3;
+use crate::support::{Cluster, Process, pontoon, printed, until_true};
+
+const REFUSAL: &str = "one of the two is a clone";
+
+fn backup(cluster: &Cluster, bucket: &FakeS3) -> Command {
+    let mut command = pontoon();
+    command.env_clear().env("HOME", cluster.dir.path()).env("AWS_ENDPOINT_URL", &bucket.endpoint);
+    command.env("AWS_ACCESS_KEY_ID", "key").env("AWS_SECRET_ACCESS_KEY", "secret");
+    command.args(["backup", "s3://bucket/shop", "--every", "300ms", "--config"]).arg(cluster.config());
+    command
+}
+
+fn follow(cluster: &Cluster, bucket: &FakeS3) -> Follower {
+    let log = cluster.data("backup.log");
+    let file = fs::File::create(&log).unwrap();
+    let process = Process::spawn(backup(cluster, bucket).arg("--follow").stdout(Stdio::null()).stderr(file));
+    let follower = Follower { process, log };
+    follower.catch_up(cluster);
+    follower
+}
+
+/// A cluster and its clone, which has moved to another port. The original is elected last, and then takes more writes.
+fn original_and_clone() -> (Cluster, Cluster) {
+    let mut original = Cluster::start(1, &[&[1]], &[]);
+    snapshot(&mut original, &["n1"]);
+    original.proxies[0].kill();
+    original.nodes.get_mut("n1").unwrap().kill();
+    let mut clone = empty_nodes(1, &[&[1]]);
+    clone.nodes.get_mut("n1").unwrap().kill();
+    fs::remove_dir_all(clone.data("n1")).unwrap();
+    fs::rename(original.data("n1").with_extension("copy"), clone.data("n1")).unwrap();
+    fs::write(clone.config(), fs::read_to_string(clone.config()).unwrap().replace("version = 1", "version = 2"))
+        .unwrap();
+    clone.start_node("n1");
+    until_true("the new address in the catalog", || clone.status()["version"] == 2);
+    clone.await_health();
+    original.start_node("n1");
+    original.start_proxy(&[]);
+    write(&original, "later", 200);
+    (original, clone)
+}
+
+#[test]
+fn a_clone_is_refused_until_it_is_forced() {
+    let bucket = FakeS3::start(|_| None);
+    let (original, mut clone) = original_and_clone();
+    let running = follow(&original, &bucket);
+    refused(&backup(&clone, &bucket).output().unwrap(), REFUSAL);
+    running.stop();
+
+    clone.nodes.get_mut("n1").unwrap().kill();
+    clone.start_node("n1");
+    clone.await_health();
+    refused(&backup(&clone, &bucket).output().unwrap(), REFUSAL);
+    assert!(printed(&clone.run(&["status"])).contains("s3://bucket/shop is refused"));
+
+    // The backup's last entry has a higher index and a higher term than any of the clone's.
+    done(&backup(&clone, &bucket).arg("--force").output().unwrap());
+    done(&backup(&clone, &bucket).output().unwrap());
+    assert!(clone.status()["refused_backups"].is_null());
+    original.end();
+    clone.end();
+}
+
+#[test]
+#[ignore = "a long run: tests/long-runs slow"]
+fn an_older_copy_takes_over_from_a_backup_that_has_crashed() {
+    let bucket = FakeS3::start(|_| None);
+    let (original, reverted) = original_and_clone();
+    follow(&original, &bucket).process.kill();
+    follow(&reverted, &bucket).stop();
+    original.end();
+    reverted.end();
+}
