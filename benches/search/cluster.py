@@ -77,10 +77,16 @@ class Cluster:
         return self._connection.read_response()
 
     def load(self, commands: Iterable[Sequence[bytes]]) -> None:
+        self.send(batches(commands))
+
+    def send(self, encoded: Iterable[bytearray]) -> None:
         with create_connection((HOST, self.port), TIMEOUT_SECONDS) as connection:
-            for batch in batches(commands):
+            for batch in encoded:
                 connection.sendall(batch + PING)
                 receive(connection)
+
+    def pid(self, role: str) -> int:
+        return self._processes[role].pid
 
     def cpu_seconds(self) -> float:
         """Of node and proxy together. The clock ID is the one that Linux's clock_getcpuclockid returns."""

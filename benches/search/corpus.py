@@ -6,6 +6,7 @@ sentence-transformers/all-MiniLM-L6-v2 (Apache 2.0), in Xenova's ONNX export. Th
 
 import os
 import random
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TypeAlias
 
@@ -22,6 +23,7 @@ DOCUMENTS = 20_000
 QUERIES = 500
 SENTENCE_WORDS = range(5, 11)
 BATCH_SENTENCES = 64
+PASSAGE_GLOSSES = 3
 
 
 def glosses() -> list[str]:
@@ -36,6 +38,14 @@ def glosses() -> list[str]:
         random.Random(0).shuffle(distinct)
         store(cached, "\n".join(distinct).encode())
     return cached.read_text(encoding="ascii").splitlines()
+
+
+def passages() -> Iterator[str]:
+    """An endless, fixed sequence of texts of about 230 bytes."""
+    population = glosses()
+    generator = random.Random(0)
+    while True:
+        yield " ".join(generator.choices(population, k=PASSAGE_GLOSSES))
 
 
 def embeddings() -> tuple[Vectors, Vectors]:

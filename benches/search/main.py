@@ -1,12 +1,14 @@
 #!/usr/bin/env python3
-"""Rates, memory, rebuild time and recall of search, each as a ratio with its goal and its floor.
+"""Rates, memory, rebuild time and recall of search, as ratios with their goals and floors.
 
 Pontoon is one node with one engine thread and four shards, behind a proxy with one worker. It holds a million
 documents, or 100,000 vectors of 768 dimensions. The two sides of a timed ratio alternate, and the median round counts.
+The groups below state where they differ. A row without a target serves to compare two builds.
 
-Needs Linux, redis-benchmark, and `pip install redis numpy faiss-cpu`. The first run of `text` or `recall` also needs
-Princeton University's WordNet 3.0 (Debian's wordnet-base). That of `recall` downloads all-MiniLM-L6-v2, and needs
-`pip install onnxruntime huggingface-hub 'tokenizers>=1'`. Text and embeddings are cached in target/search-bench.
+Needs Linux, redis-benchmark, and `pip install redis numpy faiss-cpu tantivy`. The first run of `text`, `queries`,
+`edits` or `recall` also needs Princeton University's WordNet 3.0 (Debian's wordnet-base). That of `recall` downloads
+all-MiniLM-L6-v2, and needs `pip install onnxruntime huggingface-hub 'tokenizers>=1'`.
+Text and embeddings are cached in target/search-bench.
 
 Exits with 1 if a measurement failed. A missed target is only printed.
 
@@ -26,9 +28,11 @@ import redis
 from cluster import PONTOON
 from documents import rebuild, tags, text, writes
 from targets import HEADER, Options
+from text_queries import queries
+from text_writes import edits
 from vectors import knn, recall
 
-GROUPS = {group.__name__: group for group in [tags, writes, rebuild, text, knn, recall]}
+GROUPS = {group.__name__: group for group in [tags, writes, rebuild, text, queries, edits, knn, recall]}
 
 
 def parse_arguments() -> tuple[list[str], Options]:

@@ -4,17 +4,19 @@ from collections.abc import Callable, Sequence
 from statistics import median
 from typing import NamedTuple
 
-HEADER = f"{'':42}{'ratio':>8}{'goal':>7}{'floor':>7}  {'meets':9}measured"
+HEADER = f"{'':42}{'ratio':>10}{'goal':>7}{'floor':>7}  {'meets':9}measured"
 
 
 class Target(NamedTuple):
-    """The floor is the worst acceptable ratio, so lower is better where the goal is below it."""
+    """The floor is the worst acceptable ratio, so lower is better where the goal is below it. Some have neither."""
 
     name: str
-    goal: float
-    floor: float
+    goal: float | None = None
+    floor: float | None = None
 
     def best_met(self, ratio: float) -> str:
+        if self.goal is None or self.floor is None:
+            return "-"
         sign = 1 if self.goal > self.floor else -1
         if sign * ratio >= sign * self.goal:
             return "goal"
@@ -30,6 +32,19 @@ TEXT_MEMORY = Target("text index: memory, to its text", goal=4, floor=8)
 FLAT_RATE = Target("FLAT: KNN per CPU second, to faiss", goal=0.9, floor=0.5)
 HNSW_RATE = Target("HNSW: KNN per CPU second, to faiss", goal=10, floor=5)
 HNSW_RECALL = Target("HNSW: recall", goal=0.99, floor=0.97)
+NEW_TEXT_RATE = Target("HSET of new texts: rate, to no index")
+SMALL_EDIT_RATE = Target("HSET of a small edit: rate, to no index")
+
+# For 200,000 documents: the wanted CPU ms, divided by tantivy's on the machine for which they were estimated.
+WORD_TIME = Target("common word, to tantivy", goal=5 / 0.8, floor=16 / 0.8)
+AND_TIME = Target("two words, to tantivy", goal=4 / 0.8, floor=12 / 0.8)
+OR_TIME = Target("any of 8 words, to tantivy", goal=20 / 2.9, floor=60 / 2.9)
+PHRASE_TIME = Target("phrase, to tantivy", goal=40 / 3.3, floor=110 / 3.3)
+PREFIX_TIME = Target("prefix, to tantivy", goal=5 / 0.6, floor=15 / 0.6)
+FUZZY_TIME = Target("fuzzy word, to tantivy", goal=10 / 0.5, floor=40 / 0.5)
+SORT_TIME = Target("* with SORTBY, to tantivy", goal=1 / 3.8, floor=40 / 3.8)
+GROUP_TIME = Target("GROUPBY a tag, to tantivy", goal=60 / 1.0, floor=150 / 1.0)
+LOAD_TIME = Target("LOAD * with LIMIT, in CPU ms", goal=60, floor=130)
 
 
 class Result(NamedTuple):
@@ -39,7 +54,8 @@ class Result(NamedTuple):
 
     def __str__(self) -> str:
         name, goal, floor = self.target
-        return f"{name:42}{self.ratio:8.3f}{goal:7g}{floor:7g}  {self.target.best_met(self.ratio):9}{self.measured}"
+        limits = "".join(f"{'-':>7}" if limit is None else f"{limit:7.3g}" for limit in [goal, floor])
+        return f"{name:42}{self.ratio:10.3f}{limits}  {self.target.best_met(self.ratio):9}{self.measured}"
 
 
 class Options(NamedTuple):
