@@ -24,6 +24,8 @@ HOST = "127.0.0.1"
 SHARDS = 4
 TIMEOUT_SECONDS = 300
 POLL_SECONDS = 0.02
+# Serving the metrics adds to the node's CPU time, which is measured while it links.
+LINK_POLL_SECONDS = 0.2
 PROBE_KEYS_MAX = 100
 
 # The values of each metric, in the order of their labels. A metric that is absent has none.
@@ -88,9 +90,10 @@ class Cluster:
     def pid(self, role: str) -> int:
         return self._processes[role].pid
 
-    def cpu_seconds(self) -> float:
-        """Of node and proxy together. The clock ID is the one that Linux's clock_getcpuclockid returns."""
-        return sum(time.clock_gettime(~process.pid << 3 | 2) for process in self._processes.values())
+    def cpu_seconds(self, role: str | None = None) -> float:
+        """Of one process, or of both. The clock ID is the one that Linux's clock_getcpuclockid returns."""
+        roles = [role] if role else list(self._processes)
+        return sum(time.clock_gettime(~self.pid(each) << 3 | 2) for each in roles)
 
     def metrics(self) -> Metrics:
         with closing(http.client.HTTPConnection(HOST, self._admin_port, timeout=TIMEOUT_SECONDS)) as connection:
@@ -108,7 +111,7 @@ class Cluster:
     def total(self, metric: str) -> float:
         return sum(self.metrics()[metric])
 
-    def wait_until(self, what: str, condition: Callable[[], bool]) -> None:
+    def wait_until(self, what: str, condition: Callable[[], bool], poll_seconds: float = POLL_SECONDS) -> None:
         deadline = time.monotonic() + TIMEOUT_SECONDS
         while time.monotonic() < deadline:
             with suppress(OSError, redis.RedisError):
@@ -117,7 +120,7 @@ class Cluster:
             for role, process in self._processes.items():
                 if process.poll() is not None:
                     raise RuntimeError(f"the {role} exited:\n" + (self._directory / f"{role}.log").read_text())
-            time.sleep(POLL_SECONDS)
+            time.sleep(poll_seconds)
         raise RuntimeError(f"timed out waiting until {what}")
 
     def create_index(self, name: str, schema: str) -> None:
@@ -138,6 +141,16 @@ class Cluster:
             )
 
         self.wait_until("the indexes are current", are_current)
+
+    def unlinked_vectors(self) -> float:
+        counts = self.metrics()["index_unlinked_vectors"]
+        if len(counts) != self.shards:
+            raise RuntimeError("the node does not report pontoon_node_index_unlinked_vectors for each shard")
+        return sum(counts)
+
+    def wait_for_links(self) -> None:
+        """Call `wait_for_indexes` first, because the vector of a stale key does not count as unlinked."""
+        self.wait_until("all vectors are linked", lambda: self.unlinked_vectors() == 0, LINK_POLL_SECONDS)
 
     def set_key_in_each_shard(self, value: str) -> list[str]:
         """Writes new strings until each shard has received one, and returns one key of each shard."""

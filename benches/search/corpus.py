@@ -19,9 +19,9 @@ TARGET = Path(__file__).resolve().parents[2] / os.environ.get("CARGO_TARGET_DIR"
 CACHE = TARGET / "search-bench"
 WORDNET = Path(os.environ.get("WORDNET", "/usr/share/wordnet"))
 MODEL = "Xenova/all-MiniLM-L6-v2"
-DOCUMENTS = 20_000
+DOCUMENTS = 100_000
 QUERIES = 500
-SENTENCE_WORDS = range(5, 11)
+SENTENCE_WORDS = range(3, 17)
 BATCH_SENTENCES = 64
 PASSAGE_GLOSSES = 3
 

@@ -2,13 +2,14 @@
 """Rates, memory, rebuild time and recall of search, as ratios with their goals and floors.
 
 Pontoon is one node with one engine thread and four shards, behind a proxy with one worker. It holds a million
-documents, or 100,000 vectors of 768 dimensions. The two sides of a timed ratio alternate, and the median round counts.
+documents, or 100,000 sentence embeddings that a fixed random matrix projects to 768 dimensions, compared by COSINE.
+CPU time is that of node and proxy. The two sides of a timed ratio alternate, and the median round counts.
 The groups below state where they differ. A row without a target serves to compare two builds.
 
-Needs Linux, redis-benchmark, and `pip install redis numpy faiss-cpu tantivy`. The first run of `text`, `queries`,
-`edits` or `recall` also needs Princeton University's WordNet 3.0 (Debian's wordnet-base). That of `recall` downloads
-all-MiniLM-L6-v2, and needs `pip install onnxruntime huggingface-hub 'tokenizers>=1'`.
-Text and embeddings are cached in target/search-bench.
+Needs Linux, redis-benchmark, and `pip install redis numpy faiss-cpu hnswlib tantivy`; --plot needs matplotlib.
+The first run of a group with text or vectors also needs Princeton University's WordNet 3.0 (Debian's wordnet-base).
+The first with vectors downloads all-MiniLM-L6-v2, and needs `pip install onnxruntime huggingface-hub 'tokenizers>=1'`.
+It embeds for several minutes, at any scale. Text, embeddings and hnswlib's indexes are cached in target/search-bench.
 
 Exits with 1 if a measurement failed. A missed target is only printed.
 
@@ -23,6 +24,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from pathlib import Path
 
 import redis
 from cluster import PONTOON
@@ -30,9 +32,13 @@ from documents import rebuild, tags, text, writes
 from targets import HEADER, Options
 from text_queries import queries
 from text_writes import edits
-from vectors import knn, recall
+from vector_linking import linking
+from vector_recall import recall
+from vectors import knn, scaling
 
-GROUPS = {group.__name__: group for group in [tags, writes, rebuild, text, queries, edits, knn, recall]}
+GROUPS = {
+    group.__name__: group for group in [tags, writes, rebuild, text, queries, edits, knn, scaling, recall, linking]
+}
 
 
 def parse_arguments() -> tuple[list[str], Options]:
@@ -45,11 +51,14 @@ def parse_arguments() -> tuple[list[str], Options]:
     parser.add_argument("--scale", type=float, default=1, help="multiplies sizes and times; 0.01 is a smoke run (1)")
     parser.add_argument("--rounds", type=int, default=3, help="rounds of each timed ratio (3)")
     parser.add_argument("--pipeline", type=int, default=16, help="the depth on redis-benchmark's 16 connections (16)")
+    parser.add_argument("--plot", type=Path, metavar="SVG", help="where `recall` draws recall against rate (nowhere)")
     arguments = parser.parse_args()
     if unknown := [name for name in arguments.groups if name not in GROUPS]:
         parser.error(f"unknown group {unknown[0]}: choose from {', '.join(GROUPS)}")
-    options = Options(arguments.scale, arguments.rounds, arguments.pipeline)
-    if min(options) <= 0:
+    if arguments.plot and "recall" not in arguments.groups:
+        parser.error("--plot needs the group recall")
+    options = Options(arguments.scale, arguments.rounds, arguments.pipeline, arguments.plot)
+    if min(options.scale, options.rounds, options.pipeline) <= 0:
         parser.error("--scale, --rounds and --pipeline must be positive")
     return arguments.groups, options
 

@@ -1,22 +1,28 @@
 """The targets, the options of a run, and the table of results."""
 
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-HEADER = f"{'':42}{'ratio':>10}{'goal':>7}{'floor':>7}  {'meets':9}measured"
+HEADER = f"{'':46}{'ratio':>10}{'goal':>7}{'floor':>7}  {'meets':9}measured"
 
 
 class Target(NamedTuple):
-    """The floor is the worst acceptable ratio, so lower is better where the goal is below it. Some have neither."""
+    """The floor is the worst acceptable ratio, so lower is better unless the goal is above it. Either may be absent."""
 
     name: str
     goal: float | None = None
     floor: float | None = None
 
+    def of(self, subject: str) -> "Target":
+        return self._replace(name=f"{subject}: {self.name}")
+
     def best_met(self, ratio: float) -> str:
-        if self.goal is None or self.floor is None:
+        if self.goal is None:
             return "-"
+        if self.floor is None:
+            return "goal" if ratio >= self.goal else "below"
         sign = 1 if self.goal > self.floor else -1
         if sign * ratio >= sign * self.goal:
             return "goal"
@@ -29,11 +35,24 @@ WRITE_RATE = Target("HSET: sustained rate, to no index", goal=0.6, floor=0.35)
 TAG_MEMORY = Target("tag index: memory, to its hashes", goal=0.5, floor=1)
 REBUILD_TIME = Target("tag index: rebuild, to snapshot load", goal=3, floor=8)
 TEXT_MEMORY = Target("text index: memory, to its text", goal=4, floor=8)
-FLAT_RATE = Target("FLAT: KNN per CPU second, to faiss", goal=0.9, floor=0.5)
-HNSW_RATE = Target("HNSW: KNN per CPU second, to faiss", goal=10, floor=5)
-HNSW_RECALL = Target("HNSW: recall", goal=0.99, floor=0.97)
 NEW_TEXT_RATE = Target("HSET of new texts: rate, to no index")
 SMALL_EDIT_RATE = Target("HSET of a small edit: rate, to no index")
+
+FLAT_RATE = Target("FLAT: KNN per CPU second, to faiss", goal=0.9, floor=0.7)
+SHARDED_RATE = Target("HNSW, four shards: KNN per CPU second", goal=300, floor=150)
+SHARDED_RECALL = Target("HNSW, four shards: recall", goal=0.99, floor=0.97)
+HNSW_RATE = Target("HNSW: KNN per CPU second", goal=800, floor=400)
+HNSW_RECALL = Target("HNSW: recall", goal=0.99, floor=0.97)
+KNN_GROWTH = Target("HNSW: time, to 10% of the vectors", goal=2, floor=3.5)
+RANGE_GROWTH = KNN_GROWTH._replace(name="HNSW, range with 10 hits: time, to 10%")
+IP_GROWTH = KNN_GROWTH._replace(name="HNSW, IP: time, to 10%")
+FEW_DIMENSIONS_GROWTH = KNN_GROWTH._replace(name="HNSW, 128 dimensions: time, to 10%")
+LINK_TIME = Target("HNSW: CPU seconds to build and link", goal=60, floor=120)
+LINKING_LATENCY = Target("GET while linking: p99, to no linking", goal=2, floor=2)
+REPLACED_RECALL = Target("HNSW, replaced twice: recall", goal=0.99, floor=0.97)
+REPLACED_RATE = Target("HNSW, replaced twice: KNN per CPU second")
+RECALL_DIFFERENCE = Target("recall, less hnswlib's", goal=0, floor=-0.03)
+HNSWLIB_RATE = Target("rate, to hnswlib", goal=1)
 
 # For 200,000 documents: the wanted CPU ms, divided by tantivy's on the machine for which they were estimated.
 WORD_TIME = Target("common word, to tantivy", goal=5 / 0.8, floor=16 / 0.8)
@@ -55,13 +74,14 @@ class Result(NamedTuple):
     def __str__(self) -> str:
         name, goal, floor = self.target
         limits = "".join(f"{'-':>7}" if limit is None else f"{limit:7.3g}" for limit in [goal, floor])
-        return f"{name:42}{self.ratio:10.3f}{limits}  {self.target.best_met(self.ratio):9}{self.measured}"
+        return f"{name:46}{self.ratio:10.3f}{limits}  {self.target.best_met(self.ratio):9}{self.measured}"
 
 
 class Options(NamedTuple):
     scale: float
     rounds: int
     pipeline: int
+    plot: Path | None = None
 
     def scaled(self, count: int) -> int:
         return max(20, round(count * self.scale))

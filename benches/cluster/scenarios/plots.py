@@ -25,6 +25,9 @@ PACED_CLIENTS = 20
 INTERVAL_S = 0.01
 BIN_S = 0.1
 MARGIN_S = 3.0
+# benches/search draws its plot with these too.
+SVG_STYLE: dict[Any, str] = {"svg.fonttype": "none", "svg.hashsalt": "pontoon", "axes.titlesize": "medium"}
+SVG_METADATA = {"Date": None, "Creator": None}
 
 
 def shards(*names: str) -> str:
@@ -43,7 +46,7 @@ def new_plot(title: str, x_label: str) -> Any:
 
 def save(axes: Any, path: Path) -> None:
     axes.legend(loc="upper left", bbox_to_anchor=(1, 1), frameon=False)
-    axes.figure.savefig(path, metadata={"Date": None, "Creator": None})
+    axes.figure.savefig(path, metadata=SVG_METADATA)
 
 
 def plot_throughput(cluster: LocalCluster, path: Path) -> None:
@@ -126,7 +129,7 @@ def plot_reshard(cluster: LocalCluster, path: Path) -> None:
 def main() -> None:
     directory = Path(sys.argv[1] if len(sys.argv) > 1 else "docs/plots")
     directory.mkdir(exist_ok=True)
-    pyplot.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "pontoon", "axes.titlesize": "medium"})
+    pyplot.rcParams.update(SVG_STYLE)
     with local_cluster(3, shards("a"), "--threads", "1") as cluster:
         plot_throughput(cluster, directory / "throughput.svg")
         plot_failover(cluster, directory / "failover.svg")
