@@ -81,9 +81,7 @@ impl ReadCluster {
         let known = self.catalog();
         let nodes = Target::of_both(&known, &self.file);
         let reports = reports_in(self.operator.ask_all_within(&nodes, &self.status_request(), PATIENCE).await);
-        if reports.iter().any(leads_catalog)
-            && reports.iter().all(|report| report.revision < known.revision)
-        {
+        if reports.iter().any(leads_catalog) && reports.iter().all(|report| report.revision < known.revision) {
             self.reload().await;
         }
     }

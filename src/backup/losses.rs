@@ -56,6 +56,10 @@ impl Losses {
         self.copies.contains(&copy.first_segment)
     }
 
+    pub fn has_segment(&self, number: u64) -> bool {
+        self.segments.iter().any(|lost| (lost.first..lost.end).contains(&number))
+    }
+
     /// The names of the lost segments, and of all parts of the lost copies.
     pub fn objects(&self, manifest: &Manifest) -> BTreeSet<String> {
         let copies = manifest.spans.iter().flat_map(|span| &span.copies).filter(|copy| self.has(copy));

@@ -68,7 +68,7 @@ pub struct Manifest {
 pub struct WriterHeartbeat {
     /// Until when it has read all logs of its cluster, or zero.
     pub read_ms: u64,
-    /// When it starts to store its next segment, at the latest.
+    /// When it expects to have stored its next manifest, at the latest.
     pub due_ms: u64,
 }
 

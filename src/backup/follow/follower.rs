@@ -456,11 +456,17 @@ impl Follower<'_> {
     }
 
     /// Whether an error only means that this segment has yet to arrive: a replicated bucket may get the manifest first. A segment that is
-    /// really lost is followed by a new full copy.
+    /// really lost is marked so, and followed by a new full copy. If only the replication has lost it, there is no mark.
     fn waits_for(&mut self, error: &BackupError, segment: u64) -> bool {
+        const REPLICATION_LAG_MAX_MS: u64 = 15 * 60_000;
         let is_missing = matches!(error, BackupError::Damaged { what, .. } if what == MISSING);
-        let newest_copy = self.manifest().spans.last().and_then(|span| span.copies.last());
-        let may_arrive = is_missing && newest_copy.is_some_and(|copy| copy.first_segment <= segment);
+        let manifest = self.manifest();
+        let latest_ms = manifest.spans.last().map_or(0, |span| span.until_ms);
+        let next_copy = manifest.spans.iter().flat_map(|span| &span.copies).find(|copy| copy.first_segment > segment);
+        let is_lost = next_copy.is_some_and(|copy| {
+            manifest.lost.has_segment(segment) || latest_ms > copy.first_ms() + REPLICATION_LAG_MAX_MS
+        });
+        let may_arrive = is_missing && !is_lost;
         if may_arrive {
             self.note_stall(error.to_string());
         }

@@ -27,6 +27,8 @@ use crate::topology::gates::REFUSED_BACKUPS_FROM;
 
 /// A writer counts as stopped once its next manifest is this late.
 const OVERDUE: Duration = Duration::from_secs(10);
+/// The longest wait beyond `--every`. A writer may be cut off from its cluster for good, or have a wrong clock.
+const WATCH_MAX: Duration = Duration::from_mins(5);
 /// The longest interval between the reports of a running backup.
 const REPORTED_WITHIN: Duration = REPORT_PAUSE.saturating_add(PATIENCE);
 const POLL_PAUSE: Duration = Duration::from_millis(500);
@@ -46,22 +48,20 @@ impl<'a> CloneCheck<'a> {
         Self { archive, cluster, options, began: cluster.clock.now() }
     }
 
-    /// Fails if this cluster must not take over the backup.
-    pub async fn admit(self, destination: &str) -> Result<(), BackupError> {
+    /// Fails if this cluster must not take over the backup. Returns the refusal that `--force` overrides, if any.
+    pub async fn admit(self, destination: &str) -> Result<Option<RefusedBackup>, BackupError> {
         let catalog = self.cluster.catalog();
         let manifest = self.find_manifest().await?.filter(|manifest| manifest.cluster == catalog.cluster);
         let backup =
             RefusedBackup { id: manifest.as_ref().map_or(0, |it| it.backup), destination: destination.to_owned() };
         let was_refused = catalog.refused_backups.iter().any(|refused| refused.is_same(&backup));
         if was_refused && self.options.forces {
-            let lifted = self.cluster.change_backups(BackupChange::Refuse { backup, is_refused: false }).await;
-            return lifted
-                .map_err(|reason| BackupError::Unavailable(format!("the refusal cannot be lifted: {reason}")));
+            return Ok(Some(backup));
         }
         if !was_refused || planted::is(Bug::RefusalForgotten) {
-            let Some(manifest) = manifest else { return Ok(()) };
+            let Some(manifest) = manifest else { return Ok(None) };
             if self.options.forces || planted::is(Bug::CloneTakesOver) || !self.has_foreign_writer(&manifest).await? {
-                return Ok(());
+                return Ok(None);
             }
             self.remember(backup).await;
         }
@@ -78,28 +78,48 @@ impl<'a> CloneCheck<'a> {
 
     async fn has_foreign_writer(&self, first: &Manifest) -> Result<bool, BackupError> {
         let lock = |archive: &Archive| Ok(archive.store().claim().is_ok() && archive.store().is_locked());
-        if first.has_ended || self.archive.run(lock).await? || self.can_continue(first).await {
+        // A writer that has just taken over has not replaced the ends of its predecessor's logs yet.
+        let is_new = first.heartbeat.is_some_and(|it| it.read_ms == 0) && !self.until_overdue(first).is_zero();
+        if first.has_ended || self.archive.run(lock).await? || !is_new && self.can_continue(first).await {
             return Ok(false);
         }
-        let clock = &self.cluster.clock;
-        let until_due = |due_ms: u64| Duration::from_millis(due_ms.saturating_sub(clock.wall().get()));
-        let wait = first.heartbeat.map_or(self.options.every, |it| until_due(it.due_ms)).saturating_add(OVERDUE);
-        if self.is_reporting(first.backup).await == Some(true) {
+        if self.is_reporting(first.backup).await == Some(true) || !self.watch(first).await? {
             return Ok(false);
-        }
-        tracing::info!("waiting up to {} s to see whether another cluster is writing this backup", wait.as_secs());
-        let watched_since = clock.now();
-        while !self.find_manifest().await?.is_some_and(|manifest| has_advanced(first, &manifest)) {
-            if clock.now().since(watched_since) > wait {
-                return Ok(false);
-            }
-            sleep(POLL_PAUSE).await;
         }
         // The nodes may only just have started.
         sleep(REPORTED_WITHIN).await;
         let unknown =
             || BackupError::Unavailable("another backup is running, and the catalog has no leader".to_owned());
         Ok(!self.is_reporting(first.backup).await.ok_or_else(unknown)?)
+    }
+
+    fn until_overdue(&self, manifest: &Manifest) -> Duration {
+        let Some(heartbeat) = manifest.heartbeat else { return self.options.every.saturating_add(OVERDUE) };
+        let now = Duration::from_millis(self.cluster.clock.wall().get());
+        (Duration::from_millis(heartbeat.due_ms) + OVERDUE).saturating_sub(now)
+    }
+
+    /// Whether the manifest advances before its writer stops. Each new segment extends the wait, because the writer's nodes may be restarting.
+    async fn watch(&self, first: &Manifest) -> Result<bool, BackupError> {
+        let clock = &self.cluster.clock;
+        let since = clock.now();
+        let wait_max = self.options.every.saturating_add(WATCH_MAX);
+        let mut wait = self.until_overdue(first).max(OVERDUE);
+        let mut next_segment = first.next_segment;
+        let seconds = wait.min(wait_max).as_secs();
+        tracing::info!("waiting about {seconds} s to see whether another cluster is writing this backup");
+        while clock.now().since(since) <= wait.min(wait_max) {
+            sleep(POLL_PAUSE).await;
+            let Some(manifest) = self.find_manifest().await? else { continue };
+            if has_advanced(first, &manifest) {
+                return Ok(true);
+            }
+            if manifest.next_segment != next_segment {
+                next_segment = manifest.next_segment;
+                wait = clock.now().since(since).saturating_add(self.until_overdue(&manifest).max(OVERDUE));
+            }
+        }
+        Ok(false)
     }
 
     /// Whether each shard is known to have the backup's last entry.
@@ -153,6 +173,12 @@ impl<'a> CloneCheck<'a> {
             sleep(TROUBLE_PAUSE).await;
         }
     }
+}
+
+/// Lets later runs take over without `--force`. Call it only once a forced takeover has succeeded.
+pub async fn lift_refusal(cluster: &ReadCluster, backup: RefusedBackup) -> Result<(), BackupError> {
+    let lifted = cluster.change_backups(BackupChange::Refuse { backup, is_refused: false }).await;
+    lifted.map_err(|reason| BackupError::Unavailable(format!("the refusal cannot be lifted: {reason}")))
 }
 
 /// Whether the writer has read more of its cluster. One that is cut off still stores empty segments.

@@ -184,8 +184,10 @@ impl Recorder {
         self.archive.at_level(self.cluster.catalog().level)
     }
 
-    fn heartbeat(&self, read_ms: u64) -> WriterHeartbeat {
-        let due_ms = self.cluster.clock.wall().get().saturating_add(self.options.every.as_millis() as u64);
+    fn heartbeat(&self, read_ms: u64, last_upload: Duration) -> WriterHeartbeat {
+        // This manifest, the next segment and its manifest are all uploaded first, and that segment may be twice as large.
+        let interval = self.options.every.saturating_add(4 * last_upload);
+        let due_ms = self.cluster.clock.wall().get().saturating_add(interval.as_millis() as u64);
         WriterHeartbeat { read_ms, due_ms }
     }
 
@@ -289,11 +291,15 @@ impl Recorder {
                 distance.as_secs()
             )));
         }
+        let mut refusal = None;
         if let (None, Some(destination)) = (last, self.reporter.destination()) {
-            CloneCheck::new(&self.archive, &self.cluster, self.options).admit(destination).await?;
+            refusal = CloneCheck::new(&self.archive, &self.cluster, self.options).admit(destination).await?;
         }
         for _ in 0..CONFLICTS_MAX {
             if let Some(manifest) = self.try_taking_over(last).await? {
+                if let Some(backup) = refusal {
+                    clones::lift_refusal(&self.cluster, backup).await?;
+                }
                 return Ok(manifest);
             }
         }
@@ -325,7 +331,7 @@ impl Recorder {
         manifest.writers.retain(|(first, _)| *first < manifest.next_segment);
         manifest.writers.push((manifest.next_segment, writer));
         manifest.describe(&catalog);
-        manifest.heartbeat = Some(self.heartbeat(0));
+        manifest.heartbeat = Some(self.heartbeat(0, Duration::ZERO));
         manifest.has_ended &= planted::is(Bug::EndMarkKept);
         // A listing may take longer than the other process needs for its next manifest, so retries keep the first.
         if self.found.is_empty() {

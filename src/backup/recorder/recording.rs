@@ -379,8 +379,9 @@ impl<'a> SpanRecording<'a> {
         if copied_bytes.is_some() {
             next.keep_from(until_ms.saturating_sub(self.recorder.options.keep.as_millis() as u64));
         }
+        let upload_began = self.now();
         self.upload(name, bytes).await?;
-        next.heartbeat = Some(self.recorder.heartbeat(until_ms));
+        next.heartbeat = Some(self.recorder.heartbeat(until_ms, self.now().since(upload_began)));
         self.has_lost_objects &= copied_bytes.is_none();
         self.commit(next, copied_bytes.is_some()).await?;
         lock(&self.recorder.shutdown).set_failure(None);

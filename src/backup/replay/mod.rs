@@ -115,13 +115,15 @@ pub fn restore(
             if replay.reached_ms >= copy.first_ms() {
                 usable_ms = usable_ms.max(Some(replay.reached_ms));
             }
+            let earlier_ends = manifest.times().into_iter().map(|it| it.until_ms).filter(|ms| *ms < copy.first_ms());
+            usable_ms = usable_ms.max(earlier_ends.max());
         }
     }
     if let (Some(BackupError::Damaged { what, .. }), Some(usable_ms)) = (&mut failed, usable_ms) {
         if what == MISSING {
             *what += ", or has not been replicated yet";
         }
-        *what += &format!("; to restore the latest time before it, use --at {}", date(usable_ms));
+        *what += &format!("; to restore the latest time before it, use `--at {}`", date(usable_ms));
     }
     Err(failed.unwrap_or_else(|| BackupError::Refused("the backup does not cover that point in time".to_owned())))
 }

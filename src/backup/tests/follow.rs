@@ -324,15 +324,19 @@ fn without_the_last_segment_a_feed_waits_and_a_restore_names_the_latest_usable_t
         assert!(feed.step().unwrap().is_some());
 
         let error = world.restored(None).map(drop).unwrap_err().to_string();
-        let usable_ms = crate::backup::times::moment(error.split_once("--at ").expect(&error).1).unwrap();
+        let usable_ms =
+            crate::backup::times::moment(error.split_once("--at ").expect(&error).1.trim_end_matches('`')).unwrap();
         assert_eq!(read(&world.restored(Some(usable_ms)).unwrap(), "GET y"), "11");
 
         archive.store().put(&name, bytes.to_vec()).unwrap();
         assert_eq!(feed.step().unwrap(), None);
 
-        store_without_segment(&mut world);
+        let (name, _) = store_without_segment(&mut world);
         world.copy(|_| ()).unwrap();
-        assert!(feed.step().is_err(), "a new full copy shows that the segment is lost");
+        assert!(feed.step().unwrap().is_some(), "a routine full copy proves no loss");
+        world.manifest.lost = crate::backup::losses::Losses::of(&archive, &world.manifest, |it| it == name).unwrap();
+        world.segment().unwrap();
+        assert!(feed.step().is_err());
     });
     assert!(String::from_utf8(out).unwrap().contains(r#""12""#));
 }

@@ -62,6 +62,14 @@ fn a_clone_is_refused_until_it_is_forced() {
     refused(&backup(&clone, &bucket).output().unwrap(), REFUSAL);
     assert!(printed(&clone.run(&["status"])).contains("s3://bucket/shop is refused"));
 
+    // A forced run that fails to take over lifts nothing.
+    let taken = FakeS3::start(|_| None);
+    let stranger = Cluster::start(1, &[&[1]], &[]);
+    done(&backup(&stranger, &taken).output().unwrap());
+    stranger.end();
+    refused(&backup(&clone, &taken).arg("--force").output().unwrap(), "use another destination");
+    refused(&backup(&clone, &bucket).output().unwrap(), REFUSAL);
+
     // The backup's last entry has a higher index and a higher term than any of the clone's.
     done(&backup(&clone, &bucket).arg("--force").output().unwrap());
     done(&backup(&clone, &bucket).output().unwrap());
