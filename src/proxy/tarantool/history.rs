@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::roles::{Heartbeat, ServerFacts};
 use crate::net::Moment;
-use crate::protocol::tarantool::info::ServerInfo;
+use crate::protocol::tarantool::info::{ServerInfo, Upstream};
 
 /// A replica may notice the loss of its leader this long before the leader's last heartbeat.
 const NOTICED_EARLIER_MAX: Duration = Duration::from_secs(2);
@@ -33,6 +33,9 @@ impl ServerHistory {
         let is_in_sync = info.uuid == leader.uuid || info.follows(&leader.uuid);
         if is_in_sync {
             self.in_sync_at = Some(now);
+        } else if still_leads && info.upstream(&leader.uuid) == Upstream::Off {
+            // The loss of a leader does not stop replication, so this server has a fault of its own.
+            self.in_sync_at = None;
         }
         self.apart_since = (still_leads && !is_in_sync).then(|| self.apart_since.unwrap_or(now));
         let is_cut_off = self.apart_since.is_some_and(|since| now.since(since) >= CUT_OFF_AFTER);

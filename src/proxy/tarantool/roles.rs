@@ -120,17 +120,17 @@ pub fn decide(servers: &[ServerFacts<'_>], last_leader: Option<&ServerInfo>) -> 
             _ if replicates(info, server.was_in_sync) => Role::Replica,
             None if claims(info) => Role::Claimant,
             _ if !info.is_read_only => Role::Unused("it is writable, but a later term has a leader".to_owned()),
-            Some(_) => Role::Unused("it does not follow the leader".to_owned()),
-            None => Role::Unused(read_only(info)),
+            Some(_) => Role::Unused(with_ro_reason("it does not follow the leader", info)),
+            None => Role::Unused(with_ro_reason("it is read-only", info)),
         }
     };
     servers.iter().map(role).collect()
 }
 
-fn read_only(info: &ServerInfo) -> String {
+fn with_ro_reason(problem: &str, info: &ServerInfo) -> String {
     match &info.read_only_reason {
-        Some(reason) => format!("it is read-only (ro_reason: {reason})"),
-        None => "it is read-only".to_owned(),
+        Some(reason) => format!("{problem} (ro_reason: {reason})"),
+        None => problem.to_owned(),
     }
 }
 
@@ -168,12 +168,14 @@ pub fn why_leaderless(addresses: &[HostPort], servers: &[ServerFacts<'_>], last_
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::tarantool::info::Upstream;
 
     /// Servers are named by their positions. Unless told otherwise, one runs, is read-only, and follows all others.
     fn server(position: usize, words: &str) -> Heartbeat {
         let has = |word| words.split(' ').any(|other| other == word);
-        let members =
-            (0..3).filter(|_| !has("foreign")).map(|other| (other.to_string(), other != position && !has("cut")));
+        let upstream =
+            |other| if other != position && !has("cut") { Upstream::Following } else { Upstream::Reconnecting };
+        let members = (0..3).filter(|_| !has("foreign")).map(|other| (other.to_string(), upstream(other)));
         match words {
             "pending" => Heartbeat::Pending,
             "silent" => Heartbeat::Silent(String::new()),

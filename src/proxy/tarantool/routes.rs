@@ -40,6 +40,8 @@ pub struct GroupRoutes {
     /// The most recent leader, and the time of its last heartbeat as leader.
     last_leader: Option<ServerInfo>,
     leader_seen: Moment,
+    /// The servers of other replica sets that have been logged.
+    foreign: Vec<ServerId>,
 }
 
 impl GroupRoutes {
@@ -224,6 +226,7 @@ impl RouteTable {
             latencies: Arc::new(GroupLatencies::new(self.workers)),
             last_leader: None,
             leader_seen: Moment::default(),
+            foreign: Vec::new(),
         })
     }
 
@@ -247,6 +250,14 @@ impl RouteTable {
         };
         if group.leader != Ok(ids[leader]) {
             tracing::info!("shard {} is led by {}", group.name, addresses[leader]);
+        }
+        let logged = std::mem::take(&mut group.foreign);
+        for ((id, address), role) in ids.iter().zip(addresses).zip(&roles) {
+            let Role::Foreign(set) = role else { continue };
+            group.foreign.push(*id);
+            if !logged.contains(id) {
+                tracing::warn!("server {address} is not used: it belongs to another replica set, {set}");
+            }
         }
         let info = facts[leader].heartbeat.info().expect("a leader has answered");
         let earlier = group.last_leader.replace(info.clone());

@@ -14,7 +14,7 @@ use super::session::{LOGIN_MAX, REQUEST_BYTES_MAX, Session};
 use crate::net::Moment;
 use crate::protocol::tarantool::features::Features;
 use crate::protocol::tarantool::frame::Frame;
-use crate::protocol::tarantool::info::{RUNNING, ServerInfo};
+use crate::protocol::tarantool::info::{RUNNING, ServerInfo, Upstream};
 use crate::protocol::tarantool::login::Salt;
 use crate::protocol::tarantool::msgpack::Packer;
 use crate::protocol::tarantool::{ErrorCode, key, kind, shutdown};
@@ -83,16 +83,22 @@ impl Fixture {
     }
 
     /// Each server is writable (`w`), read-only (`r`), cut off from its peers (`c`), the writable founder of another replica set
-    /// (`f`), stopping (`s`) or silent.
+    /// (`f`), with broken replication (`b`), stopping (`s`) or silent.
     fn servers(&mut self, states: &str) {
         for (id, state) in (1..).zip(states.chars()) {
+            let upstream = |other| match state {
+                _ if other == id => Upstream::Off,
+                'b' => Upstream::Off,
+                'c' => Upstream::Reconnecting,
+                _ => Upstream::Following,
+            };
             let info = ServerInfo {
                 uuid: id.to_string(),
                 status: RUNNING.to_owned(),
-                is_read_only: "rc".contains(state),
+                is_read_only: "rcb".contains(state),
                 replica_set: Some((state == 'f').to_string()),
                 features: self.features[id as usize - 1],
-                members: (1..=3).map(|other| (other.to_string(), other != id && state != 'c')).collect(),
+                members: (1..=3).map(|other| (other.to_string(), upstream(other))).collect(),
                 ..ServerInfo::default()
             };
             let heartbeat = match state {
@@ -408,6 +414,15 @@ fn a_replica_that_broke_before_its_leader_was_lost_stays_unused() {
     // The healthy replica notices the loss before the proxy does.
     test.servers_for("wccw", Duration::from_millis(100));
     test.servers_for("-ccw", Duration::from_secs(60));
+    assert_eq!(test.table.routes().groups[0].replicas, [ServerId(2)]);
+}
+
+#[test]
+fn a_replica_whose_replication_stopped_just_before_the_loss_stays_unused() {
+    let mut test = Fixture::new();
+    test.servers_for("wrrw", Duration::from_secs(10));
+    test.servers_for("wrbw", Duration::from_millis(100));
+    test.servers_for("-cbw", Duration::from_secs(1));
     assert_eq!(test.table.routes().groups[0].replicas, [ServerId(2)]);
 }
 

@@ -77,7 +77,16 @@ async fn accept(listener: TcpListener, worker: &Rc<Worker>) {
         };
         match worker.shared.sockets.admit_client(worker.view.borrow().routes.links_per_client) {
             Some(permit) => drop(spawn_local(client::serve(Rc::clone(worker), stream, permit))),
-            None => worker.stats.rejected.add(1),
+            None => {
+                worker.stats.rejected.add(1);
+                let rejected = worker.stats.rejected.get();
+                if rejected.is_power_of_two() {
+                    tracing::warn!(
+                        rejected,
+                        "a client is closed at the limit on connections: raise `ulimit -n` or the memory limit, or add a proxy"
+                    );
+                }
+            }
         }
     }
 }

@@ -28,6 +28,11 @@ pub struct Election {
     pub is_foreign: bool,
     #[serde(skip)]
     pub is_tied: bool,
+    #[serde(skip)]
+    pub is_starting: bool,
+    /// Whether its replica set has no other member.
+    #[serde(skip)]
+    pub is_alone: bool,
 }
 
 impl Election {
@@ -53,6 +58,8 @@ pub async fn look_at(share: GroupShare, addresses: Vec<HostPort>, login: Arc<Tar
             is_enabled: info.is_some_and(|info| info.has_elections),
             is_foreign: matches!(role, Role::Foreign(_)) && !is_tied,
             is_tied,
+            is_starting: info.is_some_and(|info| info.is_starting),
+            is_alone: info.is_some_and(|info| info.members.len() == 1),
         };
         let problem = match &role {
             // It may have the only good copy.

@@ -96,15 +96,16 @@ fn a_client_that_reads_nothing_is_paused_and_loses_nothing() {
 }
 
 #[test]
-fn at_the_limit_a_client_is_closed_and_a_call_waits_for_its_link() {
+fn at_the_limit_a_new_client_is_closed_and_all_others_are_served() {
     let groups = Groups::of_size(1);
     let proxy = groups.proxy(&["sh", "-c", "ulimit -n 129 && exec \"$@\"", "sh"], &["--workers", "1"]);
-    let mut sockets = Vec::from_iter((0..96).map(|_| groups.socket(&proxy)));
+    // Half of the 96 sockets are left for the clients' links.
+    let mut sockets = Vec::from_iter((0..48).map(|_| groups.socket(&proxy)));
     assert_eq!(TcpStream::connect(&proxy.address).unwrap().read(&mut [0]).unwrap(), 0);
-    sockets[0].write_all(&[call("whoami", 0), call("unlisted", 0)].concat()).unwrap();
-    assert!(read_reply(&sockets[0]).unwrap_err().contains("is not routed"));
-    sockets.pop();
-    read_reply(&sockets[0]).unwrap();
+    for socket in &mut sockets {
+        socket.write_all(&call("whoami", 0)).unwrap();
+        read_reply(socket).unwrap();
+    }
 }
 
 #[test]

@@ -8,6 +8,16 @@ use crate::topology::config::INFO_PROCEDURE;
 pub const RUNNING: &str = "running";
 const NIL_UUID: &str = "00000000-0000-0000-0000-000000000000";
 
+/// How a server replicates from another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Upstream {
+    Following,
+    /// It has lost the connection, or is catching up.
+    Reconnecting,
+    /// It has stopped after an error, or is not configured.
+    Off,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerInfo {
     pub uuid: String,
@@ -23,8 +33,8 @@ pub struct ServerInfo {
     pub term: Option<u64>,
     /// Whether it knows the winner of that term.
     pub knows_winner: bool,
-    /// The UUIDs of its replica set, each with whether this server follows that one.
-    pub members: Vec<(String, bool)>,
+    /// The UUIDs of its replica set, each with how this server replicates from that one.
+    pub members: Vec<(String, Upstream)>,
     /// The sum of its vector clock.
     pub signature: Option<i64>,
     /// From its reply to `ID`.
@@ -45,7 +55,11 @@ impl ServerInfo {
     }
 
     pub fn follows(&self, uuid: &str) -> bool {
-        self.members.iter().any(|(member, is_followed)| member == uuid && *is_followed)
+        self.upstream(uuid) == Upstream::Following
+    }
+
+    pub fn upstream(&self, uuid: &str) -> Upstream {
+        self.members.iter().find(|(member, _)| member == uuid).map_or(Upstream::Off, |(_, upstream)| *upstream)
     }
 
     /// Parses the body of a server's reply.
@@ -54,8 +68,12 @@ impl ServerInfo {
         let info = data?.values().next()?;
         let election = |name| info.named("election")?.named(name)?.unsigned();
         let members = info.named("replication").into_iter().flat_map(Unpacker::values).filter_map(|member| {
-            let upstream = member.named("upstream").and_then(|upstream| text(upstream, "status"));
-            Some((text(member, "uuid")?, upstream.as_deref() == Some("follow")))
+            let upstream = match member.named("upstream").and_then(|upstream| text(upstream, "status")).as_deref() {
+                Some("follow") => Upstream::Following,
+                None | Some("stopped" | "off") => Upstream::Off,
+                Some(_) => Upstream::Reconnecting,
+            };
+            Some((text(member, "uuid")?, upstream))
         });
         let nested = |table, name| text(info.named(table)?, name);
         let replica_set = nested("replicaset", "uuid").or_else(|| nested("cluster", "uuid"));

@@ -24,6 +24,12 @@ impl<'a> Unpacker<'a> {
         decode::read_int(&mut self.0).ok()
     }
 
+    /// A 64-bit float that stands for exactly one integer.
+    pub fn whole_float(&mut self) -> Option<i128> {
+        let number = decode::read_f64(&mut self.0).ok()?;
+        (number.fract() == 0.0 && number.abs() < (1_u64 << f64::MANTISSA_DIGITS) as f64).then_some(number as i128)
+    }
+
     pub fn boolean(&mut self) -> Option<bool> {
         decode::read_bool(&mut self.0).ok()
     }

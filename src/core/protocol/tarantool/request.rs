@@ -69,13 +69,14 @@ impl<'a> Request<'a> {
     }
 }
 
-/// An integer counts as its decimal text.
+/// An integer counts as its decimal text. Node's driver sends those from 2^31 on as floats.
 fn slot_of(mut key: Unpacker<'_>) -> Option<Slot> {
     if let Some(bytes) = { key }.bytes() {
         return Some(Slot::of_key(bytes));
     }
     let mut digits = Cursor::new([0; 20]);
-    write!(digits, "{}", key.integer()?).expect("64 bits take at most 20 characters");
+    let number = { key }.integer().or_else(|| key.whole_float())?;
+    write!(digits, "{number}").expect("64 bits take at most 20 characters");
     Some(Slot::of_key(&digits.get_ref()[..digits.position() as usize]))
 }
 

@@ -35,6 +35,9 @@ fn a_key_is_a_string_or_an_integer_as_text() {
         (b"\xcf\xff\xff\xff\xff\xff\xff\xff\xff", Some("18446744073709551615")),
         (b"\xd3\x80\0\0\0\0\0\0\0", Some("-9223372036854775808")),
         (b"\xca\0\0\0\0", None),
+        (b"\xcb\x41\xe0\0\0\0\0\0\0", Some("2147483648")),
+        (b"\xcb\x3f\xf8\0\0\0\0\0\0", None),
+        (b"\xcb\x43\x40\0\0\0\0\0\0", None),
         (b"\xc0", None),
         (b"\xc7\x02\x01ab", None),
         (&nested, None),
@@ -76,7 +79,7 @@ fn a_replica_set_with_gaps_is_an_array_or_a_map() {
     let election = b"\xa8election\x82\xa4term\x03\xa6leader\x00";
     for gap in [b"\x92\xc0", b"\x81\x1f"] {
         let info = ServerInfo::parse(&[&start[..], gap, member, election].concat()).unwrap();
-        assert_eq!(info.members, [("a".to_owned(), true)]);
+        assert_eq!(info.members, [("a".to_owned(), super::info::Upstream::Following)]);
         assert_eq!((info.is_read_only, info.term, info.knows_winner), (true, Some(3), false));
     }
     assert_eq!(
