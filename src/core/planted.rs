@@ -506,6 +506,10 @@ bugs! {
     BackupAwaitsLostEntries,
     /// A backup keeps the catalog from before a revert.
     BackupKeepsCatalog,
+    /// Postings round a document's length up, so a search skips hits that belong on its page.
+    ScoreBoundTooLow,
+    /// Postings decide for a document ID that several documents share.
+    SharedIdsTrusted,
     /// A Tarantool replica that had stopped replicating is used again once its leader is lost.
     TarantoolBrokenReplicaReturns,
     /// A Tarantool server of another replica set may lead a group.

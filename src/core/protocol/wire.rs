@@ -7,8 +7,8 @@ use super::internal::identity::{IDENTITY_BYTES, Identity};
 use super::internal::migration::SlotSeal;
 use super::script::Shortage;
 use crate::topology::{
-    ClusterId, Database, Epoch, LogIndex, LogTime, MoveId, ReplicaId, Revision, Selection, SessionId, ShardId, Slot,
-    SlotEpoch, SlotLocation, Term, WriteId,
+    ClusterId, Database, Epoch, Level, LogIndex, LogTime, MoveId, ReplicaId, Revision, Selection, SessionId, ShardId,
+    Slot, SlotEpoch, SlotLocation, Term, WriteId,
 };
 
 pub trait Wire<'a>: Sized {
@@ -88,6 +88,7 @@ written_as! {
     Epoch => u64: Epoch::get, |number| Some(Epoch(number));
     LogTime => u64: LogTime::get, |number| Some(LogTime(number));
     Slot => u16: Slot::number, Slot::new;
+    Level => u8: |level| level.0, |number| Some(Level(number));
     Database => u8: Database::byte, Database::from_byte;
     Shortage => u8: |it| it as u8, |byte| [Shortage::Memory, Shortage::Disk, Shortage::CriticalMemory].get(usize::from(byte)).copied();
 }

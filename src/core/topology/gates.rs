@@ -230,6 +230,10 @@ gates! {
         KEPT_REPLIES_FROM,
         /// A lone removal by range needs no working memory. In a script or transaction, it may build what remains instead.
         FREE_TRIMS_FROM,
+        /// `FT.INFO` reports a backlog of stale keys, and a rejected key.
+        INDEX_HEALTH_FROM,
+        /// Patterns and tags add to the score of a search, whose tasks name the feature level.
+        TERM_SCORES_FROM,
         /// The catalog records the backups that this cluster may not take over.
         REFUSED_BACKUPS_FROM,
         /// The messages of slot moves carry timestamps, from which the target learns their time in transit.

@@ -22,6 +22,19 @@ use crate::keyspace::{Build, Built, Keyspace, Panic, unpack};
 use crate::net::Moment;
 use crate::topology::{LogIndex, ShardId};
 
+/// Limits the slow reads of all replicas together, which would otherwise crowd out the engines: `KEYS` starts one per shard.
+const READS_PER_THREAD: usize = 8;
+
+/// The size of the pool for slow reads on a node with `threads` workers.
+pub fn read_threads(threads: usize) -> usize {
+    READS_PER_THREAD * threads.max(2)
+}
+
+/// The size of the pool for searches.
+pub fn search_threads(threads: usize) -> usize {
+    read_threads(threads) / 2
+}
+
 /// Work to do on another thread.
 pub struct ForkJob {
     shard: ShardId,

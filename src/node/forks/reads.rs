@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::search_threads;
 use crate::keyspace::{Garbage, Keyspace, Read, ReadAt, ReadError, ScriptCounts, SearchStop, contained};
 use crate::memory_hook;
 use crate::net::Moment;
@@ -23,6 +24,8 @@ use crate::topology::LogIndex;
 const WAITING_MAX: usize = 64;
 /// A fork keeps replaced data alive. So while the container is nearly full, a search may last only this long.
 const SHORT_SEARCH_MAX: Duration = Duration::from_secs(1);
+/// A further search may start once all running ones have taken this long, so that a quick one does not wait for a report.
+const OVERTAKEN_AFTER: Duration = Duration::from_millis(20);
 
 /// Parses the body of a read. If it `covers` all keys, it starts with the slots to cover.
 #[inline]
@@ -43,13 +46,15 @@ pub fn parse_read<'a>(body: &'a [u8], covers: bool, spans: &'a mut Vec<Span>) ->
 pub struct ForkedSearch {
     ticket: Ticket,
     since: Moment,
+    /// When it got its thread.
+    started: Moment,
     deadline: Moment,
     stop: SearchStop,
 }
 
 impl ForkedSearch {
     pub fn new(ticket: Ticket, since: Moment, deadline: Moment) -> Self {
-        Self { ticket, since, deadline, stop: SearchStop::default() }
+        Self { ticket, since, started: since, deadline, stop: SearchStop::default() }
     }
 }
 
@@ -144,8 +149,11 @@ pub struct SlowReads {
     parked: ParkedRequests<BehindSlowRead>,
     waiting: VecDeque<Box<ForkedRead>>,
     running: usize,
-    /// The searches among those. They get at most half of the threads.
+    /// The searches among those. They get at most half of the threads. Those beyond that have overtaken slow ones, and count against no
+    /// other read.
     running_searches: Vec<ForkedSearch>,
+    /// The latest time that it has been told.
+    now: Moment,
     threads: usize,
     /// Forks that will not run. They may hold the last reference to much data.
     dropped: VecDeque<Box<ForkedRead>>,
@@ -168,7 +176,7 @@ impl SlowReads {
     }
 
     pub fn is_full(&self) -> bool {
-        self.running + self.waiting.len() >= self.threads + WAITING_MAX
+        self.waiting.len() >= self.free_threads() + WAITING_MAX
     }
 
     /// Whether an earlier read of this request's client is on a fork.
@@ -185,16 +193,27 @@ impl SlowReads {
     /// Whether more reads wait than there are free threads.
     #[inline]
     pub fn has_queue(&self) -> bool {
-        self.running + self.waiting.len() > self.threads || self.waiting.iter().any(|read| !self.may_start(read))
+        self.waiting.len() > self.free_threads() || self.waiting.iter().any(|read| !self.may_start(read))
     }
 
     fn may_start(&self, read: &ForkedRead) -> bool {
-        read.search.is_none() || self.running_searches.len() < self.threads / 2
+        let searches = &self.running_searches;
+        if read.search.is_none() || searches.len() < self.threads / 2 {
+            return self.free_threads() > 0;
+        }
+        // One replica takes at most half of the node's threads for searches.
+        searches.len() < search_threads(self.threads) / 2
+            && searches.iter().all(|it| self.now.since(it.started) >= OVERTAKEN_AFTER)
+    }
+
+    fn free_threads(&self) -> usize {
+        let overtaking = self.running_searches.len().saturating_sub(self.threads / 2);
+        self.threads - (self.running - overtaking)
     }
 
     /// Whether a read of this request's client is among those that get no thread in this turn.
     pub fn is_queued(&self, ticket: &Ticket) -> bool {
-        let mut queued = self.waiting.iter().skip(self.threads - self.running);
+        let mut queued = self.waiting.iter().skip(self.free_threads());
         queued.any(|read| ClientKey::of(&read.ticket) == ClientKey::of(ticket))
     }
 
@@ -202,6 +221,7 @@ impl SlowReads {
         debug_assert!(!self.precedes(&read.ticket), "a client has one forked read at a time");
         let reason = BehindSlowRead { ticket: read.ticket, ready: Vec::new() };
         self.parked.insert(ClientKey::of(&read.ticket), ClientQueue::new(reason));
+        self.now = read.search.as_ref().map_or(self.now, |search| search.since);
         self.waiting.push_back(Box::new(read));
     }
 
@@ -230,11 +250,8 @@ impl SlowReads {
     /// The next read to run, if a thread is free.
     pub(super) fn start(&mut self, garbage: &mut Garbage) -> Option<Box<ForkedRead>> {
         self.dropped.drain(..).for_each(|read| garbage.add(read));
-        if self.running >= self.threads {
-            return None;
-        }
         let read = self.waiting.remove(self.waiting.iter().position(|read| self.may_start(read))?)?;
-        self.running_searches.extend(read.search.clone());
+        self.running_searches.extend(read.search.clone().map(|search| ForkedSearch { started: self.now, ..search }));
         self.running += 1;
         Some(read)
     }
@@ -247,7 +264,8 @@ impl SlowReads {
     }
 
     /// Stops the searches that nobody waits for, and the long ones if memory is short.
-    pub fn review_searches(&self, now: Moment, is_memory_short: bool, is_abandoned: impl Fn(Ticket) -> bool) {
+    pub fn review_searches(&mut self, now: Moment, is_memory_short: bool, is_abandoned: impl Fn(Ticket) -> bool) {
+        self.now = now;
         for it in self.running_searches.iter().chain(self.waiting.iter().flat_map(|read| &read.search)) {
             if now >= it.deadline + deadlines::LONGEST || is_abandoned(it.ticket) {
                 it.stop.stop(search::errors::TIMEOUT);
@@ -345,5 +363,34 @@ mod tests {
         memory_hook::set(None);
         assert!(reply.starts_with(b"-"));
         assert!(reply.capacity() < memory_hook::STEP_BYTES, "it keeps {} bytes", reply.capacity());
+    }
+
+    #[test]
+    fn a_search_overtakes_slow_ones_without_taking_the_thread_of_another_read() {
+        let at = |ms| Moment::at(Duration::from_millis(ms));
+        let mut reads = SlowReads::new(2);
+        let mut clients = 0..;
+        let mut add = |reads: &mut SlowReads, is_search: bool| {
+            let mut read = large_read();
+            read.ticket.client = clients.next().unwrap();
+            read.search = is_search.then(|| ForkedSearch::new(read.ticket, at(0), at(60_000)));
+            reads.add(read);
+        };
+        let start_at = |reads: &mut SlowReads, ms| {
+            reads.review_searches(at(ms), false, |_| false);
+            Vec::from_iter(std::iter::from_fn(|| reads.start(&mut Garbage::default())).map(|read| read.ticket))
+        };
+        let most = search_threads(2) / 2;
+        (0..=most).for_each(|_| add(&mut reads, true));
+        let first = start_at(&mut reads, 0);
+        assert_eq!((first.len(), start_at(&mut reads, 19).len()), (1, 0));
+        assert!(most > 1);
+        for number in 1..=most {
+            assert_eq!(start_at(&mut reads, 20 * number as u64).len(), usize::from(number < most));
+        }
+        (0..2).for_each(|_| add(&mut reads, false));
+        assert_eq!(start_at(&mut reads, 1000).len(), 1);
+        reads.finish(&first[0]).unwrap();
+        assert_eq!(Vec::from_iter(start_at(&mut reads, 1000).iter().map(|it| it.client as usize)), [most]);
     }
 }

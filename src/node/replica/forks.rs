@@ -65,7 +65,7 @@ impl Replica {
     pub(super) fn tick_forks(&mut self, turn: &Turn<'_>) {
         let now = turn.now;
         let is_abandoned = |ticket| turn.answers.is_refused(ticket) && !turn.answers.is_awaited(ticket, now);
-        self.reads.slow().review_searches(now, self.admission.is_container_short(), is_abandoned);
+        self.reads.slow_mut().review_searches(now, self.admission.is_container_short(), is_abandoned);
         let (log, delay) = (&self.log, &mut self.delay);
         delay.behind = log.backlog().is_on_fork().then(|| {
             self.share.tick_beside_fork();

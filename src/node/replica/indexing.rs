@@ -4,9 +4,6 @@ use super::{Replica, Turn};
 use crate::keyspace::{BuildLimits, Built, Definitions, is_search};
 use crate::node::forks::parse_read;
 
-/// About how many bytes of documents one build takes.
-const BATCH_BYTES: u64 = 1 << 20;
-
 impl Replica {
     pub(in crate::node) fn tick_indexes(&mut self, wanted: Option<&Definitions>) {
         if let Some((keyspace, wanted)) = self.log.indexed_keyspace().zip(wanted) {
@@ -35,7 +32,7 @@ impl Replica {
     pub(super) fn start_build(&mut self) {
         let memory = self.admission.memory();
         let limits = BuildLimits {
-            batch_bytes: BATCH_BYTES,
+            batch_bytes: BuildLimits::BATCH_BYTES,
             room_bytes: memory.index_room_bytes(),
             work_bytes: memory.plan().map_or(usize::MAX, |plan| plan.unit_bytes() as usize),
             copied_bytes: memory.index_copy_bytes(),

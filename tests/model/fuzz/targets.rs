@@ -98,22 +98,20 @@ pub fn search(bytes: &[u8]) {
         assert_eq!(Definition::decode(definition.canonical()), Ok(definition));
     }
     let definition = Definition::parse(&Vec::from_iter(SCHEMA.split(' ').map(str::as_bytes))).unwrap();
-    drop(Plan::parse(&words, false, &definition));
-    if let Ok(plan) = Plan::parse(&words, true, &definition)
+    drop(Plan::parse(&words, false, &definition, Level::NEWEST));
+    if let Ok(plan) = Plan::parse(&words, true, &definition, Level::NEWEST)
         && let Output::Rows(aggregation) = &plan.output
     {
         let allowance = &mut Allowance::new(1 << 20);
         let mut collector = Collector::first_of(aggregation);
         let mut part = Vec::new();
         for cell in [Cell::Number(2.0), Cell::Number(f64::NAN), Cell::Text(bytes.into()), Cell::Null, Cell::Missing] {
-            drop(
-                collector.push(
-                    ResultRow { cells: vec![cell; plan.projection.names.len()], ..ResultRow::default() },
-                    allowance,
-                ),
-            );
+            drop(collector.push(
+                &mut ResultRow { cells: vec![cell; plan.projection.names.len()], ..ResultRow::default() },
+                allowance,
+            ));
         }
-        drop(collector.put(&mut part, allowance));
+        drop(collector.put(|_, _| Ok(()), &mut part, allowance));
         drop(merge_rows(&plan, aggregation, &[&part, &part], allowance));
     }
 }

@@ -1,14 +1,14 @@
-//! Brings some places of an index up to date. [`Build::gather`] runs on the engine, and [`Build::run`] on any thread.
+//! Brings some IDs of an index up to date. [`Build::gather`] runs on the engine, and [`Build::run`] on any thread.
 
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::doc_id::{DocId, only};
 use super::extract::{Extractor, is_document};
-use super::place::{Place, only};
 use super::postings::PostingChanges;
 use super::row::Row;
 use super::stale::StaleSet;
-use super::trees::{DocumentId, Trees, Version};
+use super::trees::{DocumentRef, Trees, Version};
 use crate::keyspace::poison::{Panic, contained};
 use crate::keyspace::store::Store;
 use crate::keyspace::store::record::Record;
@@ -34,15 +34,29 @@ pub struct BuildLimits {
     pub copied_bytes: usize,
 }
 
+impl BuildLimits {
+    /// The usual `batch_bytes`.
+    pub const BATCH_BYTES: u64 = 1 << 20;
+}
+
+/// Whether a build of the usual size would leave some of these keys behind.
+pub(super) fn exceeds_one_build(store: &Store, pending: &StaleSet) -> bool {
+    let mut bytes = 0;
+    pending.ranges().take(pending.key_count().saturating_sub(1)).any(|key| {
+        bytes += VISIT_BYTES + store.records_in(key).map(|(_, record)| record.bytes()).sum::<u64>();
+        bytes >= BuildLimits::BATCH_BYTES
+    })
+}
+
 /// Sorted ranges that do not overlap. The allocation also identifies its build.
-pub(super) type Ranges = Arc<Vec<Range<Place>>>;
+pub(super) type Ranges = Arc<Vec<Range<DocId>>>;
 
 pub struct Build {
     definition: Arc<Definition>,
     old: Arc<Trees>,
     pub(super) ranges: Ranges,
     /// The documents in those ranges, in order.
-    records: Vec<(Place, Record)>,
+    records: Vec<(DocId, Record)>,
     limits: BuildLimits,
 }
 
@@ -53,16 +67,16 @@ pub struct Built {
 
 pub(super) struct Progress {
     pub trees: Trees,
-    /// The build has not looked at the places from here on.
-    pub stopped_at: Place,
-    /// The places whose rows did not fit.
-    pub deferred: Vec<Range<Place>>,
+    /// The build has not looked at the IDs from here on.
+    pub stopped_at: DocId,
+    /// The IDs whose rows did not fit.
+    pub deferred: Vec<Range<DocId>>,
     /// The least room that one of them needs.
     pub wanted_bytes: u64,
 }
 
 /// Sorts ranges, and joins those that overlap. Each stays within its slot.
-pub(super) fn merge_ranges(ranges: &mut Vec<Range<Place>>) {
+pub(super) fn merge_ranges(ranges: &mut Vec<Range<DocId>>) {
     ranges.sort_by_key(|range| range.start);
     ranges.dedup_by(|next, range| {
         let overlaps = next.start < range.end;
@@ -73,8 +87,8 @@ pub(super) fn merge_ranges(ranges: &mut Vec<Range<Place>>) {
     });
 }
 
-fn id_of((place, record): &(Place, Record)) -> DocumentId<'_> {
-    DocumentId { place: *place, key: record.key.as_bytes() }
+fn ref_of((doc_id, record): &(DocId, Record)) -> DocumentRef<'_> {
+    DocumentRef { doc_id: *doc_id, key: record.key.as_bytes() }
 }
 
 impl Build {
@@ -94,16 +108,16 @@ impl Build {
             let key = if bytes < limits.batch_bytes / 2 { pending.take_key() } else { None };
             let Some(mut range) = key.or_else(|| pending.take_slot()).or_else(|| pending.take_key()) else { break };
             let mut last = None;
-            for (place, record) in store.records_in(range.clone()) {
-                if last.replace(place).is_some_and(|last| last != place) && bytes >= limits.batch_bytes {
-                    pending.mark(place..range.end);
-                    range.end = place;
+            for (doc_id, record) in store.records_in(range.clone()) {
+                if last.replace(doc_id).is_some_and(|last| last != doc_id) && bytes >= limits.batch_bytes {
+                    pending.mark(doc_id..range.end);
+                    range.end = doc_id;
                     break;
                 }
                 bytes += VISIT_BYTES;
                 if is_document(definition, record) {
                     bytes += record.bytes();
-                    records.push((place, record.clone()));
+                    records.push((doc_id, record.clone()));
                 }
             }
             if last.is_none() {
@@ -116,13 +130,13 @@ impl Build {
     }
 
     pub fn run(mut self) -> Built {
-        self.records.sort_by(|one, other| id_of(one).cmp(&id_of(other)));
-        self.records.dedup_by(|one, other| id_of(one) == id_of(other));
+        self.records.sort_by(|one, other| ref_of(one).cmp(&ref_of(other)));
+        self.records.dedup_by(|one, other| ref_of(one) == ref_of(other));
         let outcome = match contained(|| self.update()) {
             // The container is full for now, which is no fault of the index.
             Err(panic) if panic.to_string().contains(crate::memory_hook::SHORTAGE) => Ok(Progress {
                 trees: Trees::clone(&self.old),
-                stopped_at: Place::MAX,
+                stopped_at: DocId::MAX,
                 deferred: self.ranges.to_vec(),
                 wanted_bytes: self.limits.batch_bytes,
             }),
@@ -142,7 +156,7 @@ impl Build {
             postings: PostingChanges::default(),
             progress: Progress {
                 trees: Trees::clone(&self.old),
-                stopped_at: Place::MAX,
+                stopped_at: DocId::MAX,
                 deferred: Vec::new(),
                 wanted_bytes: u64::MAX,
             },
@@ -153,18 +167,21 @@ impl Build {
         'ranges: for range in self.ranges.iter() {
             let mut rows = self.old.rows_in(range.clone()).peekable();
             loop {
-                let next_record = records.peek().map(|it| id_of(it)).filter(|id| id.place < range.end);
-                let Some(id) = next_record.into_iter().chain(rows.peek().map(|(id, _)| *id)).min() else { break };
-                let shares_place = last.replace(id.place) == Some(id.place);
-                if !shares_place && updater.changes > changes_max {
-                    updater.progress.stopped_at = id.place;
+                let next_record = records.peek().map(|it| ref_of(it)).filter(|document| document.doc_id < range.end);
+                let Some(document) = next_record.into_iter().chain(rows.peek().map(|(document, _)| *document)).min()
+                else {
+                    break;
+                };
+                let shares_id = last.replace(document.doc_id) == Some(document.doc_id);
+                if !shares_id && updater.changes > changes_max {
+                    updater.progress.stopped_at = document.doc_id;
                     break 'ranges;
                 }
-                let old = rows.next_if(|(it, _)| *it == id).map(|(_, row)| row);
-                let record = records.next_if(|it| id_of(it) == id).map(|(_, record)| record);
-                updater.update(id, old, record, range.end);
-                if shares_place {
-                    updater.progress.trees.update_sharing(id.place);
+                let old = rows.next_if(|(it, _)| *it == document).map(|(_, row)| row);
+                let record = records.next_if(|it| ref_of(it) == document).map(|(_, record)| record);
+                updater.update(document, old, record, range.end);
+                if shares_id {
+                    updater.progress.trees.update_sharing(document.doc_id);
                 }
             }
         }
@@ -184,32 +201,33 @@ struct Updater<'a> {
 }
 
 impl Updater<'_> {
-    /// If the new row has no room, the places up to `end` are deferred with it.
-    fn update(&mut self, id: DocumentId<'_>, old: Option<Row<'_>>, record: Option<&Record>, end: Place) {
+    /// If the new row has no room, the IDs up to `end` are deferred with it.
+    fn update(&mut self, document: DocumentRef<'_>, old: Option<Row<'_>>, record: Option<&Record>, end: DocId) {
         // Expiry is judged by each search (I6).
         const BEFORE_ANY_EXPIRY: u64 = 0;
         let Progress { trees, deferred, wanted_bytes, .. } = &mut self.progress;
-        if old.is_none() && deferred.last().is_some_and(|range| range.contains(&id.place)) {
+        if old.is_none() && deferred.last().is_some_and(|range| range.contains(&document.doc_id)) {
             return;
         }
         let new = record.and_then(|record| self.extractor.extract(record, BEFORE_ANY_EXPIRY, &mut self.allowance).ok());
         let new = new.filter(|row| self.allowance.borrow(POSTINGS_FACTOR * row.0.len()).is_ok());
         if record.is_some() && new.is_none() {
-            deferred.push(only(id.place));
+            deferred.push(only(document.doc_id));
         }
         if old.map(|row| row.0) == new.map(|row| row.0) {
             return;
         }
         let [old, mut new] = [old, new].map(|row| row.map(|row| Version::of(row, self.definition)));
-        let [old_bytes, new_bytes] = [&old, &new].map(|version| version.as_ref().map_or(0, |it| it.bytes(id.key)));
+        let [old_bytes, new_bytes] =
+            [&old, &new].map(|version| version.as_ref().map_or(0, |it| it.bytes(document.key)));
         self.room_bytes = self.room_bytes.saturating_add(old_bytes);
         if new_bytes <= self.room_bytes {
             self.room_bytes -= new_bytes;
         } else {
             *wanted_bytes = new_bytes.min(*wanted_bytes);
-            deferred.push(id.place..end);
+            deferred.push(document.doc_id..end);
             new = None;
         }
-        self.changes += trees.replace(id, old.as_ref(), new.as_ref(), self.definition, &mut self.postings);
+        self.changes += trees.replace(document, old.as_ref(), new.as_ref(), self.definition, &mut self.postings);
     }
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::distance::{dot, elements};
-use super::place::{PLACE_BYTES, Place};
+use super::doc_id::{DOC_ID_BYTES, DocId};
 use super::row::Row;
 use crate::keyspace::collections::packed::Packed;
 use crate::keyspace::collections::vectors::with_wide_vectors;
@@ -31,8 +31,8 @@ pub struct Codes {
     centre: Arc<[f32]>,
     /// How many vectors there were when the centre was chosen.
     trained_with: u64,
-    /// One item for each vector, sorted by place and code.
-    tree: Packed<PLACE_BYTES, 1>,
+    /// One item for each vector, sorted by ID and code.
+    tree: Packed<DOC_ID_BYTES, 1>,
 }
 
 /// A query's offset, with each element rounded to `lowest + step * level`.
@@ -109,41 +109,41 @@ impl Codes {
         head.into_iter().flat_map(f32::to_le_bytes).chain(signs).collect()
     }
 
-    pub fn add(&mut self, place: Place, row: Row<'_>) {
+    pub fn add(&mut self, doc_id: DocId, row: Row<'_>) {
         for vector in self.vectors_of(row) {
             let code = self.encode(vector);
-            let at = self.tree.search(place, &code).unwrap_or_else(|at| at);
-            self.tree.insert(at, place, &[code[..].into()]);
+            let at = self.tree.search(doc_id, &code).unwrap_or_else(|at| at);
+            self.tree.insert(at, doc_id, &[code[..].into()]);
         }
     }
 
-    pub fn remove(&mut self, place: Place, row: Row<'_>) {
+    pub fn remove(&mut self, doc_id: DocId, row: Row<'_>) {
         for vector in self.vectors_of(row) {
-            let existed = self.tree.remove_found(place, &self.encode(vector));
+            let existed = self.tree.remove_found(doc_id, &self.encode(vector));
             assert!(existed, "every vector has its code");
         }
     }
 
-    /// Estimates for all places, or for those of a sorted list. Returns `None` for a query that has no direction.
-    pub fn estimate(&self, query: &[u8], mut wanted: Option<&[Place]>) -> Option<Vec<(f32, Place)>> {
+    /// Estimates for all IDs, or for those of a sorted list. Returns `None` for a query that has no direction.
+    pub fn estimate(&self, query: &[u8], mut wanted: Option<&[DocId]>) -> Option<Vec<(f32, DocId)>> {
         let rounded = Rounded::of(&self.offset(query))?;
-        let mut estimates: Vec<(f32, Place)> = Vec::with_capacity(wanted.map_or(self.count(), <[Place]>::len));
+        let mut estimates: Vec<(f32, DocId)> = Vec::with_capacity(wanted.map_or(self.count(), <[DocId]>::len));
         self.tree.visit_leaves(&mut |items| {
             with_wide_vectors(
                 #[inline(always)]
                 || {
                     for item in items {
-                        let place = item.prefix();
+                        let doc_id = item.prefix();
                         if let Some(wanted) = &mut wanted {
-                            *wanted = &wanted[wanted.iter().take_while(|it| **it < place).count()..];
-                            if wanted.first() != Some(&place) {
+                            *wanted = &wanted[wanted.iter().take_while(|it| **it < doc_id).count()..];
+                            if wanted.first() != Some(&doc_id) {
                                 continue;
                             }
                         }
                         let estimate = rounded.estimate(item.part(0));
                         match estimates.last_mut() {
-                            Some((least, last)) if *last == place => *least = least.min(estimate),
-                            _ => estimates.push((estimate, place)),
+                            Some((least, last)) if *last == doc_id => *least = least.min(estimate),
+                            _ => estimates.push((estimate, doc_id)),
                         }
                     }
                 },

@@ -1,4 +1,4 @@
-//! Where a document is: its slot and its position, as one number. Two keys may share a place.
+//! Document IDs: a key's slot and hash position, as one number. Two keys may share an ID.
 
 use std::ops::Range;
 
@@ -7,31 +7,31 @@ use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::table::{Table, at_or_after};
 use crate::topology::{Database, Slot};
 
-pub type Place = u64;
-pub const PLACE_BYTES: usize = 6;
+pub type DocId = u64;
+pub const DOC_ID_BYTES: usize = 6;
 
-pub const fn place_of(slot: Slot, position: HashPosition) -> Place {
+pub const fn doc_id_of(slot: Slot, position: HashPosition) -> DocId {
     (slot.index() as u64) << u32::BITS | position.0 as u64
 }
 
-pub const fn slot_of(place: Place) -> Slot {
-    Slot::new((place >> u32::BITS) as u16).expect("a place is in a slot")
+pub const fn slot_of(doc_id: DocId) -> Slot {
+    Slot::new((doc_id >> u32::BITS) as u16).expect("a document ID is in a slot")
 }
 
-pub const fn position_of(place: Place) -> HashPosition {
-    HashPosition(place as u32)
+pub const fn position_of(doc_id: DocId) -> HashPosition {
+    HashPosition(doc_id as u32)
 }
 
-pub const fn places_in(slot: Slot) -> Range<Place> {
-    place_of(slot, HashPosition(0))..place_of(slot, HashPosition(u32::MAX)) + 1
+pub const fn doc_ids_in(slot: Slot) -> Range<DocId> {
+    doc_id_of(slot, HashPosition(0))..doc_id_of(slot, HashPosition(u32::MAX)) + 1
 }
 
-pub const fn only(place: Place) -> Range<Place> {
-    place..place + 1
+pub const fn only(doc_id: DocId) -> Range<DocId> {
+    doc_id..doc_id + 1
 }
 
 /// Whether a range stands for a slot or the rest of one, rather than for a key.
-pub const fn is_wide(range: &Range<Place>) -> bool {
+pub const fn is_wide(range: &Range<DocId>) -> bool {
     range.end - range.start > 1
 }
 
@@ -46,14 +46,16 @@ impl Store {
     }
 
     /// The records in a range within one slot, expired or not.
-    pub(super) fn records_in(&self, range: Range<Place>) -> impl Iterator<Item = (Place, &Record)> {
+    pub(super) fn records_in(&self, range: Range<DocId>) -> impl Iterator<Item = (DocId, &Record)> {
         let Range { start, end } = range;
         let slot = slot_of(start);
         let records = self
             .searched_table(slot)
             .into_iter()
             .flat_map(move |table| table.records().range_from(at_or_after(position_of(start))));
-        records.map(move |record| (place_of(slot, record.position), record)).take_while(move |(place, _)| *place < end)
+        records
+            .map(move |record| (doc_id_of(slot, record.position), record))
+            .take_while(move |(doc_id, _)| *doc_id < end)
     }
 
     /// The time up to which a search takes keys and fields as expired. It is log time, so all replicas agree (R8).

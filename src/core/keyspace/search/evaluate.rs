@@ -1,19 +1,21 @@
-//! Decides whether a row matches a query, and with which score. Scores are BM25 (Robertson and Zaragoza, 2009).
+//! Decides whether a row matches a query, and with which score.
 //!
 //! Once the meter has run out, verdicts are arbitrary. The search then fails or starts again.
 
+use std::cmp::Ordering;
+
 use memchr::memmem;
 
+use super::bm25::{Bm25, document_length};
 use super::distance::Ruler;
+use super::doc_id::DocId;
+use super::postings::{Occurrence, PostingList};
 use super::row::{Row, TextValues, numbers, terms};
 use super::spelling;
 use crate::keyspace::call::meter;
 use crate::keyspace::commands::geo::GeoPoint;
-use crate::protocol::search::query::{Clause, Form, Needle, Query, Word};
-use crate::protocol::search::{Definition, FieldFlag, Statistics};
-
-const K1: f64 = 1.2;
-const B: f64 = 0.75;
+use crate::protocol::search::query::{Clause, Form, Needle, Query, Term};
+use crate::protocol::search::{Definition, FieldFlag};
 
 /// How many bytes of values take one step, if they are handled with vector instructions, and otherwise.
 pub const FAST_BYTES: usize = 128;
@@ -29,10 +31,11 @@ pub fn paid_values(row: Row<'_>, field: usize, bytes_per_step: usize) -> &[u8] {
     if meter::spend(values.len() / bytes_per_step) { values } else { &[] }
 }
 
-fn count_needle(mut list: &[u8], needle: &Needle) -> usize {
+fn count_needle(mut list: &[u8], needle: &Needle, count_max: usize) -> usize {
     let needle = needle.delimited();
     let mut count = 0;
-    while needle.len() <= list.len()
+    while count < count_max
+        && needle.len() <= list.len()
         && meter::spend(2)
         && let Some(start) = memmem::find(list, needle)
     {
@@ -43,12 +46,42 @@ fn count_needle(mut list: &[u8], needle: &Needle) -> usize {
     count
 }
 
-/// How often a word occurs in a field.
-pub fn count_word(word: &Word, row: Row<'_>, field: usize, definition: &Definition) -> usize {
-    let text = TextValues::of(paid_values(row, field, FAST_BYTES));
-    word.forms(!definition.fields[field].has(FieldFlag::NoStem))
-        .map(|(form, needle)| count_needle(text.list(form), needle))
-        .sum()
+/// How often a term occurs in a field. It may stop counting at `count_max`.
+fn count_term(term: &Term, row: Row<'_>, field: usize, definition: &Definition, count_max: usize) -> usize {
+    let (list, pattern) = match term {
+        Term::Word(word) => {
+            let text = TextValues::of(paid_values(row, field, FAST_BYTES));
+            let forms = word.forms(!definition.fields[field].has(FieldFlag::NoStem));
+            return forms.map(|(form, needle)| count_needle(text.list(form), needle, count_max)).sum();
+        }
+        Term::Tag { tag, .. } => return terms(paid_values(row, field, SLOW_BYTES)).any(|own| own == tag).into(),
+        Term::Pattern(pattern) => (TextValues::of(paid_values(row, field, SLOW_BYTES)).list(Form::Spelling), pattern),
+        Term::TagPattern { pattern, .. } => (paid_values(row, field, SLOW_BYTES), pattern),
+    };
+    terms(list).filter(|own| spelling::matches(pattern, own)).take(count_max).count()
+}
+
+pub fn occurs(term: &Term, row: Row<'_>, field: usize, definition: &Definition) -> bool {
+    count_term(term, row, field, definition, 1) > 0
+}
+
+/// Lists the positions of those terms of a [`Clause::Tags`] that a row has, in order.
+pub fn matching_tags(wanted: &[Term], row: Row<'_>, field: usize, found: &mut Vec<usize>) {
+    let list = paid_values(row, field, SLOW_BYTES);
+    let position_of = |own: &[u8]| {
+        let order = |term: &Term| if let Term::Tag { tag, .. } = term { tag[..].cmp(own) } else { Ordering::Greater };
+        wanted.binary_search_by(order).ok()
+    };
+    found.clear();
+    found.extend(terms(list).filter_map(position_of));
+    for (at, term) in wanted.iter().enumerate().rev() {
+        let Term::TagPattern { pattern, .. } = term else { break };
+        if meter::spend(1 + list.len() / SLOW_BYTES) && terms(list).any(|own| spelling::matches(pattern, own)) {
+            found.push(at);
+        }
+    }
+    found.sort_unstable();
+    found.dedup();
 }
 
 /// Whether a clause looks at text.
@@ -56,56 +89,53 @@ pub fn reads_words(clause: &Clause) -> bool {
     match clause {
         Clause::And(clauses) | Clause::Or(clauses) => clauses.iter().any(reads_words),
         Clause::Not(inner) | Clause::Optional(inner) | Clause::Weighted(_, inner) => reads_words(inner),
-        _ => matches!(clause, Clause::Word { .. } | Clause::Phrase { .. } | Clause::Spelling { .. }),
-    }
-}
-
-struct Scorer {
-    /// The inverse document frequency of each word.
-    rarities: Vec<f64>,
-    mean_length: f64,
-    /// The text fields with their weights.
-    fields: Vec<(usize, f64)>,
-}
-
-impl Scorer {
-    fn new(statistics: &Statistics, definition: &Definition) -> Self {
-        let fields = Vec::from_iter(definition.text_fields());
-        let rarity = |&count: &u64| {
-            libm::log(1.0 + (statistics.documents.saturating_sub(count) as f64 + 0.5) / (count as f64 + 0.5))
-        };
-        let length: f64 = fields.iter().map(|(field, weight)| weight * statistics.lengths[*field] as f64).sum();
-        // The first document may have been written after the statistics were taken.
-        let mean_length = if length > 0.0 { length / statistics.documents as f64 } else { 1.0 };
-        Self { rarities: statistics.frequencies.iter().map(rarity).collect(), mean_length, fields }
+        _ => matches!(clause, Clause::Text { .. } | Clause::Phrase { .. }),
     }
 }
 
 pub struct Evaluator<'a> {
     query: &'a Query,
     definition: &'a Definition,
-    scorer: Option<Scorer>,
+    bm25: Option<&'a Bm25>,
+    /// The postings of some terms, which save counting them in the text, and the current row's ID in those.
+    lists: &'a [Option<PostingList>],
+    doc_id: Option<DocId>,
     rulers: Vec<Ruler<'a>>,
     /// For the last row, its distance in each vector range that it is in.
     distances: Vec<Option<f32>>,
+    found_tags: Vec<usize>,
 }
 
 impl<'a> Evaluator<'a> {
-    /// Without statistics, all scores are zero.
-    pub fn new(query: &'a Query, definition: &'a Definition, statistics: Option<&Statistics>) -> Self {
+    /// Without `bm25`, all scores are zero.
+    pub fn new(
+        query: &'a Query,
+        definition: &'a Definition,
+        bm25: Option<&'a Bm25>,
+        lists: &'a [Option<PostingList>],
+    ) -> Self {
         Self {
             query,
             definition,
-            scorer: statistics.map(|it| Scorer::new(it, definition)),
+            bm25,
+            lists,
+            doc_id: None,
             rulers: query.ranges.iter().map(Ruler::new).collect(),
             distances: vec![None; query.ranges.len()],
+            found_tags: Vec::new(),
         }
     }
 
-    /// The score of a row, if it matches.
+    /// Whether even a known match must be judged, for its score or its distances.
+    pub const fn needs_rows(&self) -> bool {
+        self.bm25.is_some() || !self.rulers.is_empty()
+    }
+
+    /// The score of a row, if it matches. Pass its ID only if the postings there are those of this row alone.
     #[inline]
-    pub fn judge(&mut self, row: Row<'_>) -> Option<f64> {
+    pub fn judge(&mut self, row: Row<'_>, doc_id: Option<DocId>) -> Option<f64> {
         self.distances.fill(None);
+        self.doc_id = doc_id;
         if row.is_rejected() { None } else { self.judge_clause(&self.query.filter, row) }
     }
 
@@ -117,7 +147,7 @@ impl<'a> Evaluator<'a> {
         if !meter::spend(1) {
             return None;
         }
-        let needs_all = self.scorer.is_some() || !self.rulers.is_empty();
+        let needs_all = self.needs_rows();
         match clause {
             Clause::And(clauses) => clauses.iter().map(|clause| self.judge_clause(clause, row)).sum(),
             Clause::Or(clauses) => {
@@ -129,30 +159,21 @@ impl<'a> Evaluator<'a> {
             Clause::Optional(_) | Clause::All => Some(0.0),
             Clause::Nothing => None,
             Clause::Weighted(weight, inner) => self.judge_clause(inner, row).map(|score| score * weight),
-            Clause::Word { scope, word } => scope
-                .iter()
-                .any(|field| count_word(&self.query.words[*word], row, *field, self.definition) > 0)
-                .then(|| self.score(*word, row)),
+            Clause::Text { scope, term } => {
+                let known = self.occurrences(*term);
+                let is_in = |field: &usize| self.count(*term, known, row, *field, 1) > 0;
+                scope.iter().any(is_in).then(|| self.score(*term, known, row))
+            }
             Clause::Phrase { scope, words, needle } => {
                 let mut texts = scope.iter().map(|field| TextValues::of(paid_values(row, *field, FAST_BYTES)));
                 texts
-                    .any(|text| count_needle(text.list(Form::Spelling), needle) > 0)
-                    .then(|| words.iter().fold(0.0, |sum, word| sum + self.score(*word, row)))
+                    .any(|text| count_needle(text.list(Form::Spelling), needle, 1) > 0)
+                    .then(|| words.iter().fold(0.0, |sum, word| sum + self.score(*word, self.occurrences(*word), row)))
             }
-            Clause::Spelling { scope, pattern } => {
-                let texts = scope.iter().map(|field| TextValues::of(paid_values(row, *field, SLOW_BYTES)));
-                texts
-                    .flat_map(|text| terms(text.list(Form::Spelling)))
-                    .any(|word| spelling::matches(pattern, word))
-                    .then_some(0.0)
-            }
-            Clause::Tags { field, exact, patterns } => {
-                let fits_pattern = |tag: &[u8]| {
-                    patterns.iter().any(|it| meter::spend(1 + tag.len() / FAST_BYTES) && spelling::matches(it, tag))
-                };
-                terms(paid_values(row, *field, SLOW_BYTES))
-                    .any(|tag| exact.binary_search_by(|it| it[..].cmp(tag)).is_ok() || fits_pattern(tag))
-                    .then_some(0.0)
+            Clause::Tags { field, terms } => {
+                matching_tags(&self.query.terms[terms.clone()], row, *field, &mut self.found_tags);
+                let scores = self.found_tags.iter().map(|at| self.bm25.map_or(0.0, |bm25| bm25.idf(terms.start + at)));
+                scores.reduce(|sum, score| sum + score)
             }
             Clause::Numbers { field, range } => {
                 numbers(paid_values(row, *field, FAST_BYTES)).any(|number| range.contains(&number)).then_some(0.0)
@@ -177,15 +198,23 @@ impl<'a> Evaluator<'a> {
         }
     }
 
+    /// A term's postings in the current row, if they are known.
+    fn occurrences(&self, term: usize) -> Option<&'a [Occurrence]> {
+        Some(self.lists.get(term)?.as_ref()?.at(self.doc_id?))
+    }
+
+    fn count(&self, term: usize, known: Option<&[Occurrence]>, row: Row<'_>, field: usize, count_max: usize) -> usize {
+        let by_postings = known.filter(|known| meter::spend(1 + known.len() / SLOW_BYTES)).and_then(|known| {
+            known.iter().filter(|it| usize::from(it.field) == field).map(|it| it.count().map(usize::from)).sum()
+        });
+        by_postings.unwrap_or_else(|| count_term(&self.query.terms[term], row, field, self.definition, count_max))
+    }
+
     /// As in Redis, a word that matches counts in all text fields of its document.
-    fn score(&self, word: usize, row: Row<'_>) -> f64 {
-        let Some(scorer) = self.scorer.as_ref().filter(|_| meter::spend(1)) else { return 0.0 };
-        let mut frequency = 0.0;
-        let mut length = 0.0;
-        for &(field, weight) in &scorer.fields {
-            frequency += weight * count_word(&self.query.words[word], row, field, self.definition) as f64;
-            length += weight * TextValues::of(row.values(field)).word_count as f64;
-        }
-        scorer.rarities[word] * frequency * (K1 + 1.0) / (frequency + K1 * (1.0 - B + B * length / scorer.mean_length))
+    fn score(&self, term: usize, known: Option<&[Occurrence]>, row: Row<'_>) -> f64 {
+        let Some(bm25) = self.bm25.filter(|bm25| bm25.idf(term) > 0.0 && meter::spend(1)) else { return 0.0 };
+        let weighted =
+            bm25.fields().map(|(field, weight)| weight * self.count(term, known, row, field, usize::MAX) as f64);
+        bm25.score(term, weighted.fold(0.0, |sum, count| sum + count), document_length(row, bm25.fields()))
     }
 }

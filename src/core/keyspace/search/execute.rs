@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use super::bm25::Bm25;
 use super::charge;
-use super::evaluate::{count_word, paid_values};
+use super::doc_id::doc_ids_in;
+use super::evaluate::paid_values;
 use super::extract::{Extractor, is_document};
-use super::place::places_in;
-use super::postings::is_ambiguous;
 use super::results::Search;
+use super::retrieval::POSTING_BYTES;
 use super::row::{Row, terms};
+use super::statistics::statistics;
 use super::trees::Trees;
 use super::view::{LOOKUP_STEPS, NEXT_STEPS, View};
 use crate::keyspace::call::meter;
@@ -17,10 +19,8 @@ use crate::protocol::internal::coverage::{self, SlotRuns};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::registry_slot;
-use crate::protocol::search::query::Query;
 use crate::protocol::search::{
-    Allowance, Definition, Envelope, IndexCounts, Plan, RESULT_BYTES_MAX, STEPS_MAX, SearchResult, Statistics, Task,
-    errors, text,
+    Allowance, Definition, Envelope, Plan, RESULT_BYTES_MAX, STEPS_MAX, SearchResult, Statistics, Task, errors, text,
 };
 use crate::protocol::wire::Wire;
 
@@ -129,30 +129,35 @@ impl Keyspace {
         };
         let plan = || {
             charge(args.get(2).len() * QUERY_BYTE_STEPS)?;
-            Plan::parse(&Vec::from_iter(args.from(2).take(args.len() - 3)), args.is(0, "ft.aggregate"), definition)
+            Plan::parse(
+                &Vec::from_iter(args.from(2).take(args.len() - 3)),
+                args.is(0, "ft.aggregate"),
+                definition,
+                task.level(),
+            )
         };
         match task {
-            Task::Statistics => {
+            Task::Statistics | Task::StatisticsAt { .. } => {
                 let plan = plan()?;
-                within(plan.steps_max, || statistics(view, &plan.query, allowance).map(|it| it.put(out)))
+                within(plan.steps_max, || {
+                    statistics(view, &plan.query, self.postings_max(), allowance).map(|it| it.put(out))
+                })
             }
-            Task::Results { statistics } => {
-                let search =
-                    Search { keyspace: self, view, plan: &plan()?, statistics: Statistics::decoded(statistics), resp3 };
-                within(search.plan.steps_max, || search.put_part(allowance, out))
+            Task::Results { statistics } | Task::ResultsAt { statistics, .. } => {
+                let plan = &plan()?;
+                let bm25 = Statistics::decoded(statistics).map(|it| Bm25::new(&it, &plan.query, definition));
+                within(plan.steps_max, || Search { keyspace: self, view, plan, bm25, resp3 }.put_part(allowance, out))
             }
             Task::Tags { field } => put_tags(view, field as usize, allowance, out),
-            Task::Counts => {
-                let (documents, rejected) = view.count(allowance)?;
-                let stale_slots = view.stale_slot_count() as u64;
-                let is_indexing = stale_slots > 0
-                    && index.map_or_else(|| !self.indexes.has_failed(definition), |it| it.is_indexing());
-                let bytes = view.trees.bytes() * covered.len() as u64 / self.owned().len().max(1) as u64;
-                IndexCounts { documents, rejected, bytes, stale_slots, is_indexing }.put(out);
-                Ok(())
-            }
+            Task::Counts | Task::Health => self.put_counts(view, index, task == Task::Health, allowance, out),
             Task::Keys => unreachable!("it needs no view"),
         }
+    }
+
+    /// How many postings a search may hold. They get a quarter of its memory, and beyond that it reads rows instead.
+    pub(super) fn postings_max(&self) -> usize {
+        let limit_bytes = if self.read_limit.is_set() { self.read_limit.0 as usize } else { usize::MAX };
+        limit_bytes.min(2 * RESULT_BYTES_MAX) / 4 / POSTING_BYTES
     }
 
     fn put_keys(
@@ -168,7 +173,7 @@ impl Keyspace {
         let mut finished = SlotRuns::default();
         'slots: for slot in covered.slots() {
             let now_ms = self.search_time_ms(slot);
-            for (_, record) in self.records_in(places_in(slot)) {
+            for (_, record) in self.records_in(doc_ids_in(slot)) {
                 // The next batch passes over the slot's other keys again. So batches grow with those, and the work stays linear.
                 if keys.len() >= BATCH_BYTES_MAX + visits {
                     break 'slots;
@@ -193,50 +198,36 @@ impl Keyspace {
     }
 }
 
-fn statistics(view: &View<'_>, query: &Query, allowance: &mut Allowance) -> SearchResult<Statistics> {
-    let definition = view.definition;
-    let fields = Vec::from_iter(definition.text_fields().map(|(field, _)| field));
-    let mut totals = view.current_totals()?;
-    let mut frequencies = Vec::new();
-    let occurs = |word, row: Row<'_>| fields.iter().any(|field| count_word(word, row, *field, definition) > 0);
-    for word in &query.words {
-        let mut places = view.places(&view.trees.postings().of_word(word, &fields, definition), allowance)?;
-        let proposed = places.len();
-        // Most places stand for exactly one document with the word. The rows of the others decide.
-        if !is_ambiguous(word) {
-            places.retain(|place| view.trees.is_shared(*place));
-        }
-        let mut frequency = (proposed - places.len()) as u64;
-        view.visit_current(Some(&places), allowance, &mut |_, row, _| {
-            frequency += u64::from(occurs(word, row));
-            charge(1)
-        })?;
-        frequencies.push(frequency);
-    }
-    view.visit_stale(true, allowance, &mut |_, row, _| {
-        totals.add(row, definition);
-        for (word, frequency) in query.words.iter().zip(&mut frequencies) {
-            charge(1)?;
-            *frequency += u64::from(occurs(word, row));
-        }
-        Ok(())
-    })?;
-    Ok(Statistics { documents: totals.documents, lengths: totals.lengths, frequencies })
-}
-
 fn put_tags(view: &View<'_>, field: usize, allowance: &mut Allowance, out: &mut Vec<u8>) -> SearchResult {
     let mut tags = BTreeSet::new();
-    let mut visit = |_, row: Row<'_>, allowance: &mut Allowance| {
-        for tag in terms(paid_values(row, field, 2)) {
-            if !tags.contains(tag) {
-                charge(LOOKUP_STEPS)?;
-                allowance.add(3 * (size_of::<Vec<u8>>() + tag.len()))?;
-                tags.insert(tag.to_vec());
-            }
+    let mut add = |tag: &[u8], allowance: &mut Allowance| -> SearchResult {
+        if !tags.contains(tag) {
+            charge(LOOKUP_STEPS)?;
+            allowance.add(3 * (size_of::<Vec<u8>>() + tag.len()))?;
+            tags.insert(tag.to_vec());
         }
+        Ok(())
+    };
+    let postings = view.trees.postings();
+    let mut has_cut_tags = false;
+    let mut cursor = postings.of_prefix(field, b"").map(|all| postings.terms(&all));
+    while let Some(cursor) = &mut cursor
+        && cursor.next_term().is_some()
+    {
+        charge(LOOKUP_STEPS)?;
+        let span = cursor.skip_term();
+        has_cut_tags |= span.is_cut;
+        if !span.is_cut && postings.occurrences(&span).any(|it| !meter::spend(1) || view.is_current(it.doc_id)) {
+            add(cursor.term(), allowance)?;
+        }
+    }
+    let mut visit = |_, row: Row<'_>, allowance: &mut Allowance| {
+        terms(paid_values(row, field, 2)).try_for_each(|tag| add(tag, allowance))?;
         charge(1)
     };
-    view.visit_current(None, allowance, &mut visit)?;
+    if has_cut_tags {
+        view.visit_current(None, allowance, &mut visit)?;
+    }
     view.visit_stale(false, allowance, &mut visit)?;
     tags.iter().for_each(|tag| text::spelling(tag).as_slice().put(out));
     Ok(())

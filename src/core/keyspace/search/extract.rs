@@ -1,7 +1,7 @@
 //! Turns a hash or a JSON document into a [row](super::row).
 
 use super::charge;
-use super::row::{Row, encode_number};
+use super::row::{Row, encode_number, unchanged_tag};
 use crate::keyspace::call::meter;
 use crate::keyspace::commands::geo::GeoPoint;
 use crate::keyspace::store::record::Record;
@@ -68,6 +68,8 @@ pub struct Extractor<'d> {
     values: Vec<u8>,
     stems: Vec<u8>,
     word_count: u64,
+    /// The field that has rejected the last document.
+    rejected_by: Option<usize>,
 }
 
 impl<'d> Extractor<'d> {
@@ -80,12 +82,14 @@ impl<'d> Extractor<'d> {
             values: Vec::new(),
             stems: Vec::new(),
             word_count: 0,
+            rejected_by: None,
         })
     }
 
     /// The row of a [document](is_document), without the fields that have expired by `now_ms`.
     pub fn extract(&mut self, record: &Record, now_ms: u64, allowance: &mut Allowance) -> SearchResult<Row<'_>> {
         self.row.clear();
+        self.rejected_by = None;
         for (number, field) in self.definition.fields.iter().enumerate() {
             charge(FIELD_STEPS)?;
             self.values.clear();
@@ -96,14 +100,20 @@ impl<'d> Extractor<'d> {
                 Value::Hash(hash) => match hash.live(&field.path, now_ms) {
                     Some(found) => {
                         self.pay(field, found.value.len(), allowance)?;
-                        self.add_string(field, found.value).map(|()| true)
+                        let added = self.add_string(field, found.value);
+                        self.mark_changed_tags(field, |kept| kept == found.value);
+                        added.map(|()| true)
                     }
                     None => Some(false),
                 },
                 Value::Json(document) => match select(&self.paths[number], document) {
                     Some(nodes) => {
                         self.pay(field, nodes.iter().map(|node| node.text_len()).sum(), allowance)?;
-                        self.add_nodes(field, &nodes).map(|()| !nodes.is_empty())
+                        let added = self.add_nodes(field, &nodes);
+                        self.mark_changed_tags(field, |kept| {
+                            matches!(nodes[..], [node] if node.kind() == Kind::String && *unescape(node.inside()) == *kept)
+                        });
+                        added.map(|()| !nodes.is_empty())
                     }
                     None => None,
                 },
@@ -112,10 +122,45 @@ impl<'d> Extractor<'d> {
             match is_present {
                 Some(true) => self.end_field(field),
                 Some(false) => self.row.push(0),
-                None => return Ok(Row(&[])),
+                None => {
+                    self.rejected_by = Some(number);
+                    return Ok(Row(&[]));
+                }
             }
         }
         Ok(Row(&self.row))
+    }
+
+    /// Why the last document was rejected, if it was. The text has none of its values.
+    pub fn rejection(&self, record: &Record) -> Option<String> {
+        let number = self.rejected_by?;
+        let field = &self.definition.fields[number];
+        let name = errors::shown(&field.name);
+        let (kind, expected) = match (field.kind, &record.value) {
+            (_, Value::Json(document)) if select(&self.paths[number], document).is_none() => {
+                return Some(format!("The path of `{name}` exceeds the work limit for JSON"));
+            }
+            (FieldType::Numeric, _) => ("numeric", "a number".to_owned()),
+            (FieldType::Geo, _) => ("geo", "a string with a valid `longitude,latitude`".to_owned()),
+            (FieldType::Tag { .. }, _) => ("tag", "a string, a boolean, or an array of strings".to_owned()),
+            (FieldType::Text { .. }, _) => ("text", "a string, or an array of strings".to_owned()),
+            (FieldType::Vector(options), Value::Hash(hash)) => {
+                let bytes = hash.live(&field.path, 0).map_or(0, |found| found.value.len());
+                ("vector", format!("a blob size of {} bytes instead of {bytes}", options.blob_bytes()))
+            }
+            (FieldType::Vector(options), _) => {
+                ("vector", format!("an array of {} numbers of its type", options.dimensions))
+            }
+        };
+        Some(format!("Invalid {kind} value in `{name}`: expected {expected}"))
+    }
+
+    fn mark_changed_tags(&mut self, field: &Field, is_original: impl FnOnce(&[u8]) -> bool) {
+        if matches!(field.kind, FieldType::Tag { .. })
+            && unchanged_tag(&self.values).is_some_and(|kept| !is_original(kept))
+        {
+            add_term(&mut self.values, |list| list.push(MARKER));
+        }
     }
 
     fn pay(&self, field: &Field, bytes: usize, allowance: &mut Allowance) -> SearchResult {

@@ -1,17 +1,17 @@
 //! The indexes of one replica, and what is stale in each.
 //!
-//! A stale place is *pending* until a build takes it, and stays stale until that build is published. A write meanwhile
-//! makes it pending again (I4). A place whose row did not fit the memory is *deferred* until there is room.
+//! A stale ID is *pending* until a build takes it, and stays stale until that build is published. A write meanwhile
+//! makes it pending again (I4). An ID whose row did not fit the memory is *deferred* until there is room.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::build::{Build, BuildLimits, Built, Ranges};
-use super::place::{Place, is_wide, only, place_of, places_in};
+use super::build::{Build, BuildLimits, Built, Ranges, exceeds_one_build};
+use super::doc_id::{DocId, doc_id_of, doc_ids_in, is_wide, only};
 use super::stale::StaleSet;
 use super::trees::Trees;
 use crate::keyspace::store::record::HashPosition;
-use crate::keyspace::{FullKey, Garbage, Keyspace, Panic, SlotSet};
+use crate::keyspace::{FullKey, Garbage, Keyspace, Panic, SlotSet, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::reports::indexes::IndexesReport;
 use crate::protocol::search::Definition;
@@ -35,10 +35,20 @@ pub(super) struct Index {
     wanted_bytes: u64,
     /// Whether a tick has passed since its keys were marked.
     is_due: bool,
+    backlog: Backlog,
+}
+
+/// A backlog starts when more keys wait than one build takes, and ends when a build that took all the rest is published. Under steady
+/// writes, some keys are always stale, and that is no backlog.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Backlog {
+    None,
+    Waiting,
+    InLastBuild,
 }
 
 impl Index {
-    fn being_built(&self) -> &[Range<Place>] {
+    fn being_built(&self) -> &[Range<DocId>] {
         self.building.as_ref().map_or(&[], |ranges| ranges)
     }
 
@@ -47,7 +57,7 @@ impl Index {
             + [&self.pending, &self.deferred].iter().map(|set| set.key_count() + set.slot_count()).sum::<usize>()
     }
 
-    pub fn stale_ranges(&self) -> impl Iterator<Item = Range<Place>> {
+    pub fn stale_ranges(&self) -> impl Iterator<Item = Range<DocId>> {
         self.pending.ranges().chain(self.deferred.ranges()).chain(self.being_built().iter().cloned())
     }
 
@@ -61,6 +71,10 @@ impl Index {
 
     pub fn is_indexing(&self) -> bool {
         self.slots_to_build() > 0 && !self.lacks_room()
+    }
+
+    pub fn has_backlog(&self, store: &Store) -> bool {
+        self.backlog != Backlog::None || exceeds_one_build(store, &self.pending)
     }
 
     fn lacks_room(&self) -> bool {
@@ -134,19 +148,19 @@ impl Indexes {
     #[inline]
     pub(in crate::keyspace) fn mark(&mut self, key: FullKey<'_>, slot: Slot, position: HashPosition) {
         if self.is_marking && key.database.is_first() {
-            self.mark_place(key.bytes, place_of(slot, position));
+            self.mark_doc_id(key.bytes, doc_id_of(slot, position));
         }
     }
 
     #[cold]
-    fn mark_place(&mut self, key: &[u8], place: Place) {
+    fn mark_doc_id(&mut self, key: &[u8], doc_id: DocId) {
         let covering = self.all.iter_mut().filter(|index| index.definition.covers(key));
-        covering.map(|index| &mut index.pending).chain(&mut self.forked).for_each(|set| set.mark(only(place)));
+        covering.map(|index| &mut index.pending).chain(&mut self.forked).for_each(|set| set.mark(only(doc_id)));
     }
 
     /// Notes that all keys of a slot have come or gone (I2).
     pub(in crate::keyspace) fn mark_slot(&mut self, slot: Slot) {
-        self.sets().for_each(|set| set.mark(places_in(slot)));
+        self.sets().for_each(|set| set.mark(doc_ids_in(slot)));
     }
 
     pub(in crate::keyspace) fn mark_moved(&mut self, before: &SlotSet, after: &SlotSet) {
@@ -202,9 +216,15 @@ impl Indexes {
         if planted::is(Bug::BuildClearsLaterMarks) {
             while index.pending.take_key().is_some() {}
         }
+        if index.backlog == Backlog::InLastBuild {
+            index.backlog = Backlog::None;
+        }
         for range in built.ranges.iter().filter(|range| range.end > progress.stopped_at) {
             index.pending.mark(range.start.max(progress.stopped_at)..range.end);
             index.is_due = true;
+            if !is_wide(range) {
+                index.backlog = Backlog::Waiting;
+            }
         }
         for range in built.ranges.iter().take_while(|range| range.end <= progress.stopped_at) {
             index.deferred.unmark(range.clone());
@@ -244,7 +264,7 @@ impl Keyspace {
         let everything = std::cell::LazyCell::new(|| {
             let mut set = StaleSet::default();
             if !planted::is(Bug::IndexStartsCurrent) {
-                store.searched_slots().for_each(|slot| set.mark(places_in(slot)));
+                store.searched_slots().for_each(|slot| set.mark(doc_ids_in(slot)));
             }
             set
         });
@@ -259,6 +279,7 @@ impl Keyspace {
                     deferred: StaleSet::default(),
                     wanted_bytes: u64::MAX,
                     is_due: false,
+                    backlog: Backlog::None,
                 });
             }
         }
@@ -275,6 +296,11 @@ impl Keyspace {
         let build = Build::gather(&self.store, &index.definition, &index.trees, &mut index.pending, limits);
         index.building = Some(Arc::clone(&build.ranges));
         index.is_due = !index.pending.is_empty();
+        index.backlog = match index.backlog {
+            _ if index.pending.key_count() > 0 => Backlog::Waiting,
+            Backlog::None => Backlog::None,
+            Backlog::Waiting | Backlog::InLastBuild => Backlog::InLastBuild,
+        };
         Some(build)
     }
 

@@ -3,26 +3,28 @@
 use std::borrow::Cow;
 
 use super::charge;
+use super::doc_id::{DocId, doc_id_of, position_of, slot_of};
 use super::extract::{FIELD_STEPS, parse_path, select};
-use super::place::{position_of, slot_of};
-use super::row::{Row, numbers};
-use super::trees::DocumentId;
+use super::row::{Row, numbers, unchanged_tag};
+use super::trees::DocumentRef;
 use super::view::LOOKUP_STEPS;
 use crate::keyspace::Keyspace;
 use crate::keyspace::call::meter;
-use crate::keyspace::store::record::Record;
+use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::value::Value;
 use crate::keyspace::value::json::{Kind, Node, Path, unescape};
 use crate::protocol::search::text::lowercase;
 use crate::protocol::search::{
     Allowance, Cell, Definition, Field, FieldFlag, FieldType, Projection, ResultRow, SearchResult, Source, Weigh,
 };
-use crate::topology::Database;
+use crate::topology::{Database, Slot};
 
 /// A document that matches.
 #[derive(Debug)]
 pub struct Match<'a> {
-    pub id: DocumentId<'a>,
+    pub document: DocumentRef<'a>,
+    /// Its row in the index, unless that is stale.
+    pub row: Option<Row<'a>>,
     pub score: f64,
     /// Its distance from the vector of `KNN`, and in each vector range.
     pub nearest: Option<f32>,
@@ -40,9 +42,11 @@ pub struct Column<'a> {
 }
 
 impl Keyspace {
-    fn document(&self, id: DocumentId<'_>) -> SearchResult<&Record> {
+    pub(super) fn document(&self, document: DocumentRef<'_>) -> SearchResult<&Record> {
         charge(LOOKUP_STEPS)?;
-        let record = self.searched_table(slot_of(id.place)).and_then(|table| table.find(position_of(id.place), id.key));
+        let record = self
+            .searched_table(slot_of(document.doc_id))
+            .and_then(|table| table.find(position_of(document.doc_id), document.key));
         Ok(record.expect("a row that is not stale has its document"))
     }
 }
@@ -73,28 +77,61 @@ impl<'a> Column<'a> {
         self.read(found, first_value)
     }
 
+    #[inline]
     fn read(&self, found: &Match<'a>, choose: fn(Node<'a>) -> Option<Node<'a>>) -> SearchResult<Cell<'a>> {
         let distance = |distance: Option<f32>| distance.map_or(Cell::Missing, |it| Cell::Number(it.into()));
         let cell = match self.source {
-            Source::Key => Cell::Text(found.id.key.into()),
+            Source::Key => Cell::Text(found.document.key.into()),
             Source::Score => Cell::Number(found.score),
             Source::Nearest => distance(found.nearest),
             Source::Range(number) => distance(found.ranges[*number]),
             Source::Computed => Cell::Missing,
             Source::Field(_) | Source::Sortable(_) | Source::Path(_) => {
-                match (&self.keyspace.document(found.id)?.value, &self.path) {
-                    (Value::Hash(hash), _) => {
-                        let now_ms = self.keyspace.search_time_ms(slot_of(found.id.place));
-                        hash.live(self.name, now_ms).map_or(Cell::Missing, |field| Cell::Text(field.value.into()))
-                    }
-                    (Value::Json(document), Some(path)) => {
-                        let nodes = select(path, document)
-                            .ok_or_else(|| crate::keyspace::value::json::JsonError::TooCostly.to_string())?;
-                        nodes.into_iter().find_map(choose).map_or(Cell::Missing, cell_of)
-                    }
-                    _ => Cell::Missing,
+                match found.row.and_then(|row| self.in_row(row)) {
+                    Some(cell) => cell,
+                    None => return self.in_document(found.document, choose),
                 }
             }
+        };
+        charge(1 + meter::of_bytes(cell.encoded_bytes()))?;
+        Ok(cell)
+    }
+
+    const fn is_stored(&self) -> bool {
+        matches!(self.source, Source::Field(_) | Source::Sortable(_) | Source::Path(_))
+    }
+
+    /// The value, if the row has it unchanged. That saves finding the document.
+    #[inline]
+    fn in_row(&self, row: Row<'a>) -> Option<Cell<'a>> {
+        let (Source::Field(number) | Source::Sortable(number)) = self.source else { return None };
+        match self.field?.kind {
+            // Such a tag is in lower case already, or sorts as it is.
+            FieldType::Tag { .. } => Some(Cell::Text(unchanged_tag(row.values(*number))?.into())),
+            // A row loses the sign of a zero, and cannot tell a JSON number from an array of one.
+            FieldType::Numeric if self.path.is_none() => {
+                numbers(row.values(*number)).find(|it| *it != 0.0).map(Cell::Number)
+            }
+            _ => None,
+        }
+    }
+
+    fn in_document(
+        &self,
+        document: DocumentRef<'_>,
+        choose: fn(Node<'a>) -> Option<Node<'a>>,
+    ) -> SearchResult<Cell<'a>> {
+        let cell = match (&self.keyspace.document(document)?.value, &self.path) {
+            (Value::Hash(hash), _) => {
+                let now_ms = self.keyspace.search_time_ms(slot_of(document.doc_id));
+                hash.live(self.name, now_ms).map_or(Cell::Missing, |field| Cell::Text(field.value.into()))
+            }
+            (Value::Json(document), Some(path)) => {
+                let nodes = select(path, document)
+                    .ok_or_else(|| crate::keyspace::value::json::JsonError::TooCostly.to_string())?;
+                nodes.into_iter().find_map(choose).map_or(Cell::Missing, cell_of)
+            }
+            _ => Cell::Missing,
         };
         charge(1 + meter::of_bytes(cell.encoded_bytes()))?;
         let (Some(field), Cell::Text(text)) = (self.field, &cell) else { return Ok(cell) };
@@ -132,45 +169,80 @@ pub struct Loader<'a> {
     keyspace: &'a Keyspace,
     projection: &'a Projection,
     columns: Vec<Column<'a>>,
+    /// For each column, whether it is loaded only for the rows that are returned.
+    is_deferred: Vec<bool>,
 }
 
 impl<'a> Loader<'a> {
     pub fn new(keyspace: &'a Keyspace, definition: &'a Definition, projection: &'a Projection) -> SearchResult<Self> {
         let columns = projection.sources.iter().map(|source| Column::new(keyspace, definition, source));
-        Ok(Self { keyspace, projection, columns: columns.collect::<SearchResult<_>>()? })
+        let is_deferred = vec![false; projection.sources.len()];
+        Ok(Self { keyspace, projection, columns: columns.collect::<SearchResult<_>>()?, is_deferred })
+    }
+
+    /// Leaves the documents' values to [`Self::complete`], except in the needed columns.
+    pub fn defer_all_but(&mut self, is_needed: &[bool]) {
+        self.is_deferred =
+            self.columns.iter().zip(is_needed).map(|(column, is_needed)| column.is_stored() && !is_needed).collect();
     }
 
     /// Counts a document as used, for eviction.
-    pub fn note_read(&self, id: DocumentId<'_>) -> SearchResult {
+    pub fn note_read(&self, document: DocumentRef<'_>) -> SearchResult {
         let Keyspace { eviction, store, .. } = self.keyspace;
         let is_logged = false;
-        eviction.note_read(store, Database::FIRST, self.keyspace.document(id)?, store.log_time(), is_logged);
+        eviction.note_read(store, Database::FIRST, self.keyspace.document(document)?, store.log_time(), is_logged);
         Ok(())
     }
 
     pub fn load(&self, found: &Match<'a>, allowance: &mut Allowance) -> SearchResult<ResultRow<'a>> {
-        let mut row = ResultRow {
-            key: found.id.key.into(),
-            cells: Vec::with_capacity(self.columns.len()),
-            ..ResultRow::default()
-        };
+        let mut row = ResultRow::default();
+        self.begin(found, &mut row, allowance)?;
+        self.complete_at(found.document.doc_id, &mut row, allowance)?;
+        Ok(row)
+    }
+
+    /// Overwrites a row with the columns that are not deferred.
+    #[inline]
+    pub fn begin(&self, found: &Match<'a>, row: &mut ResultRow<'a>, allowance: &mut Allowance) -> SearchResult {
+        row.key = found.document.key.into();
+        row.cells.clear();
+        row.cells.reserve_exact(self.columns.len());
         let mut bytes = 0;
-        for column in &self.columns {
-            let cell = column.read(found, Some)?;
+        for (column, is_deferred) in self.columns.iter().zip(&self.is_deferred) {
+            let cell = if *is_deferred { Cell::Missing } else { column.read(found, Some)? };
             bytes += cell.heap_bytes();
             allowance.borrow(bytes)?;
             row.cells.push(cell);
         }
-        if !self.projection.has_rest {
-            return Ok(row);
+        Ok(())
+    }
+
+    /// Adds the deferred columns, and the rest of the document if that is wanted.
+    pub fn complete(&self, row: &mut ResultRow<'a>, allowance: &mut Allowance) -> SearchResult {
+        let doc_id = doc_id_of(Slot::of_key(&row.key), HashPosition::of_key(&row.key, self.keyspace.store.seed()));
+        self.complete_at(doc_id, row, allowance)
+    }
+
+    fn complete_at(&self, doc_id: DocId, row: &mut ResultRow<'a>, allowance: &mut Allowance) -> SearchResult {
+        let document = DocumentRef { doc_id, key: &row.key };
+        let mut bytes = 0;
+        for ((column, is_deferred), cell) in self.columns.iter().zip(&self.is_deferred).zip(&mut row.cells) {
+            if *is_deferred {
+                *cell = column.in_document(document, Some)?;
+            }
+            bytes += cell.heap_bytes();
+            allowance.borrow(bytes)?;
         }
-        match &self.keyspace.document(found.id)?.value {
+        if !self.projection.has_rest {
+            return Ok(());
+        }
+        match &self.keyspace.document(document)?.value {
             Value::Hash(hash) => {
                 charge(hash.len() * FIELD_STEPS + meter::of_bytes(hash.heap_bytes() as usize))?;
                 allowance.borrow(bytes + hash.len() * size_of::<(&[u8], Cell<'_>)>())?;
                 row.rest.reserve_exact(hash.len());
                 row.rest.extend(
-                    hash.iter_live(self.keyspace.search_time_ms(slot_of(found.id.place)))
+                    hash.iter_live(self.keyspace.search_time_ms(slot_of(doc_id)))
                         .map(|field| (field.name, Cell::Text(field.value.into()))),
                 );
             }
@@ -181,6 +253,6 @@ impl<'a> Loader<'a> {
             _ => unreachable!("a document is a hash or JSON"),
         }
         row.rest.retain(|(name, _)| self.projection.number_of(name).is_none());
-        Ok(row)
+        Ok(())
     }
 }

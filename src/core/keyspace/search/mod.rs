@@ -1,28 +1,35 @@
 //! Searches one shard, and keeps the indexes that make that fast (docs/internals/search.md).
 //!
 //! A scan defines every result. `extract` turns a document into a `row`, and `evaluate` judges rows. An index is only a
-//! cache of rows (`trees`), with `postings` that propose candidates, and a set of the places where it is `stale`. A
-//! `view` joins the rows that are current with those that it extracts again. A `build` catches up on another thread.
+//! cache of rows (`trees`), with their `postings`, and a set of the document IDs where it is `stale`. A `view` joins
+//! the rows that are current with those that it extracts again. `retrieval` runs a query on the postings, so that few
+//! rows need to be read. A `build` catches up on another thread.
 //!
 //! Invariants:
-//! - Where the rows of an index differ from the keyspace, the place is stale (I1 to I5).
-//! - Only `registry` is replicated. Apply marks places as stale, and never reads an index (I8).
+//! - Where the rows of an index differ from the keyspace, the ID is stale (I1 to I5).
+//! - Only `registry` is replicated. Apply marks IDs as stale, and never reads an index (I8).
 
+mod bm25;
 mod build;
+mod candidates;
 mod codes;
+mod dictionary;
 mod distance;
+mod doc_id;
 mod evaluate;
 mod execute;
 mod extract;
+mod health;
 mod indexes;
 mod load;
-mod place;
 mod postings;
 mod registry;
 mod results;
+mod retrieval;
 mod row;
 mod spelling;
 mod stale;
+mod statistics;
 mod stop;
 #[cfg(test)]
 mod tests;

@@ -1,24 +1,29 @@
-//! The places of the rows that have each value. They only propose candidates, so long values are cut.
+//! The inverted index: the IDs of the rows that have each value. Long values are cut, and their rows then decide.
 //!
-//! Each field has a tree that is sorted by value, form and place. If two rows share all three, it has the item twice.
+//! Each field has a tree that is sorted by value, form and ID. If two rows share all three, each has its item. The
+//! item of a word ends with its count in the field, and the [length](LengthNorm) of its document.
 
 use std::ops::Range;
 
-use super::place::{PLACE_BYTES, Place};
+use super::bm25::{LengthNorm, document_length};
+use super::doc_id::{DOC_ID_BYTES, DocId};
 use super::row::{NUMBER_BYTES, Row, TextValues, encode_number, terms};
 use crate::keyspace::call::meter;
-use crate::keyspace::collections::packed::Packed;
-use crate::keyspace::commands::geo::GeoPoint;
-use crate::protocol::search::query::{Clause, Form, Pattern, Query, Word};
+use crate::keyspace::collections::packed::{Iter, Packed, PackedItem};
+use crate::protocol::search::query::Form;
 use crate::protocol::search::text::{MARKER, TERM_END};
 use crate::protocol::search::{Definition, FieldFlag, FieldType};
 
-const VALUE_BYTES_MAX: usize = 64;
+pub const VALUE_BYTES_MAX: usize = 64;
+const PAYLOAD_BYTES: usize = 2;
+/// A bound can be one byte longer than any item.
+const ITEM_BYTES_MAX: usize = VALUE_BYTES_MAX + 1 + DOC_ID_BYTES + PAYLOAD_BYTES + 1;
+const DOC_IDS: u64 = 1 << (8 * DOC_ID_BYTES);
 /// The start of an item is its tree's prefix.
 const HEAD_BYTES: usize = 8;
 /// After a value, this sorts behind all items that start with it.
 const BEYOND: &[u8] = &[u8::MAX; 2];
-const LOOKUP_STEPS: usize = 40;
+pub const SPAN_STEPS: usize = 40;
 /// The most changes that are sorted together. Tests reach the limit with a few rows.
 const CHANGES_MAX: usize = if cfg!(test) { 20 } else { 16 << 10 };
 
@@ -27,6 +32,8 @@ pub struct Posting<'a> {
     field: u16,
     value: &'a [u8],
     form: Form,
+    /// For a word: its count, and the length of its document.
+    payload: Option<[u8; PAYLOAD_BYTES]>,
 }
 
 /// Some items of a field's tree.
@@ -34,15 +41,51 @@ pub struct Posting<'a> {
 pub struct Span {
     field: usize,
     items: Range<usize>,
+    /// Whether longer values may have the same items.
+    pub is_cut: bool,
 }
 
 pub fn count_in(spans: &[Span]) -> usize {
     spans.iter().map(|span| span.items.len()).sum()
 }
 
-/// Whether longer words may have the same postings.
-pub fn is_ambiguous(word: &Word) -> bool {
-    word.forms(true).chain(word.forms(false)).any(|(_, needle)| needle.term().len() >= VALUE_BYTES_MAX)
+/// A posting, as a search reads it.
+#[derive(Clone, Copy, Debug)]
+pub struct Occurrence {
+    pub doc_id: DocId,
+    pub field: u16,
+    count: u8,
+    pub length: LengthNorm,
+    pub is_cut: bool,
+}
+
+impl Occurrence {
+    /// Returns `None` if only the row can tell.
+    #[inline]
+    pub fn count(self) -> Option<u8> {
+        (self.count < u8::MAX && !self.is_cut).then_some(self.count)
+    }
+}
+
+/// The occurrences of one term of a query, in all its fields and forms, sorted by ID.
+#[derive(Debug)]
+pub struct PostingList(Vec<Occurrence>);
+
+impl PostingList {
+    /// The occurrences at each ID.
+    #[inline]
+    pub fn by_document(&self) -> impl Iterator<Item = &[Occurrence]> {
+        self.0.chunk_by(|one, other| one.doc_id == other.doc_id)
+    }
+
+    pub fn at(&self, doc_id: DocId) -> &[Occurrence] {
+        let rest = &self.0[self.0.partition_point(|it| it.doc_id < doc_id)..];
+        &rest[..rest.iter().take_while(|it| it.doc_id == doc_id).count()]
+    }
+}
+
+fn encode_doc_id(doc_id: DocId) -> [u8; DOC_ID_BYTES] {
+    *doc_id.to_be_bytes().last_chunk().expect("it has fewer than eight bytes")
 }
 
 fn cut(value: &[u8]) -> &[u8] {
@@ -58,7 +101,7 @@ const fn end_of(form: Form) -> u8 {
 
 /// Calls `with` on the prefix and the part of the item that consists of these pieces.
 fn with_item<R>(pieces: &[&[u8]], with: impl FnOnce(u64, &[u8]) -> R) -> R {
-    let mut bytes = [0; VALUE_BYTES_MAX + 1 + PLACE_BYTES];
+    let mut bytes = [0; ITEM_BYTES_MAX];
     let mut length = 0;
     for piece in pieces {
         bytes[length..][..piece.len()].copy_from_slice(piece);
@@ -72,9 +115,11 @@ impl<'a> Posting<'a> {
     /// The distinct postings of a row, in order.
     pub fn all_of(row: Row<'a>, definition: &Definition) -> Vec<Self> {
         let mut postings = Vec::new();
+        let length = LengthNorm::of(document_length(row, definition.text_fields()));
         for ((number, field), values) in (0..).zip(&definition.fields).zip(row.fields()) {
             let Some(values) = values.filter(|_| !field.has(FieldFlag::NoIndex)) else { continue };
-            let posting = |form| move |value| Self { field: number, value: cut(value), form };
+            let payload = matches!(field.kind, FieldType::Text { .. }).then_some([1, length.0]);
+            let posting = |form| move |value| Self { field: number, value: cut(value), form, payload };
             match field.kind {
                 FieldType::Tag { .. } => postings.extend(terms(values).map(posting(Form::Spelling))),
                 FieldType::Numeric => postings.extend(values.chunks(NUMBER_BYTES).map(posting(Form::Spelling))),
@@ -88,12 +133,18 @@ impl<'a> Posting<'a> {
             }
         }
         postings.sort_unstable();
-        postings.dedup();
+        postings.dedup_by(|next, first| {
+            let is_repeat = (next.field, next.value, next.form) == (first.field, first.value, first.form);
+            if is_repeat && let Some([count, _]) = &mut first.payload {
+                *count = count.saturating_add(1);
+            }
+            is_repeat
+        });
         postings
     }
 
     pub const fn item_bytes(&self) -> usize {
-        self.value.len() + 1 + PLACE_BYTES
+        self.value.len() + 1 + DOC_ID_BYTES + if self.payload.is_some() { PAYLOAD_BYTES } else { 0 }
     }
 }
 
@@ -112,9 +163,9 @@ pub struct PostingChanges {
 }
 
 impl PostingChanges {
-    fn add(&mut self, posting: &Posting<'_>, place: Place, is_added: bool) {
-        let place = &place.to_be_bytes()[size_of::<Place>() - PLACE_BYTES..];
-        with_item(&[posting.value, &[end_of(posting.form)], place], |head, part| {
+    fn add(&mut self, posting: &Posting<'_>, doc_id: DocId, is_added: bool) {
+        let payload = posting.payload.as_slice().as_flattened();
+        with_item(&[posting.value, &[end_of(posting.form)], &encode_doc_id(doc_id), payload], |head, part| {
             let start = self.parts.len();
             self.parts.extend_from_slice(part);
             self.all.push(Change { field: posting.field, head, part: start..self.parts.len(), is_added });
@@ -123,21 +174,35 @@ impl PostingChanges {
 }
 
 #[derive(Clone, Debug)]
-pub struct Postings(Vec<Packed<HEAD_BYTES, 1>>);
+struct FieldPostings {
+    tree: Packed<HEAD_BYTES, 1>,
+    has_payloads: bool,
+}
+
+impl FieldPostings {
+    /// The number of items before the one that consists of these pieces.
+    fn rank(&self, pieces: &[&[u8]]) -> usize {
+        with_item(pieces, |head, part| self.tree.search(head, part).unwrap_or_else(|at| at))
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Postings(Vec<FieldPostings>);
 
 impl Postings {
     pub fn new(definition: &Definition) -> Self {
-        Self(vec![Packed::default(); definition.fields.len()])
+        let are_text = definition.fields.iter().map(|field| matches!(field.kind, FieldType::Text { .. }));
+        Self(are_text.map(|has_payloads| FieldPostings { tree: Packed::default(), has_payloads }).collect())
     }
 
     pub fn bytes(&self) -> u64 {
-        self.0.iter().filter(|tree| !tree.is_empty()).map(Packed::heap_bytes).sum()
+        self.0.iter().map(|field| &field.tree).filter(|tree| !tree.is_empty()).map(Packed::heap_bytes).sum()
     }
 
     /// Replaces one row's postings by the time that `changes` are applied. Returns how many differ.
     pub fn replace(
         &mut self,
-        place: Place,
+        doc_id: DocId,
         old: &[Posting<'_>],
         new: &[Posting<'_>],
         changes: &mut PostingChanges,
@@ -148,7 +213,7 @@ impl Postings {
                 if changes.all.len() == CHANGES_MAX {
                     self.apply(changes);
                 }
-                changes.add(posting, place, is_added);
+                changes.add(posting, doc_id, is_added);
                 count += 1;
             }
         }
@@ -163,7 +228,7 @@ impl Postings {
             (one.field, one.head).cmp(&(other.field, other.head)).then_with(|| part_of(one).cmp(part_of(other)))
         });
         for change in all.drain(..) {
-            let tree = &mut self.0[usize::from(change.field)];
+            let tree = &mut self.0[usize::from(change.field)].tree;
             let part = part_of(&change);
             match tree.search_uncached(change.head, part) {
                 Ok(at) | Err(at) if change.is_added => tree.insert(at, change.head, &[part.into()]),
@@ -174,10 +239,10 @@ impl Postings {
     }
 
     fn span(&self, field: usize, first: &[&[u8]], beyond: &[&[u8]]) -> Option<Span> {
-        if !meter::spend(LOOKUP_STEPS) {
+        if !meter::spend(SPAN_STEPS) {
             return None;
         }
-        let tree = &self.0[field];
+        let tree = &self.0[field].tree;
         let start = with_item(first, |head, part| tree.search_uncached(head, part).unwrap_or_else(|at| at));
         let end = with_item(beyond, |head, part| {
             // Most spans of a tag have one item or none.
@@ -185,84 +250,135 @@ impl Postings {
             let count = next.position(|item| (item.prefix(), item.part(0)) >= (head, part));
             count.map_or_else(|| tree.search(head, part).unwrap_or_else(|at| at), |count| start + count)
         });
-        (start < end).then_some(Span { field, items: start..end })
+        (start < end).then_some(Span { field, items: start..end, is_cut: first[0].len() == VALUE_BYTES_MAX })
     }
 
-    fn of_term(&self, field: usize, term: &[u8], form: Form) -> Option<Span> {
+    pub fn of_term(&self, field: usize, term: &[u8], form: Form) -> Option<Span> {
         let end = &[end_of(form)];
         self.span(field, &[cut(term), end], &[cut(term), end, BEYOND])
     }
 
-    fn of_prefix(&self, field: usize, prefix: &[u8]) -> Option<Span> {
-        self.span(field, &[cut(prefix)], &[cut(prefix), BEYOND])
+    /// The items of all terms with a prefix, including stems.
+    pub fn of_prefix(&self, field: usize, prefix: &[u8]) -> Option<Span> {
+        let prefix = &prefix[..prefix.len().min(VALUE_BYTES_MAX)];
+        self.span(field, &[prefix], &[prefix, BEYOND])
     }
 
-    fn of_numbers(&self, field: usize, first: f64, last: f64) -> Vec<Span> {
-        Vec::from_iter(self.span(field, &[&encode_number(first)], &[&encode_number(last), BEYOND]))
+    pub fn of_numbers(&self, field: usize, first: f64, last: f64) -> Option<Span> {
+        self.span(field, &[&encode_number(first)], &[&encode_number(last), BEYOND])
     }
 
-    pub fn of_word(&self, word: &Word, fields: &[usize], definition: &Definition) -> Vec<Span> {
-        let in_field = |&field: &usize| {
-            word.forms(!definition.fields[field].has(FieldFlag::NoStem))
-                .filter_map(move |(form, needle)| self.of_term(field, needle.term(), form))
+    /// How many items of one term's span are in these ranges of IDs.
+    pub fn count_within(&self, span: &Span, ranges: &[Range<DocId>]) -> usize {
+        let mut cursor = self.terms(span);
+        cursor.next_term();
+        // The bound must equal no item, because a search may find any of several equal ones.
+        let rank = |doc_id: DocId| match doc_id.checked_sub(1) {
+            Some(before) => {
+                cursor.postings.rank(&[cursor.ended_term(), &encode_doc_id(before), &[u8::MAX; PAYLOAD_BYTES + 1]])
+            }
+            None => span.items.start,
         };
-        fields.iter().flat_map(in_field).collect()
+        ranges.iter().map(|range| rank(range.end) - rank(range.start)).sum()
     }
 
-    /// Spans that have every row that matches a clause, or `None` if any row might.
-    pub fn propose(&self, clause: &Clause, query: &Query, definition: &Definition) -> Option<Vec<Span>> {
-        let propose = |clause| self.propose(clause, query, definition);
-        match clause {
-            Clause::Nothing => Some(Vec::new()),
-            Clause::And(clauses) => clauses.iter().filter_map(propose).min_by_key(|spans| count_in(spans)),
-            Clause::Or(clauses) => Some(clauses.iter().map(propose).collect::<Option<Vec<_>>>()?.concat()),
-            Clause::Weighted(_, inner) => propose(inner),
-            Clause::Word { scope, word } => Some(self.of_word(&query.words[*word], scope, definition)),
-            Clause::Phrase { scope, words, .. } => words
-                .iter()
-                .map(|word| self.of_word(&query.words[*word], scope, definition))
-                .min_by_key(|spans| count_in(spans)),
-            Clause::Spelling { scope, pattern: Pattern::Prefix(prefix) } => {
-                Some(scope.iter().filter_map(|field| self.of_prefix(*field, prefix)).collect())
-            }
-            Clause::Tags { field, exact, patterns } => {
-                let mut spans =
-                    Vec::from_iter(exact.iter().filter_map(|tag| self.of_term(*field, tag, Form::Spelling)));
-                for pattern in patterns {
-                    let Pattern::Prefix(prefix) = pattern else { return None };
-                    spans.extend(self.of_prefix(*field, prefix));
-                }
-                Some(spans)
-            }
-            Clause::Numbers { field, range } => Some(self.of_numbers(*field, *range.start(), *range.end())),
-            Clause::Circle { field, latitude, radius_m, .. } => {
-                let degree_m = GeoPoint::default().meridian_distance_m(GeoPoint { longitude: 0.0, latitude: 1.0 });
-                // One more metre allows for rounding.
-                let reach = (radius_m + 1.0) / degree_m;
-                Some(self.of_numbers(*field, latitude - reach, latitude + reach))
-            }
-            Clause::All
-            | Clause::Not(_)
-            | Clause::Optional(_)
-            | Clause::Spelling { .. }
-            | Clause::Missing { .. }
-            | Clause::Near { .. } => None,
-        }
+    /// The encoded values of a numeric field in order, each with its ID.
+    pub fn by_number(&self, field: usize) -> impl DoubleEndedIterator<Item = ([u8; NUMBER_BYTES], DocId)> {
+        self.0[field].tree.iter().map(|item| (item.prefix().to_be_bytes(), last_bytes(item) % DOC_IDS))
     }
 
-    /// The distinct places in some spans, in order.
-    pub fn places(&self, spans: &[Span]) -> Vec<Place> {
-        let mut places = Vec::with_capacity(count_in(spans));
-        for item in spans.iter().flat_map(|span| self.0[span.field].range(span.items.clone())) {
-            let part = item.part(0);
-            let last_bytes = part[part.len().saturating_sub(PLACE_BYTES)..]
-                .iter()
-                .fold(item.prefix(), |bits, byte| bits << u8::BITS | u64::from(*byte));
-            places.push(last_bytes % (1 << (PLACE_BYTES * 8)));
-        }
+    #[inline]
+    pub fn occurrences(&self, span: &Span) -> impl Iterator<Item = Occurrence> {
+        let FieldPostings { tree, has_payloads } = &self.0[span.field];
+        tree.range(span.items.clone()).map(move |item| {
+            let last = last_bytes(item);
+            let [.., count, length] = last.to_be_bytes();
+            let (doc_id, count) =
+                if *has_payloads { (last >> (8 * PAYLOAD_BYTES), count) } else { (last % DOC_IDS, 1) };
+            Occurrence { doc_id, field: span.field as u16, count, length: LengthNorm(length), is_cut: span.is_cut }
+        })
+    }
+
+    pub fn list(&self, spans: &[Span]) -> PostingList {
+        let mut all = Vec::with_capacity(count_in(spans));
+        spans.iter().for_each(|span| all.extend(self.occurrences(span)));
         // The stable sort merges the runs that are in order already.
-        places.sort();
-        places.dedup();
-        places
+        all.sort_by_key(|it| it.doc_id);
+        PostingList(all)
+    }
+
+    pub fn terms(&self, span: &Span) -> TermCursor<'_> {
+        let postings = &self.0[span.field];
+        let rest = postings.tree.range(span.items.clone());
+        TermCursor { postings, field: span.field, rest, end: span.items.end, item: [0; ITEM_BYTES_MAX], term_bytes: 0 }
+    }
+}
+
+/// The last eight bytes of an item, as a big-endian number.
+#[inline]
+fn last_bytes(item: PackedItem<'_, HEAD_BYTES>) -> u64 {
+    let part = item.part(0);
+    match part.last_chunk() {
+        Some(last) => u64::from_be_bytes(*last),
+        None => part.iter().fold(item.prefix(), |bits, byte| bits << u8::BITS | u64::from(*byte)),
+    }
+}
+
+/// Walks the distinct terms of a text or tag field. Each [`Self::next_term`] must be followed by one of the two skips.
+pub struct TermCursor<'a> {
+    postings: &'a FieldPostings,
+    field: usize,
+    rest: Iter<'a, HEAD_BYTES, 1>,
+    end: usize,
+    /// The first item of the current term.
+    item: [u8; ITEM_BYTES_MAX],
+    term_bytes: usize,
+}
+
+impl TermCursor<'_> {
+    pub fn next_term(&mut self) -> Option<(&[u8], Form)> {
+        let item = self.rest.next()?;
+        let part = item.part(0);
+        self.item[..HEAD_BYTES].copy_from_slice(&item.prefix().to_be_bytes());
+        self.item[HEAD_BYTES..][..part.len()].copy_from_slice(part);
+        let payload_bytes = if self.postings.has_payloads { PAYLOAD_BYTES } else { 0 };
+        self.term_bytes = HEAD_BYTES + part.len() - payload_bytes - DOC_ID_BYTES - 1;
+        let form = if self.item[self.term_bytes] == end_of(Form::Stem) { Form::Stem } else { Form::Spelling };
+        Some((self.term(), form))
+    }
+
+    pub fn term(&self) -> &[u8] {
+        match &self.item[..self.term_bytes] {
+            [MARKER] => &[],
+            term => term,
+        }
+    }
+
+    fn ended_term(&self) -> &[u8] {
+        &self.item[..=self.term_bytes]
+    }
+
+    /// Passes the items of the current term, and returns them.
+    pub fn skip_term(&mut self) -> Span {
+        let start = self.end - self.rest.len() - 1;
+        self.skip_prefix(self.term_bytes + 1);
+        Span { field: self.field, items: start..self.end - self.rest.len(), is_cut: self.term_bytes == VALUE_BYTES_MAX }
+    }
+
+    /// Passes all terms that share so many first bytes with the current one.
+    pub fn skip_prefix(&mut self, bytes: usize) {
+        /// Most terms have only a few items, and stepping over those is faster than a search.
+        const STEPPED_MAX: usize = 12;
+        with_item(&[&self.item[..bytes], BEYOND], |head, part| {
+            for _ in 0..STEPPED_MAX {
+                let mut ahead = self.rest.clone();
+                if ahead.next().is_none_or(|item| (item.prefix(), item.part(0)) >= (head, part)) {
+                    return;
+                }
+                self.rest = ahead;
+            }
+            let beyond = self.postings.tree.search(head, part).unwrap_or_else(|at| at);
+            self.rest = self.postings.tree.range(beyond.min(self.end)..self.end);
+        });
     }
 }

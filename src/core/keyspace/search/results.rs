@@ -2,20 +2,23 @@
 
 use std::cmp::Ordering;
 
+use super::bm25::Bm25;
+use super::candidates::{Matches, Verdict};
 use super::charge;
 use super::distance::Ruler;
+use super::doc_id::DocId;
 use super::evaluate::{Evaluator, FAST_BYTES, paid_values, reads_words};
 use super::load::{Column, Loader, Match};
-use super::place::Place;
+use super::retrieval::{Retrieved, retrieve};
 use super::row::Row;
-use super::trees::DocumentId;
+use super::trees::DocumentRef;
 use super::view::View;
 use crate::keyspace::Keyspace;
 use crate::keyspace::call::meter;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::search::query::{Clause, Nearest};
 use crate::protocol::search::{
-    Allowance, Best, Cell, Collector, Hit, Output, Plan, Rank, SearchResult, Statistics, Weigh,
+    Allowance, Cell, Collector, FieldType, Hit, Output, Plan, Rank, ResultRow, SearchResult, Source, TopN, Weigh,
 };
 use crate::protocol::wire::Wire;
 
@@ -26,8 +29,23 @@ const SHORTLIST_MIN: usize = 200;
 const SHORTLIST_FACTOR: usize = 10;
 /// The dimensions whose codes are compared in one step.
 const CODE_DIMENSIONS_PER_STEP: usize = 512;
+/// How much of a row is loaded ahead if only a few of its values are read.
+const ROW_HEAD_BYTES: usize = 512;
 
 type OnMatch<'v, 'a> = &'v mut dyn FnMut(Match<'a>, Row<'_>, &mut Allowance) -> SearchResult;
+
+/// What the consumer of the matches needs.
+struct Demand {
+    reads_rows: bool,
+    /// A match with a lower score is only counted.
+    score_min: std::cell::Cell<f64>,
+}
+
+impl Demand {
+    const fn new(reads_rows: bool) -> Self {
+        Self { reads_rows, score_min: std::cell::Cell::new(f64::NEG_INFINITY) }
+    }
+}
 
 struct Ranked<'a> {
     rank: Rank<'a>,
@@ -44,28 +62,33 @@ pub struct Search<'a> {
     pub keyspace: &'a Keyspace,
     pub view: &'a View<'a>,
     pub plan: &'a Plan,
-    pub statistics: Option<Statistics>,
+    pub bm25: Option<Bm25>,
     pub resp3: bool,
 }
 
 impl<'a> Search<'a> {
     pub fn put_part(&self, allowance: &mut Allowance, out: &mut Vec<u8>) -> SearchResult {
         let Plan { query, output, projection, .. } = self.plan;
-        let loader = Loader::new(self.keyspace, self.view.definition, projection)?;
+        let mut loader = Loader::new(self.keyspace, self.view.definition, projection)?;
         let (total, hits) = match (output, &query.nearest) {
             (_, Some(nearest)) => self.best_hits(nearest.count, Rank::order_by_distance, allowance)?,
             (Output::Hits(page), None) if page.limit == 0 && matches!(query.filter, Clause::All) => {
-                (self.view.count(allowance)?.0, Vec::new())
+                (self.view.document_count(allowance)?, Vec::new())
             }
             (Output::Hits(page), None) => {
                 self.best_hits(page.offset + page.limit, |one, other| one.order_in(other, page), allowance)?
             }
             (Output::Rows(aggregation), None) => {
                 let mut collector = Collector::first_of(aggregation);
-                self.visit_matches(allowance, &mut |found, _, allowance| {
-                    collector.push(loader.load(&found, allowance)?, allowance)
+                let is_needed = collector.needed_columns(projection.sources.len());
+                loader.defer_all_but(&is_needed);
+                let demand = Demand::new(is_needed.contains(&true));
+                let mut row = ResultRow::default();
+                self.visit_matches(self.retrieve(allowance)?, &demand, allowance, &mut |found, _, allowance| {
+                    loader.begin(&found, &mut row, allowance)?;
+                    collector.push(&mut row, allowance)
                 })?;
-                return collector.put(out, allowance);
+                return collector.put(|row, allowance| loader.complete(row, allowance), out, allowance);
             }
         };
         total.put(out);
@@ -75,7 +98,7 @@ impl<'a> Search<'a> {
             allowance.add(2 * (rank.key.len() + rank.sort.encoded_bytes()))?;
             if !matches!(output, Output::Hits(page) if !page.has_content) {
                 let row = loader.load(&found, allowance)?;
-                loader.note_read(found.id)?;
+                loader.note_read(found.document)?;
                 let bytes = row.reply_bytes(&projection.names);
                 charge(meter::of_bytes(bytes))?;
                 allowance.add(2 * bytes)?;
@@ -102,41 +125,87 @@ impl<'a> Search<'a> {
             _ => None,
         };
         let column = source.map(|source| Column::new(self.keyspace, self.view.definition, source)).transpose()?;
-        let mut best = Best::new(count);
-        let mut total = 0;
-        self.visit_matches(allowance, &mut |found, row, allowance| {
-            total += 1;
+        let mut best = TopN::new(count);
+        let demand = Demand::new(column.is_some());
+        let is_by_score = column.is_none() && self.plan.query.nearest.is_none();
+        if is_by_score && count == 0 {
+            demand.score_min.set(f64::INFINITY);
+        }
+        let first_sorted = self.first_sorted(count)?;
+        let is_partial = first_sorted.is_some();
+        let retrieved = first_sorted.map_or_else(|| self.retrieve(allowance), Ok)?;
+        let visited = self.visit_matches(retrieved, &demand, allowance, &mut |found, row, allowance| {
             let sort = column.as_ref().map_or(Ok(Cell::Missing), |column| column.sort_key(&found, row))?;
             let distance = found.nearest.or_else(|| found.ranges.iter().find_map(|it| *it)).unwrap_or(f32::NAN).into();
-            best.push(
-                Ranked { rank: Rank { key: found.id.key, sort, score: found.score, distance }, found },
-                order,
-                allowance,
-            )
+            let rank = Rank { key: found.document.key, sort, score: found.score, distance };
+            best.push(Ranked { rank, found }, order, allowance)?;
+            if is_by_score && let Some(bound) = best.bound() {
+                demand.score_min.set(bound.rank.score);
+            }
+            Ok(())
         })?;
-        charge(meter::of_sorting(count.min(total as usize)))?;
+        charge(meter::of_sorting(count.min(visited)))?;
+        let total = if is_partial { self.view.document_count(allowance)? } else { visited as u64 };
         Ok((total, best.into_sorted(&order)))
     }
 
-    fn visit_matches(&self, allowance: &mut Allowance, on_match: OnMatch<'_, 'a>) -> SearchResult {
+    /// If all documents are sorted by a number: those in the index that may be among the first `count`.
+    fn first_sorted(&self, count: usize) -> SearchResult<Option<Retrieved>> {
+        let Plan { query, output: Output::Hits(page), .. } = self.plan else { return Ok(None) };
+        let (Clause::All, None, Some(Source::Sortable(field))) = (&query.filter, &query.nearest, &page.sort) else {
+            return Ok(None);
+        };
+        if self.view.definition.fields[*field].kind != FieldType::Numeric {
+            return Ok(None);
+        }
+        let first = self.view.first_by_number(*field, page.is_descending, count)?;
+        Ok(first.map(|candidates| Retrieved { candidates, lists: Vec::new(), bytes: 0 }))
+    }
+
+    fn retrieve(&self, allowance: &mut Allowance) -> SearchResult<Retrieved> {
+        retrieve(self.view, &self.plan.query, self.bm25.as_ref(), self.keyspace.postings_max(), allowance)
+    }
+
+    /// Visits the matches among the candidates and the stale documents. Returns their number, including those that were only counted.
+    fn visit_matches(
+        &self,
+        Retrieved { candidates, lists, bytes }: Retrieved,
+        demand: &Demand,
+        allowance: &mut Allowance,
+        on_match: OnMatch<'_, 'a>,
+    ) -> SearchResult<usize> {
         let Self { view, plan: Plan { query, .. }, .. } = *self;
-        let mut evaluator = Evaluator::new(query, view.definition, self.statistics.as_ref());
+        let mut evaluator = Evaluator::new(query, view.definition, self.bm25.as_ref(), &lists);
         let ruler = query.nearest.as_ref().map(|nearest| Ruler::new(&nearest.probe));
+        let read_bytes = match ruler {
+            Some(_) => usize::MAX,
+            None if demand.reads_rows || evaluator.needs_rows() => ROW_HEAD_BYTES,
+            None => 0,
+        };
         let matches = std::cell::Cell::new(0);
-        let mut visit = |id: DocumentId<'a>, row: Row<'_>, allowance: &mut Allowance| {
+        // `indexed` is the same row with its verdict, if it comes from the index.
+        let mut visit = |document: DocumentRef<'a>,
+                         row: Row<'_>,
+                         indexed: Option<(Row<'a>, Matches)>,
+                         allowance: &mut Allowance| {
             charge(1)?;
-            let Some(score) = evaluator.judge(row) else { return Ok(()) };
+            let score = match indexed {
+                Some((_, Matches::Yes)) if !evaluator.needs_rows() && !row.is_rejected() => Some(0.0),
+                Some(_) if view.is_unique(document.doc_id) => evaluator.judge(row, Some(document.doc_id)),
+                _ => evaluator.judge(row, None),
+            };
+            let Some(score) = score else { return Ok(()) };
             let nearest =
                 ruler.as_ref().and_then(|ruler| ruler.distance(paid_values(row, ruler.probe.field, FAST_BYTES)));
             if ruler.is_some() && nearest.is_none() {
                 return Ok(());
             }
             matches.update(|count| count + 1);
-            on_match(Match { id, score, nearest, ranges: evaluator.distances().to_vec() }, row, allowance)
+            let ranges = evaluator.distances().to_vec();
+            on_match(Match { document, row: indexed.map(|(row, _)| row), score, nearest, ranges }, row, allowance)
         };
-        let candidates = view.candidates(query, allowance)?;
         if let Some(nearest) = &query.nearest
-            && let Some(mut estimates) = self.estimates(nearest, candidates.as_deref(), allowance)?
+            && let Some(mut estimates) = self.estimates(nearest, candidates.as_list(), allowance)?
         {
             let wanted = SHORTLIST_MIN.max(SHORTLIST_FACTOR * nearest.count).max(nearest.probe.options.effort);
             let mut rest = &mut estimates[..];
@@ -146,35 +215,51 @@ impl<'a> Search<'a> {
                 let count = wanted.max(tried).min(rest.len());
                 rest.select_nth_unstable_by(count - 1, |one, other| one.0.total_cmp(&other.0));
                 let (best, others) = rest.split_at_mut(count);
-                let places =
-                    Vec::from_iter(best.iter().map(|(_, place)| *place).filter(|place| view.is_current(*place)));
-                view.visit_current(Some(&places), allowance, &mut visit)?;
+                let doc_ids =
+                    Vec::from_iter(best.iter().map(|(_, doc_id)| *doc_id).filter(|doc_id| view.is_current(*doc_id)));
+                view.visit_current(Some(&doc_ids), allowance, &mut |document, row, allowance| {
+                    visit(document, row, None, allowance)
+                })?;
                 tried += count;
                 rest = others;
             }
         } else {
-            view.visit_current(candidates.as_deref(), allowance, &mut visit)?;
+            let is_counted = |verdict: Verdict| {
+                let is_below = verdict.is_match_below(demand.score_min.get());
+                matches.update(|count| count + usize::from(is_below));
+                is_below
+            };
+            view.visit_candidates(&candidates, is_counted, read_bytes, |document, row, it| {
+                visit(document, row, Some((row, it)), allowance)
+            })?;
         }
-        view.visit_stale(reads_words(&query.filter), allowance, &mut visit)
+        view.visit_stale(reads_words(&query.filter), allowance, &mut |document, row, allowance| {
+            visit(document, row, None, allowance)
+        })?;
+        allowance.release(bytes);
+        Ok(matches.get())
     }
 
     /// The first pass of an approximate search, if it has one.
     fn estimates(
         &self,
         nearest: &Nearest,
-        candidates: Option<&[Place]>,
+        candidates: Option<&[(DocId, Verdict)]>,
         allowance: &mut Allowance,
-    ) -> SearchResult<Option<Vec<(f32, Place)>>> {
+    ) -> SearchResult<Option<Vec<(f32, DocId)>>> {
         let probe = &nearest.probe;
         let Some(codes) = self.view.trees.codes(probe.field).filter(|_| probe.options.is_approximate) else {
             return Ok(None);
         };
-        let count = candidates.map_or(codes.count(), <[Place]>::len);
+        let mut is_current = self.view.current_filter();
+        let doc_ids =
+            candidates.map(|listed| Vec::from_iter(listed.iter().map(|it| it.0).filter(|it| is_current(*it))));
+        let count = doc_ids.as_ref().map_or(codes.count(), Vec::len);
         if count <= EXACT_CANDIDATES_MAX {
             return Ok(None);
         }
         charge(codes.count() / 4 + count * probe.options.dimensions.div_ceil(CODE_DIMENSIONS_PER_STEP))?;
-        allowance.add(count * size_of::<(f32, Place)>())?;
-        Ok(codes.estimate(&probe.vector, candidates))
+        allowance.add(count * size_of::<(f32, DocId)>())?;
+        Ok(codes.estimate(&probe.vector, doc_ids.as_deref()))
     }
 }

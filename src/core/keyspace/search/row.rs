@@ -4,7 +4,8 @@
 //! more than the length of its values:
 //! - Numbers have 8 bytes that sort like them. A point is its latitude and its longitude.
 //! - Vectors are little-endian `f32`.
-//! - Tags are a list, in which each term is between two [`TERM_END`]s.
+//! - Tags are a list, in which each term is between two [`TERM_END`]s. A [`MARKER`] is its last term, unless the list
+//!   has the document's value unchanged.
 //! - Text has its number of words, the length of their list, that list, and a list of the stems that differ from their
 //!   words. A [`MARKER`] parts the words of two values. So a substring search finds a word or a phrase.
 
@@ -50,6 +51,15 @@ pub fn numbers(values: &[u8]) -> impl Iterator<Item = f64> {
 pub fn terms(list: &[u8]) -> impl Iterator<Item = &[u8]> {
     let ended = list.split_inclusive(|byte| *byte == TERM_END).skip(1);
     ended.map(|term| &term[..term.len() - 1]).filter(|term| **term != [MARKER])
+}
+
+/// The value of a tag field as its document has it, if the row has kept that.
+#[inline]
+pub fn unchanged_tag(list: &[u8]) -> Option<&[u8]> {
+    match list {
+        [TERM_END, value @ .., TERM_END] if value.last() != Some(&MARKER) => Some(value),
+        _ => None,
+    }
 }
 
 /// The values of a text field.

@@ -33,6 +33,61 @@ pub fn matches(pattern: &Pattern, term: &[u8]) -> bool {
     }
 }
 
+/// What all matches start with. Returns `None` if there can be none.
+pub fn literal_prefix(pattern: &Pattern) -> Option<Vec<u8>> {
+    let literal = |wild: &Wild| if let Wild::Byte(byte) = wild { Some(*byte) } else { None };
+    match pattern {
+        Pattern::Prefix(affix) | Pattern::Suffix(affix) | Pattern::Infix(affix) if affix.len() < AFFIX_BYTES_MIN => {
+            None
+        }
+        Pattern::Prefix(prefix) => Some(prefix.clone()),
+        Pattern::Wildcard(pattern) => Some(pattern.iter().map_while(literal).collect()),
+        Pattern::Suffix(_) | Pattern::Infix(_) | Pattern::Fuzzy { .. } => Some(Vec::new()),
+    }
+}
+
+/// Finds the prefixes that no match of a fuzzy word can have. Its states are the rows of the table of edit distances, in which a
+/// transposition is one edit. The minimum of a row never falls.
+pub struct LevenshteinAutomaton {
+    letters: Vec<char>,
+    distance: usize,
+    /// The last three rows.
+    rows: [Vec<usize>; 3],
+}
+
+impl LevenshteinAutomaton {
+    /// Returns `None` unless the pattern is a fuzzy word. No term is longer than `term_bytes_max`.
+    pub fn of(pattern: &Pattern, term_bytes_max: usize) -> Option<Self> {
+        let Pattern::Fuzzy { word, distance } = pattern else { return None };
+        let letters = Vec::from_iter(word.chars().take(term_bytes_max + distance));
+        let rows = std::array::from_fn(|_| vec![0; letters.len() + 1]);
+        Some(Self { letters, distance: *distance, rows })
+    }
+
+    /// The length in bytes of the shortest such prefix of a term.
+    pub fn rejected_prefix(&mut self, term: &[u8]) -> Option<usize> {
+        let [earlier, last, row] = &mut self.rows;
+        last.iter_mut().enumerate().for_each(|(column, edits)| *edits = column);
+        let mut previous = None;
+        for (offset, letter) in term.utf8_chunks().next()?.valid().char_indices() {
+            row[0] = last[0] + 1;
+            for (at, wanted) in self.letters.iter().enumerate() {
+                row[at + 1] = (last[at] + usize::from(*wanted != letter)).min(last[at + 1].min(row[at]) + 1);
+                if at > 0 && previous == Some(*wanted) && self.letters[at - 1] == letter {
+                    row[at + 1] = row[at + 1].min(earlier[at - 1] + 1);
+                }
+            }
+            if row.iter().all(|edits| *edits > self.distance) || !meter::spend(row.len() / LETTERS_PER_STEP) {
+                return Some(offset + letter.len_utf8());
+            }
+            previous = Some(letter);
+            std::mem::swap(earlier, last);
+            std::mem::swap(last, row);
+        }
+        None
+    }
+}
+
 fn after_letter(text: &[u8]) -> &[u8] {
     let is_continuation = |byte: &&u8| **byte >> 6 == 0b10;
     &text[1 + text[1..].iter().take_while(is_continuation).count()..]

@@ -1,23 +1,29 @@
 //! The contents of an index. A published copy never changes: a build changes a clone, which shares most nodes.
 //!
-//! Invariant: the shared places, the postings, the codes and the totals are those of the rows.
+//! Invariant: the shared IDs, the rejected keys, the postings, the codes and the totals are those of the rows.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
 use super::codes::Codes;
-use super::place::{PLACE_BYTES, Place, only};
+use super::doc_id::{DOC_ID_BYTES, DocId, only};
 use super::postings::{Posting, PostingChanges, Postings};
 use super::row::{Row, TextValues};
-use crate::keyspace::collections::packed::Packed;
+use crate::keyspace::collections::packed::{Packed, PackedItem};
 use crate::protocol::search::{Definition, FieldType};
 
-/// Identifies a document.
+/// Identifies a document, even among those that share an ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct DocumentId<'a> {
-    pub place: Place,
+pub struct DocumentRef<'a> {
+    pub doc_id: DocId,
     pub key: &'a [u8],
+}
+
+#[inline]
+fn document_of(item: PackedItem<'_, DOC_ID_BYTES>) -> (DocumentRef<'_>, Row<'_>) {
+    let [key, row] = item.parts();
+    (DocumentRef { doc_id: item.prefix(), key }, Row(row))
 }
 
 /// Sums over rows.
@@ -69,17 +75,20 @@ impl<'a> Version<'a> {
 
     /// A little more than it takes in the trees.
     pub fn bytes(&self, key: &[u8]) -> u64 {
-        let items = self.postings.iter().map(Posting::item_bytes).chain([PLACE_BYTES + key.len() + self.row.0.len()]);
+        let items = self.postings.iter().map(Posting::item_bytes).chain([DOC_ID_BYTES + key.len() + self.row.0.len()]);
+        let items = items.chain(self.row.is_rejected().then_some(DOC_ID_BYTES + key.len()));
         items.map(|bytes| (bytes + bytes / 3 + 6) as u64).sum()
     }
 }
 
 #[derive(Clone, Debug)]
 pub struct Trees {
-    /// Place, key and row.
-    rows: Packed<PLACE_BYTES, 2>,
-    /// The few places that have several rows.
-    shared_places: Arc<BTreeSet<Place>>,
+    /// ID, key and row.
+    rows: Packed<DOC_ID_BYTES, 2>,
+    /// The few IDs that have several rows.
+    shared_ids: Arc<BTreeSet<DocId>>,
+    /// The ID and key of each rejected document.
+    rejected: Packed<DOC_ID_BYTES, 1>,
     postings: Postings,
     codes: Vec<Codes>,
     totals: Totals,
@@ -89,7 +98,8 @@ impl Trees {
     pub fn new(definition: &Definition) -> Self {
         Self {
             rows: Packed::default(),
-            shared_places: Arc::default(),
+            shared_ids: Arc::default(),
+            rejected: Packed::default(),
             postings: Postings::new(definition),
             codes: Vec::new(),
             totals: Totals::new(definition),
@@ -100,8 +110,13 @@ impl Trees {
         &self.postings
     }
 
-    pub fn is_shared(&self, place: Place) -> bool {
-        self.shared_places.contains(&place)
+    #[inline]
+    pub fn is_shared(&self, doc_id: DocId) -> bool {
+        !self.shared_ids.is_empty() && self.shared_ids.contains(&doc_id)
+    }
+
+    pub fn rejected(&self) -> impl Iterator<Item = DocumentRef<'_>> {
+        self.rejected.iter().map(|item| DocumentRef { doc_id: item.prefix(), key: item.part(0) })
     }
 
     pub const fn totals(&self) -> &Totals {
@@ -120,30 +135,56 @@ impl Trees {
         if self.rows.is_empty() {
             return 0;
         }
-        self.rows.heap_bytes() + self.postings.bytes() + self.codes.iter().map(Codes::bytes).sum::<u64>()
+        let rejected_bytes = if self.rejected.is_empty() { 0 } else { self.rejected.heap_bytes() };
+        self.rows.heap_bytes()
+            + rejected_bytes
+            + self.postings.bytes()
+            + self.codes.iter().map(Codes::bytes).sum::<u64>()
     }
 
-    /// The number of rows before a place.
-    pub fn rank(&self, place: Place) -> usize {
-        self.rows.search_uncached(place, b"").unwrap_or_else(|at| at)
+    /// The number of rows before an ID.
+    pub fn rank(&self, doc_id: DocId) -> usize {
+        self.rows.search_uncached(doc_id, b"").unwrap_or_else(|at| at)
     }
 
     #[inline]
-    pub fn rows(&self, ranks: Range<usize>) -> impl Iterator<Item = (DocumentId<'_>, Row<'_>)> {
-        self.rows.range(ranks).map(|item| {
-            let [key, row] = item.parts();
-            (DocumentId { place: item.prefix(), key }, Row(row))
+    pub fn rows(&self, ranks: Range<usize>) -> impl Iterator<Item = (DocumentRef<'_>, Row<'_>)> {
+        self.rows.range(ranks).map(document_of)
+    }
+
+    /// The rows at some IDs, which ascend, each with what its ID came with.
+    pub fn rows_at<T: Copy>(
+        &self,
+        wanted: impl Iterator<Item = (DocId, T)>,
+    ) -> impl Iterator<Item = (DocumentRef<'_>, Row<'_>, T)> {
+        /// Stepping over so many rows takes about as long as a search.
+        const STEPPED_MAX: usize = 32;
+        let mut rest = self.rows.range(0..0);
+        let mut was_near = false;
+        wanted.flat_map(move |(doc_id, extra)| {
+            let start = self.rows.len() - rest.len();
+            let stepped =
+                rest.by_ref().take(if was_near { STEPPED_MAX } else { 0 }).find(|item| item.prefix() >= doc_id);
+            let first = stepped.or_else(|| {
+                let rank = self.rank(doc_id);
+                was_near = rank.abs_diff(start) < 2 * STEPPED_MAX;
+                rest = self.rows.iter_from(rank);
+                rest.next()
+            });
+            assert!(first.is_some_and(|item| item.prefix() == doc_id), "every posting has its row");
+            let sharing = rest.clone().take_while(move |item| item.prefix() == doc_id);
+            first.into_iter().chain(sharing).map(document_of).map(move |(document, row)| (document, row, extra))
         })
     }
 
-    pub fn rows_in(&self, range: Range<Place>) -> impl Iterator<Item = (DocumentId<'_>, Row<'_>)> {
-        self.rows(self.rank(range.start)..self.rows.len()).take_while(move |(id, _)| id.place < range.end)
+    pub fn rows_in(&self, range: Range<DocId>) -> impl Iterator<Item = (DocumentRef<'_>, Row<'_>)> {
+        self.rows(self.rank(range.start)..self.rows.len()).take_while(move |(document, _)| document.doc_id < range.end)
     }
 
     /// Replaces a document's row, at most once before [`Self::finish`]. Returns how many items have changed.
     pub fn replace(
         &mut self,
-        id: DocumentId<'_>,
+        document: DocumentRef<'_>,
         old: Option<&Version<'_>>,
         new: Option<&Version<'_>>,
         definition: &Definition,
@@ -151,28 +192,34 @@ impl Trees {
     ) -> usize {
         if let Some(old) = old {
             self.totals.remove(old.row, definition);
-            self.codes.iter_mut().for_each(|codes| codes.remove(id.place, old.row));
+            if old.row.is_rejected() {
+                self.rejected.remove_found(document.doc_id, document.key);
+            }
+            self.codes.iter_mut().for_each(|codes| codes.remove(document.doc_id, old.row));
         }
         let existed = match new {
             Some(new) => {
                 self.totals.add(new.row, definition);
-                self.codes.iter_mut().for_each(|codes| codes.add(id.place, new.row));
-                !self.rows.put(id.place, &[id.key.into(), new.row.0.into()])
+                if new.row.is_rejected() {
+                    self.rejected.put(document.doc_id, &[document.key.into()]);
+                }
+                self.codes.iter_mut().for_each(|codes| codes.add(document.doc_id, new.row));
+                !self.rows.put(document.doc_id, &[document.key.into(), new.row.0.into()])
             }
-            None => self.rows.remove_found(id.place, id.key),
+            None => self.rows.remove_found(document.doc_id, document.key),
         };
         assert_eq!(existed, old.is_some(), "a row replaces the one that is there");
         let [old, new] = [old, new].map(|version| version.map_or(&[][..], |it| &it.postings));
-        1 + self.postings.replace(id.place, old, new, changes)
+        1 + self.postings.replace(document.doc_id, old, new, changes)
     }
 
-    /// Restores the invariant after rows were replaced at a place that has, or had, several documents.
-    pub fn update_sharing(&mut self, place: Place) {
-        let has_several_rows = self.rows_in(only(place)).nth(1).is_some();
-        if has_several_rows && !self.is_shared(place) {
-            Arc::make_mut(&mut self.shared_places).insert(place);
-        } else if !has_several_rows && self.is_shared(place) {
-            Arc::make_mut(&mut self.shared_places).remove(&place);
+    /// Restores the invariant after rows were replaced at an ID that has, or had, several documents.
+    pub fn update_sharing(&mut self, doc_id: DocId) {
+        let has_several_rows = self.rows_in(only(doc_id)).nth(1).is_some();
+        if has_several_rows && !self.is_shared(doc_id) {
+            Arc::make_mut(&mut self.shared_ids).insert(doc_id);
+        } else if !has_several_rows && self.is_shared(doc_id) {
+            Arc::make_mut(&mut self.shared_ids).remove(&doc_id);
         }
     }
 
@@ -191,7 +238,7 @@ impl Trees {
             if self.codes(number).is_none() && Codes::are_useful(options, vectors) {
                 let all = || self.rows(0..self.rows.len());
                 let mut codes = Codes::trained(number, options, vectors, all().map(|(_, row)| row));
-                all().for_each(|(id, row)| codes.add(id.place, row));
+                all().for_each(|(document, row)| codes.add(document.doc_id, row));
                 self.codes.push(codes);
             }
         }

@@ -1,35 +1,37 @@
-//! The rows of the covered slots at one moment: those of an index that are current, and new ones for the stale places.
+//! The rows of the covered slots at one moment: those of an index that are current, and new ones for the stale IDs.
 
 use std::ops::Range;
 
 use super::build::merge_ranges;
+use super::candidates::{Candidates, Matches, Verdict};
 use super::charge;
+use super::doc_id::{DocId, doc_id_of, doc_ids_in, is_wide, only, slot_of};
 use super::extract::{Extractor, is_document};
 use super::indexes::Index;
-use super::place::{Place, is_wide, only, place_of, places_in, slot_of};
-use super::postings::{Span, count_in};
-use super::row::Row;
-use super::trees::{DocumentId, Totals, Trees};
+use super::postings::Occurrence;
+use super::row::{NUMBER_BYTES, Row};
+use super::trees::{DocumentRef, Totals, Trees};
 use crate::keyspace::collections::cache_lines::prefetch_bytes;
 use crate::keyspace::store::Store;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::coverage::SlotRuns;
-use crate::protocol::search::query::Query;
 use crate::protocol::search::{Allowance, Definition, SearchResult};
 
-/// The cost of finding a row or a record by its place, and of going on to the next.
+/// The cost of finding a row or a record by its ID, and of going on to the next.
 pub const LOOKUP_STEPS: usize = 16;
 pub const NEXT_STEPS: usize = 2;
+/// The bounds on how many postings a walk in the order of a field tries, before it leaves the sorting to a visit of all rows.
+const SORTED_VISITS: Range<usize> = 64..32 << 10;
 
-pub type Visitor<'v, 'a> = &'v mut dyn FnMut(DocumentId<'a>, Row<'_>, &mut Allowance) -> SearchResult;
+pub type Visitor<'v, 'a> = &'v mut dyn FnMut(DocumentRef<'a>, Row<'_>, &mut Allowance) -> SearchResult;
 
 pub struct View<'a> {
     pub store: &'a Store,
     pub definition: &'a Definition,
     pub trees: &'a Trees,
-    covered: &'a SlotRuns,
+    pub covered: &'a SlotRuns,
     /// Sorted, disjoint, and each within one covered slot.
-    stale: Vec<Range<Place>>,
+    stale: Vec<Range<DocId>>,
 }
 
 impl<'a> View<'a> {
@@ -41,7 +43,7 @@ impl<'a> View<'a> {
             let expiries = store.searched_table(slot).into_iter().flat_map(|table| table.expiries().iter());
             for (_, position) in expiries.take_while(|(at, _)| at.get() <= now_ms) {
                 charge(NEXT_STEPS)?;
-                stale.push(only(place_of(slot, *position)));
+                stale.push(only(doc_id_of(slot, *position)));
             }
         }
         stale.retain(|range| covered.contains(slot_of(range.start)));
@@ -57,8 +59,12 @@ impl<'a> View<'a> {
         covered: &'a SlotRuns,
     ) -> SearchResult<Self> {
         charge(store.occupied().len() * LOOKUP_STEPS)?;
-        let stale = store.searched_slots().filter(|slot| covered.contains(*slot)).map(places_in).collect();
+        let stale = store.searched_slots().filter(|slot| covered.contains(*slot)).map(doc_ids_in).collect();
         Ok(Self { store, definition, trees: empty, covered, stale })
+    }
+
+    pub fn stale_key_count(&self) -> usize {
+        self.stale.iter().filter(|range| !is_wide(range)).count()
     }
 
     pub fn stale_slot_count(&self) -> usize {
@@ -68,71 +74,157 @@ impl<'a> View<'a> {
         slots.len()
     }
 
-    /// Whether the index's rows at a place count (I7).
+    /// Whether the index's rows at an ID count (I7).
     #[inline]
-    pub fn is_current(&self, place: Place) -> bool {
-        let next_stale = self.stale.get(self.stale.partition_point(|range| range.end <= place));
-        next_stale.is_none_or(|range| place < range.start)
-            && (self.covered.contains(slot_of(place)) || planted::is(Bug::UncoveredRowsCount))
+    pub fn is_current(&self, doc_id: DocId) -> bool {
+        let next_stale = self.stale.get(self.stale.partition_point(|range| range.end <= doc_id));
+        next_stale.is_none_or(|range| doc_id < range.start)
+            && (self.covered.contains(slot_of(doc_id)) || planted::is(Bug::UncoveredRowsCount))
+    }
+
+    /// Returns a faster [`Self::is_current`] for IDs that ascend.
+    #[inline]
+    pub fn current_filter(&self) -> impl FnMut(DocId) -> bool {
+        let mut current_until = 0;
+        move |doc_id| {
+            if doc_id >= current_until && self.is_current(doc_id) {
+                let next_stale = self.stale.get(self.stale.partition_point(|range| range.end <= doc_id));
+                let covered_until = doc_ids_in(self.covered.end_of_run(slot_of(doc_id)).unwrap_or(slot_of(doc_id))).end;
+                current_until = next_stale.map_or(covered_until, |range| range.start.min(covered_until));
+            }
+            doc_id < current_until
+        }
+    }
+
+    /// Whether the postings at an ID are those of one row (I9).
+    #[inline]
+    pub fn is_unique(&self, doc_id: DocId) -> bool {
+        !self.trees.is_shared(doc_id) || planted::is(Bug::SharedIdsTrusted)
+    }
+
+    /// Whether a posting proves that the document at its ID has the term.
+    #[inline]
+    pub fn proof_of(&self, occurrence: &Occurrence) -> Matches {
+        if self.is_unique(occurrence.doc_id) && !occurrence.is_cut { Matches::Yes } else { Matches::Maybe }
     }
 
     /// The ranks of the index's rows that count.
     fn current_ranks(&self) -> SearchResult<Vec<Range<usize>>> {
-        charge(2 * LOOKUP_STEPS * (self.stale.len() + self.covered.runs().len()))?;
-        let mut ranks = Vec::new();
-        let mut add = |start: Place, end: Place| {
+        charge(2 * LOOKUP_STEPS * self.range_count())?;
+        Ok(self.current_ranges().into_iter().map(|it| self.trees.rank(it.start)..self.trees.rank(it.end)).collect())
+    }
+
+    /// An upper bound on the number of [`Self::current_ranges`].
+    pub fn range_count(&self) -> usize {
+        self.stale.len() + self.covered.runs().len()
+    }
+
+    /// The IDs that are covered and not stale.
+    pub fn current_ranges(&self) -> Vec<Range<DocId>> {
+        let mut ranges = Vec::new();
+        let mut add = |start: DocId, end: DocId| {
             if start < end {
-                ranks.push(self.trees.rank(start)..self.trees.rank(end));
+                ranges.push(start..end);
             }
         };
         let mut stale = self.stale.iter().peekable();
         for (first, last) in self.covered.runs() {
-            let mut start = places_in(*first).start;
-            let end = places_in(*last).end;
+            let mut start = doc_ids_in(*first).start;
+            let end = doc_ids_in(*last).end;
             while let Some(range) = stale.next_if(|range| range.start < end) {
                 add(start, range.start);
                 start = range.end;
             }
             add(start, end);
         }
-        Ok(ranks)
+        ranges
     }
 
-    /// The current places in some postings, in order.
-    pub fn places(&self, spans: &[Span], allowance: &mut Allowance) -> SearchResult<Vec<Place>> {
-        charge(count_in(spans))?;
-        allowance.borrow(2 * size_of::<Place>() * count_in(spans))?;
-        let mut places = self.trees.postings().places(spans);
-        places.retain(|place| self.is_current(*place));
-        Ok(places)
+    /// Candidates that include the first `count` current rows in the order of a numeric field, and their ties. Returns `None` if rows
+    /// without a value are among those, or if it is faster to visit all.
+    pub fn first_by_number(&self, field: usize, is_descending: bool, count: usize) -> SearchResult<Option<Candidates>> {
+        let visits_max = (self.trees.row_count() / 16).clamp(SORTED_VISITS.start, SORTED_VISITS.end);
+        if count > visits_max {
+            return Ok(None);
+        }
+        let mut postings = self.trees.postings().by_number(field);
+        let mut doc_ids = Vec::new();
+        let mut last = None;
+        for _ in 0..visits_max {
+            let next = if is_descending { postings.next_back() } else { postings.next() };
+            if doc_ids.len() >= count && next.map(|(value, _)| value) != last.map(|(value, _)| value) {
+                doc_ids.sort_unstable();
+                doc_ids.dedup();
+                return Ok(Some(Candidates::only(
+                    doc_ids.iter().map(|it| (*it, Verdict::unscored(Matches::Yes))).collect(),
+                )));
+            }
+            let Some((value, doc_id)) = next else { break };
+            charge(LOOKUP_STEPS)?;
+            // A document sorts by the first of its values.
+            let sorts_here = |(_, row): (_, Row<'_>)| row.values(field).first_chunk::<NUMBER_BYTES>() == Some(&value);
+            if last != next && self.is_current(doc_id) && self.trees.rows_in(only(doc_id)).any(sorts_here) {
+                doc_ids.push(doc_id);
+            }
+            last = next;
+        }
+        Ok(None)
     }
 
-    /// The current places that may match, or `None` if it is faster to try all.
-    pub fn candidates(&self, query: &Query, allowance: &mut Allowance) -> SearchResult<Option<Vec<Place>>> {
-        let spans = self.trees.postings().propose(&query.filter, query, self.definition);
-        spans
-            .filter(|spans| count_in(spans) <= self.trees.row_count() / 3)
-            .map(|spans| self.places(&spans, allowance))
-            .transpose()
-    }
-
-    /// Visits the index's current rows at some places, or all of them.
-    pub fn visit_current(
+    /// Visits the current rows of the candidates, except the matches that `is_counted` takes without them. `read_bytes` is how much of the
+    /// row of a known match will be read.
+    #[inline]
+    pub fn visit_candidates(
         &self,
-        places: Option<&[Place]>,
-        allowance: &mut Allowance,
-        visit: Visitor<'_, 'a>,
+        candidates: &Candidates,
+        mut is_counted: impl FnMut(Verdict) -> bool,
+        read_bytes: usize,
+        mut visit: impl FnMut(DocumentRef<'a>, Row<'a>, Matches) -> SearchResult,
     ) -> SearchResult {
-        if let Some(places) = places {
-            charge(places.len() * LOOKUP_STEPS)?;
-            return visit_rows(places.iter().flat_map(|place| self.trees.rows_in(only(*place))), allowance, visit);
+        if let Some(listed) = candidates.as_list() {
+            let mut is_current = self.current_filter();
+            // A verdict at a shared ID may stand for several matches.
+            let wanted = listed
+                .iter()
+                .filter(|(doc_id, it)| is_current(*doc_id) && !(self.is_unique(*doc_id) && is_counted(*it)));
+            let rows = self.trees.rows_at(wanted.map(|(doc_id, verdict)| (*doc_id, verdict.matches)));
+            return visit_rows(rows, read_bytes, |document, row, matches| {
+                charge(LOOKUP_STEPS).and_then(|()| visit(document, row, matches))
+            });
         }
         let ranks = self.current_ranks()?;
         charge(ranks.iter().map(|range| range.len() * NEXT_STEPS).sum())?;
-        ranks.into_iter().try_for_each(|range| visit_rows(self.trees.rows(range), allowance, visit))
+        let mut verdict_of = candidates.cursor();
+        let rows = ranks.into_iter().flat_map(|range| self.trees.rows(range)).filter_map(|(document, row)| {
+            let verdict = verdict_of(document.doc_id);
+            let is_wanted = verdict.matches != Matches::No && !row.is_rejected() && !is_counted(verdict);
+            is_wanted.then_some((document, row, verdict.matches))
+        });
+        visit_rows(rows, read_bytes, visit)
     }
 
-    /// Extracts and visits the rows of the stale places.
+    /// Visits the index's current rows at some IDs, or all that are not rejected.
+    pub fn visit_current(
+        &self,
+        doc_ids: Option<&[DocId]>,
+        allowance: &mut Allowance,
+        visit: Visitor<'_, 'a>,
+    ) -> SearchResult {
+        let visit = |document, row, _| visit(document, row, allowance);
+        let Some(doc_ids) = doc_ids else {
+            return self.visit_candidates(
+                &Candidates::all(Verdict::unscored(Matches::Maybe)),
+                |_| false,
+                usize::MAX,
+                visit,
+            );
+        };
+        charge(doc_ids.len() * LOOKUP_STEPS)?;
+        let rows = doc_ids.iter().flat_map(|doc_id| self.trees.rows_in(only(*doc_id)));
+        visit_rows(rows.map(|(document, row)| (document, row, Matches::Maybe)), usize::MAX, visit)
+    }
+
+    /// Extracts and visits the rows of the stale IDs.
     pub fn visit_stale(&self, reads_words: bool, allowance: &mut Allowance, visit: Visitor<'_, 'a>) -> SearchResult {
         if self.stale.is_empty() {
             return Ok(());
@@ -141,11 +233,11 @@ impl<'a> View<'a> {
         let mut extractor = Extractor::new(self.definition, reads_words)?;
         for range in &self.stale {
             let now_ms = self.store.search_time_ms(slot_of(range.start));
-            for (place, record) in self.store.records_in(range.clone()) {
+            for (doc_id, record) in self.store.records_in(range.clone()) {
                 charge(NEXT_STEPS)?;
                 if is_document(self.definition, record) && !record.is_expired(now_ms) {
                     let row = extractor.extract(record, now_ms, allowance)?;
-                    visit(DocumentId { place, key: record.key.as_bytes() }, row, allowance)?;
+                    visit(DocumentRef { doc_id, key: record.key.as_bytes() }, row, allowance)?;
                 }
             }
         }
@@ -175,29 +267,27 @@ impl<'a> View<'a> {
         Ok(totals)
     }
 
-    /// The numbers of documents, and of rejected ones.
-    pub fn count(&self, allowance: &mut Allowance) -> SearchResult<(u64, u64)> {
-        let mut totals = self.current_totals()?;
+    pub fn document_count(&self, allowance: &mut Allowance) -> SearchResult<u64> {
+        let mut count = self.current_totals()?.documents;
         self.visit_stale(false, allowance, &mut |_, row, _| {
-            totals.add(row, self.definition);
+            count += u64::from(!row.is_rejected());
             Ok(())
         })?;
-        Ok((totals.documents, totals.rejected))
+        Ok(count)
     }
 }
 
 /// Long rows are scattered over the heap, so the next is loaded while one is judged.
+#[inline]
 fn visit_rows<'a>(
-    rows: impl Iterator<Item = (DocumentId<'a>, Row<'a>)>,
-    allowance: &mut Allowance,
-    visit: Visitor<'_, 'a>,
+    mut rows: impl Iterator<Item = (DocumentRef<'a>, Row<'a>, Matches)>,
+    read_bytes: usize,
+    mut visit: impl FnMut(DocumentRef<'a>, Row<'a>, Matches) -> SearchResult,
 ) -> SearchResult {
-    let mut rows = rows.peekable();
-    while let Some((id, row)) = rows.next() {
-        if let Some((_, next)) = rows.peek() {
-            prefetch_bytes(next.0);
-        }
-        visit(id, row, allowance)?;
-    }
-    Ok(())
+    let mut loading = None;
+    rows.try_for_each(|next @ (_, row, matches)| {
+        prefetch_bytes(if matches == Matches::Yes { &row.0[..row.0.len().min(read_bytes)] } else { row.0 });
+        loading.replace(next).map_or(Ok(()), |(document, row, matches)| visit(document, row, matches))
+    })?;
+    loading.map_or(Ok(()), |(document, row, matches)| visit(document, row, matches))
 }

@@ -76,7 +76,7 @@ impl Definition {
     /// Reads the arguments that follow the index's name.
     pub fn parse(words: &[&[u8]]) -> SearchResult<Self> {
         check_size(words)?;
-        Self::read(Arguments(words))?.sealed()
+        Self::read(Arguments(words))?.with_dotted_paths(0).sealed()
     }
 
     pub fn decode(canonical: &[u8]) -> SearchResult<Self> {
@@ -97,7 +97,17 @@ impl Definition {
         }
         let mut altered = self.clone();
         altered.add_fields(arguments)?;
-        altered.sealed()
+        altered.with_dotted_paths(self.fields.len()).sealed()
+    }
+
+    /// Redis reads `$city` in a schema as `$.city`, whereas the JSON commands take it for a name. Stored fields keep their meaning.
+    fn with_dotted_paths(mut self, first_new: usize) -> Self {
+        for field in &mut self.fields[first_new..] {
+            if self.is_json && matches!(field.path[..], [b'$', next, ..] if !b".[".contains(&next)) {
+                field.path.insert(1, b'.');
+            }
+        }
+        self
     }
 
     fn read(mut arguments: Arguments<'_>) -> SearchResult<Self> {

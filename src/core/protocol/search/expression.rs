@@ -123,6 +123,19 @@ impl Parser<'_> {
 }
 
 impl Expression {
+    /// Sets the flag of each column that it reads.
+    pub fn mark_columns(&self, is_used: &mut [bool]) {
+        match self {
+            Self::Number(_) | Self::Text(_) | Self::Null => {}
+            Self::Column { number, .. } | Self::Exists(number) => is_used[*number] = true,
+            Self::Not(inner) => inner.mark_columns(is_used),
+            Self::Chain(first, rest) => {
+                first.mark_columns(is_used);
+                rest.iter().for_each(|(_, operand)| operand.mark_columns(is_used));
+            }
+        }
+    }
+
     pub fn parse<'a>(text: &'a [u8], resolve: Resolve<'a>) -> SearchResult<Self> {
         let mut parser = Parser { scanner: Scanner::new(text), resolve };
         let expression = parser.chain(LOGIC, 0)?;

@@ -95,17 +95,20 @@ pub struct Groups<'p> {
     grouping: &'p Grouping,
     /// By their encoded keys.
     states: BTreeMap<Vec<u8>, Vec<State>>,
+    /// A buffer for the key of the current row.
+    key: Vec<u8>,
 }
 
 impl<'p> Groups<'p> {
     pub const fn new(grouping: &'p Grouping) -> Self {
-        Self { grouping, states: BTreeMap::new() }
+        Self { grouping, states: BTreeMap::new(), key: Vec::new() }
     }
 
     pub fn add_row(&mut self, cells: &[Cell<'_>], allowance: &mut Allowance) -> SearchResult {
         let Grouping { keys, reducers, .. } = self.grouping;
         allowance.borrow(keys.iter().map(|column| cells[*column].encoded_bytes()).sum())?;
-        let mut key = Vec::new();
+        let mut key = std::mem::take(&mut self.key);
+        key.clear();
         for column in keys {
             match &cells[*column] {
                 Cell::Missing => Cell::Null.put(&mut key),
@@ -117,7 +120,9 @@ impl<'p> Groups<'p> {
             &key,
             values.map(|value| value.map_or_else(State::default, |value| State { count: 1, value, lost: 0.0 })),
             allowance,
-        )
+        )?;
+        self.key = key;
+        Ok(())
     }
 
     /// Adds one group of a shard's part.

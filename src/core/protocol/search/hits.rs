@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use super::cell::{directed, order_numbers};
 use super::errors::{self, SearchResult};
 use super::rows::{FRAMING_BYTES, label, write_result, write_results};
-use super::{Allowance, Best, Cell, Page, Plan, Weigh};
+use super::{Allowance, Cell, Page, Plan, TopN, Weigh};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::wire::Wire;
 
@@ -75,7 +75,7 @@ fn first_hits<'a>(
     allowance: &mut Allowance,
 ) -> SearchResult<(u64, Vec<Hit<'a>>)> {
     let mut total = 0;
-    let mut best = Best::new(count);
+    let mut best = TopN::new(count);
     for mut part in parts.iter().copied() {
         total += u64::take(&mut part).ok_or(errors::MALFORMED)?;
         while !part.is_empty() {

@@ -20,18 +20,42 @@ wire_struct! {
     }
 }
 
+wire_struct! {
+    #[derive(Default)]
+    pub struct IndexHealth<'a> {
+        /// The stale keys, if builds have fallen behind the writes.
+        pub backlog_keys: u64,
+        /// The key of one rejected document, and the reason.
+        pub rejection: Option<(&'a [u8], &'a [u8])>,
+    }
+}
+
 impl IndexCounts {
-    pub fn sum(parts: &[&[u8]]) -> SearchResult<Self> {
+    /// Also sums the health, if the parts have it.
+    pub fn sum<'a>(parts: &[&'a [u8]]) -> SearchResult<(Self, Option<IndexHealth<'a>>)> {
         let mut sum = Self::default();
-        for part in parts {
-            let part = Self::decoded(part).ok_or(errors::MALFORMED)?;
+        let mut health: Option<IndexHealth<'_>> = None;
+        for mut rest in parts.iter().copied() {
+            let part = Self::take(&mut rest).ok_or(errors::MALFORMED)?;
             sum.documents += part.documents;
             sum.rejected += part.rejected;
             sum.bytes += part.bytes;
             sum.stale_slots += part.stale_slots;
             sum.is_indexing |= part.is_indexing;
+            if !rest.is_empty() {
+                let part = IndexHealth::decoded(rest).ok_or(errors::MALFORMED)?;
+                let health = health.get_or_insert_default();
+                health.backlog_keys += part.backlog_keys;
+                health.rejection = health.rejection.max(part.rejection);
+            }
         }
-        Ok(sum)
+        Ok((sum, health))
+    }
+
+    fn indexed_share(self, backlog_keys: u64) -> f64 {
+        // Deleted keys are stale too.
+        let keys = (self.documents + self.rejected).max(backlog_keys).max(1);
+        (1.0 - self.stale_slots as f64 / SLOT_COUNT as f64) * (1.0 - backlog_keys as f64 / keys as f64)
     }
 }
 
@@ -86,7 +110,13 @@ fn unused(names: &'static str, zero: &Item) -> Entries {
     names.split(' ').map(|name| (name, zero.clone())).collect()
 }
 
-pub fn write_info(name: &[u8], definition: &Definition, counts: IndexCounts, reply: &mut ReplyWriter<'_>) {
+pub fn write_info(
+    name: &[u8],
+    definition: &Definition,
+    counts: IndexCounts,
+    health: Option<IndexHealth<'_>>,
+    reply: &mut ReplyWriter<'_>,
+) {
     let integers = |names| unused(names, &Item::Integer(0));
     let doubles = |names| unused(names, &Item::Double(0.0));
     let mut entries = vec![
@@ -107,7 +137,7 @@ pub fn write_info(name: &[u8], definition: &Definition, counts: IndexCounts, rep
     entries.push(("hash_indexing_failures", Item::Integer(counts.rejected)));
     entries.extend(doubles("total_indexing_time"));
     entries.push(("indexing", Item::Integer(counts.is_indexing.into())));
-    entries.push(("percent_indexed", Item::Double(1.0 - counts.stale_slots as f64 / SLOT_COUNT as f64)));
+    entries.push(("percent_indexed", Item::Double(counts.indexed_share(health.map_or(0, |it| it.backlog_keys)))));
     entries.extend(integers("number_of_uses cleaning"));
     let mut collector = doubles("bytes_collected total_ms_run total_cycles average_cycle_time_ms last_run_time_ms");
     collector.extend(doubles("gc_numeric_trees_missed gc_blocks_denied"));
@@ -117,7 +147,22 @@ pub fn write_info(name: &[u8], definition: &Definition, counts: IndexCounts, rep
         entries
             .push(("stopwords_list", Item::List(words.iter().map(|word| Item::Text(text::spelling(word))).collect())));
     }
+    if let Some(health) = health {
+        entries.push(("dialect_stats", Item::Map(integers("dialect_1 dialect_2 dialect_3 dialect_4"))));
+        entries.push(("Index Errors", describe_errors(counts.rejected, health)));
+    }
     Item::Map(entries).write(reply);
+}
+
+fn describe_errors(rejected: u64, health: IndexHealth<'_>) -> Item {
+    let (key, reason) = health.rejection.unwrap_or((b"N/A", b"N/A"));
+    Item::Map(vec![
+        ("indexing failures", Item::Integer(rejected)),
+        ("last indexing error", Item::text(reason)),
+        ("last indexing error key", Item::text(key)),
+        // Redis reports a failure here if searches miss documents, which they never do in Pontoon.
+        ("background indexing status", Item::text("OK")),
+    ])
 }
 
 fn describe_keys(definition: &Definition) -> Item {

@@ -7,7 +7,6 @@
 
 mod allowance;
 mod arguments;
-mod best;
 mod cell;
 mod definition;
 pub mod errors;
@@ -25,20 +24,21 @@ mod task;
 #[cfg(test)]
 mod tests;
 pub mod text;
+mod top_n;
 mod vector;
 
 pub use allowance::Allowance;
-pub use best::{Best, Weigh};
 pub use cell::Cell;
 pub use definition::{Definition, Field, FieldFlag, FieldType};
 pub use errors::SearchResult;
 pub use hits::{Hit, Rank, merge_hits};
-pub use info::{IndexCounts, write_info};
+pub use info::{IndexCounts, IndexHealth, write_info};
 pub use pipeline::{Collector, merge_rows};
 pub use plan::{CursorOptions, Output, Page, Plan, Projection, STEPS_MAX, Source};
 pub use registry::{Change, IndexList, Intent, ListMessage, REGISTRY_KEY, alias_target, limit_of};
 pub use rows::{ResultRow, ResultRows};
 pub use task::{Envelope, Statistics, Task};
+pub use top_n::{TopN, Weigh};
 pub use vector::{Metric, VectorOptions};
 
 /// What the tools say that copy only keys.

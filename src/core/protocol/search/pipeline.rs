@@ -7,7 +7,7 @@ use super::errors::{self, SearchResult};
 use super::grouping::Groups;
 use super::hits::nearest_hits;
 use super::steps::{Aggregation, Sink, Stage, Transform};
-use super::{Allowance, Best, Plan, ResultRow, ResultRows, Weigh};
+use super::{Allowance, Plan, ResultRow, ResultRows, TopN, Weigh};
 use crate::protocol::wire::Wire;
 
 /// The cost of passing a row on.
@@ -24,7 +24,7 @@ pub struct Collector<'a> {
 
 #[derive(Debug)]
 enum Kept<'a> {
-    Rows(Best<ResultRow<'a>>),
+    Rows(TopN<ResultRow<'a>>),
     Groups(Groups<'a>),
 }
 
@@ -67,14 +67,36 @@ impl<'a> Collector<'a> {
 
     const fn new(stage: &'a Stage) -> Self {
         let kept = match &stage.sink {
-            Sink::All => Kept::Rows(Best::new(usize::MAX)),
-            Sink::Window(window) => Kept::Rows(Best::new(window.offset + window.limit)),
+            Sink::All => Kept::Rows(TopN::new(usize::MAX)),
+            Sink::Window(window) => Kept::Rows(TopN::new(window.offset + window.limit)),
             Sink::Groups(grouping) => Kept::Groups(Groups::new(grouping)),
         };
         Self { stage, count: 0, kept }
     }
 
-    pub fn push(&mut self, mut row: ResultRow<'a>, allowance: &mut Allowance) -> SearchResult {
+    /// Whether each of so many columns must be loaded before a row is pushed. The others can wait until it is known to be kept.
+    pub fn needed_columns(&self, count: usize) -> Vec<bool> {
+        let mut is_needed = vec![false; count];
+        for transform in &self.stage.transforms {
+            let (Transform::Filter(expression) | Transform::Apply(expression, _)) = transform;
+            expression.mark_columns(&mut is_needed);
+            if let Transform::Apply(_, column) = transform {
+                is_needed[*column] = true;
+            }
+        }
+        match &self.stage.sink {
+            Sink::All => {}
+            Sink::Window(window) => window.keys.iter().for_each(|(column, _)| is_needed[*column] = true),
+            Sink::Groups(grouping) => {
+                let inputs = grouping.reducers.iter().flat_map(|(_, input)| input);
+                grouping.keys.iter().chain(inputs).for_each(|column| is_needed[*column] = true);
+            }
+        }
+        is_needed
+    }
+
+    /// It takes the row if it keeps it. Otherwise the caller can reuse its memory.
+    pub fn push(&mut self, row: &mut ResultRow<'a>, allowance: &mut Allowance) -> SearchResult {
         let mut computed_bytes = 0;
         for transform in &self.stage.transforms {
             let (Transform::Filter(expression) | Transform::Apply(expression, _)) = transform;
@@ -94,20 +116,27 @@ impl<'a> Collector<'a> {
             }
         }
         self.count += 1;
-        allowance.spend(self.stage.sink_steps(&row))?;
+        allowance.spend(self.stage.sink_steps(row))?;
         match &mut self.kept {
-            Kept::Rows(rows) => rows.push(row, |one, other| self.stage.order(one, other), allowance),
+            Kept::Rows(rows) if rows.bound().is_some_and(|bound| self.stage.order(row, bound).is_ge()) => Ok(()),
+            Kept::Rows(rows) => rows.push(std::mem::take(row), |one, other| self.stage.order(one, other), allowance),
             Kept::Groups(groups) => groups.add_row(&row.cells, allowance),
         }
     }
 
-    /// Appends a shard's part.
-    pub fn put(self, out: &mut Vec<u8>, allowance: &mut Allowance) -> SearchResult {
+    /// Appends a shard's part. `complete` loads the rest of each row.
+    pub fn put(
+        self,
+        complete: impl Fn(&mut ResultRow<'a>, &mut Allowance) -> SearchResult,
+        out: &mut Vec<u8>,
+        allowance: &mut Allowance,
+    ) -> SearchResult {
         self.count.put(out);
         match self.kept {
             Kept::Groups(groups) => groups.put(out),
             Kept::Rows(rows) => {
-                for row in rows.into_sorted(&|one, other| self.stage.order(one, other)) {
+                for mut row in rows.into_sorted(&|one, other| self.stage.order(one, other)) {
+                    complete(&mut row, allowance)?;
                     allowance.add(2 * row.encoded_bytes())?;
                     row.put(out);
                 }
@@ -158,7 +187,7 @@ pub fn merge_rows<'a>(
         let hits = nearest_hits(parts, nearest.count, allowance)?;
 
         for (position, mut hit) in hits.into_iter().enumerate() {
-            collector.push(ResultRow { position, ..take_row(&mut hit.content, plan)? }, allowance)?;
+            collector.push(&mut ResultRow { position, ..take_row(&mut hit.content, plan)? }, allowance)?;
         }
     } else {
         parts.iter().try_for_each(|part| collector.add_part(part, plan, allowance))?;
@@ -167,7 +196,7 @@ pub fn merge_rows<'a>(
     for stage in &aggregation.stages[1..] {
         before_limit = matches!(collector.stage.sink, Sink::Window(_)).then_some(collector.count);
         for (position, row) in std::mem::replace(&mut collector, Collector::new(stage)).into_rows().enumerate() {
-            collector.push(ResultRow { position, ..row }, allowance)?;
+            collector.push(&mut ResultRow { position, ..row }, allowance)?;
         }
     }
     ResultRows::new(&aggregation.names, before_limit.unwrap_or(collector.count), collector.into_rows(), allowance)

@@ -9,6 +9,7 @@ use super::query::{Query, Syntax};
 use super::steps::{Aggregation, Step};
 use super::text::Language;
 use super::{Definition, QUERY_BYTES_MAX, RESULTS_MAX};
+use crate::topology::Level;
 
 /// The most work of one search in one shard: about ten seconds.
 pub const STEPS_MAX: u64 = 500_000_000;
@@ -22,9 +23,11 @@ pub struct Plan {
     pub query: Query,
     pub output: Output,
     pub projection: Projection,
-    /// Whether the scores of words matter, so that the statistics of all shards are needed first.
+    /// Whether scores matter, so that the statistics of all shards are needed first.
     pub needs_scores: bool,
     pub steps_max: u64,
+    /// The feature level by whose rules the request was read.
+    pub level: Level,
 }
 
 #[derive(Debug)]
@@ -180,9 +183,20 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    fn parse(mut arguments: Arguments<'a>, is_aggregation: bool, language: Language) -> SearchResult<Self> {
+    fn parse(
+        mut arguments: Arguments<'a>,
+        is_aggregation: bool,
+        language: Language,
+        level: Level,
+    ) -> SearchResult<Self> {
         let mut options = Self {
-            syntax: Syntax { is_second_dialect: false, is_verbatim: false, language, parameters: BTreeMap::new() },
+            syntax: Syntax {
+                level,
+                is_second_dialect: false,
+                is_verbatim: false,
+                language,
+                parameters: BTreeMap::new(),
+            },
             page: Page { limit: DEFAULT_LIMIT, has_content: true, ..Page::default() },
             timeout_ms: 0,
             other_scorer: None,
@@ -270,17 +284,18 @@ impl<'a> Options<'a> {
 
 impl Plan {
     /// Reads the arguments that follow the index's name.
-    pub fn parse(words: &[&[u8]], is_aggregation: bool, definition: &Definition) -> SearchResult<Self> {
+    pub fn parse(words: &[&[u8]], is_aggregation: bool, definition: &Definition, level: Level) -> SearchResult<Self> {
         let mut arguments = Arguments(words);
         let text = arguments.value("the query")?;
-        let options = Options::parse(arguments, is_aggregation, definition.language)?;
+        let options = Options::parse(arguments, is_aggregation, definition.language, level)?;
         let query = Query::parse(text, definition, &options.syntax)?;
         let steps_max = match options.timeout_ms as u64 {
             0 => STEPS_MAX,
             ms => ms.saturating_mul(STEPS_PER_MS).min(STEPS_MAX),
         };
         let is_ranked = !is_aggregation && options.sort.is_none();
-        let needs_scores = !query.words.is_empty() && options.page.limit > 0 && (options.page.has_scores || is_ranked);
+        let shows_scores = options.page.has_scores && query.is_scored(&query.filter);
+        let needs_scores = options.page.limit > 0 && (shows_scores || is_ranked && query.scores_differ(&query.filter));
         let (output, projection) = if is_aggregation {
             let (aggregation, projection) =
                 Aggregation::plan(options.steps, options.page.has_scores, &query, definition)?;
@@ -289,6 +304,6 @@ impl Plan {
             let (page, projection) = options.into_page(&query, definition)?;
             (Output::Hits(page), projection)
         };
-        Ok(Self { query, output, projection, needs_scores, steps_max })
+        Ok(Self { query, output, projection, needs_scores, steps_max, level })
     }
 }

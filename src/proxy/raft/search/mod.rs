@@ -107,7 +107,8 @@ impl Frontend<RaftShards> {
         let request = &self.requests[whole];
         let rights = self.clients[request.client].session.seat().map(|seat| &seat.user.rights);
         let room = self.merge_room();
-        Context { spec, args, resp3: request.resp3, rights, cache: &self.env.server_state().indexes, room }
+        let level = self.backend.level();
+        Context { spec, args, level, resp3: request.resp3, rights, cache: &self.env.server_state().indexes, room }
     }
 
     fn search_command<'a>(&'a self, whole: RequestKey, spans: &'a mut Vec<Span>) -> (&'static CommandSpec, Args<'a>) {

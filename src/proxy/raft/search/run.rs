@@ -20,6 +20,8 @@ use crate::protocol::search::{
     ResultRows, SearchResult, Statistics, Task, errors, merge_hits, merge_rows, write_info,
 };
 use crate::protocol::wire::Wire;
+use crate::topology::Level;
+use crate::topology::gates::INDEX_HEALTH_FROM;
 
 /// How often a command may find that its index has changed again.
 const LOOKUPS_MAX: u32 = 16;
@@ -57,6 +59,8 @@ enum Stage {
 pub struct Context<'a> {
     pub spec: &'static CommandSpec,
     pub args: Args<'a>,
+    /// The cluster's feature level.
+    pub level: Level,
     pub resp3: bool,
     pub rights: Option<&'a Rights>,
     pub cache: &'a IndexCache,
@@ -156,16 +160,18 @@ impl Run {
                 }
             }
             Stage::Change => Ok(Step::End(Outcome::Reply(b"+OK\r\n".to_vec()))),
-            Stage::Statistics(plan) => self.ask(
-                Stage::Results(plan),
-                Task::Results { statistics: &Statistics::sum(parts)?.encoded() },
-                SlotRuns::all(),
-                cx,
-            ),
+            Stage::Statistics(plan) => {
+                let statistics = Statistics::sum(parts)?.encoded();
+                // The cluster's level may have risen since the first round.
+                let task = Task::results(plan.level, &statistics);
+                self.ask(Stage::Results(plan), task, SlotRuns::all(), cx)
+            }
             Stage::Results(plan) => cx.room.run(|allowance| self.merge(&plan, parts, cx, allowance)),
             Stage::Counts => {
                 let (name, definition) = self.list.resolve(cx.args.get(1))?;
-                Ok(cx.reply(|reply| IndexCounts::sum(parts).map(|counts| write_info(name, definition, counts, reply))))
+                Ok(cx.reply(|reply| {
+                    IndexCounts::sum(parts).map(|(counts, health)| write_info(name, definition, counts, health, reply))
+                }))
             }
             Stage::Tags => {
                 let tags = || parts.iter().flat_map(|part| <&[u8]>::all_in(part));
@@ -192,13 +198,14 @@ impl Run {
         }
         let (stage, task) = match (cx.spec.id, &Vec::from_iter(cx.args.from(2))[..]) {
             (CommandId::FtSearch | CommandId::FtAggregate, words) => {
-                let plan = Box::new(Plan::parse(words, cx.spec.id == CommandId::FtAggregate, definition)?);
+                let plan = Box::new(Plan::parse(words, cx.spec.id == CommandId::FtAggregate, definition, cx.level)?);
                 if plan.needs_scores {
-                    (Stage::Statistics(plan), Task::Statistics)
+                    (Stage::Statistics(plan), Task::statistics(cx.level))
                 } else {
-                    (Stage::Results(plan), Task::Results { statistics: &[] })
+                    (Stage::Results(plan), Task::results(cx.level, &[]))
                 }
             }
+            (CommandId::FtInfo, []) if cx.level >= INDEX_HEALTH_FROM => (Stage::Counts, Task::Health),
             (CommandId::FtInfo, []) => (Stage::Counts, Task::Counts),
             (CommandId::FtTagVals, [name]) => {
                 let field = definition

@@ -11,16 +11,17 @@ use crate::keyspace::store::record::HashPosition;
 use crate::keyspace::tests::{SEED, newest, tick};
 use crate::keyspace::{Build, Ceiling, ExportEndHow, Loader};
 use crate::protocol::resp::reply_scan::elements;
-use crate::protocol::search::IndexCounts;
+use crate::protocol::work_limit::WorkLimit;
 use crate::random::Random;
 use crate::test_size::sampled_or;
-use crate::topology::{Level, Slot};
+use crate::topology::Slot;
+use crate::topology::gates::SEARCH_FROM;
 
 /// The hash tags. The helper for scripts declares a key with the first.
 const TAGS: [&str; 4] = ["t", "u", "v", "w"];
-const FIELDS: [&str; 4] = ["g", "n", "t", "v"];
+const FIELDS: [&str; 5] = ["g", "n", "t", "u", "v"];
 
-/// Some keys for each tag and prefix, and two that share their place.
+/// Some keys for each tag and prefix, and two that share their ID.
 fn keys() -> Vec<String> {
     let mut seen = std::collections::HashMap::new();
     let mut names = (0..).map(|number| format!("a{{t}}:{number}"));
@@ -71,13 +72,13 @@ impl<'a> World<'a> {
 
     fn draw_write(&mut self, key: &str) -> Vec<u8> {
         let is_json = self.schema.is_json != (self.random.below(12) == 0);
-        let [g, n, t, v] = FIELDS.map(|field| self.field_value(field, is_json));
-        let (field, value) = pick(&mut self.random, &[("g", &g), ("n", &n), ("t", &t), ("v", &v)]);
+        let [g, n, t, u, v] = FIELDS.map(|field| self.field_value(field, is_json));
+        let (field, value) = pick(&mut self.random, &[("g", &g), ("n", &n), ("t", &t), ("u", &u), ("v", &v)]);
         let other = format!("{}{}{}", pick(&mut self.random, &["a", "b"]), &key[1..4], self.random.below(6));
         let ms = 1 + self.random.below(60);
         let line = match (self.random.below(16), is_json) {
-            (0..5, false) => format!("HSET {key} g {g} n {n} t {t} v {v}"),
-            (0..5, true) => format!(r#"JSON.SET {key} $ '{{"g":{g},"n":{n},"t":{t},"v":{v}}}'"#),
+            (0..5, false) => format!("HSET {key} g {g} n {n} t {t} u {u} v {v}"),
+            (0..5, true) => format!(r#"JSON.SET {key} $ '{{"g":{g},"n":{n},"t":{t},"u":{u},"v":{v}}}'"#),
             (5..8, false) => format!("HSET {key} {field} {value}"),
             (5..8, true) => format!("JSON.SET {key} $.{field} '{value}'"),
             (8, false) => format!("HDEL {key} {field}"),
@@ -217,6 +218,7 @@ impl<'a> World<'a> {
             rounds: vec![SlotRuns::all().without(&late), late],
             definition: &self.definition,
             forks: self.random.below(40) == 0,
+            level: pick(&mut self.random, &[SEARCH_FROM, Level::NEWEST, Level::NEWEST, Level::NEWEST]),
         };
 
         let mut hits = Vec::from_iter(
@@ -231,19 +233,31 @@ impl<'a> World<'a> {
         let line = format!("FT.SEARCH i '{text}' NOCONTENT SORTBY n LIMIT {offset} 6 DIALECT 2");
         assert_eq!(indexed.ask(&line), format!("[{}{page}]", hits.len()), "{line}");
 
-        let counts = indexed.parts(&[b"FT.INFO", b"i"], Task::Counts, IndexCounts::sum).unwrap();
+        let check_rejection = |parts: &[&[u8]]| {
+            let (counts, health) = IndexCounts::sum(parts)?;
+            let named = health.unwrap().rejection.map(|(key, _)| documents[str::from_utf8(key).unwrap()].is_rejected());
+            assert_eq!(named, (counts.rejected > 0).then_some(true));
+            Ok(counts)
+        };
+        let counts = indexed.parts(&[b"FT.INFO", b"i"], Task::Health, check_rejection).unwrap();
         let rejected = documents.values().filter(|it| it.is_rejected()).count();
         assert_eq!([counts.documents, counts.rejected], [documents.len() - rejected, rejected].map(|it| it as u64));
 
         let lines = [
+            format!("FT.SEARCH i '{text}' WITHSCORES NOCONTENT LIMIT 0 {offset}"),
+            format!("FT.SEARCH i '{text}' SORTBY n DESC LIMIT {offset} 1 RETURN 1 g"),
             format!("FT.SEARCH i '{text}' WITHSCORES RETURN 3 g n t"),
             format!("FT.SEARCH i '({text})=>[KNN 4 @v $q AS d]' SORTBY t DESC RETURN 1 d"),
             format!("FT.SEARCH i '({text}) @v:[VECTOR_RANGE 2 $q]' NOCONTENT"),
             format!("FT.AGGREGATE i '{text}' GROUPBY 1 @g REDUCE COUNT 0 REDUCE AVG 1 @n"),
-            format!("FT.AGGREGATE i '{text}' ADDSCORES FILTER exists(@n) SORTBY 2 @n DESC LIMIT 1 3"),
+            format!("FT.AGGREGATE i '{text}' ADDSCORES LOAD 2 g u FILTER exists(@n) SORTBY 2 @n DESC LIMIT 1 3"),
         ];
         let line = format!("{} PARAMS 2 q {} DIALECT 2", pick(&mut self.random, &lines), blob(&[1.0, 2.0]));
-        let expected = Searcher::of(&self.scanned, &self.definition).ask(&line);
+        let scanned = Searcher { level: indexed.level, ..Searcher::of(&self.scanned, &self.definition) };
+        if self.random.below(8) == 0 {
+            assert_eq!(indexed.tags(0), scanned.tags(0));
+        }
+        let expected = scanned.ask(&line);
         assert!(expected.starts_with('['), "{line}: {expected}");
         assert_eq!(indexed.ask(&line), expected, "{line}");
         hits.len()
@@ -286,7 +300,7 @@ fn i8_replicas_with_and_without_an_index_reach_their_ceiling_together() {
 }
 
 #[test]
-fn scores_count_documents_that_share_a_place_or_the_start_of_a_long_word() {
+fn scores_count_documents_that_share_an_id_or_the_start_of_a_long_word() {
     let long = "x".repeat(64);
     let mut keyspace = newest();
     let definition = create(&mut keyspace, "SCHEMA t TEXT");
@@ -300,4 +314,38 @@ fn scores_count_documents_that_share_a_place_or_the_start_of_a_long_word() {
     keep(&mut keyspace, std::slice::from_ref(&definition));
     build_all(&mut keyspace, UNLIMITED);
     assert_eq!(results(&keyspace), scanned);
+}
+
+/// The histories above have too few documents for a search to skip any by its score, or to run out of room for postings.
+#[test]
+fn the_first_page_of_many_matches_is_that_of_a_scan() {
+    let keys = Vec::from_iter(keys().into_iter().rev().chain((0..300).map(|number| format!("a{number}"))));
+    for seed in 0..sampled_or(4, 100) {
+        let random = &mut Random::new(seed);
+        let mut schema = Schema::draw(random, false);
+        schema.prefix = "";
+        let mut both = [newest(), newest()];
+        let [definition, _] = both.each_mut().map(|keyspace| create(keyspace, &schema.arguments()));
+        keep(&mut both[0], std::slice::from_ref(&definition));
+        // The second round stays stale.
+        for keys in [&keys[..], &keys[100..][..random.below(3)]] {
+            build_all(&mut both[0], UNLIMITED);
+            for key in keys {
+                let [g, n, t, u] = ["g", "n", "t", "u"].map(|field| value(random, field));
+                let repeats = if random.below(100) == 0 { 260 } else { random.below(3) };
+                let line = format!("HSET {key} g '{g}' n {n} t '{t}' u '{u}{}'", " cat".repeat(repeats));
+                both.iter_mut().for_each(|keyspace| _ = write(keyspace, &line));
+            }
+        }
+        if seed % 4 == 3 {
+            both[0].limit_reads(WorkLimit(40_000));
+        }
+        for _ in 0..40 {
+            let text = Query::draw(random, schema, 3).text;
+            let line = format!("FT.SEARCH i '{text}' WITHSCORES NOCONTENT LIMIT 0 {} DIALECT 2", random.below(5));
+            let [indexed, scanned] = both.each_ref().map(|keyspace| Searcher::of(keyspace, &definition).ask(&line));
+            assert!(scanned.starts_with('['), "{line}: {scanned}");
+            assert_eq!(indexed, scanned, "seed {seed}: {line}");
+        }
+    }
 }

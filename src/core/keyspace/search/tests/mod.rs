@@ -5,6 +5,7 @@ mod model;
 mod replies;
 mod work;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::BuildLimits;
@@ -15,10 +16,11 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{array, bulk};
 use crate::protocol::resp::request::{Args, parse_array, request_of, split_words};
 use crate::protocol::search::{
-    Allowance, Definition, Envelope, IndexList, Output, Plan, SearchResult, Statistics, Task, merge_hits, merge_rows,
+    Allowance, Definition, Envelope, IndexCounts, IndexList, Output, Plan, SearchResult, Statistics, Task, merge_hits,
+    merge_rows, write_info,
 };
 use crate::protocol::wire::Wire;
-use crate::topology::Selection;
+use crate::topology::{Level, Selection};
 
 const UNLIMITED: BuildLimits =
     BuildLimits { batch_bytes: 1 << 20, room_bytes: u64::MAX, work_bytes: usize::MAX, copied_bytes: 32 << 20 };
@@ -99,11 +101,18 @@ struct Searcher<'a> {
     rounds: Vec<SlotRuns>,
     definition: &'a Definition,
     forks: bool,
+    level: Level,
 }
 
 impl<'a> Searcher<'a> {
     fn of(keyspace: &'a Keyspace, definition: &'a Definition) -> Self {
-        Self { shards: std::slice::from_ref(keyspace), rounds: vec![SlotRuns::all()], definition, forks: false }
+        Self {
+            shards: std::slice::from_ref(keyspace),
+            rounds: vec![SlotRuns::all()],
+            definition,
+            forks: false,
+            level: Level::NEWEST,
+        }
     }
 
     fn parts<R>(
@@ -135,18 +144,33 @@ impl<'a> Searcher<'a> {
         merge(&Vec::from_iter(parts.iter().map(Vec::as_slice)))
     }
 
+    fn info(&self) -> String {
+        let describe = |parts: &[&[u8]]| {
+            let (counts, health) = IndexCounts::sum(parts)?;
+            let mut out = Vec::new();
+            write_info(b"i", self.definition, counts, health, &mut ReplyWriter::new(&mut out, false));
+            Ok(shown(&out))
+        };
+        self.parts(&[b"FT.INFO", b"i"], Task::Health, describe).unwrap()
+    }
+
+    fn tags(&self, field: u32) -> BTreeSet<Vec<u8>> {
+        let unite = |parts: &[&[u8]]| Ok(parts.iter().flat_map(|part| <&[u8]>::all_in(part)).map(Vec::from).collect());
+        self.parts(&[b"FT.TAGVALS", b"i", b"field"], Task::Tags { field }, unite).unwrap()
+    }
+
     fn ask(&self, line: &str) -> String {
         let mut out = Vec::new();
         let done = with_words(line, |words| {
-            let plan = Plan::parse(&words[2..], words[0] == b"FT.AGGREGATE", self.definition)?;
+            let plan = Plan::parse(&words[2..], words[0] == b"FT.AGGREGATE", self.definition, self.level)?;
             let statistics = if plan.needs_scores {
-                self.parts(words, Task::Statistics, Statistics::sum)?.encoded()
+                self.parts(words, Task::statistics(self.level), Statistics::sum)?.encoded()
             } else {
                 Vec::new()
             };
             let allowance = &mut Allowance::new(usize::MAX);
             let reply = &mut ReplyWriter::new(&mut out, false);
-            self.parts(words, Task::Results { statistics: &statistics }, |parts| match &plan.output {
+            self.parts(words, Task::results(self.level, &statistics), |parts| match &plan.output {
                 Output::Hits(page) => merge_hits(&plan, page, parts, allowance, reply),
                 Output::Rows(aggregation) => {
                     merge_rows(&plan, aggregation, parts, allowance).map(|mut rows| rows.write_next(usize::MAX, reply))

@@ -4,8 +4,12 @@ use std::collections::BTreeMap;
 
 use crate::random::Random;
 
+/// They are alike in the postings, which cut them within a letter.
+const LONG_WORDS: [&str; 2] = ["rüüüüüüüüüüüüüüüüüüüüüüüüüüüüüüüüü1", "rüüüüüüüüüüüüüüüüüüüüüüüüüüüüüüüüü2"];
 /// Each word with its stem.
-const WORDS: [(&str, &str); 7] = [
+const WORDS: [(&str, &str); 9] = [
+    (LONG_WORDS[0], LONG_WORDS[0]),
+    (LONG_WORDS[1], LONG_WORDS[1]),
     ("run", "run"),
     ("running", "run"),
     ("runs", "run"),
@@ -26,7 +30,7 @@ fn tag(random: &mut Random) -> String {
     pick(random, &["red", "Red", "re", "reddish", "b", &format!("{long}1"), &format!("{long}2")]).to_owned()
 }
 
-/// A value for the field `g` (tags), `n` (a number) or `t` (text).
+/// A value for the field `g` (tags), `n` (a number), or `t` or `u` (text).
 pub fn value(random: &mut Random, field: &str) -> String {
     match field {
         "g" => Vec::from_iter((0..random.below(3)).map(|_| tag(random))).join(" , "),
@@ -43,6 +47,7 @@ pub struct Schema {
     pub prefix: &'static str,
     keeps_case: bool,
     has_stems: bool,
+    weights: [f64; 2],
 }
 
 impl Schema {
@@ -52,6 +57,7 @@ impl Schema {
             prefix: pick(random, &["a", "b", ""]),
             keeps_case: random.below(2) == 0,
             has_stems: random.below(3) > 0,
+            weights: [(); 2].map(|()| pick(random, &[0.0, 0.3, 1.0, 1.0, 5.0])),
         }
     }
 
@@ -59,8 +65,9 @@ impl Schema {
         let (kind, root) = if self.is_json { ("JSON", "$.") } else { ("HASH", "") };
         let case = if self.keeps_case { "CASESENSITIVE" } else { "" };
         let stems = if self.has_stems { "" } else { "NOSTEM" };
-        let fields =
-            format!("{root}g AS g TAG SEPARATOR , INDEXMISSING {case} {root}n AS n NUMERIC {root}t AS t TEXT {stems}");
+        let [first, second] = self.weights;
+        let texts = format!("{root}t AS t TEXT WEIGHT {first} {stems} {root}u AS u TEXT WEIGHT {second}");
+        let fields = format!("{root}g AS g TAG SEPARATOR , INDEXMISSING {case} {root}n AS n NUMERIC {texts}");
         format!(
             "ON {kind} PREFIX 1 '{}' SCHEMA {fields} {root}v AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2",
             self.prefix
@@ -83,9 +90,21 @@ impl Document {
         self.0.get(field).into_iter().flat_map(|text| text.split([' ', ','])).filter(|word| !["", "the"].contains(word))
     }
 
-    fn words(&self) -> Vec<String> {
-        self.split("t").map(str::to_lowercase).collect()
+    fn words(&self, field: &str) -> Vec<String> {
+        self.split(field).map(str::to_lowercase).collect()
     }
+}
+
+/// Whether so many insertions, deletions, substitutions and transpositions make two words equal.
+fn is_within(one: &[char], other: &[char], edits: usize) -> bool {
+    let common = one.iter().zip(other).take_while(|(a, b)| a == b).count();
+    let [one, other] = [one, other].map(|word| &word[common..]);
+    if one.is_empty() || other.is_empty() {
+        return one.len().max(other.len()) <= edits;
+    }
+    let is_swapped = one.get(1) == other.first() && one.first() == other.get(1);
+    let mut steps = [(0, 1), (1, 0), (1, 1)].into_iter().chain(is_swapped.then_some((2, 2)));
+    edits > 0 && steps.any(|(a, b)| is_within(&one[a..], &other[b..], edits - 1))
 }
 
 /// A query's text, and what it means.
@@ -104,7 +123,7 @@ impl Query {
             return Self::leaf(random, schema);
         }
         let [one, other] = [(); 2].map(|()| Self::draw(random, schema, depth - 1));
-        match random.below(4) {
+        match random.below(5) {
             0 => Self::new(format!("({}) ({})", one.text, other.text), move |it| {
                 (one.matches)(it) && (other.matches)(it)
             }),
@@ -112,6 +131,7 @@ impl Query {
                 (one.matches)(it) || (other.matches)(it)
             }),
             2 => Self::new(format!("({}) ~({})", one.text, other.text), one.matches),
+            3 => Self::new(format!("({})=>{{$weight: {}}}", one.text, pick(random, &[0.0, 0.1, 3.0])), one.matches),
             _ => Self::new(format!("-({})", one.text), move |it| !(one.matches)(it)),
         }
     }
@@ -123,7 +143,13 @@ impl Query {
         let mut bounds = [(); 2].map(|()| pick(random, &NUMBERS).parse::<f64>().unwrap());
         bounds.sort_by(f64::total_cmp);
         let [low, high] = bounds;
-        match random.below(10) {
+        let (scope, fields) = pick(random, &[("", &["t", "u"][..]), ("@t:", &["t"]), ("@u:", &["u"])]);
+        let any_word = |pattern: String, matches: Box<dyn Fn(&str) -> bool>| {
+            Self::new(format!("{scope}{pattern}"), move |it| {
+                fields.iter().flat_map(|field| it.words(field)).any(|own| matches(&own))
+            })
+        };
+        match random.below(16) {
             0 => Self::new(format!("@g:{{{tag}}}"), move |it| it.split("g").any(|own| fold(own) == fold(&tag))),
             1 => Self::new(format!("@g:{{{tag}* | b}}"), move |it| {
                 it.split("g").any(|own| own == "b" || fold(own).starts_with(&fold(&tag)))
@@ -134,15 +160,41 @@ impl Query {
             3 => Self::new(format!("@n:[({low:e} ({high:e}]"), move |it| {
                 it.number().is_some_and(|n| low < n && n < high)
             }),
-            4 => Self::new(word.to_owned(), move |it| {
-                it.words().iter().any(|own| own == word || schema.has_stems && WORDS.contains(&(own, stem)))
+            4 | 9 | 10 => Self::new(format!("{scope}{word}"), move |it| {
+                fields.iter().any(|field| {
+                    let has_stems = schema.has_stems || *field == "u";
+                    it.words(field).iter().any(|own| own == word || has_stems && WORDS.contains(&(own, stem)))
+                })
             }),
-            5 => Self::new(format!("\"{word} {next}\""), move |it| {
-                it.words().windows(2).any(|pair| pair == [word, next])
+            5 => Self::new(format!("{scope}\"{word} {next}\""), move |it| {
+                fields.iter().any(|field| it.words(field).windows(2).any(|pair| pair == [word, next]))
             }),
-            6 => Self::new(format!("@t:{word}*"), move |it| it.words().iter().any(|own| own.starts_with(word))),
-            7 => Self::new(format!("*{word}"), move |it| it.words().iter().any(|own| own.ends_with(word))),
+            6 => any_word(format!("{word}*"), Box::new(move |own| own.starts_with(word))),
+            7 => any_word(format!("*{word}"), Box::new(move |own| own.ends_with(word))),
             8 => Self::new("ismissing(@g)".to_owned(), |it| !it.0.contains_key("g")),
+            11 | 12 => {
+                let mut letters = Vec::from_iter(word.chars());
+                let at = random.below(letters.len() - 1);
+                match random.below(3) {
+                    0 => letters.swap(at, at + 1),
+                    1 => letters.insert(at, 'ü'),
+                    _ => _ = letters.remove(at),
+                }
+                let edits = 1 + random.below(3);
+                let pattern = format!("{0}{1}{0}", "%".repeat(edits), String::from_iter(&letters));
+                any_word(pattern, Box::new(move |own| is_within(&letters, &Vec::from_iter(own.chars()), edits)))
+            }
+            13 => {
+                let first = pick(random, &['r', 'c', '?']);
+                let last = next.chars().last().unwrap();
+                let matches = move |own: &str| {
+                    own.chars().count() > 3 && own.ends_with(last) && (first == '?' || own.starts_with(first))
+                };
+                any_word(format!(r"w\'{first}??*{last}\'"), Box::new(matches))
+            }
+            14 => Self::new("@g:{*x1 | *ed*}".to_owned(), |it| {
+                it.split("g").any(|own| own.ends_with("x1") || own.contains("ed"))
+            }),
             _ => Self::new("*".to_owned(), |_| true),
         }
     }

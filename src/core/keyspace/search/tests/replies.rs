@@ -120,3 +120,92 @@ fn a_change_applies_only_if_its_names_still_mean_the_same() {
     write(&mut keyspace, "FLUSHDB");
     assert_eq!(keyspace.usage().keys, 0);
 }
+
+#[test]
+fn patterns_and_tags_score_like_words_unless_the_query_has_vectors() {
+    let schema = "SCHEMA t TEXT WEIGHT 5 u TEXT g TAG v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
+    let writes =
+        ["HSET a t chair u laptop g x,x v a", "HSET b t laptop u light g x,y v b", "HSET c t lamp u bright g z v c"];
+    // ln 1.6 for two documents of three, ln 2.67 for one, and a frequency of 5 raises a score by 11 / 6.2.
+    let like_the_word = ["laptop", "lapt*", "*top", "*apto*", "%laptob%", "\"w'l?p*'\""].map(|query| {
+        format!("FT.AGGREGATE i {query} ADDSCORES DIALECT 2 -> [2 [__score 0.470003629246] [__score 0.83387740672")
+    });
+    check(schema, &writes, &like_the_word.join("\n"));
+    check(
+        schema,
+        &writes,
+        "
+        FT.AGGREGATE i @g:{x} ADDSCORES -> [2 [__score 0.470003629246] [__score 0.470003629246]]
+        FT.SEARCH i @g:{x|y|z} NOCONTENT -> [3 b c a]
+        FT.SEARCH i '(@g:{x})=>{$weight: 3} | (@g:{z})' NOCONTENT -> [3 a b c]
+        FT.SEARCH i '(la* @g:{x|y|z})=>[KNN 3 @v $q]' NOCONTENT PARAMS 2 q a DIALECT 2 -> [3 a b c]",
+    );
+}
+
+#[test]
+fn only_words_score_at_feature_level_6_and_equal_scores_need_no_statistics() {
+    let mut keyspace = newest();
+    let definition = create(&mut keyspace, "SCHEMA t TEXT g TAG");
+    write(&mut keyspace, "HSET a t 'foo bar' g x");
+    let released = Searcher { level: Level(6), ..Searcher::of(&keyspace, &definition) };
+    let query = "ba* @g:{x} foo";
+    assert_eq!(released.ask(&format!("FT.AGGREGATE i '{query}' ADDSCORES")), "[1 [__score 0.287682072452]]");
+    let statistics = released.parts(&[b"FT.SEARCH", b"i", query.as_bytes()], Task::Statistics, Statistics::sum);
+    assert_eq!(statistics.unwrap().frequencies, [1]);
+    for (line, expected) in [("'@g:{x} @g:{y} -foo'", false), ("@g:{x} WITHSCORES", true), ("@g:{x|y}", true)] {
+        let plan = with_words(line, |words| Plan::parse(words, false, &definition, Level::NEWEST)).unwrap();
+        assert_eq!(plan.needs_scores, expected, "{line}");
+    }
+}
+
+#[test]
+fn groups_and_pages_have_the_values_of_the_documents() {
+    let writes = [
+        r#"JSON.SET a $ '{"g":"x","n":[5,1]}'"#,
+        r#"JSON.SET b $ '{"g":"X","n":[2,9]}'"#,
+        r#"JSON.SET c $ '{"g":["x"],"n":2}'"#,
+        r#"JSON.SET d $ '{"g":true}'"#,
+    ];
+    check(
+        "ON JSON SCHEMA $.g AS g TAG $.n AS n NUMERIC",
+        &writes,
+        r#"
+        FT.AGGREGATE i * GROUPBY 1 @g -> [4 [g 1] [g X] [g x] [g ["x"]]]
+        FT.SEARCH i * SORTBY n LIMIT 0 1 NOCONTENT -> [4 b]
+        FT.SEARCH i * SORTBY n DESC LIMIT 0 2 NOCONTENT -> [4 a c]
+        FT.SEARCH i * SORTBY n LIMIT 2 2 NOCONTENT -> [4 a d]
+        FT.AGGREGATE i * LOAD 2 g n APPLY 7 AS g LIMIT 2 1 APPLY @n*2 AS m -> [4 [g 7 n 2 m 4]]"#,
+    );
+}
+
+#[test]
+fn info_names_a_rejected_key_and_the_reason_until_it_is_corrected() {
+    let mut keyspace = newest();
+    let definition = create(&mut keyspace, "SCHEMA n NUMERIC v VECTOR FLAT 6 TYPE UINT8 DIM 2 DISTANCE_METRIC L2");
+    keep(&mut keyspace, std::slice::from_ref(&definition));
+    for (line, expected) in [
+        ("HSET k n ask v abc", "Invalid numeric value in `n`: expected a number last indexing error key k "),
+        ("HSET k n 1", "in `v`: expected a blob size of 2 bytes instead of 3 last indexing error key k "),
+        ("HSET k v ab", "[indexing failures 0 last indexing error N/A last indexing error key N/A "),
+    ] {
+        write(&mut keyspace, line);
+        for _ in ["stale", "indexed"] {
+            let info = Searcher::of(&keyspace, &definition).info();
+            assert!(info.contains(expected), "{info}");
+            build_all(&mut keyspace, UNLIMITED);
+        }
+    }
+}
+
+#[test]
+fn a_path_without_its_dot_gets_one_only_in_a_new_json_field() {
+    let writes = [r#"JSON.SET a $ '{"city":"Oslo"}'"#];
+    check("ON JSON SCHEMA $city AS city TAG", &writes, "FT.SEARCH i @city:{Oslo} NOCONTENT -> [1 a]");
+    check("SCHEMA $city AS city TAG", &["HSET a $city Oslo"], "FT.SEARCH i @city:{Oslo} NOCONTENT -> [1 a]");
+    let stored = Definition::decode(&with_words("ON JSON SCHEMA $old TAG", request_of)).unwrap();
+    let altered = with_words("SCHEMA ADD $new TAG $[0] TAG", |words| stored.altered(words)).unwrap();
+    assert_eq!(
+        Vec::from_iter(altered.fields.iter().map(|it| str::from_utf8(&it.path).unwrap())),
+        ["$old", "$.new", "$[0]"]
+    );
+}

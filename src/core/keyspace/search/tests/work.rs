@@ -135,3 +135,60 @@ fn a_document_that_was_too_large_to_index_is_forgotten_when_it_goes() {
         assert_eq!(keyspace.indexes_report().unwrap().deferred, deferred);
     }
 }
+
+/// The steps of some requests, on an index of these hashes.
+fn steps_of<const N: usize>(documents: impl Iterator<Item = String>, lines: [&str; N]) -> [u64; N] {
+    let (mut keyspace, definition) = filled(0);
+    for (number, fields) in documents.enumerate() {
+        write(&mut keyspace, &format!("HSET k{number} {fields}"));
+    }
+    build_all(&mut keyspace, UNLIMITED);
+    lines.map(|line| {
+        let (reply, steps) = meter::metered(1 << 40, || Searcher::of(&keyspace, &definition).ask(line));
+        assert!(reply.starts_with('[') && reply != "[0]", "{line}: {reply}");
+        steps
+    })
+}
+
+#[test]
+fn patterns_and_sorted_pages_do_not_visit_all_documents() {
+    let lines =
+        ["FT.SEARCH i %volcamo%", "FT.SEARCH i *cano", "FT.SEARCH i @all:{*ar*}", "FT.SEARCH i * SORTBY n DESC"];
+    let [few, many] = [400, 2000].map(|count| {
+        let common = (0..count).map(|number| format!("t w{} all yes n {number}", number % 100));
+        steps_of(common.chain(["t volcano all rare".to_owned()]), lines)
+    });
+    assert!(few.iter().zip(many).all(|(few, many)| many < 2 * few), "{few:?} and {many:?}");
+}
+
+#[test]
+fn the_length_of_documents_does_not_affect_ranking_grouping_or_the_rows_behind_a_limit() {
+    let lines =
+        ["FT.SEARCH i w1|w2|w3* NOCONTENT", "FT.AGGREGATE i * GROUPBY 1 @all", "FT.AGGREGATE i * LOAD * LIMIT 0 1"];
+    let [brief, long] = [1, 600].map(|words| {
+        steps_of((0..100).map(|number| format!("t '{}w{}' all yes", "foo ".repeat(words), number % 4)), lines)
+    });
+    assert!(brief.iter().zip(long).all(|(brief, long)| long < brief + brief / 5), "{brief:?} and {long:?}");
+}
+
+#[test]
+fn info_counts_stale_keys_only_during_a_backlog() {
+    let (mut keyspace, definition) = filled(0);
+    let is_built = |keyspace: &Keyspace| {
+        let info = Searcher::of(keyspace, &definition).info();
+        assert_eq!(info.contains(" indexing 0 "), info.contains(" percent_indexed 1 "), "{info}");
+        info.contains(" indexing 0 ")
+    };
+    write(&mut keyspace, "HSET steady n 1");
+    assert!(is_built(&keyspace));
+    (0..6).for_each(|number| _ = write(&mut keyspace, &format!("HSET k{number} other {}", "x".repeat(300_000))));
+    for _ in ["the first build", "the rest"] {
+        assert!(!is_built(&keyspace));
+        keyspace.indexes_mut().tick(|| u64::MAX);
+        let build = keyspace.start_build(UNLIMITED).unwrap();
+        write(&mut keyspace, "HINCRBY steady n 1");
+        assert!(!is_built(&keyspace) && !keyspace.indexes().is_cold());
+        keyspace.indexes_mut().publish(build.run(), &mut Garbage::default()).unwrap();
+    }
+    assert!(is_built(&keyspace));
+}

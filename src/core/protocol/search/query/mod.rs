@@ -4,19 +4,22 @@
 mod numbers;
 mod parser;
 pub(super) mod scanner;
+mod scoring;
 mod terms;
 mod vectors;
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use super::text::Language;
 use super::{Definition, SearchResult, VectorOptions};
+use crate::topology::Level;
 
 /// The options of a request that affect how its query is read.
 #[derive(Debug)]
 pub(super) struct Syntax<'a> {
+    pub level: Level,
     pub is_second_dialect: bool,
     pub is_verbatim: bool,
     pub language: Language,
@@ -26,11 +29,29 @@ pub(super) struct Syntax<'a> {
 #[derive(Debug, Default)]
 pub struct Query {
     pub filter: Clause,
-    /// The distinct words, to which clauses refer by position.
-    pub words: Vec<Word>,
+    /// Clauses refer to them by position. No word occurs twice.
+    pub terms: Vec<Term>,
     /// The same for the centres of vector ranges.
     pub ranges: Vec<Probe>,
     pub nearest: Option<Nearest>,
+    /// Whether patterns and tags have scores, as words always do.
+    scores_all_terms: bool,
+}
+
+/// What counts as one word of BM25.
+#[derive(Debug)]
+pub enum Term {
+    Word(Word),
+    /// All words that match.
+    Pattern(Pattern),
+    Tag {
+        field: usize,
+        tag: Vec<u8>,
+    },
+    TagPattern {
+        field: usize,
+        pattern: Pattern,
+    },
 }
 
 /// The positions of the text fields that a clause searches, in ascending order.
@@ -47,9 +68,10 @@ pub enum Clause {
     /// It matches everything, and only adds to the score.
     Optional(Box<Self>),
     Weighted(f64, Box<Self>),
-    Word {
+    /// A word or a pattern.
+    Text {
         scope: Scope,
-        word: usize,
+        term: usize,
     },
     /// Without words, it matches an empty value.
     Phrase {
@@ -57,15 +79,10 @@ pub enum Clause {
         words: Vec<usize>,
         needle: Needle,
     },
-    Spelling {
-        scope: Scope,
-        pattern: Pattern,
-    },
-    /// `exact` is sorted.
+    /// Its terms are its distinct tags in order, and then its patterns.
     Tags {
         field: usize,
-        exact: Vec<Vec<u8>>,
-        patterns: Vec<Pattern>,
+        terms: Range<usize>,
     },
     Numbers {
         field: usize,

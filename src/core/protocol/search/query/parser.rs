@@ -5,11 +5,12 @@
 use std::collections::BTreeMap;
 
 use super::scanner::Scanner;
-use super::{Clause, Query, Scope, Syntax};
+use super::{Clause, Query, Scope, Syntax, Term};
 use crate::protocol::search::arguments::amount_of;
 use crate::protocol::search::errors::{self, SearchResult};
 use crate::protocol::search::text::{starts_with_escape, unescape};
 use crate::protocol::search::{DEPTH_MAX, Definition, FieldFlag, FieldType, QUERY_BYTES_MAX};
+use crate::topology::gates::TERM_SCORES_FROM;
 
 const CLAUSES_MAX: usize = 10_000;
 
@@ -18,7 +19,7 @@ pub struct Parser<'a> {
     pub definition: &'a Definition,
     pub syntax: &'a Syntax<'a>,
     pub query: Query,
-    /// The position in `query.words` of each spelling, with and without stemming.
+    /// The position in `query.terms` of each spelling, with and without stemming.
     pub word_numbers: BTreeMap<(Vec<u8>, bool), usize>,
     clauses: usize,
     bytes: usize,
@@ -76,6 +77,9 @@ impl<'a> Parser<'a> {
         if self.syntax.is_second_dialect && self.scanner.accept_all(&["=>", "[", "KNN"]) {
             self.query.nearest = Some(self.nearest()?);
         }
+        // A filter must not take neighbours out of the order of their distances.
+        let has_vectors = self.query.nearest.is_some() || !self.query.ranges.is_empty();
+        self.query.scores_all_terms = self.syntax.level >= TERM_SCORES_FROM && !has_vectors;
         self.skip_separators();
         if self.scanner.peek().is_some() { Err(self.scanner.error()) } else { Ok(self.query) }
     }
@@ -176,7 +180,10 @@ impl<'a> Parser<'a> {
             Some(self.if_indexed(field, Clause::Missing { field })).into()
         } else {
             let clause = self.text(scope)?;
-            let start = if matches!(clause, Some(Clause::Spelling { .. })) { Start::Pattern } else { Start::Other };
+            let start = match clause {
+                Some(Clause::Text { term, .. }) if matches!(self.query.terms[term], Term::Pattern(_)) => Start::Pattern,
+                _ => Start::Other,
+            };
             Operand { clause, sign: None, start }
         };
         let mut weight = None;

@@ -2,7 +2,7 @@
 
 use super::parser::{Parser, combine};
 use super::scanner::syntax_error;
-use super::{Clause, Needle, Pattern, Scope, Wild, Word};
+use super::{Clause, Needle, Pattern, Scope, Term, Wild, Word};
 use crate::protocol::search::text::{self, STEMMED_BYTES_MIN, TERM_END};
 use crate::protocol::search::{FieldFlag, SearchResult};
 
@@ -35,30 +35,35 @@ impl<'a> Parser<'a> {
             return self.phrase(inside, offset + 1, scope).map(Some);
         }
         self.count_clause()?;
-        let spelling = |pattern| Ok(Some(Clause::Spelling { scope: scope.clone(), pattern }));
         if self.scanner.peek() == Some(b'%') {
-            return spelling(self.fuzzy()?);
+            let pattern = self.fuzzy()?;
+            return Ok(Some(self.pattern_clause(pattern, scope)));
         }
         if let Some(pattern) = self.wildcard(false)? {
-            return spelling(pattern);
+            return Ok(Some(self.pattern_clause(pattern, scope)));
         }
         let is_parameter = self.scanner.peek() == Some(b'$');
         let mut next = match self.token(false)?.into_pattern() {
-            Ok(pattern) => return spelling(pattern),
+            Ok(pattern) => return Ok(Some(self.pattern_clause(pattern, scope))),
             Err(word) if word.is_empty() => return self.phrase(b"", offset, scope).map(Some),
             Err(word) => Some(word),
         };
         let mut clauses = Vec::new();
         while let Some(word) = next {
             if is_parameter || !self.definition.is_stop_word(&word) {
-                clauses.push(Clause::Word {
+                clauses.push(Clause::Text {
                     scope: scope.clone(),
-                    word: self.word_number(word, !self.syntax.is_verbatim),
+                    term: self.word_number(word, !self.syntax.is_verbatim),
                 });
             }
             next = if self.syntax.is_second_dialect { None } else { self.next_plain_word()? };
         }
         Ok(combine(clauses, Clause::And))
+    }
+
+    fn pattern_clause(&mut self, pattern: Pattern, scope: &Scope) -> Clause {
+        self.query.terms.push(Term::Pattern(pattern));
+        Clause::Text { scope: scope.clone(), term: self.query.terms.len() - 1 }
     }
 
     fn next_plain_word(&mut self) -> SearchResult<Option<Vec<u8>>> {
@@ -94,8 +99,8 @@ impl<'a> Parser<'a> {
                     && (self.definition.language == self.syntax.language
                         || self.definition.language.stem(spelling) == stem);
             let stem = is_stemmed.then(|| Needle::of(stem.as_ref().unwrap_or(spelling)));
-            self.query.words.push(Word { spelling: Needle::of(spelling), stem, is_found_by_stem });
-            self.query.words.len() - 1
+            self.query.terms.push(Term::Word(Word { spelling: Needle::of(spelling), stem, is_found_by_stem }));
+            self.query.terms.len() - 1
         })
     }
 
@@ -184,7 +189,11 @@ impl<'a> Parser<'a> {
         }
         exact.sort_unstable();
         exact.dedup();
-        Ok(Clause::Tags { field, exact, patterns })
+        let terms = &mut self.query.terms;
+        let first = terms.len();
+        terms.extend(exact.into_iter().map(|tag| Term::Tag { field, tag }));
+        terms.extend(patterns.into_iter().map(|pattern| Term::TagPattern { field, pattern }));
+        Ok(Clause::Tags { field, terms: first..terms.len() })
     }
 
     fn rest_of_tag(&mut self, mut tag: Vec<u8>, keeps_case: bool) -> Vec<u8> {

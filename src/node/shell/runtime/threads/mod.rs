@@ -17,12 +17,11 @@ use super::background;
 use super::log_thread::LogWriter;
 use crate::net::Clock;
 use crate::node::actions::Job;
+use crate::node::forks::{read_threads, search_threads};
 use crate::node::tier::Pool;
 use crate::node::workers::{Engines, GroupCommit, Worker};
 use crate::topology::NodeName;
 
-/// Limits the slow reads of all replicas together, which would otherwise crowd out the engines: `KEYS` starts one per shard.
-const READS_PER_THREAD: usize = 8;
 /// Reads of cold keys mostly wait for the disk, which needs many at once to be fast.
 const FETCH_THREADS: usize = 32;
 /// How long a node that stops waits for the jobs that write to its stores.
@@ -67,11 +66,11 @@ impl Runtimes {
         let pool = |name, threads| {
             Builder::new_current_thread().thread_name(format!("{name}-{node}")).max_blocking_threads(threads).build()
         };
-        let (reads, fetches) = (pool("read", READS_PER_THREAD * threads.max(2))?, pool("fetch", FETCH_THREADS)?);
+        let (reads, fetches) = (pool("read", read_threads(threads))?, pool("fetch", FETCH_THREADS)?);
         // At least two, so that one long job does not hold up all other shards.
         let (checkpoints, compactions) =
             (pool("checkpoint", (threads / 4).max(2))?, pool("compact", (threads / 4).max(2))?);
-        let searches = pool("search", READS_PER_THREAD * threads.max(2) / 2)?;
+        let searches = pool("search", search_threads(threads))?;
         let builds = pool("index", threads.max(2))?;
         let handles = Threads {
             workers: workers.as_ref().map(|it| it.handle().clone()),

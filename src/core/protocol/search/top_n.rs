@@ -11,14 +11,14 @@ pub trait Weigh {
 
 /// Every call must pass the same total order.
 #[derive(Debug)]
-pub struct Best<T> {
+pub struct TopN<T> {
     items: Vec<T>,
     limit: usize,
     /// Whether the item at `limit - 1` is the last of the first `limit`, so that no later one is needed.
     has_bound: bool,
 }
 
-impl<T: Weigh> Best<T> {
+impl<T: Weigh> TopN<T> {
     pub const fn new(limit: usize) -> Self {
         Self { items: Vec::new(), limit, has_bound: false }
     }
@@ -39,6 +39,11 @@ impl<T: Weigh> Best<T> {
             self.shrink(&order, allowance);
         }
         Ok(())
+    }
+
+    /// An item that is known to be behind all wanted ones, or the last of them.
+    pub fn bound(&self) -> Option<&T> {
+        self.has_bound.then(|| &self.items[self.limit - 1])
     }
 
     fn shrink(&mut self, order: &dyn Fn(&T, &T) -> Ordering, allowance: &mut Allowance) {

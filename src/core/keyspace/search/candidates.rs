@@ -1,0 +1,131 @@
+//! What the postings say about each document, and the Boolean operations on that.
+//!
+//! The logic has three values (Kleene's), because postings cannot decide every clause. So any clause may be left to the rows, without
+//! affecting the result.
+
+use super::doc_id::DocId;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Matches {
+    No,
+    /// Its row decides.
+    Maybe,
+    Yes,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Verdict {
+    pub matches: Matches,
+    /// An upper bound on its score, apart from rounding. Zero if it does not match.
+    pub score_max: f64,
+}
+
+impl Verdict {
+    pub const NO: Self = Self::unscored(Matches::No);
+
+    pub const fn unscored(matches: Matches) -> Self {
+        Self { matches, score_max: 0.0 }
+    }
+
+    #[inline]
+    pub fn and(self, other: Self) -> Self {
+        match self.matches.min(other.matches) {
+            Matches::No => Self::NO,
+            matches => Self { matches, score_max: self.score_max + other.score_max },
+        }
+    }
+
+    #[inline]
+    pub fn or(self, other: Self) -> Self {
+        Self { matches: self.matches.max(other.matches), score_max: self.score_max + other.score_max }
+    }
+
+    pub const fn negated(self) -> Self {
+        Self::unscored(match self.matches {
+            Matches::No => Matches::Yes,
+            Matches::Maybe => Matches::Maybe,
+            Matches::Yes => Matches::No,
+        })
+    }
+
+    /// Whether it is known to match, and to score less than this.
+    #[inline]
+    pub fn is_match_below(self, score: f64) -> bool {
+        /// The bound and the exact score add their terms in different orders.
+        const ROUNDING: f64 = 1.0 + 1e-9;
+        self.matches == Matches::Yes && self.score_max * ROUNDING < score
+    }
+}
+
+/// A verdict for every document of an index, including the stale ones.
+#[derive(Debug)]
+pub struct Candidates {
+    /// Sorted and distinct.
+    listed: Vec<(DocId, Verdict)>,
+    others: Verdict,
+}
+
+impl Candidates {
+    pub const fn all(verdict: Verdict) -> Self {
+        Self { listed: Vec::new(), others: verdict }
+    }
+
+    pub fn only(listed: Vec<(DocId, Verdict)>) -> Self {
+        debug_assert!(listed.is_sorted_by(|one, other| one.0 < other.0));
+        Self { listed, others: Verdict::NO }
+    }
+
+    /// The candidates, unless all unlisted documents are candidates too.
+    pub fn as_list(&self) -> Option<&[(DocId, Verdict)]> {
+        (self.others.matches == Matches::No).then_some(&self.listed)
+    }
+
+    pub const fn listed_count(&self) -> usize {
+        self.listed.len()
+    }
+
+    /// Returns a function that gives the verdicts of IDs in ascending order.
+    pub fn cursor(&self) -> impl FnMut(DocId) -> Verdict {
+        let mut rest = &self.listed[..];
+        move |doc_id| {
+            rest = &rest[rest.iter().take_while(|it| it.0 < doc_id).count()..];
+            rest.first().filter(|it| it.0 == doc_id).map_or(self.others, |it| it.1)
+        }
+    }
+
+    pub fn map(mut self, change: impl Fn(Verdict) -> Verdict) -> Self {
+        self.others = change(self.others);
+        self.listed.retain_mut(|(_, verdict)| {
+            *verdict = change(*verdict);
+            *verdict != self.others
+        });
+        self
+    }
+
+    /// The intersection or the union, in one pass over both lists.
+    #[inline]
+    pub fn merge(self, other: Self, join: impl Fn(Verdict, Verdict) -> Verdict) -> Self {
+        let others = join(self.others, other.others);
+        let mut listed = Vec::with_capacity(self.listed.len() + other.listed.len());
+        let mut add = |doc_id, verdict| {
+            if verdict != others {
+                listed.push((doc_id, verdict));
+            }
+        };
+        let mut left = &self.listed[..];
+        let mut right = &other.listed[..];
+        while let (Some(one), Some(two)) = (left.first(), right.first()) {
+            // IDs are hashes, so a branch on their order would be mispredicted half of the time.
+            let is_left = one.0 <= two.0;
+            let is_right = two.0 <= one.0;
+            let first = std::hint::select_unpredictable(is_left, &one.1, &self.others);
+            let second = std::hint::select_unpredictable(is_right, &two.1, &other.others);
+            add(one.0.min(two.0), join(*first, *second));
+            left = &left[usize::from(is_left)..];
+            right = &right[usize::from(is_right)..];
+        }
+        left.iter().for_each(|(doc_id, verdict)| add(*doc_id, join(*verdict, other.others)));
+        right.iter().for_each(|(doc_id, verdict)| add(*doc_id, join(self.others, *verdict)));
+        Self { listed, others }
+    }
+}
