@@ -506,6 +506,14 @@ bugs! {
     BackupAwaitsLostEntries,
     /// A backup keeps the catalog from before a revert.
     BackupKeepsCatalog,
+    /// The nodes of stale documents count as neighbours (I14).
+    StaleNodesCount,
+    /// A search ignores the nodes that are not linked yet (I13).
+    UnlinkedNodesSkipped,
+    /// A graph that is being filled misses changes of the rows that it already has (I12).
+    SuccessorMissesWrite,
+    /// A search follows links to nodes that its version of the graph lacks (I11).
+    WalkFollowsLaterLinks,
     /// Postings round a document's length up, so a search skips hits that belong on its page.
     ScoreBoundTooLow,
     /// Postings decide for a document ID that several documents share.

@@ -75,7 +75,10 @@ pub use migration::{
 pub use poison::{Panic, SkipEffect, contained, failpoint, note_contained_panic, request_panics};
 pub use rdb::aof::{AofError, AofReplay, ForeignEffect, ReplayedKey};
 pub use scripts::{SCRIPT_LOG_TARGET, ScriptCounts, SourceKind, SourcePin, is_panic_caught, uncaught};
-pub use search::{Build, BuildLimits, Built, Definitions, Indexes, SearchStop, check_paths, is_search};
+pub use search::{
+    Build, BuildLimits, Built, Definitions, GraphThresholds, Indexes, LinkJob, Linked, SearchStop, check_paths,
+    is_search,
+};
 pub use snapshot::restore::{RestoredSlot, VERSIONS_SKIPPED};
 pub use snapshot::{Frozen, Loader, PIECE_BYTES_MAX, PIECE_BYTES_MIN, Pieces};
 pub use state::Keyspace;

@@ -4,8 +4,8 @@
 //!   replica --- ForkJob ---> shell: ForkJob::run, on a blocking thread --- ForkDone ---> Engine::fork_done
 //! ```
 //!
-//! Each replica limits its own jobs: one write, one build of a search index, and a configured number each of reads and of steps of cross-shard transactions. Those
-//! have a lane of their own, since they hold locks while they wait.
+//! Each replica limits its own jobs: one write, one build of a search index, one that links vectors, and a configured
+//! number each of reads and of steps of cross-shard transactions. Those have a lane of their own, since they hold locks while they wait.
 
 mod queue;
 mod reads;
@@ -18,7 +18,7 @@ pub(super) use reads::{BehindSlowRead, ForkedRead, ForkedSearch, ReadResult, Slo
 use super::limits::fork_pool::{ForkPool, Tenancy};
 use super::machine::{EntryOutcome, Machine, MachineError};
 use super::txn::TxnFork;
-use crate::keyspace::{Build, Built, Keyspace, Panic, unpack};
+use crate::keyspace::{Build, Built, Keyspace, LinkJob, Linked, Panic, unpack};
 use crate::net::Moment;
 use crate::topology::{LogIndex, ShardId};
 
@@ -49,6 +49,7 @@ enum Task {
     Write(ForkedWrite),
     Retry(ForkedRetry),
     Build(Box<Build>),
+    Link(LinkJob),
     Txn(TxnFork),
 }
 
@@ -65,6 +66,7 @@ pub(super) enum Outcome {
     Write(Box<WriteResult>),
     Retry(RetryResult),
     Build(Box<Built>),
+    Link(Linked),
     Txn(TxnFork),
 }
 
@@ -116,6 +118,10 @@ impl ForkJob {
         matches!(self.task, Task::Build(_))
     }
 
+    pub const fn is_link(&self) -> bool {
+        matches!(self.task, Task::Link(_))
+    }
+
     /// Whether it applies a log entry, which the shard's later entries wait for.
     pub const fn is_write(&self) -> bool {
         matches!(self.task, Task::Write(_))
@@ -133,6 +139,8 @@ impl ForkJob {
             Task::Write(write) => Outcome::Write(Box::new(write.run())),
             Task::Retry(retry) => Outcome::Retry(retry.run()),
             Task::Build(build) => Outcome::Build(Box::new(build.run())),
+            // A low priority alone would let it finish its time slice while a request waits.
+            Task::Link(job) => Outcome::Link(job.run(std::thread::yield_now)),
             Task::Txn(fork) => Outcome::Txn(fork.run()),
         });
         ForkDone { shard: self.shard, owner: self.owner, outcome, tenancy }

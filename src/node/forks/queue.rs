@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::{ForkDone, ForkJob, ForkedRetry, ForkedWrite, Outcome, SlowReads, Task};
-use crate::keyspace::{Build, Garbage};
+use crate::keyspace::{Build, Garbage, LinkJob};
 use crate::node::limits::fork_pool::ForkPool;
 use crate::node::txn::TxnFork;
 use crate::topology::ShardId;
@@ -22,6 +22,9 @@ pub struct ForkQueue {
     build: Option<Box<Build>>,
     /// Whether a build waits or runs.
     has_build: bool,
+    /// The same for a job that links vectors.
+    link: Option<LinkJob>,
+    has_link: bool,
     garbage: Garbage,
 }
 
@@ -62,6 +65,16 @@ impl ForkQueue {
         self.has_build
     }
 
+    pub fn add_link(&mut self, job: LinkJob) {
+        debug_assert!(!self.has_link, "a graph has one writer");
+        self.link = Some(job);
+        self.has_link = true;
+    }
+
+    pub const fn has_link(&self) -> bool {
+        self.has_link
+    }
+
     pub const fn garbage(&mut self) -> &mut Garbage {
         &mut self.garbage
     }
@@ -76,6 +89,7 @@ impl ForkQueue {
     pub fn has_work(&self, reads: &SlowReads) -> bool {
         self.entry.is_some()
             || self.build.is_some()
+            || self.link.is_some()
             || !self.txns.is_empty()
             || !self.garbage.is_empty()
             || reads.has_work()
@@ -97,6 +111,9 @@ impl ForkQueue {
         }
         if let Some(build) = self.build.take() {
             start(Task::Build(build));
+        }
+        if let Some(job) = self.link.take() {
+            start(Task::Link(job));
         }
         while let Some(read) = reads.start(&mut self.garbage) {
             start(Task::Read(read));
@@ -122,6 +139,7 @@ impl ForkQueue {
         }
         self.running_txns -= usize::from(matches!(done.outcome, Outcome::Txn(_)));
         self.has_build &= !matches!(done.outcome, Outcome::Build(_));
+        self.has_link &= !matches!(done.outcome, Outcome::Link(_));
         Some(done.outcome)
     }
 }

@@ -80,8 +80,8 @@ impl Replica {
     /// Appends the forks that may start, and what is to be freed on another thread.
     #[inline]
     pub(in crate::node) fn start_forks(&mut self, actions: &mut Vec<EngineAction>) {
-        if self.is_build_due() {
-            self.start_build();
+        if self.is_indexing_due() {
+            self.start_indexing();
         }
         if self.forks.has_work(self.reads.slow()) {
             let run = |job| actions.push(Job::Fork(job).into());
@@ -128,6 +128,7 @@ impl Replica {
                 self.alarms.catch_up(&mut self.log, &mut self.proposals, turn);
             }
             Some(Outcome::Build(built)) => self.finish_build(*built),
+            Some(Outcome::Link(linked)) => self.finish_links(linked),
             Some(Outcome::Retry(retry)) => self.finish_retry(retry),
             Some(Outcome::Txn(fork)) => {
                 self.counts.slow_reads += u64::from(fork.is_prepare());

@@ -1,7 +1,7 @@
 //! Runs the builds of a replica's search indexes, one at a time and within the node's memory (docs/internals/search.md).
 
 use super::{Replica, Turn};
-use crate::keyspace::{BuildLimits, Built, Definitions, is_search};
+use crate::keyspace::{BuildLimits, Built, Definitions, GraphThresholds, Indexes, Linked, Panic, is_search};
 use crate::node::forks::parse_read;
 
 impl Replica {
@@ -23,28 +23,49 @@ impl Replica {
     }
 
     #[inline]
-    pub(super) fn is_build_due(&self) -> bool {
-        self.keyspace().is_some_and(|keyspace| keyspace.indexes().wants_build())
-            && !self.forks.has_build()
-            && !self.log.has_failed()
+    pub(super) fn is_indexing_due(&self) -> bool {
+        let is_due = |indexes: &Indexes| {
+            indexes.wants_build() && !self.forks.has_build() || indexes.may_need_links() && !self.forks.has_link()
+        };
+        self.keyspace().is_some_and(|keyspace| is_due(keyspace.indexes())) && !self.log.has_failed()
     }
 
-    pub(super) fn start_build(&mut self) {
+    pub(super) fn start_indexing(&mut self) {
         let memory = self.admission.memory();
         let limits = BuildLimits {
             batch_bytes: BuildLimits::BATCH_BYTES,
             room_bytes: memory.index_room_bytes(),
             work_bytes: memory.plan().map_or(usize::MAX, |plan| plan.unit_bytes() as usize),
             copied_bytes: memory.index_copy_bytes(),
+            graphs: GraphThresholds::DEFAULT,
         };
-        if let Some(build) = self.log.indexed_keyspace().and_then(|keyspace| keyspace.start_build(limits)) {
+        let Some(keyspace) = self.log.indexed_keyspace() else { return };
+        if !self.forks.has_build()
+            && let Some(build) = keyspace.start_build(limits)
+        {
             self.forks.add_build(build);
+        }
+        if !self.forks.has_link()
+            && let Some(job) = keyspace.indexes_mut().start_links()
+        {
+            self.forks.add_link(job);
         }
     }
 
     pub(super) fn finish_build(&mut self, built: Built) {
         let Some(keyspace) = self.log.indexed_keyspace() else { return self.forks.discard(built) };
-        if let Err(panic) = keyspace.indexes_mut().publish(built, self.forks.garbage()) {
+        let outcome = keyspace.indexes_mut().publish(built, self.forks.garbage());
+        self.finish_indexing(outcome);
+    }
+
+    pub(super) fn finish_links(&mut self, linked: Linked) {
+        let Some(keyspace) = self.log.indexed_keyspace() else { return };
+        let outcome = keyspace.indexes_mut().finish_links(linked, self.forks.garbage());
+        self.finish_indexing(outcome);
+    }
+
+    fn finish_indexing(&mut self, outcome: Result<(), Panic>) {
+        if let Err(panic) = outcome {
             tracing::error!(shard = %self.shard(), %panic, "a search index is dropped until the node restarts; its searches scan instead");
         }
         self.account();

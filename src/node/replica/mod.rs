@@ -408,7 +408,7 @@ impl Replica {
             && (!self.is_tiered() || tier.is_idle())
             && catalog.is_some_and(|catalog| migration.is_idle(log, catalog))
             && share.accounted_bytes() == log.machine().bytes() + self.index_bytes()
-            && !self.is_build_due()
+            && !self.is_indexing_due()
     }
 
     /// Asserts what holds at the end of every turn, in debug builds.

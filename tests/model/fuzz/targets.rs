@@ -93,7 +93,7 @@ pub fn search(bytes: &[u8]) {
     const SCHEMA: &str =
         "SCHEMA t TEXT g TAG INDEXMISSING n NUMERIC p GEO v VECTOR HNSW 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2";
     let words = Vec::from_iter(bytes.split(|byte| *byte == b'\n'));
-    if let Ok(definition) = Definition::parse(&words) {
+    if let Ok(definition) = Definition::parse_at(&words, Level::NEWEST) {
         drop(pontoon::keyspace::check_paths(&definition));
         assert_eq!(Definition::decode(definition.canonical()), Ok(definition));
     }

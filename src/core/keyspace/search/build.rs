@@ -9,6 +9,7 @@ use super::postings::PostingChanges;
 use super::row::Row;
 use super::stale::StaleSet;
 use super::trees::{DocumentRef, Trees, Version};
+use super::vectors::GraphThresholds;
 use crate::keyspace::poison::{Panic, contained};
 use crate::keyspace::store::Store;
 use crate::keyspace::store::record::Record;
@@ -32,6 +33,7 @@ pub struct BuildLimits {
     pub work_bytes: usize,
     /// It stops early once it may have copied so much of the published trees.
     pub copied_bytes: usize,
+    pub graphs: GraphThresholds,
 }
 
 impl BuildLimits {
@@ -73,6 +75,8 @@ pub(super) struct Progress {
     pub deferred: Vec<Range<DocId>>,
     /// The least room that one of them needs.
     pub wanted_bytes: u64,
+    /// Whether another build should continue its work on a graph.
+    pub has_more: bool,
 }
 
 /// Sorts ranges, and joins those that overlap. Each stays within its slot.
@@ -139,6 +143,7 @@ impl Build {
                 stopped_at: DocId::MAX,
                 deferred: self.ranges.to_vec(),
                 wanted_bytes: self.limits.batch_bytes,
+                has_more: false,
             }),
             outcome => outcome,
         };
@@ -159,6 +164,7 @@ impl Build {
                 stopped_at: DocId::MAX,
                 deferred: Vec::new(),
                 wanted_bytes: u64::MAX,
+                has_more: false,
             },
         };
         let changes_max = self.limits.copied_bytes / COPIED_LEAF_BYTES;
@@ -185,8 +191,11 @@ impl Build {
                 }
             }
         }
-        updater.progress.trees.finish(updater.postings, &self.definition);
-        updater.progress
+        let Updater { mut progress, postings, room_bytes, .. } = updater;
+        let mut left = BuildLimits { room_bytes, ..self.limits };
+        progress.trees.finish(postings, &mut left);
+        progress.has_more = progress.trees.maintenance_bytes().is_some_and(|bytes| bytes <= left.room_bytes);
+        progress
     }
 }
 
@@ -217,9 +226,11 @@ impl Updater<'_> {
         if old.map(|row| row.0) == new.map(|row| row.0) {
             return;
         }
+        let node_bytes: u64 = trees.vector_indexes().iter().map(|index| index.growth_bytes(old, new)).sum();
         let [old, mut new] = [old, new].map(|row| row.map(|row| Version::of(row, self.definition)));
         let [old_bytes, new_bytes] =
             [&old, &new].map(|version| version.as_ref().map_or(0, |it| it.bytes(document.key)));
+        let new_bytes = new_bytes + node_bytes;
         self.room_bytes = self.room_bytes.saturating_add(old_bytes);
         if new_bytes <= self.room_bytes {
             self.room_bytes -= new_bytes;

@@ -84,6 +84,23 @@ impl Candidates {
         self.listed.len()
     }
 
+    /// At most how many of so many documents may match. `counts` is asked about listed IDs, in order.
+    pub fn count_among(&self, documents: usize, mut counts: impl FnMut(DocId) -> bool) -> usize {
+        match self.as_list() {
+            Some(listed) => listed.iter().filter(|it| counts(it.0)).count(),
+            None => documents - self.listed.iter().filter(|it| it.1.matches == Matches::No).count(),
+        }
+    }
+
+    pub fn lookup(&self) -> Lookup<'_> {
+        let mut lookup = Lookup { candidates: self, bits: vec![0; (self.listed.len() / 4).next_power_of_two()] };
+        for (doc_id, _) in &self.listed {
+            let (word, mask) = lookup.bit_of(*doc_id);
+            lookup.bits[word] |= mask;
+        }
+        lookup
+    }
+
     /// Returns a function that gives the verdicts of IDs in ascending order.
     pub fn cursor(&self) -> impl FnMut(DocId) -> Verdict {
         let mut rest = &self.listed[..];
@@ -127,5 +144,38 @@ impl Candidates {
         left.iter().for_each(|(doc_id, verdict)| add(*doc_id, join(*verdict, other.others)));
         right.iter().for_each(|(doc_id, verdict)| add(*doc_id, join(self.others, *verdict)));
         Self { listed, others }
+    }
+}
+
+/// Gives the verdicts of IDs in any order.
+pub struct Lookup<'a> {
+    candidates: &'a Candidates,
+    /// A Bloom filter of the listed IDs, whose low bits are a hash.
+    bits: Vec<u64>,
+}
+
+impl Lookup<'_> {
+    #[inline]
+    const fn bit_of(&self, doc_id: DocId) -> (usize, u64) {
+        ((doc_id / 64) as usize & (self.bits.len() - 1), 1 << (doc_id % 64))
+    }
+
+    #[inline]
+    fn may_be_listed(&self, doc_id: DocId) -> bool {
+        let (word, mask) = self.bit_of(doc_id);
+        self.bits[word] & mask != 0
+    }
+
+    /// A faster test than [`Self::matches`], which passes some more documents.
+    #[inline]
+    pub fn may_match(&self, doc_id: DocId) -> bool {
+        self.candidates.others.matches != Matches::No || self.may_be_listed(doc_id)
+    }
+
+    #[inline]
+    pub fn matches(&self, doc_id: DocId) -> Matches {
+        let Candidates { listed, others } = self.candidates;
+        let listed = if self.may_be_listed(doc_id) { &listed[..] } else { &[] };
+        listed.binary_search_by_key(&doc_id, |it| it.0).map_or(others.matches, |at| listed[at].1.matches)
     }
 }

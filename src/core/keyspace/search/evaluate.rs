@@ -7,11 +7,11 @@ use std::cmp::Ordering;
 use memchr::memmem;
 
 use super::bm25::{Bm25, document_length};
-use super::distance::Ruler;
 use super::doc_id::DocId;
 use super::postings::{Occurrence, PostingList};
 use super::row::{Row, TextValues, numbers, terms};
 use super::spelling;
+use super::vectors::Ruler;
 use crate::keyspace::call::meter;
 use crate::keyspace::commands::geo::GeoPoint;
 use crate::protocol::search::query::{Clause, Form, Needle, Query, Term};

@@ -10,6 +10,7 @@ use super::build::{Build, BuildLimits, Built, Ranges, exceeds_one_build};
 use super::doc_id::{DocId, doc_id_of, doc_ids_in, is_wide, only};
 use super::stale::StaleSet;
 use super::trees::Trees;
+use super::vectors::{LinkJob, Linked, VectorIndex};
 use crate::keyspace::store::record::HashPosition;
 use crate::keyspace::{FullKey, Garbage, Keyspace, Panic, SlotSet, Store};
 use crate::planted::{self, Bug};
@@ -113,6 +114,8 @@ pub struct Indexes {
     failed: Vec<Arc<Definition>>,
     /// Whether it is still building the indexes that it has started with.
     is_cold: bool,
+    /// It is set whenever a published graph has unlinked nodes.
+    may_need_links: bool,
 }
 
 impl Indexes {
@@ -191,7 +194,8 @@ impl Indexes {
             if index.lacks_room() {
                 index.retry_deferred(room_bytes());
             }
-            index.is_due = !index.pending.is_empty();
+            let has_maintenance = index.trees.maintenance_bytes().is_some_and(|bytes| bytes <= room_bytes());
+            index.is_due = has_maintenance || !index.pending.is_empty();
         }
         self.is_cold = self.is_cold && self.all.iter().any(Index::is_indexing);
     }
@@ -204,15 +208,10 @@ impl Indexes {
             garbage.add(built);
             return Ok(());
         };
+        let progress = built.outcome.inspect_err(|_| self.fail(at, garbage))?;
         let mut index = self.all.remove(at);
-        let progress = match built.outcome {
-            Ok(progress) => progress,
-            Err(panic) => {
-                self.failed.push(Arc::clone(&index.definition));
-                garbage.add(index);
-                return Err(panic);
-            }
-        };
+        index.is_due |= progress.has_more;
+        self.may_need_links |= progress.trees.vector_indexes().iter().any(VectorIndex::wants_links);
         if planted::is(Bug::BuildClearsLaterMarks) {
             while index.pending.take_key().is_some() {}
         }
@@ -238,6 +237,31 @@ impl Indexes {
         // The other indexes get the next turns.
         self.all.push(index);
         Ok(())
+    }
+
+    fn fail(&mut self, at: usize, garbage: &mut Garbage) {
+        let index = self.all.remove(at);
+        self.failed.push(Arc::clone(&index.definition));
+        garbage.add(index);
+    }
+
+    #[inline]
+    pub const fn may_need_links(&self) -> bool {
+        self.may_need_links
+    }
+
+    /// Starts a job for the field with the most unlinked vectors. Call it again only after [`Self::finish_links`].
+    pub fn start_links(&mut self) -> Option<LinkJob> {
+        let fields = self.all.iter().flat_map(|index| index.trees.vector_indexes().iter().map(move |it| (it, index)));
+        let neediest = fields.filter(|(field, _)| field.wants_links()).max_by_key(|(field, _)| field.unlinked_count());
+        self.may_need_links = neediest.is_some();
+        neediest.and_then(|(field, index)| LinkJob::of(field, &index.definition))
+    }
+
+    /// A panic has the same effect as that of a build.
+    pub fn finish_links(&mut self, linked: Linked, garbage: &mut Garbage) -> Result<(), Panic> {
+        let at = self.all.iter().position(|index| Arc::ptr_eq(&index.definition, &linked.definition));
+        at.map_or(Ok(()), |at| linked.outcome.inspect_err(|_| self.fail(at, garbage)))
     }
 }
 
@@ -316,6 +340,7 @@ impl Keyspace {
             rejected: all.iter().map(|index| index.trees.totals().rejected).sum(),
             stale_keys: sum(Index::keys_to_build),
             stale_slots: sum(Index::slots_to_build),
+            unlinked_vectors: sum(|index| index.trees.vector_indexes().iter().map(VectorIndex::unlinked_count).sum()),
             deferred: sum(|index| index.deferred.key_count() + index.deferred.slot_count()),
             failed: failed.iter().filter(|it| wanted.as_ref().is_some_and(|wanted| wanted.contains(it))).count() as u64,
             is_cold: *is_cold,

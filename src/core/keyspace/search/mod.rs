@@ -3,7 +3,7 @@
 //! A scan defines every result. `extract` turns a document into a `row`, and `evaluate` judges rows. An index is only a
 //! cache of rows (`trees`), with their `postings`, and a set of the document IDs where it is `stale`. A `view` joins
 //! the rows that are current with those that it extracts again. `retrieval` runs a query on the postings, so that few
-//! rows need to be read. A `build` catches up on another thread.
+//! rows need to be read. A `build` catches up on another thread. `vectors` finds nearest neighbours.
 //!
 //! Invariants:
 //! - Where the rows of an index differ from the keyspace, the ID is stale (I1 to I5).
@@ -12,9 +12,7 @@
 mod bm25;
 mod build;
 mod candidates;
-mod codes;
 mod dictionary;
-mod distance;
 mod doc_id;
 mod evaluate;
 mod execute;
@@ -34,6 +32,7 @@ mod stop;
 #[cfg(test)]
 mod tests;
 mod trees;
+mod vectors;
 mod view;
 
 pub use build::{Build, BuildLimits, Built};
@@ -42,6 +41,7 @@ pub use extract::check_paths;
 pub use indexes::{Definitions, Indexes};
 pub use registry::COMMANDS;
 pub use stop::SearchStop;
+pub use vectors::{GraphThresholds, LinkJob, Linked};
 
 use crate::keyspace::call::meter;
 use crate::protocol::search::{SearchResult, errors};

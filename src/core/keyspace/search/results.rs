@@ -5,30 +5,23 @@ use std::cmp::Ordering;
 use super::bm25::Bm25;
 use super::candidates::{Matches, Verdict};
 use super::charge;
-use super::distance::Ruler;
-use super::doc_id::DocId;
+use super::doc_id::only;
 use super::evaluate::{Evaluator, FAST_BYTES, paid_values, reads_words};
 use super::load::{Column, Loader, Match};
 use super::retrieval::{Retrieved, retrieve};
 use super::row::Row;
 use super::trees::DocumentRef;
-use super::view::View;
+use super::vectors::{Ruler, Shortlist};
+use super::view::{LOOKUP_STEPS, View};
 use crate::keyspace::Keyspace;
 use crate::keyspace::call::meter;
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::search::query::{Clause, Nearest};
+use crate::protocol::search::query::Clause;
 use crate::protocol::search::{
     Allowance, Cell, Collector, FieldType, Hit, Output, Plan, Rank, ResultRow, SearchResult, Source, TopN, Weigh,
 };
 use crate::protocol::wire::Wire;
 
-/// With no more candidates than this, `KNN` computes all exact distances.
-const EXACT_CANDIDATES_MAX: usize = 5000;
-/// Otherwise it computes at least this many, and this many for each neighbour.
-const SHORTLIST_MIN: usize = 200;
-const SHORTLIST_FACTOR: usize = 10;
-/// The dimensions whose codes are compared in one step.
-const CODE_DIMENSIONS_PER_STEP: usize = 512;
 /// How much of a row is loaded ahead if only a few of its values are read.
 const ROW_HEAD_BYTES: usize = 512;
 
@@ -169,13 +162,23 @@ impl<'a> Search<'a> {
     /// Visits the matches among the candidates and the stale documents. Returns their number, including those that were only counted.
     fn visit_matches(
         &self,
-        Retrieved { candidates, lists, bytes }: Retrieved,
+        Retrieved { mut candidates, lists, bytes }: Retrieved,
         demand: &Demand,
         allowance: &mut Allowance,
         on_match: OnMatch<'_, 'a>,
     ) -> SearchResult<usize> {
         let Self { view, plan: Plan { query, .. }, .. } = *self;
         let mut evaluator = Evaluator::new(query, view.definition, self.bm25.as_ref(), &lists);
+        if let Some(nearest) = &query.nearest
+            && let Some(shortlist) =
+                Shortlist::of(view, &nearest.probe, candidates.as_list().map_or(usize::MAX, <[_]>::len))
+        {
+            let mut judge = |doc_id| {
+                meter::spend(LOOKUP_STEPS)
+                    && view.trees.rows_in(only(doc_id)).any(|(_, row)| evaluator.judge(row, None).is_some())
+            };
+            candidates = shortlist.nearest(nearest.count, &candidates, &mut judge, allowance)?.unwrap_or(candidates);
+        }
         let ruler = query.nearest.as_ref().map(|nearest| Ruler::new(&nearest.probe));
         let read_bytes = match ruler {
             Some(_) => usize::MAX,
@@ -204,62 +207,18 @@ impl<'a> Search<'a> {
             let ranges = evaluator.distances().to_vec();
             on_match(Match { document, row: indexed.map(|(row, _)| row), score, nearest, ranges }, row, allowance)
         };
-        if let Some(nearest) = &query.nearest
-            && let Some(mut estimates) = self.estimates(nearest, candidates.as_list(), allowance)?
-        {
-            let wanted = SHORTLIST_MIN.max(SHORTLIST_FACTOR * nearest.count).max(nearest.probe.options.effort);
-            let mut rest = &mut estimates[..];
-            let mut tried = 0;
-            while matches.get() < wanted && !rest.is_empty() {
-                // Each round tries as many as all before it, in case the filter passes few.
-                let count = wanted.max(tried).min(rest.len());
-                rest.select_nth_unstable_by(count - 1, |one, other| one.0.total_cmp(&other.0));
-                let (best, others) = rest.split_at_mut(count);
-                let doc_ids =
-                    Vec::from_iter(best.iter().map(|(_, doc_id)| *doc_id).filter(|doc_id| view.is_current(*doc_id)));
-                view.visit_current(Some(&doc_ids), allowance, &mut |document, row, allowance| {
-                    visit(document, row, None, allowance)
-                })?;
-                tried += count;
-                rest = others;
-            }
-        } else {
-            let is_counted = |verdict: Verdict| {
-                let is_below = verdict.is_match_below(demand.score_min.get());
-                matches.update(|count| count + usize::from(is_below));
-                is_below
-            };
-            view.visit_candidates(&candidates, is_counted, read_bytes, |document, row, it| {
-                visit(document, row, Some((row, it)), allowance)
-            })?;
-        }
+        let is_counted = |verdict: Verdict| {
+            let is_below = verdict.is_match_below(demand.score_min.get());
+            matches.update(|count| count + usize::from(is_below));
+            is_below
+        };
+        view.visit_candidates(&candidates, is_counted, read_bytes, |document, row, it| {
+            visit(document, row, Some((row, it)), allowance)
+        })?;
         view.visit_stale(reads_words(&query.filter), allowance, &mut |document, row, allowance| {
             visit(document, row, None, allowance)
         })?;
         allowance.release(bytes);
         Ok(matches.get())
-    }
-
-    /// The first pass of an approximate search, if it has one.
-    fn estimates(
-        &self,
-        nearest: &Nearest,
-        candidates: Option<&[(DocId, Verdict)]>,
-        allowance: &mut Allowance,
-    ) -> SearchResult<Option<Vec<(f32, DocId)>>> {
-        let probe = &nearest.probe;
-        let Some(codes) = self.view.trees.codes(probe.field).filter(|_| probe.options.is_approximate) else {
-            return Ok(None);
-        };
-        let mut is_current = self.view.current_filter();
-        let doc_ids =
-            candidates.map(|listed| Vec::from_iter(listed.iter().map(|it| it.0).filter(|it| is_current(*it))));
-        let count = doc_ids.as_ref().map_or(codes.count(), Vec::len);
-        if count <= EXACT_CANDIDATES_MAX {
-            return Ok(None);
-        }
-        charge(codes.count() / 4 + count * probe.options.dimensions.div_ceil(CODE_DIMENSIONS_PER_STEP))?;
-        allowance.add(count * size_of::<(f32, DocId)>())?;
-        Ok(codes.estimate(&probe.vector, doc_ids.as_deref()))
     }
 }

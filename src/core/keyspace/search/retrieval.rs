@@ -11,6 +11,7 @@ use super::charge;
 use super::dictionary::pattern_of;
 use super::doc_id::DocId;
 use super::postings::{Occurrence, PostingList, Span, count_in};
+use super::vectors::{GraphThresholds, Shortlist};
 use super::view::View;
 use crate::keyspace::commands::geo::GeoPoint;
 use crate::protocol::search::query::{Clause, Query};
@@ -39,7 +40,8 @@ pub fn retrieve(
 ) -> SearchResult<Retrieved> {
     let mut lists = Vec::new();
     lists.resize_with(bm25.map_or(0, |_| query.terms.len()), || None);
-    let mut retrieval = Retrieval { view, query, bm25, lists, postings_left: postings_max, allowance };
+    let mut retrieval =
+        Retrieval { view, query, bm25, lists, postings_left: postings_max, is_negated: false, allowance };
     let candidates = retrieval.run(&query.filter, usize::MAX)?;
     Ok(Retrieved {
         candidates,
@@ -54,6 +56,7 @@ struct Retrieval<'a> {
     bm25: Option<&'a Bm25>,
     lists: Vec<Option<PostingList>>,
     postings_left: usize,
+    is_negated: bool,
     allowance: &'a mut Allowance,
 }
 
@@ -68,7 +71,9 @@ impl Retrieval<'_> {
             Clause::Or(clauses) => self.unite(0..clauses.len(), &|this, at| this.run(&clauses[at], cost_max)),
             Clause::Not(inner) => {
                 let bm25 = self.bm25.take();
+                let was_negated = std::mem::replace(&mut self.is_negated, true);
                 let inner = self.run(inner, cost_max);
+                self.is_negated = was_negated;
                 self.bm25 = bm25;
                 mapped(inner?, Verdict::negated)
             }
@@ -86,6 +91,7 @@ impl Retrieval<'_> {
             Clause::Tags { terms, .. } => self.unite(terms.clone(), &|this, term| this.tag(term, cost_max)),
             Clause::Numbers { .. } => self.numbers(clause, cost_max),
             Clause::Circle { .. } => mapped(self.numbers(clause, cost_max)?, undecided),
+            Clause::Near { range, radius } if !self.is_negated => self.near(*range, *radius, cost_max),
             Clause::Missing { .. } | Clause::Near { .. } => Ok(Candidates::all(Verdict::unscored(Matches::Maybe))),
         }
     }
@@ -172,6 +178,13 @@ impl Retrieval<'_> {
         Ok(Candidates::only(listed))
     }
 
+    /// This may miss a document, so under a negation it would add a wrong one.
+    fn near(&mut self, range: usize, radius: f32, cost_max: usize) -> SearchResult<Candidates> {
+        let shortlist = Shortlist::of(self.view, &self.query.ranges[range], cost_max / POSTINGS_PER_ROW);
+        let found = shortlist.map_or(Ok(None), |shortlist| shortlist.within(radius, self.allowance))?;
+        Ok(found.unwrap_or(Candidates::all(Verdict::unscored(Matches::Maybe))))
+    }
+
     fn tag(&mut self, term: usize, cost_max: usize) -> SearchResult<Candidates> {
         let spans = self.spans(term, &[], cost_max)?;
         self.with_fixed_score(spans.as_deref(), self.bm25.map_or(0.0, |bm25| bm25.idf(term)))
@@ -180,7 +193,12 @@ impl Retrieval<'_> {
     fn numbers(&mut self, clause: &Clause, cost_max: usize) -> SearchResult<Candidates> {
         let span = self.number_span(clause);
         // These postings must be sorted first, so a wide range is faster on the rows.
-        let count_max = cost_max.min(self.postings_left).min(self.view.trees.row_count() / 3);
+        let mut count_max = self.view.trees.row_count() / 3;
+        if self.query.nearest.is_some() || !self.query.ranges.is_empty() {
+            // A search must know if it has so few candidates that it has to be exact.
+            count_max = count_max.max(GraphThresholds::DEFAULT.exact_max);
+        }
+        let count_max = count_max.min(cost_max).min(self.postings_left);
         self.with_fixed_score(Some(span.as_slice()).filter(|spans| count_in(spans) <= count_max), 0.0)
     }
 

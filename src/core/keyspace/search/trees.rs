@@ -1,15 +1,16 @@
 //! The contents of an index. A published copy never changes: a build changes a clone, which shares most nodes.
 //!
-//! Invariant: the shared IDs, the rejected keys, the postings, the codes and the totals are those of the rows.
+//! Invariant: the shared IDs, the rejected keys, the postings, the graphs and the totals are those of the rows.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::codes::Codes;
+use super::BuildLimits;
 use super::doc_id::{DOC_ID_BYTES, DocId, only};
 use super::postings::{Posting, PostingChanges, Postings};
 use super::row::{Row, TextValues};
+use super::vectors::VectorIndex;
 use crate::keyspace::collections::packed::{Packed, PackedItem};
 use crate::protocol::search::{Definition, FieldType};
 
@@ -90,7 +91,7 @@ pub struct Trees {
     /// The ID and key of each rejected document.
     rejected: Packed<DOC_ID_BYTES, 1>,
     postings: Postings,
-    codes: Vec<Codes>,
+    vectors: Vec<VectorIndex>,
     totals: Totals,
 }
 
@@ -101,7 +102,7 @@ impl Trees {
             shared_ids: Arc::default(),
             rejected: Packed::default(),
             postings: Postings::new(definition),
-            codes: Vec::new(),
+            vectors: definition.graph_fields().map(|(field, options)| VectorIndex::new(field, options)).collect(),
             totals: Totals::new(definition),
         }
     }
@@ -123,8 +124,13 @@ impl Trees {
         &self.totals
     }
 
-    pub fn codes(&self, field: usize) -> Option<&Codes> {
-        self.codes.iter().find(|codes| codes.field() == field)
+    pub fn vector_indexes(&self) -> &[VectorIndex] {
+        &self.vectors
+    }
+
+    /// The room with which a build would be useful even if nothing is stale.
+    pub fn maintenance_bytes(&self) -> Option<u64> {
+        self.vectors.iter().filter_map(VectorIndex::maintenance_bytes).min()
     }
 
     pub const fn row_count(&self) -> usize {
@@ -139,7 +145,7 @@ impl Trees {
         self.rows.heap_bytes()
             + rejected_bytes
             + self.postings.bytes()
-            + self.codes.iter().map(Codes::bytes).sum::<u64>()
+            + self.vectors.iter().map(VectorIndex::bytes).sum::<u64>()
     }
 
     /// The number of rows before an ID.
@@ -195,7 +201,6 @@ impl Trees {
             if old.row.is_rejected() {
                 self.rejected.remove_found(document.doc_id, document.key);
             }
-            self.codes.iter_mut().for_each(|codes| codes.remove(document.doc_id, old.row));
         }
         let existed = match new {
             Some(new) => {
@@ -203,14 +208,15 @@ impl Trees {
                 if new.row.is_rejected() {
                     self.rejected.put(document.doc_id, &[document.key.into()]);
                 }
-                self.codes.iter_mut().for_each(|codes| codes.add(document.doc_id, new.row));
                 !self.rows.put(document.doc_id, &[document.key.into(), new.row.0.into()])
             }
             None => self.rows.remove_found(document.doc_id, document.key),
         };
         assert_eq!(existed, old.is_some(), "a row replaces the one that is there");
+        let [old_row, new_row] = [old, new].map(|version| version.map(|it| it.row));
+        let nodes: usize = self.vectors.iter_mut().map(|index| index.replace(document.doc_id, old_row, new_row)).sum();
         let [old, new] = [old, new].map(|version| version.map_or(&[][..], |it| &it.postings));
-        1 + self.postings.replace(document.doc_id, old, new, changes)
+        1 + nodes + self.postings.replace(document.doc_id, old, new, changes)
     }
 
     /// Restores the invariant after rows were replaced at an ID that has, or had, several documents.
@@ -223,24 +229,12 @@ impl Trees {
         }
     }
 
-    /// Restores the invariant after rows were replaced.
-    pub fn finish(&mut self, mut changes: PostingChanges, definition: &Definition) {
+    /// Restores the invariant after rows were replaced, and uses the remaining room to start or renew graphs.
+    pub fn finish(&mut self, mut changes: PostingChanges, limits: &mut BuildLimits) {
         self.postings.apply(&mut changes);
-        self.renew_codes(definition);
-    }
-
-    /// Makes new codes for the vector fields that have grown enough.
-    fn renew_codes(&mut self, definition: &Definition) {
-        for (number, field) in definition.fields.iter().enumerate() {
-            let FieldType::Vector(options) = field.kind else { continue };
-            let vectors = self.totals.lengths[number];
-            self.codes.retain(|codes| codes.field() != number || codes.suit(vectors));
-            if self.codes(number).is_none() && Codes::are_useful(options, vectors) {
-                let all = || self.rows(0..self.rows.len());
-                let mut codes = Codes::trained(number, options, vectors, all().map(|(_, row)| row));
-                all().for_each(|(document, row)| codes.add(document.doc_id, row));
-                self.codes.push(codes);
-            }
-        }
+        let mut vectors = std::mem::take(&mut self.vectors);
+        let rows_from = |start| self.rows_in(start..DocId::MAX).map(|(document, row)| (document.doc_id, row));
+        vectors.iter_mut().for_each(|index| index.maintain(rows_from, limits));
+        self.vectors = vectors;
     }
 }

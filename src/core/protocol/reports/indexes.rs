@@ -20,6 +20,8 @@ pub struct IndexesReport {
     /// The keys and the whole slots that wait for a build.
     pub stale_keys: u64,
     pub stale_slots: u64,
+    /// The vectors that wait to be linked into a graph.
+    pub unlinked_vectors: u64,
     /// The keys and slots that wait for memory.
     pub deferred: u64,
     /// The indexes that were dropped after a panic.
@@ -34,6 +36,7 @@ impl fmt::Display for IndexesReport {
         let others = [
             (self.rejected, "rejected documents"),
             (self.stale_slots, "slots still to index"),
+            (self.unlinked_vectors, "vectors still to link"),
             (self.deferred, "keys and slots that wait for memory"),
             (self.failed, "failed indexes"),
         ];

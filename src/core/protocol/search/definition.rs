@@ -1,15 +1,18 @@
 //! What `FT.CREATE` says about an index, apart from its name.
 //!
 //! The canonical form is a RESP array of those arguments, in a fixed order and with defaults spelled out. It is stored,
-//! and it identifies the index, so every later release must be able to parse it.
+//! and it identifies the index, so every later release must be able to parse it. From feature level 7, it starts with
+//! `LEVEL` and the level at which the index was created.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::VectorOptions;
 use super::arguments::{Arguments, keyword};
 use super::errors::{self, SearchResult};
 use super::text::{self, Language};
+use super::{Metric, VectorOptions};
 use crate::protocol::resp::request::{Args, parse_array, write_array};
+use crate::topology::Level;
+use crate::topology::gates::{APPROXIMATE_INDEXES_FROM, SEARCH_FROM};
 
 const PREFIXES_MAX: usize = 16;
 const FIELDS_MAX: usize = 1024;
@@ -18,6 +21,8 @@ const TYPES: [&str; 5] = ["TAG", "NUMERIC", "TEXT", "GEO", "VECTOR"];
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Definition {
+    /// The feature level at its creation, whose guarantees it keeps.
+    pub level: Level,
     pub is_json: bool,
     /// Never empty. The empty prefix stands for all keys.
     pub prefixes: Vec<Vec<u8>>,
@@ -73,17 +78,24 @@ const FLAGS: [(&str, FieldFlag); 8] = [
 ];
 
 impl Definition {
-    /// Reads the arguments that follow the index's name.
+    /// Like [`Self::parse_at`], at the first feature level with search.
     pub fn parse(words: &[&[u8]]) -> SearchResult<Self> {
+        Self::parse_at(words, SEARCH_FROM)
+    }
+
+    /// Reads the arguments that follow the index's name.
+    pub fn parse_at(words: &[&[u8]], level: Level) -> SearchResult<Self> {
         check_size(words)?;
-        Self::read(Arguments(words))?.with_dotted_paths(0).sealed()
+        Self::read(Arguments(words), level.max(SEARCH_FROM))?.with_dotted_paths(0).sealed()
     }
 
     pub fn decode(canonical: &[u8]) -> SearchResult<Self> {
         let mut spans = Vec::new();
         parse_array(canonical, &mut spans).map_err(|_| errors::MALFORMED)?;
         let words = Vec::from_iter(Args::new(canonical, &spans).from(0));
-        Ok(Self { canonical: canonical.to_vec(), ..Self::read(Arguments(&words))? })
+        let mut arguments = Arguments(&words);
+        let level = if arguments.accept("LEVEL") { Level(arguments.count("LEVEL")? as u8) } else { SEARCH_FROM };
+        Ok(Self { canonical: canonical.to_vec(), ..Self::read(arguments, level)? })
     }
 
     /// The definition after `FT.ALTER`, given the arguments that follow the index's name.
@@ -110,8 +122,9 @@ impl Definition {
         self
     }
 
-    fn read(mut arguments: Arguments<'_>) -> SearchResult<Self> {
+    fn read(mut arguments: Arguments<'_>, level: Level) -> SearchResult<Self> {
         let mut definition = Self {
+            level,
             is_json: false,
             prefixes: Vec::new(),
             language: Language::DEFAULT,
@@ -163,8 +176,11 @@ impl Definition {
     }
 
     fn sealed(mut self) -> SearchResult<Self> {
-        let words = self.arguments();
+        let mut words = self.arguments();
         check_size(&words)?;
+        if self.level >= APPROXIMATE_INDEXES_FROM {
+            words.splice(..0, ["LEVEL".into(), self.level.0.to_string().into()]);
+        }
         self.canonical.clear();
         write_array(&mut self.canonical, words.iter().map(Vec::as_slice));
         if Self::decode(&self.canonical).is_ok_and(|decoded| decoded == self) {
@@ -208,6 +224,16 @@ impl Definition {
 
     pub fn is_stop_word(&self, word: &[u8]) -> bool {
         self.stop_words.as_ref().map_or_else(|| text::is_default_stop_word(word), |words| words.contains(word))
+    }
+
+    /// The positions and options of the vector fields whose `KNN` searches are approximate.
+    pub fn graph_fields(&self) -> impl Iterator<Item = (usize, VectorOptions)> {
+        self.fields.iter().enumerate().filter_map(|(number, field)| {
+            let FieldType::Vector(options) = field.kind else { return None };
+            let was_approximate = options.metric != Metric::InnerProduct && options.dimensions >= 256;
+            let has_graph = options.is_approximate && (was_approximate || self.level >= APPROXIMATE_INDEXES_FROM);
+            has_graph.then_some((number, options))
+        })
     }
 
     /// The positions and weights of the text fields that can be searched.

@@ -12,7 +12,7 @@ use super::Definition;
 use super::errors::{self, SearchResult};
 use crate::protocol::command::CommandId;
 use crate::protocol::wire::{Wire, wire_enum};
-use crate::topology::ShardId;
+use crate::topology::{Level, ShardId};
 
 /// The hash's key in the hidden database.
 pub const REGISTRY_KEY: &[u8] = b"indexes";
@@ -124,7 +124,7 @@ impl IndexList {
     }
 
     /// Decides on a command that changes the list. `rest` has the arguments after the first name.
-    pub fn decide(&self, command: CommandId, name: &[u8], rest: &[&[u8]]) -> SearchResult<Intent> {
+    pub fn decide(&self, command: CommandId, name: &[u8], rest: &[&[u8]], level: Level) -> SearchResult<Intent> {
         errors::check_limit(name.len(), NAME_BYTES_MAX, "bytes in a name")?;
         let mut intent = Intent::default();
         let found = self.depend_on(name, &mut intent);
@@ -135,7 +135,7 @@ impl IndexList {
         };
         let (kind, name, value) = match (command, rest) {
             (CommandId::FtCreate, _) if found.is_ok() => return Err(errors::INDEX_EXISTS.into()),
-            (CommandId::FtCreate, _) => (INDEX, name, define(Definition::parse(rest)?)),
+            (CommandId::FtCreate, _) => (INDEX, name, define(Definition::parse_at(rest, level)?)),
             (CommandId::FtAlter, _) => {
                 let (name, definition) = found?;
                 (INDEX, name, define(definition.altered(rest)?))

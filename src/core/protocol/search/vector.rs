@@ -42,14 +42,26 @@ pub struct VectorOptions {
     pub dimensions: usize,
     pub metric: Metric,
     element: Element,
-    /// `EF_RUNTIME`: the least number of candidates whose exact distance is computed.
+    /// `EF_RUNTIME`: the least width of a search's beam.
     pub effort: usize,
-    /// `M` and `EF_CONSTRUCTION` are only reported.
+    /// `M` and `EF_CONSTRUCTION`, as they were given.
     pub(super) links: usize,
     pub(super) construction_effort: usize,
 }
 
 impl VectorOptions {
+    pub const DEGREE_MAX: usize = 64;
+
+    /// The `M` with which its graph is built.
+    pub fn degree(&self) -> usize {
+        self.links.clamp(4, Self::DEGREE_MAX)
+    }
+
+    /// The same for `EF_CONSTRUCTION`. It is kept low, because each restart links all vectors again.
+    pub fn construction_width(&self) -> usize {
+        self.construction_effort.clamp(32, 100)
+    }
+
     pub(super) fn parse(arguments: &mut Arguments<'_>) -> SearchResult<Self> {
         let is_approximate = arguments.choice("VECTOR", ALGORITHMS)?;
         let mut list = arguments.list("VECTOR")?;

@@ -116,7 +116,7 @@ fn work_in_any_engine_and_a_lost_link_keep_the_node_awake() {
 #[test]
 fn a_snapshot_in_progress_uses_the_space_that_was_kept_for_it() {
     let mut cluster = Cluster::new(1, 1, EngineOptions::default());
-    cluster.write(0, &["SETRANGE", &cluster.key_of(A), "4000000", "v"]);
+    cluster.write(0, &["SET", &cluster.key_of(A), &"v".repeat(4 << 20)]);
     cluster.ticks(80);
     let supervisor = &mut cluster.nodes[0].supervisor;
     let mut spare_bytes = |written_bytes: u64, duplicate_bytes| {

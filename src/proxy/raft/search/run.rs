@@ -247,7 +247,7 @@ impl Run {
         {
             return Ok(Step::End(Outcome::Deny(denial)));
         }
-        let intent = self.list.decide(cx.spec.id, cx.args.get(1), &Vec::from_iter(cx.args.from(2)))?;
+        let intent = self.list.decide(cx.spec.id, cx.args.get(1), &Vec::from_iter(cx.args.from(2)), cx.level)?;
         if let Some(denial) = cx.denial(&intent.definitions) {
             return Ok(Step::End(Outcome::Deny(denial)));
         }

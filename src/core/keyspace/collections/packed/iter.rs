@@ -2,11 +2,8 @@
 
 use std::ops::Range;
 
-use super::Node;
 use super::Packed;
-use super::leaf::LEAF_BYTES_MAX;
 use super::leaf::{Leaf, PackedItem};
-use crate::keyspace::collections::cache_lines::prefetch_span;
 
 /// The items of a range (see [`Packed::range`]).
 #[derive(Clone, Debug)]
@@ -69,51 +66,3 @@ impl<const PREFIX: usize, const PARTS: usize> DoubleEndedIterator for Iter<'_, P
 }
 
 impl<const PREFIX: usize, const PARTS: usize> ExactSizeIterator for Iter<'_, PREFIX, PARTS> {}
-
-/// The items of one leaf.
-pub struct LeafItems<'a, const PREFIX: usize> {
-    leaf: &'a Leaf,
-    items: Range<usize>,
-    /// The addresses of the next leaf that remain to be prefetched. All at once, they would stall the CPU.
-    ahead: Range<usize>,
-}
-
-impl<'a, const PREFIX: usize> Iterator for LeafItems<'a, PREFIX> {
-    type Item = PackedItem<'a, PREFIX>;
-
-    #[inline(always)]
-    fn next(&mut self) -> Option<Self::Item> {
-        const AHEAD_BYTES: usize = 192;
-        if !self.ahead.is_empty() {
-            prefetch_span(self.ahead.start, AHEAD_BYTES);
-            self.ahead.start += AHEAD_BYTES;
-        }
-        self.items.next().map(|at| self.leaf.item(at))
-    }
-}
-
-impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
-    /// Visits all leaves in order, and prefetches each next one. For a large tree, that is faster than iterating.
-    pub fn visit_leaves(&self, visit: &mut dyn FnMut(LeafItems<'_, PREFIX>)) {
-        if let Some(root) = &self.root {
-            root.visit_leaves(None, visit);
-        }
-    }
-}
-
-impl Node {
-    fn visit_leaves<const PREFIX: usize>(&self, next: Option<&Self>, visit: &mut dyn FnMut(LeafItems<'_, PREFIX>)) {
-        match self {
-            Self::Leaf(leaf) => {
-                let ahead =
-                    next.map(|node| node.first_leaf().place()).map_or(0..0, |start| start..start + LEAF_BYTES_MAX);
-                visit(LeafItems { leaf, items: 0..leaf.len(), ahead });
-            }
-            Self::Inner(children) => {
-                for (at, child) in children.iter().enumerate() {
-                    child.node.visit_leaves(children.get(at + 1).map(|next| &next.node), visit);
-                }
-            }
-        }
-    }
-}

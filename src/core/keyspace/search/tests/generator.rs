@@ -129,6 +129,7 @@ impl<'a> World<'a> {
             room_bytes: limit(300),
             work_bytes: limit(500) as usize,
             copied_bytes: limit(9000) as usize,
+            graphs: GraphThresholds { vectors_min: 2, exact_max: 0, width_min: 2 },
         };
         keyspace.indexes_mut().tick(|| limits.room_bytes);
         self.builds[shard] = keyspace.start_build(limits);
@@ -183,7 +184,8 @@ impl<'a> World<'a> {
                 self.all().for_each(|keyspace| tick(keyspace, time));
             }
             28..34 => self.shards[owner].sweep(slot, 2),
-            34..90 => self.build(owner),
+            34..82 => self.build(owner),
+            82..90 => link_all(&mut self.shards[owner]),
             _ => self.write(&key),
         }
     }
@@ -248,6 +250,9 @@ impl<'a> World<'a> {
             format!("FT.SEARCH i '{text}' SORTBY n DESC LIMIT {offset} 1 RETURN 1 g"),
             format!("FT.SEARCH i '{text}' WITHSCORES RETURN 3 g n t"),
             format!("FT.SEARCH i '({text})=>[KNN 4 @v $q AS d]' SORTBY t DESC RETURN 1 d"),
+            format!("FT.SEARCH i '({text})=>[KNN 1 @v $q AS d]' RETURN 1 d"),
+            "FT.SEARCH i '*=>[KNN 1 @v $q]' NOCONTENT".to_owned(),
+            format!("FT.SEARCH i '({text}) | @v:[VECTOR_RANGE 0 $q]' NOCONTENT"),
             format!("FT.SEARCH i '({text}) @v:[VECTOR_RANGE 2 $q]' NOCONTENT"),
             format!("FT.AGGREGATE i '{text}' GROUPBY 1 @g REDUCE COUNT 0 REDUCE AVG 1 @n"),
             format!("FT.AGGREGATE i '{text}' ADDSCORES LOAD 2 g u FILTER exists(@n) SORTBY 2 @n DESC LIMIT 1 3"),

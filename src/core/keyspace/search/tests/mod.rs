@@ -2,13 +2,14 @@
 
 mod generator;
 mod model;
+mod neighbours;
 mod replies;
 mod work;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::BuildLimits;
+use super::{BuildLimits, GraphThresholds};
 use crate::keyspace::{Entry, Garbage, Keyspace, ReadAt};
 use crate::protocol::command::lookup;
 use crate::protocol::internal::coverage::{self, SlotRuns};
@@ -22,8 +23,13 @@ use crate::protocol::search::{
 use crate::protocol::wire::Wire;
 use crate::topology::{Level, Selection};
 
-const UNLIMITED: BuildLimits =
-    BuildLimits { batch_bytes: 1 << 20, room_bytes: u64::MAX, work_bytes: usize::MAX, copied_bytes: 32 << 20 };
+const UNLIMITED: BuildLimits = BuildLimits {
+    batch_bytes: 1 << 20,
+    room_bytes: u64::MAX,
+    work_bytes: usize::MAX,
+    copied_bytes: 32 << 20,
+    graphs: GraphThresholds::DEFAULT,
+};
 
 /// Splits a line as `redis-cli` does.
 fn with_words<R>(line: &str, with: impl FnOnce(&[&[u8]]) -> R) -> R {
@@ -68,7 +74,7 @@ fn list_of(keyspace: &Keyspace) -> IndexList {
 
 /// Applies a change that was decided by this list.
 fn change_by(list: &IndexList, keyspace: &mut Keyspace, line: &str) -> String {
-    with_words(line, |words| match list.decide(lookup(words[0]).unwrap().id, words[1], &words[2..]) {
+    with_words(line, |words| match list.decide(lookup(words[0]).unwrap().id, words[1], &words[2..], keyspace.level()) {
         Ok(intent) => shown(&log(keyspace, &request_of(&[words, &[&intent.change.encoded()]].concat()))),
         Err(error) => error,
     })
@@ -92,6 +98,12 @@ fn build_all(keyspace: &mut Keyspace, limits: BuildLimits) {
     keyspace.indexes_mut().tick(|| limits.room_bytes);
     while let Some(build) = keyspace.start_build(limits) {
         keyspace.indexes_mut().publish(build.run(), &mut Garbage::default()).unwrap();
+    }
+}
+
+fn link_all(keyspace: &mut Keyspace) {
+    while let Some(job) = keyspace.indexes_mut().start_links() {
+        keyspace.indexes_mut().finish_links(job.run(|| ()), &mut Garbage::default()).unwrap();
     }
 }
 

@@ -48,6 +48,8 @@ pub struct Schema {
     keeps_case: bool,
     has_stems: bool,
     weights: [f64; 2],
+    algorithm: &'static str,
+    metric: &'static str,
 }
 
 impl Schema {
@@ -58,6 +60,9 @@ impl Schema {
             keeps_case: random.below(2) == 0,
             has_stems: random.below(3) > 0,
             weights: [(); 2].map(|()| pick(random, &[0.0, 0.3, 1.0, 1.0, 5.0])),
+            // With so many links, a small graph is complete, and even a narrow walk misses nothing.
+            algorithm: if random.below(4) == 0 { "FLAT 6" } else { "HNSW 10 M 64 EF_RUNTIME 1" },
+            metric: pick(random, &["L2", "IP", "COSINE"]),
         }
     }
 
@@ -69,8 +74,8 @@ impl Schema {
         let texts = format!("{root}t AS t TEXT WEIGHT {first} {stems} {root}u AS u TEXT WEIGHT {second}");
         let fields = format!("{root}g AS g TAG SEPARATOR , INDEXMISSING {case} {root}n AS n NUMERIC {texts}");
         format!(
-            "ON {kind} PREFIX 1 '{}' SCHEMA {fields} {root}v AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2",
-            self.prefix
+            "ON {kind} PREFIX 1 '{}' SCHEMA {fields} {root}v AS v VECTOR {} TYPE FLOAT32 DIM 2 DISTANCE_METRIC {}",
+            self.prefix, self.algorithm, self.metric
         )
     }
 }

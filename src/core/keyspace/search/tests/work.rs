@@ -5,7 +5,6 @@ use crate::keyspace::call::meter;
 use crate::keyspace::tests::newest;
 use crate::protocol::search::errors;
 use crate::protocol::work_limit::WorkLimit;
-use crate::random::Random;
 
 fn filled(documents: usize) -> (Keyspace, Arc<Definition>) {
     let mut keyspace = newest();
@@ -80,39 +79,6 @@ fn only_the_indexes_that_a_replica_starts_with_make_it_cold() {
     keyspace.indexes_mut().tick(|| u64::MAX);
     keep(&mut keyspace, &[with_words("SCHEMA n TAG", Definition::parse).unwrap().into()]);
     assert!(keyspace.indexes().wants_build() && !keyspace.indexes().is_cold());
-}
-
-#[test]
-fn the_first_pass_finds_the_neighbours_with_less_work_and_keeps_filters_exact() {
-    let mut random = Random::new(1);
-    let mut noise = || Vec::from_iter((0..260).map(|_| random.below(1000) as f32 / 1000.0));
-    let topics = Vec::from_iter((0..100).map(|_| noise()));
-    let mut near =
-        |topic: usize| blob(&Vec::from_iter(topics[topic % 100].iter().zip(noise()).map(|(one, other)| one + other)));
-    for metric in ["L2", "COSINE"] {
-        let mut keyspace = newest();
-        let definition = create(
-            &mut keyspace,
-            &format!("SCHEMA n NUMERIC v VECTOR HNSW 6 TYPE FLOAT32 DIM 260 DISTANCE_METRIC {metric}"),
-        );
-        keep(&mut keyspace, std::slice::from_ref(&definition));
-        // The second round replaces codes, and the third stays stale.
-        for count in [6000, 100, 5] {
-            build_all(&mut keyspace, UNLIMITED);
-            (0..count)
-                .for_each(|number| _ = write(&mut keyspace, &format!("HSET k{number} n {number} v {}", near(number))));
-        }
-        for (topic, filter) in ["*", "*", "-@n:[0 3000]", "-@n:[20 inf]"].into_iter().enumerate() {
-            let vector = near(topic);
-            let [(fast, fast_steps), (exact, exact_steps)] = ["BATCHES", "ADHOC_BF"].map(|policy| {
-                let line = format!("FT.SEARCH i '({filter})=>[KNN 10 @v $q HYBRID_POLICY {policy} AS d]' RETURN 1 d PARAMS 2 q {vector} DIALECT 2");
-                meter::metered(1 << 40, || Searcher::of(&keyspace, &definition).ask(&line))
-            });
-            assert!(exact.starts_with("[10 "), "{exact}");
-            assert_eq!(fast, exact, "{metric} {filter}");
-            assert!(filter != "*" || 3 * fast_steps < exact_steps, "{fast_steps} and {exact_steps} steps");
-        }
-    }
 }
 
 #[test]

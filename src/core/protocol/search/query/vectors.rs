@@ -6,6 +6,7 @@ use crate::protocol::search::arguments::{Arguments, amount_of, count_of, keyword
 use crate::protocol::search::errors::{self, SearchResult};
 use crate::protocol::search::text::unescape;
 use crate::protocol::search::{FieldType, RESULTS_MAX};
+use crate::topology::gates::APPROXIMATE_INDEXES_FROM;
 
 impl Probe {
     fn set(&mut self, option: &[u8], value: &[u8]) -> SearchResult {
@@ -43,7 +44,8 @@ impl Parser<'_> {
         if radius < 0.0 {
             return Err(errors::bad_argument("VECTOR_RANGE", "a radius that is not negative"));
         }
-        let probe = self.probe(field, None)?;
+        let mut probe = self.probe(field, None)?;
+        probe.options.is_approximate &= self.definition.level >= APPROXIMATE_INDEXES_FROM;
         self.query.ranges.push(probe);
         Ok(Clause::Near { range: self.query.ranges.len() - 1, radius: radius as f32 })
     }

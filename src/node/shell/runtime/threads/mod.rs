@@ -16,6 +16,7 @@ pub use self::yields::Yields;
 use super::background;
 use super::log_thread::LogWriter;
 use crate::net::Clock;
+use crate::net::scheduling::yield_to_others;
 use crate::node::actions::Job;
 use crate::node::forks::{read_threads, search_threads};
 use crate::node::tier::Pool;
@@ -45,6 +46,8 @@ pub struct Threads {
     /// So do searches, with half as many threads, and the builds of their indexes.
     searches: Handle,
     builds: Handle,
+    /// Vectors are linked at a low priority, on at most half of the CPUs.
+    links: Handle,
     fetches: Handle,
     checkpoints: Handle,
     compactions: Handle,
@@ -72,12 +75,18 @@ impl Runtimes {
             (pool("checkpoint", (threads / 4).max(2))?, pool("compact", (threads / 4).max(2))?);
         let searches = pool("search", search_threads(threads))?;
         let builds = pool("index", threads.max(2))?;
+        let links = Builder::new_current_thread()
+            .thread_name(format!("link-{node}"))
+            .max_blocking_threads((threads / 2).max(1))
+            .on_thread_start(yield_to_others)
+            .build()?;
         let handles = Threads {
             workers: workers.as_ref().map(|it| it.handle().clone()),
             jobs: jobs.handle().clone(),
             reads: reads.handle().clone(),
             searches: searches.handle().clone(),
             builds: builds.handle().clone(),
+            links: links.handle().clone(),
             fetches: fetches.handle().clone(),
             checkpoints: checkpoints.handle().clone(),
             compactions: compactions.handle().clone(),
@@ -87,7 +96,7 @@ impl Runtimes {
         Ok((
             Self {
                 workers,
-                pools: vec![jobs, reads, searches, builds, fetches],
+                pools: vec![jobs, reads, searches, builds, links, fetches],
                 writers: vec![checkpoints, compactions],
             },
             handles,
@@ -131,6 +140,7 @@ impl Threads {
             }
             Job::Fork(fork) if fork.is_search() => &self.searches,
             Job::Fork(fork) if fork.is_build() => &self.builds,
+            Job::Fork(fork) if fork.is_link() => &self.links,
             Job::Fork(fork) if fork.is_read() => &self.reads,
             Job::Tier(job) => match job.pool() {
                 Pool::Fetches => &self.fetches,

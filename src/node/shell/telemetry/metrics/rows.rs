@@ -246,6 +246,7 @@ pub const REPLICA_GAUGES: &[ReplicaRow] = &[
     ("index_rejected", "Documents that an index rejects for a value of the wrong type", |of| of.indexes.rejected),
     ("index_stale_keys", "Changed keys that wait to be indexed", |of| of.indexes.stale_keys),
     ("index_stale_slots", "Whole slots that wait to be indexed", |of| of.indexes.stale_slots),
+    ("index_unlinked_vectors", "Vectors that wait to be linked into a graph", |of| of.indexes.unlinked_vectors),
     ("index_deferred", "Keys and slots that are not indexed for lack of memory", |of| of.indexes.deferred),
     ("indexes_failed", "Search indexes that were dropped after a panic", |of| of.indexes.failed),
     ("term", "Raft term", |of| of.status.term.0),
