@@ -27,7 +27,7 @@ const POSTINGS_FACTOR: usize = 8;
 pub struct BuildLimits {
     /// About how much it takes of the documents.
     pub batch_bytes: u64,
-    /// By how much the index may grow. Rows can always be replaced or removed.
+    /// By how much the index may grow. Rows can always be removed, and replaced unless that adds nodes to a graph.
     pub room_bytes: u64,
     /// What the row of one document may take while it is made.
     pub work_bytes: usize,

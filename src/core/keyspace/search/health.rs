@@ -30,10 +30,11 @@ impl Keyspace {
             Ok(())
         })?;
         let has_backlog = with_health && index.is_some_and(|index| index.has_backlog(self));
-        let backlog_keys = if has_backlog { view.stale_key_count() as u64 } else { 0 };
+        let lacks_room = index.is_some_and(Index::lacks_room);
+        let backlog_keys = if has_backlog || lacks_room { view.stale_key_count() as u64 } else { 0 };
         let stale_slots = view.stale_slot_count() as u64;
         let builds_slots = index.map_or_else(|| !self.indexes.has_failed(view.definition), Index::is_indexing);
-        let is_indexing = backlog_keys > 0 || stale_slots > 0 && builds_slots;
+        let is_indexing = has_backlog && backlog_keys > 0 || stale_slots > 0 && builds_slots;
         let bytes = view.trees.bytes() * view.covered.len() as u64 / self.owned().len().max(1) as u64;
         IndexCounts { documents: totals.documents, rejected: totals.rejected, bytes, stale_slots, is_indexing }
             .put(out);

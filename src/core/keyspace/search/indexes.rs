@@ -78,7 +78,7 @@ impl Index {
         self.backlog != Backlog::None || exceeds_one_build(store, &self.pending)
     }
 
-    fn lacks_room(&self) -> bool {
+    pub fn lacks_room(&self) -> bool {
         self.wanted_bytes < u64::MAX && !self.deferred.is_empty()
     }
 
@@ -116,6 +116,8 @@ pub struct Indexes {
     is_cold: bool,
     /// It is set whenever a published graph has unlinked nodes.
     may_need_links: bool,
+    /// How many link jobs have started. Fields take turns by it.
+    link_jobs: usize,
 }
 
 impl Indexes {
@@ -250,12 +252,16 @@ impl Indexes {
         self.may_need_links
     }
 
-    /// Starts a job for the field with the most unlinked vectors. Call it again only after [`Self::finish_links`].
+    /// Starts a job for the next field that has unlinked nodes. Call it again only after [`Self::finish_links`].
     pub fn start_links(&mut self) -> Option<LinkJob> {
         let fields = self.all.iter().flat_map(|index| index.trees.vector_indexes().iter().map(move |it| (it, index)));
-        let neediest = fields.filter(|(field, _)| field.wants_links()).max_by_key(|(field, _)| field.unlinked_count());
-        self.may_need_links = neediest.is_some();
-        neediest.and_then(|(field, index)| LinkJob::of(field, &index.definition))
+        let mut waiting = Vec::from_iter(fields.filter(|(field, _)| field.wants_links()));
+        // Builds reorder the indexes.
+        waiting.sort_by_key(|(_, index)| index.definition.canonical());
+        self.may_need_links = !waiting.is_empty();
+        self.link_jobs += 1;
+        let (field, index) = waiting[self.link_jobs.checked_rem(waiting.len())?];
+        LinkJob::of(field, &index.definition)
     }
 
     /// A panic has the same effect as that of a build.

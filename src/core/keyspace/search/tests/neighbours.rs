@@ -189,6 +189,7 @@ fn without_room_a_graph_does_not_grow_and_searches_still_answer() {
         test.check_recall(KNN);
     }
     assert!(test.report().unlinked_vectors > 0);
+    assert!(!Searcher::of(&test.keyspace, &test.definition).info().contains(" percent_indexed 1 "));
     test.keyspace.indexes_mut().tick(|| 0);
     assert!(test.keyspace.start_build(full).is_none());
     test.settle();

@@ -87,11 +87,11 @@ impl<'a> Shortlist<'a> {
         let owners = self.graph.owners();
         let nodes = self.graph.hnsw().node_count() as usize;
         let count = candidates.count_among(self.view.trees.row_count(), self.view.current_filter());
-        // A document may have no vector, or several.
-        let count = count * owners.vector_count().div_ceil(self.view.trees.row_count().max(1));
         if count <= self.thresholds.exact_max {
             return Ok(None);
         }
+        // A document may have no vector, or several.
+        let count = count.max(count * owners.vector_count() / self.view.trees.row_count());
         let count = count.min(owners.live_count() as usize);
         let verdicts = &candidates.lookup();
         let matches: Judge<'_> = &mut |doc_id| {
@@ -168,8 +168,9 @@ impl<'a> Shortlist<'a> {
                         && documents.insert(doc_id)
                         && documents.len() >= count
                 };
-                let last = nearest.iter().find(|it| self.graph.owners().any(it.node(), &mut is_last));
-                last.map_or(f32::INFINITY, |last| last.estimate() + error_of(last))
+                let last = nearest.iter().position(|it| self.graph.owners().any(it.node(), &mut is_last));
+                let upper_bounds = nearest.iter().map(|it| it.estimate() + error_of(it));
+                last.and_then(|last| upper_bounds.take(last + 1).reduce(f32::max)).unwrap_or(f32::INFINITY)
             }
         };
         nearest.retain(|it| it.estimate() - error_of(it) <= estimate_max);
