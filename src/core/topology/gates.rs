@@ -230,6 +230,8 @@ gates! {
         KEPT_REPLIES_FROM,
         /// A lone removal by range needs no working memory. In a script or transaction, it may build what remains instead.
         FREE_TRIMS_FROM,
+        /// Search has `FT.HYBRID`, highlighting, and more query shapes, options, reducers, functions and scorers.
+        SEARCH_EXTENSIONS_FROM,
         /// A new search index records its feature level, and all searches of its `HNSW` fields are approximate.
         APPROXIMATE_INDEXES_FROM,
         /// `FT.INFO` reports a backlog of stale keys, and a rejected key.

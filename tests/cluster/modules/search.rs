@@ -80,7 +80,10 @@ fn a_pipeline_searches_between_its_writes_and_other_proxies_follow_changes() {
         FT.DROPINDEX items DD -> OK
         KEYS * -> [item:2]",
     );
-    converse(one, "FT.SEARCH items * -> SEARCH_INDEX_NOT_FOUND Index not found: items");
+    converse(
+        one,
+        "FT.SEARCH items * -> SEARCH_INDEX_NOT_FOUND Index not found: items (Unknown index name, no such index)",
+    );
     assert_eq!(ask_all(one, &[CREATE, "MULTI", "FLUSHALL", "EXEC", "FT._LIST"]), ["OK", "OK", "QUEUED", "[OK]", "[]"]);
     until_true("the nodes drop the index", || indexed(&cluster, "kept") == 0);
     cluster.end();

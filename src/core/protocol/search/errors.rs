@@ -29,8 +29,9 @@ pub fn shown(bytes: &[u8]) -> String {
     String::from_utf8_lossy(&bytes[..bytes.len().min(SHOWN_BYTES_MAX)]).replace(char::is_control, " ")
 }
 
+/// Older tools look for one of the phrases at its end.
 pub fn not_found(name: &[u8]) -> String {
-    format!("SEARCH_INDEX_NOT_FOUND Index not found: {}", shown(name))
+    format!("SEARCH_INDEX_NOT_FOUND Index not found: {} (Unknown index name, no such index)", shown(name))
 }
 
 pub fn unsupported(name: &[u8]) -> String {

@@ -1,5 +1,6 @@
 //! Searches whole keyspaces, as a proxy would. `generator` draws histories, and `model` judges them independently.
 
+mod extensions;
 mod generator;
 mod model;
 mod neighbours;

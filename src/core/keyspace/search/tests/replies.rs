@@ -43,9 +43,9 @@ fn the_dialects_group_words_differently_and_refuse_what_redis_groups_irregularly
         FT.SEARCH i @g:{$g} PARAMS 2 g X-Y NOCONTENT DIALECT 2 -> [1 a]
         FT.SEARCH i @g:{x-y} -> Syntax error at offset 5
         FT.SEARCH i '"on tea"' -> Syntax error at offset 1 near on
-        FT.SEARCH i '@t:green|tea' -> Syntax error at offset 8: add parentheses
+        FT.SEARCH i '@t:green|@u:tea' -> Syntax error at offset 8: add parentheses
         FT.SEARCH i '(one) (two) | tea' -> Syntax error at offset 12: add parentheses
-        FT.SEARCH i '-green (tea)' -> Syntax error at offset 7: add parentheses
+        FT.SEARCH i '~green (tea)' -> Syntax error at offset 7: add parentheses
         FT.SEARCH i '@t:green te*' DIALECT 2 -> Syntax error at offset 9: add parentheses
         FT.SEARCH i @z:tea -> Unknown field
         FT.SEARCH i tea HIGHLIGHT -> ERR HIGHLIGHT is not supported in search"#,

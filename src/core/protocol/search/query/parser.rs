@@ -1,6 +1,7 @@
 //! Combines clauses. `-`, `~` and `@field:` bind tighter than a space, and a space tighter than `|`.
 //!
-//! Redis groups some shapes differently, depending on the kinds of their operands. Those are refused.
+//! Redis groups some shapes differently, depending on the kinds of their operands. Two of them are read as
+//! in Redis, because object mappers generate them, and the others are refused.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use crate::protocol::search::arguments::amount_of;
 use crate::protocol::search::errors::{self, SearchResult};
 use crate::protocol::search::text::{starts_with_escape, unescape};
 use crate::protocol::search::{DEPTH_MAX, Definition, FieldFlag, FieldType, QUERY_BYTES_MAX};
-use crate::topology::gates::TERM_SCORES_FROM;
+use crate::topology::gates::{SEARCH_EXTENSIONS_FROM, TERM_SCORES_FROM};
 
 const CLAUSES_MAX: usize = 10_000;
 
@@ -125,13 +126,36 @@ impl<'a> Parser<'a> {
             return Ok(Some(Clause::All));
         }
         self.scanner = start;
+        self.sequence(scope, depth, Self::is_at_end_of_level)
+    }
+
+    /// Whether a text field extends over a `|`, and a `-` over further operands, as they do in dialect 1.
+    fn has_wide_prefixes(&self) -> bool {
+        !self.syntax.is_second_dialect && self.syntax.level >= SEARCH_EXTENSIONS_FROM
+    }
+
+    fn peek_sign(&self) -> Option<u8> {
+        self.scanner.peek().filter(|byte| b"-~".contains(byte) && self.scanner.number_length() == 0)
+    }
+
+    fn is_at_end_of_negation(&mut self) -> bool {
+        self.is_at_end_of_level() || self.peek_sign().is_some() || self.scanner.peek() == Some(b'"')
+    }
+
+    /// Reads operands that are joined by spaces or `|`.
+    fn sequence(
+        &mut self,
+        scope: &Scope,
+        depth: usize,
+        is_at_end: fn(&mut Self) -> bool,
+    ) -> SearchResult<Option<Clause>> {
         let mut alternatives = Vec::new();
         let mut required = Vec::new();
         let mut first_is_union = None;
         let mut operand = self.operand(scope, depth)?;
         loop {
             required.extend(operand.clause.take());
-            if self.is_at_end_of_level() {
+            if is_at_end(self) {
                 alternatives.extend(combine(required, Clause::And));
                 return Ok(combine(alternatives, Clause::Or));
             }
@@ -159,13 +183,15 @@ impl<'a> Parser<'a> {
     fn operand(&mut self, scope: &Scope, depth: usize) -> SearchResult<Operand> {
         errors::check_limit(depth, DEPTH_MAX, "levels in a query")?;
         self.skip_separators();
-        let mut operand = if let Some(sign @ (b'-' | b'~')) = self.scanner.peek()
-            && self.scanner.number_length() == 0
-        {
+        let mut operand = if let Some(sign) = self.peek_sign() {
             self.scanner.take(1);
             let wrap = if sign == b'-' { Clause::Not } else { Clause::Optional };
-            let clause = self.operand(scope, depth + 1)?.clause.map(Box::new).map(wrap);
-            Operand { clause, sign: Some(sign), start: Start::Other }
+            let inner = if sign == b'-' && self.has_wide_prefixes() {
+                self.sequence(scope, depth + 1, Self::is_at_end_of_negation)?
+            } else {
+                self.operand(scope, depth + 1)?.clause
+            };
+            Operand { clause: inner.map(Box::new).map(wrap), sign: Some(sign), start: Start::Other }
         } else if self.scanner.accept("(") {
             let clause = self.level(scope, depth + 1)?;
             self.scanner.expect(")")?;
@@ -238,7 +264,24 @@ impl<'a> Parser<'a> {
         fields.retain(|field| outer.binary_search(field).is_ok());
         fields.sort_unstable();
         fields.dedup();
-        Ok(Operand { start: Start::TextField, ..self.operand(&fields.into(), depth + 1)? })
+        let scope = fields.into();
+        let mut last = self.operand(&scope, depth + 1)?;
+        let mut alternatives = Vec::from_iter(last.clause.take());
+        while self.has_wide_prefixes()
+            && last.sign.is_none()
+            && last.start != Start::TagField
+            && self.accept_alternative()
+        {
+            last = self.operand(&scope, depth + 1)?;
+            alternatives.extend(last.clause.take());
+        }
+        Ok(Operand { clause: combine(alternatives, Clause::Or), sign: last.sign, start: Start::TextField })
+    }
+
+    /// Takes a `|`, unless a field follows. Redis would look for that field's words in both fields, and so find nothing.
+    fn accept_alternative(&mut self) -> bool {
+        self.skip_separators();
+        !{ self.scanner }.accept_all(&["|", "@"]) && self.scanner.accept("|")
     }
 
     /// Reads a field's name, and returns its position.
