@@ -66,6 +66,15 @@ impl Allowance {
         Ok(())
     }
 
+    /// Runs work that frees all the memory that it adds.
+    #[inline]
+    pub fn scoped<R>(&mut self, work: impl FnOnce(&mut Self) -> R) -> R {
+        let held_bytes = self.held_bytes;
+        let result = work(self);
+        self.held_bytes = held_bytes;
+        result
+    }
+
     pub const fn release(&mut self, bytes: usize) {
         self.held_bytes -= bytes;
     }

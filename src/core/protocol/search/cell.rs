@@ -19,6 +19,8 @@ pub enum Cell<'a> {
     Null,
     Number(f64),
     Text(Cow<'a, [u8]>),
+    /// No element is a list itself.
+    List(Box<[Self]>),
 }
 
 impl Cell<'_> {
@@ -26,8 +28,17 @@ impl Cell<'_> {
         match self {
             Self::Number(number) => Some(*number),
             Self::Text(text) => parse_double(text),
-            Self::Missing | Self::Null => None,
+            Self::Missing | Self::Null | Self::List(_) => None,
         }
+    }
+
+    pub const fn is_absent(&self) -> bool {
+        matches!(self, Self::Missing | Self::Null)
+    }
+
+    /// Those of a list, or else the value itself.
+    pub fn elements(&self) -> &[Self] {
+        if let Self::List(elements) = self { elements } else { std::slice::from_ref(self) }
     }
 
     pub fn into_owned(self) -> Cell<'static> {
@@ -36,6 +47,7 @@ impl Cell<'_> {
             Self::Null => Cell::Null,
             Self::Number(number) => Cell::Number(number),
             Self::Text(text) => Cell::Text(text.into_owned().into()),
+            Self::List(elements) => Cell::List(elements.into_iter().map(Cell::into_owned).collect()),
         }
     }
 
@@ -43,7 +55,7 @@ impl Cell<'_> {
         matches!(self, Self::Missing) || matches!(self, Self::Number(number) if number.is_nan())
     }
 
-    /// Null comes before numbers, and those before strings. Missing values and NaN come last in both directions.
+    /// Null comes before numbers, strings and lists. Missing values and NaN come last in both directions.
     pub fn order(&self, other: &Self, is_descending: bool) -> Ordering {
         if self.is_last() || other.is_last() {
             return self.is_last().cmp(&other.is_last());
@@ -52,7 +64,11 @@ impl Cell<'_> {
             (Self::Number(one), Self::Number(other)) => order_numbers(*one, *other),
             (Self::Text(one), Self::Text(other)) => one.cmp(other),
             (Self::Null, Self::Null) => Ordering::Equal,
-            (Self::Null, _) | (_, Self::Text(_)) => Ordering::Less,
+            (Self::List(one), Self::List(other)) => {
+                let mut orders = one.iter().zip(other).map(|(one, other)| one.order(other, false));
+                orders.find(|order| order.is_ne()).unwrap_or_else(|| one.len().cmp(&other.len()))
+            }
+            (Self::Null, _) | (Self::Number(_), Self::Text(_)) | (_, Self::List(_)) => Ordering::Less,
             _ => Ordering::Greater,
         };
         directed(order, is_descending)
@@ -63,6 +79,10 @@ impl Cell<'_> {
             Self::Missing | Self::Null => reply.null(),
             Self::Number(number) => reply.bulk(format_number(*number).as_bytes()),
             Self::Text(text) => reply.bulk(text),
+            Self::List(elements) => {
+                reply.array(elements.len());
+                elements.iter().for_each(|element| element.write(reply));
+            }
         }
     }
 
@@ -73,14 +93,28 @@ impl Cell<'_> {
     }
 
     /// About how long it is in a part or a reply.
+    #[inline]
     pub fn encoded_bytes(&self) -> usize {
-        size_of::<Self>() + if let Self::Text(text) = self { text.len() } else { 0 }
+        match self {
+            Self::Missing | Self::Null | Self::Number(_) => size_of::<Self>(),
+            Self::Text(text) => size_of::<Self>() + text.len(),
+            Self::List(elements) => size_of::<Self>() + Self::bytes_of_all(elements),
+        }
+    }
+
+    #[inline(never)]
+    fn bytes_of_all(cells: &[Self]) -> usize {
+        cells.iter().map(Self::encoded_bytes).sum()
     }
 }
 
 impl Weigh for Cell<'_> {
     fn heap_bytes(&self) -> usize {
-        if let Self::Text(Cow::Owned(text)) = self { text.capacity() } else { 0 }
+        match self {
+            Self::Text(Cow::Owned(text)) => text.capacity(),
+            Self::List(_) => self.encoded_bytes(),
+            _ => 0,
+        }
     }
 }
 
@@ -99,6 +133,11 @@ impl<'a> Wire<'a> for Cell<'a> {
                 out.push(3);
                 (&text[..]).put(out);
             }
+            Self::List(elements) => {
+                out.push(4);
+                (elements.len() as u32).put(out);
+                elements.iter().for_each(|element| element.put(out));
+            }
         }
     }
 
@@ -108,6 +147,7 @@ impl<'a> Wire<'a> for Cell<'a> {
             1 => Some(Self::Null),
             2 => f64::take(rest).map(Self::Number),
             3 => <&[u8]>::take(rest).map(|text| Self::Text(text.into())),
+            4 => Vec::take(rest).map(|elements| Self::List(elements.into())),
             _ => None,
         }
     }

@@ -1,14 +1,16 @@
 //! The expressions of `APPLY` and `FILTER`.
 //!
-//! Redis gives `!`, `&&` and `||` unusual precedences. Where that would matter, parentheses are required.
+//! Redis gives `!`, `^`, `&&` and `||` unusual precedences. Where that would matter, parentheses are required.
 
 use std::cmp::Ordering;
 
 use super::errors::{self, SearchResult};
+use super::functions::Function;
 use super::query::scanner::Scanner;
 use super::text::{unescape, unescape_tag};
-use super::{Cell, DEPTH_MAX};
+use super::{Allowance, Cell, DEPTH_MAX, Weigh};
 use crate::protocol::numbers::parse_double;
+use crate::topology::Level;
 
 #[derive(Debug)]
 pub enum Expression {
@@ -21,6 +23,9 @@ pub enum Expression {
     },
     Exists(usize),
     Not(Box<Self>),
+    Call(&'static Function, Vec<Self>),
+    /// A condition, and the two values to choose from.
+    Case(Box<[Self; 3]>),
     /// Operators of one precedence, applied from the left.
     Chain(Box<Self>, Vec<(Operator, Self)>),
 }
@@ -39,10 +44,12 @@ pub enum Operator {
     Subtract,
     Multiply,
     Divide,
+    Remainder,
+    Power,
 }
 
 /// From the loosest to the tightest.
-const PRECEDENCES: [&[(&str, Operator)]; 4] = [
+const PRECEDENCES: [&[(&str, Operator)]; 5] = [
     &[("||", Operator::Or), ("&&", Operator::And)],
     &[
         ("==", Operator::Equal),
@@ -53,10 +60,12 @@ const PRECEDENCES: [&[(&str, Operator)]; 4] = [
         (">", Operator::Greater),
     ],
     &[("+", Operator::Add), ("-", Operator::Subtract)],
-    &[("*", Operator::Multiply), ("/", Operator::Divide)],
+    &[("*", Operator::Multiply), ("/", Operator::Divide), ("%", Operator::Remainder)],
+    &[("^", Operator::Power)],
 ];
 const LOGIC: usize = 0;
 const COMPARISON: usize = 1;
+const POWER: usize = 4;
 
 /// Returns the position of the column with a name.
 type Resolve<'a> = &'a mut dyn FnMut(&[u8]) -> SearchResult<usize>;
@@ -64,6 +73,7 @@ type Resolve<'a> = &'a mut dyn FnMut(&[u8]) -> SearchResult<usize>;
 struct Parser<'a> {
     scanner: Scanner<'a>,
     resolve: Resolve<'a>,
+    level: Level,
 }
 
 impl Parser<'_> {
@@ -75,9 +85,13 @@ impl Parser<'_> {
         let Some(operators) = PRECEDENCES.get(precedence) else { return self.operand(depth) };
         let first = self.chain(precedence + 1, depth)?;
         let mut rest: Vec<(Operator, Expression)> = Vec::new();
-        while let Some(&(_, operator)) = operators.iter().find(|(token, _)| self.scanner.accept(token)) {
-            if rest.last().is_some_and(|(last, _)| precedence == COMPARISON || precedence == LOGIC && *last != operator)
-            {
+        while let Some(&(token, operator)) = operators.iter().find(|(token, _)| self.scanner.accept(token)) {
+            if matches!(operator, Operator::Remainder | Operator::Power) {
+                errors::require_extensions(self.level, token.as_bytes())?;
+            }
+            if rest.last().is_some_and(|(last, _)| {
+                matches!(precedence, COMPARISON | POWER) || precedence == LOGIC && *last != operator
+            }) {
                 return Err(format!("Syntax error at offset {}: add parentheses", self.scanner.offset()));
             }
             rest.push((operator, self.chain(precedence + 1, depth)?));
@@ -116,9 +130,25 @@ impl Parser<'_> {
         match parse_double(word) {
             Some(number) => Ok(Expression::Number(sign * number)),
             None if word == b"NULL" => Ok(Expression::Null),
-            None if !word.is_empty() && self.scanner.accept("(") => Err(errors::unsupported(word)),
+            None if !word.is_empty() && sign > 0.0 && self.scanner.accept("(") => self.call(word, depth + 1),
             None => Err(start.error()),
         }
+    }
+
+    /// Reads what follows a function's `(`.
+    fn call(&mut self, name: &[u8], depth: usize) -> SearchResult<Expression> {
+        errors::require_extensions(self.level, name)?;
+        let mut arguments = Vec::new();
+        while !self.scanner.accept(")") {
+            if !arguments.is_empty() {
+                self.scanner.expect(",")?;
+            }
+            arguments.push(self.chain(LOGIC, depth)?);
+        }
+        if name.eq_ignore_ascii_case(b"case") {
+            return arguments.try_into().map(Expression::Case).map_err(|_| errors::bad_argument("case", "exactly 3"));
+        }
+        Ok(Expression::Call(Function::named(name, arguments.len())?, arguments))
     }
 }
 
@@ -129,6 +159,8 @@ impl Expression {
             Self::Number(_) | Self::Text(_) | Self::Null => {}
             Self::Column { number, .. } | Self::Exists(number) => is_used[*number] = true,
             Self::Not(inner) => inner.mark_columns(is_used),
+            Self::Call(_, arguments) => arguments.iter().for_each(|it| it.mark_columns(is_used)),
+            Self::Case(arguments) => arguments.iter().for_each(|it| it.mark_columns(is_used)),
             Self::Chain(first, rest) => {
                 first.mark_columns(is_used);
                 rest.iter().for_each(|(_, operand)| operand.mark_columns(is_used));
@@ -136,18 +168,18 @@ impl Expression {
         }
     }
 
-    pub fn parse<'a>(text: &'a [u8], resolve: Resolve<'a>) -> SearchResult<Self> {
-        let mut parser = Parser { scanner: Scanner::new(text), resolve };
+    pub fn parse<'a>(text: &'a [u8], level: Level, resolve: Resolve<'a>) -> SearchResult<Self> {
+        let mut parser = Parser { scanner: Scanner::new(text), resolve, level };
         let expression = parser.chain(LOGIC, 0)?;
         parser.scanner.skip_spaces();
         match parser.scanner.peek() {
             None => Ok(expression),
-            Some(operator @ (b'%' | b'^')) => Err(errors::unsupported(&[operator])),
             Some(_) => Err(parser.scanner.error()),
         }
     }
 
-    pub fn evaluate<'a>(&'a self, cells: &'a [Cell<'_>]) -> SearchResult<Cell<'a>> {
+    /// Adds the memory of all its intermediate results to the allowance.
+    pub fn evaluate<'a>(&'a self, cells: &'a [Cell<'_>], allowance: &mut Allowance) -> SearchResult<Cell<'a>> {
         Ok(match self {
             Self::Number(number) => Cell::Number(*number),
             Self::Text(text) => Cell::Text(text.into()),
@@ -160,26 +192,45 @@ impl Expression {
                     ));
                 }
                 Cell::Text(text) => Cell::Text(text[..].into()),
-                cell => cell.clone(),
+                cell => {
+                    allowance.spend(cell.heap_bytes() / size_of::<Cell<'_>>())?;
+                    allowance.add(cell.heap_bytes())?;
+                    cell.clone()
+                }
             },
             Self::Exists(number) => truth(cells[*number] != Cell::Missing),
-            Self::Not(inner) => truth(!inner.holds(cells)?),
+            Self::Not(inner) => truth(!inner.holds(cells, allowance)?),
+            Self::Call(function, arguments) => {
+                let values: SearchResult<Vec<_>> = arguments.iter().map(|it| it.evaluate(cells, allowance)).collect();
+                function.call(&values?, allowance)?
+            }
+            Self::Case(arguments) => {
+                let [condition, then, otherwise] = &**arguments;
+                let chosen = if condition.holds(cells, allowance)? { then } else { otherwise };
+                chosen.evaluate(cells, allowance)?
+            }
             Self::Chain(first, rest) => {
-                let mut value = first.evaluate(cells)?;
+                let mut value = first.evaluate(cells, allowance)?;
                 for (operator, operand) in rest {
-                    value = operator.apply(&value, operand, cells)?;
+                    value = match (operator, is_true(&value)) {
+                        (Operator::Or, decided @ true) | (Operator::And, decided @ false) => truth(decided),
+                        _ => operator.apply(&value, &operand.evaluate(cells, allowance)?)?,
+                    };
                 }
                 value
             }
         })
     }
 
-    /// The most that it costs to evaluate.
+    /// The most that it costs to evaluate, apart from functions and lists, which pay as they go.
     pub fn steps(&self, cells: &[Cell<'_>]) -> usize {
         match self {
             Self::Number(_) | Self::Null | Self::Exists(_) => 1,
             Self::Text(text) => Cell::Text(text.into()).steps(),
+            Self::Column { number, .. } if matches!(cells[*number], Cell::List(_)) => 1,
             Self::Column { number, .. } => cells[*number].steps(),
+            Self::Call(_, arguments) => arguments.iter().map(|it| it.steps(cells)).sum(),
+            Self::Case(arguments) => arguments.iter().map(|it| it.steps(cells)).sum(),
             Self::Not(inner) => 1 + inner.steps(cells),
             Self::Chain(first, rest) => {
                 rest.iter().fold(first.steps(cells), |sum, (_, operand)| sum + operand.steps(cells))
@@ -187,22 +238,20 @@ impl Expression {
         }
     }
 
-    pub fn holds(&self, cells: &[Cell<'_>]) -> SearchResult<bool> {
-        self.evaluate(cells).map(|value| is_true(&value))
+    pub fn holds(&self, cells: &[Cell<'_>], allowance: &mut Allowance) -> SearchResult<bool> {
+        self.evaluate(cells, allowance).map(|value| is_true(&value))
     }
 }
 
 impl Operator {
-    fn apply(self, left: &Cell<'_>, right: &Expression, cells: &[Cell<'_>]) -> SearchResult<Cell<'static>> {
-        let arithmetic =
-            |combine: fn(f64, f64) -> f64| Ok(Cell::Number(combine(number(left)?, number(&right.evaluate(cells)?)?)));
-        let ordered =
-            |holds: fn(Ordering) -> bool| Ok(truth(compare(left, &right.evaluate(cells)?)?.is_some_and(holds)));
+    fn apply(self, left: &Cell<'_>, right: &Cell<'_>) -> SearchResult<Cell<'static>> {
+        let arithmetic = |combine: fn(f64, f64) -> f64| Ok(Cell::Number(combine(number(left)?, number(right)?)));
+        let ordered = |holds: fn(Ordering) -> bool| Ok(truth(compare(left, right)?.is_some_and(holds)));
         match self {
-            Self::Or => Ok(truth(is_true(left) || right.holds(cells)?)),
-            Self::And => Ok(truth(is_true(left) && right.holds(cells)?)),
+            Self::Or => Ok(truth(is_true(left) || is_true(right))),
+            Self::And => Ok(truth(is_true(left) && is_true(right))),
             Self::Equal | Self::Unequal => {
-                let is_equal = compare(left, &right.evaluate(cells)?) == Ok(Some(Ordering::Equal));
+                let is_equal = compare(left, right) == Ok(Some(Ordering::Equal));
                 Ok(truth(is_equal == (self == Self::Equal)))
             }
             Self::AtMost => ordered(Ordering::is_le),
@@ -213,6 +262,8 @@ impl Operator {
             Self::Subtract => arithmetic(|one, other| one - other),
             Self::Multiply => arithmetic(|one, other| one * other),
             Self::Divide => arithmetic(|one, other| one / other),
+            Self::Remainder => arithmetic(|one, other| one % other),
+            Self::Power => arithmetic(libm::pow),
         }
     }
 }
@@ -225,6 +276,7 @@ fn is_true(value: &Cell<'_>) -> bool {
     match value {
         Cell::Number(number) => *number != 0.0,
         Cell::Text(text) => !text.is_empty(),
+        Cell::List(elements) => !elements.is_empty(),
         Cell::Missing | Cell::Null => false,
     }
 }
@@ -235,7 +287,9 @@ fn number(value: &Cell<'_>) -> SearchResult<f64> {
 
 fn compare(one: &Cell<'_>, other: &Cell<'_>) -> SearchResult<Option<Ordering>> {
     match (one, other) {
-        (Cell::Null, _) | (_, Cell::Null) | (Cell::Text(_), Cell::Text(_)) => Ok(Some(one.order(other, false))),
+        (Cell::Null, _) | (_, Cell::Null) | (Cell::Text(_), Cell::Text(_)) | (Cell::List(_), Cell::List(_)) => {
+            Ok(Some(one.order(other, false)))
+        }
         _ => Ok(number(one)?.partial_cmp(&number(other)?)),
     }
 }

@@ -1,27 +1,11 @@
-//! `GROUPBY` and its reducers, whose states can be merged in any order.
+//! `GROUPBY`: the groups of a stage, with the states of their reducers.
 
 use std::collections::BTreeMap;
 
 use super::errors::{self, SearchResult};
+use super::reducers::{Reducer, State};
 use super::{Allowance, Cell, ResultRow};
 use crate::protocol::wire::Wire;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reducer {
-    Count,
-    Sum,
-    Min,
-    Max,
-    Average,
-}
-
-pub const REDUCERS: &[(&str, Reducer)] = &[
-    ("COUNT", Reducer::Count),
-    ("SUM", Reducer::Sum),
-    ("MIN", Reducer::Min),
-    ("MAX", Reducer::Max),
-    ("AVG", Reducer::Average),
-];
 
 /// The memory of a group, apart from its key and its states.
 const GROUP_BYTES: usize = 128;
@@ -29,64 +13,22 @@ const GROUP_BYTES: usize = 128;
 #[derive(Debug, Default)]
 pub struct Grouping {
     pub keys: Vec<usize>,
-    /// Each with the column that it reads.
-    pub reducers: Vec<(Reducer, Option<usize>)>,
+    /// Each with the columns that it reads.
+    pub reducers: Vec<(Reducer, Vec<usize>)>,
     /// The number of columns in its rows, including those that later steps set.
     pub width: usize,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct State {
-    count: u64,
-    value: f64,
-    /// What rounding has lost of a sum (Neumaier, 1974). With it, the order of the rows hardly affects the result.
-    lost: f64,
-}
-
-impl State {
-    fn merge(&mut self, other: Self, reducer: Reducer) {
-        match reducer {
-            _ if other.count == 0 => {}
-            _ if self.count == 0 => return *self = other,
-            Reducer::Count => {}
-            Reducer::Min => self.value = self.value.min(other.value),
-            Reducer::Max => self.value = self.value.max(other.value),
-            Reducer::Sum | Reducer::Average => {
-                let sum = self.value + other.value;
-                let lost = if self.value.abs() >= other.value.abs() {
-                    self.value - sum + other.value
-                } else {
-                    other.value - sum + self.value
-                };
-                self.lost += other.lost + lost;
-                self.value = sum;
-            }
-        }
-        self.count += other.count;
+impl Grouping {
+    /// All columns that it reads.
+    pub fn inputs(&self) -> impl Iterator<Item = usize> {
+        self.keys.iter().chain(self.reducers.iter().flat_map(|(_, inputs)| inputs)).copied()
     }
 
-    fn result(self, reducer: Reducer) -> f64 {
-        let value = if self.value.is_finite() { self.value + self.lost } else { self.value };
-        match (reducer, self.count) {
-            (Reducer::Count, count) => count as f64,
-            (Reducer::Min, 0) => f64::INFINITY,
-            (Reducer::Max, 0) => f64::NEG_INFINITY,
-            (_, 0) => f64::NAN,
-            (Reducer::Average, count) => value / count as f64,
-            _ => value,
-        }
-    }
-}
-
-impl Wire<'_> for State {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.count.put(out);
-        self.value.put(out);
-        self.lost.put(out);
-    }
-
-    fn take(rest: &mut &[u8]) -> Option<Self> {
-        Some(Self { count: Wire::take(rest)?, value: Wire::take(rest)?, lost: Wire::take(rest)? })
+    /// How many groups a row joins: one for each combination of the elements of its lists.
+    #[inline]
+    pub fn combinations(&self, cells: &[Cell<'_>]) -> usize {
+        self.keys.iter().fold(1, |count, column| count.saturating_mul(cells[*column].elements().len().max(1)))
     }
 }
 
@@ -104,62 +46,69 @@ impl<'p> Groups<'p> {
         Self { grouping, states: BTreeMap::new(), key: Vec::new() }
     }
 
-    pub fn add_row(&mut self, cells: &[Cell<'_>], allowance: &mut Allowance) -> SearchResult {
-        let Grouping { keys, reducers, .. } = self.grouping;
-        allowance.borrow(keys.iter().map(|column| cells[*column].encoded_bytes()).sum())?;
-        let mut key = std::mem::take(&mut self.key);
-        key.clear();
-        for column in keys {
-            match &cells[*column] {
-                Cell::Missing => Cell::Null.put(&mut key),
-                cell => cell.put(&mut key),
+    pub fn add_row(&mut self, row: &ResultRow<'_>, allowance: &mut Allowance) -> SearchResult {
+        let keys = &self.grouping.keys;
+        allowance.borrow(keys.iter().map(|column| row.cells[*column].encoded_bytes()).sum())?;
+        for mut combination in 0..self.grouping.combinations(&row.cells) {
+            self.key.clear();
+            for column in keys {
+                let element = match row.cells[*column].elements() {
+                    [] | [Cell::Missing] => &Cell::Null,
+                    [only] => only,
+                    elements => {
+                        let chosen = combination % elements.len();
+                        combination /= elements.len();
+                        &elements[chosen]
+                    }
+                };
+                element.put(&mut self.key);
             }
+            self.update(allowance, |state, reducer, inputs, allowance| state.add_row(reducer, inputs, row, allowance))?;
         }
-        let values = reducers.iter().map(|(_, input)| input.map_or(Some(0.0), |column| cells[column].as_number()));
-        self.merge(
-            &key,
-            values.map(|value| value.map_or_else(State::default, |value| State { count: 1, value, lost: 0.0 })),
-            allowance,
-        )?;
-        self.key = key;
         Ok(())
     }
 
     /// Adds one group of a shard's part.
     pub fn add_encoded(&mut self, rest: &mut &[u8], allowance: &mut Allowance) -> SearchResult {
-        let (key, states) = <(&[u8], Vec<State>)>::take(rest).ok_or(errors::MALFORMED)?;
-        self.merge(key, states.into_iter(), allowance)
+        let head = <(&[u8], u32)>::take(rest).filter(|(_, count)| *count as usize == self.grouping.reducers.len());
+        head.ok_or(errors::MALFORMED)?.0.clone_into(&mut self.key);
+        self.update(allowance, |state, reducer, _, allowance| state.add_encoded(reducer, rest, allowance))
     }
 
-    fn merge(&mut self, key: &[u8], added: impl Iterator<Item = State>, allowance: &mut Allowance) -> SearchResult {
+    /// Changes each state of the group with the current key.
+    #[inline]
+    fn update(
+        &mut self,
+        allowance: &mut Allowance,
+        mut change: impl FnMut(&mut State, Reducer, &[usize], &mut Allowance) -> SearchResult,
+    ) -> SearchResult {
         let reducers = &self.grouping.reducers;
-        if let Some(states) = self.states.get_mut(key) {
-            for ((state, added), (reducer, _)) in states.iter_mut().zip(added).zip(reducers) {
-                state.merge(added, *reducer);
-            }
+        let states = if let Some(states) = self.states.get_mut(&self.key) {
+            states
         } else {
             // It is copied once more, into a part or a row.
-            allowance.add(GROUP_BYTES + 2 * (key.len() + reducers.len() * size_of::<State>()))?;
-            self.states.insert(key.to_vec(), added.collect());
-        }
-        Ok(())
+            allowance.add(GROUP_BYTES + 2 * (self.key.len() + reducers.len() * size_of::<State>()))?;
+            let states = reducers.iter().map(|(reducer, _)| State::new(*reducer)).collect();
+            self.states.entry(self.key.clone()).or_insert(states)
+        };
+        states
+            .iter_mut()
+            .zip(reducers)
+            .try_for_each(|(state, (reducer, inputs))| change(state, *reducer, inputs, allowance))
     }
 
     pub fn put(self, out: &mut Vec<u8>) {
         for (key, states) in self.states {
-            (&key[..], states).put(out);
+            (&key[..], states.len() as u32).put(out);
+            states.iter().for_each(|state| state.put(out));
         }
     }
 
     pub fn into_rows<'a>(self) -> impl Iterator<Item = ResultRow<'a>> {
         self.states.into_iter().map(move |(key, states)| {
             let mut cells = Vec::from_iter(Cell::all_in(&key).map(Cell::into_owned));
-            cells.extend(
-                states
-                    .iter()
-                    .zip(&self.grouping.reducers)
-                    .map(|(state, (reducer, _))| Cell::Number(state.result(*reducer))),
-            );
+            let states = states.into_iter().zip(&self.grouping.reducers);
+            cells.extend(states.map(|(state, (reducer, _))| state.into_result(*reducer)));
             cells.resize(self.grouping.width, Cell::Missing);
             ResultRow { key: key.into(), cells, ..ResultRow::default() }
         })

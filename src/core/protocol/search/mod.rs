@@ -11,12 +11,14 @@ mod cell;
 mod definition;
 pub mod errors;
 mod expression;
+mod functions;
 mod grouping;
 mod hits;
 mod info;
 mod pipeline;
 mod plan;
 pub mod query;
+mod reducers;
 mod registry;
 mod rows;
 mod steps;
@@ -24,6 +26,7 @@ mod task;
 #[cfg(test)]
 mod tests;
 pub mod text;
+mod times;
 mod top_n;
 mod vector;
 

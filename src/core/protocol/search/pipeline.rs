@@ -38,15 +38,29 @@ impl Stage {
                     * window.keys.iter().map(|(column, _)| steps_of(*column)).sum::<usize>()
                     / 2
             }
-            Sink::Groups(grouping) => grouping
-                .keys
-                .iter()
-                .copied()
-                .map(steps_of)
-                .chain(grouping.reducers.iter().map(|(_, input)| input.map_or(1, steps_of)))
-                .sum(),
+            Sink::Groups(grouping) => {
+                let steps = ROW_STEPS / 2 + grouping.reducers.len() + grouping.inputs().map(steps_of).sum::<usize>();
+                steps.saturating_mul(grouping.combinations(&row.cells))
+            }
         };
-        ROW_STEPS + row.cells.len() / 4 + steps
+        steps.saturating_add(ROW_STEPS + row.cells.len() / 4)
+    }
+
+    /// Returns whether the row passes all filters. Its computed values stay in the allowance.
+    #[inline]
+    fn transform(&self, row: &mut ResultRow<'_>, allowance: &mut Allowance) -> SearchResult<bool> {
+        for transform in &self.transforms {
+            let (Transform::Filter(expression) | Transform::Apply(expression, _)) = transform;
+            allowance.spend(expression.steps(&row.cells))?;
+            if let Transform::Apply(_, column) = transform {
+                let cell = allowance.scoped(|allowance| expression.evaluate(&row.cells, allowance))?.into_owned();
+                allowance.add(cell.heap_bytes())?;
+                row.cells[*column] = cell;
+            } else if !allowance.scoped(|allowance| expression.holds(&row.cells, allowance))? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     fn order(&self, one: &ResultRow<'_>, other: &ResultRow<'_>) -> Ordering {
@@ -87,40 +101,22 @@ impl<'a> Collector<'a> {
         match &self.stage.sink {
             Sink::All => {}
             Sink::Window(window) => window.keys.iter().for_each(|(column, _)| is_needed[*column] = true),
-            Sink::Groups(grouping) => {
-                let inputs = grouping.reducers.iter().flat_map(|(_, input)| input);
-                grouping.keys.iter().chain(inputs).for_each(|column| is_needed[*column] = true);
-            }
+            Sink::Groups(grouping) => grouping.inputs().for_each(|column| is_needed[column] = true),
         }
         is_needed
     }
 
     /// It takes the row if it keeps it. Otherwise the caller can reuse its memory.
     pub fn push(&mut self, row: &mut ResultRow<'a>, allowance: &mut Allowance) -> SearchResult {
-        let mut computed_bytes = 0;
-        for transform in &self.stage.transforms {
-            let (Transform::Filter(expression) | Transform::Apply(expression, _)) = transform;
-            allowance.spend(expression.steps(&row.cells))?;
-            match transform {
-                Transform::Filter(expression) => {
-                    if !expression.holds(&row.cells)? {
-                        return Ok(());
-                    }
-                }
-                Transform::Apply(expression, column) => {
-                    let cell = expression.evaluate(&row.cells)?.into_owned();
-                    computed_bytes += cell.heap_bytes();
-                    allowance.borrow(computed_bytes)?;
-                    row.cells[*column] = cell;
-                }
-            }
+        if !allowance.scoped(|allowance| self.stage.transform(row, allowance))? {
+            return Ok(());
         }
         self.count += 1;
         allowance.spend(self.stage.sink_steps(row))?;
         match &mut self.kept {
             Kept::Rows(rows) if rows.bound().is_some_and(|bound| self.stage.order(row, bound).is_ge()) => Ok(()),
             Kept::Rows(rows) => rows.push(std::mem::take(row), |one, other| self.stage.order(one, other), allowance),
-            Kept::Groups(groups) => groups.add_row(&row.cells, allowance),
+            Kept::Groups(groups) => groups.add_row(row, allowance),
         }
     }
 

@@ -235,7 +235,7 @@ impl<'a> Options<'a> {
                     options.page.is_descending = arguments.direction();
                 }
                 (b"WITHCURSOR", true) => options.cursor = Some(CursorOptions::DEFAULT.take(&mut arguments)?),
-                (name, true) => options.steps.push(Step::parse(name, &mut arguments)?),
+                (name, true) => options.steps.push(Step::parse(name, &mut arguments, level)?),
                 (_, false) => return Err(errors::unsupported(word)),
             }
         }
@@ -298,7 +298,7 @@ impl Plan {
         let needs_scores = options.page.limit > 0 && (shows_scores || is_ranked && query.scores_differ(&query.filter));
         let (output, projection) = if is_aggregation {
             let (aggregation, projection) =
-                Aggregation::plan(options.steps, options.page.has_scores, &query, definition)?;
+                Aggregation::plan(options.steps, options.page.has_scores, &query, definition, level)?;
             (Output::Rows(Aggregation { cursor: options.cursor, ..aggregation }), projection)
         } else {
             let (page, projection) = options.into_page(&query, definition)?;

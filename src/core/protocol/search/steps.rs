@@ -3,10 +3,12 @@
 use super::arguments::Arguments;
 use super::errors::{self, SearchResult};
 use super::expression::Expression;
-use super::grouping::{Grouping, REDUCERS, Reducer};
+use super::grouping::Grouping;
 use super::plan::{COLUMNS_MAX, DEFAULT_LIMIT, property, take_limit};
 use super::query::Query;
+use super::reducers::Reducer;
 use super::{CursorOptions, Definition, Projection, RESULTS_MAX, Source};
+use crate::topology::Level;
 
 const AGGREGATION_STEPS_MAX: usize = 1024;
 
@@ -23,7 +25,7 @@ pub enum Step<'a> {
 
 pub struct Reduction<'a> {
     reducer: Reducer,
-    input: Option<&'a [u8]>,
+    inputs: Vec<&'a [u8]>,
     name: Vec<u8>,
 }
 
@@ -68,7 +70,7 @@ pub struct Window {
 }
 
 impl<'a> Step<'a> {
-    pub fn parse(name: &[u8], arguments: &mut Arguments<'a>) -> SearchResult<Self> {
+    pub fn parse(name: &[u8], arguments: &mut Arguments<'a>, level: Level) -> SearchResult<Self> {
         Ok(match name {
             b"LOAD" if arguments.accept("*") => Self::LoadAll,
             b"LOAD" => Self::Load(arguments.list("LOAD")?),
@@ -99,7 +101,7 @@ impl<'a> Step<'a> {
                 let keys = arguments.list("GROUPBY")?;
                 let mut reductions = Vec::new();
                 while arguments.accept("REDUCE") {
-                    reductions.push(Reduction::parse(arguments)?);
+                    reductions.push(Reduction::parse(arguments, level)?);
                 }
                 Self::Group { keys, reductions }
             }
@@ -109,21 +111,19 @@ impl<'a> Step<'a> {
 }
 
 impl<'a> Reduction<'a> {
-    fn parse(arguments: &mut Arguments<'a>) -> SearchResult<Self> {
+    fn parse(arguments: &mut Arguments<'a>, level: Level) -> SearchResult<Self> {
         let function = arguments.value("REDUCE")?;
-        let reducer = Arguments(&[function]).choice("REDUCE", REDUCERS).map_err(|_| errors::unsupported(function))?;
-        let input = match (reducer == Reducer::Count, arguments.list("REDUCE")?.0) {
-            (true, []) => None,
-            (false, [input]) => Some(property(input)),
-            _ => return Err(errors::bad_argument("REDUCE", "no argument for COUNT, and one for the others")),
-        };
-        let generated = || [b"__generated_alias", function, input.unwrap_or_default()].concat().to_ascii_lowercase();
-        Ok(Self { reducer, input, name: arguments.alias()?.map_or_else(generated, <[u8]>::to_vec) })
+        let list = arguments.list("REDUCE")?;
+        let (reducer, inputs) = Reducer::parse(function, list, level)?;
+        let listed = Vec::from_iter(list.0.iter().map(|word| property(word))).join(&b',');
+        let generated = || [b"__generated_alias", function, &listed].concat().to_ascii_lowercase();
+        Ok(Self { reducer, inputs, name: arguments.alias()?.map_or_else(generated, <[u8]>::to_vec) })
     }
 }
 
 struct Planner<'a> {
     definition: &'a Definition,
+    level: Level,
     distances: Projection,
     /// The columns of the rows at this point.
     columns: Projection,
@@ -140,10 +140,12 @@ impl Aggregation {
         has_scores: bool,
         query: &Query,
         definition: &Definition,
+        level: Level,
     ) -> SearchResult<(Self, Projection)> {
         errors::check_limit(steps.len(), AGGREGATION_STEPS_MAX, "steps in an aggregation")?;
         let mut planner = Planner {
             definition,
+            level,
             distances: Projection::of_distances(query)?,
             columns: Projection::of_distances(query)?,
             loaded: None,
@@ -215,7 +217,7 @@ impl Planner<'_> {
     }
 
     fn expression(&mut self, text: &[u8]) -> SearchResult<Expression> {
-        Expression::parse(text, &mut |name| self.column(name))
+        Expression::parse(text, self.level, &mut |name| self.column(name))
     }
 
     fn end_stage(&mut self, sink: Sink) {
@@ -250,8 +252,10 @@ impl Planner<'_> {
             grouping.keys.push(self.column(name)?);
             columns.add(name, Source::Computed)?;
         }
-        for Reduction { reducer, input, name } in reductions {
-            grouping.reducers.push((*reducer, input.map(|name| self.column(name)).transpose()?));
+        for Reduction { reducer, inputs, name } in reductions {
+            grouping
+                .reducers
+                .push((*reducer, inputs.iter().map(|name| self.column(name)).collect::<SearchResult<_>>()?));
             columns.add(name, Source::Computed)?;
         }
         if columns.names.len() < keys.0.len() + reductions.len() {

@@ -41,3 +41,59 @@ fn in_dialect_1_a_field_covers_alternatives_and_a_negation_the_operands_after_it
         FT.SEARCH i @g:{x}|@g:{y} -> Syntax error at offset 6: add parentheses",
     );
 }
+
+#[test]
+fn reducers_skip_missing_values_and_lists_join_one_group_for_each_element() {
+    let writes = ["HSET a g 'x, y' n 10", "HSET b g x n 3", "HSET c g x n 8", "HSET d g ''"];
+    check("SCHEMA g TAG n NUMERIC m NUMERIC", &writes, "
+        FT.AGGREGATE i * GROUPBY 0 REDUCE STDDEV 1 n AS s REDUCE TOLIST 1 @n AS l -> [1 [s 3.60555127546 l [3 8 10]]]
+        FT.AGGREGATE i * GROUPBY 0 REDUCE QUANTILE 2 @n 0.5 -> [1 [__generated_aliasquantilen,0.5 8]]
+        FT.AGGREGATE i * GROUPBY 0 REDUCE QUANTILE 2 n 0 AS a REDUCE QUANTILE 2 n 1 AS z -> [1 [a 3 z 10]]
+        FT.AGGREGATE i * GROUPBY 0 REDUCE QUANTILE 2 n 2 -> ERR bad arguments for QUANTILE
+        FT.AGGREGATE i * GROUPBY 0 REDUCE COUNT_DISTINCT 1 g AS c REDUCE FIRST_VALUE 1 n AS f -> [1 [c 3 f 10]]
+        FT.AGGREGATE i * GROUPBY 0 REDUCE FIRST_VALUE 3 g BY n AS a REDUCE FIRST_VALUE 4 g BY n DESC AS z -> [1 [a x z x, y]]
+        FT.AGGREGATE i * SORTBY 1 @n GROUPBY 0 REDUCE FIRST_VALUE 1 n AS f -> [1 [f 3]]
+        FT.AGGREGATE i * GROUPBY 0 REDUCE TOLIST 1 m AS l REDUCE QUANTILE 2 m 1 AS q REDUCE STDDEV 1 m AS s -> [1 [l [] q nan s 0]]
+        FT.AGGREGATE i * APPLY split(@g) AS p GROUPBY 1 @p REDUCE COUNT 0 AS c -> [3 [p -1 c 1] [p x c 3] [p y c 1]]
+        FT.AGGREGATE i @g:{y} APPLY split(@g) AS p APPLY @p AS q GROUPBY 2 @p @q -> [4 [p x q x] [p x q y] [p y q x] [p y q y]]");
+}
+
+#[test]
+fn expressions_have_functions_of_numbers_strings_and_times() {
+    let cases = [
+        ("1 + 2 * 3 ^ 2 % 5", "4"),
+        ("-7.5 % 2", "-1.5"),
+        ("floor(sqrt(17)) + ceil(log2('5')) + abs(-1) + log(exp(0))", "8"),
+        ("log('x')", "nan"),
+        ("format('%s%%%s %s', upper('a'), 1/3, lower(1))", "A%0.333333333333 (null)"),
+        ("format('%s %s %s', substr('hello', 1, 99), substr('hello', -3, 2), substr('hello', 1, -2))", "ello ll el"),
+        ("contains('abbb', 'bb') + 10 * contains('ab', '') + 100 * startswith('ab', 'a')", "132"),
+        ("strlen(to_str(to_number('1.50')))", "3"),
+        ("split('a b,  c,,d,')", "[a b c d]"),
+        ("split('-a;b-', ';', '-')", "[a b]"),
+        ("case(exists(@n), @n, 'none')", "none"),
+        ("format('%s %s %s %s', minute(T), hour(T), day(T), month(T))", "1517417100 1517414400 1517356800 1514764800"),
+        (
+            "format('%s %s %s %s %s', year(T), monthofyear(T), dayofyear(T), dayofmonth(T), dayofweek(T))",
+            "2018 0 30 31 3",
+        ),
+        ("timefmt(T)", "2018-01-31T16:45:44Z"),
+        ("timefmt(parsetime('20210401', '%Y%m%d'), '%c')", "Thu Apr  1 00:00:00 2021"),
+        ("format('%s%s%s', timefmt(1e29), day(-1), parsetime('x', '%F'))", "(null)(null)(null)"),
+    ];
+    let refusals = [
+        ("2^3^2", "Syntax error at offset 4: add parentheses"),
+        ("substr('a')", "ERR bad arguments for substr: expected exactly 3"),
+        ("strlen(1)", "ERR bad arguments for strlen: expected a string as argument 1"),
+        ("format('%d', 1)", "ERR bad arguments for format"),
+    ];
+    let case = |text: &str, reply| {
+        format!("FT.AGGREGATE i * APPLY \"{}\" AS x -> {reply}\n", text.replace("(T)", "(1517417144)"))
+    };
+    let lines = cases.map(|(text, value)| case(text, format!("[1 [x {value}]]"))).concat();
+    check(
+        "SCHEMA n NUMERIC",
+        &["HSET a z 1"],
+        &(lines + &refusals.map(|(text, error)| case(text, error.into())).concat()),
+    );
+}

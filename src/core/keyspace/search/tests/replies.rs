@@ -95,7 +95,7 @@ fn aggregations_run_their_steps_in_order() {
         FT.AGGREGATE i * FILTER 'exists(@n) && @n > 1' APPLY '1 + @n * -2' AS n LIMIT 1 5 -> [2 [n -7]]
         FT.AGGREGATE i * LOAD * FILTER !exists(@n) -> [1 [z 1]]
         FT.AGGREGATE i * APPLY @n+1 AS m -> ERR a row has no value for `n`
-        FT.AGGREGATE i * APPLY upper(@g) AS u -> ERR UPPER is not supported in search
+        FT.AGGREGATE i * APPLY matched_terms() AS u -> ERR MATCHED_TERMS is not supported in search
         FT.AGGREGATE i * GROUPBY 1 @g SORTBY 1 @n -> Property `n` not loaded");
 }
 

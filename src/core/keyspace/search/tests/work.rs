@@ -158,3 +158,17 @@ fn info_counts_stale_keys_only_during_a_backlog() {
     }
     assert!(is_built(&keyspace));
 }
+
+#[test]
+fn lists_and_functions_count_toward_the_limits() {
+    let (mut keyspace, definition) = filled(5000);
+    write(&mut keyspace, &format!("HSET k0 t {}", "x,".repeat(200)));
+    keyspace.limit_reads(WorkLimit(100_000));
+    let ask = |rest: &str| Searcher::of(&keyspace, &definition).ask(&format!("FT.AGGREGATE i {rest}"));
+    let doubling = format!("@id:{{0}} {}", "APPLY \"format('%s%s', @t, @t)\" AS t ".repeat(60));
+    for line in ["* GROUPBY 0 REDUCE TOLIST 1 id", "* GROUPBY 0 REDUCE QUANTILE 2 n 1", &doubling] {
+        assert_eq!(ask(line), crate::protocol::errors::WORKING_MEMORY, "{line}");
+    }
+    let product = "@id:{0} APPLY split(@t) AS a APPLY @a AS b APPLY @a AS c APPLY @a AS d GROUPBY 4 @a @b @c @d";
+    assert_eq!(ask(product), errors::TIMEOUT);
+}
