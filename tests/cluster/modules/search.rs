@@ -102,6 +102,7 @@ fn an_index_and_its_cursors_answer_only_those_who_may_read_all_its_keys() {
         "
         AUTH split x -> OK
         FT.INFO items -> NOPERM
+        FT.HYBRID items SEARCH word VSIM @v $q PARAMS 2 q a -> NOPERM
         FT.ALTER items SCHEMA ADD kind TAG -> NOPERM
         AUTH viewer x -> OK
         FT.SEARCH current * LIMIT 0 0 -> [3]
@@ -114,6 +115,29 @@ fn an_index_and_its_cursors_answer_only_those_who_may_read_all_its_keys() {
         format!("FT.CURSOR READ items {}", page.strip_prefix("[[3 [n 0] [n 1]] ").expect(&page).trim_end_matches(']'));
     assert_eq!(ask(owner, &read), "Cursor not found");
     assert_eq!(ask_all(viewer, &[&read, &read]), ["[[1 [n 2]] 0]", "Cursor not found"]);
+    cluster.end();
+}
+
+#[test]
+fn a_graph_is_linked_again_after_a_kill_and_serves_hybrid_searches() {
+    let mut cluster = Cluster::start_patient(1, &[&[1]], &[]);
+    let client = &mut cluster.connect();
+    converse(client, "FT.CREATE i SCHEMA t TEXT v VECTOR HNSW 6 TYPE UINT8 DIM 4 DISTANCE_METRIC L2 -> OK");
+    ask_all(client, &Vec::from_iter((0..5200).map(|n| format!("HSET k{n} t w{n} v {n:04}"))));
+    let search = "FT.HYBRID i SEARCH w7 VSIM @v $q KNN 2 K 1 LOAD 1 @t PARAMS 2 q 1234 \
+        -> [total_results 2 results [[t w7] [t w1234]] warnings [] execution_time ";
+    let await_links = |cluster: &Cluster, client: &mut Connection| {
+        until_true("all vectors are linked", || {
+            let is_linked = indexed(cluster, "documents") == 5200 && indexed(cluster, "unlinked_vectors") == 0;
+            converse(client, search);
+            is_linked
+        });
+    };
+    await_links(&cluster, client);
+    cluster.nodes.remove("n1").unwrap().kill();
+    cluster.start_node("n1");
+    cluster.await_health();
+    await_links(&cluster, client);
     cluster.end();
 }
 

@@ -98,6 +98,7 @@ pub fn search(bytes: &[u8]) {
         assert_eq!(Definition::decode(definition.canonical()), Ok(definition));
     }
     let definition = Definition::parse(&Vec::from_iter(SCHEMA.split(' ').map(str::as_bytes))).unwrap();
+    drop(Plan::of_command(b"FT.HYBRID", &words, &definition, Level::NEWEST));
     drop(Plan::parse(&words, false, &definition, Level::NEWEST));
     if let Ok(plan) = Plan::parse(&words, true, &definition, Level::NEWEST)
         && let Output::Rows(aggregation) = &plan.output

@@ -20,7 +20,8 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::registry_slot;
 use crate::protocol::search::{
-    Allowance, Definition, Envelope, Plan, RESULT_BYTES_MAX, STEPS_MAX, SearchResult, Statistics, Task, errors, text,
+    Allowance, Definition, Envelope, Plan, RESULT_BYTES_MAX, STEPS_MAX, SearchResult, Statistics, Task, errors,
+    query_bytes, text,
 };
 use crate::protocol::wire::Wire;
 
@@ -128,13 +129,8 @@ impl Keyspace {
             }
         };
         let plan = || {
-            charge(args.get(2).len() * QUERY_BYTE_STEPS)?;
-            Plan::parse(
-                &Vec::from_iter(args.from(2).take(args.len() - 3)),
-                args.is(0, "ft.aggregate"),
-                definition,
-                task.level(),
-            )
+            charge(query_bytes(args) * QUERY_BYTE_STEPS)?;
+            Plan::of_command(args.name(), &Vec::from_iter(args.from(2).take(args.len() - 3)), definition, task.level())
         };
         match task {
             Task::Statistics | Task::StatisticsAt { .. } => {
@@ -146,7 +142,8 @@ impl Keyspace {
             Task::Results { statistics } | Task::ResultsAt { statistics, .. } => {
                 let plan = &plan()?;
                 let bm25 = Statistics::decoded(statistics).map(|it| Bm25::new(&it, &plan.query, definition));
-                within(plan.steps_max, || Search { keyspace: self, view, plan, bm25, resp3 }.put_part(allowance, out))
+                let search = Search { keyspace: self, view, plan, query: &plan.query, bm25: bm25.as_ref(), resp3 };
+                within(plan.steps_max, || search.put_part(allowance, out))
             }
             Task::Tags { field } => put_tags(view, field as usize, allowance, out),
             Task::Counts | Task::Health => self.put_counts(view, index, task == Task::Health, allowance, out),

@@ -85,7 +85,7 @@ impl<'a> Column<'a> {
             Source::Score => Cell::Number(found.score),
             Source::Nearest => distance(found.nearest),
             Source::Range(number) => distance(found.ranges[*number]),
-            Source::Computed => Cell::Missing,
+            Source::Computed | Source::Hybrid(_) => Cell::Missing,
             Source::Field(_) | Source::Sortable(_) | Source::Path(_) => {
                 match found.row.and_then(|row| self.in_row(row)) {
                     Some(cell) => cell,

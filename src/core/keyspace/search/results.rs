@@ -16,9 +16,10 @@ use super::view::{LOOKUP_STEPS, View};
 use crate::keyspace::Keyspace;
 use crate::keyspace::call::meter;
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::search::query::Clause;
+use crate::protocol::search::query::{Clause, Query};
 use crate::protocol::search::{
-    Allowance, Cell, Collector, FieldType, Hit, Output, Plan, Rank, ResultRow, SearchResult, Source, TopN, Weigh,
+    Allowance, Cell, Collector, FieldType, Hit, Output, Plan, Rank, Ranking, ResultRow, SearchResult, Source, TopN,
+    Weigh,
 };
 use crate::protocol::wire::Wire;
 
@@ -55,7 +56,9 @@ pub struct Search<'a> {
     pub keyspace: &'a Keyspace,
     pub view: &'a View<'a>,
     pub plan: &'a Plan,
-    pub bm25: Option<Bm25>,
+    /// That of the plan, or of its fusion.
+    pub query: &'a Query,
+    pub bm25: Option<&'a Bm25>,
     pub resp3: bool,
 }
 
@@ -63,13 +66,24 @@ impl<'a> Search<'a> {
     pub fn put_part(&self, allowance: &mut Allowance, out: &mut Vec<u8>) -> SearchResult {
         let Plan { query, output, projection, .. } = self.plan;
         let mut loader = Loader::new(self.keyspace, self.view.definition, projection)?;
+        if let Some(fusion) = &self.plan.fusion {
+            let by_vector = Self { query: &fusion.vector_query, bm25: None, ..*self };
+            for (ranking, count) in fusion.rankings() {
+                let search = if ranking == Ranking::Text { self } else { &by_vector };
+                let (total, hits) = search.best_hits(count, &|one, other| ranking.order(one, other), allowance)?;
+                let mut half = total.encoded();
+                self.put_hits(hits, &loader, allowance, &mut half)?;
+                half.as_slice().put(out);
+            }
+            return Ok(());
+        }
         let (total, hits) = match (output, &query.nearest) {
-            (_, Some(nearest)) => self.best_hits(nearest.count, Rank::order_by_distance, allowance)?,
+            (_, Some(nearest)) => self.best_hits(nearest.count, &Rank::order_by_distance, allowance)?,
             (Output::Hits(page), None) if page.limit == 0 && matches!(query.filter, Clause::All) => {
                 (self.view.document_count(allowance)?, Vec::new())
             }
             (Output::Hits(page), None) => {
-                self.best_hits(page.offset + page.limit, |one, other| one.order_in(other, page), allowance)?
+                self.best_hits(page.offset + page.limit, &|one, other| one.order_in(other, page), allowance)?
             }
             (Output::Rows(aggregation), None) => {
                 let mut collector = Collector::first_of(aggregation);
@@ -85,6 +99,17 @@ impl<'a> Search<'a> {
             }
         };
         total.put(out);
+        self.put_hits(hits, &loader, allowance, out)
+    }
+
+    fn put_hits(
+        &self,
+        hits: Vec<Ranked<'a>>,
+        loader: &Loader<'a>,
+        allowance: &mut Allowance,
+        out: &mut Vec<u8>,
+    ) -> SearchResult {
+        let Plan { output, projection, .. } = self.plan;
         let mut content = Vec::new();
         for Ranked { rank, found } in hits {
             content.clear();
@@ -109,7 +134,7 @@ impl<'a> Search<'a> {
     fn best_hits(
         &self,
         count: usize,
-        order: impl Fn(&Rank<'a>, &Rank<'a>) -> Ordering,
+        order: &dyn Fn(&Rank<'a>, &Rank<'a>) -> Ordering,
         allowance: &mut Allowance,
     ) -> SearchResult<(u64, Vec<Ranked<'a>>)> {
         let order = |one: &Ranked<'a>, other: &Ranked<'a>| order(&one.rank, &other.rank);
@@ -120,7 +145,7 @@ impl<'a> Search<'a> {
         let column = source.map(|source| Column::new(self.keyspace, self.view.definition, source)).transpose()?;
         let mut best = TopN::new(count);
         let demand = Demand::new(column.is_some());
-        let is_by_score = column.is_none() && self.plan.query.nearest.is_none();
+        let is_by_score = column.is_none() && self.query.nearest.is_none();
         if is_by_score && count == 0 {
             demand.score_min.set(f64::INFINITY);
         }
@@ -156,7 +181,7 @@ impl<'a> Search<'a> {
     }
 
     fn retrieve(&self, allowance: &mut Allowance) -> SearchResult<Retrieved> {
-        retrieve(self.view, &self.plan.query, self.bm25.as_ref(), self.keyspace.postings_max(), allowance)
+        retrieve(self.view, self.query, self.bm25, self.keyspace.postings_max(), allowance)
     }
 
     /// Visits the matches among the candidates and the stale documents. Returns their number, including those that were only counted.
@@ -167,8 +192,8 @@ impl<'a> Search<'a> {
         allowance: &mut Allowance,
         on_match: OnMatch<'_, 'a>,
     ) -> SearchResult<usize> {
-        let Self { view, plan: Plan { query, .. }, .. } = *self;
-        let mut evaluator = Evaluator::new(query, view.definition, self.bm25.as_ref(), &lists);
+        let Self { view, query, .. } = *self;
+        let mut evaluator = Evaluator::new(query, view.definition, self.bm25, &lists);
         if let Some(nearest) = &query.nearest
             && let Some(shortlist) =
                 Shortlist::of(view, &nearest.probe, candidates.as_list().map_or(usize::MAX, <[_]>::len))

@@ -171,6 +171,7 @@ impl CommandId {
     pub const FtCreate: Self = Self::named("ft.create");
     pub const FtCursor: Self = Self::named("ft.cursor");
     pub const FtDropIndex: Self = Self::named("ft.dropindex");
+    pub const FtHybrid: Self = Self::named("ft.hybrid");
     pub const FtInfo: Self = Self::named("ft.info");
     pub const FtList: Self = Self::named("ft._list");
     pub const FtSearch: Self = Self::named("ft.search");

@@ -68,7 +68,7 @@ impl<'a> Wire<'a> for Hit<'a> {
 }
 
 /// Returns the sum of the parts' totals, and their first `count` hits.
-fn first_hits<'a>(
+pub(super) fn first_hits<'a>(
     parts: &[&'a [u8]],
     count: usize,
     order: &dyn Fn(&Hit<'a>, &Hit<'a>) -> Ordering,

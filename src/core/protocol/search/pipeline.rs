@@ -7,7 +7,7 @@ use super::errors::{self, SearchResult};
 use super::grouping::Groups;
 use super::hits::nearest_hits;
 use super::steps::{Aggregation, Sink, Stage, Transform};
-use super::{Allowance, Plan, ResultRow, ResultRows, TopN, Weigh};
+use super::{Allowance, Cell, Plan, ResultRow, ResultRows, Source, TopN, Weigh};
 use crate::protocol::wire::Wire;
 
 /// The cost of passing a row on.
@@ -179,7 +179,17 @@ pub fn merge_rows<'a>(
     allowance: &mut Allowance,
 ) -> SearchResult<ResultRows> {
     let mut collector = Collector::first_of(aggregation);
-    if let Some(nearest) = &plan.query.nearest {
+    if let Some(fusion) = &plan.fusion {
+        for (position, mut hit) in fusion.fuse(parts, allowance)?.into_iter().enumerate() {
+            let mut row = ResultRow { position, ..take_row(&mut hit.content, plan)? };
+            for (cell, source) in row.cells.iter_mut().zip(&plan.projection.sources) {
+                if let Source::Hybrid(ranking) = source {
+                    *cell = hit.score(*ranking).map_or(Cell::Missing, Cell::Number);
+                }
+            }
+            collector.push(&mut row, allowance)?;
+        }
+    } else if let Some(nearest) = &plan.query.nearest {
         let hits = nearest_hits(parts, nearest.count, allowance)?;
 
         for (position, mut hit) in hits.into_iter().enumerate() {

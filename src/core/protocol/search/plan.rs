@@ -8,7 +8,8 @@ use super::errors::{self, SearchResult};
 use super::query::{Query, Syntax};
 use super::steps::{Aggregation, Step};
 use super::text::Language;
-use super::{Definition, QUERY_BYTES_MAX, RESULTS_MAX};
+use super::{Definition, Fusion, RESULTS_MAX, Ranking};
+use crate::protocol::resp::request::Args;
 use crate::topology::Level;
 
 /// The most work of one search in one shard: about ten seconds.
@@ -21,6 +22,8 @@ pub(super) const COLUMNS_MAX: usize = 2048;
 #[derive(Debug)]
 pub struct Plan {
     pub query: Query,
+    /// The rest of `FT.HYBRID`, whose text search is the query.
+    pub fusion: Option<Box<Fusion>>,
     pub output: Output,
     pub projection: Projection,
     /// Whether scores matter, so that the statistics of all shards are needed first.
@@ -62,12 +65,14 @@ pub enum Source {
     Sortable(usize),
     /// A hash field or a JSON path.
     Path(Vec<u8>),
+    /// A score of `FT.HYBRID`, which the proxy sets.
+    Hybrid(Ranking),
     /// A later step sets it.
     Computed,
 }
 
 /// The columns of a row.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Projection {
     pub names: Vec<Vec<u8>>,
     pub sources: Vec<Source>,
@@ -190,13 +195,7 @@ impl<'a> Options<'a> {
         level: Level,
     ) -> SearchResult<Self> {
         let mut options = Self {
-            syntax: Syntax {
-                level,
-                is_second_dialect: false,
-                is_verbatim: false,
-                language,
-                parameters: BTreeMap::new(),
-            },
+            syntax: Syntax::new(level, language),
             page: Page { limit: DEFAULT_LIMIT, has_content: true, ..Page::default() },
             timeout_ms: 0,
             other_scorer: None,
@@ -205,10 +204,10 @@ impl<'a> Options<'a> {
             steps: Vec::new(),
             cursor: None,
         };
-        let bytes: usize = arguments.0.iter().map(|word| word.len() + 1).sum();
+        let words = arguments.0;
         while let Some(word) = arguments.pop() {
             match (&keyword(word)[..], is_aggregation) {
-                (b"PARAMS", _) => options.add_parameters(arguments.list("PARAMS")?)?,
+                (b"PARAMS", _) => options.syntax.add_parameters(arguments.list("PARAMS")?)?,
                 (b"VERBATIM", _) => options.syntax.is_verbatim = true,
                 (b"LANGUAGE", _) => options.syntax.language = Language::parse(&mut arguments)?,
                 (b"DIALECT", _) => {
@@ -239,21 +238,11 @@ impl<'a> Options<'a> {
                 (_, false) => return Err(errors::unsupported(word)),
             }
         }
-        let parameter_bytes: usize = options.syntax.parameters.values().map(|value| value.len()).sum();
-        errors::check_limit(bytes - parameter_bytes, QUERY_BYTES_MAX, "bytes in the options of a request")?;
+        options.syntax.check_size(words)?;
         match options.other_scorer {
             Some(name) if !is_aggregation || options.page.has_scores => Err(errors::unsupported_value("SCORER", name)),
             _ => Ok(options),
         }
-    }
-
-    fn add_parameters(&mut self, mut list: Arguments<'a>) -> SearchResult {
-        while let Some(name) = list.pop() {
-            if self.syntax.parameters.insert(name, list.value("PARAMS")?).is_some() {
-                return Err(errors::bad_argument("PARAMS", format_args!("`{}` only once", errors::shown(name))));
-            }
-        }
-        Ok(())
     }
 
     fn into_page(self, query: &Query, definition: &Definition) -> SearchResult<(Page, Projection)> {
@@ -282,28 +271,52 @@ impl<'a> Options<'a> {
     }
 }
 
+/// The work that a `TIMEOUT` allows.
+pub(super) fn steps_within(timeout_ms: usize) -> u64 {
+    if timeout_ms == 0 { STEPS_MAX } else { (timeout_ms as u64).saturating_mul(STEPS_PER_MS).min(STEPS_MAX) }
+}
+
+/// At least the length of a request's queries, which determines the cost of parsing them.
+pub fn query_bytes(args: Args<'_>) -> usize {
+    if !args.is(0, "ft.hybrid") {
+        return args.from(0).nth(2).map_or(0, <[u8]>::len);
+    }
+    let is_query = |at: &usize| args.is(at - 1, "search") || args.is(at - 1, "filter") || args.is(at - 2, "filter");
+    (2..args.len()).filter(is_query).map(|at| args.get(at).len()).sum()
+}
+
 impl Plan {
-    /// Reads the arguments that follow the index's name.
+    /// Reads the arguments of `FT.SEARCH`, `FT.AGGREGATE` or `FT.HYBRID` that follow the index's name.
+    pub fn of_command(name: &[u8], words: &[&[u8]], definition: &Definition, level: Level) -> SearchResult<Self> {
+        if name.eq_ignore_ascii_case(b"ft.hybrid") {
+            errors::require_extensions(level, name)?;
+            return super::hybrid::plan(words, definition, level);
+        }
+        Self::parse(words, name.eq_ignore_ascii_case(b"ft.aggregate"), definition, level)
+    }
+
+    /// The same for the first two.
     pub fn parse(words: &[&[u8]], is_aggregation: bool, definition: &Definition, level: Level) -> SearchResult<Self> {
         let mut arguments = Arguments(words);
         let text = arguments.value("the query")?;
         let options = Options::parse(arguments, is_aggregation, definition.language, level)?;
         let query = Query::parse(text, definition, &options.syntax)?;
-        let steps_max = match options.timeout_ms as u64 {
-            0 => STEPS_MAX,
-            ms => ms.saturating_mul(STEPS_PER_MS).min(STEPS_MAX),
-        };
+        let steps_max = steps_within(options.timeout_ms);
         let is_ranked = !is_aggregation && options.sort.is_none();
         let shows_scores = options.page.has_scores && query.is_scored(&query.filter);
         let needs_scores = options.page.limit > 0 && (shows_scores || is_ranked && query.scores_differ(&query.filter));
         let (output, projection) = if is_aggregation {
-            let (aggregation, projection) =
-                Aggregation::plan(options.steps, options.page.has_scores, &query, definition, level)?;
+            let distances = Projection::of_distances(&query)?;
+            let mut columns = distances.clone();
+            if options.page.has_scores {
+                columns.add(b"__score", Source::Score)?;
+            }
+            let (aggregation, projection) = Aggregation::plan(options.steps, columns, distances, definition, level)?;
             (Output::Rows(Aggregation { cursor: options.cursor, ..aggregation }), projection)
         } else {
             let (page, projection) = options.into_page(&query, definition)?;
             (Output::Hits(page), projection)
         };
-        Ok(Self { query, output, projection, needs_scores, steps_max, level })
+        Ok(Self { query, fusion: None, output, projection, needs_scores, steps_max, level })
     }
 }

@@ -1,6 +1,7 @@
 //! The rows of a result, and the shape of the replies that hold them.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use super::{Allowance, Cell, SearchResult, Weigh};
 use crate::protocol::resp::reply::ReplyWriter;
@@ -96,6 +97,20 @@ impl ResultRows {
 
     pub const fn left(&self) -> usize {
         self.left
+    }
+
+    /// Writes the reply to `FT.HYBRID`.
+    pub fn write_fused(self, elapsed: Duration, reply: &mut ReplyWriter<'_>) {
+        reply.map(4);
+        reply.simple("total_results");
+        reply.integer(self.total as i64);
+        reply.simple("results");
+        reply.array(self.left);
+        ResultRow::all_in(&self.encoded).for_each(|row| row.write(&self.names, reply));
+        reply.simple("warnings");
+        reply.array(0);
+        reply.simple("execution_time");
+        reply.double(elapsed.as_micros().max(1) as f64 / 1000.0);
     }
 
     /// Writes a reply with up to `most` rows.

@@ -5,7 +5,6 @@ use super::errors::{self, SearchResult};
 use super::expression::Expression;
 use super::grouping::Grouping;
 use super::plan::{COLUMNS_MAX, DEFAULT_LIMIT, property, take_limit};
-use super::query::Query;
 use super::reducers::Reducer;
 use super::{CursorOptions, Definition, Projection, RESULTS_MAX, Source};
 use crate::topology::Level;
@@ -134,11 +133,11 @@ struct Planner<'a> {
 }
 
 impl Aggregation {
-    /// Also returns what to load from each document.
+    /// Rows start with `columns`, and `LOAD` can also name `distances`. Also returns what to load from each document.
     pub(super) fn plan(
         steps: Vec<Step<'_>>,
-        has_scores: bool,
-        query: &Query,
+        columns: Projection,
+        distances: Projection,
         definition: &Definition,
         level: Level,
     ) -> SearchResult<(Self, Projection)> {
@@ -146,15 +145,12 @@ impl Aggregation {
         let mut planner = Planner {
             definition,
             level,
-            distances: Projection::of_distances(query)?,
-            columns: Projection::of_distances(query)?,
+            distances,
+            columns,
             loaded: None,
             transforms: Vec::new(),
             aggregation: Self::default(),
         };
-        if has_scores {
-            planner.columns.add(b"__score", Source::Score)?;
-        }
         steps.into_iter().try_for_each(|step| planner.add(step))?;
         planner.end_stage(Sink::All);
         planner.set_width();

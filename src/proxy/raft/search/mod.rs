@@ -108,7 +108,16 @@ impl Frontend<RaftShards> {
         let rights = self.clients[request.client].session.seat().map(|seat| &seat.user.rights);
         let room = self.merge_room();
         let level = self.backend.level();
-        Context { spec, args, level, resp3: request.resp3, rights, cache: &self.env.server_state().indexes, room }
+        Context {
+            spec,
+            args,
+            level,
+            now: self.env.now(),
+            resp3: request.resp3,
+            rights,
+            cache: &self.env.server_state().indexes,
+            room,
+        }
     }
 
     fn search_command<'a>(&'a self, whole: RequestKey, spans: &'a mut Vec<Span>) -> (&'static CommandSpec, Args<'a>) {

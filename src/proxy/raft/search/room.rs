@@ -1,7 +1,7 @@
 //! The memory of a worker's searches: which may start, and how much their results may total.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use super::run::Run;
 use crate::frontend::limits::memory::Mark;
@@ -99,7 +99,7 @@ impl MergeRoom<'_> {
             return result;
         }
         drop(result);
-        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = crate::net::lock(self.turn);
         merge(&mut Allowance::new(self.whole_bytes))
     }
 }
@@ -126,7 +126,7 @@ impl Frontend<RaftShards> {
         let part_bytes = args.bytes().len() + index.map_or(0, |(_, definition)| definition.canonical().len());
         // Each shard's request is in its record and in its link. The client's record, the round and the plan have the others.
         let copies = 2 * self.backend.routing.slots_by_owner().len() + 4;
-        let query_bytes = args.from(0).nth(2).map_or(0, <[u8]>::len);
+        let query_bytes = crate::protocol::search::query_bytes(args);
         let bytes = copies * part_bytes + (PLAN_FACTOR * query_bytes).min(CLAUSES_BYTES_MAX);
         if bytes <= SMALL_BYTES_MAX {
             self.memory.add_input(bytes);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::room::MergeRoom;
 use crate::frontend::search::IndexCache;
 use crate::keyspace::check_paths;
+use crate::net::Moment;
 use crate::protocol::access::{Denial, Rights};
 use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::internal::coverage::{self, SlotRuns};
@@ -61,6 +62,7 @@ pub struct Context<'a> {
     pub args: Args<'a>,
     /// The cluster's feature level.
     pub level: Level,
+    pub now: Moment,
     pub resp3: bool,
     pub rights: Option<&'a Rights>,
     pub cache: &'a IndexCache,
@@ -99,6 +101,7 @@ impl Context<'_> {
 #[derive(Debug)]
 pub struct Run {
     list: Arc<IndexList>,
+    began: Moment,
     lookups: u32,
     /// Whether `DD` has deleted documents. It must not then continue with another index of the same name.
     has_deleted: bool,
@@ -107,7 +110,8 @@ pub struct Run {
 
 impl Run {
     pub fn start(cx: &Context<'_>) -> (Self, Step) {
-        let mut run = Self { list: cx.cache.list(), lookups: 0, has_deleted: false, stage: Stage::Lookup };
+        let mut run =
+            Self { list: cx.cache.list(), began: cx.now, lookups: 0, has_deleted: false, stage: Stage::Lookup };
         let may_use_cache = !cx.spec.is_write() && cx.spec.id != CommandId::FtList;
         let step = match may_use_cache.then(|| run.begin_read(cx)) {
             Some(Ok(step @ Step::Cover(..))) => step,
@@ -197,8 +201,8 @@ impl Run {
             return Ok(Step::End(Outcome::Deny(denial)));
         }
         let (stage, task) = match (cx.spec.id, &Vec::from_iter(cx.args.from(2))[..]) {
-            (CommandId::FtSearch | CommandId::FtAggregate, words) => {
-                let plan = Box::new(Plan::parse(words, cx.spec.id == CommandId::FtAggregate, definition, cx.level)?);
+            (CommandId::FtSearch | CommandId::FtAggregate | CommandId::FtHybrid, words) => {
+                let plan = Box::new(Plan::of_command(cx.args.name(), words, definition, cx.level)?);
                 if plan.needs_scores {
                     (Stage::Statistics(plan), Task::statistics(cx.level))
                 } else {
@@ -234,7 +238,10 @@ impl Run {
                 Step::End(Outcome::OpenCursor(rows, options, Arc::clone(self.list.resolve(cx.args.get(1))?.1)))
             }
             None => cx.reply(|reply| {
-                rows.write_next(usize::MAX, reply);
+                match plan.fusion {
+                    Some(_) => rows.write_fused(cx.now.since(self.began), reply),
+                    None => rows.write_next(usize::MAX, reply),
+                }
                 Ok(())
             }),
         })

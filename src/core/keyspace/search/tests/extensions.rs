@@ -97,3 +97,25 @@ fn expressions_have_functions_of_numbers_strings_and_times() {
         &(lines + &refusals.map(|(text, error)| case(text, error.into())).concat()),
     );
 }
+
+#[test]
+fn a_hybrid_search_fuses_ranks_or_scores() {
+    // By text: k1, then k9 and k10. By vector: k2, k9, k1, at the distances 0, 1 and 4.
+    let writes = [
+        "HSET k1 t 'cat cat' v c g x",
+        "HSET k9 t 'cat dog' v b g x",
+        "HSET k10 t 'cat dog'",
+        "HSET k2 t 'dog dog' v a",
+    ];
+    let cases = "
+        cat VSIM @v $q LIMIT 0 1 -> [4 [__key k1 __score 0.032266458496]]
+        cat VSIM @v $q COMBINE RRF 6 WINDOW 2 CONSTANT 2 YIELD_SCORE_AS s -> [3 [__key k9 s 0.5] [__key k1 s 0.333333333333] [__key k2
+        cat VSIM @v $q KNN 2 K 1 FILTER @g:{x} YIELD_SCORE_AS b LOAD 1 @__key -> [3 [b 0.5 __key k9] [__key k1] [__key k10]]
+        cat YIELD_SCORE_AS a VSIM @v $q COMBINE LINEAR 4 ALPHA 1 BETA 2 LIMIT 1 1 -> [4 [__key k9 __score 1.35667494394 a 0.356674943939]]
+        @g:{x} VSIM @v $q RANGE 2 RADIUS 1 COMBINE LINEAR 0 LOAD 1 @__score -> [3 [__score 0.7] [__score 0.35] [__score 0]]
+        cat VSIM @v $q GROUPBY 1 @g REDUCE COUNT 0 AS c FILTER \"@g=='x'\" -> [1 [g x c 2]]
+        cat VSIM @t $q -> ERR bad arguments for VSIM
+        cat VSIM @v $q WITHCURSOR -> ERR WITHCURSOR is not supported";
+    let cases = cases.replace('\n', "\nFT.HYBRID i SEARCH").replace(" -> ", " PARAMS 2 q a -> ");
+    check("SCHEMA t TEXT g TAG v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2", &writes, &cases);
+}

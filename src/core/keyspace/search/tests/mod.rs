@@ -175,7 +175,7 @@ impl<'a> Searcher<'a> {
     fn ask(&self, line: &str) -> String {
         let mut out = Vec::new();
         let done = with_words(line, |words| {
-            let plan = Plan::parse(&words[2..], words[0] == b"FT.AGGREGATE", self.definition, self.level)?;
+            let plan = Plan::of_command(words[0], &words[2..], self.definition, self.level)?;
             let statistics = if plan.needs_scores {
                 self.parts(words, Task::statistics(self.level), Statistics::sum)?.encoded()
             } else {

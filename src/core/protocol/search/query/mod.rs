@@ -12,8 +12,9 @@ use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
+use super::arguments::Arguments;
 use super::text::Language;
-use super::{Definition, SearchResult, VectorOptions};
+use super::{Definition, QUERY_BYTES_MAX, SearchResult, VectorOptions, errors};
 use crate::topology::Level;
 
 /// The options of a request that affect how its query is read.
@@ -26,6 +27,32 @@ pub(super) struct Syntax<'a> {
     pub parameters: BTreeMap<&'a [u8], &'a [u8]>,
 }
 
+impl<'a> Syntax<'a> {
+    pub const fn new(level: Level, language: Language) -> Self {
+        Self { level, is_second_dialect: false, is_verbatim: false, language, parameters: BTreeMap::new() }
+    }
+
+    pub fn add_parameters(&mut self, mut list: Arguments<'a>) -> SearchResult {
+        while let Some(name) = list.pop() {
+            if self.parameters.insert(name, list.value("PARAMS")?).is_some() {
+                return Err(errors::bad_argument("PARAMS", format_args!("`{}` only once", errors::shown(name))));
+            }
+        }
+        Ok(())
+    }
+
+    pub fn parameter(&self, name: &[u8]) -> SearchResult<&'a [u8]> {
+        self.parameters.get(name).copied().ok_or_else(|| format!("No such parameter `{}`", errors::shown(name)))
+    }
+
+    /// Checks the length of the options that its parameters came from.
+    pub fn check_size(&self, options: &[&[u8]]) -> SearchResult {
+        let bytes: usize = options.iter().map(|word| word.len() + 1).sum();
+        let parameter_bytes: usize = self.parameters.values().map(|value| value.len()).sum();
+        errors::check_limit(bytes - parameter_bytes, QUERY_BYTES_MAX, "bytes in the options of a request")
+    }
+}
+
 #[derive(Debug, Default)]
 pub struct Query {
     pub filter: Clause,
@@ -35,7 +62,8 @@ pub struct Query {
     pub ranges: Vec<Probe>,
     pub nearest: Option<Nearest>,
     /// Whether patterns and tags have scores, as words always do.
-    scores_all_terms: bool,
+    scores_patterns: bool,
+    pub scores_tags: bool,
 }
 
 /// What counts as one word of BM25.

@@ -80,7 +80,8 @@ impl<'a> Parser<'a> {
         }
         // A filter must not take neighbours out of the order of their distances.
         let has_vectors = self.query.nearest.is_some() || !self.query.ranges.is_empty();
-        self.query.scores_all_terms = self.syntax.level >= TERM_SCORES_FROM && !has_vectors;
+        self.query.scores_patterns = self.syntax.level >= TERM_SCORES_FROM && !has_vectors;
+        self.query.scores_tags = self.query.scores_patterns;
         self.skip_separators();
         if self.scanner.peek().is_some() { Err(self.scanner.error()) } else { Ok(self.query) }
     }
@@ -316,8 +317,7 @@ impl<'a> Parser<'a> {
             return Ok(None);
         }
         let name = self.scanner.name()?;
-        let value =
-            *self.syntax.parameters.get(name).ok_or_else(|| format!("No such parameter `{}`", errors::shown(name)))?;
+        let value = self.syntax.parameter(name)?;
         self.count_bytes(value.len())?;
         Ok(Some(value))
     }

@@ -4,7 +4,11 @@ use super::{Clause, Query, Term};
 
 impl Query {
     pub fn has_score(&self, term: usize) -> bool {
-        self.scores_all_terms || matches!(self.terms[term], Term::Word(_))
+        match self.terms[term] {
+            Term::Word(_) => true,
+            Term::Pattern(_) => self.scores_patterns,
+            Term::Tag { .. } | Term::TagPattern { .. } => self.scores_tags,
+        }
     }
 
     /// The terms that have an entry in the [statistics](crate::protocol::search::Statistics), in order.
@@ -18,7 +22,7 @@ impl Query {
             Clause::And(clauses) | Clause::Or(clauses) => clauses.iter().for_each(|it| self.visit_scored(it, visit)),
             Clause::Optional(inner) | Clause::Weighted(_, inner) => self.visit_scored(inner, visit),
             Clause::Text { term, .. } if self.has_score(*term) => visit(clause),
-            Clause::Tags { .. } if self.scores_all_terms => visit(clause),
+            Clause::Tags { .. } if self.scores_tags => visit(clause),
             Clause::Phrase { words, .. } if !words.is_empty() => visit(clause),
             _ => {}
         }

@@ -5,10 +5,21 @@ use super::{Clause, Nearest, Probe};
 use crate::protocol::search::arguments::{Arguments, amount_of, count_of, keyword};
 use crate::protocol::search::errors::{self, SearchResult};
 use crate::protocol::search::text::unescape;
-use crate::protocol::search::{FieldType, RESULTS_MAX};
+use crate::protocol::search::{FieldType, RESULTS_MAX, VectorOptions};
 use crate::topology::gates::APPROXIMATE_INDEXES_FROM;
 
 impl Probe {
+    pub fn of(field: usize, options: VectorOptions, blob: &[u8]) -> SearchResult<Self> {
+        let mut vector = Vec::new();
+        options.put_blob(blob, &mut vector).ok_or_else(|| {
+            errors::bad_argument(
+                "the query vector",
+                format_args!("{} bytes instead of {}", options.blob_bytes(), blob.len()),
+            )
+        })?;
+        Ok(Self { field, options, vector, name: None })
+    }
+
     fn set(&mut self, option: &[u8], value: &[u8]) -> SearchResult {
         match &keyword(option)[..] {
             b"AS" | b"YIELD_DISTANCE_AS" => self.name = Some(unescape(value).into_owned()),
@@ -54,13 +65,7 @@ impl Parser<'_> {
         let FieldType::Vector(options) = self.definition.fields[field].kind else { return Err(self.wrong_type(field)) };
         self.scanner.skip_spaces();
         let blob = self.parameter()?.ok_or_else(|| self.scanner.error())?;
-        let mut probe = Probe { field, options, vector: Vec::new(), name };
-        options.put_blob(blob, &mut probe.vector).ok_or_else(|| {
-            errors::bad_argument(
-                "the query vector",
-                format_args!("{} bytes instead of {}", options.blob_bytes(), blob.len()),
-            )
-        })?;
+        let mut probe = Probe { name, ..Probe::of(field, options, blob)? };
         while !self.scanner.accept("]") {
             let option = self.value()?;
             probe.set(option, self.value()?)?;

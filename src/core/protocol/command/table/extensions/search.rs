@@ -4,7 +4,7 @@ use crate::protocol::command::Flag::{DenyOom, NoMulti, NoScript, Read, Write};
 use crate::protocol::command::flags::Flags;
 use crate::protocol::command::table::command;
 use crate::protocol::command::{Category, CommandGroup, CommandSpec, Cost, Flag, Route, Work};
-use crate::topology::gates::SEARCH_FROM;
+use crate::topology::gates::{SEARCH_EXTENSIONS_FROM, SEARCH_FROM};
 
 const READS: &[Flag] = &[Read, NoScript, NoMulti];
 const ADDS: &[Flag] = &[Write, DenyOom, NoScript, NoMulti];
@@ -37,6 +37,8 @@ pub(in crate::protocol::command::table) const SEARCH: &[CommandSpec] = &[
     row("ft.create", -3, ADDS, "Creates an index over hashes or JSON documents."),
     row("ft.cursor", -4, READS, "Reads or deletes the remaining rows of an aggregation."),
     row("ft.dropindex", -2, REMOVES, "Removes an index, and optionally its documents.").frees(),
+    row("ft.hybrid", -7, READS, "Fuses the results of a text search and a vector search.")
+        .level(SEARCH_EXTENSIONS_FROM),
     inspects("ft.info", -2, "Describes an index."),
     row("ft.search", -3, READS, "Returns the documents that match a query."),
     inspects("ft.tagvals", -3, "Returns the distinct tags of a field."),
