@@ -55,10 +55,7 @@ impl Bm25 {
             idfs[term] =
                 libm::log(1.0 + (statistics.documents.saturating_sub(count) as f64 + 0.5) / (count as f64 + 0.5));
         }
-        let length: f64 = fields.iter().map(|(field, weight)| weight * statistics.lengths[*field] as f64).sum();
-        // The first document may have been written after the statistics were taken.
-        let mean_length = if length > 0.0 { length / statistics.documents as f64 } else { 1.0 };
-        Self { idfs, mean_length, fields }
+        Self { idfs, mean_length: statistics.mean_length(definition), fields }
     }
 
     pub fn fields(&self) -> impl Iterator<Item = (usize, f64)> {

@@ -2,7 +2,9 @@
 //!
 //! Once the meter has run out, verdicts are arbitrary. The search then fails or starts again.
 
+use std::cell::LazyCell;
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 
 use memchr::memmem;
 
@@ -15,6 +17,7 @@ use super::vectors::Ruler;
 use crate::keyspace::call::meter;
 use crate::keyspace::commands::geo::GeoPoint;
 use crate::protocol::search::query::{Clause, Form, Needle, Query, Term};
+use crate::protocol::search::text::STEMMED_BYTES_MIN;
 use crate::protocol::search::{Definition, FieldFlag};
 
 /// How many bytes of values take one step, if they are handled with vector instructions, and otherwise.
@@ -47,7 +50,7 @@ fn count_needle(mut list: &[u8], needle: &Needle, count_max: usize) -> usize {
 }
 
 /// How often a term occurs in a field. It may stop counting at `count_max`.
-fn count_term(term: &Term, row: Row<'_>, field: usize, definition: &Definition, count_max: usize) -> usize {
+pub fn count_term(term: &Term, row: Row<'_>, field: usize, definition: &Definition, count_max: usize) -> usize {
     let (list, pattern) = match term {
         Term::Word(word) => {
             let text = TextValues::of(paid_values(row, field, FAST_BYTES));
@@ -141,6 +144,42 @@ impl<'a> Evaluator<'a> {
 
     pub fn distances(&self) -> &[Option<f32>] {
         &self.distances
+    }
+
+    pub fn matches(&mut self, clause: &Clause, row: Row<'_>) -> bool {
+        self.judge_clause(clause, row).is_some()
+    }
+
+    /// Adds the words and patterns by which a clause matches.
+    pub fn add_matched_terms(&mut self, clause: &Clause, row: Row<'_>, terms: &mut BTreeSet<usize>) {
+        match clause {
+            _ if !self.matches(clause, row) => {}
+            Clause::And(clauses) | Clause::Or(clauses) => {
+                clauses.iter().for_each(|it| self.add_matched_terms(it, row, terms))
+            }
+            Clause::Optional(inner) | Clause::Weighted(_, inner) => self.add_matched_terms(inner, row, terms),
+            Clause::Text { term, .. } => _ = terms.insert(*term),
+            Clause::Phrase { words, .. } => terms.extend(words),
+            _ => {}
+        }
+    }
+
+    /// The first of some terms that matches one word of a field.
+    pub fn term_of(&self, word: &[u8], field: usize, terms: &BTreeSet<usize>) -> Option<usize> {
+        const STEM_STEPS: usize = 16;
+        let has_stems = !self.definition.fields[field].has(FieldFlag::NoStem);
+        let stem = LazyCell::new(|| {
+            (word.len() >= STEMMED_BYTES_MIN && meter::spend(STEM_STEPS))
+                .then(|| self.definition.language.stem(word))?
+        });
+        terms.iter().copied().take_while(|_| meter::spend(1)).find(|term| match &self.query.terms[*term] {
+            Term::Word(wanted) => wanted.forms(has_stems).any(|(form, needle)| match form {
+                Form::Spelling => word == needle.term(),
+                Form::Stem => stem.as_deref() == Some(needle.term()),
+            }),
+            Term::Pattern(pattern) => spelling::matches(pattern, word),
+            Term::Tag { .. } | Term::TagPattern { .. } => false,
+        })
     }
 
     fn judge_clause(&mut self, clause: &Clause, row: Row<'_>) -> Option<f64> {

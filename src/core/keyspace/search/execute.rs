@@ -141,8 +141,12 @@ impl Keyspace {
             }
             Task::Results { statistics } | Task::ResultsAt { statistics, .. } => {
                 let plan = &plan()?;
-                let bm25 = Statistics::decoded(statistics).map(|it| Bm25::new(&it, &plan.query, definition));
-                let search = Search { keyspace: self, view, plan, query: &plan.query, bm25: bm25.as_ref(), resp3 };
+                let statistics = Statistics::decoded(statistics);
+                let statistics = statistics.as_ref();
+                let bm25 =
+                    statistics.filter(|_| !plan.scorer.is_classic()).map(|it| Bm25::new(it, &plan.query, definition));
+                let search =
+                    Search { keyspace: self, view, plan, query: &plan.query, statistics, bm25: bm25.as_ref(), resp3 };
                 within(plan.steps_max, || search.put_part(allowance, out))
             }
             Task::Tags { field } => put_tags(view, field as usize, allowance, out),

@@ -12,12 +12,14 @@
 mod bm25;
 mod build;
 mod candidates;
+mod classic;
 mod dictionary;
 mod doc_id;
 mod evaluate;
 mod execute;
 mod extract;
 mod health;
+mod highlight;
 mod indexes;
 mod load;
 mod postings;

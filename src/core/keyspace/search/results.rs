@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use super::bm25::Bm25;
 use super::candidates::{Matches, Verdict};
 use super::charge;
+use super::classic::ClassicScorer;
 use super::doc_id::only;
 use super::evaluate::{Evaluator, FAST_BYTES, paid_values, reads_words};
 use super::load::{Column, Loader, Match};
@@ -18,11 +19,13 @@ use crate::keyspace::call::meter;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::search::query::{Clause, Query};
 use crate::protocol::search::{
-    Allowance, Cell, Collector, FieldType, Hit, Output, Plan, Rank, Ranking, ResultRow, SearchResult, Source, TopN,
-    Weigh,
+    Allowance, Cell, Collector, FieldType, Hit, Output, Plan, Rank, Ranking, ResultRow, Scorer, SearchResult, Source,
+    Statistics, TopN, Weigh,
 };
 use crate::protocol::wire::Wire;
 
+/// The default of Redis.
+const TANH_DIVISOR: f64 = 4.0;
 /// How much of a row is loaded ahead if only a few of its values are read.
 const ROW_HEAD_BYTES: usize = 512;
 
@@ -58,6 +61,8 @@ pub struct Search<'a> {
     pub plan: &'a Plan,
     /// That of the plan, or of its fusion.
     pub query: &'a Query,
+    /// `None` unless scores matter.
+    pub statistics: Option<&'a Statistics>,
     pub bm25: Option<&'a Bm25>,
     pub resp3: bool,
 }
@@ -67,7 +72,7 @@ impl<'a> Search<'a> {
         let Plan { query, output, projection, .. } = self.plan;
         let mut loader = Loader::new(self.keyspace, self.view.definition, projection)?;
         if let Some(fusion) = &self.plan.fusion {
-            let by_vector = Self { query: &fusion.vector_query, bm25: None, ..*self };
+            let by_vector = Self { query: &fusion.vector_query, statistics: None, bm25: None, ..*self };
             for (ranking, count) in fusion.rankings() {
                 let search = if ranking == Ranking::Text { self } else { &by_vector };
                 let (total, hits) = search.best_hits(count, &|one, other| ranking.order(one, other), allowance)?;
@@ -115,7 +120,12 @@ impl<'a> Search<'a> {
             content.clear();
             allowance.add(2 * (rank.key.len() + rank.sort.encoded_bytes()))?;
             if !matches!(output, Output::Hits(page) if !page.has_content) {
-                let row = loader.load(&found, allowance)?;
+                let mut row = loader.load(&found, allowance)?;
+                if let Output::Hits(page) = output
+                    && !page.markup.is_empty()
+                {
+                    allowance.scoped(|allowance| self.mark_up(&page.markup, &found, &mut row, allowance))?;
+                }
                 loader.note_read(found.document)?;
                 let bytes = row.reply_bytes(&projection.names);
                 charge(meter::of_bytes(bytes))?;
@@ -146,6 +156,7 @@ impl<'a> Search<'a> {
         let mut best = TopN::new(count);
         let demand = Demand::new(column.is_some());
         let is_by_score = column.is_none() && self.query.nearest.is_none();
+        let has_bounds = matches!(self.plan.scorer, Scorer::Bm25 | Scorer::RelativeBm25);
         if is_by_score && count == 0 {
             demand.score_min.set(f64::INFINITY);
         }
@@ -157,7 +168,10 @@ impl<'a> Search<'a> {
             let distance = found.nearest.or_else(|| found.ranges.iter().find_map(|it| *it)).unwrap_or(f32::NAN).into();
             let rank = Rank { key: found.document.key, sort, score: found.score, distance };
             best.push(Ranked { rank, found }, order, allowance)?;
-            if is_by_score && let Some(bound) = best.bound() {
+            if is_by_score
+                && has_bounds
+                && let Some(bound) = best.bound()
+            {
                 demand.score_min.set(bound.rank.score);
             }
             Ok(())
@@ -204,6 +218,11 @@ impl<'a> Search<'a> {
             };
             candidates = shortlist.nearest(nearest.count, &candidates, &mut judge, allowance)?.unwrap_or(candidates);
         }
+        let scorer = self.plan.scorer;
+        let mut classic = self
+            .statistics
+            .filter(|_| scorer.is_classic())
+            .map(|it| ClassicScorer::new(scorer, it, query, view.definition));
         let ruler = query.nearest.as_ref().map(|nearest| Ruler::new(&nearest.probe));
         let read_bytes = match ruler {
             Some(_) => usize::MAX,
@@ -222,7 +241,12 @@ impl<'a> Search<'a> {
                 Some(_) if view.is_unique(document.doc_id) => evaluator.judge(row, Some(document.doc_id)),
                 _ => evaluator.judge(row, None),
             };
-            let Some(score) = score else { return Ok(()) };
+            let score = match (score, &mut classic) {
+                (None, _) => return Ok(()),
+                (Some(_), Some(classic)) => classic.score(row, allowance)?,
+                (Some(score), None) if scorer == Scorer::SaturatedBm25 => libm::tanh(score / TANH_DIVISOR),
+                (Some(score), None) => score,
+            };
             let nearest =
                 ruler.as_ref().and_then(|ruler| ruler.distance(paid_values(row, ruler.probe.field, FAST_BYTES)));
             if ruler.is_some() && nearest.is_none() {
@@ -240,9 +264,11 @@ impl<'a> Search<'a> {
         view.visit_candidates(&candidates, is_counted, read_bytes, |document, row, it| {
             visit(document, row, Some((row, it)), allowance)
         })?;
-        view.visit_stale(reads_words(&query.filter), allowance, &mut |document, row, allowance| {
-            visit(document, row, None, allowance)
-        })?;
+        view.visit_stale(
+            scorer.is_classic() || reads_words(&query.filter),
+            allowance,
+            &mut |document, row, allowance| visit(document, row, None, allowance),
+        )?;
         allowance.release(bytes);
         Ok(matches.get())
     }

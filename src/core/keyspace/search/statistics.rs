@@ -35,7 +35,7 @@ pub fn statistics(
         frequencies[term] = counter.count_current(&query.terms[term], allowance)?;
     }
     let mut found = Vec::new();
-    view.visit_stale(!text_terms.is_empty(), allowance, &mut |_, row, _| {
+    view.visit_stale(query.has_classic_scores || !text_terms.is_empty(), allowance, &mut |_, row, _| {
         charge(text_terms.len() + tag_clauses.len())?;
         totals.add(row, view.definition);
         for term in &text_terms {

@@ -12,7 +12,7 @@ use super::text::{self, Language};
 use super::{Metric, VectorOptions};
 use crate::protocol::resp::request::{Args, parse_array, write_array};
 use crate::topology::Level;
-use crate::topology::gates::{APPROXIMATE_INDEXES_FROM, SEARCH_FROM};
+use crate::topology::gates::{APPROXIMATE_INDEXES_FROM, SEARCH_EXTENSIONS_FROM, SEARCH_FROM};
 
 const PREFIXES_MAX: usize = 16;
 const FIELDS_MAX: usize = 1024;
@@ -24,6 +24,8 @@ pub struct Definition {
     /// The feature level at its creation, whose guarantees it keeps.
     pub level: Level,
     pub is_json: bool,
+    /// `NOHL`.
+    pub forbids_markup: bool,
     /// Never empty. The empty prefix stands for all keys.
     pub prefixes: Vec<Vec<u8>>,
     pub language: Language,
@@ -126,6 +128,7 @@ impl Definition {
         let mut definition = Self {
             level,
             is_json: false,
+            forbids_markup: false,
             prefixes: Vec::new(),
             language: Language::DEFAULT,
             stop_words: None,
@@ -149,7 +152,8 @@ impl Definition {
                         return Err(errors::unsupported(word));
                     }
                 }
-                b"NOHL" | b"MAXTEXTFIELDS" => {}
+                b"NOHL" => definition.forbids_markup = level >= SEARCH_EXTENSIONS_FROM,
+                b"MAXTEXTFIELDS" => {}
                 _ => return Err(errors::unsupported(word)),
             }
         }
@@ -196,6 +200,7 @@ impl Definition {
         push_words(&mut words, &format!("ON {} PREFIX {}", self.key_type(), self.prefixes.len()));
         words.extend(self.prefixes.iter().cloned());
         push_words(&mut words, &format!("LANGUAGE {}", self.language.name()));
+        words.extend(self.forbids_markup.then(|| "NOHL".into()));
         if let Some(stop_words) = &self.stop_words {
             push_words(&mut words, &format!("STOPWORDS {}", stop_words.len()));
             words.extend(stop_words.iter().map(|word| text::spelling(word)));

@@ -7,7 +7,7 @@ use super::cell::order_numbers;
 use super::errors::{self, SearchResult};
 use super::hits::first_hits;
 use super::query::{Nearest, Query};
-use super::{Allowance, Metric, Rank};
+use super::{Allowance, Metric, Rank, Scorer};
 use crate::protocol::wire::Wire;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +76,12 @@ impl Fusion {
     }
 
     /// The hits of both rankings, in the order of their fused scores.
-    pub(super) fn fuse<'a>(&self, parts: &[&'a [u8]], allowance: &mut Allowance) -> SearchResult<Vec<FusedHit<'a>>> {
+    pub(super) fn fuse<'a>(
+        &self,
+        parts: &[&'a [u8]],
+        scorer: Scorer,
+        allowance: &mut Allowance,
+    ) -> SearchResult<Vec<FusedHit<'a>>> {
         /// The cost of finding a hit in the map, and of sorting it.
         const HIT_STEPS: usize = 32;
         let mut fused = BTreeMap::new();
@@ -86,10 +91,11 @@ impl Fusion {
             let (_, hits) = first_hits(&halves, count, &|one, other| ranking.order(&one.rank, &other.rank), allowance)?;
             allowance.add(hits.len() * 3 * size_of::<FusedHit<'_>>())?;
             allowance.spend(hits.len() * HIT_STEPS)?;
+            let divisor = scorer.divisor(hits.iter().map(|hit| hit.rank.score));
             for (hit, position) in hits.into_iter().zip(1..) {
                 let Rank { key, score, distance, .. } = hit.rank;
                 let score = match ranking {
-                    Ranking::Text => score,
+                    Ranking::Text => score / divisor,
                     _ if self.radius.is_none_or(|radius| distance <= radius) => self.similarity(distance),
                     _ => break,
                 };

@@ -109,6 +109,7 @@ pub fn merge_hits<'a>(
     } else {
         first_hits(parts, page.offset + page.limit, order, allowance)?
     };
+    let divisor = plan.scorer.divisor(hits.iter().map(|hit| hit.rank.score));
     hits.truncate(page.offset + page.limit);
     let hits = hits.get(page.offset..).unwrap_or_default();
     allowance.add(hits.iter().map(|hit| FRAMING_BYTES + hit.rank.key.len() + hit.content.len()).sum())?;
@@ -120,7 +121,7 @@ pub fn merge_hits<'a>(
                 reply.bulk(hit.rank.key);
                 if page.has_scores {
                     label("score", reply);
-                    reply.double(hit.rank.score);
+                    reply.double(hit.rank.score / divisor);
                 }
                 if page.has_content {
                     label("extra_attributes", reply);

@@ -6,7 +6,7 @@ use super::fusion::Method;
 use super::plan::{DEFAULT_LIMIT, steps_within};
 use super::query::{Nearest, Probe, Query, Syntax};
 use super::steps::{Aggregation, Step};
-use super::{Definition, FieldType, Fusion, Output, Plan, Projection, RESULTS_MAX, Ranking, Source};
+use super::{Definition, FieldType, Fusion, Output, Plan, Projection, RESULTS_MAX, Ranking, Scorer, Source};
 use crate::topology::Level;
 use crate::topology::gates::APPROXIMATE_INDEXES_FROM;
 
@@ -159,7 +159,7 @@ pub fn plan(words: &[&[u8]], definition: &Definition, level: Level) -> SearchRes
     let text = arguments.value("SEARCH")?;
     while !arguments.accept("VSIM") {
         if arguments.accept("SCORER") {
-            arguments.choice("SCORER", &[("BM25STD", ())])?;
+            syntax.scorer = Scorer::named(arguments.value("SCORER")?, level)?;
         } else if !take_alias(arguments, Ranking::Text, &mut aliases)? {
             return Err(errors::bad_argument("FT.HYBRID", "SCORER, YIELD_SCORE_AS or VSIM after the query"));
         }
@@ -188,6 +188,7 @@ pub fn plan(words: &[&[u8]], definition: &Definition, level: Level) -> SearchRes
     let (aggregation, projection) = plan_steps(steps, aliases, definition, level)?;
     Ok(Plan {
         needs_scores: query.is_scored(&query.filter),
+        scorer: syntax.scorer,
         query,
         fusion: Some(fusion.into()),
         output: Output::Rows(aggregation),

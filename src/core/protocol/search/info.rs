@@ -121,7 +121,7 @@ pub fn write_info(
     let doubles = |names| unused(names, &Item::Double(0.0));
     let mut entries = vec![
         ("index_name", Item::text(name)),
-        ("index_options", Item::List(Vec::new())),
+        ("index_options", Item::List(Vec::from_iter(definition.forbids_markup.then(|| Item::text("NOHL"))))),
         ("index_definition", describe_keys(definition)),
         ("attributes", Item::List(definition.fields.iter().map(describe_field).collect())),
         ("num_docs", Item::Integer(counts.documents)),

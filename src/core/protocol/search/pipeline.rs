@@ -180,7 +180,7 @@ pub fn merge_rows<'a>(
 ) -> SearchResult<ResultRows> {
     let mut collector = Collector::first_of(aggregation);
     if let Some(fusion) = &plan.fusion {
-        for (position, mut hit) in fusion.fuse(parts, allowance)?.into_iter().enumerate() {
+        for (position, mut hit) in fusion.fuse(parts, plan.scorer, allowance)?.into_iter().enumerate() {
             let mut row = ResultRow { position, ..take_row(&mut hit.content, plan)? };
             for (cell, source) in row.cells.iter_mut().zip(&plan.projection.sources) {
                 if let Source::Hybrid(ranking) = source {

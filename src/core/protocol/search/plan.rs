@@ -8,9 +8,10 @@ use super::errors::{self, SearchResult};
 use super::query::{Query, Syntax};
 use super::steps::{Aggregation, Step};
 use super::text::Language;
-use super::{Definition, Fusion, RESULTS_MAX, Ranking};
+use super::{Definition, Fusion, Markup, RESULTS_MAX, Ranking, Scorer};
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
+use crate::topology::gates::SEARCH_EXTENSIONS_FROM;
 
 /// The most work of one search in one shard: about ten seconds.
 pub const STEPS_MAX: u64 = 500_000_000;
@@ -28,6 +29,7 @@ pub struct Plan {
     pub projection: Projection,
     /// Whether scores matter, so that the statistics of all shards are needed first.
     pub needs_scores: bool,
+    pub scorer: Scorer,
     pub steps_max: u64,
     /// The feature level by whose rules the request was read.
     pub level: Level,
@@ -48,6 +50,7 @@ pub struct Page {
     pub is_descending: bool,
     pub has_scores: bool,
     pub has_content: bool,
+    pub markup: Box<Markup>,
 }
 
 /// Where a column's value comes from.
@@ -180,7 +183,6 @@ struct Options<'a> {
     syntax: Syntax<'a>,
     page: Page,
     timeout_ms: usize,
-    other_scorer: Option<&'a [u8]>,
     sort: Option<&'a [u8]>,
     returned: Option<Arguments<'a>>,
     steps: Vec<Step<'a>>,
@@ -191,20 +193,21 @@ impl<'a> Options<'a> {
     fn parse(
         mut arguments: Arguments<'a>,
         is_aggregation: bool,
-        language: Language,
+        definition: &Definition,
         level: Level,
     ) -> SearchResult<Self> {
         let mut options = Self {
-            syntax: Syntax::new(level, language),
+            syntax: Syntax::new(level, definition.language),
             page: Page { limit: DEFAULT_LIMIT, has_content: true, ..Page::default() },
             timeout_ms: 0,
-            other_scorer: None,
             sort: None,
             returned: None,
             steps: Vec::new(),
             cursor: None,
         };
         let words = arguments.0;
+        let is_extended = level >= SEARCH_EXTENSIONS_FROM;
+        let mut scorer = None;
         while let Some(word) = arguments.pop() {
             match (&keyword(word)[..], is_aggregation) {
                 (b"PARAMS", _) => options.syntax.add_parameters(arguments.list("PARAMS")?)?,
@@ -214,10 +217,11 @@ impl<'a> Options<'a> {
                     options.syntax.is_second_dialect = arguments.choice("DIALECT", &[("1", false), ("2", true)])?
                 }
                 (b"TIMEOUT", _) => options.timeout_ms = arguments.count("TIMEOUT")?,
-                (b"SCORER", _) => {
-                    options.other_scorer =
-                        Some(arguments.value("SCORER")?).filter(|name| !name.eq_ignore_ascii_case(b"BM25STD"))
+                (b"SCORER", _) => scorer = Some(arguments.value("SCORER")?),
+                (b"HIGHLIGHT", false) if is_extended => {
+                    options.page.markup.take_highlight(&mut arguments, definition)?
                 }
+                (b"SUMMARIZE", false) if is_extended => options.page.markup.take_summary(&mut arguments, definition)?,
                 (b"WITHSCORES", false) | (b"ADDSCORES", true) => options.page.has_scores = true,
                 (b"WITHCOUNT", _) => {}
                 (b"NOCONTENT", false) => options.page.has_content = false,
@@ -239,10 +243,17 @@ impl<'a> Options<'a> {
             }
         }
         options.syntax.check_size(words)?;
-        match options.other_scorer {
-            Some(name) if !is_aggregation || options.page.has_scores => Err(errors::unsupported_value("SCORER", name)),
-            _ => Ok(options),
+        if let Some(name) = scorer.filter(|_| !is_aggregation || options.page.has_scores) {
+            options.syntax.scorer = Scorer::named(name, level)?;
         }
+        // The proxy would not learn the best score.
+        if options.syntax.scorer == Scorer::RelativeBm25
+            && options.page.has_scores
+            && (is_aggregation || options.sort.is_some())
+        {
+            return Err(errors::bad_argument("BM25STD.NORM", "a search without SORTBY"));
+        }
+        Ok(options)
     }
 
     fn into_page(self, query: &Query, definition: &Definition) -> SearchResult<(Page, Projection)> {
@@ -299,9 +310,10 @@ impl Plan {
     pub fn parse(words: &[&[u8]], is_aggregation: bool, definition: &Definition, level: Level) -> SearchResult<Self> {
         let mut arguments = Arguments(words);
         let text = arguments.value("the query")?;
-        let options = Options::parse(arguments, is_aggregation, definition.language, level)?;
+        let options = Options::parse(arguments, is_aggregation, definition, level)?;
         let query = Query::parse(text, definition, &options.syntax)?;
         let steps_max = steps_within(options.timeout_ms);
+        let scorer = options.syntax.scorer;
         let is_ranked = !is_aggregation && options.sort.is_none();
         let shows_scores = options.page.has_scores && query.is_scored(&query.filter);
         let needs_scores = options.page.limit > 0 && (shows_scores || is_ranked && query.scores_differ(&query.filter));
@@ -317,6 +329,6 @@ impl Plan {
             let (page, projection) = options.into_page(&query, definition)?;
             (Output::Hits(page), projection)
         };
-        Ok(Self { query, fusion: None, output, projection, needs_scores, steps_max, level })
+        Ok(Self { query, fusion: None, output, projection, needs_scores, scorer, steps_max, level })
     }
 }

@@ -1,6 +1,7 @@
 //! What a proxy asks of a shard. The request is the client's own, with an [`Envelope`] as one more argument. The shard
 //! replies with an error, or with its part as one bulk string.
 
+use super::Definition;
 use super::errors::{self, SearchResult};
 use crate::protocol::wire::{Wire, wire_enum, wire_struct};
 use crate::topology::Level;
@@ -63,6 +64,13 @@ pub struct Statistics {
 }
 
 impl Statistics {
+    /// The weighted number of words in an average document.
+    pub fn mean_length(&self, definition: &Definition) -> f64 {
+        let length: f64 = definition.text_fields().map(|(field, weight)| weight * self.lengths[field] as f64).sum();
+        // The first document may have been written after the statistics were taken.
+        if length > 0.0 { length / self.documents as f64 } else { 1.0 }
+    }
+
     pub fn sum(parts: &[&[u8]]) -> SearchResult<Self> {
         let mut sum = Self::default();
         for part in parts {

@@ -119,3 +119,36 @@ fn a_hybrid_search_fuses_ranks_or_scores() {
     let cases = cases.replace('\n', "\nFT.HYBRID i SEARCH").replace(" -> ", " PARAMS 2 q a -> ");
     check("SCHEMA t TEXT g TAG v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2", &writes, &cases);
 }
+
+#[test]
+fn the_words_that_have_matched_are_highlighted_and_summarized() {
+    let writes = ["HSET a t 'Grey Cats' u 'One cat  sat. w w w w w w w w w so the grey cat ran far away' g cat"];
+    check("SCHEMA t TEXT u TEXT g TAG", &writes, "
+        FT.SEARCH i 'cat | (grey dog)' HIGHLIGHT RETURN 2 t g -> [1 a [t Grey <b>Cats</b> g cat]]
+        FT.SEARCH i 'gr* %cots%' HIGHLIGHT TAGS < > RETURN 1 t -> [1 a [t <Grey> <Cats>]]
+        FT.SEARCH i cat HIGHLIGHT FIELDS 1 u RETURN 1 t -> [1 a [t Grey Cats]]
+        FT.SEARCH i 'grey cat' SUMMARIZE FRAGS 1 LEN 2 HIGHLIGHT TAGS < > RETURN 1 u -> [1 a [u the <grey> <cat> ran... ]]
+        FT.SEARCH i cat SUMMARIZE LEN 2 SEPARATOR | RETURN 1 u -> [1 a [u cat sat|grey cat ran|]]
+        FT.SEARCH i * SUMMARIZE FRAGS 1 LEN 1 RETURN 1 u -> [1 a [u One cat]]
+        FT.SEARCH i cat HIGHLIGHT FIELDS 1 z -> Property `z`");
+    for schema in ["NOHL SCHEMA t TEXT", "ON JSON SCHEMA $.t TEXT"] {
+        check(schema, &writes, "FT.SEARCH i cat SUMMARIZE -> ERR bad arguments for SUMMARIZE");
+    }
+}
+
+#[test]
+fn each_scorer_has_its_formula() {
+    // The classic IDF of each word is 1, and the mean length is 3.
+    check(
+        "SCHEMA t TEXT",
+        &["HSET a t 'red shoes'", "HSET b t 'red red old shoes'"],
+        "
+        FT.SEARCH i shoes SCORER TFIDF WITHSCORES NOCONTENT -> [2 a 2 b 1]
+        FT.SEARCH i 'red shoes' VERBATIM SCORER TFIDF.DOCNORM WITHSCORES NOCONTENT -> [2 a 1 b 0.375]
+        FT.SEARCH i red SCORER BM25 WITHSCORES NOCONTENT -> [2 b 0.4545454446
+        FT.SEARCH i red|shoes SCORER DISMAX WITHSCORES NOCONTENT -> [2 b 2 a 1]
+        FT.AGGREGATE i * SCORER DOCSCORE ADDSCORES -> [2 [__score 1] [__score 1]]
+        FT.SEARCH i shoes SCORER BM25STD.NORM WITHSCORES NOCONTENT -> [2 a 1 b 0.7
+        FT.SEARCH i old SCORER BM25STD.TANH WITHSCORES NOCONTENT -> [1 b 0.1513",
+    );
+}

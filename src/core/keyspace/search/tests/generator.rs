@@ -258,6 +258,17 @@ impl<'a> World<'a> {
             format!("FT.AGGREGATE i '{text}' ADDSCORES LOAD 2 g u FILTER exists(@n) SORTBY 2 @n DESC LIMIT 1 3"),
         ];
         let line = format!("{} PARAMS 2 q {} DIALECT 2", pick(&mut self.random, &lines), blob(&[1.0, 2.0]));
+        let scorer = pick(&mut self.random, &["TFIDF", "TFIDF.DOCNORM", "BM25", "DISMAX", "BM25STD.TANH"]);
+        let line = match self.random.below(8) {
+            _ if indexed.level == SEARCH_FROM => line,
+            0 => format!("{line} SCORER {scorer}"),
+            1 => format!(
+                "FT.HYBRID i SEARCH '{text}' VSIM @v $q COMBINE RRF 2 WINDOW 2 PARAMS 2 q {}",
+                blob(&[1.0, 2.0])
+            ),
+            2 if !self.schema.is_json => format!("FT.SEARCH i '{text}' HIGHLIGHT SUMMARIZE LEN {offset} DIALECT 2"),
+            _ => line,
+        };
         let scanned = Searcher { level: indexed.level, ..Searcher::of(&self.scanned, &self.definition) };
         if self.random.below(8) == 0 {
             assert_eq!(indexed.tags(0), scanned.tags(0));

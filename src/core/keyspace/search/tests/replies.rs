@@ -48,7 +48,7 @@ fn the_dialects_group_words_differently_and_refuse_what_redis_groups_irregularly
         FT.SEARCH i '~green (tea)' -> Syntax error at offset 7: add parentheses
         FT.SEARCH i '@t:green te*' DIALECT 2 -> Syntax error at offset 9: add parentheses
         FT.SEARCH i @z:tea -> Unknown field
-        FT.SEARCH i tea HIGHLIGHT -> ERR HIGHLIGHT is not supported in search"#,
+        FT.SEARCH i tea INORDER -> ERR INORDER is not supported in search"#,
     );
 }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use super::arguments::Arguments;
 use super::text::Language;
-use super::{Definition, QUERY_BYTES_MAX, SearchResult, VectorOptions, errors};
+use super::{Definition, QUERY_BYTES_MAX, Scorer, SearchResult, VectorOptions, errors};
 use crate::topology::Level;
 
 /// The options of a request that affect how its query is read.
@@ -23,13 +23,21 @@ pub(super) struct Syntax<'a> {
     pub level: Level,
     pub is_second_dialect: bool,
     pub is_verbatim: bool,
+    pub scorer: Scorer,
     pub language: Language,
     pub parameters: BTreeMap<&'a [u8], &'a [u8]>,
 }
 
 impl<'a> Syntax<'a> {
     pub const fn new(level: Level, language: Language) -> Self {
-        Self { level, is_second_dialect: false, is_verbatim: false, language, parameters: BTreeMap::new() }
+        Self {
+            level,
+            is_second_dialect: false,
+            is_verbatim: false,
+            scorer: Scorer::Bm25,
+            language,
+            parameters: BTreeMap::new(),
+        }
     }
 
     pub fn add_parameters(&mut self, mut list: Arguments<'a>) -> SearchResult {
@@ -64,6 +72,8 @@ pub struct Query {
     /// Whether patterns and tags have scores, as words always do.
     scores_patterns: bool,
     pub scores_tags: bool,
+    /// With a classic scorer, any query has scores, and they depend on the words of the documents.
+    pub has_classic_scores: bool,
 }
 
 /// What counts as one word of BM25.
@@ -150,13 +160,15 @@ impl Needle {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Word {
     spelling: Needle,
     /// `None` if the word matches only itself.
     stem: Option<Needle>,
     /// Whether a search for the stem finds this spelling too.
     is_found_by_stem: bool,
+    /// Restricts it to its stem in one list.
+    only_form: Option<Form>,
 }
 
 /// Which of a text field's two lists a term is in.
@@ -171,7 +183,9 @@ impl Word {
     pub fn forms(&self, field_has_stems: bool) -> impl Iterator<Item = (Form, &Needle)> {
         let stem = self.stem.as_ref().filter(|_| field_has_stems);
         let spelling = (stem.is_none() || !self.is_found_by_stem).then_some((Form::Spelling, &self.spelling));
-        stem.into_iter().flat_map(|stem| [(Form::Spelling, stem), (Form::Stem, stem)]).chain(spelling)
+        let of_stem = stem.into_iter().flat_map(|stem| [(Form::Spelling, stem), (Form::Stem, stem)]);
+        let is_wanted = |(form, _): &(Form, _)| self.only_form.is_none_or(|only| only == *form);
+        of_stem.filter(is_wanted).chain(spelling.filter(|_| self.only_form.is_none()))
     }
 }
 

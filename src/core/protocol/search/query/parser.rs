@@ -82,6 +82,7 @@ impl<'a> Parser<'a> {
         let has_vectors = self.query.nearest.is_some() || !self.query.ranges.is_empty();
         self.query.scores_patterns = self.syntax.level >= TERM_SCORES_FROM && !has_vectors;
         self.query.scores_tags = self.query.scores_patterns;
+        self.query.has_classic_scores = self.syntax.scorer.is_classic();
         self.skip_separators();
         if self.scanner.peek().is_some() { Err(self.scanner.error()) } else { Ok(self.query) }
     }

@@ -29,7 +29,7 @@ impl Query {
     }
 
     pub fn is_scored(&self, clause: &Clause) -> bool {
-        let mut is_scored = false;
+        let mut is_scored = self.has_classic_scores;
         self.visit_scored(clause, &mut |_| is_scored = true);
         is_scored
     }
@@ -39,7 +39,7 @@ impl Query {
         match clause {
             Clause::And(clauses) => clauses.iter().any(|it| self.scores_differ(it)),
             Clause::Weighted(_, inner) => self.scores_differ(inner),
-            Clause::Tags { terms, .. } if terms.len() == 1 => false,
+            Clause::Tags { terms, .. } if terms.len() == 1 => self.has_classic_scores,
             _ => self.is_scored(clause),
         }
     }

@@ -2,7 +2,7 @@
 
 use super::parser::{Parser, combine};
 use super::scanner::syntax_error;
-use super::{Clause, Needle, Pattern, Scope, Term, Wild, Word};
+use super::{Clause, Form, Needle, Pattern, Scope, Term, Wild, Word};
 use crate::protocol::search::text::{self, STEMMED_BYTES_MIN, TERM_END};
 use crate::protocol::search::{FieldFlag, SearchResult};
 
@@ -51,14 +51,28 @@ impl<'a> Parser<'a> {
         let mut clauses = Vec::new();
         while let Some(word) = next {
             if is_parameter || !self.definition.is_stop_word(&word) {
-                clauses.push(Clause::Text {
-                    scope: scope.clone(),
-                    term: self.word_number(word, !self.syntax.is_verbatim),
-                });
+                clauses.extend(self.word_clause(word, scope));
             }
             next = if self.syntax.is_second_dialect { None } else { self.next_plain_word()? };
         }
         Ok(combine(clauses, Clause::And))
+    }
+
+    /// A classic scorer counts a word, the words with its stem, and the stem itself as separate terms.
+    fn word_clause(&mut self, spelling: Vec<u8>, scope: &Scope) -> Option<Clause> {
+        let clause_of = |term| Clause::Text { scope: scope.clone(), term };
+        if self.syntax.is_verbatim || !self.syntax.scorer.is_classic() {
+            return Some(clause_of(self.word_number(spelling, !self.syntax.is_verbatim)));
+        }
+        let stem = self.syntax.language.stem(&spelling);
+        let needle = Needle::of(stem.as_ref().unwrap_or(&spelling));
+        let word = Word { spelling: needle.clone(), stem: Some(needle), is_found_by_stem: true, only_form: None };
+        let mut clauses = vec![clause_of(self.word_number(spelling, false))];
+        for form in std::iter::once(Form::Stem).chain(stem.map(|_| Form::Spelling)) {
+            clauses.push(clause_of(self.query.terms.len()));
+            self.query.terms.push(Term::Word(Word { only_form: Some(form), ..word.clone() }));
+        }
+        combine(clauses, Clause::Or)
     }
 
     fn pattern_clause(&mut self, pattern: Pattern, scope: &Scope) -> Clause {
@@ -99,7 +113,12 @@ impl<'a> Parser<'a> {
                     && (self.definition.language == self.syntax.language
                         || self.definition.language.stem(spelling) == stem);
             let stem = is_stemmed.then(|| Needle::of(stem.as_ref().unwrap_or(spelling)));
-            self.query.terms.push(Term::Word(Word { spelling: Needle::of(spelling), stem, is_found_by_stem }));
+            self.query.terms.push(Term::Word(Word {
+                spelling: Needle::of(spelling),
+                stem,
+                is_found_by_stem,
+                only_form: None,
+            }));
             self.query.terms.len() - 1
         })
     }
