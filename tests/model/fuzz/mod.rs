@@ -106,7 +106,7 @@ fn beanstalkd_requests() {
 
 #[test]
 fn search_definitions_queries_and_expressions() {
-    let examples: [&[u8]; 11] = [
+    let examples: [&[u8]; 12] = [
         b"ON\nJSON\nPREFIX\n1\np\nSTOPWORDS\n1\nx\nSCHEMA\n$.t[*]\nAS\nt\nTEXT\nWEIGHT\n2\n$..g\nTAG\nSORTABLE\nUNF",
         b"(@t|t:red fo* -\"x y\") | (%%z%% @g:{a\\-b | 3.5 c} @n:[(1 +inf])=>{$weight: 2}\nSORTBY\nn\nRETURN\n1\nt",
         b"w'a?*' ~'b c' ismissing(@g) @n>=.5 @p:[1 2 3 km] @g:{*\"d\"*|$q}\nDIALECT\n2\nPARAMS\n2\nq\nab",
@@ -118,6 +118,7 @@ fn search_definitions_queries_and_expressions() {
         b"*\nAPPLY\ncase(day(@n),parsetime(timefmt(@n),'%FT%T'),substr('ab',-1,9))\nGROUPBY\n0\nREDUCE\nFIRST_VALUE\n3\nt\nBY\nn",
         b"SEARCH\na\nVSIM\n@v\n$q\nKNN\n2\nK\n3\nFILTER\n3\nb\nPOLICY\nADHOC\nCOMBINE\nRRF\n4\nWINDOW\n2\nYIELD_SCORE_AS\ns\nPARAMS\n2\nq\nab",
         b"cats\nSCORER\nTFIDF\nHIGHLIGHT\nFIELDS\n1\nt\nTAGS\n[\n]\nSUMMARIZE\nFRAGS\n2\nLEN\n5\nSEPARATOR\n|",
+        b"a\nFILTER\nn\n(1\n+inf\nGEOFILTER\np\n1\n2\n3\nkm\nINFIELDS\n1\nt\nINKEYS\n2\nk\nl\nDIALECT\n4\nWITHOUTCOUNT",
     ];
     fuzz("search", targets::search, &examples);
 }

@@ -75,6 +75,13 @@ impl Candidates {
         Self { listed, others: Verdict::NO }
     }
 
+    /// Only these IDs, in any order. Their rows decide.
+    pub fn undecided(mut doc_ids: Vec<DocId>) -> Self {
+        doc_ids.sort_unstable();
+        doc_ids.dedup();
+        Self::only(doc_ids.into_iter().map(|doc_id| (doc_id, Verdict::unscored(Matches::Maybe))).collect())
+    }
+
     /// The candidates, unless all unlisted documents are candidates too.
     pub fn as_list(&self) -> Option<&[(DocId, Verdict)]> {
         (self.others.matches == Matches::No).then_some(&self.listed)

@@ -36,6 +36,10 @@ pub const fn is_wide(range: &Range<DocId>) -> bool {
 }
 
 impl Store {
+    pub(super) fn doc_id_of_key(&self, key: &[u8]) -> DocId {
+        doc_id_of(Slot::of_key(key), HashPosition::of_key(key, self.seed()))
+    }
+
     pub(super) fn searched_table(&self, slot: Slot) -> Option<&Table> {
         self.slot(slot)?.table(Database::FIRST).filter(|table| table.sums().keys > 0)
     }

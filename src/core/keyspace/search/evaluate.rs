@@ -195,7 +195,7 @@ impl<'a> Evaluator<'a> {
             }
             Clause::Not(inner) => self.judge_clause(inner, row).is_none().then_some(0.0),
             Clause::Optional(inner) if needs_all => self.judge_clause(inner, row).or(Some(0.0)),
-            Clause::Optional(_) | Clause::All => Some(0.0),
+            Clause::Optional(_) | Clause::All | Clause::Keys => Some(0.0),
             Clause::Nothing => None,
             Clause::Weighted(weight, inner) => self.judge_clause(inner, row).map(|score| score * weight),
             Clause::Text { scope, term } => {

@@ -3,21 +3,22 @@
 use std::borrow::Cow;
 
 use super::charge;
-use super::doc_id::{DocId, doc_id_of, position_of, slot_of};
+use super::doc_id::{DocId, position_of, slot_of};
 use super::extract::{FIELD_STEPS, parse_path, select};
 use super::row::{Row, numbers, unchanged_tag};
 use super::trees::DocumentRef;
 use super::view::LOOKUP_STEPS;
 use crate::keyspace::Keyspace;
 use crate::keyspace::call::meter;
-use crate::keyspace::store::record::{HashPosition, Record};
+use crate::keyspace::store::record::Record;
 use crate::keyspace::value::Value;
 use crate::keyspace::value::json::{Kind, Node, Path, unescape};
 use crate::protocol::search::text::lowercase;
 use crate::protocol::search::{
-    Allowance, Cell, Definition, Field, FieldFlag, FieldType, Projection, ResultRow, SearchResult, Source, Weigh,
+    Allowance, Cell, Definition, Field, FieldFlag, FieldType, Projection, RESULT_BYTES_MAX, ResultRow, SearchResult,
+    Source, Weigh, errors,
 };
-use crate::topology::{Database, Slot};
+use crate::topology::Database;
 
 /// A document that matches.
 #[derive(Debug)]
@@ -39,6 +40,7 @@ pub struct Column<'a> {
     name: &'a [u8],
     /// `None` for hashes, and for a name that is not a path.
     path: Option<Path<'a>>,
+    has_all_matches: bool,
 }
 
 impl Keyspace {
@@ -60,7 +62,7 @@ impl<'a> Column<'a> {
         };
         let name: &[u8] = if let Source::Path(path) = source { path } else { field.map_or(&[], |field| &field.path) };
         let path = (definition.is_json && name.starts_with(b"$")).then(|| parse_path(name)).transpose()?;
-        Ok(Self { keyspace, source, field, name, path })
+        Ok(Self { keyspace, source, field, name, path, has_all_matches: false })
     }
 
     /// What `SORTBY` of `FT.SEARCH` compares: the first of the field's values.
@@ -106,6 +108,7 @@ impl<'a> Column<'a> {
     fn in_row(&self, row: Row<'a>) -> Option<Cell<'a>> {
         let (Source::Field(number) | Source::Sortable(number)) = self.source else { return None };
         match self.field?.kind {
+            _ if self.has_all_matches => None,
             // Such a tag is in lower case already, or sorts as it is.
             FieldType::Tag { .. } => Some(Cell::Text(unchanged_tag(row.values(*number))?.into())),
             // A row loses the sign of a zero, and cannot tell a JSON number from an array of one.
@@ -129,6 +132,12 @@ impl<'a> Column<'a> {
             (Value::Json(document), Some(path)) => {
                 let nodes = select(path, document)
                     .ok_or_else(|| crate::keyspace::value::json::JsonError::TooCostly.to_string())?;
+                // As in Redis, the only value of a sortable field is no array.
+                let is_bare = self.field.is_some_and(|field| field.has(FieldFlag::Sortable))
+                    && matches!(nodes[..], [only] if only.kind() != Kind::Array);
+                if self.has_all_matches && !is_bare {
+                    return all_matches(&nodes);
+                }
                 nodes.into_iter().find_map(choose).map_or(Cell::Missing, cell_of)
             }
             _ => Cell::Missing,
@@ -156,6 +165,28 @@ fn cell_of(node: Node<'_>) -> Cell<'_> {
     }
 }
 
+fn all_matches<'a>(nodes: &[Node<'a>]) -> SearchResult<Cell<'a>> {
+    let first = nodes.first().and_then(|it| if it.kind() == Kind::Array { it.children().next() } else { Some(*it) });
+    first.map_or(Ok(Cell::Missing), |first| Ok(Cell::Matches([cell_of(first), array_of(nodes)?].into())))
+}
+
+fn array_of(nodes: &[Node<'_>]) -> SearchResult<Cell<'static>> {
+    // A recursive path can match the same text many times.
+    let bytes = nodes.iter().map(|node| node.text_len() + 1).sum::<usize>() + 1;
+    if bytes > RESULT_BYTES_MAX {
+        return Err(errors::TOO_LARGE.into());
+    }
+    charge(nodes.len() + meter::of_bytes(bytes))?;
+    crate::memory_hook::announce(bytes);
+    let mut text = Vec::with_capacity(bytes);
+    for node in nodes {
+        text.push(if text.is_empty() { b'[' } else { b',' });
+        text.extend_from_slice(&text_of(*node));
+    }
+    text.push(b']');
+    Ok(Cell::Text(text.into()))
+}
+
 /// A long value is in pieces, and is copied only if the search can pay for that.
 fn text_of(node: Node<'_>) -> Cow<'_, [u8]> {
     if !meter::spend(meter::of_bytes(node.text_len())) {
@@ -175,7 +206,9 @@ pub struct Loader<'a> {
 
 impl<'a> Loader<'a> {
     pub fn new(keyspace: &'a Keyspace, definition: &'a Definition, projection: &'a Projection) -> SearchResult<Self> {
-        let columns = projection.sources.iter().map(|source| Column::new(keyspace, definition, source));
+        let columns = projection.sources.iter().map(|source| {
+            Ok(Column { has_all_matches: projection.has_all_matches, ..Column::new(keyspace, definition, source)? })
+        });
         let is_deferred = vec![false; projection.sources.len()];
         Ok(Self { keyspace, projection, columns: columns.collect::<SearchResult<_>>()?, is_deferred })
     }
@@ -219,7 +252,7 @@ impl<'a> Loader<'a> {
 
     /// Adds the deferred columns, and the rest of the document if that is wanted.
     pub fn complete(&self, row: &mut ResultRow<'a>, allowance: &mut Allowance) -> SearchResult {
-        let doc_id = doc_id_of(Slot::of_key(&row.key), HashPosition::of_key(&row.key, self.keyspace.store.seed()));
+        let doc_id = self.keyspace.doc_id_of_key(&row.key);
         self.complete_at(doc_id, row, allowance)
     }
 
@@ -248,7 +281,10 @@ impl<'a> Loader<'a> {
             }
             Value::Json(document) => {
                 allowance.borrow(bytes + document.text_len())?;
-                row.rest = vec![(b"$", Cell::Text(text_of(document.root())))];
+                let root = document.root();
+                let whole =
+                    if self.projection.has_all_matches { array_of(&[root])? } else { Cell::Text(text_of(root)) };
+                row.rest = vec![(b"$", whole)];
             }
             _ => unreachable!("a document is a hash or JSON"),
         }

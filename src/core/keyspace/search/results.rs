@@ -214,7 +214,10 @@ impl<'a> Search<'a> {
         {
             let mut judge = |doc_id| {
                 meter::spend(LOOKUP_STEPS)
-                    && view.trees.rows_in(only(doc_id)).any(|(_, row)| evaluator.judge(row, None).is_some())
+                    && view
+                        .trees
+                        .rows_in(only(doc_id))
+                        .any(|(it, row)| query.admits(it.key) && evaluator.judge(row, None).is_some())
             };
             candidates = shortlist.nearest(nearest.count, &candidates, &mut judge, allowance)?.unwrap_or(candidates);
         }
@@ -237,6 +240,7 @@ impl<'a> Search<'a> {
                          allowance: &mut Allowance| {
             charge(1)?;
             let score = match indexed {
+                _ if !query.admits(document.key) => None,
                 Some((_, Matches::Yes)) if !evaluator.needs_rows() && !row.is_rejected() => Some(0.0),
                 Some(_) if view.is_unique(document.doc_id) => evaluator.judge(row, Some(document.doc_id)),
                 _ => evaluator.judge(row, None),

@@ -9,10 +9,10 @@ use super::bm25::Bm25;
 use super::candidates::{Candidates, Matches, Verdict};
 use super::charge;
 use super::dictionary::pattern_of;
-use super::doc_id::DocId;
+use super::doc_id::{DocId, only};
 use super::postings::{Occurrence, PostingList, Span, count_in};
 use super::vectors::{GraphThresholds, Shortlist};
-use super::view::View;
+use super::view::{LOOKUP_STEPS, View};
 use crate::keyspace::commands::geo::GeoPoint;
 use crate::protocol::search::query::{Clause, Query};
 use crate::protocol::search::{Allowance, FieldType, SearchResult};
@@ -67,6 +67,7 @@ impl Retrieval<'_> {
         match clause {
             Clause::All => Ok(Candidates::all(Verdict::unscored(Matches::Yes))),
             Clause::Nothing => Ok(Candidates::all(Verdict::NO)),
+            Clause::Keys => self.keys(),
             Clause::And(clauses) => self.intersect(clauses, cost_max),
             Clause::Or(clauses) => self.unite(0..clauses.len(), &|this, at| this.run(&clauses[at], cost_max)),
             Clause::Not(inner) => {
@@ -100,7 +101,7 @@ impl Retrieval<'_> {
     fn cost(&self, clause: &Clause) -> SearchResult<usize> {
         let of_term = |term: usize, fields| self.view.cost_of(&self.query.terms[term], fields);
         match clause {
-            Clause::Nothing => Ok(0),
+            Clause::Nothing | Clause::Keys => Ok(0),
             Clause::And(clauses) => clauses.iter().try_fold(usize::MAX, |least, it| Ok(least.min(self.cost(it)?))),
             Clause::Or(clauses) => clauses.iter().try_fold(0, |sum, it| Ok(self.cost(it)?.saturating_add(sum))),
             Clause::Weighted(_, inner) => self.cost(inner),
@@ -183,6 +184,15 @@ impl Retrieval<'_> {
         let shortlist = Shortlist::of(self.view, &self.query.ranges[range], cost_max / POSTINGS_PER_ROW);
         let found = shortlist.map_or(Ok(None), |shortlist| shortlist.within(radius, self.allowance))?;
         Ok(found.unwrap_or(Candidates::all(Verdict::unscored(Matches::Maybe))))
+    }
+
+    fn keys(&mut self) -> SearchResult<Candidates> {
+        let keys = self.query.keys.iter().flatten();
+        let mut doc_ids = Vec::from_iter(keys.map(|key| self.view.store.doc_id_of_key(key)));
+        charge(doc_ids.len() * LOOKUP_STEPS)?;
+        self.allowance.add(doc_ids.len() * POSTING_BYTES)?;
+        doc_ids.retain(|doc_id| self.view.trees.rows_in(only(*doc_id)).next().is_some());
+        Ok(Candidates::undecided(doc_ids))
     }
 
     fn tag(&mut self, term: usize, cost_max: usize) -> SearchResult<Candidates> {

@@ -21,14 +21,22 @@ pub enum Cell<'a> {
     Text(Cow<'a, [u8]>),
     /// No element is a list itself.
     List(Box<[Self]>),
+    /// The matches of a JSON path: the first scalar, which is its value, and the text of all, which replies show.
+    Matches(Box<[Self; 2]>),
 }
 
 impl Cell<'_> {
+    /// What it counts as in comparisons and computations.
+    #[inline]
+    pub fn value(&self) -> &Self {
+        if let Self::Matches(pair) = self { &pair[0] } else { self }
+    }
+
     pub fn as_number(&self) -> Option<f64> {
-        match self {
+        match self.value() {
             Self::Number(number) => Some(*number),
             Self::Text(text) => parse_double(text),
-            Self::Missing | Self::Null | Self::List(_) => None,
+            _ => None,
         }
     }
 
@@ -48,6 +56,7 @@ impl Cell<'_> {
             Self::Number(number) => Cell::Number(number),
             Self::Text(text) => Cell::Text(text.into_owned().into()),
             Self::List(elements) => Cell::List(elements.into_iter().map(Cell::into_owned).collect()),
+            Self::Matches(pair) => Cell::Matches(pair.map(Cell::into_owned).into()),
         }
     }
 
@@ -60,7 +69,7 @@ impl Cell<'_> {
         if self.is_last() || other.is_last() {
             return self.is_last().cmp(&other.is_last());
         }
-        let order = match (self, other) {
+        let order = match (self.value(), other.value()) {
             (Self::Number(one), Self::Number(other)) => order_numbers(*one, *other),
             (Self::Text(one), Self::Text(other)) => one.cmp(other),
             (Self::Null, Self::Null) => Ordering::Equal,
@@ -79,6 +88,7 @@ impl Cell<'_> {
             Self::Missing | Self::Null => reply.null(),
             Self::Number(number) => reply.bulk(format_number(*number).as_bytes()),
             Self::Text(text) => reply.bulk(text),
+            Self::Matches(pair) => pair[1].write(reply),
             Self::List(elements) => {
                 reply.array(elements.len());
                 elements.iter().for_each(|element| element.write(reply));
@@ -99,6 +109,7 @@ impl Cell<'_> {
             Self::Missing | Self::Null | Self::Number(_) => size_of::<Self>(),
             Self::Text(text) => size_of::<Self>() + text.len(),
             Self::List(elements) => size_of::<Self>() + Self::bytes_of_all(elements),
+            Self::Matches(pair) => size_of::<Self>() + Self::bytes_of_all(&pair[..]),
         }
     }
 
@@ -112,7 +123,7 @@ impl Weigh for Cell<'_> {
     fn heap_bytes(&self) -> usize {
         match self {
             Self::Text(Cow::Owned(text)) => text.capacity(),
-            Self::List(_) => self.encoded_bytes(),
+            Self::List(_) | Self::Matches(_) => self.encoded_bytes(),
             _ => 0,
         }
     }
@@ -138,6 +149,10 @@ impl<'a> Wire<'a> for Cell<'a> {
                 (elements.len() as u32).put(out);
                 elements.iter().for_each(|element| element.put(out));
             }
+            Self::Matches(pair) => {
+                out.push(5);
+                pair.iter().for_each(|cell| cell.put(out));
+            }
         }
     }
 
@@ -148,6 +163,7 @@ impl<'a> Wire<'a> for Cell<'a> {
             2 => f64::take(rest).map(Self::Number),
             3 => <&[u8]>::take(rest).map(|text| Self::Text(text.into())),
             4 => Vec::take(rest).map(|elements| Self::List(elements.into())),
+            5 => Some(Self::Matches([Self::take(rest)?, Self::take(rest)?].into())),
             _ => None,
         }
     }

@@ -276,6 +276,7 @@ fn is_true(value: &Cell<'_>) -> bool {
     match value {
         Cell::Number(number) => *number != 0.0,
         Cell::Text(text) => !text.is_empty(),
+        Cell::Matches(_) => is_true(value.value()),
         Cell::List(elements) => !elements.is_empty(),
         Cell::Missing | Cell::Null => false,
     }
@@ -286,7 +287,7 @@ fn number(value: &Cell<'_>) -> SearchResult<f64> {
 }
 
 fn compare(one: &Cell<'_>, other: &Cell<'_>) -> SearchResult<Option<Ordering>> {
-    match (one, other) {
+    match (one.value(), other.value()) {
         (Cell::Null, _) | (_, Cell::Null) | (Cell::Text(_), Cell::Text(_)) | (Cell::List(_), Cell::List(_)) => {
             Ok(Some(one.order(other, false)))
         }

@@ -96,7 +96,11 @@ impl<'a> Call<'a> {
     }
 
     fn text(&self, position: usize) -> SearchResult<&'a [u8]> {
-        if let Cell::Text(text) = &self.values[position] { Ok(text) } else { Err(self.wrong(position, "string")) }
+        if let Cell::Text(text) = self.values[position].value() {
+            Ok(text)
+        } else {
+            Err(self.wrong(position, "string"))
+        }
     }
 
     fn text_or(&self, position: usize, default: &'a [u8]) -> SearchResult<&'a [u8]> {
@@ -104,7 +108,7 @@ impl<'a> Call<'a> {
     }
 
     fn integer(&self, position: usize) -> SearchResult<i64> {
-        if let Cell::Number(number) = self.values[position] {
+        if let &Cell::Number(number) = self.values[position].value() {
             Ok(number as i64)
         } else {
             Err(self.wrong(position, "number"))
@@ -125,7 +129,7 @@ fn text(bytes: impl Into<Vec<u8>>) -> Cell<'static> {
 }
 
 fn spelled(value: &Cell<'_>) -> Vec<u8> {
-    match value {
+    match value.value() {
         Cell::Number(number) => format_number(*number).into(),
         Cell::Text(text) => text.to_vec(),
         _ => Vec::new(),
@@ -162,7 +166,7 @@ fn format(call: &mut Call<'_>) -> Value {
     while let Some(byte) = bytes.next() {
         match (byte == b'%').then(|| bytes.next()) {
             None | Some(Some(b'%')) => result.push(byte),
-            Some(Some(b's')) => match values.next().ok_or_else(invalid)? {
+            Some(Some(b's')) => match values.next().ok_or_else(invalid)?.value() {
                 Cell::Null => result.extend(b"(null)"),
                 value => result.append(&mut spelled(value)),
             },

@@ -17,6 +17,8 @@ pub struct Grouping {
     pub reducers: Vec<(Reducer, Vec<usize>)>,
     /// The number of columns in its rows, including those that later steps set.
     pub width: usize,
+    /// Whether the reducers end with one for each key, which keeps the [`Cell::Matches`] of the group's first row.
+    pub shows_matches: bool,
 }
 
 impl Grouping {
@@ -61,7 +63,7 @@ impl<'p> Groups<'p> {
                         &elements[chosen]
                     }
                 };
-                element.put(&mut self.key);
+                element.value().put(&mut self.key);
             }
             self.update(allowance, |state, reducer, inputs, allowance| state.add_row(reducer, inputs, row, allowance))?;
         }
@@ -109,6 +111,12 @@ impl<'p> Groups<'p> {
             let mut cells = Vec::from_iter(Cell::all_in(&key).map(Cell::into_owned));
             let states = states.into_iter().zip(&self.grouping.reducers);
             cells.extend(states.map(|(state, (reducer, _))| state.into_result(*reducer)));
+            if self.grouping.shows_matches {
+                let shown = cells.split_off(cells.len() - self.grouping.keys.len());
+                for (key, shown) in cells.iter_mut().zip(shown).filter(|(_, it)| matches!(it, Cell::Matches(_))) {
+                    *key = shown;
+                }
+            }
             cells.resize(self.grouping.width, Cell::Missing);
             ResultRow { key: key.into(), cells, ..ResultRow::default() }
         })

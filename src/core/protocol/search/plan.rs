@@ -81,6 +81,8 @@ pub struct Projection {
     pub sources: Vec<Source>,
     /// Whether the rest of the document follows them.
     pub has_rest: bool,
+    /// Whether a JSON value is shown as the array of all matches of its path, as from dialect 3 on.
+    pub has_all_matches: bool,
     numbers: BTreeMap<Vec<u8>, usize>,
 }
 
@@ -183,6 +185,7 @@ struct Options<'a> {
     syntax: Syntax<'a>,
     page: Page,
     timeout_ms: usize,
+    has_all_matches: bool,
     sort: Option<&'a [u8]>,
     returned: Option<Arguments<'a>>,
     steps: Vec<Step<'a>>,
@@ -200,6 +203,7 @@ impl<'a> Options<'a> {
             syntax: Syntax::new(level, definition.language),
             page: Page { limit: DEFAULT_LIMIT, has_content: true, ..Page::default() },
             timeout_ms: 0,
+            has_all_matches: false,
             sort: None,
             returned: None,
             steps: Vec::new(),
@@ -214,7 +218,15 @@ impl<'a> Options<'a> {
                 (b"VERBATIM", _) => options.syntax.is_verbatim = true,
                 (b"LANGUAGE", _) => options.syntax.language = Language::parse(&mut arguments)?,
                 (b"DIALECT", _) => {
-                    options.syntax.is_second_dialect = arguments.choice("DIALECT", &[("1", false), ("2", true)])?
+                    // Dialect 4 only lets Redis stop counting early.
+                    const DIALECTS: &[(&str, u8)] = &[("1", 1), ("2", 2), ("3", 3), ("4", 3)];
+                    let dialect = arguments.choice("DIALECT", if is_extended { DIALECTS } else { &DIALECTS[..2] })?;
+                    options.syntax.is_second_dialect = dialect >= 2;
+                    options.has_all_matches = dialect >= 3 && definition.is_json;
+                }
+                (b"WITHOUTCOUNT", _) if is_extended => {}
+                (name @ (b"INFIELDS" | b"INKEYS"), _) | (name @ (b"FILTER" | b"GEOFILTER"), false) if is_extended => {
+                    options.syntax.restrictions.take(name, &mut arguments)?
                 }
                 (b"TIMEOUT", _) => options.timeout_ms = arguments.count("TIMEOUT")?,
                 (b"SCORER", _) => scorer = Some(arguments.value("SCORER")?),
@@ -278,6 +290,7 @@ impl<'a> Options<'a> {
                 projection.add(&field.name, source)?;
             }
         }
+        projection.has_all_matches = self.has_all_matches;
         Ok((page, projection))
     }
 }
@@ -290,7 +303,8 @@ pub(super) fn steps_within(timeout_ms: usize) -> u64 {
 /// At least the length of a request's queries, which determines the cost of parsing them.
 pub fn query_bytes(args: Args<'_>) -> usize {
     if !args.is(0, "ft.hybrid") {
-        return args.from(0).nth(2).map_or(0, <[u8]>::len);
+        // Each key of `INKEYS` costs about as much as one byte.
+        return args.from(0).nth(2).map_or(0, <[u8]>::len) + args.len();
     }
     let is_query = |at: &usize| args.is(at - 1, "search") || args.is(at - 1, "filter") || args.is(at - 2, "filter");
     (2..args.len()).filter(is_query).map(|at| args.get(at).len()).sum()
@@ -319,7 +333,7 @@ impl Plan {
         let needs_scores = options.page.limit > 0 && (shows_scores || is_ranked && query.scores_differ(&query.filter));
         let (output, projection) = if is_aggregation {
             let distances = Projection::of_distances(&query)?;
-            let mut columns = distances.clone();
+            let mut columns = Projection { has_all_matches: options.has_all_matches, ..distances.clone() };
             if options.page.has_scores {
                 columns.add(b"__score", Source::Score)?;
             }

@@ -209,7 +209,7 @@ impl State {
             (state, Reducer::Deviation | Reducer::Quantile(_) | Reducer::List) => {
                 value.elements().iter().try_for_each(|element| state.add(reducer, element, allowance))
             }
-            (state, _) => state.add(reducer, value, allowance),
+            (state, _) => state.add(reducer, value.value(), allowance),
         }
     }
 

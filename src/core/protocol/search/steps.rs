@@ -257,6 +257,13 @@ impl Planner<'_> {
         if columns.names.len() < keys.0.len() + reductions.len() {
             return Err(errors::bad_argument("GROUPBY", "a different name for each result"));
         }
+        if self.columns.has_all_matches {
+            columns.has_all_matches = true;
+            grouping.shows_matches = true;
+            grouping
+                .reducers
+                .extend(grouping.keys.iter().map(|key| (Reducer::First { is_descending: false }, vec![*key])));
+        }
         self.set_width();
         self.end_stage(Sink::Groups(grouping));
         self.loaded.get_or_insert(std::mem::replace(&mut self.columns, columns));

@@ -152,3 +152,34 @@ fn each_scorer_has_its_formula() {
         FT.SEARCH i old SCORER BM25STD.TANH WITHSCORES NOCONTENT -> [1 b 0.1513",
     );
 }
+
+#[test]
+fn options_restrict_a_query_to_ranges_fields_and_keys() {
+    let writes = ["HSET a t tea n 1 p 13.4,52.5 v a", "HSET b u tea n 2 p 0,0 v b", "HSET c t tea n 3 v c"];
+    check(
+        "SCHEMA t TEXT u TEXT n NUMERIC p GEO v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2",
+        &writes,
+        "
+        FT.SEARCH i tea FILTER n (1 +inf FILTER n -inf 2.5 NOCONTENT -> [1 b]
+        FT.SEARCH i * GEOFILTER p 13.4 52.51 2 km NOCONTENT -> [1 a]
+        FT.SEARCH i * FILTER z 1 2 -> [0]
+        FT.SEARCH i * FILTER t 1 2 DIALECT 2 -> ERR bad arguments for FILTER
+        FT.SEARCH i * FILTER n 1 2]|* -> ERR bad arguments for FILTER
+        FT.SEARCH i tea INFIELDS 2 u z NOCONTENT -> [1 b]
+        FT.SEARCH i * INKEYS 4 c a z a LIMIT 0 0 -> [2]
+        FT.SEARCH i '*=>[KNN 1 @v $q]' INKEYS 2 b c NOCONTENT PARAMS 2 q a DIALECT 2 -> [1 b]",
+    );
+}
+
+#[test]
+fn dialect_3_shows_all_matches_of_a_path_and_computes_with_the_first() {
+    let writes = [r#"JSON.SET a $ '{"n":[3,1],"g":"x"}'"#, r#"JSON.SET b $ '{"n":[3,7]}'"#];
+    check(
+        "ON JSON SCHEMA $.n[*] AS n NUMERIC $.g AS g TAG $.g AS s TAG SORTABLE",
+        &writes,
+        r#"
+        FT.SEARCH i @n:[7] DIALECT 3 -> [1 b [$ [{"n":[3,7]}]]]
+        FT.SEARCH i * RETURN 4 n $.n g s LIMIT 0 1 DIALECT 4 -> [2 a [n [3,1] $.n [[3,1]] g ["x"] s x]]
+        FT.AGGREGATE i * GROUPBY 1 @n REDUCE SUM 1 @n AS t APPLY @n+1 AS m DIALECT 3 -> [1 [n [3,1] t 6 m 4]]"#,
+    );
+}

@@ -192,8 +192,6 @@ impl<'a> Shortlist<'a> {
         }
         allowance.add(doc_ids.len() * LISTED_BYTES)?;
         charge(meter::of_sorting(doc_ids.len()))?;
-        doc_ids.sort_unstable();
-        doc_ids.dedup();
-        Ok(Candidates::only(doc_ids.into_iter().map(|it| (it, Verdict::unscored(Matches::Maybe))).collect()))
+        Ok(Candidates::undecided(doc_ids))
     }
 }

@@ -1,14 +1,15 @@
-//! Queries, in dialects 1 and 2. `scanner` reads tokens, `parser` combines clauses, and the other files parse one kind
+//! Queries, in dialect 1 and in the syntax of dialects 2 to 4. `scanner` reads tokens, `parser` combines clauses, and the other files parse one kind
 //! of clause each. Field names and parameters are resolved as they are read.
 
 mod numbers;
 mod parser;
+mod restrictions;
 pub(super) mod scanner;
 mod scoring;
 mod terms;
 mod vectors;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
@@ -24,17 +25,19 @@ pub(super) struct Syntax<'a> {
     pub is_second_dialect: bool,
     pub is_verbatim: bool,
     pub scorer: Scorer,
+    pub restrictions: restrictions::Restrictions<'a>,
     pub language: Language,
     pub parameters: BTreeMap<&'a [u8], &'a [u8]>,
 }
 
 impl<'a> Syntax<'a> {
-    pub const fn new(level: Level, language: Language) -> Self {
+    pub fn new(level: Level, language: Language) -> Self {
         Self {
             level,
             is_second_dialect: false,
             is_verbatim: false,
             scorer: Scorer::Bm25,
+            restrictions: Default::default(),
             language,
             parameters: BTreeMap::new(),
         }
@@ -69,6 +72,8 @@ pub struct Query {
     /// The same for the centres of vector ranges.
     pub ranges: Vec<Probe>,
     pub nearest: Option<Nearest>,
+    /// `INKEYS`.
+    pub keys: Option<BTreeSet<Vec<u8>>>,
     /// Whether patterns and tags have scores, as words always do.
     scores_patterns: bool,
     pub scores_tags: bool,
@@ -135,6 +140,8 @@ pub enum Clause {
     Missing {
         field: usize,
     },
+    /// One of the keys of the query. The whole query requires it, so [`Query::admits`] decides it instead of a row.
+    Keys,
     Near {
         range: usize,
         radius: f32,
@@ -224,6 +231,11 @@ pub struct Nearest {
 }
 
 impl Query {
+    #[inline]
+    pub fn admits(&self, key: &[u8]) -> bool {
+        self.keys.as_ref().is_none_or(|keys| keys.contains(key))
+    }
+
     pub(super) fn parse(text: &[u8], definition: &Definition, syntax: &Syntax<'_>) -> SearchResult<Self> {
         parser::Parser::new(text, definition, syntax)?.parse()
     }

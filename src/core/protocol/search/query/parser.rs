@@ -72,7 +72,7 @@ impl<'a> Parser<'a> {
     pub fn parse(mut self) -> SearchResult<Query> {
         self.skip_separators();
         if self.scanner.peek().is_some() {
-            let scope = self.definition.text_fields().map(|(number, _)| number).collect();
+            let scope = self.outer_scope();
             self.query.filter = self.level(&scope, 0)?.unwrap_or_default();
         }
         if self.syntax.is_second_dialect && self.scanner.accept_all(&["=>", "[", "KNN"]) {
@@ -84,7 +84,11 @@ impl<'a> Parser<'a> {
         self.query.scores_tags = self.query.scores_patterns;
         self.query.has_classic_scores = self.syntax.scorer.is_classic();
         self.skip_separators();
-        if self.scanner.peek().is_some() { Err(self.scanner.error()) } else { Ok(self.query) }
+        if self.scanner.peek().is_some() {
+            return Err(self.scanner.error());
+        }
+        self.restrict()?;
+        Ok(self.query)
     }
 
     fn count_bytes(&mut self, bytes: usize) -> SearchResult {
