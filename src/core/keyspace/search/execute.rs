@@ -157,8 +157,12 @@ impl Keyspace {
 
     /// How many postings a search may hold. They get a quarter of its memory, and beyond that it reads rows instead.
     pub(super) fn postings_max(&self) -> usize {
+        self.search_bytes_max() / 4 / POSTING_BYTES
+    }
+
+    pub(super) fn search_bytes_max(&self) -> usize {
         let limit_bytes = if self.read_limit.is_set() { self.read_limit.0 as usize } else { usize::MAX };
-        limit_bytes.min(2 * RESULT_BYTES_MAX) / 4 / POSTING_BYTES
+        limit_bytes.min(2 * RESULT_BYTES_MAX)
     }
 
     fn put_keys(

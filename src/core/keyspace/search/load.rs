@@ -15,8 +15,8 @@ use crate::keyspace::value::Value;
 use crate::keyspace::value::json::{Kind, Node, Path, unescape};
 use crate::protocol::search::text::lowercase;
 use crate::protocol::search::{
-    Allowance, Cell, Definition, Field, FieldFlag, FieldType, Projection, RESULT_BYTES_MAX, ResultRow, SearchResult,
-    Source, Weigh, errors,
+    Allowance, Cell, Definition, Field, FieldFlag, FieldType, Projection, ResultRow, SearchResult, Source, Weigh,
+    errors,
 };
 use crate::topology::Database;
 
@@ -136,7 +136,7 @@ impl<'a> Column<'a> {
                 let is_bare = self.field.is_some_and(|field| field.has(FieldFlag::Sortable))
                     && matches!(nodes[..], [only] if only.kind() != Kind::Array);
                 if self.has_all_matches && !is_bare {
-                    return all_matches(&nodes);
+                    return all_matches(&nodes, self.keyspace.search_bytes_max());
                 }
                 nodes.into_iter().find_map(choose).map_or(Cell::Missing, cell_of)
             }
@@ -165,17 +165,17 @@ fn cell_of(node: Node<'_>) -> Cell<'_> {
     }
 }
 
-fn all_matches<'a>(nodes: &[Node<'a>]) -> SearchResult<Cell<'a>> {
+fn all_matches<'a>(nodes: &[Node<'a>], bytes_max: usize) -> SearchResult<Cell<'a>> {
+    // A recursive path can match the same text many times, and the result is copied twice more.
+    if nodes.iter().map(|node| node.text_len()).sum::<usize>() > bytes_max / 3 {
+        return Err(errors::TOO_LARGE.into());
+    }
     let first = nodes.first().and_then(|it| if it.kind() == Kind::Array { it.children().next() } else { Some(*it) });
     first.map_or(Ok(Cell::Missing), |first| Ok(Cell::Matches([cell_of(first), array_of(nodes)?].into())))
 }
 
 fn array_of(nodes: &[Node<'_>]) -> SearchResult<Cell<'static>> {
-    // A recursive path can match the same text many times.
     let bytes = nodes.iter().map(|node| node.text_len() + 1).sum::<usize>() + 1;
-    if bytes > RESULT_BYTES_MAX {
-        return Err(errors::TOO_LARGE.into());
-    }
     charge(nodes.len() + meter::of_bytes(bytes))?;
     crate::memory_hook::announce(bytes);
     let mut text = Vec::with_capacity(bytes);

@@ -40,8 +40,8 @@ impl Cell<'_> {
         }
     }
 
-    pub const fn is_absent(&self) -> bool {
-        matches!(self, Self::Missing | Self::Null)
+    pub fn is_absent(&self) -> bool {
+        matches!(self.value(), Self::Missing | Self::Null)
     }
 
     /// Those of a list, or else the value itself.

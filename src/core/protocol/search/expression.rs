@@ -232,9 +232,9 @@ impl Expression {
             Self::Call(_, arguments) => arguments.iter().map(|it| it.steps(cells)).sum(),
             Self::Case(arguments) => arguments.iter().map(|it| it.steps(cells)).sum(),
             Self::Not(inner) => 1 + inner.steps(cells),
-            Self::Chain(first, rest) => {
-                rest.iter().fold(first.steps(cells), |sum, (_, operand)| sum + operand.steps(cells))
-            }
+            Self::Chain(first, rest) => rest
+                .iter()
+                .fold(first.steps(cells), |sum, (operator, operand)| sum + operator.steps() + operand.steps(cells)),
         }
     }
 
@@ -244,6 +244,11 @@ impl Expression {
 }
 
 impl Operator {
+    /// What it costs in addition to its operands.
+    const fn steps(self) -> usize {
+        if matches!(self, Self::Remainder | Self::Power) { 16 } else { 0 }
+    }
+
     fn apply(self, left: &Cell<'_>, right: &Cell<'_>) -> SearchResult<Cell<'static>> {
         let arithmetic = |combine: fn(f64, f64) -> f64| Ok(Cell::Number(combine(number(left)?, number(right)?)));
         let ordered = |holds: fn(Ordering) -> bool| Ok(truth(compare(left, right)?.is_some_and(holds)));

@@ -10,6 +10,9 @@ use super::errors::{self, SearchResult};
 use super::times::{civil, format_time, parse_time, seconds_of};
 use super::{Allowance, Cell};
 
+/// A number may have to be formatted.
+const ARGUMENT_STEPS: usize = 16;
+
 type Value = SearchResult<Cell<'static>>;
 
 #[derive(Debug)]
@@ -53,6 +56,7 @@ static FUNCTIONS: &[Function] = &[
     function("dayofyear", 1..=1, |call| call.of_time(|it| i64::from(it.day_of_year()) - 1)),
     function("monthofyear", 1..=1, |call| call.of_time(|it| i64::from(it.month()) - 1)),
     function("timefmt", 1..=2, |call| {
+        call.allowance.spend(call.text_or(1, b"")?.len() * ARGUMENT_STEPS / 2)?;
         let seconds = call.values[0].as_number().unwrap_or(f64::NAN);
         Ok(format_time(seconds, call.text_or(1, b"%FT%TZ")?)?.map_or(Cell::Null, text))
     }),
@@ -75,7 +79,7 @@ impl Function {
     /// Adds its result to the allowance.
     pub fn call(&self, values: &[Cell<'_>], allowance: &mut Allowance) -> Value {
         let bytes: usize = values.iter().map(Cell::encoded_bytes).sum();
-        allowance.spend(bytes / 4)?;
+        allowance.spend(bytes / 4 + values.len() * ARGUMENT_STEPS)?;
         allowance.borrow(2 * bytes)?;
         let result = (self.run)(&mut Call { name: self.name, values, allowance })?;
         allowance.add(result.encoded_bytes())?;

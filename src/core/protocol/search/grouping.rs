@@ -1,6 +1,6 @@
 //! `GROUPBY`: the groups of a stage, with the states of their reducers.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use super::errors::{self, SearchResult};
 use super::reducers::{Reducer, State};
@@ -8,7 +8,7 @@ use super::{Allowance, Cell, ResultRow};
 use crate::protocol::wire::Wire;
 
 /// The memory of a group, apart from its key and its states.
-const GROUP_BYTES: usize = 128;
+const GROUP_BYTES: usize = 176;
 
 #[derive(Debug, Default)]
 pub struct Grouping {
@@ -38,14 +38,14 @@ impl Grouping {
 pub struct Groups<'p> {
     grouping: &'p Grouping,
     /// By their encoded keys.
-    states: BTreeMap<Vec<u8>, Vec<State>>,
+    states: HashMap<Vec<u8>, Vec<State>>,
     /// A buffer for the key of the current row.
     key: Vec<u8>,
 }
 
 impl<'p> Groups<'p> {
-    pub const fn new(grouping: &'p Grouping) -> Self {
-        Self { grouping, states: BTreeMap::new(), key: Vec::new() }
+    pub fn new(grouping: &'p Grouping) -> Self {
+        Self { grouping, states: HashMap::new(), key: Vec::new() }
     }
 
     pub fn add_row(&mut self, row: &ResultRow<'_>, allowance: &mut Allowance) -> SearchResult {
@@ -99,25 +99,32 @@ impl<'p> Groups<'p> {
             .try_for_each(|(state, (reducer, inputs))| change(state, *reducer, inputs, allowance))
     }
 
+    fn into_sorted(self) -> Vec<(Vec<u8>, Vec<State>)> {
+        let mut groups = Vec::from_iter(self.states);
+        groups.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+        groups
+    }
+
     pub fn put(self, out: &mut Vec<u8>) {
-        for (key, states) in self.states {
+        for (key, states) in self.into_sorted() {
             (&key[..], states.len() as u32).put(out);
             states.iter().for_each(|state| state.put(out));
         }
     }
 
     pub fn into_rows<'a>(self) -> impl Iterator<Item = ResultRow<'a>> {
-        self.states.into_iter().map(move |(key, states)| {
+        let grouping = self.grouping;
+        self.into_sorted().into_iter().map(move |(key, states)| {
             let mut cells = Vec::from_iter(Cell::all_in(&key).map(Cell::into_owned));
-            let states = states.into_iter().zip(&self.grouping.reducers);
+            let states = states.into_iter().zip(&grouping.reducers);
             cells.extend(states.map(|(state, (reducer, _))| state.into_result(*reducer)));
-            if self.grouping.shows_matches {
-                let shown = cells.split_off(cells.len() - self.grouping.keys.len());
+            if grouping.shows_matches {
+                let shown = cells.split_off(cells.len() - grouping.keys.len());
                 for (key, shown) in cells.iter_mut().zip(shown).filter(|(_, it)| matches!(it, Cell::Matches(_))) {
                     *key = shown;
                 }
             }
-            cells.resize(self.grouping.width, Cell::Missing);
+            cells.resize(grouping.width, Cell::Missing);
             ResultRow { key: key.into(), cells, ..ResultRow::default() }
         })
     }

@@ -205,6 +205,11 @@ fn plan_steps(
     level: Level,
 ) -> SearchResult<(Aggregation, Projection)> {
     const FUSED: Source = Source::Hybrid(Ranking::Fused);
+    for (name, source) in aliases.names.iter().zip(&aliases.sources) {
+        if definition.number_of(name).is_some() || name == b"__key" || name == b"__score" && *source != FUSED {
+            return Err(format!("Property `{}` already exists in schema", errors::shown(name)));
+        }
+    }
     let mut columns = Projection::default();
     if !steps.iter().any(|step| matches!(step, Step::Load(_) | Step::LoadAll)) {
         columns.add(b"__key", Source::Key)?;

@@ -39,7 +39,10 @@ impl Stage {
                     / 2
             }
             Sink::Groups(grouping) => {
-                let steps = ROW_STEPS / 2 + grouping.reducers.len() + grouping.inputs().map(steps_of).sum::<usize>();
+                let keys =
+                    grouping.keys.iter().map(|it| steps_of(*it).div_ceil(row.cells[*it].elements().len().max(1)));
+                let inputs = grouping.inputs().skip(grouping.keys.len()).map(steps_of);
+                let steps = ROW_STEPS / 2 + grouping.reducers.len() + keys.chain(inputs).sum::<usize>();
                 steps.saturating_mul(grouping.combinations(&row.cells))
             }
         };
@@ -79,7 +82,7 @@ impl<'a> Collector<'a> {
         Self::new(&aggregation.stages[0])
     }
 
-    const fn new(stage: &'a Stage) -> Self {
+    fn new(stage: &'a Stage) -> Self {
         let kept = match &stage.sink {
             Sink::All => Kept::Rows(TopN::new(usize::MAX)),
             Sink::Window(window) => Kept::Rows(TopN::new(window.offset + window.limit)),

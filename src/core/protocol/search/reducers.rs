@@ -224,7 +224,7 @@ impl State {
             }
             (Self::Distinct(values), _) if !value.is_absent() => {
                 let bytes = KEPT_BYTES + 2 * value.encoded_bytes();
-                allowance.spend(KEPT_STEPS)?;
+                allowance.spend(KEPT_STEPS + (values.len() + 1).ilog2() as usize * value.steps())?;
                 allowance.add(bytes)?;
                 if !values.insert(value.encoded()) {
                     allowance.release(bytes);

@@ -203,6 +203,9 @@ impl Planner<'_> {
         if let Some(number) = self.columns.number_of(name) {
             return Ok(number);
         }
+        if let Some(number) = self.distances.number_of(name).filter(|_| self.loaded.is_none()) {
+            return self.columns.add(name, self.distances.sources[number].clone());
+        }
         let source = match (self.definition.number_of(name).filter(|_| self.loaded.is_none()), self.columns.has_rest) {
             (Some(field), false) => Source::Sortable(field),
             (Some(field), true) => Source::Field(field),

@@ -114,6 +114,8 @@ fn a_hybrid_search_fuses_ranks_or_scores() {
         cat YIELD_SCORE_AS a VSIM @v $q COMBINE LINEAR 4 ALPHA 1 BETA 2 LIMIT 1 1 -> [4 [__key k9 __score 1.35667494394 a 0.356674943939]]
         @g:{x} VSIM @v $q RANGE 2 RADIUS 1 COMBINE LINEAR 0 LOAD 1 @__score -> [3 [__score 0.7] [__score 0.35] [__score 0]]
         cat VSIM @v $q GROUPBY 1 @g REDUCE COUNT 0 AS c FILTER \"@g=='x'\" -> [1 [g x c 2]]
+        cat VSIM @v $q LOAD * SORTBY 2 @__score DESC -> [4 [__score 0.032266458496
+        cat YIELD_SCORE_AS g VSIM @v $q -> Property `g` already exists
         cat VSIM @t $q -> ERR bad arguments for VSIM
         cat VSIM @v $q WITHCURSOR -> ERR WITHCURSOR is not supported";
     let cases = cases.replace('\n', "\nFT.HYBRID i SEARCH").replace(" -> ", " PARAMS 2 q a -> ");

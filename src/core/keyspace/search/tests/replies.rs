@@ -33,6 +33,7 @@ fn the_dialects_group_words_differently_and_refuse_what_redis_groups_irregularly
         FT.SEARCH i '@t:green tea' NOCONTENT DIALECT 2 -> [2 a b]
         FT.SEARCH i '-green cup' NOCONTENT -> [2 a c]
         FT.SEARCH i '"green tea"' NOCONTENT -> [1 a]
+        FT.SEARCH i '-café @u:-cup' NOCONTENT -> [1 a]
         FT.SEARCH i cup VERBATIM -> [0]
         FT.SEARCH i 'the one\-off' NOCONTENT -> [1 c]
         FT.SEARCH i "w'c*f?'" NOCONTENT DIALECT 2 -> [1 c]

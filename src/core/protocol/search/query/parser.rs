@@ -145,7 +145,19 @@ impl<'a> Parser<'a> {
     }
 
     fn is_at_end_of_negation(&mut self) -> bool {
-        self.is_at_end_of_level() || self.peek_sign().is_some() || self.scanner.peek() == Some(b'"')
+        if self.is_at_end_of_level() || self.peek_sign().is_some() || self.scanner.peek() == Some(b'"') {
+            return true;
+        }
+        // `-a @t:-b` has always been two negations.
+        let start = self.scanner;
+        if self.scanner.accept("@") {
+            while self.scanner.name().is_ok() && self.scanner.accept("|") {}
+            self.scanner.accept(":");
+            self.skip_separators();
+        }
+        let is_negation = self.peek_sign() == Some(b'-');
+        self.scanner = start;
+        is_negation
     }
 
     /// Reads operands that are joined by spaces or `|`.

@@ -63,6 +63,7 @@ impl Parser<'_> {
                         format_args!("a field of its type instead of `{}`", errors::shown(field)),
                     ));
                 }
+                self.count_clause()?;
                 self.require(Clause::Nothing);
                 continue;
             };
