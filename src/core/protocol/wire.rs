@@ -262,6 +262,7 @@ pub fn put_varint(out: &mut Vec<u8>, mut number: u64) {
 }
 
 /// Reads what [`put_varint`] wrote.
+#[inline]
 pub fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     let length = bytes.iter().take(10).position(|byte| *byte < 0x80)? + 1;
     let digits = bytes.split_off(..length)?;

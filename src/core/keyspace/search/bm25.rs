@@ -17,25 +17,36 @@ pub fn document_length(row: Row<'_>, fields: impl Iterator<Item = (usize, f64)>)
     })
 }
 
-/// A document's length in one byte, rounded down to four steps for each doubling. So it gives an upper bound on a score (I10), and
+/// A document's length in one byte, rounded down by up to 8 words or 2%. So it gives an upper bound on a score (I10), and
 /// most edits leave it unchanged, and with it the postings of the other words.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LengthNorm(pub u8);
 
 impl LengthNorm {
-    /// It keeps the exponent of an `f64`, and two bits of the mantissa.
-    const DROPPED_BITS: u32 = 50;
-    /// Lengths up to this one count as zero.
-    const ZERO: u64 = (1.0_f64 / 1_048_576.0).to_bits() >> Self::DROPPED_BITS;
+    const LENGTHS: [u16; 256] = {
+        let mut lengths = [0; 256];
+        let mut at = 1;
+        while at < lengths.len() {
+            let step = match lengths[at - 1] {
+                ..4 => 1,
+                length @ 4..32 => length / 4,
+                32..400 => 8,
+                length => length / 50,
+            };
+            lengths[at] = lengths[at - 1] + step;
+            at += 1;
+        }
+        lengths
+    };
 
     pub fn of(length: f64) -> Self {
-        let steps = (length.to_bits() >> Self::DROPPED_BITS).saturating_sub(Self::ZERO);
-        Self(u8::try_from(steps + u64::from(planted::is(Bug::ScoreBoundTooLow))).unwrap_or(u8::MAX))
+        let at = Self::LENGTHS[1..].partition_point(|it| f64::from(*it) <= length) as u8;
+        Self(at.saturating_add(planted::is(Bug::ScoreBoundTooLow).into()))
     }
 
     #[inline]
     pub fn lower_bound(self) -> f64 {
-        if self.0 == 0 { 0.0 } else { f64::from_bits((Self::ZERO + u64::from(self.0)) << Self::DROPPED_BITS) }
+        Self::LENGTHS[usize::from(self.0)].into()
     }
 }
 

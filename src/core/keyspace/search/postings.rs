@@ -290,7 +290,7 @@ impl Postings {
     #[inline]
     pub fn occurrences(&self, span: &Span) -> impl Iterator<Item = Occurrence> {
         let FieldPostings { tree, has_payloads } = &self.0[span.field];
-        tree.range(span.items.clone()).map(move |item| {
+        tree.read_ahead(span.items.clone()).map(move |item| {
             let last = last_bytes(item);
             let [.., count, length] = last.to_be_bytes();
             let (doc_id, count) =
@@ -315,12 +315,17 @@ impl Postings {
 }
 
 /// The last eight bytes of an item, as a big-endian number.
-#[inline]
+#[inline(always)]
 fn last_bytes(item: PackedItem<'_, HEAD_BYTES>) -> u64 {
     let part = item.part(0);
-    match part.last_chunk() {
-        Some(last) => u64::from_be_bytes(*last),
-        None => part.iter().fold(item.prefix(), |bits, byte| bits << u8::BITS | u64::from(*byte)),
+    match (part.last_chunk(), part.first_chunk().zip(part.last_chunk())) {
+        (Some(last), _) => u64::from_be_bytes(*last),
+        (None, Some((first, last))) => {
+            // These two may overlap.
+            let [first, last] = [first, last].map(|half| u64::from(u32::from_be_bytes(*half)));
+            (item.prefix() << u32::BITS | first) << (8 * (part.len() - size_of::<u32>())) | last
+        }
+        (None, None) => part.iter().fold(item.prefix(), |bits, byte| bits << u8::BITS | u64::from(*byte)),
     }
 }
 

@@ -13,7 +13,7 @@ use super::retrieval::{Retrieved, retrieve};
 use super::row::Row;
 use super::trees::DocumentRef;
 use super::vectors::{Ruler, Shortlist};
-use super::view::{LOOKUP_STEPS, View};
+use super::view::{BATCH_ROWS, LOOKUP_STEPS, View};
 use crate::keyspace::Keyspace;
 use crate::keyspace::call::meter;
 use crate::protocol::resp::reply::ReplyWriter;
@@ -27,7 +27,9 @@ use crate::protocol::wire::Wire;
 /// The default of Redis.
 const TANH_DIVISOR: f64 = 4.0;
 /// How much of a row is loaded ahead if only a few of its values are read.
-const ROW_HEAD_BYTES: usize = 512;
+const ROW_HEAD_BYTES: usize = 384;
+/// The same if its vector is read. The CPU's own prefetcher continues from there.
+const VECTOR_HEAD_BYTES: usize = 128;
 
 type OnMatch<'v, 'a> = &'v mut dyn FnMut(Match<'a>, Row<'_>, &mut Allowance) -> SearchResult;
 
@@ -36,11 +38,17 @@ struct Demand {
     reads_rows: bool,
     /// A match with a lower score is only counted.
     score_min: std::cell::Cell<f64>,
+    /// For `KNN`, a farther one is not needed at all.
+    distance_max: std::cell::Cell<f32>,
 }
 
 impl Demand {
     const fn new(reads_rows: bool) -> Self {
-        Self { reads_rows, score_min: std::cell::Cell::new(f64::NEG_INFINITY) }
+        Self {
+            reads_rows,
+            score_min: std::cell::Cell::new(f64::NEG_INFINITY),
+            distance_max: std::cell::Cell::new(f32::INFINITY),
+        }
     }
 }
 
@@ -168,6 +176,9 @@ impl<'a> Search<'a> {
             let distance = found.nearest.or_else(|| found.ranges.iter().find_map(|it| *it)).unwrap_or(f32::NAN).into();
             let rank = Rank { key: found.document.key, sort, score: found.score, distance };
             best.push(Ranked { rank, found }, order, allowance)?;
+            if let Some(distance) = best.bound().and_then(|bound| bound.found.nearest) {
+                demand.distance_max.set(distance);
+            }
             if is_by_score
                 && has_bounds
                 && let Some(bound) = best.bound()
@@ -228,7 +239,7 @@ impl<'a> Search<'a> {
             .map(|it| ClassicScorer::new(scorer, it, query, view.definition));
         let ruler = query.nearest.as_ref().map(|nearest| Ruler::new(&nearest.probe));
         let read_bytes = match ruler {
-            Some(_) => usize::MAX,
+            Some(_) => VECTOR_HEAD_BYTES,
             None if demand.reads_rows || evaluator.needs_rows() => ROW_HEAD_BYTES,
             None => 0,
         };
@@ -265,8 +276,17 @@ impl<'a> Search<'a> {
             matches.update(|count| count + usize::from(is_below));
             is_below
         };
-        view.visit_candidates(&candidates, is_counted, read_bytes, |document, row, it| {
-            visit(document, row, Some((row, it)), allowance)
+        view.visit_candidates(&candidates, is_counted, read_bytes, |batch| {
+            let mut is_beyond = [false; BATCH_ROWS];
+            if let Some((ruler, batch)) = ruler.as_ref().zip(batch.first_chunk())
+                && batch.iter().all(|(_, _, it)| *it == Matches::Yes)
+            {
+                let values = batch.each_ref().map(|(_, row, _)| paid_values(*row, ruler.probe.field, FAST_BYTES));
+                is_beyond = ruler.are_beyond(values, demand.distance_max.get());
+                charge(1)?;
+            }
+            let mut wanted = batch.iter().zip(is_beyond).filter(|(_, is_beyond)| !is_beyond);
+            wanted.try_for_each(|(&(document, row, it), _)| visit(document, row, Some((row, it)), allowance))
         })?;
         view.visit_stale(
             scorer.is_classic() || reads_words(&query.filter),

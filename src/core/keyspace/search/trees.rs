@@ -155,7 +155,7 @@ impl Trees {
 
     #[inline]
     pub fn rows(&self, ranks: Range<usize>) -> impl Iterator<Item = (DocumentRef<'_>, Row<'_>)> {
-        self.rows.range(ranks).map(document_of)
+        self.rows.read_ahead(ranks).map(document_of)
     }
 
     /// The rows at some IDs, which ascend, each with what its ID came with.
@@ -165,7 +165,7 @@ impl Trees {
     ) -> impl Iterator<Item = (DocumentRef<'_>, Row<'_>, T)> {
         /// Stepping over so many rows takes about as long as a search.
         const STEPPED_MAX: usize = 32;
-        let mut rest = self.rows.range(0..0);
+        let mut rest = self.rows.read_ahead(0..0);
         let mut was_near = false;
         wanted.flat_map(move |(doc_id, extra)| {
             let start = self.rows.len() - rest.len();
@@ -174,7 +174,7 @@ impl Trees {
             let first = stepped.or_else(|| {
                 let rank = self.rank(doc_id);
                 was_near = rank.abs_diff(start) < 2 * STEPPED_MAX;
-                rest = self.rows.iter_from(rank);
+                rest = self.rows.read_ahead(rank..self.rows.len());
                 rest.next()
             });
             assert!(first.is_some_and(|item| item.prefix() == doc_id), "every posting has its row");

@@ -23,6 +23,10 @@ pub const NEXT_STEPS: usize = 2;
 /// The bounds on how many postings a walk in the order of a field tries, before it leaves the sorting to a visit of all rows.
 const SORTED_VISITS: Range<usize> = 64..32 << 10;
 
+/// Rows are visited so many at a time.
+pub const BATCH_ROWS: usize = 8;
+
+pub type CandidateRow<'a> = (DocumentRef<'a>, Row<'a>, Matches);
 pub type Visitor<'v, 'a> = &'v mut dyn FnMut(DocumentRef<'a>, Row<'_>, &mut Allowance) -> SearchResult;
 
 pub struct View<'a> {
@@ -179,7 +183,7 @@ impl<'a> View<'a> {
         candidates: &Candidates,
         mut is_counted: impl FnMut(Verdict) -> bool,
         read_bytes: usize,
-        mut visit: impl FnMut(DocumentRef<'a>, Row<'a>, Matches) -> SearchResult,
+        mut visit: impl FnMut(&[CandidateRow<'a>]) -> SearchResult,
     ) -> SearchResult {
         if let Some(listed) = candidates.as_list() {
             let mut is_current = self.current_filter();
@@ -188,8 +192,8 @@ impl<'a> View<'a> {
                 .iter()
                 .filter(|(doc_id, it)| is_current(*doc_id) && !(self.is_unique(*doc_id) && is_counted(*it)));
             let rows = self.trees.rows_at(wanted.map(|(doc_id, verdict)| (*doc_id, verdict.matches)));
-            return visit_rows(rows, read_bytes, |document, row, matches| {
-                charge(LOOKUP_STEPS).and_then(|()| visit(document, row, matches))
+            return visit_rows(rows, read_bytes, |batch| {
+                charge(batch.len() * LOOKUP_STEPS).and_then(|()| visit(batch))
             });
         }
         let ranks = self.current_ranks()?;
@@ -210,7 +214,9 @@ impl<'a> View<'a> {
         allowance: &mut Allowance,
         visit: Visitor<'_, 'a>,
     ) -> SearchResult {
-        let visit = |document, row, _| visit(document, row, allowance);
+        let visit = |batch: &[CandidateRow<'a>]| {
+            batch.iter().try_for_each(|(document, row, _)| visit(*document, *row, allowance))
+        };
         let Some(doc_ids) = doc_ids else {
             return self.visit_candidates(
                 &Candidates::all(Verdict::unscored(Matches::Maybe)),
@@ -277,17 +283,28 @@ impl<'a> View<'a> {
     }
 }
 
-/// Long rows are scattered over the heap, so the next is loaded while one is judged.
+/// Long rows are scattered over the heap, so the next batch is loaded while one is judged.
 #[inline]
 fn visit_rows<'a>(
-    mut rows: impl Iterator<Item = (DocumentRef<'a>, Row<'a>, Matches)>,
+    mut rows: impl Iterator<Item = CandidateRow<'a>>,
     read_bytes: usize,
-    mut visit: impl FnMut(DocumentRef<'a>, Row<'a>, Matches) -> SearchResult,
+    mut visit: impl FnMut(&[CandidateRow<'a>]) -> SearchResult,
 ) -> SearchResult {
-    let mut loading = None;
-    rows.try_for_each(|next @ (_, row, matches)| {
+    let mut batches = [[(DocumentRef { doc_id: 0, key: &[] }, Row(&[]), Matches::No); BATCH_ROWS]; 2];
+    let [mut loaded, mut loading] = batches.each_mut();
+    let mut loaded_count = 0;
+    let mut count = 0;
+    rows.try_for_each(|next @ (_, row, matches)| -> SearchResult {
         prefetch_bytes(if matches == Matches::Yes { &row.0[..row.0.len().min(read_bytes)] } else { row.0 });
-        loading.replace(next).map_or(Ok(()), |(document, row, matches)| visit(document, row, matches))
+        loading[count] = next;
+        count += 1;
+        if count == BATCH_ROWS {
+            visit(&loaded[..loaded_count])?;
+            std::mem::swap(&mut loaded, &mut loading);
+            loaded_count = std::mem::take(&mut count);
+        }
+        Ok(())
     })?;
-    loading.map_or(Ok(()), |(document, row, matches)| visit(document, row, matches))
+    visit(&loaded[..loaded_count])?;
+    visit(&loading[..count])
 }

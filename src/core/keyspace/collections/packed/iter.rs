@@ -1,9 +1,10 @@
-//! A double-ended iterator over a packed tree.
+//! The iterators over a packed tree.
 
 use std::ops::Range;
 
 use super::Packed;
-use super::leaf::{Leaf, PackedItem};
+use super::leaf::{LEAF_BYTES_MAX, Leaf, PackedItem};
+use crate::keyspace::collections::cache_lines::{prefetch, prefetch_span};
 
 /// The items of a range (see [`Packed::range`]).
 #[derive(Clone, Debug)]
@@ -66,3 +67,55 @@ impl<const PREFIX: usize, const PARTS: usize> DoubleEndedIterator for Iter<'_, P
 }
 
 impl<const PREFIX: usize, const PARTS: usize> ExactSizeIterator for Iter<'_, PREFIX, PARTS> {}
+
+/// The items of a range that may be long and uncached. From its second leaf on, it prefetches the next.
+#[derive(Clone, Debug)]
+pub struct ReadAhead<'a, const PREFIX: usize, const PARTS: usize> {
+    tree: &'a Packed<PREFIX, PARTS>,
+    leaf: Option<&'a Leaf>,
+    /// What remains in that leaf, and in the tree after it.
+    items: Range<usize>,
+    rest: Range<usize>,
+}
+
+impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
+    pub fn read_ahead(&self, range: Range<usize>) -> ReadAhead<'_, PREFIX, PARTS> {
+        debug_assert!(range.end <= self.len());
+        ReadAhead { tree: self, leaf: None, items: 0..0, rest: range }
+    }
+}
+
+impl<const PREFIX: usize, const PARTS: usize> ReadAhead<'_, PREFIX, PARTS> {
+    #[inline(never)]
+    fn next_leaf(&mut self) -> Option<()> {
+        let (leaf, at) = self.tree.leaf_of(self.rest.clone().next()?)?;
+        self.items = at..leaf.len().min(at + self.rest.len());
+        self.rest.start += self.items.len();
+        if self.leaf.replace(leaf).is_some()
+            && let Some((next, _)) = self.tree.leaf_of(self.rest.start)
+        {
+            prefetch(leaf.large_parts());
+            prefetch_span(next.place(), LEAF_BYTES_MAX);
+        }
+        Some(())
+    }
+}
+
+impl<'a, const PREFIX: usize, const PARTS: usize> Iterator for ReadAhead<'a, PREFIX, PARTS> {
+    type Item = PackedItem<'a, PREFIX>;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.items.is_empty() {
+            self.next_leaf()?;
+        }
+        Some(self.leaf?.item(self.items.next()?))
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        let count = self.items.len() + self.rest.len();
+        (count, Some(count))
+    }
+}
+
+impl<const PREFIX: usize, const PARTS: usize> ExactSizeIterator for ReadAhead<'_, PREFIX, PARTS> {}

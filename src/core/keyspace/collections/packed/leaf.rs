@@ -173,6 +173,10 @@ impl Leaf {
         PackedItem { bytes: &self.0.buffer()[self.0.start(at)..], block: &self.0 }
     }
 
+    pub(super) fn large_parts(&self) -> &[Option<Arc<[u8]>>] {
+        self.0.large()
+    }
+
     pub(super) fn separator<const PREFIX: usize>(&self) -> Separator {
         self.item::<PREFIX>(0).separator()
     }

@@ -11,33 +11,38 @@ pub fn elements(vector: &[u8]) -> impl Iterator<Item = f32> {
     vector.as_chunks().0.iter().map(|bytes| f32::from_le_bytes(*bytes))
 }
 
+/// For each of some pairs of equally long vectors, a sum over their elements. Memory delivers several vectors at once
+/// about twice as fast as one after another.
 #[inline(always)]
-fn sum(one: &[u8], other: &[u8], term: impl Fn(f32, f32) -> f32) -> f32 {
-    let [(one, one_rest), (other, other_rest)] =
-        [one, other].map(|vector| vector.as_chunks::<4>().0.as_chunks::<LANES>());
-    let mut sums = [0.0; LANES];
-    for (one, other) in one.iter().zip(other) {
-        for lane in 0..LANES {
-            sums[lane] += term(f32::from_le_bytes(one[lane]), f32::from_le_bytes(other[lane]));
-        }
-    }
-    let rest =
-        one_rest.iter().zip(other_rest).map(|(one, other)| term(f32::from_le_bytes(*one), f32::from_le_bytes(*other)));
-    sums.into_iter().chain(rest).sum()
+fn sums<'a, const N: usize>(pair: impl Fn(usize) -> [&'a [u8]; 2], term: impl Fn(f32, f32) -> f32) -> [f32; N] {
+    const BLOCK_BYTES: usize = LANES * size_of::<f32>();
+    with_wide_vectors(
+        #[inline(always)]
+        || {
+            let blocks = pair(0)[0].len() / BLOCK_BYTES;
+            let mut lanes = [[0.0; LANES]; N];
+            for block in 0..blocks {
+                for (number, lanes) in lanes.iter_mut().enumerate() {
+                    let [one, other] = pair(number);
+                    let one = one.as_chunks::<BLOCK_BYTES>().0[block].as_chunks().0;
+                    let other = other.as_chunks::<BLOCK_BYTES>().0[block].as_chunks().0;
+                    let mut next = *lanes;
+                    for lane in 0..LANES {
+                        next[lane] += term(f32::from_le_bytes(one[lane]), f32::from_le_bytes(other[lane]));
+                    }
+                    *lanes = next;
+                }
+            }
+            std::array::from_fn(|number| {
+                let [one, other] = pair(number).map(|vector| elements(&vector[blocks * BLOCK_BYTES..]));
+                lanes[number].into_iter().chain(one.zip(other).map(|(x, y)| term(x, y))).sum()
+            })
+        },
+    )
 }
 
 pub fn dot(one: &[u8], other: &[u8]) -> f32 {
-    with_wide_vectors(
-        #[inline(always)]
-        || sum(one, other, |x, y| x * y),
-    )
-}
-
-fn squared_distance(one: &[u8], other: &[u8]) -> f32 {
-    with_wide_vectors(
-        #[inline(always)]
-        || sum(one, other, |x, y| (x - y) * (x - y)),
-    )
+    sums::<1>(|_| [one, other], |x, y| x * y)[0]
 }
 
 /// Measures distances from one vector.
@@ -54,15 +59,29 @@ impl<'a> Ruler<'a> {
 
     /// The distance to the nearest of a field's vectors, if it has any.
     pub fn distance(&self, values: &[u8]) -> Option<f32> {
-        let own = &self.probe.vector;
-        let distances = values.chunks(own.len()).map(|other| match self.probe.options.metric {
-            Metric::L2 => squared_distance(own, other),
-            Metric::InnerProduct => 1.0 - dot(own, other),
-            Metric::Cosine => {
-                let cosine = f64::from(dot(own, other)) / (self.squared_norm * f64::from(dot(other, other))).sqrt();
-                (1.0 - cosine as f32).clamp(0.0, 2.0)
-            }
-        });
-        distances.reduce(f32::min)
+        values.chunks(self.probe.vector.len()).map(|vector| self.distances([vector])[0]).reduce(f32::min)
+    }
+
+    /// For the values of several documents, whether each is known to be farther away than this.
+    pub fn are_beyond<const N: usize>(&self, values: [&[u8]; N], distance: f32) -> [bool; N] {
+        let own = &self.probe.vector[..];
+        let distances = self.distances(values.map(|it| if it.len() == own.len() { it } else { own }));
+        std::array::from_fn(|at| values[at].len() == own.len() && distances[at] > distance)
+    }
+
+    fn distances<const N: usize>(&self, vectors: [&[u8]; N]) -> [f32; N] {
+        let own = &self.probe.vector[..];
+        if self.probe.options.metric == Metric::L2 {
+            return sums(move |at| [own, vectors[at]], |x, y| (x - y) * (x - y));
+        }
+        let products: [f32; N] = sums(move |at| [own, vectors[at]], |x, y| x * y);
+        if self.probe.options.metric == Metric::InnerProduct {
+            return products.map(|product| 1.0 - product);
+        }
+        let squared_norms: [f32; N] = sums(move |at| [vectors[at]; 2], |x, y| x * y);
+        std::array::from_fn(|at| {
+            let cosine = f64::from(products[at]) / (self.squared_norm * f64::from(squared_norms[at])).sqrt();
+            (1.0 - cosine as f32).clamp(0.0, 2.0)
+        })
     }
 }

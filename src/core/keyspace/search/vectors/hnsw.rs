@@ -241,15 +241,13 @@ impl Hnsw {
         let mut beam = Beam::new(width);
         let mut frontier = BinaryHeap::with_capacity(4 * width);
         let mut offer = |found: Neighbour, beam: &mut Beam, frontier: &mut BinaryHeap<_>| {
-            if beam.reaches(found) {
-                prefetch(self.links(found.node(), layer));
-                frontier.push(Reverse(found));
-                if filter(found.node()) {
-                    beam.add(found);
-                }
+            prefetch(self.links(found.node(), layer));
+            frontier.push(Reverse(found));
+            if filter(found.node()) {
+                beam.add(found);
             }
         };
-        for entry in entries.iter().filter(|entry| is_new(entry.node())) {
+        for entry in entries.iter().take(width).filter(|entry| is_new(entry.node())) {
             offer(*entry, &mut beam, &mut frontier);
         }
         let mut unvisited = [0; 2 * VectorOptions::DEGREE_MAX];
@@ -263,7 +261,11 @@ impl Hnsw {
             if !meter::spend(VISIT_STEPS + count * (VISIT_STEPS + query.steps())) {
                 break;
             }
-            self.measure_all(query, &unvisited[..count], |found| offer(found, &mut beam, &mut frontier));
+            self.measure_all(query, &unvisited[..count], |found| {
+                if beam.reaches(found) {
+                    offer(found, &mut beam, &mut frontier);
+                }
+            });
         }
         beam
     }
@@ -278,7 +280,7 @@ impl Hnsw {
             for layer in (0..=top).rev() {
                 nearest =
                     self.search_layer(code, &nearest, layer, self.construction_width, &mut |_| true).into_sorted();
-                self.select_links(&nearest, &self.links(node, layer)[..self.degree]);
+                self.select_links(code, &nearest, &self.links(node, layer)[..self.degree]);
             }
             // Searches may reach it only now that it has links in all its layers.
             for layer in 0..=top {
@@ -299,26 +301,33 @@ impl Hnsw {
         let mut candidates = Vec::with_capacity(nodes.len());
         self.measure_all(self.code(from), &nodes, |found| candidates.push(found));
         candidates.sort_unstable();
-        self.select_links(&candidates, links);
+        self.select_links(self.code(from), &candidates, links);
     }
 
     /// Fills a list from sorted candidates. If they do not all fit, it leaves out those that are nearer to a selected one
     /// than to its owner, so that the links point in different directions (algorithm 4).
-    fn select_links(&self, candidates: &[Neighbour], links: &[AtomicU32]) {
-        let mut selected: Vec<(Node, Code<'_>)> = Vec::with_capacity(links.len());
+    fn select_links(&self, owner: Code<'_>, candidates: &[Neighbour], links: &[AtomicU32]) {
+        // With this term, inner products compare like distances, for which it is zero. Otherwise the longest vector would cover all.
+        let correction = |code: Code<'_>| -code.estimate(code) / 2.0;
+        let of_owner = correction(owner);
+        let mut selected: Vec<(Node, Code<'_>, f32)> = Vec::with_capacity(links.len());
         for candidate in candidates {
             let code = self.code(candidate.node());
             meter::spend(selected.len() * code.steps() / 2);
-            let is_covered = || selected.iter().any(|(_, other)| code.estimate(*other) < candidate.estimate());
+            let is_covered = || {
+                selected
+                    .iter()
+                    .any(|(_, other, of_other)| code.estimate(*other) + of_other < candidate.estimate() + of_owner)
+            };
             if candidates.len() <= links.len() || !is_covered() {
-                selected.push((candidate.node(), code));
+                selected.push((candidate.node(), code, correction(code)));
             }
             if selected.len() == links.len() {
                 break;
             }
         }
         for (at, link) in links.iter().enumerate() {
-            link.store(selected.get(at).map_or(NO_NODE, |(node, _)| *node), Release);
+            link.store(selected.get(at).map_or(NO_NODE, |(node, ..)| *node), Release);
         }
     }
 }
