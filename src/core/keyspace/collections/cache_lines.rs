@@ -41,7 +41,7 @@ pub fn prefetch_shared<T>(contents: &T) {
 
 #[inline]
 #[cfg(target_arch = "x86_64")]
-fn prefetch_line(address: *const u8) {
+pub fn prefetch_line(address: *const u8) {
     use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
     // SAFETY: every x86-64 CPU has SSE, and a prefetch cannot fault.
     unsafe { _mm_prefetch::<_MM_HINT_T0>(address.cast()) }
@@ -49,10 +49,10 @@ fn prefetch_line(address: *const u8) {
 
 #[inline]
 #[cfg(target_arch = "aarch64")]
-fn prefetch_line(address: *const u8) {
+pub fn prefetch_line(address: *const u8) {
     // SAFETY: a prefetch cannot fault, and changes no register.
     unsafe { std::arch::asm!("prfm pldl1keep, [{}]", in(reg) address, options(nostack, readonly, preserves_flags)) }
 }
 
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-const fn prefetch_line(_: *const u8) {}
+pub const fn prefetch_line(_: *const u8) {}

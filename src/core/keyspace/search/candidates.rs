@@ -142,8 +142,8 @@ impl Candidates {
             // IDs are hashes, so a branch on their order would be mispredicted half of the time.
             let is_left = one.0 <= two.0;
             let is_right = two.0 <= one.0;
-            let first = std::hint::select_unpredictable(is_left, &one.1, &self.others);
-            let second = std::hint::select_unpredictable(is_right, &two.1, &other.others);
+            let first = [&self.others, &one.1][usize::from(is_left)];
+            let second = [&other.others, &two.1][usize::from(is_right)];
             add(one.0.min(two.0), join(*first, *second));
             left = &left[usize::from(is_left)..];
             right = &right[usize::from(is_right)..];

@@ -28,8 +28,8 @@ use crate::protocol::wire::Wire;
 const TANH_DIVISOR: f64 = 4.0;
 /// How much of a row is loaded ahead if only a few of its values are read.
 const ROW_HEAD_BYTES: usize = 384;
-/// The same if its vector is read. The CPU's own prefetcher continues from there.
-const VECTOR_HEAD_BYTES: usize = 128;
+/// The same if its vector is read. The rest is loaded while it is compared.
+const VECTOR_HEAD_BYTES: usize = 64;
 
 type OnMatch<'v, 'a> = &'v mut dyn FnMut(Match<'a>, Row<'_>, &mut Allowance) -> SearchResult;
 

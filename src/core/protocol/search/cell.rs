@@ -97,6 +97,7 @@ impl Cell<'_> {
     }
 
     /// The cost of comparing, copying or parsing it.
+    #[inline]
     pub fn steps(&self) -> usize {
         const BYTES_PER_STEP: usize = 64;
         self.encoded_bytes().div_ceil(BYTES_PER_STEP)

@@ -40,9 +40,10 @@ impl Stage {
             }
             Sink::Groups(grouping) => {
                 let keys =
-                    grouping.keys.iter().map(|it| steps_of(*it).div_ceil(row.cells[*it].elements().len().max(1)));
-                let inputs = grouping.inputs().skip(grouping.keys.len()).map(steps_of);
-                let steps = ROW_STEPS / 2 + grouping.reducers.len() + keys.chain(inputs).sum::<usize>();
+                    grouping.keys.iter().map(|it| row.cells[*it].elements().iter().map(Cell::steps).max().unwrap_or(1));
+                let inputs =
+                    grouping.reducers.iter().map(|(_, inputs)| inputs.iter().copied().map(steps_of).sum::<usize>());
+                let steps = ROW_STEPS / 2 + grouping.reducers.len() + keys.sum::<usize>() + inputs.sum::<usize>();
                 steps.saturating_mul(grouping.combinations(&row.cells))
             }
         };

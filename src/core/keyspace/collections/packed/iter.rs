@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::Packed;
 use super::leaf::{LEAF_BYTES_MAX, Leaf, PackedItem};
-use crate::keyspace::collections::cache_lines::{prefetch, prefetch_span};
+use crate::keyspace::collections::cache_lines::prefetch_span;
 
 /// The items of a range (see [`Packed::range`]).
 #[derive(Clone, Debug)]
@@ -94,7 +94,7 @@ impl<const PREFIX: usize, const PARTS: usize> ReadAhead<'_, PREFIX, PARTS> {
         if self.leaf.replace(leaf).is_some()
             && let Some((next, _)) = self.tree.leaf_of(self.rest.start)
         {
-            prefetch(leaf.large_parts());
+            prefetch_span(leaf.large_parts().as_ptr().addr(), size_of_val(leaf.large_parts()));
             prefetch_span(next.place(), LEAF_BYTES_MAX);
         }
         Some(())

@@ -1,5 +1,6 @@
 //! Exact distances between vectors. The order of the additions is fixed, so all CPUs get the same result.
 
+use crate::keyspace::collections::cache_lines::prefetch_line;
 use crate::keyspace::collections::vectors::with_wide_vectors;
 use crate::protocol::search::Metric;
 use crate::protocol::search::query::Probe;
@@ -15,6 +16,7 @@ pub fn elements(vector: &[u8]) -> impl Iterator<Item = f32> {
 /// about twice as fast as one after another.
 #[inline(always)]
 fn sums<'a, const N: usize>(pair: impl Fn(usize) -> [&'a [u8]; 2], term: impl Fn(f32, f32) -> f32) -> [f32; N] {
+    const AHEAD_BLOCKS: usize = 4;
     const BLOCK_BYTES: usize = LANES * size_of::<f32>();
     with_wide_vectors(
         #[inline(always)]
@@ -24,6 +26,7 @@ fn sums<'a, const N: usize>(pair: impl Fn(usize) -> [&'a [u8]; 2], term: impl Fn
             for block in 0..blocks {
                 for (number, lanes) in lanes.iter_mut().enumerate() {
                     let [one, other] = pair(number);
+                    prefetch_line(other.as_ptr().wrapping_add((block + AHEAD_BLOCKS).min(blocks) * BLOCK_BYTES));
                     let one = one.as_chunks::<BLOCK_BYTES>().0[block].as_chunks().0;
                     let other = other.as_chunks::<BLOCK_BYTES>().0[block].as_chunks().0;
                     let mut next = *lanes;
