@@ -193,7 +193,8 @@ impl Build {
         }
         let Updater { mut progress, postings, room_bytes, .. } = updater;
         let mut left = BuildLimits { room_bytes, ..self.limits };
-        progress.trees.finish(postings, &mut left);
+        let rows_lack_room = progress.wanted_bytes < u64::MAX;
+        progress.trees.finish(postings, rows_lack_room, &mut left);
         progress.has_more = progress.trees.maintenance_bytes().is_some_and(|bytes| bytes <= left.room_bytes);
         progress
     }

@@ -230,11 +230,11 @@ impl Trees {
     }
 
     /// Restores the invariant after rows were replaced, and uses the remaining room to start or renew graphs.
-    pub fn finish(&mut self, mut changes: PostingChanges, limits: &mut BuildLimits) {
+    pub fn finish(&mut self, mut changes: PostingChanges, rows_lack_room: bool, limits: &mut BuildLimits) {
         self.postings.apply(&mut changes);
         let mut vectors = std::mem::take(&mut self.vectors);
         let rows_from = |start| self.rows_in(start..DocId::MAX).map(|(document, row)| (document.doc_id, row));
-        vectors.iter_mut().for_each(|index| index.maintain(rows_from, limits));
+        vectors.iter_mut().for_each(|index| index.maintain(rows_from, rows_lack_room, limits));
         self.vectors = vectors;
     }
 }

@@ -198,6 +198,22 @@ fn without_room_a_graph_does_not_grow_and_searches_still_answer() {
 }
 
 #[test]
+fn dead_nodes_give_way_to_rows_that_would_fit_without_them() {
+    let mut test = Fixture::new(|random| cube(random).repeat(64), "L2", 4000);
+    let limit_bytes = test.report().bytes + 300_000;
+    test.write(0..1500);
+    for _ in 0..50 {
+        let room_bytes = limit_bytes.saturating_sub(test.report().bytes);
+        test.keyspace.indexes_mut().tick(|| room_bytes);
+        if let Some(build) = test.keyspace.start_build(BuildLimits { room_bytes, ..LIMITS }) {
+            test.keyspace.indexes_mut().publish(build.run(), &mut Garbage::default()).unwrap();
+        }
+    }
+    link_all(&mut test.keyspace);
+    assert_eq!([test.report().documents, test.report().unlinked_vectors], [4000, 0], "{:?}", test.report());
+}
+
+#[test]
 fn an_index_from_before_level_7_keeps_its_exact_searches() {
     let field =
         |name, dimensions, metric| format!("{name} VECTOR HNSW 6 TYPE INT8 DIM {dimensions} DISTANCE_METRIC {metric}");

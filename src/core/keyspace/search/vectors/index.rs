@@ -17,8 +17,8 @@ use crate::protocol::search::VectorOptions;
 
 /// A graph gets a successor when one in so many of its nodes is dead.
 const RENEWED_AT: Node = 3;
-/// Without memory for that, it is dropped when one in so many is.
-const DROPPED_AT: Node = 2;
+/// If a successor or rows lack memory, it is dropped when one in so many is, and filled again in its own space.
+const DROPPED_AT: Node = 16;
 /// A successor may take over with so many more unlinked nodes than the current graph.
 const LAG_MAX: Node = 256;
 /// What looking at a row counts as, in addition to its nodes.
@@ -150,6 +150,7 @@ impl VectorIndex {
     pub fn maintain<'a, Rows: Iterator<Item = (DocId, Row<'a>)>>(
         &mut self,
         rows_from: impl Fn(DocId) -> Rows,
+        rows_lack_room: bool,
         limits: &mut BuildLimits,
     ) {
         self.thresholds = limits.graphs;
@@ -161,7 +162,8 @@ impl VectorIndex {
         if self.needs_filling() && wanted_bytes <= limits.room_bytes {
             wanted_bytes = wanted_bytes.max(self.fill(rows_from, limits));
         }
-        if self.needs_filling() && wanted_bytes > limits.room_bytes {
+        if rows_lack_room || self.needs_filling() && wanted_bytes > limits.room_bytes {
+            self.successor.take_if(|it| it.graph.is_dead_by(DROPPED_AT));
             self.current.take_if(|graph| graph.is_dead_by(DROPPED_AT));
         }
         if self.is_successor_ready() {
