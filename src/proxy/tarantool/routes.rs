@@ -171,7 +171,16 @@ impl RouteTable {
 
     /// Returns whether the routes may have changed.
     pub fn record(&mut self, id: ServerId, heartbeat: Heartbeat, now: Moment) -> bool {
+        let Some(group) = self.routes.servers.get(&id).map(|server| server.group) else { return false };
+        let leader_of = |routes: &Routes| routes.groups[group].leader.as_ref().ok().copied();
+        let earlier = leader_of(&self.routes);
         let has_changed = self.replace_heartbeat(id, heartbeat);
+        if let Some(leader) = leader_of(&self.routes).filter(|leader| Some(*leader) != earlier) {
+            // It may be lost before the next heartbeats of the replicas that already follow it.
+            for server in self.routes.groups[group].replicas.clone().into_iter().chain([leader]) {
+                self.update_history(server, now);
+            }
+        }
         self.update_history(id, now) || has_changed
     }
 

@@ -427,6 +427,23 @@ fn a_replica_whose_replication_stopped_just_before_the_loss_stays_unused() {
 }
 
 #[test]
+fn replicas_stay_in_use_if_a_leader_is_lost_after_its_first_heartbeat() {
+    let mut test = Fixture::new();
+    // The first server followed the earlier leader only until 10 s ago.
+    test.servers_for("cwcw", Duration::from_secs(10));
+    let mut follower = test.table.routes().servers[&ServerId(1)].heartbeat.info().unwrap().clone();
+    follower.members[2].1 = Upstream::Following;
+    let winner = ServerInfo { uuid: "3".to_owned(), is_read_only: false, ..follower.clone() };
+    for (id, heartbeat) in
+        [(2, Heartbeat::Stopping), (1, Heartbeat::Answered(follower)), (3, Heartbeat::Answered(winner))]
+    {
+        test.table.record(ServerId(id), heartbeat, test.now);
+    }
+    test.servers("c--w");
+    assert_eq!(test.table.routes().groups[0].replicas, [ServerId(1)]);
+}
+
+#[test]
 fn calls_end_at_a_former_leader_only_if_it_does_not_follow_the_new_one() {
     let mut test = Fixture::new();
     test.call(1, "put", IN_A);
