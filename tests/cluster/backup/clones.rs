@@ -13,6 +13,7 @@ const REFUSAL: &str = "one of the two is a clone";
 fn backup(cluster: &Cluster, bucket: &FakeS3) -> Command {
     let mut command = pontoon();
     command.env_clear().env("HOME", cluster.dir.path()).env("AWS_ENDPOINT_URL", &bucket.endpoint);
+    command.envs(std::env::vars_os().filter(|(name, _)| name == "PONTOON_PLANTED"));
     command.env("AWS_ACCESS_KEY_ID", "key").env("AWS_SECRET_ACCESS_KEY", "secret");
     command.args(["backup", "s3://bucket/shop", "--every", "300ms", "--config"]).arg(cluster.config());
     command
