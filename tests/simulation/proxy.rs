@@ -212,10 +212,14 @@ impl World {
                 }
             }
             ProxyHappening::Stream { stream, parcel } => {
-                if running.engine.catalog().is_some_and(|catalog| catalog.data_shards().len() == 1) {
-                    self.read_with_one_shard.insert(stream);
-                }
+                let had_one_shard = running.knows_one_shard();
                 running.get(stream, parcel, now);
+                if had_one_shard {
+                    self.read_with_one_shard.insert(stream);
+                } else if running.knows_one_shard() {
+                    // It now accepts the requests that were waiting for their turn.
+                    self.read_with_one_shard.extend(running.places.keys());
+                }
             }
         }
         self.proxy_turn(proxy, &mut running);
@@ -330,6 +334,10 @@ impl World {
 }
 
 impl Running {
+    fn knows_one_shard(&self) -> bool {
+        self.engine.catalog().is_some_and(|catalog| catalog.data_shards().len() == 1)
+    }
+
     /// Handles input from a connection. An unknown connection belongs to a new client.
     fn get(&mut self, stream: StreamId, parcel: Parcel, now: Moment) {
         match (self.places.get(&stream).copied(), parcel) {

@@ -98,7 +98,7 @@ pub struct World {
     pub proxies_heard: BTreeMap<(usize, u64), u64>,
     /// The life of the proxy that opened each connection to a node.
     pub proxy_streams: BTreeMap<StreamId, (usize, u64)>,
-    /// The connections whose input reached a proxy that knew only one shard.
+    /// The connections whose input a proxy has accepted while it knew only one shard.
     pub read_with_one_shard: BTreeSet<StreamId>,
     pub links: Vec<Vec<Link>>,
     pub streams: BTreeMap<StreamId, Stream>,
