@@ -75,11 +75,11 @@ impl Candidates {
         Self { listed, others: Verdict::NO }
     }
 
-    /// Only these IDs, in any order. Their rows decide.
-    pub fn undecided(mut doc_ids: Vec<DocId>) -> Self {
+    /// Only these IDs, in any order.
+    pub fn unscored(mut doc_ids: Vec<DocId>, matches: Matches) -> Self {
         doc_ids.sort_unstable();
         doc_ids.dedup();
-        Self::only(doc_ids.into_iter().map(|doc_id| (doc_id, Verdict::unscored(Matches::Maybe))).collect())
+        Self::only(doc_ids.into_iter().map(|doc_id| (doc_id, Verdict::unscored(matches))).collect())
     }
 
     /// The candidates, unless all unlisted documents are candidates too.

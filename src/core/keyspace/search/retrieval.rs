@@ -192,7 +192,7 @@ impl Retrieval<'_> {
         charge(doc_ids.len() * LOOKUP_STEPS)?;
         self.allowance.add(doc_ids.len() * POSTING_BYTES)?;
         doc_ids.retain(|doc_id| self.view.trees.rows_in(only(*doc_id)).next().is_some());
-        Ok(Candidates::undecided(doc_ids))
+        Ok(Candidates::unscored(doc_ids, Matches::Maybe))
     }
 
     fn tag(&mut self, term: usize, cost_max: usize) -> SearchResult<Candidates> {

@@ -157,11 +157,7 @@ impl<'a> View<'a> {
         for _ in 0..visits_max {
             let next = if is_descending { postings.next_back() } else { postings.next() };
             if doc_ids.len() >= count && next.map(|(value, _)| value) != last.map(|(value, _)| value) {
-                doc_ids.sort_unstable();
-                doc_ids.dedup();
-                return Ok(Some(Candidates::only(
-                    doc_ids.iter().map(|it| (*it, Verdict::unscored(Matches::Yes))).collect(),
-                )));
+                return Ok(Some(Candidates::unscored(doc_ids, Matches::Yes)));
             }
             let Some((value, doc_id)) = next else { break };
             charge(LOOKUP_STEPS)?;

@@ -192,6 +192,6 @@ impl<'a> Shortlist<'a> {
         }
         allowance.add(doc_ids.len() * LISTED_BYTES)?;
         charge(meter::of_sorting(doc_ids.len()))?;
-        Ok(Candidates::undecided(doc_ids))
+        Ok(Candidates::unscored(doc_ids, Matches::Maybe))
     }
 }
