@@ -31,7 +31,7 @@ const PAGES: &[ManualPage] = pages! {
     "alerts/store-damaged" "alerts/store-behind" "alerts/thrashing" "alerts/cache-small" "guides/larger-than-memory"
     "alerts/poison-entry" "alerts/repair-blocked" "alerts/autopilot-paused" "operations/autopilot"
     "alerts/uneven-shards" "alerts/followers" "operations/balance" "alerts/index-incomplete" "guides/search"
-    "guarantees" "guides/eviction" "guides/redis-shards" "guides/transactions" "reference/errors"
+    "guarantees" "guides/eviction" "guides/redis-shards" "guides/transactions" "reference/errors" "reference/limits"
     "operations/backup" "operations/dashboard" "operations/load" "operations/recovery" "operations/resharding"
     "operations/restarts" "operations/secure-cluster" "operations/security" "operations/upgrade" "operations/users"
 };

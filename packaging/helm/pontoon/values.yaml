@@ -118,7 +118,7 @@ proxies:
   resources:
     requests: {cpu: auto, memory: auto}    # 250m and 256Mi
     # With a memory limit, a proxy stays within it. 256Mi allows 14,336 clients, and 84 MiB for one request or reply.
-    # docs/guarantees.md has the rule, under "Limits in a container".
+    # docs/reference/limits.md has the rule, under "Limits in a container".
     # limits: {memory: 256Mi}
 
 backup:
