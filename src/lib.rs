@@ -18,6 +18,7 @@
 //! - L (lost shards): `recovery.md`
 //! - B (backups): `backup.md`
 //! - F (followers of a backup): `followers.md`
+//! - I (search indexes): `search.md`
 //!
 //! Folders are layers, and import only from those below them: `cli`, `dashboard`, `status` and `import`, `proxy` and `backup`, `workspace`,
 //! `node`, `frontend`, `admin_client`, `cluster_view` and `scheduler`, `net` and `storage`, `consensus`, `keyspace`, `protocol`,
