@@ -8,6 +8,7 @@
 import os, secrets, sys, time
 import redis
 
+QUEUE = "tokens#16"  # a partitioned queue: CRC32 of the user picks one of 16 parts, which spread over the shards
 LIFETIME_MS = int(os.getenv("LIFETIME_MS", 3_600_000))
 do = redis.Redis.from_url(os.getenv("REDIS_URL", "redis://127.0.0.1"), decode_responses=True).execute_command
 
@@ -20,14 +21,15 @@ def ask_provider(old=None):
 def login(user):
     access, deadline = ask_provider()
     # If a refresher is working on this user right now, its result is dropped, because it is based on the old token.
-    do("TASK.PUT", "tokens", access, "ID", user, "DEADLINE", deadline)
+    do("TASK.PUT", QUEUE, access, "ID", user, "DEADLINE", deadline)
     print(access)
 
 
 def refresh():
-    do("TASK.SET", "tokens", "LEAD", LIFETIME_MS // 4)  # renew in the last quarter of a token's life
+    do("TASK.SET", QUEUE, "LEAD", LIFETIME_MS // 4)  # renew in the last quarter of a token's life
     while True:
-        for queue, user, token, old, tries, due in do("TASK.TAKE", "tokens", "COUNT", 10, "BLOCK", 0):
+        # With ATTACHED, the proxy frees these tasks as soon as this process dies. The lease covers a dead proxy.
+        for queue, user, token, old, tries, due in do("TASK.TAKE", QUEUE, "COUNT", 10, "BLOCK", 0, "ATTACHED"):
             try:
                 access, deadline = ask_provider(old)
             except OSError:
@@ -39,6 +41,6 @@ def refresh():
 
 match sys.argv[1:]:
     case ["login", user]: login(user)
-    case ["get", user]: print(do("TASK.GET", "tokens", user)[0] or sys.exit(f"{user} has no token"))
+    case ["get", user]: print(do("TASK.GET", QUEUE, user)[0] or sys.exit(f"{user} has no token"))
     case ["refresh"]: refresh()
     case _: sys.exit(__doc__)
