@@ -175,6 +175,8 @@ bugs! {
     PreparedGrowthIgnored,
     /// A new claim for a permit takes the memory that the oldest refused one waits for.
     OldestClaimOvertaken,
+    /// A coordinator retries a refused prepare without announcing its seniority.
+    TurnNotAnnounced,
     /// A lone removal by range needs working memory like any other command.
     TrimNeedsMemory,
     /// A task that is taken again keeps the token of its last worker.

@@ -242,6 +242,8 @@ gates! {
         REFUSED_BACKUPS_FROM,
         /// The messages of slot moves carry timestamps, from which the target learns their time in transit.
         MOVE_STAMPS_FROM,
+        /// Coordinators announce the turns of requests whose prepares were refused.
+        PREPARE_TURNS_FROM,
     }
 }
 

@@ -23,10 +23,10 @@ pub const COPIES: u64 = 4;
 /// A lane that holds at most 1/N of a unit is nearly empty. Small claims pass within that, so one stuck request does not stop them.
 const NEARLY_EMPTY_ONE_IN: u64 = 4;
 /// A claim loses its place unless it is repeated within this time, plus the time to send its bytes again.
-const CLAIM_TIME: Duration = Duration::from_millis(300);
+pub(super) const CLAIM_TIME: Duration = Duration::from_millis(300);
 const RESENT_BYTES_PER_MS: u64 = 64 << 10;
 /// Further claimants get a place when they ask again.
-const CLAIMANTS_MAX: usize = 256;
+pub(super) const CLAIMANTS_MAX: usize = 256;
 
 /// Each lane has its own queue, because a request keeps its permit while it waits for those of its fetches and prepares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,7 +146,7 @@ impl Permits {
 
     /// Grants a permit only if it fits and no claim is waiting.
     pub fn take_if_free(&self, lane: Lane, bytes: u64) -> Option<Permit> {
-        if self.0.unit_bytes.load(Relaxed) == 0 || planted::is(Bug::PermitsIgnored) {
+        if self.admits_all() {
             return Some(Permit::default());
         }
         if self.0.lanes[lane as usize].is_contended.load(Relaxed) {
@@ -154,6 +154,28 @@ impl Permits {
         }
         let room_bytes = self.room_bytes(lane);
         self.take_if(lane, bytes, |held_bytes| held_bytes + bytes <= room_bytes)
+    }
+
+    /// Grants a permit to the oldest claim, or to one that leaves `reserved_bytes` for the oldest. The caller keeps the queue.
+    pub fn take_behind(&self, lane: Lane, bytes: u64, mut reserved_bytes: Option<u64>) -> Option<Permit> {
+        if self.admits_all() {
+            return Some(Permit::default());
+        }
+        if planted::is(Bug::OldestClaimOvertaken) {
+            reserved_bytes = None;
+        }
+        let room_bytes = self.room_bytes(lane);
+        let nearly_empty_bytes = self.nearly_empty_bytes();
+        self.take_if(lane, bytes, |held_bytes| match reserved_bytes {
+            None => held_bytes + bytes <= room_bytes || held_bytes <= nearly_empty_bytes,
+            Some(reserved_bytes) => {
+                held_bytes + bytes <= room_bytes.saturating_sub(reserved_bytes).max(nearly_empty_bytes)
+            }
+        })
+    }
+
+    fn admits_all(&self) -> bool {
+        self.0.unit_bytes.load(Relaxed) == 0 || planted::is(Bug::PermitsIgnored)
     }
 
     /// Grants a permit whatever is free, to what cannot wait.
@@ -166,18 +188,8 @@ impl Permits {
         let state = &self.0.lanes[lane as usize];
         let mut claimants = lock(&state.claimants);
         claimants.retain(|claimant| claimant.expires > now);
-        let mut reserved_bytes = claimants.front().filter(|oldest| oldest.owner != owner).map(|oldest| oldest.bytes);
-        if planted::is(Bug::OldestClaimOvertaken) {
-            reserved_bytes = None;
-        }
-        let room_bytes = self.room_bytes(lane);
-        let nearly_empty_bytes = self.nearly_empty_bytes();
-        let permit = self.take_if(lane, bytes, |held_bytes| match reserved_bytes {
-            None => held_bytes + bytes <= room_bytes || held_bytes <= nearly_empty_bytes,
-            Some(reserved_bytes) => {
-                held_bytes + bytes + reserved_bytes <= room_bytes || held_bytes + bytes <= nearly_empty_bytes
-            }
-        });
+        let reserved_bytes = claimants.front().filter(|oldest| oldest.owner != owner).map(|oldest| oldest.bytes);
+        let permit = self.take_behind(lane, bytes, reserved_bytes);
         let place = claimants.iter().position(|claimant| claimant.owner == owner);
         let expires = now + CLAIM_TIME + Duration::from_millis(bytes / RESENT_BYTES_PER_MS);
         match (&permit, place) {
@@ -207,7 +219,7 @@ impl Permits {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::net::gauge::Anchor;
     use crate::protocol::reports::memory::{CgroupShare, OwnLimits};
@@ -216,7 +228,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     /// The permits of a container of 256 MiB, whose unit is 10.4 MiB, with so much free below the mark for short.
-    fn with_free_mib(free_mib: u64) -> Permits {
+    pub fn with_free_mib(free_mib: u64) -> Permits {
         let plan = OwnLimits::new(0, Some(CgroupShare::new(256 * MIB, 1))).plan(0).unwrap();
         let permits = Permits::default();
         permits.follow(Some(plan));

@@ -11,6 +11,7 @@ use super::super::answers::Ticket;
 use super::batch::Batch;
 use super::fork::{ForkWait, ForkedStep, TxnFork};
 use super::queue::Group;
+use super::turn::Turn;
 use super::{Addressee, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
 use crate::keyspace::{Execution, ExecutionStart, ForkedRun, SourcePin};
 use crate::net::Moment;
@@ -67,6 +68,8 @@ pub struct TxnRequest {
     /// Shards where a full disk or a stuck slot has held up one of its attempts. Its guesses avoid them.
     pub(super) avoided_shards: Vec<ShardId>,
     pub(super) batch: Option<Box<Batch>>,
+    /// Set once a participant has refused one of its prepares.
+    pub(super) turn: Option<Turn>,
 }
 
 impl TxnRequest {
@@ -90,6 +93,7 @@ impl TxnRequest {
             sure_slots: batch.as_ref().map(|batch| batch.first_slots().into()),
             batch,
             avoided_shards: Vec::new(),
+            turn: None,
         }
     }
 
@@ -203,6 +207,15 @@ impl TxnAttempt {
             working_since: None,
             replies: None,
         }
+    }
+
+    pub const fn name(&self) -> LockName {
+        self.name
+    }
+
+    /// The size of its operations so far.
+    pub const fn operation_bytes(&self) -> usize {
+        self.execution.operation_bytes()
     }
 
     /// Keeps guessed keys from tying the attempt to a shard that does not answer.

@@ -12,6 +12,7 @@ use super::super::answers::Ticket;
 use super::attempt::{Approach, AttemptFate, TxnAttempt, TxnRequest};
 use super::participant::Participant;
 use super::queue::{ClusterState, Group, TxnQueue};
+use super::turn;
 use super::{AWAITED_MARK, Addressee, OBSERVED_MARK, PATIENCE, TxnAction, TxnActions, TxnContext, TxnCounts, time_for};
 use crate::keyspace::{Applied, ForkedRun};
 use crate::net::Moment;
@@ -224,6 +225,7 @@ impl Coordinator {
         // Start with a shard that is likely to block, since locking the others first would be wasted.
         let contended = attempt.needs().next().filter(|(_, slots)| !own.is_free(slots)).map(|(shard, _)| shard);
         attempt.approach.first = silent.or(approach.first).or(contended);
+        turn::announce(&attempt, actions);
         self.attempts.insert(name.attempt, attempt);
         self.advance(name.attempt, context, own, actions);
     }
@@ -431,6 +433,9 @@ impl Coordinator {
         if attempt.hear(shard, name.part as usize, body) == AttemptFate::GoesOn {
             return self.advance(name.attempt, context, own, actions);
         }
+        if had_lock {
+            turn::note_refusal(attempt, context);
+        }
         if could_wait && attempt.group.has_bystander(shard, &|slot| owner_of(slot, &self.moved, context)) {
             // The shard may keep refusing for long.
             return self.release_bystanders(name.attempt, context, actions);
@@ -537,6 +542,7 @@ impl Coordinator {
                 actions.send(shard, Addressee::Leader, TxnBody::Withdraw { name });
             }
         }
+        turn::end(&attempt, actions);
         let TxnAttempt { group, is_answered, .. } = attempt;
         if group.members.len() > 1 && !is_answered {
             // A member was not new. The next attempt will leave it out.
@@ -579,6 +585,10 @@ impl Coordinator {
         for number in running.map(|(number, _)| *number).collect::<Vec<_>>() {
             let attempt = self.attempts.get_mut(&number).expect("only itself ends an attempt");
             attempt.reclaim(context.kept_bytes_max);
+            // An attempt that holds no lock may be waiting for a dead shard, and must not delay others meanwhile.
+            if attempt.locks().any(|(.., lock)| lock.is_some()) {
+                turn::announce(attempt, actions);
+            }
             if attempt.has_long_run(context.now) {
                 attempt.note_delay(context.now);
             }

@@ -31,6 +31,7 @@ mod pause;
 mod queue;
 #[cfg(test)]
 mod tests;
+mod turn;
 mod waiting;
 
 use std::collections::BTreeMap;
@@ -435,6 +436,12 @@ impl TwoPhaseCommit {
             TxnBody::Lock { .. } | TxnBody::Try { .. } | TxnBody::Finish { .. } | TxnBody::Withdraw { .. } => {
                 self.participant.hear(message, context, &mut self.actions);
             }
+            // On its coordinator's node, the request's own permit covers an attempt.
+            TxnBody::Turn { .. } if context.is_on_this_node(message.from, message.replica) => {}
+            TxnBody::Turn { name, seniority, bytes } => {
+                context.memory.prepare_permits().note_turn(name, seniority, bytes, context.now);
+            }
+            TxnBody::TurnEnded { seniority } => context.memory.prepare_permits().end_turn(seniority),
             _ => self.coordinator.hear(message, context, &mut self.participant, &mut self.actions),
         }
         self.review(context);

@@ -16,7 +16,6 @@ use super::waiting::{Claim, Claimant, LockRequest, WaitingRoom};
 use super::{AWAITED_MARK, Addressee, OBSERVED_MARK, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
 use crate::keyspace::{AwaitedKeys, ForkedPrepare, Garbage, Keyspace, Prepared, ScratchKeyspace, Step};
 use crate::net::Moment;
-use crate::node::limits::permits::COPIES;
 use crate::node::limits::prepare_permits::PreparePermit;
 use crate::node::parking::ParkedRequest;
 use crate::planted::{self, Bug};
@@ -82,7 +81,7 @@ impl Tried {
             return true;
         }
         let memory = context.memory;
-        let permit = memory.prepare_permits().claim(memory.permits(), name, COPIES * bytes as u64, context.now);
+        let permit = memory.prepare_permits().claim(memory.permits(), name, bytes as u64, context.level, context.now);
         permit.map(|permit| self.permits.push(permit)).is_some()
     }
 

@@ -114,6 +114,11 @@ impl Execution {
         &self.parts.all
     }
 
+    /// The size of the last run's operations.
+    pub const fn operation_bytes(&self) -> usize {
+        self.parts.bytes()
+    }
+
     /// How many runs have ended without the replies.
     pub const fn rounds(&self) -> u32 {
         self.rounds

@@ -23,6 +23,18 @@ wire_struct! {
 }
 
 wire_struct! {
+    /// Orders the requests that wait for prepare permits, the oldest first. It stays the same in all attempts of a request.
+    #[derive(PartialOrd, Ord)]
+    pub struct Seniority {
+        /// The coordinator's wall-clock time at the first refusal.
+        pub since_ms: u64,
+        pub coordinator: ShardId,
+        /// The request's place in the order of arrival there.
+        pub arrival: u64,
+    }
+}
+
+wire_struct! {
     /// A two-phase commit message with its addressing.
     pub struct TxnMessage<'a> {
         pub to: ShardId,
@@ -61,6 +73,11 @@ wire_enum! {
         Stuck { name: LockName, slots: SlotList<'a>, moved: &'a [u8] } = 10,
         /// Either: slow commands delay this transaction, so deadlines are suspended.
         Delayed { name: LockName } = 11,
+        /// Coordinator: this attempt retries a refused request, whose operations had this size. This and later messages need feature
+        /// level 7.
+        Turn { name: LockName, seniority: Seniority, bytes: u64 } = 12,
+        /// Coordinator: that request is decided.
+        TurnEnded { seniority: Seniority } = 13,
     }
 }
 
