@@ -13,7 +13,7 @@ use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::{Changed, Expired, Removal, SlotData};
 use crate::keyspace::store::slot_holds::SlotHolds;
-use crate::keyspace::value::{Collection, ExpireAt, Hash, RangeEditor, Text, Value, bloom};
+use crate::keyspace::value::{Collection, ExpireAt, Hash, RangeEditor, SortedSet, Text, Value, bloom};
 use crate::keyspace::{Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::topology::gates::DOCUMENT_PATCHES_FROM;
@@ -274,6 +274,23 @@ impl KeyWriter<'_> {
         if is_empty {
             self.remove(key);
         }
+        result
+    }
+
+    /// Like [`Self::edit_collection`], for a change that sets the score of this member at most.
+    #[inline]
+    pub fn edit_score<R>(
+        &mut self,
+        key: &[u8],
+        member: &[u8],
+        change: impl FnOnce(&mut SortedSet) -> (Changed, R),
+    ) -> R {
+        if self.entry.journal.is_open() && self.peek(key).is_some() {
+            let key = self.selected(key);
+            self.entry.journal.keep_score(&self.state.store, key, member);
+        }
+        let result = self.edit_collection(key, change);
+        self.entry.journal.end_command();
         result
     }
 

@@ -2,7 +2,7 @@
 //!
 //! While the journal is open, the `KeyWriter` saves each key's record before its first change. Collections are copy-on-write, so
 //! this costs only as much as is changed. A long string would be copied whole, so only its modified bytes are saved. Of a
-//! Bloom filter, only the bits that an insertion sets are.
+//! Bloom filter, only the bits that an insertion sets are, and of a large sorted set, only the old score of a single changed member.
 //!
 //! Invariant: the saved parts of a string total at most twice its length (docs/internals/memory.md, M6). Scripts pay by the number of
 //! steps, so a step that needs no bytes is still taken.
@@ -25,7 +25,7 @@ use crate::keyspace::store::recent_removals::RecentRemovals;
 use crate::keyspace::store::record::{Key, Record};
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::value::bloom::BeforeInsertion;
-use crate::keyspace::value::{Bloom, Collection, ExpireAt, Value};
+use crate::keyspace::value::{Bloom, Collection, ExpireAt, SortedSet, Value};
 use crate::planted::{self, Bug};
 use crate::topology::{Database, Slot};
 
@@ -48,6 +48,8 @@ pub struct Journal {
     /// The keys that are saved in parts, by hash.
     in_parts: BTreeMap<u128, SavedParts>,
     saved: SavedSizes,
+    /// The steps that follow a score of the same key. The first score counts as saving its key whole, so scripts do not pay for these.
+    uncounted_steps: usize,
 }
 
 /// The sizes of the records that are saved whole.
@@ -124,8 +126,22 @@ pub enum Outcome {
 #[derive(Debug)]
 enum Before {
     Whole(Option<Record>),
-    Parts { version: u64, expire_at: Option<ExpireAt>, length: usize, parts: Vec<(usize, Box<[u8]>)> },
-    Bits { version: u64, bits: BeforeInsertion },
+    Parts {
+        version: u64,
+        expire_at: Option<ExpireAt>,
+        length: usize,
+        parts: Vec<(usize, Box<[u8]>)>,
+    },
+    Bits {
+        version: u64,
+        bits: BeforeInsertion,
+    },
+    /// A member of a sorted set, and its score if it had one. Such a step is always among the first [`SEARCHED_MAX`].
+    Score {
+        version: u64,
+        member: Key,
+        score: Option<f64>,
+    },
 }
 
 impl Journal {
@@ -139,7 +155,7 @@ impl Journal {
     }
 
     pub const fn steps(&self) -> usize {
-        self.steps.len()
+        self.steps.len() - self.uncounted_steps
     }
 
     pub const fn saved(&self) -> SavedSizes {
@@ -167,6 +183,15 @@ impl Journal {
     fn is_whole_in_first_steps(&self, wanted: FullKey<'_>) -> bool {
         self.steps.iter().take(SEARCHED_MAX).any(|step| match step {
             Kept::Key { database, key, before: Before::Whole(_), .. } => {
+                FullKey::new(*database, key.as_bytes()) == wanted
+            }
+            _ => false,
+        })
+    }
+
+    fn has_score_of(&self, wanted: FullKey<'_>) -> bool {
+        self.steps.iter().take(SEARCHED_MAX).any(|step| match step {
+            Kept::Key { database, key, before: Before::Score { .. }, .. } => {
                 FullKey::new(*database, key.as_bytes()) == wanted
             }
             _ => false,
@@ -222,6 +247,19 @@ impl Journal {
         }
     }
 
+    /// Call right before an edit that sets only this member's score, and [end](Self::end_command) it afterward. Saving a large set whole
+    /// would make the edit copy a path in each of its trees. The step and its size count the same either way.
+    pub fn keep_score(&mut self, store: &Store, key: FullKey<'_>, member: &[u8]) {
+        if self.steps.len() >= SEARCHED_MAX || self.is_whole_in_first_steps(key) {
+            return;
+        }
+        let Some(record) = store.record(key) else { return };
+        let Some(set) = SortedSet::of(&record.value).filter(|set| set.is_large()) else { return };
+        let before = Before::Score { version: record.version, member: Key::new(member), score: set.score(member) };
+        self.saved.edited_bytes += self.keep_counted_once(store, key, before, record.bytes());
+        self.is_covered = true;
+    }
+
     /// Returns the size of what it has saved.
     #[inline(never)]
     fn keep_whole(&mut self, store: &Store, key: FullKey<'_>) -> u64 {
@@ -229,8 +267,15 @@ impl Journal {
             return 0;
         }
         let record = store.record(key);
-        self.keep(store, key, StepKey::Own(Key::new(key.bytes)), Before::Whole(record.cloned()));
-        record.map_or(0, Record::bytes)
+        self.keep_counted_once(store, key, Before::Whole(record.cloned()), record.map_or(0, Record::bytes))
+    }
+
+    /// Saves a record of this size, or a score in its place. Returns the size that counts.
+    fn keep_counted_once(&mut self, store: &Store, key: FullKey<'_>, before: Before, bytes: u64) -> u64 {
+        let is_counted = !self.has_score_of(key);
+        self.keep(store, key, StepKey::Own(Key::new(key.bytes)), before);
+        self.uncounted_steps += usize::from(!is_counted);
+        if is_counted { bytes } else { 0 }
     }
 
     /// Saves byte ranges of a long string. Returns false if the key does not hold one.
@@ -291,6 +336,7 @@ impl Journal {
         self.whole_slots.clear();
         self.in_parts.clear();
         self.saved = SavedSizes::default();
+        self.uncounted_steps = 0;
     }
 }
 
@@ -328,6 +374,15 @@ impl Rollback<'_> {
                 record.version = version;
                 if let Some(filter) = Bloom::of_mut(&mut record.value) {
                     filter.undo_insertion(&bits);
+                }
+                record
+            }),
+            Before::Score { version, member, score } => now.take().map(|mut record| {
+                record.version = version;
+                let set = SortedSet::of_mut(&mut record.value).expect("all later changes have been undone");
+                match score {
+                    Some(score) => _ = set.put(member.as_bytes(), score),
+                    None => _ = set.remove(member.as_bytes()),
                 }
                 record
             }),

@@ -5,7 +5,9 @@ use proptest::prelude::*;
 use super::super::tests::{SEED, apply, read, whole};
 use super::super::{Applied, Entry, Loader};
 use super::*;
+use crate::keyspace::call::undo::Journal;
 use crate::keyspace::migration::tests as moves;
+use crate::keyspace::store::full_key::FullKey;
 use crate::protocol::internal::transaction;
 use crate::protocol::resp::request::{parse_array, write_array};
 use crate::protocol::script::{
@@ -397,6 +399,48 @@ fn a_call_that_asks_gets_the_keys_that_it_read_before_its_reply() {
     assert_eq!(eval(&mut keyspace, source), ":7");
 }
 
+#[test]
+fn scores_of_a_large_sorted_set_are_undone_and_count_as_the_whole_set() {
+    const LATER: [&str; 7] = [
+        "",
+        "r('zadd', K, 9, 7) r('zadd', K, 1, 'other')",
+        "for m = 1, 30 do r('zadd', K, -m, m) end",
+        "r('zrem', K, 7) r('zadd', K, 3, 7)",
+        "r('set', K, 'text')",
+        "r('pexpire', K, 5000) r('zadd', K, 4, 8)",
+        "r('flushdb') r('zadd', K, 1, 7)",
+    ];
+    let script = |body: &str| format!("local r, K = redis.call, '{{t}}z' r('select', 1) {body}");
+    for first in ["r('zadd', K, 0.5, 7)", "r('zadd', K, '-0', 'new')", "r('zadd', K, 'nx', 1, 7)"] {
+        for later in LATER {
+            let mut keyspace = of_some_slots();
+            keyspace.rise(Level::NEWEST);
+            eval(&mut keyspace, &script("for m = 1, 500 do r('zadd', K, m, m) end"));
+            let before = (keyspace.digest(), keyspace.usage());
+            let stopped = script(&format!("{first} {later} r('select', 0) r('get', 'far')"));
+            begins(&eval(&mut keyspace, &stopped), FOREIGN);
+            assert_eq!((keyspace.digest(), keyspace.usage()), before, "{stopped}");
+        }
+    }
+
+    let mut keyspace = of_all_slots();
+    eval(&mut keyspace, "for m = 1, 500 do redis.call('zadd', 'z', m, m) end");
+    let key = FullKey::new(Selection::DEFAULT.database, b"z");
+    let counts = |scores: usize| {
+        let mut journal = Journal::default();
+        journal.open();
+        for _ in 0..scores {
+            journal.keep_score(&keyspace.store, key, b"7");
+            journal.keep_value(&keyspace.store, key);
+            journal.end_command();
+        }
+        journal.keep_value(&keyspace.store, key);
+        journal.keep_key(&keyspace.store, key);
+        (journal.steps(), journal.saved().edited_bytes, journal.saved().replaced_bytes)
+    };
+    assert_eq!([1, 2, 20].map(counts), [counts(0); 3]);
+}
+
 /// Writes of every kind to a few keys of two databases, as Lua.
 fn writes() -> impl Strategy<Value = String> {
     #[rustfmt::skip]
@@ -405,7 +449,8 @@ fn writes() -> impl Strategy<Value = String> {
         "'bitfield', A, 'set', 'i64', N * 7, -1, 'incrby', 'u8', N * 7 + 3, 9", "'pexpire', A, N", "'persist', A", "'del', A, B",
         "'rename', A, B", "'copy', A, B, 'replace'", "'move', A, N % 2", "'select', N % 2", "'rpush', A, N, N", "'lpop', A",
         "'hset', A, N % 3, N", "'hpexpire', A, N, 'fields', 1, N % 3", "'sadd', A, N", "'spop', A", "'zadd', A, N, N % 3",
-        "'select', 1) redis.call('flushdb'",
+        "'select', 1) redis.call('flushdb'", "'zincrby', A, N, N % 300", "'zadd', A, 'gt', N, N % 300", "'zrem', A, N % 300",
+        "'del', A) for m = 1, 200 do redis.call('zadd', A, m, m) end redis.call('ping'",
     ];
     let write = (prop::sample::select(COMMANDS), 0..4, 0..4, 1..7000).prop_map(|(command, a, b, number)| {
         format!("do local A, B, N = '{{t}}{a}', '{{t}}{b}', {number} redis.pcall({command}) end ")

@@ -98,8 +98,13 @@ pub fn add_members<'a>(
         }
         return Ok(());
     }
+    let mut pairs = pairs.peekable();
+    let only_member = if pairs.len() == 1 { pairs.peek().map(|(_, member)| *member) } else { None };
     let change = |set: &mut SortedSet| put_all(set, pairs, options);
-    let (counts, last) = call.keyspace.edit_collection(key, change);
+    let (counts, last) = match only_member {
+        Some(member) => call.keyspace.edit_score(key, member, change),
+        None => call.keyspace.edit_collection(key, change),
+    };
     if counts.added + counts.moved > 0 {
         call.notify(EventClass::SortedSet, if options.increment { "zincr" } else { "zadd" }, key);
     }

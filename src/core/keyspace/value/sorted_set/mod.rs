@@ -103,6 +103,11 @@ impl SortedSet {
         self.encoding
     }
 
+    /// Whether it is so large that no addition changes its encoding.
+    pub fn is_large(&self) -> bool {
+        self.len() > LISTPACK_ENTRIES_MAX && self.encoding == SortedSetEncoding::SkipList
+    }
+
     /// Restores the encoding that the set had on another replica.
     pub(super) const fn set_encoding(&mut self, encoding: SortedSetEncoding) {
         self.encoding = encoding;
