@@ -17,8 +17,13 @@ pub trait Wire<'a>: Sized {
     /// Decodes one value and advances `rest`. Returns `None` if the input is malformed.
     fn take(rest: &mut &'a [u8]) -> Option<Self>;
 
+    /// About the length of the encoded value, for reserving a buffer.
+    fn size_hint(&self) -> usize {
+        size_of::<Self>()
+    }
+
     fn encoded(&self) -> Vec<u8> {
-        let mut out = Vec::new();
+        let mut out = Vec::with_capacity(self.size_hint());
         self.put(&mut out);
         out
     }
@@ -146,6 +151,10 @@ impl<'a> Wire<'a> for &'a [u8] {
         let length = u32::take(rest)?;
         rest.split_off(..length as usize)
     }
+
+    fn size_hint(&self) -> usize {
+        size_of::<u32>() + self.len()
+    }
 }
 
 impl<'a, T: Wire<'a>> Wire<'a> for Option<T> {
@@ -220,6 +229,12 @@ macro_rules! wire_enum {
                     _ => None,
                 }
             }
+
+            fn size_hint(&self) -> usize {
+                match self {
+                    $(Self::$variant $({ $($field),* })? => 1 $($(+ $field.size_hint())*)?,)*
+                }
+            }
         }
     };
 }
@@ -246,6 +261,10 @@ macro_rules! wire_struct {
 
             fn take(rest: &mut &'a [u8]) -> Option<Self> {
                 Some(Self { $($field: Wire::take(rest)?,)* })
+            }
+
+            fn size_hint(&self) -> usize {
+                0 $(+ self.$field.size_hint())*
             }
         }
     };

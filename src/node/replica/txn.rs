@@ -153,9 +153,10 @@ impl Replica {
                     self.txn.note_unproposed();
                     migration::log_step(step, context!(self, turn));
                 }
-                TxnAction::Send(shard, to, body) => {
-                    let from = (self.shard(), self.id());
-                    catalog.into_iter().for_each(|catalog| self.txn.send(from, shard, to, &body, catalog));
+                TxnAction::Send(shard, to, message) => {
+                    if let Some(catalog) = catalog {
+                        self.txn.send((self.shard(), self.id()), shard, to, message, catalog);
+                    }
                 }
                 TxnAction::Repeat(ticket, reply) => {
                     (self.counts.writes, self.counts.repeated) = (self.counts.writes + 1, self.counts.repeated + 1);

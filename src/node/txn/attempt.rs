@@ -13,7 +13,7 @@ use super::fork::{ForkWait, ForkedStep, TxnFork};
 use super::queue::Group;
 use super::turn::Turn;
 use super::{Addressee, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
-use crate::keyspace::{Execution, ExecutionStart, ForkedRun, SourcePin};
+use crate::keyspace::{Execution, ExecutionStart, Experience, ForkedRun, SourcePin};
 use crate::net::Moment;
 use crate::node::limits::permits::Permit;
 use crate::planted::{self, Bug};
@@ -176,6 +176,7 @@ impl TxnAttempt {
         group: Group,
         approach: Approach,
         level: Level,
+        experience: &Experience,
         owner: &dyn Fn(Slot) -> ShardId,
     ) -> Self {
         let mut starts = Vec::new();
@@ -187,6 +188,9 @@ impl TxnAttempt {
         starts[0].slots.extend(&group.discovered);
         let has_scripts = starts.iter().any(|start| may_have_calls(&start.body));
         let mut execution = Execution::new(starts, level, owner);
+        if has_scripts {
+            execution.draw_on(experience);
+        }
         batches.into_iter().for_each(|items| execution.mark_batch(items));
         group.members.iter().flat_map(|member| &member.avoided_shards).for_each(|shard| execution.avoid(*shard));
         Self {
@@ -216,6 +220,11 @@ impl TxnAttempt {
     /// The size of its operations so far.
     pub const fn operation_bytes(&self) -> usize {
         self.execution.operation_bytes()
+    }
+
+    /// How many of its finished members and items have a write set.
+    pub const fn writers(&self) -> u64 {
+        self.execution.writers()
     }
 
     /// Keeps guessed keys from tying the attempt to a shard that does not answer.
@@ -269,6 +278,10 @@ impl TxnAttempt {
     /// Whether a part has its lock, so that a refusal is not due to lock ordering either.
     pub fn has_lock(&self, part: usize) -> bool {
         self.parts.get(part).is_some_and(|it| it.lock.is_some())
+    }
+
+    pub fn holds_any_lock(&self) -> bool {
+        self.parts.iter().any(|part| part.lock.is_some())
     }
 
     /// What a member that arrived at `came` spent most of its time on, when its deadline has passed.

@@ -14,7 +14,7 @@ use super::participant::Participant;
 use super::queue::{ClusterState, Group, TxnQueue};
 use super::turn;
 use super::{AWAITED_MARK, Addressee, OBSERVED_MARK, PATIENCE, TxnAction, TxnActions, TxnContext, TxnCounts, time_for};
-use crate::keyspace::{Applied, ForkedRun};
+use crate::keyspace::{Applied, Experience, ForkedRun};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::RefusalReason;
@@ -52,6 +52,7 @@ pub struct Coordinator {
     silent: BTreeSet<ShardId>,
     /// An upper bound (exclusive) on all timestamps given to scripts.
     date_us: u64,
+    experience: Experience,
 }
 
 /// The latest known owner of a slot.
@@ -219,13 +220,13 @@ impl Coordinator {
         self.last_attempt += 1;
         let name = LockName { coordinator: context.shard, term: context.term, attempt: self.last_attempt, part: 0 };
         let owner = &|slot| owner_of(slot, &self.moved, context);
-        let mut attempt = TxnAttempt::new(name, group, approach, context.level, owner);
+        let mut attempt = TxnAttempt::new(name, group, approach, context.level, &self.experience, owner);
         self.silent.iter().for_each(|shard| attempt.avoid(*shard));
         let silent = attempt.needs().map(|(shard, _)| shard).find(|shard| self.silent.contains(shard));
         // Start with a shard that is likely to block, since locking the others first would be wasted.
         let contended = attempt.needs().next().filter(|(_, slots)| !own.is_free(slots)).map(|(shard, _)| shard);
         attempt.approach.first = silent.or(approach.first).or(contended);
-        turn::announce(&attempt, actions);
+        turn::begin(&mut attempt, actions);
         self.attempts.insert(name.attempt, attempt);
         self.advance(name.attempt, context, own, actions);
     }
@@ -430,7 +431,12 @@ impl Coordinator {
         let Some(attempt) = self.attempts.get_mut(&name.attempt).filter(|_| name.term == context.term) else { return };
         let (could_wait, has_discovered) = (attempt.could_wait(name.part as usize), attempt.has_discovered());
         let had_lock = attempt.has_lock(name.part as usize);
+        let held_any_lock = attempt.holds_any_lock();
         if attempt.hear(shard, name.part as usize, body) == AttemptFate::GoesOn {
+            // Its turn may have expired while it waited for the first lock.
+            if !held_any_lock && attempt.holds_any_lock() {
+                turn::announce(attempt, actions);
+            }
             return self.advance(name.attempt, context, own, actions);
         }
         if had_lock {
@@ -543,6 +549,7 @@ impl Coordinator {
             }
         }
         turn::end(&attempt, actions);
+        let writers = attempt.writers();
         let TxnAttempt { group, is_answered, .. } = attempt;
         if group.members.len() > 1 && !is_answered {
             // A member was not new. The next attempt will leave it out.
@@ -551,6 +558,7 @@ impl Coordinator {
         }
         self.queue.complete(group.id, group.members.len(), context.now);
         self.counts.decided += group.members.len() as u64;
+        self.counts.writes += writers;
         self.counts.grouped += if is_answered { group.members.len() as u64 } else { 0 };
         group.members.iter().for_each(|member| self.counts.took += context.now.since(member.came));
     }
@@ -586,7 +594,7 @@ impl Coordinator {
             let attempt = self.attempts.get_mut(&number).expect("only itself ends an attempt");
             attempt.reclaim(context.kept_bytes_max);
             // An attempt that holds no lock may be waiting for a dead shard, and must not delay others meanwhile.
-            if attempt.locks().any(|(.., lock)| lock.is_some()) {
+            if attempt.holds_any_lock() {
                 turn::announce(attempt, actions);
             }
             if attempt.has_long_run(context.now) {

@@ -52,7 +52,7 @@ use crate::node::limits::memory::Memory;
 use crate::node::parking::ParkedRequest;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::RefusalReason;
-use crate::protocol::internal::txn::{LockName, TxnBody, TxnMessage, TxnStep};
+use crate::protocol::internal::txn::{LockName, TxnBody, TxnMessage, TxnStep, UnaddressedMessage};
 use crate::protocol::reports::transactions::TransactionsReport;
 use crate::protocol::script::Shortage;
 use crate::protocol::wire::Wire;
@@ -164,8 +164,8 @@ pub enum TxnAction {
     Log(Vec<u8>, Option<(Ticket, Moment)>),
     /// Propose the `Freeze` step of a slot migration.
     Freeze(Step<'static>),
-    /// Send this [`TxnBody`] to a shard.
-    Send(ShardId, Addressee, Vec<u8>),
+    /// Send this message to a shard.
+    Send(ShardId, Addressee, UnaddressedMessage),
     /// Answer this retry with its cached reply.
     Repeat(Ticket, Vec<u8>),
     /// Refuse this request.
@@ -187,7 +187,7 @@ pub struct TxnActions(pub Vec<TxnAction>);
 
 impl TxnActions {
     fn send(&mut self, shard: ShardId, to: Addressee, body: TxnBody<'_>) {
-        self.0.push(TxnAction::Send(shard, to, body.encoded()));
+        self.0.push(TxnAction::Send(shard, to, UnaddressedMessage::new(body)));
     }
 
     fn log(&mut self, step: TxnStep<'_>, waiting: Option<(Ticket, Moment)>) {
@@ -204,6 +204,8 @@ impl TxnActions {
 pub struct TxnCounts {
     /// Transactions decided.
     pub decided: u64,
+    /// The requests and items among them that have written.
+    pub writes: u64,
     /// Their total duration.
     pub took: Duration,
     /// Attempts that were aborted and retried.
@@ -217,8 +219,8 @@ pub struct TxnCounts {
 impl TxnCounts {
     /// `None` if there is nothing to report.
     pub fn report(&self) -> Option<TransactionsReport> {
-        let Self { decided, grouped, shed, .. } = *self;
-        (decided > 0 || shed > 0).then_some(TransactionsReport { decided, grouped, shed })
+        let Self { decided, writes, grouped, shed, .. } = *self;
+        (decided > 0 || shed > 0).then_some(TransactionsReport { decided, writes, grouped, shed })
     }
 }
 
@@ -305,22 +307,20 @@ impl TwoPhaseCommit {
         (from, replica): (ShardId, ReplicaId),
         shard: ShardId,
         to: Addressee,
-        body: &[u8],
+        message: UnaddressedMessage,
         catalog: &Catalog,
     ) {
-        let mut message = Vec::with_capacity(size_of::<TxnMessage<'_>>() + body.len());
-        let Some(body) = TxnBody::decoded(body) else { return };
-        TxnMessage { to: shard, from, replica, body }.put(&mut message);
+        let message = message.addressed(shard, from, replica);
         let one = match to {
             _ if shard == from => Some(replica),
             Addressee::Replica(replica) => Some(replica),
             Addressee::Leader => self.leaders.get(&shard).copied(),
             Addressee::All => None,
         };
-        let all = catalog.shard(shard).into_iter().flat_map(|record| record.all_replicas());
-        match one {
-            Some(replica) => self.outgoing.push((replica, message)),
-            None => self.outgoing.extend(all.map(|replica| (replica.id, message.clone()))),
+        if let Some(replica) = one {
+            self.outgoing.push((replica, message));
+        } else if let Some(record) = catalog.shard(shard) {
+            self.outgoing.extend(record.all_replicas().map(|replica| (replica.id, message.clone())));
         }
     }
 

@@ -16,6 +16,8 @@ pub struct Turn {
     seniority: Seniority,
     /// The size of the operations of its largest refused attempt.
     bytes: u64,
+    /// Whether the latest attempt was the one that was refused.
+    is_fresh: bool,
 }
 
 /// Gives turns to the members of an attempt that a participant may have refused for lack of a permit.
@@ -26,7 +28,8 @@ pub fn note_refusal(attempt: &mut TxnAttempt, context: &TxnContext<'_>) {
     }
     for member in &mut attempt.group.members {
         let seniority = Seniority { since_ms: context.date_ms, coordinator: context.shard, arrival: member.number };
-        let turn = member.turn.get_or_insert(Turn { seniority, bytes: 0 });
+        let turn = member.turn.get_or_insert(Turn { seniority, bytes: 0, is_fresh: true });
+        turn.is_fresh = true;
         turn.bytes = turn.bytes.max(bytes as u64);
     }
 }
@@ -35,9 +38,21 @@ fn turn_of(attempt: &TxnAttempt) -> Option<Turn> {
     attempt.group.members.iter().filter_map(|member| member.turn).min()
 }
 
+/// Announces the turn of a new attempt, unless the one before it failed for another reason. A request that gets no lock must not keep
+/// others waiting for memory.
+pub fn begin(attempt: &mut TxnAttempt, actions: &mut TxnActions) {
+    let mut is_fresh = false;
+    for turn in attempt.group.members.iter_mut().filter_map(|member| member.turn.as_mut()) {
+        is_fresh |= std::mem::take(&mut turn.is_fresh);
+    }
+    if is_fresh {
+        announce(attempt, actions);
+    }
+}
+
 /// Tells the participants of an attempt about its turn, if it has one. They forget a turn that is not announced again.
 pub fn announce(attempt: &TxnAttempt, actions: &mut TxnActions) {
-    let Some(Turn { seniority, bytes }) = turn_of(attempt) else { return };
+    let Some(Turn { seniority, bytes, .. }) = turn_of(attempt) else { return };
     if planted::is(Bug::TurnNotAnnounced) {
         return;
     }

@@ -6,6 +6,7 @@
 //! | several, and it works key by key (`DEL`, `MSET`, `BLPOP`, `XREAD`) | a command and a reply for each key |
 //! | several, and it moves an element (`LMOVE`, `SMOVE`) | the element |
 //! | several, any other command | the values go to the part with the largest ones (the host), which returns those that changed |
+//! | several, and it is `PFCOUNT` | the values, which the coordinator reads (`local_read`) |
 //! | several, and it combines them (`BITOP`, `SINTER`) | the same, after a `reduction` in each part |
 //!
 //! `all_keys`, `scan` and `sort` handle the commands that use keys without naming them.
@@ -28,13 +29,17 @@ use crate::topology::{Database, Selection, ShardId, Slot};
 pub(super) const SHORT_BYTES_MAX: u32 = 16 << 10;
 /// A larger result is prepared at the shard that stores it, which costs a round trip but lets that shard count it against its memory.
 const UNPREPARED_BYTES_MAX: usize = 256 << 10;
+/// The size of the plain `SET`s that a part commits without preparing them. Its leader does not count so small a growth in advance.
+const UNPREPARED_SETS_BYTES_MAX: usize = 16 << 10;
 /// The length of the RESP header of a one-element array or map.
 const HEAD_OF_ONE: usize = 4;
+const OK: &[u8] = b"+OK\r\n";
 
 /// A command's reply, which may still depend on outstanding answers from participants.
 #[derive(Debug)]
 pub(super) enum PendingReply {
     Ready(Vec<u8>),
+    Ok,
     Of(Asked),
     /// `OK`, once these operations have been prepared.
     Done(Vec<Asked>),
@@ -52,12 +57,17 @@ impl PendingReply {
 
     /// Appends the reply to `out`, if all answers have arrived.
     pub fn write(&self, parts: &Parts, out: &mut Vec<u8>) -> Result<(), Halt> {
-        let each = match self {
-            Self::Ready(reply) => vec![&reply[..]],
-            Self::Of(asked) => vec![parts.reply(*asked)?],
+        let mut put = |reply: &[u8]| {
+            out.extend_from_slice(reply);
+            Ok(())
+        };
+        let each: Vec<&[u8]> = match self {
+            Self::Ready(reply) => return put(reply),
+            Self::Ok => return put(OK),
+            Self::Of(asked) => return put(parts.reply(*asked)?),
             Self::Done(each) => {
                 each.iter().try_for_each(|asked| parts.confirm(*asked))?;
-                vec![&b"+OK\r\n"[..]]
+                return put(OK);
             }
             Self::Merged(_, each) | Self::Streams(_, each) => {
                 each.iter().map(|asked| parts.reply(*asked)).collect::<Result<_, _>>()?
@@ -85,7 +95,7 @@ impl PendingReply {
 }
 
 /// The operations that ask for the keys of a command.
-type Loans<'a> = BTreeMap<(Database, &'a [u8]), Asked>;
+pub(super) type Loans<'a> = BTreeMap<(Database, &'a [u8]), Asked>;
 
 /// Each key of a command once, and whether it is read.
 fn distinct_keys<'a>(spec: &CommandSpec, args: Args<'a>, selection: Selection) -> BTreeMap<(Database, &'a [u8]), bool> {
@@ -116,22 +126,25 @@ impl TxnCall<'_> {
         if spec.is_write() && spec.key_positions(args).any(|at| args.get(at).len() > most) {
             return Ok(PendingReply::error(&errors::too_large("the key", most).into()));
         }
-        self.parts.cover(spec.slots(args, self.selection), owner);
+        let only_part = self.parts.cover(spec.slots(args, self.selection), owner);
         if spec.id == CommandId::SwapDb
             && let Some(reply) = self.swap_databases()?
         {
             return Ok(reply);
         }
-        let mut of_keys = spec.slots(args, self.selection).map(|slot| self.parts.of(slot));
-        let first = of_keys.next().unwrap_or(0);
-        let is_of_one = of_keys.all(|part| part == first);
+        let first = only_part.unwrap_or_default();
+        let is_of_one = only_part.is_some();
         let by_key = spec.key_positions(args).map(|at| Some((at, for_one_key(spec, args, at)?)));
         let by_key: Option<Vec<_>> = spec.taking.filter(|_| !is_of_one).and_then(|_| by_key.collect());
         let reply = match (spec.route, spec.taking, by_key) {
             _ if spec.publishes() => self.publish()?,
             _ if spec.is_beyond_locks(self.selection.database) => self.over_all_keys(owner)?,
             _ if self.is_sorted_here() => self.sort(owner)?,
-            _ if is_of_one => PendingReply::Of(self.command(first, self.purpose(), args.bytes())?),
+            _ if is_of_one && self.needs_no_prepare(first) => {
+                self.whole_command(first, Purpose::Work)?;
+                PendingReply::Ok
+            }
+            _ if is_of_one => PendingReply::Of(self.whole_command(first, self.purpose())?),
             (Route::Split(merge), ..) => self.split(merge)?,
             (_, Some(Taking::Moving), _) => self.move_element()?,
             (_, Some(Taking::First), Some(requests)) => self.take_from_first(&requests)?,
@@ -140,6 +153,17 @@ impl TxnCall<'_> {
             _ => self.host()?,
         };
         Ok(reply)
+    }
+
+    /// Whether the command is a `SET` that cannot fail, and that its part's leader has no reason to see before the commit. That leader
+    /// checks what follows other operations for its effect on blocked clients, and counts a larger growth against its memory.
+    fn needs_no_prepare(&self, part: usize) -> bool {
+        let room_bytes = UNPREPARED_SETS_BYTES_MAX.checked_sub(self.args.bytes().len());
+        self.spec.id == CommandId::Set
+            && self.args.len() == 3
+            && !self.is_script
+            && self.args.get(2).len() <= self.parts.value_bytes_max
+            && room_bytes.is_some_and(|bytes| self.parts.all[part].has_only_unread(bytes))
     }
 
     fn purpose(&self) -> Purpose {
@@ -155,6 +179,14 @@ impl TxnCall<'_> {
     pub(super) fn command(&mut self, part: usize, purpose: Purpose, request: &[u8]) -> Result<Asked, Halt> {
         let (selection, resp3, seed) = (self.selection, self.resp3, self.parts.seed());
         self.parts.ask(part, purpose, Operation::Command { selection, resp3, seed, request })
+    }
+
+    /// Queues the command as it is, which spares parsing it again.
+    fn whole_command(&mut self, part: usize, purpose: Purpose) -> Result<Asked, Halt> {
+        let request = self.args.bytes();
+        let command =
+            Operation::Command { selection: self.selection, resp3: self.resp3, seed: self.parts.seed(), request };
+        self.parts.ask_parsed(part, purpose, command, Some((self.spec, self.args)))
     }
 
     fn probe(&mut self, part: usize, request: &[u8]) -> Result<Asked, Halt> {
@@ -270,6 +302,9 @@ impl TxnCall<'_> {
         let mut loans = BTreeMap::new();
         for ((database, key), is_read) in distinct_keys(self.spec, self.args, self.selection) {
             loans.insert((database, key), self.borrow(database, key, if is_read { short_bytes } else { 0 })?);
+        }
+        if let Some(reply) = self.read_locally(&loans)? {
+            return Ok(reply);
         }
         let (host, large_bytes) = self.choose_host(&loans)?;
         self.parts.large_bytes = self.parts.large_bytes.max(large_bytes);

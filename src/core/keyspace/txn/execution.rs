@@ -17,6 +17,7 @@ use std::time::Duration;
 use super::member::{Interruption, Member, Run};
 use super::part::AttemptPart;
 use super::parts::{Halt, Parts};
+use super::prediction::Experience;
 use crate::keyspace::poison::command_names;
 use crate::keyspace::{Keyspace, Panic, contained};
 use crate::planted::{self, Bug};
@@ -65,6 +66,9 @@ pub struct Execution {
     replies: Vec<Vec<u8>>,
     reply_bytes: usize,
     steps: u64,
+    /// How many of them have written, and the size of their writes.
+    writers: u64,
+    work_bytes: usize,
     rounds: u32,
     patience: Duration,
     /// Whether an item of a batch was deferred, so that no later member may run.
@@ -89,6 +93,8 @@ impl Execution {
             replies: Vec::new(),
             reply_bytes: 0,
             steps: 0,
+            writers: 0,
+            work_bytes: 0,
             rounds: 0,
             patience: Duration::ZERO,
             is_cut: false,
@@ -104,6 +110,11 @@ impl Execution {
         }
     }
 
+    /// Lets its guesses use what earlier executions have learned, and add to it. Call it before the first run.
+    pub fn draw_on(&mut self, experience: &Experience) {
+        self.parts.draw_on(experience);
+    }
+
     /// Keeps guesses from locking slots of a shard, because it may be down.
     pub fn avoid(&mut self, shard: ShardId) {
         self.parts.avoided.push(shard);
@@ -117,6 +128,11 @@ impl Execution {
     /// The size of the last run's operations.
     pub const fn operation_bytes(&self) -> usize {
         self.parts.bytes()
+    }
+
+    /// How many of the finished members have a write set.
+    pub const fn writers(&self) -> u64 {
+        self.writers
     }
 
     /// How many runs have ended without the replies.
@@ -247,6 +263,8 @@ impl Execution {
             }
         };
         self.parts.settle();
+        self.writers += u64::from(self.parts.work_bytes() > self.work_bytes);
+        self.work_bytes = self.parts.work_bytes();
         self.steps += member.steps();
         self.reply_bytes += reply.len();
         self.replies.push(reply);

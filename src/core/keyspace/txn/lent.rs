@@ -64,7 +64,9 @@ impl Store {
         }
         let (form, size) = (value.stream_form(), value.stream_size());
         let expire_at = record.expire_at.map_or(0, ExpireAt::get);
-        let mut lent = LentHead { origin: self.origin_of(key), expire_at, form, size }.encoded();
+        let head = LentHead { origin: self.origin_of(key), expire_at, form, size };
+        let mut lent = Vec::with_capacity(head.size_hint() + value.heap_bytes().min(bytes_max));
+        head.put(&mut lent);
         match value.write_stream(StreamPlace::default(), bytes_max, &mut lent) {
             Some(_) => Err(value.heap_bytes().max(bytes_max + 1) as u64),
             None => Ok(lent),

@@ -391,7 +391,7 @@ impl Member {
             return Err(Halt::Waits.into());
         }
         let (keyspace, counts) = (run.keyspace, run.keyspace.script_counts());
-        run.parts.steps_max = u32::try_from(head.steps_max()).ok();
+        run.parts.set_script(Some(head.steps_max()));
         let mut none = SettledCalls::default();
         let settled = if at.next == self.settled.next { &mut self.calls } else { &mut none };
         let is_muted = &Cell::new(!run.parts.is_certain() || std::mem::replace(&mut settled.has_begun, true));
@@ -417,7 +417,7 @@ impl Member {
             is_muted,
         };
         let ran = keyspace.run_remotely(remote, args, &mut at.steps_left, &mut shards, out);
-        run.parts.steps_max = None;
+        run.parts.set_script(None);
         let (halt, keys_read) = (calls.halt, keyspace.scripts.take_keys_read());
         run.steps += keyspace.script_counts().steps - counts.steps;
         if !run.parts.predicts() {

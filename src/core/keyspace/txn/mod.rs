@@ -6,7 +6,8 @@
 //!
 //! The other submodules run on leaders and hold no replicated state. `execution` runs each `member` of a group as [operations](Operation)
 //! on `parts`, with `prediction` for missing answers. `commands` translates each command into operations, `scratch` holds a participant's
-//! prepared state, `lent` copies values between slots, and `reduction` shrinks them first.
+//! prepared state, `lent` copies values between slots, `reduction` shrinks them first, and `local_read` runs `PFCOUNT`
+//! on them at the coordinator.
 //!
 //! Invariants: `closed` contains exactly the locked slots; locked slots are owned; lock numbers strictly increase.
 
@@ -18,6 +19,7 @@ mod commands;
 mod execution;
 mod group;
 mod lent;
+mod local_read;
 mod member;
 mod part;
 mod parts;
@@ -27,6 +29,7 @@ mod reduction;
 mod scan;
 mod scratch;
 mod sort;
+mod spare;
 mod swap;
 #[cfg(test)]
 mod tests;
@@ -38,6 +41,7 @@ pub use codec::{LedgerItems, LedgerLoader};
 pub use execution::{Execution, ExecutionStart, ForkedRun};
 pub use group::AwaitedKeys;
 pub use part::AttemptPart;
+pub use prediction::Experience;
 pub(super) use scratch::take_if_present;
 pub use scratch::{ForkedPrepare, Prepared, ScratchKeyspace};
 
@@ -328,7 +332,12 @@ impl Apply<'_> {
             match &mut attempt {
                 Some(_) if self.entry.budget.is_stopped() => break,
                 Some(attempt) => self.with(scope).attempt_operation(attempt, operation, &mut spans, &mut reply),
-                None => self.with(scope).operate(operation, &mut reply),
+                None => match operation {
+                    Operation::Command { request, .. } if parse_array(request, &mut spans).is_ok() => {
+                        self.with(scope).run_command(operation, Args::new(request, &spans), &mut reply);
+                    }
+                    _ => self.with(scope).operate(operation, &mut reply),
+                },
             }
         }
         self.state.store.set_clock(now);
@@ -347,11 +356,22 @@ impl Apply<'_> {
             && let Ok(spec) = resolve_at(args, self.level())
         {
             keep_changed_bytes(&mut self.entry.journal, &self.state.store, selection.database, spec, args);
-            attempt.run(self, (selection.database, spec, args), |apply| apply.operate(operation, reply));
+            attempt.run(self, (selection.database, spec, args), |apply| apply.run_command(operation, args, reply));
             self.entry.journal.end_command();
         } else {
             self.operate(operation, reply);
         }
+    }
+
+    /// Executes an [`Operation::Command`] whose request has these arguments.
+    fn run_command(&mut self, command: Operation<'_>, args: Args<'_>, reply: &mut Vec<u8>) {
+        let Operation::Command { selection, resp3, seed, .. } = command else { unreachable!("it is a command") };
+        // A longer reply could not be sent to the coordinator, so the prepare step only measures it.
+        let most = self.written_reply_bytes_max();
+        let written =
+            if self.scope.is_scratch { TRAVEL_BYTES_MAX.min(self.scope.work.traveling_bytes()) } else { most };
+        let scope = Scope { selection, reply_end: reply.len() + written, reply_spare: most - written, ..self.scope };
+        self.with(scope).apply_parsed(args, seed, resp3, reply);
     }
 
     /// Executes an operation that can be part of a write set. Only a command produces a reply.
@@ -360,23 +380,10 @@ impl Apply<'_> {
             return;
         }
         match operation {
-            Operation::Command { selection, resp3, seed, request } => {
+            Operation::Command { request, .. } => {
                 let mut spans = Vec::new();
                 if parse_array(request, &mut spans).is_ok() {
-                    // A longer reply could not be sent to the coordinator, so the prepare step only measures it.
-                    let most = self.written_reply_bytes_max();
-                    let written = if self.scope.is_scratch {
-                        TRAVEL_BYTES_MAX.min(self.scope.work.traveling_bytes())
-                    } else {
-                        most
-                    };
-                    let scope = Scope {
-                        selection,
-                        reply_end: reply.len() + written,
-                        reply_spare: most - written,
-                        ..self.scope
-                    };
-                    self.with(scope).apply_parsed(Args::new(request, &spans), seed, resp3, reply);
+                    self.run_command(operation, Args::new(request, &spans), reply);
                 }
             }
             Operation::Put { database, key, value } => self.keys().within(database).put_lent(key, value),

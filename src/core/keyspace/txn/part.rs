@@ -164,12 +164,21 @@ impl AttemptPart {
     /// The write set to apply at commit.
     pub(super) fn work(&self) -> Vec<u8> {
         let mut work = Vec::with_capacity(self.work_bytes);
-        (0..self.used).filter(|index| self.is_work(*index)).for_each(|index| work.extend(self.encoded(index)));
+        (0..self.used)
+            .filter(|index| self.is_work(*index))
+            .for_each(|index| work.extend_from_slice(self.encoded(index)));
         work
     }
 
     pub(super) const fn work_bytes(&self) -> usize {
         self.work_bytes
+    }
+
+    /// Whether the current run's operations have at most this size, and no answer to any of them is needed.
+    pub(super) fn has_only_unread(&self, bytes_max: usize) -> bool {
+        let bytes = self.issued.get(self.used).map_or(self.operations.len(), |next| next.start);
+        let is_unread = |issued: &Issued| issued.purpose == Purpose::Work;
+        bytes <= bytes_max && self.issued[..self.used].iter().all(is_unread)
     }
 
     /// The index of the current run's next operation.
@@ -300,6 +309,7 @@ impl AttemptPart {
     /// Takes the answers to a prefix of [`untried`](Self::untried). `own` is the index of this part.
     pub(super) fn take_answers(&mut self, own: usize, mut rest: &[u8], mut predictor: Option<&mut Predictor>) {
         let before = self.prepared;
+        self.answers.reserve(rest.len());
         while let Some(&(end, awaited)) = self.awaited.front() {
             let report = take_if_present::<PrepareReport<'_>>(&mut rest);
             let start = rest;

@@ -8,13 +8,15 @@ use std::collections::BTreeMap;
 
 pub(super) use super::part::Purpose;
 use super::part::{ANSWER_BYTES_MAX, AttemptPart, Growth};
-use super::prediction::{Predictor, Subject, ValueGuesses, reseeded};
+use super::prediction::{Experience, Predictor, Subject, ValueGuesses, reseeded};
 use super::scan::ScanStreak;
 use crate::keyspace::Keyspace;
+use crate::keyspace::store::StoreHeader;
 use crate::planted::{self, Bug};
+use crate::protocol::command::CommandSpec;
 use crate::protocol::excess::Excess;
 use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX};
-use crate::protocol::resp::request::Span;
+use crate::protocol::resp::request::{Args, Span};
 use crate::protocol::script::Shortage;
 use crate::protocol::wire::Wire;
 use crate::random::Random;
@@ -73,8 +75,11 @@ pub(super) struct Parts {
     pub guesses: bool,
     /// The step limit of the script that queues operations from now on, if any.
     pub steps_max: Option<u32>,
-    /// The maximum length of a written key.
+    /// The maximum lengths of a written key, and of a string.
     pub key_bytes_max: usize,
+    pub value_bytes_max: usize,
+    /// That of the coordinator's keyspace, from the first run on.
+    pub header: Option<StoreHeader>,
     /// The most bytes of large values that one command has worked on.
     pub large_bytes: u64,
     /// Whether the coordinator sorts for a command.
@@ -85,6 +90,7 @@ pub(super) struct Parts {
     declared_slots: usize,
     /// The parts before this one have been requested, so their slots are fixed.
     first_open: usize,
+    has_run: bool,
     /// The current run's operations in order, each with the offset of its guess in `guessed`.
     trail: Vec<(Asked, Option<usize>)>,
     guessed: Vec<u8>,
@@ -116,12 +122,15 @@ impl Parts {
             guesses: false,
             steps_max: None,
             key_bytes_max: usize::MAX,
+            value_bytes_max: usize::MAX,
+            header: None,
             large_bytes: 0,
             sorts: false,
             avoided: Vec::new(),
             of_slot: BTreeMap::new(),
             declared_slots: SLOT_COUNT,
             first_open: 0,
+            has_run: false,
             trail: Vec::new(),
             guessed: Vec::new(),
             settled: 0,
@@ -147,16 +156,27 @@ impl Parts {
         Self { all, ..Self::new(self.seed, Level::FIRST, std::iter::empty(), &|_| ShardId::CATALOG) }
     }
 
+    pub fn draw_on(&mut self, experience: &Experience) {
+        if let Some(predictor) = &mut self.predictor {
+            predictor.experience = Some(experience.clone());
+        }
+    }
+
     pub const fn predicts(&self) -> bool {
         self.predictor.is_some()
     }
 
-    /// Ensures that each slot belongs to a part. The slots that a run discovers get one new part per shard.
-    pub fn cover(&mut self, slots: impl Iterator<Item = Slot>, owner: &dyn Fn(Slot) -> ShardId) {
+    /// Ensures that each slot belongs to a part. The slots that a run discovers get one new part per shard. Returns the part that has
+    /// all these slots, if there is one.
+    pub fn cover(&mut self, slots: impl Iterator<Item = Slot>, owner: &dyn Fn(Slot) -> ShardId) -> Option<usize> {
+        let mut first = None;
+        let mut is_of_one = true;
         for slot in slots {
             let part = self.of_slot.get(&slot).copied().unwrap_or_else(|| self.add(slot, owner(slot)));
             self.all[part].is_guessed &= !self.is_certain.get();
+            is_of_one &= *first.get_or_insert(part) == part;
         }
+        is_of_one.then_some(first.unwrap_or(0))
     }
 
     /// Ensures that every slot of the cluster belongs to a part.
@@ -180,6 +200,10 @@ impl Parts {
     }
 
     fn add(&mut self, slot: Slot, shard: ShardId) -> usize {
+        // A guessed slot never joins a part that is certainly needed, so a retry can do without it.
+        if self.first_open == 0 && !self.is_certain() {
+            self.first_open = self.all.len();
+        }
         let part = (self.first_open..self.all.len()).find(|part| self.all[*part].shard == shard);
         let part = part.unwrap_or(self.all.len());
         if part == self.all.len() {
@@ -190,10 +214,11 @@ impl Parts {
         part
     }
 
-    /// Whether the run may go on with a command on these slots. Guesses that no answer supports yet lock nothing, since all coordinators
-    /// would guess the same keys.
+    /// Whether the run may go on with a command on these slots. Guesses that neither an answer nor experience supports lock nothing,
+    /// since all coordinators would guess the same keys.
     pub fn may_use(&self, mut slots: impl Iterator<Item = Slot>, owner: &dyn Fn(Slot) -> ShardId) -> bool {
-        let may_lock = |slot| self.first_open > 0 && (self.avoided.is_empty() || !self.avoided.contains(&owner(slot)));
+        let is_supported = self.has_run || self.predictor.as_ref().is_some_and(|it| it.is_supported());
+        let may_lock = |slot| is_supported && (self.avoided.is_empty() || !self.avoided.contains(&owner(slot)));
         self.is_certain.get()
             || self.trail.len() - self.settled < SPECULATIVE_MAX
                 && (self.of_slot.len() == SLOT_COUNT
@@ -211,7 +236,18 @@ impl Parts {
     }
 
     /// Issues the current run's next operation.
-    pub fn ask(&mut self, part: usize, purpose: Purpose, mut operation: Operation<'_>) -> Result<Asked, Halt> {
+    pub fn ask(&mut self, part: usize, purpose: Purpose, operation: Operation<'_>) -> Result<Asked, Halt> {
+        self.ask_parsed(part, purpose, operation, None)
+    }
+
+    /// The same for a caller that may have parsed the operation's command.
+    pub fn ask_parsed(
+        &mut self,
+        part: usize,
+        purpose: Purpose,
+        mut operation: Operation<'_>,
+        parsed: Option<(&'static CommandSpec, Args<'_>)>,
+    ) -> Result<Asked, Halt> {
         if self.trail.len() >= OPERATIONS_MAX {
             return Err(Halt::TooMany);
         }
@@ -222,17 +258,17 @@ impl Parts {
         }
         let asked = Asked { part, index: self.all[part].next_index(), position: self.trail.len() };
         let mut noted = None;
-        if let Some(predictor) = &mut self.predictor {
-            self.encoded.clear();
-            reseeded(operation, 0).put(&mut self.encoded);
-            let subject = Subject::of(operation, &mut self.spans);
-            let traits = predictor.note(asked, &subject, &self.encoded, purpose != Purpose::Answer);
-            noted = Some((subject, traits));
-        }
-        let seeded = noted.as_ref().map(|(_, traits)| traits.seed());
-        operation = seeded.map_or(operation, |seed| reseeded(operation, seed));
         self.encoded.clear();
-        operation.put(&mut self.encoded);
+        if let Some(predictor) = &mut self.predictor {
+            reseeded(operation, 0).put(&mut self.encoded);
+            let subject = Subject::of(operation, parsed, &mut self.spans);
+            let traits = predictor.note(asked, &subject, &self.encoded, purpose != Purpose::Answer);
+            operation = reseeded(operation, traits.seed());
+            operation.put_seed(&mut self.encoded);
+            noted = Some((subject, traits));
+        } else {
+            operation.put(&mut self.encoded);
+        }
         let issued = self.all[part].issue(&self.encoded, purpose, self.predictor.as_deref_mut());
         issued.growth = if purpose == Purpose::Answer { Growth::None } else { self.growth };
         // A write whose answer nobody reads must not be cut short, since it would be committed in full.
@@ -329,6 +365,10 @@ impl Parts {
         self.bytes
     }
 
+    pub const fn work_bytes(&self) -> usize {
+        self.work_bytes
+    }
+
     /// What a script pays for the operations from this position on.
     pub fn steps_since(&self, position: usize) -> u64 {
         let steps = |(asked, _): &(Asked, _)| u64::from(self.all[asked.part].issued[asked.index].steps);
@@ -392,7 +432,9 @@ impl Parts {
         self.is_certain.set(true);
         self.value_guesses.begin_run();
         self.avoided.retain(|shard| self.all.iter().all(|part| part.shard != *shard || part.is_guessed));
+        self.header = Some(keyspace.header());
         self.key_bytes_max = keyspace.limits().key_bytes_max as usize;
+        self.value_bytes_max = keyspace.limits().value_bytes_max as usize;
         self.bytes_max = keyspace.ceiling().work.traveling_bytes();
         self.all.iter_mut().for_each(AttemptPart::begin_round);
         if let Some(predictor) = &mut self.predictor {
@@ -420,6 +462,15 @@ impl Parts {
         }
         self.all.iter_mut().for_each(AttemptPart::request_answers);
         self.first_open = self.all.len();
+        self.has_run = true;
+    }
+
+    /// Sets the step limit of the script that begins, or notes with `None` that it has ended.
+    pub fn set_script(&mut self, steps_max: Option<u64>) {
+        self.steps_max = steps_max.and_then(|steps| u32::try_from(steps).ok());
+        if let Some(predictor) = &mut self.predictor {
+            predictor.set_in_script(steps_max.is_some());
+        }
     }
 
     pub fn predictions(&mut self) -> Option<&mut impl Reclaim> {

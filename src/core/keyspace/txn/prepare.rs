@@ -29,10 +29,11 @@ impl Apply<'_> {
         result
     }
 
-    /// Appends the answer to an operation, unless the answers would be too long.
+    /// Appends the answer to an operation, unless the answers would be too long. `args` is its request, if the caller has parsed it.
     pub(super) fn prepare_one(
         &mut self,
         operation: Operation<'_>,
+        args: Option<Args<'_>>,
         streak: &mut ScanStreak,
         answers: &mut Vec<u8>,
     ) -> Result<(), OperationAnswer<'static>> {
@@ -42,7 +43,10 @@ impl Apply<'_> {
         let (mut reply, mut changes, mut spans) = (Vec::new(), Vec::new(), Vec::new());
         let answer = match operation {
             Operation::Command { .. } => {
-                self.operate(operation, &mut reply);
+                match args {
+                    Some(args) => self.run_command(operation, args, &mut reply),
+                    None => self.operate(operation, &mut reply),
+                }
                 OperationAnswer::Reply { reply: &reply }
             }
             Operation::LendDatabase { database } => match self.lend_database(database, affordable_bytes, &mut reply) {
@@ -122,6 +126,7 @@ impl Apply<'_> {
         if bytes > room || omitted > 0 {
             return Err(OperationAnswer::TooLong { bytes: (answers.len() + bytes) as u64 });
         }
+        answers.reserve(answer.size_hint());
         answer.put(answers);
         Ok(())
     }

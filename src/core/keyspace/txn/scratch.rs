@@ -119,15 +119,20 @@ impl Apply<'_> {
         answers: &mut Vec<u8>,
     ) -> Result<u32, OperationAnswer<'static>> {
         let (mut prepared, start) = (Ok(()), answers.len());
-        let mut prepare = |it: &mut Self, answers: &mut Vec<u8>| prepared = it.prepare_one(operation, streak, answers);
-        let steps = if let Operation::Command { selection, request, .. }
-        | Operation::Probe { selection, request, .. }
-        | Operation::Survey { selection, request, .. }
-        | Operation::Host { selection, request, .. } = operation
-            && parse_array(request, spans).is_ok()
-            && let Ok(spec) = resolve(Args::new(request, spans))
+        let args = match operation.request() {
+            Some(request) if parse_array(request, spans).is_ok() => Some(Args::new(request, spans)),
+            _ => None,
+        };
+        let mut prepare =
+            |it: &mut Self, answers: &mut Vec<u8>| prepared = it.prepare_one(operation, args, streak, answers);
+        let steps = if let Operation::Command { selection, .. }
+        | Operation::Probe { selection, .. }
+        | Operation::Survey { selection, .. }
+        | Operation::Host { selection, .. } = operation
+            && let Some(args) = args
+            && let Ok(spec) = resolve(args)
         {
-            let command = PricedCommand { database: selection.database, spec, args: Args::new(request, spans) };
+            let command = PricedCommand { database: selection.database, spec, args };
             match steps_max {
                 Some(steps_max) => self.priced(prices, command, steps_max.into(), answers, prepare),
                 None => self.work_of(Some(prices), command, answers, prepare),

@@ -94,7 +94,16 @@ pub(super) fn execute_reclaiming(
     owner: &dyn Fn(Slot) -> ShardId,
     kept_bytes_max: usize,
 ) -> Executed {
-    let mut execution = Execution::new(members, keyspace.level(), owner);
+    let execution = Execution::new(members, keyspace.level(), owner);
+    complete(keyspace, execution, owner, kept_bytes_max)
+}
+
+pub(super) fn complete(
+    keyspace: &mut Keyspace,
+    mut execution: Execution,
+    owner: &dyn Fn(Slot) -> ShardId,
+    kept_bytes_max: usize,
+) -> Executed {
     let (mut scratch, mut trials, mut round_trips) = (ScratchKeyspace::default(), Vec::new(), 0);
     let mut answer_bytes = 0;
     let replies = loop {
@@ -359,17 +368,69 @@ fn a_join_that_was_prepared_is_committed_although_others_wait() {
     assert!(read(&k, NOW + 50, "GROUP.MEMBERS a").contains("new") && k.take_served().is_empty(), "one holder");
 }
 
+fn of_three(of: Slot) -> ShardId {
+    ShardId(["0", "1", "2"].iter().position(|tag| slot(tag) == of).unwrap_or(0) as u64 + 1)
+}
+
+/// Runs one group of transactions across three shards.
+fn exec_group(keyspace: &mut Keyspace, members: &[&str]) -> Executed {
+    let start = |lines: &&str| {
+        let mut body = Vec::new();
+        transaction::put(&mut body, std::iter::empty(), &Vec::from_iter(lines.split("; ").flat_map(request)));
+        let slots = ["0", "1", "2"].map(slot).into();
+        let selection = Selection::DEFAULT;
+        ExecutionStart { body: body.into(), is_transaction: true, selection, resp3: false, slots, seed: 0, date_us: 0 }
+    };
+    execute(keyspace, members.iter().map(start).collect(), &of_three)
+}
+
+#[test]
+fn plain_sets_are_prepared_only_beside_other_commands_or_if_they_are_large() {
+    let mut keyspace = shard();
+    let plain = exec_group(&mut keyspace, &["SET {0}a 1; SET {1}b 2; SET {1}b 3", "SET {2}c 4"]);
+    assert_eq!((plain.replies.concat(), plain.answer_bytes), (b"*3\r\n+OK\r\n+OK\r\n+OK\r\n*1\r\n+OK\r\n".into(), 0));
+    assert_eq!(read(&keyspace, NOW, "GET {1}b"), "$1\r\n3\r\n");
+    let read_back = exec_group(&mut keyspace, &["SET {0}a 5; SET {1}b 6", "INCR {0}a"]);
+    assert_eq!(read_back.replies[1], b"*1\r\n:6\r\n");
+    let answer_bytes = OperationAnswer::Reply { reply: b"+OK\r\n" }.encoded().len();
+    let long = "v".repeat(9000);
+    for (lines, answers) in [
+        ("SET {0}a 1 EX 5; SET {0}b 1".to_owned(), 2),
+        (format!("SET {{0}}a {long}; SET {{1}}a {long}"), 0),
+        (format!("SET {{0}}a {long}; SET {{0}}b {long}"), 2),
+    ] {
+        assert_eq!(exec_group(&mut keyspace, &[&lines]).answer_bytes, answers * answer_bytes, "{lines:.40}");
+    }
+}
+
+#[test]
+fn the_coordinator_counts_hyperloglogs_itself_in_one_round() {
+    let setup = ["PFADD {0}h a b", "PFADD {1}h b c", "PEXPIRE {1}h 1", "SADD {1}s x", "SET {2}text x"];
+    let lines = ["PFCOUNT {0}h {1}h {2}absent", "PFCOUNT {0}h {1}s", "PFCOUNT {0}h {2}text", "PFCOUNT {0}h {1}h {0}h"];
+    compare_with_one_shard(&setup.map(str::to_owned), &lines);
+    let mut keyspace = shard();
+    for line in setup {
+        apply(&mut keyspace, NOW, line);
+    }
+    let group = exec_group(&mut keyspace, &[lines[0], "PFADD {1}h d; PFCOUNT {0}h {1}h", lines[0]]);
+    assert_eq!((group.replies.concat(), group.rounds), (b"*1\r\n:3\r\n*2\r\n:1\r\n:4\r\n*1\r\n:4\r\n".into(), 1));
+    let many = exec_group(&mut keyspace, &[&[lines[0]; 200].join("; ")]);
+    assert_eq!(many.replies[0], format!("*200\r\n{}", ":4\r\n".repeat(200)).as_bytes());
+    assert!(many.rounds > 1, "hosts run the later ones");
+    tick(&mut keyspace, NOW + 5);
+    assert_eq!(exec_group(&mut keyspace, &[lines[0]]).replies[0], b"*1\r\n:2\r\n");
+}
+
 /// Runs commands across three shards, and the same on one. `{0}`, `{1}` and `{2}` are in different shards.
 fn compare_with_one_shard(setup: &[String], lines: &[&str]) {
     let (mut across, mut alone) = (shard(), shard());
     for line in setup {
         assert_eq!(apply(&mut across, NOW, line), apply(&mut alone, NOW, line));
     }
-    let owner = |of: Slot| ShardId(["0", "1", "2"].iter().position(|tag| slot(tag) == of).unwrap_or(0) as u64 + 1);
     for line in lines {
         let (body, selection, slots) = (request(line).into(), Selection::DEFAULT, vec![slot("0")]);
         let start = ExecutionStart { body, is_transaction: false, selection, resp3: false, slots, seed: 0, date_us: 0 };
-        let reply = execute(&mut across, vec![start], &owner).replies.remove(0);
+        let reply = execute(&mut across, vec![start], &of_three).replies.remove(0);
         assert!(
             String::from_utf8_lossy(&reply) == apply(&mut alone, NOW, line),
             "{line}: {:.200}",

@@ -156,8 +156,8 @@ impl Leader {
                     self.log.push(step);
                 }
                 TxnAction::Repeat(ticket, reply) => note_reply(&mut self.replies, ticket.id, &reply),
-                TxnAction::Send(to, _, body) if to == self.shard => own.push(body),
-                TxnAction::Send(.., body) => self.sent.push(body),
+                TxnAction::Send(to, _, message) if to == self.shard => own.push(message.body().to_vec()),
+                TxnAction::Send(.., message) => self.sent.push(message.body().to_vec()),
                 TxnAction::Resume(line) => self.resumed.extend(line.iter().map(|held| held.ticket.id)),
                 TxnAction::Refuse(_, reason) => self.refused.push(reason),
                 TxnAction::Freeze(_) => self.freezes += 1,

@@ -3,14 +3,11 @@
 //! It lives for one run and is lazy: a copy is loaded when an operation needs it, and the run's writes are repeated only when a prediction
 //! is due.
 
-use std::cell::Cell;
-
 use super::super::commands::SHORT_BYTES_MAX;
 use super::super::part::AttemptPart;
-use super::super::scratch::PrepareHistory;
+use super::super::spare::{STEPS_MAX, SpareKeyspace};
 use super::copies::Copies;
 use super::{ByHash, Subject, Touch};
-use crate::keyspace::Keyspace;
 use crate::keyspace::store::StoreHeader;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::SlotData;
@@ -19,20 +16,13 @@ use crate::protocol::wire::Wire;
 
 /// The mirror makes no further predictions once its values have grown to this size.
 const BYTES_MAX: u64 = 128 << 20;
-/// An operation that takes more steps than this is left to its participant.
-const STEPS_MAX: u32 = 1_000_000;
 /// It makes no further predictions once it has spent this many steps in all runs, each of which repeats the earlier writes.
 const TOTAL_STEPS_MAX: u64 = 60_000_000;
-
-thread_local! {
-    /// An empty keyspace for the next run, because creating one takes longer than a short transaction.
-    static SPARE: Cell<Option<Box<Keyspace>>> = const { Cell::new(None) };
-}
 
 #[derive(Debug, Default)]
 pub(super) struct Mirror {
     header: Option<StoreHeader>,
-    keyspace: Option<Box<Keyspace>>,
+    keyspace: Option<SpareKeyspace>,
     loaded: ByHash<()>,
     /// How many of the run's touches it reflects.
     applied: usize,
@@ -45,9 +35,8 @@ impl Mirror {
     }
 
     pub fn clear(&mut self) {
-        if let Some(mut keyspace) = self.keyspace.take() {
-            drop(keyspace.vacate());
-            SPARE.set(Some(keyspace));
+        if let Some(keyspace) = self.keyspace.take() {
+            keyspace.recycle();
         }
         self.loaded.clear();
         self.applied = 0;
@@ -86,7 +75,7 @@ impl Mirror {
             Operation::Command { selection, resp3, request, .. } => Operation::Probe { selection, resp3, request },
             other => other,
         };
-        prepare(self.with_slots(subject)?, operation, out)
+        self.with_slots(subject)?.prepare(operation, out)
     }
 
     fn run(&mut self, operation: Operation<'_>, copies: &Copies, out: &mut Vec<u8>) -> Option<u32> {
@@ -95,9 +84,9 @@ impl Mirror {
             return None;
         }
         let mut spans = Vec::new();
-        let subject = Subject::of(operation, &mut spans);
+        let subject = Subject::of(operation, None, &mut spans);
         self.with_slots(&subject)?;
-        let keyspace = self.keyspace.as_deref_mut()?;
+        let keyspace = self.keyspace.as_mut()?;
         for &(database, key, _) in &subject.keys {
             let hash = copies.hash(FullKey::new(database, key));
             if self.loaded.insert(hash, ()).is_none()
@@ -106,32 +95,20 @@ impl Mirror {
                 keyspace.with_keys(database, |keys| keys.put_lent(key, value));
             }
         }
-        let steps = prepare(keyspace, operation, out);
+        let steps = keyspace.prepare(operation, out);
         self.spent_steps += put_bytes + u64::from(steps.unwrap_or(STEPS_MAX));
         steps
     }
 
     /// The keyspace, owning the slots of these keys.
-    fn with_slots(&mut self, subject: &Subject<'_>) -> Option<&mut Keyspace> {
+    fn with_slots(&mut self, subject: &Subject<'_>) -> Option<&mut SpareKeyspace> {
         let header = self.header?;
-        let keyspace = self.keyspace.get_or_insert_with(|| {
-            let mut keyspace = SPARE.take().unwrap_or_else(|| Box::new(Keyspace::new(header.seed)));
-            keyspace.store.set_header(header);
-            keyspace
-        });
+        let keyspace = self.keyspace.get_or_insert_with(|| SpareKeyspace::new(header));
         for slot in subject.keys.iter().map(|(database, key, _)| database.slot(key)) {
             if !keyspace.has(slot) {
                 keyspace.store.install(slot, SlotData::default());
             }
         }
-        (keyspace.usage().bytes < BYTES_MAX.min(keyspace.ceiling().work.traveling_bytes() as u64))
-            .then_some(&mut **keyspace)
+        (keyspace.usage().bytes < BYTES_MAX.min(keyspace.ceiling().work.traveling_bytes() as u64)).then_some(keyspace)
     }
-}
-
-fn prepare(keyspace: &mut Keyspace, operation: Operation<'_>, out: &mut Vec<u8>) -> Option<u32> {
-    let steps = keyspace.with_context(|apply, spans| {
-        apply.prepare_metered(operation, Some(STEPS_MAX), &mut PrepareHistory::default(), spans, out)
-    });
-    steps.ok().filter(|steps| *steps <= STEPS_MAX)
 }

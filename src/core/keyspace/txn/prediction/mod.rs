@@ -8,12 +8,13 @@
 //! | an earlier answer to the same operation, after the same writes to its keys | everything that a wrong guess did not affect |
 //! | running the operation on copies of its keys (`copies`, `mirror`) | counters, and members of a group that share a key |
 //! | an earlier answer to the same operation as the n-th on its key | pops from a list that is too large to copy |
-//! | the last answer to a similar operation, or else the answer for an absent key | keeping a loop going |
+//! | the last answer to a similar operation, also in an earlier attempt (`experience`), or else the answer for an absent key | keeping a loop going |
 //!
 //! The last kind is *blind*. A loop that ends on a reply might never end on blind guesses, so a run has a limited credit for them. New
 //! answers earn credit in proportion to their size, so batches grow geometrically while speculation pays off.
 
 mod copies;
+mod experience;
 mod mirror;
 mod subject;
 #[cfg(test)]
@@ -25,6 +26,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+pub use experience::Experience;
 pub(super) use subject::{Subject, reseeded};
 pub(super) use value_guesses::ValueGuesses;
 
@@ -131,7 +133,11 @@ struct Remembered {
 #[derive(Debug)]
 pub(super) struct Predictor {
     pub copies: Copies,
+    /// Set if the attempt has scripts.
+    pub experience: Option<Experience>,
     seed: u64,
+    /// Shapes outlast the attempt, so they have the cluster's seed.
+    shape_seed: u64,
     histories: ByHash<KeyHistory>,
     touches: Vec<Touch>,
     remembered: ByHash<Remembered>,
@@ -139,6 +145,8 @@ pub(super) struct Predictor {
     examples: ByHash<Vec<u8>>,
     example_bytes: usize,
     mirror: Mirror,
+    /// Whether a script is running whose blind guesses so far are all from experience.
+    is_supported: bool,
     /// How many blind guesses the current run may still make.
     credit: usize,
     /// How many operations were settled when it began.
@@ -171,7 +179,9 @@ impl Predictor {
     pub fn new(seed: u64) -> Self {
         Self {
             copies: Copies::new(seed),
+            experience: None,
             seed,
+            shape_seed: 0,
             histories: ByHash::default(),
             touches: Vec::new(),
             remembered: ByHash::default(),
@@ -179,6 +189,7 @@ impl Predictor {
             examples: ByHash::default(),
             example_bytes: 0,
             mirror: Mirror::default(),
+            is_supported: false,
             credit: 0,
             settled: 0,
             poor_runs: 0,
@@ -188,6 +199,7 @@ impl Predictor {
 
     pub fn begin_run(&mut self, keyspace: &Keyspace, settled: usize, request_bytes: usize) {
         self.mirror.set_header(keyspace.header());
+        self.shape_seed = keyspace.seed();
         (self.settled, self.credit) = (settled, 0);
         self.earn(BASE_CREDIT + request_bytes / 4);
     }
@@ -199,6 +211,15 @@ impl Predictor {
         // Runs are also short if they end at an operation without a guess, such as `SCAN`. That is no reason to stop guessing.
         self.was_wrong &= is_poor;
         self.copies.end_run(is_poor);
+    }
+
+    /// Called when a script begins, and when it ends.
+    pub const fn set_in_script(&mut self, is_in_script: bool) {
+        self.is_supported = is_in_script && self.experience.is_some();
+    }
+
+    pub const fn is_supported(&self) -> bool {
+        self.is_supported
     }
 
     const fn earn(&mut self, credit: usize) {
@@ -275,8 +296,15 @@ impl Predictor {
             Some(OperationAnswer::Nothing | OperationAnswer::Lent { .. }) => true,
             _ => false,
         };
-        if is_typical {
-            shapes.into_iter().for_each(|shape| self.set_example(shape, answer));
+        if !is_typical {
+            return;
+        }
+        shapes.into_iter().for_each(|shape| self.set_example(shape, answer));
+        // The changes in the answer of a host name keys, which a later attempt may not have locked.
+        if let Some(experience) = &self.experience
+            && matches!(OperationAnswer::decoded(answer), Some(OperationAnswer::Reply { .. }))
+        {
+            experience.set_example(shapes[0], answer);
         }
     }
 
@@ -327,8 +355,12 @@ impl Predictor {
         if traits.follows_write && self.recall(traits.in_turn, out) {
             return Some(0);
         }
-        let shapes = *traits.shapes.insert(subject.shapes(self.seed));
+        let shapes = *traits.shapes.insert(subject.shapes(self.shape_seed));
         self.credit = self.credit.checked_sub(1)?;
+        if self.experience.as_ref().is_some_and(|experience| experience.put_example(shapes[0], out)) {
+            return Some(0);
+        }
+        self.is_supported = false;
         if let Some(example) = shapes.iter().find_map(|shape| self.examples.get(shape)) {
             out.extend_from_slice(example);
             return Some(0);

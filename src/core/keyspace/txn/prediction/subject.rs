@@ -23,8 +23,12 @@ pub(in crate::keyspace::txn) struct Subject<'a> {
 }
 
 impl<'a> Subject<'a> {
-    /// `spans` is scratch space.
-    pub fn of(operation: Operation<'a>, spans: &'a mut Vec<Span>) -> Self {
+    /// `parsed` is the operation's command, if the caller has it. `spans` is scratch space.
+    pub fn of(
+        operation: Operation<'a>,
+        parsed: Option<(&'static CommandSpec, Args<'a>)>,
+        spans: &'a mut Vec<Span>,
+    ) -> Self {
         let (selection, request, form) = match operation {
             Operation::Command { selection, resp3, request, .. } | Operation::Probe { selection, resp3, request } => {
                 (selection, request, u64::from(resp3))
@@ -44,9 +48,11 @@ impl<'a> Subject<'a> {
             }
             _ => return Self { keys: Vec::new(), command: None, form: 0 },
         };
-        let is_parsed = parse_array(request, spans).is_ok();
-        let args = Args::new(request, spans);
-        let command = is_parsed.then(|| Some((resolve(args).ok()?, args))).flatten();
+        let command = parsed.or_else(|| {
+            parse_array(request, spans).ok()?;
+            let args = Args::new(request, spans);
+            Some((resolve(args).ok()?, args))
+        });
         Self { keys: command.map(|(spec, args)| spec.full_keys(args, selection)).unwrap_or_default(), command, form }
     }
 

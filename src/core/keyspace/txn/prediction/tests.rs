@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::super::tests::{Executed, execute, execute_reclaiming, lock};
-use super::super::{Execution, ExecutionStart, ScratchKeyspace};
+use super::super::tests::{Executed, complete, execute, execute_reclaiming, lock};
+use super::super::{Execution, ExecutionStart, Experience, ScratchKeyspace};
 use crate::keyspace::tests::{apply, read, tick, whole};
 use crate::keyspace::{Entry, Keyspace};
 use crate::protocol::internal::transaction;
@@ -128,6 +128,49 @@ fn a_short_script_takes_one_round_or_two() {
     let executed = pair.group(&[dependent]);
     assert_eq!((executed.rounds, executed.locked_slots), (2, 2));
     pair.compare("MGET a b");
+}
+
+/// The shape of BullMQ's `moveToFinished`: checks that end the script, and then the next job of a list.
+#[test]
+fn experience_saves_rounds_and_changes_no_result() {
+    let source = "if r('EXISTS', 'job' .. KEYS[2]) == 0 then return -1 end \
+                  if r('HGET', 'job' .. KEYS[2], 'state') ~= 'new' then return -2 end \
+                  if r('SREM', 'open', KEYS[2]) == 0 then return -3 end \
+                  return r('HINCRBY', 'job' .. r('RPOP', KEYS[1]), 'tries', 1)";
+    let mut pair = Pair::new(
+        "for i = 1, 50 do r('HSET', 'job' .. i, 'state', 'new') r('SADD', 'open', i) r('LPUSH', 'wait', i) end",
+    );
+    let experience = Experience::default();
+    let mut rounds_of = |jobs: [u32; 3]| {
+        let members = jobs.map(|job| script(source, &["wait", &job.to_string()]));
+        let mut execution = Execution::new(members.to_vec(), Level::NEWEST, &owner);
+        execution.draw_on(&experience);
+        let executed = complete(&mut pair.three, execution, &owner, usize::MAX);
+        for (member, reply) in members.iter().zip(&executed.replies) {
+            assert_eq!(shown(reply), alone(&mut pair.one, member));
+        }
+        executed.rounds
+    };
+    let rounds = [[1, 2, 3], [4, 5, 6], [7, 8, 9]].map(&mut rounds_of);
+    assert!(rounds[0] >= 5 && rounds[2] <= 3, "{rounds:?}");
+    // Now each check fails for one member, against all experience.
+    rounds_of([99, 1, 10]);
+    for line in ["LRANGE wait 0 -1", "SCARD open", "HGET job10 tries", "HGET job11 tries", "DBSIZE"] {
+        pair.compare(line);
+    }
+}
+
+#[test]
+fn experience_never_names_the_keys_of_an_earlier_attempt() {
+    let mut pair = Pair::new("r('SADD', 'a', 1) r('SADD', 'b', 1)");
+    let experience = Experience::default();
+    for target in ["out1", "out1", "out1", "out2", "out3"] {
+        let member = script("return r('SINTERSTORE', KEYS[3], KEYS[1], KEYS[2])", &["a", "b", target]);
+        let mut execution = Execution::new(vec![member], Level::NEWEST, &|slot| ShardId(slot.number().into()));
+        execution.draw_on(&experience);
+        let executed = complete(&mut pair.three, execution, &|slot| ShardId(slot.number().into()), usize::MAX);
+        assert_eq!(shown(&executed.replies[0]), ":1", "{target}");
+    }
 }
 
 #[test]

@@ -81,6 +81,33 @@ wire_enum! {
     }
 }
 
+/// An encoded [`TxnMessage`] whose addressing is still to be filled in, so that its body is copied only once.
+#[derive(Debug)]
+pub struct UnaddressedMessage(Vec<u8>);
+
+impl UnaddressedMessage {
+    const ADDRESS_BYTES: usize = 3 * size_of::<u64>();
+
+    pub fn new(body: TxnBody<'_>) -> Self {
+        Self(TxnMessage { to: ShardId(0), from: ShardId(0), replica: ReplicaId(0), body }.encoded())
+    }
+
+    /// The encoded [`TxnBody`].
+    pub fn body(&self) -> &[u8] {
+        &self.0[Self::ADDRESS_BYTES..]
+    }
+
+    /// The encoded message.
+    pub fn addressed(mut self, to: ShardId, from: ShardId, replica: ReplicaId) -> Vec<u8> {
+        let address = [to.get(), from.get(), replica.get()].map(u64::to_le_bytes);
+        self.0[..Self::ADDRESS_BYTES].copy_from_slice(address.as_flattened());
+        debug_assert!(
+            TxnMessage::decoded(&self.0).is_some_and(|it| (it.to, it.from, it.replica) == (to, from, replica))
+        );
+        self.0
+    }
+}
+
 /// Slots, two bytes each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotList<'a>(&'a [u8]);
@@ -105,5 +132,9 @@ impl<'a> Wire<'a> for SlotList<'a> {
 
     fn take(rest: &mut &'a [u8]) -> Option<Self> {
         <&[u8]>::take(rest).filter(|bytes| Slot::fill(bytes)).map(Self)
+    }
+
+    fn size_hint(&self) -> usize {
+        self.0.size_hint()
     }
 }

@@ -12,7 +12,7 @@ mod step;
 
 pub use by_key::{for_one_key, is_nothing};
 pub use directive::{CollectCursor, Directive, PrepareReport};
-pub use message::{LockName, Seniority, SlotList, TxnBody, TxnMessage};
+pub use message::{LockName, Seniority, SlotList, TxnBody, TxnMessage, UnaddressedMessage};
 pub use operation::{Operation, OperationAnswer, ScannedKey};
 pub use step::{DecidedWrite, LockDecision, TxnStep};
 

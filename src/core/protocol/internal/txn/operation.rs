@@ -89,6 +89,16 @@ impl<'a> Operation<'a> {
         }
     }
 
+    /// Writes its random seed, if it has one, into the encoding of an operation that differs only in that.
+    pub fn put_seed(&self, encoded: &mut [u8]) {
+        // The tag, the selection and `resp3` come first.
+        const START: usize = 1 + Selection::BYTES + 1;
+        if let Self::Command { seed, .. } | Self::Host { seed, .. } = self {
+            encoded[START..][..size_of::<u64>()].copy_from_slice(&seed.to_le_bytes());
+        }
+        debug_assert_eq!(Operation::decoded(encoded), Some(*self));
+    }
+
     /// The key that the operation changes or raises an event for.
     pub const fn key(&self) -> Option<(Database, &'a [u8])> {
         match *self {
