@@ -36,13 +36,41 @@ impl Allowances {
         self.workers.remove(&key);
     }
 
-    /// Sends a worker its allowance if that has changed. It gets half of what is free, because others may subscribe meanwhile.
+    /// Sends a worker its allowance if that has changed.
     pub fn send(&mut self, key: u32, used_bytes: usize, out: &mut dyn Outlets) {
+        let bytes = self.allowance_of(key, used_bytes);
         let worker = self.workers.entry(key).or_default();
-        let free_steps = self.limit_bytes.map(|limit| limit.saturating_sub(used_bytes) / 2 / STEP_BYTES);
-        let bytes = free_steps.map(|free| (worker.topic_bytes.div_ceil(STEP_BYTES) + free).max(1) * STEP_BYTES);
         if std::mem::replace(&mut worker.sent_bytes, bytes) != bytes {
             out.send(key, FromHub::Allowance { bytes: bytes.map_or(u64::MAX, |bytes| bytes as u64) });
+        }
+    }
+
+    /// What a worker has, plus its part of what is free, because all workers may subscribe at once. One may always join, so that part is
+    /// at most half.
+    fn allowance_of(&mut self, key: u32, used_bytes: usize) -> Option<usize> {
+        let own_steps = self.workers.entry(key).or_default().topic_bytes.div_ceil(STEP_BYTES);
+        let half_steps = self.limit_bytes?.saturating_sub(used_bytes) / 2 / STEP_BYTES;
+        let free_steps = (2 * half_steps).div_ceil(self.workers.len().max(2));
+        Some((own_steps + free_steps).max(1) * STEP_BYTES)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn workers_that_subscribe_at_once_share_what_is_free() {
+        const LIMIT_BYTES: usize = 20 << 20;
+        for workers in [1, 2, 16, 100] {
+            let mut allowances = Allowances::default();
+            allowances.limit(Some(LIMIT_BYTES));
+            (0..workers).for_each(|key| allowances.count(key, 0, true));
+            let total: usize = (0..workers).map(|key| allowances.allowance_of(key, 0).unwrap()).sum();
+            assert!(
+                (LIMIT_BYTES / 2..=LIMIT_BYTES + workers as usize * STEP_BYTES).contains(&total),
+                "{workers}: {total}"
+            );
         }
     }
 }
