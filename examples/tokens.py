@@ -29,7 +29,7 @@ def refresh():
     do("TASK.SET", QUEUE, "LEAD", LIFETIME_MS // 4)  # renew in the last quarter of a token's life
     while True:
         # With ATTACHED, the proxy frees these tasks as soon as this process dies. The lease covers a dead proxy.
-        for queue, user, token, old, tries, due in do("TASK.TAKE", QUEUE, "COUNT", 10, "BLOCK", 0, "ATTACHED"):
+        for queue, user, token, old, tries, due in do("TASK.TAKE", QUEUE, "COUNT", 10, "BLOCK", 0, "ATTACHED", "yes"):
             try:
                 access, deadline = ask_provider(old)
             except OSError:

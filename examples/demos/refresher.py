@@ -39,7 +39,7 @@ def refresh(client: Client) -> None:
     stop = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: stop.set())
     while not stop.is_set():
-        tasks = client.call("TASK.TAKE", QUEUE, "COUNT", 10, "LEASE", LEASE_MS, "BLOCK", 500, "ATTACHED")
+        tasks = client.call("TASK.TAKE", QUEUE, "COUNT", 10, "LEASE", LEASE_MS, "BLOCK", 500, "ATTACHED", "yes")
         for queue, user, fencing_token, old, _tries, _due in tasks:
             new = new_token()
             if client.call("TASK.RELEASE", queue, user, fencing_token, "DEADLINE", expiry_ms(new), "DATA", new):
@@ -47,7 +47,7 @@ def refresh(client: Client) -> None:
 
 
 def hang(client: Client) -> None:
-    [task] = client.call("TASK.TAKE", QUEUE, "LEASE", LEASE_MS, "BLOCK", 0, "ATTACHED")
+    [task] = client.call("TASK.TAKE", QUEUE, "LEASE", LEASE_MS, "BLOCK", 0, "ATTACHED", "yes")
     _queue, user, *_ = task
     print(user, flush=True)
     signal.pause()

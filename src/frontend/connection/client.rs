@@ -12,6 +12,7 @@ use super::outbox::Outbox;
 use crate::frontend::limits::window::Window;
 use crate::frontend::order::PipelineOrder;
 use crate::frontend::protocols::codec::Codec;
+use crate::frontend::routing::attached_tasks::AttachedTasks;
 use crate::frontend::routing::request::{RequestKey, Requests};
 use crate::frontend::{Backend, ClientProtocol, ClientView, ConnectionInfo, Session, Transaction};
 use crate::net::Moment;
@@ -94,6 +95,7 @@ pub struct Client<B: Backend> {
     pub(super) memory_turn: MemoryTurn,
     /// While memory is tight: when it last sent input, or was allowed to again.
     pub(super) heard: Moment,
+    pub(in crate::frontend) attached_tasks: Option<Box<AttachedTasks>>,
     pub backend: B::Client,
 }
 
@@ -130,6 +132,7 @@ impl<B: Backend> Client<B> {
             progress: now,
             memory_turn: MemoryTurn::Ordinary,
             heard: now,
+            attached_tasks: None,
             backend,
         }
     }

@@ -187,6 +187,7 @@ impl<B: Backend> Frontend<B> {
         }
         self.clients.recycle(input);
         self.release_jobs(id);
+        self.free_attached_tasks(id);
         B::client_leaves(self, id);
         self.clients.remove(id);
         self.env.stats.connections.set(self.client_count() as u64);

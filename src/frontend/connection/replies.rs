@@ -184,6 +184,9 @@ impl<B: Backend> Frontend<B> {
         let took = (request.class != CommandClass::Blocking).then(|| self.env.now.since(request.born));
         let (id, command) = (request.client, request.command);
         let reply = large.as_deref().unwrap_or(body);
+        if request.delivery.changes_attached_tasks {
+            self.update_attached_tasks(key, reply);
+        }
         if is_error(reply)
             && let Some(instead) = self.review_error(key, reply)
         {

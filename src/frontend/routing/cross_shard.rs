@@ -3,16 +3,20 @@
 //! Invariant: such a request is its client's only request in flight. Otherwise it could overtake an earlier request to a participant, or be
 //! overtaken by a later one.
 
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
 use super::request::{Answer, RequestKey};
 use super::route::Place;
 use super::scatter::Scatter;
 use crate::frontend::capabilities::{Capabilities, Capability, CrossShard};
-use crate::frontend::scripts::ScriptAnswer;
+use crate::frontend::scripts::{Callee, ScriptAnswer};
 use crate::frontend::transaction::Misplaced;
 use crate::frontend::{Backend, ClientId, Frontend, Taken};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, Merge};
 use crate::protocol::errors;
+use crate::protocol::reports::transactions::CROSS_SHARD_CURES;
 use crate::protocol::resp::request::{Args, write_array};
 use crate::topology::Slot;
 
@@ -23,6 +27,16 @@ pub enum Destination<C> {
     Shard(Place),
     /// The shard of its first key or of a hot one, which coordinates the shards of the other keys. `C` is the backend's [`CrossShard`] capability.
     Coordinator(Place, C),
+}
+
+/// Logs why a script needs a cross-shard transaction, and the cures, unless that has been done.
+pub(in crate::frontend) fn advise_once(callee: &Callee, cause: &str) {
+    /// An application that generates its scripts would otherwise get a line for each call.
+    const SCRIPTS_MAX: u64 = 100;
+    static ADVISED: AtomicU64 = AtomicU64::new(0);
+    if callee.needs_advice() && ADVISED.fetch_add(1, Relaxed) < SCRIPTS_MAX {
+        tracing::info!(script = %callee.name(), "a script {cause}, which costs several times the CPU time: {CROSS_SHARD_CURES}");
+    }
 }
 
 impl<B: Backend> Frontend<B> {
@@ -89,10 +103,9 @@ impl<B: Backend> Frontend<B> {
 
     /// Counts a call that had no effect, because it accessed undeclared keys that its shard could not serve.
     pub fn count_stray(&self, key: RequestKey) {
-        if let Answer::Script(ScriptAnswer::Call(callee)) = &self.requests[key].answer
-            && callee.note_straying()
-        {
-            tracing::info!(script = %callee.name(), "a script uses keys that it does not declare; with a {{hash tag}} it would be faster");
+        if let Answer::Script(ScriptAnswer::Call(callee)) = &self.requests[key].answer {
+            callee.note_straying();
+            advise_once(callee, "uses keys that it does not declare, and that are in other shards");
         }
         self.env.stats.straying_calls.add(1);
     }

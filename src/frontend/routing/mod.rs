@@ -1,5 +1,6 @@
 //! From a parsed request to the shards that execute it.
 
+pub(super) mod attached_tasks;
 mod chain;
 pub mod cluster_map;
 pub mod cross_shard;

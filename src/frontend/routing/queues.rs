@@ -15,8 +15,8 @@ const ONLY_BEANSTALK: &str = "ERR this command is internal to the port for clien
 const UNKNOWN_ZONE: &str = "ERR unknown time zone: its name is like Europe/Berlin";
 
 impl<B: Backend> Frontend<B> {
-    /// Accepts a task queue command, inside or outside a transaction.
-    pub(super) fn take_queue_command(
+    /// Routes a task queue command, inside or outside a transaction.
+    pub(super) fn route_queue_command(
         &mut self,
         id: ClientId,
         spec: &'static CommandSpec,

@@ -41,7 +41,7 @@ pub struct Callee {
     scope: Arc<OnceLock<KeyScope>>,
     /// The number of calls since the last one that needed no locks.
     strays: AtomicU32,
-    has_strayed: AtomicBool,
+    is_advised: AtomicBool,
 }
 
 impl Callee {
@@ -57,7 +57,7 @@ impl Callee {
             is_evictable: AtomicBool::new(false),
             scope: Arc::default(),
             strays: AtomicU32::new(0),
-            has_strayed: AtomicBool::new(false),
+            is_advised: AtomicBool::new(false),
         }
     }
 
@@ -82,10 +82,14 @@ impl Callee {
         strays >= STRAYS_MIN && !strays.is_multiple_of(TRIED_EVERY)
     }
 
-    /// Records that a call needs locks. Returns whether it is the first.
-    pub fn note_straying(&self) -> bool {
+    /// Records that a call needs locks.
+    pub fn note_straying(&self) {
         self.strays.fetch_add(1, Relaxed);
-        !self.has_strayed.swap(true, Relaxed)
+    }
+
+    /// Returns `true` only the first time.
+    pub fn needs_advice(&self) -> bool {
+        !self.is_advised.load(Relaxed) && !self.is_advised.swap(true, Relaxed)
     }
 
     /// Records that a call needed no locks.

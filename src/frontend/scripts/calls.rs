@@ -9,7 +9,7 @@ use super::proof::are_tagged;
 use super::{Callee, NotSent, ScriptAnswer};
 use crate::frontend::capabilities::Capabilities;
 use crate::frontend::connection::subscriptions::TrackingMode;
-use crate::frontend::routing::cross_shard::Destination;
+use crate::frontend::routing::cross_shard::{Destination, advise_once};
 use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::{Backend, ClientId, Frontend, PortRole, Taken};
 use crate::protocol::command::{CommandId, CommandSpec, Flag};
@@ -194,6 +194,10 @@ impl<B: Backend> Frontend<B> {
                 let Ok(coordinator) = self.find_coordinator(id, place.slot) else { return Taken::Later };
                 callee.note_straying();
                 coordinator.unwrap_or(Destination::Shard(place))
+            }
+            Ok(destination @ Destination::Coordinator(..)) => {
+                advise_once(callee, "declares keys in several shards");
+                destination
             }
             Ok(destination) => destination,
             Err(taken) => return taken,

@@ -1,5 +1,6 @@
 //! Queues of tasks through proxies: waiting, schedules, failovers, moves, and what operators see.
 
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::time::{Duration, Instant};
 
@@ -63,6 +64,87 @@ fn workers_wait_for_what_comes_due_and_keep_their_leases() {
     });
     assert_eq!(ask::<Taken>(other, "TASK.TAKE mail COUNT 9").len(), 1);
     assert_eq!(ask::<u64>(worker, &format!("TASK.ACK mail {id} {token}")), 1);
+    cluster.end();
+}
+
+#[test]
+fn attached_tasks_are_freed_when_their_connection_closes() {
+    let mut cluster = Cluster::start(2, &[&[1], &[2]], &[]);
+    cluster.start_proxy(&[]);
+    let connect = |proxy: usize, database: u8| {
+        let mut connection = cluster.connect_to(proxy);
+        ask::<()>(&mut connection, &format!("SELECT {database}"));
+        connection
+    };
+    for (database, queue, block) in [(0, "q#8", ""), (0, "q#8", " BLOCK 0"), (1, "q", " BLOCK 0"), (0, "q", "")] {
+        let other = &mut connect(1, database);
+        for number in 0..12 {
+            ask::<()>(other, &format!("TASK.PUT {queue} x ID n{number}"));
+        }
+        let mut worker = connect(0, database);
+        let mut take = |attached: &str| {
+            ask::<Taken>(&mut worker, &format!("TASK.TAKE {queue} LEASE 3600000 ATTACHED {attached}{block}")).remove(0)
+        };
+        let loose = take("no");
+        let mut attached = Vec::from_iter((1..12).map(|_| take("yes")));
+        let (_, done, token, ..) = attached.remove(0);
+        assert_eq!(ask::<u64>(&mut worker, &format!("TASK.ACK {queue} {done} {token}")), 1);
+        // The proxy does not see this report, and its command at the disconnect must not end the next worker's lease.
+        let (_, passed, token, ..) = attached.remove(0);
+        assert_eq!(ask::<u64>(other, &format!("TASK.RELEASE {queue} {passed} {token}")), 1);
+        assert_eq!(ask::<Taken>(other, &format!("TASK.TAKE {queue} LEASE 3600000"))[0].1, passed);
+
+        drop(worker);
+        let line = format!("TASK.TAKE {queue} LEASE 3600000 BLOCK 0");
+        let freed = Vec::from_iter(attached.iter().map(|_| ask::<Taken>(other, &line).remove(0)));
+        assert!(freed.iter().all(|(.., tries, _)| *tries == 2), "a disconnect uses up a try: {freed:?}");
+        let ids = |tasks: &Taken| BTreeSet::from_iter(tasks.iter().map(|task| task.1.clone()));
+        assert_eq!(ids(&freed), ids(&attached));
+        assert_eq!(ask::<Taken>(other, &format!("TASK.TAKE {queue} BLOCK 100")), [], "{loose:?} and {passed} stay");
+        ask::<()>(other, "FLUSHDB");
+    }
+
+    // A report that is refused leaves its task attached.
+    let other = &mut connect(1, 0);
+    let mut worker = connect(0, 0);
+    ask::<()>(other, "TASK.PUT q x ID n");
+    let token = ask::<Taken>(&mut worker, "TASK.TAKE q LEASE 3600000 ATTACHED yes")[0].2;
+    cmd("TASK.FAIL").arg(&["q", "n", &token.to_string(), "DELAY", "soon"]).exec(&mut worker).unwrap_err();
+    drop(worker);
+    let token = ask::<Taken>(other, "TASK.TAKE q LEASE 3600000 BLOCK 0")[0].2;
+    ask::<()>(other, &format!("TASK.RELEASE q n {token}"));
+
+    // A connection is reset, because of an unread reply, while its take is in flight.
+    let mut socket = std::net::TcpStream::connect(&cluster.proxies[0].address).unwrap();
+    for node in cluster.nodes.values() {
+        node.signal("STOP");
+    }
+    socket.write_all(b"PING\r\nTASK.TAKE q LEASE 3600000 ATTACHED yes\r\n").unwrap();
+    socket.peek(&mut [0]).unwrap();
+    drop(socket);
+    for node in cluster.nodes.values() {
+        node.signal("CONT");
+    }
+    until("the task has been taken and freed", || {
+        let info: redis::Value = ask(other, "TASK.INFO q n");
+        let info: std::collections::BTreeMap<String, redis::Value> = redis::from_redis_value(info).unwrap();
+        let is_freed = info["tries"] == redis::Value::Int(1) && ask::<u64>(other, "TASK.READY q") == 1;
+        if is_freed { Ok(()) } else { Err(format!("{info:?}")) }
+    });
+    ask::<()>(other, "DEL q");
+
+    // The lease covers a dead proxy.
+    let mut worker = connect(0, 0);
+    ask::<()>(other, "TASK.PUT q x");
+    assert_eq!(ask::<Taken>(&mut worker, "TASK.TAKE q LEASE 500 ATTACHED yes").len(), 1);
+    cluster.proxies.remove(0).kill();
+    assert_eq!(ask::<Taken>(other, "TASK.TAKE q BLOCK 0").len(), 1);
+
+    let error = cmd("TASK.TAKE").arg(&["q", "ATTACHED"]).exec(other).unwrap_err();
+    assert!(error.to_string().contains("yes or no"), "{error}");
+    ask::<()>(other, "MULTI");
+    let error = cmd("TASK.TAKE").arg(&["q", "ATTACHED", "yes"]).exec(other).unwrap_err();
+    assert!(error.to_string().contains("outside MULTI"), "{error}");
     cluster.end();
 }
 

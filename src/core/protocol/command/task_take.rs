@@ -5,13 +5,14 @@ use std::time::Duration;
 use super::blocking::timeout_of;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::resp::request::Args;
+use crate::protocol::resp::request::{Args, request_of};
 
 /// The maximum number of tasks in one reply.
 const COUNT_MAX: i64 = 1000;
 /// The same limit as for all other task times.
 const LEASE_MAX_MS: i64 = (1 << 44) - 1;
 const NOT_POSITIVE: &str = "ERR COUNT and LEASE must be positive, and a lease ends within 500 years";
+const NOT_YES_OR_NO: &str = "ERR ATTACHED must be followed by yes or no";
 
 /// `TASK.TAKE queue [COUNT n] [LEASE ms] [BLOCK ms] [OR queue ...]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +45,21 @@ impl TakeRequest {
             }
         }
         Ok(request)
+    }
+
+    /// The request without its `ATTACHED yes|no`, which only a proxy understands, and whether that says yes. `None` if it has none.
+    pub fn without_attached(args: Args<'_>) -> Option<Result<(Vec<u8>, bool), &'static str>> {
+        let mut found = options(args).filter(|at| args.is(*at, "attached"));
+        let at = found.next()?;
+        let is_attached = args.is(at + 1, "yes");
+        if !is_attached && !args.is(at + 1, "no") {
+            return Some(Err(NOT_YES_OR_NO));
+        }
+        if found.next().is_some() {
+            return Some(Err(errors::SYNTAX));
+        }
+        let words = Vec::from_iter(args.from(0).take(at).chain(args.from(at + 2)));
+        Some(Ok((request_of(&words), is_attached)))
     }
 
     /// Its words between the first queue and `OR`.

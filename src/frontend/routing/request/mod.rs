@@ -90,6 +90,8 @@ pub struct Delivery {
     pub muted: bool,
     /// Whether the client's later requests wait for this answer.
     pub awaited: bool,
+    /// Whether the answer changes which tasks are freed when the client disconnects.
+    pub changes_attached_tasks: bool,
 }
 
 /// One request, or one part of one.

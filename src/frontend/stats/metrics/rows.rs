@@ -100,6 +100,7 @@ worker_stats! {
         memcached_misses: "memcached_misses", "Keys that memcached clients requested and did not find";
         beanstalk_requests: "beanstalk_requests", "Requests from beanstalkd clients";
         beanstalk_bad_requests: "beanstalk_bad_requests", "Beanstalkd requests that were malformed or too large";
+        attached_tasks_freed: "attached_tasks_freed", "Attached tasks that were unreported when their connection closed";
         beanstalk_timeouts: "beanstalk_timeouts", "Jobs that beanstalkd clients held beyond their time to run";
         bytes_in: "received_bytes", "Bytes from clients";
         bytes_out: "sent_bytes", "Bytes to clients";
