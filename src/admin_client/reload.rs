@@ -22,7 +22,7 @@ use crate::cluster_view::config_file::is_fresh;
 use crate::cluster_view::watcher::{ConfigWatcher, WatchEvent, log_wait};
 use crate::net::lock;
 use crate::net::tls::Keyring;
-use crate::topology::config::REDO_ON_ACCEPTED;
+use crate::topology::config::REDO_AND_RAISE;
 use crate::topology::gates::CONFIRMATIONS_FROM;
 use crate::topology::{Catalog, CatalogOutcome, ConfigError, NodeConfig, ShardsConfig, ShardsFile};
 
@@ -36,6 +36,9 @@ const REACH_CHECKS_MAX: u64 = 5;
 
 /// The advice for a process that reaches none of its file's nodes.
 pub const REPLACED_NODES: &str = "If the cluster has replaced all nodes that the file names, use a current copy of it";
+
+/// The log target of the warnings about an edit that has no effect.
+const VERDICT: &str = "pontoon::admin_client::reload::verdict";
 
 /// How a file relates to the catalog that this process knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +60,8 @@ pub enum FileProblem {
     Waiting(String),
     /// An operator has to change the file.
     Refused(String),
+    /// The file's version is not above the accepted one, so the edit has to be repeated on the accepted file.
+    Behind(String),
 }
 
 #[derive(Debug, Default)]
@@ -77,17 +82,22 @@ impl FileTrouble {
 
     /// The text of the [problem](Self::problem).
     pub fn reason(&self, accepted: u64) -> Option<String> {
-        let (FileProblem::Waiting(reason) | FileProblem::Refused(reason)) = self.problem(accepted)?;
+        let (FileProblem::Waiting(reason) | FileProblem::Refused(reason) | FileProblem::Behind(reason)) =
+            self.problem(accepted)?;
         Some(reason)
     }
 
     /// Sets a refusal, with the file version that it applies to, or clears the problem.
     pub fn set(&self, refusal: Option<(u64, String)>) {
-        lock(&self.0).of_edit = refusal.map(|(version, reason)| (version, FileProblem::Refused(reason)));
+        self.set_problem(refusal.map(|(version, reason)| (version, FileProblem::Refused(reason))));
     }
 
     fn set_waiting(&self, version: u64, reason: String) {
-        lock(&self.0).of_edit = Some((version, FileProblem::Waiting(reason)));
+        self.set_problem(Some((version, FileProblem::Waiting(reason))));
+    }
+
+    fn set_problem(&self, problem: Option<(u64, FileProblem)>) {
+        lock(&self.0).of_edit = problem;
     }
 
     /// Sets the result of [`outdated`]. Returns whether it has changed.
@@ -309,7 +319,7 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
                     Ok(outcome) => outcome,
                     Err(trouble) => {
                         if self.last_trouble.as_ref() != Some(&trouble) {
-                            tracing::warn!(version = config.version, "{} {trouble}", self.path);
+                            tracing::warn!(target: VERDICT, version = config.version, "{} {trouble}", self.path);
                             let reason = format!("version {} {trouble}", config.version);
                             self.trouble.set_waiting(config.version, reason);
                             self.last_trouble = Some(trouble);
@@ -319,7 +329,7 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
                 }
             }
         };
-        self.trouble.set(trouble_of(config.version, &outcome, self.is_edit));
+        self.trouble.set_problem(trouble_of(config.version, &outcome, self.is_edit));
         self.tell(config.version, &outcome);
         self.pending = None;
         true
@@ -337,19 +347,21 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
             CatalogOutcome::Same { .. } => tracing::debug!(version, "{file} matches the accepted configuration"),
             CatalogOutcome::Stale { version: accepted } => {
                 tracing::warn!(
+                    target: VERDICT,
                     version,
                     accepted,
-                    "{file} is older than the accepted version, and has no effect: to change it, {REDO_ON_ACCEPTED}"
+                    "{file} is older than the accepted version, and has no effect: to change it, {REDO_AND_RAISE}"
                 );
             }
             CatalogOutcome::Conflict { reason, .. } => {
                 tracing::warn!(
+                    target: VERDICT,
                     version,
-                    "{file} has the accepted version but different content ({reason}), and has no effect: {REDO_ON_ACCEPTED}"
+                    "{file} has the accepted version but different content ({reason}), and has no effect: {REDO_AND_RAISE}"
                 );
             }
             CatalogOutcome::Refused { reason, .. } | CatalogOutcome::Unready { reason, .. } => {
-                tracing::warn!(version, "{file} is refused: {reason}");
+                tracing::warn!(target: VERDICT, version, "{file} is refused: {reason}");
             }
         }
     }
@@ -365,25 +377,25 @@ fn reduction_of(catalog: &Catalog, file: &ShardsConfig) -> Option<String> {
 
 /// The problem to report for a file with this outcome, and the highest accepted version up to which it applies. An old copy left on disk
 /// is harmless, but an old version that was just written is an edit that has no effect.
-fn trouble_of(version: u64, outcome: &CatalogOutcome, is_edit: bool) -> Option<(u64, String)> {
+fn trouble_of(version: u64, outcome: &CatalogOutcome, is_edit: bool) -> Option<(u64, FileProblem)> {
     match outcome {
         CatalogOutcome::Stale { version: accepted } if is_edit => {
             let reason = format!("version {version} was written when {accepted} was accepted, and has no effect");
-            Some((u64::MAX, reason))
+            Some((u64::MAX, FileProblem::Behind(reason)))
         }
         CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. } | CatalogOutcome::Stale { .. } => None,
         CatalogOutcome::Conflict { reason, .. } => {
             let reason = format!("version {version} is in conflict with the accepted file of this version: {reason}");
-            Some((version, reason))
+            Some((version, FileProblem::Behind(reason)))
         }
         CatalogOutcome::Refused { reason, .. } | CatalogOutcome::Unready { reason, .. } => {
-            Some((version, format!("version {version} is refused: {reason}")))
+            Some((version, FileProblem::Refused(format!("version {version} is refused: {reason}"))))
         }
     }
 }
 
 fn rejected(error: &ConfigError) {
-    tracing::warn!("rejected, keeping the accepted configuration: {error}");
+    tracing::warn!(target: VERDICT, "rejected, keeping the accepted configuration: {error}");
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::anyhow;
 
 use super::args::NodeArgs;
+use super::commands::serve::dev::{CONFIG_FILE, DATA_DEFAULT};
 use crate::node::NodeError;
 use crate::node::shell::data_dir::NodeDataError;
 use crate::storage::StorageError;
@@ -13,11 +14,15 @@ use crate::topology::ConfigError;
 
 /// The message for a command's error. `has_default_config`: the command has a `--config`, and it was not given.
 pub fn message(error: &anyhow::Error, has_default_config: bool) -> String {
-    match error.downcast_ref::<ConfigError>() {
-        Some(ConfigError { file, .. }) if has_default_config && !Path::new(file).exists() => {
-            format!("{error:#}; run the command in the file's directory, or name the file with --config")
-        }
-        _ => format!("{error:#}"),
+    let missing = error.downcast_ref::<ConfigError>().filter(|it| !Path::new(&it.file).exists());
+    let Some(ConfigError { file, .. }) = missing else { return format!("{error:#}") };
+    let of_dev = Path::new(DATA_DEFAULT.trim_start_matches("./")).join(CONFIG_FILE);
+    let is_beside_dev = file == CONFIG_FILE && of_dev.is_file();
+    match (is_beside_dev, has_default_config) {
+        (true, true) => format!("{error:#}; for the cluster of `pontoon dev`, pass --config {}", of_dev.display()),
+        (true, false) => format!("{error:#}; the file of `pontoon dev` is {}", of_dev.display()),
+        (false, true) => format!("{error:#}; run the command in the file's directory, or name the file with --config"),
+        (false, false) => format!("{error:#}"),
     }
 }
 

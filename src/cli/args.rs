@@ -32,15 +32,25 @@ use crate::topology::{HostPort, NodeName, ShardName};
 const SHORT_MS: u64 = deadlines::SHORT.as_millis() as u64;
 const LONGEST_MS: u64 = deadlines::LONGEST.as_millis() as u64;
 
-const EXIT_CODES: &str =
-    "Exit codes: 0 success; 1 refused, invalid or not possible now (the reason is on standard error); 2 usage error";
+const AFTER_HELP: &str = "\
+Start with `pontoon dev`, which runs a whole cluster on this machine. Then look at it with `pontoon status` or `pontoon dashboard`.
+
+Commands by task:
+  run a cluster        dev, node, init, proxy
+  look at it           status, dashboard, top, where, indexes, verify
+  change it            check, plan, reshard, autopilot, balance, evict-leaders, upgrade
+  secure it            secret, user
+  move data in or out  import, export, mirror, feed
+  survive a disaster   backup, restore, recover, release-locks
+
+Exit codes: 0 success; 1 refused, invalid or not possible now (the reason is on standard error); 2 usage error";
 
 const VERIFY_EXIT_CODES: &str =
     "Exit codes: 0 all replicas are identical; 1 there are differences; 2 not all replicas could be compared";
 
 /// Many Raft groups that look like one Redis.
 #[derive(Debug, Parser)]
-#[command(name = "pontoon", version, arg_required_else_help = true, after_help = EXIT_CODES)]
+#[command(name = "pontoon", version, arg_required_else_help = true, after_help = AFTER_HELP)]
 pub struct CommandLine {
     /// The subcommand to run.
     #[command(subcommand)]
@@ -79,7 +89,7 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
     command.mut_subcommands(without_empty_variables)
 }
 
-/// The subcommands.
+/// The subcommands, in the order of the tasks in [`AFTER_HELP`].
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run a complete cluster in one process, for development
@@ -99,46 +109,46 @@ pub enum Command {
     Page(DashboardArgs),
     /// Show the dashboard in a terminal, refreshed every second
     Top(super::commands::top::TopArgs),
-    /// Validate a shards.toml
-    Check(CheckArgs),
     /// Show the slot, shard and replicas of a key
     Where(WhereArgs),
     /// Print the commands that create a server's search indexes
     Indexes(super::commands::indexes::IndexesArgs),
     /// Compare the replicas of every shard
     Verify(VerifyArgs),
-    /// Export all data as an RDB file that Redis can load
-    Export(super::commands::export::ExportArgs),
-    /// Back up a cluster to a directory or an object store, once or continuously, or check a backup
-    Backup(BackupArgs),
-    /// Create a cluster from a backup, or put keys back into a serving one
-    Restore(RestoreArgs),
-    /// Keep a Redis or Valkey server up to date as a replica, from a continuous backup
-    Mirror(super::commands::backup::follow::MirrorArgs),
-    /// Print the changes of all keys as JSON lines, from a continuous backup
-    Feed(super::commands::backup::follow::FeedArgs),
-    /// Save what is left after most disks of a shard or of the catalog are lost
-    Recover(RecoverArgs),
+    /// Validate a shards.toml
+    Check(CheckArgs),
     /// Show what a shards.toml would change
     Plan(PlanArgs),
     /// Edit the shards.toml in place: add, remove and resize shards and nodes
     Reshard(ReshardArgs),
     /// Show, preview, pause or resume the automatic placement and repair of replicas
     Autopilot(super::commands::autopilot::AutopilotArgs),
+    /// Spread leaders evenly over hosts, with the fewest transfers
+    Balance(BalanceArgs),
+    /// Transfer all leaders off a node, for maintenance
+    EvictLeaders(EvictArgs),
+    /// Show the release that each process runs, and the next step of a rolling upgrade
+    Upgrade(UpgradeArgs),
     /// Create or rotate the secret that the cluster's processes use to authenticate each other
     Secret(SecretArgs),
     /// Manage the users in the shards.toml: add them, remove them and rotate their passwords
     User(UserArgs),
     /// Import data from a running Redis, a file or a cache
     Import(Box<ImportArgs>),
-    /// Transfer all leaders off a node, for maintenance
-    EvictLeaders(EvictArgs),
+    /// Export all data as an RDB file that Redis can load
+    Export(super::commands::export::ExportArgs),
+    /// Keep a Redis or Valkey server up to date as a replica, from a continuous backup
+    Mirror(super::commands::backup::follow::MirrorArgs),
+    /// Print the changes of all keys as JSON lines, from a continuous backup
+    Feed(super::commands::backup::follow::FeedArgs),
+    /// Back up a cluster to a directory or an object store, once or continuously, or check a backup
+    Backup(BackupArgs),
+    /// Create a cluster from a backup, or put keys back into a serving one
+    Restore(RestoreArgs),
+    /// Save what is left after most disks of a shard or of the catalog are lost
+    Recover(RecoverArgs),
     /// Release the locks that a lost shard's transactions hold in other shards
     ReleaseLocks(ReleaseLocksArgs),
-    /// Spread leaders evenly over hosts, with the fewest transfers
-    Balance(BalanceArgs),
-    /// Show the release that each process runs, and the next step of a rolling upgrade
-    Upgrade(UpgradeArgs),
     /// Print a shell completion script
     Completions(super::commands::manual::CompletionsArgs),
     /// Write the man pages of all commands
@@ -151,10 +161,11 @@ impl Command {
         matches!(self, Self::Dev(_) | Self::Node(_) | Self::Proxy(_) | Self::Dashboard(_) | Self::Page(_))
     }
 
-    /// The default log level. `dev` is quieter, so that bootstrap logs do not bury the instructions for a new user.
+    /// The default log level. `dev` is quieter, so that bootstrap logs do not bury the instructions for a new user. It prints its
+    /// own line about a refused edit, which each of its nodes would otherwise repeat.
     pub const fn log_level(&self) -> &'static str {
         match self {
-            Self::Dev(_) => "warn",
+            Self::Dev(_) => "warn,pontoon::admin_client::reload::verdict=off",
             _ => "info",
         }
     }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::gather::Gathered;
 use crate::protocol::prose::{count_of, duration, named, size};
 use crate::protocol::reports::autopilot::{RoundReport, Waiting, decision_text};
-use crate::scheduler::autopilot::{Facts, Forecast, Loss};
+use crate::scheduler::autopilot::{Facts, Forecast, Loss, unrepairable};
 use crate::topology::catalog::autopilot::{Decision, Motive, Pause};
 use crate::topology::config::PlacementConfig;
 use crate::topology::{Catalog, NodeName, ShardId, ShardName};
@@ -32,12 +32,51 @@ pub struct AutopilotStatus {
     decided: u64,
     /// The latest decisions, oldest first.
     recent: Vec<Decision>,
-    /// The nodes that do not work now and have automatic replicas, each with whether a full disk is the reason.
     #[serde(skip)]
-    missed: Vec<(NodeName, bool)>,
+    missed: Vec<MissedNode>,
     /// The planner's time, in Unix milliseconds.
     #[serde(skip)]
     pub now_ms: u64,
+}
+
+/// A node that does not work now, and has automatic replicas.
+#[derive(Clone, Debug)]
+struct MissedNode {
+    name: NodeName,
+    /// Whether a full disk is the reason.
+    is_full: bool,
+    /// Its shards that no other node can take.
+    unrepairable: Vec<ShardName>,
+}
+
+impl MissedNode {
+    fn all(names: &[&NodeName], catalog: &Catalog, gathered: &Gathered) -> Vec<Self> {
+        if names.is_empty() {
+            return Vec::new();
+        }
+        let shards = unrepairable(catalog, &Facts::of(catalog, gathered.reports()), names);
+        let missed = |name: &&NodeName| {
+            let is_here =
+                |shard: &&ShardName| catalog.shard_named(shard).is_some_and(|it| it.replica_on(name).is_some());
+            Self {
+                name: (*name).clone(),
+                is_full: gathered.report(name).is_some_and(|it| it.disk.is_full),
+                unrepairable: shards.iter().filter(is_here).cloned().collect(),
+            }
+        };
+        names.iter().map(missed).collect()
+    }
+
+    /// `repair_in_ms` is the time until its repair is due, unless that has passed or never comes.
+    fn line(&self, silent_ms: u64, repair_in_ms: Option<u64>) -> String {
+        let what = if self.is_full { "has had a full disk" } else { "has been silent" };
+        let outlook = match (repair_in_ms, named(&self.unrepairable)) {
+            (None, _) => String::new(),
+            (Some(_), Some(shards)) => format!("; no node is free to repair {shards}: bring it back, or add a node"),
+            (Some(ms), None) => format!("; repair begins in {}", duration(ms)),
+        };
+        format!("{} {what} for {}{outlook}", self.name, duration(silent_ms))
+    }
 }
 
 impl AutopilotStatus {
@@ -54,13 +93,13 @@ impl AutopilotStatus {
                     .iter()
                     .any(|it| it.settings.automatic_voters.is_some() && it.replica_on(node).is_some())
         };
-        let with_cause = |node: &NodeName| (node.clone(), gathered.report(node).is_some_and(|it| it.disk.is_full));
+        let missed = Vec::from_iter(round.iter().flat_map(|round| round.silent_ms.keys()).filter(is_missed));
         Some(Self {
             settings: record.placement?,
             open_shards: catalog.open_shard_count(),
             pauses: record.pauses_at(now_ms).cloned().collect(),
             planner: round.as_ref().and(leader).map(|report| report.node.clone()),
-            missed: round.iter().flat_map(|round| round.silent_ms.keys()).filter(is_missed).map(with_cause).collect(),
+            missed: MissedNode::all(&missed, catalog, gathered),
             round: round.unwrap_or_default(),
             decided: record.decided,
             recent: record.log.iter().skip(record.log.len().saturating_sub(RECENT_MAX)).cloned().collect(),
@@ -105,13 +144,9 @@ impl AutopilotStatus {
             .recent
             .iter()
             .map(|it| format!("{} ago: {}", duration(self.now_ms.saturating_sub(it.at_ms)), decision_text(it)));
-        let silent = self.missed.iter().map(|(node, is_full)| {
-            let what = if *is_full { "has had a full disk" } else { "has been silent" };
-            let silent_ms = self.round.silent_ms[node];
-            let left = repair_after_ms
-                .filter(|ms| *ms > silent_ms)
-                .map(|ms| format!("; repair begins in {}", duration(ms - silent_ms)));
-            format!("{node} {what} for {}{}", duration(silent_ms), left.unwrap_or_default())
+        let silent = self.missed.iter().map(|node| {
+            let silent_ms = self.round.silent_ms[&node.name];
+            node.line(silent_ms, repair_after_ms.filter(|ms| *ms > silent_ms).map(|ms| ms - silent_ms))
         });
         let pauses = self.pauses.iter().map(|pause| self.pause_text(pause));
         let running = at_most(self.round.running.iter().map(|it| format!("moving {}", it.text())), LINES_MAX);

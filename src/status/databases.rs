@@ -19,7 +19,7 @@ pub struct DatabaseStatus {
     number: u8,
     /// The shard that holds the whole database, or `None` if it is spread.
     shard: Option<ShardName>,
-    keys: u64,
+    pub keys: u64,
     /// Known only for a whole database.
     bytes: Option<u64>,
     /// Whether an import has suspended expiry in it.

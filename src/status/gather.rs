@@ -31,6 +31,11 @@ pub struct NodeAnswer {
     pub report: Result<NodeReport, String>,
 }
 
+/// How a file that `pontoon dev` has written begins.
+pub const DEV_FILE_MARK: &str = "# Written by `pontoon dev`";
+/// The cure if none of its nodes answers.
+pub const START_DEV: &str = "start `pontoon dev` again, in the same directory and with the same --data";
+
 /// The reports of all nodes.
 #[derive(Clone, Debug, Default)]
 pub struct Gathered {
@@ -39,6 +44,8 @@ pub struct Gathered {
     /// One answer for each node in that catalog or, without a catalog, in the file.
     pub answers: Vec<NodeAnswer>,
     pub doubt: Option<ClusterDoubt>,
+    /// Whether `pontoon dev` has written the file.
+    pub is_of_dev: bool,
 }
 
 /// Why the file's nodes have not settled [which cluster it means](crate::admin_client::census).
@@ -53,6 +60,10 @@ pub enum ClusterDoubt {
 impl Gathered {
     pub fn is_silent(&self) -> bool {
         self.answers.iter().all(|answer| answer.report.is_err())
+    }
+
+    pub fn is_stopped_dev(&self) -> bool {
+        self.is_of_dev && self.is_silent()
     }
 
     pub fn targets(&self) -> Vec<Target> {
@@ -215,9 +226,10 @@ impl ClusterQuery<'_> {
         let earlier = earlier.filter(|known| !asked.iter().all(|it| is_older(it, known)));
         let catalog = fetch_newer(earlier, &mut asked).await.or_else(|| earlier.cloned());
         let reports = self.finish(asked, &mut insights).await;
+        let is_of_dev = config.text.starts_with(DEV_FILE_MARK);
         let Some(known) = catalog else {
             return (
-                Gathered { catalog: None, answers: reports, doubt: census.tie().map(ClusterDoubt::Tie) },
+                Gathered { catalog: None, answers: reports, doubt: census.tie().map(ClusterDoubt::Tie), is_of_dev },
                 insights,
             );
         };
@@ -234,7 +246,7 @@ impl ClusterQuery<'_> {
         answers.extend(self.finish(later, &mut insights).await);
         answers.compact_sort_by(|a, b| a.target.node.cmp(&b.target.node));
         let doubt = census.majority().is_none().then(|| ClusterDoubt::Minority(Box::new(config.clone())));
-        (Gathered { catalog, answers, doubt }, insights)
+        (Gathered { catalog, answers, doubt, is_of_dev }, insights)
     }
 
     async fn ask(self, targets: Vec<Target>) -> Vec<AskedNode> {
@@ -344,6 +356,7 @@ pub fn catalog_of(gathered: &Gathered) -> anyhow::Result<&Catalog> {
     gathered.check_no_tie()?;
     match (&gathered.catalog, gathered.first_problem()) {
         (Some(catalog), _) => Ok(catalog),
+        (None, _) if gathered.is_stopped_dev() => bail!("no node answered: {START_DEV}"),
         (None, Some(problem)) if gathered.is_silent() => bail!("no node answered: {problem}. {REPLACED_NODES}"),
         (None, _) => bail!("there is no cluster yet: `pontoon init` creates it"),
     }

@@ -7,6 +7,7 @@ pub mod backup;
 pub mod balance;
 pub mod cluster_files;
 mod cpu;
+mod cross_shard;
 pub mod databases;
 pub mod gather;
 pub mod groups;

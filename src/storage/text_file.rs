@@ -21,7 +21,8 @@ pub fn decode(bytes: &[u8]) -> Cow<'_, [u8]> {
     text.ok().filter(|_| odd.is_empty()).map_or(Cow::Borrowed(bytes), |text| Cow::Owned(text.into_bytes()))
 }
 
-/// Reads a password: the first line of a file or a pipe, without its line ending. Spaces are part of it.
+/// Reads a password: the first line of a file or a pipe, without its line ending. Spaces are part of it, but
+/// get a warning at either end.
 ///
 /// # Errors
 /// The file cannot be read or has no password. The message includes its name.
@@ -37,7 +38,24 @@ pub fn read_password(path: &Path) -> Result<Vec<u8>, String> {
     };
     let bytes = bytes.map_err(|reason| format!("{file} cannot be read: {reason}"))?;
     let line: Vec<u8> = decode(bytes).iter().copied().take_while(|byte| !matches!(byte, b'\r' | b'\n')).collect();
-    if line.is_empty() { Err(format!("{file}: the first line is empty: put the password there")) } else { Ok(line) }
+    if line.is_empty() {
+        return Err(format!("{file}: the first line is empty: put the password there"));
+    }
+    if let Some(edge) = blank_edge(&line) {
+        tracing::warn!(
+            "{file}: the password {edge} with a space or other white space, which is part of it; remove that if it is not meant"
+        );
+    }
+    Ok(line)
+}
+
+/// Whether a password begins or ends with white space, which nobody sees in an editor.
+fn blank_edge(password: &[u8]) -> Option<&'static str> {
+    let text = String::from_utf8_lossy(password);
+    if text.ends_with(char::is_whitespace) {
+        return Some("ends");
+    }
+    text.starts_with(char::is_whitespace).then_some("begins")
 }
 
 #[cfg(test)]

@@ -129,7 +129,7 @@ fn the_page_lives_in_a_browser() {
     let mut cluster = Cluster::start(3, &[ALL, &[2, 3, 1]], &["--move-bytes-per-second", "20000"]);
     let (mut page, browser) = (Page::of(&cluster), Browser::start());
     browser.open(&page.url("/"));
-    browser.await_in("body", &["403"]);
+    browser.await_in("body", &["403", "needs its access key"]);
     browser.post("/se/log", json!({"type": "browser"}));
 
     at_rest(&browser, &page);

@@ -42,6 +42,20 @@ fn they_do_what_they_say() {
     cluster.end();
 }
 
+#[test]
+fn each_demo_in_the_readme_proves_its_job_within_a_minute() {
+    let readme = std::fs::read_to_string(format!("{ROOT}/README.md")).unwrap();
+    let demos = Vec::from_iter(readme.split('`').filter_map(|code| code.strip_prefix("examples/demo ")));
+    assert_eq!(demos, ["tokens", "repair", "leaders", "workers"]);
+    for demo in demos {
+        let mut command = Command::new("timeout");
+        command.args(["60", "examples/demo", demo]).current_dir(ROOT).env("PONTOON", crate::support::program());
+        let output = command.env("PYTHONDONTWRITEBYTECODE", "1").output().unwrap();
+        let is_proven = String::from_utf8_lossy(&output.stdout).lines().last().is_some_and(|it| it.starts_with("OK: "));
+        assert!(output.status.success() && is_proven, "{demo}: {}", crate::support::printed(&output));
+    }
+}
+
 fn jobs(terminal: &mut Terminal) {
     terminal.run(&["jobs.py", "put", "6", "oops", "7"]);
     (0..2).for_each(|_| terminal.start(&["jobs.py", "work"]));

@@ -188,10 +188,13 @@ fn kept(facts: &ClusterFacts<'_>) -> Finding {
         return Finding::new(Severity::Fine, "NOTHING LOST", says);
     }
     // During an election no replica has a leader, so count the live voters instead.
-    let disks = |shard: &ShardHealth<'_>| match shard.leader {
+    let replicas = |shard: &ShardHealth<'_>| match shard.leader {
         Some(_) => shard.working.len(),
         None => shard.living.len() - shard.full.len(),
     };
-    let fewest = facts.shards.iter().filter(|shard| !shard.is_catalog()).map(disks).min().unwrap_or(0);
-    Finding::new(Severity::Fine, "SAFE", format!("each shard is on {fewest} disks or more; {backup}"))
+    let fewest = facts.shards.iter().filter(|shard| !shard.is_catalog()).map(replicas).min().unwrap_or(0);
+    let nodes = facts.gathered.catalog.iter().flat_map(|catalog| catalog.nodes.values());
+    let hosts = BTreeSet::from_iter(nodes.map(|node| node.host()));
+    let place = if hosts.len() == 1 { ", all on one machine" } else { "" };
+    Finding::new(Severity::Fine, "SAFE", format!("each shard has at least {fewest} replicas{place}; {backup}"))
 }

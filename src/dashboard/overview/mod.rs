@@ -8,6 +8,7 @@ pub mod events;
 pub mod figures;
 mod findings;
 mod health;
+mod indexes;
 pub mod load;
 mod onsets;
 mod placement;
@@ -39,6 +40,7 @@ use connectivity::Connectivity;
 use events::ClusterEvent;
 use figures::{age, grouped, grouped_if_known, latency};
 use health::ShardHealth;
+use indexes::IndexesLine;
 use load::{ClusterLoad, Rates};
 use onsets::Onsets;
 use placement::PlacementLine;
@@ -77,6 +79,8 @@ pub struct Overview {
     /// The replicas of each node, by zone.
     #[serde(skip)]
     pub placement: Vec<PlacementLine>,
+    #[serde(skip)]
+    pub indexes: Option<IndexesLine>,
     /// Whether some shard has no replica that reported, so that lists of keys are incomplete.
     #[serde(skip)]
     pub lacks_shards: bool,
@@ -213,7 +217,10 @@ impl Overview {
         let counts = format!("{}, {proxies}", count_of(status.nodes.len(), "node"));
         Self {
             heading: match status.cluster {
-                Some(_) => format!("{}, {counts}, version {}", count_of(status.shards.len(), "shard"), status.version),
+                Some(_) => {
+                    let shards = count_of(status.shards.len(), "shard");
+                    format!("{shards}, {counts}, version {}, {}", status.version, total_keys(status))
+                }
                 None => counts,
             },
             at_ms: facts.now_ms,
@@ -226,6 +233,7 @@ impl Overview {
             shards: shard_lines(&facts),
             processes: process_lines(&facts),
             placement: placement::lines(&facts),
+            indexes: IndexesLine::of(&facts),
             lacks_shards: facts.insights.is_empty()
                 || status.shards.iter().any(|shard| match &shard.leader {
                     Some(leader) => !facts.insights.contains_key(leader),
@@ -247,6 +255,13 @@ impl Overview {
     pub fn severity(&self) -> Severity {
         self.troubles.iter().map(|trouble| trouble.severity).max().unwrap_or_default()
     }
+}
+
+/// The keys of all databases. Only leaders report them.
+fn total_keys(status: &StatusReport) -> String {
+    let keys = status.keys();
+    let bound = if status.shards.iter().any(|shard| shard.leader.is_none()) { "at least " } else { "" };
+    format!("{bound}{} {}", grouped(keys), if keys == 1 { "key" } else { "keys" })
 }
 
 fn raw(value: &impl Serialize) -> Box<RawValue> {

@@ -134,6 +134,7 @@ impl Overview {
             load: None,
             lacks_shards: groups.iter().any(is_silent),
             placement: Vec::new(),
+            indexes: None,
             remarks: status.logins.notice().into_iter().chain([status.promise.to_owned()]).collect(),
             status: raw(&StatusWithTroubles { status, troubles: &troubles }),
             troubles,

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use super::events::ClusterEvent;
 use super::figures::{age, grouped, grouped_if_known, latency, share, time};
+use super::indexes::IndexesLine;
 use super::load::{ClusterLoad, PlacedHotKey, ProxiedSlow, Rates};
 use super::placement::PlacementLine;
 use super::{Overview, ProcessLine, Severity, ShardLine};
@@ -80,6 +81,7 @@ impl Overview {
         let mut tables = vec![shards(&self.shards, find, has_disk), processes(&self.processes, find)];
         tables.extend(has_disk.then(|| stores(&self.processes, find)));
         tables.extend((!self.placement.is_empty()).then(|| placement(&self.placement, find)));
+        tables.extend(self.indexes.as_ref().map(indexes));
         if let Some(load) = &self.load {
             tables.extend([hot_keys(load), big_keys(load, self.lacks_shards), commands(load)]);
             tables.extend((!load.users.is_empty()).then(|| users(load)));
@@ -279,6 +281,23 @@ fn stores(lines: &[ProcessLine], find: &str) -> TextTable {
     });
     let columns = ["node", "#data", "#in memory", "#hit rate", "#fetch time", "#files", "#runs"];
     TextTable::new(("stores", "Data on disk"), columns, rows).of_all(found().count(), find)
+}
+
+fn indexes(IndexesLine { names, sum }: &IndexesLine) -> TextTable {
+    let unnamed = sum.defined.saturating_sub(names.len() as u64);
+    let more = (unnamed > 0 && !names.is_empty()).then(|| format!(" and {unnamed} more"));
+    let if_any = |count: u64| or_empty((count > 0).then(|| grouped(count)));
+    let cells = [
+        grouped(sum.defined),
+        names.join(", ") + &more.unwrap_or_default(),
+        grouped(sum.documents),
+        size(sum.bytes),
+        if_any(sum.rejected),
+        if_any(sum.stale_slots),
+        if_any(sum.unlinked_vectors),
+    ];
+    let columns = ["#indexes", "names", "#documents", "#memory", "#rejected", "#slots to index", "#vectors to link"];
+    TextTable::new(("indexes", "Search indexes"), columns, first(std::iter::once(cells)))
 }
 
 /// The first rows of a table whose rows have no severity.

@@ -4,6 +4,7 @@ use super::text::TextSheet;
 use super::*;
 use crate::protocol::internal::frame::Role;
 use crate::protocol::reports::cpu::{CpuLimit, CpuReport, EngineStall};
+use crate::protocol::reports::indexes::IndexesReport;
 use crate::protocol::reports::measures::{HotKey, LoadReport, Tally};
 use crate::protocol::reports::store::ReadCounts;
 use crate::protocol::reports::vitals::{ConditionReport, EventReport, TroubleKind};
@@ -37,6 +38,7 @@ fn cluster(shards: usize, alive: &[&str]) -> Gathered {
     };
     Gathered {
         doubt: None,
+        is_of_dev: false,
         answers: ["n1", "n2", "n3"].map(answer).into(),
         catalog: Some(Catalog { level: Level::NEWEST, ..catalog }),
     }
@@ -93,7 +95,7 @@ fn the_first_lines_answer_the_five_questions() {
     let text = TextSheet::new(100).overview(&overview, "").text();
     let expected = format!(
         "\
-1 shard, 3 nodes, 0 proxies, version 4                                                  03:12:44 UTC
+1 shard, 3 nodes, 0 proxies, version 4, at least 0 keys                                 03:12:44 UTC
 CLIENTS  WAIT: no leader of shard a for 41 s, 100% of all slots; requests: 1,204 wait, and fail at
          their deadline
 DATA     NOTHING LOST: keep the disks of n2, n3, which may have the last writes of shard a and the
@@ -115,6 +117,26 @@ LOAD     key k?[2J 31%
         "!".repeat(91)
     );
     assert!(text.starts_with(&expected), "{text}");
+}
+
+#[test]
+fn keys_and_search_indexes_are_summed_over_the_leaders() {
+    let mut gathered = cluster(2, &["n1", "n2", "n3"]);
+    for answer in &mut gathered.answers {
+        let shards = &mut answer.report.as_mut().unwrap().replicas[1..];
+        for replica in &mut *shards {
+            let database = serde_json::json!({ "database": crate::topology::Database::FIRST, "keys": 600 });
+            replica.databases = vec![serde_json::from_value(database).unwrap()];
+            replica.activity.indexes = Some(IndexesReport { documents: 500, bytes: 1 << 20, ..Default::default() });
+        }
+        shards[0].activity.indexes.as_mut().unwrap().defined = 3;
+        shards[0].activity.index_names = vec!["shop".to_owned(), "blog".to_owned()];
+    }
+    let overview = overview(&gathered, &insights(&["n1", "n2", "n3"], |_, _| ()), &mut Onsets::default(), NOW_MS);
+    assert_eq!(overview.heading, "2 shards, 3 nodes, 0 proxies, version 4, 1,200 keys");
+    assert_eq!(overview.data.says, "each shard has at least 3 replicas; no backup");
+    let table = overview.tables("").into_iter().find(|table| table.id == "indexes").unwrap();
+    assert_eq!(table.rows[0].1, ["3", "blog, shop and 1 more", "1,000", "2.0 MiB"]);
 }
 
 #[test]

@@ -67,7 +67,25 @@ struct Graph {
     id: &'static str,
     title: &'static str,
     lines: Vec<Line>,
+    unit: Unit,
+}
+
+/// How a graph's values are written, and where its scale ends for a given peak.
+#[derive(Clone, Copy)]
+struct Unit {
     format: fn(u64) -> String,
+    top: fn(u64) -> u64,
+}
+
+const COUNT: Unit = Unit { format: grouped, top: decimal_top };
+const TIME: Unit = Unit { format: latency, top: decimal_top };
+const PERCENT: Unit = Unit { format: |percent| format!("{percent}%"), top: decimal_top };
+const BYTES: Unit = Unit { format: size, top: |peak| peak.max(2).checked_next_power_of_two().unwrap_or(peak) };
+
+/// The lowest round number that is at least the peak, and whose half is round too.
+fn decimal_top(peak: u64) -> u64 {
+    let power = 10_u64.pow(peak.saturating_sub(1).max(1).ilog10());
+    [2, 4, 6, 10].map(|factor| power.saturating_mul(factor)).into_iter().find(|top| *top >= peak).unwrap_or(peak)
 }
 
 fn load_line(timeline: &Timeline, name: &str, value: fn(&Rates) -> Option<u64>) -> Line {
@@ -101,20 +119,15 @@ pub fn section(timeline: &Timeline, now_ms: u64) -> Markup {
     let first_ms = timeline.load.keys().next().map_or(now_ms, |at_ms| at_ms.saturating_sub(SAMPLE_MS));
     let span_ms = SPANS_MS.into_iter().find(|span_ms| now_ms.saturating_sub(first_ms) <= *span_ms).unwrap_or(KEPT_MS);
     let window = Window { from_ms: now_ms.saturating_sub(span_ms), span_ms };
-    let graph = |id, title, lines, format| Graph { id, title, lines, format };
+    let graph = |id, title, lines, unit| Graph { id, title, lines, unit };
     let load = |name, value| load_line(timeline, name, value);
     let graphs = [
-        graph(
-            "requests",
-            "Requests a second",
-            vec![load("", |it| Some(it.requests_per_second))],
-            grouped as fn(u64) -> String,
-        ),
-        graph("errors", "Errors a second", vec![load("", |it| Some(it.errors_per_second))], grouped),
-        graph("latency", "Latency", vec![load("p50", |it| it.p50_us), load("p99", |it| it.p99_us)], latency),
-        graph("memory", "Memory", node_lines(timeline, |it| Some(it.memory_bytes)), size),
-        graph("disk", "Free disk space", node_lines(timeline, |it| it.disk_free_bytes), size),
-        graph("cpu", "CPU", node_lines(timeline, |it| Some(it.cpu_percent)), |percent| format!("{percent}%")),
+        graph("requests", "Requests a second", vec![load("", |it| Some(it.requests_per_second))], COUNT),
+        graph("errors", "Errors a second", vec![load("", |it| Some(it.errors_per_second))], COUNT),
+        graph("latency", "Latency", vec![load("p50", |it| it.p50_us), load("p99", |it| it.p99_us)], TIME),
+        graph("memory", "Memory", node_lines(timeline, |it| Some(it.memory_bytes)), BYTES),
+        graph("disk", "Free disk space", node_lines(timeline, |it| it.disk_free_bytes), BYTES),
+        graph("cpu", "CPU", node_lines(timeline, |it| Some(it.cpu_percent)), PERCENT),
     ];
     let marks = marks(timeline, window, now_ms);
     html! {
@@ -148,9 +161,10 @@ fn marks(timeline: &Timeline, window: Window, now_ms: u64) -> Markup {
     }
 }
 
-fn figure(Graph { id, title, lines, format }: &Graph, marks: &Markup, window: Window, now_ms: u64) -> Markup {
+fn figure(Graph { id, title, lines, unit }: &Graph, marks: &Markup, window: Window, now_ms: u64) -> Markup {
+    let format = unit.format;
     let peak = lines.iter().flat_map(|line| line.points.values()).copied().max();
-    let top = peak.map_or(1, |peak| peak.saturating_add(peak / 10).max(1));
+    let top = (unit.top)(peak.unwrap_or(0));
     // A node that has stopped reporting has no current value.
     let current = |line: &Line| {
         line.points.range(now_ms.saturating_sub(3 * SAMPLE_MS)..).next_back().map(|(_, value)| format(*value))
@@ -159,7 +173,9 @@ fn figure(Graph { id, title, lines, format }: &Graph, marks: &Markup, window: Wi
     html! {
         figure id={ "graph-" (id) } {
             figcaption { strong { (title) } span.quiet { (peak) } }
+            p.scale.quiet { span { (format(top)) } span { (format(top / 2)) } span { "0" } }
             svg viewBox=(format!("0 0 {WIDTH} {HEIGHT}")) preserveAspectRatio="none" role="img" aria-label={ (title) ", " (peak) } {
+                path.grid d=(format!("M0 0H{WIDTH}M0 {}H{WIDTH}", HEIGHT / 2)) {}
                 (marks)
                 @for (number, line) in lines.iter().enumerate() { path class={ "line c" (number) } d=(line.path(window, top)) {} }
             }
@@ -184,6 +200,15 @@ mod tests {
     fn a_line_is_interrupted_where_a_node_was_silent() {
         let line = Line { name: String::new(), points: [(10_000, 0), (20_000, 50), (50_000, 100)].into() };
         assert_eq!(line.path(Window { from_ms: 0, span_ms: 72_000 }, 100), "M0 100.0H100V50.0H200M400 0.0H500");
+    }
+
+    #[test]
+    fn a_scale_ends_at_a_round_number() {
+        assert_eq!([0, 1, 3, 10, 11, 100, 21_300, 61_000].map(decimal_top), [2, 2, 4, 10, 20, 100, 40_000, 100_000]);
+        let line = Line { name: String::new(), points: [(10_000, 3 << 20)].into() };
+        let graph = Graph { id: "memory", title: "Memory", lines: vec![line], unit: BYTES };
+        let page = figure(&graph, &html! {}, Window { from_ms: 0, span_ms: 72_000 }, 10_000).into_string();
+        assert!(page.contains("<span>4.0 MiB</span><span>2.0 MiB</span><span>0</span>"), "{page}");
     }
 
     #[test]

@@ -27,6 +27,9 @@ use crate::topology::config::{FILE_BYTES_MAX, text_of};
 /// Form encoding can turn one byte into six: a newline is sent as CR LF, and both are percent-encoded.
 const FORM_BYTES_MAX: usize = 6 * FILE_BYTES_MAX;
 
+const KEY_NEEDED: &str = "403: this dashboard needs its access key. Open the link that `pontoon dashboard` printed when it started, which ends \
+    in ?key=KEY. The key is new at each start, unless --key names a file with it.\n";
+
 /// The security headers of every response. Even if client data were ever parsed as markup, it could not run or load anything.
 const HEADERS: [(HeaderName, &str); 5] = [
     (
@@ -67,7 +70,7 @@ impl Site {
         let query = head.uri.query().unwrap_or_default().as_bytes();
         let has_key = field(query, "key").is_some_and(|key| self.gate.is_key(&key));
         let mut answer = match head.method {
-            _ if !has_key && !self.gate.admits(&head.headers) => answer(StatusCode::FORBIDDEN, TEXT, "403\n"),
+            _ if !has_key && !self.gate.admits(&head.headers) => answer(StatusCode::FORBIDDEN, TEXT, KEY_NEEDED),
             Method::GET | Method::HEAD => self.get(head.uri.path(), query, is_browser(&head.headers)).await,
             Method::POST if matches!(head.uri.path(), "/edit" | "/api/plan") => self.post(head.uri.path(), body).await,
             _ => {

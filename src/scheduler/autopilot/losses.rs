@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use super::facts::{Facts, GroupFacts, GroupIndex};
-use super::planner::Planner;
+use super::planner::{Obstacle, Planner};
 use crate::topology::placement::SiteIndex;
 use crate::topology::{Catalog, NodeName, ReplicaId, ShardName, ShardRecord};
 
@@ -56,7 +56,8 @@ pub fn losses(catalog: &Catalog, facts: &Facts) -> Vec<Loss> {
                 |lost: &BTreeSet<&NodeName>| has_majority(planner.shard(*group), &facts.groups[*group], lost);
             survives(&BTreeSet::new()) && !survives(&lost)
         });
-        let without_room = planner.clone().without_room_after_losing(&sites).difference(&stops).copied().collect();
+        let without_room = planner.clone().unrepaired_after_losing(&sites, |it| matches!(it, Obstacle::NoRoom(_)));
+        let without_room = without_room.difference(&stops).copied().collect();
         Loss {
             kind: if is_host { "host" } else { "zone" },
             name,
@@ -65,6 +66,15 @@ pub fn losses(catalog: &Catalog, facts: &Facts) -> Vec<Loss> {
         }
     };
     domains.into_iter().map(loss).collect()
+}
+
+/// The automatic shards whose replicas on these nodes could not be rebuilt on the others.
+pub fn unrepairable(catalog: &Catalog, facts: &Facts, lost: &[&NodeName]) -> Vec<ShardName> {
+    let sites = facts.nodes.keys().zip(catalog.nodes.keys()).filter(|(_, node)| lost.contains(node));
+    let sites = Vec::from_iter(sites.map(|(site, _)| site));
+    let planner = Planner::new(catalog, facts, None);
+    let groups = planner.clone().unrepaired_after_losing(&sites, |it| !matches!(it, Obstacle::Passing(_)));
+    groups.into_iter().map(|group| planner.shard(group).name.clone()).collect()
 }
 
 fn has_majority(shard: &ShardRecord, facts: &GroupFacts, lost: &BTreeSet<&NodeName>) -> bool {

@@ -18,7 +18,7 @@ mod tests;
 
 pub use facts::Facts;
 pub use history::History;
-pub use losses::{Loss, losses};
+pub use losses::{Loss, losses, unrepairable};
 pub use new_shards::first_members;
 pub use round::{Forecast, Round};
 pub use slots::{SlotHistory, SlotRound, WORK_FLOOR};

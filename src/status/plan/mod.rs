@@ -22,7 +22,7 @@ use crate::protocol::internal::control::{Hindrance, SlotUsage};
 use crate::protocol::prose::{count_of, joined, size};
 use crate::scheduler::autopilot::Forecast;
 use crate::topology::compact::CollectMap;
-use crate::topology::config::REDO_ON_ACCEPTED;
+use crate::topology::config::REDO_AND_RAISE;
 use crate::topology::gates::CROSS_SHARD_FROM;
 use crate::topology::plan::{Fate, Placed, Plan, PlannedMove, PlannedNode, PlannedShard};
 use crate::topology::{Catalog, CatalogOutcome, NodeName, ShardId, ShardName, ShardsConfig};
@@ -146,9 +146,11 @@ impl PlanEstimate {
         let Plan { version, accepted, outcome, .. } = &self.plan;
         match outcome {
             CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. } => None,
-            CatalogOutcome::Stale { .. } => Some(format!("version {version} is older than the accepted {accepted}")),
+            CatalogOutcome::Stale { .. } => {
+                Some(format!("version {version} is older than the accepted {accepted}; {REDO_AND_RAISE}"))
+            }
             CatalogOutcome::Conflict { reason, .. } => Some(format!(
-                "the accepted file has version {version}, but different content: {reason}; {REDO_ON_ACCEPTED}"
+                "the accepted file has version {version}, but different content: {reason}; {REDO_AND_RAISE}"
             )),
             CatalogOutcome::Refused { reason, .. } => Some(reason.clone()),
             CatalogOutcome::Unready { reason, .. } => Some(format!("not possible right now: {reason}")),
@@ -420,7 +422,7 @@ stalled: shard `a`: it has no reachable leader, so no slots can move in or out u
             let catalog =
                 Catalog { level: Level::NEWEST, ..Catalog::found(ClusterId(1), 2, &before, &BTreeMap::new()) };
             let plan = Plan::of(&catalog, &with_disk(2, 200));
-            let gathered = Gathered { doubt: None, catalog: Some(catalog), answers: Vec::new() };
+            let gathered = Gathered { doubt: None, is_of_dev: false, catalog: Some(catalog), answers: Vec::new() };
             let text = PlanEstimate::of(plan, &gathered, &SlotUsages::new(), Ok(Vec::new())).text();
             assert!(text.contains("limit 10 bytes per node, disk 200 bytes per node\n"), "{text}");
             assert_eq!(text.contains("cannot be undone"), is_new, "{text}");

@@ -25,7 +25,7 @@ use crate::admin_client::reload::{FileStanding, standing};
 use crate::cluster_view::security::TlsSurvey;
 use crate::protocol::internal::control::{NodeReport, ProxyReport, ReplicaReport, TypeReport};
 use crate::protocol::internal::frame::Role;
-use crate::protocol::prose::{count_of, joined, named, table};
+use crate::protocol::prose::{count_of, joined, named, size, table};
 use crate::protocol::reports::cpu::ReplicaCpu;
 use crate::protocol::reports::poison::RequestPanics;
 use crate::protocol::reports::store::StoreReport;
@@ -103,6 +103,9 @@ pub struct StatusReport {
     pub slot_balance: Option<SlotStatus>,
     /// What the loss of each zone and each host would stop.
     pub losses: Vec<Loss>,
+    /// Advice for an application whose writes mostly cross shards.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cross_shard_hint: Option<String>,
     /// A note about an unfinished upgrade.
     upgrade: Option<String>,
     /// Whether `pontoon recover --in-place` has begun, and has not replaced its shards yet.
@@ -184,6 +187,9 @@ pub struct ShardStatus {
     pub lost: bool,
     /// The number of voters according to its leader, or `None` without a leader.
     voters: Option<usize>,
+    /// Those of them that have reported.
+    #[serde(skip)]
+    live_voters: Option<usize>,
     /// Its target number of replicas.
     replicas_wanted: usize,
     /// The desired replicas, followed by those that are still leaving.
@@ -260,6 +266,7 @@ impl StatusReport {
             autopilot: catalog.and_then(|c| AutopilotStatus::of(c, gathered)),
             slot_balance: catalog.and_then(|c| SlotStatus::of(c, gathered)),
             losses: catalog.map_or_else(Vec::new, |c| losses(c, &Facts::of(c, gathered.reports()))),
+            cross_shard_hint: super::cross_shard::hint(gathered),
             upgrade: catalog.and_then(|c| super::upgrade::remark(gathered, c)),
         }
     }
@@ -321,6 +328,11 @@ impl StatusReport {
             .collect()
     }
 
+    /// The keys of all databases, in the shards that have a leader.
+    pub fn keys(&self) -> u64 {
+        self.databases.iter().map(|database| database.keys).sum()
+    }
+
     /// The shards that have no leader now, the catalog's group included.
     pub fn leaderless(&self) -> Vec<&ShardName> {
         let groups = self.catalog.iter().chain(&self.shards);
@@ -360,7 +372,7 @@ impl StatusReport {
             DatabaseStatus::lines(&self.databases),
             Vec::from_iter(DatabaseStatus::internal_keys(&self.databases, led_keys)),
             super::queues::lines(&self.queues),
-            self.shards.iter().filter_map(ShardStatus::contention).collect(),
+            self.shards.iter().filter_map(ShardStatus::contention).chain(self.cross_shard_hint.clone()).collect(),
             scripts.chain(steps).chain(super::subscribers::line(&self.proxies)).collect(),
             self.shards
                 .iter()
@@ -391,9 +403,11 @@ impl NodeSummary {
             None => "yes".to_owned(),
         };
         let memory = match (self.memory_bytes, self.memory_limit_bytes) {
-            (Some(used), Some(limit)) if used > limit && self.store.is_none() => format!("{used} of {limit}: full"),
-            (Some(used), Some(limit)) => format!("{used} of {limit}"),
-            (Some(used), None) => used.to_string(),
+            (Some(used), Some(limit)) => {
+                let state = if used > limit && self.store.is_none() { ": full" } else { "" };
+                format!("{} of {}{state}", size(used), size(limit))
+            }
+            (Some(used), None) => size(used),
             (None, _) => "-".to_owned(),
         };
         let zone = self.zone.clone().unwrap_or_else(|| "-".to_owned());
@@ -413,7 +427,7 @@ impl ShardStatus {
             wanted if wanted == self.slots => self.slots.to_string(),
             wanted => format!("{} -> {wanted}", self.slots),
         };
-        let voters = self.voters.map_or_else(|| "?".to_owned(), |voters| voters.to_string());
+        let voters = self.live_voters.map_or_else(|| "?".to_owned(), |voters| voters.to_string());
         let voters = format!("{voters} of {}", self.replicas_wanted);
         let replicas = joined(self.replicas.iter().map(ReplicaView::text));
         let types = joined(self.types.iter().map(|(kind, held)| format!("{kind} ({}, {})", held.keys, held.bytes)));
@@ -586,6 +600,8 @@ fn shard(gathered: &Gathered, catalog: &Catalog, record: &ShardRecord) -> ShardS
         catch_up: leader.and_then(|(_, replica)| replica.activity.catch_up.clone()),
         cpu: cpu::of_shard(reports.iter().map(|(_, replica)| *replica)),
         voters: leader.map(|(_, replica)| replica.voters.len()),
+        live_voters: leader
+            .map(|(_, leader)| reports.iter().filter(|(_, it)| leader.voters.contains(&it.replica)).count()),
         replicas_wanted: record.replicas.len(),
         replicas: wanted.chain(leaving).map(view).collect(),
     }

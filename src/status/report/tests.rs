@@ -88,7 +88,7 @@ fn gathered() -> Gathered {
         answered(&catalog, "n2", Role::Leader, 5, 100, 101),
         dead("n3"),
     ];
-    Gathered { doubt: None, catalog: Some(catalog), answers }
+    Gathered { doubt: None, is_of_dev: false, catalog: Some(catalog), answers }
 }
 
 /// The same, where n2 leads the catalog, too.
@@ -185,7 +185,7 @@ fn grouped_and_shed_requests_are_summed_over_former_and_current_leaders() {
         let mut gathered = gathered();
         for (answer, (decided, grouped, shed)) in gathered.answers.iter_mut().zip(counts) {
             answer.report.as_mut().unwrap().replicas[0].activity.transactions =
-                Some(TransactionsReport { decided, grouped, shed });
+                Some(TransactionsReport { writes: 0, decided, grouped, shed });
         }
         StatusReport::of(&gathered)
     };
@@ -223,14 +223,14 @@ fn the_table_shows_what_is_down_and_who_leads() {
     let expected = "\
 cluster 00000000000000000000000000000001, version 4, revision 1
 
-NODE  ADDRESS  ZONE  MEMORY             ALIVE
-n1    h1:1     -     1000 of 999: full  yes
-n2    h2:1     -     1000 of 999: full  yes
-n3    h3:1     -     -                  no: connection refused
+NODE  ADDRESS  ZONE  MEMORY                         ALIVE
+n1    h1:1     -     1000 bytes of 999 bytes: full  yes
+n2    h2:1     -     1000 bytes of 999 bytes: full  yes
+n3    h3:1     -     -                              no: connection refused
 
 SHARD    SLOTS  KEYS  BYTES  LEADER  TERM  VOTERS  REPLICAS (LAG)                          TYPES (KEYS, BYTES)
 catalog  0      ?     ?      none    ?     ? of 3  n1 down, n2 down, n3 down
-a        16384  100   1000   n2      5     3 of 3  n1 leader (11), n2 leader (1), n3 down  string (100, 1000)
+a        16384  100   1000   n2      5     2 of 3  n1 leader (11), n2 leader (1), n3 down  string (100, 1000)
 
 KEYS includes 100 internal keys, such as the script cache, which DBSIZE leaves out
 
@@ -257,22 +257,27 @@ fn a_node_that_lost_its_disk_is_followed_until_it_votes() {
         let leader = answered(catalog, "n1", Role::Leader, 3, 90, 90);
         vec![leader, answered(catalog, "n3", Role::Learner, 3, applied, applied)]
     };
-    let mut gathered = Gathered { doubt: None, answers: answers(&catalog, 5), catalog: Some(catalog.clone()) };
+    let mut gathered =
+        Gathered { doubt: None, is_of_dev: false, answers: answers(&catalog, 5), catalog: Some(catalog.clone()) };
     gathered.answers[1].report.as_mut().unwrap().replicas.clear();
     let text = StatusReport::of(&gathered).table();
     assert!(text.contains("yes, but its data directory is not the one the cluster knows"), "{text}");
     let voters: Vec<_> = catalog.data_shards()[0].replicas.iter().map(|r| r.id).collect();
     catalog.apply(&CatalogCommand::ReplaceNode { name: n3, old, new });
     for (applied, what) in [(0, "joining, waiting for a snapshot"), (40, "joins: has 40 of 90 entries")] {
-        let mut gathered =
-            Gathered { doubt: None, answers: answers(&catalog, applied), catalog: Some(catalog.clone()) };
+        let mut gathered = Gathered {
+            doubt: None,
+            is_of_dev: false,
+            answers: answers(&catalog, applied),
+            catalog: Some(catalog.clone()),
+        };
         gathered.answers[0].report.as_mut().unwrap().replicas[0].voters = voters.clone();
         let text = StatusReport::of(&gathered).table();
         let expected =
             format!("\nshard a: replica 8 on n3 {what}\nshard a: replica 6 leaves once its replacement is a voter\n");
         assert!(text.ends_with(&expected), "{text}");
     }
-    let gathered = Gathered { doubt: None, answers: answers(&catalog, 90), catalog: Some(catalog) };
+    let gathered = Gathered { doubt: None, is_of_dev: false, answers: answers(&catalog, 90), catalog: Some(catalog) };
     assert_eq!(StatusReport::of(&gathered).changes, []);
 }
 
@@ -401,7 +406,8 @@ fn a_shard_is_lost_when_nobody_is_left_who_was_there_when_it_was_formed_or_has_a
     let nodes = ["n1", "n2", "n3"];
     let lost = |catalog: &Catalog, applied| {
         let answers = nodes.map(|node| answered(catalog, node, Role::Learner, 0, applied, 0)).to_vec();
-        StatusReport::of(&Gathered { doubt: None, catalog: Some(catalog.clone()), answers }).shards[0].lost
+        StatusReport::of(&Gathered { doubt: None, is_of_dev: false, catalog: Some(catalog.clone()), answers }).shards[0]
+            .lost
     };
     for node in nodes {
         assert!(!lost(&catalog, 0), "one that was there may only start");
@@ -413,7 +419,7 @@ fn a_shard_is_lost_when_nobody_is_left_who_was_there_when_it_was_formed_or_has_a
     assert!(!lost(&catalog, 1) && lost(&catalog, 0));
     let answers = vec![answered(&catalog, "n1", Role::Learner, 0, 0, 0), dead("n2"), dead("n3")];
     assert!(
-        !StatusReport::of(&Gathered { doubt: None, catalog: Some(catalog), answers }).shards[0].lost,
+        !StatusReport::of(&Gathered { doubt: None, is_of_dev: false, catalog: Some(catalog), answers }).shards[0].lost,
         "n2 may have it"
     );
 }
@@ -429,7 +435,7 @@ fn a_replica_that_stopped_says_why() {
 
 #[test]
 fn without_a_catalog_or_an_answer_that_is_what_is_said() {
-    let mut silent = Gathered { doubt: None, catalog: None, answers: vec![dead("n1")] };
+    let mut silent = Gathered { doubt: None, is_of_dev: false, catalog: None, answers: vec![dead("n1")] };
     assert!(StatusReport::of(&silent).table().starts_with("no node answered\n"));
     silent.answers.push(answered(&catalog(), "n2", Role::Follower, 1, 1, 1));
     assert!(StatusReport::of(&silent).table().starts_with("no cluster yet"));
@@ -440,7 +446,7 @@ fn a_shard_without_a_leader_is_leaderless_and_shows_its_most_advanced_replica() 
     let catalog = catalog();
     let answers =
         vec![answered(&catalog, "n1", Role::Follower, 6, 7, 9), answered(&catalog, "n2", Role::Follower, 5, 8, 8)];
-    let report = StatusReport::of(&Gathered { doubt: None, catalog: Some(catalog), answers });
+    let report = StatusReport::of(&Gathered { doubt: None, is_of_dev: false, catalog: Some(catalog), answers });
     assert_eq!(report.leaderless(), [&ShardName::new("catalog"), &ShardName::new("a")]);
     assert_eq!((report.shards[0].keys, report.shards[0].term), (8, Term(6)));
 }
@@ -472,7 +478,7 @@ fn no_other_node_may_stop_while_a_replica_builds_its_indexes_after_a_start() {
     let mut answers = roles.map(|(node, role)| answered(&catalog, node, role, 3, 90, 90)).to_vec();
     let indexes = &mut answers[2].report.as_mut().unwrap().replicas[0].activity.indexes;
     indexes.get_or_insert_default().is_cold = true;
-    let gathered = Gathered { doubt: None, answers, catalog: Some(catalog.clone()) };
+    let gathered = Gathered { doubt: None, is_of_dev: false, answers, catalog: Some(catalog.clone()) };
     let is_needed = |node| {
         crate::status::upgrade::needed_by(
             &gathered,
@@ -493,7 +499,7 @@ fn no_node_may_stop_while_a_new_replica_depends_on_the_old_members() {
         let mut answers = roles.map(|(node, role)| answered(&catalog, node, role, 3, 90, 90)).to_vec();
         let leader = &mut answers[0].report.as_mut().unwrap().replicas[0];
         leader.joint_voters = if is_joint { vec![leader.voters.clone(); 2] } else { Vec::new() };
-        let gathered = Gathered { doubt: None, answers, catalog: Some(catalog.clone()) };
+        let gathered = Gathered { doubt: None, is_of_dev: false, answers, catalog: Some(catalog.clone()) };
         crate::status::upgrade::needed_by(
             &gathered,
             &gathered.suspects(),

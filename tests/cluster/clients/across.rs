@@ -23,6 +23,43 @@ fn transfer(connection: &mut Connection, from: &str, to: &str) -> RedisResult<Op
 }
 
 #[test]
+fn writes_that_cross_shards_get_both_cures_in_the_log_and_in_status() {
+    let cluster = Cluster::start(2, &[&[1], &[2]], &[]);
+    let keys = ["a", "b"].map(|shard| key_of(&cluster, shard));
+    let client = &mut cluster.connect();
+    let hint = || {
+        let output = cluster.run(&["status"]);
+        assert!(output.status.success());
+        let text = String::from_utf8(output.stdout).unwrap();
+        text.lines().find(|line| line.starts_with("most writes cross shards")).map(str::to_owned)
+    };
+    let mut call_often = |source: &str| {
+        let mut calls = redis::pipe();
+        for _ in 0..150 {
+            calls.cmd("EVAL").arg(source).arg(2).arg(&keys);
+        }
+        calls.exec(client).unwrap();
+    };
+    call_often("return redis.call('EXISTS', KEYS[1], KEYS[2])");
+    assert_eq!(hint(), None, "reads do not count");
+    call_often("return redis.call('INCR', KEYS[1]) + redis.call('INCR', KEYS[2])");
+    let names_cures = |line: &str| line.contains("whole database") && line.contains("hash tag");
+    assert!(hint().is_some_and(|line| line.contains("(150 of ") && names_cures(&line)), "{:?}", hint());
+    until("one line for each script", || {
+        let log = cluster.log("proxy0");
+        let lines = log.lines().filter(|line| line.contains("declares keys in several shards") && names_cures(line));
+        if lines.count() == 2 { Ok(()) } else { Err(log) }
+    });
+    let mut plain = redis::pipe();
+    for _ in 0..200 {
+        plain.incr(&keys[0], 1);
+    }
+    plain.exec(client).unwrap();
+    assert_eq!(hint(), None);
+    cluster.end();
+}
+
+#[test]
 fn two_shards_are_one_server() {
     let cluster = Cluster::start(2, &[&[1], &[2]], &[]);
     let (a, b) = (key_of(&cluster, "a"), key_of(&cluster, "b"));

@@ -42,7 +42,8 @@ fn nothing_is_answered_without_the_key_and_it_becomes_a_cookie() {
         for (method, header) in ["GET", "POST"].into_iter().flat_map(|method| strangers.map(|header| (method, header)))
         {
             let answer = exchange(method, &page.url(path), &[header], "");
-            assert_eq!((answer.status().as_u16(), &**answer.body()), (403, "403\n"), "{method} {path} {header:?}");
+            assert_eq!(answer.status().as_u16(), 403, "{method} {path} {header:?}");
+            assert!(answer.body().starts_with("403: this dashboard needs its access key"), "{}", answer.body());
             assert!(!answer.headers().contains_key("set-cookie"));
         }
     }

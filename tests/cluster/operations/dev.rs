@@ -142,3 +142,70 @@ fn commands_that_only_look_find_it_from_the_same_directory() {
     let (is_shown, text) = run(&["status"]);
     assert!(!is_shown && !text.contains(notice), "{text}");
 }
+
+#[test]
+fn a_newcomers_mistakes_get_their_cure_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = |line: &str| printed(&pontoon().args(line.split(' ')).current_dir(&dir).output().unwrap());
+    let log = dir.path().join("log");
+    let output = std::fs::File::create(&log).unwrap();
+    let mut command = pontoon();
+    command.args(["dev", "--listen", "127.0.0.1:0"]).current_dir(&dir);
+    let mut dev = Process::spawn(command.stdout(output.try_clone().unwrap()).stderr(output));
+    let await_text = |wanted: &str| {
+        until(wanted, || {
+            let text = std::fs::read_to_string(&log).unwrap();
+            if text.contains(wanted) { Ok(text) } else { Err(text) }
+        })
+    };
+    await_text("pontoon dashboard");
+    for line in ["verify", "reshard show", "check", "plan"] {
+        assert!(run(line).contains(" pontoon-data/shards.toml"), "{line}: {}", run(line));
+    }
+
+    let file = dir.path().join("pontoon-data/shards.toml");
+    let edit = |change: &dyn Fn(String) -> String| {
+        std::fs::write(dir.path().join("draft"), change(std::fs::read_to_string(&file).unwrap())).unwrap();
+        std::fs::rename(dir.path().join("draft"), &file).unwrap();
+    };
+    edit(&|text| text.replace("shards = 2", "shards = 3"));
+    let text = await_text("repeat your edit on it, and raise `version` there");
+    let advised =
+        text.split('`').find_map(|piece| piece.strip_prefix("pontoon ").filter(|it| it.starts_with("reshard")));
+    run(advised.unwrap());
+    edit(&|text| text.replace("shards = 2", "shards = 3").replace("version = 1", "version = 2"));
+    let text = await_text("Accepted version 2");
+    assert_eq!(text.matches("raise `version`").count(), 1, "{text}");
+
+    dev.kill();
+    for line in ["status", "where key", "top --once", "autopilot --config pontoon-data/shards.toml"] {
+        let text = run(line);
+        assert!(text.contains("start `pontoon dev`") && !text.contains("start n1"), "{line}: {text}");
+    }
+}
+
+#[test]
+fn a_space_at_the_end_of_a_password_file_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    for (password, is_named) in [("hunter2 \n", true), ("hunter 2\n", false)] {
+        std::fs::write(dir.path().join("password"), password).unwrap();
+        let mut indexes = pontoon();
+        indexes.args(["indexes", "--password-file", "./password"]).arg(format!("127.0.0.1:{}", free_ports(1)[0]));
+        let text = printed(&indexes.current_dir(&dir).output().unwrap());
+        assert_eq!(text.contains("./password: the password ends with a space"), is_named, "{text}");
+        assert!(!text.contains("hunter"), "{text}");
+    }
+}
+
+#[test]
+fn the_help_lists_every_command_under_a_task_and_in_that_order() {
+    let help = printed(&pontoon().arg("--help").output().unwrap());
+    let section = |title: &str| {
+        Vec::from_iter(help.lines().skip_while(|line| *line != title).skip(1).take_while(|line| !line.is_empty()))
+    };
+    let listed = Vec::from_iter(section("Commands:").into_iter().filter_map(|line| line.split_whitespace().next()));
+    let by_task =
+        section("Commands by task:").into_iter().flat_map(|line| line.rsplit("  ").next().unwrap().split(", "));
+    assert_eq!(listed, Vec::from_iter(by_task.chain(["completions", "man", "help"])));
+    assert!(help.contains("Start with `pontoon dev`"), "{help}");
+}

@@ -26,6 +26,7 @@ use crate::node::options::EngineOptions;
 use crate::node::{self, IdleSleep, NodeHandle, NodeOptions};
 use crate::proxy::{self, ProxyOptions};
 use crate::status::cluster_files::ClusterFiles;
+use crate::status::gather::DEV_FILE_MARK;
 use crate::storage::{Disk, DiskLock, LogOptions, StorageError};
 use crate::topology::ShardsConfig;
 
@@ -65,10 +66,11 @@ pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
     let proxy = start_proxy(&config, &path, args, &keyring, log)?;
     crate::cli::flags::beanstalk::drain_on_signal(&proxy)?;
     let catalog = super::edits::first_catalog(&proxy).await;
-    announce(summary(&config, &path, &proxy, args)?);
+    let shards = catalog.as_ref().map_or_else(|| config.shard_count(), |catalog| catalog.open_shard_count());
+    announce(summary(&config, shards, &path, &proxy, args)?);
     let ended = tokio::select! {
         ended = stop_or_end(&mut nodes) => ended,
-        never = super::edits::report(&proxy, catalog) => match never {},
+        never = super::edits::report(&proxy, &path, catalog) => match never {},
     };
     tracing::info!("stopping: finishing open requests");
     proxy.drain().await;
@@ -121,8 +123,8 @@ fn open(args: &DevArgs) -> Result<(DiskLock, PathBuf)> {
 
 /// Generates a `shards.toml` with nodes on free ports. The cluster places the shards.
 fn new_config(args: &DevArgs) -> Result<String> {
-    let mut text = String::from(
-        "# Written by `pontoon dev`, and watched: an edit takes effect when it is saved. Raise the version with every edit.\n\
+    let mut text = format!(
+        "{DEV_FILE_MARK}, and watched: an edit takes effect when it is saved. Raise the version with every edit.\n\
          version = 1\n",
     );
     write!(
@@ -217,12 +219,11 @@ fn start_proxy(
 }
 
 /// The startup message for a new user.
-fn summary(config: &ShardsConfig, path: &Path, proxy: &proxy::Proxy, args: &DevArgs) -> Result<String> {
+fn summary(config: &ShardsConfig, shards: usize, path: &Path, proxy: &proxy::Proxy, args: &DevArgs) -> Result<String> {
     let (mut text, address) = (String::new(), proxy.address());
     writeln!(
         text,
-        "Pontoon is up: {} shards over {} nodes, kept in {}",
-        config.shard_count(),
+        "Pontoon is up: {shards} shards over {} nodes, kept in {}",
         config.nodes.len(),
         args.data.display()
     )?;
@@ -252,5 +253,6 @@ fn summary(config: &ShardsConfig, path: &Path, proxy: &proxy::Proxy, args: &DevA
     let flag =
         if args.data == Path::new(DATA_DEFAULT) { String::new() } else { format!(" --config {}", path.display()) };
     writeln!(text, "      pontoon status{flag}")?;
+    writeln!(text, "      pontoon dashboard{flag}   (prints a link to open in your browser)")?;
     Ok(text)
 }

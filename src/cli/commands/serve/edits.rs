@@ -1,6 +1,7 @@
 //! The lines that `pontoon dev` prints about edits of its `shards.toml`.
 
 use std::convert::Infallible;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ pub async fn first_catalog(proxy: &Proxy) -> Option<Arc<Catalog>> {
 }
 
 /// Prints a line for each edit that is accepted or refused, and one when its slots have moved.
-pub async fn report(proxy: &Proxy, mut known: Option<Arc<Catalog>>) -> Infallible {
+pub async fn report(proxy: &Proxy, file: &Path, mut known: Option<Arc<Catalog>>) -> Infallible {
     let mut problem = None;
     let mut is_moving = false;
     loop {
@@ -47,11 +48,17 @@ pub async fn report(proxy: &Proxy, mut known: Option<Arc<Catalog>>) -> Infallibl
         if problem != before
             && let Some(problem) = &problem
         {
-            let (verdict, reason) = match problem {
-                FileProblem::Waiting(reason) => ("Not applied yet", reason),
-                FileProblem::Refused(reason) => ("Refused the edit", reason),
-            };
-            announce(format!("{verdict}: {}\n", reason.lines().next().unwrap_or_default()));
+            let (FileProblem::Waiting(reason) | FileProblem::Refused(reason) | FileProblem::Behind(reason)) = problem;
+            let reason = reason.lines().next().unwrap_or_default();
+            announce(match problem {
+                FileProblem::Waiting(_) => format!("Not applied yet: {reason}"),
+                FileProblem::Refused(_) => format!("Refused the edit: {reason}"),
+                FileProblem::Behind(_) => format!(
+                    "Refused the edit: {reason}. Get the accepted file with `pontoon reshard show --config {file} --output {file}`, \
+                     repeat your edit on it, and raise `version` there",
+                    file = file.display()
+                ),
+            });
         }
         tokio::time::sleep(POLL_EVERY).await;
     }

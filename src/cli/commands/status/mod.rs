@@ -11,7 +11,7 @@ use crate::dashboard::overview::text::TextSheet;
 use crate::dashboard::overview::troubles::Trouble;
 use crate::dashboard::overview::{ClusterFacts, StatusWithTroubles};
 use crate::net::Clock;
-use crate::status::gather::ClusterQuery;
+use crate::status::gather::{ClusterQuery, START_DEV};
 use crate::status::report::StatusReport;
 use crate::topology::ShardsFile;
 
@@ -30,11 +30,19 @@ pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
         ClusterQuery { operator: &operator, known: None, events: Some(0), samples: 0 }.gather(&config).await;
     let (report, now_ms) = (StatusReport::of(&gathered).beside(&gathered, &config), Clock::system().wall().get());
     let facts = ClusterFacts::of(&gathered, &insights, &report, now_ms);
-    let (troubles, mut notes) = (facts.troubles(), report.tls.lines(now_ms / 1000));
+    let mut troubles = facts.troubles();
+    let mut notes = report.tls.lines(now_ms / 1000);
+    if gathered.is_stopped_dev() && !args.output.json {
+        // There is one for each node, and they all have the same cure.
+        troubles.clear();
+    }
     notes.extend(facts.weak_points().into_iter().map(|(says, advice)| format!("{says}: {advice}")));
     let text = || format!("{}\n{}", report.table(), notes.join("\n"));
     show(&report, text, &troubles, args.output.json)?;
     gathered.check_no_tie()?;
+    if gathered.is_stopped_dev() {
+        bail!("no node answered: {START_DEV}");
+    }
     if gathered.is_silent() {
         bail!("no node answered");
     }

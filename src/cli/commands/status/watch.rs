@@ -63,7 +63,9 @@ async fn watch(
 
 /// The lines to show for one poll.
 fn picture(gathered: &Gathered, report: &StatusReport, with_bar: bool) -> Vec<String> {
-    if gathered.is_silent() {
+    if gathered.is_stopped_dev() {
+        return vec![format!("no node answered: {}", crate::status::gather::START_DEV)];
+    } else if gathered.is_silent() {
         return vec![format!("no node answered: {}", gathered.first_problem().unwrap_or("there is none"))];
     } else if gathered.catalog.is_none() {
         return vec!["the nodes that answer belong to no cluster".to_owned()];

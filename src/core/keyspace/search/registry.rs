@@ -8,7 +8,7 @@ use crate::keyspace::value::{Collection, Hash};
 use crate::keyspace::{FullKey, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::script::registry_slot;
-use crate::protocol::search::{Change, IndexList, REGISTRY_KEY, alias_target, errors, limit_of};
+use crate::protocol::search::{Change, IndexList, REGISTRY_KEY, alias_target, errors, index_name, limit_of};
 use crate::protocol::wire::Wire;
 use crate::topology::Database;
 
@@ -21,6 +21,9 @@ pub const COMMANDS: Commands = &[
     ("ft.aliasupdate", Write(change)),
     ("ft.aliasdel", Write(change)),
 ];
+
+/// A report cuts the name of an index at this length.
+const LISTED_NAME_CHARS_MAX: usize = 100;
 
 impl Store {
     fn index_registry(&self) -> Option<&Hash> {
@@ -42,6 +45,13 @@ impl Store {
     /// Zero unless this shard stores the list.
     pub fn defined_index_count(&self) -> usize {
         self.slot(registry_slot()).map_or(0, |data| data.defined_index_count(self.seed()))
+    }
+
+    /// The names of the first indexes, if this shard stores the list.
+    pub fn index_names(&self, count_max: usize) -> Vec<String> {
+        let names = self.all_registered().filter_map(|(field, _)| index_name(field));
+        let cut = |name: &[u8]| String::from_utf8_lossy(name).chars().take(LISTED_NAME_CHARS_MAX).collect();
+        names.take(count_max).map(cut).collect()
     }
 
     /// The encoded list, if this shard stores it and its digest is not `known`.

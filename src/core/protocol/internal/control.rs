@@ -555,9 +555,15 @@ pub struct ActivityReport {
     pub scripts: Option<crate::protocol::script::ScriptsReport>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub indexes: Option<crate::protocol::reports::indexes::IndexesReport>,
+    /// The first names of the cluster's search indexes, if it stores their definitions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub index_names: Vec<String>,
     /// Its locked slots.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub locks: Vec<LockReport>,
+    /// The writes to its shard alone that it has answered since its node started. Releases before 0.8.0 do not report them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub one_shard_writes: Option<u64>,
     /// The cross-shard requests that it has coordinated, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transactions: Option<crate::protocol::reports::transactions::TransactionsReport>,

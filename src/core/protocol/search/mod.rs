@@ -44,7 +44,7 @@ pub use info::{IndexCounts, IndexHealth, write_info};
 pub use markup::{MarkedWord, Markup};
 pub use pipeline::{Collector, merge_rows};
 pub use plan::{CursorOptions, Output, Page, Plan, Projection, STEPS_MAX, Source, query_bytes};
-pub use registry::{Change, IndexList, Intent, ListMessage, REGISTRY_KEY, alias_target, limit_of};
+pub use registry::{Change, IndexList, Intent, ListMessage, REGISTRY_KEY, alias_target, index_name, limit_of};
 pub use rows::{ResultRow, ResultRows};
 pub use scorer::Scorer;
 pub use task::{Envelope, Statistics, Task};

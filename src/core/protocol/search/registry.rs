@@ -32,6 +32,11 @@ pub fn limit_of(field: &[u8]) -> (usize, &'static str) {
     if field.starts_with(&[INDEX]) { (INDEXES_MAX, "indexes") } else { (ALIASES_MAX, "aliases") }
 }
 
+/// If a field is an index, its name.
+pub fn index_name(field: &[u8]) -> Option<&[u8]> {
+    field.strip_prefix(&[INDEX])
+}
+
 /// If a field is an alias, the field of its index.
 pub fn alias_target(field: &[u8], value: &[u8]) -> Option<Vec<u8>> {
     field.starts_with(&[ALIAS]).then(|| field_of(INDEX, value))

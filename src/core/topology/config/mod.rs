@@ -14,6 +14,7 @@ pub mod edit_users;
 mod error;
 mod groups;
 pub mod hosts;
+mod invisible;
 mod memory;
 pub mod nearest;
 mod parse;
@@ -63,6 +64,8 @@ const CATALOG_NODES_DEFAULT: usize = 3;
 /// The cure for an edit of an outdated copy. Raising that copy's version instead would undo every edit that it lacks.
 pub const REDO_ON_ACCEPTED: &str =
     "get the accepted file with `pontoon reshard show --output FILE`, and repeat your edit on it";
+/// The same for an edit by hand, where the operator also sets the version.
+pub const REDO_AND_RAISE: &str = "get the accepted file with `pontoon reshard show --output FILE`, repeat your edit on it, and raise `version` there";
 
 /// A valid `shards.toml` of either kind.
 #[derive(Clone, Debug)]
@@ -88,7 +91,8 @@ impl ShardsFile {
     /// # Errors
     /// As for [`parse`](Self::parse), except that an unknown key is an error only if it looks like a misspelled required key.
     pub fn parse_known(text: &str, file: &str) -> Result<Self, ConfigError> {
-        parse::parse_known(text, file)
+        let parse = |text: &str| parse::parse_known(text, file);
+        parse(text).map_err(|error| invisible::explain(error, text, |plain| parse(plain).err()))
     }
 
     /// Like [`parse`](Self::parse), but also fails if the file is too large or not UTF-8.

@@ -79,6 +79,8 @@ fn node_gone(facts: &ClusterFacts<'_>, node: &NodeName, addr: &str, reason: &str
             None => format!("{node} is running: check this machine's route to it, config file and secret"),
         };
         warning(format!("{says}. But it is reachable from {hearers}"), advice)
+    } else if facts.gathered.is_stopped_dev() {
+        trouble(says, crate::status::gather::START_DEV.to_owned())
     } else if facts.gathered.is_silent() {
         trouble(
             says,

@@ -10,8 +10,9 @@ use crate::protocol::reports::vitals::TroubleKind;
 use crate::topology::config::LinkPolicy;
 
 /// The advice for a `shards.toml` that differs from the accepted one.
-const FILE_ADVICE: &str = "clients are not affected. Correct the file, or put back the accepted one: \
-    `pontoon reshard show --config ANY-VALID-COPY --output FILE`";
+const FILE_ADVICE: &str = "clients are not affected. Correct the reported error, or put back the accepted one: \
+    `pontoon reshard show --config ANY-VALID-COPY --output FILE`. For an edit whose version is too low, repeat it on the \
+    accepted file, and raise `version` there";
 
 pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
     let tls = || {

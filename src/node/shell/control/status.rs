@@ -26,6 +26,9 @@ use crate::protocol::reports::cpu::ReplicaCpu;
 use crate::topology::compact::{CollectMap, CompactSort};
 use crate::topology::{Catalog, LogTime, Release, ShardId, ShardName, ShardRecord};
 
+/// The most search indexes that a report names.
+const INDEX_NAMES_MAX: usize = 20;
+
 pub async fn report(shared: &SharedNode, telemetry: &Telemetry, lists_proxies: bool) -> NodeReport {
     let backup_until_ms = {
         let node = shared.borrow();
@@ -157,10 +160,12 @@ pub fn replica_report(
             clients_blocked: keyspace.attached_count() + replica.txn().listeners.count() as u64,
             clients_detached: keyspace.detached_count(),
             locks: keyspace.ledger().report(status.log_time),
+            one_shard_writes: Some(replica.counts().writes.saturating_sub(replica.txn().counts().decided)),
             transactions: replica.txn().counts().report(),
             queues: replica.queue_reports(now, wall, QUEUES_MAX),
             scripts: keyspace.scripts_report(),
             indexes: keyspace.indexes_report(),
+            index_names: keyspace.index_names(INDEX_NAMES_MAX),
             backup_until_ms,
             catch_up: record.and_then(|record| replica.catch_up_report(record)),
             cpu: Some(ReplicaCpu {

@@ -116,8 +116,12 @@ impl Planner<'_> {
         Some(new)
     }
 
-    /// The automatic shards whose replicas on these nodes would find no room elsewhere.
-    pub fn without_room_after_losing(mut self, lost: &[SiteIndex]) -> BTreeSet<GroupIndex> {
+    /// The automatic shards whose replicas on these nodes could not be rebuilt elsewhere, because of an obstacle that `counts`.
+    pub fn unrepaired_after_losing(
+        mut self,
+        lost: &[SiteIndex],
+        counts: fn(&Obstacle) -> bool,
+    ) -> BTreeSet<GroupIndex> {
         for site in lost {
             self.fitness[*site] = Fitness::Unfit;
         }
@@ -126,7 +130,7 @@ impl Planner<'_> {
             for from in Vec::from_iter(self.members[group].iter().copied().filter(|site| lost.contains(site))) {
                 match self.target(group, Motive::Repair, Some(from), None) {
                     Ok(to) => self.shift(group, Some(from), Some(to)),
-                    Err(Obstacle::NoRoom(_)) => drop(groups.insert(group)),
+                    Err(obstacle) if counts(&obstacle) => drop(groups.insert(group)),
                     Err(_) => {}
                 }
             }
