@@ -150,7 +150,7 @@ fn the_page_lives_in_a_browser() {
 
 fn at_rest(browser: &Browser, page: &Page) {
     browser.open(&page.url(&format!("/?key={}", page.key)));
-    browser.await_in("dl", &["OK", "SAFE each shard is on 3 disks", "nothing", "a 8,192", "b 8,192"]);
+    browser.await_in("dl", &["OK", "SAFE each shard has at least 3 replicas", "nothing", "a 8,192", "b 8,192"]);
     browser.await_in("#shards", &["n1 (0), n2 (0), n3 (0)"]);
     assert_eq!(browser.value("[location.href, document.cookie]"), json!([page.url("/"), ""]));
     let widths =

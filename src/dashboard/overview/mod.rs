@@ -260,7 +260,11 @@ impl Overview {
 /// The keys of all databases. Only leaders report them.
 fn total_keys(status: &StatusReport) -> String {
     let keys = status.keys();
-    let bound = if status.shards.iter().any(|shard| shard.leader.is_none()) { "at least " } else { "" };
+    let is_partial = status.shards.iter().any(|shard| shard.leader.is_none());
+    if is_partial && keys == 0 {
+        return "? keys".to_owned();
+    }
+    let bound = if is_partial { "at least " } else { "" };
     format!("{bound}{} {}", grouped(keys), if keys == 1 { "key" } else { "keys" })
 }
 

@@ -95,7 +95,7 @@ fn the_first_lines_answer_the_five_questions() {
     let text = TextSheet::new(100).overview(&overview, "").text();
     let expected = format!(
         "\
-1 shard, 3 nodes, 0 proxies, version 4, at least 0 keys                                 03:12:44 UTC
+1 shard, 3 nodes, 0 proxies, version 4, ? keys                                          03:12:44 UTC
 CLIENTS  WAIT: no leader of shard a for 41 s, 100% of all slots; requests: 1,204 wait, and fail at
          their deadline
 DATA     NOTHING LOST: keep the disks of n2, n3, which may have the last writes of shard a and the
@@ -469,7 +469,10 @@ fn data_is_safe_only_if_no_single_failure_costs_a_quorum() {
     };
     stops("shard a and the catalog (that of host h)", &|it| place(it, ["h", "i", "h"], ["x", "y", "z"]));
     stops("shard a and the catalog (that of zone y)", &|it| place(it, ["h", "i", "j"], ["x", "y", "y"]));
-    assert_has(&changed(|it| place(it, ["127.0.0.1"; 3], ["x", "y", "z"])), &["SAFE: each shard is on 3", "no backup"]);
+    assert_has(
+        &changed(|it| place(it, ["127.0.0.1"; 3], ["x", "y", "z"])),
+        &["SAFE: each shard has at least 3 replicas, all on one machine", "no backup"],
+    );
 }
 
 #[test]

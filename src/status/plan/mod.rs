@@ -435,7 +435,10 @@ stalled: shard `a`: it has no reachable leader, so no slots can move in or out u
         let gathered = Gathered::default();
         let estimate =
             PlanEstimate::of(Plan::of(&catalog, &file(2, "ab")), &gathered, &SlotUsages::new(), Ok(Vec::new()));
-        assert_eq!(estimate.text(), "version 2 would be refused: version 2 is older than the accepted 3\n");
+        assert_eq!(
+            estimate.text(),
+            format!("version 2 would be refused: version 2 is older than the accepted 3; {REDO_AND_RAISE}\n")
+        );
     }
 
     #[test]

@@ -132,7 +132,7 @@ fn with_disk_a_node_is_full_by_its_data_and_not_by_its_memory() {
     let (table, json) = (report.table(), serde_json::to_value(&report).unwrap());
     let line = "data of n1: 9.8 KiB of 20.0 KiB, 10% in memory; files 15.0 KiB, up to 3 runs; hit rate 90%; fetches take 0.25 ms\n";
     assert!(table.contains(line) && table.contains("data of n2: 29.3 KiB of 20.0 KiB (full)"), "{table}");
-    assert!(table.contains("1000 of 999") && !table.contains(": full"), "{table}");
+    assert!(table.contains("1000 bytes of 999 bytes") && !table.contains(": full"), "{table}");
     assert_eq!(
         (&json["nodes"][0]["store"]["data_bytes"], &json["nodes"][0]["store"]["hits"]),
         (&json!(10_000), &json!(9))
@@ -197,7 +197,7 @@ fn grouped_and_shed_requests_are_summed_over_former_and_current_leaders() {
     assert_eq!(line([(5, 4, 0), (7, 2, 0)]).unwrap(), "12 decided, 6 of them in group commits");
     assert_eq!(line([(5, 0, 3), (7, 0, 0)]).unwrap(), "12 decided; 3 shed under overload");
     let json = serde_json::to_value(status([(5, 4, 3), (7, 2, 1)])).unwrap();
-    assert_eq!(json["shards"][0]["transactions"], json!({"decided": 12, "grouped": 6, "shed": 4}));
+    assert_eq!(json["shards"][0]["transactions"], json!({"decided": 12, "writes": 0, "grouped": 6, "shed": 4}));
 }
 
 #[test]
@@ -389,7 +389,7 @@ fn what_leaves_or_is_kept_away_is_told() {
     gathered.answers[1].report.as_mut().unwrap().proxies.clear();
     let table = StatusReport::of(&gathered).table();
     for line in [
-        "3 of 2  n1 leader (11), n2 leader (1), n3 down leaving",
+        "2 of 2  n1 leader (11), n2 leader (1), n3 down leaving",
         "\nnode n3 will be removed once its replicas have left: catalog, a\n",
         "\nleaders are evicted from node n2, which still leads: a\n",
         "\nshard a: replica 6 on n3 leaves\n",

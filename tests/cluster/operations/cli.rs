@@ -175,7 +175,8 @@ fn a_plan_tells_what_a_file_would_change_and_refusals() {
     std::fs::write(&next, text.replace("version = 5", "version = 4")).unwrap();
     let refused = run(&["plan", &next]);
     assert_eq!((refused.status.code(), out(&refused)), (Some(1), ""));
-    assert_eq!(err(&refused), "version 4 would be refused: version 4 is older than the accepted 5");
+    let cure = pontoon::topology::config::REDO_AND_RAISE;
+    assert_eq!(err(&refused), format!("version 4 would be refused: version 4 is older than the accepted 5; {cure}"));
     assert_eq!(cluster.0.lock().unwrap().proposals, 0);
 }
 

@@ -72,9 +72,9 @@ fn await_counts(cluster: &Cluster, wanted: &[(&str, usize)]) {
 
 #[test]
 fn status_counts_down_to_a_repair_only_if_a_node_can_take_over() {
-    for (nodes, outlook) in [(3, "no node is free to repair s1"), (4, "repair begins in")] {
+    for (nodes, outlook) in [(3, "no node is free to repair catalog, s1"), (4, "repair begins in")] {
         let Zoned { mut cluster, .. } = Zoned::start(placement(1).replace("'2m'", "'24h'"), nodes);
-        // The fourth node is in the zone of the first, so it can replace only that.
+        // The fourth node is in the zone of the first, so each of the two can replace the other.
         let shard = cluster.shard("s1");
         let mut replicas = shard["replicas"].as_array().unwrap().iter().map(|it| it["node"].as_str().unwrap());
         let lost = replicas.find(|node| ["n1", "n4"].contains(node)).unwrap();

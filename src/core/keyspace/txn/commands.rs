@@ -6,8 +6,8 @@
 //! | several, and it works key by key (`DEL`, `MSET`, `BLPOP`, `XREAD`) | a command and a reply for each key |
 //! | several, and it moves an element (`LMOVE`, `SMOVE`) | the element |
 //! | several, any other command | the values go to the part with the largest ones (the host), which returns those that changed |
-//! | several, and it is `PFCOUNT` | the values, which the coordinator reads (`local_read`) |
 //! | several, and it combines them (`BITOP`, `SINTER`) | the same, after a `reduction` in each part |
+//! | several, and it is `PFCOUNT` | the values, which the coordinator reads (`local_read`) |
 //!
 //! `all_keys`, `scan` and `sort` handle the commands that use keys without naming them.
 

@@ -41,7 +41,7 @@ fn m19_a_refused_prepare_keeps_younger_attempts_out_until_it_is_decided() {
     let younger = LockName { coordinator: ShardId(9), term: Term(1), attempt: 1, part: 0 };
     let claim = |now| holders.claim(&permits, younger, 5 << 20, Level::NEWEST, now);
     let of_others = claim(b.now).unwrap();
-    let lines = [A, B].map(|shard| format!("SET {} {}", a.key_of(shard), "v".repeat(2000)));
+    let lines = [A, B].map(|shard| format!("SET {} {} NX", a.key_of(shard), "v".repeat(2000)));
     a.txn.coordinate(a.transaction(1, &lines));
     run(&mut a, &mut b);
     drop(of_others);
@@ -59,7 +59,7 @@ fn m18_a_long_prepare_needs_a_permit_unless_its_coordinator_is_on_the_same_node(
         let (mut a, mut b) = pair_without_free_memory(is_remote);
         let permits = b.memory.permits().clone();
         let of_others = permits.force(Lane::Prepares, 20 << 20);
-        let lines = [A, B].map(|shard| format!("SET {} {}", a.key_of(shard), "v".repeat(2000)));
+        let lines = [A, B].map(|shard| format!("SET {} {} NX", a.key_of(shard), "v".repeat(2000)));
         a.txn.coordinate(a.transaction(1, &lines));
         run(&mut a, &mut b);
         assert_eq!(a.replies.is_empty(), is_remote);

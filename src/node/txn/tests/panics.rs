@@ -39,7 +39,7 @@ fn a_batch_that_panics_is_sent_back_to_run_one_by_one() {
     for failpoint in ["panic-in-prepare:bad", "panic-in-run:bad"] {
         let mut pair = Pair::new();
         failpoint::arm(Some(failpoint));
-        pair.send_batch(1, &["SET a bad", "SET b bad"]);
+        pair.send_batch(1, &["RPUSH a bad", "RPUSH b bad"]);
         pair.run(40);
         assert_eq!(pair.a.replies[&1].trim(), "Singly", "{failpoint}");
         pair.assert_idle();
