@@ -18,7 +18,7 @@ use crate::net::Moment;
 use crate::node::limits::permits::Permit;
 use crate::planted::{self, Bug};
 use crate::protocol::deadlines;
-use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::internal::frame::{LONG_REQUEST_BYTES, RefusalReason};
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::txn::batch::Pace;
 use crate::protocol::internal::txn::{DecidedWrite, LockDecision, LockName, SlotList, TxnBody, TxnStep};
@@ -278,6 +278,13 @@ impl TxnAttempt {
     /// Whether a part has its lock, so that a refusal is not due to lock ordering either.
     pub fn has_lock(&self, part: usize) -> bool {
         self.parts.get(part).is_some_and(|it| it.lock.is_some())
+    }
+
+    /// Whether a refusal of a part may be for lack of a permit. Short operations travel with the request for their lock.
+    pub fn may_lack_permit(&self, part: usize) -> bool {
+        let untried_bytes = || self.execution.parts()[part].untried().len();
+        self.has_lock(part)
+            || self.could_wait(part) && (LONG_REQUEST_BYTES..=FIRST_BYTES_MAX).contains(&untried_bytes())
     }
 
     pub fn holds_any_lock(&self) -> bool {

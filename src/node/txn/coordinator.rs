@@ -431,6 +431,7 @@ impl Coordinator {
         let Some(attempt) = self.attempts.get_mut(&name.attempt).filter(|_| name.term == context.term) else { return };
         let (could_wait, has_discovered) = (attempt.could_wait(name.part as usize), attempt.has_discovered());
         let had_lock = attempt.has_lock(name.part as usize);
+        let may_lack_permit = attempt.may_lack_permit(name.part as usize);
         let held_any_lock = attempt.holds_any_lock();
         if attempt.hear(shard, name.part as usize, body) == AttemptFate::GoesOn {
             // Its turn may have expired while it waited for the first lock.
@@ -439,7 +440,7 @@ impl Coordinator {
             }
             return self.advance(name.attempt, context, own, actions);
         }
-        if had_lock {
+        if may_lack_permit {
             turn::note_refusal(attempt, context);
         }
         if could_wait && attempt.group.has_bystander(shard, &|slot| owner_of(slot, &self.moved, context)) {

@@ -35,22 +35,25 @@ fn pair_without_free_memory(is_remote: bool) -> (Leader, Leader) {
 
 #[test]
 fn m19_a_refused_prepare_keeps_younger_attempts_out_until_it_is_decided() {
-    let (mut a, mut b) = pair_without_free_memory(true);
-    let permits = b.memory.permits().clone();
-    let holders = b.memory.prepare_permits().clone();
-    let younger = LockName { coordinator: ShardId(9), term: Term(1), attempt: 1, part: 0 };
-    let claim = |now| holders.claim(&permits, younger, 5 << 20, Level::NEWEST, now);
-    let of_others = claim(b.now).unwrap();
-    let lines = [A, B].map(|shard| format!("SET {} {} NX", a.key_of(shard), "v".repeat(2000)));
-    a.txn.coordinate(a.transaction(1, &lines));
-    run(&mut a, &mut b);
-    drop(of_others);
-    assert!(a.replies.is_empty());
-    assert!(claim(b.now).is_none(), "it is the turn of the refused request");
-    let now = b.now;
-    run(&mut a, &mut b);
-    assert_eq!(a.replies[&1], "*2 +OK +OK");
-    assert!(claim(now).is_some(), "the turn has ended without having to expire");
+    // The shorter operation travels with the request for its lock, and the longer one after it.
+    for value_bytes in [2000, 100_000] {
+        let (mut a, mut b) = pair_without_free_memory(true);
+        let permits = b.memory.permits().clone();
+        let holders = b.memory.prepare_permits().clone();
+        let younger = LockName { coordinator: ShardId(9), term: Term(1), attempt: 1, part: 0 };
+        let claim = |now| holders.claim(&permits, younger, 5 << 20, Level::NEWEST, now);
+        let of_others = claim(b.now).unwrap();
+        let lines = [A, B].map(|shard| format!("SET {} {} NX", a.key_of(shard), "v".repeat(value_bytes)));
+        a.txn.coordinate(a.transaction(1, &lines));
+        run(&mut a, &mut b);
+        drop(of_others);
+        assert!(a.replies.is_empty());
+        assert!(claim(b.now).is_none(), "it is the turn of the refused request of {value_bytes} bytes");
+        let now = b.now;
+        run(&mut a, &mut b);
+        assert_eq!(a.replies[&1], "*2 +OK +OK");
+        assert!(claim(now).is_some(), "the turn has ended without having to expire");
+    }
 }
 
 #[test]
