@@ -70,6 +70,9 @@ pub struct WriterHeartbeat {
     pub read_ms: u64,
     /// When it expects to have stored its next manifest, at the latest.
     pub due_ms: u64,
+    /// The time from this manifest to `due_ms`. Unlike that, it does not depend on the writer's clock being right.
+    #[serde(default)]
+    pub interval_ms: u64,
 }
 
 /// A time range in which no log entry is missing.

@@ -16,6 +16,7 @@ use tokio::time::sleep;
 use super::reporter::REPORT_PAUSE;
 use super::{BackupOptions, TROUBLE_PAUSE};
 use crate::backup::link::{BackupLink, PATIENCE, ReadCluster};
+use crate::backup::manifest::WriterHeartbeat;
 use crate::backup::{Archive, BackupError, Manifest};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
@@ -27,7 +28,7 @@ use crate::topology::gates::REFUSED_BACKUPS_FROM;
 
 /// A writer counts as stopped once its next manifest is this late.
 const OVERDUE: Duration = Duration::from_secs(10);
-/// The longest wait beyond `--every`. A writer may be cut off from its cluster for good, or have a wrong clock.
+/// The longest wait beyond a writer's interval. A writer may be cut off from its cluster for good, or have a wrong clock.
 const WATCH_MAX: Duration = Duration::from_mins(5);
 /// The longest interval between the reports of a running backup.
 const REPORTED_WITHIN: Duration = REPORT_PAUSE.saturating_add(PATIENCE);
@@ -94,16 +95,14 @@ impl<'a> CloneCheck<'a> {
     }
 
     fn until_overdue(&self, manifest: &Manifest) -> Duration {
-        let Some(heartbeat) = manifest.heartbeat else { return self.options.every.saturating_add(OVERDUE) };
-        let now = Duration::from_millis(self.cluster.clock.wall().get());
-        (Duration::from_millis(heartbeat.due_ms) + OVERDUE).saturating_sub(now)
+        until_overdue(manifest.heartbeat, self.options.every, self.cluster.clock.wall().get())
     }
 
     /// Whether the manifest advances before its writer stops. Each new segment extends the wait, because the writer's nodes may be restarting.
     async fn watch(&self, first: &Manifest) -> Result<bool, BackupError> {
         let clock = &self.cluster.clock;
         let since = clock.now();
-        let wait_max = self.options.every.saturating_add(WATCH_MAX);
+        let wait_max = longest_watch(first.heartbeat, self.options.every);
         let mut wait = self.until_overdue(first).max(OVERDUE);
         let mut next_segment = first.next_segment;
         let seconds = wait.min(wait_max).as_secs();
@@ -188,4 +187,50 @@ fn has_advanced(first: &Manifest, later: &Manifest) -> bool {
         restorable_ms.max(manifest.heartbeat.map_or(0, |heartbeat| heartbeat.read_ms))
     };
     read_ms(later) > read_ms(first) || later.ends.is_some() && later.ends != first.ends
+}
+
+/// How long a writer is watched at most. `every` is this process's own interval, which may be much shorter than the writer's.
+fn longest_watch(heartbeat: Option<WriterHeartbeat>, every: Duration) -> Duration {
+    let interval = heartbeat.map_or(Duration::ZERO, |heartbeat| Duration::from_millis(heartbeat.interval_ms));
+    interval.max(every).saturating_add(WATCH_MAX)
+}
+
+/// The time until a writer counts as stopped. Releases before 0.8.0 do not say when they write next, so they get the longest watch.
+fn until_overdue(heartbeat: Option<WriterHeartbeat>, every: Duration, now_ms: u64) -> Duration {
+    let Some(heartbeat) = heartbeat else { return longest_watch(None, every) };
+    (Duration::from_millis(heartbeat.due_ms) + OVERDUE).saturating_sub(Duration::from_millis(now_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const EVERY: Duration = Duration::from_secs(1);
+    const NOW_MS: u64 = 1_800_000_000_000;
+
+    fn wait_for(heartbeat: Option<WriterHeartbeat>) -> Duration {
+        until_overdue(heartbeat, EVERY, NOW_MS).min(longest_watch(heartbeat, EVERY))
+    }
+
+    fn due_in(remaining: Duration, interval: Duration) -> WriterHeartbeat {
+        let due_ms = NOW_MS + remaining.as_millis() as u64;
+        WriterHeartbeat { read_ms: NOW_MS, due_ms, interval_ms: interval.as_millis() as u64 }
+    }
+
+    #[test]
+    fn a_writer_with_a_long_interval_is_watched_until_it_is_overdue() {
+        let hour = Duration::from_hours(1);
+        assert_eq!(wait_for(Some(due_in(hour, hour))), hour + OVERDUE);
+    }
+
+    #[test]
+    fn a_writer_of_an_earlier_release_gets_the_longest_watch() {
+        assert_eq!(wait_for(None), EVERY + WATCH_MAX);
+    }
+
+    #[test]
+    fn a_wrong_clock_does_not_prolong_the_watch() {
+        let interval = Duration::from_secs(10);
+        assert_eq!(wait_for(Some(due_in(Duration::from_hours(1000), interval))), interval + WATCH_MAX);
+    }
 }

@@ -187,8 +187,9 @@ impl Recorder {
     fn heartbeat(&self, read_ms: u64, last_upload: Duration) -> WriterHeartbeat {
         // This manifest, the next segment and its manifest are all uploaded first, and that segment may be twice as large.
         let interval = self.options.every.saturating_add(4 * last_upload);
-        let due_ms = self.cluster.clock.wall().get().saturating_add(interval.as_millis() as u64);
-        WriterHeartbeat { read_ms, due_ms }
+        let interval_ms = interval.as_millis() as u64;
+        let due_ms = self.cluster.clock.wall().get().saturating_add(interval_ms);
+        WriterHeartbeat { read_ms, due_ms, interval_ms }
     }
 
     /// Takes over the store, and starts the background tasks.
