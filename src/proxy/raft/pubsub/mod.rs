@@ -150,10 +150,9 @@ impl Frontend<RaftShards> {
         {
             return ReplyWriter::new(out, false).error(&error);
         }
-        let step = if spec.publishes() && self.clients[id].session.has_replies_off() {
-            Step::MutedRelay(slot_of(spec, args), args.bytes().to_vec())
-        } else if spec.publishes() || spec.id == CommandId::PubSub {
-            Step::Relay(slot_of(spec, args), args.bytes().to_vec())
+        let step = if spec.publishes() || spec.id == CommandId::PubSub {
+            let is_muted = self.clients[id].session.has_replies_off();
+            Step::Relay { slot: slot_of(spec, args), request: args.bytes().to_vec(), is_muted }
         } else {
             match spec.id {
                 CommandId::Reset => self.stop_listening(id),
@@ -242,12 +241,7 @@ impl Frontend<RaftShards> {
         while let Some((step, request, recipient)) = self.backend.pubsub.placeholders.next_step(held) {
             match step {
                 Step::Sync => self.sync_hubs(recipient),
-                Step::Relay(slot, command) => self.relay(slot, command, recipient),
-                Step::MutedRelay(slot, command) => {
-                    // No request has the ID 0.
-                    self.relay(slot, command, Recipient::Request(0));
-                    self.fill(recipient, b"");
-                }
+                Step::Relay { slot, request, .. } => self.relay(slot, request, recipient),
                 Step::Change(command) => {
                     let (mut spans, mut lines) = (Vec::new(), Vec::new());
                     if let Some((key, (spec, args))) = self.requests.find(request).zip(command_of(&command, &mut spans))

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use slab::Slab;
 
-use crate::frontend::ClientRef;
+use crate::frontend::{ClientRef, lane_of};
 use crate::topology::Slot;
 
 /// What fills a placeholder.
@@ -15,10 +15,8 @@ use crate::topology::Slot;
 pub enum Step {
     /// No bytes, once all nodes know this worker's subscriptions.
     Sync,
-    /// A relay's reply to this request, which has a slot if its channel is sharded.
-    Relay(Option<Slot>, Vec<u8>),
-    /// No bytes, once this request of a client that wants no replies is on its way to a relay.
-    MutedRelay(Option<Slot>, Vec<u8>),
+    /// A relay's reply to a request, which has a slot if its channel is sharded. No bytes if its client wants no replies.
+    Relay { slot: Option<Slot>, request: Vec<u8>, is_muted: bool },
     /// The reply to this subscription change, which runs once all earlier placeholders are filled.
     Change(Vec<u8>),
 }
@@ -38,14 +36,28 @@ pub enum Recipient {
 struct HeldReply {
     request: u64,
     bytes: Vec<u8>,
-    /// Each placeholder's offset in `bytes`, and its contents.
-    contents: Vec<(usize, Vec<u8>)>,
+    /// Each placeholder's offset in `bytes`, and its contents unless it is muted.
+    contents: Vec<(usize, Option<Vec<u8>>)>,
     /// The steps that have not started, with the indexes of their placeholders.
     steps: VecDeque<(usize, Step)>,
     /// The number of steps in flight.
     missing: usize,
+    /// The lane of the latest sharded message.
+    lane: Option<usize>,
     /// Guards against reentry, because a step may complete while it is being started.
     is_advancing: bool,
+}
+
+impl HeldReply {
+    /// Sharded messages that are in flight together keep their order only within one lane. They have no order with those of `PUBLISH`.
+    fn may_start(&self, step: &Step) -> bool {
+        self.missing == 0
+            || match step {
+                Step::Sync | Step::Relay { slot: None, .. } => true,
+                Step::Relay { slot, .. } => self.lane.is_none_or(|lane| lane == lane_of(*slot)),
+                Step::Change(_) => false,
+            }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -72,15 +84,18 @@ impl Placeholders {
     /// Holds back the reply that was just written for the request with this ID. Returns its key.
     pub fn hold(&mut self, request: u64, bytes: Vec<u8>) -> usize {
         let open = std::mem::take(&mut self.open);
-        let contents = open.iter().map(|(offset, _)| (*offset, Vec::new())).collect();
+        let is_muted = |step: &Step| matches!(step, Step::Relay { is_muted: true, .. });
+        let contents = open.iter().map(|(offset, step)| (*offset, (!is_muted(step)).then(Vec::new))).collect();
         let steps = open.into_iter().map(|(_, step)| step).enumerate().collect();
-        self.held.insert(HeldReply { request, bytes, contents, steps, missing: 0, is_advancing: false })
+        self.held.insert(HeldReply { request, bytes, contents, steps, missing: 0, lane: None, is_advancing: false })
     }
 
     /// Fills a placeholder. Returns whether the caller has to advance the reply.
     pub fn fill(&mut self, held: usize, index: usize, bytes: &[u8]) -> bool {
         let reply = &mut self.held[held];
-        reply.contents[index].1 = bytes.to_vec();
+        if let (_, Some(content)) = &mut reply.contents[index] {
+            bytes.clone_into(content);
+        }
         reply.missing -= 1;
         !reply.is_advancing
     }
@@ -88,10 +103,12 @@ impl Placeholders {
     /// The next step that may start, with the ID of its request and the recipient of its result.
     pub fn next_step(&mut self, held: usize) -> Option<(Step, u64, Recipient)> {
         let reply = &mut self.held[held];
-        reply.is_advancing =
-            reply.steps.front().is_some_and(|(_, it)| reply.missing == 0 || !matches!(it, Step::Change(_)));
+        reply.is_advancing = reply.steps.front().is_some_and(|(_, step)| reply.may_start(step));
         let (index, step) = reply.is_advancing.then(|| reply.steps.pop_front())??;
         reply.missing += 1;
+        if let Step::Relay { slot: slot @ Some(_), .. } = step {
+            reply.lane = Some(lane_of(slot));
+        }
         Some((step, reply.request, Recipient::Placeholder(held, index)))
     }
 
@@ -102,7 +119,7 @@ impl Placeholders {
         let (mut reply, mut from) = (buffer(), 0);
         for (offset, content) in contents {
             reply.extend_from_slice(&bytes[std::mem::replace(&mut from, offset)..offset]);
-            reply.extend_from_slice(&content);
+            reply.extend_from_slice(&content.unwrap_or_default());
         }
         reply.extend_from_slice(&bytes[from..]);
         Some((request, reply))

@@ -98,6 +98,23 @@ fn sharded_messages_in_different_lanes_keep_their_order() {
 }
 
 #[test]
+fn sharded_messages_of_one_transaction_keep_their_order() {
+    let transaction = "MULTI; SPUBLISH one 1; SPUBLISH one 2; SPUBLISH three 1; SPUBLISH one 3; EXEC";
+    let (mut w, c) = sent("4", transaction);
+    assert_eq!(relay_waves(&mut w), [2, 1, 1]);
+    assert!(w.read(c).ends_with("*4\r\n:1\r\n:1\r\n:1\r\n:1\r\n"));
+
+    let (mut w, c) = sent("4", &format!("CLIENT REPLY OFF; {transaction}"));
+    assert_eq!(relay_waves(&mut w), [2, 1, 1]);
+    assert_eq!(w.read(c), "");
+
+    // A later message would overtake one that its transaction holds back.
+    let (mut w, _) = sent("4", "DEL @a; DEL @a; DEL @a; MULTI; SPUBLISH one 1; PUBLISH news 1; EXEC; PUBLISH news 2");
+    w.waves();
+    assert_eq!(relay_waves(&mut w), [3]);
+}
+
+#[test]
 fn at_all_a_failure_stops_exactly_the_messages_behind_it() {
     let pairs = "DEL @a; PUBLISH news 1;".repeat(3);
     let (mut w, c) = sent("all", &format!("{pairs} MULTI; PUBLISH news 1; EXEC"));
