@@ -18,14 +18,18 @@ pub enum Hangup {
 }
 
 impl<B: Backend> Client<B> {
+    /// Whether a reply may still bring it attached tasks.
+    pub fn expects_tasks(&self) -> bool {
+        self.attached_tasks.as_ref().is_some_and(|tasks| tasks.expects_more())
+    }
+
     fn has_waiting_requests(&self) -> bool {
         let is_buffered = self.stalled && !self.closing && !self.input.is_empty();
         // A client with all its answers is about to be resumed.
         let is_waiting = is_buffered && (self.draining || self.awaits_answer() || self.is_answered());
-        let may_get_tasks = self.attached_tasks.as_ref().is_some_and(|tasks| tasks.expects_more());
         // A node's own port frees a client together with its socket.
         B::FanOut::SUPPORT.is_some()
-            && (is_waiting || may_get_tasks || self.order.has_batch() || self.order.has_deferred())
+            && (is_waiting || self.expects_tasks() || self.order.has_batch() || self.order.has_deferred())
             && self.blocked.is_none()
             && !self.is_blocked_unrouted
             && !self.is_paused

@@ -111,7 +111,7 @@ impl<B: Backend> Frontend<B> {
         let before = self.clients[id].newest();
         let stripped = if spec.id == CommandId::TaskTake { TakeRequest::without_attached(args) } else { None };
         let mut is_followed =
-            matches!(spec.id, FAIL | CommandId::TaskRelease) && self.clients[id].attached_tasks.is_some();
+            matches!(spec.id, ACK | FAIL | CommandId::TaskRelease) && self.clients[id].attached_tasks.is_some();
         let taken = match stripped {
             None => self.route_queue_command(id, spec, handling, args, large),
             Some(Err(error)) => self.refuse_known(id, error),
@@ -119,20 +119,24 @@ impl<B: Backend> Frontend<B> {
             Some(Ok((request, is_attached))) => {
                 is_followed = is_attached;
                 let mut spans = Vec::new();
-                parse_array(&request, &mut spans).expect("it was written as a request");
-                self.route_queue_command(id, spec, handling, Args::new(&request, &spans), None)
+                let (_, args) = command_of(&request, &mut spans).expect("it is still a command");
+                self.route_queue_command(id, spec, handling, args, None)
             }
         };
         let client = &mut self.clients[id];
         // A command that is queued in a transaction or refused has only a reply.
         let sent = client.newest().filter(|key| Some(*key) != before && self.requests[*key].state != State::Ready);
         let Some(key) = sent else { return taken };
-        if is_followed {
-            self.requests[key].delivery.changes_attached_tasks = true;
-            client.attached_tasks.get_or_insert_default().takes_in_flight += u32::from(spec.id == CommandId::TaskTake);
-        } else if let Some(attached) = client.attached_tasks.as_mut().filter(|_| spec.id == ACK) {
-            // It may be split by part, so its arguments are gone when it is answered.
+        if !is_followed {
+            return taken;
+        }
+        let attached = client.attached_tasks.get_or_insert_default();
+        if spec.id == ACK && self.requests[key].body().is_empty() {
+            // It is split by part, so its arguments are gone when it is answered.
             attached.remove_reported(client.session.database(), args, args.len());
+        } else {
+            self.requests[key].delivery.changes_attached_tasks = true;
+            attached.takes_in_flight += u32::from(spec.id == CommandId::TaskTake);
         }
         taken
     }
@@ -146,7 +150,9 @@ impl<B: Backend> Frontend<B> {
         if request.command.id() != CommandId::TaskTake {
             let mut spans = Vec::new();
             if !is_error(reply) && parse_array(request.body(), &mut spans).is_ok() {
-                attached.remove_reported(database, Args::new(request.body(), &spans), 4);
+                // The others report on one task, and options follow it.
+                let end = if request.command.id() == ACK { spans.len() } else { 4 };
+                attached.remove_reported(database, Args::new(request.body(), &spans), end);
             }
             return;
         }

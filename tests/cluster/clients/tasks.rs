@@ -110,27 +110,30 @@ fn attached_tasks_are_freed_when_their_connection_closes() {
     ask::<()>(other, "TASK.PUT q x ID n");
     let token = ask::<Taken>(&mut worker, "TASK.TAKE q LEASE 3600000 ATTACHED yes")[0].2;
     cmd("TASK.FAIL").arg(&["q", "n", &token.to_string(), "DELAY", "soon"]).exec(&mut worker).unwrap_err();
+    cmd("TASK.ACK").arg(&["q", "n", &token.to_string(), "extra"]).exec(&mut worker).unwrap_err();
     drop(worker);
     let token = ask::<Taken>(other, "TASK.TAKE q LEASE 3600000 BLOCK 0")[0].2;
     ask::<()>(other, &format!("TASK.RELEASE q n {token}"));
 
     // A connection is reset, because of an unread reply, while its take is in flight.
-    let mut socket = std::net::TcpStream::connect(&cluster.proxies[0].address).unwrap();
-    for node in cluster.nodes.values() {
-        node.signal("STOP");
+    for (tries, behind) in [(1, ""), (2, "BLPOP list 0\r\n")] {
+        let mut socket = std::net::TcpStream::connect(&cluster.proxies[0].address).unwrap();
+        for node in cluster.nodes.values() {
+            node.signal("STOP");
+        }
+        socket.write_all(format!("PING\r\nTASK.TAKE q LEASE 3600000 ATTACHED yes\r\n{behind}").as_bytes()).unwrap();
+        socket.peek(&mut [0]).unwrap();
+        drop(socket);
+        for node in cluster.nodes.values() {
+            node.signal("CONT");
+        }
+        until("the task has been taken and freed", || {
+            let info: redis::Value = ask(other, "TASK.INFO q n");
+            let info: std::collections::BTreeMap<String, redis::Value> = redis::from_redis_value(info).unwrap();
+            let is_freed = info["tries"] == redis::Value::Int(tries) && ask::<u64>(other, "TASK.READY q") == 1;
+            if is_freed { Ok(()) } else { Err(format!("{info:?}")) }
+        });
     }
-    socket.write_all(b"PING\r\nTASK.TAKE q LEASE 3600000 ATTACHED yes\r\n").unwrap();
-    socket.peek(&mut [0]).unwrap();
-    drop(socket);
-    for node in cluster.nodes.values() {
-        node.signal("CONT");
-    }
-    until("the task has been taken and freed", || {
-        let info: redis::Value = ask(other, "TASK.INFO q n");
-        let info: std::collections::BTreeMap<String, redis::Value> = redis::from_redis_value(info).unwrap();
-        let is_freed = info["tries"] == redis::Value::Int(1) && ask::<u64>(other, "TASK.READY q") == 1;
-        if is_freed { Ok(()) } else { Err(format!("{info:?}")) }
-    });
     ask::<()>(other, "DEL q");
 
     // The lease covers a dead proxy.
