@@ -26,6 +26,7 @@ use crate::protocol::internal::transaction::put_select;
 use crate::protocol::internal::txn::batch::{self, Pace};
 use crate::protocol::outage::Outage;
 use crate::protocol::resp::request::Args;
+use crate::protocol::script::may_have_calls;
 use crate::topology::Slot;
 use crate::topology::gates::{BATCH_DATABASES_FROM, BATCHES_FROM};
 
@@ -71,6 +72,8 @@ struct Item {
     slots: Vec<Slot>,
     /// Whether it needs a coordinator even if one shard owns those slots.
     is_coordinated: bool,
+    /// Whether it may also use slots that it does not name.
+    may_stray: bool,
 }
 
 /// A client's accepted requests that are neither answered nor in flight on their own.
@@ -100,13 +103,19 @@ impl Batch {
 enum Extent {
     Slots,
     Shards,
+    /// One of its shards, which it may not have named.
+    Participant,
 }
 
 impl Extent {
     fn of(error: &[u8]) -> Self {
         let is_cause = |cause: &Cause| error[1..].starts_with(cause.not_executed().as_bytes());
         let of_slots = [Cause::Locks, Cause::Shed, Cause::RoundTrips, Cause::MovingSlot];
-        if of_slots.iter().any(is_cause) { Self::Slots } else { Self::Shards }
+        match is_cause(&Cause::SilentShard) {
+            true => Self::Participant,
+            false if of_slots.iter().any(is_cause) => Self::Slots,
+            false => Self::Shards,
+        }
     }
 }
 
@@ -237,6 +246,7 @@ impl<B: Backend> Frontend<B> {
         let is_split =
             place.many && by_id(request.command.id()).is_some_and(|spec| matches!(spec.route, Route::Split(_)));
         let needs_locks = is_cross_shard && by_id(request.command.id()).and_then(merge_of_read).is_none();
+        let may_stray = may_have_calls(body) || by_id(request.command.id()).is_some_and(CommandSpec::is_sort);
         let order = &mut self.clients[id].order;
         order.stage = Stage::Batching;
         let batch = order.batch.get_or_insert_default();
@@ -244,7 +254,7 @@ impl<B: Backend> Frontend<B> {
         batch.slots.extend(&slots);
         batch.bytes += body.len();
         batch.one_shard_run = if needs_locks { 0 } else { batch.one_shard_run + 1 };
-        batch.items.push_back(Item { key, slots, is_coordinated: is_cross_shard || is_split });
+        batch.items.push_back(Item { key, slots, is_coordinated: is_cross_shard || is_split, may_stray });
         let request = &mut self.requests[key];
         request.state = State::Scattered;
         request.shard = place.shard;
@@ -298,7 +308,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Routes the first item again, because its slots may have moved.
     fn send_singly(&mut self, id: ClientId, place: Place, cross_shard: B::CrossShard) {
-        let Some(Item { key, slots, is_coordinated }) = self.pop_item(id) else { return };
+        let Some(Item { key, slots, is_coordinated, may_stray }) = self.pop_item(id) else { return };
         let destination = if is_coordinated || !self.are_in_one_shard(&slots) {
             Destination::Coordinator(place, cross_shard)
         } else {
@@ -311,7 +321,7 @@ impl<B: Backend> Frontend<B> {
             return;
         }
         if let Some(batch) = &mut self.clients[id].order.batch {
-            batch.single = Some((Item { key, slots, is_coordinated }, None));
+            batch.single = Some((Item { key, slots, is_coordinated, may_stray }, None));
         }
         let request = &mut self.requests[key];
         debug_assert_eq!(request.state, State::Scattered, "an item is neither in flight nor answered");
@@ -405,7 +415,8 @@ impl<B: Backend> Frontend<B> {
         let (shards, slots) = (shards_of(failed), BTreeSet::from_iter(&failed.slots));
         let (failed, others) = batch.items.drain(..).partition(|item| match extent {
             Extent::Slots => item.slots.iter().any(|slot| slots.contains(slot)),
-            Extent::Shards => shards_of(item).is_superset(&shards),
+            Extent::Participant if failed.may_stray && !item.may_stray => false,
+            Extent::Shards | Extent::Participant => shards_of(item).is_superset(&shards),
         });
         batch.items = others;
         for item in &failed {

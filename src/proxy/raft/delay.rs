@@ -64,6 +64,7 @@ pub const fn of_refusal(reason: RefusalReason) -> Option<WaitedFor> {
 pub fn cause_of_failure(request: &Request, client: &RaftClient, routing: &RoutingTable, now: Moment) -> Cause {
     let named = request.backend.refused.filter(|reason| reason.is_timeout()).and_then(Cause::of_refusal);
     let has_leader = routing.leader_node(request.shard).is_some();
+    let lacks_participant = request.backend.down_participant.is_some_and(|shard| routing.leader_node(shard).is_none());
     let is_first = request.backend.previous_in_queue.some().is_none();
     match (cause_of_slowness(request, 0, client, routing, now), named) {
         _ if request.backend.read.nodes_lost >= NODES_LOST_MAX => Cause::Slow,
@@ -71,6 +72,7 @@ pub fn cause_of_failure(request: &Request, client: &RaftClient, routing: &Routin
         (WaitedFor::BusyShard, _) => Cause::Overload,
         (_, Some(cause)) => cause,
         _ if !has_leader => Cause::NoLeader,
+        _ if lacks_participant => Cause::SilentShard,
         (WaitedFor::MovingSlot, _) => Cause::MovingSlot,
         (WaitedFor::FullLink, _) => Cause::FullLink,
         (WaitedFor::LaggingReplica, _) => Cause::LaggingReplica,

@@ -101,6 +101,19 @@ fn items_for_healthy_shards_survive_a_dead_coordinator_except_at_all() {
 }
 
 #[test]
+fn a_script_that_may_need_a_silent_shard_fails_only_the_scripts_behind_it() {
+    let script = "EVAL return(redis.call(ARGV[1],ARGV[2])) 2 @a @b get other;";
+    let (mut w, c) = world(Level::NEWEST, "4", &format!("{script} {CROSS} {script}"));
+    let node = (0..3).find(|node| !w.nodes[*node].got.is_empty()).unwrap();
+    let got = w.take(node);
+    assert_eq!(batch::items(&got.body, crate::topology::Selection::DEFAULT).len(), 3);
+    w.refuse(node, &got, RefusalReason::ShardSilent, None);
+    w.tick(100);
+    w.batch_sizes();
+    assert_eq!(w.reply_codes(c), "-UNAVAILABLE +OK -UNAVAILABLE");
+}
+
+#[test]
 fn a_killed_client_leaves_no_batch_behind() {
     let (mut w, c) = world(BATCHES_FROM, "4", &CROSS.repeat(3));
     w.engine.close_client(c);

@@ -4,6 +4,7 @@ use super::batches::world;
 use super::order::OK;
 use super::*;
 use crate::frontend::ClientProtocol;
+use crate::protocol::errors::Cause;
 use crate::topology::Level;
 
 #[test]
@@ -92,6 +93,13 @@ fn a_request_for_a_dead_shard_fails_as_soon_as_another_waits_behind_it() {
             w.nothing_left();
         }
     }
+}
+
+#[test]
+fn an_early_failure_names_the_dead_participant_as_its_cause() {
+    let (mut w, c) = with_dead_shard("4");
+    w.send_together(c, "RENAME @b @a; PING");
+    assert_eq!(w.read(c), format!("-{}\r\n+PONG\r\n", Cause::SilentShard.not_executed()));
 }
 
 /// The proxy has not reached the leader of the registry's shard for a whole deadline. Its followers may still do so.
