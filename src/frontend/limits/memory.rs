@@ -207,6 +207,13 @@ impl WorkerMemory {
         &self.shared.large_merge
     }
 
+    /// Notes that work has taken and freed so much, which no input accounts for. Its pages are returned unless as much fits again.
+    pub fn note_freed(&self, bytes: usize) {
+        if bytes > self.capacity_bytes() / UNMEASURED_ONE_IN / self.workers {
+            (self.shared.purge_above)(self.bytes_at(Mark::Full).saturating_sub(bytes));
+        }
+    }
+
     #[inline]
     pub const fn replies(&self) -> &ReplyQueue {
         &self.replies
@@ -320,6 +327,17 @@ impl WorkerMemory {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn free_pages_are_returned_after_large_work_only() {
+        static PURGED_ABOVE: AtomicUsize = AtomicUsize::new(0);
+        let shared = ClientMemory::new(Some(64 << 20), |bytes| PURGED_ABOVE.store(bytes, Relaxed));
+        let memory = WorkerMemory::new(Arc::new(shared), 1);
+        memory.note_freed(1 << 20);
+        assert_eq!(PURGED_ABOVE.load(Relaxed), 0);
+        memory.note_freed(24 << 20);
+        assert_eq!(PURGED_ABOVE.load(Relaxed), 8 << 20);
+    }
 
     #[test]
     fn a_short_process_takes_no_subscription_and_reads_heavy_clients_in_turns() {

@@ -9,6 +9,7 @@
 
 #![cfg(debug_assertions)]
 
+mod aggregations;
 mod cases;
 mod expansion;
 mod released_limits;

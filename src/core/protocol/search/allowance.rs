@@ -42,6 +42,10 @@ impl Allowance {
         self.is_exceeded
     }
 
+    pub const fn peak_bytes(&self) -> usize {
+        self.peak_bytes
+    }
+
     pub fn spend(&mut self, steps: usize) -> SearchResult {
         self.steps_left = self.steps_left.checked_sub(steps).filter(|_| (self.spend)(steps)).ok_or(errors::TIMEOUT)?;
         Ok(())

@@ -50,6 +50,11 @@ pub fn unsupported_value(option: &str, value: &[u8]) -> String {
     unsupported(format!("{option} {}", shown(value)).as_bytes())
 }
 
+/// The case of a format's letters matters, so it is quoted unchanged.
+pub fn unsupported_time_format(format: &[u8]) -> String {
+    format!("ERR the time format {} is not supported in search", shown(format))
+}
+
 pub fn bad_argument(option: &str, expected: impl Display) -> String {
     format!("ERR bad arguments for {option}: expected {expected}")
 }

@@ -13,6 +13,8 @@ use crate::topology::Level;
 /// The cost of keeping a value, and its memory apart from its bytes.
 const KEPT_STEPS: usize = 8;
 const KEPT_BYTES: usize = 96;
+/// The first value of a set allocates a whole leaf.
+const LEAF_BYTES: usize = 320;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Reducer {
@@ -223,7 +225,8 @@ impl State {
                 numbers.push(number);
             }
             (Self::Distinct(values), _) if !value.is_absent() => {
-                let bytes = KEPT_BYTES + 2 * value.encoded_bytes();
+                let leaf_bytes = if values.is_empty() { LEAF_BYTES } else { 0 };
+                let bytes = leaf_bytes + KEPT_BYTES + 2 * value.encoded_bytes();
                 allowance.spend(KEPT_STEPS + (values.len() + 1).ilog2() as usize * value.steps())?;
                 allowance.add(bytes)?;
                 if !values.insert(value.encoded()) {
@@ -285,7 +288,9 @@ impl State {
         match (self, reducer) {
             (Self::Sums(sums), _) => Cell::Number(sums.result(reducer)),
             (Self::Numbers(mut numbers), Reducer::Quantile(share)) if !numbers.is_empty() => {
-                let rank = ((share * numbers.len() as f64).ceil() as usize).saturating_sub(1);
+                // 0.07 * 100 is slightly above 7.
+                let exact_rank = share * numbers.len() as f64 * (1.0 - 2.0 * f64::EPSILON);
+                let rank = (exact_rank.ceil() as usize).saturating_sub(1);
                 Cell::Number(*numbers.select_nth_unstable_by(rank, |one, other| order_numbers(*one, *other)).1)
             }
             (Self::Numbers(_), _) => Cell::Number(f64::NAN),
@@ -297,6 +302,20 @@ impl State {
             }
             (Self::Distinct(values), _) => Cell::Number(values.len() as f64),
             (Self::First(first), _) => first.map(|it| it.value).filter(|it| !it.is_absent()).unwrap_or(Cell::Null),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rank_of_a_quantile_does_not_depend_on_rounding() {
+        for percent in 1..=100 {
+            let reducer = Reducer::Quantile(format!("{percent}e-2").parse().unwrap());
+            let state = State::Numbers((1..=100).map(f64::from).collect());
+            assert_eq!(state.into_result(reducer).as_number(), Some(percent.into()));
         }
     }
 }

@@ -30,7 +30,7 @@ fn check_format(format: &[u8], also_allowed: &[u8]) -> SearchResult {
     let mut bytes = format.iter();
     while bytes.any(|byte| *byte == b'%') {
         if !bytes.next().is_some_and(|it| PARSED.contains(it) || also_allowed.contains(it)) {
-            return Err(errors::unsupported_value("the time format", format));
+            return Err(errors::unsupported_time_format(format));
         }
     }
     Ok(())

@@ -1,10 +1,9 @@
 //! The memory of a worker's searches: which may start, and how much their results may total.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
 use super::run::Run;
-use crate::frontend::limits::memory::Mark;
+use crate::frontend::limits::memory::{Mark, WorkerMemory};
 use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::{ClientId, Frontend, Taken};
 use crate::protocol::deadlines;
@@ -87,20 +86,25 @@ impl Searches {
 pub struct MergeRoom<'a> {
     part_bytes: usize,
     whole_bytes: usize,
-    turn: &'a Mutex<()>,
+    memory: &'a WorkerMemory,
 }
 
 impl MergeRoom<'_> {
     /// Runs `merge` within a worker's equal part. If that is too small, runs it again with the whole, which one worker at a time may use.
     pub fn run<T>(self, merge: impl Fn(&mut Allowance) -> T) -> T {
-        let mut part = Allowance::new(self.part_bytes);
-        let result = merge(&mut part);
-        if !part.is_exceeded() || self.part_bytes == self.whole_bytes {
+        let run_within = |limit_bytes| {
+            let mut allowance = Allowance::new(limit_bytes);
+            let result = merge(&mut allowance);
+            self.memory.note_freed(allowance.peak_bytes());
+            (result, allowance.is_exceeded())
+        };
+        let (result, is_exceeded) = run_within(self.part_bytes);
+        if !is_exceeded || self.part_bytes == self.whole_bytes {
             return result;
         }
         drop(result);
-        let _turn = crate::net::lock(self.turn);
-        merge(&mut Allowance::new(self.whole_bytes))
+        let _turn = crate::net::lock(self.memory.large_merge());
+        run_within(self.whole_bytes).0
     }
 }
 
@@ -110,7 +114,7 @@ impl Frontend<RaftShards> {
         MergeRoom {
             part_bytes: (bytes / self.env.settings().workers.max(1)).min(2 * RESULT_BYTES_MAX),
             whole_bytes: bytes.min(2 * RESULT_BYTES_MAX),
-            turn: self.memory.large_merge(),
+            memory: &self.memory,
         }
     }
 
@@ -162,8 +166,9 @@ mod tests {
 
     #[test]
     fn a_merge_beyond_a_workers_part_takes_the_turn_and_may_use_the_whole() {
-        let turn = Mutex::default();
-        let room = MergeRoom { part_bytes: 100, whole_bytes: 6400, turn: &turn };
+        let memory = WorkerMemory::new(Default::default(), 64);
+        let turn = memory.large_merge();
+        let room = MergeRoom { part_bytes: 100, whole_bytes: 6400, memory: &memory };
         let has_turn = |bytes| room.run(|allowance| allowance.add(bytes).ok().map(|()| turn.try_lock().is_err()));
         assert_eq!([100, 6400, 6401].map(has_turn), [Some(false), Some(true), None]);
     }
