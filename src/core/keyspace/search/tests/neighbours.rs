@@ -117,6 +117,22 @@ fn recall_does_not_depend_on_the_shape_of_the_data() {
 }
 
 #[test]
+fn the_cosine_distance_does_not_depend_on_the_length_of_a_vector() {
+    let mut fixture = Fixture::new(cube, "COSINE", 300);
+    let target = cube(&mut fixture.random);
+    let other = cube(&mut fixture.random);
+    for (name, vector, factor) in [("tiny", &target, 1e-24), ("huge", &target, 1e22), ("far", &other, 1e-24)] {
+        let scaled = Vec::from_iter(vector.iter().map(|element| element * factor));
+        write(&mut fixture.keyspace, &format!("HSET {name} n 0 v {}", blob(&scaled)));
+    }
+    fixture.settle();
+    for policy in ["ADHOC_BF", "BATCHES"] {
+        let (found, _) = fixture.search("@n:[0 +inf]=>[KNN 2 @v $q POLICY]", policy, &target);
+        assert_eq!(Vec::from_iter(found), ["huge", "tiny"], "{policy}");
+    }
+}
+
+#[test]
 fn ten_times_the_vectors_take_less_than_twice_the_work() {
     let [few, many] = [(600, 0.2), (6000, 0.07)].map(|(count, radius)| {
         let mut test = Fixture::new(cube, "L2", count);

@@ -4,7 +4,7 @@
 //! the inner product times -2. The rotation makes rounding errors independent of the data's shape, so the error of an
 //! estimate is known too.
 
-use super::distance::{dot, elements};
+use super::distance::{elements, inverse_norm};
 use super::integer_dot::{BLOCK_BYTES, integer_dot};
 use super::rotation::Rotation;
 use crate::protocol::search::{Metric, VectorOptions};
@@ -68,7 +68,7 @@ pub fn code_bytes(dimensions: usize) -> usize {
 }
 
 fn normalizer(metric: Metric, vector: &[u8]) -> f32 {
-    if metric == Metric::Cosine { dot(vector, vector).sqrt().recip() } else { 1.0 }
+    if metric == Metric::Cosine { inverse_norm(vector) } else { 1.0 }
 }
 
 impl Quantizer {

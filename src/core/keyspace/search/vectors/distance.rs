@@ -1,5 +1,7 @@
 //! Exact distances between vectors. The order of the additions is fixed, so all CPUs get the same result.
 
+use std::ops::Range;
+
 use crate::keyspace::collections::cache_lines::prefetch_line;
 use crate::keyspace::collections::vectors::with_wide_vectors;
 use crate::protocol::search::Metric;
@@ -7,6 +9,8 @@ use crate::protocol::search::query::Probe;
 
 /// Independent sums, which the compiler keeps in vector registers.
 const LANES: usize = 16;
+/// Single precision is accurate for vectors with these squared norms.
+const SQUARED_NORMS: Range<f64> = 1e-30..1e37;
 
 pub fn elements(vector: &[u8]) -> impl Iterator<Item = f32> {
     vector.as_chunks().0.iter().map(|bytes| f32::from_le_bytes(*bytes))
@@ -48,6 +52,22 @@ pub fn dot(one: &[u8], other: &[u8]) -> f32 {
     sums::<1>(|_| [one, other], |x, y| x * y)[0]
 }
 
+/// For vectors whose squares would underflow or overflow in single precision.
+#[cold]
+fn wide_dot(one: &[u8], other: &[u8]) -> f64 {
+    elements(one).zip(elements(other)).map(|(x, y)| f64::from(x) * f64::from(y)).sum()
+}
+
+/// The factor that gives a vector the length 1.
+pub fn inverse_norm(vector: &[u8]) -> f32 {
+    let squared_norm = dot(vector, vector);
+    if SQUARED_NORMS.contains(&squared_norm.into()) {
+        squared_norm.sqrt().recip()
+    } else {
+        wide_dot(vector, vector).sqrt().recip() as f32
+    }
+}
+
 /// Measures distances from one vector.
 #[derive(Debug)]
 pub struct Ruler<'a> {
@@ -83,7 +103,12 @@ impl<'a> Ruler<'a> {
         }
         let squared_norms: [f32; N] = sums(move |at| [vectors[at]; 2], |x, y| x * y);
         std::array::from_fn(|at| {
-            let cosine = f64::from(products[at]) / (self.squared_norm * f64::from(squared_norms[at])).sqrt();
+            let squared_norm = f64::from(squared_norms[at]);
+            let cosine = if SQUARED_NORMS.contains(&self.squared_norm) && SQUARED_NORMS.contains(&squared_norm) {
+                f64::from(products[at]) / (self.squared_norm * squared_norm).sqrt()
+            } else {
+                wide_dot(own, vectors[at]) / (wide_dot(own, own) * wide_dot(vectors[at], vectors[at])).sqrt()
+            };
             (1.0 - cosine as f32).clamp(0.0, 2.0)
         })
     }
