@@ -36,6 +36,9 @@ pub const DEV_FILE_MARK: &str = "# Written by `pontoon dev`";
 /// The cure if none of its nodes answers.
 pub const START_DEV: &str = "start `pontoon dev` again, in the same directory and with the same --data";
 
+/// The problem of a node at whose address nothing listens.
+const REFUSED: &str = "connection refused";
+
 /// The reports of all nodes.
 #[derive(Clone, Debug, Default)]
 pub struct Gathered {
@@ -44,7 +47,7 @@ pub struct Gathered {
     /// One answer for each node in that catalog or, without a catalog, in the file.
     pub answers: Vec<NodeAnswer>,
     pub doubt: Option<ClusterDoubt>,
-    /// Whether `pontoon dev` has written the file.
+    /// Whether `pontoon dev` has written the file, and its nodes are still on this machine.
     pub is_of_dev: bool,
 }
 
@@ -63,7 +66,8 @@ impl Gathered {
     }
 
     pub fn is_stopped_dev(&self) -> bool {
-        self.is_of_dev && self.is_silent()
+        let is_closed = |answer: &NodeAnswer| answer.report.as_ref().is_err_and(|error| error.ends_with(REFUSED));
+        self.is_of_dev && self.answers.iter().all(is_closed)
     }
 
     pub fn targets(&self) -> Vec<Target> {
@@ -226,7 +230,9 @@ impl ClusterQuery<'_> {
         let earlier = earlier.filter(|known| !asked.iter().all(|it| is_older(it, known)));
         let catalog = fetch_newer(earlier, &mut asked).await.or_else(|| earlier.cloned());
         let reports = self.finish(asked, &mut insights).await;
-        let is_of_dev = config.text.starts_with(DEV_FILE_MARK);
+        // A real cluster's file may have begun as a copy.
+        let is_local = config.nodes.iter().all(|node| node.addr.to_string().starts_with("127.0.0.1:"));
+        let is_of_dev = config.text.starts_with(DEV_FILE_MARK) && is_local;
         let Some(known) = catalog else {
             return (
                 Gathered { catalog: None, answers: reports, doubt: census.tie().map(ClusterDoubt::Tie), is_of_dev },

@@ -434,6 +434,14 @@ fn a_replica_that_stopped_says_why() {
 }
 
 #[test]
+fn dev_counts_as_stopped_only_if_nothing_listens() {
+    let mut gathered = Gathered { is_of_dev: true, answers: vec![dead("n1"), dead("n2")], ..Gathered::default() };
+    assert!(gathered.is_stopped_dev());
+    gathered.answers[1].report = Err("links need the cluster's secret".to_owned());
+    assert!(!gathered.is_stopped_dev());
+}
+
+#[test]
 fn without_a_catalog_or_an_answer_that_is_what_is_said() {
     let mut silent = Gathered { doubt: None, is_of_dev: false, catalog: None, answers: vec![dead("n1")] };
     assert!(StatusReport::of(&silent).table().starts_with("no node answered\n"));
