@@ -6,7 +6,6 @@
 use super::commands::{Loans, PendingReply, TxnCall};
 use super::parts::Halt;
 use super::spare::SpareKeyspace;
-use crate::keyspace::store::slot_data::SlotData;
 use crate::protocol::command::CommandId;
 use crate::protocol::internal::txn::{Operation, OperationAnswer};
 use crate::protocol::wire::Wire;
@@ -33,10 +32,7 @@ impl TxnCall<'_> {
         }
         let mut keyspace = SpareKeyspace::new(self.parts.header.expect("a run has begun"));
         for (&(database, key), loan) in loans {
-            let slot = database.slot(key);
-            if !keyspace.has(slot) {
-                keyspace.store.install(slot, SlotData::default());
-            }
+            keyspace.own(database.slot(key));
             if let OperationAnswer::Lent { value } = self.parts.answer(*loan)? {
                 keyspace.with_keys(database, |keys| keys.put_lent(key, value));
             }

@@ -6,7 +6,9 @@ use std::ops::{Deref, DerefMut};
 use super::scratch::PrepareHistory;
 use crate::keyspace::Keyspace;
 use crate::keyspace::store::StoreHeader;
+use crate::keyspace::store::slot_data::SlotData;
 use crate::protocol::internal::txn::Operation;
+use crate::topology::Slot;
 
 /// An operation that takes more steps than this is left to its participant.
 pub(super) const STEPS_MAX: u32 = 1_000_000;
@@ -25,6 +27,13 @@ impl SpareKeyspace {
         let mut keyspace = SPARE.take().unwrap_or_else(|| Box::new(Keyspace::new(header.seed)));
         keyspace.store.set_header(header);
         Self(keyspace)
+    }
+
+    /// Adds an empty slot, unless it already has that slot.
+    pub fn own(&mut self, slot: Slot) {
+        if !self.has(slot) {
+            self.store.install(slot, SlotData::default());
+        }
     }
 
     pub fn recycle(mut self) {

@@ -10,7 +10,6 @@ use super::copies::Copies;
 use super::{ByHash, Subject, Touch};
 use crate::keyspace::store::StoreHeader;
 use crate::keyspace::store::full_key::FullKey;
-use crate::keyspace::store::slot_data::SlotData;
 use crate::protocol::internal::txn::Operation;
 use crate::protocol::wire::Wire;
 
@@ -104,10 +103,8 @@ impl Mirror {
     fn with_slots(&mut self, subject: &Subject<'_>) -> Option<&mut SpareKeyspace> {
         let header = self.header?;
         let keyspace = self.keyspace.get_or_insert_with(|| SpareKeyspace::new(header));
-        for slot in subject.keys.iter().map(|(database, key, _)| database.slot(key)) {
-            if !keyspace.has(slot) {
-                keyspace.store.install(slot, SlotData::default());
-            }
+        for (database, key, _) in subject.keys.iter() {
+            keyspace.own(database.slot(key));
         }
         (keyspace.usage().bytes < BYTES_MAX.min(keyspace.ceiling().work.traveling_bytes() as u64)).then_some(keyspace)
     }
