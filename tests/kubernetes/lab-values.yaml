@@ -1,4 +1,4 @@
-# Fits a chart onto two CPUs, even that of 0.6.0, where nodes.shareMachines does not lower the requests.
+# Fits a chart onto two CPUs.
 image: {repository: localhost/pontoon}
 nodes: {shareMachines: true, resources: {requests: {cpu: 80m, memory: 100Mi}}}
 proxies: {resources: {requests: {cpu: 50m, memory: 50Mi}}}

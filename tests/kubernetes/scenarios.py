@@ -92,8 +92,7 @@ def upgrade(lab):
         return {process["release"] for process in status["nodes"] + status["proxies"]}
 
     lab.use_release("old")
-    unknown_to_old_chart = {"proxies": {"announceService": None}}
-    writer = lab.install(**LAB_VALUES | unknown_to_old_chart)
+    writer = lab.install(**LAB_VALUES)
     assert releases() == {lab.version}, f"the old program is not release {lab.version}"
     old_feature_level = lab.cluster.status()["level"]
 

@@ -31,3 +31,4 @@ mod tls_client;
 mod tls_memcached;
 mod tutorial;
 mod upgrade;
+mod upgrade_search;

@@ -10,13 +10,13 @@ use crate::support::{
 };
 
 /// What an operator's command prints, and whether it succeeded.
-fn run(cluster: &Cluster, args: &[&str]) -> (bool, String) {
+pub fn run(cluster: &Cluster, args: &[&str]) -> (bool, String) {
     let output = cluster.run(args);
     (output.status.success(), printed(&output))
 }
 
 /// Stops a node of one release when all can do without it, as an operator does, and starts it by another.
-fn replace(cluster: &mut Cluster, name: &str, from: &str, to: &str) {
+pub fn replace(cluster: &mut Cluster, name: &str, from: &str, to: &str) {
     let hands_over = from != releases::first();
     until("a node that may be stopped", || {
         let (may_stop, text) = run(cluster, &["upgrade", "--may-stop", name]);
