@@ -177,6 +177,10 @@ bugs! {
     OldestClaimOvertaken,
     /// A coordinator retries a refused prepare without announcing its seniority.
     TurnNotAnnounced,
+    /// The operations and answers of a cross-shard attempt take no permit.
+    AttemptsUncovered,
+    /// A shard takes blocked clients beyond its share although a member's memory is scarce.
+    ScarcityIgnored,
     /// A lone removal by range needs working memory like any other command.
     TrimNeedsMemory,
     /// A task that is taken again keeps the token of its last worker.

@@ -57,7 +57,7 @@ pub use apply::queue_duties::QueueAttention;
 pub use apply::reach::Reach;
 pub use apply::reply_cache::{CachedAnswer, NEWS_AHEAD_MS, Reply, ReplyCacheUsage};
 pub use apply::{Applied, Read, ReadAt};
-pub use blocking::{Served, WaiterLink};
+pub use blocking::{Served, WaiterLink, waiter_bytes_max};
 pub use call::changed_keys::ChangedKeys;
 pub use call::events::Recording;
 pub use collections::cache_lines::prefetch_whole;

@@ -242,8 +242,10 @@ gates! {
         REFUSED_BACKUPS_FROM,
         /// The messages of slot moves carry timestamps, from which the target learns their time in transit.
         MOVE_STAMPS_FROM,
-        /// Coordinators announce the turns of requests whose prepares were refused.
+        /// Participants say that they refuse a prepare for lack of memory, and coordinators announce the turns of such requests.
         PREPARE_TURNS_FROM,
+        /// A ceiling says whether memory is scarce, which keeps a shard's blocked clients within its share.
+        SCARCITY_FROM,
     }
 }
 

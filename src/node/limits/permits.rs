@@ -2,8 +2,8 @@
 //! keeps that until the memory is free again.
 //!
 //! Invariants:
-//! - Permits total at most the memory that is free below the mark for *short*, or one unit if that is more. The exception is one permit
-//!   of any size in each [`Lane`], which is granted while the lane is nearly empty (M18).
+//! - Permits total at most the memory that is free below the mark for *short*, or one unit if that is more. The exceptions are one permit
+//!   of any size in each [`Lane`], which is granted while the lane is nearly empty (M18), and the passing lane.
 //! - The oldest refused claim is granted next, as long as it is repeated. So no legal request starves (M19).
 
 use std::collections::VecDeque;
@@ -19,8 +19,10 @@ use crate::protocol::reports::memory::MemoryPlan;
 
 /// How often a request is in a node's memory at once: as it arrives, in a queue, in the log, and in what it stores or returns.
 pub const COPIES: u64 = 4;
+/// A request that spans shards is also in its prepares and in their write sets.
+pub const CROSS_SHARD_COPIES: u64 = 6;
 
-/// A lane that holds at most 1/N of a unit is nearly empty. Small claims pass within that, so one stuck request does not stop them.
+/// A lane that holds at most 1/N of a unit is nearly empty. That is also the size of the passing lane.
 const NEARLY_EMPTY_ONE_IN: u64 = 4;
 /// A claim loses its place unless it is repeated within this time, plus the time to send its bytes again.
 pub(super) const CLAIM_TIME: Duration = Duration::from_millis(300);
@@ -34,6 +36,8 @@ pub enum Lane {
     Requests,
     Fetches,
     Prepares,
+    /// Small claims that their own lane refuses, so that a large request that is stuck does not stop them. It has no queue.
+    Passing,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +58,7 @@ struct Shared {
     /// Both are zero without a plan.
     tight_bytes: AtomicU64,
     unit_bytes: AtomicU64,
-    lanes: [LaneState; 3],
+    lanes: [LaneState; 4],
 }
 
 #[derive(Debug, Default)]
@@ -166,12 +170,11 @@ impl Permits {
         }
         let room_bytes = self.room_bytes(lane);
         let nearly_empty_bytes = self.nearly_empty_bytes();
-        self.take_if(lane, bytes, |held_bytes| match reserved_bytes {
+        let permit = self.take_if(lane, bytes, |held_bytes| match reserved_bytes {
             None => held_bytes + bytes <= room_bytes || held_bytes <= nearly_empty_bytes,
-            Some(reserved_bytes) => {
-                held_bytes + bytes <= room_bytes.saturating_sub(reserved_bytes).max(nearly_empty_bytes)
-            }
-        })
+            Some(reserved_bytes) => held_bytes + bytes <= room_bytes.saturating_sub(reserved_bytes),
+        });
+        permit.or_else(|| self.take_if(Lane::Passing, bytes, |held_bytes| held_bytes + bytes <= nearly_empty_bytes))
     }
 
     fn admits_all(&self) -> bool {
@@ -205,8 +208,9 @@ impl Permits {
 
     /// What the permits of a lane may total. The floor lets a short node serve reads and removals.
     fn room_bytes(&self, lane: Lane) -> u64 {
-        let others = self.0.lanes.iter().enumerate().filter(|(number, _)| *number != lane as usize);
-        let others_bytes: u64 = others.map(|(_, other)| other.held_bytes.load(Relaxed)).sum();
+        // The passing lane does not count, or its claims could take what is reserved for the oldest.
+        let others = [Lane::Requests, Lane::Fetches, Lane::Prepares].into_iter().filter(|other| *other != lane);
+        let others_bytes: u64 = others.map(|other| self.0.lanes[other as usize].held_bytes.load(Relaxed)).sum();
         let taken_bytes = self.0.gauge.used_bytes() + others_bytes;
         self.0.tight_bytes.load(Relaxed).saturating_sub(taken_bytes).max(self.0.unit_bytes.load(Relaxed))
     }
@@ -248,8 +252,19 @@ pub(super) mod tests {
         assert!(claim(&permits, 3, 60, 0).is_none());
         drop(held);
         let _oversized = claim(&permits, 3, 60, 0).unwrap();
-        assert!(claim(&permits, 4, 1, 0).is_none());
+        assert!(claim(&permits, 4, 3, 0).is_none());
         assert_eq!(permits.held_bytes(), 60 * MIB);
+    }
+
+    #[test]
+    fn small_claims_pass_a_stuck_request_within_a_quarter_of_a_unit() {
+        let permits = with_free_mib(40);
+        let stuck = claim(&permits, 1, 36, 0).unwrap();
+        assert!(claim(&permits, 2, 36, 0).is_none());
+        let _passing = [3, 4].map(|owner| claim(&permits, owner, 1, 0).unwrap());
+        assert!(claim(&permits, 5, 1, 0).is_none());
+        drop(stuck);
+        assert!(claim(&permits, 2, 36, 0).is_some(), "they do not keep the oldest claim waiting");
     }
 
     #[test]
@@ -282,7 +297,8 @@ pub(super) mod tests {
                     }
                 }
                 assert!(granted_at.iter().all(|at| round - at <= OWNERS), "seed {seed}: {granted_at:?}");
-                assert!(permits.held_bytes() <= (64 + 3) * MIB, "seed {seed}");
+                // The largest claim, what a nearly empty lane holds, and the passing lane.
+                assert!(permits.held_bytes() <= (64 + 2 + 2) * MIB, "seed {seed}");
             }
         }
     }

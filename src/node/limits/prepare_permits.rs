@@ -1,5 +1,4 @@
-//! The permits for the prepares of transactions that other nodes coordinate (docs/internals/containers.md). On the coordinator's node,
-//! the request's own permit covers them.
+//! The permits for the operations and answers of cross-shard transactions (docs/internals/containers.md).
 //!
 //! A prepare never waits for its permit, because its transaction holds locks. It is refused, and the coordinator releases everything and
 //! retries. Meanwhile, the request's *turn* keeps its place on all nodes that it needs.
@@ -54,14 +53,13 @@ pub struct PreparePermit {
 impl State {
     /// What an attempt must leave for the oldest turn. `None` if there is no turn, or the oldest is its own.
     fn reserved_against(&mut self, attempt: AttemptId, now: Moment) -> Option<u64> {
-        self.turns.retain(|_, turn| turn.expires > now);
-        let oldest = self.turns.values().next()?;
+        let oldest = self.turns.values().find(|turn| turn.expires > now)?;
         (oldest.attempt != attempt).then_some(oldest.bytes)
     }
 }
 
 impl PreparePermits {
-    /// Claims the permit for operations of this size.
+    /// Claims the permit for operations or answers of this size.
     pub fn claim(
         &self,
         permits: &Permits,
@@ -89,12 +87,14 @@ impl PreparePermits {
         Some(PreparePermit { _permit: permit, holders: self.clone(), attempt, bytes })
     }
 
-    /// Starts or renews the turn of a request, whose operations have this size.
+    /// Starts or renews the turn of a request, which will claim permits for operations and answers of this size.
     pub fn note_turn(&self, name: LockName, seniority: Seniority, operation_bytes: u64, now: Moment) {
         let turns = &mut lock(&self.0).turns;
         turns.retain(|_, turn| turn.expires > now);
         let bytes = COPIES.saturating_mul(operation_bytes);
-        turns.insert(seniority, AnnouncedTurn { attempt: attempt_of(name), bytes, expires: now + CLAIM_TIME });
+        // The announcement of an earlier attempt may arrive late.
+        let attempt = turns.get(&seniority).map_or(attempt_of(name), |known| known.attempt.max(attempt_of(name)));
+        turns.insert(seniority, AnnouncedTurn { attempt, bytes, expires: now + CLAIM_TIME });
         if turns.len() > CLAIMANTS_MAX {
             turns.pop_last();
         }

@@ -33,6 +33,11 @@ impl Reclaiming {
         self.kept_bytes_max
     }
 
+    /// Whether memory is scarce, or was so a few seconds ago.
+    pub const fn is_active(self) -> bool {
+        self.kept_bytes_max != usize::MAX
+    }
+
     /// Whether the caches have nothing more to give.
     pub const fn is_exhausted(self) -> bool {
         self.kept_bytes_max == KEPT_BYTES_MIN

@@ -227,8 +227,8 @@ impl Replica {
             return context!(self, turn).refuse(ticket, RefusalReason::DeadlinePassed);
         }
         let mut permit = Permit::default();
-        if body.len() >= LONG_REQUEST_BYTES {
-            match self.admission.permit_for(&head.kind, body.len(), &ticket, turn.now) {
+        if Admission::needs_permit(&head.kind, body.len()) {
+            match self.admission.permit_for(&head.kind, body, &ticket, turn.now) {
                 Ok(granted) => permit = granted,
                 Err(reason) => return context!(self, turn).refuse(ticket, reason),
             }

@@ -9,22 +9,24 @@ use std::time::Duration;
 
 use super::super::answers::Ticket;
 use super::batch::Batch;
+use super::cover::Cover;
 use super::fork::{ForkWait, ForkedStep, TxnFork};
 use super::queue::Group;
 use super::turn::Turn;
 use super::{Addressee, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
 use crate::keyspace::{Execution, ExecutionStart, Experience, ForkedRun, SourcePin};
 use crate::net::Moment;
-use crate::node::limits::permits::Permit;
+use crate::node::limits::permits::{COPIES, CROSS_SHARD_COPIES, Permit};
 use crate::planted::{self, Bug};
 use crate::protocol::deadlines;
-use crate::protocol::internal::frame::{LONG_REQUEST_BYTES, RefusalReason};
+use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::txn::batch::Pace;
 use crate::protocol::internal::txn::{DecidedWrite, LockDecision, LockName, SlotList, TxnBody, TxnStep};
 use crate::protocol::script::may_have_calls;
 use crate::protocol::wire::Wire;
 use crate::topology::catalog::SlotOwners;
+use crate::topology::gates::PREPARE_TURNS_FROM;
 use crate::topology::{Level, ShardId, Slot};
 
 /// An attempt with more rounds is slow by itself, and would hold its locks until the longest deadline. So it gets no extra time.
@@ -68,7 +70,7 @@ pub struct TxnRequest {
     /// Shards where a full disk or a stuck slot has held up one of its attempts. Its guesses avoid them.
     pub(super) avoided_shards: Vec<ShardId>,
     pub(super) batch: Option<Box<Batch>>,
-    /// Set once a participant has refused one of its prepares.
+    /// Set once one of its attempts has been refused for lack of memory.
     pub(super) turn: Option<Turn>,
 }
 
@@ -159,7 +161,14 @@ pub struct TxnAttempt {
     /// When it first sent further operations to a shard whose lock it held.
     working_since: Option<Moment>,
     replies: Option<Vec<Vec<u8>>>,
+    /// The length of its members, which have permits of their own.
+    request_bytes: usize,
+    cover: Cover,
 }
+
+/// An attempt has been refused a permit on its coordinator's node.
+#[derive(Debug)]
+pub struct NoPermit;
 
 /// Whether an attempt can continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -195,6 +204,8 @@ impl TxnAttempt {
         group.members.iter().flat_map(|member| &member.avoided_shards).for_each(|shard| execution.avoid(*shard));
         Self {
             deadline: group.members.iter().map(|member| member.deadline).min().unwrap_or_default(),
+            request_bytes: group.members.iter().map(|member| member.start.body.len()).sum(),
+            cover: Cover::default(),
             group,
             deferred: Vec::new(),
             approach,
@@ -217,9 +228,24 @@ impl TxnAttempt {
         self.name
     }
 
-    /// The size of its operations so far.
-    pub const fn operation_bytes(&self) -> usize {
-        self.execution.operation_bytes()
+    /// The size of its operations and their answers so far.
+    pub fn traffic_bytes(&self) -> usize {
+        self.execution.traffic_bytes()
+    }
+
+    /// What the coordinator must cover if the attempt has so much traffic. It has more copies of each byte than a participant.
+    pub const fn own_bytes(&self, traffic_bytes: usize) -> usize {
+        traffic_bytes.saturating_sub(self.request_bytes) * CROSS_SHARD_COPIES as usize / COPIES as usize
+    }
+
+    /// Covers its traffic (M18). A retry claims what the refused attempt had reached, so that it waits without taking any lock.
+    fn take_permits(&mut self, context: &TxnContext<'_>) -> Result<(), NoPermit> {
+        // Without turns, two attempts that each need several permits could refuse each other forever.
+        if context.level < PREPARE_TURNS_FROM {
+            return Ok(());
+        }
+        let bytes = self.own_bytes(self.traffic_bytes().max(self.group.expected_bytes));
+        if self.cover.extend_to(bytes, self.name, context) { Ok(()) } else { Err(NoPermit) }
     }
 
     /// How many of its finished members and items have a write set.
@@ -280,13 +306,6 @@ impl TxnAttempt {
         self.parts.get(part).is_some_and(|it| it.lock.is_some())
     }
 
-    /// Whether a refusal of a part may be for lack of a permit. Short operations travel with the request for their lock.
-    pub fn may_lack_permit(&self, part: usize) -> bool {
-        let untried_bytes = || self.execution.parts()[part].untried().len();
-        self.has_lock(part)
-            || self.could_wait(part) && (LONG_REQUEST_BYTES..=FIRST_BYTES_MAX).contains(&untried_bytes())
-    }
-
     pub fn holds_any_lock(&self) -> bool {
         self.parts.iter().any(|part| part.lock.is_some())
     }
@@ -317,34 +336,33 @@ impl TxnAttempt {
         owner: &dyn Fn(Slot) -> ShardId,
         moved: impl Iterator<Item = Slot>,
         actions: &mut TxnActions,
-    ) {
-        while !self.is_deciding && self.fork.is_none() && self.parts.iter().all(|part| part.inquiry.is_none()) {
-            if self.needs_split() {
-                return;
-            }
-            if self.has_run && self.ask_next(context, actions) {
-                return;
+    ) -> Result<(), NoPermit> {
+        while !self.is_deciding && self.fork.is_none() && !self.needs_split() {
+            self.take_permits(context)?;
+            if self.parts.iter().any(|part| part.inquiry.is_some()) || self.has_run && self.ask_next(context, actions) {
+                break;
             }
             if let Some(replies) = self.replies.take() {
-                return self.decide(replies, actions);
+                self.decide(replies, actions);
+                break;
             }
             if !context.may_run_scripts && self.has_scripts {
-                return;
+                break;
             }
             if !self.has_scripts && self.execution.next_steps() >= context.slow_steps {
                 // If another slot has just moved, its former owner will say so.
                 let owners = SlotOwners::new(context.catalog, moved.map(|slot| (slot, owner(slot))).collect());
                 let run = Box::new(self.execution.fork(context.keyspace, owners));
                 let step = ForkedStep::Run { attempt: self.name.attempt, run };
-                return actions
-                    .0
-                    .push(TxnAction::Fork(TxnFork::new(step, self.fork.insert(ForkWait::new(context.now)))));
+                actions.0.push(TxnAction::Fork(TxnFork::new(step, self.fork.insert(ForkWait::new(context.now)))));
+                break;
             }
             let replies = self.execution.run(context.keyspace, owner);
             if !self.note_run(replies) {
-                return;
+                return self.take_permits(context);
             }
         }
+        Ok(())
     }
 
     /// Whether its run has panicked, and its members must be retried one by one to find the cause.
@@ -475,14 +493,15 @@ impl TxnAttempt {
         owner: &dyn Fn(Slot) -> ShardId,
         actions: &mut TxnActions,
     ) -> AttemptFate {
-        let (now, holds_others) = (context.now, self.locks().nth(1).is_some());
+        let now = context.now;
+        let holds_others = self.locks().nth(1).is_some() || self.group.expected_bytes > 0;
         for part in 0..self.parts.len() {
             let Some(inquiry) = self.parts[part].inquiry.filter(|inquiry| inquiry.repeat_at <= now) else {
                 continue;
             };
             let of = &self.execution.parts()[part];
             let is_silent = inquiry.silent_since.is_some_and(|since| now.since(since) >= self.approach.patience);
-            // Release the locks, or clients of the other slots would wait for a shard that they do not use.
+            // Release the locks and the memory claimed in advance, or other clients would wait for a shard that they do not use.
             let delays_others = is_silent && (holds_others || self.group.has_bystander(of.shard, owner));
             if delays_others || owner(of.slots[0]) != of.shard {
                 return AttemptFate::Fails(of.shard);

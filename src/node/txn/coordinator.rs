@@ -200,8 +200,12 @@ impl Coordinator {
         group.members.retain(|request| {
             let is_late = context.now >= request.deadline;
             if is_late {
-                actions
-                    .refuse(request.ticket, if is_silent { RefusalReason::ShardSilent } else { RefusalReason::Locked });
+                let reason = match request.turn {
+                    _ if is_silent => RefusalReason::ShardSilent,
+                    Some(_) => RefusalReason::Busy,
+                    None => RefusalReason::Locked,
+                };
+                actions.refuse(request.ticket, reason);
             }
             !is_late && is_new(request, context, actions)
         });
@@ -226,7 +230,12 @@ impl Coordinator {
         // Start with a shard that is likely to block, since locking the others first would be wasted.
         let contended = attempt.needs().next().filter(|(_, slots)| !own.is_free(slots)).map(|(shard, _)| shard);
         attempt.approach.first = silent.or(approach.first).or(contended);
-        turn::begin(&mut attempt, actions);
+        if silent.is_some() {
+            // It may wait until its deadline, and must not keep memory from others meanwhile.
+            attempt.group.expected_bytes = 0;
+        } else {
+            turn::begin(&mut attempt, context, actions);
+        }
         self.attempts.insert(name.attempt, attempt);
         self.advance(name.attempt, context, own, actions);
     }
@@ -236,7 +245,10 @@ impl Coordinator {
         if context.now >= attempt.deadline {
             return self.time_out(number, context, actions);
         }
-        attempt.advance(context, &|slot| owner_of(slot, &self.moved, context), self.moved.keys().copied(), actions);
+        let owner = &|slot| owner_of(slot, &self.moved, context);
+        if attempt.advance(context, owner, self.moved.keys().copied(), actions).is_err() {
+            return self.await_memory(number, context.shard, 0, context, actions);
+        }
         if attempt.needs_split() {
             return self.split(number, context, actions);
         }
@@ -248,6 +260,32 @@ impl Coordinator {
                 self.with_queue(context, |queue, cluster| queue.defer(group, request, cluster));
             }
         }
+    }
+
+    /// Aborts an attempt for which a shard's node lacks the memory. It restarts at the next tick, in its turn.
+    fn await_memory(
+        &mut self,
+        number: u64,
+        shard: ShardId,
+        answer_bytes: usize,
+        context: &TxnContext<'_>,
+        actions: &mut TxnActions,
+    ) {
+        let attempt = self.attempts.get_mut(&number).expect("it is running");
+        let was_refused = attempt.group.expected_bytes > 0;
+        turn::note_refusal(attempt, answer_bytes, context);
+        if was_refused
+            && shard != context.shard
+            && attempt.group.has_bystander(shard, &|slot| owner_of(slot, &self.moved, context))
+        {
+            // The shard may keep refusing for long.
+            return self.release_bystanders(number, context, actions);
+        }
+        // Neither a lock nor a shard was slow, so the strategy stays.
+        let approach = attempt.approach;
+        let (group, _) = self.fail(number, shard, actions);
+        self.queue.note_held_up(group.id);
+        self.paused.push((group, approach));
     }
 
     /// Continues an attempt whose run was on a fork.
@@ -381,6 +419,9 @@ impl Coordinator {
             TxnBody::DiskFull { name } if self.preparing(name, context).is_some() => {
                 return self.refuse_or_avoid(name, shard, context, actions);
             }
+            TxnBody::NoMemory { name, answer_bytes } if self.preparing(name, context).is_some() => {
+                return self.await_memory(name.attempt, shard, answer_bytes as usize, context, actions);
+            }
             TxnBody::Stuck { name, slots, moved }
                 if self.preparing(name, context).is_some_and(|group| group.id > 0) =>
             {
@@ -431,17 +472,13 @@ impl Coordinator {
         let Some(attempt) = self.attempts.get_mut(&name.attempt).filter(|_| name.term == context.term) else { return };
         let (could_wait, has_discovered) = (attempt.could_wait(name.part as usize), attempt.has_discovered());
         let had_lock = attempt.has_lock(name.part as usize);
-        let may_lack_permit = attempt.may_lack_permit(name.part as usize);
         let held_any_lock = attempt.holds_any_lock();
         if attempt.hear(shard, name.part as usize, body) == AttemptFate::GoesOn {
             // Its turn may have expired while it waited for the first lock.
             if !held_any_lock && attempt.holds_any_lock() {
-                turn::announce(attempt, actions);
+                turn::announce(attempt, context, actions);
             }
             return self.advance(name.attempt, context, own, actions);
-        }
-        if may_lack_permit {
-            turn::note_refusal(attempt, context);
         }
         if could_wait && attempt.group.has_bystander(shard, &|slot| owner_of(slot, &self.moved, context)) {
             // The shard may keep refusing for long.
@@ -450,7 +487,7 @@ impl Coordinator {
         let is_news = matches!(message.body, TxnBody::Refused { moved: Some(moved), .. } if self.learn(moved));
         let (group, approach) = self.fail(name.attempt, shard, actions);
         if (could_wait || had_lock) && !is_news {
-            // A slot is migrating, or the shard is at capacity or lacks the memory for a prepare.
+            // A slot is migrating, or the shard is at capacity. Below feature level 7, it may also lack the memory for a prepare.
             self.queue.note_held_up(group.id);
             self.paused.push((group, approach));
         } else if has_discovered && group.id > 0 && group.members.len() == 1 {
@@ -549,7 +586,7 @@ impl Coordinator {
                 actions.send(shard, Addressee::Leader, TxnBody::Withdraw { name });
             }
         }
-        turn::end(&attempt, actions);
+        turn::end(&attempt, context, actions);
         let writers = attempt.writers();
         let TxnAttempt { group, is_answered, .. } = attempt;
         if group.members.len() > 1 && !is_answered {
@@ -596,7 +633,7 @@ impl Coordinator {
             attempt.reclaim(context.kept_bytes_max);
             // An attempt that holds no lock may be waiting for a dead shard, and must not delay others meanwhile.
             if attempt.holds_any_lock() {
-                turn::announce(attempt, actions);
+                turn::announce(attempt, context, actions);
             }
             if attempt.has_long_run(context.now) {
                 attempt.note_delay(context.now);

@@ -22,6 +22,7 @@
 mod attempt;
 mod batch;
 mod coordinator;
+mod cover;
 mod fork;
 mod growth;
 mod held;
@@ -436,8 +437,6 @@ impl TwoPhaseCommit {
             TxnBody::Lock { .. } | TxnBody::Try { .. } | TxnBody::Finish { .. } | TxnBody::Withdraw { .. } => {
                 self.participant.hear(message, context, &mut self.actions);
             }
-            // On its coordinator's node, the request's own permit covers an attempt.
-            TxnBody::Turn { .. } if context.is_on_this_node(message.from, message.replica) => {}
             TxnBody::Turn { name, seniority, bytes } => {
                 context.memory.prepare_permits().note_turn(name, seniority, bytes, context.now);
             }

@@ -10,19 +10,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::super::answers::Ticket;
+use super::cover::Cover;
 use super::fork::{ForkWait, ForkedStep, TxnFork};
 use super::growth::PreparedGrowth;
 use super::waiting::{Claim, Claimant, LockRequest, WaitingRoom};
 use super::{AWAITED_MARK, Addressee, OBSERVED_MARK, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
 use crate::keyspace::{AwaitedKeys, ForkedPrepare, Garbage, Keyspace, Prepared, ScratchKeyspace, Step};
 use crate::net::Moment;
-use crate::node::limits::prepare_permits::PreparePermit;
 use crate::node::parking::ParkedRequest;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{LONG_REQUEST_BYTES, RefusalReason};
 use crate::protocol::internal::txn::{LockName, SlotList, TxnBody, TxnMessage, TxnStep};
 use crate::protocol::wire::Wire;
-use crate::topology::gates::{BATCHES_FROM, GROUPS_FROM};
+use crate::topology::gates::{BATCHES_FROM, GROUPS_FROM, PREPARE_TURNS_FROM};
 use crate::topology::{LogIndex, ReplicaId, ShardId, Slot};
 
 /// The most locks per shard.
@@ -70,19 +70,18 @@ struct Tried {
     fork: Option<ForkWait>,
     /// Whether any operation was slow, so that the trial may be slow to free.
     is_large: bool,
-    permits: Vec<PreparePermit>,
+    cover: Cover,
 }
 
 impl Tried {
-    /// Takes the permit that long operations need, unless their request has one on this node (M18). Returns `false` if it is refused.
-    fn take_permit(&mut self, name: LockName, asker: Addressee, bytes: usize, context: &TxnContext<'_>) -> bool {
+    /// Takes the permits for its operations and its latest answers (M18). Returns `false` if one is refused.
+    fn take_permits(&mut self, name: LockName, asker: Addressee, context: &TxnContext<'_>) -> bool {
         let is_local = || matches!(asker, Addressee::Replica(id) if context.is_on_this_node(name.coordinator, id));
-        if bytes < LONG_REQUEST_BYTES || is_local() {
-            return true;
-        }
-        let memory = context.memory;
-        let permit = memory.prepare_permits().claim(memory.permits(), name, bytes as u64, context.level, context.now);
-        permit.map(|permit| self.permits.push(permit)).is_some()
+        // The coordinator covers the operations on its own node.
+        let is_covered = self.operation_bytes >= LONG_REQUEST_BYTES as u64 && is_local();
+        let operation_bytes = if is_covered { 0 } else { self.operation_bytes as usize };
+        let answer_bytes = if context.level >= PREPARE_TURNS_FROM { self.answers.len() } else { 0 };
+        self.cover.extend_to(operation_bytes + answer_bytes, name, context)
     }
 
     /// Notes that the latest operations of a lock have this many answers. Returns `false` if they add too much for now.
@@ -398,7 +397,7 @@ impl Participant {
                 mark: None,
                 fork: None,
                 is_large: false,
-                permits: Vec::new(),
+                cover: Cover::default(),
             };
             lock.tried = context.keyspace.trial(number, context.room_bytes).map(begin);
         }
@@ -413,11 +412,11 @@ impl Participant {
         };
         let is_new = tried.fork.is_none() && from == tried.count && !operations.is_empty();
         if is_new {
-            if !tried.take_permit(name, asker, operations.len(), context) {
-                return self.give_way(number, actions);
-            }
             (tried.from, tried.answers) = (from, Vec::new());
             tried.operation_bytes += operations.len() as u64;
+            if !tried.take_permits(name, asker, context) {
+                return self.give_way(number, context, actions);
+            }
             if context.level >= GROUPS_FROM && tried.awaited.are_taken_by(operations, context.keyspace) {
                 tried.mark = Some(AWAITED_MARK);
             } else if context.level >= BATCHES_FROM && tried.awaited.is_observed() {
@@ -426,8 +425,10 @@ impl Participant {
             let work = (operations, context.slow_steps);
             match self.scratch.try_unless_slow(context.keyspace, &mut tried.trial, work, &mut tried.answers) {
                 Ok(count) => {
-                    if !tried.note_answers(number, count, &mut self.growth, context) {
-                        return self.give_way(number, actions);
+                    if !tried.take_permits(name, asker, context)
+                        || !tried.note_answers(number, count, &mut self.growth, context)
+                    {
+                        return self.give_way(number, context, actions);
                     }
                 }
                 Err(prepare) => {
@@ -453,18 +454,30 @@ impl Participant {
         let Some(HeldLock { name, asker, tried: Some(tried), .. }) = self.locks.get_mut(&number) else { return };
         (tried.fork, tried.is_large) = (None, true);
         let count = prepare.finish(context.keyspace, &mut tried.trial, &mut tried.answers);
-        if !tried.note_answers(number, count, &mut self.growth, context) {
-            return self.give_way(number, actions);
+        if !tried.take_permits(*name, *asker, context) || !tried.note_answers(number, count, &mut self.growth, context)
+        {
+            return self.give_way(number, context, actions);
         }
         actions.send(name.coordinator, *asker, tried.report(*name, number, context));
     }
 
-    /// Discards what a lock has prepared, and has its coordinator start over. The lock stays until the coordinator withdraws it.
-    fn give_way(&mut self, number: u64, actions: &mut TxnActions) {
+    /// Discards what a lock has prepared for lack of memory, and has its coordinator start over. The lock stays until the coordinator
+    /// withdraws it.
+    fn give_way(&mut self, number: u64, context: &TxnContext<'_>, actions: &mut TxnActions) {
         let Some(lock) = self.locks.get_mut(&number) else { return };
-        self.spent.add(lock.tried.take());
-        self.has_news = true;
-        actions.send(lock.name.coordinator, lock.asker, TxnBody::Refused { name: lock.name, moved: None });
+        let Some(tried) = lock.tried.take() else { return };
+        let name = lock.name;
+        let body = if context.level >= PREPARE_TURNS_FROM {
+            TxnBody::NoMemory { name, answer_bytes: tried.answers.len() as u64 }
+        } else {
+            TxnBody::Refused { name, moved: None }
+        };
+        // The others are freed at once, or all that one turn refuses would be in memory together.
+        if tried.is_large {
+            self.spent.add(tried);
+            self.has_news = true;
+        }
+        actions.send(name.coordinator, lock.asker, body);
     }
 
     fn finish(

@@ -92,6 +92,8 @@ pub struct Group {
     pub discovered: Vec<Slot>,
     /// Whether its members need different sets of shards.
     pub is_merged: bool,
+    /// The traffic that an attempt had reached when it was refused for lack of memory.
+    pub expected_bytes: usize,
 }
 
 impl Group {
@@ -472,7 +474,7 @@ impl TxnQueue {
             *self.uncontended.entry(key.shards).or_default() += 1;
         }
         self.running.insert(self.last_group, running);
-        Group { id: self.last_group, members: forming.members, discovered: Vec::new(), is_merged: forming.is_merged }
+        Group { id: self.last_group, members: forming.members, is_merged: forming.is_merged, ..Group::default() }
     }
 
     /// Notes that a shard holds up a running group. Only requests for the same shards keep waiting for the group.

@@ -83,7 +83,7 @@ impl Client {
         })
     }
 
-    fn skip_reply(&mut self) -> io::Result<String> {
+    pub fn skip_reply(&mut self) -> io::Result<String> {
         let mut first = None;
         let mut line = String::new();
         let mut values_left = 1_u64;

@@ -84,10 +84,14 @@ pub enum Load {
     TlsClients,
     /// Keys are replaced while a slow backup copies them.
     SlowBackup,
+    /// Many clients move large values between shards with short requests.
+    CrossShardMoves,
+    /// Clients in all shards each wait for many lists of their own.
+    WideWaiters,
 }
 
 impl Load {
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 34] = [
         Self::Fill,
         Self::Overwrite,
         Self::Turnover,
@@ -120,6 +124,8 @@ impl Load {
         Self::LargeHashes,
         Self::TlsClients,
         Self::SlowBackup,
+        Self::CrossShardMoves,
+        Self::WideWaiters,
     ];
 
     /// Whether two loads can run at the same time. A step takes down at most one node, and moves no slots meanwhile.
@@ -163,6 +169,8 @@ impl Load {
             Self::Kill | Self::NewReplicas | Self::SlowBackup => overwrite(site, random),
             Self::Move => Ok(()),
             Self::CrossShardWrites => sums::store_in_transactions(site, random),
+            Self::CrossShardMoves => sums::move_between_shards(site, random),
+            Self::WideWaiters => sums::block_in_all_shards(site),
             Self::Messages => sums::publish_from_scripts(site, random),
             Self::PendingEntries => sums::leave_entries_pending(site, random),
             Self::LargeHashes => sums::edit_large_hashes(site, random),

@@ -1,5 +1,6 @@
 //! Loads in which no request is large, but many add up: over all shards, all clients or all consumer groups.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 
@@ -32,6 +33,42 @@ pub fn store_in_transactions(site: &Site, random: &mut Random) -> io::Result<()>
         value.len(),
         together(site.address(), clients, &pipeline)
     );
+    Ok(())
+}
+
+pub fn move_between_shards(site: &Site, random: &mut Random) -> io::Result<()> {
+    const SCRIPT: &str = "redis.call('SET', KEYS[1], string.rep('v', ARGV[1])) redis.call('RENAME', KEYS[1], KEYS[2]) \
+        return redis.call('GETDEL', KEYS[2])";
+    let value_bytes = magnitude(random, 100_000, site.scenario.unit_bytes() / 8);
+    let clients = (site.scenario.container_bytes() / value_bytes).min(200);
+    let run = |client: u64| {
+        let request =
+            ["EVAL", SCRIPT, "2", &format!("from:{client}"), &format!("to:{client}"), &value_bytes.to_string()];
+        let reply = Client::connect(site.address())?.ask(&request.map(str::as_bytes))?;
+        Ok(String::from_iter(reply.chars().take(60)))
+    };
+    let outcomes: io::Result<BTreeSet<String>> = std::thread::scope(|scope| {
+        let threads = Vec::from_iter((0..clients).map(|client| scope.spawn(move || run(client))));
+        threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+    });
+    println!("  {clients} scripts move {value_bytes} bytes each: {:?}", outcomes?);
+    Ok(())
+}
+
+/// Together they would take more than the container.
+pub fn block_in_all_shards(site: &Site) -> io::Result<()> {
+    const KEYS: u64 = 60;
+    const KEY_BYTES: u64 = 600;
+    let clients = (site.scenario.container_bytes() / (KEYS * KEY_BYTES)).min(8000);
+    let block = |number: u64| {
+        let keys = String::from_iter((0..KEYS).map(|key| format!("{{waiter:{number}}}{key} ")));
+        let client = Client::connect(site.address())?;
+        client.send(&Pipeline::of(&[words(&format!("BLPOP {keys}10"))])).map(|()| client)
+    };
+    descriptors::raise_limit();
+    let waiters = (0..clients).map(block).collect::<io::Result<Vec<_>>>()?;
+    let replies = waiters.into_iter().map(|mut client| client.skip_reply());
+    println!("  {clients} clients: {:?}", replies.collect::<io::Result<BTreeSet<_>>>()?);
     Ok(())
 }
 

@@ -57,8 +57,8 @@ pub use attachment::WaiterLink;
 pub use codec::{BlockedLoader, BlockedPieces};
 use commands::attempt;
 pub use commands::{COMMANDS, execute};
-pub use waiting::Waiter;
 use waiting::{GroupName, WaitQueues};
+pub use waiting::{Waiter, waiter_bytes_max};
 
 /// Below feature level 2: the maximum number of task consumers that one entry serves per queue.
 const TAKERS_MAX: usize = 256;

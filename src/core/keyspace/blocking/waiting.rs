@@ -13,6 +13,8 @@ use super::WaiterLink;
 use crate::keyspace::call::AwaitedType;
 use crate::keyspace::store::ceiling::Ceiling;
 use crate::keyspace::store::full_key::FullKey;
+use crate::planted::{self, Bug};
+use crate::protocol::resp::request::parse_array;
 use crate::topology::{Database, Slot, WriteId};
 
 /// The maximum number of waiters per shard.
@@ -26,6 +28,13 @@ const WAITER_KEY_BYTES: usize = 160;
 const QUEUE_BYTES: usize = 512;
 /// A waiter with no more new keys than this is not limited by its shard's share of the container.
 const FEW_KEYS_MAX: usize = 64;
+
+/// What a blocking command may take while it waits, apart from copies of its bytes. Each argument counts as a new key.
+pub fn waiter_bytes_max(request: &[u8]) -> u64 {
+    let mut spans = Vec::new();
+    let keys = parse_array(request, &mut spans).map_or(0, |_| spans.len());
+    (WAITER_BYTES + keys * (WAITER_KEY_BYTES + QUEUE_BYTES)) as u64
+}
 
 /// A stream reader's consumer group, or `None` for `XREAD`.
 pub type GroupName = Option<Box<[u8]>>;
@@ -134,7 +143,7 @@ impl WaitQueues {
     }
 
     /// Whether the containers of the shard's members allow it too. All workers of a busy queue are in one shard, so they may take more
-    /// than its share.
+    /// than its share, unless memory is scarce (M24).
     pub fn fits_below(&self, waiter: &Waiter, ceiling: Ceiling) -> bool {
         if !ceiling.work.is_set() {
             return true;
@@ -142,7 +151,8 @@ impl WaitQueues {
         let new_keys = waiter.keys.iter().filter(|key| !self.has_key(FullKey::new(waiter.database, key))).count();
         let bytes = self.bytes + waiter.bytes() + QUEUE_BYTES * (self.distinct_keys + new_keys);
         let is_within_share = (QUEUE_BYTES * self.distinct_keys) as u64 <= ceiling.reply_bytes;
-        bytes <= ceiling.work.request_bytes() && (new_keys <= FEW_KEYS_MAX || is_within_share)
+        let is_crowded = ceiling.is_scarce && bytes as u64 > ceiling.reply_bytes && !planted::is(Bug::ScarcityIgnored);
+        bytes <= ceiling.work.request_bytes() && (new_keys <= FEW_KEYS_MAX || is_within_share) && !is_crowded
     }
 
     pub fn is_empty(&self) -> bool {
@@ -395,6 +405,18 @@ mod tests {
         assert!(!waiting.has_room_for(&large(3)) && waiting.has_room_for(&waiter(3, &["a"])));
         waiting.remove(id(1));
         assert!(waiting.has_room_for(&large(3)));
+    }
+
+    #[test]
+    fn m24_while_memory_is_scarce_waiters_keep_to_their_shards_share() {
+        let work = crate::protocol::work_limit::WorkLimit(40 << 20);
+        let ample = Ceiling { work, reply_bytes: 1 << 20, ..Ceiling::NONE };
+        let mut waiting = WaitQueues::default();
+        while waiting.fits_below(&waiter(0, &["jobs"]), Ceiling { is_scarce: true, ..ample }) {
+            waiting.add(waiter(waiting.next_number, &["jobs"]), None);
+        }
+        assert!((1 << 19..=1 << 20).contains(&waiting.bytes), "{}", waiting.bytes);
+        assert!(waiting.fits_below(&waiter(0, &["jobs"]), ample));
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //!
 //! | record | payload |
 //! | --- | --- |
-//! | header | magic, `u16 format version`, `u64 seed`, `u64 log time`, `u32 key limit`, `u32 value limit`, `u32 slots`; from version 6 on `u8 level`, `i64 distance of the wall clock`, from feature level 4 on the ceiling and `u8` 1 if writes are paused, from level 5 on the request that waits for a grant, and `u64 working set limit` if the shard is tiered |
+//! | header | magic, `u16 format version`, `u64 seed`, `u64 log time`, `u32 key limit`, `u32 value limit`, `u32 slots`; from version 6 on `u8 level`, `i64 distance of the wall clock`, from feature level 4 on the ceiling (whose fields depend on that level) and `u8` 1 if writes are paused, from level 5 on the request that waits for a grant, and `u64 working set limit` if the shard is tiered |
 //! | slot | `u16 slot`, `u64 epoch`, `u64 version`, `u64 last removal version`, `u64 keys`, `u8` 1 if it is not served, plus 2 if its lease time lags, plus 4 if it has `recent_removals`; from version 6 on `i64 shift`, `u32 held databases`, `u32 holder`, perhaps `i64 lag`, perhaps `recent_removals`, and to the end what is known of `removals`, if anything |
 //! | keys | keys of the slot, by database and then in hash order: `u8 form`, `u64 version`, `u64 expiry or 0`, key (`full_key`), `u64 value size`, value (`value::codec`) |
 //! | value | the continuation of the previous record's unfinished value |

@@ -5,7 +5,7 @@
 
 use crate::protocol::wire::{Wire, wire_struct};
 use crate::protocol::work_limit::WorkLimit;
-use crate::topology::gates::{GRANTS_FROM, OFFERS_FROM};
+use crate::topology::gates::{GRANTS_FROM, OFFERS_FROM, SCARCITY_FROM};
 use crate::topology::{Level, WriteId};
 
 /// The payload of [`Entry::Ceiling`](crate::keyspace::Entry::Ceiling). Its first three numbers refer to [`Usage::bytes`](super::totals::Usage).
@@ -21,6 +21,8 @@ pub struct Ceiling {
     pub work: WorkLimit,
     /// Writes pause while the long replies that their senders have not acknowledged exceed this size.
     pub reply_bytes: u64,
+    /// Whether a member is running out of memory. Blocked clients may then take no more than `reply_bytes`.
+    pub is_scarce: bool,
 }
 
 impl Ceiling {
@@ -34,6 +36,7 @@ impl Ceiling {
         grant_bytes: u64::MAX,
         work: WorkLimit::NONE,
         reply_bytes: u64::MAX,
+        is_scarce: false,
     };
 
     #[inline]
@@ -61,6 +64,9 @@ impl Ceiling {
             self.work.0.put(out);
             self.reply_bytes.put(out);
         }
+        if level >= SCARCITY_FROM {
+            self.is_scarce.put(out);
+        }
     }
 
     pub fn take(level: Level, rest: &mut &[u8]) -> Option<Self> {
@@ -70,6 +76,7 @@ impl Ceiling {
             grant_bytes: if level >= GRANTS_FROM { u64::take(rest)? } else { u64::MAX },
             work: if level >= OFFERS_FROM { WorkLimit(u64::take(rest)?) } else { WorkLimit::NONE },
             reply_bytes: if level >= OFFERS_FROM { u64::take(rest)? } else { u64::MAX },
+            is_scarce: level >= SCARCITY_FROM && bool::take(rest)?,
         })
     }
 }

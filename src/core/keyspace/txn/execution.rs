@@ -125,9 +125,13 @@ impl Execution {
         &self.parts.all
     }
 
-    /// The size of the last run's operations.
-    pub const fn operation_bytes(&self) -> usize {
-        self.parts.bytes()
+    /// The size of the last run's operations, and of all answers.
+    pub fn traffic_bytes(&self) -> usize {
+        self.parts.bytes() + self.answer_bytes()
+    }
+
+    fn answer_bytes(&self) -> usize {
+        self.parts.all.iter().map(AttemptPart::answer_bytes).sum()
     }
 
     /// How many of the finished members have a write set.
@@ -224,7 +228,7 @@ impl Execution {
     /// An estimate of the steps of the next run, apart from its scripts.
     pub fn next_steps(&self) -> u64 {
         let requests: usize = self.members[self.replies.len()..].iter().map(Member::request_bytes).sum();
-        let answers = self.parts.all.iter().map(AttemptPart::answer_bytes).sum::<usize>() as u64;
+        let answers = self.answer_bytes() as u64;
         requests as u64 + if self.parts.sorts { answers * SORTED_BYTE_STEPS } else { answers / COPIED_BYTES_PER_STEP }
     }
 

@@ -14,7 +14,7 @@ use crate::node::limits::memory::{Headroom, Memory};
 use crate::node::replica::Context;
 use crate::protocol::internal::offer::Offer;
 use crate::topology::Term;
-use crate::topology::gates::{CEILINGS_FROM, GRANTS_FROM, OFFERS_FROM};
+use crate::topology::gates::{CEILINGS_FROM, GRANTS_FROM, OFFERS_FROM, SCARCITY_FROM};
 
 /// What a write may add to the shard besides the bytes of its request.
 const RECORD_BYTES: u64 = 64;
@@ -84,7 +84,8 @@ fn renew(admission: &Admission, bytes: u64, cx: &mut Context<'_, '_>) {
     };
     let offer = offer_to_log(admission, cx);
     let reply_bytes = cx.proposals.ceiling().reply_wait.reply_bytes(keyspace, offer, cx.log.entry_level());
-    let ceiling = Ceiling { work: offer.work, reply_bytes, ..ceiling };
+    let is_scarce = cx.log.entry_level() >= SCARCITY_FROM && admission.is_memory_scarce();
+    let ceiling = Ceiling { work: offer.work, reply_bytes, is_scarce, ..ceiling };
     // The unapplied part of the log may have a limit that an earlier leader has raised.
     if ceiling != current || own.is_none() && (ceiling.has_grant() || ceiling.has_offer()) {
         cx.proposals.pack(&Entry::Ceiling { time: cx.clock(), ceiling }, cx.log.entry_level(), |_| None);

@@ -18,17 +18,17 @@ use super::blocked::Blocked;
 use super::blocked::waking::Alarms;
 use super::proposals::EntryWaiter;
 use super::{AppliedLog, Context, Incoming, Migration, timing};
-use crate::keyspace::{Entry, Keyspace};
+use crate::keyspace::{Entry, Keyspace, waiter_bytes_max};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::limits::disk_room::{Room, ShardRoom};
 use crate::node::limits::memory::{self, Headroom, Memory, Tenant};
-use crate::node::limits::permits::{COPIES, Claim, Lane, Permit};
+use crate::node::limits::permits::{COPIES, CROSS_SHARD_COPIES, Claim, Lane, Permit};
 use crate::node::limits::reclaiming::{KEPT_BYTES_MIN, Reclaiming};
 use crate::node::parking::ClientKey;
 use crate::planted::{self, Bug};
 use crate::protocol::errors::SizeLimit;
-use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::internal::frame::{LONG_REQUEST_BYTES, RefusalReason};
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::offer::{Offer, Pressure};
 use crate::protocol::internal::request_kind::{Named, RequestKind, WriteKind};
@@ -39,8 +39,8 @@ use crate::reclaim::Reclaim;
 use crate::topology::gates::{CEILINGS_FROM, CRITICAL_NODES_FROM, GUARDS_FROM, NAMED_LIMITS_FROM};
 use crate::topology::{Level, LogTime, Slot};
 
-/// A request that spans shards is also in its prepares and in their write sets.
-const CROSS_SHARD_COPIES: u64 = 6;
+/// A shorter blocking command has few keys.
+const WIDE_WAITER_BYTES: usize = 128;
 /// Smaller predictions are reclaimed only while a member is critical.
 const PREDICTION_BYTES_MIN: usize = 1 << 20;
 
@@ -108,6 +108,11 @@ impl Admission {
         self.offer.pressure > Pressure::None
     }
 
+    /// Whether this node reclaims memory, or any member is short.
+    fn is_memory_scarce(&self) -> bool {
+        self.reclaiming.is_active() || self.is_container_short() || self.memory.permits().is_short()
+    }
+
     /// The resource shortage that rejects writes that add data, if any.
     pub fn shortage(&self) -> Option<Shortage> {
         match self.room.room {
@@ -130,24 +135,32 @@ impl Admission {
         self.reclaiming.kept_bytes_max().max(least_bytes)
     }
 
+    /// Whether a request needs a permit. A blocked client takes far more memory than its request.
+    #[inline]
+    pub const fn needs_permit(kind: &RequestKind, length: usize) -> bool {
+        length >= WIDE_WAITER_BYTES
+            && (length >= LONG_REQUEST_BYTES || matches!(kind, RequestKind::Write(WriteKind::Block(_))))
+    }
+
     /// Admits a long request of any kind before it is copied into any queue (M18).
     #[inline(never)]
     pub fn permit_for(
         &self,
         kind: &RequestKind,
-        length: usize,
+        body: &[u8],
         ticket: &Ticket,
         now: Moment,
     ) -> Result<Permit, RefusalReason> {
+        let length = body.len();
         if kind.is_write() && length > self.offer.work.request_bytes() {
             return Err(RefusalReason::TooLong);
         }
-        let copies = match kind {
+        let bytes = match kind {
             RequestKind::Write(WriteKind::Cancel { .. }) => return Ok(Permit::default()),
-            RequestKind::CrossShard(_) => CROSS_SHARD_COPIES,
-            _ => COPIES,
+            RequestKind::Write(WriteKind::Block(_)) => COPIES * length as u64 + waiter_bytes_max(body),
+            RequestKind::CrossShard(_) => CROSS_SHARD_COPIES * length as u64,
+            _ => COPIES * length as u64,
         };
-        let bytes = copies * length as u64;
         // The node's own port cannot retry, and limits its clients itself.
         if !ticket.is_of_proxy() {
             return Ok(self.memory.permits().force(Lane::Requests, bytes));

@@ -92,6 +92,19 @@ fn m20_a_critical_follower_lets_in_only_what_is_known_to_be_safe() {
 }
 
 #[test]
+fn m24_the_ceiling_says_that_a_member_is_short_from_level_7() {
+    for level in [Level::NEWEST, crate::topology::gates::OFFERS_FROM] {
+        let mut trio = Cluster::with_contained_follower(level);
+        let is_scarce = [200, 210, 100].map(|mib| {
+            trio.follower_takes(mib);
+            trio.outcome(0, &["LPOP", "jobs"]).unwrap();
+            trio.replica(0, A).keyspace().unwrap().ceiling().is_scarce
+        });
+        assert_eq!(is_scarce, [false, level == Level::NEWEST, false]);
+    }
+}
+
+#[test]
 fn m18_long_requests_wait_for_permits_which_they_keep_until_they_are_applied() {
     let mut trio = Cluster::trio();
     trio.adopt_level(Level::NEWEST);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::net::gauge::Anchor;
-use crate::node::limits::permits::Lane;
+use crate::node::limits::permits::{Lane, Permit, Permits};
 use crate::protocol::errors;
 use crate::protocol::reports::memory::CgroupShare;
 
@@ -28,9 +28,18 @@ fn pair_without_free_memory(is_remote: bool) -> (Leader, Leader) {
             shard.replicas[0].node = far.clone();
         }
     }
-    b.memory.share_cgroup(Some(CgroupShare::new(256 << 20, 1)));
-    b.memory.permits().gauge().record(b.memory.plan().unwrap().tight_bytes(), Anchor::default());
+    fill(&b);
     (Leader::new(A, 2), b)
+}
+
+fn fill(leader: &Leader) {
+    leader.memory.share_cgroup(Some(CgroupShare::new(256 << 20, 1)));
+    leader.memory.permits().gauge().record(leader.memory.plan().unwrap().tight_bytes(), Anchor::default());
+}
+
+/// Takes all that a node without free memory has for prepares.
+fn exhaust(permits: &Permits) -> [Permit; 2] {
+    [Lane::Prepares, Lane::Passing].map(|lane| permits.force(lane, 20 << 20))
 }
 
 #[test]
@@ -43,10 +52,11 @@ fn m19_a_refused_prepare_keeps_younger_attempts_out_until_it_is_decided() {
         let younger = LockName { coordinator: ShardId(9), term: Term(1), attempt: 1, part: 0 };
         let claim = |now| holders.claim(&permits, younger, 5 << 20, Level::NEWEST, now);
         let of_others = claim(b.now).unwrap();
+        let passing = permits.force(Lane::Passing, 20 << 20);
         let lines = [A, B].map(|shard| format!("SET {} {} NX", a.key_of(shard), "v".repeat(value_bytes)));
         a.txn.coordinate(a.transaction(1, &lines));
         run(&mut a, &mut b);
-        drop(of_others);
+        drop((of_others, passing));
         assert!(a.replies.is_empty());
         assert!(claim(b.now).is_none(), "it is the turn of the refused request of {value_bytes} bytes");
         let now = b.now;
@@ -61,7 +71,7 @@ fn m18_a_long_prepare_needs_a_permit_unless_its_coordinator_is_on_the_same_node(
     for is_remote in [true, false] {
         let (mut a, mut b) = pair_without_free_memory(is_remote);
         let permits = b.memory.permits().clone();
-        let of_others = permits.force(Lane::Prepares, 20 << 20);
+        let of_others = exhaust(&permits);
         let lines = [A, B].map(|shard| format!("SET {} {} NX", a.key_of(shard), "v".repeat(2000)));
         a.txn.coordinate(a.transaction(1, &lines));
         run(&mut a, &mut b);
@@ -70,6 +80,90 @@ fn m18_a_long_prepare_needs_a_permit_unless_its_coordinator_is_on_the_same_node(
         run(&mut a, &mut b);
         assert_eq!((&*a.replies[&1], permits.held_bytes()), ("*2 +OK +OK", 0));
     }
+}
+
+#[test]
+fn m18_a_short_request_that_moves_a_large_value_waits_for_permits_at_both_ends() {
+    for (is_remote, is_at_coordinator) in [(true, false), (false, false), (true, true)] {
+        let (mut a, mut b) = pair_without_free_memory(is_remote);
+        fill(&a);
+        let [near, far] = [A, B].map(|shard| a.key_of(shard));
+        a.txn.coordinate(a.transaction(1, &[format!("GET {near}"), format!("SETRANGE {far} 999999 x")]));
+        run(&mut a, &mut b);
+
+        let permits = if is_at_coordinator { &a } else { &b }.memory.permits().clone();
+        let of_others = exhaust(&permits);
+        a.txn.coordinate(a.transaction(2, &[format!("INCR {near}"), format!("GET {far}")]));
+        run(&mut a, &mut b);
+        assert_eq!(a.replies.len(), 1, "remote: {is_remote}, at the coordinator: {is_at_coordinator}");
+        drop(of_others);
+        run(&mut a, &mut b);
+        assert!(a.replies[&2].starts_with("*2 :1 $1000000"), "it has run once");
+        assert_eq!([&a, &b].map(|leader| leader.memory.permits().held_bytes()), [0, 0]);
+    }
+}
+
+#[test]
+fn m19_a_request_that_its_coordinator_has_refused_keeps_its_turn_and_takes_no_lock() {
+    let (mut a, mut b) = pair_without_free_memory(true);
+    fill(&a);
+    let [near, far] = [A, B].map(|shard| a.key_of(shard));
+    a.txn.coordinate(a.transaction(1, &[format!("GET {near}"), format!("SETRANGE {far} 1999999 x")]));
+    run(&mut a, &mut b);
+
+    let permits = a.memory.permits().clone();
+    let holders = a.memory.prepare_permits().clone();
+    let younger = LockName { coordinator: ShardId(9), term: Term(1), attempt: 1, part: 0 };
+    let claim = |now| holders.claim(&permits, younger, 1 << 20, Level::NEWEST, now);
+    let of_others = claim(a.now).unwrap();
+    a.txn.coordinate(a.transaction(2, &[format!("INCR {near}"), format!("GET {far}")]));
+    run(&mut a, &mut b);
+    let last_lock = b.keyspace.ledger().last_lock();
+    run(&mut a, &mut b);
+    assert_eq!((a.replies.len(), b.keyspace.ledger().last_lock()), (1, last_lock));
+    drop(of_others);
+    assert!(claim(a.now).is_none(), "its turn is renewed while it waits");
+    run(&mut a, &mut b);
+    assert!(a.replies[&2].starts_with("*2 :1 $2000000"));
+}
+
+/// The participant has a large value, and refuses to return it until the permits are dropped.
+fn pair_refusing() -> (Leader, Leader, [Permit; 2]) {
+    let (mut a, mut b) = pair_without_free_memory(true);
+    fill(&a);
+    let [near, far] = [A, B].map(|shard| a.key_of(shard));
+    a.txn.coordinate(a.transaction(1, &[format!("GET {near}"), format!("SETRANGE {far} 99999 x")]));
+    run(&mut a, &mut b);
+    let of_others = exhaust(b.memory.permits());
+    (a, b, of_others)
+}
+
+#[test]
+fn a_participant_without_memory_holds_up_only_the_members_that_need_it() {
+    let (mut a, mut b, _of_others) = pair_refusing();
+    let [near, far] = [A, B].map(|shard| a.key_of(shard));
+    for (id, second) in [(2, &far), (3, &near)] {
+        let mut request = a.transaction(id, &[format!("INCR {near}"), format!("GET {second}")]);
+        request.is_light = true;
+        a.txn.coordinate(request);
+    }
+    run(&mut a, &mut b);
+    assert_eq!(Vec::from_iter(a.replies.into_keys()), [1, 3]);
+}
+
+#[test]
+fn a_retry_that_waits_for_a_silent_shard_keeps_no_permit() {
+    let (mut a, mut b, _of_others) = pair_refusing();
+    let [near, far] = [A, B].map(|shard| a.key_of(shard));
+    a.txn.coordinate(a.transaction(2, &[format!("INCR {near}"), format!("GET {far}")]));
+    run(&mut a, &mut b);
+    let held_bytes = Vec::from_iter((0..100).map(|_| {
+        a.commit();
+        a.tick(PATIENCE / 10);
+        a.memory.permits().held_bytes()
+    }));
+    assert!(held_bytes[..10].iter().any(|bytes| *bytes > 100_000), "{held_bytes:?}");
+    assert_eq!(held_bytes.last(), Some(&0));
 }
 
 #[test]

@@ -73,11 +73,13 @@ wire_enum! {
         Stuck { name: LockName, slots: SlotList<'a>, moved: &'a [u8] } = 10,
         /// Either: slow commands delay this transaction, so deadlines are suspended.
         Delayed { name: LockName } = 11,
-        /// Coordinator: this attempt retries a refused request, whose operations had this size. This and later messages need feature
-        /// level 7.
+        /// Coordinator: this attempt retries a refused request, which may need permits for so many bytes on one node. This and later
+        /// messages need feature level 7.
         Turn { name: LockName, seniority: Seniority, bytes: u64 } = 12,
         /// Coordinator: that request is decided.
         TurnEnded { seniority: Seniority } = 13,
+        /// Participant: the prepare is refused for lack of memory. It had produced answers of this size.
+        NoMemory { name: LockName, answer_bytes: u64 } = 14,
     }
 }
 

@@ -145,7 +145,7 @@ pub const NODE_GAUGES: &[NodeRow] = &[
     ("memory_kernel_bytes", "Socket buffers, files in a tmpfs and other kernel memory that count against the process's container",
         |_| crate::net::kernel_memory::bytes()),
     ("memory_is_reclaiming", "Whether the node limits its caches and replay buffers because memory is scarce",
-        |of| u64::from(of.supervisor.offers().reclaiming().kept_bytes_max() != usize::MAX)),
+        |of| u64::from(of.supervisor.offers().reclaiming().is_active())),
     ("memory_fragmented_bytes", "Free bytes in the allocator's partly used pages, which defragmentation recovers",
         |of| of.supervisor.offers().reading().waste_bytes),
     ("data_used_bytes", "Bytes of data and in-flight log entries, in memory or on disk", |of| of.supervisor.memory().used_bytes()),
