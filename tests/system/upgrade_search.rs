@@ -69,7 +69,7 @@ fn search_until(stop: &AtomicBool, address: &str, queries: &[Cmd], expected: &[V
         let key = format!("note:{writer}:{}", round % 10);
         command(&format!("HSET {key} round {round} writer {writer}")).exec(&mut client).unwrap();
         let mut own = command("FT.SEARCH edited");
-        own.arg(format!("@writer:{{{writer}}} @round:[{round} +inf]")).arg("NOCONTENT");
+        own.arg(format!("@writer:{{{writer}}} @round:[{round} {round}]")).arg("NOCONTENT");
         assert_eq!(own.query(&mut client), Ok((1, key)));
         if stop.load(Ordering::Relaxed) {
             return;
