@@ -16,7 +16,7 @@ use std::time::Duration;
 use redis::Value as Reply;
 use serde_json::Value as Json;
 
-use crate::support::{Process, connect, free_ports, metrics, pontoon, until, until_within, verify};
+use crate::support::{Process, connect, free_ports, metrics, pontoon, until, until_true, until_within, verify};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -123,12 +123,15 @@ fn keys(value: &Json, path: &str, found: &mut BTreeSet<String>) {
     }
 }
 
+fn status(config: &Path) -> Json {
+    let asked = pontoon().args(["status", "--json", "--config"]).arg(config).output();
+    serde_json::from_slice(&asked.unwrap().stdout).unwrap()
+}
+
 /// The keys in the output of `pontoon status --json`.
 fn status_keys(config: &Path) -> BTreeSet<String> {
-    let asked = pontoon().args(["status", "--json", "--config"]).arg(config).output();
-    let status = serde_json::from_slice(&asked.unwrap().stdout).unwrap();
     let mut found = BTreeSet::new();
-    keys(&status, "", &mut found);
+    keys(&status(config), "", &mut found);
     found
 }
 
@@ -269,6 +272,10 @@ fn opens_and_answers(sample: &Path, expected: &[Json]) {
     let is_below_level_2 = sample.file_name().unwrap().to_string_lossy().starts_with(['1', '2']);
     let absent_until_upgrade: &[&str] = if is_below_level_2 { &[".proxies[].offered_level"] } else { &[] };
     still_there("status-keys.txt", &[absent, absent_until_upgrade].concat(), || status_keys(&config));
+    if sample.ends_with("8") {
+        // One is in the catalog's snapshot, and one in its log.
+        until_true("both refused backups", || status(&config)["refused_backups"].as_array().map(Vec::len) == Some(2));
+    }
     // Written in turn by the old release and this one.
     let names: Vec<String> = (0..100).map(|number| format!("now:{number}")).collect();
     let pairs: Vec<(&String, &str)> = names.iter().map(|name| (name, "new")).collect();

@@ -41,6 +41,13 @@ restart_nodes() {
   wait "${nodes[@]}"
   start_nodes "$@"
 }
+snapshots() { printf '%s\n' n?/snapshots/*; }
+# Logs entries that are not writes. Succeeds once the catalog and all shards have a new snapshot.
+renewed() {
+  "$pontoon" verify
+  "$pontoon" autopilot pause
+  ! snapshots | grep -Fxf before
+}
 # Starts the backup. With these limits, no further snapshot is due, unless entries are slow to apply. What follows is in the log alone.
 begin_log() {
   restart_nodes --log-segment-bytes 8388608 --snapshot-entries 1000000
