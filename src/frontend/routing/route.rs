@@ -283,7 +283,7 @@ impl<B: Backend> Frontend<B> {
         }
         let whole = self.claim_scatter(id, spec, args.bytes().len(), Scatter::new(merge, spec.is_write()));
         for index in 0..cut.parts.len() {
-            let part = self.claim_part(id, spec, whole);
+            let part = self.claim_part(whole, spec);
             fan_out.fill_part(&mut self.requests[part], args, &cut, index, merge);
         }
         self.requests[whole].scatter_mut().part_of_key = cut.part_of_key;
@@ -332,6 +332,19 @@ impl<B: Backend> Frontend<B> {
         request_key
     }
 
+    /// Allocates a record that does some of the work of `origin`, and gives it the same settings. Those of the connection may have
+    /// changed since `origin` was accepted.
+    pub(in crate::frontend) fn claim_for(&mut self, origin: RequestKey, spec: &CommandSpec) -> RequestKey {
+        let Request { client, selection, resp3, level, fallback, .. } = self.requests[origin];
+        let request_key = self.claim(client, spec, 0);
+        let request = &mut self.requests[request_key];
+        request.selection = selection;
+        request.resp3 = resp3;
+        request.level = level;
+        request.fallback = fallback;
+        request_key
+    }
+
     /// Allocates the parent record of a request that is split across shards.
     pub fn claim_scatter(
         &mut self,
@@ -347,8 +360,8 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Allocates the record for one part of `whole`.
-    pub fn claim_part(&mut self, id: ClientId, spec: &CommandSpec, whole: RequestKey) -> RequestKey {
-        let part = self.claim(id, spec, 0);
+    pub fn claim_part(&mut self, whole: RequestKey, spec: &CommandSpec) -> RequestKey {
+        let part = self.claim_for(whole, spec);
         let request = &mut self.requests[part];
         (request.answer, request.class) = (Answer::Part(whole), CommandClass::Multi);
         self.requests[whole].scatter_mut().add(part);
@@ -364,8 +377,7 @@ impl<B: Backend> Frontend<B> {
         mut fill: impl FnMut(usize, &mut Request<B>),
     ) {
         // Allocate all parts first, because one may be answered immediately.
-        let client = self.requests[whole].client;
-        let parts: Vec<RequestKey> = places.iter().map(|_| self.claim_part(client, spec, whole)).collect();
+        let parts: Vec<RequestKey> = places.iter().map(|_| self.claim_part(whole, spec)).collect();
         for (at, (part, place)) in parts.into_iter().zip(places).enumerate() {
             fill(at, &mut self.requests[part]);
             self.launch(part, place);

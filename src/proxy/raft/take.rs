@@ -125,12 +125,11 @@ impl Frontend<RaftShards> {
 
     /// Launches the parts of the next round of a command over all keys.
     pub(super) fn launch_round(&mut self, whole: RequestKey) {
-        let request = &mut self.requests[whole];
-        let Some(cover) = &mut request.backend.cover else { return };
-        let (id, (round, parts)) = (request.client, cover.next_round(&self.backend.routing));
+        let Some(cover) = &mut self.requests[whole].backend.cover else { return };
+        let (round, parts) = cover.next_round(&self.backend.routing);
         let mut claimed = Vec::with_capacity(parts.len());
         for (place, body) in parts {
-            let part = self.claim_part(id, round.spec, whole);
+            let part = self.claim_part(whole, round.spec);
             round.prepare(&mut self.requests[part], body);
             claimed.push((part, place));
         }

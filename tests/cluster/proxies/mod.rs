@@ -179,6 +179,18 @@ fn each_item_of_a_batch_uses_its_own_database() {
 }
 
 #[test]
+fn a_select_behind_a_read_only_transaction_does_not_change_what_it_reads() {
+    let cluster = start("", 1, &[LONGEST_DEADLINE]);
+    let mut client = client(&cluster, 0);
+    let [a, b] = [key(0, "a"), key(1, "b")];
+    assert_eq!(client.ask_words(&["mset", &a, "one", &b, "three"]), "+OK");
+    let transaction = [vec!["multi"], vec!["strlen", &a], vec!["strlen", &b], vec!["exec"]];
+    client.write(&[&transaction[..], &[vec!["select", "1"]]].concat()).unwrap();
+    assert_eq!([(); 5].map(|()| client.reply()), ["+OK", "+QUEUED", "+QUEUED", "*2 :3 :5", "+OK"]);
+    cluster.end();
+}
+
+#[test]
 fn a_heavy_script_in_one_shard_also_runs_in_a_batch() {
     let cluster = start("", 1, &["--order", "all", LONGEST_DEADLINE]);
     let (mut client, a, b) = (client(&cluster, 0), key(0, "a"), key(1, "b"));

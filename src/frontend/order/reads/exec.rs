@@ -29,7 +29,7 @@ impl<B: Backend> Frontend<B> {
         self.clients[id].order.batch = None;
         self.requests[exec].slot = Some(record);
         for (spec, body) in reads {
-            let read = self.claim(id, spec, 0);
+            let read = self.claim_for(exec, spec);
             self.requests[read].fill_with(body);
             self.add_to_run(read);
         }
@@ -58,7 +58,8 @@ impl<B: Backend> Frontend<B> {
             keys += spec.key_positions(args).count();
             let fits = reads.len() < READS_MAX && keys <= KEYS_MAX;
             // Time stands still in a transaction.
-            if !fits || !self.is_read_for_run(request.client, spec, args) || spec.name.ends_with("ttl") {
+            let depends_on_time = spec.name.ends_with("ttl");
+            if !fits || depends_on_time || !self.is_read_for_run(request.client, request.selection, spec, args) {
                 return None;
             }
             reads.push((spec, body.to_vec()));

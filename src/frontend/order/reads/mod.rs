@@ -25,6 +25,7 @@ use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Flag, Merge
 use crate::protocol::errors::{self, Cause};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::resp::request::{Args, Form, Parsed, RequestParser, Span};
+use crate::topology::Selection;
 use crate::topology::gates::WATCH_EXACT_FROM;
 
 /// A round has two phases, so fewer reads are no slower one by one.
@@ -156,12 +157,12 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Whether a request can be part of a run. Only a split command may span slots, so that no slot move makes it a transaction.
-    fn is_read_for_run(&self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
-        let mut slots = spec.slots(args, self.selection(id));
+    fn is_read_for_run(&self, id: ClientId, selection: Selection, spec: &CommandSpec, args: Args<'_>) -> bool {
+        let mut slots = spec.slots(args, selection);
         let first = slots.next();
         is_versioned_read(spec, args)
             && (spec.route != Route::OneShard || slots.all(|slot| Some(slot) == first))
-            && !self.backend.is_any_down(spec.slots(args, self.selection(id)))
+            && !self.backend.is_any_down(spec.slots(args, selection))
             && !is_tie_breaker(&self.clients[id].session, spec, args)
     }
 
@@ -202,17 +203,18 @@ impl<B: Backend> Frontend<B> {
         let mut parser = RequestParser::default();
         let mut missing = self.reads_min();
         let mut previous = None;
+        let selection = self.selection(id);
         for _ in 0..READS_MAX {
             let parsed = parser.parse(input, &self.env.settings.request_limits, spans, scratch);
             let Ok(Parsed::Request { consumed, form }) = parsed else { break };
             let args = Args::new(if form == Form::InPlace { &input[..consumed] } else { scratch }, spans);
             input = &input[consumed..];
             let spec = match self.backend.resolve(args) {
-                Ok(spec) if self.is_read_for_run(id, spec, args) => spec,
+                Ok(spec) if self.is_read_for_run(id, selection, spec, args) => spec,
                 Ok(spec) if self.is_neutral(id, spec, args) => continue,
                 _ => break,
             };
-            let mut slots = spec.slots(args, self.selection(id));
+            let mut slots = spec.slots(args, selection);
             let only = slots.next().filter(|first| slots.all(|slot| slot == *first));
             missing -= usize::from(only.is_none() || only != previous);
             if missing == 0 {
@@ -229,7 +231,7 @@ impl<B: Backend> Frontend<B> {
         let (reads, keys, bytes) = run.map_or((0, 0, 0), |run| (run.reads.len(), run.keys, run.bytes));
         let joins = reads < READS_MAX
             && bytes + args.bytes().len() <= REQUEST_BYTES_MAX
-            && self.is_read_for_run(id, spec, args)
+            && self.is_read_for_run(id, self.selection(id), spec, args)
             && keys + spec.key_positions(args).count() <= KEYS_MAX;
         if !joins {
             self.clients[id].order.stage = Stage::Comparing;
@@ -343,8 +345,6 @@ impl<B: Backend> Frontend<B> {
                 None => part.fill(args.bytes(), None),
             }
             part.class = class;
-            // The client of a batch may have selected another database by now.
-            part.selection = selection;
             let timeout = match sending {
                 Sending::InRound(level) => {
                     part.require_level(level);

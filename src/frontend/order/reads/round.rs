@@ -115,7 +115,7 @@ impl<B: Backend> Frontend<B> {
                 command_of(self.requests[read.request].body(), &mut spans).expect("it has been accepted");
             spec.key_positions(args).for_each(|at| words.bulk(args.get(at)));
         }
-        let fetch = self.claim(id, watch, 0);
+        let fetch = self.claim_for(run.reads[0].request, watch);
         let request = &mut self.requests[fetch];
         request.fill_with(body);
         request.state = State::Scattered;
