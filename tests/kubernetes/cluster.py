@@ -42,6 +42,12 @@ class Cluster:
             raise CommandFailed(f"{pod} returned no status")
         return json.loads(report)
 
+    def delete_pods(self, which):
+        """Deletes pods together. kubectl itself waits forever for a pod that is replaced as its watch begins."""
+        deleted = {pod["metadata"]["uid"] for pod in self.get(f"pods {which}")["items"]}
+        sh(f"kubectl -n {self.namespace} delete pods {which} --wait=false")
+        until("they are gone", lambda: deleted.isdisjoint(pod["metadata"]["uid"] for pod in self.get("pods")["items"]))
+
     def await_running(self):
         count = self.node_count()
         until(f"{count} nodes run", lambda: [is_running(pod) for pod in self.pods("node")] == [True] * count)

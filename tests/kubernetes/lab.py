@@ -107,7 +107,7 @@ class Lab:
         writer.stop()
         until("no replica lags", lambda: {replica["lag"] for replica in self.cluster.replicas()} == {0})
         sh("kubectl delete pvc data-pontoon-0 data-pontoon-1 --wait=false")
-        sh("kubectl delete pod pontoon-0 pontoon-1")
+        self.cluster.delete_pods("pontoon-0 pontoon-1")
         self.cluster.await_running()
 
     @contextlib.contextmanager

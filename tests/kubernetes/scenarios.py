@@ -29,7 +29,7 @@ def faults(lab):
 
     log("all pods restart at new addresses")
     addresses = {pod["status"]["podIP"] for pod in cluster.pods("node,proxy")}
-    sh("kubectl delete pod -l 'app.kubernetes.io/component in (node,proxy)'")
+    cluster.delete_pods("-l 'app.kubernetes.io/component in (node,proxy)'")
     cluster.await_ready()
     assert addresses.isdisjoint(pod["status"]["podIP"] for pod in cluster.pods("node,proxy"))
     writer.check()
