@@ -33,6 +33,7 @@ mod generate;
 mod import;
 mod memcached;
 mod order;
+mod pipelines;
 mod redis_8;
 mod redis_cli;
 mod redis_cluster;
