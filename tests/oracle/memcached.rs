@@ -29,6 +29,10 @@ fn is_arithmetic(request: &str) -> bool {
     ["incr", "decr", "ma"].iter().any(|name| request.starts_with(name))
 }
 
+fn length_of(client: &mut Client, key: &str) -> Option<usize> {
+    client.ask(&format!("get {key}")).split(['|', ' ']).nth(3)?.parse().ok()
+}
+
 impl Pair {
     /// Asks both, and returns what Pontoon has said.
     fn compare(&mut self, request: &str, key: &str) -> Result<String, String> {
@@ -74,7 +78,7 @@ impl Pair {
     }
 
     /// Compares what a key holds, and notes its token. Returns its length.
-    fn compare_key(&mut self, key: &'static str) -> Result<Option<String>, String> {
+    fn compare_key(&mut self, key: &'static str) -> Result<Option<usize>, String> {
         let reply = self.compare(&format!("gets {key}\r\n"), key)?;
         let ["VALUE", _, _, length, ours] = reply.lines().next().unwrap().split(' ').collect::<Vec<_>>()[..] else {
             return Ok(None);
@@ -84,7 +88,7 @@ impl Pair {
         if known[1] != tokens {
             *known = [known[1].clone(), tokens];
         }
-        Ok(Some(length.to_owned()))
+        Ok(Some(length.parse().unwrap()))
     }
 
     /// For a counter of 2^63 or more, memcached 1.6.18 looks for a minus sign, and may find one in the memory after the value.
@@ -98,12 +102,16 @@ impl Pair {
     fn step(&mut self, request: &str, key: &'static str) -> Result<String, String> {
         let outcome = self.compare_effect(request, key);
         if outcome.is_err() && is_arithmetic(request) && self.misreads_counter(key) {
-            for client in &mut self.clients {
-                client.ask(&format!("delete {key}"));
-            }
+            self.delete_on_both(key);
             return Ok(String::new());
         }
         outcome
+    }
+
+    fn delete_on_both(&mut self, key: &str) {
+        for client in &mut self.clients {
+            client.ask(&format!("delete {key}"));
+        }
     }
 
     fn compare_effect(&mut self, request: &str, key: &'static str) -> Result<String, String> {
@@ -111,8 +119,11 @@ impl Pair {
         let reply = self.compare(request, key)?;
         // memcached fills a counter that gets shorter up with spaces, and drops the marks of one that gets longer.
         if is_arithmetic(request) && length.is_some() {
-            let now = self.clients[1].ask(&format!("get {key}"));
-            if now.split(['|', ' ']).nth(3) != length.as_deref() {
+            let [theirs, ours] = self.clients.each_mut().map(|client| length_of(client, key));
+            // It also ignores the `T` flag of `ma` if the counter gets longer.
+            if theirs > length && request.contains(" T") {
+                self.delete_on_both(key);
+            } else if ours != length {
                 self.compare(&format!("delete {key}\r\n"), key)?;
             }
         }
@@ -145,7 +156,9 @@ fn random_requests_get_the_replies_of_memcached() {
             Err(difference) => panic!("seed {seed}, request {number}, {request:.200?}:\n{difference}"),
         }
     }
-    KEYS.iter().for_each(|key| drop(pair.compare_key(key).unwrap()));
+    for key in KEYS {
+        pair.compare_key(key).unwrap();
+    }
     wanted.split('|').for_each(|reply| assert!(seen.contains(reply), "no request was answered `{reply}`"));
     cluster.end();
 }
