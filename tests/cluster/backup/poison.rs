@@ -303,8 +303,8 @@ fn a_panic_in_a_read_or_a_prepare_fails_only_that_request() {
         let (error, command) = if failpoint == "panic" {
             (client.hget::<_, _, ()>(key(B, "hash"), BAD).unwrap_err(), "HGET")
         } else {
-            redis::pipe().cmd("MULTI").incr(&in_a, 1).set(&in_b, BAD).exec(&mut client).unwrap();
-            (redis::cmd("EXEC").exec(&mut client).unwrap_err(), "SET")
+            redis::pipe().cmd("MULTI").incr(&in_a, 1).getset(&in_b, BAD).exec(&mut client).unwrap();
+            (redis::cmd("EXEC").exec(&mut client).unwrap_err(), "GETSET")
         };
         assert!(error.to_string().contains("internal error"), "{error}");
         assert_eq!(redis::pipe().atomic().incr(&in_a, 1).incr(&in_b, 1).query(&mut client), Ok((2, 2)));
