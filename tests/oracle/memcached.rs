@@ -120,8 +120,9 @@ impl Pair {
         // memcached fills a counter that gets shorter up with spaces, and drops the marks of one that gets longer.
         if is_arithmetic(request) && length.is_some() {
             let [theirs, ours] = self.clients.each_mut().map(|client| length_of(client, key));
-            // It also ignores the `T` flag of `ma` if the counter gets longer.
-            if theirs > length && request.contains(" T") {
+            // It also ignores the `T` flag of `ma` if the counter gets longer, so the key expires only in Pontoon.
+            let expires_at_once = request.split_whitespace().any(|word| matches!(word, "T-1" | "T2592001"));
+            if theirs > length && expires_at_once {
                 self.delete_on_both(key);
             } else if ours != length {
                 self.compare(&format!("delete {key}\r\n"), key)?;
