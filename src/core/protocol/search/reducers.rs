@@ -111,6 +111,8 @@ impl Sums {
             (Reducer::Min, 0) => f64::INFINITY,
             (Reducer::Max, 0) => f64::NEG_INFINITY,
             (Reducer::Deviation, 0 | 1) => 0.0,
+            // After an infinite value, the order of the rows decides whether the residue is infinite or NaN.
+            (Reducer::Deviation, _) if !self.value.is_finite() => f64::NAN,
             (Reducer::Deviation, count) => (self.residue / (count - 1) as f64).sqrt(),
             (_, 0) => f64::NAN,
             (Reducer::Average, count) => value / count as f64,

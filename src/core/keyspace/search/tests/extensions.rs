@@ -59,6 +59,15 @@ fn reducers_skip_missing_values_and_lists_join_one_group_for_each_element() {
 }
 
 #[test]
+fn a_deviation_with_an_infinite_value_is_nan_in_any_order() {
+    for values in [["1", "2", "inf"], ["1", "inf", "2"], ["inf", "1", "2"], ["1", "2", "-inf"]] {
+        let writes = [0, 1, 2].map(|at| format!("HSET k{at} n {}", values[at]));
+        let query = "FT.AGGREGATE i * GROUPBY 0 REDUCE STDDEV 1 n AS s -> [1 [s nan]]";
+        check("SCHEMA n NUMERIC", &writes.each_ref().map(String::as_str), query);
+    }
+}
+
+#[test]
 fn expressions_have_functions_of_numbers_strings_and_times() {
     let cases = [
         ("1 + 2 * 3 ^ 2 % 5", "4"),
