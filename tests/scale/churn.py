@@ -4,10 +4,8 @@ import contextlib
 import signal
 import time
 
-from cluster import Server, table
-from counters import measure, proc, status_field
-from resp import Connection
-from servers import wait_until
+from counters import measure, proc
+from harness import encode, shard
 
 CONNECTIONS = 20_000
 PROXIES = 20
@@ -23,11 +21,6 @@ NODE_FLAGS = ["--log-window-bytes", "65536", "--snapshot-entries", "2000"]
 # Allowed growth in the third round. Memory varies by about 1 MiB. 2 MiB is 100 bytes a connection, or 20 a channel.
 MARGINS = {"allocated KiB": 2048, "resident KiB": 3072, "open files": 0, "metric series": 0}
 
-
-def shard(name, nodes, weight=1):
-    return table("[shard]", name=name, nodes=nodes, weight=weight)
-
-
 SHARDS = [shard(name, ["n1", "n2", "n3"], weight=4) for name in "ab"]
 
 
@@ -40,11 +33,11 @@ def churn_connections(proxy, prefix):
     """Each client disconnects while it tracks a key, and some while they are blocked."""
     for names in batches(prefix, CONNECTIONS):
         with contextlib.ExitStack() as stack:
-            clients = [stack.enter_context(Connection(proxy)) for _ in names]
+            clients = [stack.enter_context(proxy.connect()) for _ in names]
             for client, name in zip(clients, names, strict=True):
-                client.send(("CLIENT", "SETNAME", name), ("CLIENT", "TRACKING", "ON"), ("GET", "tracked"))
+                client.send(encode(f"CLIENT SETNAME {name}", "CLIENT TRACKING ON", "GET tracked"))
             for client, name in zip(clients[:BLOCKED_PER_BATCH], names, strict=False):
-                client.send(("BLPOP", name, "0"))
+                client.send(encode(f"BLPOP {name} 0"))
             for client in clients:
                 client.receive(3)
 
@@ -52,52 +45,51 @@ def churn_connections(proxy, prefix):
 def churn_proxies(cluster, prefix):
     for number in range(PROXIES):
         proxy = cluster.add_proxy(f"{prefix}-p{number}")
-        with Connection(proxy) as client:
-            client.call(("INCR", "proxies"), ("SUBSCRIBE", proxy.name))
+        with proxy.connect() as client:
+            client.pipeline(["INCR proxies", f"SUBSCRIBE {proxy.name}"])
             proxy.process.send_signal(signal.SIGKILL if number % 2 else signal.SIGTERM)
-        proxy.process.wait(timeout=60)
-        cluster.proxies.remove(proxy)
+        proxy.wait()
 
 
 def churn_scripts(proxy, prefix):
-    with Connection(proxy) as client:
+    with proxy.connect() as client:
         for names in batches(prefix, SCRIPTS):
-            client.call(*[("EVAL", f"return redis.call('DEL', KEYS[1]) -- {name}", "1", name) for name in names])
+            client.pipeline([("EVAL", f"return redis.call('DEL', KEYS[1]) -- {name}", "1", name) for name in names])
 
 
 def churn_channels(proxy, prefix):
     """Half of the channels are unsubscribed, and the others end with their connection."""
     for names in batches(prefix, CHANNELS):
-        with Connection(proxy) as client:
+        with proxy.connect() as client:
             for command in [("SUBSCRIBE", *names), ("PSUBSCRIBE", f"{names[0]}*"), ("UNSUBSCRIBE", *names[::2])]:
-                client.send(command)
+                client.send(encode(command))
                 client.receive(len(command) - 1)
 
 
 def churn_topology(cluster, prefix):
-    node = Server(f"{prefix}-node")
-    cluster.nodes.append(node)
+    node = cluster.add_node(f"{prefix}-node")
     cluster.edit(SHARDS)
-    cluster.start_node(node)
-    cluster.await_settled()
-    cluster.edit([*SHARDS, shard(f"{prefix}-shard", [node.name, "n1", "n2"])])
-    cluster.await_settled()
-    with Connection(cluster.proxies[0]) as client:
-        client.call(*[("INCR", f"key{number}") for number in range(BATCH)])
+    cluster.start_node(node.name)
+    cluster.wait_until_settled()
+    cluster.edit([*SHARDS, shard(f"{prefix}-shard", [node.name, "n1", "n2"], weight=1)])
+    cluster.wait_until_settled()
+    with cluster.proxies[0].connect() as client:
+        client.pipeline([("INCR", f"key{number}") for number in range(BATCH)])
     cluster.edit(SHARDS)
-    cluster.await_settled()
-    cluster.nodes.remove(node)
-    cluster.edit(SHARDS)
-    wait_until(f"{node.name} exits", lambda: node.process.poll() is not None)
+    cluster.wait_until_settled()
+    del cluster.nodes[node.name]
+    # The node exits when the cluster has accepted its removal.
+    cluster.write_config(SHARDS)
+    node.wait()
 
 
 def usage(cluster):
     counts = {}
-    for server in cluster.nodes + cluster.proxies:
+    for server in cluster.servers:
         counts[server.name, "open files"] = len(list((proc(server) / "fd").iterdir()))
-        counts[server.name, "resident KiB"] = status_field(proc(server), "RssAnon")
+        counts[server.name, "resident KiB"] = server.memory_bytes() / 1024
         counts[server.name, "metric series"] = len(server.series())
-        if server in cluster.nodes:
+        if server.name in cluster.nodes:
             counts[server.name, "allocated KiB"] = server.metric("pontoon_node_memory_allocated_bytes") / 1024
     return counts
 
@@ -113,7 +105,7 @@ def lasting_usage(cluster):
 
 def compare_rounds(new_cluster, limits):
     with new_cluster() as cluster:
-        cluster.bootstrap(3, SHARDS, NODE_FLAGS)
+        cluster.bootstrap(3, SHARDS, *NODE_FLAGS)
         proxy = cluster.add_proxy("proxy")
         new = measure(cluster, 5)
         usages = []

@@ -44,7 +44,7 @@ def all_traffic():
 def links(cluster):
     """The totals of each connection from a proxy to a node, in both directions."""
     pids = {proxy.process.pid for proxy in cluster.proxies}
-    ports = {node.port for node in cluster.nodes}
+    ports = {node.port for node in cluster.nodes.values()}
     command = ["ss", "--tcp", "--info", "--numeric", "--processes", "--no-header", "--oneline"]
     found = {}
     for line in subprocess.check_output(command, text=True).splitlines():
@@ -63,7 +63,7 @@ class Sample:
         self.links = links(cluster)
         self.traffic = all_traffic()
         self.time = time.monotonic()
-        self.node_wakeups = wakeups_by_thread(cluster.nodes)
+        self.node_wakeups = wakeups_by_thread(cluster.nodes.values())
         self.proxy_wakeups = wakeups_by_thread(cluster.proxies)
 
 

@@ -2,9 +2,8 @@
 
 import dataclasses
 
-from cluster import table
 from counters import Rates, all_traffic, measure
-from resp import Connection
+from harness import table
 
 NODE_COUNTS = (6, 24)
 PROXY_COUNTS = (2, 16)
@@ -38,8 +37,8 @@ def measure_nodes(new_cluster, count):
     with new_cluster() as cluster:
         cluster.bootstrap(count, [table("placement", shards=2 * count, replicas=3)])
         proxy = cluster.add_proxy("p1")
-        with Connection(proxy) as client:
-            one_key = measure(cluster, 5, lambda: client.call(("GET", "key")))
+        with proxy.connect() as client:
+            one_key = measure(cluster, 5, lambda: client.call("GET", "key"))
         idle = measure(cluster, WINDOW_SECONDS)
         # Background traffic only adds to a count, so the lowest is the most exact.
         return Costs(idle, one_key, min(status_bytes(cluster) for _ in range(5)) / count)
