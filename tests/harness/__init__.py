@@ -22,7 +22,7 @@ from .programs import (
     find_program,
     version,
 )
-from .resp import HOST, PING, Client, Command, ErrorReply, encode
+from .resp import HOST, PING, Client, Command, ErrorReply, batches, encode
 
 __all__ = [
     "HOST",
@@ -37,6 +37,7 @@ __all__ = [
     "Processes",
     "Server",
     "address",
+    "batches",
     "encode",
     "find_optimized_pontoon",
     "find_pontoon",

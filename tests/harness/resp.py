@@ -3,7 +3,7 @@
 import io
 import socket
 import ssl
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from itertools import islice
 from typing import Any
@@ -27,12 +27,27 @@ class ErrorReply(RuntimeError):
 def encode(*commands: Command) -> bytes:
     parts = []
     for command in commands:
-        words = command.split() if isinstance(command, str) else command
+        words: Sequence[Any] = command.split() if isinstance(command, str) else command
         parts.append(b"*%d\r\n" % len(words))
+        if isinstance(command, str) and command.isascii():
+            # Encoding all words at once is faster, which matters to load generators.
+            parts.append("".join([f"${len(word)}\r\n{word}\r\n" for word in words]).encode())
+            continue
         for word in words:
             data = word if isinstance(word, bytes) else str(word).encode()
             parts.append(b"$%d\r\n%b\r\n" % (len(data), data))
     return b"".join(parts)
+
+
+def batches(requests: Iterable[bytes]) -> Iterator[bytes]:
+    """Joins encoded requests as `Client.load` does, so that a benchmark can do it before it starts its clock."""
+    batch = bytearray()
+    for request in requests:
+        batch += request
+        if len(batch) >= LOAD_BATCH_BYTES:
+            yield bytes(batch)
+            batch.clear()
+    yield bytes(batch)
 
 
 class Client(ExitStack):
@@ -98,15 +113,9 @@ class Client(ExitStack):
 
     def load(self, requests: Iterable[bytes]) -> None:
         """Sends any number of encoded requests in batches, and discards the replies as `discard_until` does."""
-        batch = bytearray()
-        for request in requests:
-            batch += request
-            if len(batch) >= LOAD_BATCH_BYTES:
-                self.socket.sendall(batch + PING)
-                self.discard_until()
-                batch.clear()
-        self.socket.sendall(batch + PING)
-        self.discard_until()
+        for batch in batches(requests):
+            self.socket.sendall(batch + PING)
+            self.discard_until()
 
     def discard_until(self, end: bytes = PONG) -> int:
         """Reads until the data ends with `end`, and returns its length. Any line that starts with `-` is an error."""
