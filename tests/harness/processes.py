@@ -24,8 +24,10 @@ from .resp import HOST, Client, ErrorReply
 PORTS = range(12_000, 32_000)
 POLL_SECONDS = 0.05
 LOG_TAIL_LINES = 8
+TRANSIENT_ERRORS = (ConnectionError, ErrorReply)
 
 Argument = str | int | Path
+Errors = tuple[type[Exception], ...]
 T = TypeVar("T")
 
 _port_indexes = itertools.count(random.randrange(len(PORTS)))
@@ -48,15 +50,22 @@ def address(*ports: int) -> str:
     return ",".join(f"{HOST}:{port}" for port in ports)
 
 
-def wait_until(what: str, condition: Callable[[], T], *, pause: float = POLL_SECONDS, seconds: float = 60) -> T:
-    """Returns the first true result. A refused or broken connection and an error reply count as false."""
+def wait_until(
+    what: str,
+    condition: Callable[[], T],
+    *,
+    pause: float = POLL_SECONDS,
+    seconds: float = 60,
+    retry_on: Errors = TRANSIENT_ERRORS,
+) -> T:
+    """Returns the first true result. The exceptions in `retry_on` count as false."""
     deadline = time.monotonic() + seconds
     while True:
         failure = None
         try:
             if result := condition():
                 return result
-        except (ConnectionError, ErrorReply) as error:
+        except retry_on as error:
             failure = error
         if time.monotonic() > deadline:
             raise TimeoutError(f"waited {seconds:g} s until {what}" + (f": {failure}" if failure else ""))
@@ -125,14 +134,16 @@ class Processes(ExitStack):
             if (code := server.process.poll()) is not None:
                 raise ProcessError(f"{server.name} exited with code {code}\n{self.log_tail(server.name)}".strip())
 
-    def wait_until(self, what: str, condition: Callable[[], T], *, pause: float = POLL_SECONDS) -> T:
+    def wait_until(
+        self, what: str, condition: Callable[[], T], *, pause: float = POLL_SECONDS, retry_on: Errors = TRANSIENT_ERRORS
+    ) -> T:
         """Like the function `wait_until`, but fails early if a server exits."""
 
         def checked() -> T:
             self.require_running()
             return condition()
 
-        return wait_until(what, checked, pause=pause, seconds=self.timeout)
+        return wait_until(what, checked, pause=pause, seconds=self.timeout, retry_on=retry_on)
 
     def log(self, name: str) -> str:
         return (self.logs / f"{name}.log").read_text(encoding="utf-8", errors="replace")
