@@ -5,7 +5,6 @@ import socket
 import ssl
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
-from itertools import islice
 from typing import Any
 
 HOST = "127.0.0.1"
@@ -134,7 +133,14 @@ class Client(ExitStack):
 
     def read_lines(self, count: int) -> list[bytes]:
         """Returns raw lines of the protocol, without their ends. No value may contain a line break."""
-        lines = b"".join(islice(self._replies, count)).split(b"\r\n")
-        if len(lines) <= count:
-            raise ConnectionError(CLOSED)
-        return lines[:count]
+        lines: list[bytes] = []
+        rest = b""
+        # Splitting the whole buffer is faster than reading each line.
+        while missing := count - len(lines):
+            data = self._replies.peek()
+            if not data:
+                raise ConnectionError(CLOSED)
+            lines += (rest + data).split(b"\r\n", missing)
+            rest = lines.pop()
+            self._replies.read(len(data) - len(rest) if len(lines) == count else len(data))
+        return lines
