@@ -193,11 +193,12 @@ class Server:
         return self.process.wait(self._owner.timeout)
 
     def connect(self) -> Client:
-        with ExitStack() as on_failure:
-            client = on_failure.enter_context(Client(self.port, timeout=self._owner.timeout, tls=self.tls))
-            if self.login:
+        client = Client(self.port, timeout=self._owner.timeout, tls=self.tls)
+        if self.login:
+            with ExitStack() as on_failure:
+                on_failure.enter_context(client)
                 client.call("AUTH", *self.login)
-            on_failure.pop_all()
+                on_failure.pop_all()
         return client
 
     def call(self, *words: str | bytes | float) -> Any:

@@ -3,8 +3,9 @@
 import io
 import socket
 import ssl
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack
+from functools import cached_property
 from typing import Any
 
 HOST = "127.0.0.1"
@@ -59,7 +60,14 @@ class Client(ExitStack):
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_hostname="localhost")
         self.enter_context(self.socket)
-        self._replies = self.enter_context(io.BufferedReader(self.socket.makefile("rb", 0), RECEIVE_BYTES))
+        self._read_some: Callable[[int], bytes] = self.socket.recv
+
+    @cached_property
+    def _replies(self) -> io.BufferedReader:
+        """Created on first use, because a load generator that only discards replies is faster without a buffer."""
+        replies = self.enter_context(io.BufferedReader(self.socket.makefile("rb", 0), RECEIVE_BYTES))
+        self._read_some = replies.read1
+        return replies
 
     def call(self, *words: Word) -> Any:
         try:
@@ -121,7 +129,7 @@ class Client(ExitStack):
         tail = b"\n"
         length = 0
         while not tail.endswith(end):
-            data = self._replies.read1(RECEIVE_BYTES)
+            data = self._read_some(RECEIVE_BYTES)
             if not data:
                 raise ConnectionError(CLOSED)
             tail = tail[-len(end) :] + data
