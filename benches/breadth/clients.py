@@ -1,43 +1,42 @@
 """The ways in which a CPU row's operations reach a server."""
 
 import shutil
-import socket
 import subprocess
 import time
 from contextlib import ExitStack
 from pathlib import Path
 
 from datasets import VALUE
+from harness import Client, encode
 from report import Skipped
-from resp import encode, receive
-from servers import Server
+from servers import Store
 
 CLIENTS = 16
 # One batch of requests for each client.
 Wave = list[bytes]
 
 
-def connect(stack: ExitStack, server: Server, count: int = CLIENTS) -> list[socket.socket]:
-    return [stack.enter_context(server.connect()) for _ in range(count)]
+def connect(stack: ExitStack, store: Store, count: int = CLIENTS) -> list[Client]:
+    return [stack.enter_context(store.front.connect()) for _ in range(count)]
 
 
-def exchange(connections: list[socket.socket], wave: Wave) -> None:
+def exchange(connections: list[Client], wave: Wave) -> None:
     for connection, batch in zip(connections, wave, strict=True):
-        connection.sendall(batch)
+        connection.send(batch)
     for connection in connections:
-        receive(connection)
+        connection.discard_until()
 
 
 class Clients:
     """In one wave, each client sends `depth` operations and a PING, and then all read their replies."""
 
-    def __init__(self, stack: ExitStack, server: Server, depth: int) -> None:
-        self.server = server
+    def __init__(self, stack: ExitStack, store: Store, depth: int) -> None:
+        self.store = store
         self.operations_per_wave = CLIENTS * depth
         self.open(stack)
 
     def open(self, stack: ExitStack) -> None:
-        self._connections = connect(stack, self.server)
+        self._connections = connect(stack, self.store)
 
     def send(self, wave: Wave) -> None:
         exchange(self._connections, wave)
@@ -58,7 +57,7 @@ class Reconnecting(Clients):
 
     def send(self, wave: Wave) -> None:
         with ExitStack() as stack:
-            exchange(connect(stack, self.server), wave)
+            exchange(connect(stack, self.store), wave)
 
 
 class FanOut(Clients):
@@ -67,10 +66,10 @@ class FanOut(Clients):
     SUBSCRIBERS = 50
 
     def open(self, stack: ExitStack) -> None:
-        self._subscribers = connect(stack, self.server, self.SUBSCRIBERS)
+        self._subscribers = connect(stack, self.store, self.SUBSCRIBERS)
         for subscriber in self._subscribers:
-            subscriber.sendall(encode("SUBSCRIBE news"))
-            receive(subscriber, b":1\r\n")
+            subscriber.send(encode("SUBSCRIBE news"))
+            subscriber.discard_until(b":1\r\n")
         super().open(stack)
 
     def send(self, wave: Wave) -> None:
@@ -78,7 +77,7 @@ class FanOut(Clients):
         for subscriber in self._subscribers:
             unread = self.operations_per_wave * len(encode(f"message news {VALUE}"))
             while unread > 0:
-                unread -= receive(subscriber, b"\r\n")
+                unread -= subscriber.discard_until(b"\r\n")
 
 
 class Blocking(Clients):
@@ -86,15 +85,15 @@ class Blocking(Clients):
 
     def open(self, stack: ExitStack) -> None:
         super().open(stack)
-        self._workers = connect(stack, self.server)
+        self._workers = connect(stack, self.store)
 
     def send(self, wave: Wave) -> None:
         for worker in self._workers:
-            worker.sendall(encode("BLPOP jobs 30"))
+            worker.send(encode("BLPOP jobs 30"))
         time.sleep(0.002)
         super().send(wave)
         for worker in self._workers:
-            receive(worker, b"v\r\n")
+            worker.discard_until(b"v\r\n")
 
 
 class BullMq(Clients):
@@ -107,7 +106,7 @@ class BullMq(Clients):
         if not shutil.which("node") or subprocess.run(probe, capture_output=True, check=False).returncode:
             raise Skipped("needs node, with bullmq and ioredis in NODE_PATH")
         self.operations_per_wave = self.JOBS
-        command = ["node", str(Path(__file__).with_name("bullmq_jobs.js")), str(self.server.port), str(self.JOBS)]
+        command = ["node", str(Path(__file__).with_name("bullmq_jobs.js")), str(self.store.front.port), str(self.JOBS)]
         self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
         stack.enter_context(self._process)
         stack.callback(self._process.kill)

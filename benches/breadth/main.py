@@ -20,17 +20,18 @@ environment:
 import argparse
 import random
 import re
-import shutil
-import signal
-import subprocess
 import sys
 from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
 
 from cpu_rows import CPU_GROUPS
+from harness import Cluster, Processes, find_optimized_pontoon, find_program, version
 from measure import ROUNDS, MemoryRow, Row
 from memory_rows import MEMORY_ROWS
 from report import HEADER, Failed, Outcome, Skipped, print_row, print_summary
-from servers import PONTOON, REDIS_SERVER, Pair, Setup, start_pair
+from servers import Pair, Setup, start_pontoon, start_redis
 
 
 def parse_pattern() -> re.Pattern[str]:
@@ -52,12 +53,6 @@ def select(pattern: re.Pattern[str]) -> Iterator[tuple[Setup, Sequence[Row | Mem
             yield Setup(), [row]
 
 
-def version(program: str, variable: str) -> str:
-    if not shutil.which(program):
-        sys.exit(f"cannot run {program}: set {variable} to the program's path")
-    return subprocess.check_output([program, "--version"], text=True).strip()
-
-
 def run(row: Row | MemoryRow, pair: Pair) -> Outcome:
     random.seed(row.name)
     try:
@@ -74,14 +69,15 @@ def main() -> None:
         sys.exit("no row matches PATTERN: see the names in cpu_rows.py and memory_rows.py")
     if ROUNDS < 1:
         sys.exit("ROUNDS must be at least 1")
-    # Exiting through an exception stops the servers and removes their files.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    print(version(PONTOON, "PONTOON"))
-    print(version(REDIS_SERVER, "REDIS_SERVER"))
+    pontoon = find_optimized_pontoon()
+    redis = find_program("REDIS_SERVER", "redis-server")
+    print(version(pontoon))
+    print(version(redis))
     print(HEADER)
     outcomes: dict[str, Outcome] = {}
     for setup, rows in groups:
-        with start_pair(setup) as pair:
+        with Cluster(pontoon) as cluster, Processes() as processes:
+            pair = Pair(start_pontoon(cluster, setup), start_redis(processes, redis, setup))
             for row in rows:
                 outcomes[row.name] = run(row, pair)
                 print_row(row.name, outcomes[row.name])

@@ -8,23 +8,28 @@ from statistics import median
 
 from clients import CLIENTS, Clients, Wave
 from datasets import Dataset
+from harness import PING, encode
 from lua import SOURCES
 from report import CpuResult, MemoryResult
-from resp import PING, array, encode
-from servers import SLOW_LOG_MICROSECONDS, Pair, Server
+from servers import SLOW_LOG_MICROSECONDS, Pair, Store
 
 ROUNDS = int(os.environ.get("ROUNDS", "3"))
 # The number of waves adapts, so that a round takes this much of Pontoon's CPU time.
 ROUND_SECONDS = 0.12
 
 
+def encode_operation(commands: str) -> bytes:
+    """Commands are separated by semicolons, and their words by spaces."""
+    return encode(*commands.split(";"))
+
+
 def microseconds_per_operation(clients: Clients, waves: list[Wave]) -> list[float]:
-    """Sends the waves, and returns the CPU time of each of the server's processes."""
-    before = clients.server.cpu_seconds()
+    """Sends the waves, and returns the CPU time of each of the store's processes."""
+    before = clients.store.cpu_seconds()
     for wave in waves:
         clients.send(wave)
     clients.settle()
-    after = clients.server.cpu_seconds()
+    after = clients.store.cpu_seconds()
     operations = len(waves) * clients.operations_per_wave
     return [(end - start) / operations * 1e6 for start, end in zip(before, after, strict=True)]
 
@@ -57,27 +62,27 @@ class Row:
         # The first round only warms up.
         return CpuResult(*(median(column) for column in zip(*rounds[1:], strict=True)))
 
-    def exercise(self, server: Server, cpu_seconds: float) -> None:
+    def exercise(self, store: Store, cpu_seconds: float) -> None:
         """Sends the row's requests without measuring them."""
-        self._fill([server])
+        self._fill([store])
         with ExitStack() as stack:
-            clients = self.clients(stack, server, self.depth)
-            end = sum(server.cpu_seconds()) + cpu_seconds
-            while sum(server.cpu_seconds()) < end:
+            clients = self.clients(stack, store, self.depth)
+            end = sum(store.cpu_seconds()) + cpu_seconds
+            while sum(store.cpu_seconds()) < end:
                 clients.send(self._wave())
             clients.settle()
 
-    def _fill(self, servers: Iterable[Server]) -> None:
+    def _fill(self, stores: Iterable[Store]) -> None:
         requests = [encode("FLUSHALL")]
-        requests += [array(["SCRIPT", "LOAD", source]) for source in SOURCES]
-        requests += [encode(command) for command in self.data()]
-        for server in servers:
-            server.load(requests)
+        requests += [encode(["SCRIPT", "LOAD", source]) for source in SOURCES]
+        requests += [encode_operation(command) for command in self.data()]
+        for store in stores:
+            store.load(requests)
 
     def _wave(self) -> Wave:
         if self.operation is None:
             return []
-        return [b"".join(encode(self.operation()) for _ in range(self.depth)) + PING for _ in range(CLIENTS)]
+        return [b"".join(encode_operation(self.operation()) for _ in range(self.depth)) + PING for _ in range(CLIENTS)]
 
 
 class SlowLogRow(Row):
@@ -87,11 +92,11 @@ class SlowLogRow(Row):
     """
 
     def measure(self, pair: Pair) -> CpuResult:
-        pair.pontoon.execute("CONFIG SET slowlog-log-slower-than 1")
+        pair.pontoon.front.call("CONFIG", "SET", "slowlog-log-slower-than", 1)
         try:
             return super().measure(pair)
         finally:
-            pair.pontoon.execute(f"CONFIG SET slowlog-log-slower-than {SLOW_LOG_MICROSECONDS}")
+            pair.pontoon.front.call("CONFIG", "SET", "slowlog-log-slower-than", SLOW_LOG_MICROSECONDS)
 
 
 @dataclass
@@ -111,13 +116,13 @@ class MemoryRow:
         return f"memory: {self.contents}"
 
     def measure(self, pair: Pair) -> MemoryResult:
-        requests = [encode(self.operation(i)) for i in range(self.count + self.count // 2)]
+        requests = [encode_operation(self.operation(i)) for i in range(self.count + self.count // 2)]
         node = self._bytes_per_element(pair.pontoon, requests)
         redis = self._bytes_per_element(pair.redis, requests)
         return MemoryResult(node, redis, node / redis)
 
-    def _bytes_per_element(self, server: Server, requests: list[bytes]) -> float:
-        server.load(requests[: -self.count])
-        before = server.resident_bytes()
-        server.load(requests[-self.count :])
-        return (server.resident_bytes() - before) / self.count / self.elements
+    def _bytes_per_element(self, store: Store, requests: list[bytes]) -> float:
+        store.load(requests[: -self.count])
+        before = store.servers[0].memory_bytes()
+        store.load(requests[-self.count :])
+        return (store.servers[0].memory_bytes() - before) / self.count / self.elements

@@ -2,12 +2,15 @@
 """Sends each CPU row to the program in $PONTOON, on one replica and on three, for profile-guided optimization."""
 
 import random
-import signal
 import sys
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
 
 from cpu_rows import CPU_GROUPS
+from harness import Cluster, find_optimized_pontoon
 from report import Skipped
 from servers import start_pontoon
 
@@ -18,15 +21,18 @@ COMMON_WEIGHT = 8
 
 
 def main() -> None:
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    pontoon = find_optimized_pontoon()
     random.seed(1)
     for replicas in (1, 3):
         for setup, rows in CPU_GROUPS:
-            with ExitStack() as stack:
-                server = start_pontoon(stack, replace(setup, replicas=replicas))
+            with Cluster(pontoon) as cluster:
+                store = start_pontoon(cluster, replace(setup, replicas=replicas))
+                # An instrumented program writes its profile only if it exits by itself.
+                for server in store.servers:
+                    cluster.callback(server.stop)
                 for row in rows:
                     with suppress(Skipped):
-                        row.exercise(server, ROW_CPU_SECONDS * (COMMON_WEIGHT if row.name in COMMON_ROWS else 1))
+                        row.exercise(store, ROW_CPU_SECONDS * (COMMON_WEIGHT if row.name in COMMON_ROWS else 1))
 
 
 if __name__ == "__main__":

@@ -7,8 +7,9 @@ from collections.abc import Callable, Iterator
 from itertools import cycle, islice
 
 import targets
-from cluster import HOST, TIMEOUT_SECONDS, Cluster, start_cluster
+from cluster import POLL_SECONDS, TIMEOUT_SECONDS, SearchCluster, start_cluster
 from corpus import glosses
+from harness import HOST
 from targets import Options, Result, compare
 
 REDIS_BENCHMARK = os.environ.get("REDIS_BENCHMARK", "redis-benchmark")
@@ -28,12 +29,12 @@ WRITE_SECONDS = 4
 SHORT_LOG = f"--log-segment-bytes {4 << 20}"
 
 
-def load_hashes(cluster: Cluster, count: int) -> None:
+def load_hashes(cluster: SearchCluster, count: int) -> None:
     command = b"HSET doc:%012d " + FIELDS + PADDING
     cluster.load((command % (i, i, i % GROUPS, i * 7919 % count)).split() for i in range(count))
 
 
-def load_indexed_hashes(cluster: Cluster, count: int) -> None:
+def load_indexed_hashes(cluster: SearchCluster, count: int) -> None:
     load_hashes(cluster, count)
     cluster.create_index("index", SCHEMA)
     cluster.wait_for_indexes(count)
@@ -43,7 +44,7 @@ def load_indexed_hashes(cluster: Cluster, count: int) -> None:
 
 
 def rate_of(
-    cluster: Cluster,
+    cluster: SearchCluster,
     command: str,
     keys: int,
     options: Options,
@@ -54,8 +55,8 @@ def rate_of(
     in_flight = CONNECTIONS * options.pipeline
 
     def run(waves: int) -> float:
-        flags = f"-h {HOST} -p {cluster.port} -c {CONNECTIONS} -P {options.pipeline} -n {waves * in_flight} -r {keys}"
-        arguments = [REDIS_BENCHMARK, "--csv", *flags.split(), *command.split()]
+        flags = f"-p {cluster.proxy.port} -c {CONNECTIONS} -P {options.pipeline} -n {waves * in_flight} -r {keys}"
+        arguments = [REDIS_BENCHMARK, "--csv", "-h", HOST, *flags.split(), *command.split()]
         start = time.monotonic()
         result = subprocess.run(arguments, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False)
         if result.returncode:
@@ -105,7 +106,7 @@ def writes(options: Options) -> Iterator[Result]:
     yield compare(targets.WRITE_RATE, indexed_rates, plain_rates, "per second")
 
 
-def index_memory(target: targets.Target, cluster: Cluster, schema: str, count: int, data_bytes: float) -> Result:
+def index_memory(target: targets.Target, cluster: SearchCluster, schema: str, count: int, data_bytes: float) -> Result:
     """Builds an index. The growth of all allocations is a rough check of the size that the node reports."""
     before = cluster.total("memory_allocated_bytes")
     start = time.monotonic()
@@ -119,13 +120,12 @@ def index_memory(target: targets.Target, cluster: Cluster, schema: str, count: i
     return Result(target, index_bytes / data_bytes, measured)
 
 
-def write_snapshots(cluster: Cluster) -> None:
+def write_snapshots(cluster: SearchCluster) -> None:
     """Gets all documents into snapshots. No command requests one, so the node restarts with a low threshold."""
     keys = cluster.set_key_in_each_shard("x")
-    cluster.close()
-    cluster.start_node(f"{SHORT_LOG} --snapshot-entries 1")
-    cluster.start_proxy()
-    cluster.wait_for_proxy()
+    cluster.stop()
+    cluster.run_node(f"{SHORT_LOG} --snapshot-entries 1")
+    cluster.serve()
     # A shard's next snapshot may have begun while it was still replaying its log.
     wanted = [written + 2 for written in cluster.metrics()["snapshots_written_total"]]
 
@@ -135,7 +135,7 @@ def write_snapshots(cluster: Cluster) -> None:
         written = cluster.metrics()["snapshots_written_total"]
         return all(written[shard] >= wanted[shard] for shard in range(cluster.shards))
 
-    cluster.wait_until("each shard has a current snapshot", are_written)
+    cluster.wait_until("each shard has a current snapshot", are_written, pause=POLL_SECONDS)
 
 
 def rebuild(options: Options) -> Iterator[Result]:
@@ -147,15 +147,16 @@ def rebuild(options: Options) -> Iterator[Result]:
         write_snapshots(cluster)
 
         def load_seconds() -> float:
-            cluster.close()
+            cluster.stop()
             start = time.monotonic()
-            cluster.start_node(SHORT_LOG)
-            cluster.wait_until("the snapshots are loaded", lambda: cluster.total("keys") >= count)
+            cluster.run_node(SHORT_LOG)
+            cluster.wait_until("the snapshots are loaded", lambda: cluster.total("keys") >= count, pause=POLL_SECONDS)
             return time.monotonic() - start
 
         def build_seconds() -> float:
-            cluster.start_proxy()
-            cluster.wait_until("the build starts", lambda: cluster.total("indexes") > 0)
+            # Waiting until the proxy serves could miss the start of the build.
+            cluster.proxy.restart()
+            cluster.wait_until("the build starts", lambda: cluster.total("indexes") > 0, pause=POLL_SECONDS)
             start = time.monotonic()
             cluster.wait_for_indexes(count)
             return time.monotonic() - start

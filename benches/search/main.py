@@ -6,7 +6,7 @@ documents, or 100,000 sentence embeddings that a fixed random matrix projects to
 CPU time is that of node and proxy. The two sides of a timed ratio alternate, and the median round counts.
 The groups below state where they differ. A row without a target serves to compare two builds.
 
-Needs Linux, redis-benchmark, and `pip install redis numpy faiss-cpu hnswlib tantivy`; --plot needs matplotlib.
+Needs Linux, redis-benchmark, and `pip install numpy faiss-cpu hnswlib tantivy`; --plot needs matplotlib.
 The first run of a group with text or vectors also needs Princeton University's WordNet 3.0 (Debian's wordnet-base).
 The first with vectors downloads all-MiniLM-L6-v2, and needs `pip install onnxruntime huggingface-hub 'tokenizers>=1'`.
 It embeds for several minutes, at any scale. Text, embeddings and hnswlib's indexes are cached in target/search-bench.
@@ -20,15 +20,14 @@ environment:
 """
 
 import argparse
-import shutil
-import signal
 import subprocess
 import sys
 from pathlib import Path
 
-import redis
-from cluster import PONTOON
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
+
 from documents import rebuild, tags, text, writes
+from harness import find_optimized_pontoon, version
 from targets import HEADER, Options
 from text_queries import queries
 from text_writes import edits
@@ -65,11 +64,7 @@ def parse_arguments() -> tuple[list[str], Options]:
 
 def main() -> int:
     groups, options = parse_arguments()
-    if not shutil.which(PONTOON):
-        sys.exit(f"cannot run {PONTOON}: set PONTOON to the program's path")
-    # Exiting through an exception stops the servers and removes their files.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    print(subprocess.check_output([PONTOON, "--version"], text=True).strip())
+    print(version(find_optimized_pontoon()))
     if options.scale != 1:
         print(f"The scale is {options.scale:g}. The targets apply only at 1.")
     print(HEADER, flush=True)
@@ -78,7 +73,7 @@ def main() -> int:
         try:
             for result in GROUPS[name](options):
                 print(result, flush=True)
-        except (ImportError, OSError, RuntimeError, subprocess.SubprocessError, redis.RedisError) as error:
+        except (ImportError, OSError, RuntimeError, subprocess.SubprocessError) as error:
             print(f"{name} failed: {error}", flush=True)
             status = 1
     return status

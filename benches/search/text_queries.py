@@ -1,6 +1,6 @@
 """The CPU time of text queries, sorting and aggregation, compared with tantivy.
 
-To profile a query, attach the profiler to `cluster.pid("node")`:
+To profile a query, put `tests/` in PYTHONPATH, and attach the profiler to `cluster.node.process.pid`:
 
     with loaded_cluster(make_documents(200_000)) as cluster:
         while True:
@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 import tantivy
 import targets
-from cluster import Cluster, start_cluster
+from cluster import SearchCluster, start_cluster
 from corpus import passages
 from targets import Options, Result, Target, compare
 
@@ -105,7 +105,7 @@ class Query(NamedTuple):
     command: list[str]
     baseline: Callable[[Tantivy], int] | None
 
-    def run(self, cluster: Cluster) -> int:
+    def run(self, cluster: SearchCluster) -> int:
         """Returns the total of a search, or the number of rows of an aggregation."""
         total, *rows = cluster.call(*self.command)
         return total if self.command[0] == "FT.SEARCH" else len(rows)
@@ -141,7 +141,7 @@ def make_documents(count: int) -> list[Document]:
 
 
 @contextmanager
-def loaded_cluster(documents: Sequence[Document]) -> Iterator[Cluster]:
+def loaded_cluster(documents: Sequence[Document]) -> Iterator[SearchCluster]:
     with start_cluster(shards=1) as cluster:
         cluster.load(
             [b"HSET", b"doc:%d" % i, b"body", body.encode(), b"tag", tag.encode(), b"price", b"%d" % price]
@@ -163,7 +163,7 @@ def cpu_milliseconds(run: Callable[[], object], cpu_seconds: Callable[[], float]
     return 1000 * (cpu_seconds() - start) / runs
 
 
-def measure(query: Query, cluster: Cluster, index: Tantivy, options: Options) -> Result:
+def measure(query: Query, cluster: SearchCluster, index: Tantivy, options: Options) -> Result:
     # Reading the totals also warms up both engines.
     total = query.run(cluster)
     pontoon_round = partial(cpu_milliseconds, partial(query.run, cluster), cluster.cpu_seconds)

@@ -6,8 +6,9 @@ from collections.abc import Iterator
 from statistics import median
 
 import targets
-from cluster import Cluster, batches, start_cluster
+from cluster import SearchCluster, start_cluster
 from corpus import passages
+from harness import batches, encode
 from targets import Options, Result, compare
 
 DOCUMENTS = 100_000
@@ -17,7 +18,7 @@ TITLE_WORDS = 4
 class Writer:
     """Writes the same sequence to any cluster. A round changes each document once, so no build can coalesce writes."""
 
-    def __init__(self, cluster: Cluster, count: int, *, indexed: bool) -> None:
+    def __init__(self, cluster: SearchCluster, count: int, *, indexed: bool) -> None:
         self._cluster = cluster
         self._indexed = indexed
         self._keys = [b"doc:%d" % i for i in range(count)]
@@ -47,7 +48,7 @@ class Writer:
 
     def _rate(self, commands: list[list[bytes]]) -> float:
         self._generator.shuffle(commands)
-        encoded = list(batches(commands))
+        encoded = list(batches(map(encode, commands)))
         cpu_start = self._cluster.cpu_seconds()
         start = time.monotonic()
         self._cluster.send(encoded)

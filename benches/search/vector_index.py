@@ -5,21 +5,21 @@ from collections.abc import Callable
 from itertools import cycle
 from statistics import median
 
-from cluster import Cluster
+from cluster import SearchCluster
 from targets import Options, Result, Target
 from vector_sets import K, VectorSet
 
 ROUND_SECONDS = 0.3
 
 
-def load(cluster: Cluster, data: VectorSet) -> None:
+def load(cluster: SearchCluster, data: VectorSet) -> None:
     cluster.load([b"HSET", b"doc:%d" % i, b"v", vector.tobytes()] for i, vector in enumerate(data.vectors))
 
 
 class VectorIndex:
     """Creates an index of loaded vectors, and waits until nothing is stale. Searches take the number of a query."""
 
-    def __init__(self, cluster: Cluster, data: VectorSet, algorithm: str = "HNSW") -> None:
+    def __init__(self, cluster: SearchCluster, data: VectorSet, algorithm: str = "HNSW") -> None:
         self.cluster = cluster
         self.data = data
         self._name = f"{algorithm}-{data.metric}"
@@ -45,7 +45,7 @@ class VectorIndex:
         return self._search(f"@v:[VECTOR_RANGE {self.data.radius(query):.8f} $q]", query)
 
 
-def linked_index(cluster: Cluster, data: VectorSet) -> VectorIndex:
+def linked_index(cluster: SearchCluster, data: VectorSet) -> VectorIndex:
     index = VectorIndex(cluster, data)
     cluster.wait_for_links()
     return index
@@ -76,9 +76,9 @@ class Searches:
     def measure_rate(self) -> float:
         cluster = self._index.cluster
         start = cluster.cpu_seconds()
-        node_start = cluster.cpu_seconds("node")
+        node_start = cluster.node.cpu_seconds()
         count = run_round(lambda: self._search(self._index, next(self._upcoming)))
-        self.node_rates.append(count / (cluster.cpu_seconds("node") - node_start))
+        self.node_rates.append(count / (cluster.node.cpu_seconds() - node_start))
         self.rates.append(count / (cluster.cpu_seconds() - start))
         return self.rates[-1]
 

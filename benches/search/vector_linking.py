@@ -2,7 +2,6 @@
 
 import math
 import select
-import socket
 import time
 from collections import deque
 from collections.abc import Iterator
@@ -12,8 +11,9 @@ from functools import partial
 
 import numpy as np
 import targets
-from cluster import HOST, TIMEOUT_SECONDS, Cluster, batches, start_cluster
+from cluster import TIMEOUT_SECONDS, SearchCluster, start_cluster
 from documents import CONNECTIONS, READ_SECONDS, rate_of
+from harness import Client, encode
 from targets import Options, Result
 from vector_index import Searches, VectorIndex, load
 from vector_sets import VectorSet, normalize
@@ -33,10 +33,10 @@ NOISE = 0.05
 class Reader:
     """A connection that sends pipelines of GETs without waiting for earlier replies."""
 
-    def __init__(self, connection: socket.socket, depth: int) -> None:
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._connection = connection
-        self._pipeline = b"".join(batches([[b"GET", KEY.encode()]] * depth))
+    def __init__(self, client: Client, depth: int) -> None:
+        # The client's reads wait for whole replies, which would delay the next request.
+        self._connection = client.socket
+        self._pipeline = encode(["GET", KEY]) * depth
         self._reply_bytes = depth * REPLY_BYTES
         self._received_bytes = 0
         self._send_times: deque[float] = deque()
@@ -59,14 +59,13 @@ class Reader:
         return [1000 * (time.monotonic() - self._send_times.popleft()) for _ in range(complete)]
 
 
-def paced_latencies(cluster: Cluster, rate: float, options: Options) -> list[float]:
+def paced_latencies(cluster: SearchCluster, rate: float, options: Options) -> list[float]:
     """One window of open-loop load, so a stall counts for every request that it delays."""
     interval = options.pipeline / rate
     count = math.ceil(options.seconds(WINDOW_SECONDS) / interval)
     latencies: list[float] = []
     with ExitStack() as stack:
-        connect = partial(socket.create_connection, (HOST, cluster.port), TIMEOUT_SECONDS)
-        readers = [Reader(stack.enter_context(connect()), options.pipeline) for _ in range(CONNECTIONS)]
+        readers = [Reader(stack.enter_context(cluster.proxy.connect()), options.pipeline) for _ in range(CONNECTIONS)]
         # The first reply includes the time to accept the connection.
         for reader in readers:
             reader.send()
@@ -87,7 +86,7 @@ def paced_latencies(cluster: Cluster, rate: float, options: Options) -> list[flo
     return latencies
 
 
-def link_under_load(cluster: Cluster, data: VectorSet, options: Options) -> tuple[VectorIndex, Result]:
+def link_under_load(cluster: SearchCluster, data: VectorSet, options: Options) -> tuple[VectorIndex, Result]:
     """Linking cannot alternate with its baseline, so half of the baseline comes before it, and half after."""
     cluster.call("SET", KEY, VALUE)
     measure_capacity = rate_of(cluster, f"GET {KEY}", keys=1, options=options, seconds=options.seconds(READ_SECONDS))

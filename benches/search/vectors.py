@@ -66,11 +66,11 @@ def scaling(options: Options) -> Iterator[Result]:
         load(small, few)
         small_index = linked_index(small, few)
         start = time.monotonic()
-        cpu_start = large.cpu_seconds("node")
+        cpu_start = large.node.cpu_seconds()
         large_index = linked_index(large, many)
         size = large.total("index_bytes") / len(many.vectors)
         measured = f"{time.monotonic() - start:.1f} s elapsed; {size:,.0f} bytes of index per vector"
-        yield Result(targets.LINK_TIME, large.cpu_seconds("node") - cpu_start, measured)
+        yield Result(targets.LINK_TIME, large.node.cpu_seconds() - cpu_start, measured)
 
         searches = Searches(large_index, options)
         yield searches.recall_result(targets.HNSW_RECALL)
