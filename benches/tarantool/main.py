@@ -17,35 +17,28 @@ environment:
 
 import argparse
 import os
-import shutil
-import signal
-import socket
 import subprocess
 import sys
-import tempfile
-import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
-from subprocess import DEVNULL, PIPE
+from subprocess import PIPE
 from typing import NamedTuple
 
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
+
+from harness import (
+    Cluster,
+    Processes,
+    Server,
+    find_optimized_pontoon,
+    find_program,
+    table,
+    version,
+)
+
 HERE = Path(__file__).resolve().parent
-HOST = "127.0.0.1"
 ROUND_SECONDS = 1.6
-START_TIMEOUT_SECONDS = 20
-SHARDS_FILE = """version = 1
-
-[tarantool]
-username = "bench"
-password = "bench"
-leader = ["get"]
-
-[[shard]]
-name = "a"
-kind = "tarantool"
-servers = ["{address}"]
-"""
 
 
 class Load(NamedTuple):
@@ -67,51 +60,23 @@ class Sample(NamedTuple):
     server_cpu: float
 
 
-class Server:
-    """A process with its own port and directory, which end with `stack`."""
-
-    def __init__(self, stack: ExitStack) -> None:
-        with socket.socket() as listener:
-            listener.bind((HOST, 0))
-            self._port = listener.getsockname()[1]
-        self._stack = stack
-        self.address = f"{HOST}:{self._port}"
-        self.directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tarantool-")))
-
-    def start(self, *command: str | Path) -> None:
-        log = self.directory / "log"
-        with log.open("wb") as output:
-            self._process = subprocess.Popen(command, cwd=self.directory, stdin=DEVNULL, stdout=output, stderr=output)
-        self._stack.enter_context(self._process)
-        self._stack.callback(self._process.kill)
-        deadline = time.monotonic() + START_TIMEOUT_SECONDS
-        while self._process.poll() is None and time.monotonic() < deadline:
-            with suppress(OSError), socket.create_connection((HOST, self._port), timeout=1):
-                return
-            time.sleep(0.05)
-        sys.exit(f"{command[0]} did not start: {log.read_text(encoding='utf-8').strip()}")
-
-    def cpu_microseconds(self) -> float:
-        """The clock ID is the one that Linux's clock_getcpuclockid returns."""
-        return time.clock_gettime(~self._process.pid << 3 | 2) * 1e6
+def start_tarantool(stack: ExitStack, tarantool: str, name: str, *upstream: str) -> Server:
+    # Each Tarantool needs its own directory.
+    server = Server(stack.enter_context(Processes()), name)
+    server.start(tarantool, HERE / "server.lua", server.address, *upstream)
+    server.wait_until_listening()
+    return server
 
 
-def find_program(variable: str, default: str) -> str:
-    name = os.environ.get(variable, default)
-    path = shutil.which(name)
-    if not path:
-        sys.exit(f"cannot run {name}: set {variable} to the program's path")
-    return os.path.abspath(path)
-
-
-def start_routes(stack: ExitStack, pontoon: str, tarantool: str) -> dict[str, Server]:
-    server = Server(stack)
-    server.start(tarantool, HERE / "server.lua", server.address)
-    router = Server(stack)
-    router.start(tarantool, HERE / "server.lua", router.address, server.address)
-    proxy = Server(stack)
-    (proxy.directory / "shards.toml").write_text(SHARDS_FILE.format(address=server.address), encoding="utf-8")
-    proxy.start(pontoon, "proxy", "--config", "shards.toml", "--workers", "1", "--listen", proxy.address)
+def start_routes(cluster: Cluster, tarantool: str) -> dict[str, Server]:
+    server = start_tarantool(cluster, tarantool, "server")
+    router = start_tarantool(cluster, tarantool, "router", server.address)
+    settings = table("tarantool", username="bench", password="bench", leader=["get"])
+    cluster.write_config([settings, table("[shard]", name="a", kind="tarantool", servers=[server.address])])
+    # `start_proxy` would wait for a reply in RESP.
+    proxy = Server(cluster, "proxy")
+    proxy.start(cluster.program, "proxy", "--workers", 1, "--listen", proxy.address)
+    proxy.wait_until_listening()
     return {"direct": server, "Lua router": router, "proxy": proxy}
 
 
@@ -124,8 +89,8 @@ def measure(tarantool: str, load: Load, router: Server, server: Server) -> Sampl
         assert client.stdout
         if not client.stdout.readline():
             sys.exit("the client failed during the warm-up")
-        router_before = router.cpu_microseconds()
-        server_before = server.cpu_microseconds()
+        router_before = router.cpu_seconds()
+        server_before = server.cpu_seconds()
         print(file=client.stdin, flush=True)
         result = client.stdout.readline()
         if not result:
@@ -133,8 +98,8 @@ def measure(tarantool: str, load: Load, router: Server, server: Server) -> Sampl
         calls, seconds = map(float, result.split())
         return Sample(
             rate=calls / seconds,
-            router_cpu=(router.cpu_microseconds() - router_before) / calls,
-            server_cpu=(server.cpu_microseconds() - server_before) / calls,
+            router_cpu=(router.cpu_seconds() - router_before) / calls * 1e6,
+            server_cpu=(server.cpu_seconds() - server_before) / calls * 1e6,
         )
 
 
@@ -158,14 +123,12 @@ def main() -> None:
     rounds = os.environ.get("ROUNDS", "5")
     if not rounds.isdecimal() or int(rounds) < 1:
         sys.exit("ROUNDS must be at least 1")
-    pontoon = find_program("PONTOON", "target/release/pontoon")
+    pontoon = find_optimized_pontoon()
     tarantool = find_program("PONTOON_TARANTOOL", "tarantool")
-    for program in pontoon, tarantool:
-        print(subprocess.check_output([program, "--version"], text=True).splitlines()[0])
-    # Exiting through an exception stops the servers and removes their files.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    with ExitStack() as stack:
-        routes = start_routes(stack, pontoon, tarantool)
+    print(version(pontoon))
+    print(version(tarantool))
+    with Cluster(pontoon) as cluster:
+        routes = start_routes(cluster, tarantool)
         for load in LOADS:
             samples: dict[str, list[Sample]] = {name: [] for name in routes}
             for _ in range(int(rounds)):
