@@ -63,7 +63,7 @@ class Client(ExitStack):
         self._read_some: Callable[[int], bytes] = self.socket.recv
 
     @cached_property
-    def _replies(self) -> io.BufferedReader:
+    def _replies(self) -> "io.BufferedReader[Any]":
         """Created on first use, because a load generator that only discards replies is faster without a buffer."""
         replies = self.enter_context(io.BufferedReader(self.socket.makefile("rb", 0), RECEIVE_BYTES))
         self._read_some = replies.read1
