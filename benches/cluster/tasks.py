@@ -9,17 +9,17 @@
 Each client waits for one answer before it asks again. Time that passes includes that of the clients, which are one Python process.
 Processor time is that of the server alone: of `pontoon dev` that is its proxy and all its nodes.
 """
-import contextlib, itertools, os, re, selectors, shutil, socket, statistics, subprocess, sys, tempfile, time
+import itertools, os, re, selectors, shutil, socket, statistics, subprocess, sys, tempfile, time
+from pathlib import Path
 
-PONTOON = os.getenv("PONTOON", "target/release/pontoon")
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
+
+from harness import HOST, Processes, Server, encode, find_optimized_pontoon
+
 ROUNDS, CLIENTS = int(os.getenv("ROUNDS", 5)), int(os.getenv("CLIENTS", 64))
 TURN_SECONDS, WAITING = float(os.getenv("TURN_SECONDS", 1)), int(os.getenv("WAITING", 10_000_000))
 DATA = b"x" * 100
 FEW = 10_000
-
-
-def resp(*words):
-    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
 
 
 # A client yields a request with the pattern of its answer and is sent the match. It yields None when a piece of work is done.
@@ -28,18 +28,18 @@ def resp(*words):
 def sets():
     ok = re.compile(rb"\+OK\r\n")
     for number in itertools.count():
-        yield resp(b"SET", b"key:%d" % (number % FEW), DATA), ok
+        yield encode((b"SET", b"key:%d" % (number % FEW), DATA)), ok
         yield None
 
 
 def tasks(waiting=(b"BLOCK", b"0"), queue=b"jobs"):
-    put = resp(b"TASK.PUT", queue, DATA), re.compile(rb"\$\d+\r\n:\d+\r\n")
+    put = encode((b"TASK.PUT", queue, DATA)), re.compile(rb"\$\d+\r\n:\d+\r\n")
     row = rb"\*1\r\n\*6\r\n\$\d+\r\n\w+\r\n\$\d+\r\n(:\d+)\r\n:(\d+)\r\n\$100\r\nx+\r\n:1\r\n:\d+\r\n"
-    take, done = (resp(b"TASK.TAKE", queue, *waiting), re.compile(row)), re.compile(rb":1\r\n")
+    take, done = (encode((b"TASK.TAKE", queue, *waiting)), re.compile(row)), re.compile(rb":1\r\n")
     while True:
         yield put
         task = yield take
-        yield resp(b"TASK.ACK", queue, task[1], task[2]), done
+        yield encode((b"TASK.ACK", queue, task[1], task[2])), done
         yield None
 
 
@@ -58,7 +58,7 @@ def drive(port, client):
     done, end = 0, time.monotonic() + TURN_SECONDS
     with selectors.DefaultSelector() as selector:
         for _ in range(CLIENTS):
-            link, steps = socket.create_connection(("127.0.0.1", port)), client()
+            link, steps = socket.create_connection((HOST, port)), client()
             request, pattern = next(steps)
             link.sendall(request)
             selector.register(link, selectors.EVENT_READ, [steps, pattern, b""])
@@ -96,41 +96,31 @@ def rq_jobs(port):
     return count
 
 
-class Server:
-    """A process with a port and a directory of its own."""
-
-    def __init__(self, stack, program, line, greeting):
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.port = free.getsockname()[1]
-        folder = stack.enter_context(tempfile.TemporaryDirectory())
-        args = [word.format(port=self.port, folder=folder) for word in line.split()]
-        self.process = stack.enter_context(subprocess.Popen([program, *args], stdout=subprocess.DEVNULL))
-        stack.callback(self.process.kill)
-        while self.process.poll() is None:
-            with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.port)) as link:
-                link.sendall(greeting)
-                if link.recv(4096).startswith((b"+OK", b"USING")):
-                    return
-            time.sleep(0.05)
-        sys.exit(f"{program} has ended")
-
-    def proc(self, name):
-        with open(f"/proc/{self.process.pid}/{name}") as file:
-            return file.read()
-
-    def cpu_seconds(self):
-        return sum(int(self.proc(f"task/{id}/schedstat").split()[0]) for id in os.listdir(f"/proc/{self.process.pid}/task")) / 1e9
-
-    def turn(self, work):
-        """Microseconds for a piece of work: those that pass, and those of the server's processor."""
-        began, spent = time.monotonic(), self.cpu_seconds()
-        count = work(self.port)
-        return (time.monotonic() - began) * 1e6 / count, (self.cpu_seconds() - spent) * 1e6 / count
+def start(processes, program, line):
+    """Starts a server with a port and a directory of its own."""
+    folder = tempfile.mkdtemp(dir=processes.directory)
+    server = Server(processes, f"{Path(program).name}-{len(processes.servers) + 1}")
+    server.start(program, *(word.format(port=server.port, folder=folder) for word in line.split()))
+    server.wait_until_listening()
+    return server
 
 
-def pontoon(stack, replicas):
+def start_resp(processes, program, line):
+    server = start(processes, program, line)
+    processes.wait_until(f"{server.name} accepts writes", lambda: server.call("SET", "key:0", DATA))
+    return server
+
+
+def turn(server, work):
+    """Microseconds for a piece of work: those that pass, and those of the server's processor."""
+    began, spent = time.monotonic(), server.cpu_seconds()
+    count = work(server.port)
+    return (time.monotonic() - began) * 1e6 / count, (server.cpu_seconds() - spent) * 1e6 / count
+
+
+def pontoon(processes, replicas):
     line = f"dev --shards 1 --replicas {replicas} --listen 127.0.0.1:{{port}} --data {{folder}}"
-    return Server(stack, PONTOON, line, resp(b"SET", b"key:0", DATA))
+    return start_resp(processes, find_optimized_pontoon(), line)
 
 
 def clients(client):
@@ -139,7 +129,7 @@ def clients(client):
 
 def compare(rows):
     """Prints a table. Ratios are to the first row of the same round."""
-    rounds = [[server.turn(work) for _, server, work in rows] for _ in range(ROUNDS)]
+    rounds = [[turn(server, work) for _, server, work in rows] for _ in range(ROUNDS)]
     spread = lambda values, digits: "{1:.{0}f} ({2:.{0}f} to {3:.{0}f})".format(digits, statistics.median(values), min(values), max(values))
     print("| median (least to most) | a second | time, ratio | server's processor, microseconds | ratio |\n" + "| --- " * 5 + "|")
     for at, (name, *_) in enumerate(rows):
@@ -148,13 +138,13 @@ def compare(rows):
         print(f"| {name} | {rate} | {ratios[0]} | {cpu} | {ratios[1]} |")
 
 
-def cost(stack):
-    cluster = pontoon(stack, 3)
+def cost(processes):
+    cluster = pontoon(processes, 3)
     rows = [("`SET`", cluster, clients(sets)), ("`TASK.PUT`, `TAKE` with `BLOCK`, `ACK`", cluster, clients(tasks))]
     rows.append(("the same without `BLOCK`", cluster, clients(lambda: tasks(()))))
     if shutil.which("beanstalkd"):
         for name, flags in ("fsync at each write", "-b {folder} -f 0"), ("in memory only", ""):
-            server = Server(stack, "beanstalkd", "-l 127.0.0.1 -p {port} " + flags, b"use default\r\n")
+            server = start(processes, "beanstalkd", "-l 127.0.0.1 -p {port} " + flags)
             rows.append((f"beanstalkd, {name}", server, clients(beans)))
     else:
         print("left out: beanstalkd is not installed")
@@ -164,23 +154,23 @@ def cost(stack):
         print("left out: rq is not installed")
     else:
         line = "--bind 127.0.0.1 --port {port} --dir {folder} --appendonly yes --appendfsync always"
-        server = Server(stack, "redis-server", line, resp(b"SET", b"key:0", DATA))
+        server = start_resp(processes, "redis-server", line)
         rows.append((f"rq {rq.VERSION}, one worker, redis-server with fsync at each write", server, rq_jobs))
     compare(rows)
 
 
-def backlog(stack):
+def backlog(processes):
     rows = []
     for count in FEW, WAITING:
-        node, began = pontoon(stack, 1), time.monotonic()
+        node, began = pontoon(processes, 1), time.monotonic()
         fill = f"redis-benchmark -p {node.port} -c 4 -P 500 -n {count} -q TASK.PUT jobs {DATA.decode()}"
         subprocess.run(fill.split(), check=True, stdout=subprocess.DEVNULL)
-        waiting = int(subprocess.check_output(f"redis-cli -p {node.port} TASK.READY jobs".split()))
-        resident_mib = int(re.search(r"VmRSS:\s*(\d+)", node.proc("status"))[1]) // 1024
+        waiting = node.call("TASK.READY", "jobs")
+        resident_mib = node.memory_bytes("VmRSS") >> 20
         print(f"{waiting} tasks of {len(DATA)} bytes: put in {time.monotonic() - began:.1f} s, {resident_mib} MiB resident", flush=True)
         rows.append((f"{waiting} tasks wait", node, clients(tasks)))
     compare(rows)
 
 
-with contextlib.ExitStack() as stack:
-    {"cost": cost, "backlog": backlog}.get(" ".join(sys.argv[1:]), lambda _: sys.exit(__doc__))(stack)
+with Processes() as processes:
+    {"cost": cost, "backlog": backlog}.get(" ".join(sys.argv[1:]), lambda _: sys.exit(__doc__))(processes)

@@ -12,7 +12,7 @@ TASK.RELEASE with new deadlines and data. All tokens stay stored through the thr
 Lateness is the time from when a token can first be taken until its renewal is acknowledged. A token has expired if
 that happens after its deadline, or never. At the end, every token that came due is read back.
 
-Needs Linux and redis-cli. Exits with 1 if a token expired, a renewal was lost, or the peak rate is below its floor.
+Needs Linux. Exits with 1 if a token expired, a renewal was lost, or the peak rate is below its floor.
 
 environment:
   PONTOON  the program to measure (target/release/pontoon)
@@ -20,15 +20,16 @@ environment:
 """
 
 import argparse
-import shutil
-import signal
-import subprocess
 import sys
 from collections import Counter
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
 
 from audit import percentile
-from cluster import PONTOON, Cluster, start_cluster
+from cluster import kill_leader, memory_bytes, start
 from failover import LEAD_MS, Pace, measure_failover, schedule
+from harness import Cluster, find_optimized_pontoon, version
 from load import load
 from peak import measure_peak
 from service import DATA_BYTES, LEASE_MS, NAME_BYTES, QUEUE, SHARDS, connect
@@ -73,7 +74,7 @@ def print_lateness(label: str, ordered_ms: list[float]) -> None:
 
 
 def check_stored(cluster: Cluster, tokens: int) -> None:
-    with connect(cluster.port) as service:
+    with connect(cluster.proxies[0].port) as service:
         stored = service.info()["tasks"]
     if stored != tokens:
         raise RuntimeError(f"the queue holds {stored:,} tokens instead of {tokens:,}")
@@ -81,33 +82,34 @@ def check_stored(cluster: Cluster, tokens: int) -> None:
 
 def run_load(cluster: Cluster, tokens: int) -> float:
     """Returns the rate of the load."""
-    result = load(cluster.port, tokens)
+    result = load(cluster.proxies[0].port, tokens)
     check_stored(cluster, tokens)
     rate = tokens / result.seconds
     print_row(f"loading {tokens:,} tokens", f"{result.seconds:.1f} s, or {rate:,.0f}/s")
     print_errors(result.errors)
-    print_memory("resident memory of each node", cluster.memory_bytes("VmRSS"), tokens)
+    print_memory("resident memory of each node", memory_bytes(cluster, "VmRSS"), tokens)
     return rate
 
 
 def run_peak(cluster: Cluster, options: argparse.Namespace) -> list[str]:
     """Returns the failures."""
-    peak = measure_peak(cluster.port, options.workers, options.count, options.peak_seconds)
+    peak = measure_peak(cluster.proxies[0].port, options.workers, options.count, options.peak_seconds)
     print_row(
         f"highest rate of renewals, over {options.peak_seconds} s",
         f"{peak.rate:,.0f}/s (goal {RATE_GOAL:,}, floor {RATE_FLOOR:,}); {peak.slowest_second:,} in the slowest second",
     )
     print_row("the workers' CPU use at that rate", f"{peak.generator_cpus:.0%} of one CPU")
     print_errors(peak.errors)
-    print_memory("peak resident memory so far", cluster.memory_bytes("VmHWM"), options.tokens)
+    print_memory("peak resident memory so far", memory_bytes(cluster, "VmHWM"), options.tokens)
     return ["the highest rate is below the floor"] if peak.rate < RATE_FLOOR else []
 
 
 def run_failover(cluster: Cluster, options: argparse.Namespace, load_rate: float) -> list[str]:
     """Returns the failures."""
     pace = Pace(options.rate, options.failover_seconds)
-    due_ms = schedule(cluster.port, pace, load_rate)
-    failover = measure_failover(cluster.port, options.workers, options.count, due_ms, cluster.kill_leader)
+    port = cluster.proxies[0].port
+    due_ms = schedule(port, pace, load_rate)
+    failover = measure_failover(port, options.workers, options.count, due_ms, lambda: kill_leader(cluster))
     audit = failover.audit
     print_row(f"{pace.rate:,} renewals/s for {pace.seconds} s", f"`kill -9` of {failover.victim}")
     print_lateness("lateness: p50 / p99 / max", audit.lateness_ms)
@@ -130,19 +132,15 @@ def run_failover(cluster: Cluster, options: argparse.Namespace, load_rate: float
 
 def main() -> int:
     options = parse_arguments()
-    if not shutil.which(PONTOON):
-        sys.exit(f"cannot run {PONTOON}: set PONTOON to the program's path")
-    if not shutil.which("redis-cli"):
-        sys.exit("cannot run redis-cli: install it (Debian: redis-tools)")
-    # Exiting through an exception stops the servers and removes their files.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    print(subprocess.check_output([PONTOON, "--version"], text=True).strip())
+    program = find_optimized_pontoon()
+    print(version(program))
     print(f"Queue {QUEUE.decode()} on {SHARDS} shards, with names of {NAME_BYTES} bytes and data of {DATA_BYTES}.")
     print(f"{options.workers} workers, COUNT {options.count}, LEASE {LEASE_MS} ms; LEAD {LEAD_MS} ms in the failover.")
     print("\n| | result |\n| --- | --- |", flush=True)
     failures: list[str] = []
     try:
-        with start_cluster() as cluster:
+        with Cluster(program) as cluster:
+            start(cluster)
             load_rate = run_load(cluster, options.tokens)
             failures += run_peak(cluster, options)
             failures += run_failover(cluster, options, load_rate)

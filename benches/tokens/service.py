@@ -3,11 +3,12 @@
 import os
 import time
 import zlib
+from collections import Counter
 from collections.abc import Sequence
 from contextlib import closing
 from typing import NamedTuple
 
-from connection import Connection, encode
+from harness import Client, encode
 
 SHARDS = 3
 PARTS = 24
@@ -24,6 +25,8 @@ DATA_BYTES = len(DATA_FORMAT % (b"", b"")) + 2 * SECRET_DIGITS
 # Multiplying by an odd number permutes the 64-bit integers, so names are distinct and look random.
 NAME_MULTIPLIER = 0x9E3779B97F4A7C15
 
+# An outage causes these errors. Any other error ends the benchmark.
+TRANSIENT_ERRORS = (b"-TIMEOUT", b"-UNAVAILABLE", b"-LOADING")
 RETRY_SECONDS = 0.01
 OUTAGE_SECONDS_MAX = 30
 GET_BATCH = 1000
@@ -69,49 +72,52 @@ class Taken(NamedTuple):
 
 
 class Service:
-    """One client of the queue. Its writes are retried after transient errors."""
+    """One client of the queue. Its writes are retried after transient errors.
+
+    It reads their replies as lines, so that the load generator stays cheap. No name or data contains a line break.
+    """
 
     def __init__(self, port: int) -> None:
-        self._connection = Connection(port)
-        self.errors = self._connection.errors
+        self._client = Client(port)
+        self.errors: Counter[str] = Counter()
 
     def close(self) -> None:
-        self._connection.close()
+        self._client.close()
 
     def set_lead(self, lead_ms: int) -> None:
-        self._connection.call(encode(b"TASK.SET", QUEUE, b"LEAD", lead_ms, b"LEASE", LEASE_MS))
+        self._client.call("TASK.SET", QUEUE, "LEAD", lead_ms, "LEASE", LEASE_MS)
 
     def put(self, deadlines_ms: dict[bytes, int]) -> None:
         """Stores tokens of one part in a transaction, which costs less than a pipeline."""
         count = len(deadlines_ms)
         requests = [_PUT % row for row in zip(new_data(count), deadlines_ms, deadlines_ms.values(), strict=True)]
-        transaction = b"".join([encode(b"MULTI"), *requests, encode(b"EXEC")])
+        transaction = b"".join([encode("MULTI"), *requests, encode("EXEC")])
         give_up = time.monotonic() + OUTAGE_SECONDS_MAX
         while True:
-            self._connection.send(transaction)
+            self._client.send(transaction)
             # MULTI and each PUT reply with a status, and EXEC with an array or an error.
-            header = self._connection.read_lines(count + 2)[-1]
+            header = self._client.read_lines(count + 2)[-1]
             if header.startswith(b"*"):
                 break
-            self._connection.count_error(header)
+            self._count_error(header)
             _pause_before_retry(give_up)
         # A name takes two lines, but an error only one. Reading half of the rest never waits for a line too many.
         unread_lines = 2 * count
         while unread_lines:
-            lines = self._connection.read_lines((unread_lines + 1) // 2)
+            lines = self._client.read_lines((unread_lines + 1) // 2)
             if errors := [line for line in lines if line.startswith(b"-")]:
                 raise RuntimeError(f"a PUT failed: {errors[0][1:].decode()}")
             unread_lines -= len(lines)
 
     def take(self, count: int, block_ms: int) -> Taken:
         """Returns no tasks after a transient error."""
-        self._connection.send(encode(b"TASK.TAKE", QUEUE, b"COUNT", count, b"BLOCK", block_ms))
-        [header] = self._connection.read_lines(1)
+        self._client.send(encode([b"TASK.TAKE", QUEUE, b"COUNT", count, b"BLOCK", block_ms]))
+        [header] = self._client.read_lines(1)
         if not header.startswith(b"*"):
-            self._connection.count_error(header)
+            self._count_error(header)
             time.sleep(RETRY_SECONDS)
             return Taken([], [])
-        lines = self._connection.read_lines(max(0, int(header[1:])) * LINES_PER_TASK)
+        lines = self._client.read_lines(max(0, int(header[1:])) * LINES_PER_TASK)
         names = lines[4::LINES_PER_TASK]
         fencing_tokens = [line[1:] for line in lines[5::LINES_PER_TASK]]
         return Taken(names, fencing_tokens)
@@ -124,36 +130,35 @@ class Service:
         deadline_ms = int(now_ms()) + LIFETIME_MS
         rows = zip(taken.names, taken.fencing_tokens, data, strict=True)
         requests = [_RELEASE % (name, len(token), token, deadline_ms, value) for name, token, value in rows]
-        self._connection.send(b"".join(requests))
-        replies = self._connection.read_lines(len(requests))
+        self._client.send(b"".join(requests))
+        replies = self._client.read_lines(len(requests))
         give_up = time.monotonic() + OUTAGE_SECONDS_MAX
         while failed := [index for index, reply in enumerate(replies) if reply not in (b":1", b":0")]:
             for index in failed:
-                self._connection.count_error(replies[index])
+                self._count_error(replies[index])
             _pause_before_retry(give_up)
-            self._connection.send(b"".join([requests[index] for index in failed]))
-            for index, reply in zip(failed, self._connection.read_lines(len(failed)), strict=True):
+            self._client.send(b"".join([requests[index] for index in failed]))
+            for index, reply in zip(failed, self._client.read_lines(len(failed)), strict=True):
                 replies[index] = reply
         return [reply == b":1" for reply in replies]
 
     def get(self, names: Sequence[bytes]) -> list[bytes]:
-        values: list[bytes] = []
+        values = []
         for start in range(0, len(names), GET_BATCH):
-            batch = names[start : start + GET_BATCH]
-            self._connection.call(encode(b"TASK.GET", QUEUE, *batch))
-            for name in batch:
-                if self._connection.read_lines(1) == [b"$-1"]:
-                    raise RuntimeError(f"the token of {name.decode()} is missing")
-                values += self._connection.read_lines(1)
+            values += self._client.call("TASK.GET", QUEUE, *names[start : start + GET_BATCH])
+        if None in values:
+            raise RuntimeError(f"the token of {names[values.index(None)].decode()} is missing")
         return values
 
     def info(self) -> dict[str, int]:
-        header = self._connection.call(encode(b"TASK.INFO", QUEUE))
-        fields = {}
-        for _ in range(int(header[1:]) // 2):
-            _, field, value = self._connection.read_lines(3)
-            fields[field.decode()] = int(value[1:])
-        return fields
+        reply = self._client.call("TASK.INFO", QUEUE)
+        return {field.decode(): value for field, value in zip(reply[::2], reply[1::2], strict=True)}
+
+    def _count_error(self, line: bytes) -> None:
+        """Fails unless the error is transient."""
+        if not line.startswith(TRANSIENT_ERRORS):
+            raise RuntimeError(f"unexpected reply: {line.decode()}")
+        self.errors[line[1:].split()[0].decode()] += 1
 
 
 def _pause_before_retry(give_up: float) -> None:

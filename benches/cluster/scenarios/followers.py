@@ -2,53 +2,45 @@
 """What a mirror and a standby cost: lag, the highest write rate, CPU time, memory, bytes sent, and the time to take over.
 
 Three nodes hold four shards, and a backup follows them with `--every 1s`. KEYS (300000) sets the number of 100-byte values.
-PONTOON names the program (target/release/pontoon). It needs redis-server, redis-benchmark and redis-cli.
+PONTOON names the program (target/release/pontoon). It needs redis-server and redis-benchmark.
 """
 
 import os
 import signal
-import socket
 import subprocess
+import sys
 import time
+from pathlib import Path
 
-from local_cluster import PROGRAM, LocalCluster, free_port, local_cluster
+sys.path.append(str(Path(__file__).resolve().parents[3] / "tests"))
+
+from harness import HOST, Client, Cluster, Server, encode, find_optimized_pontoon, table
+from local_cluster import POLL_SECONDS, benchmark, local_cluster
 
 KEYS = int(os.environ.get("KEYS", "300000"))
-PLACEMENT = "[placement]\nshards = 4\nreplicas = 3\n"
+PLACEMENT = table("placement", shards=4, replicas=3)
 LOAD_SECONDS = 12
 TICK_SECONDS = 0.01
 ELEMENTS = 1_000_000
 
 
-class Client:
-    """Sends commands whose replies are one line each, or a short string."""
-
-    def __init__(self, port: int) -> None:
-        self._file = socket.create_connection(("127.0.0.1", port)).makefile("rwb")
-
-    def pipeline(self, commands: list[str]) -> int:
-        """Returns the size of the requests."""
-        sent = self._send(commands)
-        for _ in commands:
-            if (reply := self._file.readline()).startswith(b"-"):
-                raise RuntimeError(reply.decode())
-        return sent
-
-    def get(self, key: str) -> str:
-        self._send([f"GET {key}"])
-        has_value = self._file.readline()[:2] not in (b"$-", b"-L")
-        return self._file.readline().decode().strip() if has_value else ""
-
-    def _send(self, commands: list[str]) -> int:
-        words = [command.split() for command in commands]
-        text = "".join(f"*{len(each)}\r\n" + "".join(f"${len(w)}\r\n{w}\r\n" for w in each) for each in words)
-        self._file.write(text.encode())
-        self._file.flush()
-        return len(text)
+def write(client: Client, commands: list[str]) -> int:
+    """Sends commands whose replies are one line each, and returns the size of the requests."""
+    requests = encode(*commands)
+    client.send(requests)
+    if errors := [line for line in client.read_lines(len(commands)) if line.startswith(b"-")]:
+        raise RuntimeError(errors[0].decode())
+    return len(requests)
 
 
-def peak_rate(cluster: LocalCluster, depth: int, requests: int) -> float:
-    printed = cluster.run(*cluster.benchmark("set", KEYS), "-c", "64", "-P", str(depth), "-n", str(requests))
+def get(replica: Client, key: str) -> str:
+    """Returns an empty string if the key is missing, or the replica is loading."""
+    [reply] = replica.pipeline([f"GET {key}"], check=False)
+    return reply.decode() if isinstance(reply, bytes) else ""
+
+
+def peak_rate(cluster: Cluster, depth: int, requests: int) -> float:
+    printed = benchmark(cluster, "set", KEYS, "-c", 64, "-P", depth, "-n", requests)
     return float(printed.splitlines()[-1].split(",")[1].strip('"'))
 
 
@@ -59,21 +51,21 @@ def lags(source: Client, replica: Client, per_second: float, seconds: float) -> 
     while (now := time.monotonic()) < began + seconds:
         due = int((now - began) * per_second)
         writes = [f"SET key:{number * 7919 % KEYS:012} {number}{value[8:]}" for number in range(written, due)]
-        source.pipeline([*writes, f"SET clock {now}"])
+        write(source, [*writes, f"SET clock {now}"])
         written = due
-        ages.append(time.monotonic() - max(began, float(replica.get("clock") or 0)))
+        ages.append(time.monotonic() - max(began, float(get(replica, "clock") or 0)))
         time.sleep(TICK_SECONDS)
     return sorted(ages)
 
 
-def catch_up(cluster: LocalCluster, source: Client, replica: Client) -> None:
+def catch_up(cluster: Cluster, source: Client, replica: Client) -> None:
     mark = str(time.monotonic())
-    source.pipeline([f"SET mark {mark}"])
-    cluster.wait_until(lambda: replica.get("mark") == mark)
+    write(source, [f"SET mark {mark}"])
+    cluster.wait_until("the replica catches up", lambda: get(replica, "mark") == mark, pause=POLL_SECONDS)
 
 
-def received_bytes(cluster: LocalCluster, port: int) -> int:
-    return int(cluster.run("redis-cli", "-p", str(port), "info", "replication").split("master_repl_offset:")[1].split()[0])
+def received_bytes(replica: Client) -> int:
+    return int(replica.info("replication")["master_repl_offset"])
 
 
 def usage(process: subprocess.Popen[bytes]) -> tuple[float, int]:
@@ -82,53 +74,57 @@ def usage(process: subprocess.Popen[bytes]) -> tuple[float, int]:
     return used.ru_utime + used.ru_stime, used.ru_maxrss >> 10
 
 
-def empty_node(cluster: LocalCluster, name: str) -> list[str]:
-    """Starts a node outside the cluster. Returns the command that restores the backup to it."""
-    with open(f"{cluster.directory}/{name}.toml", "w", encoding="utf-8") as file:
-        file.write("version = 1\n[placement]\nshards = 4\nreplicas = 1\n")
-        file.write(f'[[node]]\nname = "{name}"\naddr = "127.0.0.1:{free_port()}"\n')
-    cluster.start(PROGRAM, "node", "--config", f"{name}.toml", "--name", name, "--data", name)
-    cluster.wait_until(lambda: os.path.isdir(f"{cluster.directory}/{name}"))
-    return [PROGRAM, "restore", "backup", "--config", f"{name}.toml"]
+def empty_node(cluster: Cluster, name: str) -> Cluster:
+    """Starts a node outside the cluster, to restore the backup to."""
+    target = cluster.enter_context(Cluster(cluster.program))
+    target.add_node(name)
+    target.write_config([table("placement", shards=4, replicas=1)])
+    target.start_node(name).wait_until_listening()
+    return target
 
 
-def measure_takeover(cluster: LocalCluster) -> None:
-    restore, standby_command = empty_node(cluster, "cold"), [*empty_node(cluster, "warm"), "--standby"]
+def measure_takeover(cluster: Cluster) -> None:
+    restore = [cluster.program, "restore", str(cluster.directory / "backup")]
+    cold_node = empty_node(cluster, "cold")
+    warm_node = empty_node(cluster, "warm")
     began = time.monotonic()
-    subprocess.run(restore, cwd=cluster.directory, capture_output=True, check=True)
+    cold_node.run(*restore, timeout=None)
     cold = time.monotonic() - began
-    with subprocess.Popen(standby_command, cwd=cluster.directory, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as standby:
-        assert standby.stdout and any(b"the standby is ready" in line for line in standby.stdout)
-        began = time.monotonic()
-        standby.send_signal(signal.SIGUSR1)
-        standby.stdout.read()
+    standby = warm_node.spawn("standby", [*restore, "--standby"], stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+    assert standby.stdout and any(b"the standby is ready" in line for line in standby.stdout)
+    began = time.monotonic()
+    standby.send_signal(signal.SIGUSR1)
+    standby.communicate()
     assert standby.returncode == 0
     warm = time.monotonic() - began
     print(f"takeover, to a restore whose log is three times the data: {warm:.2f} s / {cold:.2f} s = {warm / cold:.2f}")
 
 
-def measure_small_changes(cluster: LocalCluster, source: Client, replica: Client, replica_port: int) -> None:
+def measure_small_changes(cluster: Cluster, source: Client, replica: Client) -> None:
     for command, element in (("RPUSH list", "element-{0}"), ("HSET hash", "field-{0} value-{0}")):
         for first in range(0, ELEMENTS, 1000):
-            source.pipeline([f"{command} " + " ".join(element.format(number) for number in range(first, first + 1000))])
+            write(source, [f"{command} " + " ".join(element.format(number) for number in range(first, first + 1000))])
         catch_up(cluster, source, replica)
-        before = received_bytes(cluster, replica_port)
-        sent = source.pipeline([f"{command} {element.format(ELEMENTS + number)}" for number in range(1000)])
+        before = received_bytes(replica)
+        sent = write(source, [f"{command} {element.format(ELEMENTS + number)}" for number in range(1000)])
         catch_up(cluster, source, replica)
-        ratio = (received_bytes(cluster, replica_port) - before) / sent
+        ratio = (received_bytes(replica) - before) / sent
         print(f"bytes for 1,000 times {command.split()[0]} to a million elements, to the requests': {ratio:.2f}")
 
 
-def measure(cluster: LocalCluster) -> None:
+def measure(cluster: Cluster) -> None:
     peak_rate(cluster, 32, 3 * KEYS)
     peak = peak_rate(cluster, 1, 100_000)
-    cluster.start(PROGRAM, "backup", "backup", "--follow", "--every", "1s")
-    cluster.wait_until(lambda: cluster.start(PROGRAM, "backup", "backup", "--check").wait() == 0)
-    mirror_port, replica_port = free_port(), free_port()
-    mirror = cluster.start(PROGRAM, "mirror", "backup", "--listen", f"127.0.0.1:{mirror_port}")
-    cluster.start("redis-server", "--port", str(replica_port), "--save", "", "--replicaof", "127.0.0.1", str(mirror_port))
-    cluster.wait_until(lambda: "PONG" in cluster.run("redis-cli", "-p", str(replica_port), "ping"))
-    source, replica = Client(cluster.port), Client(replica_port)
+    cluster.spawn("backup", [cluster.program, "backup", "backup", "--follow", "--every", "1s"])
+    check = [cluster.program, "backup", "backup", "--check"]
+    cluster.wait_until("the backup is complete", lambda: cluster.spawn("check", check).wait() == 0, pause=POLL_SECONDS)
+    mirror = Server(cluster, "mirror")
+    mirror.start(cluster.program, "mirror", "backup", "--listen", mirror.address)
+    redis = Server(cluster, "redis")
+    redis.start("redis-server", "--bind", HOST, "--port", redis.port, "--save", "", "--replicaof", HOST, mirror.port)
+    redis.wait_until_serving()
+    source = cluster.enter_context(cluster.proxies[0].connect())
+    replica = cluster.enter_context(redis.connect())
     catch_up(cluster, source, replica)
 
     began = time.monotonic()
@@ -140,14 +136,16 @@ def measure(cluster: LocalCluster) -> None:
 
     ages = lags(source, replica, peak / 2, LOAD_SECONDS)
     print(f"lag at {peak / 2:.0f} SETs/s: median {ages[len(ages) // 2]:.2f} s, p99 {ages[len(ages) * 99 // 100]:.2f} s")
-    measure_small_changes(cluster, source, replica, replica_port)
+    measure_small_changes(cluster, source, replica)
 
-    os.kill(mirror.pid, signal.SIGTERM)
-    (cpu, memory), (check_cpu, check_memory) = usage(mirror), usage(cluster.start(PROGRAM, "backup", "backup", "--check"))
+    os.kill(mirror.process.pid, signal.SIGTERM)
+    cpu, memory = usage(mirror.process)
+    mirror.wait()
+    check_cpu, check_memory = usage(cluster.spawn("check", check))
     print(f"the mirror's CPU time, to `backup --check`: {cpu:.1f} s / {check_cpu:.1f} s = {cpu / check_cpu:.2f}")
     print(f"its peak memory: {memory} MiB / {check_memory} MiB = {memory / check_memory:.2f}")
 
 
 if __name__ == "__main__":
-    with local_cluster(3, PLACEMENT) as started:
+    with local_cluster(find_optimized_pontoon(), 3, [PLACEMENT]) as started:
         measure(started)

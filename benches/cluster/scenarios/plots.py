@@ -2,7 +2,7 @@
 """Measures and draws the plots of docs/performance.md: `benches/cluster/scenarios/plots.py [DIRECTORY]` (docs/plots).
 
 Three single-threaded nodes, a proxy and the clients share the machine. PONTOON names the program
-(target/release/pontoon). It needs redis-benchmark, redis-cli and matplotlib (Debian: python3-matplotlib).
+(target/release/pontoon). It needs redis-benchmark and matplotlib (Debian: python3-matplotlib).
 """
 
 import asyncio
@@ -15,7 +15,10 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-from local_cluster import PROGRAM, LocalCluster, local_cluster
+sys.path.append(str(Path(__file__).resolve().parents[3] / "tests"))
+
+from harness import HOST, Cluster, find_optimized_pontoon, shard
+from local_cluster import POLL_SECONDS, benchmark, local_cluster
 from matplotlib import pyplot, ticker
 
 KEYS = 1_000_000
@@ -30,8 +33,8 @@ SVG_STYLE: dict[Any, str] = {"svg.fonttype": "none", "svg.hashsalt": "pontoon", 
 SVG_METADATA = {"Date": None, "Creator": None}
 
 
-def shards(*names: str) -> str:
-    return "".join(f'[[shard]]\nname = "{name}"\nnodes = ["n1", "n2", "n3"]\n' for name in names)
+def shards(*names: str) -> list[str]:
+    return [shard(name, ["n1", "n2", "n3"]) for name in names]
 
 
 def new_plot(title: str, x_label: str) -> Any:
@@ -49,13 +52,13 @@ def save(axes: Any, path: Path) -> None:
     axes.figure.savefig(path, metadata=SVG_METADATA)
 
 
-def plot_throughput(cluster: LocalCluster, path: Path) -> None:
+def plot_throughput(cluster: Cluster, path: Path) -> None:
     axes = new_plot("One shard, 1 to 1,024 clients without pipelining", "thousands of requests a second")
     for test, colour in [("set", "C0"), ("get", "C1")]:
         rows = []
         for clients in CLIENT_COUNTS:
             count = min(200_000, 8000 * clients)
-            output = cluster.run(*cluster.benchmark(test, KEYS // 10), "-c", str(clients), "-n", str(count))
+            output = benchmark(cluster, test, KEYS // 10, "-c", clients, "-n", count)
             rows.append(next(csv.DictReader(output.splitlines())))
         rates = [float(row["rps"]) / 1000 for row in rows]
         for quantile, style in [("p50", "o-"), ("p99", "o:")]:
@@ -66,7 +69,7 @@ def plot_throughput(cluster: LocalCluster, path: Path) -> None:
 
 async def write(port: int, latencies: list[tuple[float, float]]) -> None:
     """Sends SETs on a schedule. Latency counts from when a request was due, so a stall counts for all that it delays."""
-    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    reader, writer = await asyncio.open_connection(HOST, port)
     first = time.monotonic() + random.random() * INTERVAL_S
     answered = 0.0
     for number in itertools.count():
@@ -82,10 +85,10 @@ async def write(port: int, latencies: list[tuple[float, float]]) -> None:
         latencies.append((due, (answered - began) * 1000))
 
 
-async def plot_during(cluster: LocalCluster, title: str, event: Callable[[], Awaitable[None]], path: Path) -> None:
+async def plot_during(cluster: Cluster, title: str, event: Callable[[], Awaitable[None]], path: Path) -> None:
     latencies: list[tuple[float, float]] = []
     async with asyncio.TaskGroup() as tasks:
-        clients = [tasks.create_task(write(cluster.port, latencies)) for _ in range(PACED_CLIENTS)]
+        clients = [tasks.create_task(write(cluster.proxies[0].port, latencies)) for _ in range(PACED_CLIENTS)]
         await asyncio.sleep(MARGIN_S + 1)
         began = time.monotonic()
         await event()
@@ -105,35 +108,38 @@ async def plot_during(cluster: LocalCluster, title: str, event: Callable[[], Awa
     print(f"{title}: {took:.1f} s; the slowest SET took {max(map(max, bins.values())):.0f} ms")
 
 
-def plot_failover(cluster: LocalCluster, path: Path) -> None:
-    leader = cluster.nodes[cluster.ask("status")["shards"][0]["leader"]]
+def plot_failover(cluster: Cluster, path: Path) -> None:
+    leader = cluster.nodes[cluster.json("status")["shards"][0]["leader"]]
 
     async def kill() -> None:
-        leader.kill()
+        # Waiting for the exit here would stall the clients.
+        leader.process.kill()
 
     asyncio.run(plot_during(cluster, "kill -9 of the leader", kill, path))
+    leader.wait()
 
 
-def plot_reshard(cluster: LocalCluster, path: Path) -> None:
+def plot_reshard(cluster: Cluster, path: Path) -> None:
     def has_all_slots() -> bool:
-        return sum(abs(shard["slots"] - 4096) <= 1 for shard in cluster.ask("status")["shards"]) == 4
+        return sum(abs(each["slots"] - 4096) <= 1 for each in cluster.json("status")["shards"]) == 4
 
     def add_shard() -> None:
-        cluster.run(PROGRAM, "reshard", "add-shard", "d", "--nodes", "n1,n2,n3", "--yes")
-        cluster.wait_until(has_all_slots)
+        cluster.cli("reshard", "add-shard", "d", "--nodes", "n1,n2,n3", "--yes")
+        cluster.wait_until("the new shard has its slots", has_all_slots, pause=POLL_SECONDS)
 
-    cluster.run(*cluster.benchmark("set", KEYS), "-P", "32", "-n", str(3 * KEYS))
+    benchmark(cluster, "set", KEYS, "-P", 32, "-n", 3 * KEYS)
     asyncio.run(plot_during(cluster, "Three shards become four", lambda: asyncio.to_thread(add_shard), path))
 
 
 def main() -> None:
+    program = find_optimized_pontoon()
     directory = Path(sys.argv[1] if len(sys.argv) > 1 else "docs/plots")
     directory.mkdir(exist_ok=True)
     pyplot.rcParams.update(SVG_STYLE)
-    with local_cluster(3, shards("a"), "--threads", "1") as cluster:
+    with local_cluster(program, 3, shards("a"), "--threads", "1") as cluster:
         plot_throughput(cluster, directory / "throughput.svg")
         plot_failover(cluster, directory / "failover.svg")
-    with local_cluster(3, shards("a", "b", "c"), "--threads", "1") as cluster:
+    with local_cluster(program, 3, shards("a", "b", "c"), "--threads", "1") as cluster:
         plot_reshard(cluster, directory / "reshard.svg")
 
 

@@ -8,29 +8,29 @@ The data is in /dev/shm, so that disk syncs do not count as round trips. PONTOON
 
 import ctypes
 import fcntl
-import json
 import multiprocessing
 import os
 import select
-import signal
 import socket
 import struct
 import subprocess
 import sys
-import tempfile
 import time
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
-from subprocess import DEVNULL
+from pathlib import Path
 from typing import Any
 
-from local_cluster import PROGRAM
+sys.path.append(str(Path(__file__).resolve().parents[3] / "tests"))
+
+from harness import Client, Cluster, ErrorReply, encode, find_optimized_pontoon, table
 
 ROUND_TRIP = 0.03
 ADDRESSES = {"a": "10.0.0.1", "b": "10.0.0.2", "c": "10.0.0.3"}
 REPEATS = 7
+POLL_SECONDS = 0.1
+REPLY_TIMEOUT_SECONDS = 10
 CLIENTS = 32
 WARM_UP_SECONDS = 2
 LOAD_SECONDS = 6
@@ -85,96 +85,44 @@ class Network:
         call_libc("setns", self._namespaces[zone], CLONE_NEWNET)
 
 
-class ErrorReply(Exception):
-    pass
+class Zones:
+    """Starts a node and a proxy in each zone, named after it, and reaches them from the right namespace."""
 
-
-class Client:
-    """A connection to the proxy of a zone, from that zone."""
-
-    def __init__(self, network: Network, zone: str) -> None:
-        network.enter(zone)
-        self._socket = socket.create_connection(("127.0.0.1", 6379), timeout=10)
-        self._replies = self._socket.makefile("rb")
-
-    def pipeline(self, *commands: str) -> float:
-        """Sends commands whose arguments have no spaces, and returns the seconds until the last reply."""
-        lines = []
-        for words in map(str.split, commands):
-            lines += [f"*{len(words)}\r\n", *(f"${len(word)}\r\n{word}\r\n" for word in words)]
-        began = time.monotonic()
-        self._socket.sendall("".join(lines).encode())
-        missing = len(commands)
-        errors = []
-        while missing:
-            line = self._replies.readline().decode()
-            missing -= 1
-            match line[:1]:
-                case "":
-                    raise ConnectionError("the proxy closed the connection")
-                case "-":
-                    errors.append(line.strip())
-                case "*":
-                    missing += max(0, int(line[1:]))
-                case "$" if int(line[1:]) >= 0:
-                    self._replies.read(int(line[1:]) + 2)
-        if errors:
-            raise ErrorReply(errors[0])
-        return time.monotonic() - began
-
-
-def wait_until(what: str, is_done: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while time.monotonic() < deadline:
-        try:
-            if is_done():
-                return
-        except (ConnectionError, ErrorReply):
-            pass
-        time.sleep(0.1)
-    sys.exit(f"waited a minute for {what}")
-
-
-class Cluster:
-    """Nodes that are named after their zones, and their proxies."""
-
-    def __init__(self, stack: ExitStack, network: Network, shard_count: int, leader_zones: list[str]) -> None:
-        self.network = network
-        self._stack = stack
-        self._directory = stack.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm"))
-        with open(f"{self._directory}/shards.toml", "w", encoding="utf-8") as file:
-            file.write(f"version = 1\n[placement]\nshards = {shard_count}\nreplicas = 3\n")
-            file.write(f'[access]\nlinks = "secret"\n[balance]\nleader_zones = {leader_zones}\n')
-            node = '[[node]]\nname = "{0}"\nzone = "{0}"\naddr = "{1}:7001"\n'
-            file.writelines(node.format(zone, address) for zone, address in ADDRESSES.items())
-        self.run("secret")
+    def __init__(self, cluster: Cluster, network: Network, shard_count: int, leader_zones: list[str]) -> None:
+        self._cluster = cluster
+        self._network = network
+        for zone, address in ADDRESSES.items():
+            cluster.add_node(zone, addr=f"{address}:7001", zone=zone)
+        placement = table("placement", shards=shard_count, replicas=3)
+        cluster.write_config([placement, table("access", links="secret"), table("balance", leader_zones=leader_zones)])
+        cluster.cli("secret")
         for zone in ADDRESSES:
-            self._start(zone, "node", "--name", zone, "--data", zone, "--threads", "1")
-            self._start(zone, "proxy", "--listen", "127.0.0.1:6379", "--zone", zone, "--workers", "1")
-        self.run("init", "--if-new")
-        wait_until("the leaders", lambda: {shard["leader"] for shard in self.shards()} == set(leader_zones))
-        wait_until("the proxies", lambda: [Client(network, zone).pipeline("DBSIZE") for zone in ADDRESSES])
+            self.enter(zone).start_node(zone, "--threads", 1)
+        self.enter("a").init()
+        self._proxies = {zone: self.enter(zone).start_proxy("--zone", zone, "--workers", 1) for zone in ADDRESSES}
+        cluster.wait_until("the leaders are placed", lambda: self.leaders() == set(leader_zones), pause=POLL_SECONDS)
+        for zone, proxy in self._proxies.items():
+            network.enter(zone)
+            proxy.wait_until_serving()
 
-    def _start(self, zone: str, *command: str) -> None:
-        self.network.enter(zone)
-        process = subprocess.Popen([PROGRAM, *command], cwd=self._directory, stdout=DEVNULL, stderr=DEVNULL)
-        self._stack.enter_context(process)
-        self._stack.callback(process.kill)
+    def enter(self, zone: str) -> Cluster:
+        self._network.enter(zone)
+        return self._cluster
 
-    def run(self, *command: str) -> str:
-        self.network.enter("a")
-        result = subprocess.run([PROGRAM, *command], cwd=self._directory, capture_output=True, text=True, check=False)
-        if result.returncode and not result.stdout:
-            sys.exit(result.stderr)
-        return result.stdout
+    def connect(self, zone: str) -> Client:
+        """A connection to the proxy of a zone, from that zone."""
+        return self.enter(zone).enter_context(Client(self._proxies[zone].port, timeout=REPLY_TIMEOUT_SECONDS))
 
     def shards(self) -> list[Any]:
-        return [shard for shard in json.loads(self.run("status", "--json"))["shards"] if shard["name"] != "catalog"]
+        return [shard for shard in self.enter("a").json("status")["shards"] if shard["name"] != "catalog"]
+
+    def leaders(self) -> set[str]:
+        return {shard["leader"] for shard in self.shards()}
 
     def keys_of_two_shards(self) -> list[str]:
         keys = {}
         for key in (f"key:{number}" for number in range(100)):
-            keys[json.loads(self.run("where", key, "--json"))["shard"]] = key
+            keys[self.enter("a").json("where", key)["shard"]] = key
             if len(keys) == 2:
                 return list(keys.values())
         sys.exit("all keys are in one shard")
@@ -191,22 +139,26 @@ def heading(*cells: str) -> None:
     report(*["---"] * len(cells))
 
 
-def round_trips(cluster: Cluster) -> bool:
-    first, second = cluster.keys_of_two_shards()
+def round_trips(zones: Zones) -> bool:
+    first, second = zones.keys_of_two_shards()
     keys = [first, second, *(f"other:{number}" for number in range(30))]
-    Client(cluster.network, "a").pipeline(*(f"SET {key} 1" for key in keys))
+    zones.connect("a").pipeline([f"SET {key} 1" for key in keys])
     gets = [f"GET {key}" for key in keys]
 
     def row(name: str, commands: list[str], order: str = "4", goal: int = 0, floor: int = 0) -> bool:
+        requests = encode(*commands)
         counts = []
         for zone in "a", "b":
-            client = Client(cluster.network, zone)
-            client.pipeline(f"CLIENT ORDER {order}")
+            client = zones.connect(zone)
+            client.call("CLIENT", "ORDER", order)
             seconds = []
             for _ in range(REPEATS):
                 # A transaction's locks outlast its reply, and would delay the next request.
-                client.pipeline(f"MGET {first} {second}")
-                seconds.append(client.pipeline(*commands))
+                client.call("MGET", first, second)
+                began = time.monotonic()
+                client.send(requests)
+                client.receive(len(commands))
+                seconds.append(time.monotonic() - began)
             counts.append(min(seconds) / ROUND_TRIP)
         # The fraction is processing time.
         is_met = not floor or round(max(counts)) <= floor
@@ -229,19 +181,19 @@ def report_rate(name: str, rate: float, goal: int, floor: int) -> bool:
     return report(name, f"{rate:.1f}", goal, floor, is_met=rate >= floor)
 
 
-def hot_keys(cluster: Cluster) -> bool:
+def hot_keys(zones: Zones) -> bool:
     """The new key comes first, so that the transactions begin in different shards."""
-    total, queue = cluster.keys_of_two_shards()
+    total, queue = zones.keys_of_two_shards()
     begin = time.monotonic() + WARM_UP_SECONDS
     end = begin + LOAD_SECONDS
     errors = []
 
     def count_commits(number: int) -> int:
-        client = Client(cluster.network, list(ADDRESSES)[number % len(ADDRESSES)])
+        client = zones.connect(list(ADDRESSES)[number % len(ADDRESSES)])
         commits = 0
         while time.monotonic() < end:
             try:
-                client.pipeline("MULTI", f"SET {os.urandom(8).hex()} 1", f"INCR {total}", f"LPUSH {queue} 1", "EXEC")
+                client.pipeline(["MULTI", f"SET {os.urandom(8).hex()} 1", f"INCR {total}", f"LPUSH {queue} 1", "EXEC"])
                 commits += begin <= time.monotonic() < end
             except ErrorReply as error:
                 errors.append(error)
@@ -252,23 +204,24 @@ def hot_keys(cluster: Cluster) -> bool:
     return report_rate(f"transactions/s on two hot keys and a new one ({len(errors)} failed)", rate, goal=130, floor=60)
 
 
-def slot_move(cluster: Cluster) -> bool:
+def slot_move(zones: Zones) -> bool:
     """Drains a shard into one whose leader is in another zone. The time begins when the first slots have left."""
-    client = Client(cluster.network, "a")
+    client = zones.connect("a")
     depth = 512
     for start in range(0, SLOTS, depth):
-        client.pipeline(*(f"SET {key} {os.urandom(SLOT_BYTES // 2).hex()}" for key in range(start, start + depth)))
-    source = cluster.shards()[0]
+        client.pipeline([f"SET {key} {os.urandom(SLOT_BYTES // 2).hex()}" for key in range(start, start + depth)])
+    source = zones.shards()[0]
     samples = []
 
     def is_moved() -> bool:
-        slots = next(shard["slots"] for shard in cluster.shards() if shard["name"] == source["name"])
+        slots = next(shard["slots"] for shard in zones.shards() if shard["name"] == source["name"])
         if slots < source["slots"]:
             samples.append((time.monotonic(), slots))
         return slots == 0
 
-    cluster.run("reshard", "--yes", "set-weight", source["name"], "0")
-    wait_until("the move", is_moved)
+    cluster = zones.enter("a")
+    cluster.cli("reshard", "--yes", "set-weight", source["name"], "0")
+    cluster.wait_until("the slots have moved", is_moved, pause=POLL_SECONDS)
     began, moved_slots = samples[0]
     ended, _ = samples[-1]
     rate = moved_slots * SLOT_BYTES / (ended - began) / 1e6
@@ -276,12 +229,12 @@ def slot_move(cluster: Cluster) -> bool:
 
 
 def main() -> int:
+    program = find_optimized_pontoon()
     network = Network()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
 
-    def measure(scenario: Callable[[Cluster], bool], shard_count: int, leader_zones: list[str]) -> bool:
-        with ExitStack() as stack:
-            return scenario(Cluster(stack, network, shard_count, leader_zones))
+    def measure(scenario: Callable[[Zones], bool], shard_count: int, leader_zones: list[str]) -> bool:
+        with Cluster(program, parent=Path("/dev/shm"), timeout=60) as cluster:
+            return scenario(Zones(cluster, network, shard_count, leader_zones))
 
     is_met = measure(round_trips, shard_count=3, leader_zones=["a"])
     heading("rate", "measured", "goal", "floor")

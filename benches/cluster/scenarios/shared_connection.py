@@ -2,14 +2,19 @@
 """The rate of 100 concurrent callers on one ioredis connection, at the default order limit and at `all`.
 
 Three nodes with four shards run behind a proxy. ROUNDS (5) alternates the two limits. PONTOON names the program (target/release/pontoon).
-It needs redis-benchmark, redis-cli and node, with ioredis in NODE_PATH.
+It needs redis-benchmark and node, with ioredis in NODE_PATH.
 """
 
 import os
 import statistics
 import subprocess
+import sys
+from pathlib import Path
 
-from local_cluster import PROGRAM, local_cluster
+sys.path.append(str(Path(__file__).resolve().parents[3] / "tests"))
+
+from harness import find_optimized_pontoon, table
+from local_cluster import benchmark, local_cluster
 
 ROUNDS = int(os.environ.get("ROUNDS", "5"))
 KEYS = 10_000
@@ -42,11 +47,13 @@ def rate(port: int, order: str, write_percent: int) -> float:
 
 
 def main() -> None:
-    print(f"{PROGRAM}\n| requests/s | default | all | ratio |\n| --- | --- | --- | --- |")
-    with local_cluster(3, "[placement]\nshards = 4\nreplicas = 3\n") as cluster:
-        cluster.run(*cluster.benchmark("set", KEYS), "-P", "32", "-n", str(10 * KEYS))
+    program = find_optimized_pontoon()
+    print(f"{program}\n| requests/s | default | all | ratio |\n| --- | --- | --- | --- |")
+    with local_cluster(program, 3, [table("placement", shards=4, replicas=3)]) as cluster:
+        benchmark(cluster, "set", KEYS, "-P", 32, "-n", 10 * KEYS)
+        port = cluster.proxies[0].port
         for write_percent in [0, 10, 100]:
-            rounds = [[rate(cluster.port, order, write_percent) for order in ("4", "all")] for _ in range(ROUNDS)]
+            rounds = [[rate(port, order, write_percent) for order in ("4", "all")] for _ in range(ROUNDS)]
             ratios = [ordered / default for default, ordered in rounds]
             default, ordered = (statistics.median(side) for side in zip(*rounds, strict=True))
             spread = f"{statistics.median(ratios):.2f} ({min(ratios):.2f}-{max(ratios):.2f})"
