@@ -4,7 +4,8 @@ import asyncio
 import contextlib
 import threading
 
-HOST = "127.0.0.1"
+from harness import HOST
+
 HEALTH_TIMEOUT = 5
 
 

@@ -1,20 +1,10 @@
-"""Where the programs under test and their logs are."""
+"""Where the client programs and their logs are."""
 
-import os
 import shutil
-import subprocess
-from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
-TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+from harness import TARGET
+
 OUT = TARGET / "clients"
-
-
-def build_pontoon():
-    if program := os.environ.get("PONTOON_PROGRAM"):
-        return program
-    subprocess.run(["cargo", "build", "--locked", "--bin", "pontoon"], cwd=ROOT, check=True)
-    return TARGET / "debug/pontoon"
 
 
 def java(main_class):
