@@ -4,7 +4,7 @@ import json
 import random
 import struct
 
-from client import Command
+from harness import Command
 
 MATH_SCRIPT = """
 local x = tonumber(ARGV[1])
