@@ -6,7 +6,8 @@ import textwrap
 from dataclasses import dataclass
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+from harness import ROOT
+
 PAGE = ROOT / "docs/operations/kubernetes.md"
 PLACEHOLDERS = {"REGISTRY": "localhost"}
 HEADING_OR_BLOCK = re.compile(

@@ -8,6 +8,8 @@ import shutil
 import sys
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
+
 import redis
 import yaml
 from cluster import container, is_running

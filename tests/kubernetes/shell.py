@@ -4,6 +4,8 @@ import os
 import subprocess
 import time
 
+from harness import wait_until
+
 COMMAND_SECONDS_MAX = 360
 WAIT_SECONDS_MAX = 240
 POLL_SECONDS = 2
@@ -51,14 +53,4 @@ def sh_confirming(command):
 def until(description, condition):
     """Polls until the condition holds. Its commands may fail meanwhile."""
     log(f"waiting until {description}")
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    failure = None
-    while time.monotonic() < deadline:
-        try:
-            if condition():
-                return
-            failure = None
-        except CommandFailed as error:
-            failure = error
-        time.sleep(POLL_SECONDS)
-    raise TimeoutError(f"waited {WAIT_SECONDS_MAX} s until {description}") from failure
+    wait_until(description, condition, pause=POLL_SECONDS, seconds=WAIT_SECONDS_MAX, retry_on=(CommandFailed,))
