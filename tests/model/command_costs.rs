@@ -3,7 +3,7 @@
 
 use pontoon::protocol::command::{self, CommandSpec, Flag};
 
-const LIST: &str = "tests/compat/command-costs.txt";
+const LIST: &str = "tests/compat/interfaces/command-costs.txt";
 
 fn recorded_lines() -> Vec<String> {
     std::fs::read_to_string(LIST).unwrap().lines().map(str::to_owned).collect()

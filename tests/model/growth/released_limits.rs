@@ -9,7 +9,7 @@ use pontoon::topology::Level;
 use super::cases::{compressed_list, compressed_string};
 use super::shard::{Command, Shard, words};
 
-const TABLE: &str = "tests/compat/work-limits.txt";
+const TABLE: &str = "tests/compat/interfaces/work-limits.txt";
 const LEVEL: Level = Level(6);
 /// Every request of the table succeeds with this much.
 const AMPLE_BYTES: u64 = 64 << 20;

@@ -1,7 +1,7 @@
 //! The kinds of work that commands do. Scripts pay by one classification, and the other decides what runs on a fork,
 //! and how much working memory a request needs.
 //!
-//! Both can decide the result of a log entry. `tests/compat/command-costs.txt` records what apply reads of each command,
+//! Both can decide the result of a log entry. `tests/compat/interfaces/command-costs.txt` records what apply reads of each command,
 //! and changing a released command's line needs a feature level.
 
 use super::{CommandId, CommandSpec, Flag, Route};
