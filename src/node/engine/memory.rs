@@ -22,7 +22,8 @@ impl Engine {
         for replica in self.replicas.values_mut() {
             let Some(logged) = replica.keyspace().map(|keyspace| keyspace.ceiling()) else { continue };
             // An earlier leader may have known the offer of a member that this node has not heard from.
-            let unknown = Offer { work: logged.work, reply_bytes: logged.reply_bytes, ..Offer::UNLIMITED };
+            let reply_bytes = logged.reply_bytes.max(Offer::REPLY_BYTES_MIN);
+            let unknown = Offer { work: logged.work, reply_bytes, ..Offer::UNLIMITED };
             let offer_of = |id| match self.peers.homes().get(&id) {
                 _ if id == replica.id() || planted::is(Bug::OfferIgnored) => own,
                 home => home.and_then(|node| self.conditions.peer_offers.get(node)).copied().unwrap_or(unknown),

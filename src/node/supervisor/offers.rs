@@ -23,8 +23,6 @@ const FULL_AFTER: Duration = Duration::from_millis(1500);
 /// A node repeats its offer while it is short. Its peers stop believing it when it falls silent, or it would block their writes for good.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 const BELIEVED_FOR: Duration = Duration::from_secs(3);
-/// The least that one shard's cached replies may take.
-const REPLY_BYTES_MIN: u64 = 256 << 10;
 
 #[derive(Debug, Default)]
 pub struct Offers {
@@ -85,8 +83,9 @@ impl Offers {
         now: Moment,
     ) -> bool {
         self.forget_silent_shortages(now);
-        let reply_share =
-            |bytes: u64| (bytes / replicas.max(1) as u64).clamp(REPLY_BYTES_MIN, Ceiling::OFFERED_REPLY_BYTES_MAX);
+        let reply_share = |bytes: u64| {
+            (bytes / replicas.max(1) as u64).clamp(Offer::REPLY_BYTES_MIN, Ceiling::OFFERED_REPLY_BYTES_MAX)
+        };
         let plan = memory.plan();
         let resident_bytes = memory.permits().gauge().used_bytes();
         self.reclaiming.tick(plan, resident_bytes);

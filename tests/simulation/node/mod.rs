@@ -237,7 +237,8 @@ impl World {
             let Some(keyspace) = replica.keyspace().filter(|it| it.level() >= CEILINGS_FROM) else { return };
             let mut entry = Vec::new();
             let ceiling = if keyspace.level() >= OFFERS_FROM && keyspace.log_time().get() % 3 == 0 {
-                Ceiling { pause_bytes: 0, reply_bytes: 0, ..keyspace.ceiling() }
+                // Under scarcity, this size would also limit blocked clients, to less than any node offers them.
+                Ceiling { pause_bytes: 0, reply_bytes: 0, is_scarce: false, ..keyspace.ceiling() }
             } else if keyspace.level() >= GRANTS_FROM && keyspace.log_time().get() % 2 == 0 {
                 Ceiling { grant_bytes: 0, ..keyspace.ceiling() }
             } else {

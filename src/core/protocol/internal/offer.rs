@@ -38,6 +38,9 @@ impl Default for Offer {
 }
 
 impl Offer {
+    /// The least that a node offers for one shard's cached replies, and so for its blocked clients.
+    pub const REPLY_BYTES_MIN: u64 = 256 << 10;
+
     pub const UNLIMITED: Self = Self {
         work: WorkLimit::NONE,
         reply_bytes: u64::MAX,
