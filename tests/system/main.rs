@@ -16,6 +16,7 @@ mod answers;
 mod browser;
 mod campaign;
 mod commands;
+mod container;
 mod disk;
 mod examples;
 mod install;
