@@ -8,6 +8,10 @@
 #   PONTOON=target/release/pontoon PORT=6390 ROUNDS=5 REQUESTS=100000
 set -eu
 : "${PONTOON:=target/release/pontoon}" "${PORT:=6390}" "${ROUNDS:=5}" "${REQUESTS:=100000}"
+if [[ $("$PONTOON" --version) = *unoptimized* ]]; then
+    echo "$PONTOON is an unoptimized build: run \`cargo build --release\`, and measure that program" >&2
+    exit 2
+fi
 
 cli() { redis-cli -p "$PORT" "$@"; }
 spent_us() { awk -v hz="$(getconf CLK_TCK)" '{ printf "%.0f", ($14 + $15) * 1e6 / hz }' "/proc/$pid/stat"; }

@@ -104,6 +104,10 @@ fn main() -> ExitCode {
         run_case(name);
         return ExitCode::SUCCESS;
     }
+    if cfg!(unoptimized) {
+        eprintln!("this benchmark is an unoptimized build: run `cargo bench` without `--profile`");
+        return ExitCode::from(2);
+    }
     let words: Vec<&String> = args.iter().filter(|arg| !arg.starts_with('-') && *arg != "bless").collect();
     let bless = args.iter().any(|arg| arg == "bless");
     let text = std::fs::read_to_string(file()).unwrap_or_default();

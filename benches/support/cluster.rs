@@ -25,6 +25,23 @@ pub fn binary() -> String {
     std::env::var("PONTOON").unwrap_or_else(|_| env!("CARGO_BIN_EXE_pontoon").to_owned())
 }
 
+/// Ends the benchmark if it was built without optimization, or would measure such a program.
+pub fn refuse_slow_builds() {
+    let is_slow = |program: &String| {
+        let version = Command::new(program).arg("--version").output();
+        version.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains("unoptimized"))
+    };
+    let named = ["PONTOON", "PONTOON_BEFORE", "BEFORE", "RELEASE"].map(std::env::var);
+    if let Some(program) = named.into_iter().flatten().find(is_slow) {
+        eprintln!("{program} is an unoptimized build: run `cargo build --release`, and measure that program");
+        std::process::exit(2);
+    }
+    if cfg!(unoptimized) {
+        eprintln!("this benchmark is an unoptimized build: run `cargo bench` without `--profile`");
+        std::process::exit(2);
+    }
+}
+
 /// An older one to measure beside it, where the environment names one.
 pub fn binary_before() -> Option<String> {
     std::env::var("PONTOON_BEFORE").ok()

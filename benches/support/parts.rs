@@ -19,6 +19,7 @@ pub fn arguments() -> Vec<String> {
 pub fn run(parts: &[Part]) -> ExitCode {
     let wanted = words().next();
     if let Some((.., main)) = parts.iter().find(|(name, ..)| Some(*name) == wanted.as_deref()) {
+        super::cluster::refuse_slow_builds();
         return main();
     }
     println!("usage: cargo bench --bench {} -- PART [ARGUMENT...]\n", env!("CARGO_CRATE_NAME"));

@@ -48,10 +48,10 @@ def find_program() -> str:
             return os.path.abspath(path)
         raise Failure(f"PONTOON is set to {chosen}, which is not an executable file")
     target = EXAMPLES.parent / "target"
-    for candidate in (f"{target}/release/pontoon", "pontoon", f"{target}/debug/pontoon"):
+    for candidate in (f"{target}/release/pontoon", "pontoon", f"{target}/quick/pontoon", f"{target}/debug/pontoon"):
         if path := shutil.which(candidate):
             return os.path.abspath(path)
-    raise Failure("cannot find the pontoon program: run `cargo build --release`, or set PONTOON to its path")
+    raise Failure("cannot find the pontoon program: run `cargo build --profile quick`, or set PONTOON to its path")
 
 
 def free_ports() -> Iterator[int]:

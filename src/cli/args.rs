@@ -19,6 +19,7 @@ use super::flags::keys::KeyFlags;
 use super::flags::node_admin::AdminAddress;
 use super::flags::output::OutputFlag;
 use super::flags::threads::ThreadsFlag;
+use super::process::profile::VERSION;
 use crate::import::args::ImportArgs;
 use crate::protocol::deadlines;
 use crate::protocol::internal::frame::ReadLevel;
@@ -50,7 +51,7 @@ const VERIFY_EXIT_CODES: &str =
 
 /// Many Raft groups that look like one Redis.
 #[derive(Debug, Parser)]
-#[command(name = "pontoon", version, arg_required_else_help = true, after_help = AFTER_HELP)]
+#[command(name = "pontoon", version = VERSION, arg_required_else_help = true, after_help = AFTER_HELP)]
 pub struct CommandLine {
     /// The subcommand to run.
     #[command(subcommand)]

@@ -49,6 +49,9 @@ pub fn run(command_line: impl IntoIterator<Item = OsString>, manual: Manual) -> 
             return ExitCode::FAILURE;
         }
     };
+    if matches!(parsed.command, Command::Dev(_) | Command::Node(_) | Command::Proxy(_)) {
+        process::profile::warn_if_slow();
+    }
     if parsed.has_default_config
         && let Some(notice) = dev_fallback::apply(&mut parsed.command)
     {

@@ -2,6 +2,7 @@
 
 mod log_output;
 pub mod logging;
+pub mod profile;
 mod script_log;
 pub mod signals;
 pub mod systemd;

@@ -13,6 +13,7 @@ mod memcached_access;
 pub mod memory;
 mod messages;
 mod monitor;
+mod nesting;
 mod pipelines;
 mod plain;
 mod scripts;

@@ -1,6 +1,6 @@
-//! Clients that connect before their cluster exists, and processes that start on a kernel without IPv6.
+//! Clients that connect before their cluster exists, and processes that start unoptimized or on a kernel without IPv6.
 
-use crate::support::{Cluster, config_text, connect, free_ports, program};
+use crate::support::{Cluster, config_text, connect, free_ports, pontoon, printed, program, until_true};
 
 #[test]
 fn an_application_that_starts_with_its_cluster_finds_all_commands() {
@@ -21,6 +21,19 @@ fn an_application_that_starts_with_its_cluster_finds_all_commands() {
         }
         cluster.init();
     });
+    cluster.end();
+}
+
+#[test]
+fn only_the_unoptimized_build_of_the_quick_profile_says_that_it_is_slow() {
+    let is_quick = program().ends_with("/quick/pontoon");
+    assert_eq!(printed(&pontoon().arg("--version").output().unwrap()).contains("unoptimized"), is_quick);
+    let cluster = Cluster::start(1, &[&[1]], &[]);
+    for process in ["n1", "proxy0"] {
+        // The warning precedes all other lines.
+        until_true("a line in the log", || cluster.log(process).contains(" INFO "));
+        assert_eq!(cluster.log(process).matches("`cargo build --release`").count(), usize::from(is_quick));
+    }
     cluster.end();
 }
 
