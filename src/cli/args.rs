@@ -434,6 +434,9 @@ pub struct UpgradeArgs {
     /// Enable this release's features once every process runs it; earlier releases can no longer join afterwards
     #[arg(long, conflicts_with = "may_stop")]
     pub finish: bool,
+    /// With --finish: continue even if a cache then exceeds its memory limit, and evicts keys
+    #[arg(long, requires = "finish")]
+    pub allow_eviction: bool,
     /// Check whether all shards can do without this node (exit code 0: yes, 1: no)
     #[arg(long, value_name = "NODE", value_parser = node_name)]
     pub may_stop: Option<NodeName>,

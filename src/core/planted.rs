@@ -181,6 +181,12 @@ bugs! {
     AttemptsUncovered,
     /// A shard takes blocked clients beyond its share although a member's memory is scarce.
     ScarcityIgnored,
+    /// Apply compares a shard's footprint with its ceiling (M25).
+    ApplyCountsFootprints,
+    /// A snapshot or a batch of slots is accepted whatever memory is free (M26).
+    ArrivalUnreserved,
+    /// Removals run while a critical member holds a frozen copy (M27).
+    RemovalsCopyFrozenData,
     /// A lone removal by range needs working memory like any other command.
     TrimNeedsMemory,
     /// A task that is taken again keeps the token of its last worker.

@@ -8,9 +8,10 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::cgroup::LimitedGroup;
+use super::cgroup::{LimitedGroup, machine_memory_bytes};
 use super::usage::resident_and_anonymous_bytes;
 use super::{Clock, Moment, lock};
+use crate::protocol::reports::memory::lower_limit;
 
 /// The rows of `memory.stat` that count in version 2 of cgroups.
 const ROWS: [&str; 5] = ["sock", "shmem", "slab_unreclaimable", "pagetables", "kernel_stack"];
@@ -26,7 +27,8 @@ static LAST_BYTES: AtomicU64 = AtomicU64::new(0);
 
 struct Watched {
     group: LimitedGroup,
-    /// The process's part of the cgroup.
+    container_bytes: u64,
+    /// The part of the cgroup that this is.
     share: f64,
     clock: Clock,
     due: Moment,
@@ -42,10 +44,14 @@ impl Watched {
     }
 }
 
-/// Counts a share of what is charged to this cgroup from now on. `None` counts nothing.
-pub fn watch(cgroup: Option<(LimitedGroup, f64)>) {
+/// From now on, counts what is charged to this cgroup, in the proportion that the process's container of so many bytes has in it. The
+/// rest of the cgroup is for other processes. `None` counts nothing.
+pub fn watch(cgroup: Option<(LimitedGroup, u64)>) {
     let mut watched = lock(&WATCHED);
-    *watched = cgroup.map(|(group, share)| Watched { group, share, clock: Clock::system(), due: Moment::default() });
+    *watched = cgroup.map(|(group, container_bytes)| {
+        let share = container_bytes as f64 / lower_limit(group.limit_bytes, machine_memory_bytes()) as f64;
+        Watched { group, container_bytes, share, clock: Clock::system(), due: Moment::default() }
+    });
     if watched.is_none() {
         LAST_BYTES.store(0, Relaxed);
     }
@@ -66,7 +72,7 @@ pub fn tmpfs_room_bytes() -> Option<u64> {
     let mut watched = lock(&WATCHED);
     let watched = watched.as_mut()?;
     watched.read();
-    let limit_bytes = (watched.group.limit_bytes as f64 * watched.share) as u64;
+    let limit_bytes = watched.container_bytes;
     let used_bytes = resident_and_anonymous_bytes().1 + LAST_BYTES.load(Relaxed);
     Some(limit_bytes.saturating_sub(limit_bytes / SPARE_ONE_IN + used_bytes))
 }

@@ -3,23 +3,34 @@
 /// Current and peak resident memory in bytes, or zero if the kernel does not report it.
 #[cfg(target_os = "linux")]
 pub fn resident_bytes() -> (u64, u64) {
-    status_bytes(["VmRSS:", "VmHWM:"]).into()
+    let status = read_status();
+    let now = row_bytes(&status, "VmRSS:").unwrap_or(0);
+    (now, row_bytes(&status, "VmHWM:").unwrap_or(now))
 }
 
-/// Resident memory in bytes, and the part of it that no file backs, which the kernel cannot reclaim without swap.
+/// Resident memory in bytes, and the memory that no file backs, which the kernel cannot reclaim. That includes what is swapped out.
 #[cfg(target_os = "linux")]
 pub fn resident_and_anonymous_bytes() -> (u64, u64) {
-    status_bytes(["VmRSS:", "RssAnon:"]).into()
+    resident_and_anonymous_in(&read_status())
+}
+
+/// gVisor does not tell anonymous memory apart, so all resident memory counts there.
+#[cfg(target_os = "linux")]
+fn resident_and_anonymous_in(status: &str) -> (u64, u64) {
+    let resident = row_bytes(status, "VmRSS:").unwrap_or(0);
+    let anonymous = row_bytes(status, "RssAnon:").unwrap_or(resident);
+    (resident, anonymous + row_bytes(status, "VmSwap:").unwrap_or(0))
 }
 
 #[cfg(target_os = "linux")]
-fn status_bytes(names: [&str; 2]) -> [u64; 2] {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let kib = |name: &str| {
-        let line = status.lines().find_map(|l| l.strip_prefix(name))?;
-        line.trim().trim_end_matches(" kB").trim().parse::<u64>().ok()
-    };
-    names.map(|name| kib(name).unwrap_or(0) * 1024)
+fn read_status() -> String {
+    std::fs::read_to_string("/proc/self/status").unwrap_or_default()
+}
+
+#[cfg(target_os = "linux")]
+fn row_bytes(status: &str, name: &str) -> Option<u64> {
+    let row = status.lines().find_map(|line| line.strip_prefix(name))?;
+    Some(row.trim().trim_end_matches(" kB").trim().parse::<u64>().ok()? << 10)
 }
 
 /// On macOS, the second is the *footprint*, which also includes compressed pages.
@@ -76,6 +87,14 @@ fn usage() -> libc::rusage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn swapped_memory_counts_and_so_does_all_memory_in_a_sandbox() {
+        let linux = "VmRSS:\t  90 kB\nRssAnon:\t  70 kB\nRssFile:\t  20 kB\nVmSwap:\t  5 kB\n";
+        assert_eq!(resident_and_anonymous_in(linux), (90 << 10, 75 << 10));
+        assert_eq!(resident_and_anonymous_in("VmSize:\t900 kB\nVmRSS:\t90 kB\nVmData:\t80 kB\n"), (90 << 10, 90 << 10));
+    }
 
     #[test]
     fn a_process_takes_memory_and_time() {

@@ -38,6 +38,8 @@ pub enum NodeAction {
         node: NodeName,
         message: Box<Message>,
         state: FrozenMachine,
+        /// The memory that the receiver must reserve, if the feature level allows saying so.
+        footprint: Option<u64>,
     },
     /// Write a snapshot to disk, then call [`snapshot_written`](super::engine::Engine::snapshot_written).
     WriteSnapshot { shard: ShardId, replica: ReplicaId, point: SnapshotPoint, state: FrozenMachine },

@@ -207,9 +207,23 @@ impl Machine {
         }
     }
 
-    /// The approximate memory usage of the served data, and of the cached replies that count as data.
+    /// What the served data counts against the memory limit.
+    pub fn counted_bytes(&self) -> u64 {
+        self.keyspace().map_or(0, |keyspace| keyspace.counted_bytes())
+    }
+
+    /// The same, with the cached replies that count as data.
     pub fn bytes(&self) -> u64 {
-        self.usage().bytes + self.keyspace().map_or(0, |keyspace| keyspace.reply_cache_usage().data_bytes())
+        self.counted_bytes() + self.reply_bytes()
+    }
+
+    /// The same by price, which is also the estimate of a snapshot's size on disk.
+    pub fn price_bytes(&self) -> u64 {
+        self.usage().bytes + self.reply_bytes()
+    }
+
+    fn reply_bytes(&self) -> u64 {
+        self.keyspace().map_or(0, |keyspace| keyspace.reply_cache_usage().data_bytes())
     }
 
     /// The size of the data that is held but not served. Visits every migrating slot.

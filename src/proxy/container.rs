@@ -5,6 +5,7 @@ use crate::frontend::limits::process_gauge::ProcessGauge;
 use crate::net::cgroup::{Cgroups, machine_memory_bytes};
 use crate::net::usage::resident_and_anonymous_bytes;
 use crate::net::{Allocator, kernel_memory};
+use crate::protocol::reports::memory::lower_limit;
 
 /// For code, threads and caches.
 const FIXED_BYTES: usize = 32 << 20;
@@ -30,19 +31,24 @@ pub struct ProxyContainer {
 }
 
 impl ProxyContainer {
-    /// The smaller of the cgroup's limit and `--total-memory`, or else the machine's memory.
+    /// The least of the cgroup's limit, `--total-memory` and the machine's memory.
     pub fn find(options: ContainerOptions) -> Option<Self> {
         let cgroup = Cgroups::system().tightest();
         let limit = cgroup.iter().map(|group| group.limit_bytes).chain(options.total_bytes).min();
-        if let Some(cgroup) = cgroup.filter(|group| Some(group.limit_bytes) == limit && !options.has_nodes) {
-            kernel_memory::watch(Some((cgroup, 1.0)));
+        let bytes = Some(lower_limit(limit.unwrap_or(0), machine_memory_bytes())).filter(|bytes| *bytes > 0)?;
+        if !options.has_nodes {
+            kernel_memory::watch(cgroup.zip(Some(bytes)));
         }
-        let bytes = limit.or(Some(machine_memory_bytes()).filter(|bytes| *bytes > 0))? as usize;
+        let source = match Some(bytes) {
+            least if least == options.total_bytes => "--total-memory",
+            least if least == limit => "its cgroup's memory limit",
+            _ => "its machine's memory",
+        };
+        let bytes = bytes as usize;
         let free_bytes = bytes.saturating_sub(FIXED_BYTES).max(bytes / 2);
         let container =
             Self { limit_bytes: bytes, free_bytes, is_of_machine: limit.is_none(), has_nodes: options.has_nodes };
         if limit.is_some() {
-            let source = if limit == options.total_bytes { "--total-memory" } else { "its cgroup's memory limit" };
             let clients_max = container.clients_max();
             tracing::info!(container_mib = bytes >> 20, clients_max, "the proxy keeps within {source}");
         }

@@ -10,14 +10,17 @@ use crate::protocol::reports::memory::{
     CacheLimit, CgroupShare, MachineShare, MemoryPlan, ProcessMemory, WorkingMemory,
 };
 use crate::protocol::reports::store::StoreReport;
-use crate::topology::NodeName;
 use crate::topology::compact::CollectMap;
 use crate::topology::config::MemoryConfig;
+use crate::topology::{NodeName, ShardName};
 
 const SHORT: &str =
     "the container is nearly full, so writes that add data fail: delete keys, or give the node more memory";
 const CRITICAL: &str = "the container is nearly full, and memory is critical, so only requests that add nothing work: \
                         delete keys, or give the node more memory";
+
+const NO_MEMORY: &str = "delete keys, give the node more memory, or add a node";
+const EVICTING: &str = "if evicting keys does not free it, give the node more memory";
 
 /// `memory` of `pontoon status --json`.
 #[derive(Debug, Serialize)]
@@ -49,6 +52,9 @@ pub struct MemoryStatus {
     /// What each node in a container has left for requests.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     working: BTreeMap<NodeName, WorkingMemory>,
+    /// The memory that each node lacks for the snapshots that its replicas wait for, by shard.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    missing: BTreeMap<NodeName, BTreeMap<ShardName, u64>>,
     /// The line about the node that takes the largest part of its container.
     #[serde(skip)]
     tightest: Option<String>,
@@ -66,7 +72,23 @@ impl MemoryStatus {
         let mut above_cgroup = Vec::new();
         let mut warnings: BTreeMap<String, Vec<NodeName>> = BTreeMap::new();
         let mut machine_caches: BTreeMap<u64, Vec<NodeName>> = BTreeMap::new();
+        let mut missing: BTreeMap<NodeName, BTreeMap<ShardName, u64>> = BTreeMap::new();
         for report in gathered.reports() {
+            for replica in &report.replicas {
+                let Some(bytes) = replica.activity.missing_memory_bytes else { continue };
+                missing.entry(report.node.clone()).or_default().insert(replica.name.clone(), bytes);
+                let cure = if record.config.policy.evicts_all_keys() { EVICTING } else { NO_MEMORY };
+                let warning =
+                    format!("the replica of shard {} waits for {} more memory: {cure}", replica.name, size(bytes));
+                warnings.entry(warning).or_default().push(report.node.clone());
+            }
+            if let Some(bytes) = report.working_memory.and_then(|it| it.lowered_limit_bytes) {
+                let warning = format!(
+                    "the cache stayed short of memory, so it has lowered its limit to {}: give the node more memory",
+                    size(bytes)
+                );
+                warnings.entry(warning).or_default().push(report.node.clone());
+            }
             let machine = report.own_limits.and_then(|limits| limits.unconfigured_machine(record.config.limit_bytes));
             if let Some(machine) = machine.filter(|it| it.cache_limit == CacheLimit::InForce) {
                 machine_caches.entry(machine.bytes).or_default().push(report.node.clone());
@@ -91,6 +113,7 @@ impl MemoryStatus {
                 .filter_map(|it| Some((it.node.clone(), it.own_limits?.machine?)))
                 .collect_map(),
             machine_caches,
+            missing,
             above_cgroup,
             warnings,
             cgroups: cgroups.collect_map(),
@@ -142,6 +165,7 @@ fn tightest_container(gathered: &Gathered) -> Option<String> {
     });
     let (node, used, container, cgroup) = contained.max_by_key(|(_, used, all, _)| used * 100 / all.max(&1))?;
     let source = match cgroup {
+        Some(share) if share.machine_bytes.is_some() => " (the machine's memory, which is below its limit)",
         Some(share) if share.is_declared => " (--total-memory)",
         Some(_) => "",
         None => " (the machine's memory: it sees no cgroup limit)",

@@ -1,7 +1,7 @@
 //! The state of a rolling upgrade: which processes lag, what to do next, and which nodes may be stopped.
 
 use super::gather::Gathered;
-use crate::cluster_view::upgrade::hindrances;
+use crate::cluster_view::upgrade::{hindrances, outgrown_limits};
 use crate::protocol::internal::frame::Role;
 use crate::protocol::prose::date;
 use crate::protocol::reports::backups::BackupReport;
@@ -141,9 +141,11 @@ pub fn next_step(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
             Some(Needed { reason, is_permanent: true }) => format!("{replace}; {reason}"),
         });
     }
+    let outgrown = outgrown_limits(newest, catalog.memory.config, gathered.reports());
     Some(match (lagging(gathered, newest), lagging_backups(gathered)) {
         (Some(proxies), _) => format!("start the proxies with release {own}: {proxies}"),
         (None, Some(backups)) => format!("restart `pontoon backup` with release {own}: {backups}"),
+        (None, None) if !outgrown.is_empty() => format!("`pontoon upgrade --finish`, but {}", outgrown.join("; ")),
         (None, None) => {
             "`pontoon upgrade --finish`; until then each process can roll back to the previous release".to_owned()
         }

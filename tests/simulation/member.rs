@@ -187,6 +187,8 @@ impl Member {
         let (mut supervisor, workers) =
             Supervisor::new(self.name.clone(), options, concurrency.data_engines, entropy.next());
         supervisor.resources().snapshots.set_count(concurrency.snapshots_at_once);
+        // Replicas differ in their footprints, also from one start to the next, and apply must not notice (M25).
+        supervisor.memory().pad_footprints(entropy.next() % 32);
         supervisor.adopt_level(home.level());
         supervisor.adopt_catalog(catalog);
         replicas.into_iter().for_each(|replica| supervisor.add_replica(replica));

@@ -32,4 +32,5 @@ mod tls_client;
 mod tls_memcached;
 mod tutorial;
 mod upgrade;
+mod upgrade_memory;
 mod upgrade_search;

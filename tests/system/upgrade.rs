@@ -40,7 +40,7 @@ pub fn replace(cluster: &mut Cluster, name: &str, from: &str, to: &str) {
 }
 
 /// Restarts the only node by a release, which also runs the later commands.
-fn restart_by(cluster: &mut Cluster, release: &str) {
+pub fn restart_by(cluster: &mut Cluster, release: &str) {
     let node = cluster.nodes.get_mut("n1").expect("it runs");
     node.signal("TERM");
     node.wait();

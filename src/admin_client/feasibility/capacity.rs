@@ -1,6 +1,6 @@
 //! Decides whether data fits a node. Callers only add up sizes, and turn the verdict into a refusal or a warning.
 
-use crate::protocol::reports::memory::{CgroupShare, OwnLimits};
+use crate::protocol::reports::memory::{CgroupShare, OwnLimits, lower_limit};
 use crate::topology::config::MemoryConfig;
 
 /// A full node is slightly above its limit. Its data can still be restored if the excess is at most the limit divided by this.
@@ -17,7 +17,7 @@ pub enum Bound {
     MaxMemory,
     /// The limit that it derives from its container.
     Derived,
-    /// The container itself. Keys are evicted only after they are loaded, so this bound holds under any policy.
+    /// The size at which its container or machine is short of memory. Keys are evicted only after they are loaded, so this bound holds under any policy.
     Container,
 }
 
@@ -79,7 +79,8 @@ impl NodeCapacity {
         let policy = self.config.policy;
         let (hard_bound, is_tolerated) = match arrival {
             // A volatile policy may find nothing to evict among the keys that arrive.
-            Arrival::Edit { gains_data } => (None, policy.evicts() && !(gains_data && policy.is_volatile())),
+            Arrival::Edit { gains_data: true } if !policy.evicts_all_keys() => (self.container_below_limit(), false),
+            Arrival::Edit { .. } => (None, policy.evicts()),
             // An edit can raise `limit`, so it does not stop a restore.
             Arrival::Restore { was_on_disk: false } if !self.config.has_disk() => (self.bound_beyond_file(), true),
             Arrival::Restore { .. } | Arrival::PutBack => (None, false),
@@ -110,8 +111,17 @@ impl NodeCapacity {
     }
 
     fn container(&self) -> Option<(Bound, u64)> {
-        let share = self.own.cgroup.filter(|_| !self.config.has_disk())?;
-        Some((Bound::Container, share.data_bytes_max()))
+        Some((Bound::Container, self.footprint_max()?))
+    }
+
+    fn container_below_limit(&self) -> Option<(Bound, u64)> {
+        self.container().filter(|(_, bytes)| lower_limit(*bytes, self.limit_bytes()) != self.limit_bytes())
+    }
+
+    /// The footprint with which the node is certain to be short of memory. `None` if that is unknown, or data goes to disk.
+    pub fn footprint_max(&self) -> Option<u64> {
+        let plan = self.own.plan(self.config.limit_bytes)?;
+        (!self.config.has_disk()).then(|| plan.tight_bytes())
     }
 }
 
@@ -130,7 +140,8 @@ mod tests {
             Arrival::Recovery,
             Arrival::PutBack,
         ];
-        // In MiB: --max-memory, `limit`, `disk` and the size. The container holds 960, and the derived limit is 480.
+        // In MiB: --max-memory, `limit`, `disk` and the size. The derived limit is 480. The container is short at 828 with that, and
+        // at 928 with any higher `limit` here.
         // A question mark stands for a warning.
         for (policy, sizes, expected) in [
             (Noeviction, [0, 0, 0, 480], "- - - - - -"),
@@ -144,13 +155,13 @@ mod tests {
             (AllkeysLru, [0, 0, 0, 511], "Derived? Derived? Derived Derived Derived? Derived"),
             (Noeviction, [0, 700, 0, 744], "FileLimit FileLimit FileLimit? FileLimit FileLimit FileLimit"),
             (VolatileLru, [0, 100, 0, 511], "FileLimit FileLimit? Derived FileLimit FileLimit FileLimit"),
-            (AllkeysLru, [0, 700, 0, 960], "FileLimit? FileLimit? FileLimit? FileLimit FileLimit? FileLimit"),
+            (AllkeysLru, [0, 700, 0, 928], "FileLimit? FileLimit? FileLimit? FileLimit FileLimit? FileLimit"),
             (Noeviction, [600, 700, 0, 638], "MaxMemory MaxMemory MaxMemory MaxMemory MaxMemory MaxMemory"),
             (VolatileLru, [600, 0, 0, 638], "MaxMemory MaxMemory? MaxMemory MaxMemory MaxMemory MaxMemory"),
             (AllkeysLru, [600, 0, 0, 638], "MaxMemory? MaxMemory? MaxMemory MaxMemory MaxMemory? MaxMemory"),
-            (Noeviction, [0, 4000, 0, 961], "- - Container - Container -"),
-            (VolatileLru, [0, 700, 0, 961], "FileLimit FileLimit? Container FileLimit Container FileLimit"),
-            (AllkeysLru, [0, 700, 0, 961], "FileLimit? FileLimit? Container FileLimit Container FileLimit"),
+            (Noeviction, [0, 4000, 0, 929], "Container - Container - Container -"),
+            (VolatileLru, [0, 700, 0, 929], "FileLimit FileLimit? Container FileLimit Container FileLimit"),
+            (AllkeysLru, [0, 700, 0, 929], "FileLimit? FileLimit? Container FileLimit Container FileLimit"),
             (Noeviction, [0, 100, 4000, 4251], "Disk Disk Disk Disk Disk Disk"),
             (VolatileLru, [0, 100, 4000, 4251], "Disk Disk? Disk Disk Disk Disk"),
             (AllkeysLru, [0, 100, 4000, 4251], "Disk? Disk? Disk Disk Disk? Disk"),

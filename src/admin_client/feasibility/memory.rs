@@ -22,7 +22,7 @@ pub struct Excess {
     pub node: NodeName,
     bytes: u64,
     limit_bytes: u64,
-    has_disk: bool,
+    bound: Bound,
     /// Whether it exceeds the limit only until its old replicas have left.
     is_transient: bool,
     /// Whether the operator has asked for eviction to resolve this.
@@ -34,8 +34,12 @@ impl fmt::Display for Excess {
         let (node, bytes, limit) = (&self.node, size(self.bytes), size(self.limit_bytes));
         let when = if self.is_transient { " until its old replicas have left" } else { "" };
         let effect = if self.is_evicted { "keys would be evicted" } else { "writes would fail with OOM" };
-        let name = if self.has_disk { "`disk`" } else { "memory" };
-        write!(f, "node `{node}` would hold {bytes}{when}, and its {name} limit is {limit}, so {effect}")
+        let bound = match self.bound {
+            Bound::Disk => "its `disk` limit is",
+            Bound::Container => "its memory holds at most",
+            Bound::FileLimit | Bound::MaxMemory | Bound::Derived => "its memory limit is",
+        };
+        write!(f, "node `{node}` would hold {bytes}{when}, and {bound} {limit}, so {effect}")
     }
 }
 
@@ -71,14 +75,14 @@ pub fn excesses(before: &Catalog, after: &Catalog, reports: &[NodeReport], usage
         let leaving = after.replicas_on(node).filter(|(shard, _)| gets_copy && shard.replica_on(node).is_none());
         let peak = new + leaving.map(|(shard, _)| present(shard.id)).sum::<u64>();
         let (grows, is_lowered) = (peak > old.max(now), lower_limit(old_limit, limit_bytes) != old_limit);
-        let is_transient = new <= limit_bytes;
         let overflow =
             NodeCapacity::new(own, after.memory.config).overflow(peak, Arrival::Edit { gains_data: grows })?;
+        let is_transient = new <= overflow.limit_bytes;
         (grows && !is_successor(node) || is_lowered).then(|| Excess {
             node: node.clone(),
             bytes: if is_transient { peak } else { new },
-            limit_bytes,
-            has_disk: overflow.bound == Bound::Disk,
+            limit_bytes: overflow.limit_bytes,
+            bound: overflow.bound,
             is_transient,
             is_evicted: overflow.is_tolerated,
         })

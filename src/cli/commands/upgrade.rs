@@ -9,12 +9,13 @@ use serde::Serialize;
 use crate::admin_client::operator::Operator;
 use crate::cli::args::UpgradeArgs;
 use crate::cli::{print, print_json};
-use crate::cluster_view::upgrade::name_of;
+use crate::cluster_view::upgrade::{name_of, outgrown_disks};
 use crate::protocol::internal::control::ControlRequest;
 use crate::protocol::reports::backups::OUTDATED_SILENT_MS;
 use crate::status::gather::{Gathered, catalog_of, gather};
 use crate::status::report::StatusReport;
 use crate::status::upgrade::{lagging, lagging_backups, needed, next_step, outdated_backups};
+use crate::topology::gates::FOOTPRINTS_FROM;
 use crate::topology::{Catalog, Level, NodeName, Release, ShardsConfig};
 
 /// The timeout and polling interval with which `--finish` waits for all processes to use the new feature level.
@@ -57,6 +58,11 @@ pub async fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
     if let Some(node) = &args.may_stop {
         return may_stop(&gathered, catalog, node, args.output.json);
     }
+    if catalog.level < FOOTPRINTS_FROM {
+        for warning in outgrown_disks(catalog.memory.config, gathered.reports()) {
+            tracing::warn!("{warning}");
+        }
+    }
     if args.finish {
         if let Some(reason) = lagging(&gathered, Level::NEWEST) {
             bail!("nothing was changed: {reason}");
@@ -69,7 +75,8 @@ pub async fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
                 bail!("nothing was changed: {reason}");
             }
         }
-        gathered.commit(&operator, &ControlRequest::Raise { level: Level::NEWEST }, "nothing was changed").await?;
+        let raise = ControlRequest::Raise { level: Level::NEWEST, allows_eviction: args.allow_eviction };
+        gathered.commit(&operator, &raise, "nothing was changed").await?;
         let gathered = await_new_level(&operator, &config).await?;
         return if args.output.json {
             print_json(&Upgrade::of(&gathered, catalog_of(&gathered)?))

@@ -93,6 +93,7 @@ pub use store::full_key::{FullKey, OwnedKey};
 pub use store::garbage::Garbage;
 pub use store::holdings::{Holding, Holdings};
 pub use store::limits::ValueLimits;
+pub use store::sizing::LocalSizing;
 pub use store::slot_set::SlotSet;
 pub use store::slot_time::{RAISED_MS, SlotTime};
 pub use store::totals::Usage;

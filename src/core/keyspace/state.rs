@@ -14,6 +14,7 @@ use super::scripts::Scripts;
 use super::search::Indexes;
 use super::store::Store;
 use super::store::garbage::Garbage;
+use super::store::sizing::LocalSizing;
 use super::store::slot_data::SlotData;
 use super::tier::Tiering;
 use super::txn::LockLedger;
@@ -90,6 +91,11 @@ impl Keyspace {
             self.store.install(slot, SlotData::new(epoch));
             self.moves.note_bootstrapped(slot, epoch);
         }
+    }
+
+    /// It must also be called after a state is loaded.
+    pub fn set_sizing(&mut self, sizing: LocalSizing) {
+        self.store.set_sizing(sizing);
     }
 
     pub const fn limit_reads(&mut self, limit: WorkLimit) {

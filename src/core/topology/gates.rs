@@ -247,6 +247,18 @@ gates! {
         /// A ceiling says whether memory is scarce, which keeps a shard's blocked clients within its share.
         SCARCITY_FROM,
     }
+    8 => {
+        /// Memory limits count footprints instead of prices. A snapshot announces its footprint, and its receiver may ask for a smaller one.
+        FOOTPRINTS_FROM,
+        /// Forced moves and those of a cache reserve memory too.
+        ARRIVALS_FROM,
+        /// The limit on data that derives from a container is capped by the machine's memory.
+        MACHINE_CAPS_CONTAINER_FROM,
+        /// A cache that stays short of memory lowers its own limit.
+        LOWERED_LIMITS_FROM,
+        /// An offer may say that its critical node holds a frozen copy.
+        FROZEN_COPIES_FROM,
+    }
 }
 
 #[cfg(test)]

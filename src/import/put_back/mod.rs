@@ -18,6 +18,7 @@ use super::writer::ClusterWriter;
 use crate::keyspace::Frozen;
 use crate::keyspace::rdb::DumpedValue;
 use crate::net::resp_client::RespConnection;
+use crate::protocol::reports::memory::DataSizes;
 use crate::topology::compact::CompactSort;
 use crate::topology::{SLOT_COUNT, Slot, Spread};
 use crate::workspace::WorkError;
@@ -65,8 +66,7 @@ struct BackupKey {
     key: SourceKey,
     has_flags: bool,
     slot: Slot,
-    /// What it counts against a limit.
-    bytes: u64,
+    sizes: DataSizes,
 }
 
 /// Returns the counts and, for a dry run, the nodes that lack room.
@@ -129,10 +129,11 @@ impl<'a> PutBack<'a> {
         match value {
             DumpedValue::Expired => self.counts.expired += 1,
             DumpedValue::Queue => self.job.leave_out(database, Some(name), QUEUES)?,
-            DumpedValue::Live { payload, expire_at_ms, has_flags, bytes } => {
+            DumpedValue::Live { payload, expire_at_ms, has_flags, price, footprint } => {
                 self.batch_bytes += name.len() + payload.len();
                 let key = SourceKey { database, name: name.to_vec(), expire_at_ms, payload, flags: None };
-                self.batch.push(BackupKey { key, has_flags, slot, bytes });
+                let sizes = DataSizes { price_bytes: price, footprint_bytes: footprint };
+                self.batch.push(BackupKey { key, has_flags, slot, sizes });
             }
         }
         if self.batch.len() >= BATCH_KEYS || self.batch_bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
@@ -155,7 +156,7 @@ impl<'a> PutBack<'a> {
 
     /// `present_bytes` is `None` unless the key exists in the cluster.
     fn write(&mut self, backup_key: &BackupKey, present_bytes: Option<u64>) -> Result<()> {
-        let BackupKey { ref key, has_flags, slot, bytes } = *backup_key;
+        let BackupKey { ref key, has_flags, slot, sizes } = *backup_key;
         let exists = present_bytes.is_some();
         let job = self.job;
         if key.expire_at_ms.is_some_and(|at| at <= job.clock.wall().get().saturating_add_signed(self.clock_ahead_ms)) {
@@ -167,7 +168,7 @@ impl<'a> PutBack<'a> {
         }
         self.counts.replaced += u64::from(exists);
         if let Some(room) = &mut self.room {
-            room.add(slot, bytes, present_bytes.unwrap_or(0));
+            room.add(slot, sizes, present_bytes.unwrap_or(0));
         }
         match &mut self.writer {
             Some(writer) => writer.key(key)?,

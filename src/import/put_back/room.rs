@@ -8,6 +8,7 @@ use crate::import::connection::is_refusal;
 use crate::import::job::ImportJob;
 use crate::net::resp_client::server_info::ServerInfo;
 use crate::protocol::prose::size;
+use crate::protocol::reports::memory::DataSizes;
 use crate::protocol::reports::room::NodeRoom;
 use crate::topology::{SLOT_COUNT, Slot};
 
@@ -55,8 +56,13 @@ impl Room {
         Ok((!nodes.is_empty()).then(|| Self { nodes, added_bytes: vec![0; SLOT_COUNT] }))
     }
 
-    pub fn add(&mut self, slot: Slot, bytes: u64, replaced_bytes: u64) {
-        self.added_bytes[slot.index()] += bytes.cast_signed() - replaced_bytes.cast_signed();
+    /// `MEMORY USAGE` gives only the price of a replaced key. Its footprint is taken to be in the same ratio as that of the new one.
+    pub fn add(&mut self, slot: Slot, sizes: DataSizes, replaced_price: u64) {
+        let mut added_bytes = i128::from(sizes.price_bytes) - i128::from(replaced_price);
+        if self.nodes.iter().any(|node| node.counts_footprints) {
+            added_bytes = added_bytes * i128::from(sizes.footprint_bytes) / i128::from(sizes.price_bytes.max(1));
+        }
+        self.added_bytes[slot.index()] += added_bytes as i64;
     }
 
     pub fn shortfalls(&self) -> Vec<Shortfall> {

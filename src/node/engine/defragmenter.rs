@@ -10,7 +10,7 @@ use crate::node::limits::process::MemoryReading;
 use crate::protocol::internal::offer::Pressure;
 use crate::topology::ShardId;
 
-/// Waste is tolerated up to 1/N of the allocated bytes, and up to a fixed size.
+/// Waste is tolerated up to 1/N of the allocated bytes, and up to a fixed size. A short node tolerates half as much.
 const WASTE_ONE_IN: u64 = 6;
 const WASTE_BYTES_MIN: u64 = 12 << 20;
 /// The allocations that a node examines in one tick. They take about a millisecond.
@@ -36,8 +36,8 @@ impl Defragmenter {
     /// Takes a step if one is needed. Returns whether it did.
     pub(super) fn tick(&mut self, replicas: &mut Replicas, conditions: &Conditions, now: Moment) -> bool {
         let MemoryReading { allocated_bytes, waste_bytes, .. } = conditions.memory;
-        let tolerated_bytes = (allocated_bytes / WASTE_ONE_IN).max(WASTE_BYTES_MIN);
         let is_short = conditions.offer.pressure > Pressure::None;
+        let tolerated_bytes = (allocated_bytes / WASTE_ONE_IN).max(WASTE_BYTES_MIN) / if is_short { 2 } else { 1 };
         let has_rested = now.since(self.walked_at) >= if is_short { REST_WHILE_SHORT } else { REST };
         let has_changed = waste_bytes.abs_diff(self.waste_bytes) > self.waste_bytes / CHANGE_ONE_IN;
         if waste_bytes <= tolerated_bytes {

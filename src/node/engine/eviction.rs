@@ -104,6 +104,7 @@ impl Engine {
             self.weigh_memory();
             self.tell_reads();
             self.send_eviction_targets();
+            self.send_cache_shares();
         }
     }
 
@@ -119,14 +120,21 @@ impl Engine {
         }
     }
 
-    /// Handles a follower's eviction target.
+    /// Handles a follower's eviction target, or the size that a replica which waits for a snapshot can take.
     pub fn peer_eviction_target(&mut self, payload: &[u8]) {
-        let (&[shard, bytes, held_bytes, index], []) = payload.as_chunks() else { return };
-        let [shard, bytes, held_bytes, index] = [shard, bytes, held_bytes, index].map(u64::from_le_bytes);
-        if let Some(replica) = self.replicas.get_mut(&ShardId(shard)).filter(|_| self.shared.memory.evicts()) {
-            self.eviction.alert_until = self.timer.ticks() + ALERT_TICKS;
-            replica.adopt_target(EvictionTarget { bytes, held_bytes, index: LogIndex(index) });
+        let Ok((shard, body)) = split_numbered(payload) else { return };
+        let Some(replica) = self.replicas.get_mut(&ShardId(shard)).filter(|_| self.shared.memory.evicts()) else {
+            return;
+        };
+        match body.as_chunks() {
+            (&[bytes, held_bytes, index], []) => {
+                let [bytes, held_bytes, index] = [bytes, held_bytes, index].map(u64::from_le_bytes);
+                replica.adopt_target(EvictionTarget { bytes, held_bytes, index: LogIndex(index) });
+            }
+            (&[bytes_max], []) => replica.adopt_size_max(u64::from_le_bytes(bytes_max)),
+            _ => return,
         }
+        self.eviction.alert_until = self.timer.ticks() + ALERT_TICKS;
     }
 
     /// Updates the node's total, and caps the eviction targets at what is needed and evictable.
@@ -215,6 +223,15 @@ impl Engine {
         for (shard, leader, target) in targets {
             let numbers = [target.bytes, target.held_bytes, target.index.0].map(u64::to_le_bytes);
             self.advise(leader, Kind::EvictionTarget, shard, numbers.as_flattened());
+        }
+    }
+
+    /// A replica that waits for a snapshot has no keys to evict, so it asks its leader for a size instead.
+    fn send_cache_shares(&mut self) {
+        let share_of = |it: &Replica| Some((it.shard(), it.group().leader()?, it.snapshot_room().share_bytes()?));
+        for (shard, leader, bytes) in Vec::from_iter(self.replicas().filter_map(share_of)) {
+            self.advise(leader, Kind::EvictionTarget, shard, &bytes.to_le_bytes());
+            self.is_active = true;
         }
     }
 

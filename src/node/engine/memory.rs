@@ -4,8 +4,11 @@ use super::Engine;
 use crate::net::Moment;
 use crate::node::actions::{EngineAction, Job};
 use crate::node::answers::Answers;
+use crate::node::replica::SnapshotNeed;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::offer::Offer;
+use crate::protocol::prose::size;
+use crate::protocol::reports::memory::MemoryPlan;
 use crate::topology::{LogIndex, LogTime, ShardId};
 
 impl Engine {
@@ -17,9 +20,10 @@ impl Engine {
     }
 
     /// Tells each replica what all members of its shard can hold, including learners (M13).
-    pub(super) fn follow_offers(&mut self) {
+    pub(super) fn follow_offers(&mut self, now: Moment) {
         let own = self.conditions.offer;
         for replica in self.replicas.values_mut() {
+            replica.snapshot_room_mut().tick(now);
             let Some(logged) = replica.keyspace().map(|keyspace| keyspace.ceiling()) else { continue };
             // An earlier leader may have known the offer of a member that this node has not heard from.
             let reply_bytes = logged.reply_bytes.max(Offer::REPLY_BYTES_MIN);
@@ -33,16 +37,55 @@ impl Engine {
         }
     }
 
-    /// Whether the node's container is too small for its data and for snapshots that replace it.
-    pub fn lacks_room_for_snapshots(&self) -> bool {
-        let used_bytes = self.shared.memory.used_bytes();
-        let Some(plan) = self.shared.memory.plan() else { return false };
-        if !plan.is_of_machine() {
-            return used_bytes > plan.unused_bytes(used_bytes);
+    /// Reserves the memory for the snapshot that [`begin_receiving`](Self::begin_receiving) has accepted (M26). Returns the used memory
+    /// that the transfer must not pass. `announced_bytes` is the snapshot's footprint, if the leader has sent it.
+    ///
+    /// # Errors
+    /// The reason why the snapshot is declined for now. The transfer is then cancelled.
+    pub fn reserve_for_snapshot(
+        &mut self,
+        (shard, index): (ShardId, LogIndex),
+        announced_bytes: Option<u64>,
+        (now, wall): (Moment, LogTime),
+        answers: &mut dyn Answers,
+    ) -> Result<u64, String> {
+        let memory = self.shared.memory.clone();
+        // The keys of a tiered shard go to disk.
+        let plan = memory.plan().filter(|_| shard != ShardId::CATALOG && !memory.has_disk());
+        let (Some(plan), Some(replica)) = (plan, self.replicas.get_mut(&shard)) else { return Ok(u64::MAX) };
+        let own_bytes = replica.keyspace().map_or(0, |keyspace| keyspace.footprint());
+        let bytes = announced_bytes.unwrap_or(own_bytes);
+        let taken_bytes = memory.permits().gauge().used_bytes() + self.moves.promised_bytes(now);
+        let wanted_bytes = (taken_bytes + memory.intake().promised_bytes()).saturating_add(bytes);
+        if wanted_bytes > plan.reclaiming_bytes() && replica.can_release_state(index) {
+            // The gauge shows the freed memory only by the next offer. A replica with a backlog must first apply it.
+            self.make_room_for_snapshot((shard, index), now, wall, answers);
+            self.stop_receiving(shard);
+            return Err("the replica must first free its outdated state".to_owned());
         }
-        // A machine has no share for data, so only what is really free counts.
-        let largest_bytes = self.replicas.values().map(|replica| replica.machine().bytes()).max().unwrap_or(0);
-        self.shared.memory.permits().gauge().used_bytes() + 2 * largest_bytes > plan.tight_bytes()
+        // A voter would hold this data anyway, had it not fallen behind. The other replicas of a full shard are short too.
+        let is_voter = replica.group().members().all_voters().any(|id| id == replica.id());
+        let mark_bytes = if is_voter { plan.critical_bytes() } else { plan.tight_bytes() };
+        let need = SnapshotNeed {
+            bytes,
+            is_announced: announced_bytes.is_some(),
+            free_bytes: mark_bytes.cast_signed() - taken_bytes.cast_signed(),
+            other_bytes: memory.used_bytes().saturating_sub(replica.share().accounted_bytes()),
+        };
+        if let Err(missing_bytes) = replica.snapshot_room_mut().reserve(need, &memory, now) {
+            self.stop_receiving(shard);
+            return Err(format!("its node lacks {} of memory", size(missing_bytes)));
+        }
+        Ok(mark_bytes)
+    }
+
+    /// Cancels a transfer that has passed the mark which [`reserve_for_snapshot`](Self::reserve_for_snapshot) returned.
+    pub fn no_memory_to_receive(&mut self, shard: ShardId, now: Moment) {
+        let margin_bytes = self.shared.memory.plan().map_or(0, MemoryPlan::unit_bytes);
+        if let Some(replica) = self.replicas.get_mut(&shard) {
+            replica.snapshot_room_mut().ran_out(margin_bytes, now);
+        }
+        self.stop_receiving(shard);
     }
 
     /// Frees the state that an arriving snapshot at `index` will replace, if the replica can do without it.

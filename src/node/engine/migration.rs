@@ -43,6 +43,11 @@ impl MovePace {
             self.bucket.report(late, clients_wait);
         }
     }
+
+    /// The memory that is promised to slots which have not arrived yet.
+    pub(super) fn promised_bytes(&self, now: Moment) -> u64 {
+        self.room.awaited_bytes(now)
+    }
 }
 
 impl Engine {
@@ -65,16 +70,18 @@ impl Engine {
         };
         let (shard, Some(catalog)) = (message.to, self.catalog.clone()) else { return };
         let Some(replica) = self.replicas.get_mut(&shard).filter(|r| r.failure().is_none()) else { return };
-        if let MoveBody::Reserve { held_bytes, more_bytes, may_evict } = message.body {
+        if let MoveBody::Reserve { held_bytes, more_bytes, may_evict, is_forced } = message.body {
             let from = message.from;
             let me = replica.log().id();
             // The source may have finished a batch that this replica is still importing.
-            let imports = replica.keyspace().into_iter().flat_map(|keyspace| keyspace.imports());
-            let arrived_bytes = imports.filter(|it| it.id.source == from).map(|it| it.bytes()).sum();
+            let arrived_bytes = replica.keyspace().map_or(0, |keyspace| {
+                keyspace.imports().filter(|it| it.id.source == from).map(|it| it.bytes(keyspace)).sum()
+            });
             let held_bytes = held_bytes.max(arrived_bytes);
             let source = catalog.shard(from).zip(self.peers.homes().get(&me));
             let is_local = source.is_some_and(|(source, node)| source.any_replica_on(node).is_some());
-            let request = RoomRequest { from, to: shard, held_bytes, more_bytes, is_local, may_evict, arrived_bytes };
+            let request =
+                RoomRequest { from, to: shard, held_bytes, more_bytes, is_local, may_evict, is_forced, arrived_bytes };
             let answer = MoveBody::Room(self.moves.room.reserve(request, &self.shared.memory, now));
             replica.share_mut().count_imports(self.moves.room.evicts_for(shard));
             return self.post_moves(vec![(message.replica, encoded(from, (shard, me), message.id, answer))]);

@@ -325,7 +325,7 @@ impl Engine {
         self.retry_removals(now, wall, answers);
         self.tick_eviction();
         self.snapshots.cpu_share.tick();
-        self.follow_offers();
+        self.follow_offers(now);
         self.is_active |= self.defragmenter.tick(&mut self.replicas, &self.conditions, now);
         let ticks = self.timer.ticks();
         let due = |every: u64| ticks / every != before / every;

@@ -108,7 +108,9 @@ pub(super) fn send_snapshot(replica: &mut Replica, node: NodeName, message: Mess
         let is_current = log.state_index() == index && !log.backlog().is_within_entry() && !log.has_failed();
         match is_current.then(|| replica.machine().freeze()).flatten() {
             Some(state) => {
-                actions.push(NodeAction::SendSnapshot { shard, to, node, message: Box::new(message), state }.into())
+                let message = Box::new(message);
+                let footprint = replica.announced_bytes();
+                actions.push(NodeAction::SendSnapshot { shard, to, node, message, state, footprint }.into());
             }
             None => replica.group_mut().report_snapshot(to, false),
         }
@@ -229,7 +231,6 @@ impl Engine {
     pub fn begin_receiving(&mut self, shard: ShardId, message: &Message) -> Result<(), &'static str> {
         let point = snapshot_point(message).ok_or("it is no snapshot")?;
         let id = ReplicaId(message.to);
-        let lacks_room = self.lacks_room_for_snapshots();
         let replica = self.replicas.get_mut(&shard).filter(|replica| replica.id() == id);
         let replica = replica.ok_or("it is addressed to a different replica")?;
         replica.group_mut().check_snapshot(message);
@@ -248,13 +249,6 @@ impl Engine {
         if self.snapshots.finds_no_room(shard, self.timer.ticks()) {
             return Err("its disk was recently full");
         }
-        if lacks_room
-            && !replica.is_tiered()
-            && replica.log().health().is_readable()
-            && !replica.log().backlog().is_empty()
-        {
-            return Err("the replica must apply its last entries before it can free its state");
-        }
         let tells_leaders = replica.log().level() >= TRANSFERS_INHERITED_FROM;
         replica.group_mut().begin_receiving(point.index, tells_leaders);
         Ok(())
@@ -272,6 +266,7 @@ impl Engine {
     pub fn stop_receiving(&mut self, shard: ShardId) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
             replica.group_mut().stop_receiving();
+            replica.snapshot_room_mut().transfer_failed();
         }
     }
 
@@ -279,6 +274,7 @@ impl Engine {
     pub fn snapshot_received(&mut self, shard: ShardId, message: Message, state: Machine, bytes: u64) {
         let Some(replica) = self.replicas.get_mut(&shard) else { return };
         replica.group_mut().stop_receiving();
+        replica.snapshot_room_mut().arrived();
         let point = snapshot_point(&message);
         replica.group_mut().step(message);
         // The group may no longer need it. It stays on disk for the next start either way.

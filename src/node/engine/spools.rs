@@ -27,7 +27,7 @@ pub(super) fn limit_spool(replica: &mut Replica, options: &EngineOptions, disk: 
     });
     // At the first feature level, followers are not told what other members lack.
     let knows_needs = replica.log().level() > Level::FIRST || replica.group().leads_surely();
-    let wanted = options.spool_bytes.max(replica.machine().bytes() / DATA_SHARE);
+    let wanted = options.spool_bytes.max(replica.machine().price_bytes() / DATA_SHARE);
     let room = if knows_needs { room } else { 0 };
     let factor = if replica.is_throttled() { SLOWED_FACTOR } else { 1 };
     replica.group_mut().limit_spool(wanted.saturating_mul(factor).min(room));

@@ -85,12 +85,12 @@ impl Engine {
 
 fn summarize(replica: &Replica, now: Moment, wall: LogTime) -> ReplicaSummary {
     let (disk_bytes, counts) = (replica.snapshots().disk_bytes(), replica.counts());
-    let snapshot_bytes = disk_bytes.min(replica.machine().bytes());
+    let snapshot_bytes = disk_bytes.min(replica.machine().price_bytes());
     let usage = replica.machine().usage();
     ReplicaSummary {
         status: replica.status(now, wall),
         keys: usage.keys,
-        bytes: usage.bytes,
+        bytes: replica.machine().counted_bytes(),
         differs: replica.log().health().differs() || counts.last_verdict == Some(Verdict::Different),
         is_poisoned: replica.poison_report().is_some_and(|report| report.reason(replica.shard()).is_some()),
         has_cold_indexes: replica.has_cold_indexes(),

@@ -5,7 +5,7 @@
 //! An engine sees its own changes at once. It adds them to the node's totals after each turn and each `STEP_BYTES`, so that engines
 //! cannot each admit the last free megabyte (C7).
 //!
-//! Only what the node knows exactly and immediately is counted: the bytes that its keyspaces account for, and the entries that its leaders
+//! Only what the node knows exactly and immediately is counted: the footprints of its keyspaces, and the entries that its leaders
 //! have proposed but not applied. The process uses more than that (the log window, buffers, copies held by a snapshot), but that figure is
 //! too noisy to base decisions on.
 //!
@@ -28,12 +28,13 @@ use std::sync::{Arc, Mutex};
 
 use super::counter::Counter;
 use super::fork_pool::ForkPool;
+use super::intake::Intake;
 use super::permits::Permits;
 use super::prepare_permits::PreparePermits;
-use super::reclaiming::Spills;
+use super::reclaiming::FrozenCopies;
 use super::reservations::{Reservation, Reservations};
 use super::weight::Weight;
-use crate::keyspace::{Keyspace, Reach, put_rejected, record_slot};
+use crate::keyspace::{Keyspace, LocalSizing, Reach, put_rejected, record_slot};
 use crate::net::lock;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, Flag, Route, resolve};
@@ -69,6 +70,8 @@ const EXCESS_ONE_IN: u64 = 4;
 const INDEX_MARGIN_ONE_IN: u64 = 16;
 /// What the build of an index may copy. In a container, all builds together get one unit of the plan.
 const INDEX_COPY_BYTES_MAX: u64 = 32 << 20;
+/// However large its arriving replicas are, a cache keeps 1/N of its limit for its data.
+const KEPT_ONE_IN: u64 = 16;
 /// The largest change that an engine keeps to itself.
 const STEP_BYTES: u64 = 64 << 10;
 
@@ -116,7 +119,8 @@ struct OfNode {
     fork_pool: ForkPool,
     permits: Permits,
     prepare_permits: PreparePermits,
-    spills: Spills,
+    frozen_copies: FrozenCopies,
+    intake: Intake,
 }
 
 /// What a node with a memory limit can still take.
@@ -158,18 +162,41 @@ struct Settings {
     cluster: MemoryRecord,
     /// Where `cluster` is from. Engines adopt a catalog at different times, and a late one must not undo a newer setting.
     version: (Revision, Level),
+    /// The limit that a cache has given itself because it stayed short, or zero.
+    lowered_limit_bytes: u64,
+    /// What a cache keeps free for the replicas that it is about to receive.
+    set_aside_bytes: u64,
+    padding_bytes: u64,
 }
 
 impl Settings {
     fn own_limits(&self) -> OwnLimits {
-        let cache_limit = match self.cluster.config.policy.evicts() {
-            false => CacheLimit::None,
-            true if self.version.1 < MACHINE_LIMITS_FROM => CacheLimit::Pending,
-            true => CacheLimit::InForce,
-        };
         let has_machine = self.cgroup.is_none() && self.machine_bytes > 0;
-        let machine = has_machine.then_some(MachineShare { bytes: self.machine_bytes, cache_limit });
-        OwnLimits { set_bytes: self.own_limit_bytes, cgroup: self.cgroup, machine }
+        let machine = has_machine.then_some(MachineShare { bytes: self.machine_bytes, cache_limit: CacheLimit::None });
+        let own = OwnLimits { set_bytes: self.own_limit_bytes, cgroup: self.cgroup, machine };
+        own.under(self.cluster.config.policy, self.version.1)
+    }
+
+    fn lowered_limit_bytes(&self) -> u64 {
+        lower_limit(self.own_limits().limit_bytes(self.cluster.config.limit_bytes), self.lowered_limit_bytes)
+    }
+
+    /// What a cache divides between its data and arriving replicas. A configured limit may exceed what the container can hold.
+    fn divisible_bytes(&self) -> u64 {
+        self.lowered_limit_bytes().min(self.plan().map_or(u64::MAX, MemoryPlan::limit_bytes_max))
+    }
+
+    /// The limit on data that is in force.
+    fn limit_bytes(&self) -> u64 {
+        match self.cluster.config {
+            config if config.has_disk() => config.disk_bytes,
+            config if !config.policy.evicts() => self.own_limits().limit_bytes(config.limit_bytes),
+            _ if self.set_aside_bytes == 0 => self.lowered_limit_bytes(),
+            _ => {
+                let bytes = self.divisible_bytes();
+                bytes.saturating_sub(self.set_aside_bytes).max(bytes.div_ceil(KEPT_ONE_IN))
+            }
+        }
     }
 
     fn plan(&self) -> Option<MemoryPlan> {
@@ -230,6 +257,37 @@ impl Memory {
         })
     }
 
+    /// Lowers a cache's limit, or restores it.
+    pub fn lower_limit(&self, bytes: Option<u64>) {
+        let bytes = bytes.unwrap_or(0);
+        self.change(|settings| std::mem::replace(&mut settings.lowered_limit_bytes, bytes) != bytes);
+    }
+
+    /// Changes how much of a cache's limit is kept free for arriving replicas.
+    pub(super) fn set_aside(&self, change: i64) {
+        self.change(|settings| {
+            settings.set_aside_bytes = settings.set_aside_bytes.saturating_add_signed(change);
+            true
+        });
+    }
+
+    /// What a cache has for its data and for further arriving replicas. Zero without a limit.
+    pub(super) fn divisible_bytes(&self) -> u64 {
+        let settings = lock(&self.0.node.settings);
+        settings.divisible_bytes().saturating_sub(settings.set_aside_bytes)
+    }
+
+    /// Adds this much to each key's footprint in the replicas that follow. It is for the simulation.
+    pub fn pad_footprints(&self, bytes: u64) {
+        lock(&self.0.node.settings).padding_bytes = bytes;
+    }
+
+    /// How the node's keyspaces count their data.
+    pub fn sizing(&self) -> LocalSizing {
+        let Settings { version: (_, level), padding_bytes, .. } = *lock(&self.0.node.settings);
+        LocalSizing { level, padding_bytes, frozen_copies: self.frozen_copies().counter() }
+    }
+
     /// `edit` returns whether it changed anything.
     fn change(&self, edit: impl FnOnce(&mut Settings) -> bool) -> bool {
         let (node, mut settings) = (&self.0.node, lock(&self.0.node.settings));
@@ -237,7 +295,7 @@ impl Memory {
         if changes {
             let config = settings.cluster.config;
             let resident = settings.own_limits().limit_bytes(config.limit_bytes);
-            let limit = if config.disk_bytes > 0 { config.disk_bytes } else { resident };
+            let limit = settings.limit_bytes();
             node.resident_limit_bytes.store(resident, Relaxed);
             let overshoot = settings.plan().map_or(u64::MAX, MemoryPlan::overshoot_bytes);
             node.overshoot_bytes.store(overshoot.min(OVERSHOOT_BYTES_MAX), Relaxed);
@@ -456,8 +514,12 @@ impl Memory {
         &self.0.node.prepare_permits
     }
 
-    pub fn spills(&self) -> &Spills {
-        &self.0.node.spills
+    pub fn frozen_copies(&self) -> &FrozenCopies {
+        &self.0.node.frozen_copies
+    }
+
+    pub fn intake(&self) -> &Intake {
+        &self.0.node.intake
     }
 
     /// What cannot be evicted.

@@ -3,9 +3,10 @@
 //! They belong to different threads, so nothing compares them. One size applies to all, and it falls while memory is scarce. That shrinks
 //! the largest first, and stops as soon as enough is free.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use crate::protocol::reports::memory::MemoryPlan;
 
@@ -62,40 +63,64 @@ impl Reclaiming {
     }
 }
 
-/// The last resort: the threads that read frozen copies write their rest to disk. Clones share the same state.
+/// A node's frozen copies: those of snapshots, backups, exports and `verify`. Each keeps alive whatever writes replace, so their holders
+/// must finish or give up when memory runs out. Clones share the same state.
 #[derive(Clone, Debug, Default)]
-pub struct Spills(Arc<SpillState>);
+pub struct FrozenCopies(Arc<CopyState>);
 
 #[derive(Debug, Default)]
-struct SpillState {
-    are_wanted: AtomicBool,
-    running: AtomicUsize,
+struct CopyState {
+    /// Each copy holds a reference.
+    counter: Arc<()>,
+    are_spills_wanted: AtomicBool,
+    is_critical: AtomicBool,
+    spills: AtomicUsize,
 }
 
-/// Counts a frozen copy as about to be freed, until it is dropped.
+/// Counts a frozen copy as being written to a file, until it is dropped.
 #[derive(Debug)]
-pub struct RunningSpill(Arc<SpillState>);
+pub struct RunningSpill(Arc<CopyState>);
 
-impl Spills {
-    pub fn set_wanted(&self, are_wanted: bool) {
-        self.0.are_wanted.store(are_wanted, Relaxed);
+impl FrozenCopies {
+    /// While the node is critical, a copy is ended once it has not been read for this long.
+    pub const IDLE_MAX: Duration = Duration::from_secs(5);
+
+    pub fn counter(&self) -> Weak<()> {
+        Arc::downgrade(&self.0.counter)
     }
 
-    pub fn begin_if_wanted(&self) -> Option<RunningSpill> {
-        self.0.are_wanted.load(Relaxed).then(|| {
-            self.0.running.fetch_add(1, Relaxed);
+    pub fn any(&self) -> bool {
+        Arc::strong_count(&self.0.counter) > 1
+    }
+
+    /// Asks the threads that read copies to write their rest to disk.
+    pub fn set_spills_wanted(&self, are_wanted: bool) {
+        self.0.are_spills_wanted.store(are_wanted, Relaxed);
+    }
+
+    pub fn begin_spill_if_wanted(&self) -> Option<RunningSpill> {
+        self.0.are_spills_wanted.load(Relaxed).then(|| {
+            self.0.spills.fetch_add(1, Relaxed);
             RunningSpill(Arc::clone(&self.0))
         })
     }
 
-    pub fn running(&self) -> usize {
-        self.0.running.load(Relaxed)
+    pub fn running_spills(&self) -> usize {
+        self.0.spills.load(Relaxed)
+    }
+
+    pub fn set_critical(&self, is_critical: bool) {
+        self.0.is_critical.store(is_critical, Relaxed);
+    }
+
+    pub fn is_critical(&self) -> bool {
+        self.0.is_critical.load(Relaxed)
     }
 }
 
 impl Drop for RunningSpill {
     fn drop(&mut self) {
-        self.0.running.fetch_sub(1, Relaxed);
+        self.0.spills.fetch_sub(1, Relaxed);
     }
 }
 

@@ -1,10 +1,10 @@
 //! The room that a node has promised to batches of slots on their way to its replicas.
 //!
-//! Invariant: a batch is admitted only if it fits the free memory together with all others. Until it has arrived, its
-//! copy counts only here, so it neither refuses a write nor evicts a key.
+//! Invariant: a batch is admitted only if it fits together with all others, both below the limit on data and in the memory that is
+//! really free (M26). Until it has arrived, its copy counts only here, so it neither refuses a write nor evicts a key.
 //!
 //! A full cache never has free memory. So as a last resort, evictable keys count as room for the moves of an edit. Such a copy counts
-//! as data while it arrives, and so evicts the keys whose place it takes.
+//! as data while it arrives, and so evicts the keys whose place it takes. Under an `allkeys` policy, every copy does so at once.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -35,6 +35,8 @@ pub struct RoomRequest {
     pub is_local: bool,
     /// Whether the next batch is of an edit.
     pub may_evict: bool,
+    /// Whether it may exceed the limit on data.
+    pub is_forced: bool,
     /// How much of `held_bytes` has arrived.
     pub arrived_bytes: u64,
 }
@@ -53,6 +55,8 @@ struct State {
 #[derive(Clone, Copy, Debug, Default)]
 struct Promise {
     bytes: u64,
+    /// The part of that which has not arrived, so that the gauge does not show it.
+    awaited_bytes: u64,
     until: Moment,
     refused_since: Option<Moment>,
     evicts: bool,
@@ -68,15 +72,22 @@ impl MoveRoom {
         lock(&self.0).promises.iter().any(|((_, to), promise)| *to == shard && promise.evicts)
     }
 
+    pub fn awaited_bytes(&self, now: Moment) -> u64 {
+        lock(&self.0).promises.values().filter(|it| now < it.until).map(|it| it.awaited_bytes).sum()
+    }
+
     /// Replaces the promise to a source.
     pub fn reserve(&self, request: RoomRequest, memory: &Memory, now: Moment) -> RoomAnswer {
-        let RoomRequest { from, to, held_bytes, more_bytes, is_local, may_evict, arrived_bytes } = request;
-        let limit_bytes = memory.limit_bytes();
-        if limit_bytes == 0 {
+        let RoomRequest { from, to, held_bytes, more_bytes, is_local, may_evict, is_forced, arrived_bytes } = request;
+        let limit_bytes = if memory.is_cache() { 0 } else { memory.limit_bytes() };
+        // The keys of a tiered shard go to disk.
+        let plan = memory.plan().filter(|_| !memory.has_disk() && !planted::is(Bug::ArrivalUnreserved));
+        if limit_bytes == 0 && plan.is_none() {
             return RoomAnswer::NoLimit;
         }
         let State { promises, freeing_at } = &mut *lock(&self.0);
         promises.retain(|_, promise| now < promise.until);
+        let unarrived_bytes = held_bytes.saturating_sub(arrived_bytes);
         // Such copies are part of the used memory already.
         let is_counted = promises.iter().any(|(pair, promise)| pair.1 == to && promise.evicts);
         let held_bytes = held_bytes.saturating_sub(if is_counted { arrived_bytes } else { 0 });
@@ -97,15 +108,28 @@ impl MoveRoom {
             let is_stuck = has_waited && (!is_local || total_bytes == more_bytes) && memory.evictable_bytes() > 0;
             promise.evicts = may_evict && (promise.evicts || is_stuck) || planted::is(Bug::MoveEvictsEarly);
         }
-        let evictable_bytes = if promise.evicts { memory.evictable_bytes() } else { 0 };
+        let evictable_bytes = if promise.evicts || memory.is_cache() { memory.evictable_bytes() } else { 0 };
         let bytes_max = if is_renewal { limit_bytes } else { filled_bytes_max(limit_bytes) };
         let free_bytes = bytes_max.saturating_sub(memory.used_bytes().saturating_sub(evictable_bytes));
-        let fits = total_bytes <= free_bytes || is_local && (is_renewal || total_bytes <= FREE_COPY_BYTES);
+        let is_small_copy = is_local && total_bytes <= FREE_COPY_BYTES;
+        let fits_limit =
+            limit_bytes == 0 || is_forced || total_bytes <= free_bytes || is_local && is_renewal || is_small_copy;
+        let awaited_bytes = unarrived_bytes.saturating_add(more_bytes);
+        let fits_memory = plan.is_none_or(|plan| {
+            let promised_bytes = promises.values().map(|it| it.awaited_bytes).fold(awaited_bytes, u64::saturating_add);
+            let used_bytes = memory.permits().gauge().used_bytes() + memory.intake().promised_bytes();
+            let mark_bytes = if is_small_copy { plan.critical_bytes() } else { plan.tight_bytes() };
+            // Evicted keys count as room only while the memory that they free really shows. The batch keeps its own keys alive.
+            let freed_bytes = evictable_bytes.saturating_sub(if is_local { wanted_bytes } else { 0 });
+            used_bytes <= mark_bytes && promised_bytes <= mark_bytes - used_bytes + freed_bytes
+        });
+        let fits = fits_limit && (fits_memory || awaited_bytes == 0);
         if !is_renewal {
             promise.refused_since = promise.refused_since.or(Some(now)).filter(|_| !fits);
         }
         promise.evicts &= fits || was_evicting;
         promise.bytes = if fits { wanted_bytes } else { held_bytes };
+        promise.awaited_bytes = if fits { awaited_bytes } else { unarrived_bytes };
         promise.until = now + PROMISE_LASTS;
         promises.insert((from, to), promise);
         if fits { RoomAnswer::Reserved } else { RoomAnswer::NoRoom }
@@ -130,6 +154,7 @@ mod tests {
                 more_bytes,
                 is_local,
                 may_evict: false,
+                is_forced: false,
                 arrived_bytes: 0,
             };
             room.reserve(request, &memory, Moment::at(Duration::from_secs(second))) == RoomAnswer::Reserved
@@ -141,6 +166,33 @@ mod tests {
         memory.account(43 << 20, 65 << 20);
         assert!(!fits(2, [0, 1], false, 5) && fits(2, [2, 2], true, 5) && !fits(1, [0, 2], true, 5));
         assert!(!fits(2, [20, 0], false, 5) && fits(2, [20, 0], true, 5), "clients have used the promised room");
+    }
+
+    #[test]
+    fn m26_a_node_without_a_limit_takes_only_slots_that_fit_its_memory() {
+        let memory = Memory::default();
+        memory.share_machine(1000 << 20);
+        let room = MoveRoom::default();
+        let fits = |from, [held, arrived, more]: [u64; 3], used_mib: u64| {
+            memory.permits().gauge().record(used_mib << 20, crate::net::gauge::Anchor::default());
+            let [held_bytes, arrived_bytes, more_bytes] = [held, arrived, more].map(|mib| mib << 20);
+            let request = RoomRequest {
+                from: ShardId(from),
+                to: ShardId(9),
+                held_bytes,
+                more_bytes,
+                is_local: false,
+                may_evict: false,
+                is_forced: false,
+                arrived_bytes,
+            };
+            room.reserve(request, &memory, Moment::default()) == RoomAnswer::Reserved
+        };
+        assert!(!fits(1, [0, 0, 151], 700) && fits(1, [0, 0, 100], 700), "it is short above 850 MiB");
+        assert!(!fits(2, [0, 0, 51], 700));
+        assert!(fits(1, [100, 60, 0], 760) && fits(2, [0, 0, 49], 760), "what has arrived counts once");
+        assert!(!fits(1, [100, 90, 0], 851), "a batch ends when the node becomes short");
+        assert!(fits(1, [100, 100, 0], 851), "unless all of it has arrived");
     }
 
     #[test]
@@ -163,6 +215,7 @@ mod tests {
                 more_bytes,
                 is_local: false,
                 may_evict,
+                is_forced: false,
                 arrived_bytes: 0,
             };
             (0..20).find(|second| {
@@ -174,5 +227,40 @@ mod tests {
         assert_eq!(first_grant(true, 1000, 10), Some(13));
         assert_eq!(first_grant(true, 1001, 0), None);
         assert_eq!(first_grant(false, 1000, 0), None);
+    }
+
+    #[test]
+    fn m26_a_forced_move_and_that_of_a_cache_ignore_the_limit_but_not_the_memory() {
+        use crate::node::limits::weight::Weight;
+        use crate::topology::config::{EvictionPolicy, MemoryConfig};
+        use crate::topology::{Level, MemoryRecord, Revision};
+        let largest_mib = |policy, is_forced, is_local| {
+            let memory = Memory::default();
+            memory.share_machine(1000 << 20);
+            let config = MemoryConfig { limit_bytes: 600 << 20, policy, ..MemoryConfig::default() };
+            memory.configure(MemoryRecord { config, ..MemoryRecord::default() }, (Revision(1), Level::NEWEST));
+            memory.account(0, 600 << 20);
+            let weight = Weight { data_bytes: 600 << 20, evictable_bytes: 600 << 20, ..Weight::default() };
+            memory.reweigh(&Weight::default(), &weight);
+            let used_bytes = memory.plan().unwrap().tight_bytes() - (100 << 20);
+            memory.permits().gauge().record(used_bytes, crate::net::gauge::Anchor::default());
+            (1..100).map(|step| 10 * step).rfind(|mib| {
+                let request = RoomRequest {
+                    from: ShardId(1),
+                    to: ShardId(2),
+                    held_bytes: 0,
+                    more_bytes: (mib << 20) - 1000_u64,
+                    is_local,
+                    may_evict: false,
+                    is_forced,
+                    arrived_bytes: 0,
+                };
+                MoveRoom::default().reserve(request, &memory, Moment::default()) == RoomAnswer::Reserved
+            })
+        };
+        assert_eq!(largest_mib(EvictionPolicy::Noeviction, false, false), None);
+        assert_eq!(largest_mib(EvictionPolicy::Noeviction, true, false), Some(100));
+        assert_eq!(largest_mib(EvictionPolicy::AllkeysLru, false, false), Some(700));
+        assert_eq!(largest_mib(EvictionPolicy::AllkeysLru, false, true), Some(350));
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::SnapshotRoom;
 use super::blocked::waking;
 use super::pulse::{Pulse, Reigning};
 use super::reading::ORPHANED_AFTER;
@@ -253,9 +254,31 @@ impl Replica {
         self.admission.lacks_room_for(kind, body, &self.log, spans)
     }
 
-    /// Applies the node's eviction policy to the keyspace.
+    /// Tells the keyspace the node's eviction policy, and how the node counts its data.
     pub fn follow_policy(&mut self) {
-        self.log.keyspace_mut().into_iter().for_each(|keyspace| keyspace.set_policy(self.admission.memory().policy()));
+        if let Some(keyspace) = self.log.keyspace_mut() {
+            keyspace.set_policy(self.admission.memory().policy());
+            keyspace.set_sizing(self.admission.memory().sizing());
+        }
+    }
+
+    /// On a leader: evicts down to the size that a member's node can receive.
+    pub fn adopt_size_max(&mut self, bytes_max: u64) {
+        self.share.adopt_size_max(bytes_max, &self.log);
+    }
+
+    pub const fn snapshot_room(&self) -> &SnapshotRoom {
+        &self.snapshots.room
+    }
+
+    pub const fn snapshot_room_mut(&mut self) -> &mut SnapshotRoom {
+        &mut self.snapshots.room
+    }
+
+    /// The memory that a copy of the replica would take, if the feature level lets it say so.
+    pub fn announced_bytes(&self) -> Option<u64> {
+        let keyspace = self.keyspace().filter(|it| it.counts_footprints())?;
+        Some(self.machine().bytes() + keyspace.aside_bytes() + self.index_bytes())
     }
 
     /// On a leader: adopts a follower's eviction target.
@@ -265,6 +288,9 @@ impl Replica {
 
     /// On a leader: proposes a round of evictions if one is due. Returns whether it did.
     pub fn evict(&mut self, now: Moment, wall: LogTime, random: &mut Random) -> bool {
+        if self.admission.delays_all_writes() {
+            return false;
+        }
         let is_throttled = self.writes.throttle().is_holding();
         self.share.evict(&self.log, &mut self.proposals, is_throttled, (now, wall), (random, &mut self.tier.victims))
     }

@@ -30,7 +30,7 @@ const ROUNDS_KEPT: usize = 256;
 pub struct EvictionTarget {
     /// The bytes to free.
     pub bytes: u64,
-    /// The data size that the target was computed from, so that bytes freed since then are deducted.
+    /// The price of the data that the target was computed from, so that bytes freed since then are deducted.
     pub held_bytes: u64,
     /// The applied index at that time.
     pub index: LogIndex,
@@ -129,6 +129,13 @@ impl MemoryShare {
             let evicted = since.map(|(_, bytes)| bytes).sum();
             let freed = target.held_bytes.saturating_sub(log.machine().usage().bytes).max(evicted);
             self.asked_bytes = self.asked_bytes.max(target.bytes.saturating_sub(freed));
+        }
+    }
+
+    /// On a leader: adopts the size at which a follower's node can receive the shard. The follower repeats it at each tick.
+    pub(super) fn adopt_size_max(&mut self, bytes_max: u64, log: &AppliedLog) {
+        if log.is_leading() {
+            self.asked_bytes = self.accounted_bytes.saturating_sub(bytes_max).max(self.asked_bytes);
         }
     }
 

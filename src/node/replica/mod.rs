@@ -41,6 +41,7 @@ mod migration;
 mod proposals;
 pub(super) mod pulse;
 mod reading;
+mod snapshot_room;
 mod snapshots;
 mod sweeping;
 mod tier;
@@ -94,6 +95,7 @@ pub use log::AppliedLog;
 pub use migration::{Migration, MoveEnvelope};
 pub(super) use proposals::Proposals;
 pub use reading::ReadPath;
+pub use snapshot_room::{SnapshotNeed, SnapshotRoom};
 pub use snapshots::ReplicaSnapshots;
 pub use sweeping::REMOVALS_MAX;
 
@@ -517,7 +519,7 @@ impl Replica {
 
     /// Called once per turn, after the committed entries were applied: continues active expiry, and answers the reads that are ready.
     pub fn after_apply(&mut self, turn: &mut Turn<'_>) {
-        if !self.is_full() {
+        if !self.is_full() && !self.admission.delays_all_writes() {
             self.sweeping.resume(&mut self.tier.expired, context!(self, turn));
         }
         self.account();
@@ -619,7 +621,9 @@ impl Replica {
         if self.admission.room().room == Room::Nothing {
             return;
         }
-        self.sweeping.begin(removals_max, &mut self.tier.expired, cx);
+        if !self.admission.delays_all_writes() {
+            self.sweeping.begin(removals_max, &mut self.tier.expired, cx);
+        }
         if keyspace.has_old_answers(time) {
             cx.propose_tick(time);
         }

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use super::SnapshotRoom;
 use crate::node::machine::{Machine, Marked};
 use crate::node::options::EngineOptions;
 use crate::planted::{self, Bug};
@@ -43,6 +44,7 @@ pub struct ReplicaSnapshots {
     staged: Option<(LogIndex, Machine)>,
     /// Snapshots taken at marks, which the engine has not collected yet.
     marked: Vec<Marked>,
+    pub(super) room: SnapshotRoom,
 }
 
 impl ReplicaSnapshots {

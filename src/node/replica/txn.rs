@@ -127,6 +127,7 @@ impl Replica {
             may_lock: room.room > Room::Nothing
                 && !self.is_full()
                 && !self.admission.delays_growth()
+                && !self.admission.delays_all_writes()
                 && !self.tier.is_behind(),
             is_disk_full: room.room == Room::Nothing && !room.is_elsewhere,
             may_run_scripts: self.log.backlog().may_run_scripts(),

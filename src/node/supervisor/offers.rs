@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::keyspace::Ceiling;
 use crate::net::Moment;
+use crate::node::limits::lowered_limit::{CacheMemory, LoweredLimit};
 use crate::node::limits::memory::Memory;
 use crate::node::limits::process::MemoryReading;
 use crate::node::limits::reclaiming::Reclaiming;
@@ -15,7 +16,7 @@ use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::internal::offer::{Offer, Pressure};
 use crate::protocol::reports::memory::{MemoryPlan, WorkingMemory};
 use crate::protocol::work_limit::WorkLimit;
-use crate::topology::gates::{KEPT_REPLIES_FROM, OFFERS_FROM};
+use crate::topology::gates::{KEPT_REPLIES_FROM, LOWERED_LIMITS_FROM, OFFERS_FROM};
 use crate::topology::{Level, NodeName};
 
 /// Writes wait this long for a shortage to end, and then fail. It is below their shortest deadline, so that the error names the cause.
@@ -29,6 +30,7 @@ pub struct Offers {
     reading: MemoryReading,
     own: Offer,
     reclaiming: Reclaiming,
+    lowered_limit: LoweredLimit,
     short_since: Option<Moment>,
     sent_at: Moment,
     /// The last offer of each peer. It outlives the link, because that node will apply all writes when it returns.
@@ -58,6 +60,7 @@ impl Offers {
             limit_bytes: work.0,
             is_short: pressure == Pressure::Full,
             is_critical,
+            lowered_limit_bytes: self.lowered_limit.bytes(),
         })
     }
 
@@ -89,11 +92,16 @@ impl Offers {
         let plan = memory.plan();
         let resident_bytes = memory.permits().gauge().used_bytes();
         self.reclaiming.tick(plan, resident_bytes);
-        memory.spills().set_wanted(self.reclaiming.is_exhausted());
-        // Writes wait for a spill however long it takes, because it will end the shortage.
-        if memory.spills().running() > 0 {
+        let copies = memory.frozen_copies();
+        copies.set_spills_wanted(self.reclaiming.is_exhausted());
+        // Writes wait for a frozen copy however long it takes, if its end will end the shortage.
+        let has_copy = copies.any();
+        let is_caused_by_copy =
+            has_copy && self.own.pressure < Pressure::Full && plan.is_some_and(|it| data_bytes <= it.data_bytes_max());
+        if is_caused_by_copy || copies.running_spills() > 0 {
             self.short_since = None;
         }
+        self.follow_shortage(memory, data_bytes, level, now);
         let unplanned_reply_bytes = match memory.resident_limit_bytes() {
             0 => u64::MAX,
             limit => reply_share(MemoryPlan::unit_for_limit(limit)),
@@ -107,15 +115,18 @@ impl Offers {
                     steadied(self.own.in_flight_bytes, plan.traffic_bytes(resident_bytes), unit / 4).max(unit);
                 // A leader could not yet keep all the replies that a plain machine has kept without a plan.
                 let keeps_old_limit = plan.is_of_machine() && level < KEPT_REPLIES_FROM;
+                let is_critical = resident_bytes > plan.critical_bytes();
                 Offer {
                     work: WorkLimit(work.max(plan.reserved_work_bytes())),
                     reply_bytes: if keeps_old_limit { unplanned_reply_bytes } else { reply_share(traffic) },
                     in_flight_bytes: traffic,
                     pressure: self.pressure(resident_bytes > plan.tight_bytes(), now),
-                    is_critical: resident_bytes > plan.critical_bytes(),
+                    is_critical,
+                    has_frozen_copy: is_critical && has_copy,
                 }
             }
         };
+        copies.set_critical(offer.is_critical);
         let before = std::mem::replace(&mut self.own, offer);
         self.log_change(before);
         let is_due = offer != before || offer.pressure > Pressure::None && now.since(self.sent_at) >= REPEAT_INTERVAL;
@@ -123,6 +134,30 @@ impl Offers {
             self.sent_at = now;
         }
         is_due
+    }
+
+    /// Lowers the limit of a cache that stays short, and restores it.
+    fn follow_shortage(&mut self, memory: &Memory, data_bytes: u64, level: Level, now: Moment) {
+        let limit_bytes = memory.resident_limit_bytes();
+        let applies = level >= LOWERED_LIMITS_FROM && memory.evicts() && !memory.has_disk() && limit_bytes > 0;
+        let plan = if applies { memory.plan() } else { None };
+        let used_bytes = memory.permits().gauge().used_bytes();
+        let is_transient = memory.frozen_copies().any() || memory.intake().promised_bytes() > 0;
+        let before = self.lowered_limit.bytes();
+        let cache = plan.map(|plan| CacheMemory { plan, limit_bytes, data_bytes, used_bytes, is_transient });
+        self.lowered_limit.tick(cache, now);
+        let after = self.lowered_limit.bytes();
+        if after == before {
+            return;
+        }
+        memory.lower_limit(after);
+        match after {
+            Some(bytes) if before.is_none_or(|before| bytes < before) => {
+                tracing::warn!(limit_mib = bytes >> 20, "the cache stays short of memory: lowering its limit on data");
+            }
+            Some(_) => {}
+            None => tracing::info!("the cache has its whole limit on data again"),
+        }
     }
 
     fn pressure(&mut self, is_short: bool, now: Moment) -> Pressure {
@@ -154,6 +189,7 @@ impl Offers {
             if !is_believed && let Some(offer) = Arc::make_mut(&mut self.of_peers).get_mut(node) {
                 offer.pressure = Pressure::None;
                 offer.is_critical = false;
+                offer.has_frozen_copy = false;
             }
             is_believed
         });

@@ -7,6 +7,7 @@ use typed_index_collections::TiVec;
 
 use crate::protocol::internal::control::{NodeReport, ReplicaReport};
 use crate::protocol::internal::frame::Role;
+use crate::protocol::reports::memory::lower_limit;
 use crate::scheduler::caught_up::is_caught_up;
 use crate::scheduler::suspects::Suspects;
 use crate::topology::compact::CollectMap;
@@ -50,9 +51,9 @@ pub(super) struct NodeFacts {
     /// If so, its replicas store nothing.
     pub disk_is_full: bool,
     pub data_bytes: u64,
-    /// Zero means no limit.
+    /// Its limit on data, or less if its memory would be short before that. Zero means no limit.
     pub limit_bytes: u64,
-    /// What its disk can take beyond its reserve, if that is known.
+    /// How much data its disk can take beyond its reserve, if that is known.
     pub disk_room_bytes: Option<u64>,
     /// For how long it counts as not working (A5).
     pub downtime: Duration,
@@ -105,8 +106,9 @@ impl Facts {
         heard.sort_unstable();
         let mut on_host: BTreeMap<String, u64> = BTreeMap::new();
         catalog.nodes.values().for_each(|node| *on_host.entry(node.host()).or_default() += 1);
+        let counted_per_price = counted_per_price(reports.values().copied());
         let nodes = catalog.nodes.iter().map(|(name, record)| match reports.get(name) {
-            Some(report) => NodeFacts::of(report, on_host[&record.host()]),
+            Some(report) => NodeFacts::of(report, on_host[&record.host()], counted_per_price),
             None => NodeFacts { is_heard: heard.binary_search(&name).is_ok(), ..NodeFacts::default() },
         });
         let suspects = Suspects::of(reports.iter().map(|(node, report)| (*node, &report.leaders)));
@@ -140,7 +142,7 @@ impl Facts {
                 && let Some(report) = reports.iter().find(|report| report.node == *name)
             {
                 let on_host = catalog.nodes.values().filter(|other| other.host() == record.host()).count();
-                *node = NodeFacts::of(report, on_host as u64);
+                *node = NodeFacts::of(report, on_host as u64, counted_per_price(reports.iter()));
             }
         }
     }
@@ -188,21 +190,36 @@ impl Facts {
     }
 }
 
+/// The planner has one size for each shard, which is what it counts against a limit. Disk space is estimated by price, so this factor
+/// converts it.
+fn counted_per_price<'a>(reports: impl Iterator<Item = &'a NodeReport>) -> f64 {
+    let sizes = reports.map(|report| (report.data_bytes(), report.data_sizes().price_bytes));
+    let (counted, price) = sizes.fold((1, 1), |sum, (counted, price)| (sum.0 + counted, sum.1 + price));
+    counted as f64 / price as f64
+}
+
 impl NodeFacts {
     /// Whether its replicas can store writes.
     pub const fn works(&self) -> bool {
         self.is_heard && !self.disk_is_full
     }
 
-    fn of(report: &NodeReport, nodes_on_host: u64) -> Self {
+    fn of(report: &NodeReport, nodes_on_host: u64, counted_per_price: f64) -> Self {
         let responds = !report.placement.disk_hangs;
         let disk = report.disk;
-        let limit_bytes = match report.data_limit_bytes() {
-            0 => report.placement.machine_memory_bytes / nodes_on_host,
-            bytes => bytes,
+        let limit_bytes = match report.own_limits.and_then(|own| own.plan(report.memory_limit_bytes)) {
+            // Such nodes do not know of each other.
+            Some(plan) if plan.is_of_machine() && report.data_limit_bytes() == 0 => {
+                plan.data_bytes_max() / nodes_on_host
+            }
+            Some(plan) if report.store.is_none() => lower_limit(report.data_limit_bytes(), plan.data_bytes_max()),
+            _ if report.data_limit_bytes() == 0 => report.placement.machine_memory_bytes / nodes_on_host,
+            _ => report.data_limit_bytes(),
         };
-        let disk_room_bytes =
-            disk.free_bytes.map(|free| if disk.is_full { 0 } else { free.saturating_sub(disk.wanted_bytes) });
+        let disk_room_bytes = disk.free_bytes.map(|free| {
+            let room_bytes = if disk.is_full { 0 } else { free.saturating_sub(disk.wanted_bytes) };
+            (room_bytes as f64 * counted_per_price) as u64
+        });
         Self {
             responds,
             is_heard: responds,

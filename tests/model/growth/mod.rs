@@ -12,7 +12,9 @@
 mod aggregations;
 mod cases;
 mod expansion;
+mod footprints;
 mod released_limits;
+mod shapes;
 mod shard;
 mod shortage;
 mod working_memory;

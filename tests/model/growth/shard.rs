@@ -116,6 +116,15 @@ impl Shard {
         self.keyspace.usage().bytes
     }
 
+    pub fn footprint(&self) -> u64 {
+        self.keyspace.footprint()
+    }
+
+    /// Frees the deleted values, as another thread would.
+    pub fn drop_garbage(&mut self) {
+        drop(self.keyspace.take_garbage());
+    }
+
     /// Drops the notifications so far, and returns their size.
     pub fn take_notifications(&mut self) -> u64 {
         let mut bytes = 0;

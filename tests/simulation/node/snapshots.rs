@@ -18,6 +18,7 @@ pub struct Transfer {
     from: usize,
     from_life: u64,
     shard: ShardId,
+    footprint: Option<u64>,
     message: Message,
     pieces: Vec<Vec<u8>>,
     /// Whether the sender could read all its keys.
@@ -69,6 +70,7 @@ impl World {
         shard: ShardId,
         message: Message,
         state: FrozenMachine,
+        footprint: Option<u64>,
     ) {
         self.invariants.states_sent += 1;
         let receiver = self.catalog.nodes.keys().position(|name| name == to).expect("a node");
@@ -81,7 +83,8 @@ impl World {
             self.invariants.state_leaves(shard, &message, &pieces);
         }
         self.tell(|| format!("node {node} sends its state of shard {shard} to node {receiver}"));
-        let transfer = Transfer { number, from: node, from_life, shard, message, pieces, is_complete, writer: None };
+        let transfer =
+            Transfer { number, from: node, from_life, shard, footprint, message, pieces, is_complete, writer: None };
         let delay = self.delay() + self.delay();
         if self.blocks.contains_key(&(Host::Node(node), Host::Node(receiver))) || self.random.per_mille(50) {
             self.send_to(node, delay * 5, transfer.outcome(false));
@@ -95,9 +98,14 @@ impl World {
         let running = self.running(node);
         let (number, replica, point) = (transfer.number, (transfer.shard, transfer.receiver()), transfer.point());
         let message = transfer.message.clone();
+        let footprint = transfer.footprint;
         let verdicts = Arc::clone(&running.verdicts);
         running.engines().post(transfer.shard, move |it| {
-            let is_accepted = it.engine.begin_receiving(replica.0, &message).is_ok();
+            let is_accepted = it.engine.begin_receiving(replica.0, &message).is_ok()
+                && it
+                    .engine
+                    .reserve_for_snapshot((replica.0, point.index), footprint, (it.now, it.wall), it.answers)
+                    .is_ok();
             // Some transfers find the container full.
             if is_accepted && number % 4 == 3 {
                 it.engine.make_room_for_snapshot((replica.0, point.index), it.now, it.wall, it.answers);

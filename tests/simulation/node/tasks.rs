@@ -238,8 +238,8 @@ impl World {
 
     fn carry_out(&mut self, node: usize, action: NodeAction) {
         match action {
-            NodeAction::SendSnapshot { shard, node: name, message, state, .. } => {
-                self.send_snapshot(node, &name, shard, *message, state);
+            NodeAction::SendSnapshot { shard, node: name, message, state, footprint, .. } => {
+                self.send_snapshot(node, &name, shard, *message, state, footprint);
             }
             NodeAction::WriteSnapshot { shard, replica, point, state } => {
                 self.invariants.snapshots += 1;

@@ -7,9 +7,10 @@ use pontoon::random::Random;
 use super::Verdict;
 use super::client::{Client, Pipeline, together};
 use super::commands::{self, Wrapping};
+use super::data::Dataset;
 use super::scenario::{MIB, magnitude, one_of};
 use super::shard::words;
-use super::site::{NODES, Site};
+use super::site::Site;
 use super::{sessions, sums};
 
 pub const CLIENTS_MAX: u64 = 500;
@@ -88,10 +89,20 @@ pub enum Load {
     CrossShardMoves,
     /// Clients in all shards each wait for many lists of their own.
     WideWaiters,
+    /// Keys of any type and shape fill the cluster, and stay.
+    Data,
+    /// The same, and then most of their items are removed.
+    Trims,
+    /// A node of a full cluster dies, and the autopilot rebuilds its replicas on the others.
+    Repair,
+    /// A node of a full cluster is removed from the file.
+    RemovedNode,
+    /// Each shard of a full cluster gets one more replica.
+    MoreReplicas,
 }
 
 impl Load {
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 39] = [
         Self::Fill,
         Self::Overwrite,
         Self::Turnover,
@@ -126,11 +137,30 @@ impl Load {
         Self::SlowBackup,
         Self::CrossShardMoves,
         Self::WideWaiters,
+        Self::Data,
+        Self::Trims,
+        Self::Repair,
+        Self::RemovedNode,
+        Self::MoreReplicas,
     ];
+
+    /// How often it is drawn. Each load of data stands for many types, and each event for many kinds of data.
+    pub const fn weight(self) -> usize {
+        match self {
+            Self::Data | Self::Trims | Self::Repair | Self::RemovedNode | Self::MoreReplicas => 5,
+            Self::Kill | Self::NewReplicas | Self::Move => 2,
+            _ => 1,
+        }
+    }
+
+    pub const fn needs_spare_node(self) -> bool {
+        matches!(self, Self::Repair | Self::RemovedNode | Self::MoreReplicas)
+    }
 
     /// Whether two loads can run at the same time. A step takes down at most one node, and moves no slots meanwhile.
     pub fn can_join(self, other: Self) -> bool {
-        let changes_cluster = |load| matches!(load, Self::Kill | Self::NewReplicas | Self::Move);
+        let changes_cluster =
+            |load: Self| load.needs_spare_node() || matches!(load, Self::Kill | Self::NewReplicas | Self::Move);
         let needs_all_nodes = |load| load == Self::OwnPorts;
         let conflicts = |one, other| changes_cluster(one) && (changes_cluster(other) || needs_all_nodes(other));
         // The small proxy may close any client of one load to make room for the other.
@@ -167,7 +197,9 @@ impl Load {
             Self::Transactions => commands::run(site, Wrapping::Transaction, random),
             Self::Scripts => commands::run(site, Wrapping::Script, random),
             Self::Kill | Self::NewReplicas | Self::SlowBackup => overwrite(site, random),
-            Self::Move => Ok(()),
+            Self::Move | Self::Repair | Self::RemovedNode | Self::MoreReplicas => Ok(()),
+            Self::Data => Dataset::fill(site, random).map(drop),
+            Self::Trims => Dataset::fill(site, random).and_then(|mut data| data.trim(random)),
             Self::CrossShardWrites => sums::store_in_transactions(site, random),
             Self::CrossShardMoves => sums::move_between_shards(site, random),
             Self::WideWaiters => sums::block_in_all_shards(site),
@@ -195,14 +227,24 @@ impl Load {
 
     /// Changes the cluster before the clients of a step start.
     pub fn begin(self, site: &mut Site, random: &mut Random) -> Verdict {
+        if self.needs_spare_node() && !site.layout().has_spare_node() {
+            println!("  no node is spare");
+            return Ok(());
+        }
+        let is_node_lost = matches!(self, Self::Kill | Self::NewReplicas);
+        if self.needs_spare_node() || is_node_lost && random.below(2) == 0 {
+            Dataset::fill(site, random).map_err(|error| error.to_string())?;
+        }
+        let name = one_of(random, &site.layout().names());
         match self {
-            Self::Kill | Self::NewReplicas => {
-                let name = one_of(random, &NODES);
+            Self::Kill => site.kill_node(name),
+            Self::NewReplicas => {
                 site.kill_node(name);
-                if self == Self::NewReplicas {
-                    site.erase_disk(name);
-                }
+                site.erase_disk(name);
             }
+            Self::Repair => site.lose_node(name),
+            Self::RemovedNode => site.edit(|layout| layout.nodes.retain(|(other, _)| *other != name)),
+            Self::MoreReplicas => site.edit(|layout| layout.replicas += 1),
             Self::Move => return move_slots(site, random),
             Self::SlowBackup => {
                 fill(site, random).map_err(|error| error.to_string())?;
@@ -388,14 +430,12 @@ fn store_large_string(site: &Site, random: &mut Random) -> io::Result<()> {
 }
 
 fn move_slots(site: &mut Site, random: &mut Random) -> Verdict {
-    // A move waits until there is room for its copies, which is not what this test is about.
-    if site.used_bytes()? > site.scenario.data_bytes() / 3 * 2 {
-        println!("  the cluster is too full for a move");
-        return Ok(());
+    if random.below(2) == 0 {
+        Dataset::fill(site, random).map_err(|error| error.to_string())?;
     }
-    let before = site.scenario.shards;
+    let before = site.layout().shards;
     let shards = if before > 1 && random.below(2) == 0 { before / 2 } else { before + 1 };
     println!("  from {before} to {shards} shards");
-    site.reshard(shards);
+    site.edit(|layout| layout.shards = shards);
     Ok(())
 }

@@ -1,10 +1,12 @@
-//! The memory generator: a node lives within its container, whatever its clients send (docs/internals/testing.md).
+//! The memory generator: a node lives within its memory, whatever its clients send or store, and whatever happens to its cluster
+//! (docs/internals/testing.md).
 //!
-//! Three nodes run in real memory cgroups. A seed draws their settings and a few steps of up to three concurrent [loads](Load), and most
-//! runs end with a restart of all nodes.
+//! Three to six nodes run in real memory cgroups, which they may take for plain machines. A seed draws their settings and a few steps of
+//! up to three concurrent [loads](Load), and most runs end with a restart of all nodes.
 //!
-//! Any reply to a load is right, including an error. A run fails if the kernel kills a process, a replica stops, an acknowledged
-//! write is lost, the replicas differ, or a cluster with free memory refuses an ordinary request.
+//! Any reply to a load is right, including an error. A run fails if the kernel kills a process, a replica stops, an acknowledged write is
+//! lost, the replicas differ, a node cannot restart, or a cluster with free memory refuses an ordinary request. It also fails if a cache
+//! refuses writes for over 5 s, lowers its own limit, or cannot finish a repair or an edit.
 //!
 //! `PONTOON_SEED` and `PONTOON_RUNS` select the seeds. `PONTOON_LOADS` selects the loads to draw from: `all`, or names with commas between
 //! them. The default is all.
@@ -14,11 +16,15 @@
 mod cases;
 mod client;
 mod commands;
+mod data;
+mod layout;
 mod ledger;
 mod loads;
 mod scenario;
 mod search;
 mod sessions;
+#[path = "../../model/growth/shapes.rs"]
+mod shapes;
 #[allow(dead_code, reason = "the growth test uses the rest")]
 #[path = "../../model/growth/shard.rs"]
 mod shard;
@@ -70,6 +76,7 @@ fn run(site: &mut Site, scenario: &Scenario, random: &mut Random) -> Verdict {
     for step in &scenario.steps {
         let began = Instant::now();
         let outcome = run_step(site, step, random);
+        let outcome = outcome.and_then(|()| if scenario.evicts_any_key() { ledger.check_refusals() } else { Ok(()) });
         site.judge(outcome).map_err(|reason| format!("{step:?}: {reason}"))?;
         println!("  {step:?} took {} s; the peak so far is {} MiB", began.elapsed().as_secs(), site.peak_bytes() >> 20);
     }
@@ -119,6 +126,8 @@ fn a_large_request_borrows_the_memory_of_an_empty_node() {
         return redis.call('INCRBY', KEYS[1], #all)";
     let scenario = Scenario {
         container_mib: 1024,
+        is_plain_machine: false,
+        nodes: 3,
         shards: 2,
         threads: 2,
         policy: "noeviction",

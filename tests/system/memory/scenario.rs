@@ -2,7 +2,9 @@
 
 use pontoon::random::Random;
 
+use super::layout::REPLICAS_MIN;
 use super::loads::Load;
+pub use super::shapes::magnitude;
 
 pub const MIB: u64 = 1 << 20;
 const STEPS_PER_RUN: usize = 3;
@@ -11,6 +13,9 @@ const LOADS_PER_STEP_MAX: usize = 3;
 #[derive(Clone, Debug)]
 pub struct Scenario {
     pub container_mib: u64,
+    /// Whether the nodes see a machine of that size instead of their cgroups.
+    pub is_plain_machine: bool,
+    pub nodes: usize,
     pub shards: usize,
     pub threads: usize,
     pub policy: &'static str,
@@ -21,13 +26,21 @@ pub struct Scenario {
 
 impl Scenario {
     pub fn draw(random: &mut Random, loads: &[Load]) -> Self {
+        let nodes = one_of(random, &[3, 3, 4, 5, 6]);
+        let possible = loads.iter().filter(|load| nodes > REPLICAS_MIN || !load.needs_spare_node());
+        let mut weighted = Vec::from_iter(possible.flat_map(|load| std::iter::repeat_n(*load, load.weight())));
+        if weighted.is_empty() {
+            weighted.push(Load::Data);
+        }
         Self {
             container_mib: one_of(random, &[256, 256, 256, 384, 512]),
+            is_plain_machine: random.below(3) == 0,
+            nodes,
             shards: magnitude(random, 1, 65).min(64) as usize,
             threads: one_of(random, &[1, 2, 8]),
-            policy: one_of(random, &["noeviction", "noeviction", "allkeys-lru", "volatile-lru"]),
+            policy: one_of(random, &["noeviction", "noeviction", "allkeys-lru", "allkeys-lru", "volatile-lru"]),
             has_disk: random.below(5) == 0,
-            steps: (0..STEPS_PER_RUN).map(|_| draw_step(random, loads)).collect(),
+            steps: (0..STEPS_PER_RUN).map(|_| draw_step(random, &weighted)).collect(),
         }
     }
 
@@ -63,10 +76,4 @@ fn draw_step(random: &mut Random, loads: &[Load]) -> Vec<Load> {
 
 pub fn one_of<T: Copy>(random: &mut Random, choices: &[T]) -> T {
     choices[random.below(choices.len())]
-}
-
-/// A number in this range, with the same chance for each order of magnitude.
-pub fn magnitude(random: &mut Random, least: u64, most: u64) -> u64 {
-    let exponent = random.below(1001) as f64 / 1000.0;
-    (least as f64 * (most as f64 / least as f64).powf(exponent)) as u64
 }

@@ -4,26 +4,33 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
 use std::process::Stdio;
+use std::time::Duration;
 
 use super::Verdict;
 use super::client::Client;
+use super::layout::Layout;
 use super::scenario::Scenario;
 use crate::support::certificates::Authority;
 use crate::support::{
-    BULK_PATIENCE, Cluster, Container, LONGEST_DEADLINE, Process, connect, free_ports, pontoon, printed, program,
-    until_within,
+    BULK_PATIENCE, Cluster, Container, LONGEST_DEADLINE, Process, connect, pontoon, printed, program, until_within,
 };
 
-pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const SMALL_PROXY: &str = "small-proxy";
+/// A repair begins after 6 s instead of a minute.
+const AUTOPILOT_SPEED: &str = "--autopilot-speed=10";
+/// After this long, a store that has not finished a change gets room for it.
+const CHANGE_PATIENCE: Duration = Duration::from_secs(25);
+/// Hides the cgroups from the rest of the command line, and shows it the file `$0` as the machine's memory.
+const AS_PLAIN_MACHINE: &str = r#"mount -t tmpfs none /sys/fs/cgroup && mount --bind "$0" /proc/meminfo && exec "$@""#;
 
 pub struct Site {
     /// Present until the site is dropped.
     cluster: Option<Cluster>,
     containers: BTreeMap<&'static str, Container>,
     pub scenario: Scenario,
-    ports: Vec<u16>,
-    version: u64,
+    layout: Layout,
+    /// A dead node that is not restarted before its replicas are rebuilt.
+    lost_node: Option<&'static str>,
     /// A proxy in a container, and its CA.
     small_proxy: Option<Process>,
     authority_certificate: Vec<u8>,
@@ -40,23 +47,26 @@ impl Drop for Site {
 
 impl Site {
     pub fn start(scenario: &Scenario) -> Self {
-        let names = NODES.into_iter().chain([SMALL_PROXY]);
+        let layout = Layout::first(scenario);
+        let names = layout.names().into_iter().chain([SMALL_PROXY]);
         let containers = names.map(|name| (name, Container::new(scenario.container_bytes()))).collect();
-        let ports = free_ports(NODES.len());
-        let text = config_text(scenario, &ports, 1);
         let threads = scenario.threads.to_string();
-        let cluster = Some(Cluster::before_init(program(), 0, &text, &["--threads", &threads]));
+        let cluster =
+            Cluster::before_init(program(), 0, &layout.text(scenario), &["--threads", &threads, AUTOPILOT_SPEED]);
+        let rows =
+            ["MemTotal", "MemFree", "MemAvailable"].map(|row| format!("{row}: {} kB\n", scenario.container_mib << 10));
+        fs::write(cluster.data("meminfo"), rows.concat()).unwrap();
         let mut site = Self {
-            cluster,
+            cluster: Some(cluster),
             containers,
             scenario: scenario.clone(),
-            ports,
-            version: 1,
+            layout,
+            lost_node: None,
             small_proxy: None,
             authority_certificate: Vec::new(),
             backup: None,
         };
-        for name in NODES {
+        for name in site.layout.names() {
             site.start_node(name).unwrap();
         }
         site.cluster().init();
@@ -80,7 +90,7 @@ impl Site {
     }
 
     pub fn own_ports(&self) -> impl Iterator<Item = String> {
-        self.ports.iter().map(|port| format!("127.0.0.1:{port}"))
+        self.layout.nodes.iter().map(|(_, port)| format!("127.0.0.1:{port}"))
     }
 
     pub fn small_proxy_address(&self) -> &str {
@@ -116,19 +126,30 @@ impl Site {
         self.backup = Some(Process::spawn(&mut backup));
     }
 
-    /// Ends what the loads of a step have begun: stops a backup, starts the nodes that are down, and waits for slot moves.
+    /// Ends what the loads of a step have begun: stops a backup, starts the nodes that are down, and waits for repairs and edits.
     pub fn end_step(&mut self) -> Verdict {
         self.backup = None;
-        for name in NODES {
+        if let Some(name) = self.lost_node.take() {
+            self.await_change("the repair", |site| site.has_no_replica_on(name))?;
+        }
+        for name in self.layout.names() {
             if !self.cluster().nodes.contains_key(name) {
                 self.start_node(name)?;
             }
         }
-        self.await_moves()
+        self.await_change("the end of the changes", |site| site.matches_file().and_then(|()| site.serves()))?;
+        let names = self.layout.names();
+        self.cluster_mut().nodes.retain(|name, _| names.contains(&name.as_str()));
+        Ok(())
     }
 
     pub fn start_node(&mut self, name: &str) -> Verdict {
-        let process = self.cluster().try_start_node_under(&self.containers[name].launcher(), name)?;
+        let meminfo = self.cluster().data("meminfo").display().to_string();
+        let mut launcher = self.containers[name].launcher().to_vec();
+        if self.scenario.is_plain_machine {
+            launcher.extend(["unshare", "--mount", "--propagation=private", "sh", "-c", AS_PLAIN_MACHINE, &meminfo]);
+        }
+        let process = self.cluster().try_start_node_under(&launcher, name)?;
         self.cluster_mut().nodes.insert(name.to_owned(), process);
         Ok(())
     }
@@ -138,34 +159,63 @@ impl Site {
         self.cluster_mut().nodes.remove(name);
     }
 
+    pub fn lose_node(&mut self, name: &'static str) {
+        self.kill_node(name);
+        self.lost_node = Some(name);
+    }
+
     pub fn erase_disk(&self, name: &str) {
         fs::remove_dir_all(self.cluster().data(name)).unwrap();
     }
 
     pub fn restart_all(&mut self) -> Verdict {
         self.cluster_mut().nodes.clear();
-        NODES.into_iter().try_for_each(|name| self.start_node(name))
+        self.layout.names().into_iter().try_for_each(|name| self.start_node(name))
     }
 
-    /// Changes the number of shards.
-    pub fn reshard(&mut self, shards: usize) {
-        self.scenario.shards = shards;
-        self.version += 1;
-        let text = config_text(&self.scenario, &self.ports, self.version);
+    pub const fn layout(&self) -> &Layout {
+        &self.layout
+    }
+
+    /// Saves the next version of the file.
+    pub fn edit(&mut self, change: impl FnOnce(&mut Layout)) {
+        change(&mut self.layout);
+        self.layout.version += 1;
+        let text = self.layout.text(&self.scenario);
         let temporary = self.cluster().data("shards.toml.new");
         fs::write(&temporary, &text).unwrap();
         fs::rename(temporary, self.cluster().config()).unwrap();
         fs::write(self.cluster().data("operators.toml"), text).unwrap();
     }
 
-    fn await_moves(&self) -> Verdict {
-        self.await_unharmed("the end of the moves", || {
-            let status = self.cluster().status();
-            let has_moved = status["progress"]["slots_left"] == 0;
-            let has_no_changes = status["changes"].as_array().is_some_and(Vec::is_empty);
-            let is_done = status["version"] == self.version && has_moved && has_no_changes;
-            if is_done { Ok(()) } else { Err(printed(&self.cluster().run(&["status"]))) }
-        })
+    /// A cache must make room for a change by itself. Any other cluster may wait until its operator deletes keys.
+    fn await_change(&mut self, what: &str, is_done: impl Fn(&Self) -> Verdict) -> Verdict {
+        if !self.scenario.evicts_any_key()
+            && until_within(CHANGE_PATIENCE, what, || self.check_harm().map_or(Ok(()), |()| is_done(self))).is_err()
+        {
+            println!("  deleting all keys for {what}");
+            redis::cmd("FLUSHDB").exec(&mut connect(self.address())).map_err(|error| error.to_string())?;
+            self.edit(|_| {});
+        }
+        self.await_unharmed(what, || is_done(self))
+    }
+
+    fn require(&self, holds: bool) -> Verdict {
+        if holds { Ok(()) } else { Err(printed(&self.cluster().run(&["status"]))) }
+    }
+
+    fn matches_file(&self) -> Verdict {
+        let status = self.cluster().status();
+        let has_moved = status["progress"]["slots_left"] == 0;
+        let has_no_changes = status["changes"].as_array().is_some_and(Vec::is_empty);
+        self.require(status["version"] == self.layout.version && has_moved && has_no_changes)
+    }
+
+    fn has_no_replica_on(&self, name: &str) -> Verdict {
+        let status = self.cluster().status();
+        let shards = items(&status["shards"]);
+        let mut replicas = shards.iter().flat_map(|shard| items(&shard["replicas"]));
+        self.require(!shards.is_empty() && replicas.all(|replica| replica["node"] != name))
     }
 
     /// Judges the cluster after a step. Harm to a process explains more than what the step has seen of it.
@@ -184,10 +234,13 @@ impl Site {
         if let Some((name, _)) = self.containers.iter().find(|(_, container)| container.kills() > 0) {
             return Err(format!("the kernel has killed {name} for lack of memory"));
         }
-        match NODES.into_iter().find(|name| self.cluster().log(name).contains("replica stopped")) {
-            Some(name) => Err(format!("a replica has stopped on {name}")),
-            None => Ok(()),
+        for name in self.containers.keys() {
+            let log = self.cluster().log(name);
+            if let Some(harm) = ["replica stopped", "lowering its limit"].into_iter().find(|harm| log.contains(harm)) {
+                return Err(format!("{name} has logged `{harm}`"));
+            }
         }
+        Ok(())
     }
 
     /// Waits for a condition, but not once a process is harmed.
@@ -198,32 +251,43 @@ impl Site {
         })?
     }
 
-    /// Waits until every shard has a leader, and three voters that have applied nearly all of its log.
     fn await_serving(&self) -> Verdict {
+        self.await_unharmed("a healthy cluster", || self.serves())
+    }
+
+    /// Whether every shard has a leader, and all its voters, which have applied nearly all of its log.
+    fn serves(&self) -> Verdict {
         // The ledger's writes are in flight.
         const LAG_MAX: u64 = 10;
-        self.await_unharmed("a healthy cluster", || {
-            let status = self.cluster().status();
-            let is_fit = |replica: &serde_json::Value| {
-                let votes = replica["role"] == "leader" || replica["role"] == "follower";
-                votes && replica["lag"].as_u64().is_some_and(|lag| lag <= LAG_MAX)
-            };
-            let serves = |shard: &serde_json::Value| {
-                let replicas = shard["replicas"].as_array().map_or(&[][..], Vec::as_slice);
-                shard["leader"].is_string() && replicas.len() == NODES.len() && replicas.iter().all(is_fit)
-            };
-            let shards = status["shards"].as_array().map_or(&[][..], Vec::as_slice);
-            let is_healthy = !shards.is_empty() && shards.iter().all(serves);
-            if is_healthy { Ok(()) } else { Err(printed(&self.cluster().run(&["status"]))) }
-        })
+        let status = self.cluster().status();
+        let names = self.layout.names();
+        let is_fit = |replica: &serde_json::Value| {
+            let votes = replica["role"] == "leader" || replica["role"] == "follower";
+            let is_listed = names.iter().any(|name| replica["node"] == *name);
+            votes && is_listed && replica["lag"].as_u64().is_some_and(|lag| lag <= LAG_MAX)
+        };
+        let serves = |shard: &serde_json::Value| {
+            let replicas = items(&shard["replicas"]);
+            shard["leader"].is_string() && replicas.len() == self.layout.replicas && replicas.iter().all(is_fit)
+        };
+        let shards = items(&status["shards"]);
+        self.require(!shards.is_empty() && shards.iter().all(serves))
     }
 
     /// The data of the fullest node.
     pub fn used_bytes(&self) -> Result<u64, String> {
+        self.info("memory", "used_memory:")
+    }
+
+    pub fn evicted_keys(&self) -> Result<u64, String> {
+        self.info("stats", "evicted_keys:")
+    }
+
+    fn info(&self, section: &str, field: &str) -> Result<u64, String> {
         let info: String =
-            redis::cmd("INFO").arg("memory").query(&mut connect(self.address())).map_err(|error| error.to_string())?;
-        let used = info.lines().find_map(|line| line.strip_prefix("used_memory:")?.parse().ok());
-        used.ok_or(info)
+            redis::cmd("INFO").arg(section).query(&mut connect(self.address())).map_err(|error| error.to_string())?;
+        let number = info.lines().find_map(|line| line.strip_prefix(field)?.parse().ok());
+        number.ok_or(info)
     }
 
     /// Refusing everything would be an easy way to stay within a container.
@@ -282,7 +346,7 @@ impl Site {
     /// The last lines of the nodes' logs.
     pub fn log_ends(&self) -> String {
         let mut text = String::new();
-        for name in NODES {
+        for name in self.layout.names() {
             let log = self.cluster().log(name);
             for line in log.lines().skip(log.lines().count().saturating_sub(3)) {
                 writeln!(text, "  {name}: {line:.200}").unwrap();
@@ -292,16 +356,6 @@ impl Site {
     }
 }
 
-fn config_text(scenario: &Scenario, ports: &[u16], version: u64) -> String {
-    let mut text = format!("version = {version}\n[memory]\npolicy = '{}'\n", scenario.policy);
-    if scenario.has_disk {
-        writeln!(text, "limit = {}\ndisk = '{}mb'", scenario.data_bytes(), 2 * scenario.container_mib).unwrap();
-    }
-    for (name, port) in NODES.iter().zip(ports) {
-        writeln!(text, "[[node]]\nname = '{name}'\naddr = '127.0.0.1:{port}'").unwrap();
-    }
-    for number in 0..scenario.shards {
-        writeln!(text, "[[shard]]\nname = 's{number}'\nnodes = {NODES:?}").unwrap();
-    }
-    text
+fn items(array: &serde_json::Value) -> &[serde_json::Value] {
+    array.as_array().map_or(&[], Vec::as_slice)
 }

@@ -98,6 +98,9 @@ pub struct RestoreArgs {
     /// With --standby: how long that takeover waits for the position
     #[arg(long, requires = "standby", value_name = "TIME", default_value = "15m", value_parser = duration)]
     pub position_timeout: Duration,
+    /// Restore a cache even if it exceeds the nodes' memory limits, so that they evict keys
+    #[arg(long, conflicts_with = "to")]
+    pub allow_eviction: bool,
     /// With --standby: address to serve metrics on
     #[arg(long, requires = "standby", value_parser = listen_address)]
     pub admin_listen: Option<SocketAddr>,

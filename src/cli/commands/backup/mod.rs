@@ -6,6 +6,7 @@ mod put_back;
 pub mod recover;
 pub mod restore;
 mod retire;
+mod room;
 mod settings;
 mod standby;
 mod takeover;

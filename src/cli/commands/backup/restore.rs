@@ -10,8 +10,8 @@ use anyhow::{Context, bail};
 use serde::Serialize;
 
 use super::args::RestoreArgs;
-use super::{put_back, settings, standby, workspace};
-use crate::admin_client::feasibility::{Arrival, Bound, NodeCapacity, OldSlot, Overflow, restored_layout};
+use super::{put_back, room, settings, standby, workspace};
+use crate::admin_client::feasibility::{OldSlot, restored_layout};
 use crate::admin_client::operator::{Operator, OperatorError, Target};
 use crate::backup::{
     self, Archive, BackupError, BackupStore, Manifest, RestoreTarget, RestoredCluster, SkippedEntry, Skips, times,
@@ -20,12 +20,13 @@ use crate::cli::commands::init;
 use crate::cli::print;
 use crate::cli::process::logging::Log;
 use crate::cluster_view::config_file;
+use crate::cluster_view::upgrade::sufficient_limit;
 use crate::keyspace::{Keyspace, RestoredSlot, VERSIONS_SKIPPED};
 use crate::net::{Clock, Entropy};
-use crate::protocol::internal::control::NodeReport;
 use crate::protocol::prose::{count_of, date, size};
 use crate::status::gather::{Gathered, gather};
 use crate::topology::compact::CollectMap;
+use crate::topology::gates::FOOTPRINTS_FROM;
 use crate::topology::{
     Catalog, ClusterId, Database, Incarnation, Level, LogTime, NodeName, ShardId, ShardsConfig, Spread,
 };
@@ -84,6 +85,13 @@ pub(super) struct EmptyNodes {
     gathered: Gathered,
 }
 
+/// A new cluster with its data, and the warnings about its limits.
+struct RestorePlan {
+    catalog: Catalog,
+    states: BTreeMap<ShardId, Keyspace>,
+    warnings: Vec<String>,
+}
+
 /// A cluster whose nodes have all their snapshots, and that exists once it is [created](Self::create).
 pub(super) struct SentCluster {
     nodes: EmptyNodes,
@@ -128,35 +136,64 @@ impl EmptyNodes {
     }
 
     /// Lays out the new cluster, and checks that it can hold the data. Changes nothing.
-    fn plan(
-        &self,
-        manifest: &Manifest,
-        slots: Vec<RestoredSlot>,
-    ) -> anyhow::Result<(Catalog, BTreeMap<ShardId, Keyspace>)> {
+    fn plan(&self, args: &RestoreArgs, manifest: &Manifest, slots: Vec<RestoredSlot>) -> anyhow::Result<RestorePlan> {
         check_databases(&slots, manifest.spread, self.config.spread)?;
+        let memory = self.config.memory;
+        let allows_eviction = args.allow_eviction && memory.policy.evicts();
+        let prices_level = Level(FOOTPRINTS_FROM.0 - 1);
+        let may_count_prices = !allows_eviction
+            && !memory.has_disk()
+            && slots.iter().all(|slot| slot.level <= prices_level)
+            && slots.iter().map(RestoredSlot::bytes).sum::<u64>() < slots.iter().map(RestoredSlot::footprint).sum();
+        let mut plan = self.lay_out(manifest, slots.clone(), Level::NEWEST);
+        // The old cluster counted prices, so its twin could not hold it otherwise. `pontoon upgrade --finish` does the rest.
+        if may_count_prices && let Some(bytes) = room::largest_above_limit(&plan.catalog, &plan.states, &self.gathered)
+        {
+            plan = self.lay_out(manifest, slots, prices_level);
+            let other_way = if memory.policy.evicts() { ", or add --allow-eviction" } else { "" };
+            plan.warnings.push(format!(
+                "the cluster stays at feature level {prices_level}, because a node's data really takes {}, which exceeds its \
+                 limit. Configure a limit of {}{other_way}, when you run `pontoon upgrade --finish`",
+                size(bytes),
+                sufficient_limit(bytes)
+            ));
+        }
+        room::check_memory(&plan.catalog, &plan.states, &self.gathered, allows_eviction)?;
+        plan.warnings.extend(room::limit_warnings(&plan.catalog, &plan.states, &self.gathered));
+        Ok(plan)
+    }
+
+    fn lay_out(&self, manifest: &Manifest, slots: Vec<RestoredSlot>, level: Level) -> RestorePlan {
         let cluster = ClusterId(Entropy::system().next_u128());
         let mut catalog =
             Catalog::found_grown(cluster, manifest.seed, &self.config, &self.incarnations, manifest.shard_count());
-        catalog.level = Level::NEWEST;
+        catalog.level = level;
         catalog.restored_from = Some(manifest.cluster);
-        let old = Vec::from_iter(slots.iter().map(|slot| OldSlot { bytes: slot.bytes(), shard: slot.shard }));
-        let capacities = self.gathered.reports().map(|it| (it.node.clone(), capacity_of(it, &catalog))).collect_map();
+        let counts_footprints = level >= FOOTPRINTS_FROM && !catalog.memory.config.has_disk();
+        let bytes_of = if counts_footprints { RestoredSlot::footprint } else { RestoredSlot::bytes };
+        let old = Vec::from_iter(slots.iter().map(|slot| OldSlot { bytes: bytes_of(slot), shard: slot.shard }));
+        let capacities =
+            self.gathered.reports().map(|it| (it.node.clone(), room::capacity_of(it, &catalog))).collect_map();
         catalog.found_with_owners(&restored_layout(&catalog, &old, &capacities));
         let states = states(&catalog, slots, Clock::system().wall());
-        check_memory(&catalog, &states, &self.gathered)?;
-        Ok((catalog, states))
+        RestorePlan { catalog, states, warnings: Vec::new() }
     }
 
     /// Runs the checks of [`Self::send`], and also fails if a node may be unable to store its snapshots. Returns the warnings about limits.
-    pub fn rehearse(&self, manifest: &Manifest, slots: Vec<RestoredSlot>) -> anyhow::Result<Vec<String>> {
-        let (catalog, states) = self.plan(manifest, slots)?;
+    pub fn rehearse(
+        &self,
+        args: &RestoreArgs,
+        manifest: &Manifest,
+        slots: Vec<RestoredSlot>,
+    ) -> anyhow::Result<Vec<String>> {
+        let RestorePlan { catalog, states, warnings } = self.plan(args, manifest, slots)?;
         for report in self.gathered.reports() {
-            let needed = bytes_on(&report.node, &catalog, &states) + report.disk.wanted_bytes;
+            let needed = room::disk_bytes_on(&report.node, &catalog, &states) + report.disk.wanted_bytes;
             if let Some(free) = report.disk.free_bytes.filter(|free| *free < needed) {
                 bail!("node `{}` may need {} of disk space, and has {}", report.node, size(needed), size(free));
             }
         }
-        Ok(limit_warnings(&catalog, &states, &self.gathered))
+        Ok(warnings)
     }
 
     pub async fn send(
@@ -171,12 +208,12 @@ impl EmptyNodes {
         }
         let at_ms = restored.at_ms;
         let keys = restored.slots.iter().map(RestoredSlot::keys).sum();
-        let (catalog, states) = self.plan(manifest, restored.slots)?;
-        let bytes = states.values().map(|state| state.usage().bytes).sum();
+        let RestorePlan { catalog, states, warnings: of_limits } = self.plan(args, manifest, restored.slots)?;
+        let bytes = states.values().map(|state| state.counted_bytes()).sum();
         // Warn first: the command may fail or be interrupted after the cluster exists.
         let mut warnings = settings::not_restored(manifest.config.as_deref(), config);
         let has_lost_settings = manifest.config.is_some() && !warnings.is_empty();
-        warnings.extend(limit_warnings(&catalog, &states, &self.gathered));
+        warnings.extend(of_limits);
         warn(args, &warnings, has_lost_settings)?;
         send(&self.operator, config, &catalog, states).await.context("no cluster was created")?;
         Ok(SentCluster {
@@ -320,7 +357,7 @@ pub(super) fn states(catalog: &Catalog, slots: Vec<RestoredSlot>, wall: LogTime)
         let mut state = if is_recovered {
             Keyspace::of_lost_slots(catalog.seed, catalog.level, slots, wall)
         } else {
-            Keyspace::of_slots(catalog.seed, slots, wall)
+            Keyspace::of_slots_at(catalog.seed, catalog.level, slots, wall)
         };
         if catalog.memory.config.has_disk() {
             state.begin_tiered();
@@ -328,67 +365,6 @@ pub(super) fn states(catalog: &Catalog, slots: Vec<RestoredSlot>, wall: LogTime)
         (shard, state)
     };
     of_shards.into_iter().map(build).collect_map()
-}
-
-/// Rejects a restore that exceeds a node's limit: the node would evict the restored keys, or refuse writes.
-pub(super) fn check_memory(
-    catalog: &Catalog,
-    states: &BTreeMap<ShardId, Keyspace>,
-    gathered: &Gathered,
-) -> anyhow::Result<()> {
-    let was_on_disk = states.values().any(|state| state.view().is_some());
-    for report in gathered.reports() {
-        let bytes = bytes_on(&report.node, catalog, states);
-        let overflow = capacity_of(report, catalog).overflow(bytes, Arrival::Restore { was_on_disk });
-        let Some(Overflow { bound, limit_bytes, is_tolerated: false }) = overflow else { continue };
-        let (name, advice) = match bound {
-            Bound::Disk => ("`disk` in [memory]", ""),
-            _ if was_on_disk => ("its memory limit", ": set `disk` in [memory], as the old cluster did"),
-            Bound::Derived | Bound::Container => {
-                ("the limit derived from its container", ": give the container more memory, or add shards and nodes")
-            }
-            Bound::MaxMemory | Bound::FileLimit => ("its memory limit (--max-memory)", ""),
-        };
-        bail!("node `{}` would have {} of data, and {name} is {}{advice}", report.node, size(bytes), size(limit_bytes));
-    }
-    Ok(())
-}
-
-/// Warns of each excess that [`check_memory`] tolerates, and of indexes that `disk` makes unusable.
-fn limit_warnings(catalog: &Catalog, states: &BTreeMap<ShardId, Keyspace>, gathered: &Gathered) -> Vec<String> {
-    let effect = if catalog.memory.config.policy.evicts() { "evict keys" } else { "refuse writes that add data" };
-    let warning = |report: &NodeReport| {
-        let bytes = bytes_on(&report.node, catalog, states);
-        let overflow = capacity_of(report, catalog).overflow(bytes, Arrival::Restore { was_on_disk: false })?;
-        let (name, cure) = match overflow.bound {
-            Bound::Disk => ("`disk` in [memory]", "raise it"),
-            Bound::FileLimit => ("its memory limit", "raise `limit` in [memory], set `disk`"),
-            Bound::MaxMemory | Bound::Derived | Bound::Container => {
-                ("its memory limit", "give it more memory, set `disk`")
-            }
-        };
-        Some(format!(
-            "node `{}` gets {} of data, and {name} is {}, so it may {effect}: {cure}, or add shards and nodes",
-            report.node,
-            size(bytes),
-            size(overflow.limit_bytes)
-        ))
-    };
-    let mut warnings = Vec::from_iter(gathered.reports().filter_map(warning));
-    if catalog.memory.config.has_disk() && states.values().any(|state| state.defined_index_count() > 0) {
-        warnings.push("the backup has search indexes, which do not work with `disk` in [memory]".to_owned());
-    }
-    warnings
-}
-
-pub(super) fn capacity_of(report: &NodeReport, catalog: &Catalog) -> NodeCapacity {
-    NodeCapacity::new(report.own_limits.unwrap_or_default(), catalog.memory.config)
-}
-
-/// The size of the data that a node gets from these states.
-pub(super) fn bytes_on(node: &NodeName, catalog: &Catalog, states: &BTreeMap<ShardId, Keyspace>) -> u64 {
-    let own = catalog.replicas_on(node).filter_map(|(shard, _)| states.get(&shard.id));
-    own.map(|state| state.usage().bytes).sum()
 }
 
 /// Sends the snapshots one shard at a time, to all of the shard's nodes concurrently.

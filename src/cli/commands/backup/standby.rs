@@ -100,7 +100,7 @@ impl Readiness {
         }
         let cut = cut_of(standby);
         let nodes = EmptyNodes::check(args).await;
-        let mut rehearsed = nodes.and_then(|nodes| nodes.rehearse(&cut.manifest, cut.cut.slots().to_vec()));
+        let mut rehearsed = nodes.and_then(|nodes| nodes.rehearse(args, &cut.manifest, cut.cut.slots().to_vec()));
         let is_unread = matches!(standby.shortfall(), Some(Shortfall::Unread(_)));
         if rehearsed.is_ok() && is_unread && (self.was_unread || self.reported.is_none()) {
             rehearsed = Err(anyhow::anyhow!("it cannot read the end of the backup, so a takeover may lack writes"));

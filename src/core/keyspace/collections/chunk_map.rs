@@ -178,7 +178,10 @@ impl<T: Clone> ChunkMap<T> {
         self.len -= 1;
         if items.is_empty() {
             self.chunks.remove(chunk);
-        } else if items.len() < CHUNK_ITEMS_SPARSE {
+            return Some(item);
+        }
+        release_room(items);
+        if items.len() < CHUNK_ITEMS_SPARSE {
             self.join_with_next(chunk.saturating_sub(1));
             self.join_with_next(chunk);
         }
@@ -234,9 +237,21 @@ fn narrow<T, K: Copy + Ord>(ranges: &mut [(&[T], K)], key: impl Fn(&T) -> K) {
 /// Grows to the allocator's next size class, of which there are four per doubling, because these vectors hold much of a node's memory.
 fn make_room<T>(items: &mut Vec<T>) {
     if items.len() == items.capacity() {
-        let step = ((items.len() + 1).next_power_of_two() / 8).max(4);
+        let step = capacity_step(items.len());
         items.reserve_exact(step - items.len() % step);
     }
+}
+
+/// Shrinks once two steps are free, so that a length that varies a little moves nothing.
+fn release_room<T>(items: &mut Vec<T>) {
+    let step = capacity_step(items.len());
+    if items.capacity() - items.len() >= 2 * step {
+        items.shrink_to((items.len() + 1).next_multiple_of(step));
+    }
+}
+
+fn capacity_step(len: usize) -> usize {
+    ((len + 1).next_power_of_two() / 8).max(4)
 }
 
 /// Grows by doubling, because more items will follow and each growth copies the chunk.

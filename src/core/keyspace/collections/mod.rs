@@ -1,6 +1,7 @@
 //! The copy-on-write containers that slots and values are built from.
 
-pub(super) mod cache_lines;
+pub mod allocation;
+pub mod cache_lines;
 pub(super) mod chunk_map;
 pub(super) mod packed;
 pub mod relocation;

@@ -140,7 +140,7 @@ impl Keyspace {
             policy if policy.is_volatile() => usage.expires - hidden.expiring,
             _ => usage.keys - hidden.all,
         };
-        Holding { keys, bytes: keys * usage.bytes.div_ceil(usage.keys.max(1)) }
+        Holding { keys, bytes: keys * self.counted_bytes().div_ceil(usage.keys.max(1)) }
     }
 
     /// What eviction removed since the last call, or `None` if no eviction entry was applied.
@@ -153,6 +153,7 @@ impl Apply<'_> {
     /// Removes the victims that are unchanged since they were chosen.
     pub(super) fn apply_evict(&mut self, victims: &[u8]) {
         let (before, now_ms) = (self.usage(), self.log_time().get());
+        let bytes_before = self.counted_bytes();
         for Victim { address, version } in Victim::decode_all(victims).flatten() {
             if self.ledger.closes(address.slot) {
                 continue;
@@ -170,9 +171,10 @@ impl Apply<'_> {
             self.state.recorder.event(EventClass::Evicted, "evicted", FullKey::new(address.database, key.as_bytes()));
         }
         let after = self.usage();
+        let freed_bytes = bytes_before - self.counted_bytes();
         let evicted = self.state.eviction.evicted.get_or_insert_default();
         evicted.keys += before.keys - after.keys;
-        evicted.bytes += before.bytes - after.bytes;
+        evicted.bytes += freed_bytes;
         self.state.eviction.sampler.get_mut().note_evicted(before.keys - after.keys);
     }
 }

@@ -224,7 +224,7 @@ impl Keyspace {
                 self.visit(cell, data, is_volatile, |record| {
                     sample.push(SampledKey {
                         worth: self.eviction.worth(cell, record, data, clock, random),
-                        bytes: record.bytes(),
+                        bytes: self.counted_bytes_of(record),
                         victim: Victim { address: cell.address(record.position), version: record.version },
                     });
                 });

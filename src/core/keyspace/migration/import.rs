@@ -148,10 +148,10 @@ impl Import {
         self.slots.values().flat_map(|slot| slot.data.tables()).all(|(_, table)| table.has_all_values())
     }
 
-    /// The memory usage of the staged data.
-    pub fn bytes(&self) -> u64 {
+    /// The size of the staged data, as `store` counts it.
+    pub fn bytes(&self, store: &Store) -> u64 {
         let half = self.half.as_ref().map_or(0, |half| half.value.heap_bytes());
-        half + self.slots.values().map(|slot| slot.data.bytes()).sum::<u64>()
+        half + self.slots.values().map(|slot| store.counted_bytes_of_slot(&slot.data)).sum::<u64>()
     }
 }
 

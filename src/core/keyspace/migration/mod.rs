@@ -159,7 +159,7 @@ impl Moves {
 impl Store {
     /// The size of an owned slot.
     pub fn size_of_slot(&self, slot: Slot) -> Option<DataSize> {
-        self.slot(slot).map(|data| DataSize { keys: data.keys(), bytes: data.bytes() })
+        self.slot(slot).map(|data| DataSize { keys: data.keys(), bytes: self.counted_bytes_of_slot(data) })
     }
 
     /// The sizes of all owned slots.
@@ -230,8 +230,9 @@ impl Keyspace {
     /// The memory held for migrations: frozen slots, staged imports, and the bases of large values.
     pub fn aside_bytes(&self) -> u64 {
         let exported = self.moves.exported.values();
-        let frozen = exported.clone().filter_map(|slot| slot.frozen.as_ref()).map(|data| data.bytes());
+        let frozen =
+            exported.clone().filter_map(|slot| slot.frozen.as_ref()).map(|data| self.counted_bytes_of_slot(data));
         let bases = exported.map(|slot| slot.changed.held_bytes() + slot.sent.held_bytes());
-        frozen.chain(bases).chain(self.moves.imports.values().map(Import::bytes)).sum()
+        frozen.chain(bases).chain(self.moves.imports.values().map(|import| import.bytes(self))).sum()
     }
 }

@@ -122,13 +122,7 @@ impl Frozen {
 
 /// The value of a key, as far as `RESTORE` can recreate it.
 pub enum DumpedValue {
-    /// `bytes` is what the key counts against a limit.
-    Live {
-        payload: Vec<u8>,
-        expire_at_ms: Option<u64>,
-        has_flags: bool,
-        bytes: u64,
-    },
+    Live { payload: Vec<u8>, expire_at_ms: Option<u64>, has_flags: bool, price: u64, footprint: u64 },
     Expired,
     Queue,
 }
@@ -143,7 +137,8 @@ impl DumpedValue {
                 payload: super::dump(value, time),
                 expire_at_ms: record.expire_at.map(|at| time.date_of(at)),
                 has_flags: matches!(value, Value::String(text) if text.has_flags()),
-                bytes: record.bytes(),
+                price: record.bytes(),
+                footprint: record.footprint(),
             },
         }
     }

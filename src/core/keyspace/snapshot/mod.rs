@@ -89,6 +89,8 @@ pub struct Frozen {
     pub(super) ledger: Box<ItemPieces<LedgerItems>>,
     /// Reads the cold keys, and blocks to do so.
     pub(super) reader: Reader,
+    /// Counts it among its node's frozen copies.
+    _counted: Option<Arc<()>>,
 }
 
 impl Keyspace {
@@ -118,6 +120,7 @@ impl Keyspace {
             scripts: Box::new(self.scripts.state.freeze()),
             ledger: Box::new(self.ledger.freeze()),
             reader: Reader::new(self.view()),
+            _counted: if self.is_tiered() { None } else { self.sizing().frozen_copies.upgrade() },
         }
     }
 }

@@ -30,6 +30,8 @@ pub struct RestoredSlot {
     pub slot: Slot,
     /// Its shard in the old cluster, if that is known.
     pub shard: Option<ShardId>,
+    /// The feature level of that shard.
+    pub level: Level,
     data: Arc<SlotData>,
     /// Where its cold keys are.
     view: Option<Arc<dyn View>>,
@@ -42,7 +44,15 @@ pub struct RestoredSlot {
 impl RestoredSlot {
     /// A stand-in for a slot of which no copy is left.
     pub fn empty(slot: Slot) -> Self {
-        Self { slot, shard: None, data: Arc::new(SlotData::new(Epoch(0))), view: None, distance_ms: 0, date_ms: 0 }
+        Self {
+            slot,
+            shard: None,
+            level: Level::FIRST,
+            data: Arc::new(SlotData::new(Epoch(0))),
+            view: None,
+            distance_ms: 0,
+            date_ms: 0,
+        }
     }
 
     /// Its version counter, which is also the source of its fencing tokens.
@@ -67,6 +77,10 @@ impl RestoredSlot {
 
     pub fn bytes(&self) -> u64 {
         self.data.bytes()
+    }
+
+    pub fn footprint(&self) -> u64 {
+        self.data.footprint()
     }
 
     /// Without the hidden keys that hold scripts, functions and the list of indexes.
@@ -192,6 +206,7 @@ impl Keyspace {
             .map(|(slot, data)| RestoredSlot {
                 slot,
                 shard: None,
+                level: self.level(),
                 data,
                 view: self.view().cloned(),
                 distance_ms,
@@ -205,7 +220,12 @@ impl Keyspace {
     ///
     /// It is not tiered, whatever the old shards were. If it has cold keys, it is only good for taking a snapshot.
     pub fn of_slots(seed: u64, slots: Vec<(RestoredSlot, Epoch)>, wall: LogTime) -> Self {
-        Self::of_slots_ahead(seed, Level::NEWEST, slots, wall, 0)
+        Self::of_slots_at(seed, Level::NEWEST, slots, wall)
+    }
+
+    /// Like `of_slots`, at a feature level that is at least that of the slots.
+    pub fn of_slots_at(seed: u64, level: Level, slots: Vec<(RestoredSlot, Epoch)>, wall: LogTime) -> Self {
+        Self::of_slots_ahead(seed, level, slots, wall, 0)
     }
 
     /// Like `of_slots`, for a shard that takes over from a lost one. Proxies may still retry writes that the lost shard has executed, so

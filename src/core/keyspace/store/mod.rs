@@ -21,6 +21,7 @@ mod mean_ttl;
 pub(super) mod recent_removals;
 pub(super) mod record;
 pub(super) mod removals;
+pub(super) mod sizing;
 pub(super) mod slot_data;
 pub(super) mod slot_holds;
 pub(super) mod slot_set;
@@ -32,6 +33,7 @@ use std::ops::{AddAssign, SubAssign};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use crate::planted::{self, Bug};
 use crate::protocol::reports::key_counts::KeyCounts;
 use crate::topology::{Database, Epoch, Level, LogTime, SLOT_COUNT, Slot};
 use cache_usage::CacheUsage;
@@ -40,6 +42,7 @@ use cold::{Reader, View};
 use full_key::FullKey;
 use limits::ValueLimits;
 use record::{HashPosition, Record};
+use sizing::LocalSizing;
 use slot_data::SlotData;
 use slot_set::SlotSet;
 use slot_time::ShardClock;
@@ -59,6 +62,7 @@ pub struct Store {
     view: Option<Arc<dyn View>>,
     /// May block only while a fork runs a request with blocking reads.
     reader: Reader,
+    sizing: LocalSizing,
 }
 
 /// The replicated state that holds for all slots of a store.
@@ -88,6 +92,7 @@ impl Store {
             cache: CacheUsage::default(),
             view: None,
             reader: Reader::default(),
+            sizing: LocalSizing::default(),
         }
     }
 
@@ -102,6 +107,7 @@ impl Store {
             cache: self.cache,
             view: self.view.clone(),
             reader: Reader::default(),
+            sizing: self.sizing.clone(),
         }
     }
 
@@ -167,7 +173,10 @@ impl Store {
 
     /// Whether the shard has grown past what its leader has allowed for the writes in the log.
     #[inline]
-    pub(super) const fn is_above_ceiling(&self) -> bool {
+    pub(super) fn is_above_ceiling(&self) -> bool {
+        if planted::is(Bug::ApplyCountsFootprints) {
+            return self.counted_bytes() > self.ceiling().pause_bytes;
+        }
         self.totals.usage.bytes > self.ceiling().pause_bytes
     }
 

@@ -10,6 +10,7 @@ use std::ops::{Deref, DerefMut};
 use triomphe::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::keyspace::collections::allocation;
 use crate::keyspace::collections::cache_lines::{prefetch, prefetch_shared};
 use crate::keyspace::collections::relocation::Relocation;
 use crate::keyspace::store::last_access::LastAccess;
@@ -21,6 +22,10 @@ use crate::topology::Database;
 const INLINE_BYTES_MAX: usize = 22;
 /// The accounted size of a record. Replicas compare their totals, so it must be the same in all releases.
 const COUNTED_BYTES: usize = 72;
+/// What an entry of a table's records or of its expiry index takes, with its share of the chunk's spare capacity.
+const ENTRY_BYTES: u64 = 19;
+/// A body with its reference count.
+const BODY_BYTES: u64 = allocation::size_class(size_of::<usize>() + size_of::<RecordBody>()) as u64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Key(Form);
@@ -52,6 +57,14 @@ impl Key {
         match &self.0 {
             Form::Inline { .. } => 0,
             Form::Boxed(bytes) => bytes.len() + 8,
+        }
+    }
+
+    #[inline]
+    fn footprint(&self) -> u64 {
+        match &self.0 {
+            Form::Inline { .. } => 0,
+            Form::Boxed(bytes) => allocation::of_slice(bytes),
         }
     }
 }
@@ -194,7 +207,14 @@ impl Record {
         self.accessed.touch(now_ms);
     }
 
-    /// The approximate memory usage, equal on every replica.
+    /// What the allocator holds for it. Replicas may differ in this (`store::sizing`).
+    #[inline(always)]
+    pub fn footprint(&self) -> u64 {
+        let index_bytes = if self.due().is_some() { ENTRY_BYTES } else { 0 };
+        ENTRY_BYTES + BODY_BYTES + index_bytes + self.key.footprint() + self.value.footprint()
+    }
+
+    /// Its *price*: an estimate of its memory that is equal on every replica and in every release.
     #[inline]
     pub fn bytes(&self) -> u64 {
         (COUNTED_BYTES + self.key.heap_bytes() + self.value.heap_bytes()) as u64

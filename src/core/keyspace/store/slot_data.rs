@@ -207,7 +207,11 @@ impl SlotData {
         self.tables().map(|(_, table)| table.sums().keys).sum()
     }
 
-    /// The approximate memory usage of all keys.
+    pub fn footprint(&self) -> u64 {
+        self.tables().map(|(_, table)| table.footprint()).sum()
+    }
+
+    /// The price of all keys.
     pub fn bytes(&self) -> u64 {
         self.tables().map(|(_, table)| table.sums().held.bytes()).sum()
     }

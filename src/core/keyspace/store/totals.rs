@@ -29,6 +29,8 @@ pub struct Usage {
 pub struct Totals {
     /// Usage across all databases.
     pub usage: Usage,
+    /// The sum of all footprints, if no table is stored.
+    pub footprint: u64,
     pub owned: SlotSet,
     /// The slots that hold keys.
     pub occupied: SlotSet,
@@ -49,6 +51,7 @@ impl Default for Totals {
         let others = [KeyCounts::default(); Database::COUNT];
         Self {
             usage: Usage::default(),
+            footprint: 0,
             owned: SlotSet::default(),
             occupied: SlotSet::default(),
             timers: BTreeSet::new(),
@@ -82,6 +85,7 @@ impl Totals {
         self.usage.by_type.exchange(&before.held, &after.held);
         self.usage.bytes = self.usage.by_type.bytes();
         self.usage.expires = self.usage.expires - before.expiring + after.expiring;
+        self.footprint = self.footprint.wrapping_sub(before.footprint).wrapping_add(after.footprint);
         if !database.is_first() {
             let counts = &mut self.others[usize::from(database.byte())];
             counts.all = counts.all - before.keys + after.keys;

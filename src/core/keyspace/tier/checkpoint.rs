@@ -15,7 +15,7 @@ use crate::keyspace::store::cold::layout::{self, Parts, ROOT, Section, StoredKey
 use crate::keyspace::store::cold::reader::{read_address, read_stored_keys, walk_index};
 use crate::keyspace::store::cold::{Depth, ReadError, View};
 use crate::keyspace::store::record::{HashPosition, Record};
-use crate::keyspace::store::table::{Footprint, Table, TableSummary};
+use crate::keyspace::store::table::{DiskExtras, Table, TableSummary};
 use crate::keyspace::value::StreamPlace;
 use crate::keyspace::{Frozen, Keyspace, Loader};
 use crate::planted::{self, Bug};
@@ -201,7 +201,7 @@ impl TableChanges {
     pub(super) fn of(id: TableId, table: &Table) -> Self {
         let mut changes = Self { id, positions: Vec::new(), records: Vec::new(), indexes: Vec::new() };
         for (position, old) in table.to_write() {
-            let new = Footprint::of(id.database, table.records_at(position));
+            let new = DiskExtras::of(id.database, table.records_at(position));
             changes.positions.push((position, old.has_parts));
             changes.records.extend(table.records_at(position).cloned());
             if old.due != new.due {

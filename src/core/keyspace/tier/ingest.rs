@@ -8,7 +8,7 @@ use crate::keyspace::store::address::TableId;
 use crate::keyspace::store::fields::Fault;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_data::SlotData;
-use crate::keyspace::store::table::{Footprint, Table, TableSummary};
+use crate::keyspace::store::table::{DiskExtras, Table, TableSummary};
 use crate::topology::{Database, Slot};
 
 const FIRST_CHECKPOINT: u64 = 1;
@@ -77,7 +77,7 @@ impl Ingest {
         let added = part.summary().expect("it has just got its ID");
         *summary = Some(summary.map_or(added, |sum| sum.plus(&added)));
         let kept = part.records().iter().filter(|record| {
-            added.has_preloaded && Footprint::of(id.database, part.records_at(record.position)).is_preloaded
+            added.has_preloaded && DiskExtras::of(id.database, part.records_at(record.position)).is_preloaded
         });
         preloaded.extend(
             kept.map(|it| if it.is_large() && !it.stays_resident(id.database) { it.head() } else { it.clone() }),

@@ -7,6 +7,7 @@
 //! its fields expires.
 
 use super::{ItemOrder, element_position};
+use crate::keyspace::collections::allocation;
 use crate::keyspace::collections::packed::{Packed, PackedItem, PackedPart};
 use crate::keyspace::collections::relocation::Relocation;
 use crate::keyspace::value::{ExpireAt, shifted};
@@ -323,6 +324,12 @@ impl Hash {
                 self.expiries = None;
             }
         }
+    }
+
+    #[inline]
+    pub fn footprint(&self) -> u64 {
+        let expiries = self.expiries.as_ref().map_or(0, |it| allocation::of_box::<Packed<8, 1>>() + it.footprint());
+        self.fields.footprint() + expiries
     }
 
     pub fn defragment(&mut self, step: &mut Relocation) {

@@ -229,6 +229,10 @@ impl List {
         }
     }
 
+    pub fn footprint(&self) -> u64 {
+        self.elements.footprint()
+    }
+
     pub fn defragment(&mut self, step: &mut Relocation) {
         self.elements.relocate(step);
     }

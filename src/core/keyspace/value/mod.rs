@@ -52,6 +52,7 @@ pub use stream::{
 };
 pub use text::{Encoding, INTEGER_TEXT_BYTES_MAX, Notes, Text};
 
+use crate::keyspace::collections::allocation;
 use crate::keyspace::collections::relocation::Relocation;
 use crate::protocol::internal::export::LoadedModules;
 
@@ -174,6 +175,24 @@ impl Value {
         matches!(self, Self::Head(_))
     }
 
+    /// What the allocator holds for it. That depends on its history, so apply must not read it.
+    #[inline(always)]
+    pub fn footprint(&self) -> u64 {
+        match self {
+            Self::String(text) => text.footprint(),
+            Self::List(list) => allocation::of_arc::<List>() + list.footprint(),
+            Self::Set(set) => allocation::of_arc::<Set>() + set.footprint(),
+            Self::Hash(hash) => allocation::of_arc::<Hash>() + hash.footprint(),
+            Self::SortedSet(set) => allocation::of_arc::<SortedSet>() + set.footprint(),
+            Self::Stream(stream) => allocation::of_arc::<Stream>() + stream.footprint(),
+            Self::Queue(queue) => allocation::of_arc::<Queue>() + queue.footprint(),
+            Self::Json(document) => allocation::of_arc::<Json>() + document.footprint(),
+            Self::Bloom(filter) => allocation::of_arc::<Bloom>() + filter.footprint(),
+            Self::Head(head) => head.heap_bytes,
+        }
+    }
+
+    /// Its part of a record's price.
     #[inline(always)]
     pub fn heap_bytes(&self) -> usize {
         match self {

@@ -281,6 +281,10 @@ impl Set {
         }
     }
 
+    pub fn footprint(&self) -> u64 {
+        self.members.footprint()
+    }
+
     pub fn defragment(&mut self, step: &mut Relocation) {
         self.members.relocate(step);
     }

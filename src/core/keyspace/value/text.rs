@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use super::overlay::{Overlay, RangeEditor};
 use super::short_bytes::ShortBytes;
+use crate::keyspace::collections::allocation;
 use crate::keyspace::collections::cache_lines::{prefetch, prefetch_shared};
 use crate::keyspace::collections::relocation::Relocation;
 use crate::protocol::numbers::parse_i64;
@@ -385,6 +386,18 @@ impl Text {
             Form::Boxed { bytes, .. } | Form::NotedBoxed(bytes) => bytes.len() + 8,
             Form::Shared(bytes) | Form::NotedShared(bytes) => bytes.len() + 64,
             Form::Overlaid(overlay) => overlay.len() + 64,
+        }
+    }
+
+    #[inline]
+    pub fn footprint(&self) -> u64 {
+        match &self.0 {
+            Form::Integer(_) | Form::Inline { .. } => 0,
+            Form::Boxed { bytes, .. } | Form::NotedBoxed(bytes) => allocation::of_slice(bytes),
+            Form::Shared(bytes) | Form::NotedShared(bytes) => {
+                allocation::of_arc::<Vec<u8>>() + allocation::of_vector(bytes)
+            }
+            Form::Overlaid(_) => self.heap_bytes() as u64,
         }
     }
 

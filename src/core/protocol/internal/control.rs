@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::export::{ExportAnswer, ExportRequest};
 use super::frame::Role;
 use crate::protocol::internal::node_start::NodeStart;
+use crate::protocol::reports::memory::DataSizes;
 use crate::protocol::reports::tls::TlsReport;
 use crate::protocol::reports::users::UsersReport;
 use crate::protocol::reports::verification::{MarkDigests, MarkId, MarkPlace, SlotKeys, Verdict};
@@ -119,7 +120,12 @@ pub enum ControlRequest {
     },
     /// Permanently raises the feature level, if all nodes and connected proxies support it. The catalog's leader checks that.
     /// Answered with [`ControlReply::Decided`].
-    Raise { level: Level },
+    Raise {
+        level: Level,
+        /// Whether to do so even if a cache then evicts keys.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        allows_eviction: bool,
+    },
     /// Requests recent events and how long each problem has lasted. Answered with [`ControlReply::Vitals`].
     Vitals {
         /// The maximum number of events.
@@ -376,6 +382,17 @@ impl NodeReport {
         self.store.map_or(self.memory_bytes, |store| store.data_bytes)
     }
 
+    /// Its data by both measures, with all else that counts against its limit.
+    pub fn data_sizes(&self) -> DataSizes {
+        let mut sum = DataSizes { price_bytes: self.data_bytes(), footprint_bytes: self.data_bytes() };
+        for replica in &self.replicas {
+            let Some(sizes) = replica.activity.sizes else { continue };
+            sum.price_bytes = (sum.price_bytes + sizes.price_bytes).saturating_sub(replica.bytes);
+            sum.footprint_bytes = (sum.footprint_bytes + sizes.footprint_bytes).saturating_sub(replica.bytes);
+        }
+        sum
+    }
+
     /// The size at which it evicts keys or refuses writes: `disk`, or else its memory limit. Zero means no limit.
     pub fn data_limit_bytes(&self) -> u64 {
         self.store.map_or(self.memory_limit_bytes, |store| store.data_limit_bytes)
@@ -581,6 +598,12 @@ pub struct ActivityReport {
     /// Whether its store is damaged.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_damaged: bool,
+    /// The price and the footprint of its data, of which its size is one. Releases before 0.9.0 do not report them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sizes: Option<DataSizes>,
+    /// The memory that its node lacks for the snapshot that it waits for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_memory_bytes: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub poison: Option<crate::protocol::reports::poison::PoisonReport>,
 }

@@ -137,7 +137,7 @@ pub enum MoveBody<'a> {
     Refuse { slots: Vec<SlotEpoch> },
     /// To each replica of the target: keep room for the batches in flight, and for a further one if that fits. The
     /// message's number identifies the request, since no attempt exists yet.
-    Reserve { held_bytes: u64, more_bytes: u64, may_evict: bool },
+    Reserve { held_bytes: u64, more_bytes: u64, may_evict: bool, is_forced: bool },
     /// To the source's leader: the answer to `Reserve`.
     Room(RoomAnswer),
     /// To the source's leader: the state of the attempt at the target.
@@ -194,10 +194,11 @@ impl<'a> MoveMessage<'a> {
                 seals.iter().for_each(|seal| seal.put(out));
                 out.extend_from_slice(body);
             }
-            MoveBody::Reserve { held_bytes, more_bytes, may_evict } => {
+            MoveBody::Reserve { held_bytes, more_bytes, may_evict, is_forced } => {
                 held_bytes.put(out);
                 more_bytes.put(out);
                 out.extend(may_evict.then_some(1));
+                out.extend(is_forced.then_some(2));
             }
             MoveBody::Room(_) => {}
             MoveBody::State { leads, state } => {
@@ -290,6 +291,7 @@ fn take_body<'a>(kind: u8, rest: &mut &'a [u8]) -> Result<MoveBody<'a>, Malforme
             held_bytes: take(rest)?,
             more_bytes: take(rest)?,
             may_evict: *rest == [1] && rest.split_off_first().is_some(),
+            is_forced: *rest == [2] && rest.split_off_first().is_some(),
         },
         KIND_RESERVED => MoveBody::Room(RoomAnswer::Reserved),
         KIND_NO_ROOM => MoveBody::Room(RoomAnswer::NoRoom),

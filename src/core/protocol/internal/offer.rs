@@ -4,9 +4,11 @@
 use crate::protocol::wire::Wire;
 use crate::protocol::work_limit::WorkLimit;
 use crate::topology::Level;
-use crate::topology::gates::CRITICAL_NODES_FROM;
+use crate::topology::gates::{CRITICAL_NODES_FROM, FROZEN_COPIES_FROM};
 
+const PRESSURE_BITS: u8 = 3;
 const CRITICAL_BIT: u8 = 4;
+const FROZEN_COPY_BIT: u8 = 8;
 
 /// Whether a node can take more data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,6 +31,8 @@ pub struct Offer {
     pub pressure: Pressure,
     /// Whether the node is so short that only the writes known to be safe may run.
     pub is_critical: bool,
+    /// Whether it is critical and holds a frozen copy. Even a removal then takes memory, because it copies what it changes.
+    pub has_frozen_copy: bool,
 }
 
 impl Default for Offer {
@@ -47,6 +51,7 @@ impl Offer {
         in_flight_bytes: u64::MAX,
         pressure: Pressure::None,
         is_critical: false,
+        has_frozen_copy: false,
     };
 
     /// What both nodes can hold.
@@ -58,6 +63,7 @@ impl Offer {
             in_flight_bytes: self.in_flight_bytes.min(other.in_flight_bytes),
             pressure: self.pressure.max(other.pressure),
             is_critical: self.is_critical || other.is_critical,
+            has_frozen_copy: self.has_frozen_copy || other.has_frozen_copy,
         }
     }
 
@@ -74,6 +80,9 @@ impl Offer {
         out.push(match self.is_critical {
             false => self.pressure as u8,
             true if level < CRITICAL_NODES_FROM => Pressure::Full as u8,
+            true if self.has_frozen_copy && level >= FROZEN_COPIES_FROM => {
+                self.pressure as u8 | CRITICAL_BIT | FROZEN_COPY_BIT
+            }
             true => self.pressure as u8 | CRITICAL_BIT,
         });
     }
@@ -83,8 +92,10 @@ impl Offer {
         let reply_bytes = u64::take(rest)?;
         let in_flight_bytes = u64::take(rest)?;
         let state = u8::take(rest)?;
-        let pressure = *[Pressure::None, Pressure::Short, Pressure::Full].get(usize::from(state & !CRITICAL_BIT))?;
-        Some(Self { work, reply_bytes, in_flight_bytes, pressure, is_critical: state & CRITICAL_BIT != 0 })
+        let pressure = *[Pressure::None, Pressure::Short, Pressure::Full].get(usize::from(state & PRESSURE_BITS))?;
+        let is_critical = state & CRITICAL_BIT != 0;
+        let has_frozen_copy = state & FROZEN_COPY_BIT != 0;
+        Some(Self { work, reply_bytes, in_flight_bytes, pressure, is_critical, has_frozen_copy })
     }
 }
 
@@ -96,9 +107,10 @@ mod tests {
     fn a_critical_node_is_full_to_a_peer_of_an_older_release() {
         let critical = Offer { pressure: Pressure::Short, is_critical: true, ..Offer::UNLIMITED };
         let full = Offer { pressure: Pressure::Full, ..Offer::UNLIMITED };
-        for (level, expected) in [(CRITICAL_NODES_FROM, critical), (Level(6), full)] {
+        let copying = Offer { has_frozen_copy: true, ..critical };
+        for (level, expected) in [(FROZEN_COPIES_FROM, copying), (CRITICAL_NODES_FROM, critical), (Level(6), full)] {
             let mut bytes = Vec::new();
-            critical.put(level, &mut bytes);
+            copying.put(level, &mut bytes);
             assert_eq!(Offer::take(&mut &bytes[..]), Some(expected));
         }
     }

@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::store::StoreReport;
 use crate::protocol::prose::size;
 use crate::protocol::work_limit::WorkLimit;
-use crate::topology::Revision;
 use crate::topology::config::MemoryConfig;
+use crate::topology::gates::{MACHINE_CAPS_CONTAINER_FROM, MACHINE_LIMITS_FROM};
+use crate::topology::{EvictionPolicy, Level, Revision};
 
 /// What a node needs whatever its data: code, buffers and log windows.
 const OVERHEAD_BYTES: u64 = 64 << 20;
@@ -98,6 +99,13 @@ impl MemoryReport {
     }
 }
 
+/// The two sizes of some data (`keyspace/store/sizing.rs`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataSizes {
+    pub price_bytes: u64,
+    pub footprint_bytes: u64,
+}
+
 /// A node's memory, as the kernel and the allocator count it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessMemory {
@@ -125,6 +133,9 @@ pub struct WorkingMemory {
     /// Whether it is so full that they run only reads, removals, and scripts and transactions that add nothing.
     #[serde(default)]
     pub is_critical: bool,
+    /// The limit on data that a cache has given itself, because it stayed short of memory at its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lowered_limit_bytes: Option<u64>,
 }
 
 /// The limits that a node has in addition to the cluster's.
@@ -143,6 +154,22 @@ pub struct OwnLimits {
 impl OwnLimits {
     pub const fn new(set_bytes: u64, cgroup: Option<CgroupShare>) -> Self {
         Self { set_bytes, cgroup, machine: None }
+    }
+
+    /// The same node's limits in a cluster with this policy and feature level.
+    #[must_use]
+    pub fn under(self, policy: EvictionPolicy, level: Level) -> Self {
+        let cache_limit = match policy.evicts() {
+            false => CacheLimit::None,
+            true if level < MACHINE_LIMITS_FROM => CacheLimit::Pending,
+            true => CacheLimit::InForce,
+        };
+        let at_level = |share: CgroupShare| CgroupShare {
+            limit_ignores_machine: share.machine_bytes.is_some() && level < MACHINE_CAPS_CONTAINER_FROM,
+            ..share
+        };
+        let machine = self.machine.map(|machine| MachineShare { cache_limit, ..machine });
+        Self { cgroup: self.cgroup.map(at_level), machine, ..self }
     }
 
     /// The share of the machine, if no limit is configured that would win over the one that it gives a cache.
@@ -217,33 +244,53 @@ pub struct CgroupShare {
     /// Whether the size is that of `--total-memory`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_declared: bool,
+    /// The machine's memory, if that is less.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine_bytes: Option<u64>,
+    /// Whether the limit on data still derives from `cgroup_bytes` alone, because lowering it needs a feature level.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub limit_ignores_machine: bool,
 }
 
 impl CgroupShare {
     pub const fn new(cgroup_bytes: u64, nodes: u64) -> Self {
-        Self { cgroup_bytes, nodes, is_declared: false }
+        Self { cgroup_bytes, nodes, is_declared: false, machine_bytes: None, limit_ignores_machine: false }
+    }
+
+    /// The same on a machine with so much memory. Zero means that it is unknown.
+    #[must_use]
+    pub fn on_machine(self, bytes: u64) -> Self {
+        Self { machine_bytes: (1..self.cgroup_bytes).contains(&bytes).then_some(bytes), ..self }
     }
 
     /// The memory that one node may use in all.
     pub fn bytes(self) -> u64 {
-        self.cgroup_bytes / self.nodes.max(1)
+        self.machine_bytes.unwrap_or(self.cgroup_bytes) / self.nodes.max(1)
     }
 
-    /// The limit for one node's data. The other half is for fragmentation, and for the copies that snapshots and moves hold.
+    /// The limit for one node's data.
     pub fn limit_bytes(self) -> u64 {
-        (self.bytes().saturating_sub(OVERHEAD_BYTES) / 2).max(self.bytes() / 8).max(1)
+        default_limit_bytes(if self.limit_ignores_machine {
+            self.cgroup_bytes / self.nodes.max(1)
+        } else {
+            self.bytes()
+        })
     }
+}
 
-    /// The data beyond which the node is certain to run out of memory, whatever limit is configured.
-    pub fn data_bytes_max(self) -> u64 {
-        self.bytes().saturating_sub(OVERHEAD_BYTES).max(self.limit_bytes())
-    }
+/// The other half of a container is for fragmentation, and for the copies that snapshots and moves hold.
+fn default_limit_bytes(container_bytes: u64) -> u64 {
+    (container_bytes.saturating_sub(OVERHEAD_BYTES) / 2).max(container_bytes / 8).max(1)
 }
 
 impl std::fmt::Display for CgroupShare {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let source = if self.is_declared { "--total-memory" } else { "a cgroup's limit" };
-        write!(f, "derived from {source} of {}", size(self.cgroup_bytes))?;
+        let (source, bytes) = match self.machine_bytes {
+            Some(bytes) if !self.limit_ignores_machine => ("the machine's memory", bytes),
+            _ if self.is_declared => ("--total-memory", self.cgroup_bytes),
+            _ => ("a cgroup's limit", self.cgroup_bytes),
+        };
+        write!(f, "derived from {source} of {}", size(bytes))?;
         if self.nodes > 1 { write!(f, " that {} nodes share", self.nodes) } else { Ok(()) }
     }
 }
@@ -269,7 +316,7 @@ impl MemoryPlan {
 
     /// The highest limit on data that leaves enough of the container for everything else.
     pub fn limit_bytes_max(self) -> u64 {
-        (self.container_bytes().saturating_sub(OVERHEAD_BYTES) / 3 * 2).max(self.share.limit_bytes())
+        (self.container_bytes().saturating_sub(OVERHEAD_BYTES) / 3 * 2).max(default_limit_bytes(self.container_bytes()))
     }
 
     /// Whether the limit on data fits the container. One that does not is obeyed all the same, because lowering it could evict keys.
@@ -306,6 +353,11 @@ impl MemoryPlan {
     /// The resident memory above which the allocator must not keep free pages. A node that stays above it is *short*.
     pub fn tight_bytes(self) -> u64 {
         self.container_bytes().saturating_sub(UNITS / 2 * self.unit_bytes())
+    }
+
+    /// The most data with which a node need not be short, whatever its limit is.
+    pub fn data_bytes_max(self) -> u64 {
+        self.tight_bytes().saturating_sub(FIXED_BYTES).max(self.limit_bytes_max())
     }
 
     /// The used memory above which a node gives back what it keeps only for convenience, so that it need not become short.
@@ -404,6 +456,16 @@ pub fn lower_limit(one: u64, other: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_machine_caps_its_container_at_once_and_the_limit_on_data_with_the_feature_level() {
+        let own = OwnLimits::new(0, Some(CgroupShare::new(1024 << 20, 1).on_machine(256 << 20)));
+        for (level, limit_mib) in [(Level(7), 480), (MACHINE_CAPS_CONTAINER_FROM, 96)] {
+            let own = own.under(EvictionPolicy::AllkeysLru, level);
+            assert_eq!([own.plan(0).unwrap().container_bytes(), own.limit_bytes(0)], [256 << 20, limit_mib << 20]);
+        }
+        assert_eq!(CgroupShare::new(100, 1).on_machine(100), CgroupShare::new(100, 1).on_machine(0));
+    }
 
     #[test]
     fn a_configured_limit_wins_over_the_derived_one() {

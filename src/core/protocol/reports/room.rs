@@ -13,6 +13,8 @@ pub struct NodeRoom {
     /// Zero means no limit.
     pub limit_bytes: u64,
     pub slots: Vec<RangeInclusive<u16>>,
+    /// Whether keys count with their footprints, and not with their prices.
+    pub counts_footprints: bool,
 }
 
 impl NodeRoom {
@@ -36,6 +38,7 @@ impl NodeRoom {
             used_bytes: field("used")?.parse().ok()?,
             limit_bytes: field("limit")?.parse().ok()?,
             slots: field("slots")?.split_terminator('|').map(range).collect::<Option<_>>()?,
+            counts_footprints: field("counts") == Some("footprints"),
         })
     }
 }
@@ -43,7 +46,8 @@ impl NodeRoom {
 impl fmt::Display for NodeRoom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let slots = Vec::from_iter(self.slots.iter().map(|range| format!("{}-{}", range.start(), range.end())));
-        write!(f, "name={},used={},limit={},slots={}", self.name, self.used_bytes, self.limit_bytes, slots.join("|"))
+        write!(f, "name={},used={},limit={},slots={}", self.name, self.used_bytes, self.limit_bytes, slots.join("|"))?;
+        if self.counts_footprints { f.write_str(",counts=footprints") } else { Ok(()) }
     }
 }
 
@@ -53,10 +57,17 @@ mod tests {
 
     #[test]
     fn a_line_is_read_as_it_was_written() {
-        let mut room = NodeRoom { name: "n1".to_owned(), used_bytes: 5, limit_bytes: 9, slots: Vec::new() };
+        let mut room = NodeRoom {
+            name: "n1".to_owned(),
+            used_bytes: 5,
+            limit_bytes: 9,
+            slots: Vec::new(),
+            counts_footprints: false,
+        };
         assert_eq!(NodeRoom::parse(&room.to_string()), Some(room.clone()));
         Slot::all().take(6).filter(|slot| slot.number() != 4).for_each(|slot| room.add(slot));
         assert_eq!(room.to_string(), "name=n1,used=5,limit=9,slots=0-3|5-5");
+        room.counts_footprints = true;
         assert_eq!(NodeRoom::parse(&room.to_string()), Some(room));
         assert_eq!(NodeRoom::parse("name=n1,used=5,limit=9,slots=3"), None);
     }

@@ -23,6 +23,7 @@ pub struct Inquiry {
     pub number: u64,
     pub more_bytes: u64,
     pub may_evict: bool,
+    pub is_forced: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -76,7 +77,7 @@ impl RoomClaim {
         let inquiry = Inquiry {
             number: now.since(Moment::default()).as_micros() as u64 + 1,
             more_bytes: bytes,
-            may_evict: false,
+            ..Inquiry::default()
         };
         let open = self.open.get_or_insert(OpenInquiry { inquiry, grants: BTreeMap::new(), majority_since: None });
         Admission::Ask(open.inquiry)

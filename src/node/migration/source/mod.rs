@@ -309,7 +309,8 @@ impl Source {
     ) -> bool {
         let bytes = size_of(context.keyspace, slots.iter().copied()).bytes;
         let kind = self.plan.kind_of(slots[0]);
-        if kind == Some(MoveKind::Forced) || !reserves_room(context.catalog) {
+        let is_forced = kind == Some(MoveKind::Forced);
+        if !reserves_room(context.catalog, is_forced) {
             self.claims.entry(to).and_modify(|claim| *claim = RoomClaim::default());
             return true;
         }
@@ -320,7 +321,7 @@ impl Source {
         let admission = self.claims.entry(to).or_default().admit(bytes, &replicas, context.now);
         if let Admission::Ask(inquiry) = admission {
             let may_evict = kind == Some(MoveKind::Edit) && context.catalog.level >= PLANNED_MOVES_FROM;
-            self.reserve(to, Inquiry { may_evict, ..inquiry }, context, actions);
+            self.reserve(to, Inquiry { may_evict, is_forced, ..inquiry }, context, actions);
         }
         admission == Admission::Start
     }
@@ -341,12 +342,8 @@ impl Source {
         let running: u64 = self.attempts.values().filter(|it| it.to() == to).map(|it| it.size().bytes).sum();
         let held_bytes = running + size_of(context.keyspace, starting).bytes;
         let id = MoveId { source: context.me.0, number: inquiry.number };
-        let message = encoded(
-            to,
-            context.me,
-            id,
-            MoveBody::Reserve { held_bytes, more_bytes: inquiry.more_bytes, may_evict: inquiry.may_evict },
-        );
+        let Inquiry { more_bytes, may_evict, is_forced, .. } = inquiry;
+        let message = encoded(to, context.me, id, MoveBody::Reserve { held_bytes, more_bytes, may_evict, is_forced });
         let replicas = contact::replicas(to, context.catalog);
         actions.extend(replicas.map(|to| MoveAction::Send { to, message: message.clone() }));
     }
@@ -354,7 +351,7 @@ impl Source {
     /// Called periodically: renews the room of the batches in flight, and releases that of finished moves.
     pub fn renew_claims(&mut self, context: &SourceContext<'_>, actions: &mut Vec<MoveAction>) {
         // An earlier leader may have started them.
-        for attempt in self.attempts.values().filter(|_| reserves_room(context.catalog)) {
+        for attempt in self.attempts.values().filter(|_| reserves_room(context.catalog, false)) {
             self.claims.entry(attempt.to()).or_default();
         }
         for (to, _) in self.claims.iter().filter(|(_, claim)| !claim.is_asking(context.now)) {

@@ -311,12 +311,17 @@ impl Replica {
         EntryOutcome::Reply
     }
 
-    /// Gives up the state because a snapshot at `index` is arriving. Only a replica whose log ends before that committed index does so: it
-    /// could not be elected anyway. Its files stay, so a restart brings the state back.
-    pub(in crate::node) fn release_state(&mut self, index: LogIndex, turn: &mut Turn<'_>) -> Option<Machine> {
+    /// Whether it can do without its state, once its backlog is applied, because a snapshot at `index` is arriving. Only a replica whose
+    /// log ends before that committed index can: it could not be elected anyway.
+    pub fn can_release_state(&self, index: LogIndex) -> bool {
         let is_plain = self.keyspace().is_some() && !self.is_tiered() && !self.log.quarantine().is_active();
         let is_outdated = index > self.group().last_index() && !self.group().leads();
-        if !is_plain || !is_outdated || !self.log.backlog().is_empty() || self.log.state_index() == LogIndex(0) {
+        is_plain && is_outdated && self.log.state_index() > LogIndex(0)
+    }
+
+    /// Gives up the state if it can. Its files stay, so a restart brings the state back.
+    pub fn release_state(&mut self, index: LogIndex, turn: &mut Turn<'_>) -> Option<Machine> {
+        if !self.can_release_state(index) || !self.log.backlog().is_empty() {
             return None;
         }
         let state = self.log.release_state();

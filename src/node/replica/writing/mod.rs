@@ -104,6 +104,12 @@ impl Admission {
         self.offer.pressure == Pressure::Short || self.memory.is_eviction_behind()
     }
 
+    /// Whether even removals must wait, because they would copy what a critical member's frozen copy holds (M27).
+    #[inline]
+    pub fn delays_all_writes(&self) -> bool {
+        self.offer.has_frozen_copy && !planted::is(Bug::RemovalsCopyFrozenData)
+    }
+
     pub(super) fn is_container_short(&self) -> bool {
         self.offer.pressure > Pressure::None
     }
@@ -272,8 +278,14 @@ impl Admission {
     /// first waits for the shortage to end. After that, a transaction is left to the grant of zero.
     #[cold]
     fn refuses_while_critical(&self, request: &Incoming<'_>, kind: &WriteKind, cx: &mut Context<'_, '_>) -> bool {
-        if matches!(kind, WriteKind::Cancel { .. }) || !memory::may_take_memory(kind.body(request.body), cx.turn.spans)
-        {
+        if matches!(kind, WriteKind::Cancel { .. }) {
+            return false;
+        }
+        if self.delays_all_writes() {
+            cx.refuse(request.ticket, RefusalReason::Backpressure);
+            return true;
+        }
+        if !memory::may_take_memory(kind.body(request.body), cx.turn.spans) {
             return false;
         }
         if !self.offer.stays_critical() {

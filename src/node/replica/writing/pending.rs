@@ -211,7 +211,7 @@ impl PendingWrites {
         let (group, was_slowing) = (log.group(), self.throttle.is_slowing());
         let sizes = ShardSizes {
             committed: group.committed(),
-            data_bytes: log.machine().bytes(),
+            data_bytes: log.machine().price_bytes(),
             window_bytes: group.window_bytes() as u64,
             spool_limit_bytes,
         };

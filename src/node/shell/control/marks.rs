@@ -22,7 +22,7 @@ use super::{NO_REPLICA, Requester, json};
 use crate::keyspace::Frozen;
 use crate::net::scheduling::yield_to_others;
 use crate::net::{Moment, spawn_local};
-use crate::node::limits::reclaiming::{RunningSpill, Spills};
+use crate::node::limits::reclaiming::{FrozenCopies, RunningSpill};
 use crate::node::machine::Marked;
 use crate::node::shell::runtime::SharedNode;
 use crate::protocol::internal::control::ControlReply;
@@ -209,10 +209,10 @@ impl Marks {
     }
 
     /// Has the snapshots of exports written to files, if the node needs their memory.
-    pub fn spill_exports(&mut self, spills: &Spills, place: impl Fn() -> SpillPlace) {
+    pub fn spill_exports(&mut self, copies: &FrozenCopies, place: impl Fn() -> SpillPlace) {
         for kept in self.kept.iter_mut().filter(|kept| !kept.has_tried_spill) {
             let (Source::Memory(state), Some(reading)) = (&kept.source, &kept.reading) else { continue };
-            let Some(running) = spills.begin_if_wanted() else { return };
+            let Some(running) = copies.begin_spill_if_wanted() else { return };
             self.spills.waiting.push_back(Work::Spill {
                 shard: kept.shard,
                 id: kept.id,
@@ -247,9 +247,13 @@ impl Marks {
         found.map(|position| self.free(position)).is_some()
     }
 
-    /// Releases snapshots that have been unused for too long.
-    pub fn let_go_of_old(&mut self, now: Moment) {
-        while let Some(old) = self.kept.iter().position(|kept| now.since(kept.since) > KEPT) {
+    /// Releases snapshots that have been unused for too long. For those in the memory of a critical node, that is much sooner.
+    pub fn let_go_of_old(&mut self, is_critical: bool, now: Moment) {
+        let is_old = |kept: &Kept| {
+            let idle_max = if is_critical && kept.state().is_some() { FrozenCopies::IDLE_MAX } else { KEPT };
+            now.since(kept.since) > idle_max
+        };
+        while let Some(old) = self.kept.iter().position(is_old) {
             self.free(old);
         }
     }
@@ -471,15 +475,15 @@ mod tests {
 
             let dir = tempfile::tempdir().unwrap();
             let place = || SpillPlace { disk: Disk::system(), dir: dir.path().to_owned(), kept_bytes };
-            let spills = Spills::default();
-            marks.spill_exports(&spills, place);
+            let copies = FrozenCopies::default();
+            marks.spill_exports(&copies, place);
             assert!(marks.spills.waiting.is_empty(), "memory is ample");
-            spills.set_wanted(true);
-            marks.spill_exports(&spills, place);
-            assert_eq!(spills.running(), 1);
+            copies.set_spills_wanted(true);
+            marks.spill_exports(&copies, place);
+            assert_eq!(copies.running_spills(), 1);
             let done = marks.spills.next().unwrap().run();
             marks.done(done);
-            assert_eq!((marks.kept[0].state().is_none(), spills.running()), (is_spilled, 0));
+            assert_eq!((marks.kept[0].state().is_none(), copies.running_spills()), (is_spilled, 0));
 
             assert!([start, read(&mut marks, usize::MAX)].concat() == whole);
             assert_eq!(marks.begin_export(SHARD, ID, plan), contents);

@@ -130,14 +130,14 @@ impl ControlPlane {
 
     /// Starts the background work that this turn has queued.
     pub fn start_jobs(&self, node: &Node) {
-        let spills = node.supervisor().memory().spills();
-        self.marks.borrow_mut().spill_exports(spills, || spill_file::SpillPlace::of(node));
+        let copies = node.supervisor().memory().frozen_copies();
+        self.marks.borrow_mut().spill_exports(copies, || spill_file::SpillPlace::of(node));
         marks::start_jobs(&self.marks);
         preflight::start_checks(&self.preflight, node, &self.node);
     }
 
-    pub fn tick(&self, now: Moment) {
-        self.marks.borrow_mut().let_go_of_old(now);
+    pub fn tick(&self, node: &Node, now: Moment) {
+        self.marks.borrow_mut().let_go_of_old(node.supervisor().memory().frozen_copies().is_critical(), now);
     }
 
     /// Retains a replica's snapshot at a mark.
@@ -234,9 +234,9 @@ impl ControlPlane {
                 let pause = Pause { node: name, since_ms, until_ms: for_ms.map(|ms| since_ms.saturating_add(ms)) };
                 backup::propose_from(PLACEMENT_FROM, node, ticket, &CatalogCommand::Pause { pause });
             }
-            ControlRequest::Raise { level } => {
+            ControlRequest::Raise { level, allows_eviction } => {
                 let ticket = from.ticket(node);
-                self.upgrade.handle(node, shared, ticket, level);
+                self.upgrade.handle(node, shared, ticket, level, allows_eviction);
             }
             ControlRequest::Report { commands }
                 if commands.is_empty() || !commands.iter().all(|it| is_report(it, node)) =>

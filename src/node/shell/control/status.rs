@@ -23,6 +23,7 @@ use crate::protocol::internal::frame::Role;
 use crate::protocol::reports::autopilot::PlacementReport;
 use crate::protocol::reports::backups::BackupSummary;
 use crate::protocol::reports::cpu::ReplicaCpu;
+use crate::protocol::reports::memory::DataSizes;
 use crate::topology::compact::{CollectMap, CompactSort};
 use crate::topology::{Catalog, LogTime, Release, ShardId, ShardName, ShardRecord};
 
@@ -138,7 +139,8 @@ pub fn replica_report(
     let poison = replica.poison_report();
     let poisoned = poison.as_ref().and_then(|report| report.reason(replica.shard()));
     let in_step = (status.role == Role::Leader).then(|| replica.pulse().in_step().collect());
-    let stateless = ActivityReport { in_step, is_damaged, poison, ..ActivityReport::default() };
+    let missing_memory_bytes = replica.snapshot_room().missing_bytes();
+    let stateless = ActivityReport { in_step, is_damaged, missing_memory_bytes, poison, ..ActivityReport::default() };
     let record = catalog.and_then(|c| c.shard(replica.shard()));
     let (usage, members) = (replica.machine().usage(), replica.group().members());
     let types = usage.by_type.iter().filter(|(_, held)| held.keys > 0);
@@ -153,7 +155,7 @@ pub fn replica_report(
         applied: status.applied,
         committed: status.committed,
         keys: usage.keys,
-        bytes: usage.bytes,
+        bytes: replica.machine().counted_bytes(),
         types: types.collect_map(),
         databases: replica.machine().databases(),
         activity: replica.keyspace().map_or(stateless.clone(), |keyspace| ActivityReport {
@@ -166,6 +168,8 @@ pub fn replica_report(
             scripts: keyspace.scripts_report(),
             indexes: keyspace.indexes_report(),
             index_names: keyspace.index_names(INDEX_NAMES_MAX),
+            sizes: (!keyspace.is_tiered())
+                .then(|| DataSizes { price_bytes: usage.bytes, footprint_bytes: keyspace.footprint() }),
             backup_until_ms,
             catch_up: record.and_then(|record| replica.catch_up_report(record)),
             cpu: Some(ReplicaCpu {

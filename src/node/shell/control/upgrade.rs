@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::registration;
 use crate::admin_client::operator::{OperatorError, Target};
-use crate::cluster_view::upgrade::hindrances;
+use crate::cluster_view::upgrade::{hindrances, outgrown_limits};
 use crate::net::spawn_local;
 use crate::node::answers::Ticket;
 use crate::node::shell::runtime::{Node, SharedNode};
@@ -28,27 +28,32 @@ pub struct Upgrade {
 
 impl Upgrade {
     /// Handles a request to raise the feature level.
-    pub fn handle(&self, node: &mut Node, shared: &SharedNode, ticket: Ticket, level: Level) {
+    pub fn handle(&self, node: &mut Node, shared: &SharedNode, ticket: Ticket, level: Level, allows_eviction: bool) {
         let (reason, leader) = match node.supervisor().catalog_replica() {
             None => (RefusalReason::NoReplica, registration::first_member(node)),
             Some(replica) if !replica.group().leads_surely() => (RefusalReason::NotLeader, replica.group().leader()),
             Some(_) if self.is_checking.get() => (RefusalReason::Busy, None),
-            Some(_) => return self.check(node, shared, ticket, level),
+            Some(_) => return self.check(node, shared, ticket, level, allows_eviction),
         };
         super::refuse(node, ticket, reason, leader);
     }
 
-    fn check(&self, node: &Node, shared: &SharedNode, ticket: Ticket, level: Level) {
+    fn check(&self, node: &Node, shared: &SharedNode, ticket: Ticket, level: Level, allows_eviction: bool) {
         let Some(catalog) = node.supervisor().catalog().cloned() else { return };
         self.is_checking.set(true);
         let (operator, nodes) = (node.operator(), Target::of_catalog(&catalog, &node.file()));
         let (shared, is_checking) = (Rc::clone(shared), Rc::clone(&self.is_checking));
         spawn_local(async move {
             let answers = operator.ask_all_within(&nodes, &ControlRequest::Status, RESPONSE_TIMEOUT).await;
-            let told: Vec<_> = answers.into_iter().map(report).collect();
+            let reports: Vec<_> = answers.into_iter().map(report).collect();
             let told =
-                nodes.iter().map(|target| &target.node).zip(told.iter().map(|told| told.as_ref().map_err(|e| &**e)));
-            let found = hindrances(level, told);
+                nodes.iter().map(|target| &target.node).zip(reports.iter().map(|told| told.as_ref().map_err(|e| &**e)));
+            let mut found = hindrances(level, told);
+            let config = catalog.memory.config;
+            let is_accepted = allows_eviction && config.policy.evicts();
+            if found.is_empty() && level > catalog.level && !is_accepted {
+                found = outgrown_limits(level, config, reports.iter().flatten());
+            }
             is_checking.set(false);
             let node = &mut *shared.borrow_mut();
             decide(node, ticket, (level, catalog.version), &found);

@@ -354,7 +354,7 @@ async fn collect_facts(own_port: Rc<OwnPort>, waiting: Vec<ClientRef>) {
             counts.sum()
         };
         let keys: Vec<KeyCounts> = asked.iter().map(keys_of).collect();
-        let bytes: u64 = keyspaces().map(|keyspace| keyspace.usage().bytes).sum();
+        let bytes: u64 = keyspaces().map(|keyspace| keyspace.counted_bytes()).sum();
         (keys, bytes, led.map(|replica| replica.group().members().acknowledging()).min())
     };
     let calls: Vec<_> = {

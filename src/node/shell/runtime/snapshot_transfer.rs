@@ -1,6 +1,6 @@
 //! Snapshot I/O: writing to the local disk, sending to another node, and receiving from one.
 //!
-//! A snapshot uses its own connection: first `u64 shard | Raft message`, then the pieces, then an empty piece and
+//! A snapshot uses its own connection: first its [header](SnapshotHeader), then the pieces, then an empty piece and
 //! `u64 count of pieces | u32 CRC-32 of all`. The receiver responds once all of it is on disk. Only then does its group see the Raft
 //! message, so an acknowledged snapshot is durable. The sender reads from memory, or from a store that checks all that it returns, and
 //! adds a checksum. So corruption on its disk or in transit does not spread.
@@ -21,10 +21,13 @@ use crate::admin_client::operator::Target;
 use crate::consensus::{Message, SnapshotPoint, decode_message, encode_message, snapshot_point};
 use crate::net::tls::Stream;
 use crate::net::{spawn_blocking, spawn_local};
+use crate::node::TICK;
+use crate::node::limits::memory::Memory;
 use crate::node::machine::{FrozenMachine, Machine};
 use crate::node::shell::data_dir::{ReceiveError, SnapshotDir};
 use crate::protocol::internal::control::PeerRole;
 use crate::protocol::internal::frame::{Kind, put_message, split_frame};
+use crate::protocol::wire::Wire;
 use crate::storage::StorageError;
 use crate::storage::snapshot::Replaced;
 use crate::topology::{NodeName, ReplicaId, ShardId};
@@ -38,6 +41,40 @@ const SILENCE_MAX: Duration = Duration::from_secs(20);
 const SEND_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// Pieces buffered between the snapshot's thread and the socket.
 const PIECES_AHEAD: usize = 4;
+/// A transfer pauses while its node is above the mark, and ends after this long, before writes would fail.
+const SHORTAGE_MAX: Duration = Duration::from_secs(1);
+/// The same while a frozen copy may be the cause. The sender must not time out meanwhile.
+const SHORTAGE_WITH_COPY_MAX: Duration = Duration::from_secs(15);
+
+/// The first piece of a transfer: `u64 shard`, `u64 footprint` if the shard's top bit is set, and the Raft message.
+#[derive(Debug, PartialEq)]
+pub struct SnapshotHeader {
+    pub shard: ShardId,
+    pub footprint: Option<u64>,
+    pub message: Message,
+}
+
+impl SnapshotHeader {
+    const HAS_FOOTPRINT: u64 = 1 << 63;
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self.footprint {
+            Some(bytes) => {
+                (self.shard.0 | Self::HAS_FOOTPRINT).put(out);
+                bytes.put(out);
+            }
+            None => self.shard.0.put(out),
+        }
+        encode_message(&self.message, out);
+    }
+
+    fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let number = u64::take(&mut bytes)?;
+        let footprint = if number & Self::HAS_FOOTPRINT == 0 { None } else { Some(u64::take(&mut bytes)?) };
+        let message = decode_message(Bytes::copy_from_slice(bytes)).ok()?;
+        Some(Self { shard: ShardId(number & !Self::HAS_FOOTPRINT), footprint, message })
+    }
+}
 
 /// Writes a snapshot to this node's disk.
 pub fn write(
@@ -83,17 +120,17 @@ pub fn write(
 pub fn send(
     node: &Node,
     shared: &SharedNode,
-    shard: ShardId,
     to: ReplicaId,
     name: &NodeName,
-    message: Message,
+    header: SnapshotHeader,
     state: FrozenMachine,
 ) {
     let target = node.target(name);
     let (shared, name) = (Rc::clone(shared), name.clone());
+    let shard = header.shard;
     spawn_local(async move {
         let sent = match target {
-            Some(target) => stream_out(&shared, &target, shard, &message, state).await,
+            Some(target) => stream_out(&shared, &target, &header, state).await,
             None => Err(io::Error::other("its address is not known")),
         };
         match &sent {
@@ -103,7 +140,7 @@ pub fn send(
                 sleep(SEND_AGAIN_AFTER).await;
             }
         }
-        let (from, arrived) = (ReplicaId(message.from), sent.is_ok());
+        let (from, arrived) = (ReplicaId(header.message.from), sent.is_ok());
         shared.borrow().engines().post(shard, move |it| it.engine.snapshot_sent((shard, from), to, arrived));
     });
 }
@@ -132,8 +169,7 @@ impl PieceSum {
 async fn stream_out(
     shared: &SharedNode,
     target: &Target,
-    shard: ShardId,
-    message: &Message,
+    header: &SnapshotHeader,
     state: FrozenMachine,
 ) -> io::Result<()> {
     let Reached { stream, rest: mut unread, .. } = dial::connect(shared, target, PeerRole::Node).await?;
@@ -141,10 +177,7 @@ async fn stream_out(
     // The thread ends after the last piece, or when the connection breaks and the channel closes.
     drop(background::spawn("state", move || state.pieces().all(|piece| sender.blocking_send(piece).is_ok())));
     let mut out = Vec::new();
-    put_message(&mut out, Kind::Snapshot, |out| {
-        out.extend_from_slice(&shard.0.to_le_bytes());
-        encode_message(message, out);
-    });
+    put_message(&mut out, Kind::Snapshot, |out| header.encode(out));
     let send_all = async {
         let mut sum = PieceSum::default();
         while let Some(piece) = pieces.recv().await {
@@ -228,22 +261,18 @@ async fn stream_in(
     mut unread: Vec<u8>,
 ) -> io::Result<(ShardId, Replaced)> {
     let malformed = || io::Error::other("malformed snapshot header");
-    let (shard, message) = header.split_first_chunk::<8>().ok_or_else(malformed)?;
-    let shard = ShardId(u64::from_le_bytes(*shard));
-    let message = decode_message(Bytes::copy_from_slice(message)).map_err(io::Error::other)?;
+    let SnapshotHeader { shard, footprint, message } = SnapshotHeader::decode(header).ok_or_else(malformed)?;
     let point = snapshot_point(&message).ok_or_else(malformed)?;
     let (id, snapshots, at) = (ReplicaId(message.to), shared.borrow().data.snapshots(), point.clone());
     let offer = message.clone();
     let begun = shared.borrow().call(shard, move |it| {
         it.engine.begin_receiving(shard, &offer)?;
-        if it.engine.lacks_room_for_snapshots() {
-            it.engine.make_room_for_snapshot((shard, at.index), it.now, it.wall, it.answers);
-        }
-        Ok(())
+        it.engine.reserve_for_snapshot((shard, at.index), footprint, (it.now, it.wall), it.answers)
     });
-    begun.await.unwrap_or(Err("the node is stopping")).map_err(io::Error::other)?;
+    let mark_bytes = begun.await.unwrap_or_else(|| Err("the node is stopping".to_owned())).map_err(io::Error::other)?;
     let arrived = shared.borrow_mut().arrivals.begin(shard);
-    let keeping = keep_stream(stream, (&mut unread, &arrived), snapshots, shard, id, point);
+    let mark = MemoryMark { memory: shared.borrow().supervisor().memory().clone(), bytes: mark_bytes };
+    let keeping = keep_stream(stream, (&mut unread, &arrived, &mark), snapshots, shard, id, point);
     let received = watch_progress(keeping, &arrived, |is_idle| {
         shared.borrow().engines().post(shard, move |it| it.engine.set_sender_idle(shard, is_idle));
     });
@@ -264,12 +293,37 @@ async fn stream_in(
             node.fail(format!("{error}{}", error.advice()));
             return Err(io::Error::other("its disk failed"));
         }
+        Err(NotKept::Stream(error)) if error.kind() == io::ErrorKind::OutOfMemory => {
+            node.engines().post(shard, move |it| it.engine.no_memory_to_receive(shard, it.now));
+            return Err(error);
+        }
         Err(NotKept::Stream(error)) => {
             node.engines().post(shard, move |it| it.engine.stop_receiving(shard));
             return Err(error);
         }
     };
     Ok((shard, replaced))
+}
+
+/// The used memory that an incoming snapshot must not pass (M26).
+struct MemoryMark {
+    memory: Memory,
+    bytes: u64,
+}
+
+impl MemoryMark {
+    /// Waits until the node is below the mark, or fails if it stays above.
+    async fn await_room(&self) -> io::Result<()> {
+        let mut waited = Duration::ZERO;
+        while self.memory.permits().gauge().used_bytes() > self.bytes {
+            if waited >= if self.memory.frozen_copies().any() { SHORTAGE_WITH_COPY_MAX } else { SHORTAGE_MAX } {
+                return Err(io::Error::new(io::ErrorKind::OutOfMemory, "its node ran out of memory"));
+            }
+            sleep(TICK).await;
+            waited += TICK;
+        }
+        Ok(())
+    }
 }
 
 /// Awaits a transfer, and calls `set_idle` when nothing has arrived for a while, and when pieces arrive again.
@@ -310,7 +364,7 @@ impl From<ReceiveError> for NotKept {
 
 async fn keep_stream(
     stream: &Stream,
-    (unread, arrived): (&mut Vec<u8>, &Cell<u64>),
+    (unread, arrived, mark): (&mut Vec<u8>, &Cell<u64>, &MemoryMark),
     snapshots: SnapshotDir,
     shard: ShardId,
     id: ReplicaId,
@@ -318,7 +372,7 @@ async fn keep_stream(
 ) -> Result<(Machine, u64, Replaced), NotKept> {
     let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
     let keep = spawn_blocking(move || keep_pieces(&snapshots, shard, id, &point, receiver));
-    let fed = feed(stream, unread, sender, arrived).await;
+    let fed = feed(stream, unread, sender, arrived, mark).await;
     // Whatever the result, the thread must release its file before another snapshot is admitted.
     let kept = keep.await.map_err(io::Error::other)?;
     match (fed, kept) {
@@ -333,8 +387,10 @@ async fn feed(
     unread: &mut Vec<u8>,
     pieces: mpsc::Sender<Vec<u8>>,
     arrived: &Cell<u64>,
+    mark: &MemoryMark,
 ) -> io::Result<()> {
     loop {
+        mark.await_room().await?;
         let (kind, piece) = timeout(SILENCE_MAX, next_frame(stream, unread)).await??;
         if kind != Kind::Snapshot {
             return Err(io::Error::other("an unexpected frame arrived between the pieces of a snapshot"));
@@ -434,6 +490,19 @@ mod tests {
 
     fn snapshots_on(disk: &SimulatedDisk) -> Vec<String> {
         disk.disk().list_dir(Path::new("/data/snapshots")).unwrap().unwrap()
+    }
+
+    #[test]
+    fn a_header_without_a_footprint_is_that_of_earlier_releases() {
+        for (footprint, start) in [(None, &[7, 0, 0, 0, 0, 0, 0, 0][..]), (Some(9), &[7, 0, 0, 0, 0, 0, 0, 128, 9])] {
+            let message = Message { to: ID.0, ..Message::default() };
+            let header = SnapshotHeader { shard: ShardId(7), footprint, message };
+            let mut bytes = Vec::new();
+            header.encode(&mut bytes);
+            assert!(bytes.starts_with(start));
+            assert_eq!(SnapshotHeader::decode(&bytes), Some(header));
+            assert_eq!(SnapshotHeader::decode(&bytes[..12]), None);
+        }
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Tells a node the size of its container, from which it derives its memory plan, and its limit on data unless one is configured. Replicas
 //! fill up together, so without a limit the kernel would kill all nodes of a shard at about the same time.
 //!
-//! The container is the smaller of the cgroup's limit and `--total-memory`. With neither, it is the machine's memory.
+//! The container is the least of the cgroup's limit, `--total-memory` and the machine's memory. With neither of the first two, the
+//! milder rules for a plain machine apply.
 //!
 //! All nodes in a cgroup get equal shares of it, whether they run in one process or in several. The cgroup is polled, because its limit
 //! can change and nodes can start later.
@@ -15,7 +16,7 @@ use crate::net::{kernel_memory, spawn_blocking};
 use crate::node::limits::memory::Memory;
 use crate::node::shell::runtime::SharedNode;
 use crate::protocol::prose::size;
-use crate::protocol::reports::memory::{CacheLimit, CgroupShare, MachineShare, MemoryPlan, OwnLimits, lower_limit};
+use crate::protocol::reports::memory::{CacheLimit, CgroupShare, MachineShare, MemoryPlan, OwnLimits};
 
 /// The start of the name of a node's main thread.
 pub const THREAD_PREFIX: &str = "node-";
@@ -29,8 +30,10 @@ pub struct CgroupLimit {
     total_bytes: Option<u64>,
     /// The most nodes seen in each cgroup. A node that is restarting needs its share back, so the others must not grow into it.
     nodes_seen: BTreeMap<PathBuf, usize>,
-    /// The cgroup that gave the last share, unless `--total-memory` did.
-    deciding_group: Option<LimitedGroup>,
+    /// The machine's memory, or zero if it is unknown.
+    machine_bytes: u64,
+    /// The cgroup that left the smallest share at the last measurement.
+    tightest_group: Option<LimitedGroup>,
     logged_plan: Option<MemoryPlan>,
 }
 
@@ -42,7 +45,8 @@ impl CgroupLimit {
             nodes_in_process,
             total_bytes: None,
             nodes_seen: BTreeMap::new(),
-            deciding_group: None,
+            machine_bytes: machine_memory_bytes(),
+            tightest_group: None,
             logged_plan: None,
         }
     }
@@ -61,23 +65,23 @@ impl CgroupLimit {
 
     /// Other processes are not counted, because nothing says how much of the machine is theirs.
     fn machine_share_bytes(&self) -> u64 {
-        machine_memory_bytes() / self.nodes_in_process.max(1) as u64
+        self.machine_bytes / self.nodes_in_process.max(1) as u64
     }
 
     /// The smallest share that `--total-memory` or any enclosing cgroup leaves to a node.
     fn measure(&mut self) -> Option<CgroupShare> {
         let nodes = self.nodes_in_process as u64;
-        let declared = self.total_bytes.map(|cgroup_bytes| CgroupShare { cgroup_bytes, nodes, is_declared: true });
+        let declared =
+            self.total_bytes.map(|bytes| CgroupShare { is_declared: true, ..CgroupShare::new(bytes, nodes) });
         let shares = self.cgroups.limited().into_iter().map(|group| {
             let running = self.cgroups.count_threads(&group, THREAD_PREFIX);
             let nodes = self.nodes_seen.entry(group.dir.clone()).or_insert(self.nodes_in_process);
             *nodes = running.max(*nodes);
-            (CgroupShare::new(group.limit_bytes, *nodes as u64), Some(group))
+            (CgroupShare::new(group.limit_bytes, *nodes as u64).on_machine(self.machine_bytes), group)
         });
-        let (share, group) =
-            shares.chain(declared.map(|share| (share, None))).min_by_key(|(share, _)| share.bytes()).unzip();
-        self.deciding_group = group.flatten();
-        share
+        let (share, group) = shares.min_by_key(|(share, _)| share.bytes()).unzip();
+        self.tightest_group = group;
+        share.into_iter().chain(declared.map(|it| it.on_machine(self.machine_bytes))).min_by_key(|share| share.bytes())
     }
 
     /// Applies the limit now, and returns the task that keeps it up to date.
@@ -99,10 +103,9 @@ impl CgroupLimit {
     }
 
     fn apply(&mut self, memory: &Memory, share: Option<CgroupShare>) {
-        let part = share.map(|share| self.nodes_in_process as f64 / share.nodes.max(1) as f64);
-        kernel_memory::watch(self.deciding_group.clone().zip(part));
-        let process_bytes = share.map_or(0, |share| share.bytes() * self.nodes_in_process as u64);
-        memory.fork_pool().set_process_bytes(lower_limit(process_bytes, machine_memory_bytes()));
+        let process_bytes = share.map(|share| share.bytes() * self.nodes_in_process as u64);
+        kernel_memory::watch(self.tightest_group.clone().zip(process_bytes));
+        memory.fork_pool().set_process_bytes(process_bytes.unwrap_or(self.machine_bytes));
         if memory.share_cgroup(share) {
             log_change(share);
         }
@@ -155,7 +158,12 @@ mod tests {
         assert_eq!(limit.measure(), share(2000, 1));
         let declaring = |bytes| CgroupLimit { total_bytes: Some(bytes), ..limit.clone() }.measure();
         assert_eq!(declaring(2500), share(2000, 1));
-        assert_eq!(declaring(1500), Some(CgroupShare { cgroup_bytes: 1500, nodes: 1, is_declared: true }));
+        assert_eq!(declaring(1500), Some(CgroupShare { is_declared: true, ..CgroupShare::new(1500, 1) }));
+        let mut on_small_machine = CgroupLimit { total_bytes: Some(1500), machine_bytes: 1000, ..limit.clone() };
+        assert_eq!(on_small_machine.measure().map(CgroupShare::bytes), Some(1000));
+        let mut declared = CgroupLimit { total_bytes: Some(1500), ..limit.clone() };
+        declared.measure();
+        assert_eq!(declared.tightest_group.map(|group| group.limit_bytes), Some(2000), "its kernel memory counts");
         write(&[
             ("v2/slice/two/cgroup.procs", "3\n6\n"),
             ("proc/3/comm", "pontoon\n"),

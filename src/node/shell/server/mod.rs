@@ -23,6 +23,7 @@ use super::telemetry::Telemetry;
 use crate::net::{Moment, descriptors, scheduling, spawn_local};
 use crate::node::actions::NodeAction;
 use crate::node::limits::process::MemoryGauge;
+use crate::node::shell::runtime::snapshot_transfer::SnapshotHeader;
 use crate::node::supervisor::{DISK_LOOK_TICKS, Duty};
 use crate::node::workers::{ConnectionId, Engines};
 use crate::protocol::internal::frame::{FrameError, Kind};
@@ -125,7 +126,7 @@ impl Server {
         self.own_port.tick(node);
         if before == 0 || is_due(if passed > 1 { 2 * PUBLISH_TICKS } else { PUBLISH_TICKS }) {
             node.sweep_links();
-            self.control.tick(now);
+            self.control.tick(node, now);
             self.telemetry.tick(node, now);
         }
         was_active
@@ -138,8 +139,9 @@ impl Server {
 
     fn perform(&self, node: &mut Node, action: NodeAction, now: Moment) {
         match action {
-            NodeAction::SendSnapshot { shard, to, node: name, message, state } => {
-                snapshot_transfer::send(node, &self.node, shard, to, &name, *message, state);
+            NodeAction::SendSnapshot { shard, to, node: name, message, state, footprint } => {
+                let header = SnapshotHeader { shard, footprint, message: *message };
+                snapshot_transfer::send(node, &self.node, to, &name, header, state);
             }
             NodeAction::WriteSnapshot { shard, replica, point, state } => {
                 snapshot_transfer::write(node, &self.node, (shard, replica), point, state);

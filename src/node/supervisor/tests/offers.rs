@@ -92,6 +92,47 @@ fn m20_a_critical_follower_lets_in_only_what_is_known_to_be_safe() {
 }
 
 #[test]
+fn m27_removals_wait_while_a_critical_follower_holds_a_frozen_copy() {
+    let mut trio = Cluster::with_contained_follower(Level::NEWEST);
+    trio.outcome(0, &["RPUSH", "jobs", "a", "b", "c"]).unwrap();
+    trio.outcome(0, &["SET", "expiring", "v", "EX", "12"]).unwrap();
+    trio.ticks(2);
+    let copy = trio.replica(FOLLOWER, A).keyspace().unwrap().freeze();
+    trio.follower_takes(220);
+    trio.ticks(10 * TICKS_PER_SECOND);
+    assert_eq!(trio.outcome(0, &["SET", "k", "v"]), Err(RefusalReason::Busy), "the copy's end will end the shortage");
+    assert_eq!(trio.outcome(0, &["LPOP", "jobs"]).unwrap(), "$1\r\na\r\n");
+
+    trio.follower_takes(240);
+    assert_eq!(trio.outcome(0, &["LPOP", "jobs"]), Err(RefusalReason::Backpressure));
+    assert_eq!(trio.outcome(0, &["LLEN", "jobs"]).unwrap(), ":2\r\n");
+    trio.ticks(4 * TICKS_PER_SECOND);
+    assert_eq!(trio.replica(FOLLOWER, A).machine().usage().keys, 2, "active expiry waits too");
+    drop(copy);
+    trio.ticks(TICKS_PER_SECOND);
+    assert_eq!(trio.replica(FOLLOWER, A).machine().usage().keys, 1);
+    assert_eq!(trio.outcome(0, &["LPOP", "jobs"]).unwrap(), "$1\r\nb\r\n");
+}
+
+#[test]
+fn a_cache_that_stays_short_below_its_limit_lowers_it_from_level_8() {
+    for level in [Level(7), Level::NEWEST] {
+        let mut trio = Cluster::with_contained_follower(level);
+        trio.edit_catalog(|catalog| {
+            catalog.level = level;
+            catalog.memory.config.policy = crate::topology::EvictionPolicy::AllkeysLru;
+        });
+        let limits_mib = [220, 100].map(|used_mib| {
+            trio.follower_takes(used_mib);
+            trio.ticks(3 * TICKS_PER_SECOND);
+            trio.nodes[FOLLOWER].supervisor.memory().limit_bytes() >> 20
+        });
+        assert_eq!(limits_mib[0], if level == Level::NEWEST { 48 } else { 96 });
+        assert!(limits_mib[1] > 80, "{limits_mib:?}");
+    }
+}
+
+#[test]
 fn m24_the_ceiling_says_that_a_member_is_short_from_level_7() {
     for level in [Level::NEWEST, crate::topology::gates::OFFERS_FROM] {
         let mut trio = Cluster::with_contained_follower(level);

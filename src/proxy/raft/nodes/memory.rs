@@ -15,6 +15,7 @@ use crate::protocol::internal::frame::{FrameError, Kind, put_numbered, split_num
 use crate::protocol::reports::memory::MemoryReport;
 use crate::protocol::reports::room::NodeRoom;
 use crate::topology::config::MemoryConfig;
+use crate::topology::gates::FOOTPRINTS_FROM;
 use crate::topology::{Catalog, MemoryChange, Slot};
 
 /// How long to wait for a connected node that does not respond, plus a round trip for each exchange.
@@ -100,7 +101,9 @@ pub fn rooms(catalog: &Catalog, routing: &RoutingTable, links: &Links) -> Vec<No
             Some(store) => (store.data_bytes, store.data_limit_bytes),
             None => (report.used_bytes, report.limit_bytes()),
         };
-        rooms.insert(&node.name, NodeRoom { name: node.name.to_string(), used_bytes, limit_bytes, slots: Vec::new() });
+        let counts_footprints = catalog.level >= FOOTPRINTS_FROM && report.store.is_none();
+        let name = node.name.to_string();
+        rooms.insert(&node.name, NodeRoom { name, used_bytes, limit_bytes, slots: Vec::new(), counts_footprints });
     }
     for slot in Slot::all() {
         for replica in &catalog.owner(slot).replicas {

@@ -1,5 +1,6 @@
 //! A node with a memory limit.
 
+mod arrivals;
 pub mod growth;
 
 use redis::{Connection, RedisResult};
@@ -52,7 +53,8 @@ fn a_full_node_refuses_what_adds_and_goes_on_with_all_else() {
 
     let shard = cluster.shard("a");
     assert_eq!(shard["types"]["string"]["keys"], taken, "{shard}");
-    assert_eq!(shard["types"]["string"]["bytes"], shard["bytes"], "{shard}");
+    let [price, footprint] = [&shard["types"]["string"], &shard].map(|it| it["bytes"].as_u64().unwrap());
+    assert!(price.abs_diff(footprint) < price / 10, "{shard}");
 
     // It is seen: the leader's node, and those that follow it.
     until("three full nodes", || {

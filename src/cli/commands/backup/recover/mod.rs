@@ -1,7 +1,6 @@
 //! `pontoon recover`: the order of its steps, its progress and its prompt. The implementation is in `backup/recovery/`.
 
 mod report;
-mod room;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,6 +10,7 @@ use tokio::time::sleep;
 
 use self::report::RecoveryReport;
 use super::args::RecoverArgs;
+use super::room;
 use super::{restore, workspace};
 use crate::admin_client::feasibility::is_lost;
 use crate::admin_client::operator::Operator;
@@ -227,14 +227,14 @@ impl<'a> Run<'a> {
         let run = RecoveryRun(Entropy::system().next());
         let ([begin, replace], after) = catalog.plan_recovery(run, &lost);
         let states = restore::states(&after, salvaged.slots, LogTime(self.now_ms()));
-        restore::check_memory(&after, &states, gathered)?;
+        room::check_memory(&after, &states, gathered, false)?;
         self.check_room(&lost, &after, &states)?;
         self.check_space(&after, &states)?;
         gathered.confirm(operator).await?;
         self.ask_operator(&lost)?;
         survivors.retain(|shard, _| stopped.contains(shard));
         recovery.seal(&survivors).await.context(UNCHANGED)?;
-        let bytes = states.values().map(|state| state.usage().bytes).sum();
+        let bytes = states.values().map(|state| state.counted_bytes()).sum();
         gathered.commit(operator, &ControlRequest::Recover { step: begin }, UNCHANGED).await?;
         self.await_nodes(run, &lost).await?;
         log.say(&format!("sending {} to the nodes", size(bytes)));
@@ -250,16 +250,16 @@ impl<'a> Run<'a> {
 
     /// The healthy shards share the nodes' limits.
     fn check_room(&self, lost: &[ShardId], after: &Catalog, states: &BTreeMap<ShardId, Keyspace>) -> Result<()> {
-        for report in self.gathered.reports().filter(|report| report.data_limit_bytes() > 0) {
-            let recovered = restore::bytes_on(&report.node, after, states);
+        for report in self.gathered.reports() {
+            let recovered = room::bytes_on(&report.node, after, states);
             // A recovered shard has a new ID.
             let replaced: u64 = report.replicas.iter().filter(|it| lost.contains(&it.shard)).map(|it| it.bytes).sum();
             let others = report.data_bytes().saturating_sub(replaced);
             if recovered <= replaced {
                 continue;
             }
-            let capacity = restore::capacity_of(report, after);
-            if let Some(warning) = room::check(capacity, &report.node, recovered, others).context(UNCHANGED)? {
+            let capacity = room::capacity_of(report, after);
+            if let Some(warning) = room::check_recovery(capacity, &report.node, recovered, others).context(UNCHANGED)? {
                 tracing::warn!("{warning}");
             }
         }
@@ -270,7 +270,7 @@ impl<'a> Run<'a> {
     fn check_space(&self, after: &Catalog, states: &BTreeMap<ShardId, Keyspace>) -> Result<()> {
         let copies = if after.memory.config.has_disk() { 1 } else { 2 };
         for report in self.gathered.reports() {
-            let needed = copies * restore::bytes_on(&report.node, after, states);
+            let needed = copies * room::disk_bytes_on(&report.node, after, states);
             if let Some(free) = report.disk.free_bytes.filter(|free| *free < needed) {
                 bail!(
                     "node {} needs {} on its disk, and {} are free: make room there",

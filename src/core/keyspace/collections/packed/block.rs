@@ -3,7 +3,8 @@
 //! The buffer starts with the number of items, followed by the items. Their end offsets grow downward from its end, and the free space
 //! lies between. Numbers take two bytes. Most keys have one small leaf, so separate allocations would double their memory.
 //!
-//! Invariant: a block that is shared never changes. Each method that writes makes a copy first, if necessary.
+//! Invariant: a block that is shared never changes. Each method that writes makes a copy first, if necessary. The copy has the same
+//! footprint, and so has a relocated block, so only the methods that add or remove items change that.
 
 use std::ops::Range;
 use std::ptr::NonNull;
@@ -11,6 +12,7 @@ use std::sync::Arc;
 
 use triomphe::ThinArc;
 
+use crate::keyspace::collections::allocation::{self, ARC_BYTES, size_class};
 use crate::keyspace::collections::relocation::Relocation;
 
 /// The size of the count, and of each offset.
@@ -20,8 +22,28 @@ const HEADER_BYTES: usize = 3 * size_of::<usize>();
 /// A leaf stays well below this, even with the item for which it was split.
 static ZEROS: [u8; 4096] = [0; 4096];
 
-#[derive(Clone, Debug, Default)]
-struct LargeParts(Vec<Option<Arc<[u8]>>>);
+#[derive(Debug, Default)]
+struct LargeParts {
+    places: Vec<Option<Arc<[u8]>>>,
+    /// What the allocator holds for the parts themselves.
+    part_bytes: u64,
+}
+
+impl Clone for LargeParts {
+    fn clone(&self) -> Self {
+        Self { places: allocation::clone_with_capacity(&self.places), part_bytes: self.part_bytes }
+    }
+}
+
+impl LargeParts {
+    fn footprint(&self) -> u64 {
+        allocation::of_box::<Self>() + allocation::of_vector(&self.places) + self.part_bytes
+    }
+}
+
+fn footprint_of_part(part: &[u8]) -> u64 {
+    size_class(ARC_BYTES + part.len()) as u64
+}
 
 #[derive(Clone, Debug)]
 pub struct Block(ThinArc<Option<Box<LargeParts>>, u8>);
@@ -34,7 +56,10 @@ impl Block {
 
     /// An empty block with room for `count` items of `bytes` in total.
     pub fn with_room(count: usize, bytes: usize) -> Self {
-        let allocated = size_class(HEADER_BYTES + NUMBER_BYTES * (1 + count) + bytes);
+        Self::of_size(size_class(HEADER_BYTES + NUMBER_BYTES * (1 + count) + bytes))
+    }
+
+    fn of_size(allocated: usize) -> Self {
         Self(ThinArc::from_header_and_slice(None, &ZEROS[..allocated - HEADER_BYTES]))
     }
 
@@ -45,7 +70,7 @@ impl Block {
 
     #[inline]
     pub fn large(&self) -> &[Option<Arc<[u8]>>] {
-        self.0.header.header.as_ref().map_or(&[], |parts| &parts.0)
+        self.0.header.header.as_ref().map_or(&[], |parts| &parts.places)
     }
 
     #[inline]
@@ -84,13 +109,35 @@ impl Block {
         self.own_buffer()
     }
 
-    pub fn edit_large<R>(&mut self, edit: impl FnOnce(&mut Vec<Option<Arc<[u8]>>>) -> R) -> R {
+    /// What the allocator holds for it and its large parts.
+    #[inline]
+    pub fn footprint(&self) -> u64 {
+        self.allocated_bytes() as u64 + self.0.header.header.as_ref().map_or(0, |parts| parts.footprint())
+    }
+
+    /// Stores a part out of line, and returns its place.
+    pub fn add_large(&mut self, part: Arc<[u8]>) -> usize {
         self.reserve(0, 0);
         self.with_own_header(|header| {
-            let result = edit(&mut header.get_or_insert_default().0);
-            header.take_if(|parts| parts.0.is_empty());
-            result
+            let LargeParts { places, part_bytes } = &mut **header.get_or_insert_default();
+            *part_bytes += footprint_of_part(&part);
+            let place = places.iter().position(Option::is_none).unwrap_or(places.len());
+            if place == places.len() {
+                places.push(None);
+            }
+            places[place] = Some(part);
+            place
         })
+    }
+
+    pub fn remove_large(&mut self, place: usize) {
+        self.reserve(0, 0);
+        self.with_own_header(|header| {
+            let LargeParts { places, part_bytes } = &mut **header.as_mut().expect("an item's places are filled");
+            *part_bytes -= places[place].take().map_or(0, |part| footprint_of_part(&part));
+            while places.pop_if(|place| place.is_none()).is_some() {}
+            header.take_if(|parts| parts.places.is_empty());
+        });
     }
 
     /// Makes room for a new item at `at`, and returns its bytes.
@@ -128,15 +175,21 @@ impl Block {
     /// Makes it unshared, with room for `count` more items of `bytes` in total.
     #[inline]
     pub fn reserve(&mut self, count: usize, bytes: usize) {
-        if self.is_shared() || count > 0 && self.used_bytes() + NUMBER_BYTES * count + bytes > self.allocated_bytes() {
-            self.reallocate(count, bytes);
+        if count > 0 && self.used_bytes() + NUMBER_BYTES * count + bytes > self.allocated_bytes() {
+            self.move_to(size_class(self.used_bytes() + NUMBER_BYTES * count + bytes));
+        } else if self.is_shared() {
+            self.move_to(self.allocated_bytes());
         }
     }
 
-    /// Moves it to the smallest allocation that has such room.
+    /// Moves it to the smallest allocation that holds its items.
+    pub fn shrink_to_fit(&mut self) {
+        self.move_to(size_class(self.used_bytes()));
+    }
+
     #[inline(never)]
-    pub fn reallocate(&mut self, count: usize, bytes: usize) {
-        let mut moved = Self::with_room(self.len() + count, self.item_bytes() + bytes);
+    fn move_to(&mut self, allocated: usize) {
+        let mut moved = Self::of_size(allocated);
         let items = &self.buffer()[..self.start(self.len())];
         let ends = &self.buffer()[self.buffer().len() - NUMBER_BYTES * self.len()..];
         let buffer = moved.own_buffer();
@@ -153,7 +206,7 @@ impl Block {
             return;
         }
         if step.wants(self.buffer()) {
-            self.reallocate(0, 0);
+            self.move_to(self.allocated_bytes());
         }
         self.with_own_header(|header| {
             let Some(parts) = header else { return };
@@ -161,8 +214,8 @@ impl Block {
                 let moved = Box::new(std::mem::take(&mut **parts));
                 *parts = moved;
             }
-            step.vector(&mut parts.0);
-            for part in parts.0.iter_mut().flatten() {
+            step.vector(&mut parts.places);
+            for part in parts.places.iter_mut().flatten() {
                 if Arc::strong_count(part) == 1 && step.wants(&**part) {
                     *part = Arc::from(&**part);
                 }
@@ -186,11 +239,6 @@ impl Block {
     fn with_own_header<R>(&mut self, edit: impl FnOnce(&mut Option<Box<LargeParts>>) -> R) -> R {
         self.0.with_arc_mut(|arc| edit(triomphe::Arc::get_mut(arc).expect("unshared").header_mut()))
     }
-}
-
-/// The size that jemalloc would allocate anyway: a multiple of 16, with four sizes for each doubling.
-fn size_class(bytes: usize) -> usize {
-    bytes.next_multiple_of((bytes.next_power_of_two() / 8).max(16))
 }
 
 #[inline]

@@ -1,9 +1,11 @@
 //! The inner nodes of the packed tree: their children, and the separators between them.
 
-use std::ops::{Deref, DerefMut};
+use std::ops::{Deref, Range};
 
 use super::Node;
+use crate::keyspace::collections::allocation;
 use crate::keyspace::collections::cache_lines::prefetch_span;
+use crate::keyspace::collections::relocation::Relocation;
 
 /// The start of an item, which sorts as items do, except that different items may have the same start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,13 +43,71 @@ pub(super) struct Child {
     pub node: Node,
 }
 
+/// The children of an inner node. Whatever changes the footprint of a child must go through these methods, which keep the sum.
 #[derive(Debug, Default)]
-pub(super) struct Children(pub Vec<Child>);
+pub(super) struct Children {
+    list: Vec<Child>,
+    /// The sum of the children's footprints.
+    bytes_below: u64,
+}
 
 impl Children {
+    pub fn new(list: Vec<Child>) -> Self {
+        Self { bytes_below: footprint_of(&list), list }
+    }
+
+    /// What the allocator holds for this node and all below it.
+    pub fn footprint(&self) -> u64 {
+        allocation::of_arc::<Self>() + allocation::of_vector(&self.list) + self.bytes_below
+    }
+
+    #[inline]
+    pub fn edit<R>(&mut self, at: usize, change: impl FnOnce(&mut Child) -> R) -> R {
+        let child = &mut self.list[at];
+        let before = child.node.footprint();
+        let result = change(child);
+        self.bytes_below = self.bytes_below - before + child.node.footprint();
+        result
+    }
+
+    /// For changes that keep the child's footprint.
+    #[inline]
+    pub fn node_mut(&mut self, at: usize) -> &mut Node {
+        &mut self.list[at].node
+    }
+
+    pub fn insert(&mut self, at: usize, child: Child) {
+        self.bytes_below += child.node.footprint();
+        self.list.insert(at, child);
+    }
+
+    pub fn append(&mut self, other: &Self) {
+        self.bytes_below += other.bytes_below;
+        self.list.extend_from_slice(&other.list);
+    }
+
+    pub fn remove(&mut self, range: Range<usize>) {
+        self.bytes_below -= footprint_of(&self.list[range.clone()]);
+        self.list.drain(range);
+        if 4 * self.list.len() <= self.list.capacity() {
+            self.list.shrink_to(2 * self.list.len());
+        }
+    }
+
+    pub fn split_off(&mut self, at: usize) -> Self {
+        let upper = Self::new(self.list.split_off(at));
+        self.bytes_below -= upper.bytes_below;
+        self.list.shrink_to_fit();
+        upper
+    }
+
+    pub fn relocate_list(&mut self, step: &mut Relocation) {
+        step.vector(&mut self.list);
+    }
+
     /// Copying or dropping a node changes the reference count of each child. Atomic operations would miss the cache one after another.
     fn prefetch_counts(&self) {
-        for child in &self.0 {
+        for child in &self.list {
             if let Node::Leaf(leaf) = &child.node {
                 prefetch_span(leaf.count_address(), 1);
             }
@@ -82,7 +142,7 @@ impl Children {
 impl Clone for Children {
     fn clone(&self) -> Self {
         self.prefetch_counts();
-        Self(self.0.clone())
+        Self { list: allocation::clone_with_capacity(&self.list), bytes_below: self.bytes_below }
     }
 }
 
@@ -93,15 +153,13 @@ impl Drop for Children {
 }
 
 impl Deref for Children {
-    type Target = Vec<Child>;
+    type Target = [Child];
 
     fn deref(&self) -> &Self::Target {
-        &self.0
+        &self.list
     }
 }
 
-impl DerefMut for Children {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        &mut self.0
-    }
+fn footprint_of(children: &[Child]) -> u64 {
+    children.iter().map(|child| child.node.footprint()).sum()
 }

@@ -140,6 +140,11 @@ impl Leaf {
         bytes + bytes / 4 + 3 * self.len() as u64
     }
 
+    #[inline]
+    pub fn footprint(&self) -> u64 {
+        self.0.footprint()
+    }
+
     pub fn of<const PREFIX: usize>(prefix: u64, parts: &[PackedPart<'_>]) -> Self {
         let mut leaf = Self(Block::with_room(1, item_bytes::<PREFIX>(parts)));
         leaf.insert::<PREFIX>(0, prefix, parts);
@@ -291,24 +296,52 @@ impl Leaf {
         if kept + item_bytes::<PREFIX>(parts) > LEAF_BYTES_MAX {
             return false;
         }
-        self.remove_range::<PREFIX, PARTS>(at..at + 1);
+        self.take_out::<PREFIX, PARTS>(at..at + 1);
         self.insert::<PREFIX>(at, prefix, parts);
+        self.shrink_if_half_empty::<PREFIX, PARTS>();
         true
     }
 
     pub fn remove_range<const PREFIX: usize, const PARTS: usize>(&mut self, range: std::ops::Range<usize>) {
+        self.take_out::<PREFIX, PARTS>(range);
+        self.shrink_if_half_empty::<PREFIX, PARTS>();
+    }
+
+    fn take_out<const PREFIX: usize, const PARTS: usize>(&mut self, range: std::ops::Range<usize>) {
         if !self.0.large().is_empty() {
             range.clone().for_each(|at| self.drop_large::<PREFIX, PARTS>(at));
         }
         self.0.remove(range);
     }
 
+    #[inline]
+    fn shrink_if_half_empty<const PREFIX: usize, const PARTS: usize>(&mut self) {
+        if 2 * self.0.used_bytes() <= self.0.allocated_bytes() {
+            self.shrink_to_fit::<PREFIX, PARTS>();
+        }
+    }
+
+    /// Large parts get new places, because the last place in use determines the length of their list.
+    #[inline(never)]
+    fn shrink_to_fit<const PREFIX: usize, const PARTS: usize>(&mut self) {
+        if self.0.large().is_empty() {
+            self.0.shrink_to_fit();
+        } else {
+            *self = self.copy_from::<PREFIX, PARTS>(0);
+        }
+    }
+
+    fn copy_from<const PREFIX: usize, const PARTS: usize>(&self, at: usize) -> Self {
+        let mut copy = Self(Block::with_room(self.len() - at, self.bytes_from(at)));
+        copy.append::<PREFIX, PARTS>(self, at);
+        copy
+    }
+
     /// Moves the items from `at` on into a new leaf.
     pub fn split_off<const PREFIX: usize, const PARTS: usize>(&mut self, at: usize) -> Self {
-        let mut upper = Self(Block::with_room(self.len() - at, self.bytes_from(at)));
-        upper.append::<PREFIX, PARTS>(self, at);
-        self.remove_range::<PREFIX, PARTS>(at..self.len());
-        self.0.reallocate(0, 0);
+        let upper = self.copy_from::<PREFIX, PARTS>(at);
+        self.take_out::<PREFIX, PARTS>(at..self.len());
+        self.shrink_to_fit::<PREFIX, PARTS>();
         upper
     }
 
@@ -346,17 +379,9 @@ impl Leaf {
 
     /// Stores a part out of line, and returns its place.
     fn add_large(&mut self, part: &PackedPart<'_>) -> usize {
-        let bytes = match part {
+        self.0.add_large(match part {
             PackedPart::Bytes(bytes) => Arc::from(*bytes),
             PackedPart::Shared(bytes) => Arc::clone(bytes),
-        };
-        self.0.edit_large(|large| {
-            let place = large.iter().position(Option::is_none).unwrap_or(large.len());
-            if place == large.len() {
-                large.push(None);
-            }
-            large[place] = Some(bytes);
-            place
         })
     }
 
@@ -369,10 +394,7 @@ impl Leaf {
                 from += head >> 1;
                 continue;
             }
-            self.0.edit_large(|large| {
-                large[head >> 1] = None;
-                while large.pop_if(|place| place.is_none()).is_some() {}
-            });
+            self.0.remove_large(head >> 1);
         }
     }
 }

@@ -69,6 +69,12 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         self.len == 0
     }
 
+    /// What the allocator holds for its nodes. That depends on the tree's shape.
+    #[inline]
+    pub fn footprint(&self) -> u64 {
+        self.root.as_ref().map_or(0, Node::footprint)
+    }
+
     /// The approximate memory usage. It depends only on the items, not on the tree's shape.
     pub const fn heap_bytes(&self) -> u64 {
         self.heap_bytes_with(0)
@@ -170,7 +176,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         if let Some(sibling) = insert_into::<PREFIX, PARTS>(root, self.len - 1, index, prefix, parts) {
             let low = root.separator::<PREFIX>();
             let first = Child { low, count: self.len - sibling.count, node: root.clone() };
-            *root = Node::Inner(Arc::new(Children(vec![first, sibling])));
+            *root = Node::Inner(Arc::new(Children::new(vec![first, sibling])));
         }
     }
 
@@ -197,8 +203,8 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         let old_bytes = bytes_of::<PREFIX, PARTS>(&old);
         // A different start could violate the separators of inner nodes.
         if old.separator() == Separator::of::<PREFIX>(prefix, || parts[0].bytes()) {
-            let (leaf, at) = self.leaf_mut(index);
-            if leaf.replace::<PREFIX, PARTS>(at, prefix, parts) {
+            let root = self.root.as_mut().expect("a tree with items has a root");
+            if replace_in::<PREFIX, PARTS>(root, self.len, index, prefix, parts) {
                 self.bytes = self.bytes - old_bytes + item_bytes::<PREFIX>(parts.iter().map(part_length));
                 return;
             }
@@ -277,6 +283,14 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
 }
 
 impl Node {
+    #[inline]
+    fn footprint(&self) -> u64 {
+        match self {
+            Self::Leaf(leaf) => leaf.footprint(),
+            Self::Inner(children) => children.footprint(),
+        }
+    }
+
     fn scan<const PREFIX: usize>(
         &self,
         find: &impl Fn(&Leaf) -> Option<usize>,
@@ -380,13 +394,15 @@ fn insert_into<const PREFIX: usize, const PARTS: usize>(
             let children = Arc::make_mut(children);
             let mut rest = index;
             let at = child_to_put(children, count, &mut rest);
-            let child = &mut children[at];
-            child.count += 1;
-            if rest == 0 {
-                child.low = Separator::of::<PREFIX>(prefix, || parts[0].bytes());
-            }
-            if let Some(sibling) = insert_into::<PREFIX, PARTS>(&mut child.node, child.count - 1, rest, prefix, parts) {
-                child.count -= sibling.count;
+            let sibling = children.edit(at, |child| {
+                if rest == 0 {
+                    child.low = Separator::of::<PREFIX>(prefix, || parts[0].bytes());
+                }
+                let sibling = insert_into::<PREFIX, PARTS>(&mut child.node, child.count, rest, prefix, parts);
+                child.count = child.count + 1 - sibling.as_ref().map_or(0, |sibling| sibling.count);
+                sibling
+            });
+            if let Some(sibling) = sibling {
                 children.insert(at + 1, sibling);
             }
             (children.len() > CHILDREN_MAX).then(|| {
@@ -399,10 +415,26 @@ fn insert_into<const PREFIX: usize, const PARTS: usize>(
                 };
                 let upper = children.split_off(at);
                 let (low, count) = (upper[0].low, upper.iter().map(|c| c.count).sum());
-                Child { low, count, node: Node::Inner(Arc::new(Children(upper))) }
+                Child { low, count, node: Node::Inner(Arc::new(upper)) }
             })
         }
     }
+}
+
+/// Replaces an item of a subtree of `count` items. Returns false, changing nothing, if the new item does not fit its leaf.
+fn replace_in<const PREFIX: usize, const PARTS: usize>(
+    node: &mut Node,
+    count: usize,
+    mut index: usize,
+    prefix: u64,
+    parts: &[PackedPart<'_>; PARTS],
+) -> bool {
+    let children = match node {
+        Node::Leaf(leaf) => return leaf.replace::<PREFIX, PARTS>(index, prefix, parts),
+        Node::Inner(children) => Arc::make_mut(children),
+    };
+    let at = child_at(children, count, &mut index);
+    children.edit(at, |child| replace_in::<PREFIX, PARTS>(&mut child.node, child.count, index, prefix, parts))
 }
 
 /// Removes a range from a subtree of `count` items. At least one item must remain.
@@ -415,24 +447,27 @@ fn remove_from<const PREFIX: usize, const PARTS: usize>(node: &mut Node, count: 
     let first = child_at(children, count, &mut start);
     let (mut at, mut emptied) = (first, 0..0);
     while left > 0 {
-        let child = &mut children[at];
-        let here = left.min(child.count - start);
+        let here = left.min(children[at].count - start);
         left -= here;
-        if here == child.count {
+        if here == children[at].count {
             emptied = if emptied.is_empty() { at..at + 1 } else { emptied.start..at + 1 };
         } else {
-            remove_from::<PREFIX, PARTS>(&mut child.node, child.count, start..start + here);
-            child.count -= here;
-            if PREFIX > 0 && start == 0 {
-                // A stale separator would send searches past items later appended to the previous child.
-                child.low = child.node.separator::<PREFIX>();
-            }
+            children.edit(at, |child| {
+                remove_from::<PREFIX, PARTS>(&mut child.node, child.count, start..start + here);
+                child.count -= here;
+                if PREFIX > 0 && start == 0 {
+                    // A stale separator would send searches past items later appended to the previous child.
+                    child.low = child.node.separator::<PREFIX>();
+                }
+            });
         }
         at += 1;
         start = 0;
     }
     at -= emptied.len();
-    children.drain(emptied);
+    if !emptied.is_empty() {
+        children.remove(emptied);
+    }
     // Try to merge at both ends of the removed range.
     for at in [at, first + 1, first] {
         join_with_previous::<PREFIX, PARTS>(children, at);
@@ -440,25 +475,30 @@ fn remove_from<const PREFIX: usize, const PARTS: usize>(node: &mut Node, count: 
 }
 
 /// Merges a child into its left sibling if one of them is sparse and both fit comfortably in one node.
-fn join_with_previous<const PREFIX: usize, const PARTS: usize>(children: &mut Vec<Child>, at: usize) {
+fn join_with_previous<const PREFIX: usize, const PARTS: usize>(children: &mut Children, at: usize) {
     if at == 0 || at >= children.len() {
         return;
     }
-    let (head, tail) = children.split_at_mut(at);
-    let (left, right) = (&mut head[at - 1], &tail[0]);
-    match (&mut left.node, &right.node) {
-        (Node::Leaf(a), Node::Leaf(b)) if (a.is_sparse() || b.is_sparse()) && a.has_room_for(b) => {
-            a.append::<PREFIX, PARTS>(b, 0);
+    let should_join = match (&children[at - 1].node, &children[at].node) {
+        (Node::Leaf(a), Node::Leaf(b)) => (a.is_sparse() || b.is_sparse()) && a.has_room_for(b),
+        (Node::Inner(a), Node::Inner(b)) => {
+            a.len().min(b.len()) < CHILDREN_MAX / 4 && a.len() + b.len() <= CHILDREN_MAX / 4 * 3
         }
-        (Node::Inner(a), Node::Inner(b))
-            if a.len().min(b.len()) < CHILDREN_MAX / 4 && a.len() + b.len() <= CHILDREN_MAX / 4 * 3 =>
-        {
-            Arc::make_mut(a).extend(b.iter().cloned());
-        }
-        _ => return,
+        _ => false,
+    };
+    if !should_join {
+        return;
     }
-    left.count += right.count;
-    children.remove(at);
+    let right = children[at].clone();
+    children.edit(at - 1, |left| {
+        left.count += right.count;
+        match (&mut left.node, &right.node) {
+            (Node::Leaf(a), Node::Leaf(b)) => a.append::<PREFIX, PARTS>(b, 0),
+            (Node::Inner(a), Node::Inner(b)) => Arc::make_mut(a).append(b),
+            _ => unreachable!("all leaves have the same depth"),
+        }
+    });
+    children.remove(at..at + 1);
 }
 
 fn part_length(part: &PackedPart<'_>) -> usize {

@@ -25,7 +25,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
                 }
                 Node::Inner(children) => {
                     let child = children.child_of::<PREFIX>(prefix, first);
-                    node = &mut Arc::make_mut(children)[child].node;
+                    node = Arc::make_mut(children).node_mut(child);
                 }
             }
         }
@@ -52,7 +52,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
     }
 
     /// The leaf that contains item `index`, mutably, and the item's offset in it.
-    pub(super) fn leaf_mut(&mut self, index: usize) -> (&mut Leaf, usize) {
+    fn leaf_mut(&mut self, index: usize) -> (&mut Leaf, usize) {
         let mut node = self.root.as_mut().expect("a tree with items has a root");
         let (mut count, mut rest) = (self.len, index);
         loop {
@@ -62,7 +62,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
                     let children = Arc::make_mut(children);
                     let at = child_at(children, count, &mut rest);
                     count = children[at].count;
-                    node = &mut children[at].node;
+                    node = children.node_mut(at);
                 }
             }
         }

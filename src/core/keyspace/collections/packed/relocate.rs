@@ -17,9 +17,9 @@ impl Node {
             Self::Leaf(leaf) => leaf.relocate(step),
             Self::Inner(children) => {
                 let Some(children) = step.unshared(children) else { return };
-                step.vector(children);
-                for child in children.iter_mut() {
-                    step.items(child.count, |step| child.node.relocate(step));
+                children.relocate_list(step);
+                for at in 0..children.len() {
+                    step.items(children[at].count, |step| children.node_mut(at).relocate(step));
                 }
             }
         }

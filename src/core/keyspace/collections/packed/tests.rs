@@ -63,6 +63,8 @@ fn check_node(node: &Node, is_root: bool) -> (usize, usize) {
             assert!((1..=CHILDREN_MAX).contains(&children.len()));
             let below: Vec<_> = children.iter().map(|child| check_node(&child.node, false)).collect();
             assert!(children.iter().zip(&below).all(|(child, (count, _))| child.count == *count));
+            let own_bytes = children.footprint() - children.iter().map(|child| child.node.footprint()).sum::<u64>();
+            assert!((1..=4 * size_of_val(&children[..]) as u64 + 256).contains(&own_bytes), "{own_bytes}");
             assert!(below.iter().all(|(_, depth)| *depth == below[0].1));
             (below.iter().map(|(count, _)| count).sum(), below[0].1 + 1)
         }

@@ -7,7 +7,7 @@ mod residency;
 
 use residency::{Residency, earlier};
 
-pub use residency::{Footprint, SMALL_BYTES_MAX, TableSummary};
+pub use residency::{DiskExtras, SMALL_BYTES_MAX, TableSummary};
 
 use super::big_keys::Grade;
 use super::holdings::Holdings;
@@ -22,6 +22,8 @@ use crate::protocol::reports::measures::BIG_KEY_BYTES_MIN;
 pub struct Table {
     held: Holdings,
     expiring: u64,
+    /// The sum of the records' footprints. It wraps, and means nothing, once the table has a residency.
+    footprint: u64,
     records: ChunkMap<Record>,
     expiries: ChunkMap<Expiry>,
     /// The positions of task queues, so that leaders can find them without a scan.
@@ -49,6 +51,8 @@ pub struct Sums {
     pub held: Holdings,
     /// Keys with an expiry of their own.
     pub expiring: u64,
+    /// Only its changes have a meaning, and only while the table is not stored.
+    pub footprint: u64,
     /// The grade of its biggest key, if that is big.
     pub biggest: Option<Grade>,
 }
@@ -67,7 +71,12 @@ impl Table {
     #[inline]
     pub const fn sums(&self) -> Sums {
         let keys = self.records.len() as u64 + self.cold_keys;
-        Sums { keys, held: self.held, expiring: self.expiring, biggest: self.biggest }
+        Sums { keys, held: self.held, expiring: self.expiring, footprint: self.footprint, biggest: self.biggest }
+    }
+
+    /// The sum of the records' footprints. For a stored table, whose records come and go, it is the price.
+    pub fn footprint(&self) -> u64 {
+        if self.residency.is_some() { self.held.bytes() } else { self.footprint }
     }
 
     /// The records that hold queues, and perhaps others at their positions.
@@ -199,10 +208,12 @@ impl Table {
         if let Some(standing) = before {
             self.held.take(standing.value_type, standing.bytes);
             self.expiring -= u64::from(standing.expires);
+            self.footprint = self.footprint.wrapping_sub(standing.footprint);
         }
         if let Some(standing) = after {
             self.held.add(standing.value_type, standing.bytes);
             self.expiring += u64::from(standing.expires);
+            self.footprint = self.footprint.wrapping_add(standing.footprint);
         }
         self.index(position, before, after);
         if self.residency.is_some() {
@@ -281,6 +292,7 @@ impl Table {
 struct Contribution {
     value_type: ValueType,
     bytes: u64,
+    footprint: u64,
     expires: bool,
     due: Option<ExpireAt>,
 }
@@ -289,7 +301,13 @@ impl Contribution {
     #[inline(always)]
     fn of(record: &Record) -> Self {
         let value_type = record.value.value_type();
-        Self { value_type, bytes: record.bytes(), expires: record.expire_at.is_some(), due: record.due() }
+        Self {
+            value_type,
+            bytes: record.bytes(),
+            footprint: record.footprint(),
+            expires: record.expire_at.is_some(),
+            due: record.due(),
+        }
     }
 }
 

@@ -45,11 +45,11 @@ pub(super) struct Residency {
 }
 
 /// A changed position, with what it had on disk before.
-pub type Dirty = (HashPosition, Footprint);
+pub type Dirty = (HashPosition, DiskExtras);
 
 /// What the keys of one position have on disk, apart from their own entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Footprint {
+pub struct DiskExtras {
     /// The time of its entry in the expiry index.
     pub due: Option<ExpireAt>,
     pub has_parts: bool,
@@ -57,7 +57,7 @@ pub struct Footprint {
     pub is_preloaded: bool,
 }
 
-impl Footprint {
+impl DiskExtras {
     pub fn of<'a>(database: Database, records: impl Iterator<Item = &'a Record>) -> Self {
         records.fold(Self::default(), |sum, record| Self {
             due: earlier(sum.due, record.due()),
@@ -247,7 +247,7 @@ impl Table {
         let (database, order) = (residency.id.database, |(other, _): &Dirty| other.cmp(&position));
         let was_dirty = residency.dirty.find(order).is_some();
         if !was_dirty {
-            residency.dirty.insert((position, Footprint::of(database, self.records_at(position))), order);
+            residency.dirty.insert((position, DiskExtras::of(database, self.records_at(position))), order);
         }
         for record in self.records_at(position) {
             residency.digest = residency.digest.wrapping_sub(record_digest(database, record));
@@ -375,7 +375,7 @@ impl Table {
         if !residency.is_new {
             return residency.writing.iter().copied().collect();
         }
-        let mut all: Vec<Dirty> = self.records.iter().map(|record| (record.position, Footprint::default())).collect();
+        let mut all: Vec<Dirty> = self.records.iter().map(|record| (record.position, DiskExtras::default())).collect();
         all.dedup();
         all
     }
@@ -394,8 +394,8 @@ impl Table {
         self.residency.take_if(|residency| residency.is_new);
         let Some(residency) = &mut self.residency else { return };
         residency.dirty_bytes += std::mem::take(&mut residency.writing_bytes);
-        for &(position, footprint) in std::mem::take(&mut residency.writing).iter() {
-            residency.dirty.insert((position, footprint), |(other, _)| other.cmp(&position));
+        for &(position, extras) in std::mem::take(&mut residency.writing).iter() {
+            residency.dirty.insert((position, extras), |(other, _)| other.cmp(&position));
         }
     }
 }

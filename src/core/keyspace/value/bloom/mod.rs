@@ -211,6 +211,12 @@ impl Bloom {
         self.totals.heap_bytes()
     }
 
+    /// Pages that are still empty count too. Adding items allocates them without raising the price, so no ceiling would stop that.
+    pub fn footprint(&self) -> u64 {
+        let empty_pages = self.totals.pages + self.totals.layers as u64 - self.rows.len() as u64;
+        self.rows.footprint() + empty_pages * PAGE_BYTES as u64
+    }
+
     /// The same after adding so many new items, if they need another layer.
     pub fn heap_bytes_after(&self, items: u64) -> Option<u64> {
         let (totals, _) = self.grown_by(items);

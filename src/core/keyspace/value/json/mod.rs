@@ -41,6 +41,7 @@ pub use relocate::relocate;
 pub use removal::remove_all;
 pub use string::{quote, unescape};
 
+use crate::keyspace::collections::allocation;
 use crate::keyspace::collections::relocation::Relocation;
 use crate::planted::{self, Bug};
 
@@ -171,6 +172,13 @@ impl Json {
         }
         *self = Self::of_text(parse::copy_if_compact(text).ok_or("a document that is not compact JSON")?);
         Ok(())
+    }
+
+    pub fn footprint(&self) -> u64 {
+        match &self.0 {
+            Body::Text(text) => allocation::of_vector(text),
+            Body::Split(split) => allocation::of_box::<pieces::Split>() + split.footprint(),
+        }
     }
 
     pub fn defragment(&mut self, step: &mut Relocation) {

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::{Body, Json, string};
+use crate::keyspace::collections::allocation;
 use crate::keyspace::value::element_position;
 
 pub const SPLIT_BYTES: usize = 8 << 10;
@@ -16,6 +17,8 @@ pub struct Split {
     /// The length of the pieces, each with the comma or bracket after it.
     filled: usize,
     count: usize,
+    /// The sum of the pieces' footprints.
+    piece_bytes: u64,
     pieces: Vec<Piece>,
 }
 
@@ -24,6 +27,7 @@ pub struct Split {
 pub struct Piece {
     pub length: u32,
     pub count: u32,
+    footprint: u64,
     pub data: Arc<PieceData>,
 }
 
@@ -48,13 +52,15 @@ fn print_of_member(text: &[u8]) -> u16 {
 impl Piece {
     fn new(count: usize, data: PieceData) -> Self {
         let length = data.text.len() + data.child.as_ref().map_or(0, Split::text_len);
-        Self { length: length as u32, count: count as u32, data: Arc::new(data) }
+        let own_bytes = allocation::of_slice(&data.text) + allocation::of_slice(&data.prints);
+        let footprint = allocation::of_arc::<PieceData>() + own_bytes + data.child.as_ref().map_or(0, Split::footprint);
+        Self { length: length as u32, count: count as u32, footprint, data: Arc::new(data) }
     }
 }
 
 impl Split {
     pub fn with_capacity(is_object: bool, pieces: usize) -> Self {
-        Self { is_object, filled: 0, count: 0, pieces: Vec::with_capacity(pieces) }
+        Self { is_object, filled: 0, count: 0, piece_bytes: 0, pieces: Vec::with_capacity(pieces) }
     }
 
     /// Splits the children of a container, which have commas between them.
@@ -74,6 +80,10 @@ impl Split {
         self.count
     }
 
+    pub const fn footprint(&self) -> u64 {
+        allocation::of_vector(&self.pieces) + self.piece_bytes
+    }
+
     pub fn pieces(&self) -> &[Piece] {
         &self.pieces
     }
@@ -84,10 +94,12 @@ impl Split {
         self.count += piece.count as usize;
         if let Some(last) = self.pieces.pop_if(|last| (last.length + 1 + piece.length) as usize <= SPLIT_BYTES) {
             debug_assert!(last.data.child.is_none() && piece.data.child.is_none(), "a split child is longer");
+            self.piece_bytes -= last.footprint;
             let text = [&last.data.text[..], b",", &piece.data.text].concat().into();
             let prints = [&last.data.prints[..], &piece.data.prints].concat().into();
             piece = Piece::new((last.count + piece.count) as usize, PieceData { text, prints, child: None });
         }
+        self.piece_bytes += piece.footprint;
         self.pieces.push(piece);
     }
 

@@ -18,6 +18,7 @@ use order::TaskOrder;
 pub use order::{TaskLine, TaskSpot};
 pub use task::{DATE_MAX_MS, DEFAULT_PRIORITY, NAME_BYTES_MAX, Task, TaskId, TaskState};
 
+use crate::keyspace::collections::allocation;
 use crate::keyspace::collections::packed::{Packed, PackedItem, PackedPart};
 use crate::keyspace::collections::relocation::Relocation;
 
@@ -190,6 +191,10 @@ impl Queue {
             }
         }
         self.items.remove_range(range);
+    }
+
+    pub fn footprint(&self) -> u64 {
+        self.items.footprint() + self.order.footprint() + allocation::of_vector(&self.head.extra)
     }
 
     pub fn defragment(&mut self, step: &mut Relocation) {

@@ -108,6 +108,10 @@ impl TaskOrder {
         self.entry_bytes + self.entry_bytes / 3
     }
 
+    pub fn footprint(&self) -> u64 {
+        self.buckets.footprint()
+    }
+
     pub const fn count(&self, line: TaskLine) -> u64 {
         self.counts[line as usize]
     }

@@ -13,6 +13,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use super::element_position;
+use crate::keyspace::collections::allocation;
 use crate::keyspace::collections::packed::{Packed, PackedItem, PackedPart};
 use crate::keyspace::collections::relocation::Relocation;
 pub use bounds::{LexBound, LexRange, ScoreRange};
@@ -368,6 +369,11 @@ impl SortedSet {
             score => score,
         };
         (member, score)
+    }
+
+    pub fn footprint(&self) -> u64 {
+        let index = self.index.as_ref().map_or(0, |it| allocation::of_box::<MemberIndex>() + it.tree().footprint());
+        self.scores.footprint() + index
     }
 
     pub fn defragment(&mut self, step: &mut Relocation) {

@@ -197,6 +197,10 @@ impl Stream {
         self.rank(prefix, part)
     }
 
+    pub fn footprint(&self) -> u64 {
+        self.rows.footprint()
+    }
+
     pub fn defragment(&mut self, step: &mut Relocation) {
         self.rows.relocate(step);
     }

@@ -26,7 +26,7 @@ use crate::consensus::{LogEntry, SpoolOutcome, SpoolTask};
 use crate::net::tls::Stream;
 use crate::net::{Moment, spawn_blocking};
 use crate::node::answers::Ticket;
-use crate::node::limits::reclaiming::Spills;
+use crate::node::limits::reclaiming::FrozenCopies;
 use crate::node::replica::Replica;
 use crate::node::shell::runtime::{Node, SharedNode, background, handshake, snapshot_transfer};
 use crate::node::spool::SpoolJob;
@@ -181,9 +181,12 @@ impl Conversation {
         let (sender, pieces) = {
             let node = shared.borrow();
             // A copy with cold keys is far larger than the memory that it keeps, so it is never spilled.
-            let spills =
-                if state.is_on_disk() { Spills::default() } else { node.supervisor().memory().spills().clone() };
-            spill::channel(spills, SpillPlace::of(&node))
+            let copies = if state.is_on_disk() {
+                FrozenCopies::default()
+            } else {
+                node.supervisor().memory().frozen_copies().clone()
+            };
+            spill::channel(copies, SpillPlace::of(&node))
         };
         let state = state.pieces(ANSWERED_BYTES);
         // The thread ends after the last piece, or when the channel closes.

@@ -9,11 +9,12 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, Thread};
+use std::time::Duration;
 
 use tokio::sync::mpsc;
 
 use crate::node::TICK;
-use crate::node::limits::reclaiming::{RunningSpill, Spills};
+use crate::node::limits::reclaiming::{FrozenCopies, RunningSpill};
 use crate::node::shell::control::spill_file::{SpillFile, SpillPlace};
 
 /// An empty piece is the end.
@@ -27,7 +28,7 @@ pub struct PieceReceiver {
 pub struct PieceSender {
     pieces: mpsc::Sender<Delivery>,
     sending_thread: Arc<OnceLock<Thread>>,
-    spills: Spills,
+    copies: FrozenCopies,
     /// `None` once a file has been tried.
     place: Option<SpillPlace>,
     file: Option<SpilledPieces>,
@@ -40,13 +41,13 @@ struct SpilledPieces {
     running: Option<RunningSpill>,
 }
 
-pub fn channel(spills: Spills, place: SpillPlace) -> (PieceSender, PieceReceiver) {
+pub fn channel(copies: FrozenCopies, place: SpillPlace) -> (PieceSender, PieceReceiver) {
     let (sender, pieces) = mpsc::channel(1);
     let sending_thread = Arc::default();
     let sender = PieceSender {
         pieces: sender,
         sending_thread: Arc::clone(&sending_thread),
-        spills,
+        copies,
         place: Some(place),
         file: None,
     };
@@ -84,10 +85,7 @@ impl PieceSender {
     }
 
     fn send(&mut self, piece: Vec<u8>) -> Result<(), String> {
-        while self.file.is_none() && self.pieces.capacity() == 0 && !self.pieces.is_closed() {
-            self.file = self.open_if_wanted();
-            thread::park_timeout(TICK);
-        }
+        self.await_reader_or_file()?;
         if let Some(file) = self.file.as_mut().filter(|_| !self.pieces.is_closed()) {
             match file.append(&piece) {
                 // The reader must not time out while the rest is written.
@@ -100,12 +98,33 @@ impl PieceSender {
                 }
             }
         }
-        self.deliver_file()?;
+        if let Some(mut file) = self.file.take() {
+            file.running = None;
+            while let Some(earlier) = file.take_next() {
+                self.await_reader_or_file()?;
+                pass(&self.pieces, earlier?)?;
+            }
+            self.await_reader_or_file()?;
+        }
         pass(&self.pieces, piece)
     }
 
+    /// Waits until the next piece can go to the reader or to a file. A critical node does not wait long, because its removals wait too.
+    fn await_reader_or_file(&mut self) -> Result<(), String> {
+        let mut critical_for = Duration::ZERO;
+        while self.file.is_none() && self.pieces.capacity() == 0 && !self.pieces.is_closed() {
+            critical_for = if self.copies.is_critical() { critical_for + TICK } else { Duration::ZERO };
+            if critical_for > FrozenCopies::IDLE_MAX {
+                return Err("the node has ended the copy, because it needs that memory and nothing was read".to_owned());
+            }
+            self.file = self.open_if_wanted();
+            thread::park_timeout(TICK);
+        }
+        Ok(())
+    }
+
     fn open_if_wanted(&mut self) -> Option<SpilledPieces> {
-        let running = self.place.as_ref().and_then(|_| self.spills.begin_if_wanted())?;
+        let running = self.place.as_ref().and_then(|_| self.copies.begin_spill_if_wanted())?;
         let place = self.place.take()?;
         tracing::info!("memory is scarce: writing the rest of a backup's copy to a temporary file");
         let file =
@@ -149,8 +168,8 @@ mod tests {
     /// Sends 100 pieces from a copy, and reads them. If `spills`, it first waits until the copy is freed.
     async fn read_all(kept_bytes: u64, spills: bool) {
         let dir = tempfile::tempdir().unwrap();
-        let wanted = Spills::default();
-        wanted.set_wanted(true);
+        let wanted = FrozenCopies::default();
+        wanted.set_spills_wanted(true);
         let place = SpillPlace { disk: Disk::system(), dir: dir.path().to_owned(), kept_bytes };
         let (sender, mut receiver) = channel(wanted.clone(), place);
         let (copy, freed) = tokio::sync::oneshot::channel::<()>();
@@ -162,7 +181,7 @@ mod tests {
         }
         assert_eq!(receiver.next().await, Ok(Vec::new()));
         sending.join().unwrap();
-        assert_eq!((wanted.running(), dir.path().read_dir().unwrap().count()), (0, 0));
+        assert_eq!((wanted.running_spills(), dir.path().read_dir().unwrap().count()), (0, 0));
     }
 
     #[tokio::test]

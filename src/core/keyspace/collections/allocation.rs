@@ -1,0 +1,36 @@
+//! What the allocator holds for an allocation. Footprints are sums of these sizes.
+
+/// The counts in front of the contents of an `Arc`.
+pub const ARC_BYTES: usize = 2 * size_of::<usize>();
+
+/// The size that jemalloc allocates for so many bytes: a multiple of 16, with four sizes for each doubling.
+#[inline]
+pub const fn size_class(bytes: usize) -> usize {
+    let step_mask = (1 << ((bytes.saturating_sub(1) | 64).ilog2() - 2)) - 1;
+    (bytes + step_mask) & !step_mask
+}
+
+pub const fn of_box<T>() -> u64 {
+    size_class(size_of::<T>()) as u64
+}
+
+pub const fn of_arc<T>() -> u64 {
+    size_class(ARC_BYTES + size_of::<T>()) as u64
+}
+
+#[inline]
+pub const fn of_slice<T>(items: &[T]) -> u64 {
+    size_class(size_of_val(items)) as u64
+}
+
+#[inline]
+pub const fn of_vector<T>(items: &Vec<T>) -> u64 {
+    size_class(items.capacity() * size_of::<T>()) as u64
+}
+
+/// A copy with the same footprint.
+pub fn clone_with_capacity<T: Clone>(items: &Vec<T>) -> Vec<T> {
+    let mut copy = Vec::with_capacity(items.capacity());
+    copy.extend_from_slice(items);
+    copy
+}

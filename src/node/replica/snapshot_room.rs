@@ -1,0 +1,184 @@
+//! The memory for a snapshot that a replica is offered (docs/internals/containers.md). The leader repeats a declined offer every second.
+//!
+//! A snapshot that does not fit waits. In a cache, it also gets a share of the node's limit: the node's other replicas evict down to the
+//! rest, and the leader down to that share.
+//!
+//! Invariant: a transfer that ran out of memory is not repeated until more is free than it had, or a growing pause has passed.
+
+use std::time::Duration;
+
+use crate::net::Moment;
+use crate::node::limits::intake::{CacheShare, IntakePromise};
+use crate::node::limits::memory::Memory;
+
+/// A wait ends if no offer has come for this long.
+const WAIT_LASTS: Duration = Duration::from_secs(5);
+/// The pause after a transfer has run out of memory, which doubles each time.
+const PAUSE_MIN: Duration = Duration::from_secs(10);
+const PAUSE_MAX: Duration = Duration::from_secs(600);
+
+/// What an offered snapshot needs, and what the node has.
+#[derive(Clone, Copy, Debug)]
+pub struct SnapshotNeed {
+    /// Its footprint, or the best guess.
+    pub bytes: u64,
+    /// Whether the leader has announced that size, and so can evict down to another.
+    pub is_announced: bool,
+    /// The node's memory below the mark that the snapshot must not pass.
+    pub free_bytes: i64,
+    /// The data of the node's other replicas.
+    pub other_bytes: u64,
+}
+
+#[derive(Debug, Default)]
+pub struct SnapshotRoom {
+    stage: Stage,
+    share: Option<CacheShare>,
+    failure: Option<Failure>,
+}
+
+#[derive(Debug, Default)]
+enum Stage {
+    #[default]
+    Idle,
+    Waiting {
+        missing_bytes: u64,
+        until: Moment,
+    },
+    Arriving {
+        /// How much more was free than it announced.
+        spare_bytes: u64,
+        _promise: IntakePromise,
+    },
+}
+
+/// The last transfer that ran out of memory.
+#[derive(Clone, Copy, Debug)]
+struct Failure {
+    /// What the next one must find free beyond its announced size.
+    extra_bytes: u64,
+    at: Moment,
+    pause: Duration,
+}
+
+impl SnapshotRoom {
+    /// Reserves the memory for a snapshot, or returns how much is missing.
+    pub fn reserve(&mut self, need: SnapshotNeed, memory: &Memory, now: Moment) -> Result<(), u64> {
+        let failure = self.failure.filter(|it| now.since(it.at) < it.pause);
+        let free_bytes = need.free_bytes.saturating_sub_unsigned(failure.map_or(0, |it| it.extra_bytes));
+        match memory.intake().promise(need.bytes, free_bytes) {
+            Ok(promise) => {
+                let spare_bytes = u64::try_from(need.free_bytes.saturating_sub_unsigned(need.bytes)).unwrap_or(0);
+                self.stage = Stage::Arriving { spare_bytes, _promise: promise };
+                Ok(())
+            }
+            Err(missing_bytes) => {
+                if need.is_announced && self.share.is_none() {
+                    self.share = CacheShare::set_aside(memory, need.bytes, need.other_bytes);
+                }
+                self.stage = Stage::Waiting { missing_bytes, until: now + WAIT_LASTS };
+                Err(missing_bytes)
+            }
+        }
+    }
+
+    /// Called when a transfer is ended because memory ran out. The next one needs `margin_bytes` more than this one had.
+    pub fn ran_out(&mut self, margin_bytes: u64, now: Moment) {
+        let Stage::Arriving { spare_bytes, .. } = self.stage else { return };
+        let pause = self.failure.map_or(PAUSE_MIN, |it| PAUSE_MAX.min(2 * it.pause));
+        self.failure = Some(Failure { extra_bytes: spare_bytes + margin_bytes, at: now, pause });
+        self.stage = Stage::Waiting { missing_bytes: margin_bytes, until: now + WAIT_LASTS };
+    }
+
+    /// Called when a transfer has failed for any reason.
+    pub fn transfer_failed(&mut self) {
+        if matches!(self.stage, Stage::Arriving { .. }) {
+            *self = Self { failure: self.failure, ..Self::default() };
+        }
+    }
+
+    pub fn arrived(&mut self) {
+        *self = Self::default();
+    }
+
+    pub fn tick(&mut self, now: Moment) {
+        if matches!(self.stage, Stage::Waiting { until, .. } if now >= until) {
+            *self = Self { failure: self.failure, ..Self::default() };
+        }
+    }
+
+    /// How much memory a waiting snapshot lacks.
+    pub const fn missing_bytes(&self) -> Option<u64> {
+        if let Stage::Waiting { missing_bytes, .. } = self.stage { Some(missing_bytes) } else { None }
+    }
+
+    /// The size that the leader must keep the shard within.
+    pub fn share_bytes(&self) -> Option<u64> {
+        self.share.as_ref().map(CacheShare::bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology::{EvictionPolicy, Level, MemoryRecord, Revision};
+
+    const fn need(bytes: u64, free_bytes: i64) -> SnapshotNeed {
+        SnapshotNeed { bytes, is_announced: true, free_bytes, other_bytes: 900 }
+    }
+
+    fn at(second: u64) -> Moment {
+        Moment::at(Duration::from_secs(second))
+    }
+
+    #[test]
+    fn m26_snapshots_share_the_free_memory() {
+        let memory = Memory::new(1000);
+        let [mut first, mut second] = [(); 2].map(|()| SnapshotRoom::default());
+        assert_eq!(first.reserve(need(600, 1000), &memory, at(0)), Ok(()));
+        assert_eq!(second.reserve(need(600, 1000), &memory, at(0)), Err(200));
+        assert_eq!((second.missing_bytes(), second.share_bytes(), memory.limit_bytes()), (Some(200), None, 1000));
+        first.transfer_failed();
+        assert_eq!(second.reserve(need(0, -5), &memory, at(1)), Err(5), "a short node takes nothing");
+        assert_eq!(second.reserve(need(600, 1000), &memory, at(1)), Ok(()));
+        second.arrived();
+        assert_eq!(memory.intake().promised_bytes(), 0);
+    }
+
+    #[test]
+    fn a_full_cache_divides_its_limit_until_the_snapshot_has_arrived_or_is_no_longer_offered() {
+        let memory = Memory::new(1000);
+        let mut cache = MemoryRecord::default();
+        cache.config.policy = EvictionPolicy::AllkeysLru;
+        memory.configure(cache, (Revision(1), Level::NEWEST));
+        let mut room = SnapshotRoom::default();
+        assert_eq!(room.reserve(need(600, 500), &memory, at(0)), Err(100));
+        assert_eq!(room.reserve(need(550, 500), &memory, at(1)), Err(50));
+        assert_eq!((room.share_bytes(), memory.limit_bytes()), (Some(400), 600));
+        room.tick(at(6));
+        assert_eq!((room.missing_bytes(), room.share_bytes(), memory.limit_bytes()), (None, None, 1000));
+        assert_eq!(room.reserve(need(600, 500), &memory, at(7)), Err(100));
+        assert_eq!(room.reserve(need(500, 500), &memory, at(8)), Ok(()));
+        room.tick(at(60));
+        assert_eq!(memory.limit_bytes(), 600);
+        room.arrived();
+        assert_eq!(memory.limit_bytes(), 1000);
+    }
+
+    #[test]
+    fn a_transfer_that_ran_out_of_memory_is_repeated_ever_more_rarely_unless_more_is_free() {
+        let memory = Memory::default();
+        let mut room = SnapshotRoom::default();
+        let mut attempts = Vec::new();
+        for second in 0..100 {
+            if room.reserve(need(0, 500), &memory, at(second)).is_ok() {
+                attempts.push(second);
+                room.ran_out(10, at(second));
+                room.transfer_failed();
+            }
+            assert_eq!(room.missing_bytes(), Some(10));
+        }
+        assert_eq!(attempts, [0, 10, 30, 70]);
+        assert_eq!(room.reserve(need(0, 510), &memory, at(100)), Ok(()));
+    }
+}
