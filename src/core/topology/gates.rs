@@ -251,7 +251,7 @@ gates! {
         /// Memory limits count footprints instead of prices. A snapshot announces its footprint, and its receiver may ask for a smaller one.
         FOOTPRINTS_FROM,
         /// Forced moves and those of a cache reserve memory too.
-        ARRIVALS_FROM,
+        MOVE_MEMORY_FROM,
         /// The limit on data that derives from a container is capped by the machine's memory.
         MACHINE_CAPS_CONTAINER_FROM,
         /// A cache that stays short of memory lowers its own limit.

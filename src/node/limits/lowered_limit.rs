@@ -10,6 +10,8 @@ use crate::protocol::reports::memory::MemoryPlan;
 const STEP_INTERVAL: Duration = Duration::from_millis(2500);
 /// A step down frees at least 1/N of the data. Less would leave only holes, which the defragmenter tolerates.
 const STEP_ONE_IN: u64 = 8;
+/// While the used memory falls by this much in an interval, the last step is still taking effect.
+const PROGRESS_BYTES: u64 = 1 << 20;
 
 /// A cache's memory at one tick.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +29,8 @@ pub struct CacheMemory {
 #[derive(Debug, Default)]
 pub struct LoweredLimit {
     bytes: Option<u64>,
-    short_since: Option<Moment>,
+    /// When the present interval of a shortage began, and the used memory then.
+    shortage: Option<(Moment, u64)>,
     changed_at: Moment,
 }
 
@@ -43,8 +46,12 @@ impl LoweredLimit {
             return;
         };
         let is_short = used_bytes > plan.tight_bytes() && !is_transient;
-        self.short_since = is_short.then(|| self.short_since.unwrap_or(now));
-        if self.short_since.take_if(|since| now.since(*since) >= STEP_INTERVAL).is_some() {
+        self.shortage = is_short.then(|| self.shortage.unwrap_or((now, used_bytes)));
+        if let Some((_, used_before)) = self.shortage.take_if(|(since, _)| now.since(*since) >= STEP_INTERVAL) {
+            let is_evicting = |bytes: u64| data_bytes > bytes + bytes / STEP_ONE_IN / 2;
+            if self.bytes.is_some_and(|bytes| is_evicting(bytes) || used_bytes + PROGRESS_BYTES <= used_before) {
+                return;
+            }
             let step_bytes = (used_bytes - plan.reclaiming_bytes()).max(data_bytes / STEP_ONE_IN);
             let least_bytes = limit_bytes.min(plan.limit_bytes_max()).div_ceil(2);
             let present_bytes = self.bytes.unwrap_or(limit_bytes).min(data_bytes);
@@ -83,6 +90,10 @@ mod tests {
         assert_eq!(mib_after(60, 90, 210, true), None, "a frozen copy will end");
         assert_eq!(mib_after(2, 90, 210, false), None);
         assert_eq!(mib_after(1, 90, 210, false), Some(68));
+        assert_eq!(mib_after(60, 90, 210, false), Some(68), "eviction has not reached that yet");
+        for used_mib in [209, 208, 207] {
+            assert_eq!(mib_after(2, 68, used_mib, false), Some(68), "memory is being freed");
+        }
         assert_eq!(mib_after(60, 68, 195, false), Some(68), "nothing is free");
         assert_eq!(mib_after(60, 68, 210, false), Some(48));
         assert_eq!(mib_after(3, 48, 178, false), Some(58));

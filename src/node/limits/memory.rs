@@ -33,6 +33,7 @@ use super::permits::Permits;
 use super::prepare_permits::PreparePermits;
 use super::reclaiming::FrozenCopies;
 use super::reservations::{Reservation, Reservations};
+use super::settings::Settings;
 use super::weight::Weight;
 use crate::keyspace::{Keyspace, LocalSizing, Reach, put_rejected, record_slot};
 use crate::net::lock;
@@ -42,9 +43,7 @@ use crate::protocol::excess::{GROWTH_WHILE_FULL_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::request_kind::WriteKind;
 use crate::protocol::internal::split::next_part;
-use crate::protocol::reports::memory::{
-    CacheLimit, CgroupShare, MachineShare, MemoryPlan, MemoryReport, OwnLimits, lower_limit,
-};
+use crate::protocol::reports::memory::{CgroupShare, MachineShare, MemoryPlan, MemoryReport, OwnLimits, lower_limit};
 use crate::protocol::resp::request::{Args, Span};
 use crate::topology::gates::MACHINE_LIMITS_FROM;
 use crate::topology::{EvictionPolicy, Level, MemoryRecord, Revision, Selection, Slot};
@@ -70,8 +69,6 @@ const EXCESS_ONE_IN: u64 = 4;
 const INDEX_MARGIN_ONE_IN: u64 = 16;
 /// What the build of an index may copy. In a container, all builds together get one unit of the plan.
 const INDEX_COPY_BYTES_MAX: u64 = 32 << 20;
-/// However large its arriving replicas are, a cache keeps 1/N of its limit for its data.
-const KEPT_ONE_IN: u64 = 16;
 /// The largest change that an engine keeps to itself.
 const STEP_BYTES: u64 = 64 << 10;
 
@@ -153,57 +150,6 @@ impl Drop for Tenant {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct Settings {
-    own_limit_bytes: u64,
-    cgroup: Option<CgroupShare>,
-    /// The node's share of its machine's memory, which counts only without a cgroup. Zero means that it is unknown.
-    machine_bytes: u64,
-    cluster: MemoryRecord,
-    /// Where `cluster` is from. Engines adopt a catalog at different times, and a late one must not undo a newer setting.
-    version: (Revision, Level),
-    /// The limit that a cache has given itself because it stayed short, or zero.
-    lowered_limit_bytes: u64,
-    /// What a cache keeps free for the replicas that it is about to receive.
-    set_aside_bytes: u64,
-    padding_bytes: u64,
-}
-
-impl Settings {
-    fn own_limits(&self) -> OwnLimits {
-        let has_machine = self.cgroup.is_none() && self.machine_bytes > 0;
-        let machine = has_machine.then_some(MachineShare { bytes: self.machine_bytes, cache_limit: CacheLimit::None });
-        let own = OwnLimits { set_bytes: self.own_limit_bytes, cgroup: self.cgroup, machine };
-        own.under(self.cluster.config.policy, self.version.1)
-    }
-
-    fn lowered_limit_bytes(&self) -> u64 {
-        lower_limit(self.own_limits().limit_bytes(self.cluster.config.limit_bytes), self.lowered_limit_bytes)
-    }
-
-    /// What a cache divides between its data and arriving replicas. A configured limit may exceed what the container can hold.
-    fn divisible_bytes(&self) -> u64 {
-        self.lowered_limit_bytes().min(self.plan().map_or(u64::MAX, MemoryPlan::limit_bytes_max))
-    }
-
-    /// The limit on data that is in force.
-    fn limit_bytes(&self) -> u64 {
-        match self.cluster.config {
-            config if config.has_disk() => config.disk_bytes,
-            config if !config.policy.evicts() => self.own_limits().limit_bytes(config.limit_bytes),
-            _ if self.set_aside_bytes == 0 => self.lowered_limit_bytes(),
-            _ => {
-                let bytes = self.divisible_bytes();
-                bytes.saturating_sub(self.set_aside_bytes).max(bytes.div_ceil(KEPT_ONE_IN))
-            }
-        }
-    }
-
-    fn plan(&self) -> Option<MemoryPlan> {
-        self.own_limits().plan(self.cluster.config.limit_bytes)
-    }
-}
-
 #[derive(Debug, Default)]
 struct Growing {
     /// The largest size that one of these entries gives the key.
@@ -269,6 +215,11 @@ impl Memory {
             settings.set_aside_bytes = settings.set_aside_bytes.saturating_add_signed(change);
             true
         });
+    }
+
+    /// Whether a replica is arriving, or a cache is evicting keys for one.
+    pub fn awaits_snapshot(&self) -> bool {
+        self.intake().promised_bytes() > 0 || lock(&self.0.node.settings).set_aside_bytes > 0
     }
 
     /// What a cache has for its data and for further arriving replicas. Zero without a limit.

@@ -14,5 +14,6 @@ pub mod process;
 pub mod reclaiming;
 pub mod reservations;
 pub mod script_pace;
+mod settings;
 pub mod traffic;
 pub mod weight;

@@ -21,6 +21,8 @@ use crate::topology::{Level, NodeName};
 
 /// Writes wait this long for a shortage to end, and then fail. It is below their shortest deadline, so that the error names the cause.
 const FULL_AFTER: Duration = Duration::from_millis(1500);
+/// A frozen copy explains a shortage once it has lasted this long. A leader whose snapshot is declined makes a brief one every second.
+const COPY_COUNTS_AFTER: Duration = Duration::from_millis(750);
 /// A node repeats its offer while it is short. Its peers stop believing it when it falls silent, or it would block their writes for good.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 const BELIEVED_FOR: Duration = Duration::from_secs(3);
@@ -32,6 +34,7 @@ pub struct Offers {
     reclaiming: Reclaiming,
     lowered_limit: LoweredLimit,
     short_since: Option<Moment>,
+    copy_since: Option<Moment>,
     sent_at: Moment,
     /// The last offer of each peer. It outlives the link, because that node will apply all writes when it returns.
     of_peers: Arc<BTreeMap<NodeName, Offer>>,
@@ -96,8 +99,10 @@ impl Offers {
         copies.set_spills_wanted(self.reclaiming.is_exhausted());
         // Writes wait for a frozen copy however long it takes, if its end will end the shortage.
         let has_copy = copies.any();
-        let is_caused_by_copy =
-            has_copy && self.own.pressure < Pressure::Full && plan.is_some_and(|it| data_bytes <= it.data_bytes_max());
+        self.copy_since = has_copy.then(|| self.copy_since.unwrap_or(now));
+        let is_caused_by_copy = self.has_lasting_copy(now)
+            && self.own.pressure < Pressure::Full
+            && plan.is_some_and(|it| data_bytes <= it.data_bytes_max());
         if is_caused_by_copy || copies.running_spills() > 0 {
             self.short_since = None;
         }
@@ -136,13 +141,17 @@ impl Offers {
         is_due
     }
 
+    fn has_lasting_copy(&self, now: Moment) -> bool {
+        self.copy_since.is_some_and(|since| now.since(since) >= COPY_COUNTS_AFTER)
+    }
+
     /// Lowers the limit of a cache that stays short, and restores it.
     fn follow_shortage(&mut self, memory: &Memory, data_bytes: u64, level: Level, now: Moment) {
         let limit_bytes = memory.resident_limit_bytes();
         let applies = level >= LOWERED_LIMITS_FROM && memory.evicts() && !memory.has_disk() && limit_bytes > 0;
         let plan = if applies { memory.plan() } else { None };
         let used_bytes = memory.permits().gauge().used_bytes();
-        let is_transient = memory.frozen_copies().any() || memory.intake().promised_bytes() > 0;
+        let is_transient = self.has_lasting_copy(now) || memory.awaits_snapshot();
         let before = self.lowered_limit.bytes();
         let cache = plan.map(|plan| CacheMemory { plan, limit_bytes, data_bytes, used_bytes, is_transient });
         self.lowered_limit.tick(cache, now);

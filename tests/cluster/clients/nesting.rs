@@ -25,7 +25,13 @@ fn documents(client: &mut Client) {
         assert!(levels >= JSON_LEVELS_MAX - 1);
         assert_eq!(client.ask_words(&["JSON.MERGE", "deep", "$", &document(levels)]), "+OK");
         assert!(client.ask("JSON.GET deep").ends_with(&document(levels)));
-        for line in ["JSON.GET deep INDENT x $..*", "JSON.DEBUG MEMORY deep", "DUMP deep", "COPY deep other REPLACE"] {
+        for line in [
+            "JSON.GET deep INDENT x $",
+            "JSON.GET deep $..*",
+            "JSON.DEBUG MEMORY deep",
+            "DUMP deep",
+            "COPY deep other REPLACE",
+        ] {
             assert!(!client.ask(line).starts_with('-'), "{line}");
         }
     }

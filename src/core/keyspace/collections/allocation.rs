@@ -1,7 +1,7 @@
 //! What the allocator holds for an allocation. Footprints are sums of these sizes.
 
 /// The counts in front of the contents of an `Arc`.
-pub const ARC_BYTES: usize = 2 * size_of::<usize>();
+const ARC_BYTES: usize = 2 * size_of::<usize>();
 
 /// The size that jemalloc allocates for so many bytes: a multiple of 16, with four sizes for each doubling.
 #[inline]
@@ -21,6 +21,10 @@ pub const fn of_arc<T>() -> u64 {
 #[inline]
 pub const fn of_slice<T>(items: &[T]) -> u64 {
     size_class(size_of_val(items)) as u64
+}
+
+pub const fn of_shared_bytes(len: usize) -> u64 {
+    size_class(ARC_BYTES + len) as u64
 }
 
 #[inline]

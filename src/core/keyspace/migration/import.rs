@@ -150,8 +150,12 @@ impl Import {
 
     /// The size of the staged data, as `store` counts it.
     pub fn bytes(&self, store: &Store) -> u64 {
+        self.bytes_by(&|data| store.counted_bytes_of_slot(data))
+    }
+
+    pub(super) fn bytes_by(&self, size_of: &impl Fn(&SlotData) -> u64) -> u64 {
         let half = self.half.as_ref().map_or(0, |half| half.value.heap_bytes());
-        half + self.slots.values().map(|slot| store.counted_bytes_of_slot(&slot.data)).sum::<u64>()
+        half + self.slots.values().map(|slot| size_of(&slot.data)).sum::<u64>()
     }
 }
 

@@ -214,6 +214,11 @@ impl Record {
         ENTRY_BYTES + BODY_BYTES + index_bytes + self.key.footprint() + self.value.footprint()
     }
 
+    /// The footprint of records that are not in memory: their price, and what it is known to leave out.
+    pub const fn estimate_footprints(price: u64, keys: u64, expiring_keys: u64) -> u64 {
+        price + keys * (ENTRY_BYTES + BODY_BYTES - COUNTED_BYTES as u64) + expiring_keys * ENTRY_BYTES
+    }
+
     /// Its *price*: an estimate of its memory that is equal on every replica and in every release.
     #[inline]
     pub fn bytes(&self) -> u64 {

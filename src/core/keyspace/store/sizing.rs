@@ -31,7 +31,7 @@ impl Store {
         self.level().max(self.sizing.level) >= FOOTPRINTS_FROM && !self.is_tiered()
     }
 
-    /// The footprint of the served keys. Those that are stored on disk count with their price.
+    /// The footprint of the served keys. For those that are stored on disk, it is an estimate.
     #[inline]
     pub fn footprint(&self) -> u64 {
         if self.is_tiered() || self.view.is_some() {

@@ -376,29 +376,6 @@ pub struct NodeReport {
     pub tls: TlsReport,
 }
 
-impl NodeReport {
-    /// The size of its data, in memory or not.
-    pub fn data_bytes(&self) -> u64 {
-        self.store.map_or(self.memory_bytes, |store| store.data_bytes)
-    }
-
-    /// Its data by both measures, with all else that counts against its limit.
-    pub fn data_sizes(&self) -> DataSizes {
-        let mut sum = DataSizes { price_bytes: self.data_bytes(), footprint_bytes: self.data_bytes() };
-        for replica in &self.replicas {
-            let Some(sizes) = replica.activity.sizes else { continue };
-            sum.price_bytes = (sum.price_bytes + sizes.price_bytes).saturating_sub(replica.bytes);
-            sum.footprint_bytes = (sum.footprint_bytes + sizes.footprint_bytes).saturating_sub(replica.bytes);
-        }
-        sum
-    }
-
-    /// The size at which it evicts keys or refuses writes: `disk`, or else its memory limit. Zero means no limit.
-    pub fn data_limit_bytes(&self) -> u64 {
-        self.store.map_or(self.memory_limit_bytes, |store| store.data_limit_bytes)
-    }
-}
-
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockReport {
     /// The time in Unix milliseconds. Release 0.1.0 does not report it.

@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::store::StoreReport;
+use crate::protocol::internal::control::NodeReport;
 use crate::protocol::prose::size;
 use crate::protocol::work_limit::WorkLimit;
 use crate::topology::config::MemoryConfig;
@@ -104,6 +105,29 @@ impl MemoryReport {
 pub struct DataSizes {
     pub price_bytes: u64,
     pub footprint_bytes: u64,
+}
+
+impl NodeReport {
+    /// The size of its data, in memory or not.
+    pub fn data_bytes(&self) -> u64 {
+        self.store.map_or(self.memory_bytes, |store| store.data_bytes)
+    }
+
+    /// Its data by both measures, with all else that counts against its limit.
+    pub fn data_sizes(&self) -> DataSizes {
+        let mut sum = DataSizes { price_bytes: self.data_bytes(), footprint_bytes: self.data_bytes() };
+        for replica in &self.replicas {
+            let Some(sizes) = replica.activity.sizes else { continue };
+            sum.price_bytes = (sum.price_bytes + sizes.price_bytes).saturating_sub(replica.bytes);
+            sum.footprint_bytes = (sum.footprint_bytes + sizes.footprint_bytes).saturating_sub(replica.bytes);
+        }
+        sum
+    }
+
+    /// The size at which it evicts keys or refuses writes: `disk`, or else its memory limit. Zero means no limit.
+    pub fn data_limit_bytes(&self) -> u64 {
+        self.store.map_or(self.memory_limit_bytes, |store| store.data_limit_bytes)
+    }
 }
 
 /// A node's memory, as the kernel and the allocator count it.

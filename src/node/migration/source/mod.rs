@@ -170,7 +170,7 @@ impl Source {
             }
             MoveBody::Room(answer) => {
                 if *answer == RoomAnswer::NoRoom && message.id.number == Inquiry::default().number {
-                    self.give_up_copies(message.from);
+                    self.give_up_copies(message.from, context.catalog);
                 }
                 let Some(claim) = self.claims.get_mut(&message.from) else { return };
                 self.may_start |= claim.is_asking(context.now);
@@ -327,13 +327,13 @@ impl Source {
     }
 
     /// Undoes the batches for a shard whose node no longer has their room, because clients have used it.
-    fn give_up_copies(&mut self, to: ShardId) {
+    fn give_up_copies(&mut self, to: ShardId, catalog: &Catalog) {
         // A frozen batch may have arrived, and then the node counts it twice.
         let is_arriving = self.attempts.values().any(|attempt| attempt.to() == to && attempt.is_frozen());
         if !is_arriving {
-            let is_forced = |slot| self.plan.kind_of(slot) == Some(MoveKind::Forced);
+            let needs_no_room = |slot| !reserves_room(catalog, self.plan.kind_of(slot) == Some(MoveKind::Forced));
             let copies = self.attempts.values_mut().filter(|attempt| attempt.to() == to && attempt.size().bytes > 0);
-            copies.filter(|attempt| !attempt.slots().any(is_forced)).for_each(Attempt::lose_room);
+            copies.filter(|attempt| !attempt.slots().any(needs_no_room)).for_each(Attempt::lose_room);
         }
     }
 
@@ -355,7 +355,11 @@ impl Source {
             self.claims.entry(attempt.to()).or_default();
         }
         for (to, _) in self.claims.iter().filter(|(_, claim)| !claim.is_asking(context.now)) {
-            self.reserve(*to, Inquiry::default(), context, actions);
+            let starting = self.starting.iter().filter(|it| it.0 == *to).flat_map(|it| it.1.iter().copied());
+            let mut slots = self.attempts.values().filter(|it| it.to() == *to).flat_map(Attempt::slots).chain(starting);
+            let is_forced = reserves_room(context.catalog, true)
+                && slots.any(|slot| self.plan.kind_of(slot) == Some(MoveKind::Forced));
+            self.reserve(*to, Inquiry { is_forced, ..Inquiry::default() }, context, actions);
         }
         self.claims.retain(|to, _| self.progress.get(to).is_some_and(|progress| progress.stats.is_running()));
     }

@@ -23,6 +23,7 @@ use crate::net::tls::Stream;
 use crate::net::{spawn_blocking, spawn_local};
 use crate::node::TICK;
 use crate::node::limits::memory::Memory;
+use crate::node::limits::reclaiming::FrozenCopies;
 use crate::node::machine::{FrozenMachine, Machine};
 use crate::node::shell::data_dir::{ReceiveError, SnapshotDir};
 use crate::protocol::internal::control::PeerRole;
@@ -176,6 +177,7 @@ async fn stream_out(
     let (sender, mut pieces) = mpsc::channel(PIECES_AHEAD);
     // The thread ends after the last piece, or when the connection breaks and the channel closes.
     drop(background::spawn("state", move || state.pieces().all(|piece| sender.blocking_send(piece).is_ok())));
+    let copies = shared.borrow().supervisor().memory().frozen_copies().clone();
     let mut out = Vec::new();
     put_message(&mut out, Kind::Snapshot, |out| header.encode(out));
     let send_all = async {
@@ -183,7 +185,11 @@ async fn stream_out(
         while let Some(piece) = pieces.recv().await {
             sum.add(&piece);
             put_message(&mut out, Kind::Snapshot, |out| out.extend_from_slice(&piece));
-            timeout(SILENCE_MAX, handshake::write_all(&stream, &out)).await??;
+            tokio::select! {
+                biased;
+                written = timeout(SILENCE_MAX, handshake::write_all(&stream, &out)) => written??,
+                error = lasting_critical_state(&copies) => return Err(error),
+            }
             out.clear();
         }
         put_message(&mut out, Kind::Snapshot, |_| ());
@@ -201,6 +207,16 @@ async fn stream_out(
     match kind {
         Kind::ControlReply => Ok(()),
         _ => Err(io::Error::other(String::from_utf8_lossy(&payload).into_owned())),
+    }
+}
+
+/// Ends a transfer that has stalled while its node is critical, because all writes wait for its frozen copy (M27).
+async fn lasting_critical_state(copies: &FrozenCopies) -> io::Error {
+    loop {
+        sleep(FrozenCopies::IDLE_MAX).await;
+        if copies.is_critical() {
+            return io::Error::other("the receiver has stalled, and this node needs the snapshot's memory");
+        }
     }
 }
 
@@ -495,7 +511,8 @@ mod tests {
     #[test]
     fn a_header_without_a_footprint_is_that_of_earlier_releases() {
         for (footprint, start) in [(None, &[7, 0, 0, 0, 0, 0, 0, 0][..]), (Some(9), &[7, 0, 0, 0, 0, 0, 0, 128, 9])] {
-            let message = Message { to: ID.0, ..Message::default() };
+            let mut message = Message { to: ID.0, ..Message::default() };
+            message.set_msg_type(raft::eraftpb::MessageType::MsgSnapshot);
             let header = SnapshotHeader { shard: ShardId(7), footprint, message };
             let mut bytes = Vec::new();
             header.encode(&mut bytes);

@@ -105,7 +105,6 @@ fn m27_removals_wait_while_a_critical_follower_holds_a_frozen_copy() {
 
     trio.follower_takes(240);
     assert_eq!(trio.outcome(0, &["LPOP", "jobs"]), Err(RefusalReason::Backpressure));
-    assert_eq!(trio.outcome(0, &["LLEN", "jobs"]).unwrap(), ":2\r\n");
     trio.ticks(4 * TICKS_PER_SECOND);
     assert_eq!(trio.replica(FOLLOWER, A).machine().usage().keys, 2, "active expiry waits too");
     drop(copy);

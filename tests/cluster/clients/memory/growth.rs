@@ -80,11 +80,11 @@ fn a_cache_takes_large_results_in_all_shards() {
 fn m8_scripts_that_begin_by_deleting_stop_growing_a_full_node() {
     let cluster = node_with("1mb");
     let mut client = client_of(&cluster);
-    assert_eq!(client.ask("SETRANGE large 65000000 x"), ":65000001");
+    assert_eq!(client.ask("SETRANGE large 67108863 x"), ":67108864");
     let script = "redis.call('DEL', KEYS[1]) return redis.call('SETRANGE', KEYS[1], ARGV[1] - 1, 'x')";
     let mut add = |number: usize, bytes| client.ask_words(&["EVAL", script, "1", &number.to_string(), bytes]);
     let stored = (0..200).take_while(|number| add(*number, "60000") == ":60000").count();
-    assert!((40..60).contains(&stored), "{stored}");
+    assert!((14..20).contains(&stored), "{stored} values of 64 KiB have fitted in about 1 MiB");
     assert!(add(stored, "1").starts_with("-OOM "));
     assert_eq!(add(0, "50000"), ":50000", "a script may still free memory");
     let across = "redis.call('DEL', KEYS[1]) return redis.call('SET', KEYS[2], 1)";

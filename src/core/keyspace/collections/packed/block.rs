@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use triomphe::ThinArc;
 
-use crate::keyspace::collections::allocation::{self, ARC_BYTES, size_class};
+use crate::keyspace::collections::allocation::{self, size_class};
 use crate::keyspace::collections::relocation::Relocation;
 
 /// The size of the count, and of each offset.
@@ -39,10 +39,6 @@ impl LargeParts {
     fn footprint(&self) -> u64 {
         allocation::of_box::<Self>() + allocation::of_vector(&self.places) + self.part_bytes
     }
-}
-
-fn footprint_of_part(part: &[u8]) -> u64 {
-    size_class(ARC_BYTES + part.len()) as u64
 }
 
 #[derive(Clone, Debug)]
@@ -120,7 +116,7 @@ impl Block {
         self.reserve(0, 0);
         self.with_own_header(|header| {
             let LargeParts { places, part_bytes } = &mut **header.get_or_insert_default();
-            *part_bytes += footprint_of_part(&part);
+            *part_bytes += allocation::of_shared_bytes(part.len());
             let place = places.iter().position(Option::is_none).unwrap_or(places.len());
             if place == places.len() {
                 places.push(None);
@@ -134,7 +130,7 @@ impl Block {
         self.reserve(0, 0);
         self.with_own_header(|header| {
             let LargeParts { places, part_bytes } = &mut **header.as_mut().expect("an item's places are filled");
-            *part_bytes -= places[place].take().map_or(0, |part| footprint_of_part(&part));
+            *part_bytes -= places[place].take().map_or(0, |part| allocation::of_shared_bytes(part.len()));
             while places.pop_if(|place| place.is_none()).is_some() {}
             header.take_if(|parts| parts.places.is_empty());
         });

@@ -37,7 +37,7 @@ impl<'a> PackedPart<'a> {
         bytes.len() <= INLINE_BYTES_MAX
     }
 
-    pub(super) fn bytes(&self) -> &[u8] {
+    pub fn bytes(&self) -> &[u8] {
         match self {
             Self::Bytes(bytes) => bytes,
             Self::Shared(bytes) => bytes,

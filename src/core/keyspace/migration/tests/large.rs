@@ -82,7 +82,7 @@ fn restored(keyspace: &Keyspace) -> Keyspace {
     let back = loader.finish().unwrap();
     let index = crate::topology::LogIndex(1);
     assert_eq!(back.freeze().digest(index), keyspace.freeze().digest(index));
-    assert!(back.aside_bytes() >= keyspace.aside_bytes());
+    assert!(back.aside_bytes_by(&|data| data.bytes()) >= keyspace.aside_bytes_by(&|data| data.bytes()));
     back
 }
 

@@ -74,9 +74,12 @@ impl Table {
         Sums { keys, held: self.held, expiring: self.expiring, footprint: self.footprint, biggest: self.biggest }
     }
 
-    /// The sum of the records' footprints. For a stored table, whose records come and go, it is the price.
+    /// The sum of the records' footprints. For a stored table, whose records come and go, it is an estimate.
     pub fn footprint(&self) -> u64 {
-        if self.residency.is_some() { self.held.bytes() } else { self.footprint }
+        if self.residency.is_none() {
+            return self.footprint;
+        }
+        Record::estimate_footprints(self.held.bytes(), self.sums().keys, self.expiring)
     }
 
     /// The records that hold queues, and perhaps others at their positions.

@@ -3,6 +3,7 @@
 //! Invariant: `negative_zeros` counts the members with the score -0, whose sign the score tree does not store.
 
 use super::is_negative_zero;
+use crate::keyspace::collections::allocation;
 use crate::keyspace::collections::packed::{Packed, PackedPart};
 use crate::keyspace::collections::relocation::Relocation;
 use crate::keyspace::value::element_position;
@@ -24,6 +25,8 @@ pub struct MemberIndex {
     /// Member, score in eight bytes.
     tree: Packed<4, 2>,
     negative_zeros: usize,
+    /// The footprint of the large members, which the score tree holds too.
+    shared_bytes: u64,
 }
 
 impl MemberIndex {
@@ -37,6 +40,11 @@ impl MemberIndex {
 
     pub const fn tree(&self) -> &Packed<4, 2> {
         &self.tree
+    }
+
+    /// What it takes in addition to the score tree.
+    pub fn footprint(&self) -> u64 {
+        allocation::of_box::<Self>() + self.tree.footprint() - self.shared_bytes
     }
 
     pub const fn negative_zeros(&self) -> usize {
@@ -66,6 +74,7 @@ impl MemberIndex {
     }
 
     pub fn insert(&mut self, at: usize, position: u64, member: PackedPart<'_>, score: f64) {
+        self.shared_bytes += shared_bytes(member.bytes());
         self.tree.insert(at, position, &[member, score.to_le_bytes().as_slice().into()]);
         self.negative_zeros += usize::from(is_negative_zero(score));
     }
@@ -79,6 +88,7 @@ impl MemberIndex {
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         let (at, score) = self.search(member).ok()?;
         self.tree.remove(at);
+        self.shared_bytes -= shared_bytes(member);
         self.negative_zeros -= usize::from(is_negative_zero(score));
         Some(score)
     }
@@ -90,4 +100,8 @@ impl MemberIndex {
 
 fn score_of(bytes: &[u8]) -> f64 {
     bytes.try_into().map_or(0.0, f64::from_le_bytes)
+}
+
+const fn shared_bytes(member: &[u8]) -> u64 {
+    if PackedPart::is_inline(member) { 0 } else { allocation::of_shared_bytes(member.len()) }
 }

@@ -13,7 +13,6 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use super::element_position;
-use crate::keyspace::collections::allocation;
 use crate::keyspace::collections::packed::{Packed, PackedItem, PackedPart};
 use crate::keyspace::collections::relocation::Relocation;
 pub use bounds::{LexBound, LexRange, ScoreRange};
@@ -175,6 +174,7 @@ impl SortedSet {
             None => self.score(member)?,
         };
         self.scores.remove_found(sortable(score), member);
+        self.drop_needless_index();
         Some(score)
     }
 
@@ -185,6 +185,16 @@ impl SortedSet {
             }
         }
         self.scores.remove_range(range);
+        self.drop_needless_index();
+    }
+
+    /// Frees the index of a set that would not need one at twice its length.
+    #[inline]
+    fn drop_needless_index(&mut self) {
+        let is_small = self.index.is_some() && !needs_index(2 * self.len(), b"", 0.0);
+        if is_small && !self.iter().any(|(member, score)| needs_index(0, member, score)) {
+            self.index = None;
+        }
     }
 
     /// Has the effect of [`Self::remove_range`], but builds what remains, and so copies nothing else of a shared set.
@@ -372,8 +382,7 @@ impl SortedSet {
     }
 
     pub fn footprint(&self) -> u64 {
-        let index = self.index.as_ref().map_or(0, |it| allocation::of_box::<MemberIndex>() + it.tree().footprint());
-        self.scores.footprint() + index
+        self.scores.footprint() + self.index.as_ref().map_or(0, |index| index.footprint())
     }
 
     pub fn defragment(&mut self, step: &mut Relocation) {
