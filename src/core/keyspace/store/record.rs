@@ -53,6 +53,7 @@ impl Key {
         }
     }
 
+    #[inline]
     fn heap_bytes(&self) -> usize {
         match &self.0 {
             Form::Inline { .. } => 0,
@@ -208,10 +209,20 @@ impl Record {
     }
 
     /// What the allocator holds for it. Replicas may differ in this (`store::sizing`).
-    #[inline(always)]
     pub fn footprint(&self) -> u64 {
-        let index_bytes = if self.due().is_some() { ENTRY_BYTES } else { 0 };
-        ENTRY_BYTES + BODY_BYTES + index_bytes + self.key.footprint() + self.value.footprint()
+        self.own_footprint(self.due().is_some()) + self.value.footprint()
+    }
+
+    /// Its footprint without its value.
+    #[inline(always)]
+    pub(super) fn own_footprint(&self, is_in_expiry_index: bool) -> u64 {
+        ENTRY_BYTES + BODY_BYTES + u64::from(is_in_expiry_index) * ENTRY_BYTES + self.key.footprint()
+    }
+
+    /// Its price without its value.
+    #[inline(always)]
+    pub(super) fn own_price(&self) -> u64 {
+        (COUNTED_BYTES + self.key.heap_bytes()) as u64
     }
 
     /// The footprint of records that are not in memory: their price, and what it is known to leave out.
@@ -222,7 +233,7 @@ impl Record {
     /// Its *price*: an estimate of its memory that is equal on every replica and in every release.
     #[inline]
     pub fn bytes(&self) -> u64 {
-        (COUNTED_BYTES + self.key.heap_bytes() + self.value.heap_bytes()) as u64
+        self.own_price() + self.value.heap_bytes() as u64
     }
 }
 

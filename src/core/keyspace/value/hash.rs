@@ -103,6 +103,7 @@ impl Hash {
     }
 
     /// Approximate memory usage.
+    #[inline]
     pub fn heap_bytes(&self) -> u64 {
         self.fields.heap_bytes() + self.expiries.as_ref().map_or(0, |expiries| expiries.heap_bytes())
     }
@@ -266,6 +267,7 @@ impl Hash {
     }
 
     /// When the first field expires.
+    #[inline]
     pub fn next_expiry(&self) -> Option<ExpireAt> {
         self.expiries.as_ref()?.get(0).and_then(|item| ExpireAt::new(item.prefix()))
     }

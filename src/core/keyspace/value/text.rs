@@ -379,6 +379,7 @@ impl Text {
     }
 
     /// Approximate heap usage.
+    #[inline(always)]
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
             Form::Integer(_) | Form::Inline { .. } => 0,
@@ -389,7 +390,7 @@ impl Text {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn footprint(&self) -> u64 {
         match &self.0 {
             Form::Integer(_) | Form::Inline { .. } => 0,

@@ -280,6 +280,20 @@ impl Leaf {
         self.item_mut(at)[..PREFIX].copy_from_slice(&prefix.to_be_bytes()[8 - PREFIX..]);
     }
 
+    /// Replaces the item at `at` if that keeps the leaf's footprint. Returns false otherwise.
+    #[inline]
+    pub fn replace_in_place<const PREFIX: usize>(&mut self, at: usize, prefix: u64, parts: &[PackedPart<'_>]) -> bool {
+        let is_inline =
+            |part: &PackedPart<'_>| matches!(part, PackedPart::Bytes(bytes) if PackedPart::is_inline(bytes));
+        let fits = self.0.start(at + 1) - self.0.start(at) == item_bytes::<PREFIX>(parts)
+            && self.0.large().is_empty()
+            && parts.iter().all(is_inline);
+        if fits {
+            self.write::<PREFIX>(at, prefix, parts, |leaf| leaf.item_mut(at));
+        }
+        fits
+    }
+
     /// Replaces the item at `at`. Returns false, changing nothing, if the new item does not fit.
     pub fn replace<const PREFIX: usize, const PARTS: usize>(
         &mut self,
@@ -287,12 +301,7 @@ impl Leaf {
         prefix: u64,
         parts: &[PackedPart<'_>],
     ) -> bool {
-        let old_bytes = self.0.start(at + 1) - self.0.start(at);
-        if old_bytes == item_bytes::<PREFIX>(parts) && self.0.large().is_empty() {
-            self.write::<PREFIX>(at, prefix, parts, |leaf| leaf.item_mut(at));
-            return true;
-        }
-        let kept = self.0.used_bytes() - old_bytes;
+        let kept = self.0.used_bytes() - (self.0.start(at + 1) - self.0.start(at));
         if kept + item_bytes::<PREFIX>(parts) > LEAF_BYTES_MAX {
             return false;
         }

@@ -203,9 +203,17 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         let old_bytes = bytes_of::<PREFIX, PARTS>(&old);
         // A different start could violate the separators of inner nodes.
         if old.separator() == Separator::of::<PREFIX>(prefix, || parts[0].bytes()) {
+            let new_bytes = item_bytes::<PREFIX>(parts.iter().map(part_length));
+            // This changes no footprint, so the sums of the inner nodes stay.
+            if new_bytes == old_bytes {
+                let (leaf, at) = self.leaf_mut(index);
+                if leaf.replace_in_place::<PREFIX>(at, prefix, parts) {
+                    return;
+                }
+            }
             let root = self.root.as_mut().expect("a tree with items has a root");
             if replace_in::<PREFIX, PARTS>(root, self.len, index, prefix, parts) {
-                self.bytes = self.bytes - old_bytes + item_bytes::<PREFIX>(parts.iter().map(part_length));
+                self.bytes = self.bytes - old_bytes + new_bytes;
                 return;
             }
         }

@@ -52,7 +52,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
     }
 
     /// The leaf that contains item `index`, mutably, and the item's offset in it.
-    fn leaf_mut(&mut self, index: usize) -> (&mut Leaf, usize) {
+    pub(super) fn leaf_mut(&mut self, index: usize) -> (&mut Leaf, usize) {
         let mut node = self.root.as_mut().expect("a tree with items has a root");
         let (mut count, mut rest) = (self.len, index);
         loop {

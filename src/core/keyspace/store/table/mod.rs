@@ -12,9 +12,10 @@ pub use residency::{DiskExtras, SMALL_BYTES_MAX, TableSummary};
 use super::big_keys::Grade;
 use super::holdings::Holdings;
 use super::record::{HashPosition, Record};
+use crate::keyspace::collections::allocation;
 use crate::keyspace::collections::chunk_map::ChunkMap;
 use crate::keyspace::collections::relocation::Relocation;
-use crate::keyspace::value::{ExpireAt, ValueType};
+use crate::keyspace::value::{ExpireAt, Hash, Value, ValueType};
 use crate::protocol::reports::measures::BIG_KEY_BYTES_MIN;
 
 /// The records of one database in one slot, with their indexes and totals.
@@ -138,7 +139,9 @@ impl Table {
         let before = Contribution::of(record);
         let result = change(record, given);
         let after = Contribution::of(record);
-        self.account(position, Some(before), Some(after));
+        if before != after || self.residency.is_some() {
+            self.account(position, Some(before), Some(after));
+        }
         Ok(result)
     }
 
@@ -207,6 +210,7 @@ impl Table {
     }
 
     /// Updates the totals and indexes for a record that changed from `before` to `after`. Call it after the change.
+    #[inline(always)]
     fn account(&mut self, position: HashPosition, before: Option<Contribution>, after: Option<Contribution>) {
         if let Some(standing) = before {
             self.held.take(standing.value_type, standing.bytes);
@@ -291,7 +295,7 @@ impl Table {
 }
 
 /// A record's contribution to its table's totals and indexes.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Contribution {
     value_type: ValueType,
     bytes: u64,
@@ -303,14 +307,30 @@ struct Contribution {
 impl Contribution {
     #[inline(always)]
     fn of(record: &Record) -> Self {
-        let value_type = record.value.value_type();
-        Self {
-            value_type,
-            bytes: record.bytes(),
-            footprint: record.footprint(),
-            expires: record.expire_at.is_some(),
-            due: record.due(),
+        // Strings and hashes get their own copies of the code, in which each question about the type is answered already.
+        match &record.value {
+            Value::String(text) => {
+                Self::with(record, ValueType::String, text.heap_bytes() as u64, text.footprint(), None)
+            }
+            Value::Hash(hash) => {
+                let footprint = allocation::of_arc::<Hash>() + hash.footprint();
+                Self::with(record, ValueType::Hash, hash.heap_bytes(), footprint, hash.next_expiry())
+            }
+            value => {
+                let price = value.heap_bytes() as u64;
+                Self::with(record, value.value_type(), price, value.footprint(), value.next_field_expiry())
+            }
         }
+    }
+
+    /// Takes what is known about the record's value.
+    #[inline(always)]
+    fn with(record: &Record, value_type: ValueType, price: u64, footprint: u64, field_due: Option<ExpireAt>) -> Self {
+        let due = earlier(record.expire_at, field_due);
+        let bytes = record.own_price() + price;
+        let footprint = record.own_footprint(due.is_some()) + footprint;
+        debug_assert_eq!((bytes, footprint, due), (record.bytes(), record.footprint(), record.due()));
+        Self { value_type, bytes, footprint, expires: record.expire_at.is_some(), due }
     }
 }
 
