@@ -258,6 +258,9 @@ pub trait Backend: ShardMap + BackendStats + Sized + Debug + 'static {
     /// Ends the wait of a blocked client.
     fn end_wait(frontend: &mut Frontend<Self>, client: ClientId, how: CancelHow);
 
+    /// Tells the shards that a client has gone from its withdrawn wait, and gives back what it was granted but not sent.
+    fn abandon_wait(_frontend: &mut Frontend<Self>, _client: ClientId) {}
+
     /// Whether a client's last wait was granted a lease or a lock, and the reply is not sent yet.
     fn has_unsent_grant(_frontend: &Frontend<Self>, _client: ClientId) -> bool {
         false

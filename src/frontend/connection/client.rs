@@ -324,6 +324,24 @@ impl<B: Backend> Client<B> {
         (requests[key].next, self.last) = (blocked, last);
     }
 
+    /// Removes any request from the reply order.
+    #[cold]
+    pub(super) fn unlist(&mut self, requests: &mut Requests<B>, key: RequestKey) {
+        if self.first == key {
+            return self.remove_first(requests);
+        }
+        let mut previous = self.first;
+        while requests[previous].next != key {
+            previous = requests[previous].next;
+        }
+        requests[previous].next = requests[key].next;
+        self.window.in_flight -= 1;
+        self.in_flight_bytes -= requests[key].cost_bytes;
+        if self.last == key {
+            self.last = previous;
+        }
+    }
+
     /// Removes the oldest request from the reply order.
     #[inline]
     pub fn remove_first(&mut self, requests: &Requests<B>) {

@@ -1,11 +1,14 @@
 //! Ends a connection that its client has closed, or that has failed.
 //!
-//! Redis executes all requests that it has read. So requests that only wait for their client's earlier ones survive the disconnect.
+//! Redis executes all requests that it has read. So accepted writes and messages survive the disconnect, as do requests that
+//! only wait for their client's earlier ones. A blocking command ends at once, and nothing behind it runs.
 
 use super::client::Client;
 use crate::frontend::capabilities::Capability;
+use crate::frontend::routing::request::{Answer, Request, Requests};
 use crate::frontend::{Backend, ClientId, Frontend};
 use crate::planted::{self, Bug};
+use crate::protocol::command::{CommandSpec, by_id};
 use crate::protocol::internal::identity::CancelHow;
 
 /// A disconnect that takes effect once the buffered requests are accepted.
@@ -23,41 +26,80 @@ impl<B: Backend> Client<B> {
         self.attached_tasks.as_ref().is_some_and(|tasks| tasks.expects_more())
     }
 
+    fn is_held_up(&self) -> bool {
+        self.blocked.is_some() || self.is_blocked_unrouted || self.is_paused
+    }
+
     fn has_waiting_requests(&self) -> bool {
         let is_buffered = self.stalled && !self.closing && !self.input.is_empty();
         // A client with all its answers is about to be resumed.
         let is_waiting = is_buffered && (self.draining || self.awaits_answer() || self.is_answered());
-        // A node's own port frees a client together with its socket.
-        B::FanOut::SUPPORT.is_some()
-            && (is_waiting || self.expects_tasks() || self.order.has_batch() || self.order.has_deferred())
-            && self.blocked.is_none()
-            && !self.is_blocked_unrouted
-            && !self.is_paused
-            && !planted::is(Bug::WaitingRequestsDropped)
+        (is_waiting || self.expects_tasks() || self.order.has_batch() || self.order.has_deferred())
+            && !self.is_held_up()
+    }
+
+    /// Whether the proxy may still have to send, retry or complete a write or a message.
+    fn has_unfinished_effects(&self, requests: &Requests<B>) -> bool {
+        let has_effect = |request: &Request<B>| match &request.answer {
+            Answer::Block => false,
+            Answer::Deferred(_) => true,
+            Answer::Exec(plan) => request.write || !plan.is_shards_alone(),
+            _ => request.write || by_id(request.command.id()).is_some_and(CommandSpec::publishes),
+        };
+        self.records(requests).any(|request| !request.is_done_or_placeholder() && has_effect(request))
     }
 }
 
 impl<B: Backend> Frontend<B> {
-    /// Handles EOF from a client. Its requests are still answered, but a blocked client is closed immediately, as in Redis.
+    /// Whether a client may be kept after its socket. A node's own port frees both together.
+    fn outlives_socket() -> bool {
+        B::FanOut::SUPPORT.is_some() && !planted::is(Bug::WaitingRequestsDropped)
+    }
+
+    /// Handles EOF from a client. Its requests are still answered, but a blocked client gets no more replies, as in Redis.
     pub fn client_ended(&mut self, id: ClientId) {
         match self.clients.get_mut(id) {
-            Some(client) if client.stalled && client.has_waiting_requests() => client.hangup = Some(Hangup::Ended),
+            Some(client) if client.stalled && client.has_waiting_requests() && Self::outlives_socket() => {
+                client.hangup = Some(Hangup::Ended);
+            }
             _ => self.end_input(id),
         }
     }
 
     /// Handles a failed client connection.
     pub fn client_broke(&mut self, id: ClientId) {
-        let Some(client) = self.clients.get(id) else { return };
-        if !client.has_waiting_requests() || B::has_unsent_grant(self, id) {
-            return self.forget_client(id);
+        if self.clients.get(id).is_some() && !self.finish_without_client(id) {
+            self.forget_client(id);
         }
-        let client = &mut self.clients[id];
-        client.hangup = Some(Hangup::Broken);
-        if std::mem::take(&mut client.closing) {
-            client.input.clear();
+    }
+
+    /// Lets a client's requests finish without anyone to read their replies. Returns `false` if none needs to.
+    fn finish_without_client(&mut self, id: ClientId) -> bool {
+        let client = &self.clients[id];
+        let takes_more = client.has_waiting_requests() && !B::has_unsent_grant(self, id);
+        if !Self::outlives_socket() || !takes_more && !client.has_unfinished_effects(&self.requests) {
+            return false;
         }
+        if !takes_more || client.closing {
+            self.drop_input(id);
+        }
+        B::abandon_wait(self, id);
+        self.clients[id].hangup = Some(Hangup::Broken);
         self.clients.revisit(id, &self.env.stats);
+        true
+    }
+
+    /// Drops the blocking request of a client that has gone, and all requests that are not accepted yet.
+    fn drop_input(&mut self, id: ClientId) {
+        let client = &mut self.clients[id];
+        client.closing = false;
+        client.is_blocked_unrouted = false;
+        client.input.clear();
+        if let Some(blocked) = client.blocked {
+            client.unlist(&mut self.requests, blocked);
+            self.forget_with_parts(blocked);
+        }
+        self.clients.end_waits(id, &self.env.stats);
     }
 
     /// Accepts no more requests from a client, and closes it once the others are answered.
@@ -66,12 +108,18 @@ impl<B: Backend> Frontend<B> {
         // A lease or lock that was granted in this turn is released.
         let waits = client.blocked.is_some() || B::has_unsent_grant(self, id);
         if waits && !client.codec.times_out_on_eof() || client.hangup == Some(Hangup::Broken) {
-            return self.close_client(id);
+            return self.close_when_finished(id);
         }
         self.close_when_answered(id);
     }
 
-    /// The same, but a blocking command ends as if it had timed out.
+    fn close_when_finished(&mut self, id: ClientId) {
+        if !self.finish_without_client(id) {
+            self.close_client(id);
+        }
+    }
+
+    /// Like `end_input`, but a blocking command ends as if it had timed out.
     pub(super) fn close_when_answered(&mut self, id: ClientId) {
         let client = &mut self.clients[id];
         client.closing = true;
@@ -87,7 +135,8 @@ impl<B: Backend> Frontend<B> {
         let client = &mut self.clients[id];
         let is_over = client.blocked.is_some() || client.is_blocked_unrouted || client.closing;
         match client.hangup {
-            Some(Hangup::Broken) if is_over || !client.stalled && client.is_answered() => self.close_client(id),
+            Some(Hangup::Broken) if !client.stalled && client.is_answered() => self.close_client(id),
+            Some(Hangup::Broken) if is_over => self.close_when_finished(id),
             Some(Hangup::Broken) => {
                 client.output.clear();
                 client.draining |= !client.stalled;

@@ -180,10 +180,7 @@ impl<B: Backend> Frontend<B> {
         let mut next = client.oldest();
         while let Some(request) = next {
             next = self.requests[request].next.some();
-            if let Answer::Scatter(scatter) = std::mem::replace(&mut self.requests[request].answer, Answer::Plain) {
-                scatter.parts.iter().for_each(|part| self.forget_request(*part));
-            }
-            self.forget_request(request);
+            self.forget_with_parts(request);
         }
         self.clients.recycle(input);
         self.release_jobs(id);
@@ -191,6 +188,13 @@ impl<B: Backend> Frontend<B> {
         B::client_leaves(self, id);
         self.clients.remove(id);
         self.env.stats.connections.set(self.client_count() as u64);
+    }
+
+    pub(super) fn forget_with_parts(&mut self, key: RequestKey) {
+        if let Answer::Scatter(scatter) = std::mem::replace(&mut self.requests[key].answer, Answer::Plain) {
+            scatter.parts.iter().for_each(|part| self.forget_request(*part));
+        }
+        self.forget_request(key);
     }
 
     /// Cancels and frees a request whose answer is no longer needed.

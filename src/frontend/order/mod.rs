@@ -130,7 +130,10 @@ impl<B: Backend> Client<B> {
             && self.records(requests).any(|request| request.write && !request.is_done_or_placeholder())
     }
 
-    fn records<'a>(&self, requests: &'a Requests<B>) -> impl Iterator<Item = &'a Request<B>> + use<'a, B> {
+    pub(in crate::frontend) fn records<'a>(
+        &self,
+        requests: &'a Requests<B>,
+    ) -> impl Iterator<Item = &'a Request<B>> + use<'a, B> {
         let oldest = self.oldest().map(|key| &requests[key]);
         std::iter::successors(oldest, |request| request.next.some().map(|key| &requests[key]))
     }

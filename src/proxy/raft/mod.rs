@@ -388,6 +388,11 @@ impl Backend for RaftShards {
         frontend.cancel_wait(client, how);
     }
 
+    fn abandon_wait(frontend: &mut RaftFrontend, client: ClientId) {
+        frontend.forget_wait_cross_shard(client);
+        frontend.abandon_wait(client);
+    }
+
     fn has_unsent_grant(frontend: &RaftFrontend, client: ClientId) -> bool {
         let client = &frontend.clients[client];
         client.backend.last_take.as_ref().is_some_and(|take| take.0 > client.output().sent_position())
@@ -404,8 +409,7 @@ impl Backend for RaftShards {
     }
 
     fn client_leaves(frontend: &mut RaftFrontend, client: ClientId) {
-        frontend.forget_wait_cross_shard(client);
-        frontend.abandon_wait(client);
+        Self::abandon_wait(frontend, client);
         frontend.stop_listening(client);
         frontend.backend.other_proxies.forget(client);
         frontend.backend.arrivals.forget(client);

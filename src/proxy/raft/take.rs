@@ -45,8 +45,7 @@ impl CursorRanges for RaftShards {
 impl Frontend<RaftShards> {
     /// Accepts a blocking command.
     pub(super) fn take_blocking(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
-        // A blocked client is freed as soon as it disconnects, and its deferred messages would be lost with it. So would the tasks
-        // that it is about to get.
+        // A blocked client's disconnect is handled at once, which needs its deferred messages sent, and its attached tasks known.
         if self.waits_for_deferred(id) || self.clients[id].expects_tasks() && self.clients.must_drain(id) {
             return Taken::Later;
         }

@@ -43,7 +43,7 @@ impl World {
         let mine = self.nodes[node].got.iter().position(|got| text(got).contains("taught")).unwrap();
         let got = self.nodes[node].got.remove(mine);
         self.redirect(node, &got, Some(at(key, owner, epoch)));
-        self.engine.client_broke(c);
+        self.engine.forget_client(c);
         self.nodes.iter_mut().for_each(|node| node.got.retain(|got| !text(got).contains("taught")));
     }
 

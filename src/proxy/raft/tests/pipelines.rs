@@ -93,7 +93,7 @@ fn a_logged_read_whose_slots_part_is_looked_up_before_it_is_split() {
     w.send(stranger, &["SET", &other, "1"]);
     let got = w.take(0);
     w.redirect(0, &got, Some(at(&other, 2, 9)));
-    w.engine.client_broke(stranger);
+    w.engine.forget_client(stranger);
     w.take_all(1);
     sent[1..].iter().for_each(|got| w.refuse(0, got, RefusalReason::Unknown, None));
     w.tick(50);

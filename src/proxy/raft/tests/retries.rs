@@ -154,11 +154,11 @@ fn r9_low_is_the_oldest_write_of_all_clients_that_is_needed() {
     w.reply(1, &third, 12, ":1\r\n");
     w.send(other, &["INCR", &key_of(1, 3)]);
     assert_eq!(low(&w.nodes[1].got[0]), name(&first).sequence, "of another shard and another client");
-    w.engine.client_broke(gone);
+    w.engine.forget_client(gone);
     w.reply(0, &first, 11, ":1\r\n");
     w.send(one, &["INCR", &key_of(0, 1)]);
     let newest = w.nodes[0].got.last().unwrap();
-    assert_eq!(low(newest), name(&w.nodes[1].got[0]).sequence, "nobody waits for that of a client that has gone");
+    assert_eq!(low(newest), name(&w.nodes[1].got[0]).sequence, "nobody waits for that of a client that was killed");
 }
 
 #[test]

@@ -480,14 +480,14 @@ fn malformed_bytes_get_one_error_after_the_replies_before_and_the_end() {
 }
 
 #[test]
-fn a_client_that_leaves_takes_its_requests_along() {
+fn a_client_that_is_killed_takes_its_requests_along() {
     let mut w = World::new();
     let c = w.client();
     let (a, b) = (key_of(0, 1), key_of(1, 1));
     w.send(c, &["SET", &a, "1"]);
     w.send(c, &["MSET", &a, "1", &b, "1"]);
     let late = w.take(0);
-    w.engine.client_broke(c);
+    w.engine.forget_client(c);
     w.nothing_left();
     let next = w.client();
     w.send(next, &["SET", &a, "2"]);

@@ -151,6 +151,43 @@ fn deferred_messages_survive_a_disconnect() {
 }
 
 #[test]
+fn a_committed_transaction_publishes_however_its_client_leaves() {
+    let (ended, broke): (fn(&mut _, _), fn(&mut _, _)) = (RaftFrontend::client_ended, RaftFrontend::client_broke);
+    for events in [&[ended][..], &[broke], &[ended, broke]] {
+        for last in ["", "BLPOP @b 0", "QUIT"] {
+            let (mut w, c) = sent("1", &format!("MULTI; DEL @a; PUBLISH news 1; EXEC; {last}"));
+            events.iter().for_each(|event| event(&mut w.engine, c));
+            w.turn();
+            assert_eq!(answer_at(&mut w, 0, COMMITTED), 1);
+            assert_eq!(relay(&mut w), 1, "{last}");
+            // The cancel of the blocking command.
+            answer_at(&mut w, 1, "");
+            w.tick(1);
+            assert!(w.engine.is_drained(), "{last}");
+        }
+    }
+}
+
+#[test]
+fn an_accepted_write_is_retried_for_a_client_that_has_gone_and_its_wait_is_cancelled_at_once() {
+    for end in [RaftFrontend::client_ended, RaftFrontend::client_broke] {
+        let (mut w, c) = sent("1", "DEL @a; BLPOP @b 0");
+        let write = w.take(0);
+        let wait = w.take(1);
+        end(&mut w.engine, c);
+        w.turn();
+        let cancel = w.take(1);
+        assert_eq!(cancel.identity().map(|it| it.id), wait.identity().map(|it| it.id));
+        w.reply(1, &cancel, 1, "");
+        w.refuse(0, &write, crate::protocol::internal::frame::RefusalReason::Busy, None);
+        w.tick(100);
+        assert_eq!(answer_at(&mut w, 0, OK), 1);
+        w.tick(1);
+        w.nothing_left();
+    }
+}
+
+#[test]
 fn a_later_command_does_not_change_the_reply_of_a_deferred_transaction() {
     let (mut w, c) = sent("4", "MULTI; DEL @a; PING; EXEC; DEL @a; CLIENT REPLY OFF; DEL @a");
     assert_eq!(w.answer_all(COMMITTED).len(), 2);

@@ -202,6 +202,9 @@ fn a_client_may_leave_in_either_phase() {
             }
             w.engine.client_broke(c);
             w.answer_all(OK);
+            // An accepted transaction still finishes, if need be at its coordinator.
+            w.answer_all("*1\r\n+locked\r\n");
+            w.tick(1);
             w.nothing_left();
         }
     }
