@@ -18,6 +18,10 @@ pub struct Cover {
 }
 
 impl Cover {
+    pub const fn is_empty(&self) -> bool {
+        self.permits.is_empty()
+    }
+
     /// Claims what is missing to cover so many bytes. Returns `false` if that is refused.
     #[inline]
     pub fn extend_to(&mut self, bytes: usize, name: LockName, context: &TxnContext<'_>) -> bool {

@@ -20,6 +20,14 @@ pub struct PreparedGrowth {
 }
 
 impl PreparedGrowth {
+    pub fn counts(&self, lock: u64) -> bool {
+        self.by_lock.contains_key(&lock)
+    }
+
+    pub fn forget(&mut self, lock: u64) {
+        self.by_lock.remove(&lock);
+    }
+
     /// Notes that a lock will add `bytes` in all. Returns `false` if it must give way, because the others already exceed the shard's
     /// slack. `is_held` tells whether the applied state still has a lock.
     pub fn admit(&mut self, lock: u64, bytes: u64, slack_bytes: u64, is_held: impl Fn(u64) -> bool) -> bool {

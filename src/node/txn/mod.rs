@@ -430,6 +430,7 @@ impl TwoPhaseCommit {
         // It does not end a shard's silence: transactions should keep no other shard's locks while they wait for that one.
         if let TxnBody::Delayed { name } = message.body {
             self.actions.0.push(TxnAction::Delayed);
+            self.participant.note_delay(name, context.now);
             return self.coordinator.note_delay(name, context);
         }
         self.coordinator.note_heard(message.from);

@@ -19,6 +19,7 @@ use crate::keyspace::{AwaitedKeys, ForkedPrepare, Garbage, Keyspace, Prepared, S
 use crate::net::Moment;
 use crate::node::parking::ParkedRequest;
 use crate::planted::{self, Bug};
+use crate::protocol::deadlines;
 use crate::protocol::internal::frame::{LONG_REQUEST_BYTES, RefusalReason};
 use crate::protocol::internal::txn::{LockName, SlotList, TxnBody, TxnMessage, TxnStep};
 use crate::protocol::wire::Wire;
@@ -71,6 +72,8 @@ struct Tried {
     /// Whether any operation was slow, so that the trial may be slow to free.
     is_large: bool,
     cover: Cover,
+    /// When its coordinator last sent operations, or reported a delay.
+    heard_at: Moment,
 }
 
 impl Tried {
@@ -101,6 +104,12 @@ impl Tried {
             self.answers.insert(0, mark);
         }
         true
+    }
+
+    /// Whether its coordinator has been silent for a deadline.
+    fn is_abandoned(&self, context: &TxnContext<'_>) -> bool {
+        let deadline = deadlines::with_bytes(deadlines::SHORT, self.operation_bytes as usize + self.answers.len());
+        self.fork.is_none() && context.now.since(self.heard_at) > deadline + 2 * context.round_trip
     }
 
     /// The message with the latest answers.
@@ -398,6 +407,7 @@ impl Participant {
                 fork: None,
                 is_large: false,
                 cover: Cover::default(),
+                heard_at: now,
             };
             lock.tried = context.keyspace.trial(number, context.room_bytes).map(begin);
         }
@@ -410,6 +420,7 @@ impl Participant {
             let body = if is_coming { TxnBody::Waiting { name } } else { TxnBody::Refused { name, moved: None } };
             return actions.send(name.coordinator, asker, body);
         };
+        tried.heard_at = now;
         let is_new = tried.fork.is_none() && from == tried.count && !operations.is_empty();
         if is_new {
             (tried.from, tried.answers) = (from, Vec::new());
@@ -453,6 +464,7 @@ impl Participant {
     ) {
         let Some(HeldLock { name, asker, tried: Some(tried), .. }) = self.locks.get_mut(&number) else { return };
         (tried.fork, tried.is_large) = (None, true);
+        tried.heard_at = context.now;
         let count = prepare.finish(context.keyspace, &mut tried.trial, &mut tried.answers);
         if !tried.take_permits(*name, *asker, context) || !tried.note_answers(number, count, &mut self.growth, context)
         {
@@ -521,8 +533,30 @@ impl Participant {
         slots.concat()
     }
 
+    /// Notes that the coordinator of a lock is alive, but slow.
+    pub fn note_delay(&mut self, name: LockName, now: Moment) {
+        let lock = self.by_name.get(&name).and_then(|number| self.locks.get_mut(number));
+        if let Some(tried) = lock.and_then(|lock| lock.tried.as_mut()) {
+            tried.heard_at = now;
+        }
+    }
+
+    /// Frees the memory that the locks of silent coordinators keep from other transactions. Such a lock stays, like one that an earlier
+    /// leader prepared: it can still commit, and further operations make its coordinator start over.
+    fn drop_abandoned_prepares(&mut self, context: &TxnContext<'_>) {
+        for (number, lock) in &mut self.locks {
+            let is_in_the_way = |tried: &Tried| !tried.cover.is_empty() || self.growth.counts(*number);
+            if let Some(mut tried) = lock.tried.take_if(|tried| tried.is_abandoned(context) && is_in_the_way(tried)) {
+                self.growth.forget(*number);
+                tried.cover = Cover::default();
+                self.spent.add(tried);
+            }
+        }
+    }
+
     /// Queries the coordinators of locks that have been held for long, and tells them of delays.
     pub fn tick(&mut self, context: &TxnContext<'_>, actions: &mut TxnActions) {
+        self.drop_abandoned_prepares(context);
         let mut orphans = Vec::new();
         for lock in self.locks.values_mut().filter(|lock| lock.report_at <= context.now) {
             let fork = lock.tried.as_ref().and_then(|tried| tried.fork.as_ref());

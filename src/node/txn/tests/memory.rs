@@ -184,3 +184,27 @@ fn m20_a_critical_participant_fails_a_command_that_is_not_known_to_free_memory()
     assert_eq!(reply_with(Shortage::Memory, 3, "RENAME"), "+OK");
     assert_eq!(reply_with(Shortage::CriticalMemory, 4, "DEL"), ":1");
 }
+
+#[test]
+fn a_silent_coordinator_keeps_its_lock_but_not_its_permits_and_can_still_commit() {
+    let (mut a, mut b) = pair_without_free_memory(true);
+    let permits = b.memory.permits().clone();
+    let lines = [A, B].map(|shard| format!("SET {} {} NX", a.key_of(shard), "v".repeat(2000)));
+    a.txn.coordinate(a.transaction(1, &lines));
+    let prepares = |_: &u32| {
+        a.commit();
+        a.tell(&mut b);
+        b.commit();
+        a.tick(PATIENCE / 10);
+        permits.held_bytes() > 0
+    };
+    (0..10).find(prepares).expect("the participant prepares");
+    b.tick(crate::protocol::deadlines::SHORT / 2);
+    assert!(permits.held_bytes() > 0);
+    b.tick(crate::protocol::deadlines::SHORT);
+    assert_eq!((permits.held_bytes(), b.keyspace.ledger().locks().len()), (0, 1));
+
+    run(&mut a, &mut b);
+    assert_eq!(a.replies[&1], "*2 +OK +OK");
+    assert!(b.keyspace.ledger().locks().is_empty());
+}
