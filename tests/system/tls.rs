@@ -165,6 +165,41 @@ fn tls_and_then_certificates_are_demanded_when_all_proxies_can() {
 }
 
 #[test]
+fn only_a_valid_authority_vouches_for_a_client() {
+    use pontoon::net::tls::client_verifier;
+    use rustls::pki_types::UnixTime;
+
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    // Without a configuration, openssl adds no extension of its own.
+    std::fs::write(dir.join("empty"), "").unwrap();
+    let make = |name: &str, days: u32, options: &str| {
+        let files = format!("-config empty -subj /CN={name} -keyout {name}.key -out {name}.crt");
+        openssl(dir, &format!("req -x509 {NEW_KEY} -days {days} {files} {options}"));
+        CertificateDer::from_pem_file(dir.join(format!("{name}.crt"))).unwrap()
+    };
+    let in_days = |days: u64| {
+        UnixTime::since_unix_epoch(std::time::Duration::from_secs(UnixTime::now().as_secs() + days * DAY as u64))
+    };
+    for (extensions, vouches) in [
+        ("basicConstraints=CA:TRUE", true),
+        ("keyUsage=keyCertSign", true),
+        ("basicConstraints=CA:TRUE keyUsage=keyCertSign extendedKeyUsage=clientAuth", true),
+        ("subjectKeyIdentifier=hash", false),
+        ("basicConstraints=CA:FALSE keyUsage=keyCertSign", false),
+        ("basicConstraints=CA:TRUE keyUsage=digitalSignature", false),
+        ("basicConstraints=CA:TRUE extendedKeyUsage=serverAuth", false),
+    ] {
+        let trusted = make("trusted", 10, &format!("-addext {}", extensions.replace(' ', " -addext ")));
+        let issued = make("admin", 90, "-addext basicConstraints=CA:FALSE -CA trusted.crt -CAkey trusted.key");
+        let verifier = client_verifier(vec![trusted.clone()]).unwrap().unwrap();
+        let admits = |certificate, days| verifier.verify_client_cert(certificate, &[], in_days(days)).is_ok();
+        assert_eq!([1, 11, 2].map(|days| admits(&issued, days)), [vouches, false, vouches], "{extensions}");
+        assert_eq!(admits(&trusted, 1), !extensions.contains("CA:TRUE"), "{extensions}");
+    }
+}
+
+#[test]
 fn a_client_certificate_is_the_login() {
     let authority = Authority::new();
     let dir = authority.issue("server", 90);

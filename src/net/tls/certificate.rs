@@ -12,6 +12,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use x509_cert::certificate::{CertificateInner, Raw};
+use x509_cert::der::oid::ObjectIdentifier;
 use x509_cert::der::{Decode, Encode};
 use x509_cert::ext::pkix::BasicConstraints;
 
@@ -44,9 +45,16 @@ pub enum CertificateError {
     Mismatch,
 }
 
+/// The subject's first common name. Like Redis, it takes any string type, and does not check the type's alphabet.
 pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
+    const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
     let parsed = X509::from_der(certificate).ok()?;
-    parsed.tbs_certificate().subject().common_name().ok()?.map(String::from)
+    let subject = parsed.tbs_certificate().subject();
+    if let Ok(name) = subject.common_name() {
+        return name.map(String::from);
+    }
+    let name = subject.iter().find(|attribute| attribute.oid == COMMON_NAME)?;
+    String::from_utf8(name.value.value().to_vec()).ok()
 }
 
 /// A certificate with its key.
@@ -111,7 +119,7 @@ pub(super) fn certified_key(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, Ce
     Ok(CertifiedKey::new(chain, key))
 }
 
-/// Whether a trusted certificate vouches for others. One with `CA:FALSE` vouches only for itself, which rustls does not check.
+/// Whether a trusted certificate vouches for other servers. One with `CA:FALSE` vouches only for itself, which rustls does not check.
 pub(super) fn may_issue(trusted: &CertificateDer<'_>) -> bool {
     let Ok(parsed) = X509::from_der(trusted) else { return true };
     !matches!(parsed.tbs_certificate().get_extension::<BasicConstraints>(), Ok(Some((_, constraints))) if !constraints.ca)

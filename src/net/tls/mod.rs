@@ -28,6 +28,7 @@ use rustls::crypto::CryptoProvider;
 pub use certificate::{CERTIFICATE_FILES, Certificate, CertificateError};
 pub use client::{TlsClient, client_config};
 pub use keyring::{Keyring, TlsCounts, TlsCredentials};
+pub use mutual::client_verifier;
 pub use secret::{Fingerprint, LinkKey, SECRET_PREFIX, SecretError, new_secret, read_secrets, secret_lines};
 pub use session::{FIRST_READ_BYTES, TlsSession};
 pub use stream::{Stream, TlsGreeting};

@@ -232,7 +232,7 @@ pub(super) fn explained(error: &Error) -> io::Error {
     io::Error::other(match error {
         Error::NoCertificatesPresented => "it presented no certificate",
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-            "its certificate is not signed by an authority in ca.crt"
+            "its certificate is not signed by an authority in ca.crt that is a valid CA"
         }
         Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
             "its certificate has expired"
