@@ -73,6 +73,9 @@ pub struct WriterHeartbeat {
     /// The time from this manifest to `due_ms`. Unlike that, it does not depend on the writer's clock being right.
     #[serde(default)]
     pub interval_ms: u64,
+    /// Identifies the lock that it holds on the destination. Whoever gets the same lock knows that this writer has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lock: Option<u64>,
 }
 
 /// A time range in which no log entry is missing.

@@ -1,4 +1,4 @@
-//! File descriptor limits, and socket options for detecting dead peers and closing cleanly.
+//! File descriptor limits, the identity of file locks, and socket options for detecting dead peers and closing cleanly.
 
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
@@ -129,6 +129,16 @@ pub fn is_sending(stream: &impl AsFd) -> bool {
 #[cfg(not(target_os = "linux"))]
 pub fn is_sending(_: &impl AsFd) -> bool {
     false
+}
+
+/// Identifies the lock on a file: that file in this running kernel. A machine's name or ID would not do, because a clone of its disk has
+/// the same. `None` on systems other than Linux.
+#[allow(clippy::disallowed_methods, reason = "a `Disk` has no inodes")]
+pub fn lock_id(path: &std::path::Path) -> Option<u64> {
+    use std::os::unix::fs::MetadataExt;
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let file = std::fs::metadata(path).ok()?;
+    Some(xxhash_rust::xxh3::xxh3_64(format!("{boot} {} {}", file.dev(), file.ino()).as_bytes()))
 }
 
 #[cfg(test)]

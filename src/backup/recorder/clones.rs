@@ -78,7 +78,11 @@ impl<'a> CloneCheck<'a> {
     }
 
     async fn has_foreign_writer(&self, first: &Manifest) -> Result<bool, BackupError> {
-        let lock = |archive: &Archive| Ok(archive.store().claim().is_ok() && archive.store().is_locked());
+        // On some mounts, each machine has its own locks, so only the very lock that the writer held proves anything.
+        let writers_lock = first.heartbeat.and_then(|it| it.lock);
+        let lock = move |archive: &Archive| {
+            Ok(archive.store().claim().is_ok() && writers_lock.is_some() && archive.store().lock_id() == writers_lock)
+        };
         // A writer that has just taken over has not replaced the ends of its predecessor's logs yet.
         let is_new = first.heartbeat.is_some_and(|it| it.read_ms == 0) && !self.until_overdue(first).is_zero();
         if first.has_ended || self.archive.run(lock).await? || !is_new && self.can_continue(first).await {
@@ -214,7 +218,7 @@ mod tests {
 
     fn due_in(remaining: Duration, interval: Duration) -> WriterHeartbeat {
         let due_ms = NOW_MS + remaining.as_millis() as u64;
-        WriterHeartbeat { read_ms: NOW_MS, due_ms, interval_ms: interval.as_millis() as u64 }
+        WriterHeartbeat { read_ms: NOW_MS, due_ms, interval_ms: interval.as_millis() as u64, lock: None }
     }
 
     #[test]

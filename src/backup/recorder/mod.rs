@@ -189,7 +189,7 @@ impl Recorder {
         let interval = self.options.every.saturating_add(4 * last_upload);
         let interval_ms = interval.as_millis() as u64;
         let due_ms = self.cluster.clock.wall().get().saturating_add(interval_ms);
-        WriterHeartbeat { read_ms, due_ms, interval_ms }
+        WriterHeartbeat { read_ms, due_ms, interval_ms, lock: self.archive.store().lock_id() }
     }
 
     /// Takes over the store, and starts the background tasks.

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::Place;
 use crate::backup::BackupError;
+use crate::net::descriptors;
 use crate::storage::{Disk, DiskLock, StorageError};
 
 /// Files are read in parts of this size, so that a slow mount is not taken for a silent one.
@@ -16,7 +17,8 @@ const READ_BYTES: usize = 1 << 20;
 pub struct Directory {
     disk: Disk,
     path: PathBuf,
-    lock: OnceLock<DiskLock>,
+    /// The lock, and its ID.
+    lock: OnceLock<(DiskLock, Option<u64>)>,
     parts_read: AtomicU64,
 }
 
@@ -77,8 +79,8 @@ impl Place for Directory {
         Ok(self.disk.list_dir(&self.path)?.unwrap_or_default())
     }
 
-    fn is_locked(&self) -> bool {
-        self.lock.get().is_some()
+    fn lock_id(&self) -> Option<u64> {
+        self.lock.get()?.1
     }
 
     fn claim(&self) -> Result<(), BackupError> {
@@ -92,7 +94,8 @@ impl Place for Directory {
                 )));
             }
             self.disk.create_dir(&self.path)?;
-            drop(self.lock.set(self.disk.lock(&self.path.join("backup.lock"))?));
+            let path = self.path.join("backup.lock");
+            drop(self.lock.set((self.disk.lock(&path)?, descriptors::lock_id(&path))));
         }
         Ok(())
     }

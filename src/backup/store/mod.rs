@@ -48,9 +48,9 @@ pub(super) trait Place: Send + Sync {
     /// Prepares the destination for writing, and locks out other processes if possible.
     fn claim(&self) -> Result<(), BackupError>;
 
-    /// Whether this process has locked out all others.
-    fn is_locked(&self) -> bool {
-        false
+    /// Identifies the lock that this process holds, if any. Two processes cannot hold locks with the same ID at once.
+    fn lock_id(&self) -> Option<u64> {
+        None
     }
 
     /// A number that changes while responses arrive, even in the middle of a long call.

@@ -81,6 +81,21 @@ fn a_clone_is_refused_until_it_is_forced() {
 
 #[test]
 #[ignore = "a long run: tests/long-runs slow"]
+fn a_lock_of_its_own_does_not_let_a_clone_take_a_directory() {
+    let (original, clone) = original_and_clone();
+    let directory = original.data("backup");
+    let running = Follower::start(&original, &directory, &[]);
+    // The clone then locks another file, as it would on a mount with local locks.
+    fs::remove_file(directory.join("backup.lock")).unwrap();
+    refused(&clone.run(&["backup", directory.to_str().unwrap(), "--every", "300ms"]), REFUSAL);
+    running.catch_up(&original);
+    running.stop();
+    original.end();
+    clone.end();
+}
+
+#[test]
+#[ignore = "a long run: tests/long-runs slow"]
 fn an_older_copy_takes_over_from_a_backup_that_has_crashed() {
     let bucket = FakeS3::start(|_| None);
     let (original, reverted) = original_and_clone();
