@@ -384,6 +384,11 @@ pub fn part_failed(shard: &str, error: &str) -> String {
     format!("{code} the part of this request for shard {shard} failed: {text}")
 }
 
+/// A part's error without the words that a reader would take for the whole request.
+pub fn of_part_only(error: &str) -> String {
+    error.replace("; nothing was changed", "").replace("this request was not", "it was not")
+}
+
 /// A command over all keys timed out with `left` slots not covered, because they were migrating.
 pub fn not_covered(write: bool, left: usize) -> String {
     let all = "of the 16384 slots could not be asked in time, since nobody served them";

@@ -204,12 +204,16 @@ impl<'a> Failed<'a> {
 }
 
 fn write_failure(scatter: &Scatter, parts: &[PartReply<'_>], failed: Failed<'_>, out: &mut Vec<u8>) {
-    let text = String::from_utf8_lossy(failed.text);
+    let mut text = String::from_utf8_lossy(failed.text);
+    let has_effect = scatter.write && failed.count < parts.len();
+    if has_effect {
+        text = errors::of_part_only(&text).into();
+    }
     let mut line = errors::part_failed(failed.part.shard.as_str(), &text);
     if scatter.write && failed.count > 1 {
         line.push_str("; other parts failed as well");
     }
-    if scatter.write && failed.count < parts.len() {
+    if has_effect {
         line.push_str(if failed.count == 1 {
             "; the parts for other shards took effect"
         } else {
@@ -354,6 +358,13 @@ mod tests {
             "-TIMEOUT the part of this request for shard s1 failed: gone; the parts for other shards took effect\r\n"
         );
         let (unsent, unknown) = (format!("-{}\r\n", errors::NOT_SENT), format!("-{}\r\n", errors::OUTCOME_UNKNOWN));
+        for error in [errors::NOT_SENT, errors::OVERLOADED, errors::DISK_FULL, &errors::Cause::Locks.not_executed()] {
+            let reply = format!("-{error}\r\n");
+            let partly = merged(&scatter(Merge::AllOk, true, &[]), &[&reply, "+OK\r\n"]);
+            assert_eq!(partly.split(' ').next(), reply.split(' ').next());
+            assert!(!partly.contains("nothing was changed") && !partly.contains("request was not"), "{partly}");
+            assert!(merged(&scatter(Merge::AllOk, true, &[]), &[&reply, &reply]).contains("nothing was changed"));
+        }
         let text = merged(&scatter(Merge::AllOk, true, &[]), &[&unsent, "+OK\r\n", &unknown]);
         assert!(text.starts_with("-TIMEOUT the part of this request for shard s2 failed: the outcome"), "{text}");
         assert!(text.ends_with("; other parts failed as well, and the rest took effect\r\n"), "{text}");
