@@ -7,6 +7,8 @@ use crate::protocol::prose::joined;
 use crate::protocol::tarantool::info::{RUNNING, ServerInfo};
 use crate::topology::HostPort;
 
+const LOST_DATA: &str = "it has less data than servers that it does not know, so it may have lost its disk";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Heartbeat {
     /// The first one has neither succeeded nor failed yet.
@@ -80,13 +82,24 @@ fn choose_set<'a>(servers: &[ServerFacts<'a>], last_leader: Option<&ServerInfo>)
     sets().all(|set| set == largest || count(set) < count(largest)).then_some(largest)
 }
 
+/// Whether a server has restarted with an empty disk, and founded its replica set again under the UUID that its configuration fixes.
+fn has_lost_data<'a>(info: &ServerInfo, mut servers: impl Iterator<Item = &'a ServerInfo> + Clone) -> bool {
+    let is_unknown_and_ahead = |other: &ServerInfo| {
+        other.replica_set == info.replica_set
+            && other.signature > info.signature
+            && info.members.iter().all(|(uuid, _)| *uuid != other.uuid)
+    };
+    !info.is_read_only && servers.clone().all(|other| !other.follows(&info.uuid)) && servers.any(is_unknown_and_ahead)
+}
+
 /// The role of each server. `last_leader` is the answer of the one that led most recently.
 pub fn decide(servers: &[ServerFacts<'_>], last_leader: Option<&ServerInfo>) -> Vec<Role> {
     let own_set = choose_set(servers, last_leader);
     let is_foreign = |info: &ServerInfo| {
         info.replica_set.is_some() && info.replica_set.as_deref() != own_set && !planted::is(Bug::TarantoolForeignLeads)
     };
-    let answers = || servers.iter().filter_map(|server| server.heartbeat.info()).filter(|info| !is_foreign(info));
+    let of_own_set = || servers.iter().filter_map(|server| server.heartbeat.info()).filter(|info| !is_foreign(info));
+    let answers = || of_own_set().filter(|info| !has_lost_data(info, of_own_set()));
     // A lone candidate raises its term without deposing the leader.
     let elected_term = answers().filter(|info| info.knows_winner).filter_map(|info| info.term).max();
     let is_deposed = |info: &ServerInfo| info.term < elected_term && !planted::is(Bug::TarantoolOldTermLeads);
@@ -114,6 +127,7 @@ pub fn decide(servers: &[ServerFacts<'_>], last_leader: Option<&ServerInfo>) -> 
         };
         match leader {
             _ if is_foreign(info) => Role::Foreign(info.replica_set.clone().unwrap_or_default()),
+            _ if has_lost_data(info, of_own_set()) => Role::Unused(LOST_DATA.to_owned()),
             _ if info.status != RUNNING => Role::Unused(format!("its status is `{}`", info.status)),
             _ if info.is_starting => Role::Unused("it is still loading its application".to_owned()),
             Some(_) if claims(info) => Role::Leader,
@@ -188,6 +202,7 @@ mod tests {
                 members: members.collect(),
                 replica_set: Some(if has("stranger") { "other" } else { "own" }.to_owned()),
                 is_starting: has("starting"),
+                signature: Some(if has("behind") { 5 } else { 500 }),
                 ..ServerInfo::default()
             }),
         }
@@ -212,6 +227,13 @@ mod tests {
             (["rw", "ro", "pending"], Some("0"), "LR-"),
             (["rw", "starting", "ro"], None, "L-R"),
             (["rw starting", "ro", "ro"], None, "-RR"),
+            // An empty server with the group's UUID, before and after a replica is promoted.
+            (["rw foreign behind", "cut", "cut"], Some("9"), "---"),
+            (["rw foreign behind 9 won", "rw cut 2 won", "cut 2 won"], None, "-L-"),
+            // A promoted replica that lags, a leader that replicas are joining, and a lone leader.
+            (["rw behind", "cut", "cut"], None, "L--"),
+            (["rw foreign behind", "ro", "cut"], None, "LR-"),
+            (["rw foreign behind", "silent", "silent"], None, "L--"),
             (["rw stranger", "ro", "ro"], None, "F--"),
             (["rw stranger 9 won", "rw 2 won", "2 won"], None, "FLR"),
             (["rw stranger", "rw", "silent"], None, "FF-"),

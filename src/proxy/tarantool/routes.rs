@@ -199,15 +199,15 @@ impl RouteTable {
         has_changed
     }
 
-    /// Returns whether the heartbeat differs from the last one.
-    fn replace_heartbeat(&mut self, id: ServerId, mut heartbeat: Heartbeat) -> bool {
-        if let Heartbeat::Answered(info) = &mut heartbeat {
-            // It changes with every write.
-            info.signature = None;
+    /// Returns whether the heartbeat differs from the last one, apart from its signature, which changes with every write.
+    fn replace_heartbeat(&mut self, id: ServerId, heartbeat: Heartbeat) -> bool {
+        let Some(server) = self.routes.servers.get_mut(&id) else { return false };
+        if let (Heartbeat::Answered(last), Some(info)) = (&mut server.heartbeat, heartbeat.info()) {
+            last.signature = info.signature;
         }
-        let Some(server) = self.routes.servers.get_mut(&id).filter(|server| server.heartbeat != heartbeat) else {
+        if server.heartbeat == heartbeat {
             return false;
-        };
+        }
         match (&server.heartbeat, &heartbeat) {
             (_, Heartbeat::Silent(reason)) => tracing::warn!("server {} is not used: {reason}", server.address),
             (_, Heartbeat::Stopping) => tracing::info!("server {} is shutting down", server.address),
