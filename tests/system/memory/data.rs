@@ -12,6 +12,7 @@ use super::site::Site;
 
 /// Limits the time of a load with tiny items.
 const COMMANDS_MAX: usize = 2_000_000;
+const COMMANDS_WITH_DISK_MAX: usize = 400_000;
 const BATCH_BYTES: usize = 256 << 10;
 /// Items that one command adds, if it can add several.
 const ITEMS_PER_COMMAND: usize = 64;
@@ -37,7 +38,8 @@ impl Dataset {
         let evicted_before = site.evicted_keys().map_err(io::Error::other)?;
         let mut keys_max = u64::MAX;
         let mut sent = 0;
-        while sent < COMMANDS_MAX && data.keys < keys_max {
+        let commands_max = if site.scenario.has_disk { COMMANDS_WITH_DISK_MAX } else { COMMANDS_MAX };
+        while sent < commands_max && data.keys < keys_max {
             let mut batch = Batch::default();
             while batch.bytes < BATCH_BYTES {
                 batch.add(merged(shape.build(&shape.key(&data.prefix, data.keys))));

@@ -167,15 +167,18 @@ fn a_shard_that_waits_for_its_share_of_the_rate_is_not_taken_for_dead() {
 
 #[test]
 fn a_confirmed_edit_skips_the_wait_for_room_but_the_autopilots_later_moves_do_not() {
-    for moved_slots_at in [None, Some(1)] {
+    use crate::topology::Level;
+    for (moved_slots_at, level) in [(None, Level(7)), (None, Level::NEWEST), (Some(1), Level::NEWEST)] {
         let mut catalog = catalog(1);
-        catalog.level = crate::topology::Level::NEWEST;
+        catalog.level = level;
         catalog.config_text.insert_str(0, "confirm_over_limit = 1\n");
         catalog.autopilot.moved_slots_at = moved_slots_at;
         let mut shard = shard_that_gives_to(1);
         let slot = Slot::new(0).unwrap();
         fill(&mut shard, slot, 100_000);
-        give_away(&mut shard, &catalog, 1 << 30, |message| !matches!(message.body, MoveBody::Reserve { .. }), |_| {});
+        // From feature level 8, a forced move asks for memory alone.
+        let hears = |message: &MoveMessage<'_>| !matches!(message.body, MoveBody::Reserve { is_forced: false, .. });
+        give_away(&mut shard, &catalog, 1 << 30, hears, |_| {});
         assert_eq!(shard.owns(slot).is_some(), moved_slots_at.is_some());
     }
 }

@@ -83,10 +83,10 @@ fn m8_scripts_that_begin_by_deleting_stop_growing_a_full_node() {
     assert_eq!(client.ask("SETRANGE large 67108863 x"), ":67108864");
     let script = "redis.call('DEL', KEYS[1]) return redis.call('SETRANGE', KEYS[1], ARGV[1] - 1, 'x')";
     let mut add = |number: usize, bytes| client.ask_words(&["EVAL", script, "1", &number.to_string(), bytes]);
-    let stored = (0..200).take_while(|number| add(*number, "60000") == ":60000").count();
-    assert!((14..20).contains(&stored), "{stored} values of 64 KiB have fitted in about 1 MiB");
+    let stored = (0..200).take_while(|number| add(*number, "50000") == ":50000").count();
+    assert!((16..22).contains(&stored), "{stored} values of 56 KiB have fitted in about 1 MiB");
     assert!(add(stored, "1").starts_with("-OOM "));
-    assert_eq!(add(0, "50000"), ":50000", "a script may still free memory");
+    assert_eq!(add(0, "45000"), ":45000", "a script may still free memory");
     let across = "redis.call('DEL', KEYS[1]) return redis.call('SET', KEYS[2], 1)";
     crate::support::until_true("scripts across shards are refused too", || {
         client.ask("DEL {d}");
