@@ -6,7 +6,7 @@
 use super::client::Client;
 use crate::frontend::capabilities::Capability;
 use crate::frontend::routing::request::{Answer, Request, Requests};
-use crate::frontend::{Backend, ClientId, Frontend};
+use crate::frontend::{Action, Backend, ClientId, Frontend};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, by_id};
 use crate::protocol::internal::identity::CancelHow;
@@ -83,9 +83,9 @@ impl<B: Backend> Frontend<B> {
         if !takes_more || client.closing {
             self.drop_input(id);
         }
-        B::abandon_wait(self, id);
         self.clients[id].hangup = Some(Hangup::Broken);
         self.clients.revisit(id, &self.env.stats);
+        B::abandon_wait(self, id);
         true
     }
 
@@ -114,9 +114,10 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn close_when_finished(&mut self, id: ClientId) {
-        if !self.finish_without_client(id) {
-            self.close_client(id);
-        }
+        // The socket must not get a reply whose grant is being given back.
+        let client = self.clients.reference(id);
+        self.client_broke(id);
+        self.actions.push(Action::CloseClient(client));
     }
 
     /// Like `end_input`, but a blocking command ends as if it had timed out.

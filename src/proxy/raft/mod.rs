@@ -391,6 +391,11 @@ impl Backend for RaftShards {
     fn abandon_wait(frontend: &mut RaftFrontend, client: ClientId) {
         frontend.forget_wait_cross_shard(client);
         frontend.abandon_wait(client);
+        // The wait may have been the last request that a closed queue waited for.
+        let shards = Vec::from_iter(frontend.clients[client].backend.queues.iter().map(|queue| queue.shard()));
+        for shard in shards {
+            frontend.reopen_queue(client, shard);
+        }
     }
 
     fn has_unsent_grant(frontend: &RaftFrontend, client: ClientId) -> bool {
@@ -409,7 +414,8 @@ impl Backend for RaftShards {
     }
 
     fn client_leaves(frontend: &mut RaftFrontend, client: ClientId) {
-        Self::abandon_wait(frontend, client);
+        frontend.forget_wait_cross_shard(client);
+        frontend.abandon_wait(client);
         frontend.stop_listening(client);
         frontend.backend.other_proxies.forget(client);
         frontend.backend.arrivals.forget(client);

@@ -188,6 +188,18 @@ fn an_accepted_write_is_retried_for_a_client_that_has_gone_and_its_wait_is_cance
 }
 
 #[test]
+fn a_refused_write_is_retried_once_the_wait_behind_it_is_abandoned() {
+    let (mut w, c) = sent("1", "DEL @a; BLPOP {@a}jobs 0");
+    let write = w.take(0);
+    w.take(0);
+    w.refuse(0, &write, crate::protocol::internal::frame::RefusalReason::Busy, None);
+    w.engine.client_broke(c);
+    w.tick(100);
+    let id = write.identity().map(|it| it.id);
+    assert!(w.nodes[0].got.iter().any(|got| got.identity().map(|it| it.id) == id));
+}
+
+#[test]
 fn a_later_command_does_not_change_the_reply_of_a_deferred_transaction() {
     let (mut w, c) = sent("4", "MULTI; DEL @a; PING; EXEC; DEL @a; CLIENT REPLY OFF; DEL @a");
     assert_eq!(w.answer_all(COMMITTED).len(), 2);
