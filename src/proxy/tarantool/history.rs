@@ -14,6 +14,7 @@ pub const CUT_OFF_AFTER: Duration = Duration::from_secs(4);
 #[derive(Clone, Debug, Default)]
 pub struct ServerHistory {
     replica_set: Option<String>,
+    earlier_answer: Option<ServerInfo>,
     /// When it last was the most recent leader, or followed that.
     in_sync_at: Option<Moment>,
     /// Since when another server leads without being followed by this one.
@@ -26,6 +27,10 @@ impl ServerHistory {
         if info.replica_set.is_some() {
             self.replica_set.clone_from(&info.replica_set);
         }
+    }
+
+    pub fn note_earlier_answer(&mut self, info: ServerInfo) {
+        self.earlier_answer = Some(info);
     }
 
     /// Records how the server relates to the most recent leader. Returns whether [`Self::is_cut_off`] has changed.
@@ -49,6 +54,7 @@ impl ServerHistory {
     /// `leader_seen` is the time of the last heartbeat of a leader.
     pub fn facts<'a>(&'a self, heartbeat: &'a Heartbeat, leader_seen: Moment) -> ServerFacts<'a> {
         let was_in_sync = self.in_sync_at.is_some_and(|at| at + NOTICED_EARLIER_MAX >= leader_seen);
-        ServerFacts { heartbeat, replica_set: self.replica_set.as_deref(), was_in_sync }
+        let last_answer = heartbeat.info().or(self.earlier_answer.as_ref());
+        ServerFacts { heartbeat, last_answer, replica_set: self.replica_set.as_deref(), was_in_sync }
     }
 }

@@ -54,6 +54,8 @@ impl Role {
 #[derive(Clone, Copy, Debug)]
 pub struct ServerFacts<'a> {
     pub heartbeat: &'a Heartbeat,
+    /// It is older than the heartbeat if the server is silent.
+    pub last_answer: Option<&'a ServerInfo>,
     /// The one that it last reported.
     pub replica_set: Option<&'a str>,
     /// Whether it still followed the last leader when that was lost.
@@ -64,6 +66,7 @@ impl<'a> ServerFacts<'a> {
     pub fn without_history(heartbeat: &'a Heartbeat) -> Self {
         Self {
             heartbeat,
+            last_answer: heartbeat.info(),
             replica_set: heartbeat.info().and_then(|info| info.replica_set.as_deref()),
             was_in_sync: false,
         }
@@ -83,13 +86,20 @@ fn choose_set<'a>(servers: &[ServerFacts<'a>], last_leader: Option<&ServerInfo>)
 }
 
 /// Whether a server has restarted with an empty disk, and founded its replica set again under the UUID that its configuration fixes.
-fn has_lost_data<'a>(info: &ServerInfo, mut servers: impl Iterator<Item = &'a ServerInfo> + Clone) -> bool {
+fn has_lost_data(info: &ServerInfo, servers: &[ServerFacts<'_>], last_leader: Option<&ServerInfo>) -> bool {
     let is_unknown_and_ahead = |other: &ServerInfo| {
         other.replica_set == info.replica_set
             && other.signature > info.signature
             && info.members.iter().all(|(uuid, _)| *uuid != other.uuid)
     };
-    !info.is_read_only && servers.clone().all(|other| !other.follows(&info.uuid)) && servers.any(is_unknown_and_ahead)
+    let is_followed =
+        servers.iter().filter_map(|server| server.heartbeat.info()).any(|other| other.follows(&info.uuid));
+    // A silent server does not unseat a leader that has kept its data, because that leader may have expelled it.
+    let has_led = last_leader.is_some_and(|last| last.uuid == info.uuid && last.signature <= info.signature);
+    let mut others =
+        servers.iter().filter_map(|server| if has_led { server.heartbeat.info() } else { server.last_answer });
+    let may_be_founder = !info.is_read_only || info.members.len() <= 1;
+    may_be_founder && !is_followed && others.any(is_unknown_and_ahead)
 }
 
 /// The role of each server. `last_leader` is the answer of the one that led most recently.
@@ -98,8 +108,8 @@ pub fn decide(servers: &[ServerFacts<'_>], last_leader: Option<&ServerInfo>) -> 
     let is_foreign = |info: &ServerInfo| {
         info.replica_set.is_some() && info.replica_set.as_deref() != own_set && !planted::is(Bug::TarantoolForeignLeads)
     };
-    let of_own_set = || servers.iter().filter_map(|server| server.heartbeat.info()).filter(|info| !is_foreign(info));
-    let answers = || of_own_set().filter(|info| !has_lost_data(info, of_own_set()));
+    let counts = |info: &&ServerInfo| !is_foreign(info) && !has_lost_data(info, servers, last_leader);
+    let answers = || servers.iter().filter_map(|server| server.heartbeat.info()).filter(counts);
     // A lone candidate raises its term without deposing the leader.
     let elected_term = answers().filter(|info| info.knows_winner).filter_map(|info| info.term).max();
     let is_deposed = |info: &ServerInfo| info.term < elected_term && !planted::is(Bug::TarantoolOldTermLeads);
@@ -127,7 +137,7 @@ pub fn decide(servers: &[ServerFacts<'_>], last_leader: Option<&ServerInfo>) -> 
         };
         match leader {
             _ if is_foreign(info) => Role::Foreign(info.replica_set.clone().unwrap_or_default()),
-            _ if has_lost_data(info, of_own_set()) => Role::Unused(LOST_DATA.to_owned()),
+            _ if has_lost_data(info, servers, last_leader) => Role::Unused(LOST_DATA.to_owned()),
             _ if info.status != RUNNING => Role::Unused(format!("its status is `{}`", info.status)),
             _ if info.is_starting => Role::Unused("it is still loading its application".to_owned()),
             Some(_) if claims(info) => Role::Leader,
@@ -253,6 +263,17 @@ mod tests {
                 Role::Unused(_) => '-',
             });
             assert_eq!(String::from_iter(letters), expected, "{servers:?} after {last_leader:?}");
+        }
+    }
+
+    #[test]
+    fn an_empty_server_stays_unused_while_the_others_are_silent_or_if_it_is_read_only() {
+        let [last_leader, replica, silent] = [server(0, "rw"), server(1, "cut"), server(1, "silent")];
+        for words in ["rw foreign behind", "foreign behind"] {
+            let empty = server(0, words);
+            let silent = ServerFacts { heartbeat: &silent, ..ServerFacts::without_history(&replica) };
+            let roles = decide(&[ServerFacts::without_history(&empty), silent], last_leader.info());
+            assert_eq!(roles[0], Role::Unused(LOST_DATA.to_owned()), "{words}");
         }
     }
 }

@@ -199,14 +199,20 @@ impl RouteTable {
         has_changed
     }
 
-    /// Returns whether the heartbeat differs from the last one, apart from its signature, which changes with every write.
+    /// Returns whether the routes may have changed. A signature changes with every write, so that alone counts only without a leader.
     fn replace_heartbeat(&mut self, id: ServerId, heartbeat: Heartbeat) -> bool {
         let Some(server) = self.routes.servers.get_mut(&id) else { return false };
         if let (Heartbeat::Answered(last), Some(info)) = (&mut server.heartbeat, heartbeat.info()) {
             last.signature = info.signature;
         }
+        let group = server.group;
         if server.heartbeat == heartbeat {
-            return false;
+            // A new signature may show that a refused server has not lost its data.
+            let was_leaderless = self.routes.groups[group].leader.is_err();
+            if was_leaderless {
+                self.decide(group);
+            }
+            return was_leaderless && self.routes.groups[group].leader.is_ok();
         }
         match (&server.heartbeat, &heartbeat) {
             (_, Heartbeat::Silent(reason)) => tracing::warn!("server {} is not used: {reason}", server.address),
@@ -220,8 +226,9 @@ impl RouteTable {
             server.features = Some(info.features);
             server.history.note_replica_set(info);
         }
-        server.heartbeat = heartbeat;
-        let group = server.group;
+        if let Heartbeat::Answered(info) = std::mem::replace(&mut server.heartbeat, heartbeat) {
+            server.history.note_earlier_answer(info);
+        }
         self.decide(group);
         true
     }
