@@ -22,7 +22,7 @@ use crate::protocol::internal::txn::{DecidedWrite, LockDecision, LockName, TxnBo
 use crate::protocol::script::calls_max;
 use crate::protocol::wire::Wire;
 use crate::topology::compact::CollectMap;
-use crate::topology::gates::GROUPS_FROM;
+use crate::topology::gates::{GROUPS_FROM, KEEP_ALIVES_FROM};
 use crate::topology::{ShardId, Slot, SlotLocation};
 
 /// The most attempts that a shard coordinates concurrently.
@@ -442,6 +442,9 @@ impl Coordinator {
                 let is_delayed = self.attempts.get(&name.attempt).is_some_and(|it| it.is_delayed(context.now));
                 if is_delayed || context.is_stalled {
                     context.report_delay(shard, Addressee::Replica(message.replica), name, actions);
+                } else if context.level >= KEEP_ALIVES_FROM {
+                    // Otherwise the participant would soon drop what it has prepared.
+                    actions.send(shard, Addressee::Replica(message.replica), TxnBody::Waiting { name });
                 }
                 return;
             }

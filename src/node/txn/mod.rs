@@ -430,13 +430,16 @@ impl TwoPhaseCommit {
         // It does not end a shard's silence: transactions should keep no other shard's locks while they wait for that one.
         if let TxnBody::Delayed { name } = message.body {
             self.actions.0.push(TxnAction::Delayed);
-            self.participant.note_delay(name, context.now);
+            self.participant.note_alive(name, context.now);
             return self.coordinator.note_delay(name, context);
         }
         self.coordinator.note_heard(message.from);
         match message.body {
             TxnBody::Lock { .. } | TxnBody::Try { .. } | TxnBody::Finish { .. } | TxnBody::Withdraw { .. } => {
                 self.participant.hear(message, context, &mut self.actions);
+            }
+            TxnBody::Waiting { name } if name.coordinator != context.shard => {
+                self.participant.note_alive(name, context.now);
             }
             TxnBody::Turn { name, seniority, bytes } => {
                 context.memory.prepare_permits().note_turn(name, seniority, bytes, context.now);

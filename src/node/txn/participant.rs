@@ -23,7 +23,7 @@ use crate::protocol::deadlines;
 use crate::protocol::internal::frame::{LONG_REQUEST_BYTES, RefusalReason};
 use crate::protocol::internal::txn::{LockName, SlotList, TxnBody, TxnMessage, TxnStep};
 use crate::protocol::wire::Wire;
-use crate::topology::gates::{BATCHES_FROM, GROUPS_FROM, PREPARE_TURNS_FROM};
+use crate::topology::gates::{BATCHES_FROM, GROUPS_FROM, KEEP_ALIVES_FROM, PREPARE_TURNS_FROM};
 use crate::topology::{LogIndex, ReplicaId, ShardId, Slot};
 
 /// The most locks per shard.
@@ -72,7 +72,7 @@ struct Tried {
     /// Whether any operation was slow, so that the trial may be slow to free.
     is_large: bool,
     cover: Cover,
-    /// When its coordinator last sent operations, or reported a delay.
+    /// When its coordinator last showed that it still runs the attempt.
     heard_at: Moment,
 }
 
@@ -533,8 +533,8 @@ impl Participant {
         slots.concat()
     }
 
-    /// Notes that the coordinator of a lock is alive, but slow.
-    pub fn note_delay(&mut self, name: LockName, now: Moment) {
+    /// Notes that the coordinator of a lock still runs its attempt.
+    pub fn note_alive(&mut self, name: LockName, now: Moment) {
         let lock = self.by_name.get(&name).and_then(|number| self.locks.get_mut(number));
         if let Some(tried) = lock.and_then(|lock| lock.tried.as_mut()) {
             tried.heard_at = now;
@@ -544,7 +544,7 @@ impl Participant {
     /// Frees the memory that the locks of silent coordinators keep from other transactions. Such a lock stays, like one that an earlier
     /// leader prepared: it can still commit, and further operations make its coordinator start over.
     fn drop_abandoned_prepares(&mut self, context: &TxnContext<'_>) {
-        for (number, lock) in &mut self.locks {
+        for (number, lock) in self.locks.iter_mut().filter(|(_, lock)| lock.name.coordinator != context.shard) {
             let is_in_the_way = |tried: &Tried| !tried.cover.is_empty() || self.growth.counts(*number);
             if let Some(mut tried) = lock.tried.take_if(|tried| tried.is_abandoned(context) && is_in_the_way(tried)) {
                 self.growth.forget(*number);
@@ -556,7 +556,9 @@ impl Participant {
 
     /// Queries the coordinators of locks that have been held for long, and tells them of delays.
     pub fn tick(&mut self, context: &TxnContext<'_>, actions: &mut TxnActions) {
-        self.drop_abandoned_prepares(context);
+        if context.level >= KEEP_ALIVES_FROM {
+            self.drop_abandoned_prepares(context);
+        }
         let mut orphans = Vec::new();
         for lock in self.locks.values_mut().filter(|lock| lock.report_at <= context.now) {
             let fork = lock.tried.as_ref().and_then(|tried| tried.fork.as_ref());

@@ -7,7 +7,7 @@ use super::super::source::{Source, SourceContext};
 use super::super::{Bucket, MoveAction, MoveOptions};
 use crate::keyspace::{Entry, ExportEndHow, Keyspace, Step};
 use crate::net::Moment;
-use crate::protocol::internal::migration::{ImportState, MOVE_SLOTS_MAX, MoveBody, MoveMessage};
+use crate::protocol::internal::migration::{ImportState, MOVE_SLOTS_MAX, MoveBody, MoveMessage, RoomAnswer};
 use crate::protocol::resp::request::write_array;
 use crate::topology::assignment::TargetRange;
 use crate::topology::{Catalog, ClusterId, Epoch, LogTime, ReplicaId, Selection, ShardId, ShardsConfig, Slot};
@@ -105,7 +105,10 @@ fn give_away(
                     if !hears(&message) {
                         continue;
                     }
-                    let body = MoveBody::State { leads: true, state: answer(&message) };
+                    let body = match message.body {
+                        MoveBody::Reserve { .. } => MoveBody::Room(RoomAnswer::Reserved),
+                        _ => MoveBody::State { leads: true, state: answer(&message) },
+                    };
                     let (to, from, replica) = (A, message.to, ReplicaId(replica(message.to).0));
                     let said = MoveMessage { to, from, replica, id: message.id, body, stamps: None };
                     source.hear(

@@ -199,7 +199,15 @@ fn a_silent_coordinator_keeps_its_lock_but_not_its_permits_and_can_still_commit(
         permits.held_bytes() > 0
     };
     (0..10).find(prepares).expect("the participant prepares");
-    b.tick(crate::protocol::deadlines::SHORT / 2);
+    // The coordinator of a slow attempt answers the participant's queries like this.
+    let name = b.keyspace.ledger().locks().values().next().unwrap().name;
+    for _ in 0..4 {
+        b.with(|txn, context| {
+            let body = TxnBody::Waiting { name };
+            txn.hear(&TxnMessage { to: B, from: A, replica: ReplicaId(A.0), body }, context);
+        });
+        b.tick(crate::protocol::deadlines::SHORT / 2);
+    }
     assert!(permits.held_bytes() > 0);
     b.tick(crate::protocol::deadlines::SHORT);
     assert_eq!((permits.held_bytes(), b.keyspace.ledger().locks().len()), (0, 1));
