@@ -386,6 +386,11 @@ impl TxnAttempt {
         self.delayed_at.is_some_and(|at| now.since(at) < deadlines::SHORT)
     }
 
+    /// Whether it may still need what its participants have prepared, and has run for so long that they could soon drop that.
+    pub fn needs_keep_alive(&self, now: Moment) -> bool {
+        !self.is_deciding && self.group.members.iter().any(|member| now.since(member.came) >= deadlines::SHORT / 2)
+    }
+
     pub fn reclaim(&mut self, bytes_max: usize) {
         self.execution.reclaim(bytes_max);
     }

@@ -439,10 +439,13 @@ impl Coordinator {
                 return self.answer_about(name, lock, message, context, actions);
             }
             TxnBody::Ask { name, .. } if shard != context.shard => {
-                let is_delayed = self.attempts.get(&name.attempt).is_some_and(|it| it.is_delayed(context.now));
+                let attempt = self.attempts.get(&name.attempt);
+                let is_delayed = attempt.is_some_and(|it| it.is_delayed(context.now));
                 if is_delayed || context.is_stalled {
                     context.report_delay(shard, Addressee::Replica(message.replica), name, actions);
-                } else if context.level >= KEEP_ALIVES_FROM {
+                } else if context.level >= KEEP_ALIVES_FROM
+                    && attempt.is_some_and(|it| it.needs_keep_alive(context.now))
+                {
                     // Otherwise the participant would soon drop what it has prepared.
                     actions.send(shard, Addressee::Replica(message.replica), TxnBody::Waiting { name });
                 }
