@@ -89,6 +89,11 @@ impl SpoolRule {
             self.may_get_snapshots(shard, replica.id());
         }
         let (log, applied, usage) = (self.logs.entry(shard).or_default(), group.applied().index.0, group.spool_usage());
+        if replica.log().health().has_lost_state() && !replica.log().health().has_damaged_store() {
+            // It has freed its state for a snapshot. If entries overtake that one, it needs another.
+            let follower = log.followers.entry(replica.id()).or_default();
+            follower.given_up = follower.given_up.max(group.last_index().0 + 1);
+        }
         let first = Keeper { seen: applied, origin: applied, failures: 0, was_at_first_level: false };
         let keeper = self.keepers.entry((node, replica.id())).or_insert(first);
         for index in std::mem::replace(&mut keeper.seen, applied) + 1..=applied {

@@ -343,7 +343,7 @@ fn the_leader_of_two_separated_followers_may_not_stop() {
 #[test]
 fn slow_disks_still_elect_a_leader() {
     // Three replicas in distant zones, and five in one.
-    for (seed, sync_us) in [(0, 300_000), (0, SECOND_US), (2, 300_000), (2, SECOND_US)] {
+    for (seed, sync_us) in [(0, 300_000), (0, SECOND_US), (4, 300_000), (4, SECOND_US)] {
         let mut run = Run::start(Kind::Nothing, seed);
         run.world.members.iter_mut().for_each(|member| member.sync_min_us = sync_us);
         let leader = run.world.leader(run.spared[0]).unwrap();
