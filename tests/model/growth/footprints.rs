@@ -4,6 +4,7 @@
 
 use std::ffi::CStr;
 
+use pontoon::keyspace::Ceiling;
 use pontoon::random::Random;
 
 use super::shapes::{DataType, Shape, magnitude};
@@ -130,4 +131,16 @@ fn trimmed_values_take_at_most_about_twice_as_much_as_new_ones() {
             assert!(2 * trimmed <= 5 * new, "{shape:?}: {trimmed} bytes, and {new} if it is new");
         }
     }
+}
+
+#[test]
+fn m25_replicas_with_different_footprints_pause_at_the_same_write() {
+    let [first, second] = [0, 500].map(|padding_bytes| {
+        let mut shard = Shard::new();
+        shard.pad_footprints(padding_bytes);
+        shard.set_ceiling(Ceiling { pause_bytes: 5000, ..Ceiling::NONE });
+        (0..1000).find(|number| shard.run(&words(&format!("SET {number} value"))).is_paused)
+    });
+    assert!(first.is_some());
+    assert_eq!(first, second);
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use pontoon::keyspace::{
-    Applied, Ceiling, Entry, Execution, ExecutionStart, Frozen, Keyspace, Prepared, Read, ReadAt, SLOW_STEPS,
-    ScratchKeyspace, SlowLimit, WaiterLink,
+    Applied, Ceiling, Entry, Execution, ExecutionStart, Frozen, Keyspace, LocalSizing, Prepared, Read, ReadAt,
+    SLOW_STEPS, ScratchKeyspace, SlowLimit, WaiterLink,
 };
 use pontoon::net::Allocations;
 use pontoon::net::usage::thread_time;
@@ -118,6 +118,10 @@ impl Shard {
 
     pub fn footprint(&self) -> u64 {
         self.keyspace.footprint()
+    }
+
+    pub fn pad_footprints(&mut self, padding_bytes: u64) {
+        self.keyspace.set_sizing(LocalSizing { padding_bytes, ..LocalSizing::default() });
     }
 
     /// Frees the deleted values, as another thread would.
