@@ -9,6 +9,7 @@ use pontoon::random::Random;
 
 use super::shapes::{DataType, Shape, magnitude};
 use super::shard::{Command, Shard, words};
+use crate::cold::setting;
 
 const RUNS: u64 = 6;
 /// The footprint as a percentage of the allocator's count.
@@ -90,15 +91,11 @@ impl History {
     }
 }
 
-fn setting(name: &str) -> Option<u64> {
-    std::env::var(name).ok()?.parse().ok()
-}
-
 #[test]
 fn footprints_are_what_the_allocator_holds_after_any_history() {
     // The slot's table, and its list of recent removals.
     const SLOT_BYTES_MAX: u64 = 1024;
-    let first = setting("PONTOON_SEED").unwrap_or(1);
+    let first: u64 = setting("PONTOON_SEED").unwrap_or(1);
     let mut wrong = Vec::new();
     for seed in first..first + setting("PONTOON_RUNS").unwrap_or(RUNS) {
         let mut random = Random::new(seed);
