@@ -118,6 +118,13 @@ groups:
           summary: "The data of shard {{ $labels.shard }} on the disk of {{ $labels.instance }} is damaged"
           page: docs/alerts/store-damaged.md
 
+      - alert: files-gone
+        expr: count by (cluster, instance) (pontoon_node_files_are_gone == 1)
+        labels: { service: pontoon, severity: critical }
+        annotations:
+          summary: "Data files of {{ $labels.instance }} were deleted or replaced: keep it running"
+          page: docs/alerts/files-gone.md
+
   - name: pontoon-warnings
     interval: 30s
     rules:

@@ -345,6 +345,17 @@ tests:
           - { labels: '{alertname="thrashing", cluster="x", instance="n1"}', value: 1 }
           - { labels: '{alertname="cache-small", cluster="x", instance="n1"}', value: 1 }
 
+  - name: missing files are reported at once
+    interval: 30s
+    input_series:
+      - { series: 'pontoon_node_files_are_gone{cluster="x", instance="n1"}', values: 0x10 1 0x10 }
+      - { series: 'pontoon_node_files_are_gone{cluster="x", instance="n2"}', values: 0x22 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="files-gone", cluster="x", instance="n1"}', value: 1 }
+
   - name: an index that lacks memory or has failed is one alert for its node, unless it recovers soon
     interval: 30s
     input_series:

@@ -43,8 +43,8 @@ pub struct AutopilotStatus {
 #[derive(Clone, Debug)]
 struct MissedNode {
     name: NodeName,
-    /// Whether a full disk is the reason.
-    is_full: bool,
+    /// What is wrong with it, as the words between its name and a duration.
+    fault: &'static str,
     /// Its shards that no other node can take.
     unrepairable: Vec<ShardName>,
 }
@@ -60,7 +60,11 @@ impl MissedNode {
                 |shard: &&ShardName| catalog.shard_named(shard).is_some_and(|it| it.replica_on(name).is_some());
             Self {
                 name: (*name).clone(),
-                is_full: gathered.report(name).is_some_and(|it| it.disk.is_full),
+                fault: match gathered.report(name).map(|it| &it.disk) {
+                    Some(disk) if disk.missing_file.is_some() => "has been without its files",
+                    Some(disk) if disk.is_full => "has had a full disk",
+                    _ => "has been silent",
+                },
                 unrepairable: shards.iter().filter(is_here).cloned().collect(),
             }
         };
@@ -69,13 +73,12 @@ impl MissedNode {
 
     /// `repair_in_ms` is the time until its repair is due, unless that has passed or never comes.
     fn line(&self, silent_ms: u64, repair_in_ms: Option<u64>) -> String {
-        let what = if self.is_full { "has had a full disk" } else { "has been silent" };
         let outlook = match (repair_in_ms, named(&self.unrepairable)) {
             (None, _) => String::new(),
             (Some(_), Some(shards)) => format!("; no node is free to repair {shards}: bring it back, or add a node"),
             (Some(ms), None) => format!("; repair begins in {}", duration(ms)),
         };
-        format!("{} {what} for {}{outlook}", self.name, duration(silent_ms))
+        format!("{} {} for {}{outlook}", self.name, self.fault, duration(silent_ms))
     }
 }
 

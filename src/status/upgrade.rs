@@ -113,7 +113,9 @@ pub(super) fn needed_by(
         voters if in_step * 2 > voters => return None,
         1 | 2 => (format!("{what} has too few replicas to be served without it"), true),
         voters => (
-            format!("of the {voters} replicas of {what} only {in_step} others are caught up and have free space"),
+            format!(
+                "of the {voters} replicas of {what} only {in_step} others are caught up and can write to their disks"
+            ),
             false,
         ),
     };

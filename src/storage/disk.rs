@@ -48,6 +48,10 @@ pub trait Volume: Send + Sync {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
     /// The free bytes that the directory's file system reports.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
+    /// Which file a path names. The default suits a file system that nothing else changes.
+    fn identify(&self, _path: &Path) -> io::Result<FileId> {
+        Ok(FileId::default())
+    }
     /// Whether the directory's files are kept in memory, as in a tmpfs.
     fn is_in_memory(&self, _path: &Path) -> bool {
         false
@@ -75,6 +79,17 @@ pub trait VolumeFile: Send + Sync {
     fn blank(&self, from: u64, to: u64) -> io::Result<bool>;
     /// Truncates to this length. A shorter file is left unchanged.
     fn shrink(&self, len: u64) -> io::Result<()>;
+    /// Whether no name is left for the file, so that it ends with this process.
+    fn is_deleted(&self) -> bool {
+        false
+    }
+}
+
+/// What tells a file from any other, for as long as it is open.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FileId {
+    device: u64,
+    inode: u64,
 }
 
 /// Bytes of a file to free at once. Some file systems discard freed space immediately (ext4 with `discard`), and no sync completes
@@ -240,6 +255,16 @@ impl Disk {
         self.0.free_bytes(dir).ok()
     }
 
+    /// Which file or directory a path names.
+    pub fn identify(&self, path: &Path) -> Result<FileId, StorageError> {
+        self.0.identify(path).map_err(failed("find the file", path))
+    }
+
+    /// Whether it is certain that nothing has this path. Any other error leaves that unknown.
+    pub fn lacks(&self, path: &Path) -> bool {
+        self.identify(path).is_err_and(|error| error.is_gone())
+    }
+
     /// Sets the function that tells how much of the process's memory a tmpfs may still take.
     pub fn limit_tmpfs(room_bytes: fn() -> Option<u64>) {
         system::limit_tmpfs(room_bytes);
@@ -305,6 +330,11 @@ impl DiskFile {
     #[allow(clippy::len_without_is_empty, reason = "nobody asks whether a file is empty")]
     pub fn len(&self) -> Result<u64, StorageError> {
         self.file.len().map_err(failed("measure the file", &self.path))
+    }
+
+    /// Whether no name is left for the file, so that it ends with this process.
+    pub fn is_deleted(&self) -> bool {
+        self.file.is_deleted()
     }
 
     /// Fills the buffer from this offset. An early end of file counts as corruption.
@@ -404,7 +434,7 @@ pub(super) fn parent(path: &Path) -> &Path {
     }
 }
 
-fn failed<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> StorageError + 'a {
+pub(super) fn failed<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> StorageError + 'a {
     move |source| StorageError::Io { action, path: path.to_path_buf(), offset: None, source: Arc::new(source) }
 }
 

@@ -81,6 +81,17 @@ impl StorageError {
         self.is_out_of_space() || matches!(self, Self::Io { source, .. } if passes(source))
     }
 
+    /// Whether a path leads nowhere, because a file or a directory was deleted or moved.
+    pub fn is_gone(&self) -> bool {
+        let gone = [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory];
+        matches!(self, Self::Io { source, .. } if gone.contains(&source.kind()))
+    }
+
+    /// Whether a node should put the work off instead of exiting. If its files are gone, its memory may hold the last copy.
+    pub fn may_pass(&self) -> bool {
+        self.is_shortage() || self.is_gone()
+    }
+
     /// Whether data that was written cannot be read back.
     pub fn is_damage(&self) -> bool {
         match self {

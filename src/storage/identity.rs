@@ -162,6 +162,10 @@ impl DataDir {
         &self.path
     }
 
+    pub fn identity_path(&self) -> PathBuf {
+        self.path.join(IDENTITY_FILE)
+    }
+
     pub fn log_dir(&self) -> PathBuf {
         self.path.join("log")
     }

@@ -36,8 +36,8 @@ pub use disk::{Disk, DiskFile, DiskLock};
 pub use error::StorageError;
 pub use identity::{DataDir, DirectoryIdentity};
 pub use log::{
-    EntryReader, LogOptions, LogUsage, Recovered, RecoveredEntry, RecoveredGroup, SegmentLog, UnloadedEntries,
-    WriteBatch,
+    EntryReader, LiveSegments, LogOptions, LogUsage, Recovered, RecoveredEntry, RecoveredGroup, SegmentLog,
+    UnloadedEntries, WriteBatch,
 };
 pub use reserve::Reserve;
 pub use simulated::SimulatedDisk;

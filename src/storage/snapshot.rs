@@ -294,6 +294,11 @@ fn name_of(group: u64, index: u64) -> String {
     format!("{group:016x}-{index:016x}.snapshot")
 }
 
+/// The names of a group's snapshots, as a shell would match them.
+pub fn name_pattern(group: u64) -> String {
+    format!("{group:016x}-*.snapshot")
+}
+
 /// The group and index of a snapshot's name.
 fn parse_name(name: &str) -> Option<(u64, u64)> {
     let (group, index) = name.strip_suffix(".snapshot")?.split_once('-')?;

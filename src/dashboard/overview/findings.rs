@@ -72,7 +72,9 @@ fn full(facts: &ClusterFacts<'_>) -> Option<Finding> {
         shard.leader.and_then(|it| facts.insights.get(it)).is_some_and(|it| it.vitals.is_memory_full)
     };
     let memory = if facts.has_disk() { "`disk` allowance is" } else { "memory is" };
-    let by_disks = data_shards(facts, ShardHealth::is_full).map(|shards| (shards, "disks are"));
+    let lacks_files = facts.gathered.reports().any(|report| report.disk.missing_file.is_some());
+    let disks = if lacks_files { "data files are gone, or the disks are" } else { "disks are" };
+    let by_disks = data_shards(facts, ShardHealth::is_full).map(|shards| (shards, disks));
     let (shards, what) = by_disks.or_else(|| Some((data_shards(facts, has_no_memory)?, memory)))?;
     Some(Finding::new(
         Severity::Critical,
@@ -141,6 +143,7 @@ pub fn data(facts: &ClusterFacts<'_>, troubles: &[Trouble]) -> Finding {
     by_trouble(troubles, TroubleKind::ShardLost, "LOST")
         .or_else(|| by_trouble(troubles, TroubleKind::ReplicasDiffer, "IN DANGER"))
         .or_else(|| by_trouble(troubles, TroubleKind::StoreDamaged, "IN DANGER"))
+        .or_else(|| by_trouble(troubles, TroubleKind::FilesGone, "IN DANGER"))
         .or_else(|| unseen(facts))
         .or_else(|| thinned(facts))
         .or_else(|| by_trouble(troubles, TroubleKind::BackupFails, "BACKUP FAILS"))

@@ -37,6 +37,8 @@ pub struct DiskSpace {
     pub wanted_bytes: u64,
     /// [`LogLoad::written_bytes`] at the time.
     pub taken_before: u64,
+    /// Whether files of the node are missing, so that a restart would lose what it accepts.
+    pub lacks_files: bool,
     pub room: Room,
 }
 
@@ -47,7 +49,10 @@ impl DiskSpace {
     }
 
     pub fn room_after(&self, taken_bytes: u64) -> Room {
-        self.left_after(taken_bytes).map_or(self.room, |left| Room::of(left, self.wanted_bytes, self.room))
+        if self.lacks_files {
+            return Room::Nothing;
+        }
+        self.left_after(taken_bytes).map_or(Room::Enough, |left| Room::of(left, self.wanted_bytes, self.room))
     }
 }
 

@@ -35,6 +35,8 @@ pub struct ReplicaSummary {
     pub has_cold_indexes: bool,
     /// `None` unless the shard is tiered.
     pub tier: Option<TierStats>,
+    /// Whether it has written or loaded a snapshot, which a restart then needs.
+    pub has_snapshot: bool,
     /// An upper bound on the size of its next snapshot.
     pub snapshot_bytes: u64,
     /// The disk space that such a snapshot would reclaim.
@@ -95,6 +97,7 @@ fn summarize(replica: &Replica, now: Moment, wall: LogTime) -> ReplicaSummary {
         is_poisoned: replica.poison_report().is_some_and(|report| report.reason(replica.shard()).is_some()),
         has_cold_indexes: replica.has_cold_indexes(),
         tier: replica.tier_stats(),
+        has_snapshot: replica.snapshots().is_stored(),
         snapshot_bytes,
         reclaimable_bytes: disk_bytes - snapshot_bytes,
         work_us: counts.reads + counts.writes + counts.apply_time.as_micros() as u64,

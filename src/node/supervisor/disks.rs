@@ -2,6 +2,7 @@
 //! that follow from the space.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use super::peers::Peers;
 use crate::node::engine::DiskSpace;
@@ -23,6 +24,7 @@ pub struct Disks {
     /// The serial number of the batch that was being written at the last tick, and the tick at which it counts as hung.
     writing: Option<(u64, u64)>,
     hangs: bool,
+    missing_file: Option<PathBuf>,
 }
 
 impl Disks {
@@ -44,6 +46,25 @@ impl Disks {
     /// Whether the batch that is being written should have been on disk long ago.
     pub const fn hangs(&self) -> bool {
         self.hangs
+    }
+
+    /// A file that the node needs, and that was deleted or replaced.
+    pub fn missing_file(&self) -> Option<&Path> {
+        self.missing_file.as_deref()
+    }
+
+    /// Records the result of a check of the node's files.
+    pub fn set_missing_file(&mut self, file: Option<PathBuf>) {
+        match (&self.missing_file, &file) {
+            (None, Some(file)) => tracing::error!(
+                file = %file.display(),
+                "a data file was deleted or replaced, so this node accepts no writes; keep it running, because its memory may hold the last copy: see docs/alerts/files-gone.md"
+            ),
+            (Some(_), None) => tracing::info!("all data files are in place again"),
+            _ => {}
+        }
+        self.space.lacks_files = file.is_some();
+        self.missing_file = file;
     }
 
     pub(super) const fn space(&self) -> DiskSpace {
@@ -68,6 +89,7 @@ impl Disks {
         }
         let (free_mib, wanted_mib) = (self.space.left_after(taken_bytes).unwrap_or(0) >> 20, self.wanted_bytes() >> 20);
         match room {
+            _ if self.space.lacks_files => {}
             Room::Enough => tracing::info!(free_mib, "the disk has enough free space again: accepting all writes"),
             Room::Little => tracing::error!(free_mib, wanted_mib, "the disk is nearly full: free some space"),
             Room::Nothing => {

@@ -404,6 +404,10 @@ impl Supervisor {
         }
     }
 
+    pub const fn disks_mut(&mut self) -> &mut Disks {
+        &mut self.disks
+    }
+
     /// Records the node's real memory. Call it before each tick.
     pub fn memory_has(&mut self, reading: MemoryReading) {
         self.offers.measure(reading, &self.resources.memory);

@@ -350,13 +350,13 @@ impl Tier {
         None
     }
 
-    /// Damage is repaired by a transfer, and a shortage may pass. Any other failed write ends the node.
+    /// Damage is repaired by a transfer, and a shortage or a missing directory may pass. Any other failed write ends the node.
     fn classify_failure(&self, error: StorageError, work: &str) -> Option<TierEvent> {
-        if error.is_shortage() {
+        if error.may_pass() {
             tracing::error!(shard = %self.replica.0, "{work} has failed, and will be retried: {error}");
         }
         let is_damage = error.is_damage() && !matches!(error, StorageError::Io { .. });
-        (!error.is_shortage() && !is_damage).then_some(TierEvent::Failed(error))
+        (!error.may_pass() && !is_damage).then_some(TierEvent::Failed(error))
     }
 
     /// Applies the results of jobs to the keyspace.

@@ -206,7 +206,7 @@ impl NodeFacts {
 
     fn of(report: &NodeReport, nodes_on_host: u64, counted_per_price: f64) -> Self {
         let responds = !report.placement.disk_hangs;
-        let disk = report.disk;
+        let disk = &report.disk;
         let limit_bytes = match report.own_limits.and_then(|own| own.plan(report.memory_limit_bytes)) {
             // Such nodes do not know of each other.
             Some(plan) if plan.is_of_machine() && report.data_limit_bytes() == 0 => {

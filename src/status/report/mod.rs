@@ -546,8 +546,11 @@ fn stranger(gathered: &Gathered, report: &NodeReport) -> Option<String> {
     is_other.then(|| "its data directory is not the one the cluster knows: it is asking to rejoin".to_owned())
 }
 
-/// A warning for a node whose disk is nearly full.
+/// A warning for a node whose disk is nearly full, or has lost its files.
 fn full_disk(report: &NodeReport) -> Option<String> {
+    if let Some(file) = &report.disk.missing_file {
+        return Some(format!("{file} was deleted or replaced: it accepts no writes, and must keep running"));
+    }
     let (free, wanted) =
         (report.disk.free_bytes.filter(|_| report.disk.is_full)? >> 20, report.disk.wanted_bytes >> 20);
     Some(format!("its disk is nearly full ({free} MiB are free, {wanted} are needed): it refuses writes that add data"))

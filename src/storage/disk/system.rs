@@ -2,11 +2,11 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::OnceLock;
 
-use super::{Volume, VolumeFile, calls};
+use super::{FileId, Volume, VolumeFile, calls};
 
 pub struct System;
 
@@ -69,6 +69,11 @@ impl Volume for System {
         Ok((about.f_bavail * about.f_frsize).min(memory_bytes.unwrap_or(u64::MAX)))
     }
 
+    fn identify(&self, path: &Path) -> io::Result<FileId> {
+        let about = fs::metadata(path)?;
+        Ok(FileId { device: about.dev(), inode: about.ino() })
+    }
+
     #[cfg(target_os = "linux")]
     fn is_in_memory(&self, path: &Path) -> bool {
         const TMPFS_MAGIC: u32 = 0x0102_1994;
@@ -124,5 +129,9 @@ impl VolumeFile for File {
 
     fn blank(&self, from: u64, to: u64) -> io::Result<bool> {
         calls::blank(self, from, to)
+    }
+
+    fn is_deleted(&self) -> bool {
+        self.metadata().is_ok_and(|about| about.nlink() == 0)
     }
 }

@@ -37,6 +37,11 @@
 //! A missing segment is detected by a gap in the generations, at the oldest end by the newest header's `oldest` field, and at
 //! the newest end by the seal in its predecessor.
 //!
+//! # If the directory is gone
+//! The active segment stays writable, but the next one cannot be created. If the active one was moved, the write fails and may be
+//! repeated once it is back. If it was deleted, nothing can ever be recovered from this log, so batches that do not fit are discarded.
+//! Either way the process lives on, and [`LiveSegments`] tells it to stop accepting writes.
+//!
 //! A failed write or sync is fatal, because the operating system may have dropped the dirty pages. The log returns the same
 //! error from every later call, and the process must exit. Out of scope: threads, and reading back the entries of this run (the
 //! layer above holds them in memory, and rewrites them if they pin a segment for long).
@@ -44,6 +49,7 @@
 mod batch;
 mod format;
 mod ledger;
+mod live;
 mod read;
 mod recover;
 mod segment;
@@ -57,6 +63,7 @@ use std::path::{Path, PathBuf};
 
 pub use batch::WriteBatch;
 pub use ledger::LogPosition;
+pub use live::LiveSegments;
 pub use recover::{Recovered, RecoveredEntry, RecoveredGroup, TornWrite};
 pub use unloaded::{EntryReader, UnloadedEntries};
 
@@ -127,6 +134,7 @@ pub struct SegmentLog {
     synced: u64,
     /// The lengths of the live segments by generation; the active one included.
     lengths: BTreeMap<u64, u64>,
+    live: LiveSegments,
     unneeded: Unneeded,
     poison: Option<StorageError>,
 }
@@ -142,9 +150,11 @@ impl SegmentLog {
         // The directory entries may not be durable yet.
         disk.sync_dir(dir)?;
         let opened = recover::recover(disk, dir, &files, &options)?;
+        let oldest = *opened.lengths.keys().next().expect("the active segment");
         let mut log = Self {
             disk: disk.clone(),
             dir: dir.to_path_buf(),
+            live: LiveSegments::new(disk, dir, oldest, opened.segment.generation())?,
             unneeded: Unneeded::new(disk, &options),
             options,
             active: opened.segment,
@@ -154,12 +164,12 @@ impl SegmentLog {
             lengths: opened.lengths,
             poison: None,
         };
-        log.adopt_unneeded(&files)?;
+        log.adopt_unneeded(&files, oldest)?;
         Ok((log, opened.recovered))
     }
 
-    /// Appends a batch. It is durable when [`Self::sync`] has returned. After an error the log is
-    /// poisoned: every later call fails with the same error.
+    /// Appends a batch. It is durable when [`Self::sync`] has returned. If the directory [is gone](StorageError::is_gone), the
+    /// call may be repeated with the same batch. After any other error the log is poisoned: every later call fails with that error.
     pub fn write(&mut self, batch: &mut WriteBatch) -> Result<(), StorageError> {
         self.unless_poisoned(|log| log.write_batch(batch))
     }
@@ -176,6 +186,10 @@ impl SegmentLog {
 
     pub fn live_segments(&self) -> u64 {
         self.lengths.len() as u64
+    }
+
+    pub const fn live(&self) -> &LiveSegments {
+        &self.live
     }
 
     /// The usual length of a segment.
@@ -218,6 +232,7 @@ impl SegmentLog {
         let log = Self {
             disk: disk.clone(),
             dir: dir.to_path_buf(),
+            live: LiveSegments::new(disk, dir, header.oldest, header.generation)?,
             unneeded: Unneeded::new(disk, &options),
             options,
             active,
@@ -231,14 +246,13 @@ impl SegmentLog {
     }
 
     /// Handles files left by a crash: segments older than the oldest needed one, spares, and partly created segments.
-    fn adopt_unneeded(&mut self, files: &Files) -> Result<(), StorageError> {
+    fn adopt_unneeded(&mut self, files: &Files, oldest: u64) -> Result<(), StorageError> {
         for path in &files.temporary {
             self.disk.remove(path)?;
         }
         for path in &files.unneeded {
             self.unneeded.adopt(path.clone())?;
         }
-        let oldest = *self.lengths.keys().next().expect("the active segment");
         for (generation, path) in files.segments.range(..oldest) {
             self.unneeded.retire(&self.dir, *generation, path)?;
         }
@@ -250,7 +264,7 @@ impl SegmentLog {
             return Err(error.clone());
         }
         let outcome = act(self);
-        self.poison = outcome.as_ref().err().cloned();
+        self.poison = outcome.as_ref().err().filter(|error| !error.is_gone()).cloned();
         outcome
     }
 
@@ -263,19 +277,23 @@ impl SegmentLog {
             let first = batch.records().next().map_or(0, |record| record.group());
             return Err(StorageError::refused(first, what));
         }
-        if !self.active.has_room(batch_bytes(batch)) {
+        if !self.has_room_for(batch) && !self.active.is_deleted() {
             self.start_segment(batch_bytes(batch))?;
         }
         for record in batch.records() {
             self.ledger.apply(record, self.active.generation())?;
         }
-        self.unneeded.free(batch_bytes(batch).max(self.options.freed_bytes))?;
+        if !self.has_room_for(batch) {
+            assert!(self.active.is_deleted(), "a new segment has room for its first batch");
+            return Ok(());
+        }
+        unless_gone(self.unneeded.free(batch_bytes(batch).max(self.options.freed_bytes)))?;
         if batch_bytes(batch) >= large_batch_bytes(self.options.zero_ahead_bytes) {
-            self.unneeded.prepare_next(batch_bytes(batch))?;
+            unless_gone(self.unneeded.prepare_next(batch_bytes(batch)))?;
         }
         self.sequence += 1;
         self.active.append(batch, self.sequence, self.synced)?;
-        if batch.makes_room() { self.make_room() } else { Ok(()) }
+        if batch.makes_room() { unless_gone(self.make_room()) } else { Ok(()) }
     }
 
     /// Frees unneeded space now. Normally that happens gradually, after the next segment is created.
@@ -298,6 +316,7 @@ impl SegmentLog {
 
     /// Creates the next segment, with space for a batch of this length, and retires the segments that are no longer needed.
     fn start_segment(&mut self, batch_bytes_next: u64) -> Result<(), StorageError> {
+        self.live.check_in_place()?;
         self.sync_batches()?;
         let mut checkpoint = WriteBatch::new();
         self.ledger.checkpoint(&mut checkpoint);
@@ -306,14 +325,17 @@ impl SegmentLog {
         let (file, length) = self.file_of(length_for(batch_bytes(&checkpoint) + batch_bytes_next))?;
         let header = SegmentHeader { generation, length, oldest, salt: self.options.salt };
         let ahead = self.options.zero_ahead_bytes;
-        let next = Segment::create(&self.disk, &self.dir, file, header, (&mut checkpoint, self.sequence + 1), ahead)?;
+        let next = Segment::create(&self.disk, &self.dir, file, header, (&mut checkpoint, self.sequence + 1), ahead);
+        let next = next.and_then(|next| self.live.advance(oldest, generation).map(|()| next));
+        // The new segment may have its final name already, so a retry must replace it before anything else is written.
+        let next = next.inspect_err(|_| self.active.close())?;
         std::mem::replace(&mut self.active, next).seal(self.sequence)?;
         self.sequence += 1;
         self.synced = self.sequence;
         self.lengths.insert(generation, length);
         let needed = self.lengths.split_off(&oldest);
         for generation in std::mem::replace(&mut self.lengths, needed).into_keys() {
-            self.unneeded.retire(&self.dir, generation, &segment_path(&self.dir, generation))?;
+            unless_gone(self.unneeded.retire(&self.dir, generation, &segment_path(&self.dir, generation)))?;
         }
         Ok(())
     }
@@ -344,6 +366,11 @@ impl SegmentLog {
     fn short_bytes(&self) -> u64 {
         length_for(self.options.segment_bytes / SHORT_PARTS)
     }
+}
+
+/// Ignores that a file is gone, for work that only frees space.
+fn unless_gone(result: Result<(), StorageError>) -> Result<(), StorageError> {
+    result.or_else(|error| if error.is_gone() { Ok(()) } else { Err(error) })
 }
 
 /// Creates a file, and returns whether it is zero on disk. Reserved space is, but holes may expose stale data.

@@ -49,6 +49,7 @@ pub(super) struct Segment {
     /// Written data is durable up to this offset.
     durable: u64,
     zero_ahead_bytes: u64,
+    is_closed: bool,
     /// The write buffer. It starts with the file's content from the last block boundary up to `end`.
     blocks: BlockBuffer,
 }
@@ -84,7 +85,8 @@ impl Segment {
         zero_ahead_bytes: u64,
     ) -> Result<Self, StorageError> {
         let blocks = BlockBuffer::new(BLOCKS_MAX);
-        let mut segment = Self { file, header, end: 0, zeroed: 0, blank: 0, durable: 0, zero_ahead_bytes, blocks };
+        let mut segment =
+            Self { file, header, end: 0, zeroed: 0, blank: 0, durable: 0, zero_ahead_bytes, is_closed: false, blocks };
         segment.bypass_cache()?;
         let (batch, sequence) = checkpoint;
         // Overwrite recycled content first, then write the header. Nothing depends on the file before it is renamed.
@@ -110,7 +112,8 @@ impl Segment {
     ) -> Result<Self, StorageError> {
         let mut blocks = BlockBuffer::new(BLOCKS_MAX);
         file.read_at(end - end % BLOCK, &mut blocks[..in_block(end)])?;
-        let segment = Self { file, header, end, zeroed, blank: zeroed, durable: end, zero_ahead_bytes, blocks };
+        let segment =
+            Self { file, header, end, zeroed, blank: zeroed, durable: end, zero_ahead_bytes, is_closed: false, blocks };
         segment.bypass_cache()?;
         Ok(segment)
     }
@@ -125,7 +128,16 @@ impl Segment {
 
     /// Whether a batch of this length fits, and the seal after it.
     pub(super) fn has_room(&self, batch_bytes: u64) -> bool {
-        self.end + batch_bytes + UNIT <= self.header.length
+        !self.is_closed && self.end + batch_bytes + UNIT <= self.header.length
+    }
+
+    /// Leaves no room for further batches.
+    pub(super) const fn close(&mut self) {
+        self.is_closed = true;
+    }
+
+    pub(super) fn is_deleted(&self) -> bool {
+        self.file.is_deleted()
     }
 
     /// Appends a batch. The caller has checked that it fits.

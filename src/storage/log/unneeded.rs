@@ -127,8 +127,9 @@ impl Unneeded {
                 return file.shrink(*left);
             }
             bytes -= *left;
-            self.disk.remove(file.path())?;
+            let removed = self.disk.remove(file.path());
             self.freeing = None;
+            removed?;
         }
         Ok(())
     }

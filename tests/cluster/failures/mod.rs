@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod damage;
+mod deleted;
 pub mod distance;
 mod failover;
 mod once;

@@ -389,7 +389,7 @@ pub struct ClockReport {
     pub is_far: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskReport {
     /// The free space, if known.
     #[serde(default, skip_serializing_if = "Option::is_none", rename = "disk_free_bytes")]
@@ -397,9 +397,12 @@ pub struct DiskReport {
     /// The free space required to accept all writes.
     #[serde(default, rename = "disk_wanted_bytes")]
     pub wanted_bytes: u64,
-    /// Whether free space is below that, so the node rejects writes that add data.
+    /// Whether the node rejects writes that add data, because free space is below that or a file is missing.
     #[serde(default, rename = "disk_is_full")]
     pub is_full: bool,
+    /// A file that the node needs, and that was deleted or replaced while it ran.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_file: Option<String>,
 }
 
 /// A proxy's report on itself, sent to nodes on connecting and after every change.

@@ -28,6 +28,8 @@ pub enum TroubleKind {
     ReplicasDiffer,
     /// A replica cannot read the data that it keeps on disk.
     StoreDamaged,
+    /// A node's files were deleted or replaced while it ran.
+    FilesGone,
     /// A node or a proxy does not answer.
     ProcessGone,
     /// More than 1% of requests fail because of the cluster.
@@ -79,12 +81,13 @@ pub enum TroubleKind {
 }
 
 impl TroubleKind {
-    pub const ALL: [(Self, &'static str); 29] = [
+    pub const ALL: [(Self, &'static str); 30] = [
         (Self::ShardLost, "shard-lost"),
         (Self::PoisonEntry, "poison-entry"),
         (Self::ShardWithoutLeader, "shard-without-leader"),
         (Self::ReplicasDiffer, "replicas-differ"),
         (Self::StoreDamaged, "store-damaged"),
+        (Self::FilesGone, "files-gone"),
         (Self::ProcessGone, "process-gone"),
         (Self::RequestsFail, "requests-fail"),
         (Self::OneFailureLeft, "one-failure-left"),

@@ -22,7 +22,7 @@ pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
                 let insight = facts.insights.get(node);
                 let found = [
                     stranger(facts, report),
-                    disk(report, insight),
+                    files_gone(report).or_else(|| disk(report, insight)),
                     memory(facts, report, insight),
                     insight.and_then(|insight| slow_disk(node, insight)),
                     store_behind(report),
@@ -112,6 +112,13 @@ fn stranger(facts: &ClusterFacts<'_>, report: &NodeReport) -> Option<Trouble> {
             format!("if its disk is not mounted, stop {node} now. If the disk is lost, wait, and read its log");
         Trouble::new(TroubleKind::ProcessGone, node, says, advice)
     })
+}
+
+fn files_gone(report: &NodeReport) -> Option<Trouble> {
+    let node = &report.node;
+    let says = format!("{node} accepts no writes: {} was deleted or replaced", report.disk.missing_file.as_ref()?);
+    let advice = format!("keep {node} running. If the files were moved, move them back; otherwise take a backup first");
+    Some(Trouble::new(TroubleKind::FilesGone, node, says, advice))
 }
 
 fn disk(report: &NodeReport, insight: Option<&Insight>) -> Option<Trouble> {

@@ -184,7 +184,7 @@ async fn create_replicas(
                 node.supervisor_mut().add_replica(replica);
             }
             Err(NodeDataError::OtherReplica { .. }) => removals.destroy_leftovers(node, &[shard.id]),
-            Err(NodeDataError::Storage(error)) if error.is_out_of_space() => all_came = false,
+            Err(NodeDataError::Storage(error)) if error.may_pass() => all_came = false,
             Err(error) => {
                 node.fail(format!("{error}{}", error.advice()));
                 return (first_of, all_came);

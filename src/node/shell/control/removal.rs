@@ -86,8 +86,8 @@ impl Removals {
                 // Another replica of the shard may now be created, or the node may exit.
                 node.request_reconciliation();
             }
-            Err(NodeDataError::Storage(error)) if error.is_out_of_space() => {
-                tracing::warn!(%shard, "cannot delete the leftover data of a replica yet, free some disk space: {error}");
+            Err(NodeDataError::Storage(error)) if error.may_pass() => {
+                tracing::warn!(%shard, "cannot delete the leftover data of a replica yet: {error}");
                 return false;
             }
             Err(error) => node.fail(format!("{error}{}", error.advice())),

@@ -71,6 +71,7 @@ pub async fn report(shared: &SharedNode, telemetry: &Telemetry, lists_proxies: b
             free_bytes: node.supervisor().disks().free_bytes(),
             wanted_bytes: node.supervisor().disks().wanted_bytes(),
             is_full: node.supervisor().disks().room() < Room::Enough,
+            missing_file: node.supervisor().disks().missing_file().map(|path| path.display().to_string()),
         },
         clock: ClockReport {
             date_ms: Some(node.wall().get()),

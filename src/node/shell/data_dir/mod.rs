@@ -6,6 +6,7 @@
 
 mod births;
 mod logged;
+mod missing;
 mod orphans;
 mod poison;
 mod removal;
@@ -30,8 +31,8 @@ use crate::storage::document::read_document;
 use crate::storage::store::StoreFactory;
 use crate::storage::store::lsm::LsmFactory;
 use crate::storage::{
-    DataDir, DirectoryIdentity, Disk, EntryReader, LogOptions, RecoveredGroup, Reserve, SegmentLog, SpoolDir,
-    StorageError, snapshot,
+    DataDir, DirectoryIdentity, Disk, EntryReader, LiveSegments, LogOptions, RecoveredGroup, Reserve, SegmentLog,
+    SpoolDir, StorageError, snapshot,
 };
 use crate::topology::{
     Catalog, ClusterId, HostPort, Incarnation, Level, NodeName, ReplicaId, Revision, ShardId, ShardRecord,
@@ -43,6 +44,7 @@ use snapshots::Loaded;
 use stores::StoreDir;
 
 pub use births::{BirthWriter, Newborn};
+pub use missing::FileWatch;
 pub(super) use orphans::OrphanResults;
 pub use poison::PoisonFiles;
 pub use snapshots::{ReceiveError, Receiver, SnapshotDir};
@@ -144,6 +146,7 @@ pub struct NodeData {
     is_in_memory: bool,
     /// The length of a segment of the log.
     segment_bytes: u64,
+    segments: LiveSegments,
     stores: Arc<StoreDir>,
     poison: PoisonFiles,
     own_limits: OwnLimits,
@@ -229,6 +232,7 @@ impl NodeData {
                 dir,
                 is_in_memory: disk.is_in_memory(path),
                 segment_bytes,
+                segments: log.live().clone(),
                 stores: StoreDir::new(Arc::new(LsmFactory::default()), path.join(STORES_DIR)),
                 poison: PoisonFiles::new(disk.clone(), path.to_path_buf()),
                 own_limits: OwnLimits::default(),
@@ -325,7 +329,8 @@ impl NodeData {
     pub fn snapshots(&self) -> SnapshotDir {
         let (disk, dir) = (self.dir.disk().clone(), self.dir.snapshot_dir());
         let (stores, naming_dirs) = (Arc::clone(&self.stores), [self.births_dir(), dir.clone()]);
-        SnapshotDir { disk, dir, segment_bytes: self.segment_bytes, stores, naming_dirs, birth_of: None }
+        let segments = self.segments.clone();
+        SnapshotDir { disk, dir, segment_bytes: self.segment_bytes, segments, stores, naming_dirs, birth_of: None }
     }
 
     pub const fn poison_files(&self) -> &PoisonFiles {
@@ -383,7 +388,8 @@ impl NodeData {
     /// owners is not written: a migration produces several per second, each would stall the node for a sync, and a restarted node
     /// learns them again.
     ///
-    /// Returns `false` if the disk is full and the reserve is used up. Existing replicas continue with the catalog in memory. But no
+    /// Returns `false` if the directory is gone, or the disk is full and the reserve is used up.
+    /// Existing replicas continue with the catalog in memory. But no
     /// replica may be added or removed until this returns `true`, or the next start would treat an added one as
     /// [left over](Self::leftovers), and miss a removed one.
     ///
@@ -394,16 +400,20 @@ impl NodeData {
         while self.kept_revision < catalog.revision {
             match self.write_catalog(catalog) {
                 Ok(()) => self.kept_revision = catalog.revision,
+                Err(error) if error.is_gone() => return Ok(false),
                 Err(error) if !error.is_out_of_space() => return Err(error.into()),
                 Err(_) if self.reserve.give_up()? => {}
                 Err(_) => return Ok(false),
             }
         }
-        self.reserve.hold()?;
-        Ok(true)
+        match self.reserve.hold() {
+            Err(error) if !error.is_gone() => Err(error.into()),
+            _ => Ok(true),
+        }
     }
 
     fn write_catalog(&mut self, catalog: &Catalog) -> Result<(), StorageError> {
+        self.segments.check_in_place()?;
         self.dir.join_cluster(catalog.cluster)?;
         self.dir.raise_level(catalog.level)?;
         if !self.kept.as_ref().is_some_and(|kept| kept.is_same_but_for_slots(catalog)) {

@@ -15,7 +15,7 @@ use crate::node::limits::disk_room::LEAST_BYTES;
 use crate::node::machine::{Machine, MachineError, MachineLoader};
 use crate::node::tier::{ReplicaFiles, ReplicaStore};
 use crate::storage::snapshot::{self, Replaced};
-use crate::storage::{Disk, SnapshotReader, SnapshotWriter, StorageError, parallel};
+use crate::storage::{Disk, LiveSegments, SnapshotReader, SnapshotWriter, StorageError, parallel};
 use crate::topology::compact::CompactSort;
 use crate::topology::{ClusterId, ReplicaId, ShardId};
 
@@ -31,6 +31,7 @@ pub struct SnapshotDir {
     pub(super) disk: Disk,
     pub(super) dir: PathBuf,
     pub(super) segment_bytes: u64,
+    pub(super) segments: LiveSegments,
     pub(super) stores: Arc<StoreDir>,
     /// The directories whose snapshots may name a store, in the order in which a store passes through them.
     pub(super) naming_dirs: [PathBuf; 2],
@@ -126,6 +127,7 @@ impl Receiver {
 
 impl ReplicaFiles for SnapshotDir {
     fn create_store(&self, shard: ShardId) -> Result<Arc<ReplicaStore>, StorageError> {
+        self.segments.check_in_place()?;
         self.stores.create(shard)
     }
 
@@ -215,6 +217,7 @@ impl SnapshotDir {
         point: &SnapshotPoint,
         store: Option<u64>,
     ) -> Result<SnapshotWriter, StorageError> {
+        self.segments.check_in_place()?;
         let description = Description { replica, point: point.clone(), store, birth_of: self.birth_of };
         let json = serde_json::to_vec(&description).expect("a description is plain data");
         SnapshotWriter::create(&self.disk, &self.dir, shard.0, point.index.0, point.term.0, &json)

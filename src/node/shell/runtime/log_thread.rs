@@ -211,14 +211,19 @@ impl LogWriter {
             self.idle_period.note(came_meanwhile);
         }
         self.was_handed_over = !self.is_quick_for(&batch, requests, is_crowded);
-        let written = if self.was_handed_over {
-            self.thread.send(batch).ok()?;
-            self.returned.recv().await?
-        } else {
-            lock(&self.timed_log).write(batch)
-        };
+        let mut written =
+            if self.was_handed_over { self.hand_over(batch).await? } else { lock(&self.timed_log).write(batch) };
+        while written.result.as_ref().is_err_and(StorageError::is_gone) {
+            tokio::time::sleep(GONE_PAUSE).await;
+            written = self.hand_over(written.batch).await?;
+        }
         self.disk.note(written.took, is_crowded);
         Some(written)
+    }
+
+    async fn hand_over(&mut self, batch: WriteBatch) -> Option<Written> {
+        self.thread.send(batch).ok()?;
+        self.returned.recv().await
     }
 
     /// Whether to write this batch inline, given the number of requests since the last one.
@@ -230,6 +235,8 @@ impl LogWriter {
     }
 }
 
+/// The pause between two attempts to write a batch while the log's directory is not at its path.
+const GONE_PAUSE: Duration = Duration::from_millis(250);
 /// A larger batch goes to the thread.
 const BYTES_HERE_MAX: usize = 16 * 1024;
 /// The higher limit that applies when no requests are arriving, or when CPUs are scarce and others can use this one meanwhile.

@@ -107,8 +107,8 @@ pub fn write(
                 spawn_local(remove(Rc::clone(&shared), shard, replaced));
             }
             // The log continues in its preallocated space. When that is used up too, the node stops.
-            Ok(Err(error)) if error.is_out_of_space() => {
-                tracing::error!(%shard, "a snapshot cannot be written until disk space is freed: {error}");
+            Ok(Err(error)) if error.may_pass() => {
+                tracing::error!(%shard, "a snapshot cannot be written, and will be retried: {error}");
                 node.engines().post(shard, move |it| it.engine.snapshot_failed(shard));
             }
             Ok(Err(error)) => node.fail(format!("{error}{}", error.advice())),
@@ -261,7 +261,7 @@ pub async fn receive(shared: &SharedNode, stream: &Stream, header: &[u8], unread
 async fn remove(shared: SharedNode, shard: ShardId, replaced: Replaced) {
     match background::spawn("removal", || replaced.remove()).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) if error.is_out_of_space() => {
+        Ok(Err(error)) if error.may_pass() => {
             tracing::warn!(%shard, "an obsolete snapshot stays on disk until the next one is written: {error}");
         }
         Ok(Err(error)) => shared.borrow_mut().fail(format!("{error}{}", error.advice())),
@@ -300,8 +300,8 @@ async fn stream_in(
             replaced
         }
         // The replica continues with its current state, and the node with its other shards.
-        Err(NotKept::Disk(error)) if error.is_shortage() => {
-            tracing::error!(%shard, "a received snapshot cannot be stored until disk space is freed: {error}");
+        Err(NotKept::Disk(error)) if error.may_pass() => {
+            tracing::error!(%shard, "a received snapshot cannot be stored, and will be sent again: {error}");
             node.engines().post(shard, move |it| it.engine.no_room_to_receive(shard));
             return Err(io::Error::other("its disk is full"));
         }

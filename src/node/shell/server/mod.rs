@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::control::ControlPlane;
+use super::data_dir::FileWatch;
 use super::own_port::OwnPort;
 use super::runtime::idle_sleep::Ticks;
 use super::runtime::security::{Admitted, Entrance};
@@ -31,6 +32,8 @@ use cpu_pressure::CpuPressure;
 
 /// Ticks between metrics updates. Doubled while the node sleeps.
 const PUBLISH_TICKS: u64 = 10;
+/// Ticks between checks that the node's files are still on disk.
+const FILE_CHECK_TICKS: u64 = 40;
 /// Idle time before TCP keepalive probes the peer.
 const SILENT_MAX: Duration = Duration::from_secs(60);
 /// How long accepting pauses after an error, or when descriptors are scarce.
@@ -58,6 +61,7 @@ impl Server {
         };
         let yields = Yields::default();
         let mut gauge = MemoryGauge::default();
+        let mut files = FileWatch::default();
         // Sleep decisions use the time of the last tick, so that turns need not read the clock for them.
         let (mut ticked, mut ticked_at, mut pressure) = (0_u64, Moment::default(), CpuPressure::default());
         loop {
@@ -79,6 +83,10 @@ impl Server {
                 let reading =
                     gauge.read(node.supervisor().memory().plan(), node.supervisor().memory_used_bytes(), ticked_at);
                 node.supervisor_mut().memory_has(reading);
+                if (ticked + passed) / FILE_CHECK_TICKS != ticked / FILE_CHECK_TICKS {
+                    let missed = node.data().missing_file(node.supervisor().views().replicas());
+                    node.supervisor_mut().disks_mut().set_missing_file(files.confirm(missed));
+                }
                 is_stirred = self.tick(node, (ticked, passed), pressure.is_short(), ticked_at)
                     || ticks.is_drowsy(ticked_at) && self.is_restless(node, ticks.silence_max(), ticked_at);
                 ticked += passed;

@@ -402,3 +402,59 @@ fn on_the_real_disk_it_reads_back_what_it_wrote() {
     let on_disk: u64 = std::fs::read_dir(&dir).unwrap().map(|file| file.unwrap().metadata().unwrap().len()).sum();
     assert_eq!(on_disk, usage.disk_bytes);
 }
+
+/// A log on the real disk whose segments hold a few entries each.
+fn open_real(dir: &Path) -> (SegmentLog, Recovered) {
+    SegmentLog::open(&Disk::system(), dir, options(16 << 10)).unwrap()
+}
+
+#[test]
+#[allow(clippy::disallowed_methods, reason = "it plays an operator")]
+fn a_moved_log_waits_for_its_directory_and_loses_nothing() {
+    let temporary = tempfile::tempdir().unwrap();
+    let [dir, aside] = ["log", "aside"].map(|name| temporary.path().join(name));
+    let (mut log, _) = open_real(&dir);
+    std::fs::rename(&dir, &aside).unwrap();
+    // An older copy takes its place.
+    std::fs::create_dir(&dir).unwrap();
+    let first = segment_path(&dir, 1);
+    std::fs::copy(segment_path(&aside, 1), &first).unwrap();
+    assert_eq!(log.live().missing(), Some(first));
+
+    let refused =
+        (1..).find(|index| log.write(&mut entry(1, *index, &[7; 2000])).is_err_and(|it| it.is_gone())).unwrap();
+    assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 1, "nothing is added to the copy");
+    std::fs::remove_dir_all(&dir).unwrap();
+    std::fs::rename(&aside, &dir).unwrap();
+    assert_eq!(log.live().missing(), None);
+    write_synced(&mut log, entry(1, refused, &[7; 2000]));
+    drop(log);
+    assert_eq!(open_real(&dir).1.groups[&1].entries.len() as u64, refused);
+}
+
+#[test]
+fn a_deleted_log_goes_on_without_files() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path().join("log");
+    let (mut log, _) = open_real(&dir);
+    std::fs::remove_dir_all(&dir).unwrap();
+    (1..100).for_each(|index| write_synced(&mut log, entry(1, index, &[7; 2000])));
+    assert_eq!(log.live().missing(), Some(segment_path(&dir, 1)));
+    assert!(!dir.exists());
+}
+
+#[test]
+fn a_segment_is_missed_only_while_it_is_needed() {
+    let temporary = tempfile::tempdir().unwrap();
+    let (mut log, _) = open_real(temporary.path());
+    (1..30).for_each(|index| write_synced(&mut log, entry(1, index, &[7; 2000])));
+    let first = segment_path(temporary.path(), 1);
+    std::fs::remove_file(&first).unwrap();
+    assert_eq!(log.live().missing(), Some(first));
+    for index in 30..100 {
+        let mut batch = entry(1, index, &[7; 2000]);
+        batch.compact(1, index - 1, 1);
+        write_synced(&mut log, batch);
+    }
+    assert_eq!(log.live().missing(), None);
+}

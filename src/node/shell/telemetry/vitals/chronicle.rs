@@ -143,6 +143,7 @@ const fn words(kind: TroubleKind) -> (Option<&'static str>, Option<&'static str>
         TroubleKind::CpuLimit => (Some("{} cannot use its idle CPUs"), Some("the CPU limit on {} has ended")),
         TroubleKind::SlowDisk => (Some("the disk of {} is slow"), Some("the disk of {} is fast again")),
         TroubleKind::StoreDamaged => (Some("a store of {} is damaged"), Some("the damaged store of {} is gone")),
+        TroubleKind::FilesGone => (Some("files of {} are gone"), Some("the files of {} are back")),
         TroubleKind::StoreBehind => (Some("writes wait for the stores of {}"), Some("the stores of {} have caught up")),
         TroubleKind::CacheSmall => {
             (Some("the filters of {} do not fit its block cache"), Some("the filters of {} fit its block cache again"))

@@ -162,8 +162,11 @@ fn conditions(vitals: &Vitals, node: &Node, now: Moment) -> BTreeMap<NodeConditi
     let supervisor = node.supervisor();
     let stores = vitals.stores.complete(StoreReport::default());
     let is_short = supervisor.offers().report().is_some_and(|it| it.is_short);
+    let lacks_files = supervisor.disks().missing_file().is_some();
+    let lacks_space = supervisor.disks().room() < Room::Enough && !lacks_files;
     let own = [
-        (TroubleKind::DiskFills, supervisor.disks().room() < Room::Enough || vitals.disk.used_up_in().is_some()),
+        (TroubleKind::FilesGone, lacks_files),
+        (TroubleKind::DiskFills, lacks_space || vitals.disk.used_up_in().is_some()),
         (TroubleKind::MemoryFills, is_short || supervisor.memory().is_full() || vitals.memory.used_up_in().is_some()),
         (TroubleKind::ShardStalls, cpu::stalls(supervisor).next().is_some()),
         (TroubleKind::CpuLimit, !supervisor.load().limits().is_empty()),
