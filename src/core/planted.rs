@@ -534,6 +534,10 @@ bugs! {
     TarantoolBrokenReplicaReturns,
     /// A Tarantool server of another replica set may lead a group.
     TarantoolForeignLeads,
+    /// An empty Tarantool server with the group's UUIDs may lead it.
+    TarantoolEmptyLeads,
+    /// A participant keeps what it has prepared for a coordinator that is silent.
+    AbandonedPrepareKept,
     /// A cluster that was refused a backup may try again.
     RefusalForgotten,
     /// A backup takes over from a running backup of another cluster with the same ID.

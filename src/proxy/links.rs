@@ -13,6 +13,7 @@ use super::redis::RedisShards;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::{Backend, Frontend};
+use crate::net::resolver::Fallback;
 use crate::topology::{Catalog, ClusterId, GroupsConfig, NodeName, ShardsConfig};
 
 /// A worker's upstream configuration, at startup and after each edit.
@@ -35,6 +36,9 @@ impl Upstreams {
 
 /// A backend that reaches its shards over connections that a worker opens for it.
 pub trait BackendLinks: Backend {
+    /// When the last address of a name is used although its lookup has failed.
+    const FALLBACK: Fallback;
+
     /// Applies the file after it was loaded or edited.
     fn follow(frontend: &mut Frontend<Self>, upstreams: Upstreams);
     fn connected(frontend: &mut Frontend<Self>, link: NodeIndex);
@@ -43,7 +47,7 @@ pub trait BackendLinks: Backend {
     /// Reports that a [probe](crate::frontend::Action::Probe) found the node at this address.
     fn found_at(_frontend: &mut Frontend<Self>, _link: NodeIndex, _addr: &str) {}
     /// Replaces a connection without causing errors for clients.
-    fn renew(_frontend: &mut Frontend<Self>, _link: NodeIndex) {}
+    fn renew(frontend: &mut Frontend<Self>, link: NodeIndex);
     /// Passes a new load report on to the nodes, if the backend has any.
     fn tell_load(_frontend: &mut Frontend<Self>, _frame: Vec<u8>) {}
     /// Called at shutdown, so that the backend can notify peers that would otherwise miss this process.
@@ -72,6 +76,8 @@ pub trait BackendLinks: Backend {
 
 /// Large messages arrive in small frames, so this backend needs no buffer for direct reads.
 impl BackendLinks for RaftShards {
+    const FALLBACK: Fallback = Fallback::Always;
+
     fn follow(frontend: &mut Frontend<Self>, upstreams: Upstreams) {
         match upstreams {
             Upstreams::Seeds(nodes) => frontend.seed_nodes(nodes),
@@ -139,6 +145,8 @@ impl BackendLinks for RaftShards {
 
 /// Servers are always at the file's addresses, so the worker never has to probe one.
 impl BackendLinks for RedisShards {
+    const FALLBACK: Fallback = Fallback::WhileNameExists;
+
     fn follow(frontend: &mut Frontend<Self>, upstreams: Upstreams) {
         if let Upstreams::Redis(config) = upstreams {
             frontend.follow(&config);
@@ -151,6 +159,10 @@ impl BackendLinks for RedisShards {
 
     fn lost(frontend: &mut Frontend<Self>, link: NodeIndex, reason: &LinkError) {
         frontend.node_lost(link, reason);
+    }
+
+    fn renew(frontend: &mut Frontend<Self>, link: NodeIndex) {
+        frontend.renew_link(link.at());
     }
 
     #[inline]

@@ -258,7 +258,7 @@ gates! {
         LOWERED_LIMITS_FROM,
         /// An offer may say that its critical node holds a frozen copy.
         FROZEN_COPIES_FROM,
-        /// A coordinator answers each query about a running attempt, so a participant drops the prepares of a silent one.
+        /// A coordinator answers queries about an attempt that is slow, so a participant drops the prepares of a silent one.
         KEEP_ALIVES_FROM,
     }
 }

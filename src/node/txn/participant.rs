@@ -556,7 +556,7 @@ impl Participant {
 
     /// Queries the coordinators of locks that have been held for long, and tells them of delays.
     pub fn tick(&mut self, context: &TxnContext<'_>, actions: &mut TxnActions) {
-        if context.level >= KEEP_ALIVES_FROM {
+        if context.level >= KEEP_ALIVES_FROM && !planted::is(Bug::AbandonedPrepareKept) {
             self.drop_abandoned_prepares(context);
         }
         let mut orphans = Vec::new();

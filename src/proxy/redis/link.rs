@@ -54,6 +54,8 @@ pub enum AnswerTo {
     Role(Moment),
     /// `INFO`, which gives the server's run ID.
     Identity,
+    /// `INFO server`, of which only the run ID is used.
+    Run,
     /// `SENTINEL MASTER`: what a sentinel knows about the leader.
     Watched,
     /// `COMMAND INFO`, with the number of the lookup.

@@ -222,11 +222,18 @@ impl Frontend<RedisShards> {
             }
             AnswerTo::Id => self.backend.links[key].remote_id = integer(body).unwrap_or(0),
             AnswerTo::Role(asked) => self.take_role(key, asked, body)?,
-            AnswerTo::Identity | AnswerTo::Watched if refuses_connection(body) => {
+            AnswerTo::Identity | AnswerTo::Run | AnswerTo::Watched if refuses_connection(body) => {
                 return Err(LinkError::Goodbye(first_line(body)));
             }
-            AnswerTo::Identity => {
+            AnswerTo::Run => {
                 self.backend.links[key].run = run_of_info(body);
+                return Ok(());
+            }
+            AnswerTo::Identity => {
+                // A busy server refuses `INFO`, but is still the same.
+                if let Some(run) = run_of_info(body) {
+                    self.backend.links[key].run = Some(run);
+                }
                 self.backend.servers[self.backend.links[key].server].info = CachedInfo::of_reply(body, self.env.now());
                 advertise(&self.backend.servers, self.env.server_state());
                 return Ok(());

@@ -202,13 +202,16 @@ impl<'a> Client<'a> {
 
     fn open_link(&self, server: ServerId) -> LinkSocket<'a> {
         let shared = &*self.worker.shared;
-        let address = self.router.routes().servers[&server].address.clone();
+        let route = &self.router.routes().servers[&server];
+        let address = route.address.clone();
+        let check = route.check.clone();
         let login = Arc::clone(&self.router.routes().table);
         LinkSocket::Opening(Box::pin(async move {
             let _permit = shared.sockets.admit_link().ok_or(NO_CONNECTIONS)?;
             let opening =
                 timeout(OPEN_MAX.max(shared.deadline), ServerConnection::open(&shared.resolver, &address, &login));
             let connection = opening.await.map_err(|_| NO_ANSWER)??;
+            check.admit(connection.endpoint())?;
             Ok(LinkSocket::Open { stream: connection.into_stream(), _permit })
         }))
     }

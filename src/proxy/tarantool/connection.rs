@@ -10,8 +10,8 @@ use crate::net::{Resolver, connect, descriptors};
 use crate::protocol::prose::os_reason;
 use crate::protocol::tarantool::features::Features;
 use crate::protocol::tarantool::frame::Frame;
-use crate::protocol::tarantool::info::ServerInfo;
-use crate::protocol::tarantool::login::{GREETING_BYTES, Salt, knows_features};
+use crate::protocol::tarantool::info::{Endpoint, ServerInfo};
+use crate::protocol::tarantool::login::{GREETING_BYTES, Salt, knows_features, uuid_of_greeting};
 use crate::protocol::tarantool::{kind, shutdown};
 use crate::topology::HostPort;
 use crate::topology::config::TarantoolConfig;
@@ -28,6 +28,7 @@ pub const NO_ANSWER: &str = "it does not answer";
 #[derive(Debug)]
 pub struct ServerConnection {
     stream: TcpStream,
+    endpoint: Endpoint,
     input: Vec<u8>,
     knows_features: bool,
     is_stopping: bool,
@@ -43,8 +44,9 @@ impl ServerConnection {
         let mut greeting = [0; GREETING_BYTES];
         stream.read_exact(&mut greeting).await.map_err(reason)?;
         let salt = Salt::of_greeting(&greeting).ok_or(NOT_TARANTOOL)?;
+        let endpoint = Endpoint { uuid: uuid_of_greeting(&greeting), address: stream.peer_addr().map_err(reason)? };
         let mut connection =
-            Self { stream, input: Vec::new(), knows_features: knows_features(&greeting), is_stopping: false };
+            Self { stream, endpoint, input: Vec::new(), knows_features: knows_features(&greeting), is_stopping: false };
         connection.exchange("the login", kind::AUTH, &salt.login(login)).await?;
         Ok(connection)
     }
@@ -61,6 +63,10 @@ impl ServerConnection {
         Ok(features)
     }
 
+    pub const fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
     /// Whether the server has announced its shutdown, and waits for this connection to close.
     pub const fn is_stopping(&self) -> bool {
         self.is_stopping
@@ -68,7 +74,7 @@ impl ServerConnection {
 
     pub async fn info(&mut self) -> Result<ServerInfo, String> {
         let body = self.exchange("box.info", kind::CALL, &ServerInfo::request()).await?;
-        Ok(ServerInfo::parse(&body).ok_or(NOT_TARANTOOL)?)
+        Ok(ServerInfo { endpoint: Some(self.endpoint.clone()), ..ServerInfo::parse(&body).ok_or(NOT_TARANTOOL)? })
     }
 
     pub fn into_stream(self) -> TcpStream {

@@ -5,6 +5,7 @@
 //!
 //! Invariant: a call is sent at most once. `docs/internals/tarantool.md` explains the design.
 
+mod address_check;
 mod budget;
 mod buffers;
 mod client;

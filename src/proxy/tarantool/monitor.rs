@@ -10,11 +10,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::address_check::AddressCheck;
 use super::connection::{NO_ANSWER, ServerConnection};
 use super::roles::Heartbeat;
 use super::routes::{RouteTable, Routes, ServerId};
 use crate::cluster_view::follow::Followed;
 use crate::net::{Clock, Moment, Resolver};
+use crate::protocol::tarantool::features::Features;
 use crate::protocol::tarantool::info::ServerInfo;
 use crate::topology::HostPort;
 
@@ -24,6 +26,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 const OVERDUE_MAX: Duration = Duration::from_secs(5);
 /// A stopping server accepts no heartbeats. For this long, that does not count as silence, which would close its links.
 const STOPPING_MAX: Duration = Duration::from_secs(30);
+/// The least time between two lookups of a doubted address.
+const RECHECK_PAUSE: Duration = Duration::from_millis(500);
 const QUEUED_MAX: usize = 1024;
 
 pub struct Monitor {
@@ -48,6 +52,7 @@ impl Monitor {
                     let poller = Poller {
                         id,
                         address: server.address.clone(),
+                        check: server.check.clone(),
                         routes: self.routes.subscribe(),
                         resolver: self.resolver.clone(),
                         silence_max: self.silence_max,
@@ -82,6 +87,7 @@ impl Monitor {
 struct Poller {
     id: ServerId,
     address: HostPort,
+    check: AddressCheck,
     routes: watch::Receiver<Arc<Routes>>,
     resolver: Resolver,
     silence_max: Duration,
@@ -108,10 +114,16 @@ impl Poller {
 
     /// The connection outlasts an edit of the login, because a password cannot change in the file and on the servers at once.
     async fn poll_until_shutdown(&mut self) -> Result<(), String> {
-        let login = Arc::clone(&self.routes.borrow().table);
-        let mut connection = self.await_answer(ServerConnection::open(&self.resolver, &self.address, &login)).await?;
-        let features = self.await_answer(connection.negotiate()).await?;
+        let (mut connection, mut features) = self.await_answer(self.connect()).await?;
+        let mut recheck_at = Moment::default();
         loop {
+            if self.clock.now() >= recheck_at && self.check.take_doubt() {
+                // The old connection stays in use if no new one can be made.
+                if let Ok(Ok(fresh)) = timeout(self.silence_max, self.connect()).await {
+                    (connection, features) = fresh;
+                }
+                recheck_at = self.clock.now() + RECHECK_PAUSE;
+            }
             let info = self.await_answer(connection.info()).await;
             if connection.is_stopping() {
                 return Ok(());
@@ -121,6 +133,13 @@ impl Poller {
             self.backoff = INTERVAL;
             sleep(INTERVAL).await;
         }
+    }
+
+    async fn connect(&self) -> Result<(ServerConnection, Features), String> {
+        let login = Arc::clone(&self.routes.borrow().table);
+        let mut connection = ServerConnection::open(&self.resolver, &self.address, &login).await?;
+        let features = connection.negotiate().await?;
+        Ok((connection, features))
     }
 
     async fn await_answer<T>(&self, answer: impl Future<Output = Result<T, String>>) -> Result<T, String> {

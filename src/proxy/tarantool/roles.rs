@@ -99,7 +99,7 @@ fn has_lost_data(info: &ServerInfo, servers: &[ServerFacts<'_>], last_leader: Op
     let mut others =
         servers.iter().filter_map(|server| if has_led { server.heartbeat.info() } else { server.last_answer });
     let may_be_founder = !info.is_read_only || info.members.len() <= 1;
-    may_be_founder && !is_followed && others.any(is_unknown_and_ahead)
+    may_be_founder && !is_followed && others.any(is_unknown_and_ahead) && !planted::is(Bug::TarantoolEmptyLeads)
 }
 
 /// The role of each server. `last_leader` is the answer of the one that led most recently.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use prometheus_client::metrics::gauge::Gauge;
 
+use super::address_check::AddressCheck;
 use super::history::ServerHistory;
 use super::metrics::GroupLatencies;
 use super::roles::{Heartbeat, Role, decide, why_leaderless};
@@ -14,7 +15,7 @@ use crate::protocol::tarantool::info::ServerInfo;
 use crate::topology::config::{CallRoute, GroupKind, SlotRun, TarantoolConfig};
 use crate::topology::{GroupConfig, GroupsConfig, HostPort, ShardName, Slot};
 
-/// It stands for an address as long as that stays in the file, and is never reused.
+/// It stands for an address as long as that stays in the file and leads to the same server, and is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ServerId(pub u64);
 
@@ -60,6 +61,7 @@ pub struct ServerRoute {
     pub links: Gauge,
     /// Those that it last reported.
     pub features: Option<Features>,
+    pub check: AddressCheck,
     history: ServerHistory,
 }
 
@@ -150,6 +152,7 @@ impl RouteTable {
                         heartbeat: Heartbeat::Pending,
                         links: Gauge::default(),
                         features: None,
+                        check: AddressCheck::default(),
                         history: ServerHistory::default(),
                     },
                 };
@@ -172,6 +175,8 @@ impl RouteTable {
     /// Returns whether the routes may have changed.
     pub fn record(&mut self, id: ServerId, heartbeat: Heartbeat, now: Moment) -> bool {
         let Some(group) = self.routes.servers.get(&id).map(|server| server.group) else { return false };
+        let heartbeat = self.unless_used_elsewhere(id, heartbeat);
+        let id = self.id_after(id, &heartbeat);
         let leader_of = |routes: &Routes| routes.groups[group].leader.as_ref().ok().copied();
         let earlier = leader_of(&self.routes);
         let has_changed = self.replace_heartbeat(id, heartbeat);
@@ -182,6 +187,35 @@ impl RouteTable {
             }
         }
         self.update_history(id, now) || has_changed
+    }
+
+    /// Turns the answer of another group's server into silence. Either name may be the outdated one, so both are looked up again.
+    fn unless_used_elsewhere(&self, id: ServerId, heartbeat: Heartbeat) -> Heartbeat {
+        let Some(endpoint) = heartbeat.info().and_then(|info| info.endpoint.as_ref()) else { return heartbeat };
+        let server = &self.routes.servers[&id];
+        let uses_it = |(other_id, other): &(&ServerId, &ServerRoute)| {
+            other.group != server.group
+                && self.routes.groups[other.group].uses(**other_id)
+                && other.heartbeat.info().is_some_and(|info| info.endpoint.as_ref() == Some(endpoint))
+        };
+        let Some((_, other)) = self.routes.servers.iter().find(uses_it) else { return heartbeat };
+        server.check.doubt();
+        other.check.doubt();
+        Heartbeat::Silent(format!("a server of shard {} answers at its address", self.routes.groups[other.group].name))
+    }
+
+    /// Gives an address a new ID if another server answers there, which closes the links to the former one.
+    fn id_after(&mut self, id: ServerId, heartbeat: &Heartbeat) -> ServerId {
+        let Some(endpoint) = heartbeat.info().and_then(|info| info.endpoint.as_ref()) else { return id };
+        let mut server = self.routes.servers.remove(&id).expect("its heartbeat is being recorded");
+        let mut id = id;
+        if server.check.note_heartbeat(endpoint) {
+            self.last_id += 1;
+            id = ServerId(self.last_id);
+            self.ids.insert(server.address.clone(), id);
+        }
+        self.routes.servers.insert(id, server);
+        id
     }
 
     /// Returns whether the server has become cut off, or no longer is.

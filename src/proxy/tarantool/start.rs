@@ -22,6 +22,7 @@ use crate::cluster_view::admin;
 use crate::cluster_view::follow::{Follow, Followed};
 use crate::cluster_view::security::ServerCertificates;
 use crate::net::listen::listen;
+use crate::net::resolver::Fallback;
 use crate::net::{Resolver, descriptors};
 use crate::protocol::prose::os_reason;
 use crate::proxy::client_limit::{WORKER_DESCRIPTORS, descriptors_max, within_descriptors};
@@ -59,7 +60,7 @@ impl TarantoolProxy {
             budget: BufferBudget::new(container),
             deadline: options.limits.request_deadline,
             instance: options.entropy.next_u128(),
-            resolver: Resolver::default(),
+            resolver: Resolver::new(Fallback::WhileNameExists),
             clock: options.clock.clone(),
             entropy: options.entropy.clone(),
         });

@@ -14,7 +14,7 @@ use super::session::{LOGIN_MAX, REQUEST_BYTES_MAX, Session};
 use crate::net::Moment;
 use crate::protocol::tarantool::features::Features;
 use crate::protocol::tarantool::frame::Frame;
-use crate::protocol::tarantool::info::{RUNNING, ServerInfo, Upstream};
+use crate::protocol::tarantool::info::{Endpoint, RUNNING, ServerInfo, Upstream};
 use crate::protocol::tarantool::login::Salt;
 use crate::protocol::tarantool::msgpack::Packer;
 use crate::protocol::tarantool::{ErrorCode, key, kind, shutdown};
@@ -520,4 +520,39 @@ fn a_stopping_server_gets_no_new_call_and_its_link_closes_after_the_last_reply()
     test.answer(1, kind::OK, 0);
     assert_eq!(test.replies(), [(0, kind::OK)]);
     assert_eq!(test.router.next_action(), Some(LinkAction::Close(ServerId(1))));
+}
+
+/// A lone writable server with this UUID and port.
+fn answer_from(uuid: &str, port: u16) -> (Endpoint, Heartbeat) {
+    let endpoint = Endpoint { uuid: uuid.to_owned(), address: ([10, 0, 0, 1], port).into() };
+    let info = ServerInfo {
+        uuid: uuid.to_owned(),
+        status: RUNNING.to_owned(),
+        endpoint: Some(endpoint.clone()),
+        ..ServerInfo::default()
+    };
+    (endpoint, Heartbeat::Answered(info))
+}
+
+#[test]
+fn links_go_only_to_the_server_that_heartbeats_have_checked_for_their_group() {
+    let mut table = RouteTable::new(config(&FILE.replace(", 'h:2', 'h:3'", "")), 1);
+    let [a, b] = [ServerId(1), ServerId(2)];
+    let now = Moment::default();
+    table.record(a, answer_from("first", 1).1, now);
+    table.record(b, answer_from("second", 2).1, now);
+    let check = table.routes().servers[&a].check.clone();
+    assert!(check.admit(&answer_from("first", 1).0).is_ok() && !check.take_doubt());
+    assert!(check.admit(&answer_from("second", 2).0).is_err() && check.take_doubt());
+
+    table.record(a, answer_from("second", 2).1, now);
+    let problem = table.routes().problem().unwrap();
+    assert!(problem.contains("a server of shard b answers at its address"), "{problem}");
+    assert!(check.take_doubt() && table.routes().servers[&b].check.take_doubt());
+
+    // A copy of the other server's data has its UUID, but is another server.
+    table.record(a, answer_from("second", 3).1, now);
+    assert_eq!(table.routes().problem(), None);
+    assert!(!table.routes().keeps_links(a), "the links to the first server are closed");
+    assert!(table.routes().keeps_links(b));
 }

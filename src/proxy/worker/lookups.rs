@@ -3,17 +3,17 @@
 //! An unresponsive name server blocks a thread for many seconds, while the engine keeps retrying the node. So each name has at most one
 //! thread, whose result goes to all attempts that wait by then, and a node's new request replaces its previous one. A thread that is stuck
 //! no longer counts against the limit, so a hanging name does not delay other nodes. If a lookup is slow or fails, the cached result is
-//! used.
+//! used, as [`Fallback`] allows.
 
 use std::collections::{HashMap, VecDeque};
 use std::io::Result;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{Mail, Postbox};
 use crate::cluster_view::routing::NodeIndex;
 use crate::net::Moment;
-use crate::net::resolver::LATE;
+use crate::net::resolver::{Fallback, LATE, resolve};
 
 /// The maximum number of lookup threads per worker, not counting stuck ones.
 const THREADS_MAX: usize = 8;
@@ -38,7 +38,7 @@ pub struct WantedName {
 /// No thread can be spawned.
 pub fn look_up(name: String, home: Postbox) -> Result<()> {
     let look_up = move || {
-        let found: Result<Vec<SocketAddr>> = name.to_socket_addrs().map(Iterator::collect);
+        let found = resolve(&name);
         home.send(Mail::Resolved(name, found));
     };
     std::thread::Builder::new().name("pontoon-names".to_owned()).spawn(look_up).map(drop)
@@ -50,6 +50,7 @@ pub struct Lookups {
     running: Vec<Running>,
     waiting: VecDeque<WantedName>,
     last: HashMap<String, Vec<SocketAddr>>,
+    fallback: Fallback,
 }
 
 #[derive(Debug)]
@@ -59,6 +60,10 @@ struct Running {
 }
 
 impl Lookups {
+    pub fn new(fallback: Fallback) -> Self {
+        Self { fallback, ..Self::default() }
+    }
+
     /// Requests a lookup, replacing any earlier request for the same node.
     pub fn want(&mut self, wanted: WantedName) {
         self.forget(wanted.node);
@@ -93,6 +98,9 @@ impl Lookups {
         self.running.retain(|running| running.name != name);
         let (ended, waiting) = std::mem::take(&mut self.waiting).into_iter().partition(|waiting| waiting.name == name);
         self.waiting = waiting;
+        if self.fallback.forgets(&found) {
+            self.last.remove(name);
+        }
         let found = match (found, self.last.get(name)) {
             (Ok(found), _) if !found.is_empty() => {
                 self.last.insert(name.to_owned(), found.clone());
@@ -211,5 +219,15 @@ mod tests {
         assert_eq!(later, THREADS_IN_ALL_MAX - 2 * THREADS_MAX);
         drop(names.ended(&name(5), Ok(found(1))));
         assert_eq!(begun(&mut names, SECOND * 5000), 1);
+    }
+
+    #[test]
+    fn the_address_of_a_deleted_name_is_not_used_for_redis_servers() {
+        let mut names = Lookups::new(Fallback::WhileNameExists);
+        drop(names.ended(&name(1), Ok(found(1))));
+        assert_eq!(names.ended(&name(1), Err(ErrorKind::TimedOut.into())).1.unwrap(), found(1));
+        assert!(names.ended(&name(1), Err(ErrorKind::NotFound.into())).1.is_err());
+        names.want(wanted(1, 1));
+        assert_eq!(names.late(at(SECOND) + LATE), [], "nor while the next lookup is slow");
     }
 }

@@ -33,6 +33,10 @@ struct Told {
 type Shards = Scripted<Told>;
 
 impl BackendLinks for Shards {
+    const FALLBACK: crate::net::resolver::Fallback = crate::net::resolver::Fallback::Always;
+
+    fn renew(_: &mut Frontend<Self>, _: NodeIndex) {}
+
     fn follow(_: &mut Frontend<Self>, _: Upstreams) {}
     fn connected(side: &mut Frontend<Self>, node: NodeIndex) {
         side.backend.links.connected.push(node);

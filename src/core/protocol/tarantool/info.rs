@@ -39,6 +39,16 @@ pub struct ServerInfo {
     pub signature: Option<i64>,
     /// From its reply to `ID`.
     pub features: Features,
+    /// From the connection on which it has answered.
+    pub endpoint: Option<Endpoint>,
+}
+
+/// Whom a connection has reached. A copy of a data directory has the same UUID, but another address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Endpoint {
+    /// From the greeting.
+    pub uuid: String,
+    pub address: std::net::SocketAddr,
 }
 
 impl ServerInfo {
@@ -93,6 +103,7 @@ impl ServerInfo {
             members: members.collect(),
             signature: info.named("signature").and_then(|mut sum| sum.integer()?.try_into().ok()),
             features: Features::default(),
+            endpoint: None,
         })
     }
 }

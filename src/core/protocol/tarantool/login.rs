@@ -21,6 +21,12 @@ pub fn knows_features(greeting: &[u8; GREETING_BYTES]) -> bool {
     words.map(|word| std::str::from_utf8(word).ok()?.parse::<u32>().ok()).ge([Some(2), Some(10)])
 }
 
+/// The UUID of the server with this greeting. Empty if it has none.
+pub fn uuid_of_greeting(greeting: &[u8; GREETING_BYTES]) -> String {
+    let title = String::from_utf8_lossy(&greeting[..GREETING_BYTES / 2]);
+    title.split_whitespace().nth(3).unwrap_or_default().to_owned()
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Salt(pub [u8; 32]);
 

@@ -2,7 +2,8 @@
 //!
 //! A connection stays with the server that accepted it, even after that server is demoted. So while a group has no leader, or the leader is
 //! silent, the proxy opens probe connections to the address, one at a time and with backoff. A probe that reaches a leader replaces the
-//! server's connections. If a name resolves to several addresses, they are tried in rotation.
+//! server's connections. If a name resolves to several addresses, they are tried in rotation. An address is also probed once after a
+//! conflict of [run IDs](super::identity), and then any other server that answers there takes over.
 //!
 //! A server that was only slow resumes on all connections at once. So if the probe may have reached the same server, the old connection
 //! gets a grace period. If it stays silent, only that connection is replaced, and dedicated connections continue.
@@ -31,6 +32,8 @@ pub struct AddressProbe {
     turn: usize,
     /// Whether a leader has answered while the old connection is silent.
     has_answered: bool,
+    /// Whether the address may lead to another server by now.
+    is_doubted: bool,
 }
 
 impl AddressProbe {
@@ -41,7 +44,18 @@ impl AddressProbe {
 
     /// Records that a connection was closed.
     pub fn lost(&mut self, key: usize) {
-        self.probe = self.probe.filter(|probe| *probe != key);
+        if self.probe.take_if(|probe| *probe == key).is_some() {
+            self.is_doubted = false;
+        }
+    }
+
+    /// Asks for one probe, even if the server seems to be well.
+    pub const fn doubt(&mut self) {
+        self.is_doubted = true;
+    }
+
+    pub const fn is_doubted(&self) -> bool {
+        self.is_doubted
     }
 
     /// Forgets earlier probes, because none is needed now.
@@ -69,6 +83,7 @@ impl AddressProbe {
         let replaces = is_elsewhere || std::mem::replace(&mut self.has_answered, true);
         if replaces {
             (self.probe, self.turn) = (None, self.tried);
+            self.is_doubted = false;
         } else {
             self.next = now + POLL_SOON;
         }

@@ -8,6 +8,7 @@
 
 mod address_probe;
 mod backoff;
+mod identity;
 mod members;
 mod probe;
 pub mod roles;
@@ -352,10 +353,9 @@ impl Frontend<RedisShards> {
 
     /// Starts the handshake on a new connection: authenticates, and asks for the server's identity and role.
     pub fn node_connected(&mut self, node: NodeIndex) {
-        let Some(link) = self.backend.links.get_mut(node.at()) else { return };
-        if link.stage != Stage::Opening {
-            return;
-        }
+        let Some(link) = self.backend.links.get(node.at()).filter(|link| link.stage == Stage::Opening) else { return };
+        let has_run = self.backend.expected_run(link.server).is_some();
+        let link = &mut self.backend.links[node.at()];
         link.stage = Stage::Handshake;
         link.heard = self.env.now();
         let server = &self.backend.servers[link.server];
@@ -371,10 +371,13 @@ impl Frontend<RedisShards> {
         if database != 0 && !server.sentinel {
             link.put_command(&["SELECT", &database.to_string()], AnswerTo::Select);
         }
-        match link.usage {
-            Use::Own(_) | Use::Feed => link.put_command(&["CLIENT", "ID"], AnswerTo::Id),
-            Use::Shared | Use::Probe if !link.resp3 => link.put_command(&["INFO"], AnswerTo::Identity),
-            Use::Shared | Use::Probe | Use::Sentinel => {}
+        if matches!(link.usage, Use::Own(_) | Use::Feed) {
+            link.put_command(&["CLIENT", "ID"], AnswerTo::Id);
+        }
+        if matches!(link.usage, Use::Shared | Use::Probe) && !link.resp3 {
+            link.put_command(&["INFO"], AnswerTo::Identity);
+        } else if has_run {
+            link.put_command(&["INFO", "server"], AnswerTo::Run);
         }
         self.backend.poll(self.backend.links[node.at()].server, node.at(), &self.env);
     }
@@ -396,8 +399,16 @@ impl Frontend<RedisShards> {
             // A busy server keeps its previous role.
             role = before.filter(|_| ServerRefusal::of(reply) == Some(ServerRefusal::Busy));
         }
-        if self.backend.servers[at].lanes[0] != key && !self.take_secondary_role(key, role)? {
+        let is_new = self.backend.links[key].stage == Stage::Handshake;
+        if is_new {
+            self.backend.check_role_at_address(key, role)?;
+            self.backend.check_identity(key)?;
+        }
+        if self.backend.servers[at].lanes[0] != key && !self.take_probe(key, role)? {
             return Ok(());
+        }
+        if is_new {
+            self.follow_primary(at);
         }
         let pause = if self.backend.shards[shard].leader.is_none() { POLL_SOON } else { POLL };
         let server = &mut self.backend.servers[at];

@@ -68,7 +68,7 @@ impl RedisShards {
             Some(leader) => server.silent && leader == at,
         };
         let address = &mut self.servers[at].address;
-        if !may_find_leader {
+        if !may_find_leader && !address.is_doubted() {
             address.reset(env.now());
         } else if address.advance_if_due(&mut self.rng, env) {
             let probe = self.open_link(at, Use::Probe, false, env, actions);
@@ -76,12 +76,25 @@ impl RedisShards {
         }
     }
 
-    /// Whether the leader on this connection is certainly not the server on the old connection.
-    fn is_elsewhere(&self, key: usize) -> bool {
-        let server = &self.servers[self.links[key].server];
-        let [old, new] = [server.lanes[0], key].map(|link| self.links.get(link)?.run.as_ref());
-        // The old server has reported that it is a replica, or has another run ID.
-        !server.silent || old.is_some() && new.is_some() && old != new
+    /// Whether a probe has certainly reached another server than the old connection.
+    fn has_other_run(&self, key: usize) -> bool {
+        let link = &self.links[key];
+        self.run(link.server).zip(link.run.as_deref()).is_some_and(|(old, new)| old != new)
+    }
+
+    /// Fails if a secondary connection has reached a replica at the leader's address.
+    pub(super) fn check_role_at_address(&mut self, key: usize, role: Option<ServerRole>) -> Result<(), LinkError> {
+        let link = &self.links[key];
+        let server = &mut self.servers[link.server];
+        let is_secondary = server.lanes[0] != key && link.usage != Use::Probe;
+        let has_led = matches!(server.role, Some((ServerRole::Leader { .. }, _)));
+        if is_secondary && has_led && matches!(role, Some(ServerRole::Replica { .. })) {
+            // Either it was just demoted, or its name resolves to several servers.
+            server.poll_at = Moment::default();
+            server.address.rotate();
+            return Err(LinkError::Socket("a replica answers at the address of the leader".to_owned()));
+        }
+        Ok(())
     }
 }
 
@@ -130,28 +143,41 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Handles a role reported on a secondary connection. Returns whether that connection becomes the primary one.
-    pub(super) fn take_secondary_role(&mut self, key: usize, role: Option<ServerRole>) -> Result<bool, LinkError> {
-        let (at, usage) = (self.backend.links[key].server, self.backend.links[key].usage);
-        let is_elsewhere = usage == Use::Probe && self.backend.is_elsewhere(key);
-        let server = &mut self.backend.servers[at];
-        match (usage, role) {
-            (Use::Probe, Some(ServerRole::Leader { .. })) => {
-                if !server.address.reached_leader(is_elsewhere, self.env.now()) {
-                    return Err(LinkError::Moved);
-                }
-                self.lead_through(at, key, is_elsewhere);
-                Ok(true)
-            }
-            (Use::Probe, _) => Err(LinkError::Moved),
-            (_, Some(ServerRole::Replica { .. })) if matches!(server.role, Some((ServerRole::Leader { .. }, _))) => {
-                // Either it was just demoted, or its name resolves to several servers.
-                server.poll_at = self.env.now();
-                server.address.rotate();
-                Err(LinkError::Socket("a replica answers at the address of the leader".to_owned()))
-            }
-            _ => Ok(false),
+    /// Handles a role reported on a connection that is not the primary one. Returns whether it becomes that, which only a probe can.
+    pub(super) fn take_probe(&mut self, key: usize, role: Option<ServerRole>) -> Result<bool, LinkError> {
+        if self.backend.links[key].usage != Use::Probe {
+            return Ok(false);
         }
+        let at = self.backend.links[key].server;
+        let has_other_run = self.backend.has_other_run(key);
+        let server = &mut self.backend.servers[at];
+        let follows = matches!(server.role, Some((ServerRole::Replica { .. }, _)));
+        // A leader is not the server on the old connection if that has reported that it is a replica.
+        let is_elsewhere = has_other_run || follows && !server.silent;
+        let may_replace = match role {
+            Some(ServerRole::Leader { .. }) => is_elsewhere || server.silent,
+            Some(ServerRole::Replica { .. }) => has_other_run && follows && server.address.is_doubted(),
+            None => false,
+        };
+        if !may_replace || !server.address.reached_leader(is_elsewhere, self.env.now()) {
+            return Err(LinkError::Moved);
+        }
+        self.lead_through(at, key, is_elsewhere);
+        Ok(true)
+    }
+
+    /// Replaces a connection once its requests are answered. Later requests wait for that, so they keep their order.
+    pub fn renew_link(&mut self, key: usize) {
+        let Some(link) = self.backend.links.get(key).filter(|link| link.stage != Stage::Closed) else { return };
+        let at = link.server;
+        let shard = self.backend.servers[at].shard;
+        if self.backend.shards[shard].lanes.contains(&key) {
+            self.backend.shut(shard);
+        }
+        let server = &mut self.backend.servers[at];
+        server.lanes.iter_mut().filter(|lane| **lane == key).for_each(|lane| *lane = NO_LINK);
+        self.leave(key, SILENCE_MAX);
+        self.backend.recheck = true;
     }
 
     /// Makes a probe the server's primary connection, and closes all others if they go to a different server.

@@ -62,9 +62,11 @@ impl NamedServer {
 
 /// Extracts a server's unique run ID from the reply to `INFO server`.
 pub fn run_of_info(reply: &[u8]) -> Option<String> {
-    let text = std::str::from_utf8(bulk(reply)?).ok()?;
+    // In RESP3, the reply is a verbatim string.
+    let text = std::str::from_utf8(reply).ok().filter(|text| text.starts_with(['$', '=']))?;
     let run = text.lines().find_map(|line| line.trim_end().strip_prefix("run_id:"))?;
-    Some(run.to_owned()).filter(|run| !run.is_empty())
+    // Zeros identify no server.
+    Some(run.to_owned()).filter(|run| run.bytes().any(|digit| digit != b'0'))
 }
 
 /// The strings of an array, or `None` if it contains anything else.
@@ -167,6 +169,7 @@ mod tests {
         assert_eq!(NamedServer::parse(b"*-1\r\n", b"-ERR No such master with that name\r\n"), None);
         let info = "# Server\r\nredis_version:7.0.15\r\nrun_id:abc\r\ntcp_port:7000\r\n";
         assert_eq!(run_of_info(format!("${}\r\n{info}\r\n", info.len()).as_bytes()).as_deref(), Some("abc"));
+        assert_eq!(run_of_info(format!("={}\r\ntxt:{info}\r\n", info.len() + 4).as_bytes()).as_deref(), Some("abc"));
         assert_eq!(run_of_info(b"-NOPERM no\r\n"), None);
     }
 

@@ -71,11 +71,6 @@ impl RedisShards {
         named.means(&self.servers[server].addr, self.run(server))
     }
 
-    /// The run ID of a reachable server.
-    fn run(&self, server: usize) -> Option<&str> {
-        self.links.get(self.servers[server].lanes[0])?.run.as_deref()
-    }
-
     /// The input for leader discovery. Each server appears once, even if it is listed under several addresses.
     pub(super) fn seen(&self, at: usize, env: &Env) -> Vec<Seen> {
         let (shard, named, servers) = (&self.shards[at], self.named(at, env), &self.servers);

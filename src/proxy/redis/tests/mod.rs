@@ -470,7 +470,7 @@ impl Server {
                 socket.resp3 = true;
                 Some("%1\r\n$5\r\nproto\r\n:3\r\n".to_owned())
             }
-            "INFO" if words.len() == 1 => Some(bulk(&format!(
+            "INFO" if words.len() == 1 || words[1] == "server" => Some(bulk(&format!(
                 "redis_version:{}\r\nrun_id:{}\r\nmaxmemory_policy:allkeys-lru\r\n",
                 self.about.version.unwrap_or("7.0.1"),
                 self.run

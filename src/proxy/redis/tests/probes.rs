@@ -150,3 +150,72 @@ fn a_sentinel_that_has_another_address_for_a_server_means_it_all_the_same() {
     assert_eq!(world.heard(client), "+OK");
     assert_eq!(world.done("h:2"), [format!("SET {a} 2")]);
 }
+
+/// Two shards of one server each, whose names lead to `h:1` and `h:3`.
+fn named_shards() -> World {
+    let shard = |name| format!("[[shard]]\nname = '{name}'\nkind = 'redis'\nservers = ['{name}:1']\n");
+    let mut world = World::with(&format!("version = 1\n{}{}", shard("a"), shard("b")), WorkerLimits::default());
+    for (addr, run) in [("h:1", "one"), ("h:2", "two"), ("h:3", "three")] {
+        world.servers.insert(addr.to_owned(), Server { run, ..Server::default() });
+    }
+    for (name, addr) in [("a:1", "h:1"), ("b:1", "h:3")] {
+        world.leads_to.insert(name, vec![addr]);
+        world.break_server(name);
+    }
+    world.pass(500);
+    world
+}
+
+#[test]
+fn all_connections_move_together_when_a_new_one_finds_another_server() {
+    let (key, _) = keys();
+    for opening in ["HELLO 3", "SELECT 1", &format!("WATCH {key}")] {
+        let mut world = named_shards();
+        let (old, new) = (world.client(), world.client());
+        world.leads_to.insert("a:1", vec!["h:2"]);
+        world.send(new, &format!("{opening}\nGET {key}"));
+        world.pass(1_500);
+        assert!(world.heard(new).ends_with(['1', '_']), "{opening}");
+        assert_eq!(world.asks(old, &format!("SET {key} 1")), "+OK");
+        assert_eq!(world.done("h:1"), [""; 0], "{opening}");
+        assert!(world.sockets.values().all(|socket| socket.addr != "h:1"), "{opening}");
+    }
+}
+
+#[test]
+fn a_shard_does_not_use_the_server_of_another() {
+    let (key, other_key) = keys();
+    let mut world = named_shards();
+    let client = world.client();
+    world.leads_to.insert("a:1", vec!["h:3"]);
+    world.break_server("h:1");
+    world.send(client, &format!("SET {key} 1"));
+    world.pass(10_000);
+    assert!(world.heard(client).starts_with("-UNAVAILABLE"));
+    assert_eq!(world.asks(client, &format!("SET {other_key} 2")), "+OK");
+    assert_eq!(world.done("h:3"), [format!("SET {other_key} 2")]);
+
+    // The other shard's connection was the outdated one.
+    world.leads_to.insert("b:1", vec!["h:2"]);
+    world.pass(5_000);
+    assert_eq!(world.asks(client, &format!("SET {key} 3\nSET {other_key} 4")), "+OK +OK");
+    assert_eq!(world.done("h:2"), [format!("SET {other_key} 4")]);
+}
+
+#[test]
+fn a_renewed_connection_loses_no_reply_and_keeps_the_order() {
+    let (key, _) = keys();
+    let mut world = named_shards();
+    let client = world.client();
+    world.server("h:1").frozen = true;
+    world.send(client, &format!("SET {key} 1"));
+    let (&old, _) = world.sockets.iter().find(|(_, socket)| socket.addr == "h:1").unwrap();
+    world.engine.renew_link(old as usize);
+    world.send(client, &format!("GET {key}"));
+    world.pass(100);
+    world.thaw("h:1");
+    world.pass(200);
+    assert_eq!(world.heard(client), "+OK $1 1");
+    assert_eq!(world.sockets.values().filter(|socket| socket.addr == "h:1").count(), 1);
+    assert_eq!(world.server("h:1").connects, 2);
+}
