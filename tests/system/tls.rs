@@ -1,6 +1,6 @@
 //! Clients with TLS, at proxies and at nodes.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
 use std::process::Command;
@@ -214,6 +214,13 @@ fn a_client_certificate_is_the_login() {
         await_text(&["NOAUTH"], || redis_cli(address, &stranger, shown));
         await_text(&["PONG"], || redis_cli(address, &shop, shown));
     }
+    // OpenSSL's masks for the string types T61String, BMPString and PrintableString.
+    for mask in ["0x4", "0x800", "0x2"] {
+        std::fs::write(shop.join("mask.cnf"), format!("[req]\nstring_mask = MASK:{mask}\n")).unwrap();
+        openssl(&shop, "req -new -config mask.cnf -key tls.key -subj /CN=shop -out typed.csr");
+        openssl(&shop, "x509 -req -in typed.csr -CA ca.crt -CAkey ../ca.key -set_serial 7 -days 1 -out typed.crt");
+        assert_eq!(redis_cli(&proxy, &shop, &shown.replace("tls.crt", "typed.crt")), "PONG", "{mask}");
+    }
     await_text(&["login by certificate failed"], || redis_cli(&proxy, &stranger, shown) + &cluster.log("proxy1"));
     let mut worker = Command::new("redis-cli");
     worker.args(["-p", proxy.rsplit(':').next().unwrap()]).args(shown.split(' ')).args(["blpop", "jobs", "0"]);
@@ -351,5 +358,48 @@ fn a_thousand_handshakes_that_stop_and_a_slow_sender_disturb_nobody() {
     assert_eq!(metric(&admin, "pontoon_proxy_tls_handshake_failures_total"), Some(STALLED as u64));
     await_text(&["handshake failed: timed out"], || cluster.log("proxy1"));
     assert!(cluster.log("proxy1").matches("handshake failed").count() <= 2, "once a minute");
+    cluster.end();
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn a_tls_1_2_connection_that_has_used_up_its_keys_gets_a_reply_for_each_write() {
+    let authority = Authority::new();
+    let dir = authority.issue("server", 90);
+    let cluster = Cluster::start(1, &[&[1]], &[]);
+    let mut command = crate::support::pontoon();
+    command.args(["proxy", "--listen=127.0.0.1:0", "--tls"]).arg(&dir).arg("--config").arg(cluster.config());
+    command.env("PONTOON_TLS_RECORDS", "100").env("PONTOON_DEADLINE_MS", "30000");
+    let proxy = Process::start_command(&mut command, &cluster.dir.path().join("worn.log")).unwrap();
+    let old_client = || {
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_file(dir.join("ca.crt")).unwrap()).unwrap();
+        let builder = ClientConfig::builder_with_provider(pontoon::net::tls::provider());
+        let builder = builder.with_protocol_versions(&[&rustls::version::TLS12]).unwrap();
+        let config = Arc::new(builder.with_root_certificates(roots).with_no_client_auth());
+        StreamOwned::new(ClientConnection::new(config, Ipv4Addr::LOCALHOST.into()).unwrap(), socket(&proxy.address))
+    };
+
+    // Two writes are in flight all the time.
+    let mut writer = std::io::BufReader::new(old_client());
+    let mut replies = 0;
+    writer.get_mut().write_all(b"INCR n\r\n").unwrap();
+    while writer.get_mut().write_all(b"INCR n\r\n").is_ok() && writer.read_line(&mut String::new()).unwrap() > 0 {
+        replies += 1;
+        assert!(replies < 1000, "the connection stays open");
+    }
+    assert_eq!(redis::cmd("GET").arg("n").query(&mut cluster.connect()), Ok(replies));
+    assert!(cluster.log("worn").contains("has nearly used up its keys"));
+
+    let mut subscriber = std::io::BufReader::new(old_client());
+    subscriber.get_mut().write_all(b"SUBSCRIBE c\r\n").unwrap();
+    let mut publisher = cluster.connect();
+    let mut lines = subscriber.lines().map(Result::unwrap);
+    assert!(lines.any(|line| line == ":1"));
+    let is_closed = (0..1000).any(|_| {
+        redis::cmd("PUBLISH").arg("c").arg("news").exec(&mut publisher).unwrap();
+        !lines.any(|line| line == "news")
+    });
+    assert!(is_closed);
     cluster.end();
 }

@@ -12,6 +12,7 @@ mod certificate;
 mod client;
 mod keyring;
 mod mutual;
+mod record_budget;
 mod secret;
 mod session;
 mod stream;

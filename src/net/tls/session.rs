@@ -9,8 +9,11 @@ use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use rustls::{AlertDescription, CertificateError, ClientConnection, Connection, Error, ServerConnection};
+use rustls::{
+    AlertDescription, CertificateError, ClientConnection, Connection, Error, PeerMisbehaved, ServerConnection,
+};
 
+use super::record_budget::RecordBudget;
 use super::{Fingerprint, LinkKey, TlsClient, TlsCredentials};
 
 /// The most that may be read from a connection before it is known to be TLS. rustls accepts this much in one call.
@@ -36,6 +39,7 @@ pub struct TlsSession {
     is_drained: bool,
     /// The bytes of a [write](Self::write) that are encrypted, but not yet reported as written.
     sealed_bytes: usize,
+    budget: RecordBudget,
 }
 
 impl std::fmt::Debug for TlsSession {
@@ -57,6 +61,7 @@ impl TlsSession {
             is_ended: false,
             is_drained: false,
             sealed_bytes: 0,
+            budget: RecordBudget::default(),
         })
     }
 
@@ -114,6 +119,7 @@ impl TlsSession {
             }
             self.send(&mut socket)?;
             if !self.connection.is_handshaking() {
+                self.budget = RecordBudget::of(self.connection.negotiated_cipher_suite());
                 self.take_decrypted(&mut []);
                 return Ok(());
             }
@@ -122,12 +128,16 @@ impl TlsSession {
     }
 
     /// Reads and decrypts. Returns zero at end of file, even without `close_notify`, because RESP and frames carry their own lengths.
+    /// A client's input also ends once the session [is worn out](Self::is_worn_out), so that its last requests are still answered.
     ///
     /// # Errors
     /// `WouldBlock` if no record is complete yet, though the socket may [have more](Self::is_drained). Any other error is fatal.
     pub fn read(&mut self, receive: impl FnOnce(&mut [u8]) -> io::Result<usize>, out: &mut [u8]) -> io::Result<usize> {
         thread_local! {
             static RECORDS: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES_MAX]);
+        }
+        if self.is_worn_out() && matches!(self.connection, Connection::Server(_)) {
+            return Ok(0);
         }
         if self.has_input() {
             let count = self.surplus.read(out)?;
@@ -145,7 +155,7 @@ impl TlsSession {
             let (mut rest, mut count) = (&records[..received?], 0);
             self.is_ended = rest.is_empty();
             while !rest.is_empty() && self.connection.read_tls(&mut rest)? > 0 {
-                self.connection.process_new_packets().map_err(|error| explained(&error))?;
+                self.connection.process_new_packets().map_err(|error| failed_after_handshake(&error))?;
                 count += self.take_decrypted(&mut out[count..]);
             }
             if count == 0 && !self.is_ended { Err(ErrorKind::WouldBlock.into()) } else { Ok(count) }
@@ -192,7 +202,14 @@ impl TlsSession {
 
     /// Encrypts as much as the buffer allows, and returns how much. The result must then be [sent](Self::send).
     pub fn seal(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.connection.writer().write_vectored(slices)
+        let count = self.connection.writer().write_vectored(slices)?;
+        self.budget.spend(count);
+        Ok(count)
+    }
+
+    /// Whether the session may send only a few more records, so that the connection must end once its replies are delivered.
+    pub const fn is_worn_out(&self) -> bool {
+        self.budget.is_low()
     }
 
     /// Sends all buffered ciphertext.
@@ -224,6 +241,16 @@ pub(super) fn count_handshake(sum: &mut usize, count: usize) -> io::Result<()> {
         _ if *sum > HANDSHAKE_BYTES_MAX => Err(io::Error::other("its handshake is longer than 32 KiB")),
         _ => Ok(()),
     }
+}
+
+fn failed_after_handshake(error: &Error) -> io::Error {
+    // Keys are updated every 2^23 records, and rustls accepts 32 updates in a row.
+    if *error == Error::PeerMisbehaved(PeerMisbehaved::TooManyKeyUpdateRequests) {
+        tracing::warn!(
+            "closing a TLS 1.3 connection that has sent no data for 32 key updates: make subscribers send PING"
+        );
+    }
+    explained(error)
 }
 
 /// Rewords common TLS errors so that they say what to fix.

@@ -208,7 +208,7 @@ impl<B: BackendLinks> Worker<B> {
 
     #[inline(never)]
     pub(super) fn flush_tls_client(&mut self, id: ClientId) -> io::Result<()> {
-        let Some(ClientSocket { transport: Transport::Tls(session), stream, blocked, .. }) =
+        let Some(ClientSocket { transport: Transport::Tls(session), stream, blocked, inflow, .. }) =
             &mut self.clients[id.index()]
         else {
             // A handshake may have been waiting for the socket to become writable.
@@ -216,6 +216,7 @@ impl<B: BackendLinks> Worker<B> {
             self.engine.client_sent(id, 0);
             return Ok(());
         };
+        let was_worn_out = session.is_worn_out();
         while let Some(output) = self.engine.client_output(id).filter(|_| !*blocked) {
             let waiting = output.waiting_bytes();
             match output.with_slices(|slices| session.write(Sender(stream), slices)) {
@@ -227,6 +228,11 @@ impl<B: BackendLinks> Worker<B> {
                 }
                 Err(error) => *blocked = is_blocked(Err(error))?,
             }
+        }
+        // Its next read ends its input, and a subscriber may never send anything.
+        if session.is_worn_out() && !was_worn_out {
+            inflow.look_again();
+            self.again.push(Socket::Client(id));
         }
         Ok(())
     }

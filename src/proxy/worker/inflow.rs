@@ -84,7 +84,8 @@ impl Inflow {
         self.readable = !session.is_drained() || self.ended;
         match read {
             Ok(0) => {
-                (self.readable, self.is_exhausted) = (false, true);
+                self.readable = false;
+                self.is_exhausted = !session.is_worn_out();
                 Inflowing::End
             }
             Ok(count) => Inflowing::Bytes(count),

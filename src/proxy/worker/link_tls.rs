@@ -96,8 +96,12 @@ impl<B: BackendLinks> Worker<B> {
             if link.blocked || output.is_empty() {
                 return Ok(());
             }
+            let was_worn_out = session.is_worn_out();
             let sealed = output.with_slices(|slices| session.seal(slices))?;
             B::sent(&mut self.engine, node, sealed);
+            if session.is_worn_out() && !was_worn_out {
+                B::renew(&mut self.engine, node);
+            }
         }
     }
 
