@@ -35,7 +35,7 @@ pub struct ReplicaSummary {
     pub has_cold_indexes: bool,
     /// `None` unless the shard is tiered.
     pub tier: Option<TierStats>,
-    /// Whether it has written or loaded a snapshot, which a restart then needs.
+    /// Whether it has any state, which always starts from a snapshot on disk.
     pub has_snapshot: bool,
     /// An upper bound on the size of its next snapshot.
     pub snapshot_bytes: u64,
@@ -97,7 +97,7 @@ fn summarize(replica: &Replica, now: Moment, wall: LogTime) -> ReplicaSummary {
         is_poisoned: replica.poison_report().is_some_and(|report| report.reason(replica.shard()).is_some()),
         has_cold_indexes: replica.has_cold_indexes(),
         tier: replica.tier_stats(),
-        has_snapshot: replica.snapshots().is_stored(),
+        has_snapshot: replica.machine().is_readable(),
         snapshot_bytes,
         reclaimable_bytes: disk_bytes - snapshot_bytes,
         work_us: counts.reads + counts.writes + counts.apply_time.as_micros() as u64,

@@ -57,10 +57,6 @@ impl ReplicaSnapshots {
         self.since
     }
 
-    pub const fn is_stored(&self) -> bool {
-        self.stored_bytes > 0
-    }
-
     /// The size on disk of the last snapshot and the entries after it.
     pub const fn disk_bytes(&self) -> u64 {
         self.stored_bytes + self.since.bytes

@@ -3,10 +3,11 @@
 use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
 
 use super::segment::segment_path;
-use crate::net::lock;
 use crate::storage::disk::{Disk, FileId, failed};
 use crate::storage::error::StorageError;
 
@@ -15,10 +16,10 @@ use crate::storage::error::StorageError;
 pub struct LiveSegments {
     disk: Disk,
     dir: PathBuf,
-    known: Arc<Mutex<Known>>,
+    known: Arc<ArcSwap<Known>>,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 struct Known {
     /// The generations of the sealed segments. The active one follows them.
     sealed: Range<u64>,
@@ -36,7 +37,7 @@ impl LiveSegments {
     pub(super) fn advance(&self, oldest: u64, active: u64) -> Result<(), StorageError> {
         assert!(oldest <= active, "the active segment is live");
         let file = self.disk.identify(&segment_path(&self.dir, active))?;
-        *lock(&self.known) = Known { sealed: oldest..active, active: file };
+        self.known.store(Arc::new(Known { sealed: oldest..active, active: file }));
         Ok(())
     }
 
@@ -48,16 +49,16 @@ impl LiveSegments {
 
     /// A live segment that is missing or replaced. A segment that is being retired may appear so once.
     pub fn missing(&self) -> Option<PathBuf> {
-        let sealed = lock(&self.known).sealed.clone();
+        let sealed = self.known.load().sealed.clone();
         let mut paths = sealed.map(|generation| segment_path(&self.dir, generation));
         self.displaced().or_else(|| paths.find(|path| self.disk.lacks(path)))
     }
 
     fn displaced(&self) -> Option<PathBuf> {
-        let Known { sealed, active } = lock(&self.known).clone();
-        let path = segment_path(&self.dir, sealed.end);
-        let is_displaced = self.disk.identify(&path).map_or_else(|error| error.is_gone(), |found| found != active);
+        let known = self.known.load_full();
+        let path = segment_path(&self.dir, known.sealed.end);
+        let is_displaced = self.disk.identify(&path).map_or_else(|error| error.is_gone(), |found| found != known.active);
         // Once it is sealed, the segment may be retired at any time.
-        (is_displaced && lock(&self.known).sealed.end == sealed.end).then_some(path)
+        (is_displaced && Arc::ptr_eq(&known, &self.known.load())).then_some(path)
     }
 }

@@ -43,7 +43,7 @@ fn a_backup_saves_the_data_of_nodes_whose_directories_are_deleted() {
     assert!(writer.ask("GET before").ends_with('1'));
 
     let rescue = cluster.dir.path().join("rescue");
-    let saved = cluster.run(&["backup", rescue.to_str().unwrap(), "--once"]);
+    let saved = cluster.run(&["backup", rescue.to_str().unwrap()]);
     assert!(saved.status.success(), "{}", printed(&saved));
     cluster.abandon();
     let mut restored = Cluster::before_init(program(), 1, &config_text(1, &free_ports(1), &[&[1]]), &[]);
