@@ -12,6 +12,7 @@ from datasets import (
     HASHES,
     INTEGER_SETS,
     LISTS,
+    MANY_KEYS,
     PLACES,
     RATINGS,
     SETS,
@@ -22,6 +23,7 @@ from datasets import (
     crowded,
     friends,
     keys,
+    many_small,
     stream,
     strings,
     words,
@@ -161,6 +163,27 @@ ONE_SHARD = [
     Row("new connection", lambda: "GET k0", depth=1, clients=Reconnecting),
 ]
 
+SMALL_HASHES = many_small("HSET", lambda i: f"field{i} {SHORT}")
+SMALL_COLLECTIONS = [
+    Row("HGET, a million keys", lambda: f"HGET k{randrange(MANY_KEYS)} field{randrange(5)}", SMALL_HASHES),
+    Row(
+        "HSET, a million keys",
+        lambda: f"HSET k{randrange(MANY_KEYS)} field{randrange(5)} {randrange(10**9, 10**10)}",
+        SMALL_HASHES,
+    ),
+    Row(
+        "SADD, a million keys",
+        lambda: f"SADD k{randrange(MANY_KEYS)} member{randrange(10)}",
+        many_small("SADD", lambda i: f"member{i}"),
+    ),
+    Row(
+        "ZADD, a million keys",
+        lambda: f"ZADD k{randrange(MANY_KEYS)} {randrange(10**6)} member{randrange(5)}",
+        many_small("ZADD", lambda i: f"{i * 200_000} member{i}"),
+    ),
+    Row("LPUSH, a million keys", lambda: f"LPUSH k{randrange(MANY_KEYS)} {SHORT}", many_small("RPUSH", lambda _: SHORT)),
+]
+
 EIGHT_SHARDS = [
     *multi_key_rows(", 8 shards"),
     Row(
@@ -197,6 +220,7 @@ TLS = [
 CPU_GROUPS = [
     (Setup(), ONE_SHARD),
     (Setup(), multi_key_rows()),
+    (Setup(), SMALL_COLLECTIONS),
     (Setup(shards=8), EIGHT_SHARDS),
     (Setup(memory_limit="16mb"), EVICTING),
     (Setup(tls=True), TLS),

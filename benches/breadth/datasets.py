@@ -10,6 +10,7 @@ Dataset = Callable[[], Iterable[str]]
 SHORT = "v" * 10
 VALUE = "v" * 100
 ELEMENTS_PER_COMMAND = 500
+MANY_KEYS = 1_000_000
 
 
 def words(count: int, word: Callable[[int], str]) -> str:
@@ -69,3 +70,8 @@ RATINGS = keys(10, "ZADD", 1000, lambda i: f"{random() * 100} item{randrange(300
 PLACES = keys(1, "GEOADD", 20_000, lambda i: f"{13 + random():.5f} {52 + random():.5f} place{i}")
 DENSE = keys(7, "PFADD", 10_000, lambda i: f"user{randrange(10**9)}")
 SPARSE = keys(200, "PFADD", 300, lambda i: f"user{i}")
+
+
+def many_small(command: str, element: Callable[[int], str]) -> Dataset:
+    """So many keys of five elements that the CPU's caches hold few of them."""
+    return keys(MANY_KEYS, command, 5, element)

@@ -6,7 +6,7 @@ at every write, and never rewrites it. Both get the same requests from 16 connec
 
 Times are medians, in microseconds of user and system time, and vary by a quarter on a busy machine. The last columns,
 `node` and `both`, are the ratios of the node, and of node and proxy together, to Redis. `!` marks a row whose last
-ratio exceeds 2. All rows together take about three minutes of CPU time.
+ratio exceeds 2. All rows together take about four minutes of CPU time.
 
 Needs Linux and openssl. Exits with 1 if a row failed.
 

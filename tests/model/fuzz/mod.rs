@@ -87,6 +87,17 @@ fn append_only_files() {
 }
 
 #[test]
+fn small_collections() {
+    let mut random = Random::new(1);
+    let mut example = |kind: u8, length_mask: u32| {
+        let steps = (0..60).flat_map(|_| (random.next() as u32 & (0xff00_0fff | length_mask << 16)).to_le_bytes());
+        Vec::from_iter(std::iter::once(kind).chain(steps))
+    };
+    let examples = [0, 1, 2, 3].map(|kind| [0x21, 0x9f, 0xff].map(|length_mask| example(kind, length_mask)));
+    fuzz("collections", targets::collections, examples.as_flattened());
+}
+
+#[test]
 fn memcached_requests() {
     let examples = [
         "set k 1 60 2\r\nab\r\nget k l\r\nincr k 1 noreply\r\n",

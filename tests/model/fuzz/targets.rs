@@ -272,3 +272,78 @@ pub fn module_payload(bytes: &[u8]) {
         );
     }
 }
+
+/// Each four bytes are a command on a small list, set, hash or sorted set. Its contents must equal those of a plain model, and a copy of
+/// the key must keep what it had.
+pub fn collections(bytes: &[u8]) {
+    const READS: [&[&str]; 4] =
+        [&["LRANGE", "0", "-1"], &["SMEMBERS"], &["HGETALL"], &["ZRANGE", "0", "-1", "WITHSCORES"]];
+    let Some((kind, steps)) = bytes.split_first() else { return };
+    let kind = usize::from(*kind) % READS.len();
+    let mut keyspace = Keyspace::new(1);
+    keyspace.rise(Level::NEWEST);
+    keyspace.own(Slot::of_key(b"t"), Epoch(1));
+    let mut run = |words: &[&str]| {
+        let request = request_of(&Vec::from_iter(words.iter().map(|word| word.as_bytes())));
+        let selection = Selection::DEFAULT;
+        let entry = Entry::Write {
+            time: LogTime(1),
+            seed: 0,
+            resp3: false,
+            identity: None,
+            seen: u64::MAX,
+            selection,
+            request: &request,
+        };
+        let mut reply = Vec::new();
+        keyspace.apply(&entry, &mut reply).unwrap();
+        assert!(!reply.starts_with(b"-"), "{words:?}");
+        let reply = String::from_utf8(reply).unwrap();
+        Vec::from_iter(reply.lines().filter(|line| !line.starts_with(['*', '$'])).map(str::to_owned))
+    };
+    // Each item is a name, and for two of the types a value.
+    let mut model: Vec<Vec<String>> = Vec::new();
+    let mut copied = Vec::new();
+    for &[action, number, length, value] in steps.as_chunks().0 {
+        let name = match length {
+            0..128 => (i64::from(number) << (length % 56)).to_string(),
+            _ => format!("{number}{}", "x".repeat(usize::from(length % 128).pow(2) / 50)),
+        };
+        let item = [name, value.to_string()][..1 + kind / 2].to_vec();
+        let found = model.iter().position(|other| other[0] == item[0]);
+        match action % 8 {
+            0 => {
+                run(&["DEL", "{t}copy"]);
+                run(&["COPY", "{t}key", "{t}copy"]);
+                copied.clone_from(&model);
+            }
+            1 => drop(run(&["PEXPIRE", "{t}key", "1000"])),
+            2 => drop(run(&["PERSIST", "{t}key"])),
+            3 => {
+                let command =
+                    [&["LREM", "{t}key", "1"][..], &["SREM", "{t}key"], &["HDEL", "{t}key"], &["ZREM", "{t}key"]];
+                run(&[command[kind], &[&item[0]]].concat());
+                found.map(|at| model.remove(at));
+            }
+            _ => {
+                let mut words = Vec::from_iter(item.iter().map(String::as_str));
+                // The score of a sorted set comes first.
+                words.rotate_left(usize::from(kind == 3));
+                run(&[&[["RPUSH", "SADD", "HSET", "ZADD"][kind], "{t}key"], &words[..]].concat());
+                match found.filter(|_| kind > 0) {
+                    Some(at) => model[at] = item,
+                    None => model.push(item),
+                }
+            }
+        }
+    }
+    for (key, mut expected) in [("{t}key", model), ("{t}copy", copied)] {
+        let words = run(&[&[READS[kind][0], key], &READS[kind][1..]].concat());
+        let mut items = Vec::from_iter(words.chunks(1 + kind / 2).map(<[String]>::to_vec));
+        if kind > 0 {
+            items.sort();
+            expected.sort();
+        }
+        assert_eq!(items, expected, "{key}");
+    }
+}

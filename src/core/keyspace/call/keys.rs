@@ -10,6 +10,7 @@ use crate::keyspace::call::events::EventClass;
 use crate::keyspace::call::scope::{Caller, EntryState, Scope};
 use crate::keyspace::call::{AwaitedType, meter};
 use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::store::key::Key;
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::{Changed, Expired, Removal, SlotData};
 use crate::keyspace::store::slot_holds::SlotHolds;
@@ -227,7 +228,7 @@ impl KeyWriter<'_> {
         {
             text = text.with_notes(old.notes());
         }
-        self.put_at(slot, position, key, Value::String(text), record.and_then(|record| record.expire_at));
+        self.put_at(slot, position, key, Value::String(text), record.and_then(|record| record.expire_at()));
     }
 
     /// Modifies a string in place. Returns `None` if the key does not hold a string.
@@ -371,7 +372,7 @@ impl KeyWriter<'_> {
         }
         let now_ms = self.time_of(Some(self.selected(key)), self.log_time()).now_ms;
         let Some(record) = self.peek(key).filter(|record| record.is_due(now_ms)) else { return };
-        let (is_expired, expire_at) = (record.is_expired(now_ms), record.expire_at);
+        let (is_expired, expire_at) = (record.is_expired(now_ms), record.expire_at());
         // Expiry is not a change by the client whose command happens to find it.
         let writer = self.scope.writer.take();
         if is_expired {
@@ -403,16 +404,16 @@ impl KeyWriter<'_> {
             && let Some((database, record)) = self.slot(slot).and_then(|data| data.first_due(now))
         {
             let position = record.position;
-            let due = self.state.moves.is_tracking(slot).then(|| record.key.clone());
+            let due = self.state.moves.is_tracking(slot).then(|| Key::new(record.key()));
             let before = due.and_then(|key| self.note_edit(slot, FullKey::new(database, key.as_bytes())));
             match self.state.store.change(slot, database, |data| data.remove_one_expired(now, left, removal)) {
                 Some(Expired::Key(record)) => {
                     left -= 1;
-                    let key = FullKey::new(database, record.key.as_bytes());
+                    let key = FullKey::new(database, record.key());
                     self.state.moves.note_replaced(slot, key, &mut self.state.garbage);
                     self.state.recorder.changed(key, self.scope.writer);
                     self.state.indexes.mark(key, slot, position);
-                    self.notify_expired(key, record.expire_at);
+                    self.notify_expired(key, record.expire_at());
                     self.state.blocking.note_removed(key);
                     self.state.garbage.discard(record.into_value());
                 }
@@ -491,7 +492,7 @@ impl KeyWriter<'_> {
     /// Like [`put`](Self::put), but always raises `new`, for commands where Redis deletes the old value first.
     pub fn put_as_new(&mut self, key: &[u8], value: Value, expire_at: Option<ExpireAt>) {
         if self.state.recorder.recording().events
-            && let Some(old) = self.peek(key).map(|record| record.expire_at)
+            && let Some(old) = self.peek(key).map(|record| record.expire_at())
         {
             if self.live(self.selected(key), self.log_time()).is_none() {
                 self.notify_expired(self.selected(key), old);

@@ -31,7 +31,7 @@ impl Contents {
     /// The keys that have not expired, with their values and expiries.
     pub fn keys(&self) -> impl Iterator<Item = (&[u8], Value, Option<ExpireAt>)> {
         let live = self.table.records().iter().filter(|record| !record.is_expired(self.expired_until_ms));
-        live.map(|record| (record.key.as_bytes(), record.value.clone(), record.expire_at))
+        live.map(|record| (record.key(), record.value.clone(), record.expire_at()))
     }
 }
 
@@ -80,7 +80,7 @@ impl KeyWriter<'_> {
         self.state.blocking.note_flushed(slot, |it| it == database);
         if self.state.moves.is_tracking(slot) {
             for record in old.table(database).iter().flat_map(|table| table.records().iter()) {
-                let key = FullKey::new(database, record.key.as_bytes());
+                let key = FullKey::new(database, record.key());
                 self.state.moves.note_replaced(slot, key, &mut self.state.garbage);
             }
         }

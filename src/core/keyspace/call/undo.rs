@@ -21,8 +21,9 @@ use crate::keyspace::migration::Moves;
 use crate::keyspace::store::cold::Depth;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::garbage::Garbage;
+use crate::keyspace::store::key::Key;
 use crate::keyspace::store::recent_removals::RecentRemovals;
-use crate::keyspace::store::record::{Key, Record};
+use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::value::bloom::BeforeInsertion;
 use crate::keyspace::value::{Bloom, Collection, ExpireAt, SortedSet, Value};
@@ -303,7 +304,8 @@ impl Journal {
             Some(_) => ranges.map(|range| (range.start, bytes[range].into())).collect(),
         };
         let name = StepKey::Shared(Arc::clone(&saved.key));
-        let before = Before::Parts { version: record.version, expire_at: record.expire_at, length: bytes.len(), parts };
+        let before =
+            Before::Parts { version: record.version, expire_at: record.expire_at(), length: bytes.len(), parts };
         self.keep(store, key, name, before);
         true
     }
@@ -357,7 +359,8 @@ impl Rollback<'_> {
         let record = match before {
             Before::Whole(record) => record,
             Before::Parts { version, expire_at, length, parts } => now.take().map(|mut record| {
-                (record.version, record.expire_at) = (version, expire_at);
+                record.version = version;
+                record.set_expiry(expire_at);
                 // The value can only have been replaced if an earlier step saved the whole key.
                 if let Value::String(text) = &mut record.value
                     && text.len() >= length
@@ -403,7 +406,7 @@ impl Rollback<'_> {
     fn undo_flush(&mut self, slot: Slot, data: Arc<SlotData>) {
         if self.moves.is_tracking(slot) && !self.erases {
             for (database, record) in self.store.reader().records_of(&data, Depth::Head) {
-                self.moves.note_replaced(slot, FullKey::new(database, record.key.as_bytes()), self.garbage);
+                self.moves.note_replaced(slot, FullKey::new(database, record.key()), self.garbage);
             }
         }
         self.garbage.discard_slots(self.store.take_out(slot));

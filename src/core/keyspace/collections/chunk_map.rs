@@ -138,10 +138,16 @@ impl<T: Clone> ChunkMap<T> {
 
     /// Inserts `item` at the position given by `order`, and returns the item that it replaces.
     pub fn insert(&mut self, item: T, order: impl Fn(&T) -> Ordering) -> Option<T> {
+        self.insert_by(item, |other, _| order(other))
+    }
+
+    /// The same for an item that holds its own key. `order` gets the new item as its second argument.
+    pub fn insert_by(&mut self, item: T, order: impl Fn(&T, &T) -> Ordering) -> Option<T> {
         if self.chunks.is_empty() {
             self.push_last(item);
             return None;
         }
+        let order = |other: &T| order(other, &item);
         let chunk = self.chunk_of(&order).unwrap_or(0);
         match self.chunks[chunk].binary_search_by(order) {
             Ok(at) => Some(std::mem::replace(&mut Arc::make_mut(&mut self.chunks[chunk])[at], item)),

@@ -4,6 +4,8 @@
 
 use std::sync::Arc;
 
+use super::compact::Compact;
+
 /// Copying this many bytes costs about as much as examining an allocation.
 const BYTES_PER_ALLOCATION: usize = 2 << 10;
 
@@ -59,10 +61,13 @@ impl Relocation {
 
     /// Whether to copy the contents of a `Box`, `Vec` or `Arc`. The allocator must not be asked about any other address.
     pub(in crate::keyspace) fn wants<T: ?Sized>(&mut self, allocated: &T) -> bool {
-        let bytes = size_of_val(allocated);
+        self.wants_allocation(std::ptr::from_ref(allocated).cast(), size_of_val(allocated))
+    }
+
+    /// The same for an allocation that has no Rust type.
+    pub(in crate::keyspace) fn wants_allocation(&mut self, address: *const u8, bytes: usize) -> bool {
         self.budget = self.budget.saturating_sub(1);
-        let wants =
-            (1..=self.slab_bytes_max).contains(&bytes) && (self.is_sparse)(std::ptr::from_ref(allocated).cast());
+        let wants = (1..=self.slab_bytes_max).contains(&bytes) && (self.is_sparse)(address);
         if wants {
             self.moved_bytes += bytes as u64;
             self.budget = self.budget.saturating_sub(bytes / BYTES_PER_ALLOCATION);
@@ -76,6 +81,18 @@ impl Relocation {
             moved.append(vector);
             *vector = moved;
         }
+    }
+
+    /// Returns the value of the `Arc`, if that is what it holds and nothing shares it.
+    pub(in crate::keyspace) fn compact<'a, T: Default>(&mut self, compact: &'a mut Compact<T>) -> Option<&'a mut T> {
+        if compact.bytes().is_some_and(|bytes| self.wants(bytes)) {
+            *compact = compact.clone();
+        }
+        let contents = compact.unshared()?;
+        if self.wants(contents) {
+            *compact = Compact::of_shared(std::mem::take(contents));
+        }
+        compact.unshared()
     }
 
     /// Returns the contents, unless they are shared.

@@ -108,15 +108,15 @@ impl KeyCommands<'_> {
             self.out.truncate(start);
             return self.replace(after);
         }
-        match after.expire_at {
-            same if same == change.before.and_then(|before| before.expire_at) => {}
+        match after.expire_at() {
+            same if same == change.before.and_then(|before| before.expire_at()) => {}
             Some(at) => self.put(&[b"PEXPIREAT", self.key, &self.date(at)]),
             None => self.put(&[b"PERSIST", self.key]),
         }
     }
 
     fn replace(&mut self, record: &Record) {
-        let date = record.expire_at.map(|at| self.date(at));
+        let date = record.expire_at().map(|at| self.date(at));
         if let Value::String(text) = &record.value {
             return text.with_bytes(|bytes| match &date {
                 Some(date) => self.put(&[b"SET", self.key, bytes, b"PXAT", date]),
@@ -157,7 +157,7 @@ impl KeyCommands<'_> {
             (Value::SortedSet(set), _) => {
                 let (mut added, mut removed) = (Vec::new(), Vec::new());
                 for member in new.changed_names(base) {
-                    let Some(score) = set.score(member) else {
+                    let Some(score) = set.score(&member) else {
                         removed.push(member);
                         continue;
                     };

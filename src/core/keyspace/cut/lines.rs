@@ -92,7 +92,7 @@ fn line<'a>(change: &KeyChange<'a>, format: &LineFormat, at: &'a str) -> Line<'a
         Some(record) => Now::Present {
             type_name: record.value.type_name(),
             value: json_of(&record.value),
-            expires: record.expire_at.map(|at| change.time.date_of(at)),
+            expires: record.expire_at().map(|at| change.time.date_of(at)),
         },
         None => Now::Removed { removed: if change.before.is_some_and(has_expired) { "expired" } else { "deleted" } },
     };
@@ -115,7 +115,7 @@ fn json_of(value: &Value) -> Option<Json> {
     match value {
         Value::String(string) => string.with_bytes(text),
         Value::List(list) => list.iter().map(text).collect(),
-        Value::Set(set) => set.in_order().map(text).collect(),
+        Value::Set(set) => set.texts().in_order().map(text).collect(),
         Value::Hash(hash) => hash.iter().map(|field| Some(json!([text(field.name)?, text(field.value)?]))).collect(),
         Value::SortedSet(set) => {
             let pair = |(member, score)| {

@@ -194,7 +194,7 @@ impl Difference<'_> {
         let check_reads = || old.reader.check().and(new.reader.check());
         let mut compare = |before: Option<&Record>, after: Option<&Record>| {
             check_reads()?;
-            let Some(key) = after.or(before).map(|record| record.key.as_bytes()) else { return Ok(()) };
+            let Some(key) = after.or(before).map(|record| record.key()) else { return Ok(()) };
             let database = database.number();
             if !wants(database, key) || before.zip(after).is_some_and(|(before, after)| is_same(before, after)) {
                 return Ok(());
@@ -215,9 +215,7 @@ impl Difference<'_> {
                 (None, None) => return Ok(check_reads()?),
                 (Some(_), None) => Ordering::Less,
                 (None, Some(_)) => Ordering::Greater,
-                (Some(one), Some(other)) => {
-                    (one.position, one.key.as_bytes()).cmp(&(other.position, other.key.as_bytes()))
-                }
+                (Some(one), Some(other)) => (one.position, one.key()).cmp(&(other.position, other.key())),
             };
             let before = befores.next_if(|_| order.is_le());
             let after = afters.next_if(|_| order.is_ge());
@@ -228,5 +226,5 @@ impl Difference<'_> {
 
 /// Versions would miss changes, and dates move with a shard's clock. So this compares contents and stored expiries.
 fn is_same(before: &Record, after: &Record) -> bool {
-    before.expire_at == after.expire_at && after.value.has_same_contents(&before.value)
+    before.expire_at() == after.expire_at() && after.value.has_same_contents(&before.value)
 }

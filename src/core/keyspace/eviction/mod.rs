@@ -19,6 +19,7 @@ use super::store::full_key::FullKey;
 use super::store::holdings::Holding;
 use super::store::record::Record;
 use crate::keyspace::call::events::EventClass;
+use crate::keyspace::store::key::Key;
 use crate::keyspace::{Apply, Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::topology::{Database, EvictionPolicy};
@@ -166,7 +167,7 @@ impl Apply<'_> {
             if planted::is(Bug::VictimSparedLocally) && self.eviction.stamp_of(record).idle_ms(now_ms) == 0 {
                 continue;
             }
-            let key = record.key.clone();
+            let key = Key::new(record.key());
             self.keys().within(address.database).remove(key.as_bytes());
             self.state.recorder.event(EventClass::Evicted, "evicted", FullKey::new(address.database, key.as_bytes()));
         }

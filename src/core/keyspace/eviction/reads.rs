@@ -28,7 +28,7 @@ impl Eviction {
 
     #[inline(never)]
     fn track_read(&self, store: &Store, database: Database, record: &Record, now_ms: u64, is_logged: bool) {
-        let address = || Address { slot: database.slot(record.key.as_bytes()), database, position: record.position };
+        let address = || Address { slot: database.slot(record.key()), database, position: record.position };
         let continues_count = self.cold_reads.is_some() && self.policy().is_lfu();
         let before =
             if continues_count { self.stamp_with_table(address(), record, now_ms) } else { self.stamp_of(record) };

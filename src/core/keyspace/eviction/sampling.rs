@@ -131,7 +131,9 @@ impl Eviction {
         match self.policy() {
             policy if policy.is_lru() => recency(),
             policy if policy.is_lfu() => u64::from(stamp.frequency(clock.get())).rotate_right(u8::BITS) | recency(),
-            EvictionPolicy::VolatileTtl => record.expire_at.map_or(0, |at| at.get().saturating_sub(data.now_ms(clock))),
+            EvictionPolicy::VolatileTtl => {
+                record.expire_at().map_or(0, |at| at.get().saturating_sub(data.now_ms(clock)))
+            }
             _ => random.next(),
         }
     }
@@ -154,7 +156,7 @@ impl Store {
     fn visit(&self, cell: Cell, data: &SlotData, is_volatile: bool, mut each: impl FnMut(&Record)) {
         // Tasks and locks are not cache data, so they are never evicted.
         let may_go = |record: &&Record| {
-            (!is_volatile || record.expire_at.is_some())
+            (!is_volatile || record.expire_at().is_some())
                 && !matches!(record.value, super::super::value::Value::Queue(_))
         };
         let Some(table) = data.table(cell.database) else { return };

@@ -18,7 +18,8 @@ use std::sync::Arc;
 use super::super::value::Value;
 use crate::keyspace::collections::chunk_map::ChunkMap;
 use crate::keyspace::store::full_key::FullKey;
-use crate::keyspace::store::record::{Key, Record};
+use crate::keyspace::store::key::Key;
+use crate::keyspace::store::record::Record;
 use crate::keyspace::value::ExpireAt;
 use crate::topology::Database;
 
@@ -109,7 +110,7 @@ impl Changes {
 
     /// Marks a key that is about to be modified in place, and keeps its current value as the base if it is large.
     pub fn note_edited(&mut self, database: Database, record: &Record, working_set_bytes: u64) {
-        let key = FullKey::new(database, record.key.as_bytes());
+        let key = FullKey::new(database, record.key());
         if self.find(key).is_some() {
             return;
         }
@@ -121,7 +122,7 @@ impl Changes {
             self.note_replaced(key);
             return;
         }
-        let (version, expire_at, value) = (record.version, record.expire_at, record.value.clone());
+        let (version, expire_at, value) = (record.version, record.expire_at(), record.value.clone());
         // A string is copied in full on modification, so its base shares nothing.
         let held = if matches!(value, Value::String(_)) { bytes as u64 } else { 0 };
         self.insert_base(key, Base { version, expire_at, value }, 0, held);
@@ -256,7 +257,7 @@ mod tests {
         for n in 0..50_000 {
             set.insert(format!("member {n:020}").as_bytes());
         }
-        let mut value = Value::Set(Arc::new(set));
+        let mut value = Value::Set(set);
         let whole = value.heap_bytes() as u64;
         let mut changes = Changes::default();
         changes.note_edited(Database::FIRST, &Record::new(HashPosition(1), b"k", value.clone(), None, 7), u64::MAX);

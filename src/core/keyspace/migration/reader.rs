@@ -94,7 +94,7 @@ impl<'a> RoundStart<'a> {
             }
             (Some(_), _) => Self::Changed,
             (None, Some(record)) => {
-                Self::Held(KeyHead::new(key, record.version, record.expire_at, &record.value), &record.value)
+                Self::Held(KeyHead::new(key, record.version, record.expire_at(), &record.value), &record.value)
             }
             (None, None) => Self::Nothing,
         }
@@ -362,8 +362,7 @@ impl Store {
         let tables = data.tables().filter(move |(database, _)| after.is_none_or(|after| *database >= after.0));
         tables.flat_map(move |(database, table)| {
             let from = after.filter(|after| after.0 == database).map_or(HashPosition(0), |after| after.1);
-            let is_sent =
-                move |record: &Cow<'_, Record>| Some((database, record.position, record.key.as_bytes())) <= after;
+            let is_sent = move |record: &Cow<'_, Record>| Some((database, record.position, record.key())) <= after;
             self.reader().records_from(table, from, depth).skip_while(is_sent).map(move |record| (database, record))
         })
     }
@@ -384,7 +383,7 @@ impl Store {
                 is_over = false;
                 break;
             }
-            let key = FullKey::new(database, record.key.as_bytes());
+            let key = FullKey::new(database, record.key());
             let whole = if record.value.is_head() { self.record_in(data, key) } else { Some(Cow::Borrowed(&*record)) };
             if let RoundStart::Held(head, value) = RoundStart::of(exported, whole.as_deref(), key) {
                 writer.slot(slot);
@@ -398,7 +397,7 @@ impl Store {
             }
         }
         if let Some((database, record)) = last {
-            *after = Some(FullKey::new(database, record.key.as_bytes()).into());
+            *after = Some(FullKey::new(database, record.key()).into());
         }
         is_over
     }
@@ -544,7 +543,7 @@ impl ExportReader {
                 let mut last: Option<(Database, Cow<'_, Record>)> = None;
                 for (database, record) in store.records_after(data, after.as_ref().map(OwnedKey::as_key), Depth::Head) {
                     if writer.visits >= VISITS_MAX {
-                        let last = last.map(|(database, it)| OwnedKey::from(FullKey::new(database, it.key.as_bytes())));
+                        let last = last.map(|(database, it)| OwnedKey::from(FullKey::new(database, it.key())));
                         self.sum = (last.or_else(|| after.clone()), sum);
                         return false;
                     }

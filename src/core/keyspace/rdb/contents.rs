@@ -58,7 +58,7 @@ impl ValueContents {
                 _ => digest_of([bytes]),
             }),
             Value::List(list) => digest_of(list.iter()),
-            Value::Set(set) => sum(set.iter().map(|member| digest_of([member]))),
+            Value::Set(set) => sum(set.texts().iter().map(|member| digest_of([member]))),
             Value::Hash(hash) => sum(hash.iter().map(|field| {
                 digest_of([field.name, field.value, &field.expire_at.map_or(0, |at| at.get()).to_le_bytes()])
             })),
@@ -79,7 +79,7 @@ impl ValueContents {
             Value::String(text) => text.with_bytes(|bytes| send(&[b"SET", name, bytes])),
             Value::Queue(_) | Value::Head(_) => unreachable!("no payload is a queue or a head"),
             Value::List(list) => in_pieces([b"RPUSH", name], list.iter().map(|element| [element]), piece_bytes, send),
-            Value::Set(set) => in_pieces([b"SADD", name], set.iter().map(|member| [member]), piece_bytes, send),
+            Value::Set(set) => in_pieces([b"SADD", name], set.texts().iter().map(|member| [member]), piece_bytes, send),
             Value::SortedSet(set) => {
                 let pairs = set.iter().map(|(member, score)| [format!("{score:e}").into_bytes(), member.to_vec()]);
                 in_pieces([b"ZADD", name], pairs, piece_bytes, send)

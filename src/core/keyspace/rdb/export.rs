@@ -82,8 +82,8 @@ impl Frozen {
             let time = data.time(database, self.log_time(), self.header.clock.distance_ms);
             let (number, records) =
                 (database.number().into(), self.reader.records_from(table, HashPosition(0), Depth::Value));
-            for record in records.filter(|record| wants(number, record.key.as_bytes())) {
-                visit(number, record.key.as_bytes(), DumpedValue::of(&record, time))?;
+            for record in records.filter(|record| wants(number, record.key())) {
+                visit(number, record.key(), DumpedValue::of(&record, time))?;
             }
         }
         Ok(())
@@ -135,7 +135,7 @@ impl DumpedValue {
             Value::Queue(_) => Self::Queue,
             value => Self::Live {
                 payload: super::dump(value, time),
-                expire_at_ms: record.expire_at.map(|at| time.date_of(at)),
+                expire_at_ms: record.expire_at().map(|at| time.date_of(at)),
                 has_flags: matches!(value, Value::String(text) if text.has_flags()),
                 price: record.bytes(),
                 footprint: record.footprint(),
@@ -193,11 +193,11 @@ impl RdbWriter<'_> {
             out.put(&[opcode::SELECT]);
             write_length(out, database.number().into());
         }
-        if let Some(at) = record.expire_at {
+        if let Some(at) = record.expire_at() {
             out.put(&[opcode::EXPIRY_MS]);
             out.put(&time.date_of(at).min(i64::MAX.unsigned_abs()).to_le_bytes());
         }
-        let key = Some(record.key.as_bytes());
+        let key = Some(record.key());
         match (&record.value, self.plan.dialect) {
             (Value::Hash(hash), ExportDialect::Plain) if first_expiry(hash, time).is_some() => {
                 self.counts.without_field_expiries += 1;

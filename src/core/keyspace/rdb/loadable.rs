@@ -29,7 +29,7 @@ pub fn suits_modules(record: &Record, modules: LoadedModules) -> bool {
     }
     let is_too_deep = matches!(&record.value, Value::Json(document) if document.depth() > DOCUMENT_DEPTH_MAX);
     if is_too_deep {
-        let key = record.key.as_bytes().escape_ascii();
+        let key = record.key().escape_ascii();
         tracing::warn!(target: LOG_TARGET, %key, "a JSON document is left out, because it has more than {DOCUMENT_DEPTH_MAX} levels");
     }
     !is_too_deep

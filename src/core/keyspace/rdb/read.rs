@@ -129,7 +129,8 @@ fn set<'a>(members: impl Iterator<Item = Result<Element<'a>, RdbError>>, order: 
 /// Reads a set whose object does not record its encoding.
 fn plain_set(input: &mut Input<'_>, order: ItemOrder) -> Result<Set, RdbError> {
     let mut set = set(strings(input, 1)?, order)?;
-    set.set_encoding(SetEncoding::of_members(set.len(), set.iter()));
+    let encoding = SetEncoding::of_members(set.len(), set.texts().iter());
+    set.set_encoding(encoding);
     Ok(set)
 }
 

@@ -35,7 +35,7 @@ pub fn describe(value: &Value) -> String {
     let mut words: Vec<String> = match value {
         Value::String(text) => return format!("string {}", text.with_bytes(word)),
         Value::List(list) => return format!("list {}", list.iter().map(word).collect::<Vec<_>>().join(" ")),
-        Value::Set(set) => set.iter().map(word).collect(),
+        Value::Set(set) => set.texts().iter().map(word).collect(),
         Value::Hash(hash) => hash
             .iter()
             .map(|field| {

@@ -58,7 +58,7 @@ pub(super) fn write_object(out: &mut impl Output, key: Option<&[u8]>, value: &Va
         }
         Value::Set(set) => {
             write_form(out, form::SET, key);
-            write_strings(out, set.iter());
+            write_strings(out, set.texts().iter());
         }
         Value::SortedSet(set) => {
             write_form(out, form::SORTED_SET, key);

@@ -92,7 +92,7 @@ pub(super) fn merge_ranges(ranges: &mut Vec<Range<DocId>>) {
 }
 
 fn ref_of((doc_id, record): &(DocId, Record)) -> DocumentRef<'_> {
-    DocumentRef { doc_id: *doc_id, key: record.key.as_bytes() }
+    DocumentRef { doc_id: *doc_id, key: record.key() }
 }
 
 impl Build {

@@ -189,7 +189,7 @@ impl Keyspace {
                     && !record.is_expired(now_ms)
                     && !extractor.extract(record, now_ms, allowance)?.is_rejected()
                 {
-                    record.key.as_bytes().put(&mut keys);
+                    record.key().put(&mut keys);
                 }
             }
             finished.push(0..slot.index() + 1);

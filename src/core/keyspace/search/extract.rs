@@ -24,7 +24,7 @@ const COPIES: usize = 4;
 /// Whether a record is a document of an index.
 pub fn is_document(definition: &Definition, record: &Record) -> bool {
     matches!((&record.value, definition.is_json), (Value::Hash(_), false) | (Value::Json(_), true))
-        && definition.covers(record.key.as_bytes())
+        && definition.covers(record.key())
 }
 
 pub fn parse_path(text: &[u8]) -> SearchResult<Path<'_>> {

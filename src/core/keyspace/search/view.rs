@@ -239,7 +239,7 @@ impl<'a> View<'a> {
                 charge(NEXT_STEPS)?;
                 if is_document(self.definition, record) && !record.is_expired(now_ms) {
                     let row = extractor.extract(record, now_ms, allowance)?;
-                    visit(DocumentRef { doc_id, key: record.key.as_bytes() }, row, allowance)?;
+                    visit(DocumentRef { doc_id, key: record.key() }, row, allowance)?;
                 }
             }
         }

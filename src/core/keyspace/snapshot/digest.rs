@@ -76,7 +76,7 @@ impl Frozen {
         let data = self.slot(slot)?;
         let heads = self.reader.records_of(data, Depth::Head).skip(from as usize).take(keys_max);
         let keys = heads.filter_map(|(database, head)| {
-            let record = self.reader.find(data.table(database)?, head.position, head.key.as_bytes())?;
+            let record = self.reader.find(data.table(database)?, head.position, head.key())?;
             Some(digest_of_key(database, &record))
         });
         let keys: Vec<KeyDigest> = keys.collect();
@@ -122,12 +122,12 @@ fn add_moves(hash: &mut Xxh3, frozen: &Frozen) {
 fn digest_of_key(database: Database, record: &Record) -> KeyDigest {
     let mut hash = Xxh3::new();
     add_value(&mut hash, &record.value, &mut Vec::new());
-    let key = record.key.as_bytes().escape_ascii();
+    let key = record.key().escape_ascii();
     KeyDigest {
         key: if database.is_first() { key.to_string() } else { format!("{key} ({database})") },
         kind: record.value.type_name().to_owned(),
         version: record.version,
-        expire_at: record.expire_at.map_or(0, |at| at.get()),
+        expire_at: record.expire_at().map_or(0, |at| at.get()),
         digest: hash.digest(),
     }
 }
@@ -153,11 +153,11 @@ fn digest_of_slot(data: &SlotData, reader: &Reader) -> u64 {
 }
 
 fn add_record(hash: &mut Xxh3, database: Database, record: &Record, piece: &mut Vec<u8>) {
-    let key = record.key.as_bytes();
+    let key = record.key();
     hash.update(&(key.len() as u64 | u64::from(database.byte()) << 32).to_le_bytes());
     hash.update(key);
     hash.update(&record.version.to_le_bytes());
-    hash.update(&record.expire_at.map_or(0, |at| at.get()).to_le_bytes());
+    hash.update(&record.expire_at().map_or(0, |at| at.get()).to_le_bytes());
     add_value(hash, &record.value, piece);
 }
 

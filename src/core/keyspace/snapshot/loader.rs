@@ -398,7 +398,7 @@ impl LoadingSlot {
             return ingest.add((self.slot, &mut self.data), database, record).map_err(fault);
         }
         let table = self.data.table_mut(database);
-        if table.records().last().is_some_and(|last| last.order(record.position, record.key.as_bytes()).is_ge()) {
+        if table.records().last().is_some_and(|last| last.order(record.position, record.key()).is_ge()) {
             return Err(fault("keys out of order"));
         }
         table.load(record);

@@ -326,8 +326,7 @@ fn prefetch_slots(coming: &[Option<Arc<SlotData>>]) {
 /// Writes a key and as much of its value as fits in `room`, at least one byte. Returns where to resume if the value is unfinished.
 fn write_key(out: &mut Vec<u8>, database: Database, record: &Record, room: usize) -> Option<StreamPlace> {
     let start = out.len();
-    KeyHead::new(FullKey::new(database, record.key.as_bytes()), record.version, record.expire_at, &record.value)
-        .put(out);
+    KeyHead::new(FullKey::new(database, record.key()), record.version, record.expire_at(), &record.value).put(out);
     let room = room.saturating_sub(out.len() - start);
     record.value.write_stream(StreamPlace::default(), room, out)
 }

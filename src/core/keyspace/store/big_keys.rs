@@ -50,7 +50,7 @@ impl Store {
     /// Up to `most` big keys, in descending order of size.
     pub fn big_keys(&self, shard: ShardId, most: usize) -> Vec<BigKey> {
         let told = |(database, record): (Database, &Record)| BigKey {
-            key: key_text(record.key.as_bytes()),
+            key: key_text(record.key()),
             database: database.number(),
             shard,
             kind: record.value.type_name().to_owned(),
@@ -63,7 +63,7 @@ impl Store {
     pub fn sample_by_size(&self, slot: Slot) -> Vec<KeySample> {
         const SAMPLES_MAX: usize = 32;
         let Some(data) = self.slot(slot) else { return Vec::new() };
-        let sample = |(database, record): (Database, &Record)| KeySample::new(database, record.key.as_bytes());
+        let sample = |(database, record): (Database, &Record)| KeySample::new(database, record.key());
         let mut biggest = data
             .tables()
             .filter_map(|(database, table)| Some((database, table.big_records_at(table.big_places().next()?).next()?)));

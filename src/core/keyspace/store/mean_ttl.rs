@@ -42,7 +42,7 @@ impl Store {
         let share = table.sums().expiring * KEYS_SAMPLED as u64 / self.keys_of(database).expiring;
         let step = index.len().div_ceil(keys.max(share as usize)).max(1);
         let entries = (step / 2..index.len()).step_by(step).filter_map(|rank| index.nth(rank));
-        let expiries = entries.filter_map(|(_, position)| table.records_at(*position).find_map(|it| it.expire_at));
+        let expiries = entries.filter_map(|(_, position)| table.records_at(*position).find_map(|it| it.expire_at()));
         let (count, sum) = expiries.fold((0, 0), |(count, sum), at| (count + 1, sum + u128::from(at.get())));
         // If all keys are on disk, only the earliest expiry is known.
         let mean = sum.checked_div(count).map_or(table.next_expiry()?.get(), |mean| mean as u64);

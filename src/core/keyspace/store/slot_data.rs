@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use super::cache_usage::CacheUsage;
 use super::full_key::FullKey;
+use super::key::Key;
 use super::recent_removals::RecentRemovals;
-use super::record::{HashPosition, Key, Record};
+use super::record::{HashPosition, Record};
 use super::removals::LastRemovals;
 use super::table::{Sums, Table};
 use crate::keyspace::store::slot_holds::SlotHolds;
@@ -243,8 +244,9 @@ impl SlotData {
         let (table, version) = (self.tables.of(key.database), self.version);
         let replaced = table.edit(position, key.bytes, value, |record, value| {
             record.touch(now_ms);
+            record.set_expiry(expire_at);
             let body = &mut **record;
-            (body.expire_at, body.version) = (expire_at, version);
+            body.version = version;
             std::mem::replace(&mut body.value, value)
         });
         let record = match replaced {
@@ -288,7 +290,8 @@ impl SlotData {
         let edited = self.tables.of(key.database).edit(position, key.bytes, expire_at, |record, expire_at| {
             debug_assert!(!record.value.is_head(), "a head is never changed in place");
             self.version += 1;
-            (record.expire_at, record.version) = (expire_at, self.version);
+            record.set_expiry(expire_at);
+            record.version = self.version;
         });
         edited.is_ok()
     }
@@ -351,7 +354,7 @@ impl SlotData {
     /// Removes the key that is [due first](Self::first_due), or at most `fields_max` expired fields of it. None: nothing is due.
     pub fn remove_one_expired(&mut self, log_time: LogTime, fields_max: usize, removal: Removal) -> Option<Expired> {
         let ((database, record), now_ms) = (self.first_due(log_time)?, self.now_ms(log_time));
-        let (position, bytes, version) = (record.position, record.key.clone(), record.version);
+        let (position, bytes, version) = (record.position, Key::new(record.key()), record.version);
         let key = FullKey::new(database, bytes.as_bytes());
         if record.is_expired(now_ms) {
             return self.remove_as(position, key, removal).map(Expired::Key);
@@ -426,7 +429,7 @@ mod tests {
         slot.set_expiry(same, FullKey::first(b"b"), at(200));
         assert_eq!(slot.next_expiry(), at(100));
         let mut removed = |now_ms| match slot.remove_one_expired(LogTime(now_ms), 1, Removal::Write)? {
-            Expired::Key(record) => Some(record.key.as_bytes().to_vec()),
+            Expired::Key(record) => Some(record.key().to_vec()),
             Expired::Fields(..) => None,
         };
         assert_eq!(removed(99), None);

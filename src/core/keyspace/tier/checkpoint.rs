@@ -281,7 +281,7 @@ impl Commit {
         for record in table.records[from..].iter().take_while(|record| record.position == position) {
             let parts = if record.value.is_head() {
                 // Another key of the address has changed, or a change was undone. The value keeps its parts.
-                let kept = old.iter_mut().find(|old| old.record.key == record.key).and_then(|old| old.parts.take());
+                let kept = old.iter_mut().find(|old| old.record.key() == record.key()).and_then(|old| old.parts.take());
                 Some(kept.ok_or_else(|| damaged(&key)("a missing key"))?)
             } else {
                 record.is_large().then(|| self.put_parts(&key, parts_of(record, part_bytes), &mut changes))

@@ -5,6 +5,7 @@ use crate::keyspace::store::address::{ADDRESS_BYTES, Address, TableId};
 use crate::keyspace::store::cold::ReadError;
 use crate::keyspace::store::cold::layout::{self, Section};
 use crate::keyspace::store::cold::reader::walk_index;
+use crate::keyspace::store::key::Key;
 use crate::keyspace::store::record::HashPosition;
 use crate::keyspace::store::table::Table;
 use crate::keyspace::value::ExpireAt;
@@ -99,7 +100,7 @@ impl Apply<'_> {
             if self.is_locked(address.slot) {
                 continue;
             }
-            let keys: Vec<_> = self.records_at(address).map(|record| record.key.clone()).collect();
+            let keys: Vec<_> = self.records_at(address).map(|record| Key::new(record.key())).collect();
             keys.iter().for_each(|key| self.keys().within(address.database).remove_if_expired(key.as_bytes()));
         }
     }

@@ -43,8 +43,7 @@ impl Ingest {
     ) -> Result<(), Fault> {
         if let Some(table) = &self.table {
             let last = table.part.records().last().expect("a part is never empty");
-            if table.id.database.cmp(&database).then_with(|| last.order(record.position, record.key.as_bytes())).is_ge()
-            {
+            if table.id.database.cmp(&database).then_with(|| last.order(record.position, record.key())).is_ge() {
                 return Err("keys out of order");
             }
             if table.id.database != database {

@@ -63,7 +63,7 @@ impl Store {
             return Err(value.heap_bytes().max(bytes_max + 1) as u64);
         }
         let (form, size) = (value.stream_form(), value.stream_size());
-        let expire_at = record.expire_at.map_or(0, ExpireAt::get);
+        let expire_at = record.expire_at().map_or(0, ExpireAt::get);
         let head = LentHead { origin: self.origin_of(key), expire_at, form, size };
         let mut lent = Vec::with_capacity(head.size_hint() + value.heap_bytes().min(bytes_max));
         head.put(&mut lent);

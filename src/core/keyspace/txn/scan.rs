@@ -145,7 +145,7 @@ impl Store {
         let matcher = glob::Matcher::at_level(options.pattern, self.level());
         let matches = |record: &Record| {
             options.type_name.is_none_or(|name| record.value.type_name().as_bytes().eq_ignore_ascii_case(name))
-                && matcher.matches(record.key.as_bytes())
+                && matcher.matches(record.key())
         };
         let (mut visited, mut weight, mut last, mut next) = (0, 0, None, end);
         for (cursor, record, is_live) in self.records_from(database, first, from).take_while(|it| it.0 < end) {
@@ -155,7 +155,7 @@ impl Store {
             }
             meter::charge(meter::ITEM_STEPS)?;
             (visited, weight, last) = (visited + 1, weight + 1, Some(cursor));
-            let key = (is_live && matches(&record)).then(|| record.key.as_bytes());
+            let key = (is_live && matches(&record)).then(|| record.key());
             if key.is_some() || u64::from(weight) >= stride {
                 ScannedKey { cursor, weight: std::mem::take(&mut weight), key }.put(keys);
             }

@@ -526,7 +526,7 @@ impl Prepared {
                     return Some(CollectCursor { slot: index as u32, keys: keys as u32 });
                 }
                 visited += 1;
-                let key = record.key.as_bytes();
+                let key = record.key();
                 if of == database
                     && key.starts_with(prefix)
                     && let Some(Ok(value)) = self.fetch(state, FullKey::new(database, key), COLLECTED_BYTES_MAX)

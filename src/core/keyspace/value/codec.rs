@@ -110,18 +110,18 @@ impl Value {
             (Self::Stream(_), FORM_STREAM) | (Self::Queue(_), FORM_QUEUE) if low == 0 => {}
             (Self::Json(_), FORM_JSON) | (Self::Bloom(_), FORM_BLOOM) if low == 0 => {}
             (Self::List(list), FORM_LIST) => {
-                Arc::make_mut(list).set_encoding(word(&[ListEncoding::ListPack, ListEncoding::QuickList], low)?);
+                list.set_encoding(word(&[ListEncoding::ListPack, ListEncoding::QuickList], low)?);
             }
             (Self::Set(set), FORM_SET) => {
                 let words = [SetEncoding::IntSet, SetEncoding::ListPack, SetEncoding::HashTable];
-                Arc::make_mut(set).set_encoding(word(&words, low)?);
+                set.set_encoding(word(&words, low)?);
             }
             (Self::Hash(hash), FORM_HASH) => {
-                Arc::make_mut(hash).set_encoding(word(&[HashEncoding::ListPack, HashEncoding::HashTable], low)?);
+                hash.set_encoding(word(&[HashEncoding::ListPack, HashEncoding::HashTable], low)?);
             }
             (Self::SortedSet(set), FORM_SORTED_SET) => {
                 let words = [SortedSetEncoding::ListPack, SortedSetEncoding::SkipList];
-                Arc::make_mut(set).set_encoding(word(&words, low)?);
+                set.set_encoding(word(&words, low)?);
             }
             _ => return Err("a value with the encoding of another type"),
         }
@@ -171,9 +171,9 @@ impl Value {
         let mut writer = StreamWriter { place: from, end: out.len() + room.max(1), out };
         let unfinished = match self {
             Self::String(text) => text.with_stream(|bytes| !writer.write(&mut { from.byte }, bytes)),
-            Self::List(list) => !list.tree().iter_from(from.item).all(|item| writer.item(item.parts::<1>())),
-            Self::Set(set) => !set.tree().iter_from(from.item).all(|item| writer.item(item.parts::<1>())),
-            Self::Hash(hash) => !hash.tree().iter_from(from.item).all(|item| writer.item(item.parts::<3>())),
+            Self::List(list) => !list.range(from.item..list.len()).all(|element| writer.item([element])),
+            Self::Set(set) => !set.texts().iter_from(from.item).all(|member| writer.item([member])),
+            Self::Hash(hash) => !hash.stream_from(from.item).all(|parts| writer.item(parts)),
             Self::SortedSet(set) => {
                 !set.iter_from_item(from.item).all(|(_, member, score)| writer.item([member, &score.to_le_bytes()]))
             }
@@ -197,21 +197,21 @@ impl Value {
             Self::Head(_) => Head::not_fetched(),
             Self::List(list) => {
                 let Some(([element], length)) = item(bytes) else { return Ok(None) };
-                Arc::make_mut(list).insert(at, element);
+                list.insert(at, element);
                 (length, true)
             }
             Self::Set(set) => {
                 let Some(([member], length)) = item(bytes) else { return Ok(None) };
-                (length, Arc::make_mut(set).insert(member))
+                (length, set.insert(member))
             }
             Self::Hash(hash) => {
                 let Some(([name, value, expiry], length)) = item(bytes) else { return Ok(None) };
-                (length, Arc::make_mut(hash).put(name, value, expiry_of(expiry)?))
+                (length, hash.put(name, value, expiry_of(expiry)?))
             }
             Self::SortedSet(set) => {
                 let Some(([member, score], length)) = item(bytes) else { return Ok(None) };
                 let score = score.try_into().map(f64::from_le_bytes).ok().filter(|score| !score.is_nan());
-                (length, Arc::make_mut(set).put(member, score.ok_or("a score that is no number")?))
+                (length, set.put(member, score.ok_or("a score that is no number")?))
             }
             Self::Stream(stream) => {
                 let Some((row, length)) = item(bytes) else { return Ok(None) };

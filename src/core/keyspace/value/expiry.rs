@@ -9,3 +9,11 @@ pub type ExpireAt = NonZeroU64;
 pub fn shifted(at: ExpireAt, by_ms: i64) -> ExpireAt {
     ExpireAt::new(at.get().saturating_add_signed(by_ms)).unwrap_or(ExpireAt::MIN)
 }
+
+#[inline]
+pub fn earlier(one: Option<ExpireAt>, other: Option<ExpireAt>) -> Option<ExpireAt> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        _ => one.or(other),
+    }
+}

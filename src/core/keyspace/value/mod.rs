@@ -1,7 +1,7 @@
 //! The value of a key: a string or a collection.
 //!
-//! A value must be cheap to clone, because a write during a snapshot copies its record. So strings are short or shared (`text`), and
-//! collections are shared and built from copy-on-write packed trees. A write copies only the parts that it changes and that a snapshot
+//! A value must be cheap to clone, because a write during a snapshot copies its record. So strings and collections are either small, or shared
+//! and built from copy-on-write packed trees. A write to a large one copies only the parts that it changes and that a snapshot
 //! still holds.
 //!
 //! Every value can be serialized as a stream of items (`codec`). Snapshots and slot migrations send that stream, and digests cover it.
@@ -12,6 +12,8 @@
 pub mod bloom;
 mod codec;
 mod expiry;
+#[cfg(test)]
+mod form_tests;
 mod hash;
 mod head;
 pub mod json;
@@ -32,7 +34,7 @@ use std::sync::Arc;
 
 pub use bloom::Bloom;
 pub use codec::{StreamPlace, ValueBuilder};
-pub use expiry::{ExpireAt, shifted};
+pub use expiry::{ExpireAt, earlier, shifted};
 pub use hash::{Field, FieldExpiry, Hash, HashEncoding};
 pub use head::Head;
 pub use json::Json;
@@ -45,7 +47,7 @@ pub use patcher::{Patcher, Patching};
 pub use queue::{
     DATE_MAX_MS, DEFAULT_PRIORITY, NAME_BYTES_MAX, Queue, QueueHead, Task, TaskId, TaskLine, TaskSpot, TaskState, notes,
 };
-pub use set::{Set, SetEncoding, sort_numbers};
+pub use set::{Set, SetEncoding, SetTexts, sort_numbers};
 pub use sorted_set::{LexBound, LexRange, ScoreRange, SortedSet, SortedSetEncoding, Updated};
 pub use stream::{
     Consumer, ConsumerGroup, GroupChanges, LastDelivery, Message, Producers, Stream, StreamEntry, StreamHead, StreamId,
@@ -53,17 +55,18 @@ pub use stream::{
 pub use text::{Encoding, INTEGER_TEXT_BYTES_MAX, Notes, Text};
 
 use crate::keyspace::collections::allocation;
+use crate::keyspace::collections::cache_lines::prefetch;
 use crate::keyspace::collections::relocation::Relocation;
 use crate::protocol::internal::export::LoadedModules;
 
 #[derive(Clone, Debug)]
 pub enum Value {
     String(Text),
-    List(Arc<List>),
-    Set(Arc<Set>),
-    Hash(Arc<Hash>),
+    List(List),
+    Set(Set),
+    Hash(Hash),
     /// Members with scores, in the order of the scores.
-    SortedSet(Arc<SortedSet>),
+    SortedSet(SortedSet),
     /// Entries in the order of their ids, and the groups that consume them.
     Stream(Arc<Stream>),
     /// Tasks that workers take, or the members of a group.
@@ -140,18 +143,18 @@ pub trait Collection: Clone + Default {
 }
 
 macro_rules! collection {
-    ($type:ident) => {
+    ($type:ident, $wrap:path, $unshare:path) => {
         impl Collection for $type {
             fn of(value: &Value) -> Option<&Self> {
                 if let Value::$type(collection) = value { Some(collection) } else { None }
             }
 
             fn of_mut(value: &mut Value) -> Option<&mut Self> {
-                if let Value::$type(collection) = value { Some(Arc::make_mut(collection)) } else { None }
+                if let Value::$type(collection) = value { Some($unshare(collection)) } else { None }
             }
 
             fn into_value(self) -> Value {
-                Value::$type(Arc::new(self))
+                Value::$type($wrap(self))
             }
 
             fn len(&self) -> usize {
@@ -161,14 +164,14 @@ macro_rules! collection {
     };
 }
 
-collection!(List);
-collection!(Set);
-collection!(Hash);
-collection!(SortedSet);
-collection!(Stream);
-collection!(Queue);
-collection!(Json);
-collection!(Bloom);
+collection!(List, std::convert::identity, std::convert::identity);
+collection!(Set, std::convert::identity, std::convert::identity);
+collection!(Hash, std::convert::identity, std::convert::identity);
+collection!(SortedSet, std::convert::identity, std::convert::identity);
+collection!(Stream, Arc::new, Arc::make_mut);
+collection!(Queue, Arc::new, Arc::make_mut);
+collection!(Json, Arc::new, Arc::make_mut);
+collection!(Bloom, Arc::new, Arc::make_mut);
 
 impl Value {
     pub const fn is_head(&self) -> bool {
@@ -180,10 +183,10 @@ impl Value {
     pub fn footprint(&self) -> u64 {
         match self {
             Self::String(text) => text.footprint(),
-            Self::List(list) => allocation::of_arc::<List>() + list.footprint(),
-            Self::Set(set) => allocation::of_arc::<Set>() + set.footprint(),
-            Self::Hash(hash) => allocation::of_arc::<Hash>() + hash.footprint(),
-            Self::SortedSet(set) => allocation::of_arc::<SortedSet>() + set.footprint(),
+            Self::List(list) => list.footprint(),
+            Self::Set(set) => set.footprint(),
+            Self::Hash(hash) => hash.footprint(),
+            Self::SortedSet(set) => set.footprint(),
             Self::Stream(stream) => allocation::of_arc::<Stream>() + stream.footprint(),
             Self::Queue(queue) => allocation::of_arc::<Queue>() + queue.footprint(),
             Self::Json(document) => allocation::of_arc::<Json>() + document.footprint(),
@@ -212,8 +215,8 @@ impl Value {
     /// The heap bytes that are not shared with `other`, an earlier or later version of this value. A string shares nothing.
     pub fn unshared_bytes(&self, other: &Self) -> u64 {
         match (self, other) {
-            (Self::List(list), Self::List(other)) => list.tree().unshared_bytes(other.tree()),
-            (Self::Set(set), Self::Set(other)) => set.tree().unshared_bytes(other.tree()),
+            (Self::List(list), Self::List(other)) => list.tree().unshared_bytes(&other.tree()),
+            (Self::Set(set), Self::Set(other)) => set.tree().unshared_bytes(&other.tree()),
             (Self::Hash(hash), Self::Hash(other)) => hash.unshared_bytes(other),
             (Self::SortedSet(set), Self::SortedSet(other)) => set.unshared_bytes(other),
             (Self::Stream(stream), Self::Stream(other)) => stream.tree().unshared_bytes(other.tree()),
@@ -289,10 +292,8 @@ impl Value {
 
     /// Shifts all field expiries by `by_ms`.
     pub fn shift_expiries(&mut self, by_ms: i64) {
-        if let Self::Hash(hash) = self
-            && hash.next_expiry().is_some()
-        {
-            Arc::make_mut(hash).shift_expiries(by_ms);
+        if let Self::Hash(hash) = self {
+            hash.shift_expiries(by_ms);
         }
     }
 
@@ -305,6 +306,22 @@ impl Value {
         }
     }
 
+    /// Prefetches a string or a small collection into the CPU cache.
+    #[inline]
+    pub fn prefetch(&self) {
+        let flat = match self {
+            Self::String(text) => return text.prefetch(),
+            Self::List(list) => list.flat_bytes(),
+            Self::Set(set) => set.flat_bytes(),
+            Self::Hash(hash) => hash.flat_bytes(),
+            Self::SortedSet(set) => set.flat_bytes(),
+            _ => None,
+        };
+        if let Some(bytes) = flat {
+            prefetch(bytes);
+        }
+    }
+
     pub fn defragment(&mut self, step: &mut Relocation) {
         fn within<T: Default>(value: &mut Arc<T>, step: &mut Relocation, relocate: fn(&mut T, &mut Relocation)) {
             if let Some(value) = step.unshared(value) {
@@ -313,10 +330,10 @@ impl Value {
         }
         match self {
             Self::String(text) => text.defragment(step),
-            Self::List(value) => within(value, step, List::defragment),
-            Self::Set(value) => within(value, step, Set::defragment),
-            Self::Hash(value) => within(value, step, Hash::defragment),
-            Self::SortedSet(value) => within(value, step, SortedSet::defragment),
+            Self::List(value) => value.defragment(step),
+            Self::Set(value) => value.defragment(step),
+            Self::Hash(value) => value.defragment(step),
+            Self::SortedSet(value) => value.defragment(step),
             Self::Stream(value) => within(value, step, Stream::defragment),
             Self::Queue(value) => within(value, step, Queue::defragment),
             Self::Json(value) => within(value, step, Json::defragment),

@@ -175,27 +175,24 @@ impl Patcher {
         match &mut self.value {
             Value::String(_) => {}
             Value::Head(_) => super::Head::not_fetched(),
-            Value::List(list) => Arc::make_mut(list).remove_range(at..at + count),
+            Value::List(list) => list.remove_range(at..at + count),
             Value::Stream(stream) => Arc::make_mut(stream).remove_items(at..at + count),
             Value::Queue(queue) => Arc::make_mut(queue).remove_items(at..at + count),
             Value::Bloom(filter) => Arc::make_mut(filter).remove_items(at..at + count),
             Value::Json(_) => return Err("a patch of a document"),
             Value::Set(set) => {
-                let set = Arc::make_mut(set);
                 for _ in 0..count {
-                    let member = set.nth(at).ok_or(GONE)?.to_vec();
+                    let member = set.with_nth(at, <[u8]>::to_vec).ok_or(GONE)?;
                     set.remove(&member);
                 }
             }
             Value::Hash(hash) => {
-                let hash = Arc::make_mut(hash);
                 for _ in 0..count {
                     let name = hash.nth(at).ok_or(GONE)?.name.to_vec();
                     hash.remove(&name);
                 }
             }
             Value::SortedSet(set) => {
-                let set = Arc::make_mut(set);
                 for removed in (0..count).step_by(MEMBERS_AT_ONCE) {
                     let wanted = MEMBERS_AT_ONCE.min(count - removed);
                     let members =
@@ -217,7 +214,7 @@ impl Patcher {
         let Some(length) = self.value.insert_item(self.at, bytes)? else { return Ok(None) };
         let is_named = |name: Option<&[u8]>| name == item(bytes).map(|([name], _)| name);
         let is_in_place = match &self.value {
-            Value::Set(set) => is_named(set.nth(self.at)),
+            Value::Set(set) => set.with_nth(self.at, |member| is_named(Some(member))) == Some(true),
             Value::Hash(hash) => is_named(hash.nth(self.at).map(|field| field.name)),
             Value::SortedSet(set) => is_named(set.iter_from_item(self.at).next().map(|(_, member, _)| member)),
             _ => true,

@@ -82,8 +82,18 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
 
     /// The same for a tree whose items are each longer by `more_bytes`.
     pub const fn heap_bytes_with(&self, more_bytes: u64) -> u64 {
-        let bytes = self.bytes + more_bytes * self.len as u64;
-        TREE_BYTES + bytes + bytes / 4 + 3 * self.len as u64
+        price(self.bytes + more_bytes * self.len as u64, self.len)
+    }
+
+    /// The [`Self::heap_bytes`] of a tree of `len` items whose parts have so many bytes together.
+    #[inline]
+    pub const fn price_of(len: usize, part_bytes: usize) -> u64 {
+        price((part_bytes + len * (PREFIX + PARTS)) as u64, len)
+    }
+
+    /// The number of its items, and their accounted size.
+    pub const fn size(&self) -> (usize, u64) {
+        (self.len, self.bytes)
     }
 
     #[inline]
@@ -507,6 +517,10 @@ fn join_with_previous<const PREFIX: usize, const PARTS: usize>(children: &mut Ch
         }
     });
     children.remove(at..at + 1);
+}
+
+const fn price(bytes: u64, len: usize) -> u64 {
+    TREE_BYTES + bytes + bytes / 4 + 3 * len as u64
 }
 
 fn part_length(part: &PackedPart<'_>) -> usize {

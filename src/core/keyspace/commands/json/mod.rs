@@ -117,7 +117,7 @@ fn shared_document(call: &WriteCall<'_>, key: &[u8]) -> Result<Option<Arc<Json>>
 
 /// Stores a document, and raises the event. An existing key keeps its expiry.
 fn store(call: &mut WriteCall<'_>, key: &[u8], document: Json, event: &str) {
-    let expire_at = call.keyspace.peek(key).and_then(|record| record.expire_at);
+    let expire_at = call.keyspace.peek(key).and_then(|record| record.expire_at());
     call.keyspace.put_document(key, document.into_value(), expire_at);
     call.notify(EventClass::Module, event, key);
 }

@@ -141,7 +141,7 @@ fn live(mut value: Value, time: SlotTime) -> Option<Value> {
     if let Value::Hash(hash) = &mut value
         && hash.next_expiry().is_some_and(|at| at.get() <= now_ms)
     {
-        std::sync::Arc::make_mut(hash).remove_expired(now_ms, usize::MAX);
+        hash.remove_expired(now_ms, usize::MAX);
     }
     Some(value)
 }

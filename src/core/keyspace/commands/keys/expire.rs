@@ -68,7 +68,7 @@ fn expire(call: &mut WriteCall<'_>, name: &str, unit: TimeUnit, absolute: bool) 
     let wanted = number.and_then(|number| number.checked_add(call.time.origin_ms(absolute)));
     let wanted = wanted.ok_or_else(|| errors::invalid_expire(name))?;
     let key = call.args.get(1);
-    let done = match call.find(key).map(|record| record.expire_at) {
+    let done = match call.find(key).map(|record| record.expire_at()) {
         Some(current) if conditions.allow(current, wanted) => {
             match ExpireAt::new(wanted as u64).filter(|_| wanted > now_ms) {
                 Some(at) => {
@@ -87,7 +87,7 @@ fn expire(call: &mut WriteCall<'_>, name: &str, unit: TimeUnit, absolute: bool) 
 
 fn persist(call: &mut WriteCall<'_>) -> CommandResult {
     let key = call.args.get(1);
-    let had_expiry = call.find(key).is_some_and(|record| record.expire_at.is_some());
+    let had_expiry = call.find(key).is_some_and(|record| record.expire_at().is_some());
     if had_expiry {
         call.keyspace.set_expiry(key, None);
         call.notify(EventClass::Generic, "persist", key);
@@ -97,7 +97,7 @@ fn persist(call: &mut WriteCall<'_>) -> CommandResult {
 }
 
 fn ttl(call: &mut ReadCall<'_>, unit: TimeUnit, absolute: bool) -> CommandResult {
-    let expiry = call.peek(call.args.get(1)).map(|record| record.expire_at);
+    let expiry = call.peek(call.args.get(1)).map(|record| record.expire_at());
     call.reply.integer(ttl_reply(expiry, call.time, unit, absolute));
     Ok(())
 }

@@ -48,7 +48,7 @@ fn copy(call: &mut WriteCall<'_>) -> CommandResult {
     if from == to {
         return Err(errors::SAME_OBJECT.into());
     }
-    let done = match call.find(from.bytes).map(|record| (record.value.clone(), record.expire_at)) {
+    let done = match call.find(from.bytes).map(|record| (record.value.clone(), record.expire_at())) {
         Some((value, expire_at)) if replace || is_free(call, to) => {
             put_from(call, from, to, value, expire_at);
             call.keyspace.notify_at(EventClass::Generic, "copy_to", to);
@@ -71,7 +71,7 @@ fn relocate(call: &mut WriteCall<'_>, to: FullKey<'_>) {
     if from != to
         && let Some(record) = call.keyspace.take(from.bytes)
     {
-        let expire_at = record.expire_at;
+        let expire_at = record.expire_at();
         put_from(call, from, to, record.into_value(), expire_at);
         let events = if from.database == to.database { ["rename_from", "rename_to"] } else { ["move_from", "move_to"] };
         call.keyspace.notify_at(EventClass::Generic, events[0], from);

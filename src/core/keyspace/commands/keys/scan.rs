@@ -78,7 +78,7 @@ fn scan(call: &mut ReadCall<'_>) -> CommandResult {
     let next = walk(call, cursor, options.count, |record| {
         let has_type =
             options.type_name.is_none_or(|name| record.value.type_name().as_bytes().eq_ignore_ascii_case(name));
-        if has_type && matcher.matches(record.key.as_bytes()) && meter::try_hold(FOUND_BYTES) {
+        if has_type && matcher.matches(record.key()) && meter::try_hold(FOUND_BYTES) {
             found.push(record);
         }
     });
@@ -86,7 +86,7 @@ fn scan(call: &mut ReadCall<'_>) -> CommandResult {
     // This fails if a key was left out above.
     meter::hold(0)?;
     begin_page(&mut call.reply, next.number(), found.len());
-    found.iter().for_each(|record| call.reply.bulk(record.key.as_bytes()));
+    found.iter().for_each(|record| call.reply.bulk(record.key()));
     Ok(())
 }
 

@@ -80,12 +80,12 @@ pub fn keys_of(call: &mut ReadCall<'_>, slots: impl Iterator<Item = Slot>) -> Co
     /// The working memory of a name in a list that grows.
     const LISTED_BYTES: usize = 40;
     let matcher = glob::Matcher::at_level(Some(call.args.get(1)), call.keyspace.level());
-    let matches = |record: &Cow<'_, Record>| matcher.matches(record.key.as_bytes());
+    let matches = |record: &Cow<'_, Record>| matcher.matches(record.key());
     let occupied = slots.filter(|slot| call.keyspace.occupied().contains(*slot));
     let slots = occupied.filter_map(|slot| call.keyspace.slot(slot));
     let names = slots.flat_map(|data| live(call, data, HashPosition(0))).filter(matches).map(|record| match record {
-        Cow::Borrowed(record) => Cow::Borrowed(record.key.as_bytes()),
-        Cow::Owned(record) => Cow::Owned(record.key.as_bytes().to_vec()),
+        Cow::Borrowed(record) => Cow::Borrowed(record.key()),
+        Cow::Owned(record) => Cow::Owned(record.key().to_vec()),
     });
     let found =
         names.map(|name| meter::hold(LISTED_BYTES + name.len()).map(|()| name)).collect::<Result<Vec<_>, _>>()?;
@@ -108,7 +108,7 @@ pub fn random_key_of(call: &mut ReadCall<'_>, total: u64, is_wanted: impl Fn(Slo
     } else {
         random_record(call, total, is_wanted)
     };
-    call.reply.bulk_or_null(drawn.as_ref().map(|record| record.key.as_bytes()));
+    call.reply.bulk_or_null(drawn.as_ref().map(|record| record.key()));
 }
 
 /// The first unexpired record from a random position on. Unlike a random rank, a position can be found on disk.

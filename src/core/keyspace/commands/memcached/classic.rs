@@ -22,7 +22,7 @@ pub const COMMANDS: Commands = &[
 /// Writes `VALUE ...` and the data, or null for a miss. If `database` is given, the line includes the CAS token.
 fn reply_value(reply: &mut ReplyWriter<'_>, item: Option<CachedString<'_>>, database: Option<Database>) {
     let Some(item) = item else { return reply.null() };
-    let (key, flags) = (item.record.key.as_bytes(), DecimalText::of(item.text.notes().flags.into()));
+    let (key, flags) = (item.record.key(), DecimalText::of(item.text.notes().flags.into()));
     let token = database.map(|database| DecimalText::of(item.token(database)));
     let (space, token) = token.as_ref().map_or((&b""[..], &b""[..]), |token| (b" ", token.as_bytes()));
     item.text.with_bytes(|data| {

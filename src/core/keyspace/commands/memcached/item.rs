@@ -39,7 +39,7 @@ impl<'a> CachedString<'a> {
 }
 
 fn token_of(record: &Record, database: Database) -> u64 {
-    record.version << SLOT_COUNT.ilog2() | u64::from(database.slot(record.key.as_bytes()).number())
+    record.version << SLOT_COUNT.ilog2() | u64::from(database.slot(record.key()).number())
 }
 
 /// Like [`CachedString::find`], for a change that does not need the value, which may be on disk.
@@ -105,7 +105,7 @@ impl Storing<'_> {
             (b'S' | b'R', Some(old), Some(token))
                 if self.may_be_stale && (1..token_of(old, database)).contains(&token) =>
             {
-                (notes.is_stale, notes.is_won, expire_at) = (true, text_of(old)?.notes().is_won, old.expire_at);
+                (notes.is_stale, notes.is_won, expire_at) = (true, text_of(old)?.notes().is_won, old.expire_at());
             }
             (b'S' | b'R', Some(_), Some(_)) => return Ok(StoreOutcome::Exists),
             (b'A' | b'P', Some(old), Some(token @ 1..)) if token != token_of(old, database) => {
@@ -155,7 +155,7 @@ pub fn set_counter(call: &mut WriteCall<'_>, key: &[u8], number: u64) {
 
 /// Sets the expiry of an existing key without changing its CAS token. The key may already be expired afterwards: see [`end`].
 pub fn touch(call: &mut WriteCall<'_>, key: &[u8], expire_at: Option<ExpireAt>) {
-    if call.keyspace.peek(key).is_some_and(|record| record.expire_at != expire_at) {
+    if call.keyspace.peek(key).is_some_and(|record| record.expire_at() != expire_at) {
         call.keyspace.keeping_version(key, |keyspace| _ = keyspace.set_expiry(key, expire_at));
         call.notify(EventClass::Generic, if expire_at.is_some() { "expire" } else { "persist" }, key);
     }
@@ -167,7 +167,7 @@ pub fn mark(keyspace: &mut KeyWriter<'_>, key: &[u8], change: impl FnOnce(&mut N
     let mut notes = item.text.notes();
     change(&mut notes);
     // Do not edit in place: slot migration assumes that two states of a value with the same version are equal.
-    keyspace.put(key, Value::String(item.text.clone().with_notes(notes)), item.record.expire_at);
+    keyspace.put(key, Value::String(item.text.clone().with_notes(notes)), item.record.expire_at());
 }
 
 /// Finishes a command that may have set an expiry in the past, by removing the key if so. The reply still reports the key.

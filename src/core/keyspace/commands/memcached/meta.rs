@@ -55,7 +55,7 @@ struct Told {
 impl Told {
     fn of(item: CachedString<'_>, database: Database) -> Self {
         let (size, token, notes) = (item.text.len(), item.token(database), item.text.notes());
-        Self { size, token, notes, expire_at: item.record.expire_at, is_due: notes.is_stale, ..Self::default() }
+        Self { size, token, notes, expire_at: item.record.expire_at(), is_due: notes.is_stale, ..Self::default() }
     }
 
     const fn wins(&self) -> bool {
@@ -316,7 +316,7 @@ fn debug(call: &mut ReadCall<'_>) -> CommandResult {
     };
     let mut line = b"ME ".to_vec();
     meta.put_key(&mut line);
-    meta.put_seconds_left(&mut line, b" exp=", item.record.expire_at);
+    meta.put_seconds_left(&mut line, b" exp=", item.record.expire_at());
     put_number(&mut line, b" la=", idle_seconds(call, item));
     put_number(&mut line, b" cas=", item.token(call.selection.database));
     put_number(&mut line, b" fetch=yes cls=1 size=", item.record.bytes());

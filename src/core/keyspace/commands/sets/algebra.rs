@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::keyspace::call::events::EventClass;
 use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall, meter};
-use crate::keyspace::value::{Collection, ItemOrder, Set, SetEncoding, sort_numbers};
+use crate::keyspace::value::{Collection, ItemOrder, Set, SetEncoding, SetTexts, sort_numbers};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
@@ -72,11 +72,17 @@ fn leading_numbers<'a>(members: impl Iterator<Item = &'a [u8]>, order: ItemOrder
 }
 
 /// A set operation. A missing key is passed as `None`.
-pub type SetFunction = for<'a> fn(&[Option<&'a Set>]) -> Combined<'a>;
+pub type SetFunction = for<'a> fn(&'a [Option<SetTexts<'_>>]) -> Combined<'a>;
+
+fn readers<'a>(
+    sets: impl Iterator<Item = Result<Option<&'a Set>, ErrorReply>>,
+) -> Result<Vec<Option<SetTexts<'a>>>, ErrorReply> {
+    sets.map(|set| Ok(set?.map(Set::texts))).collect()
+}
 
 /// Replies with the result of an operation on all keys.
 fn reply(call: &mut ReadCall<'_>, operation: SetFunction) -> CommandResult {
-    let sets = call.args.from(1).map(|key| call.collection::<Set>(key)).collect::<Result<Vec<_>, _>>()?;
+    let sets = readers(call.args.from(1).map(|key| call.collection(key)))?;
     let members = operation(&sets).in_order();
     call.reply.set(members.len());
     members.into_iter().for_each(|member| call.reply.bulk(member));
@@ -86,7 +92,7 @@ fn reply(call: &mut ReadCall<'_>, operation: SetFunction) -> CommandResult {
 /// Applies an operation to all keys except the first, and stores the result in the first.
 fn store(call: &mut WriteCall<'_>, operation: SetFunction, event: &str) -> CommandResult {
     let args = call.args;
-    let sets = args.from(2).map(|key| call.collection::<Set>(key)).collect::<Result<Vec<_>, _>>()?;
+    let sets = readers(args.from(2).map(|key| call.collection(key)))?;
     let combined = operation(&sets);
     meter::charge(combined.members.iter().map(|member| meter::ITEM_STEPS + meter::of_bytes(member.1.len())).sum())?;
     let result = Set::of_ordered(combined.members.into_iter(), combined.order, combined.encoding);
@@ -96,12 +102,12 @@ fn store(call: &mut WriteCall<'_>, operation: SetFunction, event: &str) -> Comma
     Ok(())
 }
 
-pub fn inter<'a>(sets: &[Option<&'a Set>]) -> Combined<'a> {
+pub fn inter<'a>(sets: &'a [Option<SetTexts<'_>>]) -> Combined<'a> {
     let smallest = sets.iter().flatten().min_by_key(|set| set.len());
     Combined::of(common(sets).collect(), smallest.map_or(ItemOrder::Hashed, |set| set.order()))
 }
 
-pub fn union<'a>(sets: &[Option<&'a Set>]) -> Combined<'a> {
+pub fn union<'a>(sets: &'a [Option<SetTexts<'_>>]) -> Combined<'a> {
     if !meter::spend(sets.iter().flatten().map(|set| of_passing(set, MERGE_STEPS)).sum()) {
         return Combined::default();
     }
@@ -129,9 +135,9 @@ pub fn union<'a>(sets: &[Option<&'a Set>]) -> Combined<'a> {
 }
 
 /// The members of the first set that are in no other.
-pub fn diff<'a>(sets: &[Option<&'a Set>]) -> Combined<'a> {
-    let Some((&Some(first), others)) = sets.split_first() else { return Combined::default() };
-    let others: Vec<&Set> = others.iter().flatten().copied().collect();
+pub fn diff<'a>(sets: &'a [Option<SetTexts<'_>>]) -> Combined<'a> {
+    let Some((Some(first), others)) = sets.split_first() else { return Combined::default() };
+    let others: Vec<&Set> = others.iter().flatten().map(|set| &**set).collect();
     // Mirror Redis's choice between its two algorithms, because it affects the encoding of the stored result.
     let by_lookup = first.len() * (others.len() + 1) / 2;
     let by_removal = first.len() + others.iter().map(|set| set.len()).sum::<usize>();
@@ -141,15 +147,17 @@ pub fn diff<'a>(sets: &[Option<&'a Set>]) -> Combined<'a> {
         others.iter().map(|set| of_passing(set, meter::of_search(first.len()))).sum()
     };
     // The charge comes first, because sets that share memory here may not do so on another replica.
-    if !meter::spend(first.len() + lookups) || others.iter().any(|other| std::ptr::eq(*other, first)) {
+    if !meter::spend(first.len() + lookups) || others.iter().any(|other| std::ptr::eq::<Set>(*other, &**first)) {
         return Combined::default();
     }
     if by_lookup <= by_removal {
         let kept = first.positioned().filter(|member| !others.iter().any(|set| set.contains(member.1)));
         return Combined::added(kept.collect(), first.order());
     }
-    let mut gone: Vec<usize> =
-        others.iter().flat_map(|set| set.iter()).filter_map(|member| first.rank(member)).collect();
+    let mut gone = Vec::new();
+    for other in others {
+        gone.extend(other.texts().iter().filter_map(|member| first.rank(member)));
+    }
     gone.sort_unstable();
     gone.dedup();
     let numbers = leading_numbers(first.iter(), first.order());
@@ -162,16 +170,16 @@ pub fn diff<'a>(sets: &[Option<&'a Set>]) -> Combined<'a> {
 }
 
 /// The members of the smallest set that all others have.
-fn common<'a>(sets: &[Option<&'a Set>]) -> impl Iterator<Item = (u64, &'a [u8])> + use<'a> {
-    let mut sets: Vec<&Set> = sets.iter().copied().collect::<Option<_>>().unwrap_or_default();
+fn common<'a>(sets: &'a [Option<SetTexts<'a>>]) -> impl Iterator<Item = (u64, &'a [u8])> + use<'a> {
+    let mut sets: Vec<&SetTexts<'_>> = sets.iter().map(Option::as_ref).collect::<Option<_>>().unwrap_or_default();
     sets.sort_by_key(|set| set.len());
     let members = sets.first().copied().into_iter().flat_map(|set| set.positioned());
     // Only the next set sees every member.
     let mut find_in_second = sets.get(1).map(|second| second.finder_for(sets[0]));
     members.take_while(|_| meter::spend(1)).filter(move |&(position, member)| {
         let mut has = |set: &Set| match &mut find_in_second {
-            _ if std::ptr::eq(set, sets[0]) => true,
-            Some(find) if std::ptr::eq(set, sets[1]) => find(position, member),
+            _ if std::ptr::eq::<Set>(set, &**sets[0]) => true,
+            Some(find) if std::ptr::eq::<Set>(set, &**sets[1]) => find(position, member),
             _ => set.contains(member),
         };
         sets[1..].iter().all(|set| meter::spend(meter::of_lookup(member, set.len())) && has(set))
@@ -179,13 +187,13 @@ fn common<'a>(sets: &[Option<&'a Set>]) -> impl Iterator<Item = (u64, &'a [u8])>
 }
 
 /// The cost of reading all members of a set, and spending `steps` on each.
-const fn of_passing(set: &Set, steps: usize) -> usize {
+fn of_passing(set: &Set, steps: usize) -> usize {
     set.len() * steps + meter::of_bytes(set.heap_bytes() as usize)
 }
 
 fn sintercard(call: &mut ReadCall<'_>) -> CommandResult {
     let (keys, limit) = parse_card(call.args)?;
-    let sets = call.args.from(2).take(keys).map(|key| call.collection::<Set>(key)).collect::<Result<Vec<_>, _>>()?;
+    let sets = readers(call.args.from(2).take(keys).map(|key| call.collection(key)))?;
     call.reply.integer(common(&sets).take(limit).count() as i64);
     Ok(())
 }

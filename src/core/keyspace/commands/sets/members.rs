@@ -96,7 +96,7 @@ fn smembers(call: &mut ReadCall<'_>) -> CommandResult {
     match call.collection::<Set>(call.args.get(1))? {
         Some(set) => {
             call.reply.set(set.len());
-            set.in_order().for_each(|member| call.reply.bulk(member));
+            set.texts().in_order().for_each(|member| call.reply.bulk(member));
         }
         None => call.reply.set(0),
     }

@@ -32,7 +32,7 @@ fn pop_one(call: &mut WriteCall<'_>) -> CommandResult {
     let WriteCall { keyspace, reply, random, .. } = call;
     let rank = random.below(size);
     keyspace.edit_collection(key, |set: &mut Set| {
-        set.nth(rank).into_iter().for_each(|member| reply.bulk(member));
+        set.with_nth(rank, |member| reply.bulk(member));
         set.remove_ranks(&[rank]);
         (Changed::Yes, ())
     });
@@ -55,9 +55,9 @@ fn pop_several(call: &mut WriteCall<'_>) -> CommandResult {
             let set = collection_of::<Set>(record)?;
             if set.order() == ItemOrder::Inserted {
                 // Redis replies with the union of this one set, in which leading integers are sorted.
-                union(&[Some(set)]).in_order().into_iter().for_each(|member| reply.bulk(member));
+                union(&[Some(set.texts())]).in_order().into_iter().for_each(|member| reply.bulk(member));
             } else {
-                set.in_order().for_each(|member| reply.bulk(member));
+                set.texts().in_order().for_each(|member| reply.bulk(member));
             }
         }
         keyspace.remove(key);
@@ -67,7 +67,9 @@ fn pop_several(call: &mut WriteCall<'_>) -> CommandResult {
     let ranks = random.choose(count, size);
     reply.set(count);
     keyspace.edit_collection(key, |set: &mut Set| {
-        ranks.iter().filter_map(|&rank| set.nth(rank)).for_each(|member| reply.bulk(member));
+        for &rank in &ranks {
+            set.with_nth(rank, |member| reply.bulk(member));
+        }
         set.remove_ranks(&ranks);
         if (size - count) * REBUILD_FACTOR <= count {
             set.pack();
@@ -88,7 +90,9 @@ fn srandmember(call: &mut ReadCall<'_>) -> CommandResult {
 
 fn one_of(call: &mut ReadCall<'_>) -> CommandResult {
     let set = call.collection::<Set>(call.args.get(1))?;
-    call.reply.bulk_or_null(set.and_then(|set| set.nth(call.random().below(set.len()))));
+    if set.and_then(|set| set.with_nth(call.random().below(set.len()), |member| call.reply.bulk(member))).is_none() {
+        call.reply.null();
+    }
     Ok(())
 }
 
@@ -107,15 +111,17 @@ fn several_of(call: &mut ReadCall<'_>) -> CommandResult {
         check_repeated(set.heap_bytes(), set.len(), wanted)?;
         call.reply.array(wanted as usize);
         for _ in 0..wanted {
-            set.nth(random.below(size)).into_iter().for_each(|member| call.reply.bulk(member));
+            set.with_nth(random.below(size), |member| call.reply.bulk(member));
         }
     } else if wanted >= size as u64 {
         call.reply.array(size);
-        set.in_order().for_each(|member| call.reply.bulk(member));
+        set.texts().in_order().for_each(|member| call.reply.bulk(member));
     } else {
         let ranks = random.choose(wanted as usize, size);
         call.reply.array(ranks.len());
-        ranks.iter().filter_map(|&rank| set.nth(rank)).for_each(|member| call.reply.bulk(member));
+        for rank in ranks {
+            set.with_nth(rank, |member| call.reply.bulk(member));
+        }
     }
     Ok(())
 }

@@ -13,10 +13,11 @@ fn sscan(call: &mut ReadCall<'_>) -> CommandResult {
         return Ok(());
     };
     let options = ScanOptions::parse(call.args, call.keyspace.level())?;
+    let texts = set.texts();
     let (found, next) = if set.encoding() == SetEncoding::HashTable {
         options.walk(set.iter_from_position(cursor), false, |member| member)?
     } else {
-        options.walk(set.in_order().map(|member| (0, member)), true, |member| member)?
+        options.walk(texts.in_order().map(|member| (0, member)), true, |member| member)?
     };
     begin_page(&mut call.reply, next, found.len());
     found.iter().for_each(|member| call.reply.bulk(member));

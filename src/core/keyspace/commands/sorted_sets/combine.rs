@@ -11,7 +11,7 @@ use crate::keyspace::call::{
     CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer, meter,
 };
 use crate::keyspace::store::record::Record;
-use crate::keyspace::value::{Set, SortedSet, Value};
+use crate::keyspace::value::{SetTexts, SortedSet, Value};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_double;
 use crate::protocol::resp::request::Args;
@@ -78,14 +78,14 @@ fn number_or_zero(score: f64) -> f64 {
 }
 
 /// What an input key holds.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 enum Source<'a> {
     Absent,
-    Plain(&'a Set),
+    Plain(SetTexts<'a>),
     Scored(&'a SortedSet),
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Input<'a> {
     source: Source<'a>,
     weight: f64,
@@ -97,7 +97,7 @@ impl<'a> Input<'a> {
     fn of(record: Option<&'a Record>) -> Result<Self, ErrorReply> {
         let source = match record.map(|record| &record.value) {
             None => Source::Absent,
-            Some(Value::Set(set)) => Source::Plain(set),
+            Some(Value::Set(set)) => Source::Plain(set.texts()),
             Some(Value::SortedSet(set)) => Source::Scored(set),
             Some(_) => return Err(errors::WRONG_TYPE.into()),
         };
@@ -105,7 +105,7 @@ impl<'a> Input<'a> {
     }
 
     fn len(&self) -> usize {
-        match self.source {
+        match &self.source {
             Source::Absent => 0,
             Source::Plain(set) => set.len(),
             Source::Scored(set) => set.len(),
@@ -113,7 +113,7 @@ impl<'a> Input<'a> {
     }
 
     fn score(&self, member: &[u8]) -> Option<f64> {
-        match self.source {
+        match &self.source {
             _ if !meter::spend(meter::of_lookup(member, self.len())) => None,
             Source::Absent => None,
             Source::Plain(set) => set.contains(member).then_some(1.0),
@@ -122,8 +122,8 @@ impl<'a> Input<'a> {
     }
 
     /// All members in hash order, each with its position and score.
-    fn members(&self) -> impl Iterator<Item = Placed<'a>> + use<'a> {
-        let members: Box<dyn Iterator<Item = Placed<'a>> + 'a> = match self.source {
+    fn members(&self) -> impl Iterator<Item = Placed<'_>> {
+        let members: Box<dyn Iterator<Item = Placed<'_>> + '_> = match &self.source {
             Source::Absent => Box::new(std::iter::empty()),
             Source::Plain(set) => Box::new(set.in_hash_order().map(|(place, member)| (place, member, 1.0))),
             Source::Scored(set) => Box::new(set.iter_from_position(0)),
@@ -207,7 +207,7 @@ impl<'a> Query<'a> {
     }
 
     /// The result, in (score, member) order.
-    fn members(&self) -> Vec<(&'a [u8], f64)> {
+    fn members(&self) -> Vec<(&[u8], f64)> {
         let mut members = match self.operation {
             Operation::Union => self.union(),
             Operation::Intersection => self.intersection().collect(),
@@ -221,19 +221,19 @@ impl<'a> Query<'a> {
     }
 
     /// A k-way merge: all inputs are in hash order, so equal members are adjacent.
-    fn union(&self) -> Vec<(&'a [u8], f64)> {
+    fn union<'q>(&'q self) -> Vec<(&'q [u8], f64)> {
         if !meter::spend(self.inputs.iter().map(Input::len).sum::<usize>() * meter::of_search(self.inputs.len())) {
             return Vec::new();
         }
         let mut rest: Vec<_> = self.inputs.iter().map(Input::members).collect();
-        let head = |input: usize, (place, member, score): Placed<'a>| Head {
+        let head = |input: usize, (place, member, score): Placed<'q>| Head {
             place,
             member,
             input,
             score: number_or_zero(self.aggregate.weighted(score, self.inputs[input].weight)),
         };
         let firsts = rest.iter_mut().enumerate().filter_map(|(input, rest)| Some(head(input, rest.next()?)));
-        let mut heads: BinaryHeap<Head<'a>> = firsts.collect();
+        let mut heads: BinaryHeap<Head<'_>> = firsts.collect();
         let mut members: Vec<(&[u8], f64)> = Vec::with_capacity(self.inputs.iter().map(Input::len).max().unwrap_or(0));
         let mut last_place = None;
         while let Some(mut first) = heads.peek_mut() {
@@ -251,7 +251,7 @@ impl<'a> Query<'a> {
         members
     }
 
-    fn intersection(&self) -> impl Iterator<Item = (&'a [u8], f64)> {
+    fn intersection(&self) -> impl Iterator<Item = (&[u8], f64)> {
         let (smallest, others) = self.inputs.split_first().expect("there is at least one key");
         smallest.members().filter_map(move |(_, member, score)| {
             let first = number_or_zero(self.aggregate.weighted(score, smallest.weight));
@@ -264,7 +264,7 @@ impl<'a> Query<'a> {
         })
     }
 
-    fn difference(&self) -> Vec<(&'a [u8], f64)> {
+    fn difference(&self) -> Vec<(&[u8], f64)> {
         let (first, others) = self.inputs.split_first().expect("there is at least one key");
         let members = first.members().map(|(_, member, score)| (member, score));
         // As in Redis: look up the first's members in the others, or theirs in the first, whichever takes fewer lookups.

@@ -76,7 +76,7 @@ fn set_with_options(call: &mut WriteCall<'_>) -> CommandResult {
     let value = call.value(2)?;
     let expire_at = match options.expiry {
         ExpiryOption::At(given) => Some(given.resolve(call.time, "set")?),
-        ExpiryOption::Keep => call.find(key).and_then(|record| record.expire_at),
+        ExpiryOption::Keep => call.find(key).and_then(|record| record.expire_at()),
         ExpiryOption::NotGiven | ExpiryOption::Persist => None,
     };
     let differs = match options.comparison {
@@ -178,7 +178,7 @@ fn getex(call: &mut WriteCall<'_>) -> CommandResult {
         call.reply.null();
         return Ok(());
     };
-    let had_expiry = record.expire_at.is_some();
+    let had_expiry = record.expire_at().is_some();
     text_of(record)?;
     let now_ms = call.now_ms();
     let given = match options.expiry {
@@ -247,7 +247,7 @@ fn msetex(call: &mut WriteCall<'_>) -> CommandResult {
         match (given, options.expiry) {
             (Some(at), _) => store_until(call, key, value, at),
             (None, ExpiryOption::Keep) => {
-                let kept = call.find(key).and_then(|record| record.expire_at);
+                let kept = call.find(key).and_then(|record| record.expire_at());
                 store(call, key, value, kept);
             }
             (None, _) => store(call, key, value, None),

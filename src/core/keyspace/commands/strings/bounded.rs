@@ -189,7 +189,7 @@ fn add<N: Number>(call: &mut WriteCall<'_>, options: &Options<'_>) -> CommandRes
         }
     };
     let applied = applied.ok_or(APPLIED_OVERFLOWS)?;
-    let had_expiry = call.find(key).is_some_and(|record| record.expire_at.is_some());
+    let had_expiry = call.find(key).is_some_and(|record| record.expire_at().is_some());
     let expire_at = expire_at.filter(|_| !(options.keeps_expiry && had_expiry));
     if expire_at.is_some_and(|at| at.get() <= call.now_ms()) {
         call.delete(key);

@@ -73,9 +73,9 @@ impl Store {
     pub(in crate::keyspace) fn queues_in(&self, slot: Slot) -> impl Iterator<Item = (FullKey<'_>, &Queue)> {
         let tables = self.slot(slot).into_iter().flat_map(|data| data.tables());
         tables.flat_map(|(database, table)| {
-            table.records_at_queues().filter_map(move |record| {
-                Some((FullKey::new(database, record.key.as_bytes()), Queue::of(&record.value)?))
-            })
+            table
+                .records_at_queues()
+                .filter_map(move |record| Some((FullKey::new(database, record.key()), Queue::of(&record.value)?)))
         })
     }
 

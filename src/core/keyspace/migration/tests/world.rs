@@ -669,7 +669,5 @@ fn left_of(keyspace: &Keyspace, slot: Slot, clock: LogTime) -> Vec<(String, u64,
     let data = keyspace.slot(slot).unwrap();
     let left = |at: crate::keyspace::value::ExpireAt| at.get() as i64 - data.now_ms(clock) as i64;
     let records = data.records().map(|(_, record)| record);
-    records
-        .map(|record| (record.key.as_bytes().escape_ascii().to_string(), record.version, record.due().map(left)))
-        .collect()
+    records.map(|record| (record.key().escape_ascii().to_string(), record.version, record.due().map(left))).collect()
 }

@@ -164,11 +164,11 @@ impl AofReplay {
     ) -> Result<(), E> {
         self.visit_records(Depth::Value, |database, record| {
             visit(match reason_of(&record.value) {
-                Some(reason) => ReplayedKey::Spoiled(database, record.key.as_bytes(), reason),
+                Some(reason) => ReplayedKey::Spoiled(database, record.key(), reason),
                 None => ReplayedKey::Whole(RdbKey {
                     database,
-                    name: record.key.as_bytes().to_vec(),
-                    expire_at_ms: record.expire_at.map(ExpireAt::get),
+                    name: record.key().to_vec(),
+                    expire_at_ms: record.expire_at().map(ExpireAt::get),
                     payload: dump(&record.value, SlotTime::default()),
                 }),
             })
@@ -253,7 +253,7 @@ impl AofReplay {
     fn find(&self, test: impl Fn(&[u8]) -> bool) -> Result<Vec<(u32, Vec<u8>)>, ReadError> {
         let mut found = Vec::new();
         self.visit_records(Depth::Head, |database, record| {
-            let name = record.key.as_bytes();
+            let name = record.key();
             found.extend(test(name).then(|| (database, name.to_vec())));
             Ok::<(), ReadError>(())
         })?;
@@ -425,7 +425,7 @@ impl AofReplay {
             return Ok(());
         }
         let found = self.with_key(database, from, |keyspace| {
-            let found = keyspace.peek(from).map(|record| (record.value.clone(), record.expire_at));
+            let found = keyspace.peek(from).map(|record| (record.value.clone(), record.expire_at()));
             if is_move {
                 keyspace.remove(from);
             }

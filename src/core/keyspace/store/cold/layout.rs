@@ -102,8 +102,8 @@ pub struct StoredKey {
 
 /// Appends a key to the value of its address. A large value must have `parts`.
 pub fn put_key(out: &mut Vec<u8>, database: Database, record: &Record, parts: Option<Parts>) {
-    let key = FullKey::new(database, record.key.as_bytes());
-    KeyHead::new(key, record.version, record.expire_at, &record.value).put(out);
+    let key = FullKey::new(database, record.key());
+    KeyHead::new(key, record.version, record.expire_at(), &record.value).put(out);
     record.accessed.get().0.put(out);
     parts.is_some().put(out);
     let Some(parts) = parts else {

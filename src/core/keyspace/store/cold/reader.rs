@@ -88,7 +88,7 @@ impl Reader {
         }
         let id = table.id()?;
         let stored = self.attempt(|view| read_address(view, id, position, Depth::Value))?;
-        stored.into_iter().find(|record| record.key.as_bytes() == key).map(Cow::Owned)
+        stored.into_iter().find(|record| record.key() == key).map(Cow::Owned)
     }
 
     /// The records of a table from a position on, resident or not. Installs nothing.
@@ -291,6 +291,6 @@ fn complete(view: &dyn View, (key, value): (&[u8], &[u8]), record: &Record, dept
     if depth == Depth::Head || !record.value.is_head() {
         return Ok(record.clone());
     }
-    let stored = layout::read_keys(key, value)?.into_iter().find(|stored| stored.record.key == record.key);
+    let stored = layout::read_keys(key, value)?.into_iter().find(|stored| stored.record.key() == record.key());
     read_value(view, key, stored.ok_or_else(|| damaged(key)("a missing key"))?, depth)
 }

@@ -5,17 +5,17 @@
 
 mod residency;
 
-use residency::{Residency, earlier};
+use residency::Residency;
 
 pub use residency::{DiskExtras, SMALL_BYTES_MAX, TableSummary};
 
 use super::big_keys::Grade;
 use super::holdings::Holdings;
+use super::key::Key;
 use super::record::{HashPosition, Record};
-use crate::keyspace::collections::allocation;
 use crate::keyspace::collections::chunk_map::ChunkMap;
 use crate::keyspace::collections::relocation::Relocation;
-use crate::keyspace::value::{ExpireAt, Hash, Value, ValueType};
+use crate::keyspace::value::{ExpireAt, Value, ValueType, earlier};
 use crate::protocol::reports::measures::BIG_KEY_BYTES_MIN;
 
 /// The records of one database in one slot, with their indexes and totals.
@@ -159,12 +159,13 @@ impl Table {
 
     /// Inserts a migrated record with its version unchanged, and returns the record that it replaces.
     pub fn take_over(&mut self, record: Record) -> Option<Record> {
-        let (position, key) = (record.position, record.key.clone());
-        let is_last = self.records.last().is_none_or(|last| last.order(position, key.as_bytes()).is_lt());
+        let position = record.position;
+        let is_last = self.records.last().is_none_or(|last| last.order(position, record.key()).is_lt());
         if is_last && self.residency.is_none() {
             self.load(record);
             return None;
         }
+        let key = Key::new(record.key());
         self.edit(position, key.as_bytes(), record, std::mem::replace).map_err(|record| self.add(record)).ok()
     }
 
@@ -201,11 +202,12 @@ impl Table {
 
     /// Adds a record whose key is not there.
     pub fn add(&mut self, record: Record) {
-        let (position, key, added) = (record.position, record.key.clone(), Contribution::of(&record));
+        let position = record.position;
+        let added = Contribution::of(&record);
         if self.residency.is_some() {
             self.before_change(position);
         }
-        self.records.insert(record, |other| other.order(position, key.as_bytes()));
+        self.records.insert_by(record, |other, new| other.order(position, new.key()));
         self.account(position, None, Some(added));
     }
 
@@ -313,8 +315,7 @@ impl Contribution {
                 Self::with(record, ValueType::String, text.heap_bytes() as u64, text.footprint(), None)
             }
             Value::Hash(hash) => {
-                let footprint = allocation::of_arc::<Hash>() + hash.footprint();
-                Self::with(record, ValueType::Hash, hash.heap_bytes(), footprint, hash.next_expiry())
+                Self::with(record, ValueType::Hash, hash.heap_bytes(), hash.footprint(), hash.next_expiry())
             }
             value => {
                 let price = value.heap_bytes() as u64;
@@ -326,11 +327,11 @@ impl Contribution {
     /// Takes what is known about the record's value.
     #[inline(always)]
     fn with(record: &Record, value_type: ValueType, price: u64, footprint: u64, field_due: Option<ExpireAt>) -> Self {
-        let due = earlier(record.expire_at, field_due);
+        let due = earlier(record.expire_at(), field_due);
         let bytes = record.own_price() + price;
         let footprint = record.own_footprint(due.is_some()) + footprint;
         debug_assert_eq!((bytes, footprint, due), (record.bytes(), record.footprint(), record.due()));
-        Self { value_type, bytes, footprint, expires: record.expire_at.is_some(), due }
+        Self { value_type, bytes, footprint, expires: record.expire_at().is_some(), due }
     }
 }
 

@@ -11,8 +11,9 @@ use crate::keyspace::store::address::TableId;
 use crate::keyspace::store::big_keys::Grade;
 use crate::keyspace::store::cache_usage::CacheUsage;
 use crate::keyspace::store::holdings::Holdings;
+use crate::keyspace::store::key::Key;
 use crate::keyspace::store::record::{HashPosition, Record, record_digest};
-use crate::keyspace::value::{ExpireAt, Head, Value, ValueType};
+use crate::keyspace::value::{ExpireAt, Head, Value, ValueType, earlier};
 use crate::planted::{self, Bug};
 use crate::topology::Database;
 
@@ -110,7 +111,7 @@ impl Record {
     /// The record with a stand-in for its value.
     pub fn head(&self) -> Self {
         let value = Value::Head(Box::new(Head::of(&self.value)));
-        let head = Self::new(self.position, self.key.as_bytes(), value, self.expire_at, self.version);
+        let head = Self::new(self.position, self.key(), value, self.expire_at(), self.version);
         head.accessed.set(self.accessed.get());
         head
     }
@@ -281,7 +282,7 @@ impl Table {
             residency.set_vacant(position, fetched.is_empty());
         }
         for record in fetched {
-            let key = record.key.clone();
+            let key = Key::new(record.key());
             let order = |other: &Record| other.order(position, key.as_bytes());
             if !is_known {
                 self.cold_keys -= 1;
@@ -318,7 +319,7 @@ impl Table {
         residency.set_vacant(position, false);
         let (keeps_heads, mut freed) = (records.iter().any(Record::is_big), Vec::new());
         for record in records {
-            let key = record.key.clone();
+            let key = Key::new(record.key());
             let order = |other: &Record| other.order(position, key.as_bytes());
             if !keeps_heads {
                 self.records.remove(order);
@@ -423,13 +424,5 @@ impl Residency {
         } else {
             self.vacant.remove(|other| other.cmp(&position));
         }
-    }
-}
-
-#[inline]
-pub(super) fn earlier(one: Option<ExpireAt>, other: Option<ExpireAt>) -> Option<ExpireAt> {
-    match (one, other) {
-        (Some(one), Some(other)) => Some(one.min(other)),
-        _ => one.or(other),
     }
 }

@@ -1,5 +1,6 @@
 //! The items in which two versions of a value differ, for those who send commands instead of a patch.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -43,8 +44,11 @@ pub(in crate::keyspace::value) fn changed_items<'a, const PREFIX: usize, const P
     })
 }
 
-fn changed_names<'a, const PARTS: usize>(new: &'a Packed<4, PARTS>, base: &'a Packed<4, PARTS>) -> Vec<&'a [u8]> {
-    changed_items(new, base).filter_map(|(before, after)| after.or(before)).map(|item| item.part(0)).collect()
+fn changed_names<'a, const PARTS: usize>(
+    new: &'a Packed<4, PARTS>,
+    base: &'a Packed<4, PARTS>,
+) -> impl Iterator<Item = &'a [u8]> {
+    changed_items(new, base).filter_map(|(before, after)| after.or(before)).map(|item| item.part(0))
 }
 
 fn has_same_items<const PREFIX: usize, const PARTS: usize>(
@@ -59,9 +63,9 @@ impl Value {
     pub fn has_same_contents(&self, base: &Self) -> bool {
         match (self, base) {
             (Self::String(new), Self::String(base)) => new.with_bytes(|bytes| base.has_bytes(bytes)),
-            (Self::List(new), Self::List(base)) => has_same_items(new.tree(), base.tree()),
-            (Self::Set(new), Self::Set(base)) => has_same_items(new.tree(), base.tree()),
-            (Self::Hash(new), Self::Hash(base)) => has_same_items(new.tree(), base.tree()),
+            (Self::List(new), Self::List(base)) => has_same_items(&new.tree(), &base.tree()),
+            (Self::Set(new), Self::Set(base)) => has_same_items(&new.tree(), &base.tree()),
+            (Self::Hash(new), Self::Hash(base)) => has_same_items(&new.tree(), &base.tree()),
             (Self::SortedSet(new), Self::SortedSet(base)) => has_same_items(&new.tree(), &base.tree()),
             (Self::Stream(new), Self::Stream(base)) => has_same_items(new.tree(), base.tree()),
             (Self::Bloom(new), Self::Bloom(base)) => has_same_items(new.tree(), base.tree()),
@@ -71,13 +75,16 @@ impl Value {
     }
 
     /// The members that were added, changed or removed. Requires [`Self::has_patch_from`], and a set or sorted set.
-    pub fn changed_names<'a>(&'a self, base: &'a Self) -> Vec<&'a [u8]> {
+    pub fn changed_names<'a>(&'a self, base: &'a Self) -> Vec<Cow<'a, [u8]>> {
         debug_assert!(self.has_patch_from(base), "only sorted items can be matched");
         match (self, base) {
-            (Self::Set(new), Self::Set(base)) => changed_names(new.tree(), base.tree()),
+            (Self::Set(new), Self::Set(base)) => match (new.tree(), base.tree()) {
+                (Cow::Borrowed(new), Cow::Borrowed(base)) => changed_names(new, base).map(Cow::Borrowed).collect(),
+                (new, base) => changed_names(&new, &base).map(|name| name.to_vec().into()).collect(),
+            },
             (Self::SortedSet(new), Self::SortedSet(base)) => match new.stored_tree().zip(base.stored_tree()) {
-                Some((new, base)) => changed_names(new, base),
-                None => new.differing_members(base),
+                Some((new, base)) => changed_names(new, base).map(Cow::Borrowed).collect(),
+                None => new.differing_members(base).into_iter().map(Cow::Borrowed).collect(),
             },
             _ => unreachable!("other types have no named items"),
         }
@@ -110,8 +117,9 @@ impl List {
     /// it also works for versions that were read from disk and share no memory.
     pub fn gaps_from(&self, base: &Self) -> Vec<ListGap> {
         let (mut at, mut base_at, mut gaps) = (0, 0, Vec::<ListGap>::new());
+        let [tree, base_tree] = [self, base].map(Self::tree);
         loop {
-            let same = self.tree().same_from(at, base.tree(), base_at, &mut { usize::MAX });
+            let same = tree.same_from(at, &base_tree, base_at, &mut { usize::MAX });
             at += same;
             base_at += same;
             if at == self.len() && base_at == base.len() {

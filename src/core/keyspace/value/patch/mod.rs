@@ -73,9 +73,9 @@ impl Value {
             (Self::String(new), Self::String(base)) => {
                 new.with_stream(|new| base.with_stream(|base| writer.write_string(new, base)))
             }
-            (Self::List(new), Self::List(base)) => writer.write_items(new.tree(), base.tree()),
-            (Self::Set(new), Self::Set(base)) => writer.write_items(new.tree(), base.tree()),
-            (Self::Hash(new), Self::Hash(base)) => writer.write_items(new.tree(), base.tree()),
+            (Self::List(new), Self::List(base)) => writer.write_items(&new.tree(), &base.tree()),
+            (Self::Set(new), Self::Set(base)) => writer.write_items(&new.tree(), &base.tree()),
+            (Self::Hash(new), Self::Hash(base)) => writer.write_items(&new.tree(), &base.tree()),
             (Self::SortedSet(new), Self::SortedSet(base)) => writer.write_items(&new.tree(), &base.tree()),
             (Self::Stream(new), Self::Stream(base)) => writer.write_items(new.tree(), base.tree()),
             (Self::Queue(new), Self::Queue(base)) => writer.write_items(new.tree(), base.tree()),

@@ -1,22 +1,24 @@
-//! Sorted sets: a tree in (score, member) order for ranks, and an index in hash order for lookups. A small set has no index, and is
-//! searched linearly.
+//! Sorted sets. A small one is [flat](crate::keyspace::collections::flat): its members with their scores, in (score, member) order.
 //!
-//! Invariants: the tree and the index have the same members with the same scores. Whether a set has an index depends on its history, so
-//! no reply, stream or accounted size depends on it.
+//! Invariant: a flat sorted set is a `listpack`, and has no score of -0.
 
 mod bounds;
 mod index;
 #[cfg(test)]
 mod tests;
+mod tree;
 
 use std::borrow::Cow;
 use std::ops::Range;
 
-use super::element_position;
-use crate::keyspace::collections::packed::{Packed, PackedItem, PackedPart};
+use either::Either::{Left, Right};
+
+use crate::keyspace::collections::flat::{Flat, Form, Items, Tree};
+use crate::keyspace::collections::packed::Packed;
 use crate::keyspace::collections::relocation::Relocation;
 pub use bounds::{LexBound, LexRange, ScoreRange};
 use index::{MemberIndex, Placed, in_hash_order};
+pub(super) use tree::SortedTree;
 
 /// Larger sorted sets are not a `listpack` (Redis's `zset-max-listpack-entries`).
 const LISTPACK_ENTRIES_MAX: usize = 128;
@@ -53,159 +55,150 @@ pub enum Updated {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct SortedSet {
-    index: Option<Box<MemberIndex>>,
-    /// Score as encoded by [`sortable`], member.
-    scores: Packed<8, 1>,
-
-    encoding: SortedSetEncoding,
-}
+pub struct SortedSet(Items<SortedTree, 2>);
 
 impl SortedSet {
     /// Builds a sorted set from unique members in (score, member) order. `is_large` forces the `skiplist` encoding.
     pub fn of_ordered(members: &[(&[u8], f64)], is_large: bool) -> Self {
         let mut set = Self::default();
-        if is_large || members.len() > LISTPACK_ENTRIES_MAX {
-            set.encoding = SortedSetEncoding::SkipList;
-        }
-        members.iter().for_each(|(member, _)| set.note_member(member));
-        if members.iter().any(|(member, score)| needs_index(members.len(), member, set.kept_score(*score))) {
-            let kept = members.iter().map(|(member, score)| (*member, set.kept_score(*score)));
-            set.index = Some(Box::new(MemberIndex::of(kept)));
-        }
-        for (member, score) in members {
-            let part = set.index.as_ref().map_or(PackedPart::Bytes(member), |index| index.share(member));
-            set.scores.push(sortable(*score), &[part]);
-        }
-        set
+        let push = |&(member, score): &(&[u8], f64)| {
+            member.len() <= LISTPACK_VALUE_BYTES_MAX
+                && set.0.try_push([member, ShortScore::of(sortable(score)).bytes()])
+        };
+        let is_flat = !is_large && members.len() <= SortedTree::FLAT_ITEMS_MAX && members.iter().all(push);
+        if is_flat { set } else { Self(Items::of_tree(SortedTree::of_ordered(members, is_large))) }
     }
 
-    pub const fn len(&self) -> usize {
-        self.scores.len()
+    #[inline]
+    pub fn len(&self) -> usize {
+        match self.0.form() {
+            Form::Flat(flat) => flat.len(),
+            Form::Tree(tree) => tree.len(),
+        }
     }
 
-    /// Approximate memory usage.
-    pub const fn heap_bytes(&self) -> u64 {
-        self.scores.heap_bytes_with(index::EXTRA_BYTES) + self.scores.heap_bytes()
+    /// Its part of a record's price.
+    #[inline]
+    pub fn heap_bytes(&self) -> u64 {
+        match self.0.form() {
+            Form::Flat(flat) => {
+                let member_bytes = flat.name_bytes();
+                let in_index = member_bytes + flat.len() * index::EXTRA_BYTES as usize;
+                Packed::<8, 1>::price_of(flat.len(), in_index) + Packed::<8, 1>::price_of(flat.len(), member_bytes)
+            }
+            Form::Tree(tree) => tree.heap_bytes(),
+        }
     }
 
     /// The memory that is not shared with `other`, an earlier or later version of this set.
     pub fn unshared_bytes(&self, other: &Self) -> u64 {
-        let of_index = match (&self.index, &other.index) {
-            (Some(own), Some(other)) => own.tree().unshared_bytes(other.tree()),
-            _ => self.scores.heap_bytes_with(index::EXTRA_BYTES),
-        };
-        of_index + self.scores.unshared_bytes(&other.scores)
+        self.0.tree().zip(other.0.tree()).map_or_else(|| self.heap_bytes(), |(own, other)| own.unshared_bytes(other))
     }
 
     /// The encoding that `OBJECT ENCODING` reports.
-    pub const fn encoding(&self) -> SortedSetEncoding {
-        self.encoding
+    pub fn encoding(&self) -> SortedSetEncoding {
+        self.0.tree().map_or(SortedSetEncoding::ListPack, SortedTree::encoding)
     }
 
     /// Whether it is so large that no addition changes its encoding.
     pub fn is_large(&self) -> bool {
-        self.len() > LISTPACK_ENTRIES_MAX && self.encoding == SortedSetEncoding::SkipList
+        self.len() > LISTPACK_ENTRIES_MAX && self.encoding() == SortedSetEncoding::SkipList
     }
 
     /// Restores the encoding that the set had on another replica.
-    pub(super) const fn set_encoding(&mut self, encoding: SortedSetEncoding) {
-        self.encoding = encoding;
+    pub(super) fn set_encoding(&mut self, encoding: SortedSetEncoding) {
+        if encoding != self.encoding() {
+            self.edit(|tree| tree.set_encoding(encoding));
+        }
     }
 
     /// Updates the encoding for the number of members that a command expects the set to hold.
-    pub const fn expect(&mut self, members: usize) {
+    pub fn expect(&mut self, members: usize) {
         if members > LISTPACK_ENTRIES_MAX {
-            self.encoding = SortedSetEncoding::SkipList;
+            self.set_encoding(SortedSetEncoding::SkipList);
         }
     }
 
     pub fn score(&self, member: &[u8]) -> Option<f64> {
-        match &self.index {
-            Some(index) => index.score(member),
-            None => self.search(member).ok().map(|(_, score)| score),
+        match self.0.form() {
+            Form::Flat(flat) => flat_rank(flat, member).map(|(_, score)| score),
+            Form::Tree(tree) => tree.score(member),
         }
     }
 
     /// The rank and score of a member.
     pub fn rank(&self, member: &[u8]) -> Option<(usize, f64)> {
-        let score = self.score(member)?;
-        self.scores.search(sortable(score), member).ok().map(|rank| (rank, score))
+        match self.0.form() {
+            Form::Flat(flat) => flat_rank(flat, member),
+            Form::Tree(tree) => tree.rank(member),
+        }
     }
 
     /// Sets a member's score exactly, including the sign of zero. The score must not be NaN. Returns whether the member is new.
     pub fn put(&mut self, member: &[u8], score: f64) -> bool {
-        debug_assert!(!score.is_nan(), "a score is a number");
-        match self.search(member) {
-            Ok((index, old)) => {
-                self.change_score(index, member, old, score);
-                false
-            }
-            Err(index) => {
-                self.note_growth(member);
-                self.add(index, member, score);
-                true
-            }
+        if self.0.tree().is_some() || is_negative_zero(score) {
+            return self.edit(|tree| tree.put(member, score));
         }
+        self.update(member, |_| Some(score)) == Updated::Added
     }
 
     /// Sets a member's score to what `decide` computes from the current one, unless that is `None` or unchanged.
     pub fn update(&mut self, member: &[u8], decide: impl FnOnce(Option<f64>) -> Option<f64>) -> Updated {
-        match self.search(member) {
-            Ok((index, old)) => {
-                // 0 and -0 count as the same score.
-                let Some(score) = decide(Some(old)).filter(|score| *score != old) else { return Updated::Nothing };
-                self.change_score(index, member, old, self.kept_score(score));
-                Updated::Moved
+        let Some(flat) = self.0.flat() else { return self.edit(|tree| tree.update(member, decide)) };
+        let (old_rank, old) = flat_rank(flat, member).unzip();
+        // 0 and -0 count as the same score.
+        let Some(score) = decide(old).filter(|score| Some(*score) != old) else { return Updated::Nothing };
+        self.place_flat(old_rank, member, score);
+        if old.is_some() { Updated::Moved } else { Updated::Added }
+    }
+
+    /// Gives a score to a member of a flat set. `old_rank` is where the member is now.
+    fn place_flat(&mut self, old_rank: Option<usize>, member: &[u8], score: f64) {
+        let (Ok(rank) | Err(rank)) = self.search(sortable(score), member);
+        let short = ShortScore::of(sortable(score));
+        let item = [member, short.bytes()];
+        let fits = match old_rank {
+            None => member.len() <= LISTPACK_VALUE_BYTES_MAX && self.0.try_insert(rank, item),
+            Some(old) if rank == old || rank == old + 1 => self.0.try_replace(old, item),
+            Some(old) => {
+                self.0.remove(old..old + 1);
+                self.0.try_insert(rank - usize::from(rank > old), item)
             }
-            Err(index) => {
-                let Some(score) = decide(None) else { return Updated::Nothing };
-                self.note_growth(member);
-                self.add(index, member, self.kept_score(score));
-                Updated::Added
-            }
+        };
+        if !fits {
+            self.edit(|tree| tree.update(member, |_| Some(score)));
         }
     }
 
     /// Removes a member. Returns its score if it existed.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
-        let score = match &mut self.index {
-            Some(index) => index.remove(member)?,
-            None => self.score(member)?,
-        };
-        self.scores.remove_found(sortable(score), member);
-        self.drop_needless_index();
+        let Some(flat) = self.0.flat() else { return self.edit(|tree| tree.remove(member)) };
+        let (rank, score) = flat_rank(flat, member)?;
+        self.0.remove(rank..rank + 1);
         Some(score)
     }
 
     pub fn remove_range(&mut self, range: Range<usize>) {
-        if let Some(index) = &mut self.index {
-            for item in self.scores.range(range.clone()) {
-                index.remove(item.part(0));
-            }
-        }
-        self.scores.remove_range(range);
-        self.drop_needless_index();
-    }
-
-    /// Frees the index of a set that would not need one at twice its length.
-    #[inline]
-    fn drop_needless_index(&mut self) {
-        let is_small = self.index.is_some() && !needs_index(2 * self.len(), b"", 0.0);
-        if is_small && !self.iter().any(|(member, score)| needs_index(0, member, score)) {
-            self.index = None;
+        if self.0.tree().is_some() {
+            self.edit(|tree| tree.remove_range(range));
+        } else if !range.is_empty() {
+            self.0.remove(range);
         }
     }
 
     /// Has the effect of [`Self::remove_range`], but builds what remains, and so copies nothing else of a shared set.
     pub fn rebuild_without(&mut self, range: Range<usize>) {
         let left = Vec::from_iter(self.range(0..range.start).chain(self.range(range.end..self.len())));
-        *self = Self::of_ordered(&left, self.encoding == SortedSetEncoding::SkipList);
+        *self = Self::of_ordered(&left, self.encoding() == SortedSetEncoding::SkipList);
     }
 
     /// The members of a range of ranks with their scores, from either end.
+    #[inline]
     pub fn range(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = (&[u8], f64)> + ExactSizeIterator {
-        self.scores.range(range).map(|item| self.member_of(item))
+        match self.0.form() {
+            Form::Flat(flat) => Left(flat.range(range).map(scored)),
+            Form::Tree(tree) => Right(tree.range(range)),
+        }
     }
 
     /// All members in order of score.
@@ -213,10 +206,32 @@ impl SortedSet {
         self.range(0..self.len())
     }
 
+    /// The member with this rank.
+    pub fn nth(&self, rank: usize) -> Option<(&[u8], f64)> {
+        match self.0.form() {
+            Form::Flat(flat) => flat.get(rank).map(scored),
+            Form::Tree(tree) => tree.nth(rank),
+        }
+    }
+
+    /// The rank of a member with this [`sortable`] score, or else the rank that it would have.
+    fn search(&self, score: u64, member: &[u8]) -> Result<usize, usize> {
+        let flat = match self.0.form() {
+            Form::Flat(flat) => flat,
+            Form::Tree(tree) => return tree.scores().search(score, member),
+        };
+        // From the end, because scores are often times.
+        let orders = flat.map(|[other, short]| (ShortScore::decode(short), other).cmp(&(score, member)));
+        match orders.enumerate().rfind(|(_, order)| order.is_le()) {
+            Some((rank, order)) if order.is_eq() => Ok(rank),
+            below => Err(below.map_or(0, |(rank, _)| rank + 1)),
+        }
+    }
+
     /// The ranks of the members with scores in a range.
     pub fn ranks_of_scores(&self, range: &ScoreRange) -> Range<usize> {
-        let before = |score| self.scores.search(sortable(score), b"").unwrap_or_else(|rank| rank);
-        let up_to = |score| self.scores.search(sortable(score) + 1, b"").unwrap_or_else(|rank| rank);
+        let before = |score| self.search(sortable(score), b"").unwrap_or_else(|rank| rank);
+        let up_to = |score| self.search(sortable(score) + 1, b"").unwrap_or_else(|rank| rank);
         let start = if range.without_min { up_to(range.min) } else { before(range.min) };
         let end = if range.without_max { before(range.max) } else { up_to(range.max) };
         start..end.max(start)
@@ -225,13 +240,15 @@ impl SortedSet {
     /// The ranks of the members in a lexicographic range. This is meaningful only if all scores are equal. Otherwise a small sorted set
     /// behaves as in Redis: it starts at the first member in the range (the last, if `reverse`), and stops at the first one outside it.
     pub fn ranks_of_members(&self, range: &LexRange<'_>, reverse: bool) -> Range<usize> {
-        let (Some(first), Some(last)) = (self.scores.get(0), self.scores.last()) else { return 0..0 };
-        let ranks = if first.prefix() == last.prefix() {
-            self.ranks_where_scores_are_equal(range, first.prefix())
-        } else if self.encoding == SortedSetEncoding::SkipList {
+        let Some(((first, first_score), (last, last_score))) = self.nth(0).zip(self.iter().next_back()) else {
+            return 0..0;
+        };
+        let ranks = if first_score == last_score {
+            self.ranks_where_scores_are_equal(range, sortable(first_score))
+        } else if self.encoding() == SortedSetEncoding::SkipList {
             let start = self.partition_point(|member| !range.reaches(member));
             start..self.partition_point(|member| range.lasts_to(member))
-        } else if !range.reaches(last.part(0)) || !range.lasts_to(first.part(0)) {
+        } else if !range.reaches(last) || !range.lasts_to(first) {
             0..0
         } else if reverse {
             let end = self.iter().rposition(|(member, _)| range.lasts_to(member)).map_or(0, |last| last + 1);
@@ -244,8 +261,8 @@ impl SortedSet {
     }
 
     fn ranks_where_scores_are_equal(&self, range: &LexRange<'_>, score: u64) -> Range<usize> {
-        let before = |member: &[u8]| self.scores.search(score, member).unwrap_or_else(|rank| rank);
-        let up_to = |member: &[u8]| self.scores.search(score, member).map_or_else(|rank| rank, |rank| rank + 1);
+        let before = |member: &[u8]| self.search(score, member).unwrap_or_else(|rank| rank);
+        let up_to = |member: &[u8]| self.search(score, member).map_or_else(|rank| rank, |rank| rank + 1);
         let start = match range.min {
             LexBound::Lowest => 0,
             LexBound::Highest => self.len(),
@@ -266,7 +283,7 @@ impl SortedSet {
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = usize::midpoint(low, high);
-            if self.scores.get(middle).is_some_and(|item| is_before(item.part(0))) {
+            if self.nth(middle).is_some_and(|(member, _)| is_before(member)) {
                 low = middle + 1;
             } else {
                 high = middle;
@@ -275,33 +292,28 @@ impl SortedSet {
         low
     }
 
-    /// The member with this rank.
-    pub fn nth(&self, rank: usize) -> Option<(&[u8], f64)> {
-        self.scores.get(rank).map(|item| self.member_of(item))
-    }
-
     /// The members at or after `position` in hash order, each with its position (see [`element_position`]) and score.
     pub fn iter_from_position(&self, position: u64) -> impl Iterator<Item = (u64, &[u8], f64)> {
-        let first = self.index.as_ref().map_or(0, |index| index.tree().search(position, b"").unwrap_or_else(|at| at));
+        let first = self.index().map_or(0, |index| index.tree().search(position, b"").unwrap_or_else(|at| at));
         self.iter_from_item(first).skip_while(move |(place, ..)| *place < position)
     }
 
     /// The members in hash order, which is that of serialization, without the first `skipped` ones.
     pub(super) fn iter_from_item(&self, skipped: usize) -> impl Iterator<Item = Placed<'_>> {
-        let small = if self.index.is_none() { in_hash_order(self.iter()) } else { Vec::new() };
-        small.into_iter().skip(skipped).chain(self.index.iter().flat_map(move |index| index.iter_from(skipped)))
+        let small = if self.index().is_none() { in_hash_order(self.iter()) } else { Vec::new() };
+        small.into_iter().skip(skipped).chain(self.index().into_iter().flat_map(move |index| index.iter_from(skipped)))
     }
 
     /// The items in serialization order. A small set builds them.
     pub(super) fn tree(&self) -> Cow<'_, Packed<4, 2>> {
-        match &self.index {
+        match self.index() {
             Some(index) => Cow::Borrowed(index.tree()),
             None => Cow::Owned(MemberIndex::of(self.iter()).tree().clone()),
         }
     }
 
     pub(super) fn stored_tree(&self) -> Option<&Packed<4, 2>> {
-        self.index.as_ref().map(|index| index.tree())
+        self.index().map(MemberIndex::tree)
     }
 
     /// The members that only one of the sets has, or whose scores differ, in hash order. It visits all members.
@@ -312,89 +324,58 @@ impl SortedSet {
         in_hash_order(changed.chain(removed)).into_iter().map(|(_, member, _)| member).collect()
     }
 
-    /// Like [`MemberIndex::search`]. Without an index, only the score means anything.
-    fn search(&self, member: &[u8]) -> Result<(usize, f64), usize> {
-        match &self.index {
-            Some(index) => index.search(member),
-            None => self.scores.scan_part(member).map(|(_, item)| (0, unsortable(item.prefix()))).ok_or(0),
-        }
+    fn index(&self) -> Option<&MemberIndex> {
+        self.0.tree()?.index()
     }
 
-    /// Builds the index if the set is about to need it. Returns the member's place in it, which was `at` before.
-    fn prepare_index(&mut self, at: usize, len: usize, member: &[u8], score: f64) -> usize {
-        if self.index.is_some() || !needs_index(len, member, score) {
-            return at;
-        }
-        self.index = Some(Box::new(MemberIndex::of(self.iter())));
-        let (Ok((at, _)) | Err(at)) = self.search(member);
-        at
+    #[inline]
+    fn edit<R>(&mut self, change: impl FnOnce(&mut SortedTree) -> R) -> R {
+        self.0.edit_tree(SortedTree::of_flat, change)
     }
 
-    /// The score to store. In Redis, a listpack drops the sign of zero.
-    fn kept_score(&self, score: f64) -> f64 {
-        if self.encoding == SortedSetEncoding::ListPack { score + 0.0 } else { score }
-    }
-
-    fn note_growth(&mut self, member: &[u8]) {
-        self.expect(self.len() + 1);
-        self.note_member(member);
-    }
-
-    fn note_member(&mut self, member: &[u8]) {
-        if member.len() > LISTPACK_VALUE_BYTES_MAX {
-            self.encoding = SortedSetEncoding::SkipList;
-        }
-    }
-
-    fn add(&mut self, at: usize, member: &[u8], score: f64) {
-        let at = self.prepare_index(at, self.len() + 1, member, score);
-        let part = PackedPart::to_share(member);
-        if let Some(index) = &mut self.index {
-            index.insert(at, element_position(member), part.clone(), score);
-        }
-        self.scores.put(sortable(score), &[part]);
-    }
-
-    fn change_score(&mut self, at: usize, member: &[u8], old: f64, score: f64) {
-        let at = self.prepare_index(at, self.len(), member, score);
-        if let Some(index) = &mut self.index {
-            index.change_score(at, old, score);
-        }
-        let (old, new) = (sortable(old), sortable(score));
-        let Ok(rank) = self.scores.search(old, member) else { return };
-        if old == new || self.scores.change_prefix(rank, new) {
-            return;
-        }
-        let part = self.index.as_ref().map_or(PackedPart::Bytes(member), |index| index.share(member));
-        self.scores.remove(rank);
-        self.scores.put(new, &[part]);
-    }
-
-    fn member_of<'a>(&'a self, item: PackedItem<'a, 8>) -> (&'a [u8], f64) {
-        let member = item.part(0);
-        let score = match unsortable(item.prefix()) {
-            0.0 if self.index.as_ref().is_some_and(|index| index.negative_zeros() > 0) => {
-                self.score(member).unwrap_or_default()
-            }
-            score => score,
-        };
-        (member, score)
-    }
-
+    #[inline]
     pub fn footprint(&self) -> u64 {
-        self.scores.footprint() + self.index.as_ref().map_or(0, |index| index.footprint())
+        self.0.footprint()
+    }
+
+    pub(super) const fn flat_bytes(&self) -> Option<&[u8]> {
+        self.0.flat_bytes()
     }
 
     pub fn defragment(&mut self, step: &mut Relocation) {
-        if let Some(index) = &mut self.index {
-            index.relocate(step);
-        }
-        self.scores.relocate(step);
+        self.0.defragment(step);
     }
 }
 
-fn needs_index(len: usize, member: &[u8], score: f64) -> bool {
-    len > LISTPACK_ENTRIES_MAX || member.len() > LISTPACK_VALUE_BYTES_MAX || is_negative_zero(score)
+/// A [`sortable`] score as a flat part: big endian, without trailing zero bytes. A small integer takes two or three bytes.
+struct ShortScore {
+    bytes: [u8; 8],
+    len: usize,
+}
+
+impl ShortScore {
+    const fn of(score: u64) -> Self {
+        Self { bytes: score.to_be_bytes(), len: 8 - score.trailing_zeros() as usize / 8 }
+    }
+
+    fn bytes(&self) -> &[u8] {
+        &self.bytes[..self.len]
+    }
+
+    #[inline]
+    fn decode(bytes: &[u8]) -> u64 {
+        bytes.iter().rev().fold(0, |score, byte| score >> 8 | u64::from(*byte) << 56)
+    }
+}
+
+#[inline]
+fn scored([member, score]: [&[u8]; 2]) -> (&[u8], f64) {
+    (member, unsortable(ShortScore::decode(score)))
+}
+
+#[inline]
+fn flat_rank(flat: Flat<'_, 2>, member: &[u8]) -> Option<(usize, f64)> {
+    flat.named(member).map(|(rank, item)| (rank, scored(item).1))
 }
 
 fn is_negative_zero(score: f64) -> bool {

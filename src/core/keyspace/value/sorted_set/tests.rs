@@ -11,6 +11,10 @@ fn name(number: u16) -> Vec<u8> {
     if number.is_multiple_of(7) { format!("{number:0300}") } else { format!("m{number}") }.into_bytes()
 }
 
+fn scores(set: &SortedSet) -> &Packed<8, 1> {
+    set.0.tree().expect("it is not flat").scores()
+}
+
 /// The members of a model in order.
 fn ordered(model: &BTreeMap<Vec<u8>, f64>) -> Vec<(&[u8], f64)> {
     let mut members: Vec<(&[u8], f64)> = model.iter().map(|(member, score)| (member.as_slice(), *score)).collect();
@@ -25,7 +29,7 @@ fn check(set: &SortedSet, model: &BTreeMap<Vec<u8>, f64>) {
     assert!(set.iter().rev().map(bits).eq(expected.iter().rev().cloned()));
     assert_eq!(set.len(), model.len());
     assert_eq!(
-        set.index.as_ref().map_or(0, |index| index.negative_zeros()),
+        set.index().map_or(0, MemberIndex::negative_zeros),
         model.values().filter(|score| is_negative_zero(**score)).count()
     );
     for (rank, (member, score)) in ordered(model).into_iter().enumerate() {
@@ -116,11 +120,11 @@ fn a_change_of_a_frozen_set_of_many_members_copies_a_few_leaves() {
     let names: Vec<String> = (0..300_000).map(|number| format!("member:{number:09}")).collect();
     let members: Vec<(&[u8], f64)> = names.iter().zip(0..).map(|(name, at)| (name.as_bytes(), f64::from(at))).collect();
     let mut set = SortedSet::of_ordered(&members, false);
-    let nodes = set.tree().nodes().len() + set.scores.nodes().len();
+    let nodes = set.tree().nodes().len() + scores(&set).nodes().len();
     assert!(nodes > 4_000, "{nodes} nodes");
     let copied = |set: &SortedSet, frozen: &SortedSet| {
         set.tree().nodes().difference(&frozen.tree().nodes()).count()
-            + set.scores.nodes().difference(&frozen.scores.nodes()).count()
+            + scores(set).nodes().difference(&scores(frozen).nodes()).count()
     };
     let frozen = set.clone();
     assert_eq!(copied(&set, &frozen), 0);
@@ -140,16 +144,17 @@ fn an_index_changes_no_order_and_no_size() {
     let (mut plain, mut indexed) = (SortedSet::default(), SortedSet::default());
     indexed.put(b"gone", -0.0);
     indexed.remove(b"gone");
+    indexed.expect(LISTPACK_ENTRIES_MAX + 1);
     for number in 0..400_u32 {
         let member = "m".repeat(number as usize % 3) + (number % 50).to_string().trim_matches('0');
         let before = plain.clone();
         for set in [&mut plain, &mut indexed] {
             set.put(member.as_bytes(), f64::from(number));
         }
-        assert_eq!(plain.index.is_some(), plain.len() > LISTPACK_ENTRIES_MAX);
+        assert_eq!(plain.index().is_some(), plain.len() > LISTPACK_ENTRIES_MAX);
         assert!(plain.iter_from_position(1 << 31).eq(indexed.iter_from_position(1 << 31)));
         assert!(plain.iter_from_item(3).eq(indexed.iter_from_item(3)));
-        assert_eq!(plain.heap_bytes(), indexed.tree().heap_bytes() + indexed.scores.heap_bytes());
+        assert_eq!(plain.heap_bytes(), indexed.tree().heap_bytes() + scores(&indexed).heap_bytes());
         assert_eq!(before.differing_members(&indexed), [member.as_bytes()]);
     }
 }

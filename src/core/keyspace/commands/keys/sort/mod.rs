@@ -19,7 +19,7 @@ use crate::keyspace::call::scope::Caller;
 use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall, meter};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::Record;
-use crate::keyspace::value::{Collection, End, Head, List, Value};
+use crate::keyspace::value::{Collection, End, Head, List, Set, SetTexts, Value};
 use crate::protocol::command::SortPattern;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_weight;
@@ -45,7 +45,8 @@ fn sort(call: &mut WriteCall<'_>) -> CommandResult {
         SortOptions::parse(*args, keyspace.level(), keyspace.admits_all(), keyspace.selection().database, true)?;
     let record = keyspace.peek(args.get(1));
     record.into_iter().for_each(|record| record.touch(keyspace.log_time().get()));
-    let results = sort_locally(keyspace, keyspace.caller(), &options, record)?;
+    let members = members_of(record);
+    let results = sort_locally(keyspace, keyspace.caller(), &options, record, members.as_ref())?;
     let Some(target) = options.store else {
         write_results(reply, &results);
         return Ok(());
@@ -62,7 +63,8 @@ fn sort_ro(call: &mut ReadCall<'_>) -> CommandResult {
     let has_all_slots = call.keyspace.admits_all(call.caller.seen);
     let options = SortOptions::parse(call.args, call.keyspace.level(), has_all_slots, call.selection.database, false)?;
     let record = call.find(call.args.get(1));
-    let results = sort_locally(call.keyspace, call.caller, &options, record)?;
+    let members = members_of(record);
+    let results = sort_locally(call.keyspace, call.caller, &options, record, members.as_ref())?;
     write_results(&mut call.reply, &results);
     Ok(())
 }
@@ -92,12 +94,17 @@ enum Weight<'a> {
     Itself,
 }
 
-/// Sorts a key of this shard by keys of this shard.
+fn members_of(record: Option<&Record>) -> Option<SetTexts<'_>> {
+    Set::of(&record?.value).map(Set::texts)
+}
+
+/// Sorts a key of this shard by keys of this shard. The results may borrow from `members`, which reads the key if it is a set.
 fn sort_locally<'a>(
     store: &'a Store,
     caller: Caller,
     options: &SortOptions<'_>,
     record: Option<&'a Record>,
+    members: Option<&'a SetTexts<'_>>,
 ) -> Result<Vec<Option<Cow<'a, [u8]>>>, ErrorReply> {
     let (value, mut name) = (record.map(|record| &record.value), Vec::new());
     let len = value.map_or(0, Value::stream_size) as usize;
@@ -117,7 +124,7 @@ fn sort_locally<'a>(
     // A set has no defined order to store or pass to a script, so it is sorted anyway.
     let needs_order = matches!(value, Some(Value::Set(_))) && (options.store.is_some() || caller.is_script);
     if options.unsorted && !needs_order {
-        return sorter.results(elements_as_they_are(options, value)?);
+        return sorter.results(elements_as_they_are(options, value, members)?);
     }
     if matches!(value, Some(Value::List(_) | Value::Set(_) | Value::SortedSet(_))) {
         meter::hold(len * LISTED_BYTES)?;
@@ -125,7 +132,7 @@ fn sort_locally<'a>(
     let elements: Vec<&[u8]> = match value {
         None => Vec::new(),
         Some(Value::List(list)) => list.iter().collect(),
-        Some(Value::Set(set)) => set.iter().collect(),
+        Some(Value::Set(_)) => members.map_or_else(Vec::new, |members| members.iter().collect()),
         Some(Value::SortedSet(set)) => set.iter().map(|member| member.0).collect(),
         Some(
             Value::String(_) | Value::Hash(_) | Value::Stream(_) | Value::Queue(_) | Value::Json(_) | Value::Bloom(_),
@@ -139,7 +146,11 @@ fn sort_locally<'a>(
 }
 
 /// The requested range of elements, in the key's own order.
-fn elements_as_they_are<'a>(options: &SortOptions<'_>, value: Option<&'a Value>) -> Result<Vec<&'a [u8]>, ErrorReply> {
+fn elements_as_they_are<'a>(
+    options: &SortOptions<'_>,
+    value: Option<&'a Value>,
+    members: Option<&'a SetTexts<'_>>,
+) -> Result<Vec<&'a [u8]>, ErrorReply> {
     let count = match value {
         None => 0,
         Some(Value::List(list)) => list.len(),
@@ -161,8 +172,7 @@ fn elements_as_they_are<'a>(options: &SortOptions<'_>, value: Option<&'a Value>)
         Some(Value::List(list)) => list.range(range).collect(),
         Some(Value::SortedSet(set)) if options.descending => set.range(turned).rev().map(|m| m.0).collect(),
         Some(Value::SortedSet(set)) => set.range(range).map(|member| member.0).collect(),
-        Some(Value::Set(set)) => set.in_order().skip(range.start).take(range.len()).collect(),
-        _ => Vec::new(),
+        _ => members.into_iter().flat_map(SetTexts::in_order).skip(range.start).take(range.len()).collect(),
     })
 }
 

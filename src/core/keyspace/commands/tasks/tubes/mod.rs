@@ -39,7 +39,7 @@ impl Store {
         let table = self.slot(space.slot()).filter(|_| is_space(space.bytes)).and_then(|it| it.table(space.database));
         let clocks = self.slot_clocks(space, clock);
         table.into_iter().flat_map(|table| table.records_at_queues()).filter_map(move |record| {
-            let key = record.key.as_bytes();
+            let key = record.key();
             let name = tube_name(key.strip_prefix(space.bytes)?)?;
             let queue = self.queue_at(FullKey::new(space.database, key), clock).filter(|it| !it.head().is_group)?;
             Some(Tube { key, name, queue, clock: clocks.of(queue) })

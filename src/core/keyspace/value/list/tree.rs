@@ -1,4 +1,4 @@
-//! Lists: sequences of elements, accessible from both ends and by index.
+//! A list of any size, in a packed tree.
 //!
 //! The reported encoding is what Redis would use with `list-max-listpack-size -2`: a listpack until an insertion would exceed the limit,
 //! and again once the list shrinks to half the limit. Redis converts back only if the quicklist has a single node, but its division into
@@ -8,6 +8,8 @@
 
 use std::ops::Range;
 
+use super::{End, ListEncoding, end_range};
+use crate::keyspace::collections::flat::{Flat, Items, Tree};
 use crate::keyspace::collections::packed::Packed;
 use crate::keyspace::collections::relocation::Relocation;
 use crate::protocol::numbers::parse_i64;
@@ -19,52 +21,22 @@ const REMOVED_RANGES_DISTANCE: usize = 64;
 /// The fixed overhead of a listpack.
 const LISTPACK_FRAME_BYTES: u64 = 7;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
-    /// The head.
-    Left,
-    /// The tail.
-    Right,
-}
-
-/// A list's encoding, as `OBJECT ENCODING` reports it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[repr(u8)]
-pub enum ListEncoding {
-    #[default]
-    ListPack = 0,
-    QuickList = 1,
-}
-
-impl ListEncoding {
-    /// The name that `OBJECT ENCODING` returns.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::ListPack => "listpack",
-            Self::QuickList => "quicklist",
-        }
-    }
-}
-
 #[derive(Clone, Debug, Default)]
-pub struct List {
+pub struct ListTree {
     elements: Packed<0, 1>,
     listpack_bytes: u64,
     encoding: ListEncoding,
 }
 
-impl List {
+impl ListTree {
+    pub fn of_flat(flat: Flat<'_, 1>) -> Self {
+        let mut list = Self::default();
+        flat.for_each(|[element]| list.push_as_is(End::Right, element));
+        list
+    }
+
     pub const fn len(&self) -> usize {
         self.elements.len()
-    }
-
-    pub const fn is_empty(&self) -> bool {
-        self.elements.is_empty()
-    }
-
-    /// Approximate memory usage.
-    pub const fn heap_bytes(&self) -> u64 {
-        self.elements.heap_bytes()
     }
 
     /// The encoding that `OBJECT ENCODING` reports.
@@ -73,7 +45,7 @@ impl List {
     }
 
     /// Restores the encoding that the list had on another replica.
-    pub(super) const fn set_encoding(&mut self, encoding: ListEncoding) {
+    pub const fn set_encoding(&mut self, encoding: ListEncoding) {
         self.encoding = encoding;
     }
 
@@ -83,27 +55,13 @@ impl List {
         self.encoding = if bytes > LISTPACK_BYTES_MAX { ListEncoding::QuickList } else { ListEncoding::ListPack };
     }
 
-    #[inline]
-    pub fn get(&self, index: usize) -> Option<&[u8]> {
-        self.elements.get(index).map(|item| item.part(0))
-    }
-
-    #[inline]
-    pub fn at_end(&self, end: End) -> Option<&[u8]> {
-        self.get(if end == End::Left { 0 } else { self.len().checked_sub(1)? })
-    }
-
     /// The elements of a range, from either end.
     pub fn range(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = &[u8]> + ExactSizeIterator {
         self.elements.range(range).map(|item| item.part(0))
     }
 
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &[u8]> + ExactSizeIterator {
-        self.range(0..self.len())
-    }
-
     /// The items in serialization order.
-    pub(super) const fn tree(&self) -> &Packed<0, 1> {
+    pub const fn elements(&self) -> &Packed<0, 1> {
         &self.elements
     }
 
@@ -140,8 +98,9 @@ impl List {
 
     /// Pops the element at `from` and pushes it at `to`, which may be the same end.
     pub fn turn(&mut self, from: End, to: End) {
-        let Some(element) = self.at_end(from).map(<[u8]>::to_vec) else { return };
-        self.take_out(self.end_range(from, 1));
+        let moved = end_range(self.len(), from, 1);
+        let Some(element) = self.range(moved.clone()).next().map(<[u8]>::to_vec) else { return };
+        self.take_out(moved);
         self.push(to, &element);
         self.note_shrinking();
     }
@@ -188,24 +147,6 @@ impl List {
         self.elements.remove_range(range);
     }
 
-    /// Removes at most `count` elements from one end.
-    pub fn remove_at_end(&mut self, end: End, count: usize) {
-        let range = self.end_range(end, count);
-        self.remove_range(range);
-    }
-
-    /// The index range of at most `count` elements at one end.
-    pub fn end_range(&self, end: End, count: usize) -> Range<usize> {
-        let count = count.min(self.len());
-        if end == End::Left { 0..count } else { self.len() - count..self.len() }
-    }
-
-    /// The addresses of the nodes of its tree.
-    #[cfg(test)]
-    pub fn nodes(&self) -> std::collections::BTreeSet<usize> {
-        self.elements.nodes()
-    }
-
     fn put_in(&mut self, index: usize, element: &[u8]) {
         self.listpack_bytes += listpack_entry_bytes(element);
         self.elements.insert(index, 0, &[element.into()]);
@@ -228,12 +169,24 @@ impl List {
             self.encoding = ListEncoding::ListPack;
         }
     }
+}
 
-    pub fn footprint(&self) -> u64 {
+impl Tree<1> for ListTree {
+    const FLAT_ITEMS_MAX: usize = 128;
+
+    fn size_if_plain(&self) -> Option<(usize, u64)> {
+        (self.encoding == ListEncoding::ListPack).then_some(self.elements.size())
+    }
+
+    fn copy_to(&self, flat: &mut Items<Self, 1>) -> bool {
+        self.elements.iter().all(|item| flat.try_push(item.parts()))
+    }
+
+    fn footprint(&self) -> u64 {
         self.elements.footprint()
     }
 
-    pub fn defragment(&mut self, step: &mut Relocation) {
+    fn defragment(&mut self, step: &mut Relocation) {
         self.elements.relocate(step);
     }
 }
@@ -293,11 +246,11 @@ mod tests {
 
     #[test]
     fn the_encoding_follows_redis_there_and_back() {
-        let mut list = List::default();
+        let mut list = ListTree::default();
         (0..79).for_each(|_| list.push(End::Right, &[b'x'; 100]));
         list.push(End::Left, &[b'x'; 100]);
         assert_eq!((list.listpack_bytes, list.encoding()), (80 * 103, ListEncoding::QuickList));
-        list.remove_at_end(End::Left, 40);
+        list.remove_range(0..40);
         assert_eq!(list.encoding(), ListEncoding::QuickList, "4127 bytes are above half of the limit");
         list.turn(End::Left, End::Right);
         assert_eq!(list.encoding(), ListEncoding::QuickList);
