@@ -139,7 +139,7 @@ impl ReplicaStore {
 
 impl StoreView {
     fn failed(&self, error: &StorageError) -> ReadError {
-        if !error.is_shortage() {
+        if !error.may_pass() {
             self.store.damage.get_or_init(|| error.to_string());
         }
         ReadError::Store(error.to_string().into())

@@ -57,7 +57,8 @@ impl LiveSegments {
     fn displaced(&self) -> Option<PathBuf> {
         let known = self.known.load_full();
         let path = segment_path(&self.dir, known.sealed.end);
-        let is_displaced = self.disk.identify(&path).map_or_else(|error| error.is_gone(), |found| found != known.active);
+        let is_displaced =
+            self.disk.identify(&path).map_or_else(|error| error.is_gone(), |found| found != known.active);
         // Once it is sealed, the segment may be retired at any time.
         (is_displaced && Arc::ptr_eq(&known, &self.known.load())).then_some(path)
     }

@@ -277,14 +277,14 @@ impl SegmentLog {
             let first = batch.records().next().map_or(0, |record| record.group());
             return Err(StorageError::refused(first, what));
         }
-        if !self.has_room_for(batch) && !self.active.is_deleted() {
+        let is_lost = !self.has_room_for(batch) && self.active.is_deleted() && self.live.check_in_place().is_err();
+        if !self.has_room_for(batch) && !is_lost {
             self.start_segment(batch_bytes(batch))?;
         }
         for record in batch.records() {
             self.ledger.apply(record, self.active.generation())?;
         }
-        if !self.has_room_for(batch) {
-            assert!(self.active.is_deleted(), "a new segment has room for its first batch");
+        if is_lost {
             return Ok(());
         }
         unless_gone(self.unneeded.free(batch_bytes(batch).max(self.options.freed_bytes)))?;

@@ -9,7 +9,7 @@ pub mod model;
 mod tests;
 
 use std::ops::Bound;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -42,6 +42,11 @@ pub trait StoreFactory: Send + Sync {
 
     /// The names of the stores in a directory.
     fn list(&self, dir: &Path) -> Result<Vec<String>, StorageError>;
+
+    /// A file without which the store would not open, if it is certainly missing. Reads and scrubs find the loss of its other files.
+    fn missing_file(&self, _path: &Path) -> Option<PathBuf> {
+        None
+    }
 
     /// Sets the size of the cache that all stores share. It has no effect once the first has been opened.
     fn size_cache(&self, _bytes: u64) {}

@@ -36,7 +36,7 @@ pub async fn follow(shared: SharedNode, removals: Removals, disk_lost: bool) {
         let again = match act(&shared, &catalog, &removals, disk_lost).await {
             Ok(()) => None,
             Err(Hindrance::NoRoom) => {
-                tracing::warn!(revision = %catalog.revision, "no replica can be added or removed here until disk space is freed");
+                tracing::warn!(revision = %catalog.revision, "no replica can be added or removed here while the disk is full or files are missing");
                 Some(NO_ROOM_RETRY)
             }
             Err(Hindrance::Unheard(error)) => {

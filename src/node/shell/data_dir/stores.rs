@@ -72,13 +72,12 @@ impl StoreDir {
         Ok(all.into_iter().filter(|name| name.0 == shard && is_closed(name)).map(|(_, number)| number).collect())
     }
 
-    /// The directory of a store that the shard has open, and that is not on disk.
+    /// A missing file of a store that the shard has open.
     pub fn missing(&self, shard: ShardId) -> Option<PathBuf> {
-        let on_disk = self.list().ok()?;
+        let is_open = |store: &Option<Weak<ReplicaStore>>| store.as_ref().is_some_and(|it| it.strong_count() > 0);
         let used = lock(&self.used);
-        let of_shard = used.range((shard, 0)..=(shard, u64::MAX));
-        let mut open = of_shard.filter(|(_, store)| store.as_ref().is_some_and(|it| it.strong_count() > 0));
-        open.find(|(name, _)| !on_disk.contains(name)).map(|((_, number), _)| self.path(shard, *number))
+        let mut open = used.range((shard, 0)..=(shard, u64::MAX)).filter(|(_, store)| is_open(store));
+        open.find_map(|((_, number), _)| self.factory.missing_file(&self.path(shard, *number)))
     }
 
     pub fn remove(&self, shard: ShardId, number: u64) -> Result<(), StorageError> {

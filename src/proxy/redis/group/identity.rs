@@ -6,10 +6,29 @@
 //!
 //! A server that reports no run ID is not checked.
 
-use crate::frontend::Frontend;
+use super::probe::GRACE_PERIOD;
+use crate::frontend::{Env, Frontend};
+use crate::net::Moment;
 use crate::proxy::raft::LinkError;
 use crate::proxy::redis::RedisShards;
-use crate::proxy::redis::link::Use;
+use crate::proxy::redis::link::{Stage, Use};
+
+/// The server of another shard that was last found at a server's address. After a restart, it gets the first chance to reconnect.
+#[derive(Debug)]
+pub struct Rival {
+    server: usize,
+    /// The run ID that has been found there while the rival is disconnected, and since when.
+    unclaimed: Option<(String, Moment)>,
+}
+
+impl Rival {
+    /// Whether it has not yet had the time to connect to the server with this run ID.
+    fn may_claim(&mut self, run: &str, env: &Env) -> bool {
+        self.unclaimed.take_if(|(known, _)| known != run);
+        let (_, since) = self.unclaimed.get_or_insert_with(|| (run.to_owned(), env.now()));
+        env.now().since(*since) < 2 * env.settings().health.backoff_max
+    }
+}
 
 impl RedisShards {
     /// The run ID of a reachable server.
@@ -23,7 +42,7 @@ impl RedisShards {
     }
 
     /// A server appears again for each database other than 0.
-    fn in_database_zero(&self, server: usize) -> usize {
+    pub(super) fn in_database_zero(&self, server: usize) -> usize {
         let it = &self.servers[server];
         let mut group = self.shards[self.shards[it.shard].group].servers.iter().copied();
         group.find(|other| self.servers[*other].addr == it.addr).unwrap_or(server)
@@ -36,24 +55,44 @@ impl RedisShards {
         servers.find(|server| self.servers[*server].listed && self.run(*server) == Some(run))
     }
 
-    /// Fails if a connection in its handshake has reached the wrong server.
-    pub(super) fn check_identity(&mut self, key: usize) -> Result<(), LinkError> {
+    /// Fails if a connection in its handshake has reached the wrong server, or that cannot be told yet.
+    pub(super) fn check_identity(&mut self, key: usize, env: &Env) -> Result<(), LinkError> {
         let link = &self.links[key];
-        let Some(run) = link.run.as_deref() else { return Ok(()) };
-        let server = &self.servers[link.server];
+        let Some(run) = link.run.clone() else { return Ok(()) };
         let deciding = self.in_database_zero(link.server);
-        let decides = deciding == link.server && (server.lanes[0] == key || link.usage == Use::Probe);
-        let (doubted, reason) = if decides {
-            let Some(other) = self.used_elsewhere(run, server.shard) else { return Ok(()) };
-            let shard = &self.shards[self.servers[other].shard].config.name;
-            (other, format!("a server of shard {shard} answers at its address"))
-        } else if self.run(deciding).is_some_and(|expected| expected != run) {
-            (deciding, "another server answers at its address".to_owned())
+        if deciding == link.server && (self.servers[deciding].lanes[0] == key || link.usage == Use::Probe) {
+            return self.check_unclaimed(deciding, &run, env).map_err(LinkError::Socket);
+        }
+        if !self.is_connected(deciding) {
+            return Err(LinkError::Socket("its server has not been checked yet".to_owned()));
+        }
+        if self.run(deciding).is_some_and(|expected| expected != run) {
+            // Either the name has moved, or it resolves to several servers.
+            self.servers[deciding].address.doubt();
+            self.servers[deciding].address.rotate();
+            return Err(LinkError::Socket("another server answers at its address".to_owned()));
+        }
+        Ok(())
+    }
+
+    fn is_connected(&self, server: usize) -> bool {
+        self.links.get(self.servers[server].lanes[0]).is_some_and(|link| link.stage == Stage::Open)
+    }
+
+    /// Fails if another shard uses the server with this run ID, or may be about to reconnect to it.
+    fn check_unclaimed(&mut self, server: usize, run: &str, env: &Env) -> Result<(), String> {
+        let owner = if let Some(owner) = self.used_elsewhere(run, self.servers[server].shard) {
+            self.servers[owner].address.doubt();
+            self.servers[server].rival = Some(Rival { server: owner, unclaimed: None });
+            owner
         } else {
-            return Ok(());
+            let Some(mut rival) = self.servers[server].rival.take() else { return Ok(()) };
+            if !self.servers[rival.server].listed || self.is_connected(rival.server) || !rival.may_claim(run, env) {
+                return Ok(());
+            }
+            self.servers[server].rival.insert(rival).server
         };
-        self.servers[doubted].address.doubt();
-        Err(LinkError::Socket(reason))
+        Err(format!("a server of shard {} answers at its address", self.shards[self.servers[owner].shard].config.name))
     }
 }
 
@@ -67,6 +106,9 @@ impl Frontend<RedisShards> {
                 && !link.leaving
                 && backend.in_database_zero(link.server) == server
         });
-        outdated.into_iter().for_each(|key| self.renew_link(key));
+        for key in outdated {
+            let is_silent = self.backend.servers[self.backend.links[key].server].silent;
+            self.replace_link(key, if is_silent { GRACE_PERIOD } else { self.env.settings().health.silence_max });
+        }
     }
 }

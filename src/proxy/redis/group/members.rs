@@ -73,6 +73,7 @@ impl RedisShards {
             retry_delay: Duration::ZERO,
             backoffs: Default::default(),
             address: AddressProbe::default(),
+            rival: None,
             unfit_until: Moment::default(),
             trouble: None,
             stats,

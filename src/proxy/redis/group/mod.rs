@@ -108,6 +108,7 @@ pub struct Server {
     /// The backoff for secondary connections, by protocol version.
     pub backoffs: [Backoff; 2],
     pub address: AddressProbe,
+    pub rival: Option<identity::Rival>,
     /// It gets no replica reads before this time.
     pub unfit_until: Moment,
     /// The last logged reason why it cannot be used.
@@ -178,9 +179,12 @@ impl RedisShards {
         if resp3 || matches!(usage, Use::Own(_) | Use::Feed) {
             self.servers[server].backoffs[usize::from(resp3)].begun(key);
         }
+        // All databases use the same one of a name's addresses.
+        let chooser = if usage == Use::Probe { server } else { self.in_database_zero(server) };
+        let turn = self.servers[chooser].address.turn(usage);
         let (node, server) = (NodeIndex(key as u32), &self.servers[server]);
         let tls = self.shards[server.shard].config.tls_target(&server.addr, server.sentinel).map(Box::new);
-        actions.push(Action::ConnectInTurn(node, server.addr.clone(), server.address.turn(usage), tls));
+        actions.push(Action::ConnectInTurn(node, server.addr.clone(), turn, tls));
         key
     }
 
@@ -402,7 +406,7 @@ impl Frontend<RedisShards> {
         let is_new = self.backend.links[key].stage == Stage::Handshake;
         if is_new {
             self.backend.check_role_at_address(key, role)?;
-            self.backend.check_identity(key)?;
+            self.backend.check_identity(key, &self.env)?;
         }
         if self.backend.servers[at].lanes[0] != key && !self.take_probe(key, role)? {
             return Ok(());

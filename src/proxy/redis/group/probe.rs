@@ -20,7 +20,7 @@ use crate::proxy::redis::link::{AnswerTo, Link, Stage, Use};
 use crate::proxy::redis::{NO_LINK, RedisShards, Requests};
 
 /// The grace period for a former leader's last replies, including the errors that unblock its clients.
-const GRACE_PERIOD: Duration = Duration::from_millis(200);
+pub const GRACE_PERIOD: Duration = Duration::from_millis(200);
 /// A connection is closed if it receives nothing for this long while a reply is outstanding.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// A connection that is idle for this long is sent a `PING`.
@@ -85,13 +85,14 @@ impl RedisShards {
     /// Fails if a secondary connection has reached a replica at the leader's address.
     pub(super) fn check_role_at_address(&mut self, key: usize, role: Option<ServerRole>) -> Result<(), LinkError> {
         let link = &self.links[key];
+        let deciding = self.in_database_zero(link.server);
         let server = &mut self.servers[link.server];
         let is_secondary = server.lanes[0] != key && link.usage != Use::Probe;
         let has_led = matches!(server.role, Some((ServerRole::Leader { .. }, _)));
         if is_secondary && has_led && matches!(role, Some(ServerRole::Replica { .. })) {
             // Either it was just demoted, or its name resolves to several servers.
             server.poll_at = Moment::default();
-            server.address.rotate();
+            self.servers[deciding].address.rotate();
             return Err(LinkError::Socket("a replica answers at the address of the leader".to_owned()));
         }
         Ok(())
@@ -168,6 +169,10 @@ impl Frontend<RedisShards> {
 
     /// Replaces a connection once its requests are answered. Later requests wait for that, so they keep their order.
     pub fn renew_link(&mut self, key: usize) {
+        self.replace_link(key, SILENCE_MAX);
+    }
+
+    pub(super) fn replace_link(&mut self, key: usize, timeout: Duration) {
         let Some(link) = self.backend.links.get(key).filter(|link| link.stage != Stage::Closed) else { return };
         let at = link.server;
         let shard = self.backend.servers[at].shard;
@@ -176,7 +181,7 @@ impl Frontend<RedisShards> {
         }
         let server = &mut self.backend.servers[at];
         server.lanes.iter_mut().filter(|lane| **lane == key).for_each(|lane| *lane = NO_LINK);
-        self.leave(key, SILENCE_MAX);
+        self.leave(key, timeout);
         self.backend.recheck = true;
     }
 

@@ -193,6 +193,16 @@ fn a_shard_does_not_use_the_server_of_another() {
     world.pass(10_000);
     assert!(world.heard(client).starts_with("-UNAVAILABLE"));
     assert_eq!(world.asks(client, &format!("SET {other_key} 2")), "+OK");
+    let selecting = world.client();
+    world.send(selecting, &format!("SELECT 1\nSET {key} 1"));
+    world.pass(10_000);
+    for run in ["four", "five", "six", "seven"] {
+        world.server("h:3").run = run;
+        world.break_server("h:3");
+        world.send(client, &format!("SET {key} 1"));
+        world.pass(10_000);
+        assert!(world.heard(client).starts_with("-UNAVAILABLE"), "a restart gives the server to the other shard");
+    }
     assert_eq!(world.done("h:3"), [format!("SET {other_key} 2")]);
 
     // The other shard's connection was the outdated one.
@@ -218,4 +228,21 @@ fn a_renewed_connection_loses_no_reply_and_keeps_the_order() {
     assert_eq!(world.heard(client), "+OK $1 1");
     assert_eq!(world.sockets.values().filter(|socket| socket.addr == "h:1").count(), 1);
     assert_eq!(world.server("h:1").connects, 2);
+}
+
+#[test]
+fn other_databases_follow_the_first_to_one_of_several_addresses_and_to_a_successor() {
+    let mut world = behind_one_address(vec!["h:2", "h:1"]);
+    let client = world.client();
+    world.send(client, "SELECT 1\nSET k 1");
+    world.pass(500);
+    assert_eq!(world.heard(client), "+OK +OK");
+
+    world.server("h:1").frozen = true;
+    world.server("h:2").replica = false;
+    world.leads_to.insert("vip:1", vec!["h:2"]);
+    world.send(client, "GET k");
+    world.pass(4_000);
+    world.heard(client);
+    assert_eq!(world.asks(client, "SET k 2"), "+OK");
 }

@@ -1,7 +1,7 @@
 //! Opens a node's stores. A node that never opens one allocates nothing for them.
 
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
@@ -54,6 +54,10 @@ impl StoreFactory for LsmFactory {
 
     fn list(&self, dir: &Path) -> Result<Vec<String>, StorageError> {
         Ok(Disk::system().list_dir(dir)?.unwrap_or_default())
+    }
+
+    fn missing_file(&self, path: &Path) -> Option<PathBuf> {
+        Some(path.join(lsm_tree::file::CURRENT_VERSION_FILE)).filter(|file| Disk::system().lacks(file))
     }
 
     fn size_cache(&self, bytes: u64) {

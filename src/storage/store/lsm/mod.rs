@@ -195,6 +195,8 @@ impl LsmStore {
     fn write<T>(&self, write: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
         let writing = self.writing.read().expect("no panic");
         self.directory.check()?;
+        // A write that fails halfway ends all writes, and a directory that was moved may come back.
+        Disk::system().identify(&self.directory.path)?;
         let result = write();
         if let Err(error) = &result {
             // After a failed sync, the manifest on disk may be ahead of the tree, and need the files that look like leftovers.
@@ -323,8 +325,10 @@ fn with_descriptor<T>(work: impl Fn() -> Result<T, StorageError>) -> Result<T, S
 fn failed<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(lsm_tree::Error) -> StorageError + 'a {
     use io::ErrorKind::{InvalidData, InvalidInput, NotFound, UnexpectedEof};
     move |error| match error {
+        // If the whole directory is gone, the store is not damaged.
         lsm_tree::Error::Io(source)
-            if ![InvalidData, InvalidInput, NotFound, UnexpectedEof].contains(&source.kind()) =>
+            if ![InvalidData, InvalidInput, NotFound, UnexpectedEof].contains(&source.kind())
+                || source.kind() == NotFound && Disk::system().lacks(path) =>
         {
             StorageError::Io { action, path: path.into(), offset: None, source: Arc::new(source) }
         }
