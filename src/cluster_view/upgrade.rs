@@ -87,8 +87,9 @@ pub fn outgrown_disks<'a>(config: MemoryConfig, reports: impl Iterator<Item = &'
     let outgrown = |report: &NodeReport| {
         let limit_bytes = limit_bytes_at(FOOTPRINTS_FROM, config, report).filter(|_| config.policy.evicts())?;
         let sizes = report.data_sizes();
-        let gain = sizes.price_bytes as f64 / sizes.footprint_bytes.max(1) as f64 - 1.0;
-        let more_bytes = (COPIES * gain * limit_bytes as f64) as u64;
+        let earlier_limit_bytes = limit_bytes_at(Level(FOOTPRINTS_FROM.0 - 1), config, report)?;
+        let price_bytes = limit_bytes as f64 * sizes.price_bytes as f64 / sizes.footprint_bytes.max(1) as f64;
+        let more_bytes = (COPIES * (price_bytes - earlier_limit_bytes as f64)) as u64;
         let room_bytes = report.disk.free_bytes?.saturating_sub(report.disk.wanted_bytes);
         (more_bytes > room_bytes).then(|| {
             format!(
@@ -105,7 +106,7 @@ pub fn outgrown_disks<'a>(config: MemoryConfig, reports: impl Iterator<Item = &'
 
 /// `None` if the node has no limit that bounds its data.
 fn limit_bytes_at(level: Level, config: MemoryConfig, report: &NodeReport) -> Option<u64> {
-    let bytes = report.own_limits?.under(config.policy, level).limit_bytes(config.limit_bytes);
+    let bytes = report.own_limits?.under(config, level).limit_bytes(config.limit_bytes);
     (bytes > 0 && !config.has_disk()).then_some(bytes)
 }
 

@@ -32,7 +32,7 @@ nodes:
   count: 3
   # Set this to the new count to let an upgrade delete nodes without proof that they are drained. That can lose data.
   skipDrainTo: 0
-  # The limit for each node's data. If it is empty, a node derives it from its pod's memory limit: half of that, less 32 MiB.
+  # The limit for each node's data. If it is empty, a node derives it from its pod's memory limit: half of a small one, and two thirds of a large one.
   # A pod without a memory limit then gets 1gb.
   maxMemory: ""
   # In every component, a request of `auto` is the amount in its comment, less with shareMachines, and never above the limit.

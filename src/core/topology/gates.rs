@@ -260,6 +260,8 @@ gates! {
         FROZEN_COPIES_FROM,
         /// A coordinator answers queries about an attempt that is slow, so a participant drops the prepares of a silent one.
         KEEP_ALIVES_FROM,
+        /// Data gets up to two thirds of a large container, which a node that rolls back could not hold.
+        LARGER_DATA_SHARE_FROM,
     }
 }
 

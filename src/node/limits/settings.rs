@@ -27,7 +27,7 @@ impl Settings {
         let has_machine = self.cgroup.is_none() && self.machine_bytes > 0;
         let machine = has_machine.then_some(MachineShare { bytes: self.machine_bytes, cache_limit: CacheLimit::None });
         let own = OwnLimits { set_bytes: self.own_limit_bytes, cgroup: self.cgroup, machine };
-        own.under(self.cluster.config.policy, self.version.1)
+        own.under(self.cluster.config, self.version.1)
     }
 
     fn lowered_limit_bytes(&self) -> u64 {

@@ -11,8 +11,8 @@ use crate::protocol::internal::control::NodeReport;
 use crate::protocol::prose::size;
 use crate::protocol::work_limit::WorkLimit;
 use crate::topology::config::MemoryConfig;
-use crate::topology::gates::{MACHINE_CAPS_CONTAINER_FROM, MACHINE_LIMITS_FROM};
-use crate::topology::{EvictionPolicy, Level, Revision};
+use crate::topology::gates::{LARGER_DATA_SHARE_FROM, MACHINE_CAPS_CONTAINER_FROM, MACHINE_LIMITS_FROM};
+use crate::topology::{Level, Revision};
 
 /// What a node needs whatever its data: code, buffers and log windows.
 const OVERHEAD_BYTES: u64 = 64 << 20;
@@ -21,6 +21,9 @@ const FIXED_BYTES: u64 = 32 << 20;
 /// What remains of a container is divided into this many units.
 const UNITS: u64 = 10;
 const UNIT_BYTES_MIN: u64 = 4 << 20;
+/// In a large container, the unit is only this part of it, but at least so large. Data gets the rest.
+const LARGE_UNIT_ONE_IN: u64 = 64;
+const LARGE_UNIT_BYTES_MIN: u64 = 80 << 20;
 /// The units that are kept free for one large request.
 const WORK_UNITS: u64 = 4;
 /// A node with fewer free units is critical.
@@ -180,16 +183,19 @@ impl OwnLimits {
         Self { set_bytes, cgroup, machine: None }
     }
 
-    /// The same node's limits in a cluster with this policy and feature level.
+    /// The same node's limits in a cluster with these settings and this feature level.
     #[must_use]
-    pub fn under(self, policy: EvictionPolicy, level: Level) -> Self {
-        let cache_limit = match policy.evicts() {
+    pub fn under(self, config: MemoryConfig, level: Level) -> Self {
+        let cache_limit = match config.policy.evicts() {
             false => CacheLimit::None,
             true if level < MACHINE_LIMITS_FROM => CacheLimit::Pending,
             true => CacheLimit::InForce,
         };
         let at_level = |share: CgroupShare| CgroupShare {
             limit_ignores_machine: share.machine_bytes.is_some() && level < MACHINE_CAPS_CONTAINER_FROM,
+            // With `disk`, the limit counts prices, which can be below the real size.
+            larger_limit_bytes: larger_limit_bytes(share.bytes())
+                .filter(|_| level >= LARGER_DATA_SHARE_FROM && !config.has_disk()),
             ..share
         };
         let machine = self.machine.map(|machine| MachineShare { cache_limit, ..machine });
@@ -274,11 +280,21 @@ pub struct CgroupShare {
     /// Whether the limit on data still derives from `cgroup_bytes` alone, because lowering it needs a feature level.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub limit_ignores_machine: bool,
+    /// The limit on data, if it is above the default because the container is large.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub larger_limit_bytes: Option<u64>,
 }
 
 impl CgroupShare {
     pub const fn new(cgroup_bytes: u64, nodes: u64) -> Self {
-        Self { cgroup_bytes, nodes, is_declared: false, machine_bytes: None, limit_ignores_machine: false }
+        Self {
+            cgroup_bytes,
+            nodes,
+            is_declared: false,
+            machine_bytes: None,
+            limit_ignores_machine: false,
+            larger_limit_bytes: None,
+        }
     }
 
     /// The same on a machine with so much memory. Zero means that it is unknown.
@@ -294,17 +310,21 @@ impl CgroupShare {
 
     /// The limit for one node's data.
     pub fn limit_bytes(self) -> u64 {
-        default_limit_bytes(if self.limit_ignores_machine {
-            self.cgroup_bytes / self.nodes.max(1)
-        } else {
-            self.bytes()
-        })
+        let bytes = if self.limit_ignores_machine { self.cgroup_bytes / self.nodes.max(1) } else { self.bytes() };
+        self.larger_limit_bytes.unwrap_or_else(|| default_limit_bytes(bytes))
     }
 }
 
 /// The other half of a container is for fragmentation, and for the copies that snapshots and moves hold.
 fn default_limit_bytes(container_bytes: u64) -> u64 {
     (container_bytes.saturating_sub(OVERHEAD_BYTES) / 2).max(container_bytes / 8).max(1)
+}
+
+/// Requests and logs do not need half of a large container. This is what their units and the allocator's waste leave, if that is more.
+fn larger_limit_bytes(container_bytes: u64) -> Option<u64> {
+    let unit_bytes = (container_bytes / LARGE_UNIT_ONE_IN).max(LARGE_UNIT_BYTES_MIN);
+    let bytes = container_bytes.checked_sub(FIXED_BYTES + UNITS * unit_bytes)? / 5 * 4;
+    (bytes > default_limit_bytes(container_bytes)).then_some(bytes)
 }
 
 impl std::fmt::Display for CgroupShare {
@@ -340,7 +360,9 @@ impl MemoryPlan {
 
     /// The highest limit on data that leaves enough of the container for everything else.
     pub fn limit_bytes_max(self) -> u64 {
-        (self.container_bytes().saturating_sub(OVERHEAD_BYTES) / 3 * 2).max(default_limit_bytes(self.container_bytes()))
+        let derived_bytes =
+            self.share.larger_limit_bytes.unwrap_or_else(|| default_limit_bytes(self.container_bytes()));
+        (self.container_bytes().saturating_sub(OVERHEAD_BYTES) / 3 * 2).max(derived_bytes)
     }
 
     /// Whether the limit on data fits the container. One that does not is obeyed all the same, because lowering it could evict keys.
@@ -485,10 +507,29 @@ mod tests {
     fn a_machine_caps_its_container_at_once_and_the_limit_on_data_with_the_feature_level() {
         let own = OwnLimits::new(0, Some(CgroupShare::new(1024 << 20, 1).on_machine(256 << 20)));
         for (level, limit_mib) in [(Level(7), 480), (MACHINE_CAPS_CONTAINER_FROM, 96)] {
-            let own = own.under(EvictionPolicy::AllkeysLru, level);
+            let own = own.under(MemoryConfig::default(), level);
             assert_eq!([own.plan(0).unwrap().container_bytes(), own.limit_bytes(0)], [256 << 20, limit_mib << 20]);
         }
         assert_eq!(CgroupShare::new(100, 1).on_machine(100), CgroupShare::new(100, 1).on_machine(0));
+    }
+
+    #[test]
+    fn data_gets_two_thirds_of_a_large_container_with_the_feature_level() {
+        let plan = |mib: u64, config, level| {
+            OwnLimits::new(0, Some(CgroupShare::new(mib << 20, 1))).under(config, level).plan(0).unwrap()
+        };
+        let in_memory = MemoryConfig::default();
+        for (mib, percent, work_mib) in
+            [(256, 37, 41), (2048, 48, 310), (4096, 63, 320), (8192, 67, 512), (65536, 67, 4096)]
+        {
+            let large = plan(mib, in_memory, LARGER_DATA_SHARE_FROM);
+            let found = (large.limit_bytes * 100 / large.container_bytes(), large.reserved_work_bytes() >> 20);
+            assert_eq!((found, large.fits()), ((percent, work_mib), true), "{large}");
+        }
+        let with_disk = MemoryConfig { disk_bytes: 1 << 40, ..in_memory };
+        for small in [plan(8192, in_memory, Level(7)), plan(8192, with_disk, LARGER_DATA_SHARE_FROM)] {
+            assert_eq!(small.limit_bytes, 4064 << 20);
+        }
     }
 
     #[test]
