@@ -51,14 +51,19 @@ def batches(requests: Iterable[bytes]) -> Iterator[bytes]:
 
 
 class Client(ExitStack):
-    """One connection. Replies are `bytes`, `int`, `None` or lists of these. TLS expects the name `localhost`."""
+    """One connection. Replies are `bytes`, `int`, `None` or lists of these.
 
-    def __init__(self, port: int, *, timeout: float = 60, tls: ssl.SSLContext | None = None) -> None:
+    TLS expects a certificate for `host`, or for `localhost` if that is omitted.
+    """
+
+    def __init__(
+        self, port: int, *, host: str | None = None, timeout: float = 60, tls: ssl.SSLContext | None = None
+    ) -> None:
         super().__init__()
-        self.socket = socket.create_connection((HOST, port), timeout)
+        self.socket = socket.create_connection((host or HOST, port), timeout)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if tls:
-            self.socket = tls.wrap_socket(self.socket, server_hostname="localhost")
+            self.socket = tls.wrap_socket(self.socket, server_hostname=host or "localhost")
         self.enter_context(self.socket)
         self._read_some: Callable[[int], bytes] = self.socket.recv
 
