@@ -133,7 +133,7 @@ pub async fn watch_reach(
             if check == REACH_CHECKS_MAX {
                 tracing::warn!(
                     "no node in {path} answers for a cluster, so nothing is served: start the nodes, and run `pontoon init` \
-                     if the cluster is new. {REPLACED_NODES}"
+                     or `pontoon restore` if the cluster is new. {REPLACED_NODES}"
                 );
             }
             continue;

@@ -39,7 +39,7 @@ Start with `pontoon dev`, which runs a whole cluster on this machine. Then look 
 Commands by task:
   run a cluster        dev, node, init, proxy
   look at it           status, dashboard, top, where, indexes, verify
-  change it            check, plan, reshard, autopilot, balance, evict-leaders, upgrade
+  change it            check, plan, reshard, autopilot, balance, evict-leaders, may-stop, upgrade
   secure it            secret, user
   move data in or out  import, export, mirror, feed
   survive a disaster   backup, restore, recover, release-locks
@@ -128,6 +128,8 @@ pub enum Command {
     Balance(BalanceArgs),
     /// Transfer all leaders off a node, for maintenance
     EvictLeaders(EvictArgs),
+    /// Check whether all shards can do without a node, before it is stopped or rebooted (exit code 0: yes, 1: no)
+    MayStop(MayStopArgs),
     /// Show the release that each process runs, and the next step of a rolling upgrade
     Upgrade(UpgradeArgs),
     /// Create or rotate the secret that the cluster's processes use to authenticate each other
@@ -402,6 +404,9 @@ pub struct StatusArgs {
     pub files: ClusterFiles,
     #[command(flatten)]
     pub output: OutputFlag,
+    /// Also show each node's threads and longest turn, the fullest container, and the working memory
+    #[arg(long, conflicts_with = "watch")]
+    pub verbose: bool,
     /// Show ongoing changes continuously, with a progress bar on a terminal
     #[arg(long)]
     pub watch: bool,
@@ -428,6 +433,18 @@ pub struct PlanArgs {
     pub output: OutputFlag,
 }
 
+/// `pontoon may-stop`.
+#[derive(Debug, Args)]
+pub struct MayStopArgs {
+    /// The node's name
+    #[arg(value_parser = node_name)]
+    pub node: NodeName,
+    #[command(flatten)]
+    pub files: ClusterFiles,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
 /// `pontoon upgrade`.
 #[derive(Clone, Debug, Args)]
 pub struct UpgradeArgs {
@@ -437,7 +454,7 @@ pub struct UpgradeArgs {
     /// With --finish: continue even if a cache then exceeds its memory limit, and evicts keys
     #[arg(long, requires = "finish")]
     pub allow_eviction: bool,
-    /// Check whether all shards can do without this node (exit code 0: yes, 1: no)
+    /// The same as `pontoon may-stop NODE`
     #[arg(long, value_name = "NODE", value_parser = node_name)]
     pub may_stop: Option<NodeName>,
     #[command(flatten)]

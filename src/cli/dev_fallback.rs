@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::args::Command;
 use super::commands::serve::dev::{CONFIG_FILE, DATA_DEFAULT};
-use crate::status::cluster_files::ClusterFiles;
+use crate::status::cluster_files::{ClusterFiles, SecretFlag};
 use crate::storage::small_file::{FileRead, read_small};
 
 /// Points a command without `--config` at the dev cluster if its default file is missing, or if only the dev cluster answers. Returns the
@@ -26,6 +26,18 @@ pub fn apply(command: &mut Command) -> Option<String> {
     };
     *files = dev;
     Some(format!("{reason}: showing the cluster of `pontoon dev` (--config {})", files.config.display()))
+}
+
+/// The notice for a command that has failed on the default file, if no node of that file answers and a dev cluster is beside it.
+pub fn notice_after_failure() -> Option<String> {
+    let dev = Path::new(DATA_DEFAULT.trim_start_matches("./")).join(CONFIG_FILE);
+    let files = ClusterFiles { config: CONFIG_FILE.into(), secret: SecretFlag::default() };
+    (dev.is_file() && answers(&files) == Some(false)).then(|| {
+        format!(
+            "no node of {CONFIG_FILE} answers. For the cluster of `pontoon dev`, start that unless it runs, and pass --config {}",
+            dev.display()
+        )
+    })
 }
 
 fn inspected_cluster(command: &mut Command) -> Option<&mut ClusterFiles> {

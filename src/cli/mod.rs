@@ -52,11 +52,11 @@ pub fn run(command_line: impl IntoIterator<Item = OsString>, manual: Manual) -> 
     if matches!(parsed.command, Command::Dev(_) | Command::Node(_) | Command::Proxy(_)) {
         process::profile::warn_if_slow();
     }
-    if parsed.has_default_config
-        && let Some(notice) = dev_fallback::apply(&mut parsed.command)
-    {
+    let fallback = parsed.has_default_config.then(|| dev_fallback::apply(&mut parsed.command)).flatten();
+    if let Some(notice) = &fallback {
         let _ = writeln!(std::io::stderr(), "{notice}");
     }
+    let may_mean_dev = parsed.has_default_config && fallback.is_none() && !parsed.command.serves();
     let failure = match parsed.command {
         Command::Verify(_) => ExitCode::from(commands::verify::INCOMPLETE),
         _ => ExitCode::FAILURE,
@@ -65,6 +65,12 @@ pub fn run(command_line: impl IntoIterator<Item = OsString>, manual: Manual) -> 
         log.say(&redact::message(advice::message(&error, parsed.has_default_config), &command_line));
         failure
     });
+    if code != ExitCode::SUCCESS
+        && may_mean_dev
+        && let Some(notice) = dev_fallback::notice_after_failure()
+    {
+        log.say(&notice);
+    }
     log.finish();
     code
 }
@@ -90,6 +96,7 @@ fn dispatch(command: Command, log: &Log, manual: Manual) -> anyhow::Result<ExitC
         Command::ReleaseLocks(args) => block_on(commands::release_locks::release(&args)),
         Command::Autopilot(args) => block_on(commands::autopilot::run(&args)),
         Command::EvictLeaders(args) => block_on(commands::evict::run(&args)),
+        Command::MayStop(args) => block_on(commands::upgrade::run_may_stop(&args)),
         Command::Upgrade(args) => block_on(commands::upgrade::run(&args)),
         Command::Completions(args) => commands::manual::completions(&args),
         Command::Man(args) => commands::manual::man(&args),

@@ -17,6 +17,8 @@ use crate::topology::{Catalog, ClusterId, ShardsConfig};
 const CHOICE_PAUSE: Duration = Duration::from_millis(250);
 /// The same while the choice is not confirmed.
 const RECOUNT_PAUSE: Duration = Duration::from_secs(1);
+/// The nodes of a new cluster join it one after another, so a minority is logged only after so many counts.
+const QUIET_RECOUNTS: u64 = 3;
 
 pub struct ClusterChoice {
     operator: Operator,
@@ -48,10 +50,12 @@ impl ClusterChoice {
     pub async fn run(self, catalog: impl Fn() -> Option<Arc<Catalog>>) {
         let (chosen, mut census) = self.choose().await;
         self.tell_workers(Some(chosen));
-        if census.majority().is_none() {
-            tracing::warn!(cluster = %chosen, "serving a cluster that no more than half of the file's nodes name");
-        }
+        let mut recounts = 0;
         while census.majority() != Some(chosen) {
+            if recounts == QUIET_RECOUNTS {
+                tracing::warn!(cluster = %chosen, "serving a cluster that no more than half of the file's nodes name");
+            }
+            recounts += 1;
             if let Some(other) = census.choice().filter(|other| *other != chosen) {
                 return self.process.exit.make(format!(
                     "this proxy has served cluster {chosen}, but more nodes of its file belong to cluster {other}: start it again"

@@ -26,7 +26,7 @@ pub struct ClusterFiles {
 }
 
 /// The `--secret` flag alone, for commands that find their `shards.toml` in another way.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct SecretFlag {
     /// File with the cluster secret [default: shards.secret next to the shards.toml]
     #[arg(long, global = true, env = "PONTOON_SECRET", hide_env_values = true, value_name = "FILE")]

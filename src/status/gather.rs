@@ -34,6 +34,7 @@ pub struct NodeAnswer {
 /// How a file that `pontoon dev` has written begins.
 pub const DEV_FILE_MARK: &str = "# Written by `pontoon dev`";
 /// The cure if none of its nodes answers.
+pub const CREATE_CLUSTER: &str = "`pontoon init` creates an empty one, and `pontoon restore` creates it from a backup";
 pub const START_DEV: &str = "start `pontoon dev` again, in the same directory and with the same --data";
 
 /// The problem of a node at whose address nothing listens.
@@ -161,11 +162,11 @@ impl Gathered {
 
     /// Summarizes the reported secrets, certificates and links.
     pub fn tls_survey(&self) -> TlsSurvey {
-        let access = self.catalog.as_ref().map(|catalog| catalog.access).unwrap_or_default();
-        TlsSurvey::of(
-            access,
-            self.answers.iter().map(|answer| (&answer.target.node, answer.report.as_ref().map_err(String::as_str))),
-        )
+        let access = self.catalog.as_ref().map(|catalog| catalog.access);
+        let answers =
+            self.answers.iter().map(|answer| (&answer.target.node, answer.report.as_ref().map_err(String::as_str)));
+        let survey = TlsSurvey::of(access.unwrap_or_default(), answers);
+        if access.is_some() { survey } else { survey.without_policies() }
     }
 
     /// The error of the first node that did not respond.
@@ -364,6 +365,6 @@ pub fn catalog_of(gathered: &Gathered) -> anyhow::Result<&Catalog> {
         (Some(catalog), _) => Ok(catalog),
         (None, _) if gathered.is_stopped_dev() => bail!("no node answered: {START_DEV}"),
         (None, Some(problem)) if gathered.is_silent() => bail!("no node answered: {problem}. {REPLACED_NODES}"),
-        (None, _) => bail!("there is no cluster yet: `pontoon init` creates it"),
+        (None, _) => bail!("there is no cluster yet: {CREATE_CLUSTER}"),
     }
 }

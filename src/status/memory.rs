@@ -125,7 +125,7 @@ impl MemoryStatus {
     }
 
     /// Human-readable lines, or `None` if all settings are at their defaults.
-    pub fn line(&self) -> Option<String> {
+    pub fn line(&self, is_verbose: bool) -> Option<String> {
         let mut alike: BTreeMap<CgroupShare, Vec<&NodeName>> = BTreeMap::new();
         self.cgroups.iter().for_each(|(node, share)| alike.entry(*share).or_default().push(node));
         let derived = alike
@@ -143,8 +143,7 @@ impl MemoryStatus {
             .into_iter()
             .chain(derived)
             .chain(of_machines)
-            .chain(self.tightest.clone())
-            .chain(working)
+            .chain(self.tightest.clone().into_iter().chain(working).filter(|_| is_verbose))
             .chain(warnings)
             .collect();
         (!lines.is_empty()).then(|| lines.join("\n"))

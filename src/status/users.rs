@@ -59,6 +59,10 @@ fn assume_old_passwords(report: &mut UsersReport, users: &UserList) {
 }
 
 impl UsersOverview {
+    pub const fn is_open(&self) -> bool {
+        self.open
+    }
+
     /// For a proxy that requires a login, and has no `[[user]]`.
     pub fn closed() -> Self {
         Self { open: false, users: Vec::new(), without_login: LastSeen::default() }

@@ -18,7 +18,7 @@ const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs");
 const SEPARATOR: &str = "-- next command --";
 
 /// Pages whose `console` blocks set up several machines.
-const NOT_FOR_DEV: [&str; 2] = ["operations/production.md", "operations/secure-cluster.md"];
+const NOT_FOR_DEV: [&str; 1] = ["operations/production.md"];
 
 /// Starts a `redis-cli`, and defines `in_session`, which sends it a command and prints the reply.
 ///

@@ -21,7 +21,7 @@ struct KeyPlace<'a> {
 pub async fn status(config: &GroupsConfig, refused: Option<String>, json: bool) -> anyhow::Result<()> {
     let status = GroupsStatus { refused, ..look(config).await };
     let text = || format!("{}\n{}", status.table().trim_end(), status.logins.lines().join("\n"));
-    super::status::show(&status, text, &status.troubles(), json)?;
+    super::status::show(&status, &status.verdict(), text, &status.troubles(), json)?;
     if status.shards.iter().all(|shard| shard.servers_seen.iter().all(|server| server.role.is_none())) {
         bail!("no server answered");
     }

@@ -20,6 +20,7 @@ use crate::protocol::internal::control::{ControlReply, ControlRequest, Welcome};
 use crate::status::gather::{ClusterQuery, gather};
 use crate::status::membership::MemberInTransit;
 use crate::status::report::StatusReport;
+use crate::topology::gates::STANDALONE_DATABASES_FROM;
 use crate::topology::{Catalog, ClusterId, Incarnation, Level, NodeName, ShardsConfig};
 
 /// How long the shards may take to elect their leaders, and the catalog to have all its replicas.
@@ -112,6 +113,7 @@ async fn complete(
         None => catalog.level = Level::NEWEST,
         Some(reason) => log.say(&format!("the cluster stays at level {}: {reason}", catalog.level)),
     }
+    catalog.has_standalone_databases = catalog.level >= STANDALONE_DATABASES_FROM;
     create(operator, config, &catalog).await?;
     await_leaders(operator, config, catalog.cluster, true, quiet, log).await?;
     Ok(catalog.cluster)

@@ -7,7 +7,7 @@ use anyhow::bail;
 use serde::Serialize;
 
 use crate::admin_client::operator::Operator;
-use crate::cli::args::UpgradeArgs;
+use crate::cli::args::{MayStopArgs, UpgradeArgs};
 use crate::cli::{print, print_json};
 use crate::cluster_view::upgrade::{name_of, outgrown_disks};
 use crate::protocol::internal::control::ControlRequest;
@@ -125,6 +125,11 @@ fn not_yet_using(gathered: &Gathered, level: Level) -> BTreeSet<String> {
         }
     }
     behind
+}
+
+pub async fn run_may_stop(args: &MayStopArgs) -> anyhow::Result<()> {
+    let (_, _, gathered) = args.files.gather("may-stop").await?;
+    may_stop(&gathered, catalog_of(&gathered)?, &args.node, args.output.json)
 }
 
 fn may_stop(gathered: &Gathered, catalog: &Catalog, node: &NodeName, json: bool) -> anyhow::Result<()> {

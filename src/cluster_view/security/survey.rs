@@ -18,6 +18,9 @@ use crate::topology::config::{AccessConfig, ClientPolicy, LinkPolicy};
 pub struct TlsSurvey {
     /// The cluster's access policy.
     access: AccessConfig,
+    /// Whether the policy is unknown, because no catalog states it.
+    #[serde(skip)]
+    lacks_policies: bool,
     /// Links from proxies and nodes to the nodes that answered.
     links: u64,
     /// How many of those links are authenticated with a secret.
@@ -74,6 +77,12 @@ impl TlsSurvey {
         survey
     }
 
+    /// For nodes without a catalog, which follow their own files: the summary then claims no policy.
+    #[must_use]
+    pub fn without_policies(self) -> Self {
+        Self { lacks_policies: true, ..self }
+    }
+
     /// Why the cluster cannot enforce this policy yet. A policy that is no stricter than the current one is never blocked.
     pub fn hindrances(&self, wanted: AccessConfig) -> Vec<String> {
         let mut found = Vec::new();
@@ -123,11 +132,12 @@ impl TlsSurvey {
             self.processes.iter().filter_map(|one| Some((&one.process, one.report.certificate.as_ref()?)));
         if let Some((_, first)) = certificates.clone().min_by_key(|(_, certificate)| certificate.expires_unix_seconds) {
             let policy = match self.access.clients {
-                ClientPolicy::Any => "with TLS or without",
-                ClientPolicy::Tls => "TLS only",
-                ClientPolicy::Certificate => "TLS with a certificate only",
+                _ if self.lacks_policies => "",
+                ClientPolicy::Any => "with TLS or without; ",
+                ClientPolicy::Tls => "TLS only; ",
+                ClientPolicy::Certificate => "TLS with a certificate only; ",
             };
-            lines.push(format!("clients: {policy}; certificates are valid until {}", first.expires));
+            lines.push(format!("clients: {policy}certificates are valid until {}", first.expires));
             let without = self.processes.iter().filter(|one| one.is_proxy && one.report.certificate.is_none());
             lines.extend(named(without.map(|one| one.process.clone())).map(|who| format!("no certificate: {who}")));
         }
@@ -149,10 +159,11 @@ impl TlsSurvey {
             return kinds.first().map(|_| notice.to_owned()).into_iter().collect();
         }
         let policy = match self.access.links {
-            LinkPolicy::Any => "plain links are still allowed",
-            LinkPolicy::Secret => "plain links are refused",
+            _ if self.lacks_policies => "",
+            LinkPolicy::Any => "; plain links are still allowed",
+            LinkPolicy::Secret => "; plain links are refused",
         };
-        let mut lines = vec![format!("links: {} of {} secured; {policy}", self.links_secured, self.links)];
+        let mut lines = vec![format!("links: {} of {} secured{policy}", self.links_secured, self.links)];
         lines.extend(self.plain_links());
         for secrets in &kinds {
             let who =

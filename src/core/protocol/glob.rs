@@ -139,6 +139,44 @@ fn element_bytes(pattern: &[u8]) -> usize {
     }
 }
 
+/// Whether `wide` matches every text that `narrow` matches. It compares them element by element, so it may miss an inclusion, but never
+/// invents one.
+pub fn includes(wide: &[u8], narrow: &[u8]) -> bool {
+    let (mut rest, mut unread) = (wide, narrow);
+    // What follows the last star, and the elements that it was last tried on.
+    let mut retry: Option<(&[u8], &[u8])> = None;
+    while !unread.is_empty() {
+        if let [b'*', after @ ..] = rest {
+            rest = after;
+            retry = Some((after, unread));
+        } else if let Some(after) = includes_first(rest, unread) {
+            rest = after;
+            unread = &unread[element_bytes(unread)..];
+        } else {
+            let Some((after, tried)) = retry else { return false };
+            rest = after;
+            unread = &tried[element_bytes(tried)..];
+            retry = Some((after, unread));
+        }
+    }
+    // Of the patterns of stars, only a single one matches the empty text.
+    rest.iter().all(|byte| *byte == b'*') && (matches(wide, b"") || !matches(narrow, b""))
+}
+
+/// Returns the rest of `wide` if its first element, which is not a star, matches whatever the first of `narrow` does.
+fn includes_first<'a>(wide: &'a [u8], narrow: &[u8]) -> Option<&'a [u8]> {
+    if wide.is_empty() {
+        return None;
+    }
+    let (own, after) = wide.split_at(element_bytes(wide));
+    match &narrow[..element_bytes(narrow)] {
+        [b'*'] => None,
+        element @ [b'?' | b'[', ..] => (own == b"?" || own == element).then_some(after),
+        [.., literal] => match_one::<false>(wide, *literal),
+        [] => None,
+    }
+}
+
 /// Calls `pay` before each step with the rest of the pattern and whether the text is exhausted. `pay` can abort the match.
 fn matches_with<const NOCASE: bool>(pattern: &[u8], text: &[u8], mut pay: impl FnMut(&[u8], bool) -> bool) -> bool {
     if text.is_empty() {
@@ -290,6 +328,16 @@ mod tests {
     }
 
     #[test]
+    fn a_wildcard_anywhere_includes_narrower_patterns() {
+        for narrow in ["shop:sessions:*", "a?:sessions:[0-9]*", "*:*:sessions:x", "\\*:sessions:"] {
+            assert!(includes(b"*:sessions:*", narrow.as_bytes()), "{narrow}");
+        }
+        for narrow in ["shop:*", "*", "shop:session?:*", "shop:sessions*"] {
+            assert!(!includes(b"*:sessions:*", narrow.as_bytes()), "{narrow}");
+        }
+    }
+
+    #[test]
     fn an_abusive_pattern_ends() {
         let pattern = "a*".repeat(500) + "b";
         assert!(!matches(pattern.as_bytes(), "a".repeat(50_000).as_bytes()));
@@ -324,6 +372,18 @@ mod tests {
             let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
             prop_assert_eq!(Matcher::new(pattern).matches(text), matches(pattern, text));
             prop_assert!(longest_retried_bytes(pattern) <= pattern.len());
+        }
+
+        #[test]
+        fn an_included_pattern_matches_no_other_text(wide in "[ab*?\\[\\]\\\\]{0,5}", narrow in "[ab*?\\[\\]\\\\]{0,5}") {
+            let [wide, narrow] = [wide.as_bytes(), narrow.as_bytes()];
+            prop_assert!(includes(wide, wide));
+            let texts = (0..4).flat_map(|len| (0..5_usize.pow(len)).map(move |number| {
+                Vec::from_iter((0..len).map(|at| b"ab*[\\"[number / 5_usize.pow(at) % 5]))
+            }));
+            for text in texts.filter(|text| includes(wide, narrow) && matches(narrow, text)) {
+                prop_assert!(matches(wide, &text), "{}", text.escape_ascii());
+            }
         }
 
         #[test]

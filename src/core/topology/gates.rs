@@ -262,6 +262,10 @@ gates! {
         KEEP_ALIVES_FROM,
         /// Data gets up to two thirds of a large container, which a node that rolls back could not hold.
         LARGER_DATA_SHARE_FROM,
+        /// The catalog of a new cluster records that its databases other than 0 present themselves as a standalone Redis.
+        STANDALONE_DATABASES_FROM,
+        /// A word of a query also scores as its exact spelling, which has its own entry in the statistics.
+        EXACT_WORD_SCORES_FROM,
     }
 }
 

@@ -6,7 +6,7 @@
 mod connectivity;
 pub mod events;
 pub mod figures;
-mod findings;
+pub mod findings;
 mod health;
 mod indexes;
 pub mod load;

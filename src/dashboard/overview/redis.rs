@@ -14,6 +14,30 @@ use crate::topology::config::GroupKind;
 use crate::topology::{GroupsConfig, SLOT_COUNT};
 
 impl GroupsStatus {
+    /// Whether clients are served, and whether the data is safe.
+    pub fn verdict(&self) -> [Finding; 2] {
+        let groups = &self.shards;
+        let names = |is: fn(&GroupStatus) -> bool| named(groups.iter().filter(|it| is(it)).map(|it| &it.share.name));
+        let waiting = groups.iter().filter(|group| group.leader.is_none()).map(slot_count).sum();
+        let clients = match names(|group| group.leader.is_none()) {
+            _ if groups.iter().all(is_silent) => Finding::new(Severity::Critical, "UNKNOWN", "no server answers here"),
+            Some(names) => {
+                let says = format!("no leader of shard {names}, {} of all slots", share(waiting, SLOT_COUNT as u64));
+                Finding::new(Severity::Critical, "WAIT", says)
+            }
+            None => Finding::new(Severity::Fine, "OK", "each shard has a leader; the proxies are not checked"),
+        };
+        let data = match names(|group| group.leader.is_none() || is_unreplicated(group)) {
+            _ if groups.iter().all(is_silent) => Finding::new(Severity::Warning, "UNKNOWN", "no server answers here"),
+            Some(names) => Finding {
+                advice: Some("give each leader a replica on another machine"),
+                ..Finding::new(Severity::Warning, "IN DANGER", format!("nothing is replicated in shard {names}"))
+            },
+            None => Finding::new(Severity::Fine, "AS USUAL", "a leader that fails may lose its latest writes"),
+        };
+        [clients, data]
+    }
+
     /// All problems, most severe first.
     pub fn troubles(&self) -> Vec<Trouble> {
         let troubles_of = match self.product {
@@ -97,8 +121,7 @@ impl Overview {
     pub(super) fn of_redis(config: &GroupsConfig, status: &GroupsStatus, onsets: &mut Onsets, now_ms: u64) -> Self {
         let (mut troubles, groups) = (status.troubles(), &status.shards);
         onsets.carry(&mut troubles, now_ms);
-        let names = |is: fn(&GroupStatus) -> bool| named(groups.iter().filter(|it| is(it)).map(|it| &it.share.name));
-        let waiting = groups.iter().filter(|group| group.leader.is_none()).map(slot_count).sum();
+        let [clients, data] = status.verdict();
         let mut shards: Vec<ShardLine> = groups.iter().map(shard_line).collect();
         shards.compact_sort_by_key(|line| std::cmp::Reverse(line.severity));
         let mut processes: Vec<ProcessLine> = groups.iter().flat_map(process_lines).collect();
@@ -106,27 +129,8 @@ impl Overview {
         Self {
             heading: format!("{} of Redis servers, version {}", count_of(groups.len(), "shard"), status.version),
             at_ms: now_ms,
-            clients: match names(|group| group.leader.is_none()) {
-                _ if groups.iter().all(is_silent) => {
-                    Finding::new(Severity::Critical, "UNKNOWN", "no server answers here")
-                }
-                Some(names) => {
-                    let says =
-                        format!("no leader of shard {names}, {} of all slots", share(waiting, SLOT_COUNT as u64));
-                    Finding::new(Severity::Critical, "WAIT", says)
-                }
-                None => Finding::new(Severity::Fine, "OK", "each shard has a leader; the proxies are not checked"),
-            },
-            data: match names(|group| group.leader.is_none() || is_unreplicated(group)) {
-                _ if groups.iter().all(is_silent) => {
-                    Finding::new(Severity::Warning, "UNKNOWN", "no server answers here")
-                }
-                Some(names) => Finding {
-                    advice: Some("give each leader a replica on another machine"),
-                    ..Finding::new(Severity::Warning, "IN DANGER", format!("nothing is replicated in shard {names}"))
-                },
-                None => Finding::new(Severity::Fine, "AS USUAL", "a leader that fails may lose its latest writes"),
-            },
+            clients,
+            data,
             events: Vec::new(),
             slots: SlotMap::of_redis(config, |shard| groups[shard].leader.is_none()),
             shards,

@@ -47,10 +47,7 @@ impl TextSheet {
         let clock = format!("{} UTC", time(now_ms, now_ms));
         let room = self.width.saturating_sub(clock.len() + 2);
         self.line(Emphasis::Head, &format!("{:room$}  {clock}", overview.heading));
-        for (label, Finding { severity, word, says, .. }) in [("CLIENTS", &overview.clients), ("DATA", &overview.data)]
-        {
-            self.labelled(label, Emphasis::By(*severity), &format!("{word}: {says}"));
-        }
+        self = self.verdict(&overview.clients, &overview.data);
         if overview.troubles.is_empty() {
             self.labelled("DO", PLAIN, overview.calm_advice());
         }
@@ -65,6 +62,14 @@ impl TextSheet {
         self.line(PLAIN, "");
         for (number, remark) in overview.remarks.iter().take(super::tables::SHARDS_SHOWN).enumerate() {
             self.labelled(if number == 0 { "ALSO" } else { "" }, PLAIN, remark);
+        }
+        self
+    }
+
+    /// Adds whether clients are served, and whether the data is safe.
+    pub fn verdict(mut self, clients: &Finding, data: &Finding) -> Self {
+        for (label, Finding { severity, word, says, .. }) in [("CLIENTS", clients), ("DATA", data)] {
+            self.labelled(label, Emphasis::By(*severity), &format!("{word}: {says}"));
         }
         self
     }

@@ -29,9 +29,16 @@ impl Call<'_, '_> {
 
     /// Authenticates the connection as this user. On failure, it keeps its current user and the error reply is written.
     pub(super) fn log_in(&mut self, name: &[u8], password: &[u8]) -> Result<(), ConnectionAction> {
-        // Accepting a password without checking it would be worse than refusing it.
-        if self.context.users.source != UsersSource::Listed {
-            return self.refuse_login(errors::AUTH_WITHOUT_PASSWORD);
+        match self.context.users.source {
+            UsersSource::Listed => {}
+            // An empty password suggests no protection, and the connection is `default` already.
+            UsersSource::Implied | UsersSource::Awaited { expected: false }
+                if name == DEFAULT_USER.as_bytes() && password.is_empty() =>
+            {
+                return Ok(());
+            }
+            // Accepting a password without checking it would be worse than refusing it.
+            _ => return self.refuse_login(errors::AUTH_WITHOUT_PASSWORD),
         }
         // Hash first, so that timing does not reveal which user names exist.
         let credential = Credential::Password(PasswordHash::of(password));

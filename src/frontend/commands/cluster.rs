@@ -85,6 +85,7 @@ impl<'b> Call<'_, 'b> {
             "count-failure-reports" | "replicas" | "slaves" => self.cluster_node(&map),
             "countkeysinslot" | "getkeysinslot" => self.reply.error(OTHER_SLOTS),
             "help" => self.help(help::CLUSTER),
+            "info" if self.seems_standalone() => self.reply.error(errors::CLUSTER_DISABLED),
             "info" => self.cluster_info(&map),
             "keyslot" => self.reply.integer(redis_cluster_slot(self.args.get(2)).into()),
             "links" => self.reply.array(0),
@@ -111,6 +112,13 @@ impl<'b> Call<'_, 'b> {
         let replica = self.context.server_state.cluster.replica.filter(|_| self.session.role() == PortRole::Replica);
         let node = replica.and_then(|address| map.own().replicas.iter().find(|node| node.port == address.port()));
         &node.unwrap_or_else(|| &map.own().master).id
+    }
+
+    /// A Redis Cluster has only database 0. JuiceFS would take an answer to `CLUSTER INFO` for one, and leave the database that it selected.
+    fn seems_standalone(&self) -> bool {
+        self.session.database() != 0
+            && !self.context.server_state.cluster.says_enabled
+            && self.context.process_info.has_standalone_databases()
     }
 
     fn advise_single_client(&self) {

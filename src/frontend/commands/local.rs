@@ -54,6 +54,10 @@ impl<B: Backend> ProcessInfo for ProcessView<'_, B> {
         self.backend.command_level()
     }
 
+    fn has_standalone_databases(&self) -> bool {
+        self.backend.has_standalone_databases()
+    }
+
     fn has_messages(&self) -> bool {
         B::PubSub::SUPPORT.is_some_and(|it| it.is_available(self.backend))
     }

@@ -138,6 +138,10 @@ pub trait ProcessInfo {
     fn roster(&self) -> Option<&[RosterEntry]> {
         Some(&[])
     }
+    /// See [`Catalog::has_standalone_databases`](crate::topology::Catalog::has_standalone_databases).
+    fn has_standalone_databases(&self) -> bool {
+        false
+    }
     /// The proxies that have recently left that roster.
     fn departed(&self) -> &[RosterEntry] {
         &[]

@@ -32,6 +32,9 @@ impl Session {
 
 impl Call<'_, '_> {
     pub(super) fn sentinel(&mut self) {
+        if self.spec.own_name() == "masters" && self.session.role() != PortRole::Sentinel {
+            self.session.labels_mut().has_listed_masters = true;
+        }
         let id = self.context.process_info.server_stats().run_id;
         let roster = self.context.process_info.roster().unwrap_or_default();
         let mut others = self.context.server_state.cluster.masters(&id, self.local_ip(), roster);

@@ -57,6 +57,8 @@ pub(in crate::frontend) struct Labels {
     pub(in crate::frontend) library_name: Vec<u8>,
     pub(in crate::frontend) library_version: Vec<u8>,
     pub(in crate::frontend) sync_wish: SyncWish,
+    /// Whether it has sent `SENTINEL MASTERS` to a data port.
+    pub(in crate::frontend) has_listed_masters: bool,
     /// The common name in its certificate, until the users are known.
     pub(in crate::frontend) certified_name: Option<String>,
 }
@@ -285,8 +287,11 @@ impl Session {
     }
 
     /// Whether its library is StackExchange.Redis. Older versions report no library name, but put it into their default client name.
+    /// If it may not send `CLIENT` at all, its greeting still shows it, by asking a data port for a sentinel's masters.
     pub fn is_stack_exchange(&self) -> bool {
-        [self.library_name(), self.name()].into_iter().any(|name| memchr::memmem::find(name, b"SE.Redis").is_some())
+        let is_named = |name| memchr::memmem::find(name, b"SE.Redis").is_some();
+        let greets_like_it = |labels: &Labels| labels.has_listed_masters && labels.library_name.is_empty();
+        is_named(self.library_name()) || is_named(self.name()) || self.labels.as_deref().is_some_and(greets_like_it)
     }
 
     /// Whether it has sent `READONLY`, as cluster clients do.

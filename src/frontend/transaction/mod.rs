@@ -18,7 +18,7 @@ use std::ops::Range;
 pub use self::memory::TransactionMemory;
 use super::Session;
 use crate::protocol::command::{
-    CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route, resolve, resolve_with_foreign,
+    Category, CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route, resolve, resolve_with_foreign,
 };
 use crate::protocol::errors;
 use crate::protocol::internal::transaction::{put, put_select};
@@ -26,6 +26,7 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{array_elements, integer, is_error, is_null};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::script::is_call;
+use crate::protocol::search;
 use crate::topology::{Database, Selection, Slot};
 
 /// The shard's reply to an empty transaction.
@@ -92,6 +93,9 @@ fn step_in_multi(spec: &CommandSpec, session: &mut Session) -> TransactionStep {
         CommandId::Once if session.transaction_mut().queued() != Some(0) => broken(session, errors::ONCE_MISPLACED),
         // Like any command that is refused up front, it aborts the transaction.
         CommandId::Debug => broken(session, errors::DEBUG_NOT_ALLOWED),
+        _ if spec.flags.has(Flag::NoMulti) && spec.categories.has(Category::Search) => {
+            broken(session, search::errors::IN_MULTI)
+        }
         _ if spec.flags.has(Flag::NoMulti) => broken(session, errors::NOT_IN_MULTI),
         _ => TransactionStep::Queue,
     }

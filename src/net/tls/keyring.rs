@@ -160,6 +160,15 @@ impl Keyring {
         self.complain(&self.counts().links_failed, peer, format!("a link is not secured: {reason}"));
     }
 
+    /// The same for a failed handshake. A connection that merely broke says nothing about the secret.
+    pub fn link_handshake_failed(&self, peer: Option<SocketAddr>, error: &std::io::Error) {
+        use std::io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+        if [BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof].contains(&error.kind()) {
+            return tracing::debug!(?peer, "a link broke during its handshake: {error}");
+        }
+        self.link_failed(peer, error);
+    }
+
     /// Allows the same warnings to be logged again.
     pub fn forget_complaints(&self) {
         self.0.complaints.lock().unwrap_or_else(PoisonError::into_inner).clear();

@@ -167,6 +167,10 @@ impl ShardMap for RaftShards {
         self.offers(DATABASES_FROM)
     }
 
+    fn has_standalone_databases(&self) -> bool {
+        self.catalog.as_ref().is_some_and(|catalog| catalog.has_standalone_databases)
+    }
+
     fn offered_level(&self) -> Level {
         self.offered
     }

@@ -52,7 +52,7 @@ impl<B: BackendLinks> Worker<B> {
             }
             Err(error) => {
                 let peer = self.links[node.at()].stream.as_ref().and_then(|stream| stream.peer_addr().ok());
-                self.shared.process.keyring.link_failed(peer, &error);
+                self.shared.process.keyring.link_handshake_failed(peer, &error);
                 self.link_broke(node, &LinkError::Socket(os_reason(&error)));
                 false
             }
@@ -147,7 +147,7 @@ impl<B: BackendLinks> Worker<B> {
         let (home, keyring) = (self.peers[self.number].clone(), self.shared.process.keyring.clone());
         let ask = move || match probe(addr, &key) {
             Ok(()) => drop(home.send(success)),
-            Err(error) => keyring.link_failed(Some(addr), &error),
+            Err(error) => keyring.link_handshake_failed(Some(addr), &error),
         };
         drop(std::thread::Builder::new().name("pontoon-probe".to_owned()).spawn(ask));
     }

@@ -14,6 +14,7 @@ use super::backup::BackupStatus;
 use super::balance::HostLeaders;
 use super::cpu::{self, NodeCpu};
 use super::databases::DatabaseStatus;
+use super::gather::CREATE_CLUSTER;
 use super::gather::Gathered;
 use super::locks::LockStatus;
 use super::membership::{MemberInTransit, StoppedReplica, has_other_incarnation, is_lost};
@@ -328,6 +329,20 @@ impl StatusReport {
             .collect()
     }
 
+    /// Names what the cluster still needs for production, if anything.
+    pub fn missing_for_production(&self) -> Option<String> {
+        let is_unlimited = |node: &NodeSummary| node.alive && node.memory_limit_bytes.is_none();
+        let needs = [
+            ("a password", self.logins.as_ref().is_none_or(UsersOverview::is_open)),
+            ("a backup", self.backup.is_none()),
+            ("a memory limit", self.nodes.iter().any(is_unlimited)),
+            (if self.proxies.is_empty() { "two proxies" } else { "a second proxy" }, self.proxies.len() < 2),
+        ];
+        let missing = joined(needs.into_iter().filter(|(_, is_missing)| *is_missing).map(|(what, _)| what));
+        (self.cluster.is_some() && !missing.is_empty())
+            .then(|| format!("missing for production: {missing} > operations/production"))
+    }
+
     /// The keys of all databases, in the shards that have a leader.
     pub fn keys(&self) -> u64 {
         self.databases.iter().map(|database| database.keys).sum()
@@ -339,14 +354,20 @@ impl StatusReport {
         groups.filter(|shard| shard.leader.is_none()).map(|shard| &shard.name).collect()
     }
 
+    /// All tables and notes.
     pub fn table(&self) -> String {
+        self.text(true)
+    }
+
+    /// Unless it is verbose, it omits the figures that matter only for tuning.
+    pub fn text(&self, is_verbose: bool) -> String {
         let title = match self.cluster {
             Some(cluster) => format!("cluster {cluster}, version {}, revision {}", self.version, self.revision),
             None if self.nodes.iter().all(|node| !node.alive) => "no node answered".to_owned(),
-            None => "no cluster yet: `pontoon init` creates it".to_owned(),
+            None => format!("no cluster yet: {CREATE_CLUSTER}"),
         };
         let mut nodes = table(&["NODE", "ADDRESS", "ZONE", "MEMORY", "ALIVE"], self.nodes.iter().map(NodeSummary::row));
-        nodes.extend(self.memory.line());
+        nodes.extend(self.memory.line(is_verbose));
         let head =
             ["SHARD", "SLOTS", "KEYS", "BYTES", "LEADER", "TERM", "VOTERS", "REPLICAS (LAG)", "TYPES (KEYS, BYTES)"];
         let shards = self.catalog.iter().chain(&self.shards).map(ShardStatus::row);
@@ -367,7 +388,7 @@ impl StatusReport {
             nodes,
             if self.catalog.is_some() { table(&head, shards) } else { Vec::new() },
             self.nodes.iter().filter_map(|node| Some(store_line(&node.name, node.store.as_ref()?))).collect(),
-            cpus.chain(slow).collect(),
+            cpus.filter(|_| is_verbose).chain(slow).collect(),
             self.shards.iter().filter_map(spool).collect(),
             DatabaseStatus::lines(&self.databases),
             Vec::from_iter(DatabaseStatus::internal_keys(&self.databases, led_keys)),

@@ -67,6 +67,9 @@ fn all_that_a_cluster_has_comes_back_in_another_shape() {
     assert!(done(&new.run(&["restore", url])).contains("3 shards"));
     new.start_proxy(&[]);
     assert_eq!(contents(&mut new.connect()), contents(&mut client));
+    let mut selected = new.connect();
+    ask(&mut selected, "SELECT 3");
+    assert!(cmd("CLUSTER").arg("INFO").exec(&mut selected).is_err(), "its databases still seem standalone");
     assert_eq!(ask_memcached(&mut new, "get flagged\r\n"), "VALUE flagged 77 1");
     new.nodes.values_mut().for_each(|node| node.kill());
     ["n1", "n2", "n3"].into_iter().for_each(|name| new.start_node(name));

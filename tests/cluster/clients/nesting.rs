@@ -5,7 +5,8 @@ use crate::support::Cluster;
 use crate::support::resp::Client;
 
 const JSON_LEVELS_MAX: usize = 128;
-const QUERY_LEVELS_MAX: usize = 64;
+const QUERY_LEVELS_MAX: usize = 256;
+const EXPRESSION_LEVELS_MAX: usize = 64;
 
 fn nested(levels: usize, open: &str, inner: &str, close: &str) -> String {
     [&open.repeat(levels), inner, &close.repeat(levels)].concat()
@@ -76,7 +77,7 @@ fn scripts(client: &mut Client) {
 fn queries(client: &mut Client) {
     assert_eq!(client.ask("FT.CREATE items PREFIX 1 item: SCHEMA text TEXT n NUMERIC"), "+OK");
     assert_eq!(client.ask("HSET item:1 text word n 1"), ":2");
-    for open in ["(word ", "(other | ", "-(word "] {
+    for open in ["(", "(word ", "(other | ", "-(word "] {
         let query = |levels| nested(levels, open, "word", ")");
         let search = |levels| client.ask_words(&["FT.SEARCH", "items", &query(levels), "WITHSCORES", "DIALECT", "2"]);
         assert!(deepest("levels in a query", search) >= QUERY_LEVELS_MAX / 3, "{open}");
@@ -97,7 +98,7 @@ fn queries(client: &mut Client) {
                 "m",
             ])
         };
-        assert!(deepest("levels in an expression", aggregate) >= QUERY_LEVELS_MAX / 3, "{open}");
+        assert!(deepest("levels in an expression", aggregate) >= EXPRESSION_LEVELS_MAX / 3, "{open}");
     }
 }
 

@@ -14,7 +14,7 @@ fn await_missing(cluster: &Cluster, node: &str, file: &str) {
 }
 
 fn may_stop(cluster: &Cluster, node: &str) -> bool {
-    cluster.run(&["upgrade", "--may-stop", node]).status.success()
+    cluster.run(&["may-stop", node]).status.success()
 }
 
 fn client(cluster: &Cluster) -> Client {

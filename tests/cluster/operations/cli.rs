@@ -84,7 +84,10 @@ fn a_cluster_is_created_once_and_shown() {
     let home = ConfigDir::with(&file(5, &nodes));
     let config = home.config();
     let nothing = run(&["where", "k", "--config", &config]);
-    assert_eq!(err(&nothing), "there is no cluster yet: `pontoon init` creates it");
+    assert_eq!(
+        err(&nothing),
+        "there is no cluster yet: `pontoon init` creates an empty one, and `pontoon restore` creates it from a backup"
+    );
     let created = run(&["init", "--config", &config, "--json"]);
     assert_eq!(created.status.code(), Some(0), "{created:?}");
     assert_eq!((json_of(&created)["version"].clone(), json_of(&created)["shards"].clone()), (json!(5), json!(2)));

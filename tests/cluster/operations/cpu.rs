@@ -20,7 +20,7 @@ fn start() -> (Cluster, String) {
 }
 
 fn status_text(cluster: &Cluster) -> String {
-    String::from_utf8(cluster.run(&["status"]).stdout).unwrap()
+    String::from_utf8(cluster.run(&["status", "--verbose"]).stdout).unwrap()
 }
 
 fn of_a(admin: &str, name: &str) -> Option<u64> {

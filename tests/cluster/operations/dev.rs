@@ -176,11 +176,18 @@ fn a_newcomers_mistakes_get_their_cure_once() {
     edit(&|text| text.replace("shards = 2", "shards = 3").replace("version = 1", "version = 2"));
     let text = await_text("Accepted version 2");
     assert_eq!(text.matches("raise `version`").count(), 1, "{text}");
+    let node = format!("\n[[node]]\nname = \"n4\"\naddr = \"127.0.0.1:{}\"\n", free_ports(1)[0]);
+    edit(&|text| text.replace("version = 2", "version = 3") + &node);
+    await_text("Node n4 is new. To start it");
 
     dev.kill();
     for line in ["status", "where key", "top --once", "autopilot --config pontoon-data/shards.toml"] {
         let text = run(line);
         assert!(text.contains("start `pontoon dev`") && !text.contains("start n1"), "{line}: {text}");
+    }
+    std::fs::write(dir.path().join("shards.toml"), config_text(1, &free_ports(1), &[&[1]])).unwrap();
+    for line in ["status", "verify", "may-stop n1"] {
+        assert!(run(line).contains("pass --config pontoon-data/shards.toml"), "{line}: {}", run(line));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Clients that connect before their cluster exists, and processes that start unoptimized or on a kernel without IPv6.
 
-use crate::support::{Cluster, config_text, connect, free_ports, pontoon, printed, program, until_true};
+use crate::support::{Cluster, await_text, config_text, connect, free_ports, pontoon, printed, program, until_true};
 
 #[test]
 fn an_application_that_starts_with_its_cluster_finds_all_commands() {
@@ -21,6 +21,27 @@ fn an_application_that_starts_with_its_cluster_finds_all_commands() {
         }
         cluster.init();
     });
+    cluster.end();
+}
+
+#[test]
+fn status_leads_from_empty_nodes_to_production() {
+    let text = config_text(1, &free_ports(1), &[&[1]]) + "[access]\nlinks = \"secret\"\n";
+    let mut cluster = Cluster::before_init(program(), 0, &text, &[]);
+    assert!(cluster.run(&["secret"]).status.success());
+    cluster.start_node("n1");
+    let before = printed(&cluster.run(&["status"]));
+    assert!(before.contains("`pontoon restore`") && !before.contains("plain links are still allowed"), "{before}");
+
+    cluster.init();
+    cluster.start_proxy(&[]);
+    let last_line = "missing for production: a password, a backup, a second proxy";
+    await_text(&[last_line, "CLIENTS"], || printed(&cluster.run(&["status"])).replace("a memory limit, ", ""));
+    let after = printed(&cluster.run(&["status"]));
+    assert!(after.starts_with("CLIENTS") && !after.contains("CPU of n1"), "{after}");
+    assert!(after.trim_end().lines().next_back().unwrap().starts_with("missing for production"), "{after}");
+    assert!(printed(&cluster.run(&["status", "--verbose"])).contains("CPU of n1"));
+    assert_eq!(cluster.run(&["may-stop", "n1"]).status.code(), Some(1), "it has the only replica");
     cluster.end();
 }
 

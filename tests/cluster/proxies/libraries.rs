@@ -18,6 +18,7 @@ fn stack_exchange_redis_sees_a_standalone_server_unless_cluster_mode_is_enabled(
         ("client setname web1(SE.Redis-v2.6.45)", true),
         ("hello 3 setname web1(SE.Redis-v2.8.58)", true),
         ("client setinfo lib-name SE.Redis-aspnet", true),
+        ("sentinel masters", true),
         ("client setinfo lib-name redis-py", false),
     ] {
         for proxy in 0..2 {
@@ -32,6 +33,19 @@ fn stack_exchange_redis_sees_a_standalone_server_unless_cluster_mode_is_enabled(
                 }
             }
         }
+    }
+    cluster.end();
+}
+
+#[test]
+fn cluster_info_is_refused_outside_database_0_unless_cluster_mode_is_enabled() {
+    let mut cluster = Cluster::start_patient(1, &[&[1]], &[]);
+    cluster.start_proxy(&["--cluster-enabled", LONGEST_DEADLINE]);
+    for (proxy, database, is_refused) in [(0, 0, false), (0, 1, true), (1, 1, false)] {
+        let mut client = client(&cluster, proxy);
+        assert_eq!(client.ask(&format!("select {database}")), "+OK");
+        let reply = client.ask("cluster info");
+        assert!(reply.contains(if is_refused { "cluster support disabled" } else { "cluster_state:" }), "{reply}");
     }
     cluster.end();
 }

@@ -37,6 +37,9 @@ pub async fn report(proxy: &Proxy, file: &Path, mut known: Option<Arc<Catalog>>)
                 let moves = if slots == 0 { String::new() } else { format!(": moving {}", count_of(slots, "slot")) };
                 announce(format!("Accepted version {version} of shards.toml{moves}\n"));
                 is_moving |= slots > 0;
+                for node in catalog.nodes.keys().filter(|node| !before.nodes.contains_key(*node)) {
+                    announce(format!("Node {node} is new. To start it, stop `pontoon dev` and run it again\n"));
+                }
             }
             if is_moving && slots_to_move(&catalog, &catalog) == 0 {
                 is_moving = false;

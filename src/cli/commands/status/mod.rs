@@ -9,7 +9,7 @@ use crate::cli::{print, print_json};
 use crate::cluster_view::accepted::AcceptedFile;
 use crate::dashboard::overview::text::TextSheet;
 use crate::dashboard::overview::troubles::Trouble;
-use crate::dashboard::overview::{ClusterFacts, StatusWithTroubles};
+use crate::dashboard::overview::{ClusterFacts, Finding, StatusWithTroubles, findings};
 use crate::net::Clock;
 use crate::status::gather::{ClusterQuery, START_DEV};
 use crate::status::report::StatusReport;
@@ -32,13 +32,17 @@ pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
     let facts = ClusterFacts::of(&gathered, &insights, &report, now_ms);
     let mut troubles = facts.troubles();
     let mut notes = report.tls.lines(now_ms / 1000);
+    let verdict = [findings::clients(&facts, &troubles), findings::data(&facts, &troubles)];
     if gathered.is_stopped_dev() && !args.output.json {
         // There is one for each node, and they all have the same cure.
         troubles.clear();
     }
     notes.extend(facts.weak_points().into_iter().map(|(says, advice)| format!("{says}: {advice}")));
-    let text = || format!("{}\n{}", report.table(), notes.join("\n"));
-    show(&report, text, &troubles, args.output.json)?;
+    let text = || format!("{}\n{}", report.text(args.verbose), notes.join("\n"));
+    show(&report, &verdict, text, &troubles, args.output.json)?;
+    if let Some(missing) = report.missing_for_production().filter(|_| !args.output.json && !gathered.is_of_dev) {
+        print(&missing)?;
+    }
     gathered.check_no_tie()?;
     if gathered.is_stopped_dev() {
         bail!("no node answered: {START_DEV}");
@@ -49,9 +53,10 @@ pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints the status of a Raft cluster or of Redis groups. Problems come last, so that they stay on screen.
+/// Prints the status of a Raft cluster or of Redis groups. The verdict comes first, and problems last, so that they stay on screen.
 pub fn show(
     status: &impl serde::Serialize,
+    [clients, data]: &[Finding; 2],
     text: impl Fn() -> String,
     troubles: &[Trouble],
     json: bool,
@@ -61,5 +66,6 @@ pub fn show(
     }
     let width = crate::cli::process::terminal::size().map_or(usize::MAX, |(_, columns)| columns);
     let troubles = TextSheet::new(width).troubles(troubles, Clock::system().wall().get()).text();
-    print(&format!("{}\n\n{troubles}", text().trim_end()))
+    let verdict = TextSheet::new(width).verdict(clients, data).text();
+    print(&format!("{verdict}\n{}\n\n{troubles}", text().trim_end()))
 }

@@ -107,9 +107,8 @@ impl KeyRights {
 
     /// Checks that the user may read every key that a client's pattern can match.
     fn check_listing(&self, wanted: &[u8]) -> Result<(), Denial> {
-        let is_one_key = literal_start(wanted) == wanted && self.allows(wanted, READ);
-        let is_a_rule = self.letting(READ).any(|pattern| *pattern.glob == *wanted);
-        if is_one_key || is_a_rule || self.allows_prefix(wanted) { Ok(()) } else { Err(Denial::Listing) }
+        let is_included = self.letting(READ).any(|pattern| glob::includes(&pattern.glob, wanted));
+        if is_included { Ok(()) } else { Err(Denial::Listing) }
     }
 
     /// Whether the user may read every key with this prefix.
@@ -122,7 +121,11 @@ impl KeyRights {
     }
 
     fn lets_prefix(&self, start: &[u8], flags: KeyFlags) -> bool {
-        self.letting(flags).any(|pattern| pattern.prefix.as_ref().is_some_and(|prefix| start.starts_with(prefix)))
+        let as_glob = || Vec::from_iter(start.iter().flat_map(|byte| [b'\\', *byte]).chain([b'*']));
+        self.letting(flags).any(|pattern| match &pattern.prefix {
+            Some(prefix) => start.starts_with(prefix),
+            None => glob::includes(&pattern.glob, &as_glob()),
+        })
     }
 
     /// `BCAST` reveals the name of each written key under its prefixes, or of all keys if there is no prefix.

@@ -23,6 +23,7 @@ pub const OTHER_DATABASE: &str = "ERR search works only in database 0";
 pub const NEEDS_MEMORY: &str = "ERR search is not available in a cluster with `disk`";
 pub const NEEDS_SPREAD: &str = "ERR search needs database 0 to be listed in `spread`";
 pub const NEEDS_PROXY: &str = "ERR search needs a proxy; connect to one instead of a node";
+pub const IN_MULTI: &str = "ERR Command not allowed inside a transaction; send searches outside MULTI. In redis-py, use pipeline(transaction=False)";
 pub const MALFORMED: &str = "ERR a proxy and a shard disagree about the format of a search";
 
 const SHOWN_BYTES_MAX: usize = 256;

@@ -259,11 +259,13 @@ impl<'a> Options<'a> {
             options.syntax.scorer = Scorer::named(name, level)?;
         }
         // The proxy would not learn the best score.
-        if options.syntax.scorer == Scorer::RelativeBm25
-            && options.page.has_scores
-            && (is_aggregation || options.sort.is_some())
-        {
-            return Err(errors::bad_argument("BM25STD.NORM", "a search without SORTBY"));
+        if options.syntax.scorer == Scorer::RelativeBm25 && options.page.has_scores {
+            if is_aggregation {
+                return Err(errors::bad_argument("ADDSCORES", "a SCORER other than BM25STD.NORM in an aggregation"));
+            }
+            if options.sort.is_some() {
+                return Err(errors::bad_argument("BM25STD.NORM", "a search without SORTBY, or without WITHSCORES"));
+            }
         }
         Ok(options)
     }

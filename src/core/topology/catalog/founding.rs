@@ -48,6 +48,7 @@ impl Catalog {
             level: config.level,
             raised: Revision(0),
             memory: MemoryRecord::of_file(config.memory, Revision(0)),
+            has_standalone_databases: false,
             restored_from: None,
             backups: Vec::new(),
             refused_backups: Vec::new(),

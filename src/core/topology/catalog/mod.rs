@@ -202,6 +202,10 @@ pub struct Catalog {
     pub raised: Revision,
     #[serde(default, skip_serializing_if = "MemoryRecord::is_unset")]
     pub memory: MemoryRecord,
+    /// Whether `CLUSTER INFO` gets the error of a standalone Redis outside database 0. It is set when a cluster is created, and never later,
+    /// because an application may have placed its keys by the earlier answer.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_standalone_databases: bool,
     /// The cluster whose backup this one was restored from. Its first shards are bootstrapped from the snapshots of `pontoon restore`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_from: Option<ClusterId>,
@@ -380,6 +384,7 @@ impl Catalog {
             recovery,
             autopilot,
             restored_from: _,
+            has_standalone_databases: _,
             slots: _,
             planned_moves: _,
             revision: _,

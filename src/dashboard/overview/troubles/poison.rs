@@ -30,7 +30,8 @@ fn of_shard(facts: &ClusterFacts<'_>, shard: &ShardHealth<'_>) -> Option<Trouble
     let reverted = joined(replicas.iter().filter(|(_, report)| report.has_other_history).map(|(node, _)| node));
     if !reverted.is_empty() {
         let says = format!("{} is sealed on {reverted}: {OTHER_HISTORY}", super::subject(&[shard]));
-        let advice = "replace the disk: once `pontoon upgrade --may-stop` allows it, restart the node with an empty data directory";
+        let advice =
+            "replace the disk: once `pontoon may-stop` allows it, restart the node with an empty data directory";
         return Some(Trouble::new(TroubleKind::PoisonEntry, &shard.record.name, says, advice.to_owned()));
     }
     // A replica that has got furthest knows which entry the shard cannot get past.

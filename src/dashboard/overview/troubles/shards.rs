@@ -83,7 +83,7 @@ fn by_advice<'a, 'b>(
 
 fn unborn(facts: &ClusterFacts<'_>) -> Option<Trouble> {
     let says = "there is no cluster yet: the nodes that answer belong to none".to_owned();
-    let advice = "if the cluster is new, run `pontoon init`; if it had data, stop the nodes and mount their disks";
+    let advice = "for a new cluster, run `pontoon init`, or `pontoon restore` to start from a backup; if it had data, stop the nodes and mount their disks";
     (facts.gathered.catalog.is_none() && !facts.gathered.is_silent())
         .then(|| Trouble::new(TroubleKind::ShardWithoutLeader, "catalog", says, advice))
 }

@@ -46,6 +46,10 @@ fn a_client_says_hello() {
         -ERR Protocol version is not an integer or out of range
         > HELLO 3 AUTH default secret
         -ERR AUTH <password> called without any password configured for the default user. Are you sure ...
+        > AUTH default ''
+        +OK
+        > AUTH other ''
+        -ERR AUTH <password> called without any password configured ...
         > HELLO 3 SETNAME
         -ERR Syntax error in HELLO option 'SETNAME'
         > HELLO 3 SETNAME 'a b'

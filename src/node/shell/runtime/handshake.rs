@@ -91,7 +91,7 @@ pub async fn connect(
     descriptors::limit_silence(&stream, UNACKNOWLEDGED_MAX)?;
     let (peer, stream) = (stream.peer_addr().ok(), shared.borrow().threads.adopt(stream)?);
     let secured = tokio::time::timeout(WELCOME_MAX, Stream::connect(stream, key)).await?;
-    let stream = Arc::new(secured.inspect_err(|error| shared.borrow().keyring().link_failed(peer, error))?);
+    let stream = Arc::new(secured.inspect_err(|error| shared.borrow().keyring().link_handshake_failed(peer, error))?);
     shared.borrow_mut().links.table.add(&stream, None);
     let mut out = PREAMBLE.to_vec();
     let json = serde_json::to_vec(hello).expect("a greeting is plain data");

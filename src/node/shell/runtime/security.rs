@@ -87,11 +87,17 @@ impl Entrance {
             (Err(error), None) => self.keyring.handshake_failed(peer, &error),
             (Err(error), Some(theirs)) => {
                 let credentials = self.keyring.load();
-                let reason = match credentials.keys.first() {
-                    Some(ours) if !credentials.admits_link(claimed) => format!("this node has {}", ours.fingerprint),
-                    _ => error.to_string(),
-                };
-                self.keyring.link_failed(peer, &format!("it connected with secret {theirs}, and {reason}"));
+                match credentials.keys.first().filter(|_| !credentials.admits_link(claimed)) {
+                    Some(ours) => {
+                        let reason =
+                            format!("it connected with secret {theirs}, and this node has {}", ours.fingerprint);
+                        self.keyring.link_failed(peer, &reason);
+                    }
+                    None => {
+                        let reason = format!("it connected with secret {theirs}, and {error}");
+                        self.keyring.link_handshake_failed(peer, &std::io::Error::new(error.kind(), reason));
+                    }
+                }
             }
         }
         None

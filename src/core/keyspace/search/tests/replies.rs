@@ -66,6 +66,25 @@ fn scores_are_bm25() {
 }
 
 #[test]
+fn the_exact_word_outranks_others_with_its_stem() {
+    check(
+        "SCHEMA t TEXT",
+        &["HSET a t university", "HSET b t universe", "HSET c t university", "HSET d t chair"],
+        "
+        FT.SEARCH i universe NOCONTENT -> [3 b a c]
+        FT.SEARCH i university NOCONTENT -> [3 a c b]
+        FT.AGGREGATE i universe ADDSCORES SCORER BM25STD.NORM -> ERR bad arguments for ADDSCORES",
+    );
+}
+
+#[test]
+fn a_filter_may_have_parentheses_for_each_of_200_values() {
+    let filter = (1..200).fold("(@n:[0 0])".to_owned(), |before, n| format!("({before} | (@n:[{n} {n}]))"));
+    let cases = format!("FT.SEARCH i '{filter}' NOCONTENT -> [2 a b]");
+    check("SCHEMA n NUMERIC", &["HSET a n 0", "HSET b n 199", "HSET c n 200"], &cases);
+}
+
+#[test]
 fn json_values_are_typed_and_arrays_are_several_values() {
     let schema = "ON JSON SCHEMA $.n AS n NUMERIC $.g AS g TAG INDEXMISSING $.t AS t TEXT \
         $.v AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC COSINE";

@@ -10,10 +10,12 @@ use super::{Clause, Query, Scope, Syntax, Term};
 use crate::protocol::search::arguments::amount_of;
 use crate::protocol::search::errors::{self, SearchResult};
 use crate::protocol::search::text::{starts_with_escape, unescape};
-use crate::protocol::search::{DEPTH_MAX, Definition, FieldFlag, FieldType, QUERY_BYTES_MAX};
+use crate::protocol::search::{Definition, FieldFlag, FieldType, QUERY_BYTES_MAX};
 use crate::topology::gates::{SEARCH_EXTENSIONS_FROM, TERM_SCORES_FROM};
 
 const CLAUSES_MAX: usize = 10_000;
+/// Object mappers put parentheses around each pair of conditions, so a list of values takes a level for each.
+const DEPTH_MAX: usize = 256;
 
 pub struct Parser<'a> {
     pub scanner: Scanner<'a>,

@@ -5,6 +5,7 @@ use super::scanner::syntax_error;
 use super::{Clause, Form, Needle, Pattern, Scope, Term, Wild, Word};
 use crate::protocol::search::text::{self, STEMMED_BYTES_MIN, TERM_END};
 use crate::protocol::search::{FieldFlag, SearchResult};
+use crate::topology::gates::EXACT_WORD_SCORES_FROM;
 
 const FUZZY_DISTANCE_MAX: usize = 3;
 
@@ -58,11 +59,21 @@ impl<'a> Parser<'a> {
         Ok(combine(clauses, Clause::And))
     }
 
+    /// BM25 takes the mean of the scores for the stem and for the exact spelling, so that the word outranks others with its stem.
     /// A classic scorer counts a word, the words with its stem, and the stem itself as separate terms.
     fn word_clause(&mut self, spelling: Vec<u8>, scope: &Scope) -> Option<Clause> {
         let clause_of = |term| Clause::Text { scope: scope.clone(), term };
-        if self.syntax.is_verbatim || !self.syntax.scorer.is_classic() {
-            return Some(clause_of(self.word_number(spelling, !self.syntax.is_verbatim)));
+        if self.syntax.is_verbatim {
+            return Some(clause_of(self.word_number(spelling, false)));
+        }
+        if !self.syntax.scorer.is_classic() {
+            let stemmed = clause_of(self.word_number(spelling.clone(), true));
+            let has_stems = scope.iter().any(|field| !self.definition.fields[*field].has(FieldFlag::NoStem));
+            if self.syntax.level < EXACT_WORD_SCORES_FROM || !has_stems {
+                return Some(stemmed);
+            }
+            let exact = Clause::Optional(clause_of(self.word_number(spelling, false)).into());
+            return Some(Clause::Weighted(0.5, Clause::And(vec![stemmed, exact]).into()));
         }
         let stem = self.syntax.language.stem(&spelling);
         let needle = Needle::of(stem.as_ref().unwrap_or(&spelling));
