@@ -6,6 +6,9 @@
 mod checkers;
 #[path = "../cluster/operations/problems.rs"]
 mod cluster_problems;
+#[allow(dead_code, unused_imports, reason = "shared with the oracle")]
+#[path = "../oracle/generate/mod.rs"]
+mod generate;
 #[path = "../support/mod.rs"]
 mod support;
 #[path = "../model/workers.rs"]
@@ -32,5 +35,6 @@ mod tls_client;
 mod tls_memcached;
 mod tutorial;
 mod upgrade;
+mod upgrade_forms;
 mod upgrade_memory;
 mod upgrade_search;

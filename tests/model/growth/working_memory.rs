@@ -159,3 +159,23 @@ fn m22_a_large_sorted_set_can_be_trimmed_within_a_small_limit() {
         assert_eq!(shard.read(&words(line)).reply, removed.read(&words(line)).reply, "{line}");
     }
 }
+
+#[test]
+fn many_sets_of_integers_are_neither_copied_nor_spelled_all_at_once() {
+    const SETS: usize = 400;
+    const SET_BYTES: u64 = 512 * 8;
+    let mut original = Shard::new();
+    let numbers = |range: std::ops::Range<i64>| String::from_iter(range.map(|it| format!(" {}", i64::MIN + it)));
+    original.run(&words(&format!("SADD {{a}}first{}", numbers(0..1100))));
+    let keys = Vec::from_iter((0..SETS).map(|number| format!("{{a}}{number}")));
+    for key in &keys {
+        original.run(&words(&format!("SADD {key}{}", numbers(0..512))));
+    }
+    let difference = words(&format!("ZDIFFSTORE {{a}}d {} {{a}}first {}", SETS + 1, keys.join(" ")));
+    let expiries = Vec::from_iter(keys.iter().map(|key| words(&format!("EXPIRE {key} 100"))));
+    for (commands, reply) in [(vec![difference], ":588"), (expiries, ":1")] {
+        let outcome = original.copy().exec(&commands);
+        assert!(outcome.reply.contains(reply), "{outcome:?}");
+        at_most(reply, outcome.allocated.peak_bytes, SETS as u64 * SET_BYTES / 2, &outcome).unwrap();
+    }
+}

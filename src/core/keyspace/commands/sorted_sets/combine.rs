@@ -3,6 +3,7 @@
 //!
 //! Invariant: inputs are processed in order of size, as in Redis, because floating-point sums depend on the order.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, BinaryHeap};
 
@@ -11,7 +12,7 @@ use crate::keyspace::call::{
     CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer, meter,
 };
 use crate::keyspace::store::record::Record;
-use crate::keyspace::value::{SetTexts, SortedSet, Value};
+use crate::keyspace::value::{SetEncoding, SetTexts, SortedSet, Value};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_double;
 use crate::protocol::resp::request::Args;
@@ -271,9 +272,19 @@ impl<'a> Query<'a> {
         if first.len() * others.len() / 2 <= first.len() + others.iter().map(Input::len).sum::<usize>() {
             return members.filter(|(member, _)| others.iter().all(|other| other.score(member).is_none())).collect();
         }
-        let theirs = others.iter().flat_map(Input::members).map(|(_, member, _)| member);
-        let gone: BTreeSet<&[u8]> = theirs.filter(|member| first.score(member).is_some()).collect();
-        members.filter(|(member, _)| meter::spend(meter::of_search(gone.len())) && !gone.contains(member)).collect()
+        let mut gone = BTreeSet::<Cow<'_, [u8]>>::new();
+        let is_in_first = |(_, member, _): &Placed<'_>| first.score(member).is_some();
+        for other in others {
+            match &other.source {
+                // No memory is held for the digits of all inputs, so each gets a reader that ends with its turn.
+                Source::Plain(set) if set.encoding() == SetEncoding::IntSet => {
+                    let brief = Input { source: Source::Plain(set.texts()), weight: other.weight };
+                    gone.extend(brief.members().filter(is_in_first).map(|(_, member, _)| member.to_vec().into()));
+                }
+                _ => gone.extend(other.members().filter(is_in_first).map(|(_, member, _)| member.into())),
+            }
+        }
+        members.filter(|(member, _)| meter::spend(meter::of_search(gone.len())) && !gone.contains(*member)).collect()
     }
 }
 

@@ -179,7 +179,9 @@ impl Tree<1> for ListTree {
     }
 
     fn copy_to(&self, flat: &mut Items<Self, 1>) -> bool {
-        self.elements.iter().all(|item| flat.try_push(item.parts()))
+        // A list that a long element keeps in its tree comes here on every change, so nothing is copied in vain.
+        let are_short = self.elements.iter().all(|item| u8::try_from(item.part(0).len()).is_ok());
+        are_short && self.elements.iter().all(|item| flat.try_push(item.parts()))
     }
 
     fn footprint(&self) -> u64 {

@@ -356,7 +356,7 @@ impl Set {
     #[inline]
     pub fn footprint(&self) -> u64 {
         match &self.0 {
-            Members::Numbers(numbers) => numbers.allocated().len() as u64,
+            Members::Numbers(numbers) => numbers.footprint(),
             Members::Texts { items, .. } => items.footprint(),
         }
     }

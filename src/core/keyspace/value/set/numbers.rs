@@ -1,4 +1,4 @@
-//! An `intset` as binary numbers of 2, 4 or 8 bytes, in one unshared box.
+//! An `intset` as binary numbers of 2, 4 or 8 bytes, in one box. A large box is shared between copies, so that a clone stays cheap.
 //!
 //! Invariants: the numbers are in the hash order of their digits, which is the order of a set's stream and of `SPOP`'s ranks; the box has
 //! the smallest size class that fits.
@@ -8,6 +8,7 @@ use std::cmp::Ordering;
 use super::INTSET_ENTRIES_MAX;
 use crate::keyspace::collections::allocation::size_class;
 use crate::keyspace::collections::compact::Compact;
+use crate::keyspace::collections::flat::FLAT_BYTES_MAX;
 use crate::keyspace::collections::packed::Packed;
 use crate::keyspace::collections::relocation::Relocation;
 use crate::keyspace::value::element_position;
@@ -19,7 +20,7 @@ const COUNT_BITS: u32 = 12;
 #[repr(C, packed)]
 pub struct Numbers {
     /// Little endian.
-    body: Compact<()>,
+    body: Compact<Box<[u8]>>,
     /// The count, and above it the size of a number in bytes.
     shape: u16,
     /// The size of all their digits, on which the price depends.
@@ -45,7 +46,13 @@ impl Numbers {
     /// The whole box.
     #[inline]
     pub fn allocated(&self) -> &[u8] {
-        self.body.bytes().unwrap_or_default()
+        self.body.bytes().or_else(|| self.body.shared().map(Box::as_ref)).unwrap_or_default()
+    }
+
+    #[inline]
+    pub fn footprint(&self) -> u64 {
+        let handle_bytes = self.body.shared().map_or(0, |_| size_class(size_of::<(usize, Box<[u8]>)>()));
+        (self.allocated().len() + handle_bytes) as u64
     }
 
     #[inline]
@@ -100,7 +107,9 @@ impl Numbers {
     }
 
     pub fn defragment(&mut self, step: &mut Relocation) {
-        step.compact(&mut self.body);
+        if let Some(shared) = step.compact(&mut self.body).filter(|shared| step.wants(&shared[..])) {
+            *shared = shared[..].into();
+        }
     }
 
     /// The index of a number, or where it belongs. Positions are spread evenly, so interpolation needs only three or four probes.
@@ -163,7 +172,8 @@ impl Numbers {
             self.iter().for_each(|number| moved.extend_from_slice(&number.to_le_bytes()[..width]));
         }
         moved.resize(capacity, 0);
-        self.body = Compact::of_bytes(moved.into_boxed_slice());
+        let moved = moved.into_boxed_slice();
+        self.body = if capacity > FLAT_BYTES_MAX { Compact::of_shared(moved) } else { Compact::of_bytes(moved) };
         self.set_shape(self.len(), width, self.text_bytes());
     }
 
@@ -179,6 +189,9 @@ impl Numbers {
     }
 
     fn bytes_mut(&mut self) -> &mut [u8] {
+        if self.body.shared().is_some() {
+            return self.body.make_mut().expect("it is shared");
+        }
         self.body.bytes_mut().unwrap_or_default()
     }
 }
