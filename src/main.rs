@@ -33,7 +33,8 @@ const PAGES: &[ManualPage] = pages! {
     "alerts/uneven-shards" "alerts/followers" "operations/balance" "alerts/index-incomplete" "guides/search"
     "guarantees" "guides/eviction" "guides/redis-shards" "guides/transactions" "reference/errors" "reference/limits"
     "operations/backup" "operations/dashboard" "operations/load" "operations/recovery" "operations/resharding"
-    "operations/restarts" "operations/production" "operations/security" "operations/upgrade" "operations/users"
+    "operations/restarts" "operations/production" "operations/security" "operations/sizing" "operations/upgrade"
+    "operations/users"
 };
 
 fn main() -> ExitCode {

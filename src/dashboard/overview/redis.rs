@@ -99,18 +99,24 @@ fn troubles_of(group: &GroupStatus) -> Vec<Trouble> {
 
 /// Whether a group has a leader and configured replicas, but none that is connected.
 fn is_alone(group: &GroupStatus) -> bool {
-    let follows = |server: &ServerStatus| server.seen == Some(ServerRole::Replica { connected: true });
+    let follows = |server: &ServerStatus| match server.election {
+        Some(_) => server.role == Some("replica"),
+        None => server.seen == Some(ServerRole::Replica { connected: true }),
+    };
     group.leader.is_some() && group.servers_seen.len() > 1 && !group.servers_seen.iter().any(follows)
 }
 
 /// Whether a group's leader has no replica, listed in the file or not.
 fn is_unreplicated(group: &GroupStatus) -> bool {
-    let is_bare = |it: &ServerStatus| it.seen == Some(ServerRole::Leader { replicas: 0 });
+    let is_bare = |it: &ServerStatus| match &it.election {
+        Some(election) => election.is_alone,
+        None => it.seen == Some(ServerRole::Leader { replicas: 0 }),
+    };
     is_alone(group) || group.servers_seen.iter().any(|it| group.leader.as_ref() == Some(&it.addr) && is_bare(it))
 }
 
 fn is_silent(group: &GroupStatus) -> bool {
-    group.servers_seen.iter().all(|server| server.seen.is_none())
+    group.servers_seen.iter().all(|server| server.role.is_none())
 }
 
 fn slot_count(group: &GroupStatus) -> u64 {

@@ -355,6 +355,7 @@ impl StatusReport {
     }
 
     /// All tables and notes.
+    #[cfg(test)]
     pub fn table(&self) -> String {
         self.text(true)
     }

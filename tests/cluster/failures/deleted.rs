@@ -42,7 +42,8 @@ fn a_backup_saves_the_data_of_nodes_whose_directories_are_deleted() {
     }
     assert!(writer.ask("GET before").ends_with('1'));
 
-    let rescue = cluster.dir.path().join("rescue");
+    let elsewhere = tempfile::tempdir().unwrap();
+    let rescue = elsewhere.path().join("rescue");
     let saved = cluster.run(&["backup", rescue.to_str().unwrap()]);
     assert!(saved.status.success(), "{}", printed(&saved));
     cluster.abandon();

@@ -88,6 +88,7 @@ impl Groups {
         let groups = Self { servers, text, admin: addresses(1).remove(0), _processes: processes, dir };
         groups.save(&groups.text);
         await_text(&["\"troubles\":[]"], || groups.run(&["status", "--json"]).replace(' ', ""));
+        await_text(&["OK: each shard has a leader"], || groups.run(&["status"]));
         if script == TEST_SERVER {
             groups.script(&groups.servers[0], "for _, server in ipairs(servers) do await(function() return on(server, 'return fake_election ~= nil') end) end");
         }

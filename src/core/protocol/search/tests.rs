@@ -54,7 +54,7 @@ fn input_is_accepted_up_to_each_limit_and_refused_beyond_it() {
     check(32_768, &|count| {
         define(&format!("SCHEMA v VECTOR FLAT 6 TYPE INT8 DIM {count} DISTANCE_METRIC IP")).map(drop)
     });
-    check(64, &|depth| plan(&[&nested(depth)]));
+    check(256, &|depth| plan(&[&nested(depth)]));
     check(64, &|depth| plan(&["*", "FILTER", &nested(depth)]));
     check(10_000, &|count| plan(&[&"w ".repeat(count)]));
     check(10_000, &|count| plan(&[&format!("@g:{{{}x}}", "x|".repeat(count - 1))]));

@@ -55,13 +55,14 @@ fn the_dialects_group_words_differently_and_refuse_what_redis_groups_irregularly
 
 #[test]
 fn scores_are_bm25() {
-    // ln 1.2 + ln 2, and ln 1.2.
+    // ln 1.2 + ln 2, and ln 1.2. A word that shares only the stem counts half.
     check(
         "SCHEMA t TEXT",
         &["HSET a t 'foo baz'", "HSET b t 'foo bars'"],
         "
-        FT.AGGREGATE i 'foo ~bar' ADDSCORES -> [2 [__score 0.182321556794] [__score 0.875468737354]]
-        FT.SEARCH i 'baz | bar=>{$weight: 1.1}' NOCONTENT -> [2 b a]",
+        FT.AGGREGATE i 'foo ~bars' ADDSCORES -> [2 [__score 0.182321556794] [__score 0.875468737354]]
+        FT.AGGREGATE i 'foo ~bar' ADDSCORES -> [2 [__score 0.182321556794] [__score 0.528895147074]]
+        FT.SEARCH i 'baz | bars=>{$weight: 1.1}' NOCONTENT -> [2 b a]",
     );
 }
 
