@@ -13,11 +13,13 @@ Needs Linux and openssl. Exits with 1 if a row failed.
 environment:
   PONTOON       the program to measure (target/release/pontoon)
   REDIS_SERVER  the Redis to compare with (redis-server)
+  BASELINE      another build of Pontoon, whose node then takes the place of Redis
   ROUNDS        measured rounds of each CPU row (3)
   NODE_PATH     where Node.js finds bullmq and ioredis; the BullMQ rows are skipped without bullmq
 """
 
 import argparse
+import os
 import random
 import re
 import sys
@@ -27,7 +29,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
 
 from cpu_rows import CPU_GROUPS
-from harness import Cluster, Processes, find_optimized_pontoon, find_program, version
+from harness import Cluster, find_optimized_pontoon, find_program, version
 from measure import ROUNDS, MemoryRow, Row
 from memory_rows import MEMORY_ROWS
 from report import HEADER, Failed, Outcome, Skipped, print_row, print_summary
@@ -70,14 +72,16 @@ def main() -> None:
     if ROUNDS < 1:
         sys.exit("ROUNDS must be at least 1")
     pontoon = find_optimized_pontoon()
-    redis = find_program("REDIS_SERVER", "redis-server")
+    has_baseline = "BASELINE" in os.environ
+    other = find_program("BASELINE") if has_baseline else find_program("REDIS_SERVER", "redis-server")
     print(version(pontoon))
-    print(version(redis))
+    print(version(other))
     print(HEADER)
     outcomes: dict[str, Outcome] = {}
     for setup, rows in groups:
-        with Cluster(pontoon) as cluster, Processes() as processes:
-            pair = Pair(start_pontoon(cluster, setup), start_redis(processes, redis, setup))
+        with Cluster(pontoon) as cluster, Cluster(other) as others:
+            compared = start_pontoon(others, setup) if has_baseline else start_redis(others, other, setup)
+            pair = Pair(start_pontoon(cluster, setup), compared)
             for row in rows:
                 outcomes[row.name] = run(row, pair)
                 print_row(row.name, outcomes[row.name])

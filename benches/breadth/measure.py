@@ -55,7 +55,7 @@ class Row:
                 waves = [self._wave() for _ in range(wave_count)]
                 before = sum(pair.pontoon.cpu_seconds())
                 node, proxy = microseconds_per_operation(pontoon_clients, waves)
-                (redis,) = microseconds_per_operation(redis_clients, waves)
+                redis = microseconds_per_operation(redis_clients, waves)[0]
                 spent = sum(pair.pontoon.cpu_seconds()) - before
                 wave_count = max(1, round(wave_count * ROUND_SECONDS / spent))
                 rounds.append(CpuResult(node, proxy, redis, node / redis, (node + proxy) / redis))

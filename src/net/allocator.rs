@@ -20,6 +20,8 @@ const SMALL_BYTES_MAX: usize = 4096;
 /// A thread adds its changes to the process's total whenever it has allocated or freed this much.
 const UNPUBLISHED_BYTES_MAX: isize = 256 << 10;
 
+const THREADS_PER_DATA_ARENA: usize = 8;
+
 static PROCESS_NET_BYTES: AtomicIsize = AtomicIsize::new(0);
 
 pub struct Allocator;
@@ -115,6 +117,18 @@ impl Allocator {
         enable(false);
         work();
         enable(true);
+    }
+
+    /// Makes this thread allocate from the arena that holds the data. `worker` is its number among a node's worker threads, or else 0.
+    ///
+    /// Freed memory returns to the arena that it came from. If one thread loads a shard and another, with its own arena, overwrites the
+    /// values, the first arena keeps the holes while the second grows. Only a node with many threads has several, to limit contention.
+    pub fn use_data_arena(worker: usize) {
+        let mut arena = (worker / THREADS_PER_DATA_ARENA) as c_uint;
+        // SAFETY: the setting is a `c_uint`, and its old value is not requested. If the arena does not exist, nothing changes.
+        unsafe {
+            mallctl(c"thread.arena".as_ptr(), null_mut(), null_mut(), (&raw mut arena).cast(), size_of::<c_uint>())
+        };
     }
 
     /// Returns all free memory to the operating system now.
@@ -290,5 +304,29 @@ mod tests {
             let survivors = Vec::from_iter(all.into_iter().step_by(12));
             assert!(count_sparse(&survivors) > survivors.len() / 2);
         });
+    }
+
+    #[test]
+    fn one_data_thread_reuses_the_holes_that_another_has_left() {
+        fn on_data_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+            let bound = || {
+                super::Allocator::use_data_arena(0);
+                work()
+            };
+            std::thread::scope(|scope| scope.spawn(bound).join().unwrap())
+        }
+        const COUNT: usize = 4000;
+        let values = |count| vec![vec![1_u8; 700]; count];
+        // The loader stays alive, so that the other thread would not simply inherit its arena.
+        let reused = on_data_thread(|| {
+            let mut loaded = values(2 * COUNT);
+            on_data_thread(|| {
+                let holes =
+                    std::collections::BTreeSet::from_iter(loaded.iter().step_by(2).map(|it| it.as_ptr().addr()));
+                loaded.iter_mut().step_by(2).for_each(|value| *value = Vec::new());
+                values(COUNT).iter().filter(|value| holes.contains(&value.as_ptr().addr())).count()
+            })
+        });
+        assert!(reused > COUNT / 2, "{reused}");
     }
 }

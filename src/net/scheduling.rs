@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::cgroup::{Cgroups, machine_memory_bytes};
 
-/// Each thread has its own buffers, and its own arena in the allocator. So by default, a process runs one thread per this much memory.
+/// Each thread has its own buffers, and its own cache in the allocator. So by default, a process runs one thread per this much memory.
 const BYTES_PER_THREAD: u64 = 32 << 20;
 
 /// The nice value of background threads. Such a thread gets about a tenth of a core that a normal thread also wants, and all of an

@@ -15,7 +15,8 @@ const WASTE_ONE_IN: u64 = 6;
 const WASTE_BYTES_MIN: u64 = 12 << 20;
 /// The allocations that a node examines in one tick. They take about a millisecond.
 const ALLOCATIONS_PER_TICK: usize = 2000;
-/// It works this many times as fast while it is short of memory, or has twice the tolerated waste.
+/// It works this many times as fast while it is short of memory, or has a quarter more than the tolerated waste. That is before the
+/// waste exceeds its part of the container.
 const HURRY_FACTOR: usize = 8;
 /// Some waste is not in the data. So a walk is repeated only once the waste has changed by 1/N, or after a rest.
 const CHANGE_ONE_IN: u64 = 16;
@@ -49,7 +50,7 @@ impl Defragmenter {
         if self.shards.is_empty() {
             return false;
         }
-        let factor = if is_short || waste_bytes > 2 * tolerated_bytes { HURRY_FACTOR } else { 1 };
+        let factor = if is_short || waste_bytes > tolerated_bytes / 4 * 5 { HURRY_FACTOR } else { 1 };
         let budget = (factor * ALLOCATIONS_PER_TICK * replicas.len()).div_ceil(conditions.replicas.max(1));
         Allocator::without_cache(|| self.step(replicas, budget.max(1)));
         self.walked_at = now;

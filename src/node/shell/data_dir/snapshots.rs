@@ -11,6 +11,7 @@ use super::NodeDataError;
 use super::stores::StoreDir;
 use crate::consensus::SnapshotPoint;
 use crate::keyspace::{Keyspace, Loader};
+use crate::net::Allocator;
 use crate::node::limits::disk_room::LEAST_BYTES;
 use crate::node::machine::{Machine, MachineError, MachineLoader};
 use crate::node::tier::{ReplicaFiles, ReplicaStore};
@@ -274,6 +275,7 @@ impl SnapshotDir {
                 Err(error) => Err(error.into()),
             };
         }
+        Allocator::use_data_arena(0);
         let mut loader = MachineLoader::new(shard);
         while let Some(piece) = reader.next_piece()? {
             loader.push(&piece).map_err(state)?;

@@ -20,7 +20,7 @@ use super::{Node, SharedNode, handshake};
 use crate::admin_client::operator::Target;
 use crate::consensus::{Message, SnapshotPoint, decode_message, encode_message, snapshot_point};
 use crate::net::tls::Stream;
-use crate::net::{spawn_blocking, spawn_local};
+use crate::net::{Allocator, spawn_blocking, spawn_local};
 use crate::node::TICK;
 use crate::node::limits::memory::Memory;
 use crate::node::limits::reclaiming::FrozenCopies;
@@ -433,6 +433,7 @@ fn keep_pieces(
     point: &SnapshotPoint,
     mut pieces: mpsc::Receiver<Vec<u8>>,
 ) -> Result<(Machine, u64, Replaced), NotKept> {
+    Allocator::use_data_arena(0);
     let (mut receiver, mut sum) = (snapshots.receiver(shard, id, point)?, PieceSum::default());
     loop {
         let piece = pieces.blocking_recv().ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?;

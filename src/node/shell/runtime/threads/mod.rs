@@ -15,6 +15,7 @@ use tokio::task::{JoinHandle, spawn_local};
 pub use self::yields::Yields;
 use super::background;
 use super::log_thread::LogWriter;
+use crate::net::Allocator;
 use crate::net::Clock;
 use crate::net::scheduling::yield_to_others;
 use crate::node::actions::Job;
@@ -57,8 +58,15 @@ pub struct Threads {
 
 impl Runtimes {
     pub fn new(node: &NodeName, threads: usize) -> io::Result<(Self, Threads)> {
+        Allocator::use_data_arena(0);
         let build = || {
+            let started = std::sync::atomic::AtomicUsize::new(0);
+            let use_arena = move || {
+                let worker = started.fetch_add(1, std::sync::atomic::Ordering::Relaxed) % threads;
+                Allocator::use_data_arena(worker);
+            };
             Builder::new_multi_thread()
+                .on_thread_start(use_arena)
                 .worker_threads(threads)
                 .thread_name(format!("worker-{node}"))
                 .enable_all()
