@@ -5,7 +5,8 @@
 `churn` overwrites a full cache, with one shard and with eight, through snapshots, a backup and a `kill -9`. It exits with
 1 if a write gets OOM, or if the kernel kills the node.
 
-Needs Linux, root, and free disk space of five times the container. Each part takes about five minutes.
+Needs Linux, root, and free disk space of five times the container. `keys` takes about ten minutes,
+and `churn` five.
 
 environment:
   PONTOON        the program to measure (target/release/pontoon)

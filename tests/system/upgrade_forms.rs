@@ -13,15 +13,17 @@ const COMMANDS_PER_ROUND: usize = 1000;
 #[test]
 fn old_and_new_replicas_are_equal_after_random_commands_of_every_type() {
     let text = config_text(1, &free_ports(3), &[&[1, 2, 3]]);
-    let mut cluster = Cluster::before_init(&releases::program_of("0.8.0"), 2, &text, &[]);
-    program().clone_into(&mut cluster.program);
-    cluster.start_node("n3");
+    let mut cluster = Cluster::before_init(&releases::program_of("0.8.0"), 3, &text, &[]);
     cluster.init();
+    program().clone_into(&mut cluster.program);
+    cluster.nodes.get_mut("n3").unwrap().kill();
+    cluster.start_node("n3");
+    cluster.await_health();
     cluster.start_proxy(&[LONGEST_DEADLINE]);
     let mut client = Client::open(&cluster.proxies[0].address, PATIENCE).unwrap();
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
     let seed = setting("PONTOON_SEED").unwrap_or(1);
-    for mix in [
+    let mixes = [
         &generate::STRINGS,
         &generate::HASHES,
         &generate::FIELD_EXPIRIES,
@@ -32,12 +34,20 @@ fn old_and_new_replicas_are_equal_after_random_commands_of_every_type() {
         &generate::GEO,
         &generate::HYPERLOGLOGS,
         &generate::STREAMS,
-    ] {
+    ];
+    for (database, mix) in mixes.into_iter().enumerate() {
+        assert_eq!(client.ask(&format!("SELECT {database}")), "+OK");
         let mut generator = Generator::new(mix, seed, now_ms);
         for _ in 0..ROUNDS {
-            let commands = Vec::from_iter(std::iter::repeat_with(|| generator.command()).take(COMMANDS_PER_ROUND));
-            let accepted = client.exchange(&commands).iter().filter(|reply| !reply.starts_with(b"-")).count();
-            assert!(accepted > COMMANDS_PER_ROUND / 5, "{accepted}");
+            let commands = generator.batch(COMMANDS_PER_ROUND);
+            let replies = client.exchange(&commands);
+            let errors = Vec::from_iter(replies.iter().filter(|reply| reply.starts_with(b"-")));
+            let last_error = errors.last().map(|error| String::from_utf8_lossy(error));
+            assert!(
+                errors.len() < replies.len() * 4 / 5,
+                "mix {database}: {} errors, such as {last_error:?}",
+                errors.len()
+            );
             verify(&cluster.config());
         }
     }
