@@ -10,7 +10,7 @@ use crate::status::cluster_files::{ClusterFiles, SecretFlag};
 use crate::storage::small_file::{FileRead, read_small};
 
 /// Points a command without `--config` at the dev cluster if its default file is missing, or if only the dev cluster answers. Returns the
-/// notice for the user then.
+/// notice for the user then, or advice if neither cluster answers.
 pub fn apply(command: &mut Command) -> Option<String> {
     let files = inspected_cluster(command)?;
     let dev = ClusterFiles { config: Path::new(DATA_DEFAULT).join(CONFIG_FILE), ..files.clone() };
@@ -19,10 +19,9 @@ pub fn apply(command: &mut Command) -> Option<String> {
     }
     let reason = match read_small(&files.config) {
         FileRead::Missing => format!("there is no {}", files.config.display()),
-        _ if answers(files) == Some(false) && answers(&dev) == Some(true) => {
-            format!("no node of {} answers", files.config.display())
-        }
-        _ => return None,
+        _ if answers(files) != Some(false) => return None,
+        _ if answers(&dev) != Some(true) => return Some(advice()),
+        _ => format!("no node of {} answers", files.config.display()),
     };
     *files = dev;
     Some(format!("{reason}: showing the cluster of `pontoon dev` (--config {})", files.config.display()))
@@ -30,14 +29,16 @@ pub fn apply(command: &mut Command) -> Option<String> {
 
 /// The notice for a command that has failed on the default file, if no node of that file answers and a dev cluster is beside it.
 pub fn notice_after_failure() -> Option<String> {
-    let dev = Path::new(DATA_DEFAULT.trim_start_matches("./")).join(CONFIG_FILE);
     let files = ClusterFiles { config: CONFIG_FILE.into(), secret: SecretFlag::default() };
-    (dev.is_file() && answers(&files) == Some(false)).then(|| {
-        format!(
-            "no node of {CONFIG_FILE} answers. For the cluster of `pontoon dev`, start that unless it runs, and pass --config {}",
-            dev.display()
-        )
-    })
+    (Path::new(DATA_DEFAULT).join(CONFIG_FILE).is_file() && answers(&files) == Some(false)).then(advice)
+}
+
+fn advice() -> String {
+    let dev = Path::new(DATA_DEFAULT.trim_start_matches("./")).join(CONFIG_FILE);
+    format!(
+        "no node of {CONFIG_FILE} answers. For the cluster of `pontoon dev`, start that unless it runs, and pass --config {}",
+        dev.display()
+    )
 }
 
 fn inspected_cluster(command: &mut Command) -> Option<&mut ClusterFiles> {

@@ -32,9 +32,7 @@ impl Call<'_, '_> {
         match self.context.users.source {
             UsersSource::Listed => {}
             // An empty password suggests no protection, and the connection is `default` already.
-            UsersSource::Implied | UsersSource::Awaited { expected: false }
-                if name == DEFAULT_USER.as_bytes() && password.is_empty() =>
-            {
+            UsersSource::Implied if name == DEFAULT_USER.as_bytes() && password.is_empty() => {
                 return Ok(());
             }
             // Accepting a password without checking it would be worse than refusing it.

@@ -186,7 +186,7 @@ fn a_newcomers_mistakes_get_their_cure_once() {
         assert!(text.contains("start `pontoon dev`") && !text.contains("start n1"), "{line}: {text}");
     }
     std::fs::write(dir.path().join("shards.toml"), config_text(1, &free_ports(1), &[&[1]])).unwrap();
-    for line in ["status", "verify", "may-stop n1"] {
+    for line in ["status", "top --once", "verify", "may-stop n1"] {
         assert!(run(line).contains("pass --config pontoon-data/shards.toml"), "{line}: {}", run(line));
     }
 }
