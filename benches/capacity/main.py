@@ -29,7 +29,17 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
 
 from cgroup import container
-from harness import HOST, Cluster, ErrorReply, Processes, Server, find_optimized_pontoon, find_program, shard, table
+from harness import (
+    HOST,
+    Cluster,
+    ErrorReply,
+    Processes,
+    Server,
+    find_optimized_pontoon,
+    find_program,
+    shard,
+    table,
+)
 
 CONTAINER_BYTES = int(os.environ.get("CONTAINER_MIB", "4096")) << 20
 KEYS_PER_SCRIPT = 1000
