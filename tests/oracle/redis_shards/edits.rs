@@ -85,7 +85,8 @@ fn an_edit_that_was_refused_is_refused_after_a_restart() {
         String::from_utf8(output.stdout).unwrap()
     };
     let status = told(&["status"]);
-    assert!(status.starts_with("version 1: 1 shards") && status.contains("it would re-map 8192 slots"), "{status}");
+    assert!(status.starts_with("CLIENTS") && status.contains("\nversion 1: 1 shards"), "{status}");
+    assert!(status.contains("it would re-map 8192 slots"), "{status}");
     assert!(told(&["where", "key:1"]).contains("shard r1"));
     proxy.edit(&file(3, "remap = true", &two));
     until_true("the next edit is followed", || proxy.info().contains("config_version:3"));
