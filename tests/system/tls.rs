@@ -218,7 +218,11 @@ fn a_client_certificate_is_the_login() {
     for mask in ["0x4", "0x800", "0x2"] {
         std::fs::write(shop.join("mask.cnf"), format!("[req]\nstring_mask = MASK:{mask}\n")).unwrap();
         openssl(&shop, "req -new -config mask.cnf -key tls.key -subj /CN=shop -out typed.csr");
-        openssl(&shop, "x509 -req -in typed.csr -CA ca.crt -CAkey ../ca.key -set_serial 7 -days 1 -out typed.crt");
+        // Without an extension, OpenSSL 3.0 would issue version 1.
+        openssl(
+            &shop,
+            "x509 -req -in typed.csr -CA ca.crt -CAkey ../ca.key -set_serial 7 -extfile names -out typed.crt",
+        );
         assert_eq!(redis_cli(&proxy, &shop, &shown.replace("tls.crt", "typed.crt")), "PONG", "{mask}");
     }
     await_text(&["login by certificate failed"], || redis_cli(&proxy, &stranger, shown) + &cluster.log("proxy1"));
