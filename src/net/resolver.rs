@@ -7,11 +7,13 @@ use std::collections::HashMap;
 use std::ffi::CStr;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::timeout;
+
+use super::lock;
 
 /// How long to wait for a lookup if there is no cached result.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -110,7 +112,7 @@ impl Resolver {
     }
 
     fn last(&self, name: &str) -> Option<Vec<SocketAddr>> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner).get(name)?.last.clone()
+        lock(&self.names).get(name)?.last.clone()
     }
 
     /// Starts a lookup thread, unless one is running. Returns the channel for its result.
@@ -119,7 +121,7 @@ impl Resolver {
         name: &str,
         ask: impl FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static,
     ) -> io::Result<Awaited> {
-        let mut all = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.names);
         let known = all.entry(name.to_owned()).or_default();
         if let Some(awaited) = &known.awaited {
             return Ok(awaited.clone());
@@ -137,7 +139,7 @@ impl Resolver {
     }
 
     fn ended(&self, name: &str, found: &io::Result<Vec<SocketAddr>>) {
-        let mut all = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.names);
         let known = all.entry(name.to_owned()).or_default();
         known.awaited = None;
         match found {

@@ -33,8 +33,9 @@ pub struct NodeAnswer {
 
 /// How a file that `pontoon dev` has written begins.
 pub const DEV_FILE_MARK: &str = "# Written by `pontoon dev`";
-/// The cure if none of its nodes answers.
+/// The cure if the nodes have no cluster.
 pub const CREATE_CLUSTER: &str = "`pontoon init` creates an empty one, and `pontoon restore` creates it from a backup";
+/// The cure if no node of a dev cluster answers.
 pub const START_DEV: &str = "start `pontoon dev` again, in the same directory and with the same --data";
 
 /// The problem of a node at whose address nothing listens.

@@ -29,8 +29,8 @@ struct Header {
 
 /// A copy-on-write handle, like an `Arc`.
 ///
-/// Invariants: the pointer is to a live allocation of `layout(shape)`, which holds a [`Header`], a nonzero expiry if the shape says so, and
-/// the key. `count` is the number of handles. Nothing else in it changes while that exceeds one.
+/// Invariants: the pointer is to a live allocation of `layout(shape)`, which contains a [`Header`], a nonzero expiry if the lowest bit
+/// of `shape` is set, and the key. `count` is the number of handles. Nothing else in it changes while that exceeds one.
 pub struct SharedBody(NonNull<Header>);
 
 // SAFETY: it shares a `RecordBody` as an `Arc` would, and that is `Send` and `Sync`.
@@ -65,7 +65,7 @@ impl SharedBody {
 
     #[inline]
     pub const fn expire_at(&self) -> Option<ExpireAt> {
-        // SAFETY: the shape says that it is there.
+        // SAFETY: the allocation contains an expiry in that case.
         if self.has_expiry() { Some(unsafe { self.expiry().read() }) } else { None }
     }
 
