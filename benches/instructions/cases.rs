@@ -9,7 +9,7 @@ use pontoon::protocol::command::resolve;
 use pontoon::protocol::resp::reply_scan::{array_elements, reply_end};
 use pontoon::protocol::resp::request::{Args, Limits, Parsed, RequestParser, parse_array, write_array};
 use pontoon::protocol::script::{CallHead, Sha};
-use pontoon::topology::{Catalog, ClusterId, Epoch, Level, LogTime, Selection, ShardsConfig, Slot};
+use pontoon::topology::{Catalog, ClusterId, Epoch, Level, LogTime, SLOT_COUNT, Selection, ShardsConfig, Slot};
 
 use crate::{Meter, raft, redis};
 
@@ -20,12 +20,13 @@ const KEYS: usize = 10_000;
 const VALUE_BYTES: usize = b"$100\r\n".len() + 100 + 2;
 /// The rules of an application. Its keys match the second pattern.
 const PATTERNS: &str = "%R~prices:* ~key:* +@all -@admin -@dangerous +info";
+const SCRIPT: &[u8] = b"return redis.call('SET', KEYS[1], ARGV[1])";
 
 /// Work that was prepared: `OPERATIONS` of them each time it is called.
 pub type Work = Box<dyn FnMut(&Meter)>;
 type Prepare = fn() -> Work;
 
-pub const CASES: [(&str, Prepare); 27] = [
+pub const CASES: [(&str, Prepare); 30] = [
     ("codec: parse GET", || parsed(get)),
     ("codec: parse SET of 100 bytes", || parsed(set)),
     ("codec: end of a reply of 100 bytes", reply_ends),
@@ -41,6 +42,13 @@ pub const CASES: [(&str, Prepare); 27] = [
     ("proxy over Raft: MULTI with a SET, one of each of 64 clients", || {
         raft::turns(transaction, 64, 1, b"+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n".len())
     }),
+    ("proxy over Raft: EVALSHA, one of each of 64 clients", || {
+        raft::script_calls(&request(&[b"SCRIPT", b"LOAD", SCRIPT]), call_by_hash)
+    }),
+    ("proxy over Raft: memcached get, one of each of 64 clients", || {
+        raft::memcached(memcached_get, 100 + b"END\r\n".len())
+    }),
+    ("proxy over Raft: cross-shard RENAME, 32 in an ordered batch", || raft::batches(rename)),
     ("proxy over Redis: GET, 32 of one client", || redis::turns(get, 1, 32, VALUE_BYTES)),
     ("proxy over Redis: GET, one of each of 64 clients", || redis::turns(get, 64, 1, VALUE_BYTES)),
     ("proxy over Redis: SET, 32 of one client", || redis::turns(set, 1, 32, b"+OK\r\n".len())),
@@ -96,6 +104,24 @@ fn set_expiring(number: usize) -> Vec<u8> {
 
 fn transaction(number: usize) -> Vec<u8> {
     [request(&[b"MULTI"]), set(number), request(&[b"EXEC"])].concat()
+}
+
+fn call_by_hash(number: usize) -> Vec<u8> {
+    request(&[b"EVALSHA", &Sha::of(SCRIPT).hex(), b"1", &key(number), b"value"])
+}
+
+fn memcached_get(number: usize) -> Vec<u8> {
+    [b"get ", &key(number)[..], b"\r\n"].concat()
+}
+
+/// Its keys are in the first and the last of three shards.
+fn rename(number: usize) -> Vec<u8> {
+    let tagged = |third: usize| {
+        let mut tags = (0..).map(|tag| format!("{{{tag}}}"));
+        let tag = tags.find(|tag| Slot::of_key(tag.as_bytes()).index() * 3 / SLOT_COUNT == third);
+        [tag.expect("some tag fits").as_bytes(), &key(number)].concat()
+    };
+    request(&[b"RENAME", &tagged(0), &tagged(2)])
 }
 
 fn rate_limiter(number: usize) -> Vec<u8> {

@@ -62,6 +62,7 @@ pub fn answers(mut requests: &[u8]) -> Vec<u8> {
     while let Ok(end) = parse_first(requests, &mut spans) {
         match &requests[spans[0].start as usize..spans[0].end as usize] {
             b"GET" => out += &value,
+            name if name.eq_ignore_ascii_case(b"MC.GET") => out += &format!("*1\r\n{value}"),
             b"MGET" => out += &format!("*{}\r\n{}", spans.len() - 1, value.repeat(spans.len() - 1)),
             b"ROLE" => out += "*3\r\n$6\r\nmaster\r\n:7\r\n*0\r\n",
             _ => out += "+OK\r\n",

@@ -5,14 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon::cluster_view::routing::NodeIndex;
-use pontoon::frontend::{Action, ClientId};
+use pontoon::frontend::stats::metrics::WorkerStats;
+use pontoon::frontend::{Action, ClientId, ClientProtocol};
 use pontoon::net::Moment;
 use pontoon::protocol::internal::control::Welcome;
 use pontoon::protocol::internal::frame::{
     Assembler, Kind, NodeStatus, PREAMBLE, ReplicaStatus, ReplyHead, RequestHead, Role, put_message, split_frame,
 };
+use pontoon::protocol::internal::txn::batch::{self, Pace};
 use pontoon::proxy::raft::RaftFrontend;
-use pontoon::topology::{Catalog, ClusterId, Incarnation, LogIndex, LogTime, Release, Revision, ShardsConfig, Term};
+use pontoon::topology::{
+    Catalog, ClusterId, Incarnation, Level, LogIndex, LogTime, Release, Revision, Selection, ShardsConfig, Term,
+};
 
 use crate::Meter;
 use crate::cases::{OPERATIONS, Work};
@@ -25,6 +29,7 @@ const APPLIED: LogIndex = LogIndex(10);
 
 struct Proxy {
     engine: RaftFrontend,
+    stats: Arc<WorkerStats>,
     now: Moment,
     catalog: Arc<Catalog>,
     clients: Vec<ClientId>,
@@ -33,7 +38,7 @@ struct Proxy {
 }
 
 impl Proxy {
-    fn new(clients: usize) -> Self {
+    fn new(level: Level, protocol: ClientProtocol, clients: usize) -> Self {
         let mut text = "version = 1\n".to_owned();
         for node in 0..NODES {
             text += &format!("[[node]]\nname = 'n{node}'\naddr = 'h:{}'\n", node + 1);
@@ -42,17 +47,21 @@ impl Proxy {
             text += &format!("[[shard]]\nname = 's{shard}'\nnodes = ['n0', 'n1', 'n2']\n");
         }
         let config = ShardsConfig::parse(&text, "shards.toml").expect("it is valid");
-        let catalog = Arc::new(Catalog::found(ClusterId(1), 1, &config, &BTreeMap::new()));
-        let engine = RaftFrontend::new(settings(), shared(), Moment::default());
+        let mut catalog = Catalog::found(ClusterId(1), 1, &config, &BTreeMap::new());
+        catalog.level = level;
+        let catalog = Arc::new(catalog);
+        let shared = shared();
+        let stats = Arc::clone(&shared.stats);
+        let engine = RaftFrontend::new(settings(), shared, Moment::default());
         let mut proxy =
-            Self { engine, now: Moment::default(), catalog, clients: Vec::new(), received: BTreeMap::new() };
+            Self { engine, stats, now: Moment::default(), catalog, clients: Vec::new(), received: BTreeMap::new() };
         proxy.engine.learn_catalog(&proxy.catalog);
         proxy.now = proxy.now + Duration::from_millis(10);
         proxy.engine.tick(proxy.now, LogTime(1));
         proxy.turn(&Meter { is_on: false });
         assert!(proxy.engine.routing().is_ready(), "nobody leads");
         for number in 0..clients as u64 {
-            let client = proxy.engine.client_opened(session(number + 1, proxy.now), None, None);
+            let client = proxy.engine.client_opened_with(protocol, session(number + 1, proxy.now), None, None);
             proxy.clients.push(client);
         }
         proxy
@@ -120,6 +129,11 @@ fn node_answers(catalog: &Catalog, node: NodeIndex, frames: &[u8]) -> Vec<u8> {
                 let (head, body) = RequestHead::decode(message.payload).expect("our own bytes");
                 put_message(&mut out, Kind::Reply, |out| {
                     ReplyHead { id: head.id, index: APPLIED }.encode(out);
+                    let items =
+                        if body.starts_with(&[0; 4]) { batch::items(body, Selection::DEFAULT).len() } else { 0 };
+                    if items > 0 {
+                        return out.extend(batch::encode_reply(Pace::Grow, &vec![b"+OK\r\n".to_vec(); items]));
+                    }
                     // A transaction starts with the number of its watched keys, and has one command here.
                     let queued = body.strip_prefix(&[0; 4]);
                     if queued.is_some() {
@@ -157,11 +171,38 @@ fn status(catalog: &Catalog, node: NodeIndex) -> NodeStatus {
 
 /// `OPERATIONS` requests of so many clients, of each so many in one piece, with answers of some length.
 pub fn turns(of: fn(usize) -> Vec<u8>, clients: usize, depth: usize, answer_bytes: usize) -> Work {
-    let mut proxy = Proxy::new(clients);
-    let pieces = pieces(of, depth);
+    work(Proxy::new(Level::FIRST, ClientProtocol::Redis, clients), pieces(of, depth), answer_bytes)
+}
+
+/// Calls of a script that the proxy knows, one of each of 64 clients.
+pub fn script_calls(load: &[u8], call: fn(usize) -> Vec<u8>) -> Work {
+    let mut proxy = Proxy::new(Level::NEWEST, ClientProtocol::Redis, 64);
+    proxy.engine.client_data(proxy.clients[0], load);
+    proxy.turn(&Meter { is_on: false });
+    work(proxy, pieces(call, 1), b"+OK\r\n".len())
+}
+
+/// Requests in memcached's protocol, one of each of 64 clients.
+pub fn memcached(of: fn(usize) -> Vec<u8>, answer_bytes: usize) -> Work {
+    work(Proxy::new(Level::NEWEST, ClientProtocol::Memcached, 64), pieces(of, 1), answer_bytes)
+}
+
+/// Cross-shard requests of one client, which form batches of 32.
+pub fn batches(of: fn(usize) -> Vec<u8>) -> Work {
+    let proxy = Proxy::new(Level::NEWEST, ClientProtocol::Redis, 1);
+    let stats = Arc::clone(&proxy.stats);
+    let mut work = work(proxy, pieces(of, 32), b"+OK\r\n".len());
+    Box::new(move |meter| {
+        let before = stats.batched_requests.get();
+        work(meter);
+        assert_eq!(stats.batched_requests.get() - before, OPERATIONS as u64, "each was part of a batch");
+    })
+}
+
+fn work(mut proxy: Proxy, pieces: Vec<Vec<u8>>, answer_bytes: usize) -> Work {
     Box::new(move |meter| {
         proxy.received.clear();
-        for round in pieces.chunks(clients) {
+        for round in pieces.chunks(proxy.clients.len()) {
             let (engine, keys) = (&mut proxy.engine, &proxy.clients);
             meter.count(|| keys.iter().zip(round).for_each(|(client, piece)| engine.client_data(*client, piece)));
             proxy.turn(meter);

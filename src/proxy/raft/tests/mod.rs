@@ -5,6 +5,7 @@ mod blocked;
 mod catalog_sync;
 mod cross_shard;
 mod deadlines;
+mod failures;
 mod feeds;
 mod load;
 mod memory;
