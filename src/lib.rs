@@ -20,25 +20,20 @@
 //! - F (followers of a backup): `followers.md`
 //! - I (search indexes): `search.md`
 //!
-//! Folders are layers, and import only from those below them: `cli`, `dashboard`, `status` and `import`, `proxy` and `backup`, `workspace`,
-//! `node`, `frontend`, `admin_client`, `cluster_view` and `scheduler`, `net` and `storage`, `consensus`, `keyspace`, `protocol`,
-//! `topology`, then `lua` and `planted` (held by `tests/architecture.rs`). `cli`, `dashboard` and `status` are modules of the program.
+//! Folders are layers, and import only from those below them: `cli`, `tools`, `node`, `proxy`, `cluster`, `net` and `storage`,
+//! `consensus`, and then the crate `pontoon-core` (held by `tests/architecture.rs`). `cli` is the program's own module.
 
-pub mod admin_client;
-pub mod backup;
-pub mod cluster_view;
+pub mod cluster;
 pub mod consensus;
 pub mod frontend;
-pub mod import;
 pub mod net;
 pub mod node;
 pub mod proxy;
-pub mod scheduler;
 pub mod storage;
 #[cfg(test)]
 #[path = "core/test_size.rs"]
 mod test_size;
-pub mod workspace;
+pub mod tools;
 
 pub use pontoon_core::{keyspace, lua, memory_hook, planted, protocol, random, reclaim, topology};
 

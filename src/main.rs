@@ -1,19 +1,14 @@
-//! The program: the command line, and the two layers that only it uses.
+//! The program: the command line, with the status report and the dashboard.
 //!
 //! `.cargo/rustc-wrapper` compiles this target without optimization. That includes the generic, inline and async functions of the library
 //! that it instantiates, so work that grows with the data belongs behind an ordinary function of the library.
 
 mod cli;
-mod dashboard;
-mod status;
 
 use std::process::ExitCode;
 
 use cli::{Manual, ManualPage};
-use pontoon::{
-    admin_client, backup, cluster_view, frontend, import, keyspace, net, node, protocol, proxy, scheduler, storage,
-    topology, workspace,
-};
+use pontoon::{cluster, frontend, keyspace, net, node, protocol, proxy, storage, tools, topology};
 
 macro_rules! pages {
     ($($name:literal)*) => {

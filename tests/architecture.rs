@@ -1,4 +1,4 @@
-//! Keeps the code in order: imports follow the layers, also inside `node/` and `keyspace/`, folders and files stay small, and the
+//! Keeps the code in order: imports follow the layers, also inside the larger folders, folders and files stay small, and the
 //! documentation names only paths that exist. `docs/internals/architecture.md` describes the layers.
 
 use std::collections::BTreeSet;
@@ -8,14 +8,11 @@ use std::path::{Path, PathBuf};
 /// The folders of `src/` from the top to the ground. Those in one row do not import each other.
 const LAYERS: &[&[&str]] = &[
     &["cli"],
-    &["dashboard"],
-    &["status", "import"],
-    &["proxy", "backup"],
-    &["workspace"],
+    &["tools"],
     &["node"],
+    &["proxy"],
     &["frontend"],
-    &["admin_client"],
-    &["cluster_view", "scheduler"],
+    &["cluster"],
     &["net", "storage"],
     &["consensus"],
     &["keyspace"],
@@ -24,7 +21,16 @@ const LAYERS: &[&[&str]] = &[
     &["lua", "random"],
     &["planted", "memory_hook", "reclaim", "test_size"],
 ];
-/// The same for the modules of `node`, with its shell on top.
+/// The same inside some of those folders. `*` stands for all other modules of the folder, which may import each other.
+const INNER_LAYERS: &[(&str, &[&[&str]])] = &[
+    ("cli", &[&["*"], &["dashboard"], &["status"]]),
+    ("tools", &[&["import"], &["backup"], &["workspace"]]),
+    ("node", NODE_LAYERS),
+    ("cluster", &[&["*"], &["client"], &["scheduler"]]),
+];
+/// The files that may import a layer above their own, and that layer. This list may only shrink.
+const UPWARD_IMPORTS: &[(&str, &str)] = &[];
+/// A node's shell is on top.
 const NODE_LAYERS: &[&[&str]] = &[
     &["shell/server"],
     &["shell/control"],
@@ -230,10 +236,11 @@ fn imports_go_down_only() {
     complain(&wrong);
 }
 
-/// The module of `node` that a path like `node/shell/server/run` is in.
-fn node_module(path: &str) -> Option<String> {
-    let parts = Vec::from_iter(path.strip_prefix("node/")?.split('/'));
-    Some(parts.get(..if parts[0] == "shell" { 2 } else { 1 })?.join("/"))
+/// The entry of `layers` that a path like `shell/server/run` belongs to, with its row.
+fn inner_layer(layers: &[&[&'static str]], path: &str) -> Option<(&'static str, usize)> {
+    let entries = || layers.iter().enumerate().flat_map(|(row, names)| names.iter().map(move |name| (*name, row)));
+    let named = entries().find(|(name, _)| Path::new(path).starts_with(name));
+    named.or_else(|| entries().find(|(name, _)| *name == "*"))
 }
 
 /// The paths that the code of a module names through `crate::` or `super::`, with the lines. Slashes separate their parts.
@@ -262,23 +269,33 @@ fn resolved_paths(module: &str, text: &str) -> Vec<(usize, String)> {
 }
 
 #[test]
-fn imports_inside_a_node_go_down_only() {
-    let layer = |module: &str| NODE_LAYERS.iter().position(|row| row.contains(&module));
+fn imports_inside_folders_go_down_only() {
     let mut wrong = Vec::new();
-    for (path, text) in sources("src/node").into_iter().filter(|(path, _)| !is_test(path)) {
-        let module = path.to_str().unwrap().trim_start_matches("src/").trim_end_matches(".rs").trim_end_matches("/mod");
-        let Some(own) = node_module(module) else { continue };
-        let Some(own_layer) = layer(&own) else {
-            wrong.push(format!("{}: `{own}` has no layer in tests/architecture.rs", path.display()));
-            continue;
-        };
-        for (line, imported) in resolved_paths(module, without_tests(&text)) {
-            let Some(other) = node_module(&imported).filter(|other| *other != own && other != "TICK") else { continue };
-            if layer(&other).is_none_or(|other| other <= own_layer) {
-                wrong.push(format!("{}:{line}: `{own}` may not import `{other}`", path.display()));
+    let mut exceptions = BTreeSet::from_iter(UPWARD_IMPORTS);
+    for (folder, layers) in INNER_LAYERS {
+        let prefix = format!("{folder}/");
+        for (path, text) in sources(&format!("src/{folder}")).into_iter().filter(|(path, _)| !is_test(path)) {
+            let file = path.to_str().unwrap().trim_start_matches("src/");
+            let module = file.trim_end_matches(".rs").trim_end_matches("/mod");
+            let Some(inner) = module.strip_prefix(&prefix).filter(|inner| *inner != "shell") else { continue };
+            let Some((own, own_row)) = inner_layer(layers, inner) else {
+                wrong.push(format!("{}: `{inner}` has no layer in tests/architecture.rs", path.display()));
+                continue;
+            };
+            for (line, imported) in resolved_paths(module, without_tests(&text)) {
+                // The constants of the folder's own `mod.rs` are for all layers.
+                let imported = imported.strip_prefix(&prefix).filter(|name| name.contains(char::is_lowercase));
+                let Some(imported) = imported.filter(|name| *name != "shell") else { continue };
+                let (other, row) = inner_layer(layers, imported).unwrap_or((imported, 0));
+                if let Some(exception) = UPWARD_IMPORTS.iter().find(|it| **it == (file, other)) {
+                    exceptions.remove(exception);
+                } else if other != own && row <= own_row {
+                    wrong.push(format!("{}:{line}: `{own}` may not import `{other}`", path.display()));
+                }
             }
         }
     }
+    wrong.extend(exceptions.iter().map(|unused| format!("remove {unused:?} from `UPWARD_IMPORTS`")));
     complain(&wrong);
 }
 
@@ -322,7 +339,7 @@ fn relative_paths_are_resolved() {
         Vec::from_iter(resolved_paths("node/g/h", text).into_iter().map(|(line, path)| format!("{line} {path}")));
     found.sort();
     assert_eq!(found, ["1 node/a", "1 node/c", "3 node/d/e", "3 node/g/f"]);
-    assert_eq!(node_module("node/shell/control/status").unwrap(), "shell/control");
+    assert_eq!(inner_layer(NODE_LAYERS, "shell/control/status"), Some(("shell/control", 1)));
 }
 
 #[test]

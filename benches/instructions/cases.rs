@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::hint::black_box;
 
-use pontoon::cluster_view::routing::RoutingTable;
+use pontoon::cluster::routing::RoutingTable;
 use pontoon::keyspace::{Entry, Keyspace, ReadAt};
 use pontoon::protocol::command::resolve;
 use pontoon::protocol::resp::reply_scan::{array_elements, reply_end};

@@ -3,7 +3,7 @@
 use std::io::IoSlice;
 use std::sync::Arc;
 
-use pontoon::cluster_view::health::HealthTimes;
+use pontoon::cluster::health::HealthTimes;
 use pontoon::frontend::OrderLimit;
 use pontoon::frontend::connection::outbox::{Outbox, SLICES_MAX};
 use pontoon::frontend::limits::WorkerLimits;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon::cluster_view::routing::NodeIndex;
+use pontoon::cluster::routing::NodeIndex;
 use pontoon::frontend::stats::metrics::WorkerStats;
 use pontoon::frontend::{Action, ClientId, ClientProtocol};
 use pontoon::net::Moment;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::hint::black_box;
 
 use criterion::Criterion;
+use pontoon::cluster::scheduler::autopilot::{Facts, Round, losses};
 use pontoon::protocol::internal::control::NodeReport;
-use pontoon::scheduler::autopilot::{Facts, Round, losses};
 use pontoon::topology::{Catalog, ClusterId, Level, NodeName, ReplicaRecord, ShardRecord, ShardsConfig};
 use serde_json::json;
 

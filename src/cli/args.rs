@@ -20,11 +20,11 @@ use super::flags::node_admin::AdminAddress;
 use super::flags::output::OutputFlag;
 use super::flags::threads::ThreadsFlag;
 use super::process::profile::VERSION;
-use crate::import::args::ImportArgs;
+use crate::cli::status::cluster_files::{ClusterFiles, SecretFlag};
+use crate::cluster::scheduler::autopilot::WORK_FLOOR;
 use crate::protocol::deadlines;
 use crate::protocol::internal::frame::ReadLevel;
-use crate::scheduler::autopilot::WORK_FLOOR;
-use crate::status::cluster_files::{ClusterFiles, SecretFlag};
+use crate::tools::import::args::ImportArgs;
 use crate::topology::balance::Weigh;
 use crate::topology::config::EvictionPolicy;
 use crate::topology::flag_values::{bytes, host_port, node_name, rate, shard_name};
@@ -168,7 +168,7 @@ impl Command {
     /// own line about a refused edit, which each of its nodes would otherwise repeat.
     pub const fn log_level(&self) -> &'static str {
         match self {
-            Self::Dev(_) => "warn,pontoon::admin_client::reload::verdict=off",
+            Self::Dev(_) => "warn,pontoon::cluster::reload::verdict=off",
             _ => "info",
         }
     }

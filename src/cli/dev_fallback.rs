@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::args::Command;
 use super::commands::serve::dev::{CONFIG_FILE, DATA_DEFAULT};
-use crate::status::cluster_files::{ClusterFiles, SecretFlag};
+use crate::cli::status::cluster_files::{ClusterFiles, SecretFlag};
 use crate::storage::small_file::{FileRead, read_small};
 
 /// Points a command without `--config` at the dev cluster if its default file is missing, or if only the dev cluster answers. Returns the

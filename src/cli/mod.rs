@@ -11,10 +11,12 @@
 mod advice;
 pub mod args;
 mod commands;
+mod dashboard;
 mod dev_fallback;
 mod flags;
 mod process;
 mod redact;
+mod status;
 
 use std::ffi::OsString;
 use std::future::Future;
@@ -24,7 +26,7 @@ use std::process::ExitCode;
 use args::{Command, CommandLine};
 use process::logging::Log;
 
-pub use crate::dashboard::web::runbooks::{Manual, ManualPage};
+pub use self::dashboard::web::runbooks::{Manual, ManualPage};
 
 /// Runs the command line that the process was started with.
 pub fn run(command_line: impl IntoIterator<Item = OsString>, manual: Manual) -> ExitCode {

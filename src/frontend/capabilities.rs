@@ -12,7 +12,7 @@ use super::connection::subscriptions::{FenceMail, Redirected};
 use super::routing::request::{Request, RequestKey};
 use super::routing::scatter::Cut;
 use super::{Backend, Frontend};
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster::routing::ShardIndex;
 use crate::frontend::ClientId;
 use crate::protocol::access::Rights;
 use crate::protocol::command::{CommandSpec, Merge};

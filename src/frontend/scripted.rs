@@ -8,7 +8,7 @@ use super::routing::route::Place;
 use super::routing::scatter::Cut;
 use super::stats::metrics::WorkerStats;
 use super::{Frontend, Settings};
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster::routing::ShardIndex;
 use crate::frontend::ClientId;
 use crate::frontend::OrderLimit;
 use crate::net::Moment;
@@ -142,7 +142,7 @@ pub fn parts(limits: super::limits::WorkerLimits) -> (Settings, super::Shared) {
         request_limits: crate::protocol::resp::request::Limits::default(),
         order: OrderLimit::OFF,
         outage_errors: OutageErrors::default(),
-        health: crate::cluster_view::health::HealthTimes::default(),
+        health: crate::cluster::health::HealthTimes::default(),
         zone: None,
         name: "test".to_owned(),
         workers: 1,

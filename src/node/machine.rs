@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::cluster_view::AUDIT;
+use crate::cluster::AUDIT;
 use crate::keyspace::{
     Applied, BlockingError, Entry, Frozen, Keyspace, Loader, Panic, ReadError, SlowLimit, Usage, contained, failpoint,
     level_of,

@@ -1,4 +1,4 @@
-//! [Chooses the cluster](crate::admin_client::census) for a proxy's workers, and ends the proxy if the choice proves wrong.
+//! [Chooses the cluster](crate::cluster::client::census) for a proxy's workers, and ends the proxy if the choice proves wrong.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,8 +8,8 @@ use tokio::time::sleep;
 
 use super::links::Upstreams;
 use super::worker::{Mail, Postbox};
-use crate::admin_client::census::{Census, Confirmation};
-use crate::admin_client::operator::{Operator, Target};
+use crate::cluster::client::census::{Census, Confirmation};
+use crate::cluster::client::operator::{Operator, Target};
 use crate::frontend::stats::process::Process;
 use crate::topology::{Catalog, ClusterId, ShardsConfig};
 

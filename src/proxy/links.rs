@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::raft::{LinkError, RaftShards};
 use super::redis::RedisShards;
-use crate::cluster_view::routing::NodeIndex;
+use crate::cluster::routing::NodeIndex;
 use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::{Backend, Frontend};
 use crate::net::resolver::Fallback;

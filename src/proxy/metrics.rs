@@ -11,8 +11,8 @@ use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
-use crate::cluster_view::admin::MetricsSource;
-use crate::cluster_view::{security, upgrade};
+use crate::cluster::admin::MetricsSource;
+use crate::cluster::{security, upgrade};
 use crate::frontend::stats::metrics::{
     BUCKETS_US, BucketCounts, CommandClass, Outcome, PROCESS_COUNTERS, PROCESS_GAUGES, WORKER_COUNTERS, WORKER_GAUGES,
 };

@@ -10,8 +10,8 @@ use std::io::IoSlice;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon::cluster_view::health::HealthTimes;
-use pontoon::cluster_view::routing::NodeIndex;
+use pontoon::cluster::health::HealthTimes;
+use pontoon::cluster::routing::NodeIndex;
 use pontoon::consensus::{Group, GroupOptions, HardState, Restored, SnapshotPoint};
 use pontoon::frontend::OrderLimit;
 use pontoon::frontend::connection::outbox::SLICES_MAX;

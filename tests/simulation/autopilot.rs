@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use pontoon::cluster::scheduler::autopilot::{Facts, History, Round};
 use pontoon::net::Moment;
 use pontoon::node::replica::Replica;
 use pontoon::protocol::internal::control::NodeReport;
-use pontoon::scheduler::autopilot::{Facts, History, Round};
 use pontoon::topology::assignment::TargetRange;
 use pontoon::topology::catalog::autopilot::{Decision, Motive};
 use pontoon::topology::catalog::slots::SlotChange;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use pontoon::cluster::scheduler::leaders::Leaders;
 use pontoon::keyspace::failpoint;
 use pontoon::node::limits::process::MemoryReading;
-use pontoon::scheduler::leaders::Leaders;
 use pontoon::topology::balance::{Placement, Weigh};
 
 use super::clients::Clients;

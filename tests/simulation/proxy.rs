@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::IoSlice;
 use std::sync::Arc;
 
-use pontoon::cluster_view::health::HealthTimes;
-use pontoon::cluster_view::routing::NodeIndex;
+use pontoon::cluster::health::HealthTimes;
+use pontoon::cluster::routing::NodeIndex;
 use pontoon::frontend::OrderLimit;
 use pontoon::frontend::connection::outbox::{Outbox, SLICES_MAX};
 use pontoon::frontend::limits::WorkerLimits;

@@ -4,7 +4,7 @@ use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
-use pontoon::cluster_view::security::tls_client;
+use pontoon::cluster::security::tls_client;
 use pontoon::net::Clock;
 use pontoon::net::tls::{Certificate, provider};
 use rustls::pki_types::pem::PemObject;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Spec;
 use crate::support::cluster::{Cluster, binary};
 use crate::support::processes::{Running, free_ports, redis_cli, redis_says, wait};
-use pontoon::admin_client::operator::{Operator, Target};
+use pontoon::cluster::client::operator::{Operator, Target};
 use pontoon::protocol::internal::control::{ControlReply, ControlRequest};
 
 /// The interval for polling Pontoon's progress.
@@ -147,7 +147,7 @@ fn size(port: u16) -> u64 {
 
 fn reshard_pontoon(cluster: &Cluster) -> u64 {
     std::fs::rename(edited(cluster), cluster.file()).expect("a file");
-    let file = pontoon::cluster_view::config_file::load(&cluster.file()).expect("the file");
+    let file = pontoon::cluster::reload::config_file::load(&cluster.file()).expect("the file");
     let node = Target::of_config(&file).remove(0);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let mut keys = None;

@@ -4,9 +4,9 @@ use serde::Serialize;
 
 use crate::cli::args::CheckArgs;
 use crate::cli::print_json;
-use crate::cluster_view::config_file;
+use crate::cli::status::groups;
+use crate::cluster::reload::config_file;
 use crate::protocol::prose::{count_of, joined};
-use crate::status::groups;
 use crate::topology::{ConfigError, NodeName, ShardsConfig, ShardsFile};
 
 /// The `--json` output for a valid file.

@@ -5,13 +5,13 @@ use std::time::Duration;
 use anyhow::bail;
 use serde::Serialize;
 
-use crate::admin_client::operator::Operator;
 use crate::cli::args::EvictArgs;
+use crate::cli::status::gather::{Gathered, catalog_of, gather};
 use crate::cli::{print, print_json};
-use crate::cluster_view::config_file;
+use crate::cluster::client::operator::Operator;
+use crate::cluster::reload::config_file;
 use crate::net::Clock;
 use crate::protocol::internal::control::ControlRequest;
-use crate::status::gather::{Gathered, catalog_of, gather};
 use crate::topology::{Catalog, NodeName, ShardName, ShardRecord};
 
 /// The polling interval while waiting for the leaders to leave.

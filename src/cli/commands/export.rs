@@ -11,14 +11,14 @@ use anyhow::{Context, bail};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use crate::admin_client::export::{ExportError, Exporter, FrozenCluster, MissingData};
 use crate::cli::flags::output::OutputFlag;
+use crate::cli::status::cluster_files::ClusterFiles;
+use crate::cli::status::gather::catalog_of;
 use crate::cli::{print, print_json};
+use crate::cluster::client::export::{ExportError, Exporter, FrozenCluster, MissingData};
 use crate::net::{Clock, Entropy};
 use crate::protocol::internal::export::{ExportCounts, ExportDialect, LoadedModules};
 use crate::protocol::prose::{joined, size};
-use crate::status::cluster_files::ClusterFiles;
-use crate::status::gather::catalog_of;
 use crate::storage::WholeFile;
 
 /// `pontoon export`.

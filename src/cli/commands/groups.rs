@@ -3,8 +3,8 @@
 use anyhow::bail;
 use serde::Serialize;
 
+use crate::cli::status::groups::{GroupsPlan, GroupsStatus, look};
 use crate::cli::{print, print_json};
-use crate::status::groups::{GroupsPlan, GroupsStatus, look};
 use crate::topology::{GroupConfig, GroupsConfig, ShardName, Slot};
 
 /// `pontoon where --json`.

@@ -1,4 +1,4 @@
-//! `pontoon import`: runs the [importer](crate::import) on its own threads, shows its progress, and handles signals.
+//! `pontoon import`: runs the [importer](crate::tools::import) on its own threads, shows its progress, and handles signals.
 
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -11,14 +11,14 @@ use serde::Serialize;
 
 use crate::cli::process::signals;
 use crate::cli::{print, print_json};
-use crate::import::account::{ACCOUNT_FILE, LeftOutGroup};
-use crate::import::args::ImportArgs;
-use crate::import::compare::ImportComparison;
-use crate::import::job::{ImportJob, StopRequested};
-use crate::import::meter::MeterReading;
-use crate::import::{Ending, work};
 use crate::net::lock;
 use crate::protocol::prose::duration;
+use crate::tools::import::account::{ACCOUNT_FILE, LeftOutGroup};
+use crate::tools::import::args::ImportArgs;
+use crate::tools::import::compare::ImportComparison;
+use crate::tools::import::job::{ImportJob, StopRequested};
+use crate::tools::import::meter::MeterReading;
+use crate::tools::import::{Ending, work};
 
 const SHOW_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -56,7 +56,7 @@ pub async fn run(args: ImportArgs) -> Result<ExitCode> {
     let [keys, kept, commands, libraries] =
         [&meter.keys, &meter.kept, &meter.commands, &meter.libraries].map(|it| it.load(Relaxed));
     let (elapsed_ms, left_out) = (job.clock.now().since(began).as_millis() as u64, lock(&job.account).groups());
-    let way_back = if result == Ending::Switched { crate::import::redis::way_back(&job)? } else { Vec::new() };
+    let way_back = if result == Ending::Switched { crate::tools::import::redis::way_back(&job)? } else { Vec::new() };
     let outcome = Outcome { result, elapsed_ms, keys, kept, commands, libraries, left_out, comparison, way_back };
     if job.args.json {
         print_json(&outcome)?

@@ -6,14 +6,14 @@ use anyhow::{Context, Result};
 use clap::Args;
 
 use crate::cli::print;
-use crate::import::args::ProxyAddress;
-use crate::import::connection::endpoint;
-use crate::import::indexes::{ServerIndex, UNREPORTED};
+use crate::tools::import::args::ProxyAddress;
+use crate::tools::import::connection::endpoint;
+use crate::tools::import::indexes::{ServerIndex, UNREPORTED};
 
 #[derive(Clone, Debug, Args)]
 pub struct IndexesArgs {
     /// A Redis server or a proxy: HOST:PORT, or a redis:// or rediss:// URL
-    #[arg(value_parser = crate::import::args::proxy)]
+    #[arg(value_parser = crate::tools::import::args::proxy)]
     address: ProxyAddress,
     /// User name, if not the default user
     #[arg(long, env = "PONTOON_SOURCE_USER", value_name = "NAME", requires = "password_file")]

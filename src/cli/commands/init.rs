@@ -11,15 +11,15 @@ use anyhow::{Context, anyhow, bail};
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::admin_client::operator::{Operator, OperatorError, Target};
 use crate::cli::args::InitArgs;
 use crate::cli::process::logging::Log;
-use crate::cluster_view::config_file;
+use crate::cli::status::gather::{ClusterQuery, gather};
+use crate::cli::status::membership::MemberInTransit;
+use crate::cli::status::report::StatusReport;
+use crate::cluster::client::operator::{Operator, OperatorError, Target};
+use crate::cluster::reload::config_file;
 use crate::net::{Clock, Entropy};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, Welcome};
-use crate::status::gather::{ClusterQuery, gather};
-use crate::status::membership::MemberInTransit;
-use crate::status::report::StatusReport;
 use crate::topology::gates::STANDALONE_DATABASES_FROM;
 use crate::topology::{Catalog, ClusterId, Incarnation, Level, NodeName, ShardsConfig};
 
@@ -107,7 +107,7 @@ async fn complete(
     let entropy = Entropy::system();
     let mut catalog = Catalog::found(ClusterId(entropy.next_u128()), entropy.next(), config, incarnations);
     // Start at the newest feature level: while it was still waiting to be raised, proxies would reject the first clients.
-    match crate::status::upgrade::lagging(&gather(operator, config).await, Level::NEWEST)
+    match crate::cli::status::upgrade::lagging(&gather(operator, config).await, Level::NEWEST)
         .filter(|_| catalog.level < Level::NEWEST)
     {
         None => catalog.level = Level::NEWEST,

@@ -3,9 +3,9 @@
 use std::os::unix::ffi::OsStrExt;
 
 use crate::cli::args::WhereArgs;
-use crate::cluster_view::accepted::AcceptedFile;
-use crate::status::gather::{catalog_of, gather};
-use crate::status::report::KeyLocation;
+use crate::cli::status::gather::{catalog_of, gather};
+use crate::cli::status::report::KeyLocation;
+use crate::cluster::reload::accepted::AcceptedFile;
 use crate::topology::ShardsFile;
 
 pub async fn run(args: &WhereArgs) -> anyhow::Result<()> {

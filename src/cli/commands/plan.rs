@@ -3,12 +3,12 @@
 use anyhow::bail;
 
 use crate::cli::args::PlanArgs;
+use crate::cli::status::cluster_files::ClusterFiles;
+use crate::cli::status::gather::{catalog_of, gather};
+use crate::cli::status::plan::estimate_plan;
 use crate::cli::{print, print_json};
-use crate::cluster_view::accepted::AcceptedFile;
-use crate::cluster_view::config_file;
-use crate::status::cluster_files::ClusterFiles;
-use crate::status::gather::{catalog_of, gather};
-use crate::status::plan::estimate_plan;
+use crate::cluster::reload::accepted::AcceptedFile;
+use crate::cluster::reload::config_file;
 use crate::topology::ShardsFile;
 
 pub async fn run(args: &PlanArgs) -> anyhow::Result<()> {

@@ -6,9 +6,9 @@ use anyhow::{Context, bail};
 use serde::Serialize;
 
 use crate::cli::args::ReleaseLocksArgs;
+use crate::cli::status::gather::{Gathered, catalog_of, gather};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, ReleasedSlot};
 use crate::protocol::prose::count_of;
-use crate::status::gather::{Gathered, catalog_of, gather};
 use crate::topology::{Catalog, ShardId, ShardName};
 
 /// The interval and the maximum number of polls while waiting for the locks to be released.

@@ -9,12 +9,12 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 
 use crate::cli::flags::output::OutputFlag;
+use crate::cli::status::cluster_files::ClusterFiles;
 use crate::cli::{print, print_json};
-use crate::cluster_view::config_file::{self, create};
-use crate::cluster_view::security::{KeyFiles, TlsSurvey};
+use crate::cluster::reload::config_file::{self, create};
+use crate::cluster::security::{KeyFiles, TlsSurvey};
 use crate::net::Entropy;
 use crate::net::tls::{new_secret, secret_lines};
-use crate::status::cluster_files::ClusterFiles;
 use crate::storage::replacement::Replacement;
 use crate::storage::small_file::{FileRead, read_small};
 use crate::storage::text_file::decode;

@@ -8,13 +8,13 @@ use anyhow::bail;
 use clap::Args;
 use tokio::sync::watch;
 
+use crate::cli::dashboard::overview::Severity;
+use crate::cli::dashboard::overview::poller::{ClusterPoller, ClusterSnapshot};
+use crate::cli::dashboard::overview::text::{Emphasis, TextSheet, WIDTH_DEFAULT};
 use crate::cli::flags::output::OutputFlag;
 use crate::cli::process::signals;
 use crate::cli::process::terminal::{self, FullScreen, Keypress};
-use crate::dashboard::overview::Severity;
-use crate::dashboard::overview::poller::{ClusterPoller, ClusterSnapshot};
-use crate::dashboard::overview::text::{Emphasis, TextSheet, WIDTH_DEFAULT};
-use crate::status::cluster_files::ClusterFiles;
+use crate::cli::status::cluster_files::ClusterFiles;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

@@ -6,15 +6,15 @@ use std::time::Duration;
 use anyhow::bail;
 use serde::Serialize;
 
-use crate::admin_client::operator::Operator;
 use crate::cli::args::{MayStopArgs, UpgradeArgs};
+use crate::cli::status::gather::{Gathered, catalog_of, gather};
+use crate::cli::status::report::StatusReport;
+use crate::cli::status::upgrade::{lagging, lagging_backups, needed, next_step, outdated_backups};
 use crate::cli::{print, print_json};
-use crate::cluster_view::upgrade::{name_of, outgrown_disks};
+use crate::cluster::client::operator::Operator;
+use crate::cluster::upgrade::{name_of, outgrown_disks};
 use crate::protocol::internal::control::ControlRequest;
 use crate::protocol::reports::backups::OUTDATED_SILENT_MS;
-use crate::status::gather::{Gathered, catalog_of, gather};
-use crate::status::report::StatusReport;
-use crate::status::upgrade::{lagging, lagging_backups, needed, next_step, outdated_backups};
 use crate::topology::gates::FOOTPRINTS_FROM;
 use crate::topology::{Catalog, Level, NodeName, Release, ShardsConfig};
 

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use anyhow::Result;
 use clap::Args;
 
-use crate::cluster_view::security::KeyFiles;
+use crate::cli::status::cluster_files::ClusterFiles;
+use crate::cluster::security::KeyFiles;
 use crate::net::Clock;
 use crate::net::tls::Keyring;
-use crate::status::cluster_files::ClusterFiles;
 use crate::topology::ShardsFile;
 
 /// The certificate flag of the server commands.

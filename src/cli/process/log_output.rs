@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind, Write};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::cluster_view::admin::LostLines;
+use crate::cluster::admin::LostLines;
 
 /// The capacity of the buffer.
 const WAITING_BYTES_MAX: usize = 1 << 20;

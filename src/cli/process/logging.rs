@@ -15,7 +15,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use super::log_output::LogOutput;
 use super::script_log::ScriptLogLimit;
 use crate::cli::args::{LogFormat, LoggingArgs};
-use crate::cluster_view::admin::LostLines;
+use crate::cluster::admin::LostLines;
 use crate::net::Clock;
 
 /// How long an exiting process waits for its last lines to be written.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use super::{Users, UsersSource};
-use crate::cluster_view::AUDIT;
+use crate::cluster::AUDIT;
 use crate::net::lock;
 use crate::topology::LogTime;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::audit::Incident;
 use super::{Credential, Seat, User, UsersSource};
-use crate::cluster_view::AUDIT;
+use crate::cluster::AUDIT;
 use crate::frontend::capabilities::{Capabilities, Capability, Subscribers};
 use crate::frontend::connection::client::Client;
 use crate::frontend::{Backend, ClientId, Frontend, PortRole, Taken};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::audit::{Incident, tell_incident};
 use super::rate::FailedLogins;
 use super::{AccessControl, Credential, Users, UsersSource};
-use crate::cluster_view::AUDIT;
+use crate::cluster::AUDIT;
 use crate::frontend::connection::client::Client;
 use crate::frontend::connection::table::ClientTable;
 use crate::frontend::{Backend, ClientId, ClientRef, Env, PortRole, Session};

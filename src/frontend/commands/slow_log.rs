@@ -6,8 +6,8 @@ use std::sync::{Mutex, MutexGuard};
 
 use super::Call;
 use crate::frontend::connection::client::address_text;
-use crate::frontend::routing::route::command_of;
 use crate::frontend::stats::load::slow::WaitedFor;
+use crate::protocol::command::command_of;
 use crate::protocol::reports::measures::{SlowReport, key_text};
 use crate::protocol::resp::request::{Args, write_array};
 use crate::topology::{LogTime, ShardName};

@@ -7,10 +7,10 @@
 use std::time::Duration;
 
 use super::table::ClientTable;
-use crate::frontend::routing::route::command_of;
 use crate::frontend::{Backend, ClientId, ClientProtocol, Frontend};
 use crate::net::Moment;
 use crate::protocol::command::blocking_timeout;
+use crate::protocol::command::command_of;
 use crate::protocol::outage::OutageErrors;
 
 /// A connection is idle after this long without use. A younger connection may still be logging in.

@@ -2,9 +2,9 @@
 
 use super::unblock::Unblock;
 use crate::frontend::commands::ClientFilter;
-use crate::frontend::routing::route::command_of;
 use crate::frontend::{Action, Backend, ClientId, ClientView, Frontend};
 use crate::protocol::command::CommandSpec;
+use crate::protocol::command::command_of;
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;

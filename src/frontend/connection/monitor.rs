@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::client::Client;
 use super::table::ClientTable;
-use crate::frontend::routing::route::command_of;
 use crate::frontend::{Action, Actions, Backend, ClientId, ClientRef, ServerState};
+use crate::protocol::command::command_of;
 use crate::protocol::command::{CommandId, CommandSpec, Flag};
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::traced_commands;

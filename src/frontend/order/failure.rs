@@ -1,13 +1,13 @@
 //! What a client sees of an outage: the error or a closed connection, and the fate of the requests that waited for the failed one.
 
 use super::{OrderLimit, Stage, reaches_shard};
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster::routing::ShardIndex;
 use crate::frontend::routing::request::{Request, RequestKey, State};
-use crate::frontend::routing::route::command_of;
 use crate::frontend::stats::metrics::CommandClass;
 use crate::frontend::{Backend, ClientId, ClientProtocol, Frontend, PortRole, Session, Taken};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
+use crate::protocol::command::command_of;
 use crate::protocol::command::{Category, CommandId, CommandSpec, blocking_timeout, by_id};
 use crate::protocol::errors::{self, Cause};
 use crate::protocol::internal::frame::ReadLevel;

@@ -23,7 +23,7 @@ use super::commands::local::wants_key_counts;
 use super::connection::client::Client;
 use super::routing::request::{Request, Requests, State};
 use super::{Backend, ClientId, ClientProtocol, Frontend, Taken};
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster::routing::ShardIndex;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Route};
 use crate::protocol::internal::frame::ReadLevel;

@@ -13,10 +13,10 @@ use bytes::Bytes;
 use crate::frontend::Session;
 use crate::frontend::connection::outbox::KEPT_BYTES_MAX;
 use crate::frontend::routing::request::RequestKey;
-use crate::frontend::routing::route::command_of;
 use crate::frontend::routing::scatter::Scatter;
 use crate::frontend::stats::metrics::CommandClass;
 use crate::frontend::{Backend, ClientId, Frontend, NOBODY, Taken};
+use crate::protocol::command::command_of;
 use crate::protocol::command::{CommandId, CommandSpec, Merge, resolve};
 use crate::protocol::errors;
 use crate::protocol::memcached::{

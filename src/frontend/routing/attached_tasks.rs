@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::request::{RequestKey, State};
-use super::route::command_of;
 use crate::frontend::{Backend, ClientId, Frontend, NOBODY, Taken};
+use crate::protocol::command::command_of;
 use crate::protocol::command::{CommandId, CommandSpec, QueueHandling, TakeRequest};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::queue_parts::PartedName;

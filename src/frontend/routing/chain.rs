@@ -7,7 +7,7 @@
 
 use super::cross_shard::Destination;
 use super::request::RequestKey;
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster::routing::ShardIndex;
 use crate::frontend::capabilities::{Capability, CrossShard};
 use crate::frontend::{Backend, ClientId, Frontend};
 use crate::planted::{self, Bug};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::oversize;
 use super::request::{Answer, Deadline, Request, RequestKey, State};
 use super::scatter::{Cut, Scatter};
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster::routing::ShardIndex;
 use crate::frontend::capabilities::{Capabilities, Capability, ExternalServers, FanOut};
 use crate::frontend::commands::local::{is_secret, wants_key_counts};
 use crate::frontend::connection::monitor::show_request;
@@ -18,9 +18,9 @@ use crate::frontend::stats::load::slow::log_slow;
 use crate::frontend::stats::metrics::CommandClass;
 use crate::frontend::transaction::Misplaced;
 use crate::frontend::{Backend, ClientId, Frontend, Taken, needs_views, transaction};
-use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Merge, Route, resolve};
+use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Merge, Route};
 use crate::protocol::errors;
-use crate::protocol::resp::request::{Args, Span, parse_array};
+use crate::protocol::resp::request::Args;
 use crate::topology::{Selection, Slot};
 
 /// Where a request goes.
@@ -32,13 +32,6 @@ pub struct Place {
     pub slot: Option<Slot>,
     /// Whether its keys are in more than one slot.
     pub many: bool,
-}
-
-/// Parses a request that the proxy or a shard has encoded.
-pub(crate) fn command_of<'a>(bytes: &'a [u8], spans: &'a mut Vec<Span>) -> Option<(&'static CommandSpec, Args<'a>)> {
-    parse_array(bytes, spans).ok()?;
-    let args = Args::new(bytes, spans);
-    Some((resolve(args).ok()?, args))
 }
 
 impl<B: Backend> Frontend<B> {

@@ -7,7 +7,7 @@ use std::io::Write;
 use super::request::RequestKey;
 use super::route::Place;
 use super::scan::Scan;
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster::routing::ShardIndex;
 use crate::frontend::transaction::ReplyPlan;
 use crate::protocol::command::{CommandSpec, Merge};
 use crate::protocol::errors;

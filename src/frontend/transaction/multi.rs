@@ -8,7 +8,7 @@
 use std::cell::Cell;
 
 use super::{Misplaced, NO_REPLIES, ReplyPlan, TransactionStep, next_step, resolve_queued};
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster::routing::ShardIndex;
 use crate::frontend::capabilities::{Capabilities, Capability, ExternalServers};
 use crate::frontend::commands::local::wants_key_counts;
 use crate::frontend::connection::session::Replies;

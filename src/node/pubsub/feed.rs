@@ -8,11 +8,9 @@ use std::time::Duration;
 use crate::net::Moment;
 use crate::node::limits::reclaiming::Reclaiming;
 use crate::planted::{self, Bug};
-use crate::protocol::internal::pubsub::{FeedPosition, FromHub, NoticeKind, notices};
+use crate::protocol::internal::pubsub::{FeedPosition, FromHub, KEPT, NoticeKind, notices};
 use crate::reclaim::Reclaim;
 
-/// The retention time, which is longer than a proxy needs to fail over to another node.
-pub const KEPT: Duration = Duration::from_secs(10);
 /// The most bytes retained per feed.
 const KEPT_BYTES_MAX: usize = 8 << 20;
 

@@ -12,8 +12,6 @@ mod relay;
 #[cfg(test)]
 mod tests;
 
-pub use self::feed::KEPT;
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 

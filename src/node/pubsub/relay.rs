@@ -7,13 +7,14 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::feed::{KEPT, KeptBatch};
+use super::feed::KeptBatch;
 use super::{Hub, Listener, Outlets};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, resolve};
 use crate::protocol::glob;
 use crate::protocol::internal::frame::FrameError;
+use crate::protocol::internal::pubsub::KEPT;
 use crate::protocol::internal::pubsub::{FromHub, Notice, RELAY, TopicKind, Topics};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};

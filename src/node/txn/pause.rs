@@ -1,5 +1,5 @@
 //! A short pause in which a leader starts no cross-shard work, so that the marks of all shards form a consistent cut
-//! (`admin_client/export/cut.rs`).
+//! (`cluster/client/export/cut.rs`).
 //!
 //! Invariant: the pause ends on a timeout, and on a leader change.
 

@@ -10,7 +10,7 @@ use super::request::PendingKind;
 use super::straying::Verdict;
 use super::write_ids::LARGE_REPLY_BYTES;
 use super::{RaftShards, Request, covering};
-use crate::cluster_view::routing::NodeIndex;
+use crate::cluster::routing::NodeIndex;
 use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::stats::metrics::{CommandClass, Outcome};
 use crate::frontend::{ClientId, Frontend};

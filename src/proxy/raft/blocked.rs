@@ -17,7 +17,7 @@ use super::cross_shard_waits::{CrossShardWait, Next};
 use super::queue::REFUSAL_PAUSE_MIN;
 use super::request::PendingKind;
 use super::{RaftShards, Request, Requests};
-use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
+use crate::cluster::routing::{NodeIndex, RoutingTable, ShardIndex};
 use crate::frontend::capabilities::Supported;
 use crate::frontend::routing::request::{Answer, Deadline, RequestKey, State};
 use crate::frontend::routing::route::Place;

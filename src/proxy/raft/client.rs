@@ -5,7 +5,7 @@ use super::cross_shard_waits::CrossShardWait;
 use super::nodes::memory::MemoryPoll;
 use super::queue::RequestQueue;
 use super::read_order::Intake;
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster::routing::ShardIndex;
 use crate::topology::Slot;
 
 #[derive(Debug)]

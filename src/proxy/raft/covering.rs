@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use super::request::PendingKind;
 use super::{Request, Requests};
-use crate::cluster_view::routing::RoutingTable;
+use crate::cluster::routing::RoutingTable;
 use crate::frontend::connection::replies::Merged;
 use crate::frontend::routing::request::{Answer, Deadline, RequestKey};
 use crate::frontend::routing::route::Place;

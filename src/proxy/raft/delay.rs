@@ -8,7 +8,7 @@ use super::dispatch::NODES_LOST_MAX;
 use super::queue::RequestQueue;
 use super::request::PendingKind;
 use super::{RaftClient, Request};
-use crate::cluster_view::routing::RoutingTable;
+use crate::cluster::routing::RoutingTable;
 use crate::frontend::routing::request::State;
 use crate::frontend::stats::load::slow::WaitedFor;
 use crate::net::Moment;

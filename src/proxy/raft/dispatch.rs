@@ -8,7 +8,7 @@ use super::queue::RequestQueue;
 use super::read_order::{Intake, Logging};
 use super::request::{PendingKind, SplitParts};
 use super::{RaftShards, Request, delay};
-use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
+use crate::cluster::routing::{NodeIndex, RoutingTable, ShardIndex};
 use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::stats::load::slow::WaitedFor;
 use crate::frontend::stats::metrics::Outcome;

@@ -1,8 +1,8 @@
 //! Connects to nodes, and sends them heartbeats.
 
 use super::RaftShards;
-use crate::cluster_view::health::Due;
-use crate::cluster_view::routing::NodeIndex;
+use crate::cluster::health::Due;
+use crate::cluster::routing::NodeIndex;
 use crate::frontend::{Action, Frontend};
 use crate::protocol::internal::frame::Heartbeat;
 

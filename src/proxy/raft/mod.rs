@@ -39,8 +39,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::cluster_view::readiness::Reach;
-use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
+use crate::cluster::readiness::Reach;
+use crate::cluster::routing::{NodeIndex, RoutingTable, ShardIndex};
 use crate::frontend::backend::{BackendStats, ShardMap, TickRate};
 use crate::frontend::capabilities::{AnswerHook, CrossShard, FanOut, PubSub, Subscribers, Supported, Unsupported};
 use crate::frontend::connection::subscriptions::{FenceMail, Redirected};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::nodes::link::Links;
 use super::request::PendingKind;
 use super::{Clients, Request, Requests};
-use crate::cluster_view::routing::{NodeIndex, RoutingTable};
+use crate::cluster::routing::{NodeIndex, RoutingTable};
 use crate::frontend::routing::request::{RequestKey, State};
 use crate::net::Moment;
 use crate::protocol::command::resolve;

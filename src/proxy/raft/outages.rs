@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::read_order::Logging;
 use super::request::PendingKind;
 use super::{RaftShards, Request};
-use crate::cluster_view::routing::{ReplicaRoute, RoutingTable, ShardIndex};
+use crate::cluster::routing::{ReplicaRoute, RoutingTable, ShardIndex};
 use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::frontend::stats::metrics::{CommandClass, Outcome};
 use crate::frontend::{ClientId, ClientRef, Frontend, NOBODY};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::queue::RequestQueue;
 use super::{RaftShards, Request, Requests};
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster::routing::ShardIndex;
 use crate::frontend::Frontend;
 use crate::frontend::connection::client::Client;
 use crate::frontend::routing::request::{Answer, Deadline, RequestKey, State};

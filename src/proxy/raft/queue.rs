@@ -28,7 +28,7 @@ use super::pacing::is_followed_by_own_part;
 use super::read_order::{SentReads, decide_logging};
 use super::straying::{Chain, Turn, Verdict};
 use super::{Request, Requests};
-use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
+use crate::cluster::routing::{NodeIndex, RoutingTable, ShardIndex};
 use crate::frontend::limits::window::SlowStart;
 use crate::frontend::routing::request::{QueueProgress, RequestKey, State};
 use crate::frontend::stats::load::slow::WaitedFor;

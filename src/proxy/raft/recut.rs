@@ -6,12 +6,12 @@
 
 use super::request::{PendingKind, SplitParts};
 use super::{RaftShards, Request};
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster::routing::ShardIndex;
 use crate::frontend::Frontend;
 use crate::frontend::routing::request::{Answer, RequestKey, State};
-use crate::frontend::routing::route::command_of;
 use crate::frontend::routing::scatter::{Cut, Scatter};
 use crate::frontend::stats::metrics::CommandClass;
+use crate::protocol::command::command_of;
 use crate::protocol::command::{Merge, Route};
 use crate::protocol::internal::split::{next_part, put_ordinal};
 use crate::protocol::resp::request::Args;

@@ -4,7 +4,7 @@
 
 use super::RaftShards;
 use super::write_ids::ACKNOWLEDGMENT_TIMEOUT;
-use crate::cluster_view::routing::{NodeIndex, ShardIndex};
+use crate::cluster::routing::{NodeIndex, ShardIndex};
 use crate::frontend::Frontend;
 use crate::frontend::connection::reply_room::Recourse;
 use crate::frontend::limits::reply_queue::ReplyRoom;

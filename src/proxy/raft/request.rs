@@ -6,7 +6,7 @@ use super::Request;
 use super::covering::Cover;
 use super::read_order::Logging;
 use super::write_ids::WriteIds;
-use crate::cluster_view::routing::{NodeIndex, ShardIndex};
+use crate::cluster::routing::{NodeIndex, ShardIndex};
 use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::protocol::command::{Flag, Merge, resolve};
 use crate::protocol::internal::frame::ReadLevel;

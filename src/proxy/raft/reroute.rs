@@ -15,7 +15,7 @@
 use super::read_order::Logging;
 use super::request::{PendingKind, RaftRequest};
 use super::{RaftShards, Request};
-use crate::cluster_view::routing::{Heard, ShardIndex, Standing};
+use crate::cluster::routing::{Heard, ShardIndex, Standing};
 use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::stats::metrics::Outcome;
 use crate::frontend::{ClientId, ClientRef, Frontend};

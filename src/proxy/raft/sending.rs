@@ -8,7 +8,7 @@ use super::queue::RequestQueue;
 use super::read_order::{Intake, Logging};
 use super::straying::Turn;
 use super::{RaftShards, Requests, pacing};
-use crate::cluster_view::routing::NodeIndex;
+use crate::cluster::routing::NodeIndex;
 use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::stats::load::slow::WaitedFor;
 use crate::frontend::{ClientId, ClientRef, Env, Frontend, NOBODY};

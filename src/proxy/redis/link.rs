@@ -7,7 +7,7 @@ use std::ops::{Index, IndexMut};
 
 use slab::Slab;
 
-use crate::cluster_view::routing::NodeIndex;
+use crate::cluster::routing::NodeIndex;
 use crate::frontend::ClientId;
 use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::routing::request::RequestKey;

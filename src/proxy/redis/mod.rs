@@ -37,8 +37,8 @@ mod tests;
 mod undeclared;
 mod waits;
 
-use crate::cluster_view::readiness::Reach;
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster::readiness::Reach;
+use crate::cluster::routing::ShardIndex;
 use crate::frontend::backend::{BackendStats, ShardMap, TickRate};
 use crate::frontend::capabilities::{ExternalServers, FanOut, Subscribers, Supported, Unsupported};
 use crate::frontend::connection::outbox::Outbox;

@@ -3,7 +3,7 @@
 //! Invariant: a request goes to a group only if the group has all of its keys.
 
 use super::RedisShards;
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster::routing::ShardIndex;
 use crate::frontend::routing::request::RequestKey;
 use crate::frontend::routing::route::Place;
 use crate::frontend::stats::metrics::Outcome;

@@ -9,7 +9,7 @@ use super::link::{AnswerTo, Link, Stage, Use};
 use super::refusal::{ServerRefusal, refuses_connection};
 use super::waits::prepare_retry;
 use super::{RedisFrontend, RedisShards};
-use crate::cluster_view::routing::NodeIndex;
+use crate::cluster::routing::NodeIndex;
 use crate::frontend::Frontend;
 use crate::frontend::connection::inbox::room_behind;
 use crate::frontend::connection::outbox::{COPY_BYTES_MAX, KEPT_BYTES_MAX, Outbox};

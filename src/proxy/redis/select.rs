@@ -1,7 +1,7 @@
 //! `SELECT`: moves a client to the pools of its database, and opens and closes those pools as `databases` requires.
 
 use super::RedisShards;
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster::routing::ShardIndex;
 use crate::frontend::routing::request::RequestKey;
 use crate::frontend::{ClientId, Env, Frontend, ShardMap, Taken};
 use crate::protocol::errors;

@@ -15,7 +15,7 @@ use super::feeds::{Feeds, TopicName};
 use super::group::first_line;
 use super::link::Links;
 use super::{Client, Requests};
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster::routing::ShardIndex;
 use crate::frontend::connection::subscription_quota::{Subscription, SubscriptionQuota, SubscriptionRoom};
 use crate::frontend::connection::subscriptions::write_change;
 use crate::frontend::routing::request::RequestKey;

@@ -4,7 +4,7 @@
 use super::learned::{Handling, Keys};
 use super::link::AnswerTo;
 use super::{RedisShards, Request};
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster::routing::ShardIndex;
 use crate::frontend::routing::request::RequestKey;
 use crate::frontend::routing::route::Place;
 use crate::frontend::routing::scan::{CursorRanges, parse_cursor};

@@ -7,7 +7,7 @@ use super::Request;
 use super::own::unblocked_reply;
 use crate::frontend::Env;
 use crate::frontend::routing::request::Answer;
-use crate::frontend::routing::route::command_of;
+use crate::protocol::command::command_of;
 use crate::protocol::command::{CommandGroup, CommandSpec, blocking_timeout, timeout_position};
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::request::{Args, parse_array, request_of};

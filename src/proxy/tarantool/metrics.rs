@@ -13,9 +13,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::routes::Routes;
-use crate::cluster_view::admin::MetricsSource;
-use crate::cluster_view::follow::Followed;
-use crate::cluster_view::upgrade;
+use crate::cluster::admin::MetricsSource;
+use crate::cluster::reload::follow::Followed;
+use crate::cluster::upgrade;
 use crate::frontend::stats::metrics::{BucketCounts, CommandClass, Counter, Latencies, Outcome};
 use crate::proxy::metrics::{Histograms, add_latencies, family, gauge_family, histogram_family};
 use crate::topology::compact::CollectMap;

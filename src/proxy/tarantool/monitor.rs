@@ -14,7 +14,7 @@ use super::address_check::AddressCheck;
 use super::connection::{NO_ANSWER, ServerConnection};
 use super::roles::Heartbeat;
 use super::routes::{RouteTable, Routes, ServerId};
-use crate::cluster_view::follow::Followed;
+use crate::cluster::reload::follow::Followed;
 use crate::net::{Clock, Moment, Resolver};
 use crate::protocol::tarantool::features::Features;
 use crate::protocol::tarantool::info::ServerInfo;

@@ -8,7 +8,7 @@ use std::net::TcpStream;
 
 use super::Worker;
 use super::client_tls::Transport;
-use crate::cluster_view::routing::NodeIndex;
+use crate::cluster::routing::NodeIndex;
 use crate::frontend::ClientId;
 use crate::frontend::connection::outbox::Outbox;
 use crate::net::readiness::send;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::client_tls::Handshakes;
 use super::flush::{Sender, is_blocked};
 use super::{Mail, Worker};
-use crate::cluster_view::routing::NodeIndex;
+use crate::cluster::routing::NodeIndex;
 use crate::net::Moment;
 use crate::net::tls::{LinkKey, TlsSession};
 use crate::protocol::prose::os_reason;

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{Mail, Postbox};
-use crate::cluster_view::routing::NodeIndex;
+use crate::cluster::routing::NodeIndex;
 use crate::net::Moment;
 use crate::net::resolver::{Fallback, LATE, resolve};
 

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, mpsc};
 
-use crate::cluster_view::routing::NodeIndex;
+use crate::cluster::routing::NodeIndex;
 use crate::frontend::connection::subscriptions::{FenceMail, Redirected};
 use crate::frontend::connection::unblock::Unblock;
 use crate::frontend::{ClientRef, ClientView};

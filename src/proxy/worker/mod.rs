@@ -26,7 +26,7 @@ use arc_swap::ArcSwapOption;
 
 use super::links::BackendLinks;
 use super::raft::LinkError;
-use crate::cluster_view::routing::NodeIndex;
+use crate::cluster::routing::NodeIndex;
 use crate::frontend::connection::subscriptions::{FenceMail, FenceStep};
 use crate::frontend::stats::metrics::WorkerStats;
 use crate::frontend::{

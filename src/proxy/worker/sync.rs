@@ -13,8 +13,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::{Mail, Postbox, Worker};
-use crate::admin_client::export::{ExportError, Exporter, FrozenCluster};
-use crate::admin_client::operator::{Operator, Target};
+use crate::cluster::client::export::{ExportError, Exporter, FrozenCluster};
+use crate::cluster::client::operator::{Operator, Target};
 use crate::frontend::ClientRef;
 use crate::frontend::connection::sync::{SyncNews, SyncWish};
 use crate::net::Entropy;

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use pontoon::admin_client::operator::{Operator, Target};
+use pontoon::cluster::client::operator::{Operator, Target};
 use pontoon::net::Entropy;
 use pontoon::net::tls::new_secret;
 use pontoon::protocol::internal::control::{ControlReply, ControlRequest};

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use pontoon::admin_client::operator::{Operator, Target};
+use pontoon::cluster::client::operator::{Operator, Target};
 use pontoon::protocol::internal::control::{ControlReply, ControlRequest};
 use pontoon::protocol::reports::measures::{LoadReport, MeasuresReport};
 use pontoon::topology::NodeName;

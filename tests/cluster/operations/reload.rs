@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon::admin_client::reload::{FileStanding, Reload, standing};
-use pontoon::cluster_view::config_file;
+use pontoon::cluster::reload::config_file;
+use pontoon::cluster::reload::proposal::{FileStanding, Reload, standing};
 use pontoon::topology::{Catalog, CatalogOutcome, ClusterId, ShardsConfig};
 
 use crate::support::fake_cluster::FakeCluster;

@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use pontoon::cluster_view::watcher::{ConfigWatcher, QUIET, REST, WatchEvent};
+use pontoon::cluster::reload::watcher::{ConfigWatcher, QUIET, REST, WatchEvent};
 use pontoon::topology::ShardsFile;
 
 /// Far more than a busy machine needs; only a missing event takes that long.

@@ -2,12 +2,12 @@
 
 mod targets;
 
-use pontoon::backup::{framing, segment};
 use pontoon::keyspace::{Entry, Keyspace, ReadAt, rdb, read_keys};
 use pontoon::protocol::resp::reply_scan::bulk;
 use pontoon::protocol::resp::request::{Args, parse_array, request_of};
 use pontoon::protocol::wire::Wire;
 use pontoon::random::Random;
+use pontoon::tools::backup::{framing, segment};
 use pontoon::topology::{Epoch, Level, LogIndex, LogTime, Selection, ShardId, Slot};
 
 const ROUNDS: u64 = 2000;

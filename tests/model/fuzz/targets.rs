@@ -1,7 +1,5 @@
 //! What the fuzzer does with its bytes, for the parsers that have no larger target in `.fuzz/`. Nothing may panic.
 
-use pontoon::backup::{Manifest, framing, segment};
-use pontoon::import::files::{aof, manifest};
 use pontoon::keyspace::{AofReplay, Entry, Keyspace, Loader, ReadAt, rdb, read_keys, read_root, unpack};
 use pontoon::lua::{Lua, LuaHost, LuaLimits, LuaResult, LuaValue, compile};
 use pontoon::protocol::beanstalk::BeanstalkParser;
@@ -13,6 +11,8 @@ use pontoon::protocol::resp::request::{Args, parse_array, request_of};
 use pontoon::protocol::search::{Allowance, Cell, Collector, Definition, Output, Plan, ResultRow, merge_rows};
 use pontoon::protocol::tarantool::{features::Features, frame::Frame, info::ServerInfo, request::Request, shutdown};
 use pontoon::protocol::wire::Wire;
+use pontoon::tools::backup::{Manifest, framing, segment};
+use pontoon::tools::import::files::{aof, manifest};
 use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot};
 
 const DATA_BYTES_MAX: usize = 1000;

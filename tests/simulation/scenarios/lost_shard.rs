@@ -4,17 +4,17 @@
 
 use std::collections::BTreeMap;
 
-use pontoon::backup::Skips;
-use pontoon::backup::recovery::{Decision, Salvage, Salvaged, check_moves};
 use pontoon::keyspace::Keyspace;
 use pontoon::node::migration::failpoints;
 use pontoon::node::replica::Replica;
 use pontoon::node::shell::data_dir::BirthWriter;
 use pontoon::protocol::internal::txn::{TxnBody, TxnMessage};
 use pontoon::protocol::wire::Wire;
+use pontoon::tools::backup::Skips;
+use pontoon::tools::backup::recovery::{Decision, Salvage, Salvaged, check_moves};
+use pontoon::tools::workspace::{WorkError, WorkOptions, Workspace};
 use pontoon::topology::catalog::recovery::RecoveryRun;
 use pontoon::topology::{CatalogCommand, CatalogOutcome, Epoch, LogIndex, LogTime, ReplicaId, ShardId, Slot};
-use pontoon::workspace::{WorkError, WorkOptions, Workspace};
 
 use super::handoff::{self, Blow, POINTS, Trap};
 use super::story::Story;

@@ -8,17 +8,17 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::Resettable;
 
-use crate::backup::follow::{AfterBreak, ClusterRule, FollowSettings};
-use crate::backup::{BackupError, BackupKey, RestoreTarget, SkipTarget, Skips, times};
 use crate::cli::args::listen_address;
 use crate::cli::flags::output::OutputFlag;
 use crate::cli::flags::store::StoreFlags;
-use crate::import::args::{ProxyAddress, ProxyLogin, proxy};
-use crate::status::cluster_files::ClusterFiles;
+use crate::cli::status::cluster_files::ClusterFiles;
+use crate::tools::backup::follow::{AfterBreak, ClusterRule, FollowSettings};
+use crate::tools::backup::{BackupError, BackupKey, RestoreTarget, SkipTarget, Skips, times};
+use crate::tools::import::args::{ProxyAddress, ProxyLogin, proxy};
+use crate::tools::workspace::WorkFlags;
 use crate::topology::flag_values::duration;
 use crate::topology::flag_values::rate;
 use crate::topology::{ClusterId, DATABASE_NUMBERS};
-use crate::workspace::WorkFlags;
 
 const PARTIAL_HELP: &str = "Accept that a cross-shard transaction takes effect on only some of its shards. Without --skip, \
     also restore the writes that were stored after the latest restore point";

@@ -1,4 +1,4 @@
-//! `pontoon mirror` and `pontoon feed`, and what they share with `restore --standby`. The implementation is in `backup/follow/`.
+//! `pontoon mirror` and `pontoon feed`, and what they share with `restore --standby`. The implementation is in `tools/backup/follow/`.
 
 use std::ffi::OsString;
 use std::io::{BufWriter, ErrorKind};
@@ -14,25 +14,25 @@ use hyper::StatusCode;
 
 use super::args::{FollowedCluster, KeyFlag, SkipFlags};
 use super::takeover::TakeoverRequests;
-use crate::backup::follow::feed::{FEED_SETTINGS, Feed, FeedError, FeedStart};
-use crate::backup::follow::mirror::{Mirror, MirrorOptions};
-use crate::backup::follow::{CutPosition, FollowSettings, Follower, FollowerKind, FollowerMetrics};
-use crate::backup::{Archive, BackupStore};
 use crate::cli::announce;
 use crate::cli::args::listen_address;
 use crate::cli::commands::export::{Loaders, ModulesFlag};
 use crate::cli::flags::store::StoreFlags;
 use crate::cli::process::{signals, systemd};
-use crate::cluster_view::admin::METRICS;
+use crate::cluster::admin::METRICS;
 use crate::keyspace::LineFormat;
 use crate::net::Clock;
 use crate::net::http::{self, HttpLimits, TEXT};
 use crate::net::listen::listen_single;
 use crate::protocol::prose::os_reason;
 use crate::storage::text_file::read_password;
+use crate::tools::backup::follow::feed::{FEED_SETTINGS, Feed, FeedError, FeedStart};
+use crate::tools::backup::follow::mirror::{Mirror, MirrorOptions};
+use crate::tools::backup::follow::{CutPosition, FollowSettings, Follower, FollowerKind, FollowerMetrics};
+use crate::tools::backup::{Archive, BackupStore};
+use crate::tools::workspace::{WorkFlags, Workspace};
 use crate::topology::password::PasswordHash;
 use crate::topology::{DATABASE_NUMBERS, HostPort};
-use crate::workspace::{WorkFlags, Workspace};
 
 const LAG_LOG_EVERY: Duration = Duration::from_secs(10);
 const HTTP_LIMITS: HttpLimits = HttpLimits { connections_max: 64, exchange_max: Duration::from_secs(10) };

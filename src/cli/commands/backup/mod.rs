@@ -1,4 +1,4 @@
-//! `pontoon backup`: takes or checks a backup and prints the result. The implementation is in `backup/`.
+//! `pontoon backup`: takes or checks a backup and prints the result. The implementation is in `tools/backup/`.
 
 pub mod args;
 pub mod follow;
@@ -18,15 +18,15 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 
 use self::args::BackupArgs;
-use crate::backup::times::span_lines;
-use crate::backup::{self, Archive, BackupOptions, BackupStore, Manifest, StopSignals};
 use crate::cli::process::signals;
-use crate::cluster_view::config_file;
-use crate::cluster_view::security::KeyFiles;
+use crate::cli::status::gather::{catalog_of, gather};
+use crate::cluster::reload::config_file;
+use crate::cluster::security::KeyFiles;
 use crate::net::Clock;
 use crate::protocol::prose::{count_of, size};
-use crate::status::gather::{catalog_of, gather};
-use crate::workspace::{WorkFlags, Workspace};
+use crate::tools::backup::times::span_lines;
+use crate::tools::backup::{self, Archive, BackupOptions, BackupStore, Manifest, StopSignals};
+use crate::tools::workspace::{WorkFlags, Workspace};
 
 pub async fn run(args: &BackupArgs) -> anyhow::Result<()> {
     ensure!(args.check || args.skip.skip.is_empty(), "--skip needs --check: a backup always stores every entry");

@@ -1,4 +1,4 @@
-//! `pontoon restore --to`: replays a backup locally, and [puts its keys back](crate::import::put_back) into a serving cluster.
+//! `pontoon restore --to`: replays a backup locally, and [puts its keys back](crate::tools::import::put_back) into a serving cluster.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -8,17 +8,17 @@ use serde::Serialize;
 
 use super::args::{LiveFlags, RestoreArgs};
 use super::{restore, workspace};
-use crate::backup::{Archive, BackupStore, Manifest, SkippedEntry};
 use crate::cli::commands::import::{EXIT_LEFT_OUT, watch};
 use crate::cli::process::logging::Log;
-use crate::import::account::LeftOutGroup;
-use crate::import::args::{ImportArgs, ProxyAddress};
-use crate::import::job::ImportJob;
-use crate::import::put_back::{self, PutBackCounts, PutBackMode, Shortfall};
 use crate::keyspace::Keyspace;
 use crate::net::lock;
 use crate::protocol::prose::count_of;
 use crate::protocol::prose::date;
+use crate::tools::backup::{Archive, BackupStore, Manifest, SkippedEntry};
+use crate::tools::import::account::LeftOutGroup;
+use crate::tools::import::args::{ImportArgs, ProxyAddress};
+use crate::tools::import::job::ImportJob;
+use crate::tools::import::put_back::{self, PutBackCounts, PutBackMode, Shortfall};
 use crate::topology::Epoch;
 
 /// What `--json` prints.

@@ -11,26 +11,26 @@ use serde::Serialize;
 
 use super::args::RestoreArgs;
 use super::{put_back, room, settings, standby, workspace};
-use crate::admin_client::feasibility::{OldSlot, restored_layout};
-use crate::admin_client::operator::{Operator, OperatorError, Target};
-use crate::backup::{
-    self, Archive, BackupError, BackupStore, Manifest, RestoreTarget, RestoredCluster, SkippedEntry, Skips, times,
-};
 use crate::cli::commands::init;
 use crate::cli::print;
 use crate::cli::process::logging::Log;
-use crate::cluster_view::config_file;
-use crate::cluster_view::upgrade::sufficient_limit;
+use crate::cli::status::gather::{Gathered, gather};
+use crate::cluster::client::feasibility::{OldSlot, restored_layout};
+use crate::cluster::client::operator::{Operator, OperatorError, Target};
+use crate::cluster::reload::config_file;
+use crate::cluster::upgrade::sufficient_limit;
 use crate::keyspace::{Keyspace, RestoredSlot, VERSIONS_SKIPPED};
 use crate::net::{Clock, Entropy};
 use crate::protocol::prose::{count_of, date, size};
-use crate::status::gather::{Gathered, gather};
+use crate::tools::backup::{
+    self, Archive, BackupError, BackupStore, Manifest, RestoreTarget, RestoredCluster, SkippedEntry, Skips, times,
+};
+use crate::tools::workspace::Workspace;
 use crate::topology::compact::CollectMap;
 use crate::topology::gates::FOOTPRINTS_FROM;
 use crate::topology::{
     Catalog, ClusterId, Database, Incarnation, Level, LogTime, NodeName, ShardId, ShardsConfig, Spread,
 };
-use crate::workspace::Workspace;
 
 /// The nodes get another 30 seconds of loading time for each multiple of this size.
 const LOADED_BYTES: u64 = 256 << 20;
@@ -129,7 +129,7 @@ impl EmptyNodes {
         let operator = args.files.operator("restore")?;
         let incarnations = init::identify(&operator, &config).await?;
         let gathered = gather(&operator, &config).await;
-        if let Some(reason) = crate::status::upgrade::lagging(&gathered, Level::NEWEST) {
+        if let Some(reason) = crate::cli::status::upgrade::lagging(&gathered, Level::NEWEST) {
             bail!("a cluster is restored at level {}: {reason}", Level::NEWEST);
         }
         Ok(Self { config, operator, incarnations, gathered })

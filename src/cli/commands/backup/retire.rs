@@ -5,11 +5,11 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 
 use super::args::BackupArgs;
+use crate::cli::status::backup;
+use crate::cli::status::gather::{catalog_of, gather};
 use crate::protocol::internal::control::ControlRequest;
 use crate::protocol::prose::named;
 use crate::protocol::reports::backups::BackupSummary;
-use crate::status::backup;
-use crate::status::gather::{catalog_of, gather};
 use crate::topology::catalog::backups::BackupChange;
 
 /// A running backup reports more often than this.

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail, ensure};
 
-use crate::admin_client::feasibility::{Arrival, Bound, NodeCapacity, Overflow};
-use crate::cluster_view::upgrade::sufficient_limit;
+use crate::cli::status::gather::Gathered;
+use crate::cluster::client::feasibility::{Arrival, Bound, NodeCapacity, Overflow};
+use crate::cluster::upgrade::sufficient_limit;
 use crate::keyspace::Keyspace;
 use crate::protocol::internal::control::NodeReport;
 use crate::protocol::prose::size;
-use crate::status::gather::Gathered;
 use crate::topology::{Catalog, NodeName, ShardId};
 
 type States = BTreeMap<ShardId, Keyspace>;

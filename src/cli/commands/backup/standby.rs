@@ -11,15 +11,15 @@ use super::args::RestoreArgs;
 use super::follow::attend;
 use super::restore::{EmptyNodes, SentCluster, check_databases};
 use super::takeover::{LAST_READS, Takeover};
-use crate::backup::follow::standby::{Shortfall, Standby};
-use crate::backup::follow::{FollowedCut, Follower, FollowerKind, FollowerMetrics};
-use crate::backup::{Archive, BackupStore, RestoredCluster};
 use crate::cli::commands::import::EXIT_LEFT_OUT;
 use crate::cli::process::logging::Log;
 use crate::cli::process::systemd;
 use crate::net::{Clock, Moment};
 use crate::protocol::prose::date;
-use crate::workspace::Workspace;
+use crate::tools::backup::follow::standby::{Shortfall, Standby};
+use crate::tools::backup::follow::{FollowedCut, Follower, FollowerKind, FollowerMetrics};
+use crate::tools::backup::{Archive, BackupStore, RestoredCluster};
+use crate::tools::workspace::Workspace;
 
 /// The pause between two rehearsals of the takeover.
 const REHEARSAL_PAUSE: Duration = Duration::from_secs(3);

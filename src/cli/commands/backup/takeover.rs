@@ -10,11 +10,11 @@ use anyhow::{anyhow, ensure};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::args::RestoreArgs;
-use crate::backup::follow::CutPosition;
-use crate::backup::follow::standby::{Shortfall, Standby};
 use crate::net::{Clock, Moment, lock};
 use crate::storage::small_file::read_small;
 use crate::storage::text_file;
+use crate::tools::backup::follow::CutPosition;
+use crate::tools::backup::follow::standby::{Shortfall, Standby};
 
 /// For this long after SIGUSR1, a takeover tries to read the end of the backup. It is also the limit for the store's silence.
 pub const LAST_READS: Duration = Duration::from_secs(10);

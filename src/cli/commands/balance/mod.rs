@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use anyhow::bail;
 
-use crate::admin_client::operator::{Operator, Target};
 use crate::cli::args::BalanceArgs;
+use crate::cli::status::balance::{BalanceView, TransferOutcome, TransferView};
+use crate::cli::status::gather::catalog_of;
 use crate::cli::{print, print_json};
+use crate::cluster::client::operator::{Operator, Target};
+use crate::cluster::scheduler::leaders::Leaders;
 use crate::net::{Clock, Moment};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, LeadersReport};
-use crate::scheduler::leaders::Leaders;
-use crate::status::balance::{BalanceView, TransferOutcome, TransferView};
-use crate::status::gather::catalog_of;
 use crate::topology::balance::{Placement, Situation, Transfer, Weigh};
 use crate::topology::compact::CollectMap;
 use crate::topology::{Catalog, NodeName};

@@ -3,8 +3,8 @@
 use clap::Args;
 
 use crate::cli::flags::output::OutputFlag;
-use crate::status::cluster_files::ClusterFiles;
-use crate::status::plan::edit::ReshardAction;
+use crate::cli::status::cluster_files::ClusterFiles;
+use crate::cli::status::plan::edit::ReshardAction;
 
 /// `pontoon reshard`.
 #[derive(Clone, Debug, Args)]

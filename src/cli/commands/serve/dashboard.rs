@@ -1,4 +1,4 @@
-//! `pontoon dashboard`: serves the [dashboard](crate::dashboard) over HTTP.
+//! `pontoon dashboard`: serves the [dashboard](crate::cli::dashboard) over HTTP.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -11,16 +11,16 @@ use tokio::net::TcpListener;
 
 use crate::cli::announce;
 use crate::cli::args::listen_address;
+use crate::cli::dashboard::overview::poller::ClusterPoller;
+use crate::cli::dashboard::web::gate::DashboardAuth;
+use crate::cli::dashboard::web::routes::Site;
+use crate::cli::dashboard::web::runbooks::Manual;
 use crate::cli::process::{signals, systemd};
-use crate::dashboard::overview::poller::ClusterPoller;
-use crate::dashboard::web::gate::DashboardAuth;
-use crate::dashboard::web::routes::Site;
-use crate::dashboard::web::runbooks::Manual;
+use crate::cli::status::cluster_files::ClusterFiles;
 use crate::net::Entropy;
 use crate::net::http::{self, HttpLimits};
 use crate::net::listen::listen_single;
 use crate::protocol::prose::os_reason;
-use crate::status::cluster_files::ClusterFiles;
 use crate::topology::password::masked;
 
 /// The exchange timeout is long because a plan preview waits for unresponsive nodes.
@@ -50,9 +50,11 @@ pub async fn run(name: &str, args: &DashboardArgs, manual: Manual) -> anyhow::Re
     let (key, shown) = match &args.key {
         Some(path) if is_key(path) => bail!("--key and PONTOON_KEY take the name of a file, not the key itself"),
         // Do not print a persistent key: the output may end up in a widely readable log.
-        Some(path) => (crate::dashboard::web::gate::key_of(path)?, format!("KEY, with the key in {}", path.display())),
+        Some(path) => {
+            (crate::cli::dashboard::web::gate::key_of(path)?, format!("KEY, with the key in {}", path.display()))
+        }
         None => {
-            let key = crate::dashboard::web::gate::new_key(&Entropy::system());
+            let key = crate::cli::dashboard::web::gate::new_key(&Entropy::system());
             (key.clone(), key)
         }
     };

@@ -11,22 +11,22 @@ use std::task::Poll;
 
 use anyhow::{Result, anyhow, bail};
 
-use crate::admin_client::operator::Operator;
 use crate::cli::announce;
 use crate::cli::args::DevArgs;
 use crate::cli::commands::init;
 use crate::cli::flags::threads::share;
 use crate::cli::process::logging::Log;
 use crate::cli::process::signals;
-use crate::cluster_view::config_file;
+use crate::cli::status::cluster_files::ClusterFiles;
+use crate::cli::status::gather::DEV_FILE_MARK;
+use crate::cluster::client::operator::Operator;
+use crate::cluster::reload::config_file;
 use crate::net::Entropy;
 use crate::net::scheduling::Cpus;
 use crate::net::tls::Keyring;
 use crate::node::options::EngineOptions;
 use crate::node::{self, IdleSleep, NodeHandle, NodeOptions};
 use crate::proxy::{self, ProxyOptions};
-use crate::status::cluster_files::ClusterFiles;
-use crate::status::gather::DEV_FILE_MARK;
 use crate::storage::{Disk, DiskLock, LogOptions, StorageError};
 use crate::topology::ShardsConfig;
 
@@ -179,7 +179,7 @@ fn start_nodes(
             admin_listen: None,
             disk_lost: false,
             autopilot_speed: 1,
-            autopilot_work_floor: crate::scheduler::autopilot::WORK_FLOOR,
+            autopilot_work_floor: crate::cluster::scheduler::autopilot::WORK_FLOOR,
             keyring: keyring.clone(),
             config: config.clone(),
             config_path: Some(path.to_path_buf()),

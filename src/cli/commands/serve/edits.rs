@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::admin_client::reload::FileProblem;
 use crate::cli::announce;
+use crate::cluster::reload::proposal::FileProblem;
 use crate::protocol::prose::count_of;
 use crate::proxy::Proxy;
 use crate::topology::Catalog;

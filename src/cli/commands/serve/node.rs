@@ -9,7 +9,7 @@ use crate::cli::announce;
 use crate::cli::args::NodeArgs;
 use crate::cli::process::logging::Log;
 use crate::cli::process::{signals, systemd};
-use crate::cluster_view::config_file;
+use crate::cluster::reload::config_file;
 use crate::net::scheduling::Cpus;
 use crate::node::options::{EngineOptions, ReadOptions};
 use crate::node::shell::telemetry::metrics::NodeMetrics;

@@ -5,14 +5,14 @@ pub mod watch;
 use anyhow::bail;
 
 use crate::cli::args::StatusArgs;
+use crate::cli::dashboard::overview::text::TextSheet;
+use crate::cli::dashboard::overview::troubles::Trouble;
+use crate::cli::dashboard::overview::{ClusterFacts, Finding, StatusWithTroubles, findings};
+use crate::cli::status::gather::{ClusterQuery, START_DEV};
+use crate::cli::status::report::StatusReport;
 use crate::cli::{print, print_json};
-use crate::cluster_view::accepted::AcceptedFile;
-use crate::dashboard::overview::text::TextSheet;
-use crate::dashboard::overview::troubles::Trouble;
-use crate::dashboard::overview::{ClusterFacts, Finding, StatusWithTroubles, findings};
+use crate::cluster::reload::accepted::AcceptedFile;
 use crate::net::Clock;
-use crate::status::gather::{ClusterQuery, START_DEV};
-use crate::status::report::StatusReport;
 use crate::topology::ShardsFile;
 
 pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {

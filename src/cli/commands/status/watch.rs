@@ -5,14 +5,14 @@ use std::fmt::Write as _;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use crate::admin_client::operator::Operator;
 use crate::cli::args::StatusArgs;
 use crate::cli::process::terminal;
+use crate::cli::status::gather::{ClusterQuery, Gathered};
+use crate::cli::status::progress::ClusterProgress;
+use crate::cli::status::report::StatusReport;
 use crate::cli::{print, print_json};
-use crate::cluster_view::config_file;
-use crate::status::gather::{ClusterQuery, Gathered};
-use crate::status::progress::ClusterProgress;
-use crate::status::report::StatusReport;
+use crate::cluster::client::operator::Operator;
+use crate::cluster::reload::config_file;
 use crate::topology::ShardsConfig;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -64,7 +64,7 @@ async fn watch(
 /// The lines to show for one poll.
 fn picture(gathered: &Gathered, report: &StatusReport, with_bar: bool) -> Vec<String> {
     if gathered.is_stopped_dev() {
-        return vec![format!("no node answered: {}", crate::status::gather::START_DEV)];
+        return vec![format!("no node answered: {}", crate::cli::status::gather::START_DEV)];
     } else if gathered.is_silent() {
         return vec![format!("no node answered: {}", gathered.first_problem().unwrap_or("there is none"))];
     } else if gathered.catalog.is_none() {

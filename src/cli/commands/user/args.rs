@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use crate::cli::flags::output::OutputFlag;
-use crate::status::cluster_files::ClusterFiles;
+use crate::cli::status::cluster_files::ClusterFiles;
 use crate::topology::flag_values::name;
 
 /// `pontoon user`.

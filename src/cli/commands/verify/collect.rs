@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::compare::{FromNode, difference_of_digests, differences_of_slot, differences_of_states, differing_slots};
 use super::deadline::Deadline;
 use super::report::{ReplicaOutcome, ShardOutcome};
-use crate::admin_client::operator::{Operator, OperatorError, STORE_TIMEOUT, Target};
+use crate::cluster::client::operator::{Operator, OperatorError, STORE_TIMEOUT, Target};
 use crate::net::{Clock, Entropy, Moment, concurrently};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::protocol::internal::export::ExportRequest;

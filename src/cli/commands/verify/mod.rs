@@ -20,10 +20,10 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use crate::cli::args::VerifyArgs;
-use crate::cluster_view::config_file;
+use crate::cli::status::gather::{Gathered, catalog_of, gather};
+use crate::cluster::reload::config_file;
 use crate::net::{Clock, Entropy, Moment, concurrently};
 use crate::protocol::reports::verification::Verdict;
-use crate::status::gather::{Gathered, catalog_of, gather};
 use crate::topology::ShardRecord;
 use collect::{ASK_INTERVAL, Subject, UNREACHABLE_TIMEOUT, Verifier};
 use deadline::Deadline;

@@ -7,7 +7,7 @@ use super::table::scripting::FLUSH_WITHOUT_FUNCTIONS;
 use super::{CommandGroup, CommandId, CommandSpec, unsupported};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::request::Args;
+use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::topology::Level;
 
 #[derive(Clone, Copy, Debug)]
@@ -88,6 +88,13 @@ pub fn lookup_full(name: &[u8]) -> Option<&'static CommandSpec> {
 #[inline]
 pub fn resolve(args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
     checked(lookup(args.name()).ok_or(CommandError::UnknownCommand)?, args)
+}
+
+/// Parses a request that a proxy or a shard has encoded.
+pub fn command_of<'a>(bytes: &'a [u8], spans: &'a mut Vec<Span>) -> Option<(&'static CommandSpec, Args<'a>)> {
+    parse_array(bytes, spans).ok()?;
+    let args = Args::new(bytes, spans);
+    Some((resolve(args).ok()?, args))
 }
 
 /// Like [`resolve`], for a command in a server's log or replication stream. Search commands there are never executed.

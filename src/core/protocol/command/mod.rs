@@ -22,8 +22,8 @@ pub use flags::{Category, Flag, KeyFlag};
 pub use id::{CommandId, CommandRow};
 pub use keys::{KeyPlace, KeyPositions, KeySpec, set_reads_value};
 pub use lookup::{
-    CommandError, all, all_with_foreign, by_id, lookup, lookup_full, resolve, resolve_at, resolve_replicated,
-    resolve_with_foreign,
+    CommandError, all, all_with_foreign, by_id, command_of, lookup, lookup_full, resolve, resolve_at,
+    resolve_replicated, resolve_with_foreign,
 };
 pub use slots::KeySlots;
 pub use sort_pattern::SortPattern;

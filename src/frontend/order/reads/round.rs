@@ -9,11 +9,11 @@
 
 use super::{Read, Run, Sending};
 use crate::frontend::routing::request::{Answer, RequestKey, State};
-use crate::frontend::routing::route::command_of;
 use crate::frontend::routing::scatter::Scatter;
 use crate::frontend::{Backend, ClientId, Frontend};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
+use crate::protocol::command::command_of;
 use crate::protocol::command::{CommandId, Merge, by_id};
 use crate::protocol::errors::PROXY_MEMORY;
 use crate::protocol::internal::frame::ReadLevel;

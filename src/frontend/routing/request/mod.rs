@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 pub use self::deadline::{Deadline, QueueProgress};
 use super::scatter::Scatter;
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster::routing::ShardIndex;
 use crate::frontend::connection::outbox::COPY_BYTES_MAX;
 use crate::frontend::order::messages::Deferred;
 use crate::frontend::stats::metrics::CommandClass;

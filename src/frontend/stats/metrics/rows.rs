@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use super::super::command_stats::CommandStats;
 use super::super::process::Process;
 use super::{Counter, NodeStats, ReadStats, Refusals, ShardStats, UserStats};
-use crate::cluster_view::admin::LOST_LINES;
+use crate::cluster::admin::LOST_LINES;
 
 /// A metric's name, help text and value function.
 pub type Row = (&'static str, &'static str, fn(&Process) -> u64);
@@ -113,7 +113,7 @@ worker_stats! {
         /// One when every shard has a leader that can be reached.
         pub ready: Counter,
         /// Its answer to load balancers.
-        pub readiness: crate::cluster_view::readiness::ProxyReadiness,
+        pub readiness: crate::cluster::readiness::ProxyReadiness,
         /// Requests by their command, and errors by their code.
         pub command_stats: CommandStats,
         /// The `INFO` counters for pub/sub and key tracking.

@@ -5,12 +5,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::admin_client::feasibility::reports_in;
+use crate::cluster::client::feasibility::reports_in;
+use crate::cluster::scheduler::autopilot::{Facts, History, Round};
 use crate::net::{Moment, spawn_blocking};
 use crate::node::shell::runtime::{Node, SharedNode};
 use crate::node::shell::telemetry::metrics::{AutopilotStats, NodeMetrics};
 use crate::protocol::internal::control::ControlRequest;
-use crate::scheduler::autopilot::{Facts, History, Round};
 use crate::topology::{Catalog, CatalogCommand, Term};
 
 /// How often it checks whether a round is due.

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use crate::admin_client::operator::{Operator, OperatorConnection, OperatorError, Target};
+use crate::cluster::client::operator::{Operator, OperatorConnection, OperatorError, Target};
+use crate::cluster::scheduler::balancer::{CatalogHandover, LeaderTransfer, Spreader};
+use crate::cluster::scheduler::leaders::Leaders;
 use crate::node::shell::runtime::{Node, SharedNode};
 use crate::node::shell::telemetry::metrics::NodeMetrics;
 use crate::protocol::internal::control::{ControlReply, ControlRequest, LeadersReport};
-use crate::scheduler::balancer::{CatalogHandover, LeaderTransfer, Spreader};
-use crate::scheduler::leaders::Leaders;
 use crate::topology::{Catalog, NodeName, ShardId};
 
 /// The polling interval.

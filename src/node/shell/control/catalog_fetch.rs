@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::admin_client::operator::Target;
-use crate::admin_client::reload::REPLACED_NODES;
+use crate::cluster::client::operator::Target;
+use crate::cluster::reload::proposal::REPLACED_NODES;
 use crate::node::replica::Replica;
 use crate::node::shell::runtime::dial::{self, Reached};
 use crate::node::shell::runtime::{Node, SharedNode, handshake};

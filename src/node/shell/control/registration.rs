@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::admin_client::operator::{Operator, Target};
+use crate::cluster::client::operator::{Operator, Target};
 use crate::net::spawn_local;
 use crate::node::answers::Ticket;
 use crate::node::shell::runtime::{Node, SharedNode};

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::autopilot::{RESPONSE_TIMEOUT, leads, propose};
-use crate::admin_client::feasibility::reports_in;
+use crate::cluster::client::feasibility::reports_in;
+use crate::cluster::scheduler::autopilot::{Facts, SlotHistory, SlotRound};
 use crate::net::{Moment, spawn_blocking};
 use crate::node::shell::runtime::SharedNode;
 use crate::node::shell::telemetry::metrics::NodeMetrics;
@@ -15,7 +16,6 @@ use crate::node::shell::telemetry::survey::Survey;
 use crate::node::workers::Scope;
 use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport};
 use crate::protocol::reports::slots::SlotLoadReport;
-use crate::scheduler::autopilot::{Facts, SlotHistory, SlotRound};
 use crate::topology::compact::CollectMap;
 use crate::topology::gates::MEASURED_SLOTS_FROM;
 use crate::topology::{Catalog, NodeName, ShardId, Term};

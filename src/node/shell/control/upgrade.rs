@@ -8,8 +8,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::registration;
-use crate::admin_client::operator::{OperatorError, Target};
-use crate::cluster_view::upgrade::{hindrances, outgrown_limits};
+use crate::cluster::client::operator::{OperatorError, Target};
+use crate::cluster::upgrade::{hindrances, outgrown_limits};
 use crate::net::spawn_local;
 use crate::node::answers::Ticket;
 use crate::node::shell::runtime::{Node, SharedNode};

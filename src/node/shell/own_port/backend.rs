@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::send_queue::{Follows, SendQueue};
 use super::waits::{OwnWaits, named};
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster::routing::ShardIndex;
 use crate::frontend::backend::{BackendStats, ShardMap, TickRate};
 use crate::frontend::capabilities::Unsupported;
 use crate::frontend::connection::outbox::COPY_BYTES_MAX;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub use backend::{Clients, NodeFacts};
 pub use sockets::OwnPort;
 
-use crate::cluster_view::health::HealthTimes;
+use crate::cluster::health::HealthTimes;
 use crate::frontend::OrderLimit;
 use crate::frontend::access::AccessControl;
 use crate::frontend::connection::identity::client_id_base;

@@ -8,8 +8,8 @@ use std::io;
 use std::sync::Arc;
 
 use super::{Node, SharedNode, handshake};
-use crate::admin_client::dial;
-use crate::admin_client::operator::{Operator, Target, either};
+use crate::cluster::client::dial;
+use crate::cluster::client::operator::{Operator, Target, either};
 use crate::net::tls::{Keyring, LinkKey, Stream};
 use crate::protocol::internal::control::{Hello, PeerRole, Welcome};
 use crate::protocol::reports::tls::TlsReport;

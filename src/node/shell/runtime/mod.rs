@@ -26,7 +26,7 @@ use std::rc::Rc;
 use tokio::sync::{Notify, watch};
 
 use super::data_dir::NodeData;
-use crate::admin_client::reload::FileTrouble;
+use crate::cluster::reload::proposal::FileTrouble;
 use crate::net::tls::Keyring;
 use crate::net::{Clock, Moment, Resolver};
 use crate::node::supervisor::Supervisor;

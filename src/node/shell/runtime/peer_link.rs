@@ -19,7 +19,7 @@ use super::connection_task::{ConnectionTask, Transfer};
 use super::dial::{self, Reached};
 use super::security::LinkTable;
 use super::{SharedNode, handshake};
-use crate::admin_client::operator::Target;
+use crate::cluster::client::operator::Target;
 use crate::net::spawn_local;
 use crate::net::tls::Stream;
 use crate::node::workers::{Dialect, Engines, LinkState, Outlet};

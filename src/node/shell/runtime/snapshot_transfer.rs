@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::background::{self, Pace};
 use super::dial::{self, Reached};
 use super::{Node, SharedNode, handshake};
-use crate::admin_client::operator::Target;
+use crate::cluster::client::operator::Target;
 use crate::consensus::{Message, SnapshotPoint, decode_message, encode_message, snapshot_point};
 use crate::net::tls::Stream;
 use crate::net::{Allocator, spawn_blocking, spawn_local};

@@ -14,8 +14,8 @@ use tokio::task::LocalSet;
 
 use super::cgroup_limit::{CgroupLimit, THREAD_PREFIX};
 use super::{Server, watchdog};
-use crate::admin_client::reload::Reload;
-use crate::cluster_view::admin::{self, LostLines};
+use crate::cluster::admin::{self, LostLines};
+use crate::cluster::reload::proposal::Reload;
 use crate::net::cgroup::machine_memory_bytes;
 use crate::net::listen::listen_single;
 use crate::net::tls::Keyring;

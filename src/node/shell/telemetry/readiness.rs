@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use super::survey::Survey;
-use crate::cluster_view::readiness::ELECTION_GRACE;
+use crate::cluster::readiness::ELECTION_GRACE;
 use crate::net::Moment;
 use crate::node::limits::disk_room::Room;
 use crate::node::replica::Replica;

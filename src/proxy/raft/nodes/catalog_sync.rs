@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::cluster_view::routing::NodeIndex;
+use crate::cluster::routing::NodeIndex;
 use crate::net::Moment;
 use crate::topology::{ClusterId, Revision};
 

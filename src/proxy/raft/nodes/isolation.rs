@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use super::link::Links;
 use super::roster;
-use crate::cluster_view::readiness::Reach;
-use crate::cluster_view::routing::RoutingTable;
+use crate::cluster::readiness::Reach;
+use crate::cluster::routing::RoutingTable;
 use crate::net::Moment;
-use crate::node::pubsub::KEPT;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{FrameError, Kind, put_message};
+use crate::protocol::internal::pubsub::KEPT;
 use crate::protocol::internal::pubsub::NoticeKind;
 use crate::topology::gates::REACH_FROM;
 use crate::topology::{Level, NodeName};

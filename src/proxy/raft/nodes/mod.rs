@@ -23,9 +23,9 @@ use bytes::Bytes;
 use tracing::{error, info, warn};
 
 use super::RaftShards;
-use crate::admin_client::operator::Target;
-use crate::cluster_view::health::{Due, Health};
-use crate::cluster_view::routing::{NodeChange, NodeIndex, RoutingTable, Standing};
+use crate::cluster::client::operator::Target;
+use crate::cluster::health::{Due, Health};
+use crate::cluster::routing::{NodeChange, NodeIndex, RoutingTable, Standing};
 use crate::frontend::connection::outbox::{COPY_BYTES_MAX, Outbox};
 use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::stats::metrics::ShardStats;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::roster;
-use crate::cluster_view::routing::NodeIndex;
+use crate::cluster::routing::NodeIndex;
 use crate::frontend::connection::identity::QueryResult;
 use crate::frontend::connection::unblock::Unblock;
 use crate::frontend::{Action, ClientId, ClientRef, ClientView, Frontend, NOBODY, Taken};

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use super::link::Links;
-use crate::cluster_view::routing::{NodeIndex, RoutingTable};
+use crate::cluster::routing::{NodeIndex, RoutingTable};
 use crate::frontend::ServerState;
 use crate::frontend::stats::process::Process;
 use crate::frontend::{OrderLimit, Settings};

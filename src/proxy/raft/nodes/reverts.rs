@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::link::{Link, Links, Stage};
-use crate::cluster_view::routing::NodeIndex;
+use crate::cluster::routing::NodeIndex;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{NodeStatus, ReplicaStatus, Role};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::link::Links;
-use crate::cluster_view::routing::{NodeIndex, RoutingTable};
+use crate::cluster::routing::{NodeIndex, RoutingTable};
 use crate::frontend::routing::masters::Departure;
 use crate::net::Moment;
 use crate::protocol::internal::frame::{FrameError, Kind, put_message};

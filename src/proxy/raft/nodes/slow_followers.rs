@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::link::Links;
-use crate::cluster_view::routing::{Avoided, NodeIndex, RoutingTable, ShardIndex};
+use crate::cluster::routing::{Avoided, NodeIndex, RoutingTable, ShardIndex};
 use crate::frontend::routing::request::State;
 use crate::net::Moment;
 use crate::planted::{self, Bug};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::placeholders::Recipient;
 use super::registration::Registration;
 use super::subscriptions::Subscriptions;
-use crate::cluster_view::routing::{NodeIndex, RoutingTable, Standing};
+use crate::cluster::routing::{NodeIndex, RoutingTable, Standing};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::pubsub::{FeedPosition, Notice, RELAY, ToHub, notices};

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::placeholders::Recipient;
-use crate::cluster_view::routing::NodeIndex;
+use crate::cluster::routing::NodeIndex;
 use crate::net::Moment;
 
 /// How long a fence waits for a node, plus two round trips.

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::placeholders::Recipient;
-use crate::cluster_view::routing::{NodeIndex, RoutingTable};
+use crate::cluster::routing::{NodeIndex, RoutingTable};
 use crate::frontend::limits::WorkerLimits;
 use crate::net::Moment;
 use crate::protocol::internal::pubsub::{LANES, ToHub};

@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::feeds::BatchSource;
 use super::subscriptions::Subscriptions;
-use crate::cluster_view::routing::NodeIndex;
+use crate::cluster::routing::NodeIndex;
 use crate::frontend::connection::subscriptions::Invalidation;
 use crate::frontend::routing::request::Answer;
 use crate::frontend::{ClientId, ClientRef, Session};

@@ -31,9 +31,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{LinkError, RaftFrontend};
-use crate::cluster_view::health::HealthTimes;
-use crate::cluster_view::routing::NodeIndex;
-use crate::cluster_view::routing::tests::FILE;
+use crate::cluster::health::HealthTimes;
+use crate::cluster::routing::NodeIndex;
+use crate::cluster::routing::tests::FILE;
 use crate::frontend::OrderLimit;
 use crate::frontend::connection::outbox::{Outbox, SLICES_MAX};
 use crate::frontend::limits::WorkerLimits;

@@ -1,7 +1,7 @@
 //! Commands that the engine answers by itself, as far as they tell of the engine.
 
 use super::*;
-use crate::admin_client::reload::FileTrouble;
+use crate::cluster::reload::proposal::FileTrouble;
 use crate::protocol::internal::control::ProxyReport;
 
 #[test]

@@ -1,7 +1,7 @@
 //! One behaviour each, as a client and the nodes see it.
 
 use super::*;
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster::routing::ShardIndex;
 
 #[test]
 fn answers_that_come_out_of_order_reach_the_client_in_order() {

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::cluster_view::routing::{RoutingTable, ShardIndex};
+use crate::cluster::routing::{RoutingTable, ShardIndex};
 use crate::frontend::stats::metrics::CommandClass;
 use crate::protocol::command::CommandId;
 use crate::protocol::internal::identity::{CancelHow, Identity};

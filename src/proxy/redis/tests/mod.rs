@@ -20,8 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::RedisFrontend;
-use crate::cluster_view::health::HealthTimes;
-use crate::cluster_view::routing::NodeIndex;
+use crate::cluster::health::HealthTimes;
+use crate::cluster::routing::NodeIndex;
 use crate::frontend::OrderLimit;
 use crate::frontend::connection::outbox::{Outbox, SLICES_MAX};
 use crate::frontend::limits::WorkerLimits;

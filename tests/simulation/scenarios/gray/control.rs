@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use pontoon::cluster::scheduler::balancer::{CatalogHandover, LeaderTransfer, Spreader};
+use pontoon::cluster::scheduler::caught_up::is_caught_up;
+use pontoon::cluster::scheduler::leaders::Leaders;
+use pontoon::cluster::scheduler::suspects::Suspects;
 use pontoon::node::shell::replica_report;
 use pontoon::protocol::internal::control::LeadersReport;
-use pontoon::scheduler::balancer::{CatalogHandover, LeaderTransfer, Spreader};
-use pontoon::scheduler::caught_up::is_caught_up;
-use pontoon::scheduler::leaders::Leaders;
-use pontoon::scheduler::suspects::Suspects;
 use pontoon::topology::NodeName;
 
 use super::SECOND_US;

@@ -1,4 +1,4 @@
-//! `pontoon recover`: the order of its steps, its progress and its prompt. The implementation is in `backup/recovery/`.
+//! `pontoon recover`: the order of its steps, its progress and its prompt. The implementation is in `tools/backup/recovery/`.
 
 mod report;
 
@@ -12,22 +12,22 @@ use self::report::RecoveryReport;
 use super::args::RecoverArgs;
 use super::room;
 use super::{restore, workspace};
-use crate::admin_client::feasibility::is_lost;
-use crate::admin_client::operator::Operator;
-use crate::backup::recovery::{Recovery, Rescue, Salvage, Salvaged, Survivors, is_stopped, lost_shards};
-use crate::backup::{Archive, BackupError, BackupStore, Manifest, RestoreTarget, Skips};
 use crate::cli::process::logging::Log;
+use crate::cli::status::gather::{Gathered, catalog_of, gather};
+use crate::cli::status::membership::has_other_incarnation;
 use crate::cli::{confirm, print};
+use crate::cluster::client::feasibility::is_lost;
+use crate::cluster::client::operator::Operator;
 use crate::keyspace::Keyspace;
 use crate::net::{Clock, Entropy};
 use crate::protocol::internal::control::ControlRequest;
 use crate::protocol::prose::{count_of, joined, size};
-use crate::status::gather::{Gathered, catalog_of, gather};
-use crate::status::membership::has_other_incarnation;
+use crate::tools::backup::recovery::{Recovery, Rescue, Salvage, Salvaged, Survivors, is_stopped, lost_shards};
+use crate::tools::backup::{Archive, BackupError, BackupStore, Manifest, RestoreTarget, Skips};
+use crate::tools::workspace::Workspace;
 use crate::topology::catalog::recovery::RecoveryRun;
 use crate::topology::gates::RECOVERY_FROM;
 use crate::topology::{Catalog, LogTime, ShardId, ShardRecord, ShardsConfig};
-use crate::workspace::Workspace;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a shard may be without a leader because of an election.

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use crate::backup::recovery::{Salvaged, ShardSalvage, Survivors};
-use crate::backup::{Position, SkipTarget, SkippedEntry, Skips};
 use crate::protocol::prose::{count_of, date, named};
+use crate::tools::backup::recovery::{Salvaged, ShardSalvage, Survivors};
+use crate::tools::backup::{Position, SkipTarget, SkippedEntry, Skips};
 use crate::topology::{Catalog, NodeName, ShardId, Slot};
 
 /// What `--json` prints.

@@ -13,6 +13,9 @@ pub const RELAY: ShardId = ShardId::CATALOG;
 /// The number of independently ordered lanes per worker: one for `PUBLISH`, the others for sharded channels.
 pub const LANES: usize = 16;
 
+/// How long nodes retain notifications, which is longer than a proxy needs to fail over to another node.
+pub const KEPT: Duration = Duration::from_secs(10);
+
 /// A position in a feed. The default precedes all others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FeedPosition {

@@ -4,6 +4,6 @@ mod frames;
 mod notice;
 mod topics;
 
-pub use frames::{FeedPosition, FromHub, LANES, RELAY, ToHub};
+pub use frames::{FeedPosition, FromHub, KEPT, LANES, RELAY, ToHub};
 pub use notice::{EventClass, Notice, NoticeKind, event_messages, notices};
 pub use topics::{SUBSCRIPTION_BYTES, TopicKind, Topics, check_channel, check_pattern, topic_bytes};

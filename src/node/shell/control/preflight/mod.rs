@@ -1,9 +1,9 @@
 //! Preflight checks: before the catalog's leader proposes a new `shards.toml`, it checks that the nodes which the change needs respond.
 //!
 //! The catalog's state machine decides only by the catalog's content, which does not say whether a node is dead. So the proposer checks
-//! that here. A blocked file is not rejected permanently: its sender retries (`admin_client::reload`), and the file is accepted once
+//! that here. A blocked file is not rejected permanently: its sender retries (`cluster::reload::proposal`), and the file is accepted once
 //! the node is up. Safety does not depend on this, but on the groups' own rules (`consensus::next_step`). The checks only avoid
-//! changes that would stall halfway, or that the data does not allow (`admin_client::feasibility`).
+//! changes that would stall halfway, or that the data does not allow (`cluster::client::feasibility`).
 //!
 //! Every process proposes its file, and all have the same one. So each text is checked once, and all concurrent proposers get that result.
 //! `pontoon plan` runs the same checks as a dry run ([`foresee`]).
@@ -18,10 +18,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{answer, registration};
-use crate::admin_client::feasibility::{Feasibility, Transition, reports_in};
-use crate::admin_client::operator::Target;
-use crate::cluster_view::config_file::check_edit;
-use crate::cluster_view::security::TlsSurvey;
+use crate::cluster::client::feasibility::{Feasibility, Transition, reports_in};
+use crate::cluster::client::operator::Target;
+use crate::cluster::reload::config_file::check_edit;
+use crate::cluster::security::TlsSurvey;
 use crate::net::{Moment, spawn_local};
 use crate::node::answers::Ticket;
 use crate::node::shell::runtime::{Node, SharedNode};

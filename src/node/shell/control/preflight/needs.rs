@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::admin_client::operator::OperatorError;
+use crate::cluster::client::operator::OperatorError;
 use crate::protocol::internal::control::{ControlReply, Hindrance, Welcome};
 use crate::topology::compact::CollectMap;
 use crate::topology::config::{AccessConfig, CATALOG_NAME};

@@ -23,8 +23,9 @@ use super::cpu::ReplicaLoad;
 use super::on_demand::OnDemand;
 use super::readiness::NodeReadiness;
 use super::survey::Survey;
-use crate::cluster_view::admin::{LOST_LINES, LostLines, MetricsSource, Refreshing};
-use crate::cluster_view::{security, upgrade};
+use crate::cluster::admin::{LOST_LINES, LostLines, MetricsSource, Refreshing};
+use crate::cluster::scheduler::balancer::BalanceStats;
+use crate::cluster::{security, upgrade};
 use crate::keyspace::{Holdings, request_panics};
 use crate::net::spawn_local;
 use crate::net::tls::Keyring;
@@ -39,7 +40,6 @@ use crate::protocol::reports::autopilot::RoundReport;
 use crate::protocol::reports::backups::BackupSummary;
 use crate::protocol::reports::poison::{EntrySummary, PoisonEntry};
 use crate::protocol::reports::slots::SlotReport;
-use crate::scheduler::balancer::BalanceStats;
 use crate::topology::ShardId;
 use rows::{
     AUTOPILOT_GAUGES, BALANCE_GAUGES, LOAD_COUNTERS, LOAD_GAUGES, NODE_GAUGES, OfNode, OfReplica, REPLICA_COUNTERS,

@@ -1,6 +1,7 @@
 //! A node's scalar metrics. To add one, add a row here and the code that counts it.
 
 use super::AutopilotStats;
+use crate::cluster::scheduler::balancer::BalanceStats;
 use crate::keyspace::{Keyspace, ReplyCacheUsage, ScriptCounts, Usage};
 use crate::net::Moment;
 use crate::node::engine::ReplicaSummary;
@@ -15,7 +16,6 @@ use crate::protocol::reports::backups::{BackupState, BackupSummary};
 use crate::protocol::reports::indexes::IndexesReport;
 use crate::protocol::reports::slots::SlotReport;
 use crate::protocol::reports::verification::Verdict;
-use crate::scheduler::balancer::BalanceStats;
 use crate::topology::{Catalog, Level, LogIndex, LogTime, ReplicaId, ReplicaRecord, ShardRecord};
 
 /// A node metric: its name, its help text, and the function that reads its value.

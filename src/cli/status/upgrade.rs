@@ -1,0 +1,166 @@
+//! The state of a rolling upgrade: which processes lag, what to do next, and which nodes may be stopped.
+
+use super::gather::Gathered;
+use crate::cluster::scheduler::caught_up::is_caught_up;
+use crate::cluster::scheduler::suspects::Suspects;
+use crate::cluster::upgrade::{hindrances, outgrown_limits};
+use crate::protocol::internal::frame::Role;
+use crate::protocol::prose::date;
+use crate::protocol::reports::backups::BackupReport;
+use crate::topology::config::CATALOG_NAME;
+use crate::topology::{Catalog, Level, NodeName, Release, ReplicaRecord, ShardRecord};
+
+/// How long after the last node start `status` reminds the operator to finish an upgrade.
+const OPEN_LONG_MS: u64 = 3 * 24 * 60 * 60 * 1_000;
+
+/// Describes the processes that do not support a feature level or do not respond. `None` means that the cluster may use it.
+pub fn lagging(gathered: &Gathered, level: Level) -> Option<String> {
+    let reports = gathered.answers.iter().map(|a| (&a.target.node, a.report.as_ref().map_err(String::as_str)));
+    let found = hindrances(level, reports);
+    (!found.is_empty()).then(|| found.join("; "))
+}
+
+/// Names the running backups that the nodes would refuse at the newest feature level. They do not report their destinations.
+pub fn outdated_backups(gathered: &Gathered) -> Vec<(String, Release)> {
+    let name = |report: &BackupReport| match report.until_ms {
+        Some(until_ms) => format!("the backup process with restore points up to {}", date(until_ms)),
+        None => "the backup process that is taking its first full copy".to_owned(),
+    };
+    // An older node may drop the release from a backup's report.
+    let upgraded = gathered.reports().filter(|report| report.release.level >= Level::NEWEST);
+    let outdated = BackupReport::outdated(upgraded.flat_map(|report| &report.backups));
+    outdated.into_iter().map(|report| (name(report), report.newest_release())).collect()
+}
+
+/// Like [`lagging`], for backups.
+pub fn lagging_backups(gathered: &Gathered) -> Option<String> {
+    let describe = |(name, release): (String, Release)| format!("{name} runs release {}", release.version);
+    let found = Vec::from_iter(outdated_backups(gathered).into_iter().map(describe));
+    (!found.is_empty()).then(|| found.join("; "))
+}
+
+/// The note in `status` about an upgrade: shown at once if releases differ, and after a delay if only `--finish` is missing.
+pub fn remark(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
+    let (oldest, newest) =
+        (gathered.reports().map(|r| r.release.level).min()?, gathered.reports().map(|r| r.release.level).max()?);
+    if oldest < newest {
+        return Some("nodes run different releases: `pontoon upgrade` shows what to do next".to_owned());
+    }
+    let is_open = catalog.level < newest && gathered.reports().all(|report| report.up_ms >= OPEN_LONG_MS);
+    is_open.then(|| "the last upgrade was not finished: `pontoon upgrade` shows what is missing".to_owned())
+}
+
+/// Why a node should not be stopped.
+pub struct Needed {
+    pub reason: String,
+    /// Whether a shard has too few replicas to stay available without the node. Otherwise a shard has no leader, or too few other
+    /// replicas are caught up, which is temporary.
+    is_permanent: bool,
+}
+
+pub fn needed(gathered: &Gathered, catalog: &Catalog, node: &NodeName) -> Option<Needed> {
+    let suspects = gathered.suspects();
+    // Prefer a temporary reason to a permanent one.
+    catalog
+        .shards
+        .iter()
+        .filter_map(|shard| needed_by(gathered, &suspects, shard, node))
+        .min_by_key(|it| it.is_permanent)
+}
+
+/// Why a shard cannot do without its replica on a node.
+pub(super) fn needed_by(
+    gathered: &Gathered,
+    suspects: &Suspects,
+    shard: &ShardRecord,
+    node: &NodeName,
+) -> Option<Needed> {
+    let here = shard.any_replica_on(node)?;
+    let what =
+        if shard.name.as_str() == CATALOG_NAME { "the catalog".to_owned() } else { format!("shard {}", shard.name) };
+    let Some((_, leader)) = gathered.leader(shard.id) else {
+        return Some(Needed { reason: format!("{what} has no leader"), is_permanent: false });
+    };
+    let is_changing = || Needed { reason: format!("{what} is changing its members"), is_permanent: false };
+    if !leader.voters.contains(&here.id) {
+        // Until the change is settled, an election may still need the former member.
+        return (shard.leaving.contains(here) && leader.change.is_some()).then(is_changing);
+    }
+    let has_new_voters =
+        leader.voters.len() == shard.replicas.len() && shard.replicas.iter().all(|it| leader.voters.contains(&it.id));
+    if !leader.joint_voters.is_empty() || has_new_voters && leader.change.is_some() {
+        return Some(is_changing());
+    }
+    let is_able = |replica: &&ReplicaRecord| {
+        // A replica on a full disk accepts no writes that add data, even if it is caught up now.
+        let node = gathered.report(&replica.node).filter(|it| !it.disk.is_full);
+        let report = node.and_then(|node| node.replicas.iter().find(|it| it.replica == replica.id));
+        report.is_some_and(|it| it.role != Role::Learner) && is_caught_up(replica, report, leader, suspects)
+    };
+    let others = shard.all_replicas().filter(|it| it.id != here.id && leader.voters.contains(&it.id));
+    let is_cold = |replica: &&ReplicaRecord| {
+        let mut reports = gathered.report(&replica.node).into_iter().flat_map(|node| &node.replicas);
+        reports.any(|it| it.replica == replica.id && it.activity.indexes.is_some_and(|indexes| indexes.is_cold))
+    };
+    if let Some(cold) = shard.all_replicas().filter(|it| it.id != here.id).find(is_cold) {
+        return Some(Needed {
+            reason: format!("{what} is still building its search indexes on {}", cold.node),
+            is_permanent: false,
+        });
+    }
+    let in_step = others.filter(is_able).count();
+    let (reason, is_permanent) = match leader.voters.len() {
+        voters if in_step * 2 > voters => return None,
+        1 | 2 => (format!("{what} has too few replicas to be served without it"), true),
+        voters => (
+            format!(
+                "of the {voters} replicas of {what} only {in_step} others are caught up and can write to their disks"
+            ),
+            false,
+        ),
+    };
+    Some(Needed { reason, is_permanent })
+}
+
+/// The next step, or `None` if the upgrade is complete.
+pub fn next_step(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
+    let (own, newest) = (Release::own().version, Level::NEWEST);
+    if catalog.level >= newest {
+        return None;
+    }
+    let silent = gathered.answers.iter().find(|answer| answer.report.is_err());
+    if let Some(node) = silent.map(|answer| &answer.target.node) {
+        return Some(format!("start node {node} with release {own}, or take it out of shards.toml"));
+    }
+    let older = gathered.reports().filter(|report| report.release.level < newest);
+    // Prefer a node that is not needed, then one that is needed only temporarily.
+    let older = older.map(|report| (report, needed(gathered, catalog, &report.node)));
+    if let Some((report, needed)) = older.min_by_key(|(_, needed)| needed.as_ref().map(|it| it.is_permanent)) {
+        let replace = replace(&report.node, &report.release, &own);
+        return Some(match needed {
+            None => format!("{replace}: all shards are caught up without it"),
+            Some(Needed { reason, is_permanent: false }) => format!("wait: {reason}"),
+            Some(Needed { reason, is_permanent: true }) => format!("{replace}; {reason}"),
+        });
+    }
+    let outgrown = outgrown_limits(newest, catalog.memory.config, gathered.reports());
+    Some(match (lagging(gathered, newest), lagging_backups(gathered)) {
+        (Some(proxies), _) => format!("start the proxies with release {own}: {proxies}"),
+        (None, Some(backups)) => format!("restart `pontoon backup` with release {own}: {backups}"),
+        (None, None) if !outgrown.is_empty() => format!("`pontoon upgrade --finish`, but {}", outgrown.join("; ")),
+        (None, None) => {
+            "`pontoon upgrade --finish`; until then each process can roll back to the previous release".to_owned()
+        }
+    })
+}
+
+/// The instructions for upgrading a node. The first release does not transfer leadership when it is stopped.
+fn replace(node: &NodeName, runs: &Release, own: &str) -> String {
+    if runs.level.is_first() {
+        format!(
+            "`pontoon evict-leaders {node}`, stop node {node}, start it with release {own}, `pontoon evict-leaders {node} --undo`"
+        )
+    } else {
+        format!("stop node {node} and start it with release {own}")
+    }
+}

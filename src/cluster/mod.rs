@@ -1,0 +1,16 @@
+//! What nodes, proxies and commands share about the cluster: the hot `reload` of `shards.toml`, the `client` for control requests, the
+//! `scheduler`, secrets and certificates, and the monitoring endpoints.
+
+pub mod admin;
+pub mod client;
+pub mod health;
+pub mod last_status;
+pub mod readiness;
+pub mod reload;
+pub mod routing;
+pub mod scheduler;
+pub mod security;
+pub mod upgrade;
+
+/// The `tracing` target of audit log lines.
+pub const AUDIT: &str = "pontoon::audit";

@@ -1,0 +1,385 @@
+//! The state that all threads of one import share: flags, target cluster, claimed databases, progress meter, and the list of left-out
+//! items.
+//!
+//! A database is *claimed* before the first write to it: it must be empty, and its expiry is held (suspended) until the import ends
+//! (docs/guides/import.md). So everything in it belongs to the import, which may empty it and start over. `--merge` claims nothing.
+
+use std::collections::BTreeSet;
+use std::os::unix::ffi::OsStrExt;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use serde::{Deserialize, Serialize};
+
+use super::account::{ACCOUNT_FILE, LeftOutAccount};
+use super::advice::{Side, with_login_advice};
+use super::args::ImportArgs;
+use super::backoff::RetryBackoff;
+use super::connection::{endpoint, is_refusal};
+use super::evictions::{EVICTIONS_FILE, EvictionWatch};
+use super::meter::ImportMeter;
+use super::state::StateDirectory;
+use crate::net::resp_client::server_info::ServerInfo;
+use crate::net::resp_client::{Endpoint, ErrorReply, RespConnection, RespValue};
+use crate::net::{Clock, Entropy, Moment, lock};
+use crate::protocol::glob;
+use crate::tools::workspace::WorkOptions;
+use crate::topology::DATABASE_NUMBERS;
+
+const RECORD_FILE: &str = "import.json";
+/// The name prefixes of an import's other files.
+const FILES: [&str; 5] = [ACCOUNT_FILE, "copy.", "source-", "switch.", EVICTIONS_FILE];
+/// The delay before a retry.
+pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How often a waiting thread checks whether it should stop.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The burst that the rate limit allows.
+const BURST: Duration = Duration::from_millis(50);
+
+/// The error with which a thread exits when it is asked to stop.
+#[derive(Debug, thiserror::Error)]
+#[error("stopped")]
+pub struct StopRequested;
+
+/// The shared state of one import.
+pub struct ImportJob {
+    pub args: ImportArgs,
+    pub target: Endpoint,
+    pub clock: Clock,
+    pub meter: ImportMeter,
+    pub account: Mutex<LeftOutAccount>,
+    pub evictions: EvictionWatch,
+    /// `None` for a run that writes nothing.
+    state: Option<StateDirectory>,
+    record: Mutex<JobRecord>,
+    /// A bitmap of the record's claimed databases, readable without its lock.
+    claimed: AtomicU32,
+    /// Set permanently by a signal.
+    is_stopping: AtomicBool,
+    /// Set by the import itself, which may then continue with another method.
+    is_halted: AtomicBool,
+    /// Whether an earlier run may have written keys.
+    is_resumed: AtomicBool,
+    /// The time at which the rate limit will have covered all bytes sent so far.
+    paid_at: Mutex<Moment>,
+}
+
+/// The stage of a state directory's import at the start of a run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ImportStage {
+    /// There is still data to read.
+    Open,
+    /// All data has been written, but the holds have not been released yet.
+    Ending,
+    Ended,
+}
+
+/// Identifies the import that a state directory belongs to, and records its overall progress.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct JobRecord {
+    /// The source, and the flags that select keys.
+    what: String,
+    /// The nonzero ID by which the cluster knows this directory's imports.
+    number: u32,
+    claimed: BTreeSet<u32>,
+    /// All data has been written, and the holds are released or about to be.
+    is_complete: bool,
+    /// Whether it ended with `--switch`.
+    is_switched: bool,
+}
+
+impl ImportJob {
+    pub fn new(args: ImportArgs, writes: bool) -> Result<Self> {
+        let logins = &args.logins.proxy;
+        let (password, tls) = (logins.to_password_file.as_deref(), logins.to_tls.as_deref());
+        let target = endpoint(args.to.to_string(), logins.to_user.as_deref(), password, tls, args.to.is_tls)?;
+        let ping = || target.connect()?.ask(&["PING"]).with_context(|| format!("{} does not serve", args.to));
+        ping().map_err(|error| with_login_advice(error, Side::Target))?;
+        let (state, clock) = (writes.then(|| StateDirectory::open(&args.state)).transpose()?, Clock::system());
+        Ok(Self {
+            args,
+            target,
+            paid_at: Mutex::new(clock.now()),
+            clock,
+            meter: ImportMeter::default(),
+            account: Mutex::default(),
+            evictions: EvictionWatch::default(),
+            state,
+            record: Mutex::default(),
+            claimed: AtomicU32::new(0),
+            is_stopping: AtomicBool::new(false),
+            is_halted: AtomicBool::new(false),
+            is_resumed: AtomicBool::new(false),
+        })
+    }
+
+    pub const fn has_state(&self) -> bool {
+        self.state.is_some()
+    }
+
+    pub fn state(&self) -> &StateDirectory {
+        self.state.as_ref().expect("a run that writes has a state directory")
+    }
+
+    /// Where to keep what does not fit in memory. For a cluster without `disk`, everything stays in memory unless the flags set a limit.
+    pub fn work_options(&self) -> Result<WorkOptions> {
+        let (flags, state) = (&self.args.work, &self.args.state);
+        let mut options = flags.options();
+        if flags.work_dir.is_none() && state.is_dir() {
+            options.parent.clone_from(state);
+        }
+        if flags.work_memory.is_none() && !self.target_has_disk()? {
+            options.memory_bytes = u64::MAX;
+        }
+        Ok(options)
+    }
+
+    /// A cluster that refuses to tell may have it.
+    fn target_has_disk(&self) -> Result<bool> {
+        match self.ask(0, &["INFO", "memory"]) {
+            Err(error) if is_refusal(&error) => Ok(true),
+            reply => Ok(ServerInfo::of(reply?)?.number("data_limit") > 0),
+        }
+    }
+
+    /// Resumes the state directory's import, or starts a new one.
+    pub fn begin(&self, what: String) -> Result<ImportStage> {
+        let (state, place) = (self.state(), self.args.state.display());
+        let before: JobRecord = state.load(RECORD_FILE)?.unwrap_or_default();
+        let (mut is_held, mut has_keys) = (true, false);
+        for &database in &before.claimed {
+            is_held &= self.holder(database)? == before.number;
+            has_keys |= self.ask(database, &["DBSIZE"])?.into_integer()? > 0;
+        }
+        let is_same = before.what == what;
+        let goes_on = match (before.is_complete, is_held) {
+            (true, _) => is_same && has_keys && (before.is_switched || !self.args.switch),
+            (false, true) if is_same || before.claimed.is_empty() => is_same,
+            (false, true) => bail!(
+                "{place} has an import of {} that is not finished: resume that import, or name another directory \
+                 with --state",
+                before.what
+            ),
+            (false, false) if is_same && has_keys => bail!(
+                "the import of {place} cannot resume: {} does not hold expiry for it any more, so its keys may be in \
+                 use. Empty its databases to start over",
+                self.args.to
+            ),
+            (false, false) => false,
+        };
+        let number = if before.number == 0 { Entropy::system().next() as u32 | 1 } else { before.number };
+        let record = if goes_on { before } else { JobRecord { what, number, ..JobRecord::default() } };
+        if !goes_on {
+            state.remove(&FILES)?;
+            state.save(RECORD_FILE, &record)?;
+        }
+        *lock(&self.account) = LeftOutAccount::open(state.path.join(ACCOUNT_FILE));
+        self.claimed.store(record.claimed.iter().map(|database| 1 << database).sum(), Relaxed);
+        self.is_resumed.store(!record.claimed.is_empty(), Relaxed);
+        let stage = match (record.is_complete, is_held) {
+            (false, _) => ImportStage::Open,
+            (true, true) => ImportStage::Ending,
+            (true, false) => ImportStage::Ended,
+        };
+        *lock(&self.record) = record;
+        Ok(stage)
+    }
+
+    /// The ID of the import that holds a database, or zero if none does.
+    fn holder(&self, database: u32) -> Result<u32> {
+        let holder = self.persist(&self.target, &mut None, |connection| {
+            connection.select(database)?;
+            connection.ask(&["CLIENT", "READS", "STRONG"])?;
+            connection.ask(&["IMPORT.HOLDER"])?.into_integer()
+        })?;
+        Ok(u32::try_from(holder)?)
+    }
+
+    /// Fails if a hold has been released. Clients may be using such a database, and a flush would remove their keys.
+    pub fn check_holds(&self) -> Result<()> {
+        let JobRecord { number, claimed, .. } = lock(&self.record).clone();
+        for database in claimed {
+            let to = &self.args.to;
+            ensure!(
+                self.holder(database)? == number,
+                "the import cannot resume: its hold on database {database} of {to} was ended"
+            );
+        }
+        Ok(())
+    }
+
+    /// Records a new address for the import's source.
+    pub fn rename_source(&self, address: &str) -> Result<()> {
+        let Some(mut record) = self.state().load::<JobRecord>(RECORD_FILE)? else { return Ok(()) };
+        record.what.replace_range(..record.what.find(' ').unwrap_or(record.what.len()), address);
+        self.state().save(RECORD_FILE, &record)
+    }
+
+    pub fn was_resumed(&self) -> bool {
+        self.is_resumed.load(Relaxed)
+    }
+
+    /// Claims a database before writing to it, unless it is already claimed.
+    pub fn claim(&self, database: u32) -> Result<()> {
+        if self.args.merge || self.claimed.load(Relaxed) & 1 << database != 0 {
+            return Ok(());
+        }
+        let mut record = lock(&self.record);
+        if record.claimed.contains(&database) {
+            return Ok(());
+        }
+        let keys = self.ask(database, &["DBSIZE"])?.into_integer()?;
+        ensure!(
+            keys == 0 || !self.holder(database).is_ok_and(|holder| holder != 0 && holder != record.number),
+            "another import holds database {database} of {}, which has {keys} keys: resume that import with its --state, \
+             or abandon it with --release and empty the database",
+            self.args.to
+        );
+        ensure!(
+            keys == 0,
+            "database {database} of {} has {keys} keys: an import needs an empty one, and --merge adds to one that is in use",
+            self.args.to
+        );
+        self.ask(database, &["IMPORT.HOLD", &record.number.to_string()]).map_err(|error| {
+            let advice = match error.downcast_ref::<ErrorReply>() {
+                Some(ErrorReply(text)) if text.starts_with("ERR unknown") => " (is the cluster's upgrade finished?)",
+                Some(ErrorReply(text)) if text.contains("another import holds") => {
+                    " (if that has stopped, --release abandons it)"
+                }
+                _ => "",
+            };
+            error.context(format!("the expiry of database {database} cannot be held{advice}"))
+        })?;
+        record.claimed.insert(database);
+        self.state().save(RECORD_FILE, &*record)?;
+        self.claimed.fetch_or(1 << database, Relaxed);
+        Ok(())
+    }
+
+    pub fn claimed(&self) -> Vec<u32> {
+        lock(&self.record).claimed.iter().copied().collect()
+    }
+
+    /// Marks the import as complete and releases its holds. After this, nothing is written again and keys expire.
+    pub fn complete(&self) -> Result<()> {
+        if !lock(&self.record).is_complete {
+            self.check_holds()?;
+        }
+        let mut record = lock(&self.record);
+        record.is_switched |= self.args.switch;
+        record.is_complete = true;
+        self.state().save(RECORD_FILE, &*record)?;
+        for &database in &record.claimed {
+            // After a crash, some slots may still be held, or another import may have taken the hold.
+            if [0, record.number].contains(&self.holder(database)?) {
+                self.ask(database, &["IMPORT.RELEASE"])?;
+            }
+        }
+        // Keep the list of left-out items, and the source's settings from before a cutover.
+        self.state().remove(&FILES[1..3])
+    }
+
+    /// The databases that the flags select.
+    pub fn databases(&self) -> impl Iterator<Item = u32> {
+        (0..u32::from(DATABASE_NUMBERS)).filter(|database| self.wants_database(*database))
+    }
+
+    pub fn wants_database(&self, database: u32) -> bool {
+        self.args.db.is_none_or(|wanted| wanted == database)
+    }
+
+    pub fn wants(&self, database: u32, name: &[u8]) -> bool {
+        let pattern = self.args.pattern.as_ref();
+        self.wants_database(database) && pattern.is_none_or(|pattern| glob::matches(pattern.as_bytes(), name))
+    }
+
+    /// Function libraries belong to no database and have no keys, so only an unfiltered import includes them.
+    pub const fn wants_libraries(&self) -> bool {
+        self.args.db.is_none() && self.args.pattern.is_none()
+    }
+
+    pub fn leave_out(&self, database: u32, name: Option<&[u8]>, reason: &str) -> Result<()> {
+        let is_wanted = name.is_none_or(|name| self.wants(database, name));
+        if is_wanted { lock(&self.account).add(database, name, reason) } else { Ok(()) }
+    }
+
+    /// Sends an idempotent command to the cluster, retrying until it responds.
+    pub fn ask(&self, database: u32, words: &[impl AsRef<[u8]>]) -> Result<RespValue> {
+        self.persist(&self.target, &mut None, |connection| {
+            connection.select(database)?;
+            connection.ask(words)
+        })
+    }
+
+    /// Retries an operation until it succeeds or fails permanently, with a new connection for each retry.
+    pub fn persist<T>(
+        &self,
+        server: &Endpoint,
+        connection: &mut Option<RespConnection>,
+        mut attempt: impl FnMut(&mut RespConnection) -> Result<T>,
+    ) -> Result<T> {
+        let (mut has_waited, mut backoff) = (false, RetryBackoff::default());
+        loop {
+            let open = connection.take().map_or_else(|| server.connect(), Ok);
+            let outcome = open.and_then(|mut open| Ok((attempt(&mut open)?, open)));
+            if has_waited {
+                self.meter.set_trouble(&server.address, None);
+            }
+            match outcome {
+                Ok((result, open)) => {
+                    *connection = Some(open);
+                    return Ok(result);
+                }
+                Err(error) if is_refusal(&error) => {
+                    let side = if server.address == self.target.address { Side::Target } else { Side::Source };
+                    return Err(with_login_advice(error.context(format!("{} refuses", server.address)), side));
+                }
+                Err(error) if error.is::<ErrorReply>() || error.is::<std::io::Error>() => {
+                    self.meter.set_trouble(&server.address, Some(error.root_cause().to_string()));
+                }
+                Err(error) => return Err(error),
+            }
+            has_waited = true;
+            self.pause(backoff.next_pause())?;
+        }
+    }
+
+    pub fn stop(&self) {
+        self.is_stopping.store(true, Relaxed);
+    }
+
+    /// Like `stop`, but reversible.
+    pub fn set_halted(&self, is_halted: bool) {
+        self.is_halted.store(is_halted, Relaxed);
+    }
+
+    /// Fails with [`StopRequested`] if the threads should stop.
+    pub fn check(&self) -> Result<()> {
+        if self.is_stopping.load(Relaxed) || self.is_halted.load(Relaxed) { Err(StopRequested.into()) } else { Ok(()) }
+    }
+
+    pub fn pause(&self, time: Duration) -> Result<()> {
+        let began = self.clock.now();
+        while let Some(left) = time.checked_sub(self.clock.now().since(began)) {
+            self.check()?;
+            std::thread::sleep(left.min(POLL_INTERVAL));
+        }
+        Ok(())
+    }
+
+    /// Waits until no write that was sent so far can take effect any more.
+    pub fn settle(&self) -> Result<()> {
+        self.pause(Duration::from_millis(self.args.settle_ms))
+    }
+
+    /// Counts bytes sent to the cluster. Returns how long to wait to stay within the rate limit.
+    pub fn spend(&self, bytes: usize) -> Duration {
+        self.meter.bytes.fetch_add(bytes as u64, Relaxed);
+        let Some(rate) = self.args.bytes_per_second else { return Duration::ZERO };
+        let (now, mut paid_at) = (self.clock.now(), lock(&self.paid_at));
+        *paid_at = now.max(*paid_at) + Duration::from_secs_f64(bytes as f64 / rate as f64);
+        paid_at.since(now).saturating_sub(BURST)
+    }
+}
