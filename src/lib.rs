@@ -25,7 +25,6 @@
 
 pub mod cluster;
 pub mod consensus;
-pub mod frontend;
 pub mod net;
 pub mod node;
 pub mod proxy;

@@ -8,7 +8,7 @@ mod cli;
 use std::process::ExitCode;
 
 use cli::{Manual, ManualPage};
-use pontoon::{cluster, frontend, keyspace, net, node, protocol, proxy, storage, tools, topology};
+use pontoon::{cluster, keyspace, net, node, protocol, proxy, storage, tools, topology};
 
 macro_rules! pages {
     ($($name:literal)*) => {

@@ -11,7 +11,6 @@ const LAYERS: &[&[&str]] = &[
     &["tools"],
     &["node"],
     &["proxy"],
-    &["frontend"],
     &["cluster"],
     &["net", "storage"],
     &["consensus"],

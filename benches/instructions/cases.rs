@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::hint::black_box;
 
-use pontoon::cluster::routing::RoutingTable;
 use pontoon::keyspace::{Entry, Keyspace, ReadAt};
 use pontoon::protocol::command::resolve;
 use pontoon::protocol::resp::reply_scan::{array_elements, reply_end};
 use pontoon::protocol::resp::request::{Args, Limits, Parsed, RequestParser, parse_array, write_array};
 use pontoon::protocol::script::{CallHead, Sha};
+use pontoon::proxy::leaders::RoutingTable;
 use pontoon::topology::{Catalog, ClusterId, Epoch, Level, LogTime, SLOT_COUNT, Selection, ShardsConfig, Slot};
 
 use crate::{Meter, raft, redis};

@@ -3,17 +3,14 @@
 use std::io::IoSlice;
 use std::sync::Arc;
 
-use pontoon::cluster::health::HealthTimes;
-use pontoon::frontend::OrderLimit;
-use pontoon::frontend::connection::outbox::{Outbox, SLICES_MAX};
-use pontoon::frontend::limits::WorkerLimits;
-use pontoon::frontend::stats::metrics::WorkerStats;
-use pontoon::frontend::stats::process::Process;
-use pontoon::frontend::{ServerState, ServerStats, Session, Settings, Shared};
 use pontoon::net::{Clock, Moment};
 use pontoon::protocol::internal::frame::ReadLevel;
 use pontoon::protocol::outage::OutageErrors;
 use pontoon::protocol::resp::request::{Limits, parse_first};
+use pontoon::proxy::clients::{Outbox, SLICES_MAX, Session};
+use pontoon::proxy::process::{
+    HealthTimes, OrderLimit, Process, ServerState, ServerStats, Settings, Shared, WorkerLimits, WorkerStats,
+};
 use pontoon::topology::SessionId;
 
 use crate::cases::OPERATIONS;

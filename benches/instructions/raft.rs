@@ -4,16 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon::cluster::routing::NodeIndex;
-use pontoon::frontend::stats::metrics::WorkerStats;
-use pontoon::frontend::{Action, ClientId, ClientProtocol};
 use pontoon::net::Moment;
 use pontoon::protocol::internal::control::Welcome;
 use pontoon::protocol::internal::frame::{
     Assembler, Kind, NodeStatus, PREAMBLE, ReplicaStatus, ReplyHead, RequestHead, Role, put_message, split_frame,
 };
 use pontoon::protocol::internal::txn::batch::{self, Pace};
-use pontoon::proxy::raft::RaftFrontend;
+use pontoon::proxy::clients::{Action, ClientProtocol};
+use pontoon::proxy::forward::RaftFrontend;
+use pontoon::proxy::process::{ClientId, NodeIndex, WorkerStats};
 use pontoon::topology::{
     Catalog, ClusterId, Incarnation, Level, LogIndex, LogTime, Release, Revision, Selection, ShardsConfig, Term,
 };

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon::cluster::routing::NodeIndex;
-use pontoon::frontend::{Action, ClientId};
 use pontoon::net::Moment;
+use pontoon::proxy::clients::Action;
+use pontoon::proxy::process::{ClientId, NodeIndex};
 use pontoon::proxy::redis::RedisFrontend;
 use pontoon::topology::{LogTime, ShardsFile};
 

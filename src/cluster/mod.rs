@@ -3,11 +3,8 @@
 
 pub mod admin;
 pub mod client;
-pub mod health;
-pub mod last_status;
 pub mod readiness;
 pub mod reload;
-pub mod routing;
 pub mod scheduler;
 pub mod security;
 pub mod upgrade;

@@ -10,15 +10,7 @@ use std::io::IoSlice;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon::cluster::health::HealthTimes;
-use pontoon::cluster::routing::NodeIndex;
 use pontoon::consensus::{Group, GroupOptions, HardState, Restored, SnapshotPoint};
-use pontoon::frontend::OrderLimit;
-use pontoon::frontend::connection::outbox::SLICES_MAX;
-use pontoon::frontend::limits::WorkerLimits;
-use pontoon::frontend::stats::metrics::WorkerStats;
-use pontoon::frontend::stats::process::Process;
-use pontoon::frontend::{Action, ServerState, ServerStats, Settings, Shared};
 use pontoon::keyspace::Keyspace;
 use pontoon::net::{Clock, Moment};
 use pontoon::node::machine::Machine;
@@ -34,7 +26,11 @@ use pontoon::protocol::internal::frame::{
 };
 use pontoon::protocol::outage::OutageErrors;
 use pontoon::protocol::resp::request::Limits;
-use pontoon::proxy::raft::RaftFrontend as Proxy;
+use pontoon::proxy::clients::{Action, SLICES_MAX};
+use pontoon::proxy::forward::RaftFrontend as Proxy;
+use pontoon::proxy::process::{
+    HealthTimes, NodeIndex, OrderLimit, Process, ServerState, ServerStats, Settings, Shared, WorkerLimits, WorkerStats,
+};
 use pontoon::topology::{
     Catalog, ClusterId, Incarnation, Level, LogTime, NodeName, Release, ReplicaId, Revision, SessionId, ShardId,
     ShardsConfig, SlotRange,

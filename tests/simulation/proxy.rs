@@ -4,19 +4,18 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::IoSlice;
 use std::sync::Arc;
 
-use pontoon::cluster::health::HealthTimes;
-use pontoon::cluster::routing::NodeIndex;
-use pontoon::frontend::OrderLimit;
-use pontoon::frontend::connection::outbox::{Outbox, SLICES_MAX};
-use pontoon::frontend::limits::WorkerLimits;
-use pontoon::frontend::stats::metrics::WorkerStats;
-use pontoon::frontend::stats::process::Process;
-use pontoon::frontend::{Action, ClientId, ClientRef, ServerState, ServerStats, Session, Settings, Shared, TickRate};
 use pontoon::net::Moment;
 use pontoon::protocol::internal::frame::ReadLevel;
 use pontoon::protocol::outage::OutageErrors;
 use pontoon::protocol::resp::request::Limits;
-use pontoon::proxy::raft::{LinkError, RaftFrontend};
+use pontoon::proxy::clients::{Action, Outbox, SLICES_MAX, Session};
+use pontoon::proxy::forward::RaftFrontend;
+use pontoon::proxy::leaders::LinkError;
+use pontoon::proxy::process::{
+    ClientId, ClientRef, HealthTimes, NodeIndex, OrderLimit, Process, ServerState, ServerStats, Settings, Shared,
+    WorkerLimits, WorkerStats,
+};
+use pontoon::proxy::routing::TickRate;
 use pontoon::topology::{LogTime, SessionId};
 
 use super::clock::{MachineClock, standing};

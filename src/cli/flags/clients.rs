@@ -10,12 +10,12 @@ use super::cluster_clients::ClusterClientFlags;
 use super::keys::KeyFlags;
 use super::memcached::MemcachedFlags;
 use crate::cli::args::{listen_address, read_level};
-use crate::frontend::routing::masters::SentinelMaster;
-use crate::frontend::{ClientProtocol, OrderLimit, Preset};
 use crate::net::listen::listen_single;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::prose::os_reason;
+use crate::proxy::clients::ClientProtocol;
+use crate::proxy::process::{OrderLimit, Preset, SentinelMaster};
 use crate::proxy::{ProxyError, ProxyOptions, UnixSocket};
 
 /// A proxy's ports and protocols.

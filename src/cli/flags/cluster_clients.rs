@@ -2,8 +2,8 @@
 
 use clap::Args;
 
-use crate::frontend::routing::masters::ClusterClients;
 use crate::proxy::ProxyOptions;
+use crate::proxy::process::ClusterClients;
 use crate::topology::HostPort;
 use crate::topology::flag_values::host_port;
 

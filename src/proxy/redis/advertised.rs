@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use super::group::Server;
 use super::{NO_LINK, RedisShards};
-use crate::frontend::{Actions, Behind, Env, ServerState};
 use crate::net::Moment;
 use crate::protocol::errors;
+use crate::proxy::clients::Actions;
+use crate::proxy::process::{Behind, Env, ServerState};
 
 /// How long a server's `INFO` is cached.
 const CACHE_TTL: Duration = Duration::from_secs(60);

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use slab::Slab;
 
-use crate::cluster::routing::ShardIndex;
 use crate::net::Moment;
+use crate::proxy::process::ShardIndex;
 
 /// The maximum number of databases in use at once. Each has its own connections.
 const DATABASES_MAX: usize = 64;

@@ -13,11 +13,11 @@ use std::time::Duration;
 use super::group::Server;
 use super::link::Links;
 use super::subscriptions::SubscriptionKind;
-use crate::frontend::Env;
 use crate::net::Moment;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::write_array;
-use crate::proxy::raft::LinkError;
+use crate::proxy::leaders::LinkError;
+use crate::proxy::process::Env;
 
 /// A feed that is idle for this long is sent a `PING`, and is closed if no reply arrives within the same time.
 const QUIET_MAX: Duration = Duration::from_secs(10);

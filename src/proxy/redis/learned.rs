@@ -10,10 +10,10 @@ use std::time::Duration;
 use super::Clients;
 use super::layout::Layout;
 use super::link::{AnswerTo, Links};
-use crate::frontend::{ClientRef, Env};
 use crate::net::Moment;
 use crate::protocol::command::{CommandSpec, Flag, KeyPlace, resolve_with_foreign};
 use crate::protocol::resp::request::Args;
+use crate::proxy::process::{ClientRef, Env};
 
 /// No command has a longer name.
 const NAME_BYTES_MAX: usize = 64;

@@ -7,13 +7,11 @@ use std::ops::{Index, IndexMut};
 
 use slab::Slab;
 
-use crate::cluster::routing::NodeIndex;
-use crate::frontend::ClientId;
-use crate::frontend::connection::outbox::Outbox;
-use crate::frontend::routing::request::RequestKey;
 use crate::net::Moment;
 use crate::protocol::resp::reply_scan::ReplyScan;
 use crate::protocol::resp::request::write_array;
+use crate::proxy::clients::{Outbox, RequestKey};
+use crate::proxy::process::{ClientId, NodeIndex};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Stage {

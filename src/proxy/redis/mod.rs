@@ -1,6 +1,6 @@
 //! The backend for shards that are groups of Redis servers: decides which server gets a request, and handles the replies.
 //!
-//! It is the alternative to [`raft`](super::raft), which talks to Pontoon's own nodes, and it is simpler: writes have no write ID to retry
+//! It is the alternative to [`raft`](crate::proxy::forward), which talks to Pontoon's own nodes, and it is simpler: writes have no write ID to retry
 //! with, slots do not migrate, and a request is forwarded with the bytes that its client sent.
 //!
 //! A request is appended to the output buffer of its shard's connection (`route`). Replies come back in FIFO order (`link`, `replies`). One
@@ -14,10 +14,11 @@
 //! Invariants: a write that a server may have received is never retried. A request that a server refused without executing it waits for a
 //! leader until its deadline, and is never executed after a later request of its client.
 
+mod accept;
 mod advertised;
 mod databases;
 mod feeds;
-pub mod group;
+mod group;
 mod layout;
 mod learned;
 mod link;
@@ -25,51 +26,51 @@ mod moved;
 mod own;
 mod pubsub;
 mod read_order;
-pub mod refusal;
+mod refusal;
 mod replies;
 mod request;
 mod route;
 mod select;
 mod subscriptions;
-mod take;
 #[cfg(test)]
 mod tests;
 mod undeclared;
 mod waits;
 
+pub use self::group::roles::{Choice, NamedServer, Seen, ServerRole, choose, run_of_info};
+pub use self::refusal::refuses_connection;
+
+use self::databases::Databases;
+use self::group::{Server, Shard};
+use self::learned::LearnedCommands;
+use self::link::{AnswerTo, Link, Links, Stage};
+use self::request::{RedisClient, RedisRequest};
+use self::subscriptions::Subscriptions;
 use crate::cluster::readiness::Reach;
-use crate::cluster::routing::ShardIndex;
-use crate::frontend::backend::{BackendStats, ShardMap, TickRate};
-use crate::frontend::capabilities::{ExternalServers, FanOut, Subscribers, Supported, Unsupported};
-use crate::frontend::connection::outbox::Outbox;
-use crate::frontend::routing::request::{Answer, RequestKey};
-use crate::frontend::routing::scatter::Cut;
-use crate::frontend::stats::metrics::WorkerStats;
-use crate::frontend::{Backend, ClientId, ClientRef, Frontend, Settings, Taken};
 use crate::net::Moment;
 use crate::protocol::access::Rights;
 use crate::protocol::command::{CommandError, CommandId, CommandSpec, Flag, Merge, resolve_with_foreign};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::request::Args;
+use crate::proxy::clients::{Answer, Outbox, RequestKey};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{ClientId, ClientRef, Settings, ShardIndex, WorkerStats};
+use crate::proxy::routing::{
+    Backend, BackendStats, Cut, ExternalServers, FanOut, ShardMap, Subscribers, Supported, Taken, TickRate, Unsupported,
+};
 use crate::random::Random;
 use crate::topology::{SLOT_COUNT, ShardName, Slot};
-use databases::Databases;
-use group::{Server, Shard};
-use learned::LearnedCommands;
-use link::{AnswerTo, Link, Links, Stage};
-use request::{RedisClient, RedisRequest};
-use subscriptions::Subscriptions;
 
 const NO_LINK: usize = usize::MAX;
 const NO_OWNER: u16 = u16::MAX;
 
 /// One worker's frontend, with groups of Redis servers as its backend.
 pub type RedisFrontend = Frontend<RedisShards>;
-type Client = crate::frontend::connection::client::Client<RedisShards>;
-type Clients = crate::frontend::connection::table::ClientTable<RedisShards>;
-type Request = crate::frontend::routing::request::Request<RedisShards>;
-type Requests = crate::frontend::routing::request::Requests<RedisShards>;
+type Client = crate::proxy::clients::Client<RedisShards>;
+type Clients = crate::proxy::clients::ClientTable<RedisShards>;
+type Request = crate::proxy::clients::Request<RedisShards>;
+type Requests = crate::proxy::clients::Requests<RedisShards>;
 
 /// One worker's view of the groups and servers, and its connections to them.
 #[derive(Debug)]
@@ -209,7 +210,7 @@ impl Backend for RedisShards {
     }
 
     fn fill_transaction(request: &mut Request, transaction: Vec<u8>) {
-        take::fill_transaction(request, &transaction);
+        accept::fill_transaction(request, &transaction);
     }
 
     #[inline]

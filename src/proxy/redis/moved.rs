@@ -3,15 +3,13 @@
 //! Invariant: a request goes to a group only if the group has all of its keys.
 
 use super::RedisShards;
-use crate::cluster::routing::ShardIndex;
-use crate::frontend::routing::request::RequestKey;
-use crate::frontend::routing::route::Place;
-use crate::frontend::stats::metrics::Outcome;
-use crate::frontend::transaction::Misplaced;
-use crate::frontend::{Frontend, ShardMap};
 use crate::protocol::internal::transaction::next_request;
 use crate::protocol::resp::request::Args;
-use crate::proxy::raft::LinkError;
+use crate::proxy::clients::{Misplaced, RequestKey};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::leaders::LinkError;
+use crate::proxy::process::{Outcome, ShardIndex};
+use crate::proxy::routing::{Place, ShardMap};
 
 impl Frontend<RedisShards> {
     /// Reroutes the waiting requests according to the new file. Those whose keys now span several shards fail as not executed.

@@ -8,16 +8,16 @@ use bytes::Bytes;
 
 use super::RedisShards;
 use super::link::{AnswerTo, Stage};
-use crate::frontend::routing::request::{Answer, RequestKey, State};
-use crate::frontend::stats::metrics::Outcome;
-use crate::frontend::{ClientId, Frontend};
 use crate::protocol::command::{CommandId, resolve_with_foreign};
 use crate::protocol::errors;
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::is_error;
 use crate::protocol::resp::request::{Args, Span, parse_array};
-use crate::proxy::raft::LinkError;
+use crate::proxy::clients::{Answer, RequestKey, State};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::leaders::LinkError;
+use crate::proxy::process::{ClientId, Outcome};
 use crate::topology::Slot;
 
 impl Frontend<RedisShards> {

@@ -7,9 +7,6 @@ use super::feeds::parse_message;
 use super::group::first_line;
 use super::link::Use;
 use super::subscriptions::SubscriptionKind;
-use crate::frontend::connection::pushes::UNREAD_BYTES_MAX;
-use crate::frontend::routing::request::{RequestKey, State};
-use crate::frontend::{Actions, ClientId, Env, Frontend, ShardMap, Taken};
 use crate::net::Moment;
 use crate::protocol::command::CommandSpec;
 use crate::protocol::errors;
@@ -17,7 +14,11 @@ use crate::protocol::internal::transaction::next_request;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{elements, integer, is_error};
 use crate::protocol::resp::request::Args;
-use crate::proxy::raft::LinkError;
+use crate::proxy::clients::{Actions, RequestKey, State, UNREAD_BYTES_MAX};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::leaders::LinkError;
+use crate::proxy::process::{ClientId, Env};
+use crate::proxy::routing::{ShardMap, Taken};
 use crate::topology::Slot;
 
 impl RedisShards {

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use super::RedisShards;
 use super::link::{AnswerTo, Expected};
-use crate::frontend::routing::request::key_set::KeySet;
-use crate::frontend::routing::request::{Answer, RequestKey};
-use crate::frontend::stats::metrics::Outcome;
-use crate::frontend::{ClientId, Frontend};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::request_body::RequestBody;
+use crate::proxy::clients::{Answer, KeySet, RequestKey};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{ClientId, Outcome};
 
 impl Frontend<RedisShards> {
     /// A write waits for its client's reads at replicas. Reads behind an unanswered write follow it to the leader, so that a pipeline

@@ -9,17 +9,14 @@ use super::link::{AnswerTo, Link, Stage, Use};
 use super::refusal::{ServerRefusal, refuses_connection};
 use super::waits::prepare_retry;
 use super::{RedisFrontend, RedisShards};
-use crate::cluster::routing::NodeIndex;
-use crate::frontend::Frontend;
-use crate::frontend::connection::inbox::room_behind;
-use crate::frontend::connection::outbox::{COPY_BYTES_MAX, KEPT_BYTES_MAX, Outbox};
-use crate::frontend::routing::request::RequestKey;
-use crate::frontend::stats::metrics::Outcome;
 use crate::protocol::errors;
 use crate::protocol::internal::frame::{ReadLevel, RefusalReason};
 use crate::protocol::prose::login_refusal;
 use crate::protocol::resp::reply_scan::{integer, is_error};
-use crate::proxy::raft::LinkError;
+use crate::proxy::clients::{KEPT_BYTES_MAX, Outbox, RequestKey, room_behind};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::leaders::LinkError;
+use crate::proxy::process::{COPY_BYTES_MAX, NodeIndex, Outcome};
 
 impl RedisShards {
     fn cluster_node_error(&mut self, server: usize) -> String {

@@ -2,8 +2,8 @@
 
 use super::subscriptions::OwnTopics;
 use super::{Client, Request};
-use crate::frontend::routing::request::Answer;
 use crate::protocol::internal::frame::ReadLevel;
+use crate::proxy::clients::Answer;
 
 /// The number of queues per shard: one per protocol version, and one for requests on dedicated connections.
 pub const QUEUES: usize = 3;

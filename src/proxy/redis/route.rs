@@ -9,14 +9,14 @@ use super::group::Server;
 use super::link::{AnswerTo, Expected, Link, Stage, Use};
 use super::request::{OWN, QUEUES};
 use super::{NO_LINK, RedisShards, Request, Requests};
-use crate::frontend::routing::request::{Answer, RequestKey, State};
-use crate::frontend::stats::metrics::Outcome;
-use crate::frontend::{Actions, ClientId, Env, Frontend};
 use crate::protocol::deadlines;
 use crate::protocol::errors::{self, Cause};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::identity::CancelHow;
-use crate::proxy::raft::LinkError;
+use crate::proxy::clients::{Actions, Answer, RequestKey, State};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::leaders::LinkError;
+use crate::proxy::process::{ClientId, Env, Outcome};
 
 /// The maximum number of idle dedicated connections per server and protocol version.
 const IDLE_LINKS_MAX: usize = 16;

@@ -1,13 +1,14 @@
 //! `SELECT`: moves a client to the pools of its database, and opens and closes those pools as `databases` requires.
 
 use super::RedisShards;
-use crate::cluster::routing::ShardIndex;
-use crate::frontend::routing::request::RequestKey;
-use crate::frontend::{ClientId, Env, Frontend, ShardMap, Taken};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
+use crate::proxy::clients::RequestKey;
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{ClientId, Env, ShardIndex};
+use crate::proxy::routing::{ShardMap, Taken};
 
 impl RedisShards {
     /// Whether all reachable groups have selected a database.

@@ -15,17 +15,15 @@ use super::feeds::{Feeds, TopicName};
 use super::group::first_line;
 use super::link::Links;
 use super::{Client, Requests};
-use crate::cluster::routing::ShardIndex;
-use crate::frontend::connection::subscription_quota::{Subscription, SubscriptionQuota, SubscriptionRoom};
-use crate::frontend::connection::subscriptions::write_change;
-use crate::frontend::routing::request::RequestKey;
-use crate::frontend::{ClientId, Env, ShardMap};
 use crate::net::Moment;
 use crate::protocol::access::Rights;
 use crate::protocol::internal::pubsub::TopicKind;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
-use crate::proxy::raft::LinkError;
+use crate::proxy::clients::{RequestKey, Subscription, SubscriptionQuota, SubscriptionRoom, write_change};
+use crate::proxy::leaders::LinkError;
+use crate::proxy::process::{ClientId, Env, ShardIndex};
+use crate::proxy::routing::ShardMap;
 use crate::topology::Slot;
 
 /// The kinds of subscription. Each has its own namespace.

@@ -4,11 +4,11 @@
 //! Invariant: with several groups, a request is forwarded only if one group has all the keys that can be derived from it.
 
 use super::RedisShards;
-use crate::frontend::ShardMap;
 use crate::protocol::command::{CommandError, CommandId, CommandSpec, KeyPlace, KeySpec};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
+use crate::proxy::routing::ShardMap;
 use crate::topology::{Slot, hash_tag};
 
 impl RedisShards {

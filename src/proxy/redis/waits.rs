@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use super::Request;
 use super::own::unblocked_reply;
-use crate::frontend::Env;
-use crate::frontend::routing::request::Answer;
-use crate::protocol::command::command_of;
-use crate::protocol::command::{CommandGroup, CommandSpec, blocking_timeout, timeout_position};
+use crate::protocol::command::{CommandGroup, CommandSpec, blocking_timeout, command_of, timeout_position};
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::request::{Args, parse_array, request_of};
+use crate::proxy::clients::Answer;
+use crate::proxy::process::Env;
 
 /// How an interrupted wait continues.
 #[derive(Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::proxy::container::{ProxyContainer, purge_above};
+use crate::proxy::server::container::{ProxyContainer, purge_above};
 
 const BYTES_MAX: usize = 1 << 30;
 /// A client is charged in whole steps, rounded down. So one with short calls touches no shared counter, and is never disconnected.

@@ -10,12 +10,12 @@ use prometheus_client::metrics::gauge::Gauge;
 use super::buffers::{Inbox, Outbox};
 use super::metrics::GroupLatencies;
 use super::replies::{Call, Replies, UNKNOWN_OUTCOME};
-use crate::frontend::stats::metrics::Outcome;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::tarantool::features::Features;
 use crate::protocol::tarantool::frame::{Frame, FrameError};
 use crate::protocol::tarantool::{ErrorCode, kind, shutdown};
+use crate::proxy::process::Outcome;
 
 pub const REPLY_BYTES_MAX: usize = 64 << 20;
 /// Beyond this, calls wait in the router, where they can still expire or follow a new leader.

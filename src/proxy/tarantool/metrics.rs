@@ -16,8 +16,8 @@ use super::routes::Routes;
 use crate::cluster::admin::MetricsSource;
 use crate::cluster::reload::follow::Followed;
 use crate::cluster::upgrade;
-use crate::frontend::stats::metrics::{BucketCounts, CommandClass, Counter, Latencies, Outcome};
-use crate::proxy::metrics::{Histograms, add_latencies, family, gauge_family, histogram_family};
+use crate::proxy::process::{BucketCounts, CommandClass, Counter, Latencies, Outcome};
+use crate::proxy::server::metrics::{Histograms, add_latencies, family, gauge_family, histogram_family};
 use crate::topology::compact::CollectMap;
 use crate::topology::config::CallRoute;
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::buffers::Outbox;
 use super::metrics::{CallStats, GroupLatencies};
-use crate::frontend::stats::metrics::Outcome;
 use crate::net::Moment;
+use crate::proxy::process::Outcome;
 
 use crate::protocol::tarantool::frame::{Frame, error_body};
 use crate::protocol::tarantool::{ErrorCode, kind};

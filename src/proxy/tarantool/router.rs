@@ -13,10 +13,10 @@ use super::picker::ServerPicker;
 use super::replies::{Call, Replies};
 use super::routes::{Routes, ServerId};
 use super::session::{Session, Target};
-use crate::frontend::stats::metrics::Outcome;
 use crate::net::Moment;
 use crate::protocol::errors::not_sent;
 use crate::protocol::tarantool::frame::{Frame, FrameError};
+use crate::proxy::process::Outcome;
 
 pub const UNANSWERED_MAX: usize = 1024;
 const UNSENT_BYTES_MAX: usize = 16 << 20;

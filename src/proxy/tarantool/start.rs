@@ -25,9 +25,9 @@ use crate::net::listen::listen;
 use crate::net::resolver::Fallback;
 use crate::net::{Resolver, descriptors};
 use crate::protocol::prose::os_reason;
-use crate::proxy::client_limit::{WORKER_DESCRIPTORS, descriptors_max, within_descriptors};
-use crate::proxy::container::ProxyContainer;
-use crate::proxy::start::{DRAIN_MAX, listen_for_admin, refused};
+use crate::proxy::server::client_limit::{WORKER_DESCRIPTORS, descriptors_max, within_descriptors};
+use crate::proxy::server::container::ProxyContainer;
+use crate::proxy::server::start::{DRAIN_MAX, listen_for_admin, refused};
 use crate::proxy::{ProxyError, ProxyOptions};
 use crate::topology::GroupsConfig;
 

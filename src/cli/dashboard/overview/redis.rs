@@ -8,7 +8,7 @@ use super::{Finding, Overview, ProcessLine, Severity, ShardLine, StatusWithTroub
 use crate::cli::status::groups::{GroupStatus, GroupsStatus, ServerStatus};
 use crate::protocol::prose::{count_of, joined, named};
 use crate::protocol::reports::vitals::TroubleKind;
-use crate::proxy::redis::group::roles::ServerRole;
+use crate::proxy::redis::ServerRole;
 use crate::topology::compact::CompactSort;
 use crate::topology::config::GroupKind;
 use crate::topology::{GroupsConfig, SLOT_COUNT};

@@ -13,7 +13,7 @@ use super::plan::access::AccessPlan;
 use super::users::{UsersOverview, UsersPlan};
 use crate::net::concurrently;
 use crate::protocol::prose::{joined, table};
-use crate::proxy::redis::group::roles::{NamedServer, ServerRole};
+use crate::proxy::redis::{NamedServer, ServerRole};
 use crate::topology::config::{GroupKind, Remapped, listed};
 use crate::topology::{GroupConfig, GroupsConfig, ShardName};
 

@@ -15,8 +15,7 @@ use crate::net::resp_client::{Endpoint, Limits, reason};
 use crate::protocol::prose::login_refusal;
 use crate::protocol::resp::reply_scan::{elements, integer, is_error};
 use crate::protocol::resp::request::write_array;
-use crate::proxy::redis::group::roles::{Choice, NamedServer, Seen, ServerRole, choose, run_of_info};
-use crate::proxy::redis::refusal::refuses_connection;
+use crate::proxy::redis::{Choice, NamedServer, Seen, ServerRole, choose, refuses_connection, run_of_info};
 use crate::topology::config::{Login, TlsTarget};
 use crate::topology::{GroupConfig, HostPort};
 

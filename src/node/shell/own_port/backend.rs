@@ -8,17 +8,6 @@ use std::time::Duration;
 
 use super::send_queue::{Follows, SendQueue};
 use super::waits::{OwnWaits, named};
-use crate::cluster::routing::ShardIndex;
-use crate::frontend::backend::{BackendStats, ShardMap, TickRate};
-use crate::frontend::capabilities::Unsupported;
-use crate::frontend::connection::outbox::COPY_BYTES_MAX;
-use crate::frontend::connection::reply_room::Recourse;
-use crate::frontend::limits::reply_queue::ReplyRoom;
-use crate::frontend::routing::request::{Request, RequestKey, State};
-use crate::frontend::routing::route::Place;
-use crate::frontend::stats::load::slow::WaitedFor;
-use crate::frontend::stats::metrics::WorkerStats;
-use crate::frontend::{Backend, ClientId, ClientRef, Frontend, ServerStats, Settings, Taken};
 use crate::net::Moment;
 use crate::node::supervisor::Supervisor;
 use crate::node::workers::Batches;
@@ -32,6 +21,12 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::reports::memory::{CacheLimit, MachineShare, MemoryReport, OwnLimits};
 use crate::protocol::resp::request::Args;
+use crate::proxy::clients::{Recourse, Request, RequestKey, State};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{
+    COPY_BYTES_MAX, ClientId, ClientRef, ReplyRoom, ServerStats, Settings, ShardIndex, WaitedFor, WorkerStats,
+};
+use crate::proxy::routing::{Backend, BackendStats, Place, ShardMap, Taken, TickRate, Unsupported};
 use crate::topology::gates::DATABASES_FROM;
 use crate::topology::{Catalog, Epoch, Level, LogIndex, ShardId, ShardName, Slot, Spread, WriteId};
 

@@ -17,18 +17,14 @@ use std::sync::Arc;
 pub use backend::{Clients, NodeFacts};
 pub use sockets::OwnPort;
 
-use crate::cluster::health::HealthTimes;
-use crate::frontend::OrderLimit;
-use crate::frontend::access::AccessControl;
-use crate::frontend::connection::identity::client_id_base;
-use crate::frontend::limits::WorkerLimits;
-use crate::frontend::limits::memory::ClientMemory;
-use crate::frontend::stats::metrics::WorkerStats;
-use crate::frontend::stats::process::Process;
-use crate::frontend::{Frontend, ServerState, ServerStats, Settings, Shared};
 use crate::net::{Allocator, Clock};
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::resp::request::Limits;
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{
+    AccessControl, ClientMemory, HealthTimes, OrderLimit, Process, ServerState, ServerStats, Settings, Shared,
+    WorkerLimits, WorkerStats, client_id_base,
+};
 use crate::topology::SessionId;
 
 /// Unanswered requests above which a client is no longer read.

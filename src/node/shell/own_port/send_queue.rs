@@ -7,8 +7,8 @@
 
 use std::collections::VecDeque;
 
-use crate::frontend::limits::window::{SlowStart, Window};
-use crate::frontend::routing::request::RequestKey;
+use crate::proxy::clients::RequestKey;
+use crate::proxy::process::{SlowStart, Window};
 use crate::topology::{LogIndex, ShardId};
 
 /// Maximum number of one client's in-flight requests that may return any amount of data.

@@ -8,10 +8,6 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 
 use super::{Clients, NodeFacts, new_clients};
-use crate::frontend::access::AccessControl;
-use crate::frontend::connection::outbox::Outbox;
-use crate::frontend::stats::load::LoadMeter;
-use crate::frontend::{Action, ClientId, ClientRef, Parameters, ServerState, ServerStats, Session};
 use crate::net::tls::Stream;
 use crate::net::{Entropy, Moment, descriptors, spawn_local};
 use crate::node::shell::runtime::{Node, SharedNode, handshake};
@@ -20,6 +16,8 @@ use crate::protocol::internal::frame::{Assembler, ReadLevel, split_frame};
 use crate::protocol::reports::key_counts::KeyCounts;
 use crate::protocol::reports::measures::LoadReport;
 use crate::protocol::reports::users::UsersReport;
+use crate::proxy::clients::{Action, Outbox, Session};
+use crate::proxy::process::{AccessControl, ClientId, ClientRef, LoadMeter, Parameters, ServerState, ServerStats};
 use crate::topology::{Database, SessionId, ShardId};
 
 /// Maximum bytes per read, which are processed before the next client is served. Large requests are read in bigger chunks.

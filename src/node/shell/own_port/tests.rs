@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use super::backend::{NodeFacts, Sent};
 use super::{Clients, new_clients};
-use crate::frontend::{ClientId, Session};
 use crate::net::{Clock, Moment};
 use crate::node::options::EngineOptions;
 use crate::node::supervisor::Supervisor;
 use crate::protocol::internal::frame::{HEADER_BYTES, Kind, ReadLevel, Refusal, RefusalReason, ReplyHead};
 use crate::protocol::internal::request_kind::{ReadKind, RequestKind, WriteKind};
 use crate::protocol::reports::key_counts::KeyCounts;
+use crate::proxy::clients::Session;
+use crate::proxy::process::ClientId;
 use crate::topology::{Catalog, ClusterId, Level, LogIndex, NodeName, ReplicaId, SessionId, ShardsConfig};
 
 struct Port {
@@ -31,10 +32,10 @@ impl Port {
         supervisor.adopt_catalog(catalog);
         let mut clients = new_clients(
             Arc::default(),
-            crate::frontend::access::AccessControl::default(),
+            crate::proxy::process::AccessControl::default(),
             &Clock::system(),
             SessionId(0),
-            crate::frontend::ServerStats::default(),
+            crate::proxy::process::ServerStats::default(),
         );
         let client = clients.client_opened(Session::new(1, ReadLevel::Session, Moment::default()), None, None);
         Self { supervisor, clients, client }

@@ -7,14 +7,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::backend::{Clients, NO_REQUEST};
-use crate::frontend::routing::request::{RequestKey, State};
-use crate::frontend::{ClientId, Taken};
 use crate::net::Moment;
 use crate::protocol::command::{CommandSpec, blocking_timeout};
 use crate::protocol::internal::frame::RequestHead;
 use crate::protocol::internal::identity::{CancelHow, Identity};
 use crate::protocol::internal::request_kind::{Named, RequestKind, WriteKind};
 use crate::protocol::resp::request::Args;
+use crate::proxy::clients::{RequestKey, State};
+use crate::proxy::process::ClientId;
+use crate::proxy::routing::Taken;
 use crate::topology::gates::OFFERS_FROM;
 use crate::topology::{LogTime, SessionId, ShardId, WriteId};
 

@@ -118,7 +118,7 @@ mod tests {
     use rand::{Rng, SeedableRng};
 
     use super::*;
-    use crate::cluster::last_status::LastStatus;
+    use crate::proxy::leaders::LastStatus;
     use crate::topology::{ReplicaId, Term};
 
     fn at(ms: u64) -> Moment {

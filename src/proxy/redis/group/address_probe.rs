@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use super::POLL_SOON;
 use super::backoff::jittered;
-use crate::frontend::Env;
 use crate::net::Moment;
+use crate::proxy::process::Env;
 use crate::proxy::redis::link::Use;
 use crate::random::Random;
 

@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
-use crate::frontend::Env;
 use crate::net::Moment;
-use crate::proxy::raft::LinkError;
+use crate::proxy::leaders::LinkError;
+use crate::proxy::process::Env;
 use crate::random::Random;
 
 #[derive(Debug, Default)]

@@ -7,9 +7,10 @@
 //! A server that reports no run ID is not checked.
 
 use super::probe::GRACE_PERIOD;
-use crate::frontend::{Env, Frontend};
 use crate::net::Moment;
-use crate::proxy::raft::LinkError;
+use crate::proxy::frontend::Frontend;
+use crate::proxy::leaders::LinkError;
+use crate::proxy::process::Env;
 use crate::proxy::redis::RedisShards;
 use crate::proxy::redis::link::{Stage, Use};
 

@@ -19,22 +19,21 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
+use self::address_probe::AddressProbe;
+use self::backoff::Backoff;
+use self::roles::{Choice, NamedServer, ServerRole, choose};
 use super::advertised::{CachedInfo, Resp3};
 use super::link::{AnswerTo, Link, Stage, Use};
 use super::refusal::{ServerRefusal, refuses_connection};
 use super::request::QUEUES;
 use super::{NO_LINK, RedisShards};
 use crate::cluster::readiness::Reach;
-use crate::cluster::routing::NodeIndex;
-use crate::frontend::routing::request::RequestKey;
-use crate::frontend::stats::metrics::{NodeStats, ReadStats, ShardStats};
-use crate::frontend::{Action, Actions, Env, Frontend};
 use crate::net::Moment;
-use crate::proxy::raft::LinkError;
+use crate::proxy::clients::{Action, Actions, RequestKey};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::leaders::LinkError;
+use crate::proxy::process::{Env, NodeIndex, NodeStats, ReadStats, ShardStats};
 use crate::topology::{GroupConfig, NodeName};
-use address_probe::AddressProbe;
-use backoff::Backoff;
-use roles::{Choice, NamedServer, ServerRole, choose};
 
 /// The interval between `ROLE` polls.
 const POLL: Duration = Duration::from_secs(1);

@@ -10,11 +10,12 @@ use std::time::Duration;
 use tracing::info;
 
 use super::roles::ServerRole;
-use crate::frontend::routing::request::{Answer, RequestKey};
-use crate::frontend::{Actions, Env, Frontend};
 use crate::net::Moment;
 use crate::protocol::deadlines;
-use crate::proxy::raft::LinkError;
+use crate::proxy::clients::{Actions, Answer, RequestKey};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::leaders::LinkError;
+use crate::proxy::process::Env;
 use crate::proxy::redis::advertised::Resp3;
 use crate::proxy::redis::link::{AnswerTo, Link, Stage, Use};
 use crate::proxy::redis::{NO_LINK, RedisShards, Requests};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tracing::info;
 
 use super::roles::{NamedServer, Seen};
-use crate::frontend::Env;
+use crate::proxy::process::Env;
 use crate::proxy::redis::RedisShards;
 use crate::proxy::redis::link::Stage;
 

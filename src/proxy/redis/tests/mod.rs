@@ -20,19 +20,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::RedisFrontend;
-use crate::cluster::health::HealthTimes;
-use crate::cluster::routing::NodeIndex;
-use crate::frontend::OrderLimit;
-use crate::frontend::connection::outbox::{Outbox, SLICES_MAX};
-use crate::frontend::limits::WorkerLimits;
-use crate::frontend::stats::metrics::WorkerStats;
-use crate::frontend::stats::process::Process;
-use crate::frontend::{Action, ClientId, ServerState, ServerStats, Session, Settings, Shared};
 use crate::net::{Clock, Moment};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::resp::request::{Limits, Span, parse_first, write_array};
-use crate::proxy::raft::LinkError;
+use crate::proxy::clients::{Action, Outbox, SLICES_MAX, Session};
+use crate::proxy::leaders::LinkError;
+use crate::proxy::process::{
+    ClientId, HealthTimes, NodeIndex, OrderLimit, Process, ServerState, ServerStats, Settings, Shared, WorkerLimits,
+    WorkerStats,
+};
 use crate::topology::{GroupsConfig, LogTime, SessionId, ShardsFile, Slot};
 
 /// Two groups of two servers; the first of each leads.

@@ -1,8 +1,8 @@
 //! Transactions, keys that are watched, clients that wait.
 
 use super::*;
-use crate::frontend::connection::unblock::Unblock;
 use crate::protocol::internal::identity::CancelHow;
+use crate::proxy::clients::Unblock;
 
 #[test]
 fn a_transaction_that_a_demoted_leader_refuses_waits_too() {

@@ -8,8 +8,8 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use crate::cluster::AUDIT;
-use crate::frontend::access::FailedLogins;
 use crate::net::{Clock, Moment, lock};
+use crate::proxy::process::FailedLogins;
 use crate::topology::password::PasswordHash;
 
 const CONNECTIONS_MAX: usize = 64;

@@ -1,7 +1,0 @@
-//! Counters and measurements, for metrics, `INFO` and load reports.
-
-pub mod command_stats;
-pub mod load;
-pub mod metrics;
-pub mod process;
-pub mod server_stats;

@@ -1,0 +1,137 @@
+//! One worker's access control state: the users that it knows, the clients that it throttles, and the incidents that it records.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::client::Client;
+use super::session::{PortRole, Session};
+use super::table::ClientTable;
+use crate::cluster::AUDIT;
+use crate::net::Moment;
+use crate::protocol::access::denial_in_script;
+use crate::protocol::command::{CommandSpec, Flag};
+use crate::proxy::process::{
+    AccessControl, ClientId, ClientRef, Credential, Env, FailedLogins, Incident, Users, UsersSource, tell_incident,
+};
+use crate::proxy::routing::Backend;
+use crate::topology::config::UserList;
+
+/// How often the addresses of clients that are still connected without a login are recorded.
+const VISITOR_SCAN: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+pub struct Guard {
+    users: Arc<Users>,
+    /// Each with the time at which it may resume.
+    throttled: BTreeMap<ClientRef, Moment>,
+    failed_logins: FailedLogins,
+    next_visitor_scan: Moment,
+}
+
+impl Guard {
+    pub fn new(users: Arc<Users>, now: Moment) -> Self {
+        Self { users, throttled: BTreeMap::new(), failed_logins: FailedLogins::default(), next_visitor_scan: now }
+    }
+
+    #[inline]
+    pub fn users(&self) -> &Users {
+        &self.users
+    }
+
+    pub fn has_users(&self) -> bool {
+        self.users.source == UsersSource::Listed
+    }
+
+    /// Whether a client has to log in before it may do anything.
+    #[inline]
+    pub fn lacks_login(&self, session: &Session) -> bool {
+        session.seat().is_none()
+            && (self.users.needs_login || session.role() == PortRole::Sentinel)
+            && !session.awaits_certificate_login()
+    }
+
+    /// Whether any client is throttled, and so waits for a tick.
+    pub fn throttles_any(&self) -> bool {
+        !self.throttled.is_empty()
+    }
+
+    pub fn throttles(&self, client: ClientRef) -> bool {
+        self.throttled.contains_key(&client)
+    }
+
+    pub(crate) fn throttle(&mut self, client: ClientRef, until: Moment) {
+        self.throttled.insert(client, until);
+    }
+
+    /// Records a failed login, and throttles the client if failures are too frequent.
+    pub fn login_failed<B: Backend>(&mut self, id: ClientId, client: &Client<B>, incident: Incident, env: &Env) {
+        self.record(client, incident, env);
+        if client.session.seat().is_none()
+            && let Some(turn) = self.failed_logins.count(env.now())
+        {
+            self.throttle(client.reference(id), turn);
+        }
+    }
+
+    /// Records a script's error reply if it is an ACL denial.
+    #[cold]
+    pub fn script_failed<B: Backend>(&self, client: &Client<B>, reply: &[u8], env: &Env) {
+        if let (Some(seat), Some((reason, object))) = (client.session.seat(), denial_in_script(reply)) {
+            seat.user.count_denial();
+            self.record(client, Incident::new(reason, "lua", object, seat.user.config.name.as_bytes()), env);
+        }
+    }
+
+    /// Adds an incident to the ACL log and the audit log.
+    pub(crate) fn record<B: Backend>(&self, client: &Client<B>, incident: Incident, env: &Env) {
+        let view = client.view(env.now());
+        let entries_max = env.server_state().parameters.value("acllog-max-len").parse().unwrap_or(usize::MAX);
+        if let Some(entry) = env.process().access.log.push(incident, &view.line, env.wall(), entries_max) {
+            tell_incident(&entry, &self.users, &view.address);
+        }
+    }
+
+    /// Writes an admin command to the audit log, without its arguments, which may be secrets.
+    pub fn audit_command<B: Backend>(&self, client: &Client<B>, spec: &CommandSpec) {
+        if spec.flags.has(Flag::Admin) && self.has_users() {
+            let (user, address) = (client.session.user_name(), client.address());
+            tracing::info!(target: AUDIT, user, client = address, command = spec.name, "admin command");
+        }
+    }
+
+    pub fn forget(&mut self, client: ClientRef) {
+        self.throttled.remove(&client);
+    }
+
+    /// Resumes throttled clients whose delay has passed, and records the clients without a login.
+    pub fn tick<B: Backend>(&mut self, clients: &mut ClientTable<B>, access: &AccessControl, now: Moment) {
+        self.throttled.retain(|client, turn| {
+            clients.wake_all((*turn <= now).then_some(*client));
+            now < *turn
+        });
+        if now >= self.next_visitor_scan && !self.users.needs_login {
+            self.next_visitor_scan = now + VISITOR_SCAN;
+            let clients = clients.connected().map(|(_, client)| client);
+            let unnamed =
+                clients.filter(|client| client.session.seat().is_some_and(|seat| seat.credential == Credential::None));
+            access.without_login.note(unnamed.filter_map(Client::ip), now);
+        }
+    }
+
+    /// Switches to the users of this file version and ends all throttling, if the version is new. Returns whether it is.
+    pub(crate) fn adopt<B: Backend>(
+        &mut self,
+        version: u64,
+        access: &AccessControl,
+        read: impl FnOnce() -> Option<UserList>,
+        clients: &mut ClientTable<B>,
+    ) -> bool {
+        let is_new = version > self.users.version;
+        if is_new {
+            self.users = access.adopt(version, read);
+            clients.wake_all(std::mem::take(&mut self.throttled).into_keys());
+        }
+        is_new
+    }
+}

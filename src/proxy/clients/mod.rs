@@ -1,0 +1,47 @@
+//! One client connection without its socket: input, session state, the order of replies, and output.
+
+mod action;
+mod backpressure;
+mod client;
+mod codec;
+mod guard;
+mod inbox;
+mod load;
+mod outbox;
+mod pause;
+mod pushes;
+mod reply_room;
+mod request;
+mod session;
+mod subscription_quota;
+mod subscriptions;
+mod table;
+pub mod transaction;
+
+pub use self::action::{Action, Actions, Unblock};
+pub use self::backpressure::Backpressure;
+pub use self::client::{Client, Hangup, MemoryTurn};
+pub use self::codec::{ClientProtocol, Codec};
+pub use self::guard::Guard;
+pub use self::inbox::room_behind;
+pub use self::load::holds::Holds;
+pub use self::load::sampling::{RequestSampler, count_for_user, count_sample};
+pub use self::load::slow::{is_secret, log_large, log_slow};
+pub use self::outbox::{KEPT_BYTES_MAX, Outbox, SLICES_MAX};
+pub use self::pause::ClientPause;
+pub use self::pushes::UNREAD_BYTES_MAX;
+pub use self::reply_room::Recourse;
+pub use self::request::deadline::{Deadline, QueueProgress};
+pub use self::request::key_set::KeySet;
+pub use self::request::{Answer, Deferred, Request, RequestKey, Requests, ScriptAnswer, State};
+pub use self::session::{PortRole, Replies, Session, SyncWish};
+pub use self::subscription_quota::{Subscription, SubscriptionQuota, SubscriptionRoom};
+pub use self::subscriptions::{
+    DEFAULT_EVENTS, FenceMail, FenceStep, Invalidation, ListenerCounts, Redirected, Tracking, TrackingMode,
+    write_change,
+};
+pub use self::table::ClientTable;
+pub use self::transaction::memory::TransactionMemory;
+pub use self::transaction::{
+    Misplaced, NO_REPLIES, ReplyPlan, Transaction, TransactionStep, next_step, resolve_queued,
+};

@@ -1,0 +1,42 @@
+//! Limits the memory of watched keys and queued commands, per client and per worker.
+
+use super::{ITEM_BYTES, Transaction};
+use crate::protocol::errors;
+use crate::proxy::clients::client::Client;
+use crate::proxy::process::WorkerLimits;
+use crate::proxy::routing::Backend;
+
+/// The total size of all transactions of a worker's clients.
+#[derive(Debug, Default)]
+pub struct TransactionMemory(usize);
+
+impl TransactionMemory {
+    pub const fn bytes(&self) -> usize {
+        self.0
+    }
+
+    /// Updates the total with a client's current size.
+    pub(crate) fn update<B: Backend>(&mut self, client: &mut Client<B>) {
+        let bytes = client.session.transaction().map_or(0, Transaction::bytes);
+        self.0 = self.0 - std::mem::replace(&mut client.transaction_bytes, bytes) + bytes;
+    }
+
+    /// Removes a disconnecting client from the total.
+    pub(crate) const fn release<B: Backend>(&mut self, client: &Client<B>) {
+        self.0 -= client.transaction_bytes;
+    }
+
+    /// The error to return if adding requests or keys of these lengths to a client's transaction would exceed a limit.
+    pub(crate) fn refusal<B: Backend>(
+        &self,
+        client: &Client<B>,
+        lengths: impl IntoIterator<Item = usize>,
+        limits: &WorkerLimits,
+    ) -> Option<String> {
+        let bytes: usize = lengths.into_iter().map(|length| length + ITEM_BYTES).sum();
+        if client.transaction_bytes + bytes > limits.transaction_bytes_max {
+            return Some(errors::too_large("the transaction", limits.transaction_bytes_max));
+        }
+        (self.0 + bytes > limits.transactions_bytes_max).then(|| errors::TRANSACTIONS_FULL.to_owned())
+    }
+}

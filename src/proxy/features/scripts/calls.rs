@@ -1,0 +1,248 @@
+//! Translates `EVAL`, `EVALSHA` and `FCALL` into the call that a shard executes.
+//!
+//! A call without keys goes to the slot that its SHA would have as a key. If the first key that it accesses is on another shard, it has had
+//! no effect, and is forwarded there, once. To preserve request order, it is its client's only request in flight.
+
+use std::sync::Arc;
+
+use super::NotSent;
+use crate::protocol::command::{CommandId, CommandSpec, Flag};
+use crate::protocol::errors;
+use crate::protocol::numbers::parse_i64;
+use crate::protocol::resp::request::{Args, parse_array};
+use crate::protocol::script::{CallHead, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYTES_MAX, ScriptFlags, Sha};
+use crate::proxy::clients::{Answer, PortRole, RequestKey, ScriptAnswer, TrackingMode};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{Callee, ClientId, are_tagged};
+use crate::proxy::routing::{Backend, Capabilities, Destination, Taken, advise_once};
+use crate::topology::gates::{BY_HASH_FROM, GUARDS_FROM, KEYS_READ_FROM};
+use crate::topology::{Database, Slot};
+
+/// A function is resolved when its call is queued, but libraries change only at `EXEC`.
+const CALL_AFTER_CHANGE: &str = "ERR FCALL cannot follow a change of functions in the same transaction";
+/// A larger call is always tried on its shard first, where fewer size limits apply.
+const COORDINATED_BYTES_MAX: usize = 64 << 10;
+/// A transaction omits at most this many bytes of sources. It carries the others, so that they count against its size limit.
+const OMITTED_BYTES_MAX: usize = 16 << 20;
+
+/// What a call is expected to access.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Forecast {
+    Stays,
+    MayStray,
+    Strays,
+}
+
+impl<B: Backend> Frontend<B> {
+    pub(super) fn take_call(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Result<Taken, NotSent> {
+        let is_given = matches!(spec.id, CommandId::Eval | CommandId::Eval_Ro);
+        // Check for errors in the same order as Redis.
+        let (key_count, callee) = if is_given {
+            (key_count(args, errors::NOT_AN_INTEGER)?, self.given_script(id, args.get(1))?)
+        } else if matches!(spec.id, CommandId::FCall | CommandId::FCall_Ro) {
+            if self.clients[id].session.transaction().is_some_and(|it| it.scripts.changes_functions) {
+                return Ok(self.refuse_known(id, CALL_AFTER_CHANGE));
+            }
+            let function = self.named_function(id, args.get(1))?;
+            (key_count(args, "ERR Bad number of keys provided")?, function)
+        } else {
+            let sha = Sha::parse(args.get(1)).ok_or(NO_SCRIPT)?;
+            (key_count(args, errors::NOT_AN_INTEGER)?, self.named_script(id, sha)?)
+        };
+        let (flags, must_only_read) = (callee.flags, spec.flags.has(Flag::Read));
+        if must_only_read && flags.has(ScriptFlags::DECLARED) && !flags.has(ScriptFlags::NO_WRITES) {
+            return Err("ERR Can not execute a script with write flag using *_ro command.".into());
+        }
+        let client = &self.clients[id];
+        let read_only =
+            must_only_read || flags.has(ScriptFlags::NO_WRITES) || client.session.role() == PortRole::Replica;
+        let (database, in_multi) = (self.next_selection(id).database, client.session.in_multi());
+        let is_unplaced = key_count == 0 && !database.is_whole();
+        // A node's own port pins the sources of its calls, so it needs no feature level.
+        let may_omit = client.session.transaction().filter(|_| in_multi).is_none_or(|transaction| {
+            (!B::RETRIES || self.backend.offered_level() >= BY_HASH_FROM)
+                && transaction.scripts.omitted_bytes + callee.source.len() <= OMITTED_BYTES_MAX
+        });
+        let has_source = is_given || !may_omit || callee.source.len() <= SHORT_SOURCE_BYTES_MAX;
+        let user = client.session.seat().filter(|_| client.session.is_checked()).map(|seat| Arc::clone(&seat.user));
+        let forecast = self.forecast(&callee, database, args, key_count);
+        let may_stray = forecast != Forecast::Stays;
+        let head = CallHead {
+            sha: callee.sha,
+            flags,
+            read_only,
+            // In a transaction, it runs on the shard of the other requests.
+            home: (key_count == 0 && !(in_multi && is_unplaced)).then(|| database.slot(&callee.sha.hex())),
+            may_move: is_unplaced && !in_multi && may_stray && self.backend.forwards_calls(),
+            is_traced: !in_multi && self.env.server_state().is_monitored(),
+            reports_reads: client.session.tracking().is_some_and(|it| it.mode != TrackingMode::Broadcast)
+                && self.backend.offered_level() >= KEYS_READ_FROM,
+            may_lock: self.backend.coordinates() == Some(true),
+            shortage: None,
+            subscribers: &[],
+            steps_limit: self.backend.script_steps(),
+            function: &callee.function,
+            rights: user.as_ref().map_or(&[], |user| &user.script_rights),
+            source: has_source.then_some(&callee.source),
+        };
+        if !in_multi {
+            return Ok(self.send_call(id, spec, args, (&head, forecast), &callee));
+        }
+        self.clients[id].session.transaction_mut().scripts.may_stray |= may_stray;
+        self.share_script(id, spec, &callee);
+        Ok(self.queue_call(id, spec, args, head, &callee))
+    }
+
+    fn forecast(&self, callee: &Callee, database: Database, args: Args<'_>, key_count: usize) -> Forecast {
+        let has_guards = self.backend.coordinates() == Some(true) && self.backend.offered_level() >= GUARDS_FROM;
+        let has_others = self.backend.forwards_calls();
+        let keys = || args.from(3).take(key_count);
+        // Without guards, a cluster of one shard would lose its pipelining for the sake of a rare reshard.
+        if !has_guards && !has_others || callee.scope().proves(database, keys()) {
+            return Forecast::Stays;
+        }
+        // The same script may also be called with keys that keep it in one slot.
+        let is_usual = || !database.is_whole() && key_count > 0 && !are_tagged(keys());
+        if has_guards
+            && has_others
+            && callee.expects_stray()
+            && args.bytes().len() <= COORDINATED_BYTES_MAX
+            && is_usual()
+        {
+            Forecast::Strays
+        } else {
+            Forecast::MayStray
+        }
+    }
+
+    fn named_script(&mut self, id: ClientId, sha: Sha) -> Result<Arc<Callee>, NotSent> {
+        if let Some(script) = self.known_script(sha) {
+            return self.prefer_fresh(id, &[sha]).map(|()| script);
+        }
+        match self.require_lookup(id, &[sha]) {
+            Err(NotSent::Later) => Err(NotSent::Later),
+            // A node that cannot ask the registry can still run the script if it is given the source.
+            Err(error) if B::RETRIES => Err(error),
+            _ => Err(NO_SCRIPT.into()),
+        }
+    }
+
+    fn named_function(&mut self, id: ClientId, name: &[u8]) -> Result<Arc<Callee>, NotSent> {
+        let function = self.registry.function(name);
+        if function.is_none() || self.registry.is_outdated(&self.env.server_state().scripts) {
+            self.require_lookup(id, &[])?;
+        } else {
+            self.prefer_fresh(id, &[])?;
+        }
+        Ok(function.ok_or(NO_FUNCTION)?)
+    }
+
+    fn queue_call(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        mut head: CallHead<'_>,
+        callee: &Arc<Callee>,
+    ) -> Taken {
+        let is_first = !self.clients[id].session.transaction_mut().scripts.sources.contains(&head.sha);
+        head.source = head.source.filter(|_| is_first);
+        let (mut call, mut spans) = (Vec::new(), Vec::new());
+        head.write(args, &mut call);
+        parse_array(&call, &mut spans).expect("a call is a request");
+        let taken = self.take_queued(id, spec, Args::new(&call, &spans));
+        if taken == Taken::Yes && is_first && callee.source.len() > SHORT_SOURCE_BYTES_MAX {
+            let scripts = &mut self.clients[id].session.transaction_mut().scripts;
+            scripts.sources.insert(head.sha);
+            if head.source.is_none() {
+                scripts.omitted.push(Arc::clone(callee));
+                scripts.omitted_bytes += callee.source.len();
+            }
+        }
+        taken
+    }
+
+    fn send_call(
+        &mut self,
+        id: ClientId,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        (head, forecast): (&CallHead<'_>, Forecast),
+        callee: &Arc<Callee>,
+    ) -> Taken {
+        if self.pause.holds(self.env.now(), || !head.read_only) {
+            return self.clients.hold_for_pause(id, self.env.stats());
+        }
+        if head.may_move && self.clients.must_drain(id) {
+            return Taken::Later;
+        }
+        let destination = match head.home {
+            Some(slot) => {
+                self.backend.place_of(slot).map(Destination::Shard).ok_or_else(|| self.refuse_without_owner(id))
+            }
+            None => self.find_destination(id, spec, args),
+        };
+        let destination = match destination {
+            Ok(Destination::Shard(place)) if forecast == Forecast::Strays => {
+                let Ok(coordinator) = self.find_coordinator(id, place.slot) else { return Taken::Later };
+                callee.note_straying();
+                coordinator.unwrap_or(Destination::Shard(place))
+            }
+            Ok(destination @ Destination::Coordinator(..)) => {
+                advise_once(callee, "declares keys in several shards");
+                destination
+            }
+            Ok(destination) => destination,
+            Err(taken) => return taken,
+        };
+        let may_stray = forecast != Forecast::Stays;
+        if self.waits_for_chain(id, Some(destination), may_stray) {
+            return Taken::Later;
+        }
+        self.share_script(id, spec, callee);
+        let request_key = self.claim_whole(id, spec, args.bytes().len());
+        self.set_write(request_key, !head.read_only);
+        let request = &mut self.requests[request_key];
+        let mut call = std::mem::take(&mut request.bytes);
+        head.write(args, &mut call);
+        request.fill_with(call);
+        request.answer = Answer::Script(ScriptAnswer::Call(Arc::clone(callee)));
+        if may_stray {
+            self.mark_unproven(request_key, destination);
+        }
+        if head.may_move {
+            self.await_answer(request_key);
+        }
+        self.launch_to(request_key, destination);
+        Taken::Yes
+    }
+
+    /// Forwards a call to the slot of the first key that it accessed, under a new request ID.
+    pub(super) fn call_elsewhere(&mut self, key: RequestKey, callee: Arc<Callee>, slot: Slot) {
+        let Some(place) = self.backend.place_of(slot) else {
+            return self.answer_with(key, format!("-{}\r\n", errors::NO_OWNER).into());
+        };
+        let request = self.requests.restart(key);
+        let (mut call, mut spans) = (Vec::new(), Vec::new());
+        parse_array(request.body(), &mut spans).expect("a call is a request");
+        let args = Args::new(request.body(), &spans);
+        let head = CallHead::of(args).expect("it was written as a call");
+        CallHead { home: Some(slot), may_move: false, ..head }.write(args, &mut call);
+        request.bytes.clear();
+        request.fill_with(call);
+        request.answer = Answer::Script(ScriptAnswer::Call(callee));
+        self.env.stats().reroutes.add(1);
+        self.launch(key, place);
+    }
+}
+
+fn key_count(args: Args<'_>, no_number: &'static str) -> Result<usize, &'static str> {
+    let count = parse_i64(args.get(2)).ok_or(no_number)?;
+    let count = usize::try_from(count).map_err(|_| "ERR Number of keys can't be negative")?;
+    if count > args.len() - 3 { Err("ERR Number of keys can't be greater than number of args") } else { Ok(count) }
+}

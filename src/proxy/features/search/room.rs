@@ -1,0 +1,176 @@
+//! The memory of a worker's searches: which may start, and how much their results may total.
+
+use std::collections::BTreeMap;
+
+use super::run::Run;
+use crate::protocol::deadlines;
+use crate::protocol::errors::PROXY_MEMORY;
+use crate::protocol::resp::request::Args;
+use crate::protocol::search::{Allowance, RESULT_BYTES_MAX};
+use crate::proxy::clients::{Answer, RequestKey};
+use crate::proxy::forward::RaftShards;
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{ClientId, Mark, WorkerMemory};
+use crate::proxy::routing::Taken;
+
+/// A search that needs no more for its requests never waits for other searches.
+const SMALL_BYTES_MAX: usize = 64 << 10;
+/// The most for the requests and plans of searches that run together. It also bounds the parsing in one turn.
+const REQUESTS_BYTES_MAX: usize = 32 << 20;
+/// A plan takes up to this many times the length of its query, until the limit on clauses is reached.
+const PLAN_FACTOR: usize = 48;
+const CLAUSES_BYTES_MAX: usize = 4 << 20;
+
+#[derive(Debug)]
+struct Held {
+    /// `None` while it decides on its next step.
+    run: Option<Run>,
+    request_bytes: usize,
+    part_bytes: usize,
+}
+
+/// One worker's unanswered search commands.
+#[derive(Debug, Default)]
+pub struct Searches {
+    /// By the record of the client's request.
+    all: BTreeMap<u32, Held>,
+    request_bytes: usize,
+    part_bytes: usize,
+}
+
+impl Searches {
+    pub(super) fn add(&mut self, whole: RequestKey, request_bytes: usize) {
+        let earlier = self.all.insert(whole.0, Held { run: None, request_bytes, part_bytes: 0 });
+        debug_assert!(earlier.is_none(), "a search ends with its request");
+        self.request_bytes += request_bytes;
+    }
+
+    pub(super) fn begin_step(&mut self, whole: RequestKey, run: Run) {
+        self.all.get_mut(&whole.0).expect("the search has not ended").run = Some(run);
+    }
+
+    /// Counts its parts as freed. Returns `None` if the request is no search.
+    pub fn end_step(&mut self, whole: RequestKey) -> Option<Run> {
+        let held = self.all.get_mut(&whole.0)?;
+        self.part_bytes -= std::mem::take(&mut held.part_bytes);
+
+        held.run.take()
+    }
+
+    /// Returns whether it was large, so that another search may start now.
+    pub fn remove(&mut self, whole: RequestKey) -> bool {
+        self.end_step(whole);
+        let bytes = self.all.remove(&whole.0).map_or(0, |held| held.request_bytes);
+        self.request_bytes -= bytes;
+        bytes > 0
+    }
+
+    pub(super) const fn part_bytes(&self) -> usize {
+        self.part_bytes
+    }
+
+    /// Counts a shard's reply, if it is part of a search. Returns whether it may be kept.
+    pub fn admit_part(&mut self, answer: &Answer<RaftShards>, bytes: usize) -> bool {
+        let Answer::Part(whole) = answer else { return true };
+        let Some(held) = self.all.get_mut(&whole.0) else { return true };
+        let fits = self.part_bytes + bytes <= RESULT_BYTES_MAX;
+        if fits {
+            held.part_bytes += bytes;
+            self.part_bytes += bytes;
+        }
+        fits
+    }
+}
+
+/// The memory for merging the shards' results.
+#[derive(Clone, Copy)]
+pub struct MergeRoom<'a> {
+    part_bytes: usize,
+    whole_bytes: usize,
+    memory: &'a WorkerMemory,
+}
+
+impl MergeRoom<'_> {
+    /// Runs `merge` within a worker's equal part. If that is too small, runs it again with the whole, which one worker at a time may use.
+    pub fn run<T>(self, merge: impl Fn(&mut Allowance) -> T) -> T {
+        let run_within = |limit_bytes| {
+            let mut allowance = Allowance::new(limit_bytes);
+            let result = merge(&mut allowance);
+            self.memory.note_freed(allowance.peak_bytes());
+            (result, allowance.is_exceeded())
+        };
+        let (result, is_exceeded) = run_within(self.part_bytes);
+        if !is_exceeded || self.part_bytes == self.whole_bytes {
+            return result;
+        }
+        drop(result);
+        let _turn = crate::net::lock(self.memory.large_merge());
+        run_within(self.whole_bytes).0
+    }
+}
+
+impl Frontend<RaftShards> {
+    pub(super) fn merge_room(&self) -> MergeRoom<'_> {
+        let bytes = self.memory.bytes_at(Mark::Message);
+        MergeRoom {
+            part_bytes: (bytes / self.env.settings().workers.max(1)).min(2 * RESULT_BYTES_MAX),
+            whole_bytes: bytes.min(2 * RESULT_BYTES_MAX),
+            memory: &self.memory,
+        }
+    }
+
+    /// Tells the other workers what this one's searches take.
+    pub(super) fn publish_search_bytes(&mut self) {
+        self.memory.set_search_bytes(self.backend.searches.request_bytes);
+    }
+
+    /// Returns what a search's requests and plan count as, or postpones or refuses it.
+    pub(super) fn admit_search(&mut self, id: ClientId, args: Args<'_>) -> Result<usize, Taken> {
+        let list = self.env.server_state().indexes.list();
+        let index = args.from(1).next().and_then(|name| list.resolve(name).ok());
+        let part_bytes = args.bytes().len() + index.map_or(0, |(_, definition)| definition.canonical().len());
+        // Each shard's request is in its record and in its link. The client's record, the round and the plan have the others.
+        let copies = 2 * self.backend.routing.slots_by_owner().len() + 4;
+        let query_bytes = crate::protocol::search::query_bytes(args);
+        let bytes = copies * part_bytes + (PLAN_FACTOR * query_bytes).min(CLAUSES_BYTES_MAX);
+        if bytes <= SMALL_BYTES_MAX {
+            self.memory.add_input(bytes);
+            Ok(0)
+        } else if bytes > self.memory.bytes_at(Mark::Message).min(RESULT_BYTES_MAX) {
+            Err(self.refuse_for_memory(id))
+        } else if !self.has_room_for_search(bytes) {
+            Err(self.postpone_within(id, deadlines::LONGEST).unwrap_or_else(|| self.refuse_for_memory(id)))
+        } else {
+            self.memory.add_input(bytes / 2);
+            Ok(bytes)
+        }
+    }
+
+    /// A worker without searches may run any one, if it is within its part or no other worker has any.
+    fn has_room_for_search(&self, bytes: usize) -> bool {
+        let room_bytes = self.memory.search_bytes_max();
+        match self.backend.searches.request_bytes {
+            0 => bytes <= room_bytes || room_bytes == self.memory.bytes_at(Mark::Tight),
+            held_bytes => held_bytes + bytes <= room_bytes.min(REQUESTS_BYTES_MAX),
+        }
+    }
+
+    fn refuse_for_memory(&mut self, id: ClientId) -> Taken {
+        self.env.stats().memory_refusals.add(1);
+        self.reject(id, PROXY_MEMORY)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_merge_beyond_a_workers_part_takes_the_turn_and_may_use_the_whole() {
+        let memory = WorkerMemory::new(Default::default(), 64);
+        let turn = memory.large_merge();
+        let room = MergeRoom { part_bytes: 100, whole_bytes: 6400, memory: &memory };
+        let has_turn = |bytes| room.run(|allowance| allowance.add(bytes).ok().map(|()| turn.try_lock().is_err()));
+        assert_eq!([100, 6400, 6401].map(has_turn), [Some(false), Some(true), None]);
+    }
+}

@@ -1,0 +1,237 @@
+//! `TASK.TAKE ... ATTACHED yes`: the tasks whose leases end when their worker's connection closes (docs/internals/tasks.md).
+//!
+//! Shards know nothing of this. The proxy removes the option, notes the tasks in the reply, and at the disconnect shortens their leases
+//! with `TASK.TOUCH`. A token fences that command, so it does no harm to a task that has been finished or taken again. If the proxy dies
+//! or forgets a task, the lease ends as usual.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::protocol::command::{CommandId, CommandSpec, QueueHandling, TakeRequest, command_of};
+use crate::protocol::numbers::parse_i64;
+use crate::protocol::queue_parts::PartedName;
+use crate::protocol::resp::reply_scan::{bulk, elements, integer, is_error};
+use crate::protocol::resp::request::{Args, parse_array, request_of};
+use crate::proxy::clients::{RequestKey, State};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{ClientId, NOBODY};
+use crate::proxy::routing::{Backend, Taken};
+
+/// A connection remembers at least this size of its newest unfinished tasks, and at most twice as much.
+const GENERATION_BYTES: usize = 1 << 20;
+/// What a task counts in addition to its names.
+const TASK_BYTES: usize = 96;
+/// The most tasks in one `TASK.TOUCH`.
+const TOUCHED_MAX: usize = 256;
+
+const ACK: CommandId = CommandId::named("task.ack");
+const FAIL: CommandId = CommandId::named("task.fail");
+const IN_MULTI: &str = "ERR TASK.TAKE cannot be ATTACHED in a transaction: send it outside MULTI";
+
+/// Sorted by queue, so that one command can free all tasks of a queue.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Task {
+    database: u8,
+    /// The key of its queue, or of its part of a partitioned one.
+    key: Box<[u8]>,
+    token: i64,
+    id: Box<[u8]>,
+}
+
+impl Task {
+    fn new(database: u8, queue: &[u8], id: &[u8], token: i64) -> Self {
+        let key = PartedName::of(queue).map_or_else(|| queue.into(), |name| name.key(name.part_of_id(id)).into());
+        Self { database, key, token, id: id.into() }
+    }
+
+    fn bytes(&self) -> usize {
+        TASK_BYTES + self.key.len() + self.id.len()
+    }
+}
+
+/// The unfinished tasks of one connection. A worker may report on another connection, so the oldest are dropped at a limit.
+#[derive(Debug, Default)]
+pub struct AttachedTasks {
+    recent: BTreeSet<Task>,
+    recent_bytes: usize,
+    older: BTreeSet<Task>,
+    takes_in_flight: u32,
+}
+
+impl AttachedTasks {
+    /// Whether a reply may still bring tasks, so that a broken connection must wait for it.
+    pub const fn expects_more(&self) -> bool {
+        self.takes_in_flight > 0
+    }
+
+    /// Removes the tasks that a report names by ID and token, in its arguments before `end`.
+    fn remove_reported(&mut self, database: u8, args: Args<'_>, end: usize) {
+        for at in (3..end.min(args.len())).step_by(2) {
+            if let Some(token) = parse_i64(args.get(at)) {
+                self.remove(&Task::new(database, args.get(1), args.get(at - 1), token));
+            }
+        }
+    }
+
+    fn insert(&mut self, task: Task) {
+        if self.recent_bytes >= GENERATION_BYTES {
+            self.older = std::mem::take(&mut self.recent);
+            self.recent_bytes = 0;
+        }
+        let bytes = task.bytes();
+        if self.recent.insert(task) {
+            self.recent_bytes += bytes;
+        }
+    }
+
+    fn remove(&mut self, task: &Task) {
+        if self.recent.remove(task) {
+            self.recent_bytes -= task.bytes();
+        } else {
+            self.older.remove(task);
+        }
+    }
+
+    fn into_sorted(mut self) -> Vec<Task> {
+        self.recent.append(&mut self.older);
+        Vec::from_iter(self.recent)
+    }
+}
+
+impl<B: Backend> Frontend<B> {
+    /// Accepts a task queue command, and follows it if it attaches tasks or reports on attached ones.
+    pub(crate) fn take_queue_command(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        handling: QueueHandling,
+        args: Args<'_>,
+        large: Option<Bytes>,
+    ) -> Taken {
+        let before = self.clients[id].newest();
+        let stripped = if spec.id == CommandId::TaskTake { TakeRequest::without_attached(args) } else { None };
+        let mut is_followed =
+            matches!(spec.id, ACK | FAIL | CommandId::TaskRelease) && self.clients[id].attached_tasks.is_some();
+        let taken = match stripped {
+            None => self.route_queue_command(id, spec, handling, args, large),
+            Some(Err(error)) => self.refuse_known(id, error),
+            Some(Ok((_, true))) if self.clients[id].session.in_multi() => self.refuse_known(id, IN_MULTI),
+            Some(Ok((request, is_attached))) => {
+                is_followed = is_attached;
+                let mut spans = Vec::new();
+                let (_, args) = command_of(&request, &mut spans).expect("it is still a command");
+                self.route_queue_command(id, spec, handling, args, None)
+            }
+        };
+        let client = &mut self.clients[id];
+        // A command that is queued in a transaction or refused has only a reply.
+        let sent = client.newest().filter(|key| Some(*key) != before && self.requests[*key].state != State::Ready);
+        let Some(key) = sent else { return taken };
+        if !is_followed {
+            return taken;
+        }
+        let attached = client.attached_tasks.get_or_insert_default();
+        if spec.id == ACK && self.requests[key].body().is_empty() {
+            // It is split by part, so its arguments are gone when it is answered.
+            attached.remove_reported(client.session.database(), args, args.len());
+        } else {
+            self.requests[key].delivery.changes_attached_tasks = true;
+            attached.takes_in_flight += u32::from(spec.id == CommandId::TaskTake);
+        }
+        taken
+    }
+
+    /// Notes the reply to a request that is followed.
+    #[cold]
+    pub(crate) fn update_attached_tasks(&mut self, key: RequestKey, reply: &[u8]) {
+        let request = &self.requests[key];
+        let database = request.selection.database.number();
+        let attached = self.clients[request.client].attached_tasks.get_or_insert_default();
+        if request.command.id() != CommandId::TaskTake {
+            let mut spans = Vec::new();
+            if !is_error(reply) && parse_array(request.body(), &mut spans).is_ok() {
+                // The others report on one task, and options follow it.
+                let end = if request.command.id() == ACK { spans.len() } else { 4 };
+                attached.remove_reported(database, Args::new(request.body(), &spans), end);
+            }
+            return;
+        }
+        attached.takes_in_flight = attached.takes_in_flight.saturating_sub(1);
+        for row in elements(reply) {
+            if let [queue, id, token, ..] = elements(row)[..]
+                && let (Some(queue), Some(id), Some(token)) = (bulk(queue), bulk(id), integer(token))
+            {
+                attached.insert(Task::new(database, queue, id, token));
+            }
+        }
+    }
+
+    /// Ends the leases of a closing client's tasks.
+    pub(crate) fn free_attached_tasks(&mut self, id: ClientId) {
+        let Some(attached) = self.clients[id].attached_tasks.take() else { return };
+        let tasks = attached.into_sorted();
+        self.env.stats().attached_tasks_freed.add(tasks.len() as u64);
+        for of_queue in tasks.chunk_by(|a, b| (a.database, &a.key) == (b.database, &b.key)) {
+            for touched in of_queue.chunks(TOUCHED_MAX) {
+                self.end_leases(touched);
+            }
+        }
+    }
+
+    fn end_leases(&mut self, of_one_queue: &[Task]) {
+        let Task { database, key, .. } = &of_one_queue[0];
+        let tokens = Vec::from_iter(of_one_queue.iter().map(|task| task.token.to_string()));
+        let mut words: Vec<&[u8]> = vec![b"TASK.TOUCH", key, b"1"];
+        for (task, token) in of_one_queue.iter().zip(&tokens) {
+            words.extend([&task.id[..], token.as_bytes()]);
+        }
+        let bytes = request_of(&words);
+        let mut spans = Vec::new();
+        let (spec, args) = command_of(&bytes, &mut spans).expect("it is a command");
+        let selection = self.backend.spread().selection(*database);
+        if let Ok(place) = self.backend.place(spec, args, selection) {
+            self.clients[NOBODY].session.skip_next_reply(true);
+            let request = self.prepare(NOBODY, spec, &bytes, None);
+            self.requests[request].selection = selection;
+            self.launch(request, place);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn task(token: i64) -> Task {
+        Task::new(0, b"q", b"name", token)
+    }
+
+    #[test]
+    fn a_worker_that_reports_its_tasks_keeps_its_oldest_one() {
+        let mut attached = AttachedTasks::default();
+        attached.insert(task(0));
+        for token in 1..50_000 {
+            attached.insert(task(token));
+            attached.remove(&task(token));
+        }
+        assert_eq!(attached.into_sorted(), [task(0)]);
+    }
+
+    #[test]
+    fn only_the_newest_unreported_tasks_are_kept() {
+        let mut attached = AttachedTasks::default();
+        for token in 0..50_000 {
+            attached.insert(task(token));
+        }
+        let kept = attached.into_sorted();
+        let generation = GENERATION_BYTES.div_ceil(task(0).bytes());
+        assert!((generation..=2 * generation).contains(&kept.len()), "{}", kept.len());
+        assert_eq!(kept[0], task(50_000 - kept.len() as i64));
+    }
+
+    #[test]
+    fn a_task_is_the_same_in_the_whole_queue_and_in_its_part() {
+        assert_eq!(Task::new(0, b"q#4", b":3:7", 1), Task::new(0, b"q#4:3", b":3:7", 1));
+    }
+}

@@ -1,0 +1,168 @@
+//! Commands over all keys: `DBSIZE`, `KEYS`, `RANDOMKEY`, `FLUSHALL`, `FLUSHDB`, and the key count in `INFO`
+//! (docs/internals/consistency.md: each slot once, R15).
+//!
+//! Each shard is sent the slots that it is believed to own, and reports which of them it covered. The others are frozen or have moved.
+//! The proxy probes each of those with a `strong` read, which waits for the move's outcome and follows the slot like any request. It then
+//! sends the remaining slots to their owners, until every slot is covered exactly once. `RANDOMKEY` finishes as soon as any shard returns a
+//! key. If slots remain at the deadline, the client gets an error that says that the result is incomplete.
+//!
+//! Each part of a flush is routed by its first slot, like any write, and its record moves with that slot. So a retry is deduplicated,
+//! whatever happens to the shard.
+//!
+//! Invariant: no later request of the client is accepted until such a command is answered, and one that writes starts only after all
+//! earlier requests are answered. The command touches every slot, and reaches some of them late. Reads may follow a
+//! [search](crate::proxy::features::search).
+
+use std::time::Duration;
+
+use super::request::PendingKind;
+use super::{Request, Requests};
+use crate::net::Moment;
+use crate::protocol::command::{CommandSpec, Merge, lookup};
+use crate::protocol::errors;
+use crate::protocol::internal::coverage::{self, SlotRuns};
+use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::reply_scan::{is_error, is_null};
+use crate::protocol::resp::request::request_of;
+use crate::proxy::clients::{Answer, Deadline, RequestKey};
+use crate::proxy::frontend::Merged;
+use crate::proxy::leaders::RoutingTable;
+use crate::proxy::routing::Place;
+use crate::topology::{SLOT_COUNT, Selection};
+
+/// The maximum number of slots that are probed at once.
+const PROBES_MAX: usize = 256;
+/// How long `INFO` waits for the shards to count their keys, plus three round trips.
+pub const COUNT_DEADLINE: Duration = Duration::from_millis(300);
+
+/// The progress of a command over all keys.
+#[derive(Debug)]
+pub struct Cover {
+    spec: &'static CommandSpec,
+    request: Vec<u8>,
+    deadline: Deadline,
+    /// The slots that remain to be covered.
+    left: SlotRuns,
+    /// Rounds alternate between the command and probes that locate slots.
+    probes_next: bool,
+    /// Whether its reads are `strong`, whatever the client's read level.
+    is_strong: bool,
+}
+
+impl Cover {
+    /// A command that has covered no slot yet.
+    pub fn new(spec: &'static CommandSpec, request: &[u8], deadline: Deadline) -> Self {
+        let is_strong = false;
+        Self::of_slots(spec, request.to_vec(), deadline, SlotRuns::all(), is_strong)
+    }
+
+    pub const fn of_slots(
+        spec: &'static CommandSpec,
+        request: Vec<u8>,
+        deadline: Deadline,
+        left: SlotRuns,
+        is_strong: bool,
+    ) -> Self {
+        Self { spec, request, deadline, left, probes_next: false, is_strong }
+    }
+
+    pub fn slots_left(&self) -> usize {
+        self.left.len()
+    }
+
+    /// Plans the next round. Returns it with the destination and body of each part.
+    pub fn next_round(&mut self, routing: &RoutingTable) -> (Round, Vec<(Place, Vec<u8>)>) {
+        let (is_probe, deadline) = (self.probes_next, self.deadline);
+        self.probes_next = !is_probe;
+        let spec = if is_probe { lookup(b"scan").expect("SCAN is a command") } else { self.spec };
+        (
+            Round { spec, deadline, is_probe, is_strong: is_probe || self.is_strong },
+            if is_probe { self.probes(routing) } else { self.parts(routing) },
+        )
+    }
+
+    /// The command for the owners of all remaining slots.
+    fn parts(&self, routing: &RoutingTable) -> Vec<(Place, Vec<u8>)> {
+        let covered = SlotRuns::all().without(&self.left);
+        let parts = routing.slots_by_owner().iter().filter_map(|(shard, owned)| {
+            let slots = owned.without(&covered);
+            let first = slots.slots().next()?;
+            let mut body = Vec::new();
+            coverage::put(&mut body, &slots);
+            body.extend_from_slice(&self.request);
+            Some((Place { shard: *shard, slot: self.spec.is_write().then_some(first), many: false }, body))
+        });
+        parts.collect()
+    }
+
+    /// The reads that find the owners of the remaining slots.
+    fn probes(&self, routing: &RoutingTable) -> Vec<(Place, Vec<u8>)> {
+        let probes = self.left.slots().take(PROBES_MAX).filter_map(|slot| {
+            let body = request_of(&[b"SCAN", slot.cursor().to_string().as_bytes(), b"COUNT", b"1"]);
+            Some((Place { shard: routing.owner(slot)?, slot: Some(slot), many: false }, body))
+        });
+        probes.collect()
+    }
+}
+
+/// What the parts of one round have in common.
+pub struct Round {
+    pub spec: &'static CommandSpec,
+    deadline: Deadline,
+    is_probe: bool,
+    is_strong: bool,
+}
+
+impl Round {
+    pub fn prepare(&self, part: &mut Request, body: Vec<u8>) {
+        part.deadline.end_with(self.deadline);
+        part.backend.probe = self.is_probe;
+        part.fill_with(body);
+        if self.is_strong {
+            part.require_level(ReadLevel::Strong);
+        }
+        if self.is_probe {
+            // A cursor selects a slot only in a spread database.
+            part.selection = Selection::DEFAULT;
+        } else {
+            part.backend.kind = PendingKind::Cover;
+        }
+    }
+}
+
+/// Records the slots that a shard's reply covers. Returns `None` if the reply is malformed.
+pub fn note_covered(requests: &mut Requests, part: RequestKey, answer: &[u8]) -> Option<()> {
+    let (covered, _) = coverage::split(answer).ok()?;
+    if let Answer::Part(whole) = requests[part].answer
+        && let Some(cover) = &mut requests[whole].backend.cover
+    {
+        cover.left = cover.left.without(&covered);
+    }
+    Some(())
+}
+
+/// Whether a request whose parts are all answered is a command over all keys that has to continue.
+pub fn needs_another_round(requests: &Requests, whole: RequestKey, now: Moment) -> bool {
+    let (Some(cover), Answer::Scatter(scatter)) = (&requests[whole].backend.cover, &requests[whole].answer) else {
+        return false;
+    };
+    let is_found = |part: &Request| scatter.merge == Merge::AnyOne && !part.backend.probe && !is_null(part.body());
+    let mut parts = scatter.parts.iter().map(|part| &requests[*part]);
+    !cover.left.is_empty()
+        && !cover.deadline.has_passed(now)
+        && !parts.any(|part| is_error(part.body()) || is_found(part))
+}
+
+/// The client's reply. If the command is incomplete, the error says how many slots are left.
+pub fn final_reply(Merged { scatter, mut bytes, replies, is_failed }: Merged, left: usize) -> Vec<u8> {
+    let is_enough = left == 0 || scatter.info || scatter.merge == Merge::AnyOne && !is_null(&bytes);
+    if is_failed && scatter.write && left > 0 && replies > 1 {
+        bytes.truncate(bytes.len() - 2);
+        bytes.extend_from_slice(format!("; {left} of {SLOT_COUNT} slots are left\r\n").as_bytes());
+    } else if !is_failed && !is_enough {
+        bytes.clear();
+        ReplyWriter::new(&mut bytes, false).error(&errors::not_covered(scatter.write, left));
+    }
+    bytes
+}

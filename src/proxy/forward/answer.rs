@@ -1,0 +1,287 @@
+//! Replies from nodes: updates the request's queue, and builds the reply for the client.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use super::orphans::waits_for_leader;
+use super::read_order::Logging;
+use super::request::PendingKind;
+use super::straying::Verdict;
+use super::write_ids::large_replies::LARGE_REPLY_BYTES;
+use super::{RaftShards, Request, all_keys as covering};
+use crate::planted::{self, Bug};
+use crate::protocol::command::{ASK_AGAIN, CommandId, Merge};
+use crate::protocol::errors::{self, Cause};
+use crate::protocol::internal::frame::{FrameError, ReadLevel, RefusalReason, ReplyHead, split_numbered};
+use crate::protocol::internal::{coverage, split};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::reply_scan::is_error;
+use crate::proxy::clients::{RequestKey, State};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{ClientId, CommandClass, NodeIndex, Outcome};
+use crate::topology::Slot;
+
+impl Frontend<RaftShards> {
+    pub(crate) fn take_reply(&mut self, node: NodeIndex, head: ReplyHead, body: &[u8], large: Option<Bytes>) {
+        let Some(key) = self.requests.find(head.id).filter(|k| self.is_handed_to(*k, node)) else {
+            return self.backend.large_replies.add_late(body.len());
+        };
+        if body.len() >= LARGE_REPLY_BYTES && self.turns_reply_away(key, head, body.len()) {
+            return;
+        }
+        if self.requests[key].backend.kind == PendingKind::Block
+            && let Some(request) = body.strip_prefix(ASK_AGAIN)
+        {
+            return self.ask_again(key, node, request);
+        }
+        self.came_back(key);
+        if self.requests[key].is_in_chain() && self.requeue_if_void(key, body) {
+            return;
+        }
+        if self.clients[self.requests[key].client].session.listens() {
+            self.track(key, node, head);
+        }
+        let request = &self.requests[key];
+        if request.class == CommandClass::Blocking && request.backend.kind == PendingKind::Transaction {
+            self.note_grant(key, body);
+        }
+        if body.len() >= LARGE_REPLY_BYTES {
+            self.backend.large_replies.add(&self.requests[key], body.len());
+        }
+        self.release_write_id(key);
+        let request = &self.requests[key];
+        let (client_id, shard) = (request.client, request.shard);
+        let kind = request.backend.kind;
+        let merged = match kind {
+            PendingKind::Cover if !self.backend.searches.admit_part(&request.answer, body.len()) => {
+                Some(format!("-{}\r\n", crate::protocol::search::errors::TOO_LARGE).into())
+            }
+            PendingKind::Cover if covering::note_covered(&mut self.requests, key, body).is_none() => {
+                // An error for a panic or for lack of memory replaces the whole reply, with its slots.
+                Some(if is_error(body) { body.to_vec() } else { unexpected_reply() })
+            }
+            PendingKind::Split(parts) => Some(merge_split(body, parts.merge)),
+            _ => None,
+        };
+        let (body, large) = match &merged {
+            Some(merged) => (&merged[..], None),
+            None if matches!(kind, PendingKind::Cover) => without_slots(body, large),
+            None => (body, large),
+        };
+        let outcome = if is_error(body) {
+            self.backend.shard_stats[shard.at()].failed.add(errors::failure_in(body).is_some().into());
+            Outcome::Error
+        } else {
+            Outcome::Ok
+        };
+        self.backend.routing.merge_applied(shard, node, head.index);
+        self.count_answer(key, outcome);
+        self.note_if_slow(key, body.len(), original_request);
+        let client = &mut self.clients[client_id];
+        // Any other hold is on another part of the same request.
+        if self.requests[key].backend.holds && client.backend.held == 1 {
+            client.backend.queues.iter_mut().for_each(|queue| queue.progress().note_reply(self.env.now()));
+        }
+        let at = client.backend.queue_at(shard);
+        let may_send = client.backend.queues[at].note_reply(&mut self.requests, key, head.index, self.env.now());
+        self.finish(key, body, large);
+        if may_send {
+            self.reopen_queue(client_id, shard);
+        }
+    }
+
+    /// Delivers the reply to a request that has already left its queue.
+    pub(super) fn finish(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
+        let request = &self.requests[key];
+        let (client, is_wait) = (request.client, matches!(request.backend.kind, PendingKind::Block));
+        let (holds, is_cross_shard) =
+            (request.backend.holds, matches!(request.backend.kind, PendingKind::CrossShard { .. }));
+        if is_wait || is_cross_shard {
+            self.doubt_floors(client);
+        }
+        if holds {
+            self.release(key);
+        }
+        if is_wait {
+            self.forget_wait(client);
+            self.note_grant(key, body);
+        }
+        self.answer(key, body, large);
+    }
+
+    /// Makes a client's next read of each shard `strong`. The client has written to shards whose log indexes it does not know, or has
+    /// popped an element that reveals other clients' writes, and its reads must see those writes.
+    pub(super) fn doubt_floors(&mut self, client_id: ClientId) {
+        let client = &mut self.clients[client_id].backend;
+        client.doubts_floors = true;
+        if planted::is(Bug::FirstReadsWeak) {
+            client.doubts_floors = false;
+        }
+        client.queues.iter_mut().for_each(|queue| queue.doubt_floor(client.doubts_floors));
+    }
+
+    /// Counts a reply in the metrics of its shard and, for a read, of the node that served it.
+    pub(super) fn count_answer(&mut self, key: RequestKey, outcome: Outcome) {
+        let request = &self.requests[key];
+        let shard = &self.backend.shard_stats[request.shard.at()];
+        shard.latencies(request.class, outcome).record(self.env.now().since(request.born));
+        let is_read = !request.write || request.backend.read.logging == Logging::Yes;
+        if is_read && matches!(outcome, Outcome::Ok | Outcome::Error) {
+            self.count_read(request.shard.at(), request.backend.node);
+        }
+    }
+
+    fn count_read(&mut self, shard: usize, node: NodeIndex) {
+        let it = &mut self.backend;
+        if let Some((_, stats)) = it.read_stats[shard].iter().find(|(n, _)| *n == node) {
+            return stats.reads.add(1);
+        }
+        let names = (it.routing.shards()[shard].name.clone(), it.routing.node(node).name.clone());
+        let stats = self.env.stats().add_reads(names.0, names.1);
+        stats.reads.add(1);
+        it.read_stats[shard].push((node, stats));
+    }
+
+    /// Continues or finishes a request whose parts are all answered.
+    pub(super) fn finish_parts(&mut self, whole: RequestKey) {
+        if covering::needs_another_round(&self.requests, whole, self.env.now()) {
+            self.launch_round(whole);
+            if self.requests[whole].scatter_mut().missing > 0 {
+                return;
+            }
+        }
+        let left = self.requests[whole].backend.cover.as_ref().map_or(0, |cover| cover.slots_left());
+        if let Some(run) = self.backend.searches.end_step(whole) {
+            return self.continue_search(whole, run, left);
+        }
+        if matches!(self.requests[whole].command.id(), CommandId::FlushAll | CommandId::FlushDb) {
+            self.env.server_state().indexes.poll_soon();
+        }
+        let merged = self.merge_parts(whole, |part| !part.backend.probe || is_error(part.body()));
+        self.answer_with(whole, covering::final_reply(merged, left));
+    }
+
+    /// Handles a replica's reply to a task queue request whose shard has no leader.
+    pub(crate) fn take_orphan_answer(&mut self, payload: &[u8]) -> Result<(), FrameError> {
+        let (id, reply) = split_numbered(payload)?;
+        self.backend.orphan_requests.note_reply(id, self.env.now());
+        let waits = |key: &RequestKey| waits_for_leader(*key, &self.requests, &self.clients, &self.backend.routing);
+        let Some(key) = self.requests.find(id).filter(|key| !reply.is_empty() && waits(key)) else {
+            return Ok(());
+        };
+        let (client, shard) = (self.requests[key].client, self.requests[key].shard);
+        if self.clients[client].backend.wait_cross_shard.is_some() {
+            self.end_wait_cross_shard(client, reply);
+            return Ok(());
+        }
+        if self.requests[key].state == State::Handed {
+            self.came_back(key);
+        }
+        let gone = self.given_up_wait(key);
+        self.leave_queue(key);
+        self.count_answer(key, Outcome::Ok);
+        self.release_write_id(key);
+        self.finish(key, reply, None);
+        self.reopen_queue(client, shard);
+        gone.into_iter().for_each(|gone| self.tell_gone(gone));
+        Ok(())
+    }
+
+    /// Whether the reply to a request in a chain is void, so that the request was requeued and will be sent again.
+    #[inline(never)]
+    fn requeue_if_void(&mut self, key: RequestKey, reply: &[u8]) -> bool {
+        let (client_id, shard) = (self.requests[key].client, self.requests[key].shard);
+        let client = &mut self.clients[client_id].backend;
+        let at = client.queue_at(shard);
+        let verdict = client.queues[at].judge_reply(&mut self.requests, key, reply, self.env.now());
+        if verdict == Verdict::Valid {
+            return false;
+        }
+        // The reply is cached, so no attempt under this write ID can take effect.
+        self.release_write_id(key);
+        let request = &mut self.requests[key];
+        (request.backend.maybe_taken, request.backend.is_guarded) = (false, false);
+        if verdict == Verdict::Strayed {
+            self.prepare_rerun(key);
+        } else {
+            self.env.stats().repeated_behind_strays.add(1);
+        }
+        self.reopen_queue(client_id, shard);
+        true
+    }
+
+    /// Turns a call that has strayed into a cross-shard transaction, at its position in the queue.
+    fn prepare_rerun(&mut self, key: RequestKey) {
+        self.count_stray(key);
+        self.unlog(key);
+        let request = &mut self.requests[key];
+        request.make_cross_shard();
+        request.attach_source_early(self.backend.offered);
+        if request.slot.is_none() {
+            request.slot = Slot::all().next();
+            self.clients[request.client].backend.settled_at = u64::MAX;
+        }
+    }
+}
+
+/// Reconstructs a request as its client sent it.
+pub fn original_request(request: &Request) -> Cow<'_, [u8]> {
+    if let Some(request) = crate::proxy::features::without_additions(request) {
+        return request.into();
+    }
+    match request.backend.kind {
+        PendingKind::Split(_) => {
+            let mut joined = Vec::new();
+            split::join(request.body(), &mut Vec::new(), &mut joined);
+            joined.into()
+        }
+        PendingKind::Cover => without_slots(request.body(), None).0.into(),
+        _ => request.body().into(),
+    }
+}
+
+fn unexpected_reply() -> Vec<u8> {
+    let mut reply = Vec::new();
+    ReplyWriter::new(&mut reply, false).error(errors::UNEXPECTED_REPLY);
+    reply
+}
+
+/// Strips the covered slots from the front of a reply.
+fn without_slots(body: &[u8], large: Option<Bytes>) -> (&[u8], Option<Bytes>) {
+    let start = coverage::split(body).map_or(0, |(_, reply)| body.len() - reply.len());
+    (&body[start..], large.map(|large| large.slice(start..)))
+}
+
+/// Merges the replies to the parts of a split command.
+fn merge_split(replies: &[u8], merge: Merge) -> Vec<u8> {
+    let mut merged = Vec::new();
+    if split::merge(replies, merge, &mut merged).is_err() {
+        merged = unexpected_reply();
+    }
+    merged
+}
+
+/// The error text for a request that has failed.
+pub fn failure_text(outcome: Outcome, request: &Request, has_leader: bool, cause: Cause) -> Cow<'static, str> {
+    let is_logged = request.backend.read.logging == Logging::Yes;
+    let shortage = if request.backend.refused == Some(RefusalReason::TooLong) {
+        errors::WORKING_MEMORY
+    } else {
+        errors::DISK_FULL
+    };
+    let text = match outcome {
+        Outcome::Error if request.is_transaction() => return errors::exec_abort(shortage).into(),
+        Outcome::Error => shortage,
+        // A cross-shard read goes through the log, so it is flagged as a write.
+        _ if request.write && request.class == CommandClass::Read && !is_logged => {
+            return cause.read_timed_out().into();
+        }
+        Outcome::Unknown if !is_logged => errors::OUTCOME_UNKNOWN,
+        _ if request.write && !is_logged => return cause.not_executed().into(),
+        _ if has_leader || request.state == State::Handed => return cause.read_timed_out().into(),
+        _ if request.level == ReadLevel::Any && !is_logged => errors::NOT_FRESH,
+        _ => errors::NO_LEADER_TO_READ,
+    };
+    text.into()
+}

@@ -1,0 +1,82 @@
+//! Backpressure for long pipelines and large values: which requests are held back, and which get more time because they are only queued.
+
+use super::queue::RequestQueue;
+use super::{RaftShards, Request, Requests};
+use crate::protocol::deadlines;
+use crate::proxy::clients::{Answer, Client, RequestKey, State};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::ShardIndex;
+
+/// For a client whose window is overfull, whether its next request for a shard is among the oldest ones. Replies are sent in order, so
+/// only those are worth dispatching.
+pub fn is_in_window(client: &Client<RaftShards>, shard: ShardIndex, requests: &Requests) -> bool {
+    let oldest = std::iter::successors(client.oldest(), |key| requests[*key].next.some());
+    oldest.take(client.window.depth() as usize).any(|key| waits_for(requests, key, shard))
+}
+
+/// Whether a queue continues with another part of the request that `answered` belongs to. A request's own replies do
+/// not restart its deadline.
+#[inline]
+pub fn is_followed_by_own_part(answered: &Request, queue: &RequestQueue, requests: &Requests) -> bool {
+    let Answer::Part(whole) = answered.answer else { return false };
+    queue.first().is_some_and(|next| matches!(requests[next].answer, Answer::Part(other) if other == whole))
+}
+
+impl Frontend<RaftShards> {
+    /// Restarts a request's deadline from the last progress of its queue.
+    pub(super) fn extend_deadline(&mut self, key: RequestKey) {
+        self.note_slow_commands(key);
+        let now = self.env.now();
+        let phase_timeout = self.is_of_round(key).then(|| self.phase_timeout());
+        let request = &mut self.requests[key];
+        let Some(queue) = self.clients[request.client].backend.queue_mut(request.shard) else { return };
+        if request.state == State::Handed && request.backend.previous_in_queue.some().is_none() {
+            let link = &self.backend.links[request.backend.node];
+            if request.backend.position > link.outbox.sent_position() && link.flow.is_sending(now) {
+                queue.progress().note_congestion(request.born, now);
+            }
+        }
+        let timeout = phase_timeout.unwrap_or_else(|| self.env.settings().limits.patience(request.body().len()));
+        request.deadline.follow(*queue.progress(), request.born, timeout);
+    }
+
+    /// Counts it as progress if the first request of a queue waits for a live replica that is busy with slow commands.
+    fn note_slow_commands(&mut self, key: RequestKey) {
+        let (request, routing, now) = (&self.requests[key], &self.backend.routing, self.env.now());
+        let handed = Some(request.backend.node).filter(|_| request.state == State::Handed);
+        // A new leader takes no requests until it has applied its predecessor's entries.
+        let leader = routing.leader_node(request.shard);
+        let is_awaited = |node| routing.node(node).up && (leader.is_none_or(|it| it == node) || handed == Some(node));
+        let is_delayed = routing.shard(request.shard).replicas.iter().any(|it| it.delayed && is_awaited(it.node));
+        if is_delayed && request.backend.previous_in_queue.some().is_none() {
+            let queues = self.clients[request.client].backend.queues.iter_mut();
+            let behind = queues.filter(|queue| queue.shard() == request.shard || request.backend.holds);
+            behind.for_each(|queue| queue.progress().note_congestion(request.born, now));
+        }
+    }
+
+    /// Whether an overdue request is a slow read that is running, or is queued behind one. A node refuses a read that has not started by
+    /// its deadline, so one that a live node has not refused is on a fork. Only the answer to a later heartbeat shows that
+    /// the node lives: delayed replies keep the connection to a hung node up too.
+    pub(super) fn waits_for_slow_read(&self, key: RequestKey) -> bool {
+        let request = &self.requests[key];
+        let queue = self.clients[request.client].backend.queue(request.shard);
+        queue.and_then(RequestQueue::first).map(|first| &self.requests[first]).is_some_and(|first| {
+            first.state == State::Handed
+                && !first.deadline.with_grace(deadlines::LONGEST).has_passed(self.env.now())
+                && self.backend.routing.node(first.backend.node).up
+                && self.backend.links[first.backend.node].flow.caught_up > first.born
+                && first.may_take_long()
+        })
+    }
+}
+
+/// Whether a request, or a part of it, is still to be sent to a shard.
+fn waits_for(requests: &Requests, key: RequestKey, shard: ShardIndex) -> bool {
+    match &requests[key] {
+        Request { answer: Answer::Scatter(scatter), .. } => {
+            scatter.parts.iter().any(|part| waits_for(requests, *part, shard))
+        }
+        request => request.state == State::Waiting && request.shard == shard,
+    }
+}

@@ -1,0 +1,89 @@
+//! The memory that long replies take (docs/internals/memory.md): on nodes until they are acknowledged, and here until their clients have
+//! read them. A proxy never stops reading from a node, so it drops a reply that does not fit, and asks for it again when its
+//! [queue](crate::proxy::process::limits::reply_queue) has reserved the memory.
+
+use super::RaftShards;
+use super::write_ids::large_replies::ACKNOWLEDGMENT_TIMEOUT;
+use crate::protocol::errors;
+use crate::protocol::internal::frame::{RefusalReason, ReplyHead};
+use crate::proxy::clients::{Recourse, RequestKey};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{CommandClass, NodeIndex, ReplyRoom, ShardIndex};
+use crate::topology::gates::OFFERS_FROM;
+
+impl Frontend<RaftShards> {
+    pub(super) fn acknowledge_due_replies(&mut self) {
+        let RaftShards { large_replies, write_ids, routing, offered, .. } = &mut self.backend;
+        for cancel in large_replies.take_due(write_ids.low(), *offered, routing) {
+            self.send_own_cancel(cancel, ACKNOWLEDGMENT_TIMEOUT);
+        }
+    }
+
+    /// Called when a shard has refused a write, perhaps because of its cached replies.
+    pub(super) fn acknowledge_replies_of(&mut self, shard: ShardIndex) {
+        if self.backend.offered >= OFFERS_FROM {
+            for cancel in self.backend.large_replies.take_all_of(shard, self.backend.write_ids.low()) {
+                self.send_own_cancel(cancel, ACKNOWLEDGMENT_TIMEOUT);
+            }
+        }
+    }
+
+    /// Drops a complete reply if there is no memory to keep it. Returns whether it did.
+    #[inline(never)]
+    pub(super) fn turns_reply_away(&mut self, key: RequestKey, head: ReplyHead, bytes: usize) -> bool {
+        let room = self.room_for_reply(key, bytes, self.recourse_of(key, Recourse::Retry));
+        if room != ReplyRoom::Now {
+            self.miss_reply(key, head, bytes, room);
+        }
+        room != ReplyRoom::Now
+    }
+
+    /// Counts the partly received messages, and stops keeping this node's reply if it outgrows the memory.
+    pub(crate) fn review_arriving_reply(&mut self, node: NodeIndex) {
+        let arriving_bytes = self.backend.links.iter().map(|link| link.reader.gathered_bytes()).sum();
+        self.memory.set_arriving(arriving_bytes);
+        let link = &mut self.backend.links[node];
+        if link.reader.arriving_reply().is_some() && !self.memory.may_gather(link.reader.gathered_bytes()) {
+            link.reader.skip_reply();
+        }
+    }
+
+    /// Handles the end of a reply that was not kept.
+    pub(crate) fn take_skipped_reply(&mut self, node: NodeIndex, head: ReplyHead, bytes: usize) {
+        match self.requests.find(head.id).filter(|key| self.is_handed_to(*key, node)) {
+            Some(key) => {
+                let room = self.room_for_reply(key, bytes, self.recourse_of(key, Recourse::Lost));
+                self.miss_reply(key, head, bytes, room);
+            }
+            None => self.backend.large_replies.add_late(bytes),
+        }
+    }
+
+    /// A round holds its other replies while it waits, so it gives up instead. Its reads are then sent in another way.
+    fn recourse_of(&self, key: RequestKey, usual: Recourse) -> Recourse {
+        if self.is_of_round(key) { Recourse::None } else { usual }
+    }
+
+    #[cold]
+    fn miss_reply(&mut self, key: RequestKey, head: ReplyHead, bytes: usize, room: ReplyRoom) {
+        let request = &self.requests[key];
+        if room != ReplyRoom::Later {
+            self.env.stats().memory_refusals.add(u64::from(!self.is_of_round(key)));
+            self.backend.large_replies.add(request, bytes);
+            let error = if request.write && request.class != CommandClass::Read {
+                errors::REPLY_DROPPED
+            } else {
+                errors::PROXY_MEMORY
+            };
+            return self.take_reply(request.backend.node, head, format!("-{error}\r\n").as_bytes(), None);
+        }
+        self.env.stats().retries(RefusalReason::Backpressure).add(1);
+        if let Some(queue) = self.clients[request.client].backend.queue_mut(request.shard) {
+            queue.progress().note_congestion(request.born, self.env.now());
+            if request.backend.holds {
+                queue.back_off(RefusalReason::Backpressure, true, self.env.now());
+            }
+        }
+        self.recall_from(vec![key], |_| true);
+    }
+}

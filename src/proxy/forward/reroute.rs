@@ -1,0 +1,358 @@
+//! Reroutes requests when their slots move, in order (docs/internals/consistency.md: one owner, P4; quiet edits, P5; in order, R1).
+//!
+//! Invariant: all of a client's unanswered requests for one slot are in one queue, even when the slot moves. A new request therefore joins
+//! the queue that holds the earlier ones for its slot, even if the slot has left that shard. Such requests are *misplaced*. A queue with
+//! misplaced requests dispatches nothing until every in-flight request has been answered or refused. The misplaced requests are then
+//! appended, in order, to the queues of their slots' current owners.
+//!
+//! Waiting for the in-flight requests prevents two interleavings of two writes to a moving slot. In one, the second write reaches the new
+//! owner while the first is still on its way to the old owner, which may execute or refuse it. In the other, the slot leaves and returns,
+//! and an old leader refuses the first write after its successor has accepted the second.
+//!
+//! Requests for slots that do not move pay only for one comparison: the routing table's change count against its value when the client's
+//! queues were last searched.
+
+use super::read_order::Logging;
+use super::request::{PendingKind, RaftRequest};
+use super::{RaftShards, Request};
+use crate::protocol::command::{CommandId, Route, resolve};
+use crate::protocol::errors;
+use crate::protocol::internal::frame::Refusal;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::{Args, parse_array};
+use crate::proxy::clients::{RequestKey, State};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::leaders::{Heard, Standing};
+use crate::proxy::process::{ClientId, ClientRef, Outcome, ShardIndex};
+use crate::topology::gates::CROSS_SHARD_FROM;
+use crate::topology::{Slot, SlotLocation};
+
+/// Where a waiting request must go.
+enum Place {
+    /// To this shard, unchanged.
+    Shard(ShardIndex),
+    /// Its keys now span several shards, and it can be split.
+    Pieces,
+    /// It spans shards and cannot be split. It may already have been executed, so it first goes to the shard that holds its record.
+    Record(ShardIndex),
+    /// It spans shards and cannot be split. This shard coordinates it as a cross-shard transaction.
+    CrossShard(ShardIndex),
+    /// It spans shards, and no shard can coordinate it.
+    Parted,
+}
+
+impl Frontend<RaftShards> {
+    /// Learns a slot's location from a refusal. Returns whether the request can be retried elsewhere immediately.
+    pub(super) fn learn_locations(&mut self, key: RequestKey, refusal: &Refusal) -> bool {
+        let moved = refusal.moved;
+        let learned = moved.is_some_and(|moved| self.merge_locations(moved));
+        let request = &mut self.requests[key];
+        let record = request.slot;
+        if request.backend.many
+            && !matches!(request.backend.kind, PendingKind::Split(_))
+            && moved.is_none_or(|moved| Some(moved.slot) != record)
+        {
+            // The shard looked for the write's record first, and found none (a number per slot, R10). So the write was not executed, even if
+            // the shard cannot say where the missing slot is.
+            request.backend.maybe_taken = false;
+        }
+        let (shard, handed_at) = (request.shard, request.backend.handed_at);
+        let is_news = |slot: Slot| {
+            self.backend.routing.owner(slot).is_some_and(|owner| owner != shard)
+                || self.backend.routing.changed_at(slot) > handed_at
+        };
+        learned || record.is_some_and(is_news) || moved.is_some_and(|moved| is_news(moved.slot))
+    }
+
+    fn merge_locations(&mut self, moved: SlotLocation) -> bool {
+        let heard = self.backend.routing.merge_locations(moved);
+        if heard == Heard::Known {
+            return false;
+        }
+        self.env.stats().moves_learned.add(1);
+        self.backend.recheck = true;
+        self.count_new_shards();
+        if heard == Heard::Rumour {
+            self.backend.links.nodes().for_each(|node| self.ask_at_once(node));
+        }
+        true
+    }
+
+    /// Whether the client has misplaced requests for any of these slots.
+    pub(super) fn has_misplaced_of(&mut self, client_id: ClientId, mut slots: impl Iterator<Item = Slot>) -> bool {
+        if !self.may_be_misplaced(client_id) {
+            return false;
+        }
+        self.look_through(client_id);
+        let misplaced = &self.clients[client_id].backend.misplaced;
+        slots.any(|slot| misplaced.binary_search_by_key(&slot, |(slot, _)| *slot).is_ok())
+    }
+
+    pub(crate) fn has_misplaced(&mut self, client_id: ClientId) -> bool {
+        self.look_through(client_id);
+        !self.clients[client_id].backend.misplaced.is_empty()
+    }
+
+    /// Whether the client may have misplaced requests.
+    pub(super) fn may_be_misplaced(&self, client_id: ClientId) -> bool {
+        let client = &self.clients[client_id];
+        client.backend.settled_at != self.backend.routing.changes() || !client.backend.misplaced.is_empty()
+    }
+
+    /// The queue for a single-slot request: the one that holds earlier requests for the slot, or else the owner's.
+    pub(super) fn queue_of_slot(&mut self, client_id: ClientId, slot: Slot) -> Option<ShardIndex> {
+        self.look_through(client_id);
+        let misplaced = &self.clients[client_id].backend.misplaced;
+        match misplaced.binary_search_by_key(&slot, |(slot, _)| *slot) {
+            Ok(at) => Some(misplaced[at].1),
+            Err(_) => self.backend.routing.owner(slot),
+        }
+    }
+
+    /// Finds a client's misplaced requests, if the routing table has changed since the last search.
+    fn look_through(&mut self, client_id: ClientId) {
+        let changes = self.backend.routing.changes();
+        let client = &mut self.clients[client_id];
+        if client.backend.settled_at == changes {
+            return;
+        }
+        client.backend.settled_at = changes;
+        client.backend.misplaced.clear();
+        let (mut spans, mut slots) = (Vec::new(), Vec::new());
+        for queue in &mut client.backend.queues {
+            let mut has_misplaced = false;
+            let is_retired = self.backend.routing.shard(queue.shard()).standing == Standing::Retired;
+            let mut next = queue.first();
+            while let Some(request) = next.map(|key| &self.requests[key]) {
+                next = request.backend.next_in_queue.some();
+                request.find_slots(&mut spans, &mut slots);
+                has_misplaced |= is_retired && slots.is_empty();
+                for slot in &slots {
+                    let is_handed = request.state == State::Handed;
+                    has_misplaced |= is_handed && request.backend.handed_at < self.backend.routing.changed_at(*slot);
+                    if self.backend.routing.owner(*slot) != Some(queue.shard()) {
+                        has_misplaced = true;
+                        client.backend.misplaced.push((*slot, queue.shard()));
+                    }
+                }
+            }
+            queue.set_misplaced(has_misplaced);
+        }
+        client.backend.misplaced.sort_unstable();
+        client.backend.misplaced.dedup();
+        if client.backend.held > 0 {
+            client.backend.settled_at = u64::MAX;
+        }
+    }
+
+    /// Reroutes a queue's misplaced requests, if it has nothing in flight. Returns the queue's index if it can dispatch now.
+    pub(super) fn sort_out(&mut self, client_id: ClientId, at: usize) -> Option<usize> {
+        self.look_through(client_id);
+        let client = &mut self.clients[client_id];
+        if client.backend.held > 0 {
+            client.backend.queues[at].bring_forward(&mut self.requests);
+        }
+        let (reference, queue) = (client.reference(client_id), &client.backend.queues[at]);
+        if !queue.has_misplaced() {
+            return Some(at);
+        }
+        if queue.in_flight() > 0 || queue.is_closed() {
+            return None;
+        }
+        let shard = queue.shard();
+        for shard in self.sort_queue(client_id, shard) {
+            let client = self.clients.find(reference)?;
+            let at = client.backend.queue_at(shard);
+            self.dispatch(client_id, at);
+        }
+        let client = self.clients.find(reference)?;
+        Some(client.backend.queue_at(shard))
+    }
+
+    /// Moves the misplaced requests out of a queue that has nothing in flight. Returns the queues that received any.
+    fn sort_queue(&mut self, client_id: ClientId, shard: ShardIndex) -> Vec<ShardIndex> {
+        self.hold_if_unsure(client_id, shard);
+        let client = &mut self.clients[client_id];
+        let is_held = client.backend.held > 0;
+        client.backend.misplaced.retain(|(_, queue)| *queue != shard || is_held);
+        let at = client.backend.queue_at(shard);
+        let queue = &mut client.backend.queues[at];
+        debug_assert_eq!(queue.in_flight(), 0, "requests are rerouted only when none of their queue is in flight");
+        queue.set_misplaced(false);
+        let (mut next, mut queues, mut parted, mut waits) = (queue.first(), Vec::new(), Vec::new(), Vec::new());
+        while let Some(key) = next.filter(|key| !is_held || self.requests[*key].backend.holds) {
+            next = self.requests[key].backend.next_in_queue.some();
+            match self.place_of(key) {
+                Place::Shard(to) | Place::Record(to) => self.move_to(key, to, &mut queues),
+                Place::Pieces => {
+                    self.unlog(key);
+                    self.cut_again(key, &mut queues);
+                }
+                Place::CrossShard(_) if self.requests[key].backend.kind == PendingKind::Block => {
+                    waits.push(self.requests.id(key))
+                }
+                Place::CrossShard(to) => {
+                    self.unlog(key);
+                    self.release_write_id(key);
+                    self.requests[key].make_cross_shard();
+                    self.requests[key].attach_source_early(self.backend.offered);
+                    self.move_to(key, to, &mut queues);
+                }
+                Place::Parted => parted.push(self.requests.id(key)),
+            }
+        }
+        for id in parted {
+            // Any reply may close the client.
+            if let Some(key) = self.requests.find(id) {
+                self.answer_parted(key);
+            }
+        }
+        for id in waits {
+            self.requests.find(id).into_iter().for_each(|key| self.go_on_waiting_across(key));
+        }
+        queues.sort_unstable();
+        queues.dedup();
+        queues.retain(|queue| *queue != shard);
+        queues
+    }
+
+    /// Serializes a queue if one of its requests now spans shards, or must first be checked for an earlier execution. The requests then run
+    /// one at a time from the first, and nothing else of the client is dispatched, rerouted or accepted. Later requests may touch any of
+    /// their slots, and those slots now have different owners. The same applies if a queue with a script call that may stray is divided.
+    fn hold_if_unsure(&mut self, client_id: ClientId, shard: ShardIndex) {
+        let client = &mut self.clients[client_id];
+        let at = client.backend.queue_at(shard);
+        let Some(first) = client.backend.queues[at].first().filter(|_| client.backend.held == 0) else { return };
+        let keys = || std::iter::successors(Some(first), |key| self.requests[*key].backend.next_in_queue.some());
+        let is_unsure = keys().any(|key| {
+            self.requests[key].backend.many && matches!(self.place_of(key), Place::Record(_) | Place::CrossShard(_))
+        });
+        let is_divided = || match self.place_of(first) {
+            Place::Shard(to) => keys().any(|key| !matches!(self.place_of(key), Place::Shard(other) if other == to)),
+            _ => true,
+        };
+        if is_unsure || keys().any(|key| self.requests[key].may_stray) && is_divided() {
+            self.hold(first);
+        }
+    }
+
+    /// Makes all other requests of the client wait until this one is answered.
+    pub(super) fn hold(&mut self, key: RequestKey) {
+        self.requests[key].backend.holds = true;
+        let client = &mut self.clients[self.requests[key].client];
+        client.backend.held += 1;
+        client.begin_await();
+        client.backend.settled_at = u64::MAX;
+    }
+
+    /// Ends the hold of a request that was answered or split.
+    pub(super) fn release(&mut self, key: RequestKey) {
+        debug_assert!(self.requests[key].backend.holds, "only a request that holds its client releases it");
+        self.requests[key].backend.holds = false;
+        let client_id = self.requests[key].client;
+        let client = &mut self.clients[client_id];
+        client.backend.held -= 1;
+        client.end_await();
+        client.backend.settled_at = u64::MAX;
+        for queue in client.backend.queues.iter_mut().filter(|queue| queue.waiting().is_some()) {
+            if queue.list() {
+                self.backend.listed.push((ClientRef { id: client_id, serial: client.serial }, queue.shard()));
+            }
+        }
+        self.backend.recheck = true;
+    }
+
+    fn place_of(&self, key: RequestKey) -> Place {
+        let request = &self.requests[key];
+        let mut slots = Vec::new();
+        request.find_slots(&mut Vec::new(), &mut slots);
+        let Some(record) = slots.first().copied() else { return Place::Shard(self.any_place(request)) };
+        let owner = |slot: Slot| self.backend.routing.owner(slot).unwrap_or(request.shard);
+        let first = owner(record);
+        if slots.iter().all(|slot| owner(*slot) == first) {
+            Place::Shard(first)
+        } else if request.backend.read.logging == Logging::Yes && request.backend.maybe_taken {
+            Place::Record(first)
+        } else if is_cut(request) {
+            Place::Pieces
+        } else if request.write && request.backend.maybe_taken {
+            Place::Record(first)
+        } else if self.backend.offers(CROSS_SHARD_FROM) == Some(true) && request.command.id() != CommandId::Watch {
+            Place::CrossShard(first)
+        } else {
+            Place::Parted
+        }
+    }
+
+    /// A request without slots stays on its shard, unless that shard is retired.
+    fn any_place(&self, request: &Request) -> ShardIndex {
+        let is_there = self.backend.routing.shard(request.shard).standing != Standing::Retired;
+        if is_there { request.shard } else { self.backend.routing.owners().next().unwrap_or(request.shard) }
+    }
+
+    /// Moves a waiting request to the end of another queue.
+    pub(super) fn move_to(&mut self, key: RequestKey, to: ShardIndex, queues: &mut Vec<ShardIndex>) {
+        let request = &mut self.requests[key];
+        let (client_id, from) = (request.client, request.shard);
+        if from == to {
+            return;
+        }
+        debug_assert_ne!(request.state, State::Handed, "a request in flight stays in its queue");
+        (request.shard, request.backend.leader_only, request.backend.has_moved) = (to, false, true);
+        let client = &mut self.clients[client_id];
+        let at = client.backend.queue_at(from);
+        client.backend.queues[at].remove(&mut self.requests, key);
+        let at = client.backend.queue_at(to);
+        client.backend.queues[at].put_rerouted(&mut self.requests, key);
+        queues.push(to);
+        self.env.stats().reroutes.add(1);
+    }
+
+    /// Converts a blocked client's wait into a cross-shard wait, because its keys now span several shards.
+    fn go_on_waiting_across(&mut self, key: RequestKey) {
+        let (gone, client_id) = (self.given_up_wait(key), self.requests[key].client);
+        let wait = self.clients[client_id].backend.wait.as_deref().copied();
+        self.leave_queue(key);
+        self.forget_wait(client_id);
+        if self.requests[key].backend.holds {
+            self.release(key);
+        }
+        self.requests[key].backend = RaftRequest::default();
+        gone.into_iter().for_each(|gone| self.tell_gone(gone));
+        self.wait_cross_shard(key, wait.and_then(|wait| wait.until), wait.and_then(|wait| wait.ending));
+    }
+
+    /// Fails a request whose keys now span several shards.
+    fn answer_parted(&mut self, key: RequestKey) {
+        self.env.stats().cross_slot.add(1);
+        // If it still waited on one of them, it would pop an element that no client receives.
+        let gone = self.given_up_wait(key);
+        let request = &self.requests[key];
+        let is_transaction = request.is_transaction();
+        let stats = &self.backend.shard_stats[request.shard.at()];
+        stats.latencies(request.class, Outcome::Error).record(self.env.now().since(request.born));
+        self.leave_queue(key);
+        self.release_write_id(key);
+        let mut reply = Vec::new();
+        let mut writer = ReplyWriter::new(&mut reply, false);
+        if is_transaction {
+            writer.error(&errors::exec_abort(errors::CROSS_SLOT))
+        } else {
+            writer.error(errors::CROSS_SLOT)
+        }
+        self.finish(key, &reply, None);
+        gone.into_iter().for_each(|gone| self.tell_gone(gone));
+    }
+}
+
+/// Whether a request can be split by the shards of its keys.
+fn is_cut(request: &Request) -> bool {
+    match request.backend.kind {
+        PendingKind::Split(_) => return true,
+        PendingKind::Transaction => return false,
+        _ => {}
+    }
+    let mut spans = Vec::new();
+    let is_split = |args: Args<'_>| resolve(args).is_ok_and(|spec| matches!(spec.route, Route::Split(_)));
+    parse_array(request.body(), &mut spans).is_ok() && is_split(Args::new(request.body(), &spans))
+}

@@ -1,0 +1,178 @@
+//! Splits a multi-slot request again when a move puts its slots on different shards.
+//!
+//! A write keeps the per-slot write IDs from its first dispatch. If the old owner applied a slot's part, the old or the new owner answers
+//! the retry from the reply cache, however the parts are regrouped (docs/internals/consistency.md: a number per slot, R10). A read is split
+//! like a new one, and its replies are merged in key order.
+
+use super::request::{PendingKind, SplitParts};
+use super::{RaftShards, Request};
+use crate::protocol::command::{Merge, Route, command_of};
+use crate::protocol::internal::split::{next_part, put_ordinal};
+use crate::protocol::resp::request::Args;
+use crate::proxy::clients::{Answer, RequestKey, State};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{CommandClass, ShardIndex};
+use crate::proxy::routing::{Cut, Scatter};
+use crate::topology::Slot;
+
+/// One shard's share of a request.
+#[derive(Debug)]
+struct Piece {
+    shard: ShardIndex,
+    /// The slot of its first key.
+    slot: Option<Slot>,
+    /// Whether its keys span more than one slot.
+    many: bool,
+    /// How many write IDs it has.
+    parts: u32,
+    body: Vec<u8>,
+}
+
+impl Frontend<RaftShards> {
+    /// Splits a waiting request by the shards of its keys. The piece for the current shard keeps the request's position. The others are
+    /// appended to other queues, which are added to `queues`.
+    pub(super) fn cut_again(&mut self, key: RequestKey, queues: &mut Vec<ShardIndex>) {
+        let Some((merge, mut pieces, part_of_key)) = self.pieces_of(key) else { return };
+        if let Answer::Part(whole) = self.requests[key].answer {
+            let first = pieces.remove(0);
+            let scatter = self.requests[whole].scatter_mut();
+            let index = scatter.parts.iter().position(|part| *part == key).unwrap_or_default();
+            renumber(&mut scatter.part_of_key, index, scatter.parts.len(), &part_of_key);
+            pieces.into_iter().for_each(|piece| self.add_piece(key, whole, piece, merge, queues));
+            self.shrink(key, first, merge, queues);
+            return;
+        }
+        let write = self.requests[key].write;
+        let scatter = Scatter { part_of_key, ..Scatter::new(merge, write) };
+        self.requests[key].answer = Answer::Scatter(Box::new(scatter));
+        pieces.into_iter().for_each(|piece| self.add_piece(key, key, piece, merge, queues));
+        self.leave_queue(key);
+        if self.requests[key].backend.holds {
+            self.release(key);
+        }
+        let whole = &mut self.requests[key];
+        (whole.state, whole.backend.identity, whole.backend.kind, whole.backend.many) =
+            (State::Scattered, None, PendingKind::Command, false);
+    }
+
+    /// Makes a piece of `key` a request of its own, as a part of `whole`.
+    fn add_piece(
+        &mut self,
+        key: RequestKey,
+        whole: RequestKey,
+        piece: Piece,
+        merge: Merge,
+        queues: &mut Vec<ShardIndex>,
+    ) {
+        let request = &self.requests[key];
+        let (client_id, from, cost_bytes) = (request.client, request.shard, piece.body.len());
+        let part_key = self.requests.claim(client_id, request.born, request.deadline.for_part());
+        let request = &self.requests[key];
+        let (write, resp3, level, identity) = (request.write, request.resp3, request.level, request.backend.identity);
+        let (hands, maybe_taken, refused) =
+            (request.backend.hands, request.backend.maybe_taken, request.backend.refused);
+        let (selection, is_tracked) = (request.selection, request.backend.is_tracked);
+        let fallback = request.fallback;
+        let part = &mut self.requests[part_key];
+        part.fallback = fallback;
+        part.backend.is_tracked = is_tracked;
+        (part.answer, part.class, part.cost_bytes) = (Answer::Part(whole), CommandClass::Multi, cost_bytes);
+        (part.write, part.resp3, part.level, part.backend.identity) = (write, resp3, level, identity);
+        (part.backend.hands, part.backend.maybe_taken, part.backend.refused) = (hands, maybe_taken, refused);
+        (part.shard, part.selection) = (piece.shard, selection);
+        fill(part, piece, merge);
+        if self.requests[key].backend.holds {
+            self.hold(part_key);
+        }
+        self.requests[whole].scatter_mut().add(part_key);
+        let to = self.requests[part_key].shard;
+        let client = &mut self.clients[client_id];
+        self.backpressure.add(&mut client.backlog, 1, cost_bytes);
+        let at = client.backend.queue_at(to);
+        if to == from {
+            client.backend.queues[at].insert_before(&mut self.requests, part_key, key);
+        } else {
+            client.backend.queues[at].put_rerouted(&mut self.requests, part_key);
+            queues.push(to);
+            self.env.stats().reroutes.add(1);
+        }
+    }
+
+    /// Reduces an existing part to this piece.
+    fn shrink(&mut self, key: RequestKey, piece: Piece, merge: Merge, queues: &mut Vec<ShardIndex>) {
+        let (shard, cost_bytes) = (piece.shard, piece.body.len());
+        self.backpressure.resize(self.requests[key].cost_bytes, cost_bytes);
+        self.requests[key].cost_bytes = cost_bytes;
+        fill(&mut self.requests[key], piece, merge);
+        self.move_to(key, shard, queues);
+    }
+
+    /// Splits a request into one piece per shard. For reads, also returns the piece of each key.
+    fn pieces_of(&self, key: RequestKey) -> Option<(Merge, Vec<Piece>, Vec<u16>)> {
+        let request = &self.requests[key];
+        let mut spans = Vec::new();
+        if let PendingKind::Split(parts) = request.backend.kind {
+            return Some((parts.merge, self.pieces_of_split(key), Vec::new()));
+        }
+        let (spec, args) = command_of(request.body(), &mut spans)?;
+        let Route::Split(merge) = spec.route else { return None };
+        let cut = Cut::new(spec, args, request.selection.database, |slot| self.backend.routing.owner(slot))?;
+        let pieces = cut.parts.iter().enumerate().map(|(index, part)| {
+            let mut body = Vec::new();
+            cut.write_part(args, index, &mut body);
+            Piece { shard: part.shard, slot: part.slot, many: part.many, parts: 0, body }
+        });
+        let pieces = pieces.collect();
+        Some((merge, pieces, if merge == Merge::Interleave { cut.part_of_key } else { Vec::new() }))
+    }
+
+    fn pieces_of_split(&self, key: RequestKey) -> Vec<Piece> {
+        let request = &self.requests[key];
+        let is_named = request.backend.identity.is_some();
+        let mut pieces: Vec<Piece> = Vec::new();
+        let (mut rest, mut spans) = (request.body(), Vec::new());
+        while let Some(part) = next_part(&mut rest, &mut spans) {
+            let args = Args::new(part.request, &spans);
+            let slot = Some(request.selection.database.slot(args.get(1)));
+            let shard = slot.and_then(|slot| self.backend.routing.owner(slot)).unwrap_or(request.shard);
+            let known = pieces.iter().position(|piece| piece.shard == shard);
+            let at = known.unwrap_or_else(|| {
+                pieces.push(Piece { shard, slot, many: false, parts: 0, body: Vec::new() });
+                pieces.len() - 1
+            });
+            let piece = &mut pieces[at];
+            piece.many |= piece.slot != slot;
+            // A part that already has a write ID keeps its number. Otherwise it is numbered within its new piece.
+            put_ordinal(&mut piece.body, if is_named { part.ordinal } else { piece.parts });
+            piece.body.extend_from_slice(part.request);
+            piece.parts += 1;
+        }
+        for piece in pieces.iter_mut().filter(|piece| !is_named && piece.parts == 1) {
+            piece.body.drain(..size_of::<u32>());
+            piece.parts = 0;
+        }
+        pieces
+    }
+}
+
+/// Replaces a request's contents with this piece.
+fn fill(request: &mut Request, piece: Piece, merge: Merge) {
+    let is_named = request.backend.identity.is_some();
+    (request.slot, request.backend.many) = (piece.slot, piece.many);
+    request.backend.kind = if request.write && (is_named || piece.parts > 1) {
+        PendingKind::Split(SplitParts { merge, count: piece.parts, recut: is_named })
+    } else {
+        PendingKind::Command
+    };
+    request.fill_with(piece.body);
+}
+
+/// Assigns the keys of `part` to the parts that it was split into. The first keeps its number, and the others are numbered from `known`.
+fn renumber(part_of_key: &mut [u16], part: usize, known: usize, cut: &[u16]) {
+    let keys = part_of_key.iter_mut().filter(|of| usize::from(**of) == part);
+    for (of, piece) in keys.zip(cut) {
+        if *piece > 0 {
+            *of = (known + usize::from(*piece) - 1) as u16;
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! Serves [memcached's protocol](crate::protocol::memcached). Requests are translated into commands and take the normal path, and their
+//! replies are translated back at the end.
+//!
+//! Invariant: every read or change of data is a command that gets the same checks as a Redis client's. So logins, ACL rules, rate limits
+//! and pauses apply here too.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Frontend;
+use crate::protocol::command::{CommandId, CommandSpec, Merge, command_of, resolve};
+use crate::protocol::errors;
+use crate::protocol::memcached::{
+    DURATION_SECONDS_MAX, Demand, MemcachedParser, MemcachedRequest, Permissions, around_marks, lines, stats,
+    translate, translate_error,
+};
+use crate::protocol::resp::request::{Args, Span, request_of, write_array};
+use crate::proxy::clients::{KEPT_BYTES_MAX, RequestKey, Session};
+use crate::proxy::process::{ClientId, CommandClass, MemcachedPort, NOBODY};
+use crate::proxy::routing::{Backend, Scatter, Taken};
+
+/// The most keys in one `gat`. This is more than fit in its request line.
+const TOUCHED_KEYS_MAX: usize = 8192;
+/// The magic byte of a binary protocol response, and its "not supported" status.
+const BINARY_REPLY: u8 = 0x81;
+const BINARY_NOT_SUPPORTED: u16 = 0x83;
+
+impl<B: Backend> Frontend<B> {
+    /// Accepts the request at the start of `input`. Returns its length, 0 if it is incomplete, or `None` if it must wait.
+    #[inline(never)]
+    pub(crate) fn take_memcached(
+        &mut self,
+        id: ClientId,
+        parser: &mut MemcachedParser,
+        input: &[u8],
+        scratch: &mut Vec<u8>,
+        spans: &mut Vec<Span>,
+    ) -> Option<usize> {
+        let permissions = self.permissions(id);
+        let request = match parser.parse(input, permissions, scratch, spans) {
+            Ok(request) => request,
+            Err(bytes_min) => {
+                self.clients[id].input_wanted = bytes_min;
+                return Some(0);
+            }
+        };
+        // A large command is shared, not copied again, and its buffer is not kept.
+        let large = (scratch.len() > KEPT_BYTES_MAX).then(|| Bytes::from(std::mem::take(scratch)));
+        let args = Args::new(large.as_deref().unwrap_or(scratch), spans);
+        if self.meet(id, request, input, args, large.clone()) == Taken::Later {
+            return None;
+        }
+        Some(parser.advance(request, input.len()))
+    }
+
+    /// Whether `input` starts with at least `count` complete requests.
+    pub(crate) fn has_memcached_requests(
+        &self,
+        id: ClientId,
+        mut input: &[u8],
+        count: usize,
+        spans: &mut Vec<Span>,
+        scratch: &mut Vec<u8>,
+    ) -> bool {
+        let mut parser = MemcachedParser::default();
+        for _ in 0..count {
+            match parser.parse(input, self.permissions(id), scratch, spans) {
+                Ok(request) if !input.is_empty() => input = &input[parser.advance(request, input.len())..],
+                _ => return false,
+            }
+        }
+        true
+    }
+
+    /// Such clients hide the error from their users, and reconnect for each request.
+    fn log_binary_client(&self, id: ClientId) {
+        let minute = self.env.wall().get() / 60_000;
+        if self.env.process().memcached.binary_logged_minute.swap(minute, Relaxed) != minute {
+            tracing::warn!(
+                client = self.clients[id].address(),
+                "a client uses memcached's binary protocol, which is not supported: switch it to the text or meta protocol \
+                 (Dalli: `protocol: :meta`; PHP sessions: `memcached.sess_binary_protocol=0`)"
+            );
+        }
+    }
+
+    fn permissions(&self, id: ClientId) -> Permissions {
+        let MemcachedPort { may_flush, data_bytes_max, .. } = self.env.process().memcached;
+        Permissions { lacks_login: self.guard.lacks_login(&self.clients[id].session), may_flush, data_bytes_max }
+    }
+
+    /// Executes a parsed request. `args` is valid only if the request translates into a command.
+    fn meet(
+        &mut self,
+        id: ClientId,
+        request: MemcachedRequest,
+        input: &[u8],
+        args: Args<'_>,
+        large: Option<Bytes>,
+    ) -> Taken {
+        let MemcachedRequest { demand, noreply, .. } = request;
+        self.clients[id].session.skip_next_reply(noreply || demand == Demand::TooLarge);
+        let taken = match demand {
+            Demand::Command | Demand::TooLarge => self.take_request(id, args, large),
+            Demand::Flush(expiry) => self.take_flush(id, expiry, args),
+            _ => Taken::Yes,
+        };
+        if taken == Taken::Later || demand == Demand::Unwanted {
+            return taken;
+        }
+        self.env.stats().memcached_requests.add(1);
+        let is_bad = matches!(demand, Demand::Error(_) | Demand::Fatal(_) | Demand::TooLarge | Demand::Binary);
+        self.env.stats().memcached_bad_requests.add(u64::from(is_bad));
+        match demand {
+            _ if noreply => {}
+            Demand::Line(line) | Demand::Error(line) | Demand::Fatal(line) => {
+                self.put_here(id, |out| lines::put(out, line))
+            }
+            Demand::TooLarge => self.put_here(id, |out| lines::put(out, lines::TOO_LARGE)),
+            Demand::Binary => {
+                self.log_binary_client(id);
+                self.put_here(id, |out| refuse_binary(input, out));
+            }
+            Demand::Settings => {
+                let (clients_max, workers) =
+                    (self.env.server_state().parameters.clients_max(), self.env.settings().workers);
+                let (permissions, needs_login) = (self.permissions(id), self.guard.users().needs_login);
+                self.put_here(id, |out| stats::settings(clients_max, workers, permissions, needs_login, out));
+            }
+            Demand::Command | Demand::Flush(_) | Demand::Quit | Demand::Unwanted => {}
+        }
+        if matches!(demand, Demand::Quit | Demand::Fatal(_) | Demand::Binary) {
+            self.clients.close_after_replies(id);
+        }
+        Taken::Yes
+    }
+
+    /// As in memcached, each `flush_all` replaces a pending one.
+    fn take_flush(&mut self, id: ClientId, expiry: i64, args: Args<'_>) -> Taken {
+        let (spec, now_ms) = (resolve(args).expect("FLUSHDB is a command"), self.env.wall().get());
+        let origin_ms = if expiry > DURATION_SECONDS_MAX { 0 } else { now_ms };
+        let due_ms = origin_ms.saturating_add(expiry.max(0).cast_unsigned().saturating_mul(1000));
+        if due_ms <= now_ms {
+            let taken = self.take_request(id, args, None);
+            if taken == Taken::Yes && has_rights(&self.clients[id].session, spec, args) {
+                self.env.process().memcached.flush_due_ms.store(0, Relaxed);
+            }
+            return taken;
+        }
+        self.intercept(id, spec, args).unwrap_or_else(|| {
+            self.env.process().memcached.flush_due_ms.store(due_ms, Relaxed);
+            if self.clients[id].session.starts_request() {
+                self.put_here(id, |out| lines::put(out, "OK"));
+            }
+            Taken::Yes
+        })
+    }
+
+    /// Executes a delayed `flush_all` that is due, unless another worker claims it first.
+    pub(crate) fn flush_if_due(&mut self) {
+        let due_ms = self.env.process().memcached.flush_due_ms.load(Relaxed);
+        let exchange =
+            |it: &Self, from, to| it.env.process().memcached.flush_due_ms.compare_exchange(from, to, Relaxed, Relaxed);
+        if due_ms == 0 || due_ms > self.env.wall().get() || exchange(self, due_ms, 0).is_err() {
+            return;
+        }
+        let (bytes, mut spans) = (request_of(&[b"FLUSHDB"]), Vec::new());
+        let (spec, args) = command_of(&bytes, &mut spans).expect("FLUSHDB is a command");
+        self.clients[NOBODY].session.skip_next_reply(true);
+        if self.pause.holds_request(self.env.now(), spec, || &self.clients[NOBODY].session)
+            || self.take_ordinary(NOBODY, spec, args, None) == Taken::Later
+        {
+            // Put it back for the next scan. This fails if a newer one has arrived in the meantime.
+            let _ = exchange(self, 0, due_ms);
+        }
+        let nobody = &mut self.clients[NOBODY];
+        nobody.session.skip_next_reply(false);
+        nobody.stop_waiting();
+    }
+
+    /// Accepts a multi-key `gat`. Each key is a separate write, so that the values stay in order even if their slots move.
+    #[cold]
+    pub(crate) fn take_by_key(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
+        if args.len().is_multiple_of(2) || args.len() / 2 > TOUCHED_KEYS_MAX {
+            return self.refuse_known(id, &errors::wrong_arity(spec.name));
+        }
+        let Some(places) = spec.slots(args, self.selection(id)).map(|slot| self.backend.place_of(slot)).collect()
+        else {
+            return self.refuse_without_owner(id);
+        };
+        let whole = self.claim_scatter(id, spec, args.bytes().len(), Scatter::new(Merge::Concatenate, true));
+        self.scatter(whole, spec, places, |at, part| {
+            write_array(&mut part.bytes, [args.name(), args.get(2 * at + 1), args.get(2 * at + 2)].into_iter());
+        });
+        Taken::Yes
+    }
+
+    /// Translates an answer for a memcached client, records its latency, and delivers it.
+    #[inline(never)]
+    pub(crate) fn deliver_to_memcached(&mut self, key: RequestKey, took: Option<Duration>, reply: &[u8]) {
+        let (command, mut text) = (self.requests[key].command, self.clients.take_buffer());
+        let (found, missed) = if command.id() == CommandId::McMg && reply.starts_with(b"*") {
+            if self.send_to_win(key, reply, &mut text) {
+                return self.clients.recycle(text);
+            }
+            (1, 0)
+        } else {
+            translate(command.id(), reply, &mut text)
+        };
+        self.env.stats().command_stats.answered_with(command, took, reply, (found, missed));
+        self.env.stats().memcached_hits.add(found);
+        self.env.stats().memcached_misses.add(missed);
+        self.pass_on_text(key, text);
+    }
+
+    /// Handles an `mg` whose key needs to be recached. Its answer is the write that decides which client wins that job, and is sent in its
+    /// place. A client that may not write now gets the value that was read, in `text`, and leaves the recaching to others.
+    #[cold]
+    fn send_to_win(&mut self, key: RequestKey, write: &[u8], text: &mut Vec<u8>) -> bool {
+        let (client, slot, mut spans) = (self.requests[key].client, self.requests[key].slot, Vec::new());
+        let Some((spec, args)) = command_of(write, &mut spans).filter(|(spec, _)| spec.id == CommandId::McWin) else {
+            translate_error(errors::UNEXPECTED_REPLY, text);
+            return false;
+        };
+        let place = slot.and_then(|slot| self.backend.place_of(slot));
+        let Some(place) = place.filter(|_| {
+            has_rights(&self.clients[client].session, spec, args)
+                && !self.pause.holds_request(self.env.now(), spec, || &self.clients[client].session)
+        }) else {
+            let (before, behind) = around_marks(args.get(4));
+            [before, args.get(3), behind].iter().for_each(|part| text.extend_from_slice(part));
+            return false;
+        };
+        let request = self.requests.restart(key);
+        (request.write, request.class, request.large) = (true, CommandClass::Write, None);
+        request.deadline.allow(request.born, self.env.settings().limits.patience(write.len()));
+        request.fill_with(write.to_vec());
+        self.launch(key, place);
+        true
+    }
+}
+
+/// Refuses a binary protocol request with a binary response, which echoes the opcode and opaque if they have arrived.
+fn refuse_binary(request: &[u8], out: &mut Vec<u8>) {
+    let mut head = [0; 24];
+    (head[0], head[1]) = (BINARY_REPLY, request.get(1).copied().unwrap_or(0));
+    head[6..8].copy_from_slice(&BINARY_NOT_SUPPORTED.to_be_bytes());
+    head[8..12].copy_from_slice(&(lines::NO_BINARY.len() as u32).to_be_bytes());
+    head[12..16].copy_from_slice(request.get(12..16).unwrap_or(&[0; 4]));
+    out.extend_from_slice(&head);
+    out.extend_from_slice(lines::NO_BINARY.as_bytes());
+}
+
+fn has_rights(session: &Session, spec: &'static CommandSpec, args: Args<'_>) -> bool {
+    session.seat().is_some_and(|seat| seat.user.rights.check(spec, args).is_ok())
+}

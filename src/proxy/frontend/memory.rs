@@ -1,0 +1,255 @@
+//! Keeps a worker's clients within the [memory](crate::proxy::process::limits::memory) of their process (docs/internals/memory.md).
+//!
+//! Invariant: a client that holds no more than an equal part is neither held back nor closed, so one that stalls harms no other.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use super::Frontend;
+use crate::net::Moment;
+use crate::protocol::errors;
+use crate::proxy::clients::{Answer, Client, Codec, MemoryTurn, Request, RequestKey};
+use crate::proxy::process::{ClientId, Mark, NOBODY};
+use crate::proxy::routing::Backend;
+
+/// A client that does not use its turn for this long loses it.
+const SILENT_AFTER: Duration = Duration::from_millis(100);
+/// A client that neither reads its replies nor completes its request for this long has stalled.
+const STALLED_AFTER: Duration = Duration::from_secs(1);
+/// The least that a client is expected to take in its turn.
+const TURN_BYTES_MIN: usize = 64 << 10;
+/// While memory is critical, each round closes 1/N of the clients.
+const CLOSED_ONE_IN: usize = 32;
+
+impl<B: Backend> Client<B> {
+    /// What it holds besides its unanswered requests.
+    /// Shared messages count once it has stalled, because it then keeps them alive.
+    fn buffered_bytes(&self, now: Moment) -> usize {
+        let output_bytes = if self.has_stalled(now) { self.output.held_bytes() } else { self.output.own_bytes() };
+        self.input.len() + self.transaction_bytes + output_bytes
+    }
+
+    /// How long it has sent nothing although it may.
+    fn silent_for(&self, now: Moment) -> Duration {
+        if self.stalled || !self.is_answered() { Duration::ZERO } else { now.since(self.heard) }
+    }
+
+    fn has_stalled(&self, now: Moment) -> bool {
+        let idle = if self.output.is_empty() { self.silent_for(now) } else { now.since(self.progress) };
+        idle >= STALLED_AFTER
+    }
+}
+
+impl<B: Backend> Frontend<B> {
+    /// Counts bytes that have arrived, after they were handled.
+    #[inline]
+    pub fn note_input(&mut self, bytes: usize) {
+        if self.memory.add_input(bytes) {
+            self.review_memory();
+        }
+    }
+
+    /// The same for a client's input.
+    #[inline]
+    pub(super) fn note_input_of(&mut self, id: ClientId, bytes: usize) {
+        if let Some(part_bytes) = self.memory.part_bytes() {
+            self.hold_if_heavy(id, part_bytes);
+        }
+        self.note_input(bytes);
+    }
+
+    #[cold]
+    fn hold_if_heavy(&mut self, id: ClientId, part_bytes: usize) {
+        let Some(client) = self.clients.get_mut(id) else { return };
+        client.heard = self.env.now();
+        if client.memory_turn == MemoryTurn::Ordinary
+            && client.buffered_bytes(self.env.now()) + client.in_flight_bytes() > part_bytes
+        {
+            self.set_memory_turn(id, MemoryTurn::Waiting);
+        }
+    }
+
+    /// Measures what the clients hold, and decides which of them continue. Any that it closes stay until the turn settles.
+    #[cold]
+    pub(crate) fn review_memory(&mut self) {
+        let was_tight = self.memory.part_bytes().is_some();
+        self.publish_listener_bytes();
+        let mut holders = Vec::new();
+        if self.memory.is_limited() || was_tight {
+            for (id, client) in self.clients.iter().filter(|(id, _)| *id != NOBODY) {
+                let bytes = self.bytes_held_by(id);
+                if bytes > 0 || client.memory_turn != MemoryTurn::Ordinary {
+                    holders.push((id, bytes));
+                }
+            }
+        }
+        let cursor_bytes = self.env.server_state().cursors.bytes() / self.env.settings().workers.max(1);
+        self.memory.publish(
+            cursor_bytes + holders.iter().map(|(_, bytes)| bytes).sum::<usize>(),
+            holders.len(),
+            self.env.now(),
+        );
+        let part_bytes = self.memory.part_bytes().unwrap_or(usize::MAX);
+        holders.retain(|&(id, bytes)| {
+            if !was_tight {
+                self.clients[id].heard = self.env.now();
+            }
+            if bytes <= part_bytes {
+                self.set_memory_turn(id, MemoryTurn::Ordinary);
+            }
+            bytes > part_bytes
+        });
+        holders.sort_unstable_by_key(|(_, bytes)| Reverse(*bytes));
+        self.shed_holders(&mut holders);
+        self.review_reply_queue();
+        self.grant_turns(&holders);
+    }
+
+    fn bytes_held_by(&self, id: ClientId) -> usize {
+        let client = &self.clients[id];
+        let requests = std::iter::successors(client.oldest(), |key| self.requests[*key].next.some());
+        let request_bytes: usize = requests.chain(self.added_by_run(id)).map(|key| self.received_bytes(key)).sum();
+        client.buffered_bytes(self.env.now()) + request_bytes
+    }
+
+    /// Closes a few clients of a process whose memory is critical: those that hold the most, or else the newest. What a connection takes
+    /// besides its requests and replies is not known, so the caller measures again before it closes more.
+    #[cold]
+    pub fn close_for_memory(&mut self) {
+        let open = self.clients.iter().filter(|(id, _)| *id != NOBODY);
+        let mut ranked =
+            Vec::from_iter(open.map(|(id, client)| (self.bytes_held_by(id) / TURN_BYTES_MIN, client.serial, id)));
+        ranked.sort_unstable_by_key(|(turns, serial, _)| Reverse((*turns, *serial)));
+        let heavy = ranked.iter().take_while(|(turns, ..)| *turns > 0).count();
+        let count = if heavy > 0 { heavy } else { ranked.len() }.div_ceil(CLOSED_ONE_IN);
+        let closed = ranked[..count].iter().filter(|(.., id)| self.clients.close_at_once(*id)).count();
+        self.env.stats().memory_disconnects.add(closed as u64);
+        if closed > 0 {
+            tracing::warn!(closed, "clients disconnected: the proxy is critically short of memory");
+        }
+    }
+
+    /// Tells the other workers what this one's subscriptions and tracked keys take.
+    pub fn publish_listener_bytes(&mut self) {
+        self.memory.set_listener_bytes(self.backend.listener_bytes());
+    }
+
+    /// The size of a request or of its reply, with its parts.
+    pub(crate) fn received_bytes(&self, key: RequestKey) -> usize {
+        let request = &self.requests[key];
+        let parts = if let Answer::Scatter(scatter) = &request.answer { &scatter.parts[..] } else { &[] };
+        size_of::<Request<B>>()
+            + request.body().len()
+            + parts.iter().map(|part| self.received_bytes(*part)).sum::<usize>()
+    }
+
+    /// Closes stalled clients while memory is full, and others as a last resort. `heavy` starts with the largest.
+    fn shed_holders(&mut self, heavy: &mut Vec<(ClientId, usize)>) {
+        for is_last_resort in [false, true] {
+            heavy.retain(|&(id, bytes)| {
+                let is_shed = if is_last_resort {
+                    !self.memory.fits(0, Mark::Last) && self.memory.is_heavy()
+                } else {
+                    !self.memory.fits(0, Mark::Full) && self.clients[id].has_stalled(self.env.now())
+                };
+                if is_shed {
+                    self.shed(id, bytes);
+                }
+                !is_shed
+            });
+        }
+    }
+
+    /// Lets as many clients continue as memory allows. Those with unanswered requests free some by waiting.
+    fn grant_turns(&mut self, heavy: &[(ClientId, usize)]) {
+        let mut has_progress = false;
+        let mut mark = Mark::Reserve;
+        let mut first_refused = None;
+        for &(id, bytes) in heavy {
+            let client = &self.clients[id];
+            let wanted_bytes = client.input_wanted.saturating_sub(client.input.len()).max(TURN_BYTES_MIN);
+            // Many clients send a whole pipeline before they read, so one that does not read needs turns too.
+            let is_reading = !client.output.is_empty() && self.env.now().since(client.progress) < SILENT_AFTER;
+            let turn = if client.blocked.is_some() || client.silent_for(self.env.now()) >= SILENT_AFTER {
+                MemoryTurn::Ordinary
+            } else if is_reading || !client.is_answered() && client.output.is_empty() {
+                has_progress = true;
+                MemoryTurn::Waiting
+            } else if self.memory.fits(wanted_bytes, if client.output.is_empty() { mark } else { Mark::Full }) {
+                self.memory.reserve(wanted_bytes);
+                if client.output.is_empty() {
+                    has_progress = true;
+                    mark = Mark::Full;
+                }
+                MemoryTurn::Granted
+            } else {
+                first_refused.get_or_insert((id, bytes));
+                MemoryTurn::Waiting
+            };
+            self.set_memory_turn(id, turn);
+        }
+        if self.memory.stays_jammed(first_refused.is_some() && !has_progress, self.env.now()) {
+            let stalled = heavy.iter().copied().find(|(id, _)| self.clients[*id].has_stalled(self.env.now()));
+            let (id, bytes) = stalled.or(first_refused).expect("a client waits");
+            self.shed(id, bytes);
+        }
+    }
+
+    fn set_memory_turn(&mut self, id: ClientId, turn: MemoryTurn) {
+        let client = &mut self.clients[id];
+        let was_waiting = std::mem::replace(&mut client.memory_turn, turn) == MemoryTurn::Waiting;
+        if turn != MemoryTurn::Waiting && was_waiting {
+            client.heard = self.env.now();
+            B::output_sent(self, id);
+            self.consider_resuming(id);
+        } else if turn == MemoryTurn::Waiting && !client.stalled && client.blocked.is_none() {
+            self.clients.stall(id, self.env.stats());
+        }
+    }
+
+    /// Frees what a client holds. If that is only an incomplete request, it keeps its connection.
+    fn shed(&mut self, id: ClientId, bytes: usize) {
+        self.memory.release(bytes);
+        let client = &self.clients[id];
+        let is_midway = matches!(&client.codec, Codec::Resp(parser) if parser.is_midway());
+        if is_midway && client.input.len() == bytes && !client.closing {
+            self.skip_request(id);
+            self.clients[id].memory_turn = MemoryTurn::Granted;
+            self.clients.revisit(id, self.env.stats());
+        } else if client.is_skipping() && client.input.len() == bytes {
+            self.set_memory_turn(id, MemoryTurn::Granted);
+        } else if self.clients.close_at_once(id) {
+            self.env.stats().memory_disconnects.add(1);
+            let client = self.clients[id].serial;
+            tracing::warn!(client, held_bytes = bytes, "client disconnected: its memory is needed for other clients");
+        }
+    }
+
+    /// Answers the incomplete request at the start of a client's input with an error, and has it dropped as it arrives.
+    #[cold]
+    pub(super) fn skip_request(&mut self, id: ClientId) {
+        self.env.stats().memory_refusals.add(1);
+        let client = &mut self.clients[id];
+        client.codec = Codec::Skipping(Box::default());
+        client.input_wanted = 0;
+        if client.session.in_multi() {
+            client.session.transaction_mut().make_broken();
+        }
+        self.error_here(id, errors::PROXY_MEMORY);
+    }
+
+    /// Drops the next piece of that request, and returns its length.
+    #[cold]
+    pub(super) fn skip_input(&mut self, id: ClientId, input: &[u8]) -> usize {
+        let codec = &mut self.clients[id].codec;
+        let Codec::Skipping(skipper) = codec else { unreachable!("a request is being skipped") };
+        let Some(skipped) = skipper.skip(input) else {
+            self.clients.close_after_replies(id);
+            return input.len();
+        };
+        if skipper.is_done() {
+            *codec = Codec::default();
+        }
+        skipped
+    }
+}

@@ -1,0 +1,151 @@
+//! A mock backend for frontend tests: two shards whose answers the test supplies.
+
+use super::Frontend;
+use crate::net::Moment;
+use crate::protocol::command::{CommandError, CommandSpec, Merge, resolve};
+use crate::protocol::internal::identity::CancelHow;
+use crate::protocol::outage::OutageErrors;
+use crate::protocol::resp::request::Args;
+use crate::proxy::clients::{Request, RequestKey, State};
+use crate::proxy::process::{ClientId, OrderLimit, Settings, ShardIndex, WorkerStats};
+use crate::proxy::routing::{
+    Backend, BackendStats, Cut, FanOut, Place, ShardMap, Supported, Taken, TickRate, Unsupported,
+};
+use crate::topology::{SLOT_COUNT, ShardName, Slot};
+
+/// Records the requests that it receives. `L` is extra state for tests of shard connections.
+#[derive(Debug)]
+pub struct Scripted<L = ()> {
+    /// Unanswered requests, in arrival order.
+    pub launched: Vec<RequestKey>,
+    /// Extra state for tests of shard connections.
+    pub links: L,
+    names: Vec<ShardName>,
+}
+
+impl<L> Scripted<L> {
+    /// Divides the slots among more shards.
+    pub fn set_shards(&mut self, count: usize) {
+        self.names = (0..count).map(|number| ShardName::new(&format!("s{number}"))).collect();
+    }
+}
+
+impl<L> ShardMap for Scripted<L> {
+    fn owner(&self, slot: Slot) -> Option<ShardIndex> {
+        Some(ShardIndex(slot.index() as u32 * self.names.len() as u32 / SLOT_COUNT as u32))
+    }
+
+    fn shards(&self) -> impl Iterator<Item = ShardIndex> {
+        (0..self.names.len() as u32).map(ShardIndex)
+    }
+
+    fn shard_name(&self, shard: ShardIndex) -> &ShardName {
+        &self.names[shard.at()]
+    }
+
+    fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
+        resolve(args)
+    }
+}
+
+impl<L> BackendStats for Scripted<L> {
+    fn report(&self, _: &WorkerStats) {}
+}
+
+impl<L: Default + std::fmt::Debug + 'static> Backend for Scripted<L> {
+    type Client = ();
+    type Request = ();
+    type FanOut = Supported;
+    type CrossShard = Unsupported;
+    type Subscribers = Unsupported;
+    type PubSub = Unsupported;
+    type ExternalServers = Unsupported;
+    type AnswerHook = Unsupported;
+
+    fn new(_: &Settings, _: Moment) -> Self {
+        let names = ["a", "b"].map(ShardName::new);
+        Self { launched: Vec::new(), links: L::default(), names: names.to_vec() }
+    }
+
+    fn new_client(&self) {}
+
+    fn take(frontend: &mut Frontend<Self>, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+        let taken = frontend.take_one_shard(client, spec, args, None);
+        if spec.is_blocking() {
+            frontend.block(frontend.backend.launched[frontend.backend.launched.len() - 1]);
+        }
+        taken
+    }
+
+    fn fill_transaction(request: &mut Request<Self>, transaction: Vec<u8>) {
+        request.fill_with(transaction);
+    }
+
+    fn launch(frontend: &mut Frontend<Self>, request: RequestKey, _: bool) {
+        frontend.requests[request].state = State::Handed;
+        frontend.backend.launched.push(request);
+    }
+
+    fn end_wait(frontend: &mut Frontend<Self>, client: ClientId, _: CancelHow) {
+        let request = frontend.clients[client].blocked().expect("it waits");
+        frontend.answer(request, b"*-1\r\n", None);
+    }
+
+    fn withdraw(frontend: &mut Frontend<Self>, request: RequestKey) {
+        frontend.backend.launched.retain(|launched| *launched != request);
+    }
+
+    fn client_leaves(_: &mut Frontend<Self>, _: ClientId) {}
+    fn settle(_: &mut Frontend<Self>) {}
+    fn tick(_: &mut Frontend<Self>) {}
+    fn expire(_: &mut Frontend<Self>) {}
+
+    fn tick_rate(_: &Frontend<Self>) -> TickRate {
+        TickRate::Fast
+    }
+}
+
+impl<L: Default + std::fmt::Debug + 'static> FanOut<Scripted<L>> for Supported {
+    fn fill_part(self, request: &mut Request<Scripted<L>>, args: Args<'_>, cut: &Cut, part: usize, _: Merge) {
+        cut.write_part(args, part, &mut request.bytes);
+    }
+
+    fn can_count_keys(self, _: &Scripted<L>) -> bool {
+        false
+    }
+
+    fn ask_all(
+        self,
+        frontend: &mut Frontend<Scripted<L>>,
+        whole: RequestKey,
+        spec: &'static CommandSpec,
+        command: &[u8],
+    ) {
+        let places = frontend.backend.shards().map(|shard| Place { shard, slot: None, many: false }).collect();
+        frontend.scatter(whole, spec, places, |_, part| part.fill(command, None));
+    }
+}
+
+/// Settings and shared parts for one worker.
+pub fn parts(limits: crate::proxy::process::WorkerLimits) -> (Settings, super::Shared) {
+    let stats = std::sync::Arc::new(WorkerStats::default());
+    let clock = crate::net::Clock::system();
+    let constant = crate::proxy::process::ServerStats {
+        clients_max: limits.connections_max as u64,
+        ..crate::proxy::process::ServerStats::default()
+    };
+    let process = crate::proxy::process::Process::new(vec![stats.clone()], constant, clock);
+    let settings = Settings {
+        limits,
+        request_limits: crate::protocol::resp::request::Limits::default(),
+        order: OrderLimit::OFF,
+        outage_errors: OutageErrors::default(),
+        health: crate::proxy::process::HealthTimes::default(),
+        zone: None,
+        name: "test".to_owned(),
+        workers: 1,
+        seed: 1,
+        session: crate::topology::SessionId(1),
+    };
+    (settings, super::Shared { stats, process: process.into(), server_state: std::sync::Arc::default() })
+}

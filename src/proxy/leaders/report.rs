@@ -1,0 +1,156 @@
+//! The proxy's report to the nodes, for `pontoon status`: its identity, and why its file differs from the accepted one.
+//!
+//! The report is sent on every connection after the handshake and after each change, so any node can answer an operator. A stricter
+//! `[access]` section takes effect only once the reports show that all can comply with it.
+//!
+//! One worker also forwards the process's load reports to the nodes that hold the catalog.
+
+use std::time::Duration;
+
+use super::link::Links;
+use super::table::RoutingTable;
+use crate::net::Moment;
+use crate::protocol::internal::control::ProxyReport;
+use crate::protocol::internal::frame::{Kind, put_message};
+use crate::protocol::outage::OutageErrors;
+use crate::protocol::reports::tls::TlsReport;
+use crate::protocol::reports::users::UsersReport;
+use crate::proxy::process::{NodeIndex, OrderLimit, Process, ServerState, Settings};
+use crate::topology::gates::{
+    AGREED_MASTER_FROM, LOAD_REPORTS_FROM, OFFER_REPORTED_FROM, REACH_FROM, SENTINEL_PORTS_FROM,
+};
+use crate::topology::{Catalog, Level, NodeName, Release};
+
+/// How often the proxy recounts its users.
+const RECOUNT: Duration = Duration::from_millis(500);
+
+/// The variable fields of the last report.
+#[derive(Debug, Default)]
+pub struct LastReport {
+    file_problem: Option<String>,
+    tls: TlsReport,
+    listeners: u64,
+    is_ending: bool,
+    /// It is false from the first report on. Otherwise a starting proxy would be listed, and then seem to leave.
+    is_ready: bool,
+    offered: Level,
+    lacks: Vec<NodeName>,
+    /// The users, and when they were counted.
+    users: (UsersReport, Moment),
+}
+
+/// Builds and sends the report.
+pub struct Reporter<'a> {
+    pub last: &'a mut LastReport,
+    pub links: &'a mut Links,
+    pub routing: &'a RoutingTable,
+    pub settings: &'a Settings,
+    pub process: &'a Process,
+    pub server_state: &'a ServerState,
+    /// The feature level that is offered to clients.
+    pub offered: Level,
+    pub now: Moment,
+}
+
+impl Reporter<'_> {
+    fn json(&self) -> Vec<u8> {
+        let report = ProxyReport {
+            name: self.settings.name.clone(),
+            run_id: self.process.constant.run_id.clone(),
+            from: None,
+            port: self.process.constant.port,
+            other_ports: self.process.other_ports.clone(),
+            endpoint: self.server_state.cluster.shared_endpoint().cloned(),
+            replica: self.server_state.cluster.replica.filter(|_| self.offered >= AGREED_MASTER_FROM),
+            tls: self.process.tls_report(self.now),
+            users: self.last.users.0.clone(),
+            listeners: Some(self.last.listeners).filter(|count| *count > 0),
+            file_trouble: self.last.file_problem.clone(),
+            is_exposed: self.process.access.is_exposed,
+            is_ending: self.last.is_ending,
+            is_unready: !self.last.is_ready,
+            offered_level: Some(self.offered).filter(|level| *level >= OFFER_REPORTED_FROM),
+            lacks: self.last.lacks.clone(),
+            zone: self.settings.zone.clone(),
+            order: (self.settings.order != OrderLimit::DEFAULT).then(|| self.settings.order.to_string()),
+            outage_errors: Some(self.settings.outage_errors).filter(|style| *style != OutageErrors::default()),
+            release: Release::own(),
+        };
+        serde_json::to_vec(&report).expect("a report is plain data")
+    }
+
+    pub fn send_to(self, node: NodeIndex) {
+        let json = self.json();
+        self.links.send(node, |out| put_message(out, Kind::Proxy, |out| out.extend_from_slice(&json)));
+    }
+
+    fn broadcast(self) {
+        let json = self.json();
+        self.links.broadcast(|out| put_message(out, Kind::Proxy, |out| out.extend_from_slice(&json)));
+    }
+
+    /// Recounts the proxy's users if that is due. Returns whether anything changed.
+    fn recount_users(&mut self) -> bool {
+        if self.now.since(self.last.users.1) < RECOUNT {
+            return false;
+        }
+        let (before, _) = std::mem::replace(&mut self.last.users, (self.process.access.report(self.now), self.now));
+        let listeners = self.process.sum(|it| &it.subscriptions) + self.process.sum(|it| &it.listeners[0]);
+        std::mem::replace(&mut self.last.listeners, listeners) != listeners || before != self.last.users.0
+    }
+
+    /// Sends the report to all nodes if it has changed. `level` is the cluster's feature level.
+    pub fn send_changes(mut self, level: Level) {
+        let mut problem = self.process.file_trouble();
+        if let Some(reason) = &mut problem {
+            let most = reason.len().min(ProxyReport::REASON_BYTES_MAX);
+            reason.truncate((0..=most).rev().find(|at| reason.is_char_boundary(*at)).unwrap_or(0));
+        }
+        let tls = self.process.tls_report(self.now);
+        let offered = std::mem::replace(&mut self.last.offered, self.offered);
+        let is_raised = offered != self.offered && self.offered >= OFFER_REPORTED_FROM;
+        let has_new_counts = !level.is_first() && self.recount_users();
+        let is_ready = self.process.not_ready().is_none() || self.last.is_ready && level < SENTINEL_PORTS_FROM;
+        let has_new_readiness = std::mem::replace(&mut self.last.is_ready, is_ready) != is_ready;
+        let lacks: Vec<NodeName> = self.routing.lacking().filter(|_| level >= REACH_FROM).cloned().collect();
+        let has_new_reach = std::mem::replace(&mut self.last.lacks, lacks) != self.last.lacks;
+        let begins_drain = !self.last.is_ending && self.process.is_draining();
+        self.last.is_ending |= begins_drain;
+        let has_news = has_new_counts || begins_drain || has_new_readiness || has_new_reach || is_raised;
+        if has_news || problem != self.last.file_problem || tls != self.last.tls {
+            (self.last.file_problem, self.last.tls) = (problem, tls);
+            self.broadcast();
+        }
+    }
+
+    pub fn announce_shutdown(self) {
+        self.last.is_ending = true;
+        self.broadcast();
+    }
+}
+
+/// The frame with the newest load report. Empty except in the worker that forwards it.
+#[derive(Debug, Default)]
+pub struct LoadForwarder(Vec<u8>);
+
+impl LoadForwarder {
+    pub fn replace(&mut self, frame: Vec<u8>, links: &mut Links) {
+        self.0 = frame;
+        links.iter_mut().for_each(|link| link.has_load_report = false);
+    }
+
+    /// Sends the report to the catalog nodes that lack it. If none of them is connected, sends it to one other node.
+    pub fn send(&self, catalog: Option<&Catalog>, routing: &RoutingTable, links: &mut Links) {
+        let Some(catalog) = catalog.filter(|it| !self.0.is_empty() && it.level >= LOAD_REPORTS_FROM) else { return };
+        let keeps_catalog = |node: &NodeIndex| catalog.catalog_shard().replica_on(&routing.node(*node).name).is_some();
+        let mut recipients: Vec<NodeIndex> = links.open_nodes().filter(keeps_catalog).collect();
+        if recipients.is_empty() {
+            recipients.extend(links.open_nodes().take(1));
+        }
+        for node in recipients {
+            if !std::mem::replace(&mut links[node].has_load_report, true) {
+                links.for_output(node).outbox.put(&self.0);
+            }
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Decides from a script's bytecode which keys it can access. A call is *proven* if it cannot stray: it needs no slots other than those of
+//! its declared keys.
+
+use crate::keyspace::SourceKind;
+use crate::lua::{self, CallArgument, HostCall};
+use crate::protocol::command::{CommandId, CommandSpec, KeyPlace, Route, lookup};
+use crate::protocol::numbers::parse_i64;
+use crate::topology::Database;
+use crate::topology::slot::hash_tag;
+
+/// The keys that a script, or any function of a library, can access. Each variant includes the earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum KeyScope {
+    Declared,
+    /// Keys that start with a declared key, and so share its hash tag if it has one.
+    Extended,
+    /// Any key of the client's database.
+    Database,
+    Anywhere,
+}
+
+impl KeyScope {
+    pub(super) fn of(kind: SourceKind, source: &[u8]) -> Self {
+        let Some(calls) = kind.compile(source).ok().and_then(|code| lua::host_calls(&code)) else {
+            return Self::Anywhere;
+        };
+        calls.iter().map(scope_of_call).max().unwrap_or(Self::Declared)
+    }
+
+    /// Whether a call with these keys is proven.
+    pub(crate) fn proves<'a>(self, database: Database, keys: impl Iterator<Item = &'a [u8]>) -> bool {
+        match self {
+            Self::Declared => true,
+            Self::Extended => database.is_whole() || are_tagged(keys),
+            Self::Database => database.is_whole(),
+            Self::Anywhere => false,
+        }
+    }
+}
+
+pub fn are_tagged<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
+    keys.all(|key| hash_tag(key).len() < key.len())
+}
+
+fn literal(call: &HostCall, position: usize) -> Option<&[u8]> {
+    if let CallArgument::Literal(text) = call.first.get(position)? { Some(text) } else { None }
+}
+
+fn command_of(call: &HostCall) -> Option<&'static CommandSpec> {
+    let spec = lookup(literal(call, 0)?)?;
+    if spec.subcommands.is_empty() { Some(spec) } else { spec.subcommand(literal(call, 1)?) }
+}
+
+fn scope_of_call(call: &HostCall) -> KeyScope {
+    let Some(spec) = command_of(call) else { return KeyScope::Anywhere };
+    let has_options = |count| call.first.len() > count || call.rest.is_some();
+    match (spec.id, spec.route) {
+        (CommandId::Select | CommandId::Move, _) => KeyScope::Anywhere,
+        (CommandId::Copy, _) if has_options(3) => KeyScope::Anywhere,
+        (CommandId::DbSize | CommandId::FlushDb | CommandId::Keys | CommandId::RandomKey | CommandId::Scan, _) => {
+            KeyScope::Database
+        }
+        _ if spec.queue.is_some() || spec.is_of_queues() => KeyScope::Anywhere,
+        (_, Route::Connection) => KeyScope::Declared,
+        (_, Route::OneShard | Route::Split(_)) => {
+            spec.keys.iter().map(|keys| scope_of_keys(call, keys.place)).max().unwrap_or(KeyScope::Anywhere)
+        }
+        _ => KeyScope::Anywhere,
+    }
+}
+
+fn scope_of_keys(call: &HostCall, place: KeyPlace) -> KeyScope {
+    let (first, end, step) = match place {
+        KeyPlace::Run { first, last, step } => {
+            let end = usize::try_from(last).map_or(usize::MAX, |last| usize::from(first) + last + 1);
+            (usize::from(first), end, usize::from(step))
+        }
+        KeyPlace::Counted { number, step } => {
+            let (first, step) = (usize::from(number) + 1, usize::from(step));
+            let count = literal(call, first - 1).and_then(parse_i64).and_then(|count| u16::try_from(count).ok());
+            (first, count.map_or(usize::MAX, |count| first + usize::from(count) * step), step)
+        }
+        // Options and patterns determine these keys, so there are none without options.
+        KeyPlace::SortStore | KeyPlace::Unknown if call.first.len() <= 2 && call.rest.is_none() => (0, 0, 1),
+        _ => return KeyScope::Database,
+    };
+    let rest = call.rest.iter().filter(|_| end > call.first.len());
+    let scopes = call.first.iter().take(end).skip(first).step_by(step).chain(rest).map(|key| match key {
+        CallArgument::Key => KeyScope::Declared,
+        CallArgument::ExtendedKey => KeyScope::Extended,
+        CallArgument::Literal(_) | CallArgument::Unknown => KeyScope::Database,
+    });
+    scopes.max().unwrap_or(KeyScope::Declared)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,259 @@
+//! Requests that need special handling with Redis servers: commands over all keys, cursors, blocking commands, transactions, and
+//! connection commands that the servers execute.
+
+use super::learned::{Handling, Keys};
+use super::link::AnswerTo;
+use super::{RedisShards, Request};
+use crate::protocol::command::{CommandError, CommandId, CommandSpec, Merge, Route};
+use crate::protocol::errors;
+use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::internal::transaction::split;
+use crate::protocol::resp::request::Args;
+use crate::proxy::clients::RequestKey;
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{ClientId, ShardIndex};
+use crate::proxy::routing::{CursorRanges, Place, Scatter, Taken, parse_cursor};
+
+/// The low bits of a cursor hold the server's cursor, and the bits above hold the shard. The result stays below 2^53 for any number of
+/// shards, because some clients parse cursors as floating-point numbers.
+const CURSOR_BITS: u32 = 40;
+/// The errors for commands whose guarantees the proxy cannot give with these servers.
+const WAIT_REFUSED: &str = "ERR WAIT is not for shards of Redis servers: their connections serve many clients";
+const SAVE_REFUSED: &str =
+    "ERR SAVE is not for clients of a proxy: what is on the disks of these servers is theirs to say";
+
+const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
+const ROLE: &[u8] = b"*1\r\n$4\r\nROLE\r\n";
+const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
+
+impl Frontend<RedisShards> {
+    pub(super) fn take_specially(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+        match spec.route {
+            Route::EveryShard(merge) => {
+                if spec.name == "script|load" {
+                    self.backend.load_at_replicas(args.bytes());
+                }
+                self.take_every_shard(id, spec, args, merge)
+            }
+            Route::Cursor => self.take_cursor(id, spec, args),
+            _ => self.take_blocking(id, spec, args),
+        }
+    }
+
+    /// Accepts a connection command that this backend handles specially.
+    pub(super) fn take_for_servers(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Option<Taken> {
+        let refusal = match spec.id {
+            CommandId::Quit => return self.await_earlier_messages(id),
+            _ if self.clients[id].is_resp2_subscriber()
+                && !matches!(spec.id, CommandId::Ping | CommandId::Reset | CommandId::Foreign) =>
+            {
+                errors::only_listens(spec.name)
+            }
+            // The servers have functions and modules of their own.
+            CommandId::Function => return Some(self.take_every_shard(id, spec, args, Merge::AllOk)),
+            CommandId::Module => return Some(self.take_one_shard(id, spec, args, None)),
+            // Later requests will use other connections, and must not overtake earlier ones.
+            CommandId::Hello | CommandId::Reset if self.clients.must_drain(id) => return Some(Taken::Later),
+            CommandId::Hello => return self.take_hello(id, args),
+            CommandId::Select => return self.take_select(id, args),
+            CommandId::SwapDb => return Some(self.take_every_shard(id, spec, args, Merge::AllOk)),
+            CommandId::Reset => {
+                if let Some(later) = self.await_earlier_messages(id) {
+                    return Some(later);
+                }
+                self.leave_database(id);
+                self.unsubscribe_all(id);
+                return None;
+            }
+            CommandId::Ping => return self.ping_subscriber(id, args),
+            CommandId::Wait => WAIT_REFUSED.to_owned(),
+            // The proxy can answer `ACL WHOAMI`, but has nothing else to report unless it has its own users.
+            CommandId::Acl if spec.own_name() != "whoami" && !self.has_users() => errors::not_through_proxy("acl"),
+            CommandId::Save => SAVE_REFUSED.to_owned(),
+            CommandId::Foreign => return Some(self.take_subscription(id, spec, args)),
+            _ => return None,
+        };
+        self.env.stats().answered_here.add(1);
+        Some(self.reject(id, &refusal))
+    }
+
+    fn take_blocking(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
+        let place = match self.find_place(id, spec, args) {
+            Ok(place) => place,
+            Err(taken) => return taken,
+        };
+        if self.clients.must_drain(id) {
+            return Taken::Later;
+        }
+        let request = self.prepare(id, spec, args.bytes(), None);
+        self.block(request);
+        self.launch(request, place);
+        Taken::Yes
+    }
+
+    fn take_every_shard(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>, merge: Merge) -> Taken {
+        match self.backend.order[..] {
+            [] => self.error_here(id, errors::NO_OWNER),
+            [shard] => {
+                let request = self.prepare(id, spec, args.bytes(), None);
+                self.launch(request, place_of(shard));
+            }
+            _ => {
+                let scatter = Scatter { rng: self.backend.rng.next(), ..Scatter::new(merge, spec.is_write()) };
+                let whole = self.claim_scatter(id, spec, args.bytes().len(), scatter);
+                self.ask_shards(whole, spec, args.bytes());
+            }
+        }
+        Taken::Yes
+    }
+
+    /// Sends a command to every shard that has slots, as the parts of `whole`.
+    pub(super) fn ask_shards(&mut self, whole: RequestKey, spec: &CommandSpec, command: &[u8]) {
+        let places = self.backend.order.iter().copied().map(place_of).collect();
+        self.scatter(whole, spec, places, |_, part| part.fill(command, None));
+    }
+
+    /// Accepts a scan. The cursor's upper bits select the shard, and the rest is valid only on that shard's leader.
+    fn take_cursor(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+        match parse_cursor(args.get(1)) {
+            Some(cursor) if self.backend.page_at(cursor).is_some() => self.take_scan(id, spec, args, cursor),
+            Some(_) if self.backend.order.is_empty() => self.reject(id, errors::NO_OWNER),
+            _ => self.reject(id, errors::INVALID_CURSOR),
+        }
+    }
+
+    /// Accepts `HELLO`. Returns `None`, leaving it to the frontend, if the servers support what it asks for.
+    fn take_hello(&mut self, id: ClientId, args: Args<'_>) -> Option<Taken> {
+        let client = &self.clients[id];
+        if args.len() == 1 || args.get(1) != b"3" || client.session.resp3() {
+            return None;
+        }
+        let refusal = match self.backend.resp3_support(&self.env, &mut self.actions) {
+            Some(Ok(())) => None,
+            Some(Err(text)) => Some(text),
+            None => {
+                if let Some(postponed) = self.postpone_within(id, self.env.settings().limits.request_deadline) {
+                    return Some(postponed);
+                }
+                Some(errors::not_sent("no server could be asked whether it speaks RESP3"))
+            }
+        };
+        self.clients[id].stop_waiting();
+        refusal.map(|text| {
+            self.env.stats().answered_here.add(1);
+            self.reject(id, &text)
+        })
+    }
+
+    /// Disconnects the RESP3 clients that need a server without RESP3 support.
+    pub(super) fn close_resp3_clients(&mut self) {
+        for client in std::mem::take(&mut self.backend.unserved_resp3) {
+            if self.clients.find(client).is_some() {
+                tracing::warn!(
+                    client = client.serial,
+                    "client disconnected: it uses RESP3, which a new leader does not support"
+                );
+                self.close_client(client.id);
+            }
+        }
+    }
+
+    /// Handles a command that is not in the table. Returns its row, unless the request was postponed or refused.
+    #[cold]
+    pub(super) fn take_unknown(
+        &mut self,
+        id: ClientId,
+        args: Args<'_>,
+        error: CommandError,
+    ) -> Result<&'static CommandSpec, Taken> {
+        let handling = match error {
+            CommandError::UnknownCommand => {
+                let lane = self.backend.lookup_lane(&self.env);
+                self.backend.learned.handling(args, lane, &mut self.backend.links, &self.env)
+            }
+            _ => Handling::Absent,
+        };
+        let name = || String::from_utf8_lossy(args.name()).to_lowercase();
+        let refusal = match handling {
+            Handling::Row(spec, keys) if keys == Keys::Known || self.backend.order.len() <= 1 => return Ok(spec),
+            Handling::Asked => {
+                self.backend.learned.wait(self.clients.reference(id));
+                return Err(Taken::Later);
+            }
+            Handling::Unasked => return Err(self.clients.postpone(id)),
+            Handling::Absent | Handling::Container => {
+                return Err(self.refuse_unresolved(id, args, error));
+            }
+            Handling::Unreachable => errors::not_sent("no server could be asked where the keys of this command are"),
+            Handling::Row(_, Keys::None) => errors::keyless_for_one_shard(&name()),
+            Handling::Row(..) => errors::keys_unknown(&name()),
+            Handling::Refused => errors::not_through_proxy(&name()),
+        };
+        Err(self.refuse_known(id, &refusal))
+    }
+}
+
+/// Each shard is one range.
+impl CursorRanges for RedisShards {
+    const POSITION_BITS: u32 = CURSOR_BITS;
+    const READ_LEVEL: Option<ReadLevel> = Some(ReadLevel::Strong);
+
+    fn page_at(&self, cursor: u64) -> Option<(Place, u64)> {
+        Some((place_of(self.order[self.rank_of(cursor)?]), cursor & ((1 << CURSOR_BITS) - 1)))
+    }
+
+    fn next_range(&self, cursor: u64) -> Option<u64> {
+        self.order.get(self.rank_of(cursor)? + 1).map(|shard| tagged(*shard, 0))
+    }
+
+    fn resume_at(&self, start: u64, returned: u64) -> Option<u64> {
+        match returned {
+            0 => Some(self.next_range(start).unwrap_or(0)),
+            _ if returned >> CURSOR_BITS == 0 => Some(tagged(self.order[self.rank_of(start)?], returned)),
+            _ => None,
+        }
+    }
+}
+
+impl RedisShards {
+    /// The position in `order` of the shard that a cursor selects.
+    fn rank_of(&self, cursor: u64) -> Option<usize> {
+        self.order.iter().position(|shard| cursor == 0 || tagged(*shard, 0) >> CURSOR_BITS == cursor >> CURSOR_BITS)
+    }
+
+    /// Loads a script on the replicas too, because scripts are not replicated since Redis 7.
+    fn load_at_replicas(&mut self, command: &[u8]) {
+        let replicas = self.order.iter().flat_map(|shard| &self.shards[*shard].replicas);
+        for replica in replicas.copied().collect::<Vec<_>>() {
+            if let Some(lane) = self.lane_of(replica, false) {
+                self.links.writer(lane).put(command, AnswerTo::Nothing, 1);
+            }
+        }
+    }
+}
+
+const fn tagged(shard: usize, servers_own: u64) -> u64 {
+    (shard as u64 + 1) << CURSOR_BITS | servers_own
+}
+
+/// The destination of a request without keys.
+const fn place_of(shard: usize) -> Place {
+    Place { shard: ShardIndex(shard as u32), slot: None, many: false }
+}
+
+/// Builds a transaction as one request, so that no other client's commands come between `MULTI` and `EXEC`.
+pub fn fill_transaction(request: &mut Request, transaction: &[u8]) {
+    let mut spans = Vec::new();
+    let sent = split(transaction, &mut spans).expect("it was just put together");
+    let is_guarded = sent.watched().next().is_some();
+    // The leader may just have been demoted without the proxy knowing, so pipeline a `ROLE` check with the transaction.
+    let role_check = if is_guarded { ROLE } else { &[] };
+    request.backend.own = is_guarded;
+    request.backend.replies = sent.count() as u32 + 2 + u32::from(is_guarded);
+    request.fill_with([role_check, MULTI, sent.requests(), EXEC].concat());
+}

@@ -1,0 +1,42 @@
+//! Routes requests that use keys without naming them, in any shard: `SORT` with patterns, and commands over all keys inside `MULTI`. Only a
+//! coordinator can lock those keys.
+
+use bytes::Bytes;
+
+use super::backend::{Backend, Taken};
+use super::capabilities::Capabilities;
+use crate::protocol::command::CommandSpec;
+use crate::protocol::resp::request::Args;
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::ClientId;
+use crate::topology::gates::ALL_KEYS_FROM;
+
+impl<B: Backend> Frontend<B> {
+    /// Whether there are several shards, and their coordinators support such requests.
+    pub(super) fn coordinates_all_keys(&self) -> bool {
+        self.backend.offered_level() >= ALL_KEYS_FROM && self.backend.forwards_calls()
+    }
+
+    #[cold]
+    pub(crate) fn take_sort(
+        &mut self,
+        id: ClientId,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        large: Option<Bytes>,
+    ) -> Taken {
+        let database = self.selection(id).database;
+        if !(spec.reads_other_slots(args, database) && self.coordinates_all_keys()) {
+            return self.take_one_shard(id, spec, args, large);
+        }
+        match self.find_coordinator(id, Some(database.slot(args.get(1)))) {
+            Ok(Some(coordinator)) => {
+                let request = self.prepare(id, spec, args.bytes(), large);
+                self.launch_to(request, coordinator);
+                Taken::Yes
+            }
+            Ok(None) => self.refuse_without_owner(id),
+            Err(taken) => taken,
+        }
+    }
+}

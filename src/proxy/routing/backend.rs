@@ -1,0 +1,299 @@
+//! The interface between the frontend and a kind of shard.
+//!
+//! Every backend implements three traits: [`ShardMap`] says where keys are, [`BackendStats`] reports on the backend, and [`Backend`]
+//! executes requests. What only some backends can do is in [`capabilities`](super::capabilities).
+//!
+//! [`Frontend`] is monomorphized for each backend type. The methods of [`Backend`] receive the frontend, which contains the backend,
+//! because a request needs state from both, and may be answered immediately.
+
+use std::fmt::Debug;
+
+use super::capabilities::{AnswerHook, CrossShard, ExternalServers, FanOut, PubSub, Subscribers};
+use super::route::Place;
+use crate::cluster::readiness::Reach;
+use crate::net::Moment;
+use crate::protocol::command::{CommandError, CommandSpec};
+use crate::protocol::internal::identity::CancelHow;
+use crate::protocol::internal::roster::RosterEntry;
+use crate::protocol::resp::request::Args;
+use crate::proxy::clients::{Misplaced, Request, RequestKey};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{
+    ClientId, ClientView, Departure, ServerStats, Settings, ShardIndex, WaitedFor, WorkerStats,
+};
+use crate::topology::{Level, Selection, ShardName, Slot, Spread};
+
+/// Whether a request was accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Taken {
+    /// Accepted: it has been answered, or will be.
+    Yes,
+    /// Not yet: the client is not read until the request can be accepted.
+    Later,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TickRate {
+    /// Something waits on a short timer.
+    Fast,
+    Normal,
+    /// No request has arrived for a while, so ticks can be infrequent.
+    Idle,
+}
+
+/// What a backend knows about its shards: which slots they own, and which commands they support.
+pub trait ShardMap {
+    /// The shard that owns a slot, if known.
+    fn owner(&self, slot: Slot) -> Option<ShardIndex>;
+
+    fn shards(&self) -> impl Iterator<Item = ShardIndex>;
+
+    /// The shard for a request without keys, which any shard can serve.
+    fn any_shard(&self, _spec: &CommandSpec, _args: Args<'_>) -> Option<ShardIndex> {
+        self.shards().next()
+    }
+
+    fn shard_name(&self, shard: ShardIndex) -> &ShardName;
+
+    fn spread(&self) -> Spread {
+        Spread::ALL
+    }
+
+    /// A number that grows whenever a slot's owner changes.
+    fn routing_changes(&self) -> u64 {
+        0
+    }
+
+    /// Whether the shard of any of these slots has had no leader for a whole deadline. A request for it should hold up no others.
+    fn is_any_down(&self, _slots: impl Iterator<Item = Slot>) -> bool {
+        false
+    }
+
+    /// Whether that holds for this slot's shard, and none of its followers could answer a read either.
+    fn is_unreadable(&self, _slot: Slot) -> bool {
+        false
+    }
+
+    /// The round-trip time to the most distant node, or zero if all are near.
+    fn round_trip(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
+
+    /// The step limit of scripts, unless it is the default.
+    fn script_steps(&self) -> Option<u32> {
+        None
+    }
+
+    /// Whether the shards support databases other than 0. `None` if not known yet.
+    fn has_databases(&self) -> Option<bool> {
+        Some(false)
+    }
+
+    /// See [`Catalog::has_standalone_databases`](crate::topology::Catalog::has_standalone_databases).
+    fn has_standalone_databases(&self) -> bool {
+        false
+    }
+
+    /// The feature level whose commands clients may use.
+    fn command_level(&self) -> Level {
+        self.offered_level()
+    }
+
+    /// The feature level that requests from a proxy to its shards may use.
+    fn offered_level(&self) -> Level {
+        Level::FIRST
+    }
+
+    /// Looks up the command of a request. Fails if it is unknown or has the wrong number of arguments.
+    fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError>;
+
+    /// Where a request for one slot goes, if its owner is known.
+    fn place_of(&self, slot: Slot) -> Option<Place> {
+        Some(Place { shard: self.owner(slot)?, slot: Some(slot), many: false })
+    }
+
+    /// The shard that owns all keys of a request.
+    /// Fails if the keys span several shards, or a slot's owner is unknown.
+    #[inline]
+    fn place(&self, spec: &CommandSpec, args: Args<'_>, selection: Selection) -> Result<Place, Misplaced> {
+        let mut found: Option<Place> = None;
+        for slot in spec.slots(args, selection) {
+            let shard = self.owner(slot).ok_or(Misplaced::NoOwner)?;
+            match &mut found {
+                None => found = Some(Place { shard, slot: Some(slot), many: false }),
+                Some(place) if place.shard == shard => place.many |= place.slot != Some(slot),
+                Some(_) => return Err(Misplaced::SeveralShards),
+            }
+        }
+        // A command without keys that one shard answers may go to any.
+        let any = || self.any_shard(spec, args).map(|shard| Place { shard, slot: None, many: false });
+        found.or_else(any).ok_or(Misplaced::NoOwner)
+    }
+}
+
+/// What a backend contributes to `INFO`, `WAIT`, `CLUSTER` and the metrics.
+pub trait BackendStats {
+    /// The nodes in `INFO room`.
+    fn rooms(&self) -> Vec<crate::protocol::reports::room::NodeRoom> {
+        Vec::new()
+    }
+
+    /// Adds the backend's figures to the process statistics.
+    fn complete(&self, stats: ServerStats) -> ServerStats {
+        stats
+    }
+
+    /// The known proxies that share the slots for Redis Cluster clients. `None` if the feature level does not support such clients.
+    fn roster(&self, _now: Moment) -> Option<&[RosterEntry]> {
+        Some(&[])
+    }
+
+    /// The proxies that have recently left that roster.
+    fn departed(&self, _now: Moment) -> &[RosterEntry] {
+        &[]
+    }
+
+    /// The number of followers that are guaranteed to hold an acknowledged write, on any shard.
+    fn replicas_acknowledging(&self) -> usize {
+        0
+    }
+
+    /// This worker's clients that have subscribed to a channel by its name, if the proxy itself can send them messages.
+    fn channel_subscribers(&self, _channel: &[u8]) -> Vec<ClientId> {
+        Vec::new()
+    }
+
+    /// How much of the cluster it can reach now.
+    fn reach(&self) -> Reach {
+        Reach::All
+    }
+
+    /// Publishes the backend's counters to `stats`.
+    fn report(&self, stats: &WorkerStats);
+}
+
+/// The shards that serve a frontend's requests.
+pub trait Backend: ShardMap + BackendStats + Sized + Debug + 'static {
+    /// Per-client backend state.
+    type Client: Debug;
+    /// Per-request backend state. The default is that of a new request.
+    type Request: Debug + Default;
+
+    // The capabilities. Each is either `Supported` or `Unsupported`.
+    type FanOut: FanOut<Self>;
+    type CrossShard: CrossShard<Self>;
+    type Subscribers: Subscribers<Self>;
+    type PubSub: PubSub<Self>;
+    type ExternalServers: ExternalServers<Self>;
+    type AnswerHook: AnswerHook<Self>;
+
+    /// Whether requests wait for an unknown slot owner, and are retried if refused.
+    const RETRIES: bool = false;
+
+    fn new(settings: &Settings, now: Moment) -> Self;
+
+    fn new_client(&self) -> Self::Client;
+
+    /// The memory of its subscriptions and tracked keys.
+    fn listener_bytes(&self) -> usize {
+        0
+    }
+
+    /// Called before a batch of one client's requests is parsed.
+    fn begin_intake(_client: &mut Self::Client) {}
+
+    /// Called after the last request of that batch.
+    fn end_intake(_frontend: &mut Frontend<Self>, _client: ClientId) {}
+
+    /// Handles a request that failed to resolve. Returns a command to use after all, or the request's outcome.
+    fn take_unresolved(
+        frontend: &mut Frontend<Self>,
+        client: ClientId,
+        args: Args<'_>,
+        error: CommandError,
+    ) -> Result<&'static CommandSpec, Taken> {
+        Err(frontend.refuse_unresolved(client, args, error))
+    }
+
+    /// Accepts a command with backend-specific handling: commands over all keys, cursors, and commands that may block.
+    fn take(frontend: &mut Frontend<Self>, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken;
+
+    /// Accepts a connection command, if the backend has its own handling for it.
+    fn take_connection(
+        _frontend: &mut Frontend<Self>,
+        _client: ClientId,
+        _spec: &'static CommandSpec,
+        _args: Args<'_>,
+    ) -> Option<Taken> {
+        None
+    }
+
+    /// Whether a multi-slot request must wait, because its client's earlier requests for one of the slots are in flight to another shard.
+    fn must_wait_for(_frontend: &mut Frontend<Self>, _client: ClientId, _slots: impl Iterator<Item = Slot>) -> bool {
+        false
+    }
+
+    /// Fills the request for a [transaction](crate::protocol::internal::transaction).
+    fn fill_transaction(request: &mut Request<Self>, transaction: Vec<u8>);
+
+    /// Dispatches a request to its shard. `many` means that it has keys in several slots.
+    fn launch(frontend: &mut Frontend<Self>, request: RequestKey, many: bool);
+
+    /// All parts of a request are answered.
+    fn parts_answered(frontend: &mut Frontend<Self>, whole: RequestKey) {
+        let merged = frontend.merge_parts(whole, |_| true);
+        frontend.answer_with(whole, merged.bytes);
+    }
+
+    /// What a slow request waited for, and at which shard. `reply_bytes` is 0 if there is no reply.
+    fn waited_for(
+        frontend: &Frontend<Self>,
+        request: &Request<Self>,
+        reply_bytes: usize,
+    ) -> (WaitedFor, Option<ShardName>) {
+        (WaitedFor::by_kind(request, reply_bytes), Some(frontend.backend.shard_name(request.shard).clone()))
+    }
+
+    /// Cancels a request whose answer is no longer needed.
+    fn withdraw(frontend: &mut Frontend<Self>, request: RequestKey);
+
+    /// Ends the wait of a blocked client.
+    fn end_wait(frontend: &mut Frontend<Self>, client: ClientId, how: CancelHow);
+
+    /// Tells the shards that a client has gone from its withdrawn wait, and gives back what it was granted but not sent.
+    fn abandon_wait(_frontend: &mut Frontend<Self>, _client: ClientId) {}
+
+    /// Whether a client's last wait was granted a lease or a lock, and the reply is not sent yet.
+    fn has_unsent_grant(_frontend: &Frontend<Self>, _client: ClientId) -> bool {
+        false
+    }
+
+    /// Called when a client has read some replies, or its output limit may have grown.
+    fn output_sent(_frontend: &mut Frontend<Self>, _client: ClientId) {}
+
+    /// The proxies that have left since the last call. They are watched only while that `is_wanted`.
+    fn departed_proxies(_frontend: &mut Frontend<Self>, _is_wanted: bool) -> Vec<Departure> {
+        Vec::new()
+    }
+
+    /// Takes the connections of all workers, which the backend has requested for [`NOBODY`](crate::proxy::frontend::NOBODY).
+    fn views_collected(_frontend: &mut Frontend<Self>, _views: &[ClientView]) {}
+
+    /// Called when a client disconnects, after all of its requests are freed.
+    fn client_leaves(frontend: &mut Frontend<Self>, client: ClientId);
+
+    /// Whether [`Self::settle`] has work to do.
+    fn has_deferred_work(&self) -> bool {
+        false
+    }
+
+    /// Does the work that this turn has unblocked.
+    fn settle(frontend: &mut Frontend<Self>);
+
+    fn tick(frontend: &mut Frontend<Self>);
+
+    /// Fails the requests that are past their deadline. Called ten times a second.
+    fn expire(frontend: &mut Frontend<Self>);
+
+    fn tick_rate(frontend: &Frontend<Self>) -> TickRate;
+}

@@ -1,0 +1,207 @@
+//! The optional traits of a [`Backend`].
+//!
+//! For each of them, a backend names one of two types: [`Supported`], for which it then implements the trait, or [`Unsupported`]. The
+//! methods take `self`, and `Unsupported` has no values. So a caller must first get a value from [`Capability::SUPPORT`], and code that
+//! calls a missing capability does not compile. Both types have size zero, and the check is a constant.
+
+use std::fmt::Debug;
+
+use bytes::Bytes;
+
+use super::backend::Backend;
+use super::scatter::Cut;
+use crate::protocol::access::Rights;
+use crate::protocol::command::{CommandSpec, Merge};
+use crate::protocol::resp::request::Args;
+use crate::proxy::clients::{FenceMail, Redirected, Request, RequestKey};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{ClientId, ShardIndex};
+
+/// Proof that a backend has a capability.
+pub trait Capability: Copy + Debug {
+    /// `None` if the backend lacks it.
+    const SUPPORT: Option<Self>;
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Supported;
+
+#[derive(Clone, Copy, Debug)]
+pub enum Unsupported {}
+
+impl Capability for Supported {
+    const SUPPORT: Option<Self> = Some(Self);
+}
+
+impl Capability for Unsupported {
+    const SUPPORT: Option<Self> = None;
+}
+
+/// Requests that go to several shards. Without it, all keys of a request must be on one shard.
+pub trait FanOut<B: Backend>: Capability {
+    /// Encodes one shard's part of a split command.
+    fn fill_part(self, request: &mut Request<B>, args: Args<'_>, cut: &Cut, part: usize, merge: Merge);
+
+    /// Whether the shards can currently report their key counts.
+    fn can_count_keys(self, backend: &B) -> bool;
+
+    /// Sends `command` to every shard, as parts of the request `whole`.
+    fn ask_all(self, frontend: &mut Frontend<B>, whole: RequestKey, spec: &'static CommandSpec, command: &[u8]);
+}
+
+#[rustfmt::skip]
+impl<B: Backend> FanOut<B> for Unsupported {
+    fn fill_part(self, _: &mut Request<B>, _: Args<'_>, _: &Cut, _: usize, _: Merge) { match self {} }
+    fn can_count_keys(self, _: &B) -> bool { match self {} }
+    fn ask_all(self, _: &mut Frontend<B>, _: RequestKey, _: &'static CommandSpec, _: &[u8]) { match self {} }
+}
+
+/// Cross-shard transactions, by two-phase commit.
+pub trait CrossShard<B: Backend>: Capability {
+    /// Whether the cluster's feature level has them. `None` if not known yet.
+    fn is_available(self, backend: &B) -> Option<bool>;
+
+    fn has_several_shards(self, backend: &B) -> bool;
+
+    /// Whether all unanswered requests of a client are for this shard.
+    fn uses_only(self, frontend: &mut Frontend<B>, client: ClientId, shard: ShardIndex) -> bool;
+
+    /// Dispatches a cross-shard command or transaction to its coordinator.
+    fn launch(self, frontend: &mut Frontend<B>, request: RequestKey);
+}
+
+#[rustfmt::skip]
+impl<B: Backend> CrossShard<B> for Unsupported {
+    fn is_available(self, _: &B) -> Option<bool> { match self {} }
+    fn has_several_shards(self, _: &B) -> bool { match self {} }
+    fn uses_only(self, _: &mut Frontend<B>, _: ClientId, _: ShardIndex) -> bool { match self {} }
+    fn launch(self, _: &mut Frontend<B>, _: RequestKey) { match self {} }
+}
+
+/// Clients can subscribe to channels, and the backend holds their subscriptions.
+pub trait Subscribers<B: Backend>: Capability {
+    fn is_subscriber(self, frontend: &Frontend<B>, client: ClientId) -> bool;
+
+    /// Whether these rights allow all channels that a client subscribes to.
+    fn may_listen(self, frontend: &Frontend<B>, client: ClientId, rights: &Rights) -> bool;
+}
+
+#[rustfmt::skip]
+impl<B: Backend> Subscribers<B> for Unsupported {
+    fn is_subscriber(self, _: &Frontend<B>, _: ClientId) -> bool { match self {} }
+    fn may_listen(self, _: &Frontend<B>, _: ClientId, _: &Rights) -> bool { match self {} }
+}
+
+/// Pub/sub and key tracking as connection commands, which the frontend parses and the backend completes.
+pub trait PubSub<B: Backend>: Capability {
+    /// Whether the cluster's feature level has them.
+    fn is_available(self, backend: &B) -> bool;
+
+    /// Checks whether there is memory for a caching client's new key prefixes. The error is the reply.
+    fn admit_prefixes(self, backend: &B, client: ClientId, prefixes: &[&[u8]], free_bytes: usize)
+    -> Result<(), String>;
+
+    /// Executes a pub/sub command, or applies a change to a client's key tracking. It appends to the reply, and may leave blanks in it to
+    /// be filled in later.
+    fn execute(
+        self,
+        frontend: &mut Frontend<B>,
+        client: ClientId,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        out: &mut Vec<u8>,
+    );
+
+    /// Sends the `PUBLISH` or `SPUBLISH` of a request, and answers that when it has arrived.
+    fn publish(self, frontend: &mut Frontend<B>, request: RequestKey, command: Vec<u8>);
+
+    /// Whether the reply that is being written has blanks.
+    fn has_blanks(self, backend: &B) -> bool;
+
+    /// Holds this reply until its blanks are filled in, then answers the request with it.
+    fn hold_reply(self, frontend: &mut Frontend<B>, request: RequestKey, reply: Vec<u8>);
+
+    /// Tracks the [keys that the scripts of a request have read](crate::protocol::script::KeysRead), before the client gets the reply.
+    fn track_keys_read(self, frontend: &mut Frontend<B>, request: RequestKey, keys: &[u8]);
+
+    /// Passes on an invalidation that a worker has sent by [`Action::Redirect`](crate::proxy::frontend::Action::Redirect).
+    fn take_redirected(self, frontend: &mut Frontend<B>, redirected: Redirected);
+
+    /// Holds the reply to a blocking command if it must not overtake invalidations. Returns whether it did, and will answer the request.
+    fn holds_for_fence(self, frontend: &mut Frontend<B>, request: RequestKey, reply: &[u8]) -> bool;
+
+    /// Handles what a worker has sent by [`Action::Fence`](crate::proxy::frontend::Action::Fence).
+    fn take_fence_mail(self, frontend: &mut Frontend<B>, mail: FenceMail);
+}
+
+#[rustfmt::skip]
+impl<B: Backend> PubSub<B> for Unsupported {
+    fn is_available(self, _: &B) -> bool { match self {} }
+    fn admit_prefixes(self, _: &B, _: ClientId, _: &[&[u8]], _: usize) -> Result<(), String> { match self {} }
+    fn execute(self, _: &mut Frontend<B>, _: ClientId, _: &CommandSpec, _: Args<'_>, _: &mut Vec<u8>) { match self {} }
+    fn publish(self, _: &mut Frontend<B>, _: RequestKey, _: Vec<u8>) { match self {} }
+    fn has_blanks(self, _: &B) -> bool { match self {} }
+    fn hold_reply(self, _: &mut Frontend<B>, _: RequestKey, _: Vec<u8>) { match self {} }
+    fn track_keys_read(self, _: &mut Frontend<B>, _: RequestKey, _: &[u8]) { match self {} }
+    fn take_redirected(self, _: &mut Frontend<B>, _: Redirected) { match self {} }
+    fn holds_for_fence(self, _: &mut Frontend<B>, _: RequestKey, _: &[u8]) -> bool { match self {} }
+    fn take_fence_mail(self, _: &mut Frontend<B>, _: FenceMail) { match self {} }
+}
+
+/// The shards are Redis servers. They do not check a script's commands against Pontoon's ACL rules. They also tie watches to a
+/// connection, so a request that involves watched keys must wait for all earlier ones.
+pub trait ExternalServers<B: Backend>: Capability {
+    /// Whether the servers execute a connection command, so that it cannot be queued in a transaction.
+    fn executes(self, spec: &CommandSpec) -> bool;
+
+    /// Whether a command has to wait until its client's earlier requests are answered, because it could overtake one of them.
+    fn could_overtake(self, frontend: &Frontend<B>, client: ClientId, spec: &CommandSpec) -> bool;
+
+    /// Called when a client's watched keys or queued commands may have changed.
+    fn session_changed(self, frontend: &mut Frontend<B>, client: ClientId);
+}
+
+#[rustfmt::skip]
+impl<B: Backend> ExternalServers<B> for Unsupported {
+    fn executes(self, _: &CommandSpec) -> bool { match self {} }
+    fn could_overtake(self, _: &Frontend<B>, _: ClientId, _: &CommandSpec) -> bool { match self {} }
+    fn session_changed(self, _: &mut Frontend<B>, _: ClientId) { match self {} }
+}
+
+/// The backend processes some answers itself, which it marks with [`Answer::Backend`](crate::proxy::clients::request::Answer::Backend).
+pub trait AnswerHook<B: Backend>: Capability {
+    /// Handles such an answer.
+    fn answered(self, frontend: &mut Frontend<B>, request: RequestKey, body: &[u8], large: Option<Bytes>);
+}
+
+#[rustfmt::skip]
+impl<B: Backend> AnswerHook<B> for Unsupported {
+    fn answered(self, _: &mut Frontend<B>, _: RequestKey, _: &[u8], _: Option<Bytes>) { match self {} }
+}
+
+/// What any backend can do at this moment, derived from its capabilities.
+pub trait Capabilities: Backend {
+    const HAS_EXTERNAL_SERVERS: bool = Self::ExternalServers::SUPPORT.is_some();
+
+    /// Whether a shard can coordinate a cross-shard transaction. `None` if not known yet.
+    fn coordinates(&self) -> Option<bool> {
+        Self::CrossShard::SUPPORT.map_or(Some(false), |it| it.is_available(self))
+    }
+
+    /// Whether a script call without keys may need to be forwarded to another shard, and can be.
+    fn forwards_calls(&self) -> bool {
+        Self::CrossShard::SUPPORT.is_some_and(|it| it.has_several_shards(self))
+    }
+
+    /// `Some` if the shards can report their key counts.
+    fn key_counter(&self) -> Option<Self::FanOut> {
+        Self::FanOut::SUPPORT.filter(|it| it.can_count_keys(self))
+    }
+
+    /// `Some` if the reply that is being written has blanks.
+    fn with_blanks(&self) -> Option<Self::PubSub> {
+        Self::PubSub::SUPPORT.filter(|it| it.has_blanks(self))
+    }
+}
+
+impl<B: Backend> Capabilities for B {}

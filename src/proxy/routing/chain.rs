@@ -1,0 +1,75 @@
+//! Admits requests around *unproven* calls: script calls that may stray, and then have to be rerun under locks.
+//!
+//! Invariant: while such a call is unanswered, all of its client's unanswered requests are in the queue of one shard. The backend keeps
+//! that queue in order if the call strays. A request to another shard could overtake the rerun, or be overtaken by the call.
+//!
+//! A search may also be rerun, and reaches some slots late. Only reads may follow it (R17).
+
+use super::backend::Backend;
+use super::capabilities::{Capability, CrossShard};
+use super::cross_shard::Destination;
+use crate::planted::{self, Bug};
+use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Flag, Route};
+use crate::protocol::resp::request::Args;
+use crate::proxy::clients::RequestKey;
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{ClientId, ShardIndex};
+
+impl<B: Backend> Frontend<B> {
+    /// For a client with an unanswered unproven call or search: whether its next request has to wait for all earlier ones.
+    #[inline(never)]
+    pub(super) fn waits_behind_unproven(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
+        let may_follow = match (spec.id, spec.route) {
+            _ if self.is_neutral(id, spec, args) => true,
+            _ if self.clients[id].is_searching(&self.requests) => may_follow_search(spec, args),
+            // Calls and `EXEC` are checked once their shards are known.
+            (_, Route::Script) => !spec.keys.is_empty(),
+            _ if self.clients[id].session.in_multi() => true,
+            (CommandId::Multi | CommandId::Select, _) => true,
+            _ if spec.group == CommandGroup::Transactions || spec.queue.is_some() || spec.may_wait(args) => false,
+            (_, Route::OneShard | Route::Split(_)) => {
+                let place = self.backend.place(spec, args, self.selection(id));
+                place.is_ok_and(|place| place.slot.is_some() && self.uses_only(id, place.shard))
+            }
+            _ => false,
+        };
+        !may_follow && self.clients.must_drain(id)
+    }
+
+    /// Whether a call or a transaction has to wait for its client's earlier requests, because it or one of them may stray.
+    pub(crate) fn waits_for_chain(
+        &mut self,
+        id: ClientId,
+        destination: Option<Destination<B::CrossShard>>,
+        may_stray: bool,
+    ) -> bool {
+        let Some(Destination::Shard(place)) = destination else { return false };
+        let is_in_chain = may_stray || self.clients[id].has_unproven();
+        is_in_chain && !self.uses_only(id, place.shard) && self.clients.must_drain(id)
+    }
+
+    /// Records that a request that is about to be launched may stray.
+    pub(crate) fn mark_unproven(&mut self, key: RequestKey, destination: Destination<B::CrossShard>) {
+        self.env.stats().unproven_calls.add(1);
+        if let Destination::Shard(_) = destination {
+            let request = &mut self.requests[key];
+            request.may_stray = true;
+            self.clients[request.client].mark_unproven(key);
+        }
+    }
+
+    fn uses_only(&mut self, id: ClientId, shard: ShardIndex) -> bool {
+        if planted::is(Bug::StrayBesideOtherShard) {
+            return true;
+        }
+        B::CrossShard::SUPPORT.is_none_or(|it| it.uses_only(self, id, shard))
+    }
+}
+
+fn may_follow_search(spec: &CommandSpec, args: Args<'_>) -> bool {
+    let is_read = spec.flags.has(Flag::Read) && !spec.is_write() || planted::is(Bug::WriteOvertakesSearch);
+    match spec.route {
+        Route::OneShard | Route::Split(_) | Route::Search => is_read && spec.queue.is_none() && !spec.may_wait(args),
+        _ => false,
+    }
+}

@@ -1,0 +1,156 @@
+//! Routes cross-shard requests to their two-phase commit coordinator (docs/internals/transactions.md).
+//!
+//! Invariant: such a request is its client's only request in flight. Otherwise it could overtake an earlier request to a participant, or be
+//! overtaken by a later one.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::backend::{Backend, Taken};
+use super::capabilities::{Capabilities, Capability, CrossShard};
+use super::route::Place;
+use super::scatter::Scatter;
+use crate::planted::{self, Bug};
+use crate::protocol::command::{CommandSpec, Merge};
+use crate::protocol::errors;
+use crate::protocol::reports::transactions::CROSS_SHARD_CURES;
+use crate::protocol::resp::request::{Args, write_array};
+use crate::proxy::clients::{Answer, Misplaced, RequestKey, ScriptAnswer};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{Callee, ClientId};
+use crate::topology::Slot;
+
+/// The shard that answers a request.
+#[derive(Clone, Copy, Debug)]
+pub enum Destination<C> {
+    /// The shard that owns all of its keys.
+    Shard(Place),
+    /// The shard of its first key or of a hot one, which coordinates the shards of the other keys. `C` is the backend's [`CrossShard`] capability.
+    Coordinator(Place, C),
+}
+
+/// Logs why a script needs a cross-shard transaction, and the cures, unless that has been done.
+pub fn advise_once(callee: &Callee, cause: &str) {
+    /// An application that generates its scripts would otherwise get a line for each call.
+    const SCRIPTS_MAX: u64 = 100;
+    static ADVISED: AtomicU64 = AtomicU64::new(0);
+    if callee.needs_advice() && ADVISED.fetch_add(1, Relaxed) < SCRIPTS_MAX {
+        tracing::info!(script = %callee.name(), "a script {cause}, which costs several times the CPU time: {CROSS_SHARD_CURES}");
+    }
+}
+
+impl<B: Backend> Frontend<B> {
+    /// Routes an incoming request. `Err` means that it was refused or postponed.
+    #[inline(always)]
+    pub fn find_destination(
+        &mut self,
+        id: ClientId,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) -> Result<Destination<B::CrossShard>, Taken> {
+        let selection = self.selection(id);
+        match self.backend.place(spec, args, selection) {
+            Err(Misplaced::SeveralShards) if self.backend.coordinates() != Some(false) => {
+                let first = spec.slots(args, selection).next();
+                self.find_coordinator(id, first)?.ok_or_else(|| self.take_unrouted(id, spec, args))
+            }
+            placed => self.accept_place(id, spec, args, placed).map(Destination::Shard),
+        }
+    }
+
+    /// The coordinator of a transaction whose outcome record belongs to this slot, or `None` if it is not known.
+    ///
+    /// # Errors
+    /// Earlier requests of its client have to be answered first.
+    #[cold]
+    pub(crate) fn find_coordinator(
+        &mut self,
+        id: ClientId,
+        record: Option<Slot>,
+    ) -> Result<Option<Destination<B::CrossShard>>, Taken> {
+        let cross_shard = B::CrossShard::SUPPORT.filter(|it| it.is_available(&self.backend) == Some(true));
+        let place = record.and_then(|slot| self.backend.place_of(slot));
+        let coordinator = place.zip(cross_shard).map(|(place, it)| Destination::Coordinator(place, it));
+        if self.clients[id].order.is_batching() || planted::is(Bug::TxnOvertakes) {
+            return Ok(coordinator);
+        }
+        if self.clients.must_drain(id) { Err(Taken::Later) } else { Ok(coordinator) }
+    }
+
+    /// Dispatches a command or a transaction that is being accepted, on its own or in a batch.
+    #[inline]
+    pub fn launch_to(&mut self, key: RequestKey, destination: Destination<B::CrossShard>) {
+        let is_batching =
+            B::CrossShard::SUPPORT.is_some() && self.clients[self.requests[key].client].order.is_batching();
+        match destination {
+            Destination::Shard(place) if !is_batching => self.launch(key, place),
+            _ => self.launch_batched(key, destination),
+        }
+    }
+
+    pub(crate) fn launch_alone(&mut self, key: RequestKey, destination: Destination<B::CrossShard>) {
+        match destination {
+            Destination::Shard(place) => self.launch(key, place),
+            Destination::Coordinator(place, cross_shard) => {
+                let request = &mut self.requests[key];
+                (request.shard, request.slot) = (place.shard, place.slot);
+                request.attach_source_early(self.backend.offered_level());
+                self.await_answer(key);
+                cross_shard.launch(self, key);
+            }
+        }
+    }
+
+    /// Counts a call that had no effect, because it accessed undeclared keys that its shard could not serve.
+    pub fn count_stray(&self, key: RequestKey) {
+        if let Answer::Script(ScriptAnswer::Call(callee)) = &self.requests[key].answer {
+            callee.note_straying();
+            advise_once(callee, "uses keys that it does not declare, and that are in other shards");
+        }
+        self.env.stats().straying_calls.add(1);
+    }
+
+    /// Reruns a call that strayed although it was not expected to: at feature level 1, the cluster's only shard has begun to split. It
+    /// fails instead if other requests of its client may have overtaken it.
+    #[cold]
+    pub(crate) fn send_under_locks(&mut self, cross_shard: B::CrossShard, key: RequestKey) {
+        self.count_stray(key);
+        let request = &self.requests[key];
+        let (client, is_transaction) = (&self.clients[request.client], matches!(request.answer, Answer::Exec(_)));
+        let mut earlier = std::iter::successors(client.oldest(), |it| self.requests[*it].next.some());
+        let is_alone = client.newest() == Some(key)
+            && earlier.find(|it| !self.requests[*it].is_done_or_placeholder()) == Some(key);
+        let slot = request.slot.or_else(|| Slot::all().next());
+        let Some(place) = slot.and_then(|slot| self.backend.place_of(slot)).filter(|_| is_alone) else {
+            let text = errors::NON_LOCAL_KEY;
+            let text = if is_transaction { &errors::exec_abort(text) } else { text };
+            return self.answer(key, format!("-{text}\r\n").as_bytes(), None);
+        };
+        self.requests.restart(key);
+        self.launch_alone(key, Destination::Coordinator(place, cross_shard));
+    }
+
+    /// Fetches key versions with one request per slot, so that each request can follow its slot through a migration.
+    pub(crate) fn watch_by_slot(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
+        let database = self.selection(id).database;
+        let mut slots: Vec<Slot> = args.from(1).map(|watched| database.slot(watched)).collect();
+        let of_keys = slots.clone();
+        slots.sort_unstable();
+        slots.dedup();
+        let Some(places) = slots.iter().map(|slot| self.backend.place_of(*slot)).collect() else {
+            return self.watch_without_owner(id);
+        };
+        let part_of_key: Vec<u16> = of_keys.iter().map(|slot| slots.partition_point(|it| it < slot) as u16).collect();
+        let mut words = vec![vec![args.name()]; slots.len()];
+        args.from(1).zip(&part_of_key).for_each(|(watched, part)| words[usize::from(*part)].push(watched));
+        let watched = args.from(1).map(Box::from).collect();
+        let scatter = Scatter { part_of_key, watched, ..Scatter::new(Merge::Interleave, false) };
+        let whole = self.claim_scatter(id, spec, args.bytes().len(), scatter);
+        self.await_answer(whole);
+        self.scatter(whole, spec, places, |at, part| {
+            write_array(&mut part.bytes, words[at].iter().copied());
+            part.require_session();
+        });
+        Taken::Yes
+    }
+}

@@ -1,0 +1,31 @@
+//! From a parsed request to the shards that execute it.
+
+mod all_keys;
+mod backend;
+mod capabilities;
+mod certificate;
+mod chain;
+mod checks;
+mod cross_shard;
+mod hot_slots;
+mod multi;
+mod order;
+mod oversize;
+mod redirects;
+mod route;
+mod scan;
+mod scatter;
+
+pub use self::backend::{Backend, BackendStats, ShardMap, Taken, TickRate};
+pub use self::capabilities::{
+    AnswerHook, Capabilities, Capability, CrossShard, ExternalServers, FanOut, PubSub, Subscribers, Supported,
+    Unsupported,
+};
+pub use self::checks::{keep_turn, must_read_first};
+pub use self::cross_shard::{Destination, advise_once};
+pub use self::hot_slots::HotSlots;
+pub use self::order::messages::{lane_of, slot_of};
+pub use self::order::{PipelineOrder, wants_key_counts};
+pub use self::route::Place;
+pub use self::scan::{CursorRanges, parse_cursor};
+pub use self::scatter::{Cut, PartReply, Scatter, merge_replies};

@@ -1,0 +1,433 @@
+//! Sends consecutive requests of one client to a coordinator as one [batch].
+//!
+//! Each *item* keeps its own record and its place in the reply order, but is not dispatched. A further record, the *carrier*, takes their
+//! bodies along under one write ID. The coordinator commits and answers a prefix, and the other items get a new carrier or go singly.
+//!
+//! Invariants: the carrier or a single item is its client's only read or write in flight; the items of a carrier never change.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use super::Stage;
+use super::failure::is_tie_breaker;
+use super::reads::is_versioned_read;
+use crate::planted::{self, Bug};
+use crate::protocol::command::{CommandId, CommandSpec, Flag, Merge, Route, by_id};
+use crate::protocol::errors::{self, Cause};
+use crate::protocol::internal::request_body::RequestBody;
+use crate::protocol::internal::transaction::put_select;
+use crate::protocol::internal::txn::batch::{self, Pace};
+use crate::protocol::outage::Outage;
+use crate::protocol::resp::request::Args;
+use crate::protocol::script::may_have_calls;
+use crate::proxy::clients::{Answer, ClientProtocol, Deadline, Request, RequestKey, State};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{Callee, ClientId, CommandClass, OrderLimit};
+use crate::proxy::routing::backend::Backend;
+use crate::proxy::routing::capabilities::Capability;
+use crate::proxy::routing::cross_shard::Destination;
+use crate::proxy::routing::route::Place;
+use crate::topology::Slot;
+use crate::topology::gates::{BATCH_DATABASES_FROM, BATCHES_FROM};
+
+const ITEMS_MAX: usize = 256;
+const BYTES_MAX: usize = 256 << 10;
+/// Except at `all`, so many one-shard requests in a row may join. More are faster without locks.
+const ONE_SHARD_RUN_MAX: usize = 8;
+/// The range of the slot budget, and its initial value. No batch locks more declared slots than the maximum.
+const SLOTS_MIN: u16 = 4;
+const SLOTS_FIRST: u16 = 16;
+const SLOTS_MAX: u16 = 2048;
+/// So many requests go singly after a batch whose items could not run together.
+const SINGLES: u8 = 32;
+
+/// Adapts the size of a client's batches to the conflicts that they meet.
+#[derive(Debug)]
+pub struct BatchPacer {
+    /// A request that shares no slot with the batch joins only if the batch then has at most this many.
+    slot_budget: u16,
+    singles: u8,
+}
+
+impl Default for BatchPacer {
+    fn default() -> Self {
+        Self { slot_budget: SLOTS_FIRST, singles: 0 }
+    }
+}
+
+impl BatchPacer {
+    fn note(&mut self, pace: Pace) {
+        match pace {
+            Pace::Grow => self.slot_budget = (self.slot_budget * 2).min(SLOTS_MAX),
+            Pace::Shrink => self.slot_budget = (self.slot_budget / 4).max(SLOTS_MIN),
+            Pace::Singly => self.singles = SINGLES,
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Item {
+    key: RequestKey,
+    /// Its slots, starting with the one that holds its cached reply. There may be duplicates.
+    slots: Vec<Slot>,
+    /// Whether it needs a coordinator even if one shard owns those slots.
+    is_coordinated: bool,
+    /// Whether it may also use slots that it does not name.
+    may_stray: bool,
+}
+
+/// A client's accepted requests that are neither answered nor in flight on their own.
+#[derive(Debug, Default)]
+pub struct Batch {
+    items: VecDeque<Item>,
+    carrier: Option<RequestKey>,
+    /// The latest item that was sent singly, and the extent of its failure until that is handled.
+    single: Option<(Item, Option<Extent>)>,
+    /// What the items add up to while the batch forms.
+    slots: BTreeSet<Slot>,
+    bytes: usize,
+    one_shard_run: usize,
+}
+
+impl Batch {
+    /// Notes that an outage has failed one of the client's requests.
+    pub(super) fn note_failure(&mut self, key: RequestKey, error: &[u8]) {
+        if let Some((_, extent)) = self.single.as_mut().filter(|(item, _)| item.key == key) {
+            *extent = Some(Extent::of(error));
+        }
+    }
+}
+
+/// What else is unavailable if an item fails.
+#[derive(Clone, Copy, Debug)]
+enum Extent {
+    Slots,
+    Shards,
+    /// One of its shards, which it may not have named.
+    Participant,
+}
+
+impl Extent {
+    fn of(error: &[u8]) -> Self {
+        let is_cause = |cause: &Cause| error[1..].starts_with(cause.not_executed().as_bytes());
+        let of_slots = [Cause::Locks, Cause::Shed, Cause::RoundTrips, Cause::MovingSlot];
+        match is_cause(&Cause::SilentShard) {
+            true => Self::Participant,
+            false if of_slots.iter().any(is_cause) => Self::Slots,
+            false => Self::Shards,
+        }
+    }
+}
+
+const fn is_transaction<B: Backend>(request: &Request<B>) -> bool {
+    matches!(request.answer, Answer::Exec(_))
+}
+
+/// Whether a coordinator executes a command outside `MULTI` as its shards would.
+fn can_be_item(spec: &CommandSpec, args: Args<'_>) -> bool {
+    let has_route = match spec.route {
+        Route::OneShard => !spec.may_wait(args) && !spec.is_sort() && spec.queue.is_none(),
+        Route::Split(_) => spec.is_write() || args.len() == 2 || is_versioned_read(spec, args),
+        Route::Script => true,
+        Route::Connection | Route::EveryShard(_) | Route::Cursor | Route::Search => false,
+    };
+    has_route
+        && spec.id != CommandId::Watch
+        && !spec.flags.has(Flag::NoMulti)
+        && spec.key_positions(args).next().is_some()
+}
+
+/// How the replies are merged, if a command is a read that can be sent in parts. It then needs no coordinator.
+const fn merge_of_read(spec: &CommandSpec) -> Option<Merge> {
+    match spec.route {
+        Route::Split(merge) if !spec.is_write() => Some(merge),
+        _ => None,
+    }
+}
+
+/// Forming a batch.
+impl<B: Backend> Frontend<B> {
+    /// Key tracking and `MONITOR` need the reply of each request from its own shard.
+    pub(super) fn may_batch(&self, id: ClientId) -> bool {
+        let client = &self.clients[id];
+        B::CrossShard::SUPPORT.is_some()
+            && self.backend.offered_level() >= BATCHES_FROM
+            && client.protocol() == ClientProtocol::Redis
+            && client.session.tracking().is_none()
+            && !self.env.server_state().is_monitored()
+    }
+
+    /// Lets the next requests of a client that has none in flight form a batch.
+    pub(super) fn open_batch(&mut self, id: ClientId) {
+        let client = &mut self.clients[id];
+        client.order.stage = if client.is_answered() { Stage::Batching } else { Stage::Comparing };
+    }
+
+    /// Whether a request may be accepted while the batch forms. If not, the batch is complete.
+    pub(super) fn joins_batch(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
+        let session = &self.clients[id].session;
+        let joins = match (session.transaction().filter(|_| session.in_multi()), spec.id) {
+            (Some(it), CommandId::Exec) => {
+                it.can_be_batched() && (!it.concerns_shard() || self.fits_batch(id, spec, args, it.bytes()))
+            }
+            (Some(_), CommandId::Quit | CommandId::Reset) => false,
+            // It is only queued, unless it goes to the script registry.
+            (Some(_), _) => spec.route != Route::Script || !spec.keys.is_empty(),
+            (None, CommandId::Multi) => true,
+            (None, CommandId::Select) => self.backend.offered_level() >= BATCH_DATABASES_FROM,
+            (None, _) if is_tie_breaker(session, spec, args) => false,
+            (None, _) => can_be_item(spec, args) && self.fits_batch(id, spec, args, args.bytes().len()),
+        };
+        if !joins {
+            self.clients[id].order.stage = Stage::Comparing;
+        }
+        joins
+    }
+
+    fn fits_batch(&self, id: ClientId, spec: &CommandSpec, args: Args<'_>, bytes: usize) -> bool {
+        let client = &self.clients[id];
+        let mut slots = Vec::new();
+        let is_small = self.all_slots(id, spec, args, |slot| {
+            slots.push(slot);
+            slots.len() <= SLOTS_MAX.into()
+        });
+        if !is_small || bytes > BYTES_MAX || self.backend.is_any_down(slots.iter().copied()) {
+            return false;
+        }
+        let is_split_read = merge_of_read(spec).is_some() && slots.len() > 1;
+        let Some(batch) = &client.order.batch else { return !is_split_read };
+        let added = slots.iter().filter(|slot| !batch.slots.contains(slot)).count();
+        let budget = if added < slots.len() { SLOTS_MAX } else { client.order.pacer.slot_budget };
+        let ends_run = batch.one_shard_run >= ONE_SHARD_RUN_MAX
+            && client.session.order() != OrderLimit::ALL
+            && (is_split_read || self.are_in_one_shard(&slots));
+        // A second item always fits, or a budget that has shrunk below two items could not grow again.
+        let is_within_budget = batch.slots.len() + added <= budget.into() || batch.items.len() == 1;
+        batch.items.len() < ITEMS_MAX && batch.bytes + bytes <= BYTES_MAX && is_within_budget && !ends_run
+    }
+
+    fn are_in_one_shard(&self, slots: &[Slot]) -> bool {
+        slots.iter().all(|slot| self.backend.owner(*slot) == self.backend.owner(slots[0]))
+    }
+
+    /// Adds an accepted request to the batch or run that is forming, or starts a batch with a cross-shard request if it can.
+    #[inline(never)]
+    pub(crate) fn launch_batched(&mut self, key: RequestKey, mut destination: Destination<B::CrossShard>) {
+        let request = &self.requests[key];
+        let (id, body) = (request.client, request.body());
+        if self.clients[id].order.stage == Stage::Reading {
+            return self.add_to_run(key);
+        }
+        let is_first = !self.clients[id].order.is_batching();
+        let is_plain = !request.delivery.awaited && (!is_transaction(request) || batch::watches_nothing(body));
+        let changes_registry = matches!(&request.answer, Answer::Exec(plan) if plan.changes_registry);
+        if is_first && (changes_registry || body.len() > BYTES_MAX) {
+            return self.launch_alone(key, destination);
+        }
+        let (Destination::Shard(place) | Destination::Coordinator(place, _)) = destination;
+        let mut slots = Vec::from_iter(place.slot);
+        let parsed = if is_transaction(request) { RequestBody::Transaction(body) } else { RequestBody::Command(body) };
+        parsed.put_slots(request.selection, &mut Vec::new(), &mut slots);
+        if is_first && (slots.len() > SLOTS_MAX.into() || self.backend.is_any_down(slots.iter().copied())) {
+            return self.launch_alone(key, destination);
+        }
+        if let Destination::Coordinator(coordinator, _) = &mut destination
+            && let Some(hot) = self.hot_slots.choose(&slots)
+            && let Some(place) = self.backend.place_of(slots[hot])
+        {
+            *coordinator = place;
+            slots.swap(0, hot);
+        }
+        if is_first && !(self.may_batch(id) && is_plain) {
+            return self.launch_alone(key, destination);
+        }
+        let is_cross_shard = matches!(destination, Destination::Coordinator(..));
+        // Its shard would need it with a write ID for each slot (R10).
+        let is_split =
+            place.many && by_id(request.command.id()).is_some_and(|spec| matches!(spec.route, Route::Split(_)));
+        let needs_locks = is_cross_shard && by_id(request.command.id()).and_then(merge_of_read).is_none();
+        let may_stray = may_have_calls(body) || by_id(request.command.id()).is_some_and(CommandSpec::is_sort);
+        let order = &mut self.clients[id].order;
+        order.stage = Stage::Batching;
+        let batch = order.batch.get_or_insert_default();
+        debug_assert!(batch.carrier.is_none(), "the items of a carrier never change");
+        batch.slots.extend(&slots);
+        batch.bytes += body.len();
+        batch.one_shard_run = if needs_locks { 0 } else { batch.one_shard_run + 1 };
+        batch.items.push_back(Item { key, slots, is_coordinated: is_cross_shard || is_split, may_stray });
+        let request = &mut self.requests[key];
+        request.state = State::Scattered;
+        request.shard = place.shard;
+    }
+}
+
+/// Sending a batch.
+impl<B: Backend> Frontend<B> {
+    /// Sends the remaining items of a client, unless a request is in flight.
+    #[inline(never)]
+    pub(crate) fn continue_batch(&mut self, id: ClientId) {
+        while let Some(client) = self.clients.get_mut(id).filter(|client| !client.awaits_answer())
+            && let Some(batch) = &mut client.order.batch
+        {
+            debug_assert!(batch.carrier.is_none(), "a carrier is its client's only request in flight");
+            if let Some((failed, Some(extent))) = batch.single.take() {
+                let error = format!("-{}\r\n", Cause::EarlierFailure.not_executed());
+                self.fail_alike(id, &failed, extent, error.as_bytes());
+                continue;
+            }
+            let Some(first) = batch.items.front() else {
+                client.order.batch = None;
+                return;
+            };
+            match self.backend.place_of(first.slots[0]).zip(B::CrossShard::SUPPORT) {
+                _ if client.order.stage == Stage::Aborted => self.fail_item(id, &Cause::EarlierFailure.not_executed()),
+                None => self.fail_item(id, errors::NO_OWNER),
+                Some((place, cross_shard)) if batch.items.len() == 1 || client.order.pacer.singles > 0 => {
+                    client.order.pacer.singles = client.order.pacer.singles.saturating_sub(1);
+                    self.send_singly(id, place, cross_shard);
+                }
+                Some((place, cross_shard)) => self.send_carrier(id, Destination::Coordinator(place, cross_shard)),
+            }
+        }
+    }
+
+    fn pop_item(&mut self, id: ClientId) -> Option<Item> {
+        self.clients.get_mut(id)?.order.batch.as_mut()?.items.pop_front()
+    }
+
+    fn fail_item(&mut self, id: ClientId, error: &str) {
+        if let Some(item) = self.pop_item(id) {
+            self.answer_item(&item, format!("-{error}\r\n").as_bytes());
+        }
+    }
+
+    fn answer_item(&mut self, item: &Item, reply: &[u8]) {
+        self.note_if_slow(item.key, reply.len(), |request| request.body().into());
+        self.answer(item.key, reply, None);
+    }
+
+    /// Routes the first item again, because its slots may have moved.
+    fn send_singly(&mut self, id: ClientId, place: Place, cross_shard: B::CrossShard) {
+        let Some(Item { key, slots, is_coordinated, may_stray }) = self.pop_item(id) else { return };
+        let destination = if is_coordinated || !self.are_in_one_shard(&slots) {
+            Destination::Coordinator(place, cross_shard)
+        } else {
+            Destination::Shard(Place { many: slots.iter().any(|slot| *slot != slots[0]), ..place })
+        };
+        let request = &mut self.requests[key];
+        request.deadline.discount(self.env.now().since(request.born));
+        let is_last = self.clients[id].order.batch.as_ref().is_some_and(|batch| batch.items.is_empty());
+        if is_last && matches!(destination, Destination::Coordinator(..)) && self.begin_read_only(key, slots[0]) {
+            return;
+        }
+        if let Some(batch) = &mut self.clients[id].order.batch {
+            batch.single = Some((Item { key, slots, is_coordinated, may_stray }, None));
+        }
+        let request = &mut self.requests[key];
+        debug_assert_eq!(request.state, State::Scattered, "an item is neither in flight nor answered");
+        if is_coordinated && let Some(merge) = by_id(request.command.id()).and_then(merge_of_read) {
+            return self.send_item_in_parts(key, merge);
+        }
+        request.state = State::Waiting;
+        self.await_answer(key);
+        self.launch_alone(key, destination);
+    }
+
+    fn send_carrier(&mut self, id: ClientId, coordinator: Destination<B::CrossShard>) {
+        let Some(batch) = &mut self.clients[id].order.batch else { return };
+        let mut body = Vec::new();
+        let mut callees: Vec<Arc<Callee>> = Vec::new();
+        let Request { selection, resp3, level, .. } = self.requests[batch.items[0].key];
+        let mut database = selection.database;
+        for request in batch.items.iter().map(|item| &self.requests[item.key]) {
+            if request.selection.database != database && !planted::is(Bug::BatchKeepsDatabase) {
+                debug_assert!(self.backend.offered_level() >= BATCH_DATABASES_FROM, "an older node would misread it");
+                database = request.selection.database;
+                put_select(&mut body, database);
+            }
+            batch::put_item(&mut body, is_transaction(request), request.body());
+            for callee in request.callees() {
+                if callees.iter().all(|known| known.sha != callee.sha) {
+                    callees.push(Arc::clone(callee));
+                }
+            }
+        }
+        let key = self.requests.claim(
+            id,
+            self.env.now(),
+            Deadline::after(self.env.now(), self.env.settings().limits.patience(body.len())),
+        );
+        batch.carrier = Some(key);
+        let carrier = &mut self.requests[key];
+        (carrier.selection, carrier.resp3, carrier.level) = (selection, resp3, level);
+        carrier.class = CommandClass::Write;
+        carrier.command = CommandId::Exec.row();
+        carrier.answer = Answer::Batch(callees.into());
+        carrier.fill_with(body);
+        self.env.stats().batches.add(1);
+        self.launch_alone(key, coordinator);
+    }
+
+    /// Distributes the answer to a carrier, and sends the items that remain.
+    pub(crate) fn batch_answered(&mut self, carrier: RequestKey, answer: &[u8]) {
+        let id = self.requests[carrier].client;
+        self.requests.free(carrier);
+        let client = &mut self.clients[id];
+        client.end_await();
+        if let Some(batch) = &mut client.order.batch {
+            debug_assert_eq!(batch.carrier, Some(carrier), "a batch has one carrier at a time");
+            batch.carrier = None;
+        }
+        match (batch::decode_reply(answer), Outage::of(answer, false)) {
+            (Some((pace, replies)), _) => {
+                client.order.pacer.note(pace);
+                self.env.stats().batched_requests.add(replies.len() as u64);
+                for reply in replies {
+                    let Some(item) = self.pop_item(id) else { break };
+                    self.answer_item(&item, reply);
+                }
+            }
+            (None, Some(Outage::NoEffect(_))) => {
+                if let Some(first) = self.pop_item(id) {
+                    self.answer_item(&first, answer);
+                    self.fail_alike(id, &first, Extent::of(answer), answer);
+                }
+            }
+            // Disks are full, and each item has its own answer to that.
+            (None, None) if errors::failure_in(answer).is_some() => client.order.pacer.note(Pace::Singly),
+            (None, _) if planted::is(Bug::UnknownBatchResent) => self.fail_item(id, errors::OUTCOME_UNKNOWN),
+            (None, _) => {
+                while let Some(item) = self.pop_item(id) {
+                    let error =
+                        if self.requests[item.key].write { errors::OUTCOME_UNKNOWN } else { errors::READ_TIMED_OUT };
+                    self.answer_item(&item, format!("-{error}\r\n").as_bytes());
+                }
+            }
+        }
+        self.continue_batch(id);
+        self.consider_resuming(id);
+    }
+
+    /// Fails the items that would wait for the same thing as a failed one, so that their deadlines do not add up.
+    fn fail_alike(&mut self, id: ClientId, failed: &Item, extent: Extent, error: &[u8]) {
+        let Some(batch) = self.clients.get_mut(id).and_then(|client| client.order.batch.as_mut()) else { return };
+        let shards_of = |item: &Item| BTreeSet::from_iter(item.slots.iter().map(|slot| self.backend.owner(*slot)));
+        let (shards, slots) = (shards_of(failed), BTreeSet::from_iter(&failed.slots));
+        let (failed, others) = batch.items.drain(..).partition(|item| match extent {
+            Extent::Slots => item.slots.iter().any(|slot| slots.contains(slot)),
+            Extent::Participant if failed.may_stray && !item.may_stray => false,
+            Extent::Shards | Extent::Participant => shards_of(item).is_superset(&shards),
+        });
+        batch.items = others;
+        for item in &failed {
+            self.answer_item(item, error);
+        }
+    }
+
+    /// Withdraws the carrier of a client that is being freed.
+    pub(crate) fn forget_batch(&mut self, id: ClientId) {
+        if let Some(carrier) = self.clients[id].order.batch.take().and_then(|batch| batch.carrier) {
+            self.forget_request(carrier);
+        }
+    }
+}

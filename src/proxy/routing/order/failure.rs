@@ -1,0 +1,213 @@
+//! What a client sees of an outage: the error or a closed connection, and the fate of the requests that waited for the failed one.
+
+use super::{Stage, reaches_shard};
+use crate::net::Moment;
+use crate::planted::{self, Bug};
+use crate::protocol::command::{Category, CommandId, CommandSpec, blocking_timeout, by_id, command_of};
+use crate::protocol::errors::{self, Cause};
+use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::outage::{Outage, OutageErrors};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Args;
+use crate::proxy::clients::{ClientProtocol, PortRole, Request, RequestKey, Session, State};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{ClientId, CommandClass, OrderLimit, ShardIndex};
+use crate::proxy::routing::backend::{Backend, Taken};
+
+/// Memcached's `get` and its like. libmemcached takes an error line for a miss, and its caller may then overwrite the value.
+const RETRIEVALS: [CommandId; 4] =
+    [CommandId::named("mc.get"), CommandId::named("mc.gets"), CommandId::named("mc.gat"), CommandId::named("mc.gats")];
+
+/// Whether a request is the read in StackExchange.Redis's greeting. The library ignores its failure, and could never connect during an
+/// outage of that key's shard if the failure aborted the pipeline.
+pub(super) fn is_tie_breaker(session: &Session, spec: &CommandSpec, args: Args<'_>) -> bool {
+    spec.id == CommandId::Get && args.get(1) == b"__Booksleeve_TieBreak" && session.is_stack_exchange()
+}
+
+/// Lets a connection that is about to close do so without waiting for this request's deadline.
+fn expire_if_unsent<B: Backend>(request: &mut Request<B>, now: Moment) {
+    if matches!(request.state, State::Waiting | State::Refused) && request.class != CommandClass::Blocking {
+        request.deadline.expire(now);
+    }
+}
+
+impl<B: Backend> Frontend<B> {
+    /// Inspects the error that a request is about to get. Returns the reply to send instead, if any.
+    #[cold]
+    pub(crate) fn review_error(&mut self, key: RequestKey, error: &[u8]) -> Option<Vec<u8>> {
+        let id = self.requests[key].client;
+        if self.clients[id].session.role() == PortRole::Replica
+            && let Some(place) = error[1..].strip_prefix(errors::READ_ONLY_SCRIPT.as_bytes())
+        {
+            let mut spans = Vec::new();
+            let call = command_of(self.requests[key].body(), &mut spans);
+            return Some(match call.and_then(|(spec, args)| self.redirect_to_master(id, spec, args)) {
+                Some(moved) => format!("-{moved}\r\n").into(),
+                None => [b"-", errors::READ_ONLY_PORT.as_bytes(), place].concat(),
+            });
+        }
+        let outage = self.note_error(key, error)?;
+        let request = &self.requests[key];
+        let is_blocking = request.class == CommandClass::Blocking
+            && command_of(request.body(), &mut Vec::new()).is_some_and(|(spec, args)| spec.may_wait(args));
+        let reply = self.as_restarting_server(id, request.command.id(), outage, is_blocking);
+        if reply.as_ref().is_some_and(Vec::is_empty) {
+            // The client would take a later reply for this one.
+            let mut next = Some(key);
+            while let Some(request) = next.map(|key| &mut self.requests[key]) {
+                request.delivery.muted = true;
+                expire_if_unsent(request, self.env.now());
+                next = request.next.some();
+            }
+        }
+        if self.clients[id].order.is_aborted() {
+            self.fail_messages_behind(key);
+        }
+        reply
+    }
+
+    /// The same for an error that the proxy has produced without sending the request.
+    #[cold]
+    pub(crate) fn review_local_error(&mut self, id: ClientId, error: &[u8]) -> Option<Vec<u8>> {
+        let outage = Outage::of(error, false)?;
+        self.note_failure(id, None);
+        self.as_restarting_server(id, self.clients[id].session.last_command(), outage, false)
+    }
+
+    /// Notes the error of a request or of a part, if an outage has caused it.
+    #[cold]
+    pub(crate) fn note_error<'a>(&mut self, key: RequestKey, error: &'a [u8]) -> Option<Outage<'a>> {
+        let request = &self.requests[key];
+        let is_script = by_id(request.command.id()).is_some_and(|spec| spec.categories.has(Category::Scripting));
+        let outage = Outage::of(error, is_script)?;
+        let session = &self.clients[request.client].session;
+        if request.command.id() == CommandId::Get
+            && session.order() == OrderLimit::ALL
+            && command_of(request.body(), &mut Vec::new())
+                .is_some_and(|(spec, args)| is_tie_breaker(session, spec, args))
+        {
+            return Some(outage);
+        }
+        let is_of_one_shard = request.state != State::Scattered && !request.may_stray;
+        if let Some(batch) = &mut self.clients[request.client].order.batch {
+            batch.note_failure(key, error);
+        }
+        self.note_failure(request.client, is_of_one_shard.then_some(request.shard));
+        Some(outage)
+    }
+
+    fn note_failure(&mut self, id: ClientId, shard: Option<ShardIndex>) {
+        let client = &mut self.clients[id];
+        if client.session.order() == OrderLimit::ALL && !planted::is(Bug::PipelineOutlivesFailure) {
+            return self.abort_pipeline(id);
+        }
+        if let Some(shard) = shard {
+            client.order.reads.note_failure(shard);
+        }
+        // Input that arrives during a run is not parsed until the run ends.
+        let waits_for_run = shard.is_some() && client.order.reads.has_run() && !client.input().is_empty();
+        if client.waits_for_order() || waits_for_run && client.order.stage == Stage::Comparing {
+            client.order.stage = Stage::Released;
+            client.order.failed_shard = shard;
+        }
+    }
+
+    /// Refuses a client's buffered requests, and then closes it. The part of its pipeline that is still unread must not run after a gap.
+    fn abort_pipeline(&mut self, id: ClientId) {
+        if std::mem::replace(&mut self.clients[id].order.stage, Stage::Aborted) != Stage::Aborted {
+            self.env.stats().outage_disconnects.add(1);
+            // Accepted requests are not sent or retried either, so they need not wait for their deadlines.
+            let mut next = self.clients[id].oldest();
+            while let Some(request) = next.map(|key| &mut self.requests[key]) {
+                expire_if_unsent(request, self.env.now());
+                next = request.next.some();
+            }
+        }
+        self.clients.revisit(id, self.env.stats());
+    }
+
+    /// What a restarting server would send, if the client is to get that. It is empty if the connection closes instead. Job queues exit
+    /// when a blocking command gets an error that they do not know, so those commands get no other.
+    fn as_restarting_server(
+        &mut self,
+        id: ClientId,
+        command: CommandId,
+        outage: Outage<'_>,
+        is_blocking: bool,
+    ) -> Option<Vec<u8>> {
+        let client = &self.clients[id];
+        if client.protocol() == ClientProtocol::Memcached && RETRIEVALS.contains(&command) {
+            self.env.stats().outage_disconnects.add(u64::from(!client.is_closing() && !client.order.is_aborted()));
+            self.clients.close_after_replies(id);
+            return Some(Vec::new());
+        }
+        let is_wanted = is_blocking || self.env.settings().outage_errors == OutageErrors::Redis;
+        if !is_wanted || self.clients[id].protocol() != ClientProtocol::Redis {
+            return None;
+        }
+        if let Outage::NoEffect(reason) = outage {
+            return Some([b"-LOADING", reason].concat());
+        }
+        self.abort_pipeline(id);
+        self.clients.close_after_replies(id);
+        Some(Vec::new())
+    }
+
+    /// Decides about a request that was buffered behind a failed one. Unless the pipeline is aborted, healthy shards keep serving, and
+    /// the deadlines of requests for the failed shard do not add up.
+    #[cold]
+    pub(super) fn refuse_after_failure(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Option<Taken> {
+        self.clients[id].order.has_skipped = true;
+        let client = &self.clients[id];
+        if client.order.is_aborted() && spec.may_wait(args) {
+            self.clients.close_after_replies(id);
+            return Some(Taken::Yes);
+        }
+        let may_fail = reaches_shard(spec, client.session.in_multi())
+            && spec.id != CommandId::Watch
+            && !spec.may_wait(args)
+            && !spec.id.may_run_orphaned();
+        // Weaker reads need no leader.
+        let is_strong = client.session.reads() == ReadLevel::Strong && client.session.fallback().is_none();
+        let needs_leader = spec.is_write() || spec.id == CommandId::Exec || is_strong;
+        let is_doomed = |shard| may_fail && needs_leader && self.uses_only_shard(id, spec, args, shard);
+        let is_refused = client.order.is_aborted() || client.order.failed_shard.is_some_and(is_doomed);
+        is_refused.then(|| self.refuse(id, spec, &Cause::EarlierFailure.not_executed()))
+    }
+
+    /// Postpones or refuses a request while the proxy knows too little about the cluster to send it.
+    #[cold]
+    pub(crate) fn take_unrouted(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
+        self.block_unrouted(id, spec, args).unwrap_or_else(|| self.refuse_without_owner(id))
+    }
+
+    /// Keeps a blocking command waiting, up to its own timeout. Returns `None` for other requests.
+    pub(crate) fn block_unrouted(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Option<Taken> {
+        let client = &mut self.clients[id];
+        if !B::RETRIES
+            || !spec.may_wait(args)
+            || client.session.in_multi()
+            || client.protocol() != ClientProtocol::Redis
+        {
+            return None;
+        }
+        let timeout = blocking_timeout(spec, args).ok()?;
+        let waited = self.env.now().since(client.wait_start(self.env.now()));
+        if timeout.is_none_or(|timeout| waited < timeout) {
+            client.is_blocked_unrouted = true;
+            return Some(self.clients.postpone(id));
+        }
+        client.stop_waiting();
+        let resp3 = client.session.resp3();
+        self.reply_unless_muted(id, |out| {
+            let mut reply = ReplyWriter::new(out, resp3);
+            if spec.times_out_empty() { reply.array(0) } else { reply.null_array() }
+        });
+        Some(Taken::Yes)
+    }
+}

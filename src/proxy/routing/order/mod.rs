@@ -1,0 +1,427 @@
+//! Keeps the order of a pipeline across shards (docs/internals/order.md).
+//!
+//! A request waits, unparsed, until its client's earlier requests are answered, unless all of them use only its slot. It skips the wait if
+//! the pipeline is longer than the client's [`OrderLimit`]. `batch` saves the waits by sending several requests to one coordinator, `reads`
+//! saves those between reads, `messages` saves those for pub/sub messages, and `failure` decides what follows a request that an outage has
+//! failed.
+//!
+//! Invariant: unless a wait was skipped, a client's unanswered reads and writes are one request, one batch, one run of reads, or all in
+//! one slot.
+
+mod batch;
+mod failure;
+pub mod messages;
+mod reads;
+
+use self::batch::{Batch, BatchPacer};
+use self::messages::DeferredRequests;
+use self::reads::OrderedReads;
+use super::backend::{Backend, Taken};
+use super::capabilities::{Capabilities, Capability};
+use crate::planted::{self, Bug};
+use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Route};
+use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::numbers::parse_i64;
+use crate::protocol::queue_parts::PartedName;
+use crate::protocol::resp::request::{Args, Form, Parsed, RequestParser, Span};
+use crate::proxy::clients::{Client, ClientProtocol, Request, Requests, State};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{ClientId, OrderLimit, ShardIndex};
+use crate::topology::Slot;
+
+/// The most input that is buffered to learn the length of a pipeline. Larger requests take longer to send than to commit.
+const LOOKAHEAD_BYTES_MAX: usize = 4 << 20;
+/// At `all`, this many buffered requests are sent one by one, which takes no locks. More form a batch.
+const UNBATCHED_MAX: usize = 4;
+
+/// How a client's next request is ordered.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    /// It is compared with the unanswered requests.
+    #[default]
+    Comparing,
+    /// It need not wait, and neither does the rest of the input that has arrived.
+    Unordered,
+    /// It waits for the earlier replies.
+    Waiting,
+    /// It waits, and then starts a batch.
+    WaitingToBatch,
+    /// It joins the batch if it can.
+    Batching,
+    /// It joins the run of reads if it can.
+    Reading,
+    /// It has waited for a request that failed, so the buffered requests are sent together.
+    Released,
+    /// It is refused, and the connection closes.
+    Aborted,
+}
+
+/// The ordering state of one client.
+#[derive(Debug, Default)]
+pub struct PipelineOrder {
+    stage: Stage,
+    /// Whether an unanswered request may have skipped its wait.
+    has_skipped: bool,
+    /// In [`Stage::Released`], the shard that failed, if that is known.
+    failed_shard: Option<ShardIndex>,
+    batch: Option<Box<Batch>>,
+    pacer: BatchPacer,
+    reads: OrderedReads,
+    deferred: DeferredRequests,
+    /// Whether the request that waits in the input fails as soon as another arrives.
+    yields_to_next: bool,
+}
+
+impl PipelineOrder {
+    /// Whether the request that is being accepted joins a batch or a run of reads.
+    #[inline]
+    pub const fn is_batching(&self) -> bool {
+        matches!(self.stage, Stage::Batching | Stage::Reading)
+    }
+
+    #[inline]
+    pub const fn has_batch(&self) -> bool {
+        self.batch.is_some()
+    }
+
+    /// Whether any accepted request has [messages] or connection commands that have not run yet.
+    #[inline]
+    pub const fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
+    }
+
+    pub fn is_aborted(&self) -> bool {
+        self.stage == Stage::Aborted
+    }
+}
+
+impl<B: Backend> Client<B> {
+    /// Whether [`Frontend::keep_order`] has to see its next request.
+    #[inline]
+    pub(super) fn needs_ordering(&self) -> bool {
+        self.order.stage != Stage::Unordered && (!self.is_answered() || self.order.stage != Stage::Comparing)
+            || self.hangup.is_some()
+    }
+
+    fn waits_for_order(&self) -> bool {
+        self.order.stage == Stage::Waiting && self.draining
+    }
+
+    /// Whether it is read although its next request waits, because more requests would end the wait.
+    pub(crate) fn reads_ahead(&self) -> bool {
+        let may_skip_wait = self.waits_for_order()
+            && self.session.order() != OrderLimit::ALL
+            && !self.order.reads.has_run()
+            && self.input().len() < LOOKAHEAD_BYTES_MAX;
+        may_skip_wait || self.order.yields_to_next
+    }
+
+    /// Whether its unanswered requests are few enough to be promised their order.
+    pub fn is_ordered(&self, requests: &Requests<B>) -> bool {
+        self.session.order().requests().is_none_or(|limit| self.count_unanswered(requests, limit + 1) <= limit)
+    }
+
+    /// Whether a request that may write is unanswered.
+    pub fn is_writing(&self, requests: &Requests<B>) -> bool {
+        !self.is_searching(requests)
+            && self.records(requests).any(|request| request.write && !request.is_done_or_placeholder())
+    }
+
+    pub(crate) fn records<'a>(&self, requests: &'a Requests<B>) -> impl Iterator<Item = &'a Request<B>> + use<'a, B> {
+        let oldest = self.oldest().map(|key| &requests[key]);
+        std::iter::successors(oldest, |request| request.next.some().map(|key| &requests[key]))
+    }
+
+    /// Counts up to `most` requests that went to a shard, and whose replies it has not been sent.
+    fn count_unanswered(&self, requests: &Requests<B>, most: usize) -> usize {
+        let counts = |request: &&Request<B>| request.slot.is_some() || !request.is_done_or_placeholder();
+        self.records(requests).filter(counts).take(most).count()
+    }
+}
+
+impl<B: Backend> Frontend<B> {
+    /// Returns `None` if a request may proceed, and otherwise whether it was refused or has to wait.
+    #[inline(never)]
+    pub(super) fn keep_order(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Option<Taken> {
+        let client = &mut self.clients[id];
+        let is_gone = client.hangup.is_some() && client.protocol() == ClientProtocol::Redis;
+        if is_gone && spec.may_wait(args) && !client.session.in_multi() {
+            // It could take an element that no one would receive.
+            return Some(self.end_input_at_wait(id));
+        }
+        let stage = client.order.stage;
+        match stage {
+            Stage::Unordered => return None,
+            Stage::Released | Stage::Aborted => return self.refuse_after_failure(id, spec, args),
+            Stage::WaitingToBatch if self.may_batch(id) => self.open_batch(id),
+            Stage::WaitingToBatch | Stage::Waiting => {
+                self.clients[id].order.stage = Stage::Comparing;
+            }
+            Stage::Comparing | Stage::Batching | Stage::Reading => {}
+        }
+        let joins = match self.clients[id].order.stage {
+            Stage::Batching | Stage::Reading if self.is_neutral(id, spec, args) => true,
+            Stage::Batching => self.joins_batch(id, spec, args),
+            Stage::Reading => self.joins_run(id, spec, args),
+            _ => false,
+        };
+        if joins {
+            return None;
+        }
+        let client = &self.clients[id];
+        if client.order.has_batch() || client.order.reads.has_run() {
+            return self.wait_for_order(id);
+        }
+        if client.session.order() == OrderLimit::OFF || !self.has_several_shards() {
+            self.clients[id].order.stage = Stage::Unordered;
+            return None;
+        }
+        if !reaches_shard(spec, client.session.in_multi()) {
+            return None;
+        }
+        let oldest = client.records(&self.requests).find(|request| !request.is_done_or_placeholder())?;
+        if !client.order.has_skipped && self.shares_queue(oldest, spec, args) { None } else { self.wait_for_order(id) }
+    }
+
+    /// Whether a command uses no key, and changes nothing for the requests around it. It ends no batch, run of reads or chain of scripts.
+    pub(super) fn is_neutral(&self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
+        let session = &self.clients[id].session;
+        match spec.id {
+            CommandId::Select => parse_i64(args.get(1)) == Some(session.database().into()),
+            CommandId::ReadOnly => session.is_read_only(),
+            CommandId::ReadWrite => !session.is_read_only() && session.reads() == ReadLevel::Strong,
+            CommandId::Info => !wants_key_counts(spec, args),
+            CommandId::Client if matches!(spec.own_name(), "getname" | "setname" | "setinfo") => true,
+            _ => spec.publishes() || is_stateless(spec),
+        }
+    }
+
+    /// Whether a connection command has to wait for the earlier replies, because it may change the limit, or how deferred requests run.
+    pub(super) fn waits_to_change_order(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
+        let affects_only_later = spec.id == CommandId::Select || spec.name == "client|caching";
+        let passes_deferred = affects_only_later || self.is_neutral(id, spec, args);
+        if !passes_deferred && self.waits_for_deferred(id) {
+            return true;
+        }
+        let is_change = spec.name == "client|order" || spec.id == CommandId::Reset;
+        let order = &mut self.clients[id].order;
+        if is_change && order.stage == Stage::Unordered {
+            order.stage = Stage::Comparing;
+        }
+        is_change && self.clients.must_drain(id)
+    }
+
+    fn end_input_at_wait(&mut self, id: ClientId) -> Taken {
+        if self.clients.must_drain(id) {
+            return Taken::Later;
+        }
+        self.clients.close_after_replies(id);
+        Taken::Yes
+    }
+
+    fn wait_for_order(&mut self, id: ClientId) -> Option<Taken> {
+        debug_assert!(
+            !self.clients[id].order.is_batching(),
+            "a batch or run is complete before a request waits for it"
+        );
+        self.clients[id].stop_waiting();
+        self.clients[id].order.stage = Stage::Waiting;
+        self.clients.must_drain(id).then_some(Taken::Later)
+    }
+
+    fn has_several_shards(&self) -> bool {
+        if B::CrossShard::SUPPORT.is_some() {
+            self.backend.forwards_calls()
+        } else {
+            self.backend.shards().nth(1).is_some()
+        }
+    }
+
+    /// Whether the backend keeps a request behind `earlier`. On nodes that takes the same slot: when a slot starts to move, its shard
+    /// refuses the earlier request and executes the later one.
+    fn shares_queue(&self, earlier: &Request<B>, spec: &CommandSpec, args: Args<'_>) -> bool {
+        if earlier.state == State::Scattered || spec.route == Route::Search {
+            return false;
+        }
+        if B::HAS_EXTERNAL_SERVERS || planted::is(Bug::OrderedByShard) {
+            return self.uses_only_shard(earlier.client, spec, args, earlier.shard);
+        }
+        !earlier.has_many_slots && self.all_slots(earlier.client, spec, args, |slot| Some(slot) == earlier.slot)
+    }
+
+    fn uses_only_shard(&self, id: ClientId, spec: &CommandSpec, args: Args<'_>, shard: ShardIndex) -> bool {
+        self.all_slots(id, spec, args, |slot| self.backend.owner(slot) == Some(shard))
+    }
+
+    /// Whether a request names its slots, and all of them satisfy `matches`.
+    fn all_slots(
+        &self,
+        id: ClientId,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        mut matches: impl FnMut(Slot) -> bool,
+    ) -> bool {
+        let mut has_any = false;
+        let check = |slot| {
+            has_any = true;
+            matches(slot)
+        };
+        let all_match = if spec.id == CommandId::Exec {
+            self.clients[id].session.transaction().is_some_and(|transaction| transaction.slots().all(check))
+        } else {
+            let has_parts = |at| PartedName::of(args.get(at)).is_some();
+            !(spec.queue.is_some() && spec.key_positions(args).any(has_parts))
+                && spec.slots(args, self.selection(id)).all(check)
+        };
+        all_match && has_any
+    }
+
+    /// Measures the pipeline of a client whose next request was not accepted. `behind` is the input after that request. Returns whether
+    /// the request skips its wait, and has to be offered again.
+    pub(crate) fn skips_wait(
+        &mut self,
+        id: ClientId,
+        behind: &[u8],
+        spans: &mut Vec<Span>,
+        scratch: &mut Vec<u8>,
+    ) -> bool {
+        let client = &self.clients[id];
+        if client.order.deferred.wants_length() {
+            self.measure_pipeline(id, behind, spans, scratch);
+            return true;
+        }
+        if !client.waits_for_order() {
+            let is_hopeless = self.awaits_registry_in_outage(id);
+            let fails = is_hopeless && !behind.is_empty();
+            self.clients[id].order.yields_to_next = is_hopeless && !fails;
+            if fails {
+                self.fail_lookup(id);
+            }
+            return fails;
+        }
+        let Some(limit) = client.session.order().requests() else {
+            if self.may_batch(id) && self.has_buffered(id, behind, UNBATCHED_MAX, spans, scratch) {
+                self.clients[id].order.stage = Stage::WaitingToBatch;
+            }
+            return false;
+        };
+        if client.order.has_batch() {
+            self.clients[id].order.stage = Stage::Comparing;
+            return false;
+        }
+        if client.order.reads.has_run() {
+            return false;
+        }
+        let missing = limit - client.count_unanswered(&self.requests, limit);
+        if !self.has_buffered(id, behind, missing, spans, scratch) {
+            return false;
+        }
+        self.env.stats().unordered_pipelines.add(1);
+        let client = &mut self.clients[id];
+        debug_assert_ne!(client.session.order(), OrderLimit::ALL, "no request skips its wait at `all`");
+        client.order.stage = Stage::Unordered;
+        client.order.has_skipped = true;
+        client.draining = false;
+        true
+    }
+
+    /// Whether `input` has at least `count` complete requests. A transaction counts as one.
+    fn has_buffered(
+        &self,
+        id: ClientId,
+        mut input: &[u8],
+        mut count: usize,
+        spans: &mut Vec<Span>,
+        scratch: &mut Vec<u8>,
+    ) -> bool {
+        match self.clients[id].protocol() {
+            ClientProtocol::Redis => {}
+            // Here `input` still starts with the request that waits.
+            ClientProtocol::Memcached => return self.has_memcached_requests(id, input, count + 1, spans, scratch),
+            // Only `put`s are pipelined, and they always keep their order.
+            ClientProtocol::Beanstalk => return false,
+        }
+        let mut parser = RequestParser::default();
+        let mut in_multi = false;
+        while count > 0 {
+            match parser.parse(input, &self.env.settings().request_limits, spans, scratch) {
+                Ok(Parsed::Request { consumed, form }) => {
+                    if spans.len() == 1 {
+                        let args = Args::new(if form == Form::InPlace { &input[..consumed] } else { scratch }, spans);
+                        in_multi = args.is(0, "multi") || in_multi && !args.is(0, "exec") && !args.is(0, "discard");
+                    }
+                    count -= usize::from(!in_multi);
+                    input = &input[consumed..];
+                }
+                Ok(Parsed::Empty { consumed }) => input = &input[consumed..],
+                Ok(Parsed::Incomplete { .. }) | Err(_) => return false,
+            }
+        }
+        true
+    }
+
+    /// Called before a client's input is parsed.
+    #[inline]
+    pub(crate) fn begin_ordering(&mut self, id: ClientId) {
+        let client = &mut self.clients[id];
+        debug_assert!(!(client.is_answered() && client.order.has_deferred()), "a deferred request is unanswered");
+        client.order.has_skipped &= !client.is_answered();
+        client.order.deferred.forget_length();
+        client.order.yields_to_next = false;
+    }
+
+    /// Called when no more of that input can be accepted for now.
+    #[inline]
+    pub(crate) fn end_ordering(&mut self, id: ClientId, has_accepted: bool) {
+        let order = &mut self.clients[id].order;
+        debug_assert!(
+            !(order.has_batch() && order.reads.has_run()),
+            "a client has a batch or a run of reads, not both"
+        );
+        match order.stage {
+            Stage::Unordered | Stage::Batching | Stage::Reading => order.stage = Stage::Comparing,
+            Stage::Released if has_accepted => order.stage = Stage::Comparing,
+            _ => {}
+        }
+        if order.has_batch() {
+            self.continue_batch(id);
+        } else if order.reads.has_run() {
+            self.continue_run(id);
+        }
+    }
+}
+
+/// Whether the proxy answers a command at once, and its other requests do not depend on when that happens.
+fn is_stateless(spec: &CommandSpec) -> bool {
+    use CommandId as C;
+    match spec.id {
+        C::Ping
+        | C::Echo
+        | C::Time
+        | C::Wait
+        | C::WaitAof
+        | C::Unwatch
+        | C::Asking
+        | C::Role
+        | C::LastSave
+        | C::Command => true,
+        C::Client => spec.own_name() == "id",
+        _ => false,
+    }
+}
+
+/// Whether a command reads or changes data when it is accepted. Pub/sub commands have their own waits.
+fn reaches_shard(spec: &CommandSpec, in_multi: bool) -> bool {
+    match spec.id {
+        CommandId::Exec => in_multi,
+        _ if in_multi => false,
+        CommandId::Watch => true,
+        _ => spec.group != CommandGroup::Transactions && (spec.route != Route::Connection || spec.is_write()),
+    }
+}
+
+/// Whether a request is an `INFO` that includes the shards' key counts.
+pub fn wants_key_counts(spec: &CommandSpec, args: Args<'_>) -> bool {
+    let has_keys = |at| ["keyspace", "default", "all", "everything"].iter().any(|section| args.is(at, section));
+    spec.id == CommandId::Info && (args.len() == 1 || (1..args.len()).any(has_keys))
+}

@@ -1,0 +1,109 @@
+//! Answers a cross-shard transaction that only reads with one round, without locks or log entries.
+//!
+//! If every read is validated, all show the writes up to one time. A transaction that was decided before that time has
+//! locked or changed each of its keys, so none is seen in part. Otherwise the transaction goes to its coordinator.
+
+use super::{KEYS_MAX, READS_MAX};
+use crate::protocol::command::{CommandSpec, command_of};
+use crate::protocol::errors;
+use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::internal::transaction::{self, next_request};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::proxy::clients::{Answer, RequestKey, State};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::ClientId;
+use crate::proxy::routing::backend::Backend;
+use crate::proxy::routing::capabilities::Capability;
+use crate::proxy::routing::cross_shard::Destination;
+use crate::topology::Slot;
+use crate::topology::gates::WATCH_EXACT_FROM;
+
+impl<B: Backend> Frontend<B> {
+    /// Starts a round for the only item of a batch, and returns `true`, if it is a transaction that one can answer.
+    /// `record` is the slot that selects its coordinator.
+    pub(crate) fn begin_read_only(&mut self, exec: RequestKey, record: Slot) -> bool {
+        let id = self.requests[exec].client;
+        let Some(reads) = self.reads_of(exec) else { return false };
+        if !self.clients[id].order.reads.locking.allows() {
+            return false;
+        }
+        self.clients[id].order.batch = None;
+        self.requests[exec].slot = Some(record);
+        for (spec, body) in reads {
+            let read = self.claim_for(exec, spec);
+            self.requests[read].fill_with(body);
+            self.add_to_run(read);
+        }
+        self.run_of(id).exec = Some(exec);
+        self.open_round(id);
+        true
+    }
+
+    /// The commands of a transaction, if their replies depend only on the versions of their keys.
+    fn reads_of(&self, exec: RequestKey) -> Option<Vec<(&'static CommandSpec, Vec<u8>)>> {
+        let request = &self.requests[exec];
+        let is_possible = matches!(&request.answer, Answer::Exec(plan) if plan.is_shards_alone())
+            && request.level == ReadLevel::Strong
+            && self.backend.offered_level() >= WATCH_EXACT_FROM;
+        if !is_possible {
+            return None;
+        }
+        let mut spans = Vec::new();
+        let encoded = transaction::split(request.body(), &mut spans).ok()?;
+        debug_assert!(encoded.watched().next().is_none(), "an item of a batch watches nothing");
+        let mut rest = encoded.requests();
+        let mut reads = Vec::new();
+        let mut keys = 0;
+        while let Some(body) = next_request(&mut rest, &mut spans) {
+            let (spec, args) = command_of(body, &mut spans)?;
+            keys += spec.key_positions(args).count();
+            let fits = reads.len() < READS_MAX && keys <= KEYS_MAX;
+            // Time stands still in a transaction.
+            let depends_on_time = spec.name.ends_with("ttl");
+            if !fits || depends_on_time || !self.is_read_for_run(request.client, request.selection, spec, args) {
+                return None;
+            }
+            reads.push((spec, body.to_vec()));
+        }
+        Some(reads).filter(|reads| !reads.is_empty())
+    }
+
+    /// Answers a transaction whose round has ended with `valid` reads, or sends it to its coordinator.
+    pub(super) fn end_read_only(&mut self, id: ClientId, exec: RequestKey, valid: usize) {
+        let run = self.clients[id].order.reads.run.take().expect("the client has a run");
+        let mut is_answered = valid == run.reads.len();
+        let mut reply = self.clients.take_buffer();
+        ReplyWriter::new(&mut reply, false).array(valid);
+        for read in &run.reads {
+            if is_answered {
+                let merged = self.merge_parts(read.request, |_| true);
+                // Only the coordinator knows whether an error ends the whole transaction.
+                is_answered = !merged.is_failed;
+                reply.extend_from_slice(&merged.bytes);
+                self.clients.recycle(merged.bytes);
+            } else {
+                self.drop_replies(read.request);
+            }
+            self.requests.free(read.request);
+        }
+        self.clients[id].end_await();
+        self.await_answer(exec);
+        if is_answered {
+            self.env.stats().validated_reads.add(valid as u64);
+            self.note_if_slow(exec, reply.len(), |request| request.body().into());
+            self.requests[exec].answer = Answer::Plain;
+            return self.answer_with(exec, reply);
+        }
+        self.clients.recycle(reply);
+        self.clients[id].order.reads.locking.start();
+        let place = self.requests[exec].slot.and_then(|slot| self.backend.place_of(slot));
+        let Some((place, cross_shard)) = place.zip(B::CrossShard::SUPPORT) else {
+            return self.fail_read(exec, errors::NO_OWNER);
+        };
+        // Slow reads may have extended the round.
+        let timeout_min = 2 * self.phase_timeout();
+        self.requests[exec].deadline.allow(self.env.now(), timeout_min);
+        self.requests[exec].state = State::Waiting;
+        self.launch_alone(exec, Destination::Coordinator(place, cross_shard));
+    }
+}

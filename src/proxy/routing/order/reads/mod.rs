@@ -1,0 +1,383 @@
+//! Sends consecutive reads of one client together although they must keep their order, and validates them afterward.
+//!
+//! The reads form a *run*. A `round` answers a prefix of it, and the others are sent again, in a new round or singly.
+//! `exec` uses one round for a transaction that only reads.
+//!
+//! Invariant: a run's requests are its client's only ones in flight.
+
+mod exec;
+mod round;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use self::round::Round;
+use super::Stage;
+use super::failure::is_tie_breaker;
+use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Flag, Merge, Route, command_of};
+use crate::protocol::errors::{self, Cause};
+use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::resp::request::{Args, Form, Parsed, RequestParser, Span};
+use crate::proxy::clients::{Answer, ClientProtocol, RequestKey, State};
+use crate::proxy::frontend::Frontend;
+use crate::proxy::process::{ClientId, CommandClass, OrderLimit, ShardIndex};
+use crate::proxy::routing::backend::Backend;
+use crate::proxy::routing::capabilities::Capability;
+use crate::proxy::routing::scatter::{Cut, Scatter};
+use crate::topology::Selection;
+use crate::topology::gates::WATCH_EXACT_FROM;
+
+/// A round has two phases, so fewer reads are no slower one by one.
+const READS_MIN: usize = 3;
+/// The same if some nodes are distant, because the first phase normally stays in the proxy's zone.
+const DISTANT_READS_MIN: usize = 2;
+const READS_MAX: usize = 256;
+const KEYS_MAX: usize = 4096;
+const REQUEST_BYTES_MAX: usize = 256 << 10;
+/// So many reads go singly after a round that has saved no round trip.
+const SINGLES: u8 = 32;
+/// A phase of a round gets this fraction of a request's deadline, because the reads are sent again if it fails.
+const PATIENCE_ONE_IN: u32 = 4;
+
+/// The validated reads of one client.
+#[derive(Debug, Default)]
+pub struct OrderedReads {
+    run: Option<Box<Run>>,
+    singles: Backoff,
+    /// Counts the read-only transactions that go to their coordinator directly.
+    locking: Backoff,
+}
+
+/// The number of further requests that do not try a round.
+#[derive(Debug, Default)]
+struct Backoff(u8);
+
+impl Backoff {
+    const fn start(&mut self) {
+        self.0 = SINGLES;
+    }
+
+    /// Whether a request may try a round. If not, it is counted.
+    const fn allows(&mut self) -> bool {
+        let is_over = self.0 == 0;
+        self.0 = self.0.saturating_sub(1);
+        is_over
+    }
+}
+
+/// Accepted reads that are not answered yet.
+#[derive(Debug, Default)]
+struct Run {
+    reads: VecDeque<Read>,
+    /// What the reads add up to while the run forms.
+    keys: usize,
+    bytes: usize,
+    /// A round takes at most this many reads: twice what the previous one answered, so that repeated reads cost no more than new ones.
+    window: Option<usize>,
+    round: Option<Round>,
+    /// The time that its rounds have taken.
+    spent: Duration,
+    /// The shard at which an outage has failed a single read. The remaining reads no longer wait for each other.
+    failed_shard: Option<ShardIndex>,
+    /// The transaction whose commands the reads are. They are then not in the client's reply order.
+    exec: Option<RequestKey>,
+}
+
+impl Run {
+    fn added_requests(&self) -> impl Iterator<Item = RequestKey> {
+        let of_exec = self.reads.iter().map(|read| read.request).filter(|_| self.exec.is_some());
+        of_exec.chain(self.round.as_ref().map(Round::fetch))
+    }
+
+    /// The reads that the current or next round takes.
+    fn of_round(&self) -> impl ExactSizeIterator<Item = &Read> {
+        self.reads.iter().take(self.window.unwrap_or(READS_MAX))
+    }
+}
+
+#[derive(Debug)]
+struct Read {
+    request: RequestKey,
+    keys: usize,
+}
+
+/// How a read is sent.
+#[derive(Clone, Copy, Debug)]
+enum Sending {
+    InRound(ReadLevel),
+    /// With this much of its deadline used up.
+    Singly(Duration),
+}
+
+impl OrderedReads {
+    #[inline]
+    pub(super) const fn has_run(&self) -> bool {
+        self.run.is_some()
+    }
+
+    /// Notes that an outage of a shard has failed one of the client's requests.
+    pub(super) fn note_failure(&mut self, shard: ShardIndex) {
+        if let Some(run) = self.run.as_mut().filter(|run| run.round.is_none()) {
+            run.failed_shard = Some(shard);
+        }
+    }
+}
+
+/// Whether the reply to a command depends only on the versions of the keys that it names.
+pub(super) fn is_versioned_read(spec: &CommandSpec, args: Args<'_>) -> bool {
+    matches!(spec.route, Route::OneShard | Route::Split(_))
+        && spec.route != Route::Split(Merge::Concatenate)
+        && spec.flags.has(Flag::Read)
+        && !spec.is_write()
+        && !spec.flags.has(Flag::NoMulti)
+        && !spec.is_sort()
+        // Memcached's `touch` changes the expiry, but keeps the version.
+        && !matches!(spec.name, "ttl" | "pttl" | "expiretime" | "pexpiretime")
+        && !spec.is_of_queues()
+        && !matches!(spec.id, CommandId::Object | CommandId::Memory | CommandId::Watch)
+        && !matches!(spec.group, CommandGroup::Stream | CommandGroup::Transactions)
+        && spec.key_positions(args).next().is_some()
+}
+
+/// Forming a run.
+impl<B: Backend> Frontend<B> {
+    /// Whether a client's reads can be validated. `CLIENT CACHING` applies only to a request that is sent as it is accepted.
+    fn may_validate_reads(&self, id: ClientId) -> bool {
+        let (client, session) = (&self.clients[id], &self.clients[id].session);
+        B::CrossShard::SUPPORT.is_some()
+            && self.backend.offered_level() >= WATCH_EXACT_FROM
+            && client.protocol() == ClientProtocol::Redis
+            && session.order() != OrderLimit::OFF
+            && self.has_several_shards()
+            && session.reads() == ReadLevel::Strong
+            && session.fallback().is_none()
+            && !session.in_multi()
+            && session.tracking().is_none_or(|tracking| !tracking.is_caching)
+    }
+
+    /// Whether a request can be part of a run. Only a split command may span slots, so that no slot move makes it a transaction.
+    fn is_read_for_run(&self, id: ClientId, selection: Selection, spec: &CommandSpec, args: Args<'_>) -> bool {
+        let mut slots = spec.slots(args, selection);
+        let first = slots.next();
+        is_versioned_read(spec, args)
+            && (spec.route != Route::OneShard || slots.all(|slot| Some(slot) == first))
+            && !self.backend.is_any_down(spec.slots(args, selection))
+            && !is_tie_breaker(&self.clients[id].session, spec, args)
+    }
+
+    fn reads_min(&self) -> usize {
+        if self.backend.round_trip().is_zero() { READS_MIN } else { DISTANT_READS_MIN }
+    }
+
+    /// Whether a request that has not been accepted yet could be the first of a run.
+    #[inline(never)]
+    pub(crate) fn may_begin_run(&self, id: ClientId, args: Args<'_>) -> bool {
+        let client = &self.clients[id];
+        client.is_answered()
+            && matches!(client.order.stage, Stage::Comparing | Stage::Waiting | Stage::WaitingToBatch)
+            && self.may_validate_reads(id)
+            && self.backend.resolve(args).is_ok_and(|spec| is_versioned_read(spec, args))
+    }
+
+    /// Lets the requests at the start of `input` form a run, if they would otherwise wait for each other.
+    #[inline(never)]
+    pub(crate) fn consider_run(&mut self, id: ClientId, input: &[u8], spans: &mut Vec<Span>, scratch: &mut Vec<u8>) {
+        let limit = self.clients[id].session.order().requests();
+        if limit.is_some_and(|limit| self.has_buffered(id, input, limit + 1, spans, scratch)) {
+            return;
+        }
+        if self.begins_with_run(id, input, spans, scratch) && self.clients[id].order.reads.singles.allows() {
+            self.clients[id].order.stage = Stage::Reading;
+        }
+    }
+
+    /// Whether `input` begins with reads that change their slot often enough. Reads of one slot go together anyway.
+    fn begins_with_run(&self, id: ClientId, mut input: &[u8], spans: &mut Vec<Span>, scratch: &mut Vec<u8>) -> bool {
+        let mut parser = RequestParser::default();
+        let mut missing = self.reads_min();
+        let mut previous = None;
+        let selection = self.selection(id);
+        for _ in 0..READS_MAX {
+            let parsed = parser.parse(input, &self.env.settings().request_limits, spans, scratch);
+            let Ok(Parsed::Request { consumed, form }) = parsed else { break };
+            let args = Args::new(if form == Form::InPlace { &input[..consumed] } else { scratch }, spans);
+            input = &input[consumed..];
+            let spec = match self.backend.resolve(args) {
+                Ok(spec) if self.is_read_for_run(id, selection, spec, args) => spec,
+                Ok(spec) if self.is_neutral(id, spec, args) => continue,
+                _ => break,
+            };
+            let mut slots = spec.slots(args, selection);
+            let only = slots.next().filter(|first| slots.all(|slot| slot == *first));
+            missing -= usize::from(only.is_none() || only != previous);
+            if missing == 0 {
+                return true;
+            }
+            previous = only;
+        }
+        false
+    }
+
+    /// Whether a request may be accepted while the run forms. If not, the run is complete.
+    pub(super) fn joins_run(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
+        let run = self.clients[id].order.reads.run.as_deref();
+        let (reads, keys, bytes) = run.map_or((0, 0, 0), |run| (run.reads.len(), run.keys, run.bytes));
+        let joins = reads < READS_MAX
+            && bytes + args.bytes().len() <= REQUEST_BYTES_MAX
+            && self.is_read_for_run(id, self.selection(id), spec, args)
+            && keys + spec.key_positions(args).count() <= KEYS_MAX;
+        if !joins {
+            self.clients[id].order.stage = Stage::Comparing;
+        }
+        joins
+    }
+
+    /// Adds an accepted request to the run that is forming. Its record keeps the request, and its parts carry each attempt.
+    pub(super) fn add_to_run(&mut self, key: RequestKey) {
+        let (request, mut spans) = (&mut self.requests[key], Vec::new());
+        let (spec, args) = command_of(request.body(), &mut spans).expect("it has been accepted");
+        let (keys, bytes) = (spec.key_positions(args).count(), args.bytes().len());
+        let merge = if let Route::Split(merge) = spec.route { merge } else { Merge::AnyOne };
+        request.state = State::Scattered;
+        request.answer = Answer::Scatter(Box::new(Scatter::new(merge, false)));
+        let run = self.clients[request.client].order.reads.run.get_or_insert_default();
+        run.keys += keys;
+        run.bytes += bytes;
+        run.reads.push_back(Read { request: key, keys });
+    }
+}
+
+/// Sending a run.
+impl<B: Backend> Frontend<B> {
+    fn run_of(&mut self, id: ClientId) -> &mut Run {
+        self.clients[id].order.reads.run.as_mut().expect("the client has a run")
+    }
+
+    /// Sends the remaining reads of a client, unless a request is in flight.
+    #[inline(never)]
+    pub(crate) fn continue_run(&mut self, id: ClientId) {
+        while let Some(client) = self.clients.get(id)
+            && let Some(run) = &client.order.reads.run
+            && (!client.awaits_answer() || run.failed_shard.is_some())
+        {
+            let is_intact = !client.order.is_aborted() && run.failed_shard.is_none();
+            let has_enough = run.reads.len() >= self.reads_min();
+            if is_intact && has_enough && self.clients[id].order.reads.singles.allows() {
+                self.open_round(id);
+            } else if let Some(read) = self.run_of(id).reads.pop_front() {
+                self.send_read_singly(id, read.request);
+            } else {
+                self.clients[id].order.reads.run = None;
+            }
+        }
+    }
+
+    fn send_read_singly(&mut self, id: ClientId, read: RequestKey) {
+        let Run { failed_shard, spent, .. } = *self.run_of(id);
+        let is_doomed = failed_shard.is_some_and(|shard| {
+            let mut spans = Vec::new();
+            let (spec, args) = command_of(self.requests[read].body(), &mut spans).expect("it has been accepted");
+            self.uses_only_shard(id, spec, args, shard)
+        });
+        if is_doomed || self.clients[id].order.is_aborted() {
+            return self.fail_read(read, &Cause::EarlierFailure.not_executed());
+        }
+        // A short pipeline fails within one deadline, which clients' own timeouts rely on.
+        let is_short = self.clients[id].session.order() != OrderLimit::ALL;
+        self.await_answer(read);
+        if !self.send_in_parts(read, Sending::Singly(if is_short { spent } else { Duration::ZERO })) {
+            self.fail_read(read, errors::NO_OWNER);
+        }
+    }
+
+    /// Sends a read of several slots that a batch has left unanswered. Its parts meet none of a coordinator's limits.
+    pub(super) fn send_item_in_parts(&mut self, read: RequestKey, merge: Merge) {
+        self.requests[read].answer = Answer::Scatter(Box::new(Scatter::new(merge, false)));
+        self.await_answer(read);
+        if !self.send_in_parts(read, Sending::Singly(Duration::ZERO)) {
+            self.fail_read(read, errors::NO_OWNER);
+        }
+    }
+
+    /// Whether a request is a part of a round's read or fetch.
+    pub fn is_of_round(&self, key: RequestKey) -> bool {
+        let Answer::Part(whole) = self.requests[key].answer else { return false };
+        matches!(&self.requests[whole].answer, Answer::Scatter(scatter) if scatter.is_of_round)
+    }
+
+    pub fn phase_timeout(&self) -> Duration {
+        self.env.settings().limits.request_deadline / PATIENCE_ONE_IN
+    }
+
+    fn fail_read(&mut self, key: RequestKey, error: &str) {
+        self.requests[key].answer = Answer::Plain;
+        self.answer(key, format!("-{error}\r\n").as_bytes(), None);
+    }
+
+    /// Sends the read in a record to the shards of its keys. Returns `false` if an owner is unknown.
+    fn send_in_parts(&mut self, whole: RequestKey, sending: Sending) -> bool {
+        let selection = self.requests[whole].selection;
+        let (body, mut spans) = (self.requests[whole].body().to_vec(), Vec::new());
+        let (spec, args) = command_of(&body, &mut spans).expect("it has been accepted");
+        let is_split = spec.id == CommandId::Watch || spec.route != Route::OneShard;
+        let cut = is_split.then(|| Cut::new(spec, args, selection.database, |slot| self.backend.owner(slot)));
+        let places = match &cut {
+            Some(cut) => cut.as_ref().map(|cut| cut.parts.clone()),
+            None => self.backend.place(spec, args, selection).ok().map(|place| vec![place]),
+        };
+        let (Some(places), cut) = (places, cut.flatten()) else { return false };
+        let scatter = self.requests[whole].scatter_mut();
+        scatter.is_of_round = matches!(sending, Sending::InRound(_));
+        scatter.part_of_key = cut.as_ref().map(|cut| cut.part_of_key.clone()).unwrap_or_default();
+        let class = if places.len() == 1 { CommandClass::Read } else { CommandClass::Multi };
+        let now = self.env.now();
+        let phase_timeout = self.phase_timeout();
+        self.scatter(whole, spec, places, |at, part| {
+            match &cut {
+                Some(cut) => cut.write_part(args, at, &mut part.bytes),
+                None => part.fill(args.bytes(), None),
+            }
+            part.class = class;
+            let timeout = match sending {
+                Sending::InRound(level) => {
+                    part.require_level(level);
+                    phase_timeout
+                }
+                Sending::Singly(spent) => part.deadline.remaining(now).saturating_sub(spent).max(phase_timeout),
+            };
+            part.deadline.restart(now, timeout);
+        });
+        true
+    }
+
+    /// Delivers the first `valid` reads of a round that has ended, and sends the others again.
+    fn deliver_reads(&mut self, id: ClientId, valid: usize) {
+        self.env.stats().validated_reads.add(valid as u64);
+        let run = self.run_of(id);
+        let delivered = Vec::from_iter(run.reads.drain(..valid));
+        run.window = Some(READS_MIN.max(2 * valid));
+        if valid < DISTANT_READS_MIN {
+            self.clients[id].order.reads.singles.start();
+        }
+        delivered.iter().for_each(|read| B::parts_answered(self, read.request));
+        self.clients[id].end_await();
+        self.continue_run(id);
+        self.consider_resuming(id);
+    }
+
+    /// The requests that a client's run has added to those in its reply order.
+    pub(crate) fn added_by_run(&self, id: ClientId) -> impl Iterator<Item = RequestKey> {
+        self.clients[id].order.reads.run.iter().flat_map(|run| run.added_requests())
+    }
+
+    /// Withdraws those requests of a client that is being freed.
+    pub(crate) fn forget_run(&mut self, id: ClientId) {
+        let Some(run) = self.clients[id].order.reads.run.take() else { return };
+        for whole in run.added_requests() {
+            for part in std::mem::take(&mut self.requests[whole].scatter_mut().parts) {
+                self.forget_request(part);
+            }
+            self.forget_request(whole);
+        }
+    }
+}
