@@ -72,10 +72,10 @@ impl Proxy {
             let (engine, now) = (&mut self.engine, self.now);
             let (actions, nodes, clients) = meter.count(|| {
                 engine.at(now);
-                engine.settle();
+                engine.run_deferred();
                 (engine.take_actions(), engine.dirty_nodes(), engine.dirty_clients())
             });
-            if actions.is_empty() && nodes.is_empty() && clients.is_empty() && !engine.is_unsettled() {
+            if actions.is_empty() && nodes.is_empty() && clients.is_empty() && !engine.has_deferred_work() {
                 return;
             }
             for order in actions {

@@ -220,7 +220,7 @@ impl World {
             if (self.now_ms + proxy as u64 * STEP_MS).is_multiple_of(20) {
                 engine.tick(now, wall);
             }
-            engine.settle();
+            engine.run_deferred();
             for order in engine.take_actions() {
                 match order {
                     Action::Connect(node, _) => engine.node_connected(node),

@@ -233,7 +233,7 @@ impl World {
 
     fn proxy_turn(&mut self, proxy: usize, running: &mut Running) {
         loop {
-            running.engine.settle();
+            running.engine.run_deferred();
             let actions = running.engine.take_actions();
             let mut nodes = running.engine.dirty_nodes();
             nodes.extend(std::mem::take(&mut running.full).into_iter().map(NodeIndex));
@@ -242,7 +242,7 @@ impl World {
             actions.into_iter().for_each(|order| self.carry_out_order(proxy, running, order));
             nodes.into_iter().for_each(|node| self.flush_to_node(running, node));
             clients.into_iter().for_each(|key| self.flush_to_client(running, key));
-            if idle && !running.engine.is_unsettled() && !running.engine.has_dirty_nodes() {
+            if idle && !running.engine.has_deferred_work() && !running.engine.has_dirty_nodes() {
                 return;
             }
         }
@@ -275,7 +275,7 @@ impl World {
             }
             Action::ResumeClient(key) => running.feed(key),
             Action::CatalogLearned(_) => {}
-            Action::CollectViews(client) => running.engine.take_views(client, Vec::new()),
+            Action::CollectViews(client) => running.engine.receive_views(client, Vec::new()),
             Action::Fence(mail) => running.engine.deliver_fence_mail(mail),
             Action::Redirect(_) => unreachable!("no client redirects invalidations"),
             Action::ShowMonitors(_) | Action::Export(..) => unreachable!("no client monitors, or asks for a file"),

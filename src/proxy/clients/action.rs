@@ -27,7 +27,7 @@ pub enum Action {
     ResumeClient(ClientId),
     /// A newer catalog was received.
     CatalogLearned(Arc<Catalog>),
-    /// Collect the connections of all workers for a client, and deliver them with [`Frontend::take_views`].
+    /// Collect the connections of all workers for a client, and deliver them with [`Frontend::receive_views`].
     CollectViews(ClientRef),
     /// Make all workers close the clients with these serial numbers.
     Kill(Vec<u64>),
@@ -41,7 +41,7 @@ pub enum Action {
     Fence(crate::proxy::clients::subscriptions::FenceMail),
     /// Make all workers send these lines to their monitors, with [`Frontend::show_monitors`].
     ShowMonitors(Vec<u8>),
-    /// Export all data as an RDB file for a client, and deliver it with [`Frontend::take_sync_news`].
+    /// Export all data as an RDB file for a client, and deliver it with [`Frontend::receive_sync_news`].
     Export(ClientRef, SyncWish),
 }
 

@@ -96,12 +96,12 @@ impl Outbox {
 
     /// Inserts a complete frame before all frames whose transmission has not started.
     pub fn put_urgent(&mut self, frame: &[u8]) {
-        let place = self.queue.iter().position(|s| s.starts_frame && s.sent_bytes == 0);
-        match place {
-            Some(place) => {
+        let location = self.queue.iter().position(|s| s.starts_frame && s.sent_bytes == 0);
+        match location {
+            Some(location) => {
                 self.waiting += frame.len();
                 let bytes = Bytes::copy_from_slice(frame);
-                self.queue.insert(place, Segment { bytes, starts_frame: true, sent_bytes: 0, counted: false });
+                self.queue.insert(location, Segment { bytes, starts_frame: true, sent_bytes: 0, counted: false });
             }
             None => {
                 self.put(frame);

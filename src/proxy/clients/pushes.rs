@@ -33,7 +33,7 @@ impl<B: Backend> Frontend<B> {
             self.clients.push(id, message, shared, self.env.now());
             return;
         }
-        let record = self.requests.claim(id, self.env.now(), Deadline::unused());
+        let record = self.requests.allocate(id, self.env.now(), Deadline::unused());
         let (push, client) = (&mut self.requests[record], &mut self.clients[id]);
         push.bytes.push(first_byte(message, client.session.resp3()));
         push.bytes.extend_from_slice(&message[1..]);
@@ -67,14 +67,14 @@ impl<B: Backend> Frontend<B> {
     /// Passes on an invalidation that a worker has sent by [`Action::Redirect`](crate::proxy::frontend::Action::Redirect).
     pub fn deliver_redirected(&mut self, redirected: Redirected) {
         if let Some(pubsub) = B::PubSub::SUPPORT {
-            pubsub.take_redirected(self, redirected);
+            pubsub.receive_redirected(self, redirected);
         }
     }
 
     /// Passes on what a worker has sent by [`Action::Fence`](crate::proxy::frontend::Action::Fence).
     pub fn deliver_fence_mail(&mut self, mail: FenceMail) {
         if let Some(pubsub) = B::PubSub::SUPPORT {
-            pubsub.take_fence_mail(self, mail);
+            pubsub.receive_fence_mail(self, mail);
         }
     }
 }

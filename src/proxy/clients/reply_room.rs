@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::request::{Answer, RequestKey, State};
 use crate::proxy::frontend::Frontend;
-use crate::proxy::process::{Arrival, Mark, Place, ReplyKind, ReplyRoom};
+use crate::proxy::process::{Arrival, Mark, QueuePosition, ReplyKind, ReplyRoom};
 use crate::proxy::routing::Backend;
 
 /// What can be done about a reply that does not fit.
@@ -30,12 +30,12 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// The client's request that this one is, or is a part of.
-    fn whole_of(&self, key: RequestKey) -> RequestKey {
-        if let Answer::Part(whole) = self.requests[key].answer { whole } else { key }
+    fn parent_of(&self, key: RequestKey) -> RequestKey {
+        if let Answer::Part(parent) = self.requests[key].answer { parent } else { key }
     }
 
-    fn place_in_queue(&self, whole: RequestKey) -> Place {
-        Place { born: self.requests[whole].born, key: whole.0 }
+    fn queue_position(&self, parent: RequestKey) -> QueuePosition {
+        QueuePosition { accepted_at: self.requests[parent].accepted_at, key: parent.0 }
     }
 
     /// Whether a reply that has arrived may be kept. If it may later, its request is queued.
@@ -51,27 +51,27 @@ impl<B: Backend> Frontend<B> {
         if fits && !is_lost {
             return ReplyRoom::Now;
         }
-        let whole = self.whole_of(key);
-        let (kept_bytes, missing) = match &self.requests[whole].answer {
-            Answer::Scatter(scatter) if whole != key => (self.received_bytes(whole), scatter.missing as usize),
+        let parent = self.parent_of(key);
+        let (kept_bytes, missing) = match &self.requests[parent].answer {
+            Answer::Scatter(scatter) if parent != key => (self.received_bytes(parent), scatter.missing as usize),
             _ => (0, 1),
         };
-        let kind = if recourse == Recourse::None || self.precedes_search(whole) {
+        let kind = if recourse == Recourse::None || self.precedes_search(parent) {
             ReplyKind::Impatient
         } else if request.write {
             ReplyKind::Write
         } else {
             ReplyKind::Read
         };
-        let is_deliverable = self.is_sent_next(whole);
-        let place = self.place_in_queue(whole);
-        self.memory.judge_reply(Arrival { place, kind, bytes, kept_bytes, missing, is_deliverable, is_lost })
+        let is_deliverable = self.is_sent_next(parent);
+        let position = self.queue_position(parent);
+        self.memory.judge_reply(Arrival { position, kind, bytes, kept_bytes, missing, is_deliverable, is_lost })
     }
 
     /// Whether a request is queued until there is memory for its reply.
     #[cold]
     pub fn awaits_reply_room(&self, key: RequestKey) -> bool {
-        self.memory.replies().holds(self.place_in_queue(self.whole_of(key)))
+        self.memory.replies().holds(self.queue_position(self.parent_of(key)))
     }
 
     pub(crate) fn review_reply_queue(&mut self) {
@@ -79,15 +79,16 @@ impl<B: Backend> Frontend<B> {
             return;
         }
         let mut states = BTreeMap::new();
-        for place in self.memory.replies().places() {
-            let key = RequestKey(place.key);
+        for position in self.memory.replies().positions() {
+            let key = RequestKey(position.key);
             let request = &self.requests[key];
-            let is_pending = request.born == place.born && !matches!(request.state, State::Ready | State::Free);
+            let is_pending =
+                request.accepted_at == position.accepted_at && !matches!(request.state, State::Ready | State::Free);
             if is_pending && self.clients.get(request.client).is_some() {
                 // A search may wait behind it, so it needs a turn as if it were next.
-                states.insert(place, self.is_sent_next(key) || self.precedes_search(key));
+                states.insert(position, self.is_sent_next(key) || self.precedes_search(key));
             }
         }
-        self.memory.review_replies(self.env.now(), |place| states.get(&place).copied());
+        self.memory.review_replies(self.env.now(), |position| states.get(&position).copied());
     }
 }

@@ -10,8 +10,8 @@ use super::outbox::{KEPT_BYTES_MAX, Outbox};
 use super::pushes::first_byte;
 use super::request::{Answer, RequestKey, Requests, State};
 use crate::net::Moment;
-use crate::proxy::process::{ClientId, ClientRef, ClientView, Counter, NOBODY, WorkerStats};
-use crate::proxy::routing::{Backend, Taken};
+use crate::proxy::process::{ClientId, ClientRef, ClientView, Counter, INTERNAL_CLIENT, WorkerStats};
+use crate::proxy::routing::{Acceptance, Backend};
 
 /// The maximum number of empty buffers kept for reuse.
 const POOLED_BUFFERS_MAX: usize = 1024;
@@ -33,11 +33,11 @@ pub struct ClientTable<B: Backend> {
 }
 
 impl<B: Backend> ClientTable<B> {
-    /// Creates a table that holds only [`NOBODY`].
-    pub(crate) fn new(nobody: Client<B>) -> Self {
+    /// Creates a table that holds only [`INTERNAL_CLIENT`].
+    pub(crate) fn new(internal: Client<B>) -> Self {
         let (buffers, dirty, resumable, postponed, dismissed, publishers) = Default::default();
         Self {
-            slab: Slab::from_iter([(NOBODY.index(), nobody)]),
+            slab: Slab::from_iter([(INTERNAL_CLIENT.index(), internal)]),
             buffers,
             dirty,
             resumable,
@@ -82,7 +82,7 @@ impl<B: Backend> ClientTable<B> {
         self.get_mut(client.id).filter(|it| it.serial == client.serial)
     }
 
-    /// All clients, including [`NOBODY`].
+    /// All clients, including [`INTERNAL_CLIENT`].
     pub fn iter(&self) -> impl Iterator<Item = (ClientId, &Client<B>)> + Clone {
         self.slab.iter().map(|(index, client)| (ClientId(index as u32), client))
     }
@@ -93,7 +93,7 @@ impl<B: Backend> ClientTable<B> {
 
     /// The clients that have a socket.
     pub fn connected(&self) -> impl Iterator<Item = (ClientId, &Client<B>)> {
-        self.iter().filter(|(id, _)| *id != NOBODY)
+        self.iter().filter(|(id, _)| *id != INTERNAL_CLIENT)
     }
 
     pub fn select(&self, matches: impl Fn(&Client<B>) -> bool) -> Vec<ClientId> {
@@ -131,16 +131,16 @@ impl<B: Backend> ClientTable<B> {
     }
 
     /// Makes a client's next request wait until all before it are answered. Returns whether there are any.
-    pub fn must_drain(&mut self, id: ClientId) -> bool {
+    pub fn wait_for_replies(&mut self, id: ClientId) -> bool {
         let client = &mut self[id];
         client.draining = !client.is_answered();
         client.draining
     }
 
     /// Retries a client's request at the next tick.
-    pub fn postpone(&mut self, id: ClientId) -> Taken {
+    pub fn postpone(&mut self, id: ClientId) -> Acceptance {
         self.postponed.push(self.reference(id));
-        Taken::Later
+        Acceptance::Later
     }
 
     pub(crate) const fn has_postponed(&self) -> bool {
@@ -197,7 +197,7 @@ impl<B: Backend> ClientTable<B> {
 
     /// Postpones a client's request because of `CLIENT PAUSE`. Unlike other stalled clients, it counts as blocked, as in Redis.
     #[cold]
-    pub(crate) fn hold_for_pause(&mut self, id: ClientId, stats: &WorkerStats) -> Taken {
+    pub(crate) fn hold_for_pause(&mut self, id: ClientId, stats: &WorkerStats) -> Acceptance {
         stats.paused.add(u64::from(!std::mem::replace(&mut self[id].is_paused, true)));
         self.postpone(id)
     }

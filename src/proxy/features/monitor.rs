@@ -141,8 +141,8 @@ mod tests {
         );
         let long = shown(&[b"set", b"k", &vec![b'x'; 2 * SHOWN_BYTES_MAX], b"nx"]);
         assert!(long.ends_with("x\" ...") && long.len() < SHOWN_BYTES_MAX + 20);
-        let many = shown(&[vec![&b"del"[..]], vec![&b""[..]; 2 * SHOWN_BYTES_MAX]].concat());
-        assert!(many.ends_with(" ...") && many.len() < 4 * SHOWN_BYTES_MAX);
+        let is_multi_slot = shown(&[vec![&b"del"[..]], vec![&b""[..]; 2 * SHOWN_BYTES_MAX]].concat());
+        assert!(is_multi_slot.ends_with(" ...") && is_multi_slot.len() < 4 * SHOWN_BYTES_MAX);
     }
 
     #[test]

@@ -17,8 +17,8 @@ use crate::proxy::clients::{Action, Unblock};
 use crate::proxy::forward::RaftShards;
 use crate::proxy::frontend::Frontend;
 use crate::proxy::leaders::roster;
-use crate::proxy::process::{ClientId, ClientRef, ClientView, NOBODY, NodeIndex};
-use crate::proxy::routing::Taken;
+use crate::proxy::process::{ClientId, ClientRef, ClientView, INTERNAL_CLIENT, NodeIndex};
+use crate::proxy::routing::Acceptance;
 use crate::topology::gates::{CLIENT_QUERIES_FROM, LONG_LISTS_FROM};
 
 /// How long a client waits for the other proxies, plus two round trips.
@@ -91,9 +91,14 @@ impl OtherProxies {
 
 impl Frontend<RaftShards> {
     /// Makes a `CLIENT` command wait for the other proxies, if it concerns them. Returns `None` if it can be answered now.
-    pub(crate) fn await_other_proxies(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Option<Taken> {
+    pub(crate) fn await_other_proxies(
+        &mut self,
+        id: ClientId,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) -> Option<Acceptance> {
         let query = self.query_for_other_proxies(spec, args)?;
-        match self.backend.offers(CLIENT_QUERIES_FROM) {
+        match self.backend.is_enabled(CLIENT_QUERIES_FROM) {
             Some(true) => {}
             Some(false) => return None,
             None => return self.postpone_within(id, TIMEOUT),
@@ -140,7 +145,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    pub(crate) fn take_clients_message(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), FrameError> {
+    pub(crate) fn receive_clients_message(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), FrameError> {
         let RaftShards { other_proxies, links, .. } = &mut self.backend;
         match ClientsMessage::decode(payload)? {
             ClientsMessage::Ask { .. } => return Err(FrameError::Malformed("clients")),
@@ -173,7 +178,7 @@ impl Frontend<RaftShards> {
         let OtherProxies { collecting, forwarded, .. } = &mut self.backend.other_proxies;
         if collecting.is_empty() && !forwarded.is_empty() {
             std::mem::swap(collecting, forwarded);
-            self.actions.push(Action::CollectViews(ClientRef { id: NOBODY, serial: 0 }));
+            self.actions.push(Action::CollectViews(ClientRef { id: INTERNAL_CLIENT, serial: 0 }));
         }
     }
 

@@ -14,7 +14,7 @@ use crate::protocol::{errors, glob, redis_version};
 use crate::proxy::clients::{PortRole, write_change};
 use crate::proxy::frontend::Frontend;
 use crate::proxy::process::{ClientId, Departure};
-use crate::proxy::routing::{Backend, Taken};
+use crate::proxy::routing::{Acceptance, Backend};
 use crate::topology::gates::AGREED_MASTER_FROM;
 
 /// The channel on which Sentinels announce a new master.
@@ -59,14 +59,19 @@ impl SentinelListeners {
 impl<B: Backend> Frontend<B> {
     /// Answers or refuses a request on the Sentinel port.
     #[cold]
-    pub(crate) fn take_sentinel_request(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        if let Some(taken) = self.close_unready_sentinel(id).or_else(|| self.intercept_subscriber(id, spec)) {
-            return taken;
+    pub(crate) fn handle_sentinel_request(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Acceptance {
+        if let Some(acceptance) = self.close_unready_sentinel(id).or_else(|| self.intercept_subscriber(id, spec)) {
+            return acceptance;
         }
         if spec.id == CommandId::Sentinel
-            && let Some(taken) = B::take_connection(self, id, spec, args)
+            && let Some(acceptance) = B::handle_connection(self, id, spec, args)
         {
-            return taken;
+            return acceptance;
         }
         self.env.stats().sentinel_requests.add(1);
         self.clients[id].session.note(spec, self.env.now());
@@ -74,10 +79,10 @@ impl<B: Backend> Frontend<B> {
         let mut reply = ReplyWriter::new(&mut out, self.clients[id].session.resp3());
         match spec.name {
             "hello" | "ping" | "echo" | "quit" | "role" | "client|id" | "client|setinfo" | "client|setname" => {
-                self.answer_here(id, spec, args);
+                self.answer_locally(id, spec, args);
             }
-            _ if spec.id == CommandId::Sentinel => self.answer_here(id, spec, args),
-            "client|getname" | "client|getredir" | "client|trackinginfo" => self.answer_here(id, spec, args),
+            _ if spec.id == CommandId::Sentinel => self.answer_locally(id, spec, args),
+            "client|getname" | "client|getredir" | "client|trackinginfo" => self.answer_locally(id, spec, args),
             // Some libraries greet a Sentinel as they greet a data server.
             "auth" | "client|tracking" | "client|caching" | "client|no-evict" | "client|no-touch" => reply.ok(),
             "info" => reply.verbatim("txt", self.sentinel_info().as_bytes()),
@@ -87,26 +92,26 @@ impl<B: Backend> Frontend<B> {
             _ => CommandError::UnknownCommand.write(args, &mut out),
         }
         if !out.is_empty() {
-            self.reply_here(id, |output| output.extend_from_slice(&out));
+            self.reply_locally(id, |output| output.extend_from_slice(&out));
         }
         self.clients.recycle(out);
-        Taken::Yes
+        Acceptance::Accepted
     }
 
     /// Closes a connection to the Sentinel port while the proxy is not ready. Lettuce and redis-rs try their next
     /// Sentinel only if this one does not answer at all.
     #[cold]
-    pub(crate) fn close_unready_sentinel(&mut self, id: ClientId) -> Option<Taken> {
+    pub(crate) fn close_unready_sentinel(&mut self, id: ClientId) -> Option<Acceptance> {
         if self.clients[id].session.role() != PortRole::Sentinel || self.env.process().not_ready().is_none() {
             return None;
         }
         self.postpone_while_starting(id).or_else(|| {
             self.clients.close_after_replies(id);
-            Some(Taken::Yes)
+            Some(Acceptance::Accepted)
         })
     }
 
-    pub fn postpone_while_starting(&mut self, id: ClientId) -> Option<Taken> {
+    pub fn postpone_while_starting(&mut self, id: ClientId) -> Option<Acceptance> {
         if self.env.process().uptime() < STARTING { self.postpone_within(id, STARTING) } else { None }
     }
 

@@ -15,8 +15,8 @@ use crate::protocol::resp::reply_scan::{bulk, elements, integer, is_error};
 use crate::protocol::resp::request::{Args, parse_array, request_of};
 use crate::proxy::clients::{RequestKey, State};
 use crate::proxy::frontend::Frontend;
-use crate::proxy::process::{ClientId, NOBODY};
-use crate::proxy::routing::{Backend, Taken};
+use crate::proxy::process::{ClientId, INTERNAL_CLIENT};
+use crate::proxy::routing::{Acceptance, Backend};
 
 /// A connection remembers at least this size of its newest unfinished tasks, and at most twice as much.
 const GENERATION_BYTES: usize = 1 << 20;
@@ -101,19 +101,19 @@ impl AttachedTasks {
 
 impl<B: Backend> Frontend<B> {
     /// Accepts a task queue command, and follows it if it attaches tasks or reports on attached ones.
-    pub(crate) fn take_queue_command(
+    pub(crate) fn handle_task(
         &mut self,
         id: ClientId,
         spec: &'static CommandSpec,
         handling: QueueHandling,
         args: Args<'_>,
         large: Option<Bytes>,
-    ) -> Taken {
+    ) -> Acceptance {
         let before = self.clients[id].newest();
         let stripped = if spec.id == CommandId::TaskTake { TakeRequest::without_attached(args) } else { None };
         let mut is_followed =
             matches!(spec.id, ACK | FAIL | CommandId::TaskRelease) && self.clients[id].attached_tasks.is_some();
-        let taken = match stripped {
+        let acceptance = match stripped {
             None => self.route_queue_command(id, spec, handling, args, large),
             Some(Err(error)) => self.refuse_known(id, error),
             Some(Ok((_, true))) if self.clients[id].session.in_multi() => self.refuse_known(id, IN_MULTI),
@@ -127,9 +127,9 @@ impl<B: Backend> Frontend<B> {
         let client = &mut self.clients[id];
         // A command that is queued in a transaction or refused has only a reply.
         let sent = client.newest().filter(|key| Some(*key) != before && self.requests[*key].state != State::Ready);
-        let Some(key) = sent else { return taken };
+        let Some(key) = sent else { return acceptance };
         if !is_followed {
-            return taken;
+            return acceptance;
         }
         let attached = client.attached_tasks.get_or_insert_default();
         if spec.id == ACK && self.requests[key].body().is_empty() {
@@ -139,7 +139,7 @@ impl<B: Backend> Frontend<B> {
             self.requests[key].delivery.changes_attached_tasks = true;
             attached.takes_in_flight += u32::from(spec.id == CommandId::TaskTake);
         }
-        taken
+        acceptance
     }
 
     /// Notes the reply to a request that is followed.
@@ -190,11 +190,11 @@ impl<B: Backend> Frontend<B> {
         let mut spans = Vec::new();
         let (spec, args) = command_of(&bytes, &mut spans).expect("it is a command");
         let selection = self.backend.spread().selection(*database);
-        if let Ok(place) = self.backend.place(spec, args, selection) {
-            self.clients[NOBODY].session.skip_next_reply(true);
-            let request = self.prepare(NOBODY, spec, &bytes, None);
+        if let Ok(location) = self.backend.locate(spec, args, selection) {
+            self.clients[INTERNAL_CLIENT].session.skip_next_reply(true);
+            let request = self.prepare(INTERNAL_CLIENT, spec, &bytes, None);
             self.requests[request].selection = selection;
-            self.launch(request, place);
+            self.enqueue(request, location);
         }
     }
 }

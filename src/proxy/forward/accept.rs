@@ -2,7 +2,7 @@
 //! connection commands that wait for nodes.
 
 use super::RaftShards;
-use super::all_keys::{COUNT_DEADLINE, Cover};
+use super::all_keys::{AllKeys, COUNT_DEADLINE};
 use crate::protocol::command::{CommandId, CommandSpec, Merge, blocking_timeout};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
@@ -13,7 +13,7 @@ use crate::proxy::commands::MemoryRequest;
 use crate::proxy::frontend::Frontend;
 use crate::proxy::leaders::{MemoryPoll, memory, roster};
 use crate::proxy::process::ClientId;
-use crate::proxy::routing::{CursorRanges, Destination, Place, Scatter, ShardMap, Taken, parse_cursor};
+use crate::proxy::routing::{Acceptance, CursorRanges, Destination, KeyLocation, Scatter, ShardMap, parse_cursor};
 use crate::topology::gates::{REDIS_8_FROM, ROSTER_FROM};
 use crate::topology::slot::{CURSOR_SLOT_SHIFT, Slot};
 
@@ -22,8 +22,8 @@ impl CursorRanges for RaftShards {
     const POSITION_BITS: u32 = CURSOR_SLOT_SHIFT;
     const READ_LEVEL: Option<ReadLevel> = None;
 
-    fn page_at(&self, cursor: u64) -> Option<(Place, u64)> {
-        Some((self.place_of(Slot::of_cursor(cursor)?)?, cursor))
+    fn page_at(&self, cursor: u64) -> Option<(KeyLocation, u64)> {
+        Some((self.locate_slot(Slot::of_cursor(cursor)?)?, cursor))
     }
 
     fn next_range(&self, cursor: u64) -> Option<u64> {
@@ -42,107 +42,107 @@ impl CursorRanges for RaftShards {
 
 impl Frontend<RaftShards> {
     /// Accepts a blocking command.
-    pub(super) fn take_blocking(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
+    pub(super) fn handle_blocking(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Acceptance {
         // A blocked client's disconnect is handled at once, which needs its deferred messages sent, and its attached tasks known.
-        if self.waits_for_deferred(id) || self.clients[id].expects_tasks() && self.clients.must_drain(id) {
-            return Taken::Later;
+        if self.waits_for_deferred(id) || self.clients[id].expects_tasks() && self.clients.wait_for_replies(id) {
+            return Acceptance::Later;
         }
         let waited = self.clients[id].waits_since().map(|since| self.env.now().since(since)).unwrap_or_default();
         let timeout = match blocking_timeout(spec, args) {
             Ok(timeout) => timeout.map(|timeout| timeout.saturating_sub(waited)),
             Err(text) => return self.reject(id, text),
         };
-        let place = match self.find_destination(id, spec, args) {
-            Ok(Destination::Shard(place)) => place,
-            Ok(Destination::Coordinator(place, _)) => {
+        let location = match self.find_destination(id, spec, args) {
+            Ok(Destination::Shard(location)) => location,
+            Ok(Destination::Coordinator(location, _)) => {
                 let request = self.prepare(id, spec, args.bytes(), None);
-                self.requests[request].shard = place.shard;
+                self.requests[request].shard = location.shard;
                 self.block(request);
                 self.wait_cross_shard(
                     request,
                     timeout.map(|timeout| self.env.now() + timeout),
                     (!spec.may_wait(args)).then_some(CancelHow::Timeout),
                 );
-                return Taken::Yes;
+                return Acceptance::Accepted;
             }
-            Err(taken) => return taken,
+            Err(acceptance) => return acceptance,
         };
         let request = self.prepare(id, spec, args.bytes(), None);
         // Without keys the command can only fail, so there is nothing to wait for.
-        if place.slot.is_some() {
+        if location.slot.is_some() {
             self.wait_for(id, request, timeout);
         }
-        self.launch(request, place);
-        Taken::Yes
+        self.enqueue(request, location);
+        Acceptance::Accepted
     }
 
     /// Accepts a scan. The cursor's upper bits are the slot at which it continues.
-    pub(super) fn take_cursor(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+    pub(super) fn handle_cursor(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
         match parse_cursor(args.get(1)).filter(|cursor| Slot::of_cursor(*cursor).is_some()) {
-            Some(cursor) if self.backend.page_at(cursor).is_some() => self.take_scan(id, spec, args, cursor),
+            Some(cursor) if self.backend.page_at(cursor).is_some() => self.handle_scan(id, spec, args, cursor),
             Some(_) => self.refuse_without_owner(id),
             None => self.reject(id, errors::INVALID_CURSOR),
         }
     }
 
     /// Accepts a command over all keys.
-    pub(super) fn take_covering(
+    pub(super) fn handle_all_keys(
         &mut self,
         id: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
         merge: Merge,
-    ) -> Taken {
-        if !self.backend.routing.is_charted() {
+    ) -> Acceptance {
+        if !self.backend.routing.has_slot_map() {
             return self.refuse_without_owner(id);
         }
-        if spec.is_write() && self.clients.must_drain(id) {
-            return Taken::Later;
+        if spec.is_write() && self.clients.wait_for_replies(id) {
+            return Acceptance::Later;
         }
         if self.has_misplaced_of(id, Slot::all()) {
             return self.clients.postpone(id);
         }
         let rng = if merge == Merge::AnyOne { self.backend.rng.next() } else { 0 };
         let scatter = Scatter { rng, ..Scatter::new(merge, spec.is_write()) };
-        let whole = self.claim_scatter(id, spec, args.bytes().len(), scatter);
-        let cover = Cover::new(spec, args.bytes(), self.requests[whole].deadline);
-        self.requests[whole].backend.cover = Some(Box::new(cover));
-        self.await_answer(whole);
-        self.launch_round(whole);
-        Taken::Yes
+        let parent = self.allocate_parent(id, spec, args.bytes().len(), scatter);
+        let all_keys = AllKeys::new(spec, args.bytes(), self.requests[parent].deadline);
+        self.requests[parent].backend.all_keys = Some(Box::new(all_keys));
+        self.await_answer(parent);
+        self.enqueue_round(parent);
+        Acceptance::Accepted
     }
 
     /// Runs a key-counting command on all shards as a part of another request, with a short deadline.
-    pub(super) fn count_keys(&mut self, whole: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
+    pub(super) fn count_keys(&mut self, parent: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
         let timeout = COUNT_DEADLINE + self.backend.links.round_trip() * 3;
-        let cover = Cover::new(spec, command, Deadline::after(self.env.now(), timeout));
-        self.requests[whole].backend.cover = Some(Box::new(cover));
-        self.launch_round(whole);
+        let all_keys = AllKeys::new(spec, command, Deadline::after(self.env.now(), timeout));
+        self.requests[parent].backend.all_keys = Some(Box::new(all_keys));
+        self.enqueue_round(parent);
     }
 
     /// Launches the parts of the next round of a command over all keys.
-    pub(crate) fn launch_round(&mut self, whole: RequestKey) {
-        let Some(cover) = &mut self.requests[whole].backend.cover else { return };
-        let (round, parts) = cover.next_round(&self.backend.routing);
-        let mut claimed = Vec::with_capacity(parts.len());
-        for (place, body) in parts {
-            let part = self.claim_part(whole, round.spec);
+    pub(crate) fn enqueue_round(&mut self, parent: RequestKey) {
+        let Some(all_keys) = &mut self.requests[parent].backend.all_keys else { return };
+        let (round, parts) = all_keys.next_round(&self.backend.routing);
+        let mut allocated = Vec::with_capacity(parts.len());
+        for (location, body) in parts {
+            let part = self.allocate_part(parent, round.spec);
             round.prepare(&mut self.requests[part], body);
-            claimed.push((part, place));
+            allocated.push((part, location));
         }
-        claimed.into_iter().for_each(|(part, place)| self.launch(part, place));
+        allocated.into_iter().for_each(|(part, location)| self.enqueue(part, location));
     }
 
     /// Makes a command that reports the Redis version wait briefly for the feature level, as just after the proxy starts.
-    pub(super) fn await_version(&mut self, id: ClientId) -> Option<Taken> {
-        if self.backend.offers(REDIS_8_FROM).is_some() {
+    pub(super) fn await_version(&mut self, id: ClientId) -> Option<Acceptance> {
+        if self.backend.is_enabled(REDIS_8_FROM).is_some() {
             return None;
         }
         self.postpone_within(id, roster::TIMEOUT + self.backend.links.round_trip())
     }
 
     /// Makes `SENTINEL` wait for the roster, or briefly for a proxy that is starting, which would otherwise name no master.
-    pub(super) fn await_readiness(&mut self, id: ClientId) -> Option<Taken> {
+    pub(super) fn await_readiness(&mut self, id: ClientId) -> Option<Acceptance> {
         match self.env.process().not_ready() {
             None => self.await_roster(id),
             Some(_) => self.postpone_while_starting(id),
@@ -150,10 +150,10 @@ impl Frontend<RaftShards> {
     }
 
     /// Makes a `CLUSTER` or `SENTINEL` command wait for the roster. Returns `None` if it can be answered now.
-    pub(super) fn await_roster(&mut self, id: ClientId) -> Option<Taken> {
+    pub(super) fn await_roster(&mut self, id: ClientId) -> Option<Acceptance> {
         // Wait until the feature level is known, because a client that is refused does not retry.
-        let Some(is_offered) = self.backend.offers(ROSTER_FROM) else { return Some(self.refuse_without_owner(id)) };
-        let shares = is_offered && self.env.server_state().cluster.shared_endpoint().is_some();
+        let Some(is_enabled) = self.backend.is_enabled(ROSTER_FROM) else { return Some(self.refuse_without_owner(id)) };
+        let shares = is_enabled && self.env.server_state().cluster.shared_endpoint().is_some();
         if !shares || roster::refresh(&mut self.backend.links, &self.backend.routing, self.env.now()) {
             return None;
         }
@@ -161,7 +161,7 @@ impl Frontend<RaftShards> {
     }
 
     /// Makes a connection command wait for the nodes if it concerns memory. Returns `None` if it can be answered now.
-    pub(super) fn await_memory(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Option<Taken> {
+    pub(super) fn await_memory(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Option<Acceptance> {
         let poll = self.clients[id].backend.memory_poll.take();
         let request = MemoryRequest::of(spec, args, &self.env.server_state().parameters)?;
         let (level, RaftShards { catalog, routing, links, .. }) = (self.backend.level(), &mut self.backend);
@@ -172,7 +172,7 @@ impl Frontend<RaftShards> {
             return if spec.id == CommandId::Config && is_behind { self.postpone_within(id, timeout) } else { None };
         }
         let next = match poll.map(|poll| poll.advance(request, catalog.as_deref(), links, self.env.now())) {
-            None if self.clients.must_drain(id) => return Some(Taken::Later),
+            None if self.clients.wait_for_replies(id) => return Some(Acceptance::Later),
             None => MemoryPoll::send(
                 None,
                 self.env.now() + self.env.settings().limits.request_deadline,
@@ -209,12 +209,12 @@ impl Frontend<RaftShards> {
     }
 
     /// Removes an abandoned request from its queue.
-    pub(super) fn forget_place(&mut self, key: RequestKey) {
+    pub(super) fn withdraw_request(&mut self, key: RequestKey) {
         let abandoned = self.given_up_wait(key);
         self.backend.wait_ends.abandoned.extend(abandoned);
         match self.requests[key].state {
-            State::Handed => {
-                self.came_back(key);
+            State::InFlight => {
+                self.end_in_flight(key);
                 self.leave_queue(key);
             }
             State::Waiting | State::Refused => self.leave_queue(key),

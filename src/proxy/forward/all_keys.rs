@@ -28,7 +28,7 @@ use crate::protocol::resp::request::request_of;
 use crate::proxy::clients::{Answer, Deadline, RequestKey};
 use crate::proxy::frontend::Merged;
 use crate::proxy::leaders::RoutingTable;
-use crate::proxy::routing::Place;
+use crate::proxy::routing::KeyLocation;
 use crate::topology::{SLOT_COUNT, Selection};
 
 /// The maximum number of slots that are probed at once.
@@ -38,7 +38,7 @@ pub const COUNT_DEADLINE: Duration = Duration::from_millis(300);
 
 /// The progress of a command over all keys.
 #[derive(Debug)]
-pub struct Cover {
+pub struct AllKeys {
     spec: &'static CommandSpec,
     request: Vec<u8>,
     deadline: Deadline,
@@ -50,7 +50,7 @@ pub struct Cover {
     is_strong: bool,
 }
 
-impl Cover {
+impl AllKeys {
     /// A command that has covered no slot yet.
     pub fn new(spec: &'static CommandSpec, request: &[u8], deadline: Deadline) -> Self {
         let is_strong = false;
@@ -72,7 +72,7 @@ impl Cover {
     }
 
     /// Plans the next round. Returns it with the destination and body of each part.
-    pub fn next_round(&mut self, routing: &RoutingTable) -> (Round, Vec<(Place, Vec<u8>)>) {
+    pub fn next_round(&mut self, routing: &RoutingTable) -> (Round, Vec<(KeyLocation, Vec<u8>)>) {
         let (is_probe, deadline) = (self.probes_next, self.deadline);
         self.probes_next = !is_probe;
         let spec = if is_probe { lookup(b"scan").expect("SCAN is a command") } else { self.spec };
@@ -83,7 +83,7 @@ impl Cover {
     }
 
     /// The command for the owners of all remaining slots.
-    fn parts(&self, routing: &RoutingTable) -> Vec<(Place, Vec<u8>)> {
+    fn parts(&self, routing: &RoutingTable) -> Vec<(KeyLocation, Vec<u8>)> {
         let covered = SlotRuns::all().without(&self.left);
         let parts = routing.slots_by_owner().iter().filter_map(|(shard, owned)| {
             let slots = owned.without(&covered);
@@ -91,16 +91,19 @@ impl Cover {
             let mut body = Vec::new();
             coverage::put(&mut body, &slots);
             body.extend_from_slice(&self.request);
-            Some((Place { shard: *shard, slot: self.spec.is_write().then_some(first), many: false }, body))
+            Some((
+                KeyLocation { shard: *shard, slot: self.spec.is_write().then_some(first), is_multi_slot: false },
+                body,
+            ))
         });
         parts.collect()
     }
 
     /// The reads that find the owners of the remaining slots.
-    fn probes(&self, routing: &RoutingTable) -> Vec<(Place, Vec<u8>)> {
+    fn probes(&self, routing: &RoutingTable) -> Vec<(KeyLocation, Vec<u8>)> {
         let probes = self.left.slots().take(PROBES_MAX).filter_map(|slot| {
             let body = request_of(&[b"SCAN", slot.cursor().to_string().as_bytes(), b"COUNT", b"1"]);
-            Some((Place { shard: routing.owner(slot)?, slot: Some(slot), many: false }, body))
+            Some((KeyLocation { shard: routing.owner(slot)?, slot: Some(slot), is_multi_slot: false }, body))
         });
         probes.collect()
     }
@@ -126,7 +129,7 @@ impl Round {
             // A cursor selects a slot only in a spread database.
             part.selection = Selection::DEFAULT;
         } else {
-            part.backend.kind = PendingKind::Cover;
+            part.backend.kind = PendingKind::AllKeys;
         }
     }
 }
@@ -134,23 +137,24 @@ impl Round {
 /// Records the slots that a shard's reply covers. Returns `None` if the reply is malformed.
 pub fn note_covered(requests: &mut Requests, part: RequestKey, answer: &[u8]) -> Option<()> {
     let (covered, _) = coverage::split(answer).ok()?;
-    if let Answer::Part(whole) = requests[part].answer
-        && let Some(cover) = &mut requests[whole].backend.cover
+    if let Answer::Part(parent) = requests[part].answer
+        && let Some(all_keys) = &mut requests[parent].backend.all_keys
     {
-        cover.left = cover.left.without(&covered);
+        all_keys.left = all_keys.left.without(&covered);
     }
     Some(())
 }
 
 /// Whether a request whose parts are all answered is a command over all keys that has to continue.
-pub fn needs_another_round(requests: &Requests, whole: RequestKey, now: Moment) -> bool {
-    let (Some(cover), Answer::Scatter(scatter)) = (&requests[whole].backend.cover, &requests[whole].answer) else {
+pub fn needs_another_round(requests: &Requests, parent: RequestKey, now: Moment) -> bool {
+    let (Some(all_keys), Answer::Scatter(scatter)) = (&requests[parent].backend.all_keys, &requests[parent].answer)
+    else {
         return false;
     };
     let is_found = |part: &Request| scatter.merge == Merge::AnyOne && !part.backend.probe && !is_null(part.body());
     let mut parts = scatter.parts.iter().map(|part| &requests[*part]);
-    !cover.left.is_empty()
-        && !cover.deadline.has_passed(now)
+    !all_keys.left.is_empty()
+        && !all_keys.deadline.has_passed(now)
         && !parts.any(|part| is_error(part.body()) || is_found(part))
 }
 

@@ -9,7 +9,7 @@ use super::read_order::Logging;
 use super::request::PendingKind;
 use super::straying::Verdict;
 use super::write_ids::large_replies::LARGE_REPLY_BYTES;
-use super::{RaftShards, Request, all_keys as covering};
+use super::{RaftShards, Request, all_keys};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{ASK_AGAIN, CommandId, Merge};
 use crate::protocol::errors::{self, Cause};
@@ -23,8 +23,8 @@ use crate::proxy::process::{ClientId, CommandClass, NodeIndex, Outcome};
 use crate::topology::Slot;
 
 impl Frontend<RaftShards> {
-    pub(crate) fn take_reply(&mut self, node: NodeIndex, head: ReplyHead, body: &[u8], large: Option<Bytes>) {
-        let Some(key) = self.requests.find(head.id).filter(|k| self.is_handed_to(*k, node)) else {
+    pub(crate) fn receive_reply(&mut self, node: NodeIndex, head: ReplyHead, body: &[u8], large: Option<Bytes>) {
+        let Some(key) = self.requests.find(head.id).filter(|k| self.is_in_flight_to(*k, node)) else {
             return self.backend.large_replies.add_late(body.len());
         };
         if body.len() >= LARGE_REPLY_BYTES && self.turns_reply_away(key, head, body.len()) {
@@ -35,7 +35,7 @@ impl Frontend<RaftShards> {
         {
             return self.ask_again(key, node, request);
         }
-        self.came_back(key);
+        self.end_in_flight(key);
         if self.requests[key].is_in_chain() && self.requeue_if_void(key, body) {
             return;
         }
@@ -54,10 +54,10 @@ impl Frontend<RaftShards> {
         let (client_id, shard) = (request.client, request.shard);
         let kind = request.backend.kind;
         let merged = match kind {
-            PendingKind::Cover if !self.backend.searches.admit_part(&request.answer, body.len()) => {
+            PendingKind::AllKeys if !self.backend.searches.admit_part(&request.answer, body.len()) => {
                 Some(format!("-{}\r\n", crate::protocol::search::errors::TOO_LARGE).into())
             }
-            PendingKind::Cover if covering::note_covered(&mut self.requests, key, body).is_none() => {
+            PendingKind::AllKeys if all_keys::note_covered(&mut self.requests, key, body).is_none() => {
                 // An error for a panic or for lack of memory replaces the whole reply, with its slots.
                 Some(if is_error(body) { body.to_vec() } else { unexpected_reply() })
             }
@@ -66,7 +66,7 @@ impl Frontend<RaftShards> {
         };
         let (body, large) = match &merged {
             Some(merged) => (&merged[..], None),
-            None if matches!(kind, PendingKind::Cover) => without_slots(body, large),
+            None if matches!(kind, PendingKind::AllKeys) => without_slots(body, large),
             None => (body, large),
         };
         let outcome = if is_error(body) {
@@ -98,7 +98,7 @@ impl Frontend<RaftShards> {
         let (holds, is_cross_shard) =
             (request.backend.holds, matches!(request.backend.kind, PendingKind::CrossShard { .. }));
         if is_wait || is_cross_shard {
-            self.doubt_floors(client);
+            self.require_strong_reads(client);
         }
         if holds {
             self.release(key);
@@ -112,20 +112,20 @@ impl Frontend<RaftShards> {
 
     /// Makes a client's next read of each shard `strong`. The client has written to shards whose log indexes it does not know, or has
     /// popped an element that reveals other clients' writes, and its reads must see those writes.
-    pub(super) fn doubt_floors(&mut self, client_id: ClientId) {
+    pub(super) fn require_strong_reads(&mut self, client_id: ClientId) {
         let client = &mut self.clients[client_id].backend;
-        client.doubts_floors = true;
+        client.needs_strong_reads = true;
         if planted::is(Bug::FirstReadsWeak) {
-            client.doubts_floors = false;
+            client.needs_strong_reads = false;
         }
-        client.queues.iter_mut().for_each(|queue| queue.doubt_floor(client.doubts_floors));
+        client.queues.iter_mut().for_each(|queue| queue.require_strong_read(client.needs_strong_reads));
     }
 
     /// Counts a reply in the metrics of its shard and, for a read, of the node that served it.
     pub(super) fn count_answer(&mut self, key: RequestKey, outcome: Outcome) {
         let request = &self.requests[key];
         let shard = &self.backend.shard_stats[request.shard.at()];
-        shard.latencies(request.class, outcome).record(self.env.now().since(request.born));
+        shard.latencies(request.class, outcome).record(self.env.now().since(request.accepted_at));
         let is_read = !request.write || request.backend.read.logging == Logging::Yes;
         if is_read && matches!(outcome, Outcome::Ok | Outcome::Error) {
             self.count_read(request.shard.at(), request.backend.node);
@@ -144,26 +144,26 @@ impl Frontend<RaftShards> {
     }
 
     /// Continues or finishes a request whose parts are all answered.
-    pub(super) fn finish_parts(&mut self, whole: RequestKey) {
-        if covering::needs_another_round(&self.requests, whole, self.env.now()) {
-            self.launch_round(whole);
-            if self.requests[whole].scatter_mut().missing > 0 {
+    pub(super) fn finish_parts(&mut self, parent: RequestKey) {
+        if all_keys::needs_another_round(&self.requests, parent, self.env.now()) {
+            self.enqueue_round(parent);
+            if self.requests[parent].scatter_mut().missing > 0 {
                 return;
             }
         }
-        let left = self.requests[whole].backend.cover.as_ref().map_or(0, |cover| cover.slots_left());
-        if let Some(run) = self.backend.searches.end_step(whole) {
-            return self.continue_search(whole, run, left);
+        let left = self.requests[parent].backend.all_keys.as_ref().map_or(0, |all_keys| all_keys.slots_left());
+        if let Some(run) = self.backend.searches.end_step(parent) {
+            return self.continue_search(parent, run, left);
         }
-        if matches!(self.requests[whole].command.id(), CommandId::FlushAll | CommandId::FlushDb) {
+        if matches!(self.requests[parent].command.id(), CommandId::FlushAll | CommandId::FlushDb) {
             self.env.server_state().indexes.poll_soon();
         }
-        let merged = self.merge_parts(whole, |part| !part.backend.probe || is_error(part.body()));
-        self.answer_with(whole, covering::final_reply(merged, left));
+        let merged = self.merge_parts(parent, |part| !part.backend.probe || is_error(part.body()));
+        self.answer_with(parent, all_keys::final_reply(merged, left));
     }
 
     /// Handles a replica's reply to a task queue request whose shard has no leader.
-    pub(crate) fn take_orphan_answer(&mut self, payload: &[u8]) -> Result<(), FrameError> {
+    pub(crate) fn receive_orphan_answer(&mut self, payload: &[u8]) -> Result<(), FrameError> {
         let (id, reply) = split_numbered(payload)?;
         self.backend.orphan_requests.note_reply(id, self.env.now());
         let waits = |key: &RequestKey| waits_for_leader(*key, &self.requests, &self.clients, &self.backend.routing);
@@ -175,8 +175,8 @@ impl Frontend<RaftShards> {
             self.end_wait_cross_shard(client, reply);
             return Ok(());
         }
-        if self.requests[key].state == State::Handed {
-            self.came_back(key);
+        if self.requests[key].state == State::InFlight {
+            self.end_in_flight(key);
         }
         let gone = self.given_up_wait(key);
         self.leave_queue(key);
@@ -201,7 +201,7 @@ impl Frontend<RaftShards> {
         // The reply is cached, so no attempt under this write ID can take effect.
         self.release_write_id(key);
         let request = &mut self.requests[key];
-        (request.backend.maybe_taken, request.backend.is_guarded) = (false, false);
+        (request.backend.outcome_unknown, request.backend.is_guarded) = (false, false);
         if verdict == Verdict::Strayed {
             self.prepare_rerun(key);
         } else {
@@ -217,10 +217,10 @@ impl Frontend<RaftShards> {
         self.unlog(key);
         let request = &mut self.requests[key];
         request.make_cross_shard();
-        request.attach_source_early(self.backend.offered);
+        request.attach_source_early(self.backend.enabled_level);
         if request.slot.is_none() {
             request.slot = Slot::all().next();
-            self.clients[request.client].backend.settled_at = u64::MAX;
+            self.clients[request.client].backend.checked_at = u64::MAX;
         }
     }
 }
@@ -236,7 +236,7 @@ pub fn original_request(request: &Request) -> Cow<'_, [u8]> {
             split::join(request.body(), &mut Vec::new(), &mut joined);
             joined.into()
         }
-        PendingKind::Cover => without_slots(request.body(), None).0.into(),
+        PendingKind::AllKeys => without_slots(request.body(), None).0.into(),
         _ => request.body().into(),
     }
 }
@@ -279,7 +279,7 @@ pub fn failure_text(outcome: Outcome, request: &Request, has_leader: bool, cause
         }
         Outcome::Unknown if !is_logged => errors::OUTCOME_UNKNOWN,
         _ if request.write && !is_logged => return cause.not_executed().into(),
-        _ if has_leader || request.state == State::Handed => return cause.read_timed_out().into(),
+        _ if has_leader || request.state == State::InFlight => return cause.read_timed_out().into(),
         _ if request.level == ReadLevel::Any && !is_logged => errors::NOT_FRESH,
         _ => errors::NO_LEADER_TO_READ,
     };

@@ -5,7 +5,7 @@
 //! requests, directly behind the blocking request. The client then gets the shard's reply to the blocking request: nil, or the element
 //! that was popped before the cancel (docs/internals/consistency.md: honest deadlines, R11).
 //!
-//! If the client has disconnected, the cancel request is sent on behalf of [nobody](NOBODY).
+//! If the client has disconnected, the cancel request is sent on behalf of [nobody](INTERNAL_CLIENT).
 //!
 //! Invariant: a client has at most one blocking request, and is blocked until that is answered.
 
@@ -27,13 +27,13 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::proxy::clients::{Answer, Deadline, RequestKey, State};
 use crate::proxy::frontend::Frontend;
 use crate::proxy::leaders::RoutingTable;
-use crate::proxy::process::{ClientId, ClientRef, CommandClass, NOBODY, NodeIndex, Outcome, ShardIndex};
-use crate::proxy::routing::{Place, Supported};
+use crate::proxy::process::{ClientId, ClientRef, CommandClass, INTERNAL_CLIENT, NodeIndex, Outcome, ShardIndex};
+use crate::proxy::routing::{KeyLocation, Supported};
 use crate::topology::gates::DETACHING_FROM;
 use crate::topology::{LogTime, Selection, SessionId, Slot, WriteId};
 
 /// How long to retry the cancel for a disconnected client: as long as the shard might accept the write ID as new.
-const GONE_PATIENCE: Duration = Duration::from_secs(120);
+const GONE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Pending timeouts and cancellations of waits.
 #[derive(Debug, Default)]
@@ -59,13 +59,13 @@ pub struct Wait {
 /// The wait of a disconnected client: its shard, slot and write ID, and how to cancel it.
 pub type Abandoned = (ShardIndex, Slot, Identity, CancelHow);
 
-/// The client that a node is told a request of [`NOBODY`] comes from. Nodes keep each client's requests in order, and the cancel of one
+/// The client that a node is told a request of [`INTERNAL_CLIENT`] comes from. Nodes keep each client's requests in order, and the cancel of one
 /// closed client must not wait behind that of another, whose slot may be locked or frozen.
 #[cold]
-pub fn sender_of_abandoned(request: &Request, nobody: u64) -> u64 {
+pub fn sender_of_abandoned(request: &Request, internal: u64) -> u64 {
     match (request.backend.kind, request.backend.identity) {
         (PendingKind::Cancel { .. }, Some(identity)) => identity.id.session.0 as u64 | 1 << 63,
-        _ => nobody,
+        _ => internal,
     }
 }
 
@@ -88,7 +88,7 @@ impl RaftClient {
     pub(super) fn stuck_wait(&self, at: usize, requests: &Requests) -> Option<RequestKey> {
         let queue = Some(&self.queues[at]).filter(|queue| queue.is_closed() && queue.in_flight() == 1)?;
         let key = self.wait.as_ref()?.request;
-        (requests[key].state == State::Handed && requests[key].shard == queue.shard()).then_some(key)
+        (requests[key].state == State::InFlight && requests[key].shard == queue.shard()).then_some(key)
     }
 }
 
@@ -120,7 +120,7 @@ impl Frontend<RaftShards> {
     }
 
     /// Handles the refusal of a blocking request, which is back in its queue. Returns whether the request must fail.
-    pub(super) fn take_refused_wait(&mut self, request_key: RequestKey, reason: RefusalReason) -> bool {
+    pub(super) fn note_refused_wait(&mut self, request_key: RequestKey, reason: RefusalReason) -> bool {
         let request = &self.requests[request_key];
         if request.backend.kind != PendingKind::Block {
             return false;
@@ -131,7 +131,7 @@ impl Frontend<RaftShards> {
         client.queues[at].pause_until(self.env.now() + REFUSAL_PAUSE_MIN);
         match reason {
             // Only a request that was sent before may have been executed.
-            RefusalReason::Forgotten if request.backend.hands > 1 => return true,
+            RefusalReason::Forgotten if request.backend.attempts > 1 => return true,
             RefusalReason::Forgotten | RefusalReason::Cancelled => {}
             _ => return false,
         }
@@ -139,10 +139,10 @@ impl Frontend<RaftShards> {
         let id = self.next_write_id(client_id);
         let request = &mut self.requests[request_key];
         request.backend.identity = Some(Identity { id, low: low.max(id.sequence), born: LogTime(0) });
-        request.backend.hands = 0;
+        request.backend.attempts = 0;
         let identity = request.backend.identity;
         if let Some(cancel) = self.clients[client_id].backend.wait.as_ref().and_then(|wait| wait.cancel)
-            && self.requests[cancel].state != State::Handed
+            && self.requests[cancel].state != State::InFlight
         {
             self.requests[cancel].backend.identity = identity;
         }
@@ -160,7 +160,7 @@ impl Frontend<RaftShards> {
     pub(super) fn ask_again(&mut self, request_key: RequestKey, node: NodeIndex, request: &[u8]) {
         self.requests[request_key].fill_with(request.to_vec());
         let id = self.requests.id(request_key);
-        self.take_refusal(node, Refusal { id, reason: RefusalReason::Cancelled, leader: None, moved: None });
+        self.receive_refusal(node, Refusal { id, reason: RefusalReason::Cancelled, leader: None, moved: None });
     }
 
     /// Cancels the waits that have timed out.
@@ -185,18 +185,18 @@ impl Frontend<RaftShards> {
             // A take that is not sent yet may now fail as early as any other request.
             for part in self.clients[id].backend.wait_cross_shard.iter().flat_map(|wait| wait.parts()) {
                 let part = &mut self.requests[part];
-                if part.state == State::Waiting && !part.backend.maybe_taken {
+                if part.state == State::Waiting && !part.backend.outcome_unknown {
                     part.deadline.shorten(self.env.now(), self.env.settings().limits.request_deadline);
                 }
             }
-            return self.update_wait(id, |wait, whole, _| wait.cancel(how, whole));
+            return self.update_wait(id, |wait, parent, _| wait.cancel(how, parent));
         };
         if wait.cancel.is_some() {
             return;
         }
         let waiting = &self.requests[wait.request];
         let (shard, slot, identity) = (waiting.shard, waiting.slot, waiting.backend.identity);
-        if waiting.backend.hands == 0 {
+        if waiting.backend.attempts == 0 {
             // It was never sent to a shard.
             let reply = unserved_reply(waiting, how);
             self.leave_queue(wait.request);
@@ -206,12 +206,12 @@ impl Frontend<RaftShards> {
         self.requests[wait.request].deadline.restart(self.env.now(), self.env.settings().limits.request_deadline);
         // A blocking request always has a key, and gets its write ID before dispatch.
         let (Some(slot), Some(identity)) = (slot, identity) else { return };
-        let cancel = self.claim_cancel(id, how, slot, identity);
+        let cancel = self.allocate_cancel(id, how, slot, identity);
         self.requests[cancel].resp3 = self.requests[wait.request].resp3;
         if let Some(wait) = self.clients[id].backend.wait.as_mut() {
             (wait.cancel, wait.ending) = (Some(cancel), Some(how));
         }
-        self.launch(cancel, Place { shard, slot: Some(slot), many: false });
+        self.enqueue(cancel, KeyLocation { shard, slot: Some(slot), is_multi_slot: false });
         let client = &mut self.clients[id].backend;
         let at = client.queue_at(shard);
         if self.backend.routing.owner(slot) != Some(shard) || client.queues[at].has_misplaced() {
@@ -231,10 +231,10 @@ impl Frontend<RaftShards> {
         (!by_id(request.command.id())?.is_write()).then(|| unserved_reply(request, how))
     }
 
-    fn claim_cancel(&mut self, id: ClientId, how: CancelHow, slot: Slot, identity: Identity) -> RequestKey {
+    fn allocate_cancel(&mut self, id: ClientId, how: CancelHow, slot: Slot, identity: Identity) -> RequestKey {
         self.clients[id].backend.cancels += 1;
         let deadline = Deadline::after(self.env.now(), self.env.settings().limits.request_deadline);
-        let request_key = self.requests.claim(id, self.env.now(), deadline);
+        let request_key = self.requests.allocate(id, self.env.now(), deadline);
         let request = &mut self.requests[request_key];
         request.answer = Answer::Backend(Supported);
         (request.write, request.selection) = (true, Selection::DEFAULT);
@@ -270,7 +270,7 @@ impl Frontend<RaftShards> {
         if let Some(until) = wait.until {
             self.backend.wait_ends.timeouts.remove(&(until, client.reference(id)));
         }
-        if let Some(cancel) = wait.cancel.filter(|cancel| self.requests[*cancel].state != State::Handed) {
+        if let Some(cancel) = wait.cancel.filter(|cancel| self.requests[*cancel].state != State::InFlight) {
             self.leave_queue(cancel);
             self.free_cancel(cancel);
         }
@@ -298,15 +298,15 @@ impl Frontend<RaftShards> {
 
     /// Tells a shard that no client waits for this request any more.
     pub(super) fn tell_gone(&mut self, abandoned: Abandoned) {
-        self.send_own_cancel(abandoned, GONE_PATIENCE);
+        self.send_own_cancel(abandoned, GONE_TIMEOUT);
     }
 
     /// Sends a cancel that belongs to no client.
     pub(super) fn send_own_cancel(&mut self, (shard, slot, identity, how): Abandoned, timeout: Duration) {
         let shard = self.backend.routing.owner(slot).unwrap_or(shard);
-        let cancel = self.claim_cancel(NOBODY, how, slot, identity);
+        let cancel = self.allocate_cancel(INTERNAL_CLIENT, how, slot, identity);
         self.requests[cancel].deadline.restart(self.env.now(), timeout);
-        self.launch(cancel, Place { shard, slot: Some(slot), many: false });
+        self.enqueue(cancel, KeyLocation { shard, slot: Some(slot), is_multi_slot: false });
     }
 
     /// Notes the leases or the lock that a reply grants, to give them back if its client closes before it is sent. Call it while the request
@@ -334,22 +334,22 @@ impl Frontend<RaftShards> {
         let request = &self.requests[key];
         let takes = match request.command.id() {
             CommandId::TaskTake | CommandId::BsReserve => true,
-            CommandId::GroupJoin => self.backend.offered >= DETACHING_FROM,
+            CommandId::GroupJoin => self.backend.enabled_level >= DETACHING_FROM,
             _ => false,
         };
         // A client that waits for several shards takes its tasks by a transaction.
         let is_take_cross_shard =
             request.backend.kind == PendingKind::Transaction && request.class == CommandClass::Blocking;
         let waits = (request.backend.kind == PendingKind::Block
-            || takes && is_take_cross_shard && self.backend.offered >= DETACHING_FROM)
-            && request.backend.hands > 0;
+            || takes && is_take_cross_shard && self.backend.enabled_level >= DETACHING_FROM)
+            && request.backend.attempts > 0;
         let how = if takes { CancelHow::Unread } else { CancelHow::Gone };
         Some((request.shard, request.slot?, request.backend.identity.filter(|_| waits)?, how))
     }
 
     /// Starts a cross-shard wait for a request that is in no queue.
-    pub(super) fn wait_cross_shard(&mut self, whole: RequestKey, until: Option<Moment>, ending: Option<CancelHow>) {
-        let (request, mut wait) = (&mut self.requests[whole], CrossShardWait::new(whole, until, ending));
+    pub(super) fn wait_cross_shard(&mut self, parent: RequestKey, until: Option<Moment>, ending: Option<CancelHow>) {
+        let (request, mut wait) = (&mut self.requests[parent], CrossShardWait::new(parent, until, ending));
         request.state = State::Scattered;
         let (id, next) = (request.client, wait.start(request, &self.backend.routing));
         self.clients[id].backend.wait_cross_shard = Some(Box::new(wait));
@@ -364,8 +364,8 @@ impl Frontend<RaftShards> {
         event: impl FnOnce(&mut CrossShardWait, &mut Request, &RoutingTable) -> Option<Next<'a>>,
     ) {
         let Some(wait) = &mut self.clients[id].backend.wait_cross_shard else { return };
-        let whole = &mut self.requests[wait.request()];
-        if let Some(next) = event(wait, whole, &self.backend.routing) {
+        let parent = &mut self.requests[wait.request()];
+        if let Some(next) = event(wait, parent, &self.backend.routing) {
             self.continue_wait(id, next);
         }
     }
@@ -376,13 +376,13 @@ impl Frontend<RaftShards> {
                 for part in parts {
                     let Some(wait) = &mut self.clients[id].backend.wait_cross_shard else { return };
                     let timeout = self.env.settings().limits.request_deadline;
-                    let key = wait.claim(part, &mut self.requests, &self.backend.routing, timeout, self.env.now());
+                    let key = wait.allocate(part, &mut self.requests, &self.backend.routing, timeout, self.env.now());
                     self.enter_queue(key);
                 }
             }
             Next::Restart => {
                 self.withdraw_stage(id);
-                self.update_wait(id, |wait, whole, routing| Some(wait.look(whole, routing)));
+                self.update_wait(id, |wait, parent, routing| Some(wait.check_keys(parent, routing)));
             }
             Next::Reply(reply) => self.end_wait_cross_shard(id, &reply),
         }
@@ -392,13 +392,13 @@ impl Frontend<RaftShards> {
     pub(super) fn stage_answered(&mut self, part: RequestKey, answer: &[u8]) {
         let id = self.requests[part].client;
         self.requests.free(part);
-        self.update_wait(id, |wait, whole, routing| wait.answered(part, answer, whole, routing));
+        self.update_wait(id, |wait, parent, routing| wait.answered(part, answer, parent, routing));
     }
 
     pub(super) fn end_wait_cross_shard(&mut self, id: ClientId, reply: &[u8]) {
-        let Some(whole) = self.forget_wait_cross_shard(id) else { return };
-        self.doubt_floors(id);
-        self.answer(whole, reply, None);
+        let Some(parent) = self.forget_wait_cross_shard(id) else { return };
+        self.require_strong_reads(id);
+        self.answer(parent, reply, None);
     }
 
     /// Drops a client's cross-shard wait, if it has one, and returns its original request.
@@ -417,7 +417,7 @@ impl Frontend<RaftShards> {
             if !shards.contains(&request.shard) {
                 shards.push(request.shard);
                 // Otherwise the node could wake this stale listener instead of a live one.
-                if request.backend.kind == PendingKind::Listen && request.state == State::Handed {
+                if request.backend.kind == PendingKind::Listen && request.state == State::InFlight {
                     self.stop_listening_at(part);
                 }
             }

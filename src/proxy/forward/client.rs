@@ -19,9 +19,9 @@ pub struct RaftClient {
     /// The highest generation of any of its queues so far.
     pub generation: u32,
     /// The routing table's change count when it connected. Everything that it has seen is newer.
-    pub born_at: u64,
+    pub connected_at: u64,
     /// The change count when its queues were last searched for misplaced requests.
-    pub settled_at: u64,
+    pub checked_at: u64,
     /// Slots that moved while they had unanswered requests, each with the shard whose queue holds those requests. Sorted by slot.
     pub misplaced: Vec<(Slot, ShardIndex)>,
     /// The number of requests that must be answered before anything else is dispatched.
@@ -31,7 +31,7 @@ pub struct RaftClient {
     /// Its wait, while it is blocked on keys of several shards.
     pub wait_cross_shard: Option<Box<CrossShardWait>>,
     /// Whether it may know of writes on a shard to which it has never sent a request.
-    pub doubts_floors: bool,
+    pub needs_strong_reads: bool,
     /// The number of outstanding cancel requests. One may outlive its wait.
     pub cancels: u32,
     /// The sequence number of its last blocking command.
@@ -43,19 +43,19 @@ pub struct RaftClient {
 }
 
 impl RaftClient {
-    pub const fn new(born_at: u64) -> Self {
+    pub const fn new(connected_at: u64) -> Self {
         Self {
             queues: Vec::new(),
             places: Vec::new(),
             intake: Intake::Idle,
             generation: 0,
-            born_at,
-            settled_at: born_at,
+            connected_at,
+            checked_at: connected_at,
             misplaced: Vec::new(),
             held: 0,
             wait: None,
             wait_cross_shard: None,
-            doubts_floors: false,
+            needs_strong_reads: false,
             cancels: 0,
             sequence: 0,
             last_take: None,
@@ -90,8 +90,8 @@ impl RaftClient {
         let at = self.queues.len();
         self.places.resize(self.places.len().max(shard.at() + 1), 0);
         self.places[shard.at()] = at as u32 + 1;
-        self.queues.push(RequestQueue::new(shard, self.generation, self.born_at));
-        self.queues[at].doubt_floor(self.doubts_floors);
+        self.queues.push(RequestQueue::new(shard, self.generation, self.connected_at));
+        self.queues[at].require_strong_read(self.needs_strong_reads);
         at
     }
 }

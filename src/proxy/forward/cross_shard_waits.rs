@@ -42,7 +42,7 @@ const NO_ENTRY: &[u8] = b"0-0";
 #[derive(Debug)]
 pub struct CrossShardWait {
     /// The client's original request. Its body is the command, with each `$` replaced once its ID is known.
-    whole: RequestKey,
+    parent: RequestKey,
     until: Option<Moment>,
     ending: Option<CancelHow>,
     stage: WaitStage,
@@ -57,7 +57,7 @@ pub struct CrossShardWait {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WaitStage {
-    Looking,
+    Checking,
     /// Taking from one key, or from all with a cross-shard transaction.
     Taking {
         is_of_one: bool,
@@ -68,7 +68,7 @@ enum WaitStage {
 /// What the frontend does next for a wait.
 pub enum Next<'a> {
     Send(Vec<Part>),
-    /// Withdraw the outstanding requests, and call [`CrossShardWait::look`].
+    /// Withdraw the outstanding requests, and call [`CrossShardWait::check_keys`].
     Restart,
     /// End the wait with this reply.
     Reply(Cow<'a, [u8]>),
@@ -124,7 +124,7 @@ impl Command {
     }
 
     /// The read that checks whether a key is non-empty. Not for streams.
-    fn look_at(&self, number: usize) -> Vec<u8> {
+    fn check_of(&self, number: usize) -> Vec<u8> {
         request_of(&[if self.is_of_tasks() { b"TASK.READY" } else { b"EXISTS" }, self.key(number)])
     }
 
@@ -139,13 +139,13 @@ impl Command {
 
 /// In these methods, `whole` is the client's original request.
 impl CrossShardWait {
-    pub fn new(whole: RequestKey, until: Option<Moment>, ending: Option<CancelHow>) -> Self {
-        let (stage, parts, seen) = (WaitStage::Looking, Vec::new(), Vec::new());
-        Self { whole, until, ending, stage, parts, seen, has_listened: false, empty_polls: 0 }
+    pub fn new(parent: RequestKey, until: Option<Moment>, ending: Option<CancelHow>) -> Self {
+        let (stage, parts, seen) = (WaitStage::Checking, Vec::new(), Vec::new());
+        Self { parent, until, ending, stage, parts, seen, has_listened: false, empty_polls: 0 }
     }
 
     pub const fn request(&self) -> RequestKey {
-        self.whole
+        self.parent
     }
 
     pub const fn until(&self) -> Option<Moment> {
@@ -154,15 +154,15 @@ impl CrossShardWait {
 
     /// Whether `request` is this wait's request, and no take is in flight.
     pub fn may_be_answered(&self, request: RequestKey) -> bool {
-        self.whole == request && !matches!(self.stage, WaitStage::Taking { .. })
+        self.parent == request && !matches!(self.stage, WaitStage::Taking { .. })
     }
 
-    pub fn start(&mut self, whole: &Request, routing: &RoutingTable) -> Next<'static> {
-        let command = Command::of(whole);
+    pub fn start(&mut self, parent: &Request, routing: &RoutingTable) -> Next<'static> {
+        let command = Command::of(parent);
         // A busy task queue has tasks in every part, so looking at all of them first would be wasted work.
         let is_likely =
             command.is_of_tasks() && PartedName::of(command.key(0)).is_some() && command.has_leader(0, routing);
-        is_likely.then(|| self.take_from(&command, 0)).flatten().unwrap_or_else(|| self.look(whole, routing))
+        is_likely.then(|| self.take_from(&command, 0)).flatten().unwrap_or_else(|| self.check_keys(parent, routing))
     }
 
     /// Takes from one key. Returns `None` if the command has no single-key form.
@@ -175,29 +175,29 @@ impl CrossShardWait {
         Some(Next::Send(vec![command.part(number, PendingKind::Transaction, body)]))
     }
 
-    pub fn look(&mut self, whole: &Request, routing: &RoutingTable) -> Next<'static> {
+    pub fn check_keys(&mut self, parent: &Request, routing: &RoutingTable) -> Next<'static> {
         if let Some(how) = self.ending.filter(|_| self.has_listened) {
-            return unserved(whole, how);
+            return unserved(parent, how);
         }
-        let command = Command::of(whole);
-        (self.stage, self.seen) = (WaitStage::Looking, vec![None; command.positions.len()]);
+        let command = Command::of(parent);
+        (self.stage, self.seen) = (WaitStage::Checking, vec![None; command.positions.len()]);
         // Task workers continue with the queues whose shards have a leader.
         let mut numbers = Vec::from_iter(0..command.positions.len());
         numbers.retain(|number| !command.is_of_tasks() || command.has_leader(*number, routing));
         let read = |number| match command.is_of_streams() {
             true => request_of(&[b"XREVRANGE", command.key(number), b"+", b"-", b"COUNT", b"1"]),
-            false => command.look_at(number),
+            false => command.check_of(number),
         };
         let numbers = if numbers.is_empty() { vec![0] } else { numbers };
         Next::Send(numbers.into_iter().map(|number| command.part(number, PendingKind::Command, read(number))).collect())
     }
 
     /// Chooses the next stage once all keys have been looked at.
-    fn choose(&mut self, whole: &mut Request) -> Next<'static> {
-        let mut command = Command::of(whole);
+    fn choose(&mut self, parent: &mut Request) -> Next<'static> {
+        let mut command = Command::of(parent);
         if command.is_of_streams() {
-            whole.fill_with(self.fix_ids(&command));
-            command = Command::of(whole);
+            parent.fill_with(self.fix_ids(&command));
+            command = Command::of(parent);
         }
         let found = self.seen.iter().position(Option::is_some);
         let first = found.filter(|_| command.taking == Some(Taking::First));
@@ -210,7 +210,7 @@ impl CrossShardWait {
             self.stage = WaitStage::Taking { is_of_one: false };
             Next::Send(vec![command.part(0, PendingKind::CrossShard { is_transaction: false }, command.bytes.clone())])
         } else {
-            self.listen(whole)
+            self.listen(parent)
         }
     }
 
@@ -229,12 +229,12 @@ impl CrossShardWait {
         request_of(&words)
     }
 
-    fn listen(&mut self, whole: &Request) -> Next<'static> {
+    fn listen(&mut self, parent: &Request) -> Next<'static> {
         if let Some(how) = self.ending {
-            return unserved(whole, how);
+            return unserved(parent, how);
         }
         (self.stage, self.has_listened, self.empty_polls) = (WaitStage::Listening, true, 0);
-        let command = Command::of(whole);
+        let command = Command::of(parent);
         Next::Send((0..command.positions.len()).map(|number| self.long_poll(&command, number)).collect())
     }
 
@@ -243,13 +243,13 @@ impl CrossShardWait {
             let last = self.seen[number].as_deref().unwrap_or(b"0");
             request_of(&[b"XREAD", b"COUNT", b"1", b"STREAMS", command.key(number), last])
         } else {
-            command.look_at(number)
+            command.check_of(number)
         };
         command.part(number, PendingKind::Listen, read)
     }
 
     /// Creates the request for a part, which the caller then queues.
-    pub fn claim(
+    pub fn allocate(
         &mut self,
         part: Part,
         requests: &mut Requests,
@@ -261,8 +261,8 @@ impl CrossShardWait {
         // A pop must outlast a failover, because an unknown outcome would lose the element.
         let is_take = !matches!(kind, PendingKind::Command | PendingKind::Listen);
         let timeout = if is_take && spec.is_write() { deadlines::LONGEST - Duration::from_secs(5) } else { timeout };
-        let Request { client, selection, resp3, shard, .. } = requests[self.whole];
-        let key = requests.claim(client, now, Deadline::after(now, timeout));
+        let Request { client, selection, resp3, shard, .. } = requests[self.parent];
+        let key = requests.allocate(client, now, Deadline::after(now, timeout));
         let request = &mut requests[key];
         (request.shard, request.slot) = (routing.owner(slot).unwrap_or(shard), Some(slot));
         (request.answer, request.class, request.command) =
@@ -280,36 +280,36 @@ impl CrossShardWait {
         &mut self,
         part: RequestKey,
         answer: &'a [u8],
-        whole: &mut Request,
+        parent: &mut Request,
         routing: &RoutingTable,
     ) -> Option<Next<'a>> {
         let (_, number) = self.parts.extract_if(.., |(other, _)| *other == part).next()?;
         let is_outage = Outage::of(answer, false).is_some();
         Some(match self.stage {
             // A take from streams needs all of their shards, and would outlast the client's timeout.
-            WaitStage::Looking if is_outage && Command::of(whole).is_of_streams() => {
+            WaitStage::Checking if is_outage && Command::of(parent).is_of_streams() => {
                 self.has_listened = true;
                 Next::Restart
             }
-            WaitStage::Looking => {
+            WaitStage::Checking => {
                 self.seen[number] = seen_in(answer);
-                self.parts.is_empty().then(|| self.choose(whole))?
+                self.parts.is_empty().then(|| self.choose(parent))?
             }
             WaitStage::Listening if answer == NOTHING_CAME && self.empty_polls < EMPTY_POLLS_MAX * self.seen.len() => {
                 self.empty_polls += 1;
-                Next::Send(vec![self.long_poll(&Command::of(whole), number)])
+                Next::Send(vec![self.long_poll(&Command::of(parent), number)])
             }
             WaitStage::Listening => Next::Restart,
             WaitStage::Taking { is_of_one } => {
                 let reply = answer.strip_prefix(b"*1\r\n").filter(|_| is_of_one).unwrap_or(answer);
                 // A blocked client keeps waiting during an outage.
                 let is_unsent = reply.strip_prefix(b"-").is_some_and(errors::is_not_executed)
-                    || is_outage && !Command::of(whole).spec.is_write();
+                    || is_outage && !Command::of(parent).spec.is_write();
                 if is_unsent || is_of_one && is_nothing(reply) {
                     self.has_listened |= is_unsent;
-                    self.look(whole, routing)
+                    self.check_keys(parent, routing)
                 } else if is_nothing(reply) {
-                    self.listen(whole)
+                    self.listen(parent)
                 } else {
                     Next::Reply(reply.into())
                 }
@@ -318,13 +318,13 @@ impl CrossShardWait {
     }
 
     /// Cancels the wait after a timeout or `CLIENT UNBLOCK`.
-    pub fn cancel(&mut self, how: CancelHow, whole: &Request) -> Option<Next<'static>> {
+    pub fn cancel(&mut self, how: CancelHow, parent: &Request) -> Option<Next<'static>> {
         self.ending = Some(how);
         let mut is_taking = matches!(self.stage, WaitStage::Taking { .. });
         if planted::is(Bug::PopTimedOutEarly) {
             is_taking = false;
         }
-        (self.has_listened && !is_taking).then(|| unserved(whole, how))
+        (self.has_listened && !is_taking).then(|| unserved(parent, how))
     }
 
     /// The outstanding requests.
@@ -338,8 +338,8 @@ impl CrossShardWait {
     }
 }
 
-fn unserved(whole: &Request, how: CancelHow) -> Next<'static> {
-    Next::Reply(unserved_reply(whole, how).into())
+fn unserved(parent: &Request, how: CancelHow) -> Next<'static> {
+    Next::Reply(unserved_reply(parent, how).into())
 }
 
 /// Parses the reply to a look: empty for an existing list or sorted set, the last ID for a stream. `None` for a missing key or an error.

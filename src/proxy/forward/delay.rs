@@ -29,9 +29,9 @@ pub struct Delay {
 
 impl Delay {
     /// Records that a request has waited for something since it arrived at `born`, or since the previous call.
-    pub fn note(&mut self, waited_for: WaitedFor, born: Moment, now: Moment) {
-        if self.until <= born {
-            *self = Self { until: born, ..Self::default() };
+    pub fn note(&mut self, waited_for: WaitedFor, accepted_at: Moment, now: Moment) {
+        if self.until <= accepted_at {
+            *self = Self { until: accepted_at, ..Self::default() };
         }
         let so_far = if self.latest.0 == waited_for { self.latest.1 } else { Duration::ZERO };
         self.latest = (waited_for, so_far + now.since(self.until));
@@ -42,8 +42,8 @@ impl Delay {
     }
 
     /// The main cause of delay for a request that arrived at `born`, if it was delayed for at least half of its time.
-    fn of(&self, born: Moment, now: Moment) -> Option<WaitedFor> {
-        (self.until > born && self.until.since(born) >= now.since(self.until)).then_some(self.longest.0)
+    fn of(&self, accepted_at: Moment, now: Moment) -> Option<WaitedFor> {
+        (self.until > accepted_at && self.until.since(accepted_at) >= now.since(self.until)).then_some(self.longest.0)
     }
 }
 
@@ -79,7 +79,7 @@ pub fn cause_of_failure(request: &Request, client: &RaftClient, routing: &Routin
         (WaitedFor::LaggingReplica, _) => Cause::LaggingReplica,
         (WaitedFor::Locks, _) => Cause::Locks,
         _ if request.backend.refused == Some(RefusalReason::Busy) => Cause::Overload,
-        _ if request.state != State::Handed && !is_first => Cause::EarlierRequests,
+        _ if request.state != State::InFlight && !is_first => Cause::EarlierRequests,
         _ => Cause::Slow,
     }
 }
@@ -94,11 +94,11 @@ pub fn cause_of_slowness(
 ) -> WaitedFor {
     let delay = client.queue(request.shard).and_then(RequestQueue::delay);
     let is_overdue = request.deadline.has_passed(now);
-    match delay.and_then(|delay| delay.of(request.born, now)) {
+    match delay.and_then(|delay| delay.of(request.accepted_at, now)) {
         Some(waited_for) => waited_for,
         None if is_overdue && routing.leader_node(request.shard).is_none() => WaitedFor::Leader,
         // Replies are never empty, so the request is failing without even a refusal from its node.
-        None if reply_bytes == 0 && request.state == State::Handed => WaitedFor::SilentNode,
+        None if reply_bytes == 0 && request.state == State::InFlight => WaitedFor::SilentNode,
         None if request.backend.refused == Some(RefusalReason::Locked) => WaitedFor::Locks,
         None if request.backend.has_moved || request.backend.refused == Some(RefusalReason::SlotMoving) => {
             WaitedFor::MovingSlot

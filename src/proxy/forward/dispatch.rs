@@ -28,10 +28,10 @@ impl Frontend<RaftShards> {
     /// Dispatches as many requests from a client's queue as possible.
     pub(super) fn dispatch(&mut self, client_id: ClientId, at: usize) {
         let client = &self.clients[client_id];
-        if client.backend.settled_at == self.backend.routing.changes() && !client.backend.queues[at].has_misplaced() {
+        if client.backend.checked_at == self.backend.routing.changes() && !client.backend.queues[at].has_misplaced() {
             return self.send_queued(client_id, at);
         }
-        if let Some(at) = self.sort_out(client_id, at) {
+        if let Some(at) = self.reroute(client_id, at) {
             self.send_queued(client_id, at);
         }
     }
@@ -48,7 +48,7 @@ impl Frontend<RaftShards> {
 
     /// Retries every queue that waits for a node or for a backoff to end.
     pub(super) fn retry_queues(&mut self) {
-        for (listed, shard) in std::mem::take(&mut self.backend.listed) {
+        for (listed, shard) in std::mem::take(&mut self.backend.retry_list) {
             let Some(client) = self.clients.find(listed) else { continue };
             let at = client.backend.queue_at(shard);
             client.backend.queues[at].unlist();
@@ -61,14 +61,14 @@ impl Frontend<RaftShards> {
     }
 
     /// Handles a node's refusal: schedules a retry, or fails the request.
-    pub(crate) fn take_refusal(&mut self, node: NodeIndex, refusal: Refusal) {
-        let Some(key) = self.requests.find(refusal.id).filter(|k| self.is_handed_to(*k, node)) else { return };
-        self.came_back(key);
+    pub(crate) fn receive_refusal(&mut self, node: NodeIndex, refusal: Refusal) {
+        let Some(key) = self.requests.find(refusal.id).filter(|k| self.is_in_flight_to(*k, node)) else { return };
+        self.end_in_flight(key);
         self.env.stats().retries(refusal.reason).add(1);
         let request = &mut self.requests[key];
         request.backend.refused = Some(refusal.reason);
         let (client_id, shard, write) = (request.client, request.shard, request.write);
-        request.backend.maybe_taken |= write && refusal.reason == RefusalReason::Unknown;
+        request.backend.outcome_unknown |= write && refusal.reason == RefusalReason::Unknown;
         if refusal.reason == RefusalReason::Behind {
             self.backend.slow_followers.note_behind(request, &mut self.backend.routing, self.env.now());
         }
@@ -97,10 +97,10 @@ impl Frontend<RaftShards> {
         let queue = &mut client.backend.queues[at];
         queue.refuse(&mut self.requests, key);
         let request = &self.requests[key];
-        let is_full =
-            matches!(refusal.reason, RefusalReason::DiskFull | RefusalReason::TooLong) && !request.backend.maybe_taken;
+        let is_full = matches!(refusal.reason, RefusalReason::DiskFull | RefusalReason::TooLong)
+            && !request.backend.outcome_unknown;
         if refusal.reason == RefusalReason::Backpressure {
-            queue.progress().note_congestion(request.born, self.env.now());
+            queue.progress().note_congestion(request.accepted_at, self.env.now());
         }
         if refusal.reason != RefusalReason::Superseded && !goes_on && !is_full {
             queue.back_off(refusal.reason, write, self.env.now());
@@ -108,7 +108,7 @@ impl Frontend<RaftShards> {
         // If the node is still the leader, it was only too slow to commit.
         let is_slow = refusal.reason == RefusalReason::Unknown && self.backend.routing.leader_node(shard) == Some(node);
         if let Some(waited_for) = if is_slow { Some(WaitedFor::BusyShard) } else { delay::of_refusal(refusal.reason) } {
-            queue.note_delay(waited_for, self.requests[key].born, queue.resumes_at(self.env.now()));
+            queue.note_delay(waited_for, self.requests[key].accepted_at, queue.resumes_at(self.env.now()));
         }
         // Another attempt would need as many round trips, and hold its locks for as long again.
         let is_hopeless = refusal.reason == RefusalReason::RoundTrips;
@@ -116,9 +116,9 @@ impl Frontend<RaftShards> {
         let request = &self.requests[key];
         let outcome = match refusal.reason {
             reason if request.backend.kind.is_blocking() => {
-                self.take_refused_wait(key, reason).then_some(Outcome::Unknown)
+                self.note_refused_wait(key, reason).then_some(Outcome::Unknown)
             }
-            reason if request.backend.maybe_taken && (is_late || reason == RefusalReason::Forgotten) => {
+            reason if request.backend.outcome_unknown && (is_late || reason == RefusalReason::Forgotten) => {
                 Some(Outcome::Unknown)
             }
             _ if is_late => Some(Outcome::TimedOut),
@@ -144,7 +144,7 @@ impl Frontend<RaftShards> {
     pub(super) fn extend_deadlines(&mut self) {
         let timeout = self.env.settings().limits.request_deadline;
         let is_soon = |request: &Request| request.deadline.remaining(self.env.now()) < timeout;
-        let is_queued = |request: &Request| matches!(request.state, State::Waiting | State::Refused | State::Handed);
+        let is_queued = |request: &Request| matches!(request.state, State::Waiting | State::Refused | State::InFlight);
         for key in self.requests.select(|request| is_soon(request) && is_queued(request)) {
             self.extend_deadline(key);
         }
@@ -160,7 +160,7 @@ impl Frontend<RaftShards> {
     pub(crate) fn give_up_deadly_reads(&mut self, node: NodeIndex) {
         let sent = self.backend.links[node].outbox.sent_position();
         let suspects = self.requests.select(|f| {
-            f.state == State::Handed && f.backend.node == node && f.backend.position <= sent && f.may_take_long()
+            f.state == State::InFlight && f.backend.node == node && f.backend.position <= sent && f.may_take_long()
         });
         let mut deadly = Vec::new();
         for key in suspects {
@@ -171,7 +171,7 @@ impl Frontend<RaftShards> {
         for id in deadly {
             let Some(key) = self.requests.find(id) else { continue };
             let (client_id, shard) = (self.requests[key].client, self.requests[key].shard);
-            self.came_back(key);
+            self.end_in_flight(key);
             self.give_up(key, Outcome::TimedOut);
             self.reopen_queue(client_id, shard);
         }
@@ -209,7 +209,7 @@ impl Frontend<RaftShards> {
     /// Recalls the dispatched requests that match `which`; `taken` tells which may have been executed. Those behind them in their queues
     /// are recalled too, or a later read could return older data than an earlier one (docs/internals/consistency.md: in order, R1).
     pub(super) fn recall_those(&mut self, which: impl Fn(&Request) -> bool, taken: impl Fn(&Request) -> bool) {
-        self.recall_from(self.requests.select(|f| f.state == State::Handed && which(f)), taken);
+        self.recall_from(self.requests.select(|f| f.state == State::InFlight && which(f)), taken);
     }
 
     pub(super) fn recall_from(&mut self, firsts: Vec<RequestKey>, taken: impl Fn(&Request) -> bool) {
@@ -228,21 +228,21 @@ impl Frontend<RaftShards> {
         }
         for key in recalled {
             // It has already come back.
-            if self.requests[key].state != State::Handed {
+            if self.requests[key].state != State::InFlight {
                 continue;
             }
-            self.came_back(key);
+            self.end_in_flight(key);
             self.requests.change_id(key);
             let request = &mut self.requests[key];
             let (client_id, shard) = (request.client, request.shard);
-            request.backend.maybe_taken |= request.write && taken(request);
+            request.backend.outcome_unknown |= request.write && taken(request);
             let client = &mut self.clients[client_id];
             let at = client.backend.queue_at(shard);
             client.backend.queues[at].refuse(&mut self.requests, key);
             let request = &self.requests[key];
             let is_up = self.backend.routing.node(request.backend.node).up;
             let waited_for = if is_up { WaitedFor::Leader } else { WaitedFor::SilentNode };
-            client.backend.queues[at].note_delay(waited_for, request.born, self.env.now());
+            client.backend.queues[at].note_delay(waited_for, request.accepted_at, self.env.now());
             queues.push((client_id, shard));
         }
         queues.sort_unstable();
@@ -270,7 +270,7 @@ impl Frontend<RaftShards> {
             self.backpressure.add(&mut client.backlog, refused, bytes);
         } else if client.backend.stuck_wait(at, &self.requests).is_some() && client.backend.queues[at].list() {
             // It is recalled at the next retry, unless its own refusal arrives first.
-            self.backend.listed.push((client.reference(client_id), shard));
+            self.backend.retry_list.push((client.reference(client_id), shard));
         }
         self.dispatch(client_id, at);
     }
@@ -289,7 +289,7 @@ impl Frontend<RaftShards> {
         while let Some(key) = next.filter(|key| self.requests[*key].state == State::Refused) {
             let request = &self.requests[key];
             next = request.backend.next_in_queue.some();
-            if request.backend.maybe_taken && request.write {
+            if request.backend.outcome_unknown && request.write {
                 given_up.append(&mut forgotten);
             } else if request.backend.refused == Some(RefusalReason::Forgotten) && !request.backend.kind.is_blocking() {
                 forgotten.push(key);
@@ -327,7 +327,7 @@ impl Frontend<RaftShards> {
         let request = &mut self.requests[key];
         let kind = request.backend.kind;
         let Some(identity) = request.backend.identity.take_if(|_| !kind.is_blocking()) else { return };
-        if !matches!(kind, PendingKind::Split(SplitParts { recut: true, .. })) {
+        if !matches!(kind, PendingKind::Split(SplitParts { is_resplit: true, .. })) {
             return self.backend.write_ids.give_back(identity.id.sequence, kind.names());
         }
         for ordinal in request.renumber() {
@@ -351,7 +351,7 @@ impl Frontend<RaftShards> {
         let (now, grace) = (self.env.now(), ANSWER_GRACE + self.backend.links.round_trip());
         let overdue = self.requests.select(|f| match f.state {
             State::Waiting | State::Refused => f.deadline.has_passed(now),
-            State::Handed => f.deadline.with_grace(grace).has_passed(now),
+            State::InFlight => f.deadline.with_grace(grace).has_passed(now),
             State::Free | State::Scattered | State::Ready => false,
         });
         let overdue: Vec<u64> = overdue.into_iter().map(|key| self.requests.id(key)).collect();
@@ -365,17 +365,17 @@ impl Frontend<RaftShards> {
                 continue;
             }
             let (client_id, shard) = (request.client, request.shard);
-            let handed = request.state == State::Handed;
+            let in_flight = request.state == State::InFlight;
             // A dispatched request that is still in the output buffer will be sent too.
-            let mut taken = handed
-                || request.backend.maybe_taken
-                || request.backend.kind.is_blocking() && request.backend.hands > 0;
+            let mut taken = in_flight
+                || request.backend.outcome_unknown
+                || request.backend.kind.is_blocking() && request.backend.attempts > 0;
             if planted::is(Bug::UnknownCalledNotSent) {
                 taken = false;
             }
             let outcome = if taken && request.write { Outcome::Unknown } else { Outcome::TimedOut };
-            if handed {
-                self.came_back(key);
+            if in_flight {
+                self.end_in_flight(key);
             }
             let gone = self.given_up_wait(key);
             self.give_up(key, outcome);
@@ -387,7 +387,7 @@ impl Frontend<RaftShards> {
     /// Whether the reply to an overdue request is on its way, or may be queued behind other replies that are.
     fn is_coming(&self, key: RequestKey) -> bool {
         let request = &self.requests[key];
-        if request.state != State::Handed {
+        if request.state != State::InFlight {
             return false;
         }
         let (link, due) = (&self.backend.links[request.backend.node], request.deadline.with_grace(ANSWER_GRACE));
@@ -397,13 +397,13 @@ impl Frontend<RaftShards> {
         link.flow.may_bring(due, self.env.now()) || link.reader.arriving_reply().is_some_and(is_arriving)
     }
 
-    pub(super) fn is_handed_to(&self, key: RequestKey, node: NodeIndex) -> bool {
+    pub(super) fn is_in_flight_to(&self, key: RequestKey, node: NodeIndex) -> bool {
         let request = &self.requests[key];
-        request.state == State::Handed && request.backend.node == node
+        request.state == State::InFlight && request.backend.node == node
     }
 
     /// Updates the node's in-flight count when a dispatched request comes back.
-    pub(super) fn came_back(&mut self, key: RequestKey) {
+    pub(super) fn end_in_flight(&mut self, key: RequestKey) {
         let request = &self.requests[key];
         if !request.is_idle() {
             self.backend.routing.note_back(request.shard, request.backend.node);
@@ -437,7 +437,8 @@ impl Frontend<RaftShards> {
         if self.requests[key].backend.read.logging == Logging::Yes {
             self.release_write_id(key);
             let request = &mut self.requests[key];
-            (request.write, request.backend.read.logging, request.backend.maybe_taken) = (false, Logging::No, false);
+            (request.write, request.backend.read.logging, request.backend.outcome_unknown) =
+                (false, Logging::No, false);
         }
     }
 

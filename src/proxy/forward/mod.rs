@@ -32,7 +32,7 @@ mod target;
 mod tests;
 mod write_ids;
 
-pub use self::all_keys::Cover;
+pub use self::all_keys::AllKeys;
 pub use self::request::PendingKind;
 
 use std::sync::Arc;
@@ -61,8 +61,8 @@ use crate::proxy::process::{
     WaitedFor, WorkerStats,
 };
 use crate::proxy::routing::{
-    AnswerHook, Backend, BackendStats, CrossShard, Cut, FanOut, PubSub, ShardMap, Subscribers, Supported, Taken,
-    TickRate, Unsupported,
+    Acceptance, AnswerHook, Backend, BackendStats, CrossShard, FanOut, PubSub, ShardMap, SplitPlan, Subscribers,
+    Supported, TickRate, Unsupported,
 };
 use crate::random::Random;
 use crate::topology::gates::{
@@ -86,7 +86,7 @@ pub struct RaftShards {
     pub(crate) routing: RoutingTable,
     pub(crate) catalog: Option<Arc<Catalog>>,
     /// The feature level whose commands clients may use.
-    pub(crate) offered: Level,
+    pub(crate) enabled_level: Level,
     /// The step limit of scripts that the catalog sets.
     pub(crate) script_steps: Option<u32>,
     pub(crate) other_proxies: crate::proxy::features::OtherProxies,
@@ -113,7 +113,7 @@ pub struct RaftShards {
     /// The last known leader node of each shard.
     leaders: Vec<Option<NodeIndex>>,
     /// Queues that wait for a node or for a backoff to end.
-    listed: Vec<(ClientRef, ShardIndex)>,
+    retry_list: Vec<(ClientRef, ShardIndex)>,
     wait_ends: blocked::WaitEnds,
     orphan_requests: orphans::OrphanRequests,
     /// The request count at the last tick, and the time of the last activity.
@@ -163,20 +163,20 @@ impl ShardMap for RaftShards {
     }
 
     fn has_databases(&self) -> Option<bool> {
-        self.offers(DATABASES_FROM)
+        self.is_enabled(DATABASES_FROM)
     }
 
     fn has_standalone_databases(&self) -> bool {
         self.catalog.as_ref().is_some_and(|catalog| catalog.has_standalone_databases)
     }
 
-    fn offered_level(&self) -> Level {
-        self.offered
+    fn enabled_level(&self) -> Level {
+        self.enabled_level
     }
 
     #[inline]
     fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
-        resolve_at(args, self.offered)
+        resolve_at(args, self.enabled_level)
     }
 }
 
@@ -195,7 +195,7 @@ impl BackendStats for RaftShards {
     }
 
     fn roster(&self, now: Moment) -> Option<&[RosterEntry]> {
-        (self.offered >= ROSTER_FROM).then(|| crate::proxy::leaders::known(&self.links, &self.routing, now))
+        (self.enabled_level >= ROSTER_FROM).then(|| crate::proxy::leaders::known(&self.links, &self.routing, now))
     }
 
     fn departed(&self, now: Moment) -> &[RosterEntry] {
@@ -243,7 +243,7 @@ impl Backend for RaftShards {
             rng: Random::new(settings.seed),
             routing: RoutingTable::new(settings.zone.clone()),
             catalog: None,
-            offered: Level::FIRST,
+            enabled_level: Level::FIRST,
             script_steps: None,
             departures: None,
             arrivals: crate::proxy::features::Arrivals::default(),
@@ -265,7 +265,7 @@ impl Backend for RaftShards {
             large_replies: LargeReplies::default(),
             pubsub: Box::new(crate::proxy::features::PubSubState::new(now)),
             leaders: Vec::new(),
-            listed: Vec::new(),
+            retry_list: Vec::new(),
             wait_ends: blocked::WaitEnds::default(),
             orphan_requests: orphans::OrphanRequests::default(),
             activity: (0, now),
@@ -292,56 +292,59 @@ impl Backend for RaftShards {
     }
 
     /// A command that the cluster might support waits until the feature level is known.
-    fn take_unresolved(
+    fn handle_unresolved(
         frontend: &mut RaftFrontend,
         client: ClientId,
         args: Args<'_>,
         error: CommandError,
-    ) -> Result<&'static CommandSpec, Taken> {
-        if matches!(error, CommandError::UnknownCommand) && is_search(args) && frontend.backend.offered >= SEARCH_FROM {
+    ) -> Result<&'static CommandSpec, Acceptance> {
+        if matches!(error, CommandError::UnknownCommand)
+            && is_search(args)
+            && frontend.backend.enabled_level >= SEARCH_FROM
+        {
             return Err(frontend.refuse_known(client, &crate::protocol::search::errors::unsupported(args.name())));
         }
-        let Some(spec) = resolve(args).ok().filter(|spec| frontend.backend.offers(spec.level).is_none()) else {
+        let Some(spec) = resolve(args).ok().filter(|spec| frontend.backend.is_enabled(spec.level).is_none()) else {
             return Err(frontend.refuse_unresolved(client, args, error));
         };
         frontend.clients[client].session.note(spec, frontend.env.now());
         Err(match frontend.wait_for_owner(client) {
-            Taken::Later => Taken::Later,
-            Taken::Yes => frontend.refuse_known(client, errors::NO_OWNER),
+            Acceptance::Later => Acceptance::Later,
+            Acceptance::Accepted => frontend.refuse_known(client, errors::NO_OWNER),
         })
     }
 
-    fn take(frontend: &mut RaftFrontend, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+    fn take(frontend: &mut RaftFrontend, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
         match spec.route {
-            Route::EveryShard(merge) => frontend.take_covering(client, spec, args, merge),
-            Route::Search => frontend.take_search(client, spec, args),
-            Route::Cursor => frontend.take_cursor(client, spec, args),
-            _ => frontend.take_blocking(client, spec, args),
+            Route::EveryShard(merge) => frontend.handle_all_keys(client, spec, args, merge),
+            Route::Search => frontend.handle_search(client, spec, args),
+            Route::Cursor => frontend.handle_cursor(client, spec, args),
+            _ => frontend.handle_blocking(client, spec, args),
         }
     }
 
-    fn take_connection(
+    fn handle_connection(
         frontend: &mut RaftFrontend,
         client: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
-    ) -> Option<Taken> {
+    ) -> Option<Acceptance> {
         match spec.id {
-            CommandId::Publish | CommandId::SPublish => Some(frontend.take_publish(client, spec, args)),
+            CommandId::Publish | CommandId::SPublish => Some(frontend.handle_publish(client, spec, args)),
             // Wait until the feature level is known, because a client that is refused does not retry.
             CommandId::Client if args.is(1, "tracking") && args.is(2, "on") => {
-                frontend.backend.offers(MESSAGES_FROM).is_none().then(|| frontend.refuse_without_owner(client))
+                frontend.backend.is_enabled(MESSAGES_FROM).is_none().then(|| frontend.refuse_without_owner(client))
             }
             CommandId::Client if args.is(1, "maint_notifications") => {
                 frontend.backend.arrivals.configure(client, args);
                 None
             }
             CommandId::Client => frontend.await_other_proxies(client, spec, args),
-            CommandId::Sync if frontend.backend.offers(SYNC_FROM).is_none() => {
+            CommandId::Sync if frontend.backend.is_enabled(SYNC_FROM).is_none() => {
                 Some(frontend.refuse_without_owner(client))
             }
-            CommandId::Sync => frontend.take_sync(client, spec),
-            CommandId::SwapDb if frontend.backend.offers(SWAP_FROM).is_none() => {
+            CommandId::Sync => frontend.handle_sync(client, spec),
+            CommandId::SwapDb if frontend.backend.is_enabled(SWAP_FROM).is_none() => {
                 Some(frontend.refuse_without_owner(client))
             }
             CommandId::Cluster if frontend.env.server_state().hides_cluster_from(&frontend.clients[client].session) => {
@@ -355,7 +358,7 @@ impl Backend for RaftShards {
                 frontend.await_version(client).or_else(|| frontend.await_earlier_messages(client, spec))
             }
             // The proxy answers `FUNCTION FLUSH` itself only once it knows that the cluster has no functions.
-            CommandId::Function if frontend.backend.offers(SCRIPTS_FROM).is_none() => {
+            CommandId::Function if frontend.backend.is_enabled(SCRIPTS_FROM).is_none() => {
                 Some(frontend.refuse_without_owner(client))
             }
             _ => frontend.await_earlier_messages(client, spec),
@@ -372,8 +375,8 @@ impl Backend for RaftShards {
     }
 
     #[inline]
-    fn launch(frontend: &mut RaftFrontend, request: RequestKey, many: bool) {
-        frontend.requests[request].backend.many = many;
+    fn enqueue(frontend: &mut RaftFrontend, request: RequestKey, is_multi_slot: bool) {
+        frontend.requests[request].backend.is_multi_slot = is_multi_slot;
         let session = &frontend.clients[frontend.requests[request].client].session;
         if session.listens() {
             crate::proxy::features::mark_tracked(&mut frontend.requests[request], session);
@@ -381,9 +384,9 @@ impl Backend for RaftShards {
         frontend.enter_queue(request);
     }
 
-    fn parts_answered(frontend: &mut RaftFrontend, whole: RequestKey) {
-        if !frontend.continue_scan(whole) {
-            frontend.finish_parts(whole);
+    fn parts_answered(frontend: &mut RaftFrontend, parent: RequestKey) {
+        if !frontend.continue_scan(parent) {
+            frontend.finish_parts(parent);
         }
     }
 
@@ -413,7 +416,7 @@ impl Backend for RaftShards {
     }
 
     fn withdraw(frontend: &mut RaftFrontend, request: RequestKey) {
-        frontend.forget_place(request);
+        frontend.withdraw_request(request);
     }
 
     fn client_leaves(frontend: &mut RaftFrontend, client: ClientId) {
@@ -425,8 +428,9 @@ impl Backend for RaftShards {
     }
 
     fn departed_proxies(frontend: &mut RaftFrontend, is_wanted: bool) -> Vec<Departure> {
-        let (RaftShards { departures, links, offered, .. }, process) = (&mut frontend.backend, frontend.env.process());
-        if !is_wanted || *offered < ROSTER_FROM {
+        let (RaftShards { departures, links, enabled_level, .. }, process) =
+            (&mut frontend.backend, frontend.env.process());
+        if !is_wanted || *enabled_level < ROSTER_FROM {
             *departures = None;
             return Vec::new();
         }
@@ -448,7 +452,7 @@ impl Backend for RaftShards {
         self.recheck || self.leaderless.has_clients_to_check()
     }
 
-    fn settle(frontend: &mut RaftFrontend) {
+    fn run_deferred(frontend: &mut RaftFrontend) {
         if std::mem::take(&mut frontend.backend.recheck) {
             frontend.follow_leaders();
             frontend.review_pubsub();
@@ -467,13 +471,13 @@ impl Backend for RaftShards {
         }
 
         frontend.tick_nodes();
-        frontend.backend.offer_level();
+        frontend.backend.enable_level();
         frontend.expire_waits();
         frontend.review_pubsub();
         frontend.announce_arrivals();
         frontend.answer_settled_unblocks();
         frontend.backend.leaderless.forget_recovered(&frontend.backend.routing);
-        frontend.backend.recheck |= !frontend.backend.listed.is_empty();
+        frontend.backend.recheck |= !frontend.backend.retry_list.is_empty();
     }
 
     fn expire(frontend: &mut RaftFrontend) {
@@ -496,7 +500,7 @@ impl Backend for RaftShards {
         let attempts =
             links.filter(|(_, node)| node.listed).filter_map(|(link, _)| link.health.next_attempt(frontend.env.now()));
         let next_attempt = attempts.min();
-        let is_waiting = !frontend.backend.listed.is_empty()
+        let is_waiting = !frontend.backend.retry_list.is_empty()
             || frontend.backend.other_proxies.is_unblocking()
             || frontend.next_timeout().is_some_and(|left| left < SOON)
             || next_attempt.is_some_and(|left| left < SOON);
@@ -511,15 +515,15 @@ impl Backend for RaftShards {
 
 impl FanOut<RaftShards> for Supported {
     /// A write is split by slot, so that each slot's part has its own write ID (docs/internals/consistency.md: a number per slot, R10).
-    fn fill_part(self, request: &mut Request, args: Args<'_>, cut: &Cut, part: usize, merge: Merge) {
+    fn fill_part(self, request: &mut Request, args: Args<'_>, plan: &SplitPlan, part: usize, merge: Merge) {
         let mut bytes = std::mem::take(&mut request.bytes);
         if request.write {
-            let parts = cut.write_split(args, part, &mut bytes);
+            let parts = plan.write_split(args, part, &mut bytes);
             if parts > 1 {
-                request.backend.kind = PendingKind::Split(SplitParts { merge, count: parts, recut: false });
+                request.backend.kind = PendingKind::Split(SplitParts { merge, count: parts, is_resplit: false });
             }
         } else {
-            cut.write_part(args, part, &mut bytes);
+            plan.write_part(args, part, &mut bytes);
         }
         request.fill_with(bytes);
     }
@@ -528,14 +532,14 @@ impl FanOut<RaftShards> for Supported {
         backend.routing.owners().next().is_some()
     }
 
-    fn ask_all(self, frontend: &mut RaftFrontend, whole: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
-        frontend.count_keys(whole, spec, command);
+    fn ask_all(self, frontend: &mut RaftFrontend, parent: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
+        frontend.count_keys(parent, spec, command);
     }
 }
 
 impl CrossShard<RaftShards> for Supported {
     fn is_available(self, backend: &RaftShards) -> Option<bool> {
-        backend.offers(CROSS_SHARD_FROM)
+        backend.is_enabled(CROSS_SHARD_FROM)
     }
 
     /// A shard counts even before it owns slots.
@@ -547,11 +551,11 @@ impl CrossShard<RaftShards> for Supported {
         frontend.uses_only_queue(client, shard)
     }
 
-    fn launch(self, frontend: &mut RaftFrontend, request: RequestKey) {
+    fn enqueue(self, frontend: &mut RaftFrontend, request: RequestKey) {
         frontend.requests[request].make_cross_shard();
         frontend.requests[request].backend.down_participant =
             frontend.backend.down_participant(&frontend.requests[request]);
-        RaftShards::launch(frontend, request, false);
+        RaftShards::enqueue(frontend, request, false);
     }
 }
 
@@ -567,7 +571,7 @@ impl Subscribers<RaftShards> for Supported {
 
 impl PubSub<RaftShards> for Supported {
     fn is_available(self, backend: &RaftShards) -> bool {
-        backend.offered >= MESSAGES_FROM
+        backend.enabled_level >= MESSAGES_FROM
     }
 
     fn admit_prefixes(
@@ -607,16 +611,16 @@ impl PubSub<RaftShards> for Supported {
         frontend.track_keys_read(request, keys);
     }
 
-    fn take_redirected(self, frontend: &mut RaftFrontend, redirected: Redirected) {
-        frontend.take_redirected(redirected);
+    fn receive_redirected(self, frontend: &mut RaftFrontend, redirected: Redirected) {
+        frontend.receive_redirected(redirected);
     }
 
     fn holds_for_fence(self, frontend: &mut RaftFrontend, request: RequestKey, reply: &[u8]) -> bool {
         frontend.holds_reply(request, reply)
     }
 
-    fn take_fence_mail(self, frontend: &mut RaftFrontend, mail: FenceMail) {
-        frontend.take_fence_mail(mail);
+    fn receive_fence_mail(self, frontend: &mut RaftFrontend, mail: FenceMail) {
+        frontend.receive_fence_mail(mail);
     }
 }
 

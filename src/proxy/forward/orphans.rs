@@ -81,7 +81,7 @@ pub fn waits_for_leader(key: RequestKey, requests: &Requests, clients: &Clients,
         Some(wait) => wait.may_be_answered(key),
         None => {
             // A leader that has lost its quorum keeps its proposals until it learns their outcome.
-            let is_stuck = request.state == State::Handed && routing.leader_node(request.shard).is_none();
+            let is_stuck = request.state == State::InFlight && routing.leader_node(request.shard).is_none();
             (request.state == State::Waiting || is_stuck)
                 && matches!(request.backend.kind, PendingKind::Command | PendingKind::Block)
         }

@@ -18,7 +18,7 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::proxy::clients::{Answer, RequestKey, State};
 use crate::proxy::frontend::Frontend;
 use crate::proxy::leaders::{ReplicaRoute, RoutingTable};
-use crate::proxy::process::{ClientId, ClientRef, CommandClass, NOBODY, Outcome, ShardIndex};
+use crate::proxy::process::{ClientId, ClientRef, CommandClass, INTERNAL_CLIENT, Outcome, ShardIndex};
 
 /// A transfer of leadership, or the failover after a crash, takes less time.
 const GRACE: Duration = Duration::from_millis(200);
@@ -75,7 +75,7 @@ impl LeaderlessShards {
     /// Has a client checked at the end of the turn, because it may have requests behind one for a shard that is down.
     #[inline]
     pub fn check_later(&mut self, client: ClientRef) {
-        if self.has_down() && client.id != NOBODY {
+        if self.has_down() && client.id != INTERNAL_CLIENT {
             self.held_up.push(client);
         }
     }
@@ -102,7 +102,7 @@ impl Request {
             || self.backend.kind == PendingKind::Listen;
         let is_weak_read = self.is_read() && (self.level != ReadLevel::Strong || self.fallback.is_some());
         let is_internal = matches!(self.answer, Answer::Batch(_) | Answer::Backend(_));
-        let may_have_effect = self.backend.maybe_taken && !planted::is(Bug::SentWriteFailsEarly);
+        let may_have_effect = self.backend.outcome_unknown && !planted::is(Bug::SentWriteFailsEarly);
         !is_blocking && !is_weak_read && !is_internal && !may_have_effect && !self.command.id().may_run_orphaned()
     }
 }
@@ -125,7 +125,8 @@ impl RaftShards {
     pub(super) fn awaits_participant(&self, request: &Request, now: Moment) -> bool {
         request.backend.down_participant.is_some_and(|shard| {
             let is_confirmed = reachable_replicas(shard, &self.routing).next().is_some();
-            self.leaderless.is_down_for_nodes(shard, &self.routing) && (is_confirmed || now.since(request.born) < GRACE)
+            self.leaderless.is_down_for_nodes(shard, &self.routing)
+                && (is_confirmed || now.since(request.accepted_at) < GRACE)
         })
     }
 
@@ -168,9 +169,9 @@ impl Frontend<RaftShards> {
 
     fn holds_up_another(&self, key: RequestKey) -> bool {
         let request = &self.requests[key];
-        let whole = if let Answer::Part(whole) = request.answer { whole } else { key };
+        let parent = if let Answer::Part(parent) = request.answer { parent } else { key };
         let is_push = |it: &Request| it.state == State::Ready && it.body().starts_with(b">");
-        let mut behind = self.requests.chain_from(self.requests[whole].next.some());
+        let mut behind = self.requests.chain_from(self.requests[parent].next.some());
         let has_others =
             !self.clients[request.client].input().is_empty() || behind.any(|key| !is_push(&self.requests[key]));
         // The reads of a round are sent again if they fail.

@@ -18,8 +18,8 @@ pub fn is_in_window(client: &Client<RaftShards>, shard: ShardIndex, requests: &R
 /// not restart its deadline.
 #[inline]
 pub fn is_followed_by_own_part(answered: &Request, queue: &RequestQueue, requests: &Requests) -> bool {
-    let Answer::Part(whole) = answered.answer else { return false };
-    queue.first().is_some_and(|next| matches!(requests[next].answer, Answer::Part(other) if other == whole))
+    let Answer::Part(parent) = answered.answer else { return false };
+    queue.first().is_some_and(|next| matches!(requests[next].answer, Answer::Part(other) if other == parent))
 }
 
 impl Frontend<RaftShards> {
@@ -30,28 +30,29 @@ impl Frontend<RaftShards> {
         let phase_timeout = self.is_of_round(key).then(|| self.phase_timeout());
         let request = &mut self.requests[key];
         let Some(queue) = self.clients[request.client].backend.queue_mut(request.shard) else { return };
-        if request.state == State::Handed && request.backend.previous_in_queue.some().is_none() {
+        if request.state == State::InFlight && request.backend.previous_in_queue.some().is_none() {
             let link = &self.backend.links[request.backend.node];
             if request.backend.position > link.outbox.sent_position() && link.flow.is_sending(now) {
-                queue.progress().note_congestion(request.born, now);
+                queue.progress().note_congestion(request.accepted_at, now);
             }
         }
-        let timeout = phase_timeout.unwrap_or_else(|| self.env.settings().limits.patience(request.body().len()));
-        request.deadline.follow(*queue.progress(), request.born, timeout);
+        let timeout = phase_timeout.unwrap_or_else(|| self.env.settings().limits.timeout(request.body().len()));
+        request.deadline.follow(*queue.progress(), request.accepted_at, timeout);
     }
 
     /// Counts it as progress if the first request of a queue waits for a live replica that is busy with slow commands.
     fn note_slow_commands(&mut self, key: RequestKey) {
         let (request, routing, now) = (&self.requests[key], &self.backend.routing, self.env.now());
-        let handed = Some(request.backend.node).filter(|_| request.state == State::Handed);
+        let in_flight = Some(request.backend.node).filter(|_| request.state == State::InFlight);
         // A new leader takes no requests until it has applied its predecessor's entries.
         let leader = routing.leader_node(request.shard);
-        let is_awaited = |node| routing.node(node).up && (leader.is_none_or(|it| it == node) || handed == Some(node));
+        let is_awaited =
+            |node| routing.node(node).up && (leader.is_none_or(|it| it == node) || in_flight == Some(node));
         let is_delayed = routing.shard(request.shard).replicas.iter().any(|it| it.delayed && is_awaited(it.node));
         if is_delayed && request.backend.previous_in_queue.some().is_none() {
             let queues = self.clients[request.client].backend.queues.iter_mut();
             let behind = queues.filter(|queue| queue.shard() == request.shard || request.backend.holds);
-            behind.for_each(|queue| queue.progress().note_congestion(request.born, now));
+            behind.for_each(|queue| queue.progress().note_congestion(request.accepted_at, now));
         }
     }
 
@@ -62,10 +63,10 @@ impl Frontend<RaftShards> {
         let request = &self.requests[key];
         let queue = self.clients[request.client].backend.queue(request.shard);
         queue.and_then(RequestQueue::first).map(|first| &self.requests[first]).is_some_and(|first| {
-            first.state == State::Handed
+            first.state == State::InFlight
                 && !first.deadline.with_grace(deadlines::LONGEST).has_passed(self.env.now())
                 && self.backend.routing.node(first.backend.node).up
-                && self.backend.links[first.backend.node].flow.caught_up > first.born
+                && self.backend.links[first.backend.node].flow.caught_up > first.accepted_at
                 && first.may_take_long()
         })
     }

@@ -57,7 +57,7 @@ pub struct RequestQueue {
     /// The node that has the in-flight requests.
     node: NodeIndex,
     /// The number of in-flight requests.
-    handed: u32,
+    in_flight: u32,
     /// The number of in-flight writes.
     handed_writes: u32,
     /// The number of in-flight reads that follow writes.
@@ -97,7 +97,7 @@ impl RequestQueue {
             doubts_floor: false,
             generation,
             node: NodeIndex(0),
-            handed: 0,
+            in_flight: 0,
             handed_writes: 0,
             handed_after_writes: 0,
             handed_strong: 0,
@@ -131,7 +131,7 @@ impl RequestQueue {
     }
 
     pub const fn in_flight(&self) -> u32 {
-        self.handed
+        self.in_flight
     }
 
     pub const fn has_writes_in_flight(&self) -> bool {
@@ -141,7 +141,7 @@ impl RequestQueue {
     /// The node that has the in-flight requests, if there are any.
     #[inline]
     pub fn node(&self) -> Option<NodeIndex> {
-        (self.handed > 0).then_some(self.node)
+        (self.in_flight > 0).then_some(self.node)
     }
 
     pub const fn is_closed(&self) -> bool {
@@ -150,7 +150,7 @@ impl RequestQueue {
 
     /// Whether a refusal has closed it, and all its requests have come back.
     pub const fn may_reopen(&self) -> bool {
-        self.closed && self.handed == 0
+        self.closed && self.in_flight == 0
     }
 
     pub const fn has_misplaced(&self) -> bool {
@@ -179,7 +179,7 @@ impl RequestQueue {
     }
 
     /// Sets whether the next read must be `strong`, because the client may know of writes that the minimum read index does not cover.
-    pub const fn doubt_floor(&mut self, doubts: bool) {
+    pub const fn require_strong_read(&mut self, doubts: bool) {
         self.doubts_floor = doubts;
     }
 
@@ -190,7 +190,7 @@ impl RequestQueue {
         let came_since = |slot| routing.changed_at(slot) > self.confirmed_at;
         let is_sure = || {
             self.confirmed_at >= routing.shard(self.shard).gained_at
-                || !request.backend.many && !request.slot.is_none_or(came_since)
+                || !request.backend.is_multi_slot && !request.slot.is_none_or(came_since)
         };
         let is_raised = request.level == ReadLevel::Session && (self.doubts_floor || !is_sure());
         if is_raised { ReadLevel::Strong } else { request.level }
@@ -231,18 +231,18 @@ impl RequestQueue {
     /// Whether the next request has to wait for the replies of this round. `is_limited` says whether slow start applies to it.
     #[inline]
     pub fn waits_for_slow_start(&mut self, is_limited: impl FnOnce() -> bool) -> bool {
-        self.slow_start.holds(self.handed, is_limited)
+        self.slow_start.holds(self.in_flight, is_limited)
     }
 
     /// The same for a write whose request `is_long`, after `Backpressure`.
     #[inline]
     pub fn waits_for_resends(&mut self, is_long: impl FnOnce() -> bool) -> bool {
-        self.resends.holds(self.handed, is_long)
+        self.resends.holds(self.in_flight, is_long)
     }
 
     /// Starts the next round of slow start, if nothing is in flight.
     pub fn end_round(&mut self) {
-        if self.handed == 0 {
+        if self.in_flight == 0 {
             self.slow_start.end_round();
             self.resends.end_round();
         }
@@ -252,7 +252,7 @@ impl RequestQueue {
     /// flight, which include any plain read that is unproven.
     #[inline]
     pub fn turn_of(&self, requests: &Requests, key: RequestKey, level: Level) -> Turn {
-        self.chain.turn_of(requests, key, self.handed, level)
+        self.chain.turn_of(requests, key, self.in_flight, level)
     }
 
     /// Checks the reply to a request in a chain. A void one closes the queue.
@@ -268,7 +268,7 @@ impl RequestQueue {
     /// Removes a request that was answered at the log index `index`. Returns whether the queue may be able to send again.
     #[inline]
     pub fn note_reply(&mut self, requests: &mut Requests, key: RequestKey, index: LogIndex, now: Moment) -> bool {
-        debug_assert_eq!(requests[key].state, State::Handed);
+        debug_assert_eq!(requests[key].state, State::InFlight);
         self.remove(requests, key);
         self.floor = self.floor.max(index);
         let request = &requests[key];
@@ -276,15 +276,15 @@ impl RequestQueue {
             self.progress.note_reply(now);
         }
         if request.write || request.backend.read.strong {
-            self.confirmed_at = self.confirmed_at.max(request.backend.handed_at);
+            self.confirmed_at = self.confirmed_at.max(request.backend.sent_at);
             self.doubts_floor = false;
         }
         if self.closed {
             // The last request in flight may be a wait that has to be recalled.
-            return self.handed <= 1;
+            return self.in_flight <= 1;
         }
         self.refusals = 0;
-        self.handed == 0 && self.waiting().is_some()
+        self.in_flight == 0 && self.waiting().is_some()
     }
 
     /// Appends a request that comes from another queue.
@@ -298,8 +298,8 @@ impl RequestQueue {
 
     /// Records that a request that arrived at `born` is delayed.
     #[cold]
-    pub fn note_delay(&mut self, waited_for: WaitedFor, born: Moment, now: Moment) {
-        self.delay.get_or_insert_default().note(waited_for, born, now);
+    pub fn note_delay(&mut self, waited_for: WaitedFor, accepted_at: Moment, now: Moment) {
+        self.delay.get_or_insert_default().note(waited_for, accepted_at, now);
     }
 
     pub fn append(&mut self, requests: &mut Requests, key: RequestKey) {
@@ -366,19 +366,19 @@ impl RequestQueue {
     }
 
     /// Records that the next request was dispatched to `node`. `level` applies if it is a read.
-    pub fn hand(&mut self, requests: &mut Requests, key: RequestKey, node: NodeIndex, level: ReadLevel) {
+    pub fn mark_sent(&mut self, requests: &mut Requests, key: RequestKey, node: NodeIndex, level: ReadLevel) {
         debug_assert_eq!(self.first_waiting, key);
         debug_assert!(!self.closed, "a closed queue sends nothing");
         debug_assert!(self.node().is_none_or(|other| other == node), "all requests in flight are at one node");
         let request = &mut requests[key];
         self.first_waiting = request.backend.next_in_queue;
-        request.state = State::Handed;
+        request.state = State::InFlight;
         request.backend.node = node;
         request.backend.read.after_writes = !request.write && self.follows_writes();
         request.backend.read.strong = !request.write && (level == ReadLevel::Strong || self.handed_strong > 0);
-        self.chain.note_handed(request);
+        self.chain.note_sent(request);
         self.node = node;
-        self.handed += 1;
+        self.in_flight += 1;
         self.handed_writes += u32::from(request.write);
         self.handed_after_writes += u32::from(request.backend.read.after_writes);
         self.handed_strong += u32::from(request.backend.read.strong);
@@ -387,7 +387,8 @@ impl RequestQueue {
     /// Whether the node has reads that a write must not overtake. `level` is the node's feature level: at the first one, `strong` reads
     /// get no position in the log.
     pub fn delays_writes(&self, level: Level) -> bool {
-        self.handed > self.handed_writes + self.handed_after_writes || level == Level::FIRST && self.handed_strong > 0
+        self.in_flight > self.handed_writes + self.handed_after_writes
+            || level == Level::FIRST && self.handed_strong > 0
     }
 
     /// Whether a plain read that was sent behind a write is unanswered.
@@ -414,8 +415,8 @@ impl RequestQueue {
     pub fn remove(&mut self, requests: &mut Requests, key: RequestKey) {
         let request = &requests[key];
         let (previous, next) = (request.backend.previous_in_queue, request.backend.next_in_queue);
-        if request.state == State::Handed {
-            self.came_back(request);
+        if request.state == State::InFlight {
+            self.end_in_flight(request);
         }
         match previous.some() {
             Some(previous) => requests[previous].backend.next_in_queue = next,
@@ -433,15 +434,15 @@ impl RequestQueue {
     /// Records that an in-flight request was refused. It keeps its position, and the queue closes.
     pub fn refuse(&mut self, requests: &mut Requests, key: RequestKey) {
         let request = &mut requests[key];
-        debug_assert_eq!(request.state, State::Handed);
+        debug_assert_eq!(request.state, State::InFlight);
         request.state = State::Refused;
-        self.came_back(request);
+        self.end_in_flight(request);
         self.closed = true;
     }
 
-    fn came_back(&mut self, request: &Request) {
+    fn end_in_flight(&mut self, request: &Request) {
         self.chain.note_back(request);
-        self.handed -= 1;
+        self.in_flight -= 1;
         self.handed_writes -= u32::from(request.write);
         if request.backend.read.after_writes {
             self.handed_after_writes -= 1;

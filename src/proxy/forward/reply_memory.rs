@@ -13,15 +13,15 @@ use crate::topology::gates::OFFERS_FROM;
 
 impl Frontend<RaftShards> {
     pub(super) fn acknowledge_due_replies(&mut self) {
-        let RaftShards { large_replies, write_ids, routing, offered, .. } = &mut self.backend;
-        for cancel in large_replies.take_due(write_ids.low(), *offered, routing) {
+        let RaftShards { large_replies, write_ids, routing, enabled_level, .. } = &mut self.backend;
+        for cancel in large_replies.take_due(write_ids.low(), *enabled_level, routing) {
             self.send_own_cancel(cancel, ACKNOWLEDGMENT_TIMEOUT);
         }
     }
 
     /// Called when a shard has refused a write, perhaps because of its cached replies.
     pub(super) fn acknowledge_replies_of(&mut self, shard: ShardIndex) {
-        if self.backend.offered >= OFFERS_FROM {
+        if self.backend.enabled_level >= OFFERS_FROM {
             for cancel in self.backend.large_replies.take_all_of(shard, self.backend.write_ids.low()) {
                 self.send_own_cancel(cancel, ACKNOWLEDGMENT_TIMEOUT);
             }
@@ -49,8 +49,8 @@ impl Frontend<RaftShards> {
     }
 
     /// Handles the end of a reply that was not kept.
-    pub(crate) fn take_skipped_reply(&mut self, node: NodeIndex, head: ReplyHead, bytes: usize) {
-        match self.requests.find(head.id).filter(|key| self.is_handed_to(*key, node)) {
+    pub(crate) fn receive_skipped_reply(&mut self, node: NodeIndex, head: ReplyHead, bytes: usize) {
+        match self.requests.find(head.id).filter(|key| self.is_in_flight_to(*key, node)) {
             Some(key) => {
                 let room = self.room_for_reply(key, bytes, self.recourse_of(key, Recourse::Lost));
                 self.miss_reply(key, head, bytes, room);
@@ -75,11 +75,11 @@ impl Frontend<RaftShards> {
             } else {
                 errors::PROXY_MEMORY
             };
-            return self.take_reply(request.backend.node, head, format!("-{error}\r\n").as_bytes(), None);
+            return self.receive_reply(request.backend.node, head, format!("-{error}\r\n").as_bytes(), None);
         }
         self.env.stats().retries(RefusalReason::Backpressure).add(1);
         if let Some(queue) = self.clients[request.client].backend.queue_mut(request.shard) {
-            queue.progress().note_congestion(request.born, self.env.now());
+            queue.progress().note_congestion(request.accepted_at, self.env.now());
             if request.backend.holds {
                 queue.back_off(RefusalReason::Backpressure, true, self.env.now());
             }

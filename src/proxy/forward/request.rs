@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::Request;
-use super::all_keys::Cover;
+use super::all_keys::AllKeys;
 use super::read_order::Logging;
 use super::write_ids::WriteIds;
 use crate::protocol::command::{Flag, Merge, resolve};
@@ -26,7 +26,7 @@ pub enum PendingKind {
     #[default]
     Command,
     /// A command over all keys. Its body starts with the slots to cover.
-    Cover,
+    AllKeys,
     /// A [split command](crate::protocol::internal::split).
     Split(SplitParts),
     /// A [transaction](crate::protocol::internal::transaction).
@@ -53,7 +53,7 @@ pub struct SplitParts {
     pub merge: Merge,
     pub count: u32,
     /// Whether the request was split again after it got its write IDs, so that the part numbers have gaps.
-    pub recut: bool,
+    pub is_resplit: bool,
 }
 
 impl PendingKind {
@@ -65,7 +65,7 @@ impl PendingKind {
     /// How many of the worker's write IDs it needs if it writes.
     pub const fn names(self) -> usize {
         match self {
-            Self::Command | Self::Cover | Self::Transaction | Self::CrossShard { .. } => 1,
+            Self::Command | Self::AllKeys | Self::Transaction | Self::CrossShard { .. } => 1,
             Self::Split(parts) => parts.count as usize,
             Self::Block | Self::Cancel { .. } | Self::Listen => 0,
         }
@@ -92,11 +92,11 @@ pub struct RaftRequest {
     pub next_in_queue: RequestKey,
     pub previous_in_queue: RequestKey,
     /// Whether its keys span more than one slot.
-    pub many: bool,
+    pub is_multi_slot: bool,
     /// The node that it was dispatched to.
     pub node: NodeIndex,
     /// The routing table's change count at dispatch.
-    pub handed_at: u64,
+    pub sent_at: u64,
     /// The position of its frame in that node's output stream.
     pub position: u64,
     pub kind: PendingKind,
@@ -113,9 +113,9 @@ pub struct RaftRequest {
     /// Its write ID, once assigned. Retries reuse it.
     pub identity: Option<Identity>,
     /// How many times it was dispatched under this write ID.
-    pub hands: u8,
+    pub attempts: u8,
     /// Whether an earlier attempt has an unknown outcome, so that it may have taken effect.
-    pub maybe_taken: bool,
+    pub outcome_unknown: bool,
     /// Whether an attempt was [guarded](super::straying) by an earlier write, so that its shard may have skipped it.
     pub is_guarded: bool,
     /// The reason for the last refusal.
@@ -125,7 +125,7 @@ pub struct RaftRequest {
     /// For a cross-shard request, a participant that was [down](super::outages) when it arrived.
     pub down_participant: Option<ShardIndex>,
     /// For a command over all keys, the slots that remain to be covered.
-    pub cover: Option<Box<Cover>>,
+    pub all_keys: Option<Box<AllKeys>>,
 }
 
 impl Default for RaftRequest {
@@ -133,9 +133,9 @@ impl Default for RaftRequest {
         Self {
             next_in_queue: RequestKey::NONE,
             previous_in_queue: RequestKey::NONE,
-            many: false,
+            is_multi_slot: false,
             node: NodeIndex(0),
-            handed_at: 0,
+            sent_at: 0,
             position: 0,
             kind: PendingKind::Command,
             probe: false,
@@ -144,13 +144,13 @@ impl Default for RaftRequest {
             leader_only: false,
             is_tracked: false,
             identity: None,
-            hands: 0,
-            maybe_taken: false,
+            attempts: 0,
+            outcome_unknown: false,
             is_guarded: false,
             refused: None,
             has_moved: false,
             down_participant: None,
-            cover: None,
+            all_keys: None,
         }
     }
 }
@@ -173,18 +173,18 @@ impl Request {
             Some(identity) => identity,
             None => {
                 let id = WriteId { session, sequence: names.take(it.kind.names()) };
-                it.hands = 0;
+                it.attempts = 0;
                 it.identity.insert(Identity { id, low: 0, born: LogTime(0) })
             }
         };
         if !it.kind.is_blocking() {
             identity.low = names.low();
         }
-        if it.hands == 0 {
+        if it.attempts == 0 {
             identity.born = log_time;
         }
-        it.hands = it.hands.saturating_add(1);
-        Some(Named { identity: *identity, retried: it.maybe_taken, after })
+        it.attempts = it.attempts.saturating_add(1);
+        Some(Named { identity: *identity, retried: it.outcome_unknown, after })
     }
 
     /// The kind that is sent to the node. `named` is the write ID, which every write has.
@@ -195,7 +195,7 @@ impl Request {
             if matches!(it.kind, PendingKind::Listen) {
                 return RequestKind::Listen;
             }
-            let covers = matches!(it.kind, PendingKind::Cover);
+            let covers = matches!(it.kind, PendingKind::AllKeys);
             return RequestKind::Read(ReadKind { after_writes: it.read.after_writes, covers });
         };
         RequestKind::Write(match it.kind {
@@ -203,7 +203,7 @@ impl Request {
                 return RequestKind::CrossShard(TxnKind { named, is_transaction });
             }
             PendingKind::Command | PendingKind::Listen => WriteKind::Command(Some(named)),
-            PendingKind::Cover => WriteKind::Cover(Some(named)),
+            PendingKind::AllKeys => WriteKind::Cover(Some(named)),
             PendingKind::Split(_) => WriteKind::Split(named),
             PendingKind::Transaction => WriteKind::Transaction(Some(named)),
             PendingKind::Block => WriteKind::Block(named),
@@ -220,7 +220,7 @@ impl Request {
             ordinals.push(part.ordinal);
         }
         if let PendingKind::Split(parts) = &mut self.backend.kind {
-            parts.recut = false;
+            parts.is_resplit = false;
         }
         if self.large.is_some() {
             self.large = Some(Bytes::from(body));
@@ -235,7 +235,7 @@ impl Request {
     /// Nearly all requests have a single slot, which is cached. The others are parsed again, which happens only when slots move.
     pub fn find_slots(&self, spans: &mut Vec<Span>, slots: &mut Vec<Slot>) {
         slots.clear();
-        if !self.backend.many {
+        if !self.backend.is_multi_slot {
             return slots.extend(self.slot);
         }
         self.parsed_body().put_slots(self.selection, spans, slots);
@@ -244,7 +244,7 @@ impl Request {
     /// The body, tagged with its format.
     pub fn parsed_body(&self) -> RequestBody<'_> {
         match self.backend.kind {
-            PendingKind::Cover => RequestBody::Cover(self.body()),
+            PendingKind::AllKeys => RequestBody::Cover(self.body()),
             PendingKind::Split(_) => RequestBody::Split(self.body()),
             _ if self.is_transaction() => RequestBody::Transaction(self.body()),
             _ => RequestBody::Command(self.body()),
@@ -258,7 +258,8 @@ impl Request {
     /// Turns it into a cross-shard request that its shard coordinates. It must not have a write ID.
     pub const fn make_cross_shard(&mut self) {
         let is_transaction = matches!(self.answer, Answer::Exec(_) | Answer::Batch(_));
-        (self.write, self.backend.many, self.backend.kind) = (true, false, PendingKind::CrossShard { is_transaction });
+        (self.write, self.backend.is_multi_slot, self.backend.kind) =
+            (true, false, PendingKind::CrossShard { is_transaction });
     }
 
     /// Whether it causes no work on its node. A blocked client may wait there for days, and its request can be sent again.
@@ -271,7 +272,7 @@ impl Request {
         if self.write || self.is_idle() {
             return false;
         }
-        if self.backend.kind == PendingKind::Cover || self.body().len() > LIGHT_BYTES_MAX {
+        if self.backend.kind == PendingKind::AllKeys || self.body().len() > LIGHT_BYTES_MAX {
             return true;
         }
         let mut spans = Vec::new();

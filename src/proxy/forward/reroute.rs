@@ -28,7 +28,7 @@ use crate::topology::gates::CROSS_SHARD_FROM;
 use crate::topology::{Slot, SlotLocation};
 
 /// Where a waiting request must go.
-enum Place {
+enum Reroute {
     /// To this shard, unchanged.
     Shard(ShardIndex),
     /// Its keys now span several shards, and it can be split.
@@ -48,18 +48,18 @@ impl Frontend<RaftShards> {
         let learned = moved.is_some_and(|moved| self.merge_locations(moved));
         let request = &mut self.requests[key];
         let record = request.slot;
-        if request.backend.many
+        if request.backend.is_multi_slot
             && !matches!(request.backend.kind, PendingKind::Split(_))
             && moved.is_none_or(|moved| Some(moved.slot) != record)
         {
             // The shard looked for the write's record first, and found none (a number per slot, R10). So the write was not executed, even if
             // the shard cannot say where the missing slot is.
-            request.backend.maybe_taken = false;
+            request.backend.outcome_unknown = false;
         }
-        let (shard, handed_at) = (request.shard, request.backend.handed_at);
+        let (shard, sent_at) = (request.shard, request.backend.sent_at);
         let is_news = |slot: Slot| {
             self.backend.routing.owner(slot).is_some_and(|owner| owner != shard)
-                || self.backend.routing.changed_at(slot) > handed_at
+                || self.backend.routing.changed_at(slot) > sent_at
         };
         learned || record.is_some_and(is_news) || moved.is_some_and(|moved| is_news(moved.slot))
     }
@@ -83,25 +83,25 @@ impl Frontend<RaftShards> {
         if !self.may_be_misplaced(client_id) {
             return false;
         }
-        self.look_through(client_id);
+        self.find_misplaced(client_id);
         let misplaced = &self.clients[client_id].backend.misplaced;
         slots.any(|slot| misplaced.binary_search_by_key(&slot, |(slot, _)| *slot).is_ok())
     }
 
     pub(crate) fn has_misplaced(&mut self, client_id: ClientId) -> bool {
-        self.look_through(client_id);
+        self.find_misplaced(client_id);
         !self.clients[client_id].backend.misplaced.is_empty()
     }
 
     /// Whether the client may have misplaced requests.
     pub(super) fn may_be_misplaced(&self, client_id: ClientId) -> bool {
         let client = &self.clients[client_id];
-        client.backend.settled_at != self.backend.routing.changes() || !client.backend.misplaced.is_empty()
+        client.backend.checked_at != self.backend.routing.changes() || !client.backend.misplaced.is_empty()
     }
 
     /// The queue for a single-slot request: the one that holds earlier requests for the slot, or else the owner's.
     pub(super) fn queue_of_slot(&mut self, client_id: ClientId, slot: Slot) -> Option<ShardIndex> {
-        self.look_through(client_id);
+        self.find_misplaced(client_id);
         let misplaced = &self.clients[client_id].backend.misplaced;
         match misplaced.binary_search_by_key(&slot, |(slot, _)| *slot) {
             Ok(at) => Some(misplaced[at].1),
@@ -110,13 +110,13 @@ impl Frontend<RaftShards> {
     }
 
     /// Finds a client's misplaced requests, if the routing table has changed since the last search.
-    fn look_through(&mut self, client_id: ClientId) {
+    fn find_misplaced(&mut self, client_id: ClientId) {
         let changes = self.backend.routing.changes();
         let client = &mut self.clients[client_id];
-        if client.backend.settled_at == changes {
+        if client.backend.checked_at == changes {
             return;
         }
-        client.backend.settled_at = changes;
+        client.backend.checked_at = changes;
         client.backend.misplaced.clear();
         let (mut spans, mut slots) = (Vec::new(), Vec::new());
         for queue in &mut client.backend.queues {
@@ -128,8 +128,8 @@ impl Frontend<RaftShards> {
                 request.find_slots(&mut spans, &mut slots);
                 has_misplaced |= is_retired && slots.is_empty();
                 for slot in &slots {
-                    let is_handed = request.state == State::Handed;
-                    has_misplaced |= is_handed && request.backend.handed_at < self.backend.routing.changed_at(*slot);
+                    let is_in_flight = request.state == State::InFlight;
+                    has_misplaced |= is_in_flight && request.backend.sent_at < self.backend.routing.changed_at(*slot);
                     if self.backend.routing.owner(*slot) != Some(queue.shard()) {
                         has_misplaced = true;
                         client.backend.misplaced.push((*slot, queue.shard()));
@@ -141,13 +141,13 @@ impl Frontend<RaftShards> {
         client.backend.misplaced.sort_unstable();
         client.backend.misplaced.dedup();
         if client.backend.held > 0 {
-            client.backend.settled_at = u64::MAX;
+            client.backend.checked_at = u64::MAX;
         }
     }
 
     /// Reroutes a queue's misplaced requests, if it has nothing in flight. Returns the queue's index if it can dispatch now.
-    pub(super) fn sort_out(&mut self, client_id: ClientId, at: usize) -> Option<usize> {
-        self.look_through(client_id);
+    pub(super) fn reroute(&mut self, client_id: ClientId, at: usize) -> Option<usize> {
+        self.find_misplaced(client_id);
         let client = &mut self.clients[client_id];
         if client.backend.held > 0 {
             client.backend.queues[at].bring_forward(&mut self.requests);
@@ -160,7 +160,7 @@ impl Frontend<RaftShards> {
             return None;
         }
         let shard = queue.shard();
-        for shard in self.sort_queue(client_id, shard) {
+        for shard in self.reroute_queue(client_id, shard) {
             let client = self.clients.find(reference)?;
             let at = client.backend.queue_at(shard);
             self.dispatch(client_id, at);
@@ -170,7 +170,7 @@ impl Frontend<RaftShards> {
     }
 
     /// Moves the misplaced requests out of a queue that has nothing in flight. Returns the queues that received any.
-    fn sort_queue(&mut self, client_id: ClientId, shard: ShardIndex) -> Vec<ShardIndex> {
+    fn reroute_queue(&mut self, client_id: ClientId, shard: ShardIndex) -> Vec<ShardIndex> {
         self.hold_if_unsure(client_id, shard);
         let client = &mut self.clients[client_id];
         let is_held = client.backend.held > 0;
@@ -182,23 +182,23 @@ impl Frontend<RaftShards> {
         let (mut next, mut queues, mut parted, mut waits) = (queue.first(), Vec::new(), Vec::new(), Vec::new());
         while let Some(key) = next.filter(|key| !is_held || self.requests[*key].backend.holds) {
             next = self.requests[key].backend.next_in_queue.some();
-            match self.place_of(key) {
-                Place::Shard(to) | Place::Record(to) => self.move_to(key, to, &mut queues),
-                Place::Pieces => {
+            match self.reroute_of(key) {
+                Reroute::Shard(to) | Reroute::Record(to) => self.move_to(key, to, &mut queues),
+                Reroute::Pieces => {
                     self.unlog(key);
-                    self.cut_again(key, &mut queues);
+                    self.split_again(key, &mut queues);
                 }
-                Place::CrossShard(_) if self.requests[key].backend.kind == PendingKind::Block => {
+                Reroute::CrossShard(_) if self.requests[key].backend.kind == PendingKind::Block => {
                     waits.push(self.requests.id(key))
                 }
-                Place::CrossShard(to) => {
+                Reroute::CrossShard(to) => {
                     self.unlog(key);
                     self.release_write_id(key);
                     self.requests[key].make_cross_shard();
-                    self.requests[key].attach_source_early(self.backend.offered);
+                    self.requests[key].attach_source_early(self.backend.enabled_level);
                     self.move_to(key, to, &mut queues);
                 }
-                Place::Parted => parted.push(self.requests.id(key)),
+                Reroute::Parted => parted.push(self.requests.id(key)),
             }
         }
         for id in parted {
@@ -225,10 +225,13 @@ impl Frontend<RaftShards> {
         let Some(first) = client.backend.queues[at].first().filter(|_| client.backend.held == 0) else { return };
         let keys = || std::iter::successors(Some(first), |key| self.requests[*key].backend.next_in_queue.some());
         let is_unsure = keys().any(|key| {
-            self.requests[key].backend.many && matches!(self.place_of(key), Place::Record(_) | Place::CrossShard(_))
+            self.requests[key].backend.is_multi_slot
+                && matches!(self.reroute_of(key), Reroute::Record(_) | Reroute::CrossShard(_))
         });
-        let is_divided = || match self.place_of(first) {
-            Place::Shard(to) => keys().any(|key| !matches!(self.place_of(key), Place::Shard(other) if other == to)),
+        let is_divided = || match self.reroute_of(first) {
+            Reroute::Shard(to) => {
+                keys().any(|key| !matches!(self.reroute_of(key), Reroute::Shard(other) if other == to))
+            }
             _ => true,
         };
         if is_unsure || keys().any(|key| self.requests[key].may_stray) && is_divided() {
@@ -242,7 +245,7 @@ impl Frontend<RaftShards> {
         let client = &mut self.clients[self.requests[key].client];
         client.backend.held += 1;
         client.begin_await();
-        client.backend.settled_at = u64::MAX;
+        client.backend.checked_at = u64::MAX;
     }
 
     /// Ends the hold of a request that was answered or split.
@@ -253,39 +256,39 @@ impl Frontend<RaftShards> {
         let client = &mut self.clients[client_id];
         client.backend.held -= 1;
         client.end_await();
-        client.backend.settled_at = u64::MAX;
+        client.backend.checked_at = u64::MAX;
         for queue in client.backend.queues.iter_mut().filter(|queue| queue.waiting().is_some()) {
             if queue.list() {
-                self.backend.listed.push((ClientRef { id: client_id, serial: client.serial }, queue.shard()));
+                self.backend.retry_list.push((ClientRef { id: client_id, serial: client.serial }, queue.shard()));
             }
         }
         self.backend.recheck = true;
     }
 
-    fn place_of(&self, key: RequestKey) -> Place {
+    fn reroute_of(&self, key: RequestKey) -> Reroute {
         let request = &self.requests[key];
         let mut slots = Vec::new();
         request.find_slots(&mut Vec::new(), &mut slots);
-        let Some(record) = slots.first().copied() else { return Place::Shard(self.any_place(request)) };
+        let Some(record) = slots.first().copied() else { return Reroute::Shard(self.any_shard_for(request)) };
         let owner = |slot: Slot| self.backend.routing.owner(slot).unwrap_or(request.shard);
         let first = owner(record);
         if slots.iter().all(|slot| owner(*slot) == first) {
-            Place::Shard(first)
-        } else if request.backend.read.logging == Logging::Yes && request.backend.maybe_taken {
-            Place::Record(first)
-        } else if is_cut(request) {
-            Place::Pieces
-        } else if request.write && request.backend.maybe_taken {
-            Place::Record(first)
-        } else if self.backend.offers(CROSS_SHARD_FROM) == Some(true) && request.command.id() != CommandId::Watch {
-            Place::CrossShard(first)
+            Reroute::Shard(first)
+        } else if request.backend.read.logging == Logging::Yes && request.backend.outcome_unknown {
+            Reroute::Record(first)
+        } else if can_split(request) {
+            Reroute::Pieces
+        } else if request.write && request.backend.outcome_unknown {
+            Reroute::Record(first)
+        } else if self.backend.is_enabled(CROSS_SHARD_FROM) == Some(true) && request.command.id() != CommandId::Watch {
+            Reroute::CrossShard(first)
         } else {
-            Place::Parted
+            Reroute::Parted
         }
     }
 
     /// A request without slots stays on its shard, unless that shard is retired.
-    fn any_place(&self, request: &Request) -> ShardIndex {
+    fn any_shard_for(&self, request: &Request) -> ShardIndex {
         let is_there = self.backend.routing.shard(request.shard).standing != Standing::Retired;
         if is_there { request.shard } else { self.backend.routing.owners().next().unwrap_or(request.shard) }
     }
@@ -297,7 +300,7 @@ impl Frontend<RaftShards> {
         if from == to {
             return;
         }
-        debug_assert_ne!(request.state, State::Handed, "a request in flight stays in its queue");
+        debug_assert_ne!(request.state, State::InFlight, "a request in flight stays in its queue");
         (request.shard, request.backend.leader_only, request.backend.has_moved) = (to, false, true);
         let client = &mut self.clients[client_id];
         let at = client.backend.queue_at(from);
@@ -330,7 +333,7 @@ impl Frontend<RaftShards> {
         let request = &self.requests[key];
         let is_transaction = request.is_transaction();
         let stats = &self.backend.shard_stats[request.shard.at()];
-        stats.latencies(request.class, Outcome::Error).record(self.env.now().since(request.born));
+        stats.latencies(request.class, Outcome::Error).record(self.env.now().since(request.accepted_at));
         self.leave_queue(key);
         self.release_write_id(key);
         let mut reply = Vec::new();
@@ -346,7 +349,7 @@ impl Frontend<RaftShards> {
 }
 
 /// Whether a request can be split by the shards of its keys.
-fn is_cut(request: &Request) -> bool {
+fn can_split(request: &Request) -> bool {
     match request.backend.kind {
         PendingKind::Split(_) => return true,
         PendingKind::Transaction => return false,

@@ -12,7 +12,7 @@ use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{Answer, RequestKey, State};
 use crate::proxy::frontend::Frontend;
 use crate::proxy::process::{CommandClass, ShardIndex};
-use crate::proxy::routing::{Cut, Scatter};
+use crate::proxy::routing::{Scatter, SplitPlan};
 use crate::topology::Slot;
 
 /// One shard's share of a request.
@@ -22,7 +22,7 @@ struct Piece {
     /// The slot of its first key.
     slot: Option<Slot>,
     /// Whether its keys span more than one slot.
-    many: bool,
+    is_multi_slot: bool,
     /// How many write IDs it has.
     parts: u32,
     body: Vec<u8>,
@@ -31,14 +31,14 @@ struct Piece {
 impl Frontend<RaftShards> {
     /// Splits a waiting request by the shards of its keys. The piece for the current shard keeps the request's position. The others are
     /// appended to other queues, which are added to `queues`.
-    pub(super) fn cut_again(&mut self, key: RequestKey, queues: &mut Vec<ShardIndex>) {
+    pub(super) fn split_again(&mut self, key: RequestKey, queues: &mut Vec<ShardIndex>) {
         let Some((merge, mut pieces, part_of_key)) = self.pieces_of(key) else { return };
-        if let Answer::Part(whole) = self.requests[key].answer {
+        if let Answer::Part(parent) = self.requests[key].answer {
             let first = pieces.remove(0);
-            let scatter = self.requests[whole].scatter_mut();
+            let scatter = self.requests[parent].scatter_mut();
             let index = scatter.parts.iter().position(|part| *part == key).unwrap_or_default();
             renumber(&mut scatter.part_of_key, index, scatter.parts.len(), &part_of_key);
-            pieces.into_iter().for_each(|piece| self.add_piece(key, whole, piece, merge, queues));
+            pieces.into_iter().for_each(|piece| self.add_piece(key, parent, piece, merge, queues));
             self.shrink(key, first, merge, queues);
             return;
         }
@@ -50,8 +50,8 @@ impl Frontend<RaftShards> {
         if self.requests[key].backend.holds {
             self.release(key);
         }
-        let whole = &mut self.requests[key];
-        (whole.state, whole.backend.identity, whole.backend.kind, whole.backend.many) =
+        let parent = &mut self.requests[key];
+        (parent.state, parent.backend.identity, parent.backend.kind, parent.backend.is_multi_slot) =
             (State::Scattered, None, PendingKind::Command, false);
     }
 
@@ -59,32 +59,33 @@ impl Frontend<RaftShards> {
     fn add_piece(
         &mut self,
         key: RequestKey,
-        whole: RequestKey,
+        parent: RequestKey,
         piece: Piece,
         merge: Merge,
         queues: &mut Vec<ShardIndex>,
     ) {
         let request = &self.requests[key];
         let (client_id, from, cost_bytes) = (request.client, request.shard, piece.body.len());
-        let part_key = self.requests.claim(client_id, request.born, request.deadline.for_part());
+        let part_key = self.requests.allocate(client_id, request.accepted_at, request.deadline.for_part());
         let request = &self.requests[key];
         let (write, resp3, level, identity) = (request.write, request.resp3, request.level, request.backend.identity);
-        let (hands, maybe_taken, refused) =
-            (request.backend.hands, request.backend.maybe_taken, request.backend.refused);
+        let (attempts, outcome_unknown, refused) =
+            (request.backend.attempts, request.backend.outcome_unknown, request.backend.refused);
         let (selection, is_tracked) = (request.selection, request.backend.is_tracked);
         let fallback = request.fallback;
         let part = &mut self.requests[part_key];
         part.fallback = fallback;
         part.backend.is_tracked = is_tracked;
-        (part.answer, part.class, part.cost_bytes) = (Answer::Part(whole), CommandClass::Multi, cost_bytes);
+        (part.answer, part.class, part.cost_bytes) = (Answer::Part(parent), CommandClass::Multi, cost_bytes);
         (part.write, part.resp3, part.level, part.backend.identity) = (write, resp3, level, identity);
-        (part.backend.hands, part.backend.maybe_taken, part.backend.refused) = (hands, maybe_taken, refused);
+        (part.backend.attempts, part.backend.outcome_unknown, part.backend.refused) =
+            (attempts, outcome_unknown, refused);
         (part.shard, part.selection) = (piece.shard, selection);
         fill(part, piece, merge);
         if self.requests[key].backend.holds {
             self.hold(part_key);
         }
-        self.requests[whole].scatter_mut().add(part_key);
+        self.requests[parent].scatter_mut().add(part_key);
         let to = self.requests[part_key].shard;
         let client = &mut self.clients[client_id];
         self.backpressure.add(&mut client.backlog, 1, cost_bytes);
@@ -116,14 +117,14 @@ impl Frontend<RaftShards> {
         }
         let (spec, args) = command_of(request.body(), &mut spans)?;
         let Route::Split(merge) = spec.route else { return None };
-        let cut = Cut::new(spec, args, request.selection.database, |slot| self.backend.routing.owner(slot))?;
-        let pieces = cut.parts.iter().enumerate().map(|(index, part)| {
+        let plan = SplitPlan::new(spec, args, request.selection.database, |slot| self.backend.routing.owner(slot))?;
+        let pieces = plan.parts.iter().enumerate().map(|(index, part)| {
             let mut body = Vec::new();
-            cut.write_part(args, index, &mut body);
-            Piece { shard: part.shard, slot: part.slot, many: part.many, parts: 0, body }
+            plan.write_part(args, index, &mut body);
+            Piece { shard: part.shard, slot: part.slot, is_multi_slot: part.is_multi_slot, parts: 0, body }
         });
         let pieces = pieces.collect();
-        Some((merge, pieces, if merge == Merge::Interleave { cut.part_of_key } else { Vec::new() }))
+        Some((merge, pieces, if merge == Merge::Interleave { plan.part_of_key } else { Vec::new() }))
     }
 
     fn pieces_of_split(&self, key: RequestKey) -> Vec<Piece> {
@@ -137,11 +138,11 @@ impl Frontend<RaftShards> {
             let shard = slot.and_then(|slot| self.backend.routing.owner(slot)).unwrap_or(request.shard);
             let known = pieces.iter().position(|piece| piece.shard == shard);
             let at = known.unwrap_or_else(|| {
-                pieces.push(Piece { shard, slot, many: false, parts: 0, body: Vec::new() });
+                pieces.push(Piece { shard, slot, is_multi_slot: false, parts: 0, body: Vec::new() });
                 pieces.len() - 1
             });
             let piece = &mut pieces[at];
-            piece.many |= piece.slot != slot;
+            piece.is_multi_slot |= piece.slot != slot;
             // A part that already has a write ID keeps its number. Otherwise it is numbered within its new piece.
             put_ordinal(&mut piece.body, if is_named { part.ordinal } else { piece.parts });
             piece.body.extend_from_slice(part.request);
@@ -158,9 +159,9 @@ impl Frontend<RaftShards> {
 /// Replaces a request's contents with this piece.
 fn fill(request: &mut Request, piece: Piece, merge: Merge) {
     let is_named = request.backend.identity.is_some();
-    (request.slot, request.backend.many) = (piece.slot, piece.many);
+    (request.slot, request.backend.is_multi_slot) = (piece.slot, piece.is_multi_slot);
     request.backend.kind = if request.write && (is_named || piece.parts > 1) {
-        PendingKind::Split(SplitParts { merge, count: piece.parts, recut: is_named })
+        PendingKind::Split(SplitParts { merge, count: piece.parts, is_resplit: is_named })
     } else {
         PendingKind::Command
     };
@@ -168,9 +169,9 @@ fn fill(request: &mut Request, piece: Piece, merge: Merge) {
 }
 
 /// Assigns the keys of `part` to the parts that it was split into. The first keeps its number, and the others are numbered from `known`.
-fn renumber(part_of_key: &mut [u16], part: usize, known: usize, cut: &[u16]) {
+fn renumber(part_of_key: &mut [u16], part: usize, known: usize, plan: &[u16]) {
     let keys = part_of_key.iter_mut().filter(|of| usize::from(**of) == part);
-    for (of, piece) in keys.zip(cut) {
+    for (of, piece) in keys.zip(plan) {
         if *piece > 0 {
             *of = (known + usize::from(*piece) - 1) as u16;
         }

@@ -12,7 +12,7 @@ use super::{RaftShards, Requests, pacing};
 use crate::protocol::internal::frame::{LONG_REQUEST_BYTES, ReadLevel};
 use crate::proxy::clients::{Answer, RequestKey};
 use crate::proxy::frontend::Frontend;
-use crate::proxy::process::{ClientId, ClientRef, Env, NOBODY, NodeIndex, WaitedFor};
+use crate::proxy::process::{ClientId, ClientRef, Env, INTERNAL_CLIENT, NodeIndex, WaitedFor};
 
 /// One queue, with the parts of the worker that sending changes.
 struct Sender<'a> {
@@ -77,9 +77,9 @@ impl Frontend<RaftShards> {
         }
         let client = &mut self.clients[id];
         let queue = &mut client.backend.queues[at];
-        queue.progress().note_congestion(self.requests[key].born, self.env.now());
+        queue.progress().note_congestion(self.requests[key].accepted_at, self.env.now());
         if queue.list() {
-            self.backend.listed.push((ClientRef { id, serial: client.serial }, queue.shard()));
+            self.backend.retry_list.push((ClientRef { id, serial: client.serial }, queue.shard()));
         }
         true
     }
@@ -104,7 +104,7 @@ impl Frontend<RaftShards> {
         // Earlier requests may be waiting for one of these.
         let is_exempt = request.backend.holds || request.backend.kind.is_blocking();
         // Its shard keeps its reply only for a short time.
-        let is_exempt = is_exempt || request.backend.maybe_taken && self.memory.is_limited();
+        let is_exempt = is_exempt || request.backend.outcome_unknown && self.memory.is_limited();
         let client = &self.clients[client_id];
         if is_exempt
             || self.backpressure.has_output_room(client, self.env.now())
@@ -119,7 +119,7 @@ impl Frontend<RaftShards> {
         if queue.in_flight() == 0 {
             queue.progress().note_pacing(self.env.now());
             if queue.list() {
-                self.backend.listed.push((ClientRef { id: client_id, serial: client.serial }, queue.shard()));
+                self.backend.retry_list.push((ClientRef { id: client_id, serial: client.serial }, queue.shard()));
             }
         }
         true
@@ -152,7 +152,7 @@ impl Sender<'_> {
         {
             return None;
         }
-        let after = match self.queue.turn_of(self.requests, key, self.shards.offered) {
+        let after = match self.queue.turn_of(self.requests, key, self.shards.enabled_level) {
             Turn::Free => None,
             Turn::After(sequence) => Some(sequence),
             Turn::Later => return None,
@@ -192,14 +192,18 @@ impl Sender<'_> {
         let (queue, request, now) = (&mut *self.queue, &self.requests[key], self.env.now());
         // A backoff is attributed to the refusal that caused it.
         if !queue.is_backing_off(now) {
-            queue.note_delay(if full.is_some() { WaitedFor::FullLink } else { WaitedFor::Leader }, request.born, now);
+            queue.note_delay(
+                if full.is_some() { WaitedFor::FullLink } else { WaitedFor::Leader },
+                request.accepted_at,
+                now,
+            );
         }
         if full.is_some_and(|node| self.shards.links[node].flow.is_sending(now)) {
-            queue.progress().note_congestion(request.born, now);
+            queue.progress().note_congestion(request.accepted_at, now);
         }
         // The last reply in flight resumes the queue. But the reply to a blocking request may itself wait for this cancel.
         if (queue.in_flight() == 0 || request.backend.kind.is_blocking()) && queue.list() {
-            self.shards.listed.push((self.client, queue.shard()));
+            self.shards.retry_list.push((self.client, queue.shard()));
         }
     }
 
@@ -219,17 +223,18 @@ impl Sender<'_> {
     #[inline(always)]
     fn encode(&mut self, key: RequestKey, node: NodeIndex, level: ReadLevel, after: Option<u64>) -> usize {
         let (queue, client) = (&mut *self.queue, self.client);
-        queue.hand(self.requests, key, node, level);
+        queue.mark_sent(self.requests, key, node, level);
         let id = self.requests.id(key);
         let request = &mut self.requests[key];
-        request.backend.handed_at = self.shards.routing.changes();
+        request.backend.sent_at = self.shards.routing.changes();
         if request.backend.read.after_writes || request.backend.read.logging == Logging::Yes {
-            request.attach_source_early(self.shards.offered);
+            request.attach_source_early(self.shards.enabled_level);
         }
         let cost_bytes = request.cost_bytes;
         let log_time = self.shards.routing.shard(queue.shard()).log_time;
         let named = request.name(self.env.settings().session, &mut self.shards.write_ids, log_time, after);
-        let sender = if client.id == NOBODY { sender_of_abandoned(request, client.serial) } else { client.serial };
+        let sender =
+            if client.id == INTERNAL_CLIENT { sender_of_abandoned(request, client.serial) } else { client.serial };
         let head = head(id, sender, request, named, queue, &self.shards.routing, self.env.now());
         request.backend.refused = None;
         let link = self.shards.links.for_output(node);

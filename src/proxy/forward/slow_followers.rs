@@ -26,7 +26,7 @@ pub struct SlowFollowers {
 
 /// The node of the shard's leader, if this is a read at another.
 fn leader_beside(request: &Request, routing: &RoutingTable) -> Option<NodeIndex> {
-    let is_read = request.state == State::Handed && !request.write && !request.is_idle();
+    let is_read = request.state == State::InFlight && !request.write && !request.is_idle();
     is_read.then(|| routing.leader_node(request.shard))?.filter(|leader| *leader != request.backend.node)
 }
 
@@ -36,7 +36,7 @@ impl SlowFollowers {
             routing.set_avoided(shard, None);
         }
         let is_slow = |request: &Request| {
-            let Some(beyond) = now.since(request.born).checked_sub(SLOW_TIME) else { return false };
+            let Some(beyond) = now.since(request.accepted_at).checked_sub(SLOW_TIME) else { return false };
             let round_trip = leader_beside(request, routing).and_then(|leader| links[leader].health.round_trip());
             round_trip.is_some_and(|round_trip| beyond > round_trip * SLOW_ROUND_TRIPS)
         };

@@ -19,7 +19,7 @@ use crate::topology::gates::GUARDS_FROM;
 #[derive(Debug)]
 pub struct Chain {
     /// How many are in flight.
-    handed: u32,
+    in_flight: u32,
     /// The limit on requests in flight with them. It restarts from one after a stray, because all requests behind a stray are sent twice.
     depth: u32,
     /// Whether the queue was closed because one of them had no effect.
@@ -46,18 +46,18 @@ pub enum Verdict {
 
 impl Chain {
     pub const fn new() -> Self {
-        Self { handed: 0, depth: u32::MAX, is_broken: false }
+        Self { in_flight: 0, depth: u32::MAX, is_broken: false }
     }
 
     #[inline]
-    pub fn note_handed(&mut self, request: &mut Request) {
-        request.backend.read.behind_chain = !request.write && self.handed > 0;
-        self.handed += u32::from(request.is_chained());
+    pub fn note_sent(&mut self, request: &mut Request) {
+        request.backend.read.behind_chain = !request.write && self.in_flight > 0;
+        self.in_flight += u32::from(request.is_chained());
     }
 
     #[inline]
     pub fn note_back(&mut self, request: &Request) {
-        self.handed -= u32::from(request.is_chained());
+        self.in_flight -= u32::from(request.is_chained());
     }
 
     pub const fn note_reopened(&mut self) {
@@ -97,7 +97,7 @@ impl Chain {
     /// Decides about the next request of a queue that has `in_flight` requests.
     #[inline]
     pub fn turn_of(&self, requests: &Requests, key: RequestKey, in_flight: u32, level: Level) -> Turn {
-        if self.handed == 0 && !requests[key].may_stray {
+        if self.in_flight == 0 && !requests[key].may_stray {
             Turn::Free
         } else {
             self.turn_in_chain(requests, key, in_flight, level)

@@ -14,7 +14,7 @@ use crate::proxy::clients::{
     count_for_user, room_behind,
 };
 use crate::proxy::process::{COPY_BYTES_MAX, ClientId, CommandClass, Mark, Window};
-use crate::proxy::routing::{Backend, Capability, Subscribers, Taken, keep_turn, must_read_first};
+use crate::proxy::routing::{Acceptance, Backend, Capability, Subscribers, keep_turn, must_read_first};
 
 /// The parser's scratch buffers, shared by all clients.
 #[derive(Debug, Default)]
@@ -55,12 +55,12 @@ impl<B: Backend> Frontend<B> {
 
     /// Handles input from a client. The shell must not read from it again while [`Self::wants_input`] is false.
     pub fn client_data(&mut self, id: ClientId, bytes: &[u8]) {
-        self.take_data(id, bytes);
+        self.receive_input(id, bytes);
         self.note_input_of(id, bytes.len());
     }
 
     #[inline]
-    fn take_data(&mut self, id: ClientId, bytes: &[u8]) {
+    fn receive_input(&mut self, id: ClientId, bytes: &[u8]) {
         let Some(client) = self.clients.get_mut(id) else { return };
         self.env.stats().bytes_in.add(bytes.len() as u64);
         if client.closing {
@@ -72,11 +72,11 @@ impl<B: Backend> Frontend<B> {
         if client.input.is_empty() {
             // Pipelined requests that wait for a slot's owner all time out from their arrival, not one after another.
             client.stop_waiting();
-            let taken = self.take_requests(id, bytes, None);
-            return self.clients.keep_input(id, &bytes[taken..]);
+            let parsed = self.parse_requests(id, bytes, None);
+            return self.clients.keep_input(id, &bytes[parsed..]);
         }
         client.input.extend_from_slice(bytes);
-        self.take_input_if_due(id);
+        self.parse_input_if_due(id);
     }
 
     /// The buffer into which the rest of a large request can be read directly.
@@ -89,17 +89,17 @@ impl<B: Backend> Frontend<B> {
     /// Reports that `count` bytes were read into the buffer from `client_room`.
     pub fn client_read_on(&mut self, id: ClientId, count: usize) {
         self.env.stats().bytes_in.add(count as u64);
-        self.take_input_if_due(id);
+        self.parse_input_if_due(id);
         self.note_input_of(id, count);
     }
 
-    fn take_input_if_due(&mut self, id: ClientId) {
+    fn parse_input_if_due(&mut self, id: ClientId) {
         let Some(client) = self.clients.get_mut(id) else { return };
         if client.reads_ahead() {
             // The pipeline may be too long for its wait by now.
             self.clients.revisit(id, self.env.stats());
         } else if client.input.len() >= client.input_wanted {
-            self.take_input(id);
+            self.parse_input(id);
         }
     }
 
@@ -211,7 +211,7 @@ impl<B: Backend> Frontend<B> {
         let client = &mut self.clients[id];
         client.is_blocked_unrouted = false;
         client.draining &= !client.reads_ahead();
-        self.take_input(id);
+        self.parse_input(id);
         if self.clients.get(id).is_some_and(|client| client.hangup.is_some() || client.order.is_aborted()) {
             self.continue_closing(id);
         } else if self.wants_input(id) || self.is_blocked(id) {
@@ -228,11 +228,11 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Parses a client's buffered input.
-    fn take_input(&mut self, id: ClientId) {
+    fn parse_input(&mut self, id: ClientId) {
         let mut input = std::mem::take(&mut self.clients[id].input);
         if input.len() <= KEPT_BYTES_MAX {
-            let taken = self.take_held(id, |it| it.take_requests(id, &input, None));
-            input.drain(..taken);
+            let parsed = self.retry_held(id, |it| it.parse_requests(id, &input, None));
+            input.drain(..parsed);
             match self.clients.get_mut(id) {
                 Some(client) if !input.is_empty() => client.input = input,
                 _ => self.clients.recycle(input),
@@ -241,16 +241,16 @@ impl<B: Backend> Frontend<B> {
         }
         // Large requests share the input buffer instead of being copied.
         let input = Bytes::from(input);
-        let taken = self.take_held(id, |it| it.take_requests(id, &input, Some(&input)));
+        let parsed = self.retry_held(id, |it| it.parse_requests(id, &input, Some(&input)));
         let Some(client) = self.clients.get_mut(id) else { return };
-        let rest = input.slice(taken..);
+        let rest = input.slice(parsed..);
         drop(input);
         client.input = Vec::from(rest);
     }
 
     /// Accepts a memcached or beanstalkd request. Returns its length, 0 if it is incomplete, or `None` if it must wait.
     #[inline]
-    fn take_translated(
+    fn handle_translated(
         &mut self,
         id: ClientId,
         input: &[u8],
@@ -261,28 +261,28 @@ impl<B: Backend> Frontend<B> {
             return Some(self.skip_input(id, input));
         }
         let Codec::Memcached(parser) = &mut self.clients[id].codec else {
-            return self.take_beanstalk(id, input, scratch, spans);
+            return self.handle_beanstalk(id, input, scratch, spans);
         };
         let mut parser = std::mem::take(parser);
-        let length = self.take_memcached(id, &mut parser, input, scratch, spans);
+        let length = self.handle_memcached(id, &mut parser, input, scratch, spans);
         self.clients[id].codec = Codec::Memcached(parser);
         length
     }
 
     /// Accepts the requests at the start of `buffer`. Returns the number of bytes consumed.
-    fn take_requests(&mut self, id: ClientId, buffer: &[u8], shared: Option<&Bytes>) -> usize {
+    fn parse_requests(&mut self, id: ClientId, buffer: &[u8], shared: Option<&Bytes>) -> usize {
         let Parsing { mut spans, mut scratch } = std::mem::take(&mut self.parsing);
         let limits = self.env.settings().request_limits;
         let needs_login = self.guard.users().needs_login || self.clients[id].session.role() == PortRole::Sentinel;
         let requests_before = self.env.stats().requests.get();
-        let (mut taken, mut is_late) = (0, false);
+        let (mut parsed, mut is_late) = (0, false);
         let mut is_measured = false;
         B::begin_intake(&mut self.clients[id].backend);
         self.begin_ordering(id);
-        while taken < buffer.len() {
+        while parsed < buffer.len() {
             let client = &self.clients[id];
             if client.closing {
-                taken = buffer.len();
+                parsed = buffer.len();
                 break;
             }
             if client.blocked.is_some() {
@@ -293,13 +293,13 @@ impl<B: Backend> Frontend<B> {
                 self.clients.stall(id, self.env.stats());
                 break;
             }
-            let rest = &buffer[taken..];
+            let rest = &buffer[parsed..];
             let client = &mut self.clients[id];
             client.draining = false;
             let Codec::Resp(parser) = &mut client.codec else {
-                match self.take_translated(id, rest, &mut scratch, &mut spans) {
+                match self.handle_translated(id, rest, &mut scratch, &mut spans) {
                     Some(0) => break,
-                    Some(length) => taken += length,
+                    Some(length) => parsed += length,
                     None if self.skips_wait(id, rest, &mut spans, &mut scratch) => {
                         keep_turn(&mut self.clients[id], self.env.now())
                     }
@@ -318,16 +318,16 @@ impl<B: Backend> Frontend<B> {
             match parser.parse(rest, bounds, &mut spans, &mut scratch) {
                 Ok(Parsed::Request { consumed, form }) => {
                     let bytes = if form == Form::InPlace { &rest[..consumed] } else { &scratch };
-                    let begins_pipeline = taken == 0 && consumed < rest.len() && !is_measured && !lacks_login;
+                    let begins_pipeline = parsed == 0 && consumed < rest.len() && !is_measured && !lacks_login;
                     if begins_pipeline && self.may_begin_run(id, Args::new(bytes, &spans)) {
                         self.consider_run(id, rest, &mut spans, &mut scratch);
                         is_measured = true;
                         continue;
                     }
                     let large = shared.filter(|_| form == Form::InPlace && consumed > COPY_BYTES_MAX);
-                    let large = large.map(|shared| shared.slice(taken..taken + consumed));
-                    if self.take_request(id, Args::new(bytes, &spans), large) == Taken::Yes {
-                        taken += consumed;
+                    let large = large.map(|shared| shared.slice(parsed..parsed + consumed));
+                    if self.handle_request(id, Args::new(bytes, &spans), large) == Acceptance::Accepted {
+                        parsed += consumed;
                     } else if self.skips_wait(id, &rest[consumed..], &mut spans, &mut scratch) {
                         keep_turn(&mut self.clients[id], self.env.now());
                     } else {
@@ -335,7 +335,7 @@ impl<B: Backend> Frontend<B> {
                         break;
                     }
                 }
-                Ok(Parsed::Empty { consumed }) => taken += consumed,
+                Ok(Parsed::Empty { consumed }) => parsed += consumed,
                 Ok(Parsed::Incomplete { bytes_min }) if bytes_min > self.memory.bytes_at(Mark::Message) => {
                     self.skip_request(id)
                 }
@@ -345,7 +345,7 @@ impl<B: Backend> Frontend<B> {
                 }
                 Err(error) => {
                     let error = if lacks_login { error.before_login(rest, &limits) } else { error };
-                    self.reply_here(id, |out| error.write(out));
+                    self.reply_locally(id, |out| error.write(out));
                     self.clients.close_after_replies(id);
                 }
             }
@@ -363,8 +363,8 @@ impl<B: Backend> Frontend<B> {
         } else if B::RETRIES {
             self.clients[id].stop_waiting();
         }
-        self.end_ordering(id, taken > 0);
+        self.end_ordering(id, parsed > 0);
         B::end_intake(self, id);
-        taken
+        parsed
     }
 }

@@ -15,7 +15,9 @@ use crate::proxy::clients::{
 };
 use crate::proxy::commands::{ConnectionAction, Context, ProcessInfo, answer, needs_views};
 use crate::proxy::features::caller_info;
-use crate::proxy::process::{ClientId, ClientRef, ClientView, NOBODY, Process, ServerStats, WaitedFor, WorkerMemory};
+use crate::proxy::process::{
+    ClientId, ClientRef, ClientView, INTERNAL_CLIENT, Process, ServerStats, WaitedFor, WorkerMemory,
+};
 use crate::proxy::routing::{Backend, Capabilities, Capability, FanOut, PubSub, Scatter};
 use crate::topology::{DATABASE_NUMBERS, Level};
 
@@ -93,8 +95,8 @@ impl<B: Backend> ProcessInfo for ProcessView<'_, B> {
 
 impl<B: Backend> Frontend<B> {
     /// Delivers the other workers' connection lists to the client that requested them.
-    pub fn take_views(&mut self, client: ClientRef, mut views: Vec<ClientView>) {
-        if client.id == NOBODY {
+    pub fn receive_views(&mut self, client: ClientRef, mut views: Vec<ClientView>) {
+        if client.id == INTERNAL_CLIENT {
             views.extend(self.clients.views(self.env.now()));
             B::views_collected(self, &views);
         } else if self.clients.find(client).is_some() {
@@ -104,12 +106,12 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Answers a connection command.
-    pub(crate) fn answer_here(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) {
+    pub(crate) fn answer_locally(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) {
         let mut reply = self.clients.take_buffer();
-        let action = self.execute_here(id, spec, args, DatabaseKeys::default(), &mut reply);
+        let action = self.execute_locally(id, spec, args, DatabaseKeys::default(), &mut reply);
         self.peer_views.forget(self.clients[id].serial);
         if self.backend.with_blanks().is_some() {
-            let request = self.claim(id, spec, 0);
+            let request = self.allocate(id, spec, 0);
             self.clients[id].enlist(&mut self.requests, request);
             // A read after `CLIENT TRACKING` must not be answered before the nodes have started to record changes.
             if spec.id == CommandId::Client {
@@ -117,7 +119,7 @@ impl<B: Backend> Frontend<B> {
             }
             self.answer_with(request, reply);
         } else {
-            self.reply_here(id, |out| out.extend_from_slice(&reply));
+            self.reply_locally(id, |out| out.extend_from_slice(&reply));
             self.clients.recycle(reply);
         }
         self.apply_action(id, action);
@@ -139,11 +141,11 @@ impl<B: Backend> Frontend<B> {
         if self.answer_queued_unblock(id, spec, args, out) {
             return;
         }
-        let action = self.execute_here(id, spec, args, keys, out);
+        let action = self.execute_locally(id, spec, args, keys, out);
         self.apply_action(id, action);
     }
 
-    fn execute_here(
+    fn execute_locally(
         &mut self,
         id: ClientId,
         spec: &'static CommandSpec,
@@ -247,31 +249,31 @@ impl<B: Backend> Frontend<B> {
     pub(crate) fn count_keys_for(
         &mut self,
         fan_out: B::FanOut,
-        whole: RequestKey,
+        parent: RequestKey,
         bytes: &[u8],
         queued_in: Option<Box<ReplyPlan>>,
     ) {
         let info = lookup(b"info").expect("INFO is a command");
         let scatter = Scatter { info: true, queued_in, ..Scatter::new(Merge::Sum, false) };
-        let request = &mut self.requests[whole];
+        let request = &mut self.requests[parent];
         request.keep_reply(bytes, None);
         (request.state, request.answer) = (State::Scattered, Answer::Scatter(Box::new(scatter)));
-        self.await_answer(whole);
-        fan_out.ask_all(self, whole, info, &request_of(&[b"INFO", b"keyspace"]));
+        self.await_answer(parent);
+        fan_out.ask_all(self, parent, info, &request_of(&[b"INFO", b"keyspace"]));
     }
 
     /// Writes the reply, with the key counts that the shards could provide.
     pub(crate) fn finish_info(
         &mut self,
-        whole: RequestKey,
+        parent: RequestKey,
         queued_in: Option<&ReplyPlan>,
         keys: DatabaseKeys,
         out: &mut Vec<u8>,
     ) {
-        let key = self.requests[whole].client;
-        let request = std::mem::take(&mut self.requests[whole].bytes);
+        let key = self.requests[parent].client;
+        let request = std::mem::take(&mut self.requests[parent].bytes);
         if let Some(plan) = queued_in {
-            return self.merge_here(key, Some(whole), plan, &request, &keys, out);
+            return self.merge_locally(key, Some(parent), plan, &request, &keys, out);
         }
         if let Some((spec, args)) = command_of(&request, &mut Vec::new()) {
             let action = self.execute_command(key, spec, args, (Vec::new(), keys), out);

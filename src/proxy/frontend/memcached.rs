@@ -18,8 +18,8 @@ use crate::protocol::memcached::{
 };
 use crate::protocol::resp::request::{Args, Span, request_of, write_array};
 use crate::proxy::clients::{KEPT_BYTES_MAX, RequestKey, Session};
-use crate::proxy::process::{ClientId, CommandClass, MemcachedPort, NOBODY};
-use crate::proxy::routing::{Backend, Scatter, Taken};
+use crate::proxy::process::{ClientId, CommandClass, INTERNAL_CLIENT, MemcachedPort};
+use crate::proxy::routing::{Acceptance, Backend, Scatter};
 
 /// The most keys in one `gat`. This is more than fit in its request line.
 const TOUCHED_KEYS_MAX: usize = 8192;
@@ -30,7 +30,7 @@ const BINARY_NOT_SUPPORTED: u16 = 0x83;
 impl<B: Backend> Frontend<B> {
     /// Accepts the request at the start of `input`. Returns its length, 0 if it is incomplete, or `None` if it must wait.
     #[inline(never)]
-    pub(crate) fn take_memcached(
+    pub(crate) fn handle_memcached(
         &mut self,
         id: ClientId,
         parser: &mut MemcachedParser,
@@ -49,7 +49,7 @@ impl<B: Backend> Frontend<B> {
         // A large command is shared, not copied again, and its buffer is not kept.
         let large = (scratch.len() > KEPT_BYTES_MAX).then(|| Bytes::from(std::mem::take(scratch)));
         let args = Args::new(large.as_deref().unwrap_or(scratch), spans);
-        if self.meet(id, request, input, args, large.clone()) == Taken::Later {
+        if self.meet(id, request, input, args, large.clone()) == Acceptance::Later {
             return None;
         }
         Some(parser.advance(request, input.len()))
@@ -99,16 +99,16 @@ impl<B: Backend> Frontend<B> {
         input: &[u8],
         args: Args<'_>,
         large: Option<Bytes>,
-    ) -> Taken {
+    ) -> Acceptance {
         let MemcachedRequest { demand, noreply, .. } = request;
         self.clients[id].session.skip_next_reply(noreply || demand == Demand::TooLarge);
-        let taken = match demand {
-            Demand::Command | Demand::TooLarge => self.take_request(id, args, large),
-            Demand::Flush(expiry) => self.take_flush(id, expiry, args),
-            _ => Taken::Yes,
+        let acceptance = match demand {
+            Demand::Command | Demand::TooLarge => self.handle_request(id, args, large),
+            Demand::Flush(expiry) => self.handle_flush(id, expiry, args),
+            _ => Acceptance::Accepted,
         };
-        if taken == Taken::Later || demand == Demand::Unwanted {
-            return taken;
+        if acceptance == Acceptance::Later || demand == Demand::Unwanted {
+            return acceptance;
         }
         self.env.stats().memcached_requests.add(1);
         let is_bad = matches!(demand, Demand::Error(_) | Demand::Fatal(_) | Demand::TooLarge | Demand::Binary);
@@ -116,45 +116,45 @@ impl<B: Backend> Frontend<B> {
         match demand {
             _ if noreply => {}
             Demand::Line(line) | Demand::Error(line) | Demand::Fatal(line) => {
-                self.put_here(id, |out| lines::put(out, line))
+                self.put_locally(id, |out| lines::put(out, line))
             }
-            Demand::TooLarge => self.put_here(id, |out| lines::put(out, lines::TOO_LARGE)),
+            Demand::TooLarge => self.put_locally(id, |out| lines::put(out, lines::TOO_LARGE)),
             Demand::Binary => {
                 self.log_binary_client(id);
-                self.put_here(id, |out| refuse_binary(input, out));
+                self.put_locally(id, |out| refuse_binary(input, out));
             }
             Demand::Settings => {
                 let (clients_max, workers) =
                     (self.env.server_state().parameters.clients_max(), self.env.settings().workers);
                 let (permissions, needs_login) = (self.permissions(id), self.guard.users().needs_login);
-                self.put_here(id, |out| stats::settings(clients_max, workers, permissions, needs_login, out));
+                self.put_locally(id, |out| stats::settings(clients_max, workers, permissions, needs_login, out));
             }
             Demand::Command | Demand::Flush(_) | Demand::Quit | Demand::Unwanted => {}
         }
         if matches!(demand, Demand::Quit | Demand::Fatal(_) | Demand::Binary) {
             self.clients.close_after_replies(id);
         }
-        Taken::Yes
+        Acceptance::Accepted
     }
 
     /// As in memcached, each `flush_all` replaces a pending one.
-    fn take_flush(&mut self, id: ClientId, expiry: i64, args: Args<'_>) -> Taken {
+    fn handle_flush(&mut self, id: ClientId, expiry: i64, args: Args<'_>) -> Acceptance {
         let (spec, now_ms) = (resolve(args).expect("FLUSHDB is a command"), self.env.wall().get());
         let origin_ms = if expiry > DURATION_SECONDS_MAX { 0 } else { now_ms };
         let due_ms = origin_ms.saturating_add(expiry.max(0).cast_unsigned().saturating_mul(1000));
         if due_ms <= now_ms {
-            let taken = self.take_request(id, args, None);
-            if taken == Taken::Yes && has_rights(&self.clients[id].session, spec, args) {
+            let acceptance = self.handle_request(id, args, None);
+            if acceptance == Acceptance::Accepted && has_rights(&self.clients[id].session, spec, args) {
                 self.env.process().memcached.flush_due_ms.store(0, Relaxed);
             }
-            return taken;
+            return acceptance;
         }
         self.intercept(id, spec, args).unwrap_or_else(|| {
             self.env.process().memcached.flush_due_ms.store(due_ms, Relaxed);
             if self.clients[id].session.starts_request() {
-                self.put_here(id, |out| lines::put(out, "OK"));
+                self.put_locally(id, |out| lines::put(out, "OK"));
             }
-            Taken::Yes
+            Acceptance::Accepted
         })
     }
 
@@ -168,33 +168,33 @@ impl<B: Backend> Frontend<B> {
         }
         let (bytes, mut spans) = (request_of(&[b"FLUSHDB"]), Vec::new());
         let (spec, args) = command_of(&bytes, &mut spans).expect("FLUSHDB is a command");
-        self.clients[NOBODY].session.skip_next_reply(true);
-        if self.pause.holds_request(self.env.now(), spec, || &self.clients[NOBODY].session)
-            || self.take_ordinary(NOBODY, spec, args, None) == Taken::Later
+        self.clients[INTERNAL_CLIENT].session.skip_next_reply(true);
+        if self.pause.holds_request(self.env.now(), spec, || &self.clients[INTERNAL_CLIENT].session)
+            || self.handle_ordinary(INTERNAL_CLIENT, spec, args, None) == Acceptance::Later
         {
             // Put it back for the next scan. This fails if a newer one has arrived in the meantime.
             let _ = exchange(self, 0, due_ms);
         }
-        let nobody = &mut self.clients[NOBODY];
-        nobody.session.skip_next_reply(false);
-        nobody.stop_waiting();
+        let internal = &mut self.clients[INTERNAL_CLIENT];
+        internal.session.skip_next_reply(false);
+        internal.stop_waiting();
     }
 
     /// Accepts a multi-key `gat`. Each key is a separate write, so that the values stay in order even if their slots move.
     #[cold]
-    pub(crate) fn take_by_key(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
+    pub(crate) fn split_by_key(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Acceptance {
         if args.len().is_multiple_of(2) || args.len() / 2 > TOUCHED_KEYS_MAX {
             return self.refuse_known(id, &errors::wrong_arity(spec.name));
         }
-        let Some(places) = spec.slots(args, self.selection(id)).map(|slot| self.backend.place_of(slot)).collect()
+        let Some(locations) = spec.slots(args, self.selection(id)).map(|slot| self.backend.locate_slot(slot)).collect()
         else {
             return self.refuse_without_owner(id);
         };
-        let whole = self.claim_scatter(id, spec, args.bytes().len(), Scatter::new(Merge::Concatenate, true));
-        self.scatter(whole, spec, places, |at, part| {
+        let parent = self.allocate_parent(id, spec, args.bytes().len(), Scatter::new(Merge::Concatenate, true));
+        self.scatter(parent, spec, locations, |at, part| {
             write_array(&mut part.bytes, [args.name(), args.get(2 * at + 1), args.get(2 * at + 2)].into_iter());
         });
-        Taken::Yes
+        Acceptance::Accepted
     }
 
     /// Translates an answer for a memcached client, records its latency, and delivers it.
@@ -224,8 +224,8 @@ impl<B: Backend> Frontend<B> {
             translate_error(errors::UNEXPECTED_REPLY, text);
             return false;
         };
-        let place = slot.and_then(|slot| self.backend.place_of(slot));
-        let Some(place) = place.filter(|_| {
+        let location = slot.and_then(|slot| self.backend.locate_slot(slot));
+        let Some(location) = location.filter(|_| {
             has_rights(&self.clients[client].session, spec, args)
                 && !self.pause.holds_request(self.env.now(), spec, || &self.clients[client].session)
         }) else {
@@ -235,9 +235,9 @@ impl<B: Backend> Frontend<B> {
         };
         let request = self.requests.restart(key);
         (request.write, request.class, request.large) = (true, CommandClass::Write, None);
-        request.deadline.allow(request.born, self.env.settings().limits.patience(write.len()));
+        request.deadline.allow(request.accepted_at, self.env.settings().limits.timeout(write.len()));
         request.fill_with(write.to_vec());
-        self.launch(key, place);
+        self.enqueue(key, location);
         true
     }
 }

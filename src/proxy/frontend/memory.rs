@@ -9,7 +9,7 @@ use super::Frontend;
 use crate::net::Moment;
 use crate::protocol::errors;
 use crate::proxy::clients::{Answer, Client, Codec, MemoryTurn, Request, RequestKey};
-use crate::proxy::process::{ClientId, Mark, NOBODY};
+use crate::proxy::process::{ClientId, INTERNAL_CLIENT, Mark};
 use crate::proxy::routing::Backend;
 
 /// A client that does not use its turn for this long loses it.
@@ -76,7 +76,7 @@ impl<B: Backend> Frontend<B> {
         self.publish_listener_bytes();
         let mut holders = Vec::new();
         if self.memory.is_limited() || was_tight {
-            for (id, client) in self.clients.iter().filter(|(id, _)| *id != NOBODY) {
+            for (id, client) in self.clients.iter().filter(|(id, _)| *id != INTERNAL_CLIENT) {
                 let bytes = self.bytes_held_by(id);
                 if bytes > 0 || client.memory_turn != MemoryTurn::Ordinary {
                     holders.push((id, bytes));
@@ -116,7 +116,7 @@ impl<B: Backend> Frontend<B> {
     /// besides its requests and replies is not known, so the caller measures again before it closes more.
     #[cold]
     pub fn close_for_memory(&mut self) {
-        let open = self.clients.iter().filter(|(id, _)| *id != NOBODY);
+        let open = self.clients.iter().filter(|(id, _)| *id != INTERNAL_CLIENT);
         let mut ranked =
             Vec::from_iter(open.map(|(id, client)| (self.bytes_held_by(id) / TURN_BYTES_MIN, client.serial, id)));
         ranked.sort_unstable_by_key(|(turns, serial, _)| Reverse((*turns, *serial)));
@@ -235,7 +235,7 @@ impl<B: Backend> Frontend<B> {
         if client.session.in_multi() {
             client.session.transaction_mut().make_broken();
         }
-        self.error_here(id, errors::PROXY_MEMORY);
+        self.fail_locally(id, errors::PROXY_MEMORY);
     }
 
     /// Drops the next piece of that request, and returns its length.

@@ -1,7 +1,7 @@
 //! The client-facing side of a proxy: it parses client input into requests for a [`Backend`], and turns the answers into client output.
 //!
 //! The code is generic over the backend and monomorphized, so the request path has no dynamic dispatch. It has no I/O, clock or threads:
-//! an I/O shell owns the sockets. The shell calls `client_*` and [`Frontend::tick`], then [`Frontend::settle`]. It then writes to the
+//! an I/O shell owns the sockets. The shell calls `client_*` and [`Frontend::tick`], then [`Frontend::run_deferred`]. It then writes to the
 //! clients that [`Frontend::dirty_clients`] lists, and executes [`Frontend::take_actions`].
 //!
 //! A request is parsed in place (`intake`), routed to its shard (`route`), and given a record (`request`) and a position in its client's
@@ -81,8 +81,8 @@ pub struct Frontend<B: Backend> {
 impl<B: Backend> Frontend<B> {
     pub fn new(settings: Settings, shared: Shared, now: Moment) -> Self {
         let backend = B::new(&settings, now);
-        let nobody = Session::new(0, ReadLevel::Session, now);
-        let clients = ClientTable::new(Client::new(nobody, backend.new_client(), now));
+        let internal = Session::new(0, ReadLevel::Session, now);
+        let clients = ClientTable::new(Client::new(internal, backend.new_client(), now));
         Self {
             backend,
             sampler: RequestSampler::new(settings.seed),
@@ -152,9 +152,9 @@ impl<B: Backend> Frontend<B> {
         !self.actions.is_empty()
     }
 
-    /// Whether [`Self::settle`] or the shell has more to do.
+    /// Whether [`Self::run_deferred`] or the shell has more to do.
     #[inline]
-    pub fn is_unsettled(&self) -> bool {
+    pub fn has_deferred_work(&self) -> bool {
         self.clients.has_due_clients() || self.has_actions() || self.backend.has_deferred_work()
     }
 
@@ -169,11 +169,11 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Does the work that this turn has unblocked: sends waiting requests, and resumes stalled clients.
-    pub fn settle(&mut self) {
+    pub fn run_deferred(&mut self) {
         if self.unblocks.holds_execs() {
             self.release_execs();
         }
-        B::settle(self);
+        B::run_deferred(self);
         if self.memory.is_review_due(self.env.now()) {
             self.review_memory();
         }

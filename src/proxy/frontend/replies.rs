@@ -18,7 +18,8 @@ use crate::proxy::clients::{Answer, ClientProtocol, Deadline, Request, RequestKe
 use crate::proxy::features::show_trace;
 use crate::proxy::process::{COPY_BYTES_MAX, ClientId, CommandClass};
 use crate::proxy::routing::{
-    AnswerHook, Backend, Capabilities, Capability, PartReply, PubSub, Scatter, Taken, merge_replies, wants_key_counts,
+    Acceptance, AnswerHook, Backend, Capabilities, Capability, PartReply, PubSub, Scatter, merge_replies,
+    wants_key_counts,
 };
 
 /// The merged replies to all parts of a request.
@@ -41,16 +42,16 @@ impl<B: Backend> Frontend<B> {
         match self.requests[key].answer {
             Answer::Plain if self.requests[key].delivery.awaited => self.conclude(key, body, large),
             Answer::Plain => self.deliver(key, body, large),
-            Answer::Part(whole) => {
-                if is_error(body) && !self.requests[whole].scatter_mut().tolerates_errors() {
+            Answer::Part(parent) => {
+                if is_error(body) && !self.requests[parent].scatter_mut().tolerates_errors() {
                     self.note_error(key, body);
                 }
                 self.requests[key].keep_reply(body, large);
-                let scatter = self.requests[whole].scatter_mut();
+                let scatter = self.requests[parent].scatter_mut();
                 scatter.missing -= 1;
                 match (scatter.missing, scatter.is_of_round) {
-                    (0, false) => B::parts_answered(self, whole),
-                    (0, true) => self.round_answered(whole),
+                    (0, false) => B::parts_answered(self, parent),
+                    (0, true) => self.round_answered(parent),
                     _ => {}
                 }
             }
@@ -93,12 +94,12 @@ impl<B: Backend> Frontend<B> {
                     return;
                 }
                 if !is_aborted
-                    && plan.any_here(wants_key_counts)
+                    && plan.any_local(wants_key_counts)
                     && let Some(fan_out) = self.backend.key_counter()
                 {
                     return self.count_keys_for(fan_out, key, answer, Some(plan));
                 }
-                self.merge_here(client_id, Some(key), &plan, answer, &DatabaseKeys::default(), &mut reply);
+                self.merge_locally(client_id, Some(key), &plan, answer, &DatabaseKeys::default(), &mut reply);
             }
             Answer::Script(kind) => {
                 if let Some((trace, rest)) = split_trace(answer) {
@@ -113,7 +114,7 @@ impl<B: Backend> Frontend<B> {
             }
             Answer::Block => {
                 self.clients.unblock(client_id, self.env.stats());
-                if self.unblocks.settle(client_id, answer) {
+                if self.unblocks.note_outcome(client_id, answer) {
                     self.clients.wake_postponed();
                 }
                 self.requests[key].delivery.muted |= self.clients[client_id].omits_timeout && is_nothing(answer);
@@ -180,7 +181,7 @@ impl<B: Backend> Frontend<B> {
     fn deliver(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         let request = &self.requests[key];
         // Time spent blocked does not count as latency.
-        let took = (request.class != CommandClass::Blocking).then(|| self.env.now().since(request.born));
+        let took = (request.class != CommandClass::Blocking).then(|| self.env.now().since(request.accepted_at));
         let (id, command) = (request.client, request.command);
         let reply = large.as_deref().unwrap_or(body);
         if request.delivery.changes_attached_tasks {
@@ -219,15 +220,15 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Merges the replies once all parts of a request are answered. Only the parts for which `counts` is true are included.
-    pub fn merge_parts(&mut self, whole: RequestKey, counts: impl Fn(&Request<B>) -> bool) -> Merged {
-        let answer = std::mem::replace(&mut self.requests[whole].answer, Answer::Plain);
+    pub fn merge_parts(&mut self, parent: RequestKey, counts: impl Fn(&Request<B>) -> bool) -> Merged {
+        let answer = std::mem::replace(&mut self.requests[parent].answer, Answer::Plain);
         let Answer::Scatter(scatter) = answer else { unreachable!("only a request in parts has parts") };
         debug_assert_eq!(scatter.missing, 0, "parts are merged once all are answered");
         let mut merged = Merged { scatter, bytes: self.clients.take_buffer(), replies: 0, is_failed: false };
         let parts = merged.scatter.parts.iter().map(|part| &self.requests[*part]).filter(|part| counts(part));
         if merged.scatter.info {
             let keys = parts.map(|part| DatabaseKeys::of_info(part.body())).sum();
-            self.finish_info(whole, merged.scatter.queued_in.as_deref(), keys, &mut merged.bytes);
+            self.finish_info(parent, merged.scatter.queued_in.as_deref(), keys, &mut merged.bytes);
         } else {
             let reply = parts.map(|part| PartReply { shard: self.backend.shard_name(part.shard), bytes: part.body() });
             let replies: Vec<PartReply<'_>> = reply.collect();
@@ -242,18 +243,18 @@ impl<B: Backend> Frontend<B> {
         }
         merged.scatter.parts.iter().for_each(|part| self.requests.free(*part));
         if !merged.scatter.watched.is_empty() {
-            merged.bytes = self.watched(whole, &merged.scatter.watched, &merged.bytes);
+            merged.bytes = self.watched(parent, &merged.scatter.watched, &merged.bytes);
         }
         merged
     }
 
     /// Answers a request that needs no shard, preserving the reply order.
-    pub fn reply_here(&mut self, id: ClientId, write: impl FnOnce(&mut Vec<u8>)) {
+    pub fn reply_locally(&mut self, id: ClientId, write: impl FnOnce(&mut Vec<u8>)) {
         let stats = Arc::clone(self.env.stats());
         let client = &self.clients[id];
         let (protocol, command) = (client.protocol(), client.session.last_command());
         let mut failure = Vec::new();
-        self.put_here(id, |out| {
+        self.put_locally(id, |out| {
             let start = out.len();
             stats.command_stats.watch(out, write);
             if is_error(&out[start..]) && Outage::of(&out[start..], false).is_some() {
@@ -265,27 +266,27 @@ impl<B: Backend> Frontend<B> {
         if !failure.is_empty() {
             let mut reply = self.review_local_error(id, &failure).unwrap_or(failure);
             protocol.translate_local(command, &mut reply, 0);
-            self.put_here(id, |out| out.append(&mut reply));
+            self.put_locally(id, |out| out.append(&mut reply));
         }
     }
 
-    /// Like `reply_here`, for bytes that are already in the client's protocol.
-    pub(crate) fn put_here(&mut self, id: ClientId, write: impl FnOnce(&mut Vec<u8>)) {
+    /// Like `reply_locally`, for bytes that are already in the client's protocol.
+    pub(crate) fn put_locally(&mut self, id: ClientId, write: impl FnOnce(&mut Vec<u8>)) {
         if self.clients[id].is_answered() {
             self.clients.output(id, self.env.now()).put_with(write);
             return self.clients.mark_dirty(id);
         }
-        let request_key = self.requests.claim(id, self.env.now(), Deadline::unused());
+        let request_key = self.requests.allocate(id, self.env.now(), Deadline::unused());
         let request = &mut self.requests[request_key];
         write(&mut request.bytes);
         request.state = State::Ready;
         self.clients[id].enlist(&mut self.requests, request_key);
     }
 
-    /// Like [`Self::reply_here`], unless the client has turned replies off.
+    /// Like [`Self::reply_locally`], unless the client has turned replies off.
     pub fn reply_unless_muted(&mut self, id: ClientId, write: impl FnOnce(&mut Vec<u8>)) {
         if self.clients[id].session.starts_request() {
-            return self.reply_here(id, write);
+            return self.reply_locally(id, write);
         }
         // A failure affects the pipeline even if the client is not told.
         let mut reply = self.clients.take_buffer();
@@ -294,14 +295,14 @@ impl<B: Backend> Frontend<B> {
         self.clients.recycle(reply);
     }
 
-    /// Like [`Self::error_here`], for callers that report the request as accepted.
-    pub fn reject(&mut self, id: ClientId, text: &str) -> Taken {
-        self.error_here(id, text);
-        Taken::Yes
+    /// Like [`Self::fail_locally`], for callers that report the request as accepted.
+    pub fn reject(&mut self, id: ClientId, text: &str) -> Acceptance {
+        self.fail_locally(id, text);
+        Acceptance::Accepted
     }
 
     /// Answers a request with an error, unless the client has turned replies off.
-    pub fn error_here(&mut self, id: ClientId, text: &str) {
+    pub fn fail_locally(&mut self, id: ClientId, text: &str) {
         self.reply_unless_muted(id, |out| ReplyWriter::new(out, false).error(text));
     }
 

@@ -9,7 +9,7 @@ use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{Request, RequestKey, State};
 use crate::proxy::process::{ClientId, OrderLimit, Settings, ShardIndex, WorkerStats};
 use crate::proxy::routing::{
-    Backend, BackendStats, Cut, FanOut, Place, ShardMap, Supported, Taken, TickRate, Unsupported,
+    Acceptance, Backend, BackendStats, FanOut, KeyLocation, ShardMap, SplitPlan, Supported, TickRate, Unsupported,
 };
 use crate::topology::{SLOT_COUNT, ShardName, Slot};
 
@@ -17,7 +17,7 @@ use crate::topology::{SLOT_COUNT, ShardName, Slot};
 #[derive(Debug)]
 pub struct Scripted<L = ()> {
     /// Unanswered requests, in arrival order.
-    pub launched: Vec<RequestKey>,
+    pub enqueued: Vec<RequestKey>,
     /// Extra state for tests of shard connections.
     pub links: L,
     names: Vec<ShardName>,
@@ -64,26 +64,26 @@ impl<L: Default + std::fmt::Debug + 'static> Backend for Scripted<L> {
 
     fn new(_: &Settings, _: Moment) -> Self {
         let names = ["a", "b"].map(ShardName::new);
-        Self { launched: Vec::new(), links: L::default(), names: names.to_vec() }
+        Self { enqueued: Vec::new(), links: L::default(), names: names.to_vec() }
     }
 
     fn new_client(&self) {}
 
-    fn take(frontend: &mut Frontend<Self>, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        let taken = frontend.take_one_shard(client, spec, args, None);
+    fn take(frontend: &mut Frontend<Self>, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
+        let acceptance = frontend.send_to_shard(client, spec, args, None);
         if spec.is_blocking() {
-            frontend.block(frontend.backend.launched[frontend.backend.launched.len() - 1]);
+            frontend.block(frontend.backend.enqueued[frontend.backend.enqueued.len() - 1]);
         }
-        taken
+        acceptance
     }
 
     fn fill_transaction(request: &mut Request<Self>, transaction: Vec<u8>) {
         request.fill_with(transaction);
     }
 
-    fn launch(frontend: &mut Frontend<Self>, request: RequestKey, _: bool) {
-        frontend.requests[request].state = State::Handed;
-        frontend.backend.launched.push(request);
+    fn enqueue(frontend: &mut Frontend<Self>, request: RequestKey, _: bool) {
+        frontend.requests[request].state = State::InFlight;
+        frontend.backend.enqueued.push(request);
     }
 
     fn end_wait(frontend: &mut Frontend<Self>, client: ClientId, _: CancelHow) {
@@ -92,11 +92,11 @@ impl<L: Default + std::fmt::Debug + 'static> Backend for Scripted<L> {
     }
 
     fn withdraw(frontend: &mut Frontend<Self>, request: RequestKey) {
-        frontend.backend.launched.retain(|launched| *launched != request);
+        frontend.backend.enqueued.retain(|enqueued| *enqueued != request);
     }
 
     fn client_leaves(_: &mut Frontend<Self>, _: ClientId) {}
-    fn settle(_: &mut Frontend<Self>) {}
+    fn run_deferred(_: &mut Frontend<Self>) {}
     fn tick(_: &mut Frontend<Self>) {}
     fn expire(_: &mut Frontend<Self>) {}
 
@@ -106,8 +106,8 @@ impl<L: Default + std::fmt::Debug + 'static> Backend for Scripted<L> {
 }
 
 impl<L: Default + std::fmt::Debug + 'static> FanOut<Scripted<L>> for Supported {
-    fn fill_part(self, request: &mut Request<Scripted<L>>, args: Args<'_>, cut: &Cut, part: usize, _: Merge) {
-        cut.write_part(args, part, &mut request.bytes);
+    fn fill_part(self, request: &mut Request<Scripted<L>>, args: Args<'_>, plan: &SplitPlan, part: usize, _: Merge) {
+        plan.write_part(args, part, &mut request.bytes);
     }
 
     fn can_count_keys(self, _: &Scripted<L>) -> bool {
@@ -117,12 +117,13 @@ impl<L: Default + std::fmt::Debug + 'static> FanOut<Scripted<L>> for Supported {
     fn ask_all(
         self,
         frontend: &mut Frontend<Scripted<L>>,
-        whole: RequestKey,
+        parent: RequestKey,
         spec: &'static CommandSpec,
         command: &[u8],
     ) {
-        let places = frontend.backend.shards().map(|shard| Place { shard, slot: None, many: false }).collect();
-        frontend.scatter(whole, spec, places, |_, part| part.fill(command, None));
+        let locations =
+            frontend.backend.shards().map(|shard| KeyLocation { shard, slot: None, is_multi_slot: false }).collect();
+        frontend.scatter(parent, spec, locations, |_, part| part.fill(command, None));
     }
 }
 

@@ -10,7 +10,7 @@ use crate::protocol::command::CommandSpec;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::proxy::clients::{Action, State};
 use crate::proxy::process::{ClientId, ClientRef};
-use crate::proxy::routing::{Backend, Taken};
+use crate::proxy::routing::{Acceptance, Backend};
 
 /// The progress of an [`Action::Export`].
 #[derive(Debug)]
@@ -27,26 +27,26 @@ pub enum SyncNews {
 
 impl<B: Backend> Frontend<B> {
     /// Starts an export. Returns `None` if the client is a replica, which is refused as for `PSYNC`.
-    pub fn take_sync(&mut self, id: ClientId, spec: &'static CommandSpec) -> Option<Taken> {
+    pub fn handle_sync(&mut self, id: ClientId, spec: &'static CommandSpec) -> Option<Acceptance> {
         let wish = self.clients[id].session.sync_wish();
         if wish.listens && !wish.file_only {
             return None;
         }
         // The file must include the client's own writes, and no other reply may be mixed into it.
-        if self.clients.must_drain(id) {
-            return Some(Taken::Later);
+        if self.clients.wait_for_replies(id) {
+            return Some(Acceptance::Later);
         }
         self.guard.audit_command(&self.clients[id], spec);
-        let request = self.claim_whole(id, spec, 0);
+        let request = self.allocate_request(id, spec, 0);
         self.requests[request].state = State::Scattered;
         self.await_answer(request);
         self.clients.close_after_replies(id);
         self.actions.push(Action::Export(self.clients.reference(id), wish));
-        Some(Taken::Yes)
+        Some(Acceptance::Accepted)
     }
 
     /// Delivers export progress to a client. Returns `false` if the client is gone.
-    pub fn take_sync_news(&mut self, client: ClientRef, news: SyncNews) -> bool {
+    pub fn receive_sync_news(&mut self, client: ClientRef, news: SyncNews) -> bool {
         let Some(request) = self.clients.find(client).and_then(|client| client.oldest()) else { return false };
         match news {
             SyncNews::Bytes(bytes) => {

@@ -165,8 +165,8 @@ mod tests {
         reader.gather(fragment(b"de"), usize::MAX).unwrap();
         assert_eq!(reader.gathered_bytes(), REPLY_HEAD_BYTES);
         assert_eq!(reader.arriving_reply(), Some((ID, 5)));
-        let whole = reader.gather(RawFrame { more: false, ..fragment(b"f") }, usize::MAX).unwrap();
-        assert_eq!(whole.unwrap(), reply(b""));
+        let parent = reader.gather(RawFrame { more: false, ..fragment(b"f") }, usize::MAX).unwrap();
+        assert_eq!(parent.unwrap(), reply(b""));
         assert_eq!(reader.take_skipped(), Some(6));
         assert_eq!(reader.take_skipped(), None);
     }

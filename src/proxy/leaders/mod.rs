@@ -119,18 +119,18 @@ impl RaftShards {
 
     /// Offers the cluster's feature level to clients once all connected nodes know of it, so that any leader logs at that level.
     /// The offer is never withdrawn, because a node that has just connected has not reported its revision yet.
-    pub(super) fn offer_level(&mut self) {
-        let Some(catalog) = self.catalog.as_ref().filter(|catalog| catalog.level > self.offered) else { return };
+    pub(super) fn enable_level(&mut self) {
+        let Some(catalog) = self.catalog.as_ref().filter(|catalog| catalog.level > self.enabled_level) else { return };
         let open = self.links.iter().filter(|link| link.is_open());
         if open.map(|link| link.revision).min().is_some_and(|oldest| oldest >= catalog.raised) {
-            self.offered = catalog.level;
+            self.enabled_level = catalog.level;
         }
     }
 
     /// Whether clients may use a feature level. `None` if that is not known yet, or if the level is about to be offered.
-    pub(super) fn offers(&self, level: Level) -> Option<bool> {
+    pub(super) fn is_enabled(&self, level: Level) -> Option<bool> {
         let is_below = self.catalog.is_some() && self.level() < level;
-        if self.offered >= level { Some(true) } else { is_below.then_some(false) }
+        if self.enabled_level >= level { Some(true) } else { is_below.then_some(false) }
     }
 }
 
@@ -250,7 +250,7 @@ impl Frontend<RaftShards> {
 
     /// Closes a connection, after draining its in-flight writes if there are any.
     fn part_with(&mut self, node: NodeIndex) {
-        if self.handed_to(node).iter().any(|key| self.requests[*key].write && !self.requests[*key].is_idle()) {
+        if self.in_flight_to(node).iter().any(|key| self.requests[*key].write && !self.requests[*key].is_idle()) {
             // An edit must cause no errors (docs/internals/consistency.md: quiet edits, P5), so in-flight requests finish on the old
             // connection. If there are only reads and blocked clients, they are retried instead.
             self.backend.links[node].leaving = true;
@@ -331,18 +331,18 @@ impl Frontend<RaftShards> {
         }
         self.backend.links[node].health.heard_anything(self.env.now());
         let mut kept = self.backend.links[node].reader.take_input();
-        let taken = if kept.is_empty() {
-            self.take_frames(node, bytes)
+        let parsed = if kept.is_empty() {
+            self.receive_frames(node, bytes)
         } else {
             kept.extend_from_slice(bytes);
-            self.take_frames(node, &kept)
+            self.receive_frames(node, &kept)
         };
-        match taken {
-            Ok(taken) => {
+        match parsed {
+            Ok(parsed) => {
                 let rest = if kept.is_empty() {
-                    bytes[taken..].to_vec()
+                    bytes[parsed..].to_vec()
                 } else {
-                    kept.drain(..taken);
+                    kept.drain(..parsed);
                     kept
                 };
                 let link = &mut self.backend.links[node];
@@ -358,102 +358,102 @@ impl Frontend<RaftShards> {
         }
     }
 
-    fn take_frames(&mut self, node: NodeIndex, buffer: &[u8]) -> Result<usize, LinkError> {
-        let mut taken = 0;
+    fn receive_frames(&mut self, node: NodeIndex, buffer: &[u8]) -> Result<usize, LinkError> {
+        let mut parsed = 0;
         let mut has_response = false;
         if let Some(frame) = self.backend.links[node].reader.continue_fragment(buffer) {
-            taken = frame.consumed;
+            parsed = frame.consumed;
             has_response = true;
-            self.take_frame(node, frame)?;
+            self.receive_frame(node, frame)?;
         }
-        while let Some(frame) = split_frame(&buffer[taken..])? {
-            taken += frame.consumed;
+        while let Some(frame) = split_frame(&buffer[parsed..])? {
+            parsed += frame.consumed;
             has_response |= !matches!(frame.kind, Kind::Messages | Kind::Status);
-            self.take_frame(node, frame)?;
+            self.receive_frame(node, frame)?;
         }
-        if buffer.len() - taken > LONG_FRAME_BYTES
-            && let Some(frame) = self.backend.links[node].reader.begin_fragment(&buffer[taken..])
+        if buffer.len() - parsed > LONG_FRAME_BYTES
+            && let Some(frame) = self.backend.links[node].reader.begin_fragment(&buffer[parsed..])
         {
-            taken = buffer.len();
+            parsed = buffer.len();
             has_response = true;
-            self.take_frame(node, frame)?;
+            self.receive_frame(node, frame)?;
         }
         if has_response {
             self.backend.links[node].health.heard(self.env.now());
         }
         self.backend.links.confirm_to_hub(node);
-        Ok(taken)
+        Ok(parsed)
     }
 
     #[inline(always)]
-    fn take_frame(&mut self, node: NodeIndex, frame: RawFrame<'_>) -> Result<(), LinkError> {
+    fn receive_frame(&mut self, node: NodeIndex, frame: RawFrame<'_>) -> Result<(), LinkError> {
         if frame.kind.is_urgent() || (!frame.more && !self.backend.links[node].reader.is_within_message()) {
-            return self.take_message(node, frame.kind, frame.payload, None);
+            return self.receive_message(node, frame.kind, frame.payload, None);
         }
-        self.take_fragment(node, frame)
+        self.receive_fragment(node, frame)
     }
 
-    fn take_fragment(&mut self, node: NodeIndex, frame: RawFrame<'_>) -> Result<(), LinkError> {
+    fn receive_fragment(&mut self, node: NodeIndex, frame: RawFrame<'_>) -> Result<(), LinkError> {
         let link = &mut self.backend.links[node];
         link.flow.note_received(self.env.now());
-        let whole = link.reader.gather(frame, self.env.settings().limits.reply_bytes_max)?;
+        let assembled = link.reader.gather(frame, self.env.settings().limits.reply_bytes_max)?;
         self.review_arriving_reply(node);
-        let Some(whole) = whole else { return Ok(()) };
+        let Some(assembled) = assembled else { return Ok(()) };
         if let Some(bytes) = self.backend.links[node].reader.take_skipped() {
-            self.take_skipped_reply(node, ReplyHead::decode(&whole)?.0, bytes);
+            self.receive_skipped_reply(node, ReplyHead::decode(&assembled)?.0, bytes);
             return Ok(());
         }
-        self.take_message(node, frame.kind, &whole, Some(&whole))
+        self.receive_message(node, frame.kind, &assembled, Some(&assembled))
     }
 
-    fn take_message(
+    fn receive_message(
         &mut self,
         node: NodeIndex,
         kind: Kind,
         payload: &[u8],
-        whole: Option<&Bytes>,
+        assembled: Option<&Bytes>,
     ) -> Result<(), LinkError> {
         let open = self.backend.links[node].is_open();
         match kind {
             Kind::Reply if open => {
                 let (head, body) = ReplyHead::decode(payload)?;
-                let large = match whole {
-                    Some(whole) => Some(whole.slice(payload.len() - body.len()..)),
+                let large = match assembled {
+                    Some(assembled) => Some(assembled.slice(payload.len() - body.len()..)),
                     None if body.len() > COPY_BYTES_MAX => Some(Bytes::copy_from_slice(body)),
                     None => None,
                 };
-                self.take_reply(node, head, body, large);
+                self.receive_reply(node, head, body, large);
             }
-            Kind::Refusal if open => self.take_refusal(node, Refusal::decode(payload)?),
+            Kind::Refusal if open => self.receive_refusal(node, Refusal::decode(payload)?),
             Kind::Status if open => {
                 let status = NodeStatus::decode(payload)?;
                 let is_current = status.revision <= self.backend.routing.revision();
                 if let Some(known) = self.backend.incarnation(node).filter(|_| is_current) {
                     self.backend.links[node].address.check_again(known)?;
                 }
-                self.take_status(node, &status);
+                self.receive_status(node, &status);
             }
             Kind::Memory if open => {
                 if memory::receive(node, payload, &mut self.backend.links)? {
                     self.clients.wake_postponed();
                 }
             }
-            Kind::Messages if open => self.take_from_hub(node, payload)?,
-            Kind::Orphan if open => self.take_orphan_answer(payload)?,
-            Kind::Clients if open => self.take_clients_message(node, payload)?,
-            Kind::Indexes if open => self.take_index_list(payload)?,
+            Kind::Messages if open => self.receive_from_hub(node, payload)?,
+            Kind::Orphan if open => self.receive_orphan_answer(payload)?,
+            Kind::Clients if open => self.receive_clients_message(node, payload)?,
+            Kind::Indexes if open => self.receive_index_list(payload)?,
             Kind::Reach if open => self.backend.isolation.receive(payload, self.env.now())?,
             Kind::Roster if open => {
                 self.backend.links[node].roster.receive(payload, self.env.now())?;
                 self.clients.wake_postponed();
             }
-            Kind::Catalog if open => self.take_catalog(node, payload)?,
-            Kind::Welcome => self.take_welcome(node, payload)?,
+            Kind::Catalog if open => self.receive_catalog(node, payload)?,
+            Kind::Welcome => self.receive_welcome(node, payload)?,
             Kind::Goodbye => {
                 return Err(LinkError::Goodbye(String::from_utf8_lossy(payload).chars().take(300).collect()));
             }
             Kind::Status if self.backend.links[node].stage == Stage::SetAside => {
-                self.backend.links[node].take_status_aside(&NodeStatus::decode(payload)?, self.env.now())
+                self.backend.links[node].receive_status_aside(&NodeStatus::decode(payload)?, self.env.now())
             }
             _ if self.backend.links[node].stage == Stage::SetAside => {}
             other => return Err(LinkError::Unexpected(other)),
@@ -461,7 +461,7 @@ impl Frontend<RaftShards> {
         Ok(())
     }
 
-    fn take_welcome(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), LinkError> {
+    fn receive_welcome(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), LinkError> {
         let welcome: Welcome = serde_json::from_slice(payload).map_err(LinkError::Handshake)?;
         if let (Some(theirs), Some(ours)) = (welcome.cluster, self.backend.cluster())
             && theirs != ours
@@ -501,7 +501,7 @@ impl Frontend<RaftShards> {
         Ok(())
     }
 
-    fn take_status(&mut self, node: NodeIndex, status: &NodeStatus) {
+    fn receive_status(&mut self, node: NodeIndex, status: &NodeStatus) {
         let link = &mut self.backend.links[node];
         link.health.answered(status.sequence, self.env.now());
         if status.sequence > 0 {
@@ -512,7 +512,7 @@ impl Frontend<RaftShards> {
             self.backend.node_stats[node.at()].round_trip_us.set(round_trip.as_micros() as u64);
         }
         link.revision = status.revision;
-        self.backend.offer_level();
+        self.backend.enable_level();
         self.compare_revisions(node, status.revision);
         let (link, doubts) = (&mut self.backend.links[node], self.backend.routing.doubts());
         if !link.last_status.take(status) {
@@ -548,7 +548,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    fn take_catalog(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), LinkError> {
+    fn receive_catalog(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), LinkError> {
         let (revision, json) = split_numbered(payload)?;
         if Revision(revision) <= self.backend.routing.revision() {
             return Ok(());
@@ -586,7 +586,7 @@ impl Frontend<RaftShards> {
             link.rest.note_use();
         }
         let has_requests =
-            || !self.requests.select(|it| it.state == State::Handed && it.backend.node == node).is_empty();
+            || !self.requests.select(|it| it.state == State::InFlight && it.backend.node == node).is_empty();
         link.health.rest(link.rest.review(self.env.now(), has_requests));
         if self.backend.links[node].stage == Stage::SetAside {
             self.review_history(node);
@@ -599,21 +599,30 @@ impl Frontend<RaftShards> {
         }
     }
 
-    fn handed_to(&self, node: NodeIndex) -> Vec<RequestKey> {
-        self.requests.select(|f| f.state == State::Handed && f.backend.node == node)
+    fn in_flight_to(&self, node: NodeIndex) -> Vec<RequestKey> {
+        self.requests.select(|f| f.state == State::InFlight && f.backend.node == node)
     }
 
     /// Whether an unresponsive node may just be busy with large requests.
     fn is_at_work(&self, node: NodeIndex) -> bool {
-        let bytes: usize = self.handed_to(node).into_iter().map(|key| self.requests[key].body().len()).sum();
+        let bytes: usize = self.in_flight_to(node).into_iter().map(|key| self.requests[key].body().len()).sum();
         self.backend.links[node].health.overdue(self.env.now())
             < Duration::from_millis((bytes / WORK_BYTES_PER_MS) as u64)
     }
 
     pub(super) fn reporter(&mut self) -> Reporter<'_> {
         let (settings, process, server_state) = (self.env.settings(), self.env.process(), self.env.server_state());
-        let RaftShards { last_report: last, links, routing, offered, .. } = &mut self.backend;
-        Reporter { last, links, routing, settings, process, server_state, offered: *offered, now: self.env.now() }
+        let RaftShards { last_report: last, links, routing, enabled_level, .. } = &mut self.backend;
+        Reporter {
+            last,
+            links,
+            routing,
+            settings,
+            process,
+            server_state,
+            enabled_level: *enabled_level,
+            now: self.env.now(),
+        }
     }
 
     /// Reports to all nodes that this proxy is shutting down on request.
@@ -624,10 +633,10 @@ impl Frontend<RaftShards> {
 
     /// Reacts to nodes that are slow or out of reach.
     pub(super) fn review_nodes(&mut self) {
-        let RaftShards { isolation, slow_followers, routing, links, offered, .. } = &mut self.backend;
+        let RaftShards { isolation, slow_followers, routing, links, enabled_level, .. } = &mut self.backend;
         slow_followers.scan(&self.requests, links, routing, self.env.now());
-        for kind in isolation.tick(*offered, routing, links, self.env.now()) {
-            self.take_gap(None, *kind, Duration::ZERO);
+        for kind in isolation.tick(*enabled_level, routing, links, self.env.now()) {
+            self.note_gap(None, *kind, Duration::ZERO);
         }
     }
 

@@ -33,7 +33,7 @@ pub struct LastReport {
     is_ending: bool,
     /// It is false from the first report on. Otherwise a starting proxy would be listed, and then seem to leave.
     is_ready: bool,
-    offered: Level,
+    enabled_level: Level,
     lacks: Vec<NodeName>,
     /// The users, and when they were counted.
     users: (UsersReport, Moment),
@@ -48,7 +48,7 @@ pub struct Reporter<'a> {
     pub process: &'a Process,
     pub server_state: &'a ServerState,
     /// The feature level that is offered to clients.
-    pub offered: Level,
+    pub enabled_level: Level,
     pub now: Moment,
 }
 
@@ -61,7 +61,7 @@ impl Reporter<'_> {
             port: self.process.constant.port,
             other_ports: self.process.other_ports.clone(),
             endpoint: self.server_state.cluster.shared_endpoint().cloned(),
-            replica: self.server_state.cluster.replica.filter(|_| self.offered >= AGREED_MASTER_FROM),
+            replica: self.server_state.cluster.replica.filter(|_| self.enabled_level >= AGREED_MASTER_FROM),
             tls: self.process.tls_report(self.now),
             users: self.last.users.0.clone(),
             listeners: Some(self.last.listeners).filter(|count| *count > 0),
@@ -69,7 +69,7 @@ impl Reporter<'_> {
             is_exposed: self.process.access.is_exposed,
             is_ending: self.last.is_ending,
             is_unready: !self.last.is_ready,
-            offered_level: Some(self.offered).filter(|level| *level >= OFFER_REPORTED_FROM),
+            offered_level: Some(self.enabled_level).filter(|level| *level >= OFFER_REPORTED_FROM),
             lacks: self.last.lacks.clone(),
             zone: self.settings.zone.clone(),
             order: (self.settings.order != OrderLimit::DEFAULT).then(|| self.settings.order.to_string()),
@@ -107,8 +107,8 @@ impl Reporter<'_> {
             reason.truncate((0..=most).rev().find(|at| reason.is_char_boundary(*at)).unwrap_or(0));
         }
         let tls = self.process.tls_report(self.now);
-        let offered = std::mem::replace(&mut self.last.offered, self.offered);
-        let is_raised = offered != self.offered && self.offered >= OFFER_REPORTED_FROM;
+        let enabled_level = std::mem::replace(&mut self.last.enabled_level, self.enabled_level);
+        let is_raised = enabled_level != self.enabled_level && self.enabled_level >= OFFER_REPORTED_FROM;
         let has_new_counts = !level.is_first() && self.recount_users();
         let is_ready = self.process.not_ready().is_none() || self.last.is_ready && level < SENTINEL_PORTS_FROM;
         let has_new_readiness = std::mem::replace(&mut self.last.is_ready, is_ready) != is_ready;

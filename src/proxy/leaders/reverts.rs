@@ -65,7 +65,7 @@ impl NodeHistory {
 
 impl Link {
     /// Keeps the status of a node that is set aside. Only [`review`] reads it.
-    pub(super) fn take_status_aside(&mut self, status: &NodeStatus, now: Moment) {
+    pub(super) fn receive_status_aside(&mut self, status: &NodeStatus, now: Moment) {
         self.health.answered(status.sequence, now);
         self.health.heard(now);
         self.revision = status.revision;

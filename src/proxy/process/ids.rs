@@ -22,7 +22,7 @@ pub struct ClientRef {
 
 /// The ID of the pseudo-client that owns the backend's internal requests. It has no socket. It is reserved at startup, because under the
 /// reused ID of a closed client it would receive the remaining events of that client's socket.
-pub const NOBODY: ClientId = ClientId(0);
+pub const INTERNAL_CLIENT: ClientId = ClientId(0);
 
 /// A node's index in the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

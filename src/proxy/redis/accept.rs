@@ -12,7 +12,7 @@ use crate::protocol::resp::request::Args;
 use crate::proxy::clients::RequestKey;
 use crate::proxy::frontend::Frontend;
 use crate::proxy::process::{ClientId, ShardIndex};
-use crate::proxy::routing::{CursorRanges, Place, Scatter, Taken, parse_cursor};
+use crate::proxy::routing::{Acceptance, CursorRanges, KeyLocation, Scatter, parse_cursor};
 
 /// The low bits of a cursor hold the server's cursor, and the bits above hold the shard. The result stays below 2^53 for any number of
 /// shards, because some clients parse cursors as floating-point numbers.
@@ -27,26 +27,26 @@ const ROLE: &[u8] = b"*1\r\n$4\r\nROLE\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
 impl Frontend<RedisShards> {
-    pub(super) fn take_specially(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+    pub(super) fn handle_special(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
         match spec.route {
             Route::EveryShard(merge) => {
                 if spec.name == "script|load" {
                     self.backend.load_at_replicas(args.bytes());
                 }
-                self.take_every_shard(id, spec, args, merge)
+                self.handle_every_shard(id, spec, args, merge)
             }
-            Route::Cursor => self.take_cursor(id, spec, args),
-            _ => self.take_blocking(id, spec, args),
+            Route::Cursor => self.handle_cursor(id, spec, args),
+            _ => self.handle_blocking(id, spec, args),
         }
     }
 
     /// Accepts a connection command that this backend handles specially.
-    pub(super) fn take_for_servers(
+    pub(super) fn handle_for_servers(
         &mut self,
         id: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
-    ) -> Option<Taken> {
+    ) -> Option<Acceptance> {
         let refusal = match spec.id {
             CommandId::Quit => return self.await_earlier_messages(id),
             _ if self.clients[id].is_resp2_subscriber()
@@ -55,13 +55,13 @@ impl Frontend<RedisShards> {
                 errors::only_listens(spec.name)
             }
             // The servers have functions and modules of their own.
-            CommandId::Function => return Some(self.take_every_shard(id, spec, args, Merge::AllOk)),
-            CommandId::Module => return Some(self.take_one_shard(id, spec, args, None)),
+            CommandId::Function => return Some(self.handle_every_shard(id, spec, args, Merge::AllOk)),
+            CommandId::Module => return Some(self.send_to_shard(id, spec, args, None)),
             // Later requests will use other connections, and must not overtake earlier ones.
-            CommandId::Hello | CommandId::Reset if self.clients.must_drain(id) => return Some(Taken::Later),
-            CommandId::Hello => return self.take_hello(id, args),
-            CommandId::Select => return self.take_select(id, args),
-            CommandId::SwapDb => return Some(self.take_every_shard(id, spec, args, Merge::AllOk)),
+            CommandId::Hello | CommandId::Reset if self.clients.wait_for_replies(id) => return Some(Acceptance::Later),
+            CommandId::Hello => return self.handle_hello(id, args),
+            CommandId::Select => return self.handle_select(id, args),
+            CommandId::SwapDb => return Some(self.handle_every_shard(id, spec, args, Merge::AllOk)),
             CommandId::Reset => {
                 if let Some(later) = self.await_earlier_messages(id) {
                     return Some(later);
@@ -75,60 +75,66 @@ impl Frontend<RedisShards> {
             // The proxy can answer `ACL WHOAMI`, but has nothing else to report unless it has its own users.
             CommandId::Acl if spec.own_name() != "whoami" && !self.has_users() => errors::not_through_proxy("acl"),
             CommandId::Save => SAVE_REFUSED.to_owned(),
-            CommandId::Foreign => return Some(self.take_subscription(id, spec, args)),
+            CommandId::Foreign => return Some(self.handle_subscription(id, spec, args)),
             _ => return None,
         };
-        self.env.stats().answered_here.add(1);
+        self.env.stats().answered_locally.add(1);
         Some(self.reject(id, &refusal))
     }
 
-    fn take_blocking(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
-        let place = match self.find_place(id, spec, args) {
-            Ok(place) => place,
-            Err(taken) => return taken,
+    fn handle_blocking(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Acceptance {
+        let location = match self.find_location(id, spec, args) {
+            Ok(location) => location,
+            Err(acceptance) => return acceptance,
         };
-        if self.clients.must_drain(id) {
-            return Taken::Later;
+        if self.clients.wait_for_replies(id) {
+            return Acceptance::Later;
         }
         let request = self.prepare(id, spec, args.bytes(), None);
         self.block(request);
-        self.launch(request, place);
-        Taken::Yes
+        self.enqueue(request, location);
+        Acceptance::Accepted
     }
 
-    fn take_every_shard(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>, merge: Merge) -> Taken {
+    fn handle_every_shard(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        merge: Merge,
+    ) -> Acceptance {
         match self.backend.order[..] {
-            [] => self.error_here(id, errors::NO_OWNER),
+            [] => self.fail_locally(id, errors::NO_OWNER),
             [shard] => {
                 let request = self.prepare(id, spec, args.bytes(), None);
-                self.launch(request, place_of(shard));
+                self.enqueue(request, locate_slot(shard));
             }
             _ => {
                 let scatter = Scatter { rng: self.backend.rng.next(), ..Scatter::new(merge, spec.is_write()) };
-                let whole = self.claim_scatter(id, spec, args.bytes().len(), scatter);
-                self.ask_shards(whole, spec, args.bytes());
+                let parent = self.allocate_parent(id, spec, args.bytes().len(), scatter);
+                self.ask_shards(parent, spec, args.bytes());
             }
         }
-        Taken::Yes
+        Acceptance::Accepted
     }
 
     /// Sends a command to every shard that has slots, as the parts of `whole`.
-    pub(super) fn ask_shards(&mut self, whole: RequestKey, spec: &CommandSpec, command: &[u8]) {
-        let places = self.backend.order.iter().copied().map(place_of).collect();
-        self.scatter(whole, spec, places, |_, part| part.fill(command, None));
+    pub(super) fn ask_shards(&mut self, parent: RequestKey, spec: &CommandSpec, command: &[u8]) {
+        let locations = self.backend.order.iter().copied().map(locate_slot).collect();
+        self.scatter(parent, spec, locations, |_, part| part.fill(command, None));
     }
 
     /// Accepts a scan. The cursor's upper bits select the shard, and the rest is valid only on that shard's leader.
-    fn take_cursor(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+    fn handle_cursor(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
         match parse_cursor(args.get(1)) {
-            Some(cursor) if self.backend.page_at(cursor).is_some() => self.take_scan(id, spec, args, cursor),
+            Some(cursor) if self.backend.page_at(cursor).is_some() => self.handle_scan(id, spec, args, cursor),
             Some(_) if self.backend.order.is_empty() => self.reject(id, errors::NO_OWNER),
             _ => self.reject(id, errors::INVALID_CURSOR),
         }
     }
 
     /// Accepts `HELLO`. Returns `None`, leaving it to the frontend, if the servers support what it asks for.
-    fn take_hello(&mut self, id: ClientId, args: Args<'_>) -> Option<Taken> {
+    fn handle_hello(&mut self, id: ClientId, args: Args<'_>) -> Option<Acceptance> {
         let client = &self.clients[id];
         if args.len() == 1 || args.get(1) != b"3" || client.session.resp3() {
             return None;
@@ -145,7 +151,7 @@ impl Frontend<RedisShards> {
         };
         self.clients[id].stop_waiting();
         refusal.map(|text| {
-            self.env.stats().answered_here.add(1);
+            self.env.stats().answered_locally.add(1);
             self.reject(id, &text)
         })
     }
@@ -165,12 +171,12 @@ impl Frontend<RedisShards> {
 
     /// Handles a command that is not in the table. Returns its row, unless the request was postponed or refused.
     #[cold]
-    pub(super) fn take_unknown(
+    pub(super) fn handle_unknown(
         &mut self,
         id: ClientId,
         args: Args<'_>,
         error: CommandError,
-    ) -> Result<&'static CommandSpec, Taken> {
+    ) -> Result<&'static CommandSpec, Acceptance> {
         let handling = match error {
             CommandError::UnknownCommand => {
                 let lane = self.backend.lookup_lane(&self.env);
@@ -183,7 +189,7 @@ impl Frontend<RedisShards> {
             Handling::Row(spec, keys) if keys == Keys::Known || self.backend.order.len() <= 1 => return Ok(spec),
             Handling::Asked => {
                 self.backend.learned.wait(self.clients.reference(id));
-                return Err(Taken::Later);
+                return Err(Acceptance::Later);
             }
             Handling::Unasked => return Err(self.clients.postpone(id)),
             Handling::Absent | Handling::Container => {
@@ -203,8 +209,8 @@ impl CursorRanges for RedisShards {
     const POSITION_BITS: u32 = CURSOR_BITS;
     const READ_LEVEL: Option<ReadLevel> = Some(ReadLevel::Strong);
 
-    fn page_at(&self, cursor: u64) -> Option<(Place, u64)> {
-        Some((place_of(self.order[self.rank_of(cursor)?]), cursor & ((1 << CURSOR_BITS) - 1)))
+    fn page_at(&self, cursor: u64) -> Option<(KeyLocation, u64)> {
+        Some((locate_slot(self.order[self.rank_of(cursor)?]), cursor & ((1 << CURSOR_BITS) - 1)))
     }
 
     fn next_range(&self, cursor: u64) -> Option<u64> {
@@ -242,8 +248,8 @@ const fn tagged(shard: usize, servers_own: u64) -> u64 {
 }
 
 /// The destination of a request without keys.
-const fn place_of(shard: usize) -> Place {
-    Place { shard: ShardIndex(shard as u32), slot: None, many: false }
+const fn locate_slot(shard: usize) -> KeyLocation {
+    KeyLocation { shard: ShardIndex(shard as u32), slot: None, is_multi_slot: false }
 }
 
 /// Builds a transaction as one request, so that no other client's commands come between `MULTI` and `EXEC`.

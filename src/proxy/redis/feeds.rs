@@ -128,7 +128,7 @@ impl Feeds {
     }
 
     /// Handles the reply to a feed's oldest command. Returns the topic, if that was a subscribe command.
-    pub fn take_reply(&mut self, link: usize) -> Result<Option<TopicName>, LinkError> {
+    pub fn receive_reply(&mut self, link: usize) -> Result<Option<TopicName>, LinkError> {
         let Some(feed) = self.list.iter_mut().find(|feed| feed.link == link) else { return Ok(None) };
         let unsolicited = || LinkError::Socket("it sent an unsolicited reply".to_owned());
         feed.due.pop_front().map(|(_, topic)| topic).ok_or_else(unsolicited)

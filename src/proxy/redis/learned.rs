@@ -159,7 +159,7 @@ impl LearnedCommands {
     }
 
     /// Handles the reply to a lookup.
-    pub fn take_reply(&mut self, number: u32, reply: &[u8], clients: &mut Clients, now: Moment) {
+    pub fn receive_reply(&mut self, number: u32, reply: &[u8], clients: &mut Clients, now: Moment) {
         let Some(at) = self.asked.iter().position(|(other, _)| *other == number) else { return };
         let (_, name) = self.asked.swap_remove(at);
         let handling = match Layout::parse(reply) {
@@ -197,7 +197,7 @@ impl LearnedCommands {
         }
         let keys = match &layout.keys {
             None => Keys::Unknown,
-            Some(places) if places.is_empty() => Keys::None,
+            Some(locations) if locations.is_empty() => Keys::None,
             Some(_) => Keys::Known,
         };
         Handling::Row(self.row(name, layout), keys)
@@ -205,20 +205,20 @@ impl LearnedCommands {
 
     /// Returns a row for the command. An identical row is reused, so their number is bounded by the servers' commands.
     fn row(&mut self, name: &[u8], layout: &Layout) -> &'static CommandSpec {
-        let places = layout.keys.clone().unwrap_or_else(|| vec![KeyPlace::Unknown]);
+        let locations = layout.keys.clone().unwrap_or_else(|| vec![KeyPlace::Unknown]);
         let writes = layout.flags.contains(&Flag::Write) || !layout.flags.contains(&Flag::Read);
         let mut flags = vec![if writes { Flag::Write } else { Flag::Read }];
         flags.extend(layout.flags.contains(&Flag::Blocking).then_some(Flag::Blocking));
         let same = |row: &&CommandSpec| {
             let known: Vec<KeyPlace> = row.keys.iter().map(|keys| keys.place).collect();
-            known == places && flags.iter().all(|flag| row.flags.has(*flag)) && row.is_write() == writes
+            known == locations && flags.iter().all(|flag| row.flags.has(*flag)) && row.is_write() == writes
         };
         if let Some(row) = self.rows.get(name).copied().filter(same) {
             return row;
         }
         let text = String::from_utf8_lossy(name).into_owned();
         let row: &'static CommandSpec =
-            Box::leak(Box::new(CommandSpec::learned(text, &flags, &layout.categories, &places)));
+            Box::leak(Box::new(CommandSpec::learned(text, &flags, &layout.categories, &locations)));
         self.rows.insert(name.into(), row);
         row
     }

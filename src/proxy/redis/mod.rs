@@ -57,7 +57,8 @@ use crate::proxy::clients::{Answer, Outbox, RequestKey};
 use crate::proxy::frontend::Frontend;
 use crate::proxy::process::{ClientId, ClientRef, Settings, ShardIndex, WorkerStats};
 use crate::proxy::routing::{
-    Backend, BackendStats, Cut, ExternalServers, FanOut, ShardMap, Subscribers, Supported, Taken, TickRate, Unsupported,
+    Acceptance, Backend, BackendStats, ExternalServers, FanOut, ShardMap, SplitPlan, Subscribers, Supported, TickRate,
+    Unsupported,
 };
 use crate::random::Random;
 use crate::topology::{SLOT_COUNT, ShardName, Slot};
@@ -125,7 +126,7 @@ impl ShardMap for RedisShards {
     #[inline]
     fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
         match resolve_with_foreign(args) {
-            Ok(spec) if spec.flags.has(Flag::MovableKeys) => self.with_keys_here(spec, args),
+            Ok(spec) if spec.flags.has(Flag::MovableKeys) => self.with_known_keys(spec, args),
             resolved => resolved,
         }
     }
@@ -187,26 +188,26 @@ impl Backend for RedisShards {
         RedisClient::default()
     }
 
-    fn take_unresolved(
+    fn handle_unresolved(
         frontend: &mut RedisFrontend,
         client: ClientId,
         args: Args<'_>,
         error: CommandError,
-    ) -> Result<&'static CommandSpec, Taken> {
-        frontend.take_unknown(client, args, error)
+    ) -> Result<&'static CommandSpec, Acceptance> {
+        frontend.handle_unknown(client, args, error)
     }
 
-    fn take(frontend: &mut RedisFrontend, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        frontend.take_specially(client, spec, args)
+    fn take(frontend: &mut RedisFrontend, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
+        frontend.handle_special(client, spec, args)
     }
 
-    fn take_connection(
+    fn handle_connection(
         frontend: &mut RedisFrontend,
         client: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
-    ) -> Option<Taken> {
-        frontend.take_for_servers(client, spec, args)
+    ) -> Option<Acceptance> {
+        frontend.handle_for_servers(client, spec, args)
     }
 
     fn fill_transaction(request: &mut Request, transaction: Vec<u8>) {
@@ -214,7 +215,7 @@ impl Backend for RedisShards {
     }
 
     #[inline]
-    fn launch(frontend: &mut RedisFrontend, key: RequestKey, _many: bool) {
+    fn enqueue(frontend: &mut RedisFrontend, key: RequestKey, _many: bool) {
         let request = &mut frontend.requests[key];
         request.backend.sequence = frontend.backend.next_sequence;
         frontend.backend.next_sequence += 1;
@@ -234,15 +235,15 @@ impl Backend for RedisShards {
             frontend.keep_read_order(key);
         }
         if frontend.backend.had_special_routing && frontend.clients[client].backend.has_special_routing {
-            return frontend.launch_specially(key);
+            return frontend.enqueue_specially(key);
         }
         frontend.dispatch(key);
     }
 
-    fn parts_answered(frontend: &mut RedisFrontend, whole: RequestKey) {
-        if !frontend.continue_scan(whole) {
-            let merged = frontend.merge_parts(whole, |_| true);
-            frontend.answer_with(whole, merged.bytes);
+    fn parts_answered(frontend: &mut RedisFrontend, parent: RequestKey) {
+        if !frontend.continue_scan(parent) {
+            let merged = frontend.merge_parts(parent, |_| true);
+            frontend.answer_with(parent, merged.bytes);
         }
     }
 
@@ -251,7 +252,7 @@ impl Backend for RedisShards {
     }
 
     fn withdraw(frontend: &mut RedisFrontend, request: RequestKey) {
-        frontend.forget_place(request);
+        frontend.withdraw_request(request);
     }
 
     fn client_leaves(frontend: &mut RedisFrontend, client: ClientId) {
@@ -265,7 +266,7 @@ impl Backend for RedisShards {
         self.recheck
     }
 
-    fn settle(frontend: &mut RedisFrontend) {
+    fn run_deferred(frontend: &mut RedisFrontend) {
         // The I/O shell closes them with the next batch of actions, before it reads from them again.
         frontend.backend.links.remove_closed();
         if std::mem::take(&mut frontend.backend.recheck) {
@@ -294,9 +295,9 @@ impl Backend for RedisShards {
 }
 
 impl FanOut<RedisShards> for Supported {
-    fn fill_part(self, request: &mut Request, args: Args<'_>, cut: &Cut, part: usize, _: Merge) {
+    fn fill_part(self, request: &mut Request, args: Args<'_>, plan: &SplitPlan, part: usize, _: Merge) {
         let mut bytes = std::mem::take(&mut request.bytes);
-        cut.write_part(args, part, &mut bytes);
+        plan.write_part(args, part, &mut bytes);
         request.fill_with(bytes);
     }
 
@@ -304,9 +305,9 @@ impl FanOut<RedisShards> for Supported {
         backend.is_ready()
     }
 
-    fn ask_all(self, frontend: &mut RedisFrontend, whole: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
-        frontend.ask_shards(whole, spec, command);
-        frontend.hurry_parts(whole);
+    fn ask_all(self, frontend: &mut RedisFrontend, parent: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
+        frontend.ask_shards(parent, spec, command);
+        frontend.hurry_parts(parent);
     }
 }
 
@@ -336,7 +337,7 @@ impl ExternalServers<RedisShards> for Supported {
     }
 
     fn session_changed(self, frontend: &mut RedisFrontend, client: ClientId) {
-        frontend.settle_own(client);
+        frontend.release_own_if_unused(client);
         frontend.update_special_routing(client);
     }
 }

@@ -9,7 +9,7 @@ use crate::proxy::clients::{Misplaced, RequestKey};
 use crate::proxy::frontend::Frontend;
 use crate::proxy::leaders::LinkError;
 use crate::proxy::process::{Outcome, ShardIndex};
-use crate::proxy::routing::{Place, ShardMap};
+use crate::proxy::routing::{KeyLocation, ShardMap};
 
 impl Frontend<RedisShards> {
     /// Reroutes the waiting requests according to the new file. Those whose keys now span several shards fail as not executed.
@@ -17,7 +17,7 @@ impl Frontend<RedisShards> {
         let parked = self.backend.shards.iter_mut().flat_map(|shard| std::mem::take(&mut shard.parked)).flatten();
         let mut parted = Vec::new();
         for key in parked.collect::<Vec<_>>() {
-            let Ok(shard) = self.place_again(key) else {
+            let Ok(shard) = self.locate_again(key) else {
                 parted.push(key);
                 continue;
             };
@@ -35,23 +35,24 @@ impl Frontend<RedisShards> {
     /// retried there, since a server may already have popped an element for them.
     pub(super) fn end_moved_waits(&mut self) {
         let waits = self.clients.iter().filter_map(|(_, client)| client.blocked().zip(client.backend.own));
-        let moved = waits.filter(|(blocked, _)| self.place_again(*blocked) != Ok(self.requests[*blocked].shard));
+        let moved = waits.filter(|(blocked, _)| self.locate_again(*blocked) != Ok(self.requests[*blocked].shard));
         for (_, own) in moved.collect::<Vec<_>>() {
             self.give_up_link(own, &LinkError::Moved);
         }
     }
 
     /// The shard that now has all keys of an accepted request. A request without keys stays on its shard if possible.
-    fn place_again(&self, key: RequestKey) -> Result<ShardIndex, Misplaced> {
+    fn locate_again(&self, key: RequestKey) -> Result<ShardIndex, Misplaced> {
         let request = &self.requests[key];
         let (mut rest, mut spans, mut found) = (request.body(), Vec::new(), None);
         // A transaction is several requests.
         while let Some(request) = next_request(&mut rest, &mut spans) {
             let args = Args::new(request, &spans);
             let Some(spec) = self.backend.learned.known_spec(args) else { continue };
-            match self.backend.place(spec, args, self.requests[key].selection) {
-                Ok(Place { shard, slot: Some(_), .. }) if found.replace(shard).is_none_or(|other| other == shard) => {}
-                Ok(Place { slot: None, .. }) | Err(Misplaced::NoOwner) => {}
+            match self.backend.locate(spec, args, self.requests[key].selection) {
+                Ok(KeyLocation { shard, slot: Some(_), .. })
+                    if found.replace(shard).is_none_or(|other| other == shard) => {}
+                Ok(KeyLocation { slot: None, .. }) | Err(Misplaced::NoOwner) => {}
                 _ => return Err(Misplaced::SeveralShards),
             }
         }

@@ -78,7 +78,7 @@ impl Frontend<RedisShards> {
     }
 
     /// Releases a client's dedicated connection if it no longer watches anything.
-    pub(super) fn settle_own(&mut self, id: ClientId) {
+    pub(super) fn release_own_if_unused(&mut self, id: ClientId) {
         let Some(client) = self.clients.get_mut(id) else { return };
         if client.backend.watching && client.session.transaction().is_none() && !client.awaits_answer() {
             self.release_own(id);
@@ -99,11 +99,11 @@ impl Frontend<RedisShards> {
         let request = &self.requests[awaited];
         match own.and_then(|own| self.backend.links.get(own)) {
             // Without a client ID there is no `CLIENT UNBLOCK`. The server only notices a disconnect.
-            Some(link) if request.state == State::Handed && link.stage == Stage::Open && link.remote_id == 0 => {
+            Some(link) if request.state == State::InFlight && link.stage == Stage::Open && link.remote_id == 0 => {
                 self.give_up(awaited, if request.write { Outcome::Unknown } else { Outcome::TimedOut });
             }
             // The server decides: it may have popped something for the client already.
-            Some(link) if request.state == State::Handed && link.stage == Stage::Open => {
+            Some(link) if request.state == State::InFlight && link.stage == Stage::Open => {
                 let Some(lane) = self.backend.lane_of(link.server, false) else { return };
                 let (remote, word) = (link.remote_id.to_string(), unblock_word(how));
                 self.backend.links.writer(lane).put_command(&["CLIENT", "UNBLOCK", &remote, word], AnswerTo::Nothing);

@@ -18,7 +18,7 @@ use crate::proxy::clients::{Actions, RequestKey, State, UNREAD_BYTES_MAX};
 use crate::proxy::frontend::Frontend;
 use crate::proxy::leaders::LinkError;
 use crate::proxy::process::{ClientId, Env};
-use crate::proxy::routing::{ShardMap, Taken};
+use crate::proxy::routing::{Acceptance, ShardMap};
 use crate::topology::Slot;
 
 impl RedisShards {
@@ -60,9 +60,14 @@ impl RedisShards {
 
 impl Frontend<RedisShards> {
     /// Accepts `SUBSCRIBE` and related commands. Earlier requests are answered first, so that no message precedes the confirmation.
-    pub(super) fn take_subscription(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        if self.clients.must_drain(id) {
-            return Taken::Later;
+    pub(super) fn handle_subscription(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Acceptance {
+        if self.clients.wait_for_replies(id) {
+            return Acceptance::Later;
         }
         let kind = match spec.name.as_bytes()[0] {
             b'p' => SubscriptionKind::Pattern,
@@ -78,17 +83,17 @@ impl Frontend<RedisShards> {
         let (backend, env) = (&mut self.backend, &self.env);
         let reply = backend.subscriptions.unsubscribe(id, &mut self.clients[id], kind, args, &mut backend.links, env);
         self.update_special_routing(id);
-        self.env.stats().answered_here.add(1);
+        self.env.stats().answered_locally.add(1);
         self.reply_unless_muted(id, |out| out.extend_from_slice(&reply));
-        Taken::Yes
+        Acceptance::Accepted
     }
 
     /// Delays an unsubscribe until the messages that the client published have arrived. They come on the feeds, which replies can
     /// overtake. Returns `None` if the request can run now.
-    pub(super) fn await_earlier_messages(&mut self, id: ClientId) -> Option<Taken> {
+    pub(super) fn await_earlier_messages(&mut self, id: ClientId) -> Option<Acceptance> {
         let client = &self.clients[id];
-        if client.backend.topics.is_some() && client.session.resp3() && self.clients.must_drain(id) {
-            return Some(Taken::Later);
+        if client.backend.topics.is_some() && client.session.resp3() && self.clients.wait_for_replies(id) {
+            return Some(Acceptance::Later);
         }
         let (backend, client) = (&mut self.backend, &mut self.clients[id]);
         let own = client.backend.topics.as_mut().filter(|_| client.session.resp3())?;
@@ -96,7 +101,13 @@ impl Frontend<RedisShards> {
         (!is_passed).then(|| self.clients.postpone(id))
     }
 
-    fn subscribe(&mut self, id: ClientId, kind: SubscriptionKind, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+    fn subscribe(
+        &mut self,
+        id: ClientId,
+        kind: SubscriptionKind,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Acceptance {
         let Some(any) = self.backend.shards().next() else { return self.refuse_without_owner(id) };
         let mut owners = args.from(1).map(|name| self.backend.owner(Slot::of_key(name)).unwrap_or(any));
         let (first, is_sharded) = (owners.next().unwrap_or(any), kind == SubscriptionKind::Sharded);
@@ -107,7 +118,7 @@ impl Frontend<RedisShards> {
         if let Err(error) = self.backend.subscriptions.admit(id, kind, args, self.memory.subscription_room_bytes()) {
             return self.reject(id, &error);
         }
-        let request = self.claim_whole(id, spec, args.bytes().len());
+        let request = self.allocate_request(id, spec, args.bytes().len());
         (self.requests[request].state, self.requests[request].shard) = (State::Scattered, first);
         // Later commands may behave differently once the client is a subscriber.
         self.await_answer(request);
@@ -115,7 +126,7 @@ impl Frontend<RedisShards> {
         self.backend.subscriptions.request(request, kind, args, shard, &mut self.backend.links, self.env.now());
         self.backend.open_feeds(&self.env, &mut self.actions);
         self.answer_subscribers();
-        Taken::Yes
+        Acceptance::Accepted
     }
 
     /// Answers the subscribe requests that all reachable groups have confirmed.
@@ -123,7 +134,7 @@ impl Frontend<RedisShards> {
         for shard in self.backend.subscriptions.awaited_groups() {
             while let Some((request, number)) = self.backend.subscriptions.oldest(shard, &self.requests)
                 && request.is_none_or(|request| {
-                    self.backend.is_confirmed(shard, number, self.requests[request].born, &self.env)
+                    self.backend.is_confirmed(shard, number, self.requests[request].accepted_at, &self.env)
                 })
             {
                 if let Some(request) = request {
@@ -181,14 +192,19 @@ impl Frontend<RedisShards> {
     }
 
     /// Handles input that is not the reply to a request.
-    pub(super) fn take_message(&mut self, link: usize, body: &[u8], shared: Option<&Bytes>) -> Result<(), LinkError> {
+    pub(super) fn receive_message(
+        &mut self,
+        link: usize,
+        body: &[u8],
+        shared: Option<&Bytes>,
+    ) -> Result<(), LinkError> {
         if self.backend.links[link].usage != Use::Feed {
             // An unsolicited error is the server's reason for closing the connection.
             let reason = if is_error(body) { first_line(body) } else { "it answered what nobody asked".to_owned() };
             return Err(LinkError::Socket(reason));
         }
         let Some((kind, name)) = parse_message(body) else {
-            self.backend.subscriptions.take_confirmation(link, body)?;
+            self.backend.subscriptions.receive_confirmation(link, body)?;
             self.answer_subscribers();
             return Ok(());
         };
@@ -258,17 +274,17 @@ impl Frontend<RedisShards> {
     }
 
     /// Answers `PING` from a RESP2 subscriber.
-    pub(super) fn ping_subscriber(&mut self, id: ClientId, args: Args<'_>) -> Option<Taken> {
+    pub(super) fn ping_subscriber(&mut self, id: ClientId, args: Args<'_>) -> Option<Acceptance> {
         if !self.clients[id].is_resp2_subscriber() || args.len() > 2 {
             return None;
         }
-        self.env.stats().answered_here.add(1);
+        self.env.stats().answered_locally.add(1);
         self.reply_unless_muted(id, |out| {
             let mut reply = ReplyWriter::new(out, false);
             reply.array(2);
             reply.bulk(b"pong");
             reply.bulk(if args.len() > 1 { args.get(1) } else { b"" });
         });
-        Some(Taken::Yes)
+        Some(Acceptance::Accepted)
     }
 }

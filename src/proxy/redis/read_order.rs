@@ -18,7 +18,7 @@ impl Frontend<RedisShards> {
     pub(super) fn keep_read_order(&mut self, key: RequestKey) {
         let request = &self.requests[key];
         self.backend.had_replica_reads = true;
-        let id = self.requests.id(if let Answer::Part(whole) = request.answer { whole } else { key });
+        let id = self.requests.id(if let Answer::Part(parent) = request.answer { parent } else { key });
         let client = &mut self.clients[request.client].backend;
         if request.write {
             client.last_write = id;

@@ -42,14 +42,14 @@ impl Frontend<RedisShards> {
         }
         link.heard = self.env.now();
         if link.input.is_empty() {
-            match self.take_replies(key, bytes, None) {
-                Ok(taken) => self.keep_rest(key, &bytes[taken..]),
+            match self.receive_replies(key, bytes, None) {
+                Ok(parsed) => self.keep_rest(key, &bytes[parsed..]),
                 Err(reason) => self.give_up_link(key, &reason),
             }
             return;
         }
         link.input.extend_from_slice(bytes);
-        self.take_kept_if_due(key);
+        self.parse_kept_if_due(key);
     }
 
     /// The buffer into which the rest of a large reply can be read directly.
@@ -63,15 +63,15 @@ impl Frontend<RedisShards> {
     pub fn node_read_on(&mut self, node: NodeIndex) {
         if let Some(link) = self.backend.links.get_mut(node.at()) {
             link.heard = self.env.now();
-            self.take_kept_if_due(node.at());
+            self.parse_kept_if_due(node.at());
         }
     }
 
-    fn take_kept_if_due(&mut self, key: usize) {
+    fn parse_kept_if_due(&mut self, key: usize) {
         let Some(link) = self.backend.links.get_mut(key) else { return };
         if link.input.len() >= link.scan.bytes_min() {
             let input = std::mem::take(&mut link.input);
-            self.take_kept(key, input);
+            self.parse_kept(key, input);
         }
         let kept = self.backend.links.get(key).map_or(0, |link| link.input.len());
         if kept > self.env.settings().limits.reply_bytes_max {
@@ -80,12 +80,12 @@ impl Frontend<RedisShards> {
     }
 
     /// Processes buffered input, which starts with a reply that was incomplete.
-    fn take_kept(&mut self, key: usize, mut input: Vec<u8>) {
+    fn parse_kept(&mut self, key: usize, mut input: Vec<u8>) {
         if input.len() <= KEPT_BYTES_MAX {
-            let taken = self.take_replies(key, &input, None);
-            match taken {
-                Ok(taken) => {
-                    input.drain(..taken);
+            let parsed = self.receive_replies(key, &input, None);
+            match parsed {
+                Ok(parsed) => {
+                    input.drain(..parsed);
                     match self.backend.links.get_mut(key) {
                         Some(link) if !input.is_empty() => link.input = input,
                         _ => self.clients.recycle(input),
@@ -97,15 +97,15 @@ impl Frontend<RedisShards> {
         }
         // Large replies are shared, not copied.
         let input = Bytes::from(input);
-        match self.take_replies(key, &input, Some(&input)) {
+        match self.receive_replies(key, &input, Some(&input)) {
             // There is no other reference to the bytes, so this does not copy.
             Ok(0) => {
                 if let Some(link) = self.backend.links.get_mut(key) {
                     link.input = Vec::from(input);
                 }
             }
-            Ok(taken) => {
-                let rest = input.slice(taken..);
+            Ok(parsed) => {
+                let rest = input.slice(parsed..);
                 drop(input);
                 self.keep_rest(key, &rest);
             }
@@ -127,29 +127,29 @@ impl Frontend<RedisShards> {
         }
     }
 
-    fn take_replies(&mut self, key: usize, buffer: &[u8], shared: Option<&Bytes>) -> Result<usize, LinkError> {
-        let mut taken = 0;
-        while taken < buffer.len() {
+    fn receive_replies(&mut self, key: usize, buffer: &[u8], shared: Option<&Bytes>) -> Result<usize, LinkError> {
+        let mut parsed = 0;
+        while parsed < buffer.len() {
             let Some(link) = self.backend.links.get_mut(key).filter(|link| link.stage != Stage::Closed) else {
                 return Ok(buffer.len());
             };
-            let rest = &buffer[taken..];
+            let rest = &buffer[parsed..];
             let end = link.scan.end(rest).map_err(|bad| LinkError::Socket(bad.to_string()))?;
             let Some(end) = end else { break };
             // Ignore push messages, which this connection did not ask for.
             if rest[0] != b'>' {
-                let large = shared.filter(|_| end > COPY_BYTES_MAX).map(|shared| shared.slice(taken..taken + end));
-                self.take_reply(key, &rest[..end], large)?;
+                let large = shared.filter(|_| end > COPY_BYTES_MAX).map(|shared| shared.slice(parsed..parsed + end));
+                self.receive_reply(key, &rest[..end], large)?;
             }
-            taken += end;
+            parsed += end;
         }
-        Ok(taken)
+        Ok(parsed)
     }
 
     #[inline(always)]
-    fn take_reply(&mut self, key: usize, body: &[u8], large: Option<Bytes>) -> Result<(), LinkError> {
+    fn receive_reply(&mut self, key: usize, body: &[u8], large: Option<Bytes>) -> Result<(), LinkError> {
         let link = &mut self.backend.links[key];
-        let Some(expected) = link.due.front_mut() else { return self.take_message(key, body, large.as_ref()) };
+        let Some(expected) = link.due.front_mut() else { return self.receive_message(key, body, large.as_ref()) };
         if expected.replies > 1 {
             expected.replies -= 1;
             if link.queue_error.is_none() && ServerRefusal::of(body).is_some() {
@@ -166,14 +166,14 @@ impl Frontend<RedisShards> {
             if let Some(request) = self.requests.find(id) {
                 let transaction_refused = queue_error.filter(|_| body.starts_with(b"-EXECABORT"));
                 match transaction_refused {
-                    _ if demoted => self.take_error(request, key, ServerRefusal::READ_ONLY, body, None),
-                    Some(error) => self.take_error(request, key, &error, body, None),
-                    None if body[0] == b'-' => self.take_error(request, key, body, body, large),
-                    None => self.take_answer(request, key, body, large),
+                    _ if demoted => self.receive_error(request, key, ServerRefusal::READ_ONLY, body, None),
+                    Some(error) => self.receive_error(request, key, &error, body, None),
+                    None if body[0] == b'-' => self.receive_error(request, key, body, body, large),
+                    None => self.receive_answer(request, key, body, large),
                 }
             }
         } else {
-            self.take_own_answer(key, due, body)?;
+            self.receive_own_answer(key, due, body)?;
         }
         if let Some(link) =
             self.backend.links.get_mut(key).filter(|link| (link.draining || link.leaving) && link.due.is_empty())
@@ -188,7 +188,7 @@ impl Frontend<RedisShards> {
     }
 
     /// Handles the reply to a command that the proxy itself sent.
-    fn take_own_answer(&mut self, key: usize, due: AnswerTo, body: &[u8]) -> Result<(), LinkError> {
+    fn receive_own_answer(&mut self, key: usize, due: AnswerTo, body: &[u8]) -> Result<(), LinkError> {
         match due {
             AnswerTo::Request(..) | AnswerTo::Alive(_) | AnswerTo::Nothing => return Ok(()),
             AnswerTo::Auth if is_error(body) => {
@@ -218,7 +218,7 @@ impl Frontend<RedisShards> {
                 return Err(LinkError::Goodbye(first_line(body)));
             }
             AnswerTo::Id => self.backend.links[key].remote_id = integer(body).unwrap_or(0),
-            AnswerTo::Role(asked) => self.take_role(key, asked, body)?,
+            AnswerTo::Role(asked) => self.receive_role(key, asked, body)?,
             AnswerTo::Identity | AnswerTo::Run | AnswerTo::Watched if refuses_connection(body) => {
                 return Err(LinkError::Goodbye(first_line(body)));
             }
@@ -246,7 +246,7 @@ impl Frontend<RedisShards> {
                     self.backend.mark_unfit(self.backend.links[key].server, &self.env);
                     self.backend.learned.cancel(number, &mut self.clients);
                 } else {
-                    self.backend.learned.take_reply(number, body, &mut self.clients, self.env.now());
+                    self.backend.learned.receive_reply(number, body, &mut self.clients, self.env.now());
                 }
                 return Ok(());
             }
@@ -285,25 +285,25 @@ impl Frontend<RedisShards> {
     }
 
     /// Handles an error reply about the request or the server. `error` is the error to classify, and `body` is the reply for the client.
-    fn take_error(&mut self, key: RequestKey, link: usize, error: &[u8], body: &[u8], large: Option<Bytes>) {
+    fn receive_error(&mut self, key: RequestKey, link: usize, error: &[u8], body: &[u8], large: Option<Bytes>) {
         let Some(refusal) = ServerRefusal::of(error) else {
             if self.is_for_leader_after_all(key, link, error) {
                 return self.dispatch(key);
             }
-            return self.take_answer(key, link, body, large);
+            return self.receive_answer(key, link, body, large);
         };
         let (server, request) = (self.backend.links[link].server, &self.requests[key]);
         let (shard, any, guarded) = (request.shard.at(), request.is_for_any(), request.is_guarded());
         let is_beside_leader = any && self.backend.shards[shard].leader != Some(server);
         if refusal == ServerRefusal::Busy && !is_beside_leader {
-            return self.take_answer(key, link, body, large);
+            return self.receive_answer(key, link, body, large);
         }
         let reason =
             if refusal == ServerRefusal::NotLeader { RefusalReason::NotLeader } else { RefusalReason::Loading };
         self.env.stats().retries(reason).add(1);
         if refusal == ServerRefusal::Cluster {
             let error = self.backend.cluster_node_error(server);
-            return self.take_answer(key, link, error.as_bytes(), None);
+            return self.receive_answer(key, link, error.as_bytes(), None);
         }
         if is_beside_leader && refusal != ServerRefusal::NotLeader {
             return self.repeat(key, server);
@@ -322,7 +322,7 @@ impl Frontend<RedisShards> {
         // Only this server has the `WATCH` state, and it is no longer the leader.
         if guarded {
             let error = format!("-{}\r\n", errors::EXEC_UNGUARDED);
-            self.take_answer(key, link, error.as_bytes(), None);
+            self.receive_answer(key, link, error.as_bytes(), None);
             return self.give_up_link(link, &LinkError::Moved);
         }
         if let Some(link) = self.backend.links.get_mut(link).filter(|link| link.usage == Use::Shared) {
@@ -344,7 +344,7 @@ impl Frontend<RedisShards> {
     }
 
     #[inline]
-    fn take_answer(&mut self, key: RequestKey, link: usize, body: &[u8], large: Option<Bytes>) {
+    fn receive_answer(&mut self, key: RequestKey, link: usize, body: &[u8], large: Option<Bytes>) {
         if self.clients[self.requests[key].client].backend.refused > 0 && self.backend.is_stale(key, &self.requests) {
             return self.park_refused(key);
         }
@@ -372,7 +372,7 @@ impl Frontend<RedisShards> {
     pub(super) fn count_answer(&mut self, key: RequestKey, outcome: Outcome, reply_bytes: usize) {
         let request = &self.requests[key];
         let stats = &self.backend.shards[request.shard.at()].stats;
-        stats.latencies(request.class, outcome).record(self.env.now().since(request.born));
+        stats.latencies(request.class, outcome).record(self.env.now().since(request.accepted_at));
         self.note_if_slow(key, reply_bytes, |request| request.body().into());
     }
 

@@ -61,13 +61,13 @@ impl RedisShards {
     fn is_coming(&self, key: RequestKey, requests: &Requests, env: &Env) -> bool {
         let request = &requests[key];
         let link = match request.state {
-            State::Handed => self.links.get(request.backend.link),
+            State::InFlight => self.links.get(request.backend.link),
             _ => self.backlogged_lane(key, requests, env),
         };
         link.is_some_and(|link| {
             let is_next = link.due.front().is_some_and(|next| next.due == AnswerTo::Request(request.id(key)));
-            let restarted = link.heard + env.settings().limits.patience(request.body().len());
-            link.heard > request.born && env.now() < restarted
+            let restarted = link.heard + env.settings().limits.timeout(request.body().len());
+            link.heard > request.accepted_at && env.now() < restarted
                 || is_next && !request.deadline.with_grace(deadlines::for_bytes(link.input.len())).has_passed(env.now())
         })
     }
@@ -107,7 +107,7 @@ impl Frontend<RedisShards> {
     #[inline]
     pub(super) fn send_on(&mut self, lane: usize, key: RequestKey) {
         let request = &mut self.requests[key];
-        request.state = State::Handed;
+        request.state = State::InFlight;
         request.backend.link = lane;
         let link = self.backend.links.writer(lane);
         match &request.large {
@@ -185,7 +185,7 @@ impl Frontend<RedisShards> {
     }
 
     /// Handles the requests of a lost connection. Reads are retried. Writes that the server may have received fail with an unknown outcome.
-    pub(super) fn settle_lost(&mut self, key: usize) {
+    pub(super) fn recover_lost(&mut self, key: usize) {
         let link = &mut self.backend.links[key];
         let (due, pending) = (std::mem::take(&mut link.due), std::mem::take(&mut link.pending));
         let (sent, usage, server) = (link.outbox.sent_position(), link.usage, link.server);
@@ -254,10 +254,10 @@ impl Frontend<RedisShards> {
     /// Fails a request that has left its queue. A reply that arrives later is ignored.
     pub(super) fn give_up(&mut self, key: RequestKey, outcome: Outcome) {
         let request = &self.requests[key];
-        let handed = request.state == State::Handed;
+        let in_flight = request.state == State::InFlight;
         let text = match outcome {
             Outcome::Unknown => errors::OUTCOME_UNKNOWN.into(),
-            _ if handed && !request.write => errors::READ_TIMED_OUT.into(),
+            _ if in_flight && !request.write => errors::READ_TIMED_OUT.into(),
             _ if self.backend.backlogged_lane(key, &self.requests, &self.env).is_some() => {
                 Cause::FullLink.not_executed().into()
             }
@@ -274,8 +274,8 @@ impl Frontend<RedisShards> {
 
     pub(super) fn expire_requests(&mut self) {
         let overdue = self.requests.select(|request| {
-            let waits = matches!(request.state, State::Waiting | State::Handed);
-            let blocks = request.state == State::Handed && matches!(request.answer, Answer::Block);
+            let waits = matches!(request.state, State::Waiting | State::InFlight);
+            let blocks = request.state == State::InFlight && matches!(request.answer, Answer::Block);
             waits && !blocks && request.deadline.has_passed(self.env.now())
         });
         let overdue: Vec<u64> = overdue.into_iter().map(|key| self.requests.id(key)).collect();
@@ -295,7 +295,7 @@ impl Frontend<RedisShards> {
                 continue;
             }
             let outcome = match request.state {
-                State::Handed if request.write => Outcome::Unknown,
+                State::InFlight if request.write => Outcome::Unknown,
                 _ => Outcome::TimedOut,
             };
             if request.state == State::Waiting {
@@ -309,7 +309,7 @@ impl Frontend<RedisShards> {
     }
 
     /// Removes an abandoned request from its queue.
-    pub(super) fn forget_place(&mut self, key: RequestKey) {
+    pub(super) fn withdraw_request(&mut self, key: RequestKey) {
         if self.requests[key].state == State::Waiting {
             self.withdraw_anywhere(key);
         }

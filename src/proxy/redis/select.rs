@@ -8,7 +8,7 @@ use crate::protocol::resp::request::Args;
 use crate::proxy::clients::RequestKey;
 use crate::proxy::frontend::Frontend;
 use crate::proxy::process::{ClientId, Env, ShardIndex};
-use crate::proxy::routing::{ShardMap, Taken};
+use crate::proxy::routing::{Acceptance, ShardMap};
 
 impl RedisShards {
     /// Whether all reachable groups have selected a database.
@@ -30,7 +30,7 @@ impl Frontend<RedisShards> {
 
     /// Dispatches a request that needs special routing.
     #[cold]
-    pub(super) fn launch_specially(&mut self, key: RequestKey) {
+    pub(super) fn enqueue_specially(&mut self, key: RequestKey) {
         let client = self.requests[key].client;
         if self.clients[client].is_resp2_subscriber() {
             return self.refuse_subscriber(key);
@@ -41,9 +41,9 @@ impl Frontend<RedisShards> {
     }
 
     /// Accepts `SELECT`. Returns `None`, leaving it to the frontend, if it is invalid or selects database 0.
-    pub(super) fn take_select(&mut self, id: ClientId, args: Args<'_>) -> Option<Taken> {
-        if self.clients.must_drain(id) {
-            return Some(Taken::Later);
+    pub(super) fn handle_select(&mut self, id: ClientId, args: Args<'_>) -> Option<Acceptance> {
+        if self.clients.wait_for_replies(id) {
+            return Some(Acceptance::Later);
         }
         let number = i32::try_from(parse_i64(args.get(1))?).ok().and_then(|number| u32::try_from(number).ok())?;
         if number == 0 {
@@ -64,16 +64,16 @@ impl Frontend<RedisShards> {
             }
         }
         self.clients[id].stop_waiting();
-        self.env.stats().answered_here.add(1);
+        self.env.stats().answered_locally.add(1);
         match selected {
             Ok((database, _)) => {
                 self.backend.databases.select(&mut self.clients[id].backend.database, Some(database), self.env.now());
                 self.update_special_routing(id);
                 self.reply_unless_muted(id, |out| ReplyWriter::new(out, false).ok());
             }
-            Err(text) => self.error_here(id, &text),
+            Err(text) => self.fail_locally(id, &text),
         }
-        Some(Taken::Yes)
+        Some(Acceptance::Accepted)
     }
 
     /// Creates or updates a database's pool for each group in the file.

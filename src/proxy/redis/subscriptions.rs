@@ -134,8 +134,8 @@ impl Subscriptions {
         self.names[kind as usize].get(name).copied()
     }
 
-    fn set_subscriber(&mut self, place: u32, id: ClientId, listens: bool, env: &Env) {
-        let topic = &mut self.topics[place as usize];
+    fn set_subscriber(&mut self, location: u32, id: ClientId, listens: bool, env: &Env) {
+        let topic = &mut self.topics[location as usize];
         let is_change = if listens { topic.clients.insert(id) } else { topic.clients.remove(&id) };
         if is_change {
             let (is_pattern, is_shared) =
@@ -168,7 +168,7 @@ impl Subscriptions {
     }
 
     pub fn subscribers(&self, kind: SubscriptionKind, name: &[u8]) -> Option<&BTreeSet<ClientId>> {
-        self.find(kind, name).map(|place| &self.topics[place as usize].clients)
+        self.find(kind, name).map(|location| &self.topics[location as usize].clients)
     }
 
     /// The clients that receive messages from this group.
@@ -184,15 +184,15 @@ impl Subscriptions {
             topic.shard.is_some_and(|shard| owner != Some(ShardIndex(shard as u32)))
         };
         let current = self.topics.iter().filter(|(_, topic)| is_moved(topic)).flat_map(|(_, topic)| &topic.clients);
-        let pending = self.pending(requests).filter(|(_, place)| is_moved(&self.topics[*place as usize]));
+        let pending = self.pending(requests).filter(|(_, location)| is_moved(&self.topics[*location as usize]));
         current.copied().chain(pending.map(|(id, _)| id)).collect()
     }
 
     /// Whether `rights` allow all of a client's current and pending subscriptions.
     pub fn are_allowed(&self, id: ClientId, client: &Client, requests: &Requests, rights: &Rights) -> bool {
         let current = client.backend.topics.iter().flat_map(|own| own.shared.iter().chain(&own.sharded));
-        let pending = self.pending(requests).filter_map(|(other, place)| (other == id).then_some(place));
-        let mut names = current.copied().chain(pending).map(|place| &self.topics[place as usize].name);
+        let pending = self.pending(requests).filter_map(|(other, location)| (other == id).then_some(location));
+        let mut names = current.copied().chain(pending).map(|location| &self.topics[location as usize].name);
         names.all(|(kind, name)| rights.allows_channel(name, *kind == SubscriptionKind::Pattern))
     }
 
@@ -200,7 +200,7 @@ impl Subscriptions {
     fn pending(&self, requests: &Requests) -> impl Iterator<Item = (ClientId, u32)> {
         let client = |waiting: &Waiting| requests.find(waiting.request).map(|request| requests[request].client);
         let live = self.waiting.values().flatten().filter_map(move |waiting| Some((client(waiting)?, waiting)));
-        live.flat_map(|(id, waiting)| waiting.topics.iter().map(move |place| (id, *place)))
+        live.flat_map(|(id, waiting)| waiting.topics.iter().map(move |location| (id, *location)))
     }
 
     /// Queues a subscribe request for one group or for all, and sends its new topics on the feeds.
@@ -215,20 +215,20 @@ impl Subscriptions {
     ) {
         let mut topics = Vec::new();
         for name in args.from(1) {
-            let place = self.find(kind, name).unwrap_or_else(|| {
+            let location = self.find(kind, name).unwrap_or_else(|| {
                 let (name, clients): (Arc<[u8]>, _) = (name.into(), BTreeSet::new());
                 let topic = Topic { name: (kind, name.clone()), shard, clients, wanted: 0, refusal: None };
-                let place = self.topics.insert(topic) as u32;
-                self.names[kind as usize].insert(name, place);
-                place
+                let location = self.topics.insert(topic) as u32;
+                self.names[kind as usize].insert(name, location);
+                location
             });
-            let topic = &mut self.topics[place as usize];
+            let topic = &mut self.topics[location as usize];
             // Ask again after a refusal, because the subscription may be allowed by now.
             if topic.refusal.take().is_some() || topic.is_unused() {
                 self.feeds.change(&topic.name, topic.shard, true, links, now);
             }
             topic.wanted += 1;
-            topics.push(place);
+            topics.push(location);
         }
         self.waiting.entry(shard).or_default().push_back(Waiting { request, number: self.feeds.last_number(), topics });
     }
@@ -240,11 +240,11 @@ impl Subscriptions {
     }
 
     /// Handles the reply to a command on a feed.
-    pub fn take_confirmation(&mut self, link: usize, reply: &[u8]) -> Result<(), LinkError> {
-        if let (Some((kind, name)), b'-') = (self.feeds.take_reply(link)?, reply[0])
-            && let Some(place) = self.find(kind, &name)
+    pub fn receive_confirmation(&mut self, link: usize, reply: &[u8]) -> Result<(), LinkError> {
+        if let (Some((kind, name)), b'-') = (self.feeds.receive_reply(link)?, reply[0])
+            && let Some(location) = self.find(kind, &name)
         {
-            self.topics[place as usize].refusal = Some(first_line(reply));
+            self.topics[location as usize].refusal = Some(first_line(reply));
         }
         Ok(())
     }
@@ -261,17 +261,17 @@ impl Subscriptions {
 
     /// Subscribes the client of a queue's oldest request, unless a server refused one of its topics. Returns the reply.
     pub fn confirm_oldest(&mut self, shard: Option<usize>, id: ClientId, client: &mut Client, env: &Env) -> Vec<u8> {
-        let (places, mut reply) = (self.waiting[&shard][0].topics.clone(), Vec::new());
+        let (locations, mut reply) = (self.waiting[&shard][0].topics.clone(), Vec::new());
         let mut writer = ReplyWriter::new(&mut reply, client.session.resp3());
-        if let Some(text) = places.iter().find_map(|place| self.topics[*place as usize].refusal.as_ref()) {
+        if let Some(text) = locations.iter().find_map(|location| self.topics[*location as usize].refusal.as_ref()) {
             writer.error(text);
             return reply;
         }
-        for place in places {
-            self.set_subscriber(place, id, true, env);
-            let (kind, name) = &self.topics[place as usize].name;
+        for location in locations {
+            self.set_subscriber(location, id, true, env);
+            let (kind, name) = &self.topics[location as usize].name;
             let own = client.backend.topics.get_or_insert_default().of(*kind);
-            own.insert(place);
+            own.insert(location);
             write_change(&mut writer, kind.words()[0], Some(name), own.len());
         }
         reply
@@ -283,15 +283,15 @@ impl Subscriptions {
         if self.waiting[&shard].is_empty() {
             self.waiting.remove(&shard);
         }
-        for place in waiting.topics {
-            self.topics[place as usize].wanted -= 1;
-            self.remove_if_unused(place, links, now);
+        for location in waiting.topics {
+            self.topics[location as usize].wanted -= 1;
+            self.remove_if_unused(location, links, now);
         }
     }
 
-    fn remove_if_unused(&mut self, place: u32, links: &mut Links, now: Moment) {
-        if self.topics[place as usize].is_unused() {
-            let Topic { name, shard, .. } = self.topics.remove(place as usize);
+    fn remove_if_unused(&mut self, location: u32, links: &mut Links, now: Moment) {
+        if self.topics[location as usize].is_unused() {
+            let Topic { name, shard, .. } = self.topics.remove(location as usize);
             self.names[name.0 as usize].remove(&name.1);
             self.feeds.change(&name, shard, false, links, now);
         }
@@ -309,7 +309,7 @@ impl Subscriptions {
     ) -> Vec<u8> {
         let mut topics = client.backend.topics.take().unwrap_or_default();
         let (own, mut reply) = (topics.of(kind), Vec::new());
-        let all = own.iter().map(|place| &self.topics[*place as usize].name).filter(|name| name.0 == kind);
+        let all = own.iter().map(|location| &self.topics[*location as usize].name).filter(|name| name.0 == kind);
         let names: Vec<Arc<[u8]>> = if args.len() > 1 {
             args.from(1).map(Arc::from).collect()
         } else {
@@ -320,9 +320,9 @@ impl Subscriptions {
             write_change(&mut writer, kind.words()[1], None, own.len());
         }
         for name in names {
-            if let Some(place) = self.find(kind, &name).filter(|place| own.remove(place)) {
-                self.set_subscriber(place, id, false, env);
-                self.remove_if_unused(place, links, env.now());
+            if let Some(location) = self.find(kind, &name).filter(|location| own.remove(location)) {
+                self.set_subscriber(location, id, false, env);
+                self.remove_if_unused(location, links, env.now());
             }
             write_change(&mut writer, kind.words()[1], Some(&name), own.len());
         }
@@ -333,9 +333,9 @@ impl Subscriptions {
     /// Ends all of a client's subscriptions.
     pub fn leave(&mut self, id: ClientId, client: &mut Client, links: &mut Links, env: &Env) {
         let Some(own) = client.backend.topics.take() else { return };
-        for place in own.shared.into_iter().chain(own.sharded) {
-            self.set_subscriber(place, id, false, env);
-            self.remove_if_unused(place, links, env.now());
+        for location in own.shared.into_iter().chain(own.sharded) {
+            self.set_subscriber(location, id, false, env);
+            self.remove_if_unused(location, links, env.now());
         }
     }
 }

@@ -17,7 +17,7 @@ impl RedisShards {
     /// # Errors
     /// The request may need several groups.
     #[cold]
-    pub(super) fn with_keys_here(
+    pub(super) fn with_known_keys(
         &self,
         spec: &'static CommandSpec,
         args: Args<'_>,

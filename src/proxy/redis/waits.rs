@@ -29,14 +29,14 @@ enum Rest {
 /// # Errors
 /// The wait cannot continue. The error is the reply for the client, which may be the server's own `error`.
 pub fn prepare_retry(request: &mut Request, error: &[u8], env: &Env) -> Result<(), Vec<u8>> {
-    match rest(request.body(), env.now().since(request.born)) {
+    match rest(request.body(), env.now().since(request.accepted_at)) {
         Rest::Unknown => return Err(error.to_vec()),
         Rest::Over => return Err(unblocked_reply(request.body(), request.resp3, CancelHow::Timeout)),
         Rest::Shorter(shorter) => request.fill_with(shorter),
         Rest::Same => {}
     }
     // Restart the deadline, because it waits for a leader again.
-    request.born = env.now();
+    request.accepted_at = env.now();
     request.deadline.restart(env.now(), env.settings().limits.request_deadline);
     Ok(())
 }
@@ -45,7 +45,7 @@ pub fn prepare_retry(request: &mut Request, error: &[u8], env: &Env) -> Result<(
 pub fn is_over(request: &Request, env: &Env) -> Option<bool> {
     let mut spans = Vec::new();
     let (spec, args) = command_of(request.body(), &mut spans).filter(|_| matches!(request.answer, Answer::Block))?;
-    Some(blocking_timeout(spec, args).ok()?.is_some_and(|timeout| env.now().since(request.born) >= timeout))
+    Some(blocking_timeout(spec, args).ok()?.is_some_and(|timeout| env.now().since(request.accepted_at) >= timeout))
 }
 
 fn rest(request: &[u8], waited: Duration) -> Rest {

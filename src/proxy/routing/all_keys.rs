@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::backend::{Backend, Taken};
+use super::backend::{Acceptance, Backend};
 use super::capabilities::Capabilities;
 use crate::protocol::command::CommandSpec;
 use crate::protocol::resp::request::Args;
@@ -14,29 +14,29 @@ use crate::topology::gates::ALL_KEYS_FROM;
 impl<B: Backend> Frontend<B> {
     /// Whether there are several shards, and their coordinators support such requests.
     pub(super) fn coordinates_all_keys(&self) -> bool {
-        self.backend.offered_level() >= ALL_KEYS_FROM && self.backend.forwards_calls()
+        self.backend.enabled_level() >= ALL_KEYS_FROM && self.backend.forwards_calls()
     }
 
     #[cold]
-    pub(crate) fn take_sort(
+    pub(crate) fn handle_sort(
         &mut self,
         id: ClientId,
         spec: &CommandSpec,
         args: Args<'_>,
         large: Option<Bytes>,
-    ) -> Taken {
+    ) -> Acceptance {
         let database = self.selection(id).database;
         if !(spec.reads_other_slots(args, database) && self.coordinates_all_keys()) {
-            return self.take_one_shard(id, spec, args, large);
+            return self.send_to_shard(id, spec, args, large);
         }
         match self.find_coordinator(id, Some(database.slot(args.get(1)))) {
             Ok(Some(coordinator)) => {
                 let request = self.prepare(id, spec, args.bytes(), large);
-                self.launch_to(request, coordinator);
-                Taken::Yes
+                self.enqueue_to(request, coordinator);
+                Acceptance::Accepted
             }
             Ok(None) => self.refuse_without_owner(id),
-            Err(taken) => taken,
+            Err(acceptance) => acceptance,
         }
     }
 }

@@ -9,7 +9,7 @@
 use std::fmt::Debug;
 
 use super::capabilities::{AnswerHook, CrossShard, ExternalServers, FanOut, PubSub, Subscribers};
-use super::route::Place;
+use super::route::KeyLocation;
 use crate::cluster::readiness::Reach;
 use crate::net::Moment;
 use crate::protocol::command::{CommandError, CommandSpec};
@@ -25,9 +25,9 @@ use crate::topology::{Level, Selection, ShardName, Slot, Spread};
 
 /// Whether a request was accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Taken {
+pub enum Acceptance {
     /// Accepted: it has been answered, or will be.
-    Yes,
+    Accepted,
     /// Not yet: the client is not read until the request can be accepted.
     Later,
 }
@@ -96,11 +96,11 @@ pub trait ShardMap {
 
     /// The feature level whose commands clients may use.
     fn command_level(&self) -> Level {
-        self.offered_level()
+        self.enabled_level()
     }
 
     /// The feature level that requests from a proxy to its shards may use.
-    fn offered_level(&self) -> Level {
+    fn enabled_level(&self) -> Level {
         Level::FIRST
     }
 
@@ -108,25 +108,25 @@ pub trait ShardMap {
     fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError>;
 
     /// Where a request for one slot goes, if its owner is known.
-    fn place_of(&self, slot: Slot) -> Option<Place> {
-        Some(Place { shard: self.owner(slot)?, slot: Some(slot), many: false })
+    fn locate_slot(&self, slot: Slot) -> Option<KeyLocation> {
+        Some(KeyLocation { shard: self.owner(slot)?, slot: Some(slot), is_multi_slot: false })
     }
 
     /// The shard that owns all keys of a request.
     /// Fails if the keys span several shards, or a slot's owner is unknown.
     #[inline]
-    fn place(&self, spec: &CommandSpec, args: Args<'_>, selection: Selection) -> Result<Place, Misplaced> {
-        let mut found: Option<Place> = None;
+    fn locate(&self, spec: &CommandSpec, args: Args<'_>, selection: Selection) -> Result<KeyLocation, Misplaced> {
+        let mut found: Option<KeyLocation> = None;
         for slot in spec.slots(args, selection) {
             let shard = self.owner(slot).ok_or(Misplaced::NoOwner)?;
             match &mut found {
-                None => found = Some(Place { shard, slot: Some(slot), many: false }),
-                Some(place) if place.shard == shard => place.many |= place.slot != Some(slot),
+                None => found = Some(KeyLocation { shard, slot: Some(slot), is_multi_slot: false }),
+                Some(location) if location.shard == shard => location.is_multi_slot |= location.slot != Some(slot),
                 Some(_) => return Err(Misplaced::SeveralShards),
             }
         }
         // A command without keys that one shard answers may go to any.
-        let any = || self.any_shard(spec, args).map(|shard| Place { shard, slot: None, many: false });
+        let any = || self.any_shard(spec, args).map(|shard| KeyLocation { shard, slot: None, is_multi_slot: false });
         found.or_else(any).ok_or(Misplaced::NoOwner)
     }
 }
@@ -206,25 +206,25 @@ pub trait Backend: ShardMap + BackendStats + Sized + Debug + 'static {
     fn end_intake(_frontend: &mut Frontend<Self>, _client: ClientId) {}
 
     /// Handles a request that failed to resolve. Returns a command to use after all, or the request's outcome.
-    fn take_unresolved(
+    fn handle_unresolved(
         frontend: &mut Frontend<Self>,
         client: ClientId,
         args: Args<'_>,
         error: CommandError,
-    ) -> Result<&'static CommandSpec, Taken> {
+    ) -> Result<&'static CommandSpec, Acceptance> {
         Err(frontend.refuse_unresolved(client, args, error))
     }
 
     /// Accepts a command with backend-specific handling: commands over all keys, cursors, and commands that may block.
-    fn take(frontend: &mut Frontend<Self>, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken;
+    fn take(frontend: &mut Frontend<Self>, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance;
 
     /// Accepts a connection command, if the backend has its own handling for it.
-    fn take_connection(
+    fn handle_connection(
         _frontend: &mut Frontend<Self>,
         _client: ClientId,
         _spec: &'static CommandSpec,
         _args: Args<'_>,
-    ) -> Option<Taken> {
+    ) -> Option<Acceptance> {
         None
     }
 
@@ -237,12 +237,12 @@ pub trait Backend: ShardMap + BackendStats + Sized + Debug + 'static {
     fn fill_transaction(request: &mut Request<Self>, transaction: Vec<u8>);
 
     /// Dispatches a request to its shard. `many` means that it has keys in several slots.
-    fn launch(frontend: &mut Frontend<Self>, request: RequestKey, many: bool);
+    fn enqueue(frontend: &mut Frontend<Self>, request: RequestKey, is_multi_slot: bool);
 
     /// All parts of a request are answered.
-    fn parts_answered(frontend: &mut Frontend<Self>, whole: RequestKey) {
-        let merged = frontend.merge_parts(whole, |_| true);
-        frontend.answer_with(whole, merged.bytes);
+    fn parts_answered(frontend: &mut Frontend<Self>, parent: RequestKey) {
+        let merged = frontend.merge_parts(parent, |_| true);
+        frontend.answer_with(parent, merged.bytes);
     }
 
     /// What a slow request waited for, and at which shard. `reply_bytes` is 0 if there is no reply.
@@ -276,19 +276,19 @@ pub trait Backend: ShardMap + BackendStats + Sized + Debug + 'static {
         Vec::new()
     }
 
-    /// Takes the connections of all workers, which the backend has requested for [`NOBODY`](crate::proxy::frontend::NOBODY).
+    /// Takes the connections of all workers, which the backend has requested for [`INTERNAL_CLIENT`](crate::proxy::frontend::NOBODY).
     fn views_collected(_frontend: &mut Frontend<Self>, _views: &[ClientView]) {}
 
     /// Called when a client disconnects, after all of its requests are freed.
     fn client_leaves(frontend: &mut Frontend<Self>, client: ClientId);
 
-    /// Whether [`Self::settle`] has work to do.
+    /// Whether [`Self::run_deferred`] has work to do.
     fn has_deferred_work(&self) -> bool {
         false
     }
 
     /// Does the work that this turn has unblocked.
-    fn settle(frontend: &mut Frontend<Self>);
+    fn run_deferred(frontend: &mut Frontend<Self>);
 
     fn tick(frontend: &mut Frontend<Self>);
 

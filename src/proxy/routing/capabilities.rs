@@ -9,7 +9,7 @@ use std::fmt::Debug;
 use bytes::Bytes;
 
 use super::backend::Backend;
-use super::scatter::Cut;
+use super::scatter::SplitPlan;
 use crate::protocol::access::Rights;
 use crate::protocol::command::{CommandSpec, Merge};
 use crate::protocol::resp::request::Args;
@@ -40,18 +40,18 @@ impl Capability for Unsupported {
 /// Requests that go to several shards. Without it, all keys of a request must be on one shard.
 pub trait FanOut<B: Backend>: Capability {
     /// Encodes one shard's part of a split command.
-    fn fill_part(self, request: &mut Request<B>, args: Args<'_>, cut: &Cut, part: usize, merge: Merge);
+    fn fill_part(self, request: &mut Request<B>, args: Args<'_>, plan: &SplitPlan, part: usize, merge: Merge);
 
     /// Whether the shards can currently report their key counts.
     fn can_count_keys(self, backend: &B) -> bool;
 
     /// Sends `command` to every shard, as parts of the request `whole`.
-    fn ask_all(self, frontend: &mut Frontend<B>, whole: RequestKey, spec: &'static CommandSpec, command: &[u8]);
+    fn ask_all(self, frontend: &mut Frontend<B>, parent: RequestKey, spec: &'static CommandSpec, command: &[u8]);
 }
 
 #[rustfmt::skip]
 impl<B: Backend> FanOut<B> for Unsupported {
-    fn fill_part(self, _: &mut Request<B>, _: Args<'_>, _: &Cut, _: usize, _: Merge) { match self {} }
+    fn fill_part(self, _: &mut Request<B>, _: Args<'_>, _: &SplitPlan, _: usize, _: Merge) { match self {} }
     fn can_count_keys(self, _: &B) -> bool { match self {} }
     fn ask_all(self, _: &mut Frontend<B>, _: RequestKey, _: &'static CommandSpec, _: &[u8]) { match self {} }
 }
@@ -67,7 +67,7 @@ pub trait CrossShard<B: Backend>: Capability {
     fn uses_only(self, frontend: &mut Frontend<B>, client: ClientId, shard: ShardIndex) -> bool;
 
     /// Dispatches a cross-shard command or transaction to its coordinator.
-    fn launch(self, frontend: &mut Frontend<B>, request: RequestKey);
+    fn enqueue(self, frontend: &mut Frontend<B>, request: RequestKey);
 }
 
 #[rustfmt::skip]
@@ -75,7 +75,7 @@ impl<B: Backend> CrossShard<B> for Unsupported {
     fn is_available(self, _: &B) -> Option<bool> { match self {} }
     fn has_several_shards(self, _: &B) -> bool { match self {} }
     fn uses_only(self, _: &mut Frontend<B>, _: ClientId, _: ShardIndex) -> bool { match self {} }
-    fn launch(self, _: &mut Frontend<B>, _: RequestKey) { match self {} }
+    fn enqueue(self, _: &mut Frontend<B>, _: RequestKey) { match self {} }
 }
 
 /// Clients can subscribe to channels, and the backend holds their subscriptions.
@@ -125,13 +125,13 @@ pub trait PubSub<B: Backend>: Capability {
     fn track_keys_read(self, frontend: &mut Frontend<B>, request: RequestKey, keys: &[u8]);
 
     /// Passes on an invalidation that a worker has sent by [`Action::Redirect`](crate::proxy::frontend::Action::Redirect).
-    fn take_redirected(self, frontend: &mut Frontend<B>, redirected: Redirected);
+    fn receive_redirected(self, frontend: &mut Frontend<B>, redirected: Redirected);
 
     /// Holds the reply to a blocking command if it must not overtake invalidations. Returns whether it did, and will answer the request.
     fn holds_for_fence(self, frontend: &mut Frontend<B>, request: RequestKey, reply: &[u8]) -> bool;
 
     /// Handles what a worker has sent by [`Action::Fence`](crate::proxy::frontend::Action::Fence).
-    fn take_fence_mail(self, frontend: &mut Frontend<B>, mail: FenceMail);
+    fn receive_fence_mail(self, frontend: &mut Frontend<B>, mail: FenceMail);
 }
 
 #[rustfmt::skip]
@@ -143,9 +143,9 @@ impl<B: Backend> PubSub<B> for Unsupported {
     fn has_blanks(self, _: &B) -> bool { match self {} }
     fn hold_reply(self, _: &mut Frontend<B>, _: RequestKey, _: Vec<u8>) { match self {} }
     fn track_keys_read(self, _: &mut Frontend<B>, _: RequestKey, _: &[u8]) { match self {} }
-    fn take_redirected(self, _: &mut Frontend<B>, _: Redirected) { match self {} }
+    fn receive_redirected(self, _: &mut Frontend<B>, _: Redirected) { match self {} }
     fn holds_for_fence(self, _: &mut Frontend<B>, _: RequestKey, _: &[u8]) -> bool { match self {} }
-    fn take_fence_mail(self, _: &mut Frontend<B>, _: FenceMail) { match self {} }
+    fn receive_fence_mail(self, _: &mut Frontend<B>, _: FenceMail) { match self {} }
 }
 
 /// The shards are Redis servers. They do not check a script's commands against Pontoon's ACL rules. They also tie watches to a

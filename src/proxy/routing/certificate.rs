@@ -32,7 +32,7 @@ impl<B: Backend> Frontend<B> {
         };
         // At its user's limit, the connection must not continue with the rights of `default`.
         let Some(seat) = Seat::take(user, Credential::Certificate, None) else {
-            self.error_here(id, errors::TOO_MANY_CLIENTS);
+            self.fail_locally(id, errors::TOO_MANY_CLIENTS);
             return self.clients.close_after_replies(id);
         };
         self.clients[id].session.set_seat(Some(seat));

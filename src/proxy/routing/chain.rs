@@ -28,12 +28,12 @@ impl<B: Backend> Frontend<B> {
             (CommandId::Multi | CommandId::Select, _) => true,
             _ if spec.group == CommandGroup::Transactions || spec.queue.is_some() || spec.may_wait(args) => false,
             (_, Route::OneShard | Route::Split(_)) => {
-                let place = self.backend.place(spec, args, self.selection(id));
-                place.is_ok_and(|place| place.slot.is_some() && self.uses_only(id, place.shard))
+                let location = self.backend.locate(spec, args, self.selection(id));
+                location.is_ok_and(|location| location.slot.is_some() && self.uses_only(id, location.shard))
             }
             _ => false,
         };
-        !may_follow && self.clients.must_drain(id)
+        !may_follow && self.clients.wait_for_replies(id)
     }
 
     /// Whether a call or a transaction has to wait for its client's earlier requests, because it or one of them may stray.
@@ -43,9 +43,9 @@ impl<B: Backend> Frontend<B> {
         destination: Option<Destination<B::CrossShard>>,
         may_stray: bool,
     ) -> bool {
-        let Some(Destination::Shard(place)) = destination else { return false };
+        let Some(Destination::Shard(location)) = destination else { return false };
         let is_in_chain = may_stray || self.clients[id].has_unproven();
-        is_in_chain && !self.uses_only(id, place.shard) && self.clients.must_drain(id)
+        is_in_chain && !self.uses_only(id, location.shard) && self.clients.wait_for_replies(id)
     }
 
     /// Records that a request that is about to be launched may stray.

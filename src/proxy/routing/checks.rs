@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::backend::{Backend, Taken};
+use super::backend::{Acceptance, Backend};
 use super::capabilities::{Capabilities, Capability, Subscribers};
 use crate::cluster::AUDIT;
 use crate::net::Moment;
@@ -25,16 +25,16 @@ impl<B: Backend> Frontend<B> {
 
     /// Checks a request. Returns `None` if it may proceed, and otherwise whether it was refused or postponed.
     #[inline(never)]
-    pub(crate) fn intercept(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Option<Taken> {
+    pub(crate) fn intercept(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Option<Acceptance> {
         let client = &mut self.clients[id];
         let role = client.session.role();
         if role == PortRole::Sentinel {
-            return Some(self.take_sentinel_request(id, spec, args));
+            return Some(self.handle_sentinel_request(id, spec, args));
         }
         let Some(seat) = client.session.seat_mut() else { return self.intercept_anonymous(id, spec, args) };
         if let Some(turn) = seat.waits_until(self.env.now()) {
             self.guard.throttle(client.reference(id), turn);
-            return Some(Taken::Later);
+            return Some(Acceptance::Later);
         }
         match seat.user.rights.check(spec, args) {
             Ok(()) if B::HAS_EXTERNAL_SERVERS && escapes_rules(&seat.user, spec) => {
@@ -50,14 +50,14 @@ impl<B: Backend> Frontend<B> {
     }
 
     #[cold]
-    fn intercept_anonymous(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Option<Taken> {
+    fn intercept_anonymous(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Option<Acceptance> {
         let (users, client) = (self.guard.users(), &mut self.clients[id]);
         if let UsersSource::Awaited { expected } = users.source {
             return (spec.id != CommandId::Quit && (expected || depends_on_users(spec, args)))
                 .then(|| self.block_unrouted(id, spec, args).unwrap_or_else(|| self.await_users(id, spec)));
         }
         if self.guard.throttles(client.reference(id)) {
-            return Some(Taken::Later);
+            return Some(Acceptance::Later);
         }
         if spec.flags.has(Flag::NoAuth) {
             return None;
@@ -74,25 +74,25 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Waits for the user list as a request waits for a leader, because `WRONGPASS` would make the client give up.
-    fn await_users(&mut self, id: ClientId, spec: &'static CommandSpec) -> Taken {
-        if self.wait_for_owner(id) == Taken::Later {
-            return Taken::Later;
+    fn await_users(&mut self, id: ClientId, spec: &'static CommandSpec) -> Acceptance {
+        if self.wait_for_owner(id) == Acceptance::Later {
+            return Acceptance::Later;
         }
         if spec.id == CommandId::Watch {
             self.clients[id].session.transaction_mut().watch_failed();
         }
         let error = if spec.route == Route::Connection { errors::USERS_UNKNOWN } else { errors::NO_OWNER };
-        let taken = self.refuse(id, spec, error);
+        let acceptance = self.refuse(id, spec, error);
         // Requests pipelined after the failed `SELECT` must not run in the wrong database.
         if spec.id == CommandId::Select {
             self.clients.close_after_replies(id);
         }
-        taken
+        acceptance
     }
 
     /// Refuses and records a request. A `denial` of `None` means a script that would bypass the ACL rules.
     #[cold]
-    fn deny(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>, denial: Option<Denial>) -> Taken {
+    fn deny(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>, denial: Option<Denial>) -> Acceptance {
         self.clients[id].session.note(spec, self.env.now());
         let error = self.record_denial(id, spec, args, denial);
         self.refuse(id, spec, &error)
@@ -113,7 +113,7 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Refuses a request. If it is `EXEC`, the transaction is discarded.
-    pub(crate) fn refuse(&mut self, id: ClientId, spec: &'static CommandSpec, error: &str) -> Taken {
+    pub(crate) fn refuse(&mut self, id: ClientId, spec: &'static CommandSpec, error: &str) -> Acceptance {
         self.clients[id].session.note(spec, self.env.now());
         self.env.stats().command_stats.refused(spec.row());
         if spec.id != CommandId::Exec {

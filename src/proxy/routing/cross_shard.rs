@@ -6,9 +6,9 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::backend::{Backend, Taken};
+use super::backend::{Acceptance, Backend};
 use super::capabilities::{Capabilities, Capability, CrossShard};
-use super::route::Place;
+use super::route::KeyLocation;
 use super::scatter::Scatter;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, Merge};
@@ -24,9 +24,9 @@ use crate::topology::Slot;
 #[derive(Clone, Copy, Debug)]
 pub enum Destination<C> {
     /// The shard that owns all of its keys.
-    Shard(Place),
+    Shard(KeyLocation),
     /// The shard of its first key or of a hot one, which coordinates the shards of the other keys. `C` is the backend's [`CrossShard`] capability.
-    Coordinator(Place, C),
+    Coordinator(KeyLocation, C),
 }
 
 /// Logs why a script needs a cross-shard transaction, and the cures, unless that has been done.
@@ -47,14 +47,14 @@ impl<B: Backend> Frontend<B> {
         id: ClientId,
         spec: &CommandSpec,
         args: Args<'_>,
-    ) -> Result<Destination<B::CrossShard>, Taken> {
+    ) -> Result<Destination<B::CrossShard>, Acceptance> {
         let selection = self.selection(id);
-        match self.backend.place(spec, args, selection) {
+        match self.backend.locate(spec, args, selection) {
             Err(Misplaced::SeveralShards) if self.backend.coordinates() != Some(false) => {
                 let first = spec.slots(args, selection).next();
-                self.find_coordinator(id, first)?.ok_or_else(|| self.take_unrouted(id, spec, args))
+                self.find_coordinator(id, first)?.ok_or_else(|| self.handle_unrouted(id, spec, args))
             }
-            placed => self.accept_place(id, spec, args, placed).map(Destination::Shard),
+            placed => self.accept_location(id, spec, args, placed).map(Destination::Shard),
         }
     }
 
@@ -67,36 +67,36 @@ impl<B: Backend> Frontend<B> {
         &mut self,
         id: ClientId,
         record: Option<Slot>,
-    ) -> Result<Option<Destination<B::CrossShard>>, Taken> {
+    ) -> Result<Option<Destination<B::CrossShard>>, Acceptance> {
         let cross_shard = B::CrossShard::SUPPORT.filter(|it| it.is_available(&self.backend) == Some(true));
-        let place = record.and_then(|slot| self.backend.place_of(slot));
-        let coordinator = place.zip(cross_shard).map(|(place, it)| Destination::Coordinator(place, it));
+        let location = record.and_then(|slot| self.backend.locate_slot(slot));
+        let coordinator = location.zip(cross_shard).map(|(location, it)| Destination::Coordinator(location, it));
         if self.clients[id].order.is_batching() || planted::is(Bug::TxnOvertakes) {
             return Ok(coordinator);
         }
-        if self.clients.must_drain(id) { Err(Taken::Later) } else { Ok(coordinator) }
+        if self.clients.wait_for_replies(id) { Err(Acceptance::Later) } else { Ok(coordinator) }
     }
 
     /// Dispatches a command or a transaction that is being accepted, on its own or in a batch.
     #[inline]
-    pub fn launch_to(&mut self, key: RequestKey, destination: Destination<B::CrossShard>) {
+    pub fn enqueue_to(&mut self, key: RequestKey, destination: Destination<B::CrossShard>) {
         let is_batching =
             B::CrossShard::SUPPORT.is_some() && self.clients[self.requests[key].client].order.is_batching();
         match destination {
-            Destination::Shard(place) if !is_batching => self.launch(key, place),
-            _ => self.launch_batched(key, destination),
+            Destination::Shard(location) if !is_batching => self.enqueue(key, location),
+            _ => self.enqueue_batched(key, destination),
         }
     }
 
-    pub(crate) fn launch_alone(&mut self, key: RequestKey, destination: Destination<B::CrossShard>) {
+    pub(crate) fn enqueue_alone(&mut self, key: RequestKey, destination: Destination<B::CrossShard>) {
         match destination {
-            Destination::Shard(place) => self.launch(key, place),
-            Destination::Coordinator(place, cross_shard) => {
+            Destination::Shard(location) => self.enqueue(key, location),
+            Destination::Coordinator(location, cross_shard) => {
                 let request = &mut self.requests[key];
-                (request.shard, request.slot) = (place.shard, place.slot);
-                request.attach_source_early(self.backend.offered_level());
+                (request.shard, request.slot) = (location.shard, location.slot);
+                request.attach_source_early(self.backend.enabled_level());
                 self.await_answer(key);
-                cross_shard.launch(self, key);
+                cross_shard.enqueue(self, key);
             }
         }
     }
@@ -121,23 +121,23 @@ impl<B: Backend> Frontend<B> {
         let is_alone = client.newest() == Some(key)
             && earlier.find(|it| !self.requests[*it].is_done_or_placeholder()) == Some(key);
         let slot = request.slot.or_else(|| Slot::all().next());
-        let Some(place) = slot.and_then(|slot| self.backend.place_of(slot)).filter(|_| is_alone) else {
+        let Some(location) = slot.and_then(|slot| self.backend.locate_slot(slot)).filter(|_| is_alone) else {
             let text = errors::NON_LOCAL_KEY;
             let text = if is_transaction { &errors::exec_abort(text) } else { text };
             return self.answer(key, format!("-{text}\r\n").as_bytes(), None);
         };
         self.requests.restart(key);
-        self.launch_alone(key, Destination::Coordinator(place, cross_shard));
+        self.enqueue_alone(key, Destination::Coordinator(location, cross_shard));
     }
 
     /// Fetches key versions with one request per slot, so that each request can follow its slot through a migration.
-    pub(crate) fn watch_by_slot(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
+    pub(crate) fn watch_by_slot(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Acceptance {
         let database = self.selection(id).database;
         let mut slots: Vec<Slot> = args.from(1).map(|watched| database.slot(watched)).collect();
         let of_keys = slots.clone();
         slots.sort_unstable();
         slots.dedup();
-        let Some(places) = slots.iter().map(|slot| self.backend.place_of(*slot)).collect() else {
+        let Some(locations) = slots.iter().map(|slot| self.backend.locate_slot(*slot)).collect() else {
             return self.watch_without_owner(id);
         };
         let part_of_key: Vec<u16> = of_keys.iter().map(|slot| slots.partition_point(|it| it < slot) as u16).collect();
@@ -145,12 +145,12 @@ impl<B: Backend> Frontend<B> {
         args.from(1).zip(&part_of_key).for_each(|(watched, part)| words[usize::from(*part)].push(watched));
         let watched = args.from(1).map(Box::from).collect();
         let scatter = Scatter { part_of_key, watched, ..Scatter::new(Merge::Interleave, false) };
-        let whole = self.claim_scatter(id, spec, args.bytes().len(), scatter);
-        self.await_answer(whole);
-        self.scatter(whole, spec, places, |at, part| {
+        let parent = self.allocate_parent(id, spec, args.bytes().len(), scatter);
+        self.await_answer(parent);
+        self.scatter(parent, spec, locations, |at, part| {
             write_array(&mut part.bytes, words[at].iter().copied());
             part.require_session();
         });
-        Taken::Yes
+        Acceptance::Accepted
     }
 }

@@ -16,7 +16,7 @@ mod route;
 mod scan;
 mod scatter;
 
-pub use self::backend::{Backend, BackendStats, ShardMap, Taken, TickRate};
+pub use self::backend::{Acceptance, Backend, BackendStats, ShardMap, TickRate};
 pub use self::capabilities::{
     AnswerHook, Capabilities, Capability, CrossShard, ExternalServers, FanOut, PubSub, Subscribers, Supported,
     Unsupported,
@@ -26,6 +26,6 @@ pub use self::cross_shard::{Destination, advise_once};
 pub use self::hot_slots::HotSlots;
 pub use self::order::messages::{lane_of, slot_of};
 pub use self::order::{PipelineOrder, wants_key_counts};
-pub use self::route::Place;
+pub use self::route::KeyLocation;
 pub use self::scan::{CursorRanges, parse_cursor};
-pub use self::scatter::{Cut, PartReply, Scatter, merge_replies};
+pub use self::scatter::{PartReply, Scatter, SplitPlan, merge_replies};

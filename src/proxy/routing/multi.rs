@@ -7,11 +7,11 @@
 
 use std::cell::Cell;
 
-use super::backend::{Backend, ShardMap, Taken};
+use super::backend::{Acceptance, Backend, ShardMap};
 use super::capabilities::{Capabilities, Capability, ExternalServers};
 use super::cross_shard::Destination;
 use super::order::wants_key_counts;
-use super::route::Place;
+use super::route::KeyLocation;
 use crate::protocol::command::{Category, CommandId, CommandSpec, Route};
 use crate::protocol::errors;
 use crate::protocol::internal::transaction::selected;
@@ -30,35 +30,35 @@ use crate::topology::{Selection, Slot};
 
 impl<B: Backend> Frontend<B> {
     /// Accepts a transaction command, or queues a request in a transaction. Returns `None` for an ordinary request.
-    pub(crate) fn take_transactional(
+    pub(crate) fn handle_multi(
         &mut self,
         id: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
-    ) -> Option<Taken> {
-        let taken = match next_step(spec, &mut self.clients[id].session) {
+    ) -> Option<Acceptance> {
+        let acceptance = match next_step(spec, &mut self.clients[id].session) {
             TransactionStep::Ordinary => return None,
-            TransactionStep::Ok => self.write_here(id, |reply| reply.ok()),
+            TransactionStep::Ok => self.write_locally(id, |reply| reply.ok()),
             TransactionStep::Error(text) => {
                 let aborted = matches!(text, errors::EXEC_ABORT | errors::EXEC_UNGUARDED | errors::ONCE_WITH_LOCAL);
                 self.env.stats().transactions_aborted.add(u64::from(aborted));
-                self.write_here(id, |reply| reply.error(text))
+                self.write_locally(id, |reply| reply.error(text))
             }
-            TransactionStep::Watch => self.take_watch(id, spec, args),
-            TransactionStep::Queue if spec.route == Route::Script => self.take_scripting(id, spec, args),
-            TransactionStep::Queue if spec.id == CommandId::Once => self.take_once(id, spec, args),
-            TransactionStep::Queue => self.take_queued(id, spec, args),
-            TransactionStep::Exec => self.take_exec(id, spec),
+            TransactionStep::Watch => self.handle_watch(id, spec, args),
+            TransactionStep::Queue if spec.route == Route::Script => self.handle_script(id, spec, args),
+            TransactionStep::Queue if spec.id == CommandId::Once => self.handle_once(id, spec, args),
+            TransactionStep::Queue => self.queue_command(id, spec, args),
+            TransactionStep::Exec => self.handle_exec(id, spec),
             TransactionStep::Changed => {
                 self.env.stats().transactions_aborted.add(1);
                 let resp3 = self.clients[id].session.resp3();
-                self.env.stats().answered_here.add(1);
+                self.env.stats().answered_locally.add(1);
                 self.reply_unless_muted(id, |out| ReplyWriter::new(out, resp3).null_array());
-                Taken::Yes
+                Acceptance::Accepted
             }
         };
         self.account_transaction(id);
-        Some(taken)
+        Some(acceptance)
     }
 
     /// Updates the worker's total of transaction bytes with this client's current size.
@@ -69,13 +69,13 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    fn write_here(&mut self, id: ClientId, say: impl FnOnce(&mut ReplyWriter<'_>)) -> Taken {
-        self.env.stats().answered_here.add(1);
+    fn write_locally(&mut self, id: ClientId, say: impl FnOnce(&mut ReplyWriter<'_>)) -> Acceptance {
+        self.env.stats().answered_locally.add(1);
         self.reply_unless_muted(id, |out| say(&mut ReplyWriter::new(out, false)));
-        Taken::Yes
+        Acceptance::Accepted
     }
 
-    fn take_watch(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+    fn handle_watch(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
         let selection = self.selection(id);
         let slots = spec.slots(args, selection);
         let first = selection.database.slot(args.get(1));
@@ -91,34 +91,34 @@ impl<B: Backend> Frontend<B> {
         if let Some(error) = self.transactions.refusal(&self.clients[id], added, &self.env.settings().limits) {
             return self.fail_watch(id, &error);
         }
-        let many = slots.clone().any(|slot| slot != first);
-        if many && self.backend.coordinates() == Some(true) && self.backend.forwards_calls() {
+        let is_multi_slot = slots.clone().any(|slot| slot != first);
+        if is_multi_slot && self.backend.coordinates() == Some(true) && self.backend.forwards_calls() {
             return self.watch_by_slot(id, spec, args);
         }
-        if many && B::must_wait_for(self, id, slots) {
+        if is_multi_slot && B::must_wait_for(self, id, slots) {
             return self.clients.postpone(id);
         }
-        if B::HAS_EXTERNAL_SERVERS && self.clients.must_drain(id) {
-            return Taken::Later;
+        if B::HAS_EXTERNAL_SERVERS && self.clients.wait_for_replies(id) {
+            return Acceptance::Later;
         }
         let request_key = self.prepare(id, spec, args.bytes(), None);
         let request = &mut self.requests[request_key];
         request.answer = Answer::Watch(args.from(1).map(Box::from).collect());
         request.require_session();
         self.await_answer(request_key);
-        self.launch(request_key, Place { shard, slot: Some(first), many });
-        Taken::Yes
+        self.enqueue(request_key, KeyLocation { shard, slot: Some(first), is_multi_slot });
+        Acceptance::Accepted
     }
 
-    pub(crate) fn watch_without_owner(&mut self, id: ClientId) -> Taken {
-        let taken = self.wait_for_owner(id);
-        if taken == Taken::Yes { self.fail_watch(id, errors::NO_OWNER) } else { taken }
+    pub(crate) fn watch_without_owner(&mut self, id: ClientId) -> Acceptance {
+        let acceptance = self.wait_for_owner(id);
+        if acceptance == Acceptance::Accepted { self.fail_watch(id, errors::NO_OWNER) } else { acceptance }
     }
 
-    fn fail_watch(&mut self, id: ClientId, error: &str) -> Taken {
+    fn fail_watch(&mut self, id: ClientId, error: &str) -> Acceptance {
         self.env.stats().cross_slot.add(u64::from(error == errors::CROSS_SLOT));
         self.clients[id].session.transaction_mut().watch_failed();
-        self.write_here(id, |reply| reply.error(error))
+        self.write_locally(id, |reply| reply.error(error))
     }
 
     /// The database selection for a client's next request, including any `SELECT` queued in its transaction.
@@ -127,7 +127,7 @@ impl<B: Backend> Frontend<B> {
         queued.unwrap_or_else(|| self.selection(id))
     }
 
-    pub(crate) fn take_queued(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+    pub(crate) fn queue_command(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
         let before = self.next_selection(id);
         let chosen = selected(args, before).filter(|_| self.backend.has_databases() == Some(true));
         if chosen == Some(before) {
@@ -147,8 +147,12 @@ impl<B: Backend> Frontend<B> {
             (Err(Misplaced::SeveralShards), Some(true)) => {}
             (Err(Misplaced::SeveralShards), Some(false)) => return self.refuse_queued(id, errors::CROSS_SLOT),
             _ => {
-                let taken = self.wait_for_owner(id);
-                return if taken == Taken::Yes { self.refuse_queued(id, errors::NO_OWNER) } else { taken };
+                let acceptance = self.wait_for_owner(id);
+                return if acceptance == Acceptance::Accepted {
+                    self.refuse_queued(id, errors::NO_OWNER)
+                } else {
+                    acceptance
+                };
             }
         }
         if let Some(error) =
@@ -157,35 +161,35 @@ impl<B: Backend> Frontend<B> {
             return self.refuse_queued(id, &error);
         }
         self.clients[id].session.transaction_mut().queue(spec, args, selection);
-        self.write_here(id, |reply| reply.simple("QUEUED"))
+        self.write_locally(id, |reply| reply.simple("QUEUED"))
     }
 
-    fn take_once(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+    fn handle_once(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
         if Once::of(args).is_none() {
             return self.refuse_queued(id, errors::ONCE_TIME);
         }
-        let taken = self.take_queued(id, spec, args);
-        self.env.stats().once_transactions.add(u64::from(taken == Taken::Yes));
-        taken
+        let acceptance = self.queue_command(id, spec, args);
+        self.env.stats().once_transactions.add(u64::from(acceptance == Acceptance::Accepted));
+        acceptance
     }
 
     /// Queues a request whose reply is known already.
-    pub(crate) fn queue_reply(&mut self, id: ClientId, reply: &[u8]) -> Taken {
+    pub(crate) fn queue_reply(&mut self, id: ClientId, reply: &[u8]) -> Acceptance {
         if let Some(error) = self.transactions.refusal(&self.clients[id], [reply.len()], &self.env.settings().limits) {
             return self.refuse_queued(id, &error);
         }
         self.clients[id].session.transaction_mut().queue_reply(reply);
-        self.write_here(id, |reply| reply.simple("QUEUED"))
+        self.write_locally(id, |reply| reply.simple("QUEUED"))
     }
 
-    fn refuse_queued(&mut self, id: ClientId, error: &str) -> Taken {
+    fn refuse_queued(&mut self, id: ClientId, error: &str) -> Acceptance {
         self.env.stats().cross_slot.add(u64::from(error == errors::CROSS_SLOT));
         self.clients[id].session.break_transaction();
-        self.write_here(id, |reply| reply.error(error))
+        self.write_locally(id, |reply| reply.error(error))
     }
 
     /// Routes the transaction again, because slot ownership may have changed since its requests were queued.
-    fn take_exec(&mut self, id: ClientId, spec: &'static CommandSpec) -> Taken {
+    fn handle_exec(&mut self, id: ClientId, spec: &'static CommandSpec) -> Acceptance {
         let coordinates_all_keys = self.coordinates_all_keys();
         let (backend, transaction) = (&self.backend, self.clients[id].session.transaction_mut());
         let placed = if transaction.may_reach_others && coordinates_all_keys {
@@ -199,35 +203,35 @@ impl<B: Backend> Frontend<B> {
             placed => placed,
         };
         let transaction = self.clients[id].session.transaction_mut();
-        let (slot, many) = (transaction.first_slot(), transaction.slots().nth(1).is_some());
+        let (slot, is_multi_slot) = (transaction.first_slot(), transaction.slots().nth(1).is_some());
         let destination = match shard {
-            Ok(shard) => Ok(shard.map(|shard| Destination::Shard(Place { shard, slot, many }))),
+            Ok(shard) => Ok(shard.map(|shard| Destination::Shard(KeyLocation { shard, slot, is_multi_slot }))),
             Err(Misplaced::SeveralShards) if self.backend.coordinates() != Some(false) => {
                 let Ok(coordinator) = self.find_coordinator(id, slot.or_else(|| Slot::all().next())) else {
-                    return Taken::Later;
+                    return Acceptance::Later;
                 };
                 coordinator.map(Some).ok_or(Misplaced::NoOwner)
             }
             Err(misplaced) => Err(misplaced),
         };
         match destination {
-            Ok(_) if self.exec_awaits_views(id) => Taken::Later,
+            Ok(_) if self.exec_awaits_views(id) => Acceptance::Later,
             Ok(destination) => self.send_exec(id, spec, destination),
             Err(Misplaced::SeveralShards) => {
                 self.env.stats().cross_slot.add(1);
                 self.abort(id, errors::CROSS_SLOT)
             }
             Err(Misplaced::NoOwner) => match self.wait_for_owner(id) {
-                Taken::Later => Taken::Later,
-                Taken::Yes => self.abort(id, errors::NO_OWNER),
+                Acceptance::Later => Acceptance::Later,
+                Acceptance::Accepted => self.abort(id, errors::NO_OWNER),
             },
         }
     }
 
-    fn abort(&mut self, id: ClientId, error: &str) -> Taken {
+    fn abort(&mut self, id: ClientId, error: &str) -> Acceptance {
         self.clients[id].session.drop_transaction();
         self.env.stats().transactions_aborted.add(1);
-        self.write_here(id, |reply| reply.error(&errors::exec_abort(error)))
+        self.write_locally(id, |reply| reply.error(&errors::exec_abort(error)))
     }
 
     fn send_exec(
@@ -235,25 +239,26 @@ impl<B: Backend> Frontend<B> {
         id: ClientId,
         spec: &'static CommandSpec,
         destination: Option<Destination<B::CrossShard>>,
-    ) -> Taken {
+    ) -> Acceptance {
         let transaction = self.clients[id].session.transaction_mut();
-        let many = matches!(destination, Some(Destination::Shard(Place { many: true, .. })));
+        let is_multi_slot = matches!(destination, Some(Destination::Shard(KeyLocation { is_multi_slot: true, .. })));
         let (is_guarded, may_stray) = (transaction.watches(), transaction.scripts.may_stray);
         let is_of_messages = |spec: &CommandSpec, _: Args<'_>| spec.categories.has(Category::PubSub);
         let has_local = transaction.plan().is_some_and(|plan| !plan.is_shards_alone());
-        let has_messages = has_local && transaction.plan().is_some_and(|plan| plan.any_here(is_of_messages));
-        let slots = if many { transaction.slots().collect() } else { Vec::new() };
-        if many && B::must_wait_for(self, id, slots.into_iter()) {
+        let has_messages = has_local && transaction.plan().is_some_and(|plan| plan.any_local(is_of_messages));
+        let slots = if is_multi_slot { transaction.slots().collect() } else { Vec::new() };
+        if is_multi_slot && B::must_wait_for(self, id, slots.into_iter()) {
             return self.clients.postpone(id);
         }
         let Some(is_deferred) = (if has_local { self.defers_exec(id) } else { Some(false) }) else {
-            return Taken::Later;
+            return Acceptance::Later;
         };
-        if (has_messages && !is_deferred || B::HAS_EXTERNAL_SERVERS && is_guarded) && self.clients.must_drain(id) {
-            return Taken::Later;
+        if (has_messages && !is_deferred || B::HAS_EXTERNAL_SERVERS && is_guarded) && self.clients.wait_for_replies(id)
+        {
+            return Acceptance::Later;
         }
         if self.waits_for_chain(id, destination, may_stray) {
-            return Taken::Later;
+            return Acceptance::Later;
         }
         let transaction = self.clients[id].session.take_transaction();
         let selection = transaction.first_selection();
@@ -264,37 +269,37 @@ impl<B: Backend> Frontend<B> {
             self.defer_exec(id, &mut plan);
         }
         let Some(destination) = destination else {
-            if is_deferred || plan.any_here(|spec, _| spec.name == "client|unblock") {
-                let whole = self.claim_whole(id, spec, 0);
-                self.requests[whole].state = State::Scattered;
-                self.requests[whole].answer = Answer::Exec(Box::new(plan));
+            if is_deferred || plan.any_local(|spec, _| spec.name == "client|unblock") {
+                let parent = self.allocate_request(id, spec, 0);
+                self.requests[parent].state = State::Scattered;
+                self.requests[parent].answer = Answer::Exec(Box::new(plan));
                 if !is_deferred {
-                    self.await_answer(whole);
+                    self.await_answer(parent);
                 }
-                self.answer(whole, NO_REPLIES, None);
-                return Taken::Yes;
+                self.answer(parent, NO_REPLIES, None);
+                return Acceptance::Accepted;
             }
-            if plan.any_here(wants_key_counts)
+            if plan.any_local(wants_key_counts)
                 && let Some(fan_out) = self.backend.key_counter()
             {
-                let whole = self.claim_whole(id, spec, 0);
-                self.count_keys_for(fan_out, whole, NO_REPLIES, Some(Box::new(plan)));
-                return Taken::Yes;
+                let parent = self.allocate_request(id, spec, 0);
+                self.count_keys_for(fan_out, parent, NO_REPLIES, Some(Box::new(plan)));
+                return Acceptance::Accepted;
             }
             let mut reply = Vec::new();
             // Whether `EXEC` itself is muted is decided before its commands run.
-            let claimed = plan.any_here(switches_replies).then(|| self.claim_whole(id, spec, 0));
-            self.merge_here(id, claimed, &plan, NO_REPLIES, &DatabaseKeys::default(), &mut reply);
-            if claimed.is_some() || self.backend.with_blanks().is_some() {
-                let whole = claimed.unwrap_or_else(|| self.claim_whole(id, spec, 0));
-                self.await_answer(whole);
-                self.answer_with(whole, reply);
-                return Taken::Yes;
+            let allocated = plan.any_local(switches_replies).then(|| self.allocate_request(id, spec, 0));
+            self.merge_locally(id, allocated, &plan, NO_REPLIES, &DatabaseKeys::default(), &mut reply);
+            if allocated.is_some() || self.backend.with_blanks().is_some() {
+                let parent = allocated.unwrap_or_else(|| self.allocate_request(id, spec, 0));
+                self.await_answer(parent);
+                self.answer_with(parent, reply);
+                return Acceptance::Accepted;
             }
-            return self.write_here(id, |out| out.raw(&reply));
+            return self.write_locally(id, |out| out.raw(&reply));
         };
         let is_awaited = has_local && !is_deferred || B::HAS_EXTERNAL_SERVERS && is_guarded;
-        let request_key = self.claim_whole(id, spec, body.len());
+        let request_key = self.allocate_request(id, spec, body.len());
         let request = &mut self.requests[request_key];
         (request.write, request.class, request.answer) = (true, CommandClass::Write, Answer::Exec(Box::new(plan)));
         request.selection = selection;
@@ -305,19 +310,19 @@ impl<B: Backend> Frontend<B> {
         if is_awaited {
             self.await_answer(request_key);
         }
-        self.launch_to(request_key, destination);
-        Taken::Yes
+        self.enqueue_to(request_key, destination);
+        Acceptance::Accepted
     }
 
     /// If a queued command lists all connections and the other workers' lists are missing, requests them and returns `true`.
     fn exec_awaits_views(&mut self, id: ClientId) -> bool {
         let plan = self.clients[id].session.transaction().and_then(Transaction::plan);
-        plan.is_some_and(|plan| plan.any_here(needs_views))
+        plan.is_some_and(|plan| plan.any_local(needs_views))
             && self.peer_views.must_collect(self.clients.reference(id), &self.env, &mut self.actions)
     }
 
     /// Builds the `EXEC` reply from the shard's answer. `keys` holds the key counts for a queued `INFO`.
-    pub(crate) fn merge_here(
+    pub(crate) fn merge_locally(
         &mut self,
         id: ClientId,
         exec: Option<RequestKey>,

@@ -1,16 +1,16 @@
 //! Request routing: finds the shards of a parsed request, allocates its record, and passes it to the backend.
 //!
-//! Every client request passes through `Frontend::take_request` once, before any part of it is executed.
+//! Every client request passes through `Frontend::handle_request` once, before any part of it is executed.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::backend::{Backend, Taken};
+use super::backend::{Acceptance, Backend};
 use super::capabilities::{Capabilities, Capability, ExternalServers, FanOut};
 use super::order::wants_key_counts;
 use super::oversize;
-use super::scatter::{Cut, Scatter};
+use super::scatter::{Scatter, SplitPlan};
 use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Merge, Route};
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
@@ -25,35 +25,35 @@ use crate::topology::{Selection, Slot};
 
 /// Where a request goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct KeyLocation {
     /// The shard that owns all of its keys.
     pub shard: ShardIndex,
     /// The slot of the first key. `None` if it has no keys, so that any shard may answer.
     pub slot: Option<Slot>,
     /// Whether its keys are in more than one slot.
-    pub many: bool,
+    pub is_multi_slot: bool,
 }
 
 impl<B: Backend> Frontend<B> {
     #[inline]
-    pub(crate) fn take_request(&mut self, id: ClientId, args: Args<'_>, large: Option<Bytes>) -> Taken {
+    pub(crate) fn handle_request(&mut self, id: ClientId, args: Args<'_>, large: Option<Bytes>) -> Acceptance {
         let spec = match self.backend.resolve(args) {
             Ok(spec) => spec,
-            Err(_) if let Some(taken) = self.close_unready_sentinel(id) => return taken,
+            Err(_) if let Some(acceptance) = self.close_unready_sentinel(id) => return acceptance,
             // Never query a server about a command on behalf of an unauthenticated client.
             Err(error) if self.guard.lacks_login(&self.clients[id].session) && !self.is_discovery(id, args) => {
                 return self.refuse_unresolved(id, args, error);
             }
-            Err(error) => match B::take_unresolved(self, id, args, error) {
+            Err(error) => match B::handle_unresolved(self, id, args, error) {
                 Ok(spec) => spec,
-                Err(taken) => return taken,
+                Err(acceptance) => return acceptance,
             },
         };
         let is_checked = self.clients[id].session.is_checked();
         if is_checked
-            && let Some(taken) = self.intercept(id, spec, args).or_else(|| self.intercept_subscriber(id, spec))
+            && let Some(acceptance) = self.intercept(id, spec, args).or_else(|| self.intercept_subscriber(id, spec))
         {
-            return taken;
+            return acceptance;
         }
         if args.bytes().len() > oversize::CHECKED_BYTES_MIN {
             let checks_values = !B::HAS_EXTERNAL_SERVERS && self.clients[id].session.transaction().is_none();
@@ -65,29 +65,29 @@ impl<B: Backend> Frontend<B> {
             return self.clients.hold_for_pause(id, self.env.stats());
         }
         if self.clients[id].needs_ordering()
-            && let Some(taken) = self.keep_order(id, spec, args)
+            && let Some(acceptance) = self.keep_order(id, spec, args)
         {
-            return taken;
+            return acceptance;
         }
         if B::ExternalServers::SUPPORT.is_some_and(|it| it.could_overtake(self, id, spec))
-            && self.clients.must_drain(id)
+            && self.clients.wait_for_replies(id)
         {
-            return Taken::Later;
+            return Acceptance::Later;
         }
         if self.clients[id].has_unproven() && self.waits_behind_unproven(id, spec, args) {
-            return Taken::Later;
+            return Acceptance::Later;
         }
         let session = &mut self.clients[id].session;
         session.note(spec, self.env.now());
         let is_transactional = spec.group == CommandGroup::Transactions || session.transaction().is_some();
-        let taken = if let Some(handling) = spec.queue {
-            self.take_queue_command(id, spec, handling, args, large)
-        } else if is_transactional && let Some(taken) = self.take_transactional(id, spec, args) {
-            taken
+        let acceptance = if let Some(handling) = spec.queue {
+            self.handle_task(id, spec, handling, args, large)
+        } else if is_transactional && let Some(acceptance) = self.handle_multi(id, spec, args) {
+            acceptance
         } else {
-            self.take_ordinary(id, spec, args, large)
+            self.handle_ordinary(id, spec, args, large)
         };
-        if taken == Taken::Yes {
+        if acceptance == Acceptance::Accepted {
             let number = self.env.stats().requests.get() + 1;
             self.env.stats().requests.set(number);
             if self.sampler.is_due(number) {
@@ -101,7 +101,7 @@ impl<B: Backend> Frontend<B> {
                 self.clients[id].session.end_caching();
             }
         }
-        taken
+        acceptance
     }
 
     /// Inspects an accepted request that is a sample, or that was held for a long time.
@@ -117,7 +117,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Refuses most commands from a RESP2 subscriber, which could not distinguish their replies from messages.
     #[inline]
-    pub(crate) fn intercept_subscriber(&mut self, id: ClientId, spec: &CommandSpec) -> Option<Taken> {
+    pub(crate) fn intercept_subscriber(&mut self, id: ClientId, spec: &CommandSpec) -> Option<Acceptance> {
         let is_refused = self.clients[id].session.only_listens()
             && !matches!(spec.id, CommandId::Ping | CommandId::Quit | CommandId::Reset)
             && !spec.name.ends_with("subscribe");
@@ -126,72 +126,74 @@ impl<B: Backend> Frontend<B> {
 
     /// Replies with an error to a request whose command could not be resolved.
     #[cold]
-    pub fn refuse_unresolved(&mut self, id: ClientId, args: Args<'_>, error: CommandError) -> Taken {
+    pub fn refuse_unresolved(&mut self, id: ClientId, args: Args<'_>, error: CommandError) -> Acceptance {
         self.env.stats().command_stats.rejected(error);
         let mut reply = Vec::new();
         transaction::complain(error, args, &mut self.clients[id].session, &mut reply);
         self.reply_unless_muted(id, |out| out.extend_from_slice(&reply));
         self.account_transaction(id);
-        Taken::Yes
+        Acceptance::Accepted
     }
 
     /// Refuses a known command before any other check, and makes an open transaction abort.
-    pub fn refuse_known(&mut self, id: ClientId, error: &str) -> Taken {
+    pub fn refuse_known(&mut self, id: ClientId, error: &str) -> Acceptance {
         self.clients[id].session.break_transaction();
-        self.error_here(id, error);
+        self.fail_locally(id, error);
         self.account_transaction(id);
-        Taken::Yes
+        Acceptance::Accepted
     }
 
     #[inline(always)]
-    pub(crate) fn take_ordinary(
+    pub(crate) fn handle_ordinary(
         &mut self,
         id: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
         large: Option<Bytes>,
-    ) -> Taken {
+    ) -> Acceptance {
         match spec.route {
-            Route::OneShard if spec.is_sort() => self.take_sort(id, spec, args, large),
-            Route::OneShard if !spec.may_wait(args) => self.take_one_shard(id, spec, args, large),
-            Route::Split(merge) => self.take_split(id, spec, args, merge, large),
-            Route::Script => self.take_scripting(id, spec, args),
-            Route::Connection => self.take_connection(id, spec, args),
-            _ if spec.is_about_home(self.selection(id).database) => self.take_one_shard(id, spec, args, large),
+            Route::OneShard if spec.is_sort() => self.handle_sort(id, spec, args, large),
+            Route::OneShard if !spec.may_wait(args) => self.send_to_shard(id, spec, args, large),
+            Route::Split(merge) => self.split(id, spec, args, merge, large),
+            Route::Script => self.handle_script(id, spec, args),
+            Route::Connection => self.handle_connection(id, spec, args),
+            _ if spec.is_about_home(self.selection(id).database) => self.send_to_shard(id, spec, args, large),
             Route::OneShard | Route::EveryShard(_) | Route::Cursor | Route::Search => B::take(self, id, spec, args),
         }
     }
 
-    fn take_connection(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+    fn handle_connection(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
         if self.waits_to_change_order(id, spec, args) {
-            return Taken::Later;
+            return Acceptance::Later;
         }
         if needs_views(spec, args)
             && self.peer_views.must_collect(self.clients.reference(id), &self.env, &mut self.actions)
         {
-            return Taken::Later;
+            return Acceptance::Later;
         }
         if self.selects_too_early(spec, args) {
-            let taken = self.refuse_without_owner(id);
+            let acceptance = self.refuse_without_owner(id);
             // Requests pipelined after the failed `SELECT` must not run in the wrong database.
-            if taken == Taken::Yes {
+            if acceptance == Acceptance::Accepted {
                 self.clients.close_after_replies(id);
             }
-            return taken;
+            return acceptance;
         }
-        if let Some(taken) = B::take_connection(self, id, spec, args).or_else(|| self.take_unblock(id, spec, args)) {
-            return taken;
+        if let Some(acceptance) =
+            B::handle_connection(self, id, spec, args).or_else(|| self.handle_unblock(id, spec, args))
+        {
+            return acceptance;
         }
-        self.env.stats().answered_here.add(1);
+        self.env.stats().answered_locally.add(1);
         if wants_key_counts(spec, args)
             && let Some(fan_out) = self.backend.key_counter()
         {
-            let whole = self.claim_whole(id, spec, args.bytes().len());
-            self.count_keys_for(fan_out, whole, args.bytes(), None);
+            let parent = self.allocate_request(id, spec, args.bytes().len());
+            self.count_keys_for(fan_out, parent, args.bytes(), None);
         } else {
-            self.answer_here(id, spec, args);
+            self.answer_locally(id, spec, args);
         }
-        Taken::Yes
+        Acceptance::Accepted
     }
 
     #[inline]
@@ -204,101 +206,114 @@ impl<B: Backend> Frontend<B> {
         spec.id == CommandId::Select && !args.is(1, "0") && self.backend.has_databases().is_none()
     }
 
-    /// Like [`ShardMap::place`](crate::proxy::routing::backend::ShardMap::place), for an incoming request. `Err` means that it was refused or postponed.
+    /// Like [`ShardMap::location`](crate::proxy::routing::backend::ShardMap::place), for an incoming request. `Err` means that it was refused or postponed.
     #[inline]
-    pub fn find_place(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Result<Place, Taken> {
-        self.accept_place(id, spec, args, self.backend.place(spec, args, self.selection(id)))
-    }
-
-    #[inline]
-    pub(super) fn accept_place(
+    pub fn find_location(
         &mut self,
         id: ClientId,
         spec: &CommandSpec,
         args: Args<'_>,
-        placed: Result<Place, Misplaced>,
-    ) -> Result<Place, Taken> {
+    ) -> Result<KeyLocation, Acceptance> {
+        self.accept_location(id, spec, args, self.backend.locate(spec, args, self.selection(id)))
+    }
+
+    #[inline]
+    pub(super) fn accept_location(
+        &mut self,
+        id: ClientId,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        placed: Result<KeyLocation, Misplaced>,
+    ) -> Result<KeyLocation, Acceptance> {
         match placed {
-            Ok(place) if place.many && B::must_wait_for(self, id, spec.slots(args, self.selection(id))) => {
+            Ok(location)
+                if location.is_multi_slot && B::must_wait_for(self, id, spec.slots(args, self.selection(id))) =>
+            {
                 Err(self.clients.postpone(id))
             }
-            Ok(place) => Ok(place),
-            Err(Misplaced::NoOwner) => Err(self.take_unrouted(id, spec, args)),
+            Ok(location) => Ok(location),
+            Err(Misplaced::NoOwner) => Err(self.handle_unrouted(id, spec, args)),
             Err(Misplaced::SeveralShards) => Err(self.refuse_cross_slot(id)),
         }
     }
 
     #[inline]
-    pub fn take_one_shard(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>, large: Option<Bytes>) -> Taken {
+    pub fn send_to_shard(
+        &mut self,
+        id: ClientId,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        large: Option<Bytes>,
+    ) -> Acceptance {
         match self.find_destination(id, spec, args) {
             Ok(destination) => {
                 let request = self.prepare(id, spec, args.bytes(), large);
-                self.launch_to(request, destination);
-                Taken::Yes
+                self.enqueue_to(request, destination);
+                Acceptance::Accepted
             }
-            Err(taken) => taken,
+            Err(acceptance) => acceptance,
         }
     }
 
-    fn take_split(
+    fn split(
         &mut self,
         id: ClientId,
         spec: &CommandSpec,
         args: Args<'_>,
         merge: Merge,
         large: Option<Bytes>,
-    ) -> Taken {
+    ) -> Acceptance {
         let is_split =
             args.len() > 1 + spec.key_step() + spec.trailing_arguments() && !self.clients[id].order.is_batching();
         let Some(fan_out) = B::FanOut::SUPPORT.filter(|_| is_split) else {
-            return self.take_one_shard(id, spec, args, large);
+            return self.send_to_shard(id, spec, args, large);
         };
         if merge == Merge::Concatenate {
-            return self.take_by_key(id, spec, args);
+            return self.split_by_key(id, spec, args);
         }
         let database = self.selection(id).database;
-        let Some(cut) = Cut::new(spec, args, database, |slot| self.backend.owner(slot)) else {
+        let Some(plan) = SplitPlan::new(spec, args, database, |slot| self.backend.owner(slot)) else {
             return self.refuse_without_owner(id);
         };
-        let many = !cut.is_of_one_slot();
-        if many && B::must_wait_for(self, id, cut.slots().iter().copied()) {
+        let is_multi_slot = !plan.is_of_one_slot();
+        if is_multi_slot && B::must_wait_for(self, id, plan.slots().iter().copied()) {
             return self.clients.postpone(id);
         }
-        if let [place] = cut.parts[..] {
-            let request = self.claim_whole(id, spec, args.bytes().len());
-            if many && spec.is_write() {
-                fan_out.fill_part(&mut self.requests[request], args, &cut, 0, merge);
+        if let [location] = plan.parts[..] {
+            let request = self.allocate_request(id, spec, args.bytes().len());
+            if is_multi_slot && spec.is_write() {
+                fan_out.fill_part(&mut self.requests[request], args, &plan, 0, merge);
             } else {
                 self.requests[request].fill(args.bytes(), large);
             }
-            self.launch(request, place);
-            return Taken::Yes;
+            self.enqueue(request, location);
+            return Acceptance::Accepted;
         }
-        let whole = self.claim_scatter(id, spec, args.bytes().len(), Scatter::new(merge, spec.is_write()));
-        for index in 0..cut.parts.len() {
-            let part = self.claim_part(whole, spec);
-            fan_out.fill_part(&mut self.requests[part], args, &cut, index, merge);
+        let parent = self.allocate_parent(id, spec, args.bytes().len(), Scatter::new(merge, spec.is_write()));
+        for index in 0..plan.parts.len() {
+            let part = self.allocate_part(parent, spec);
+            fan_out.fill_part(&mut self.requests[part], args, &plan, index, merge);
         }
-        self.requests[whole].scatter_mut().part_of_key = cut.part_of_key;
-        for (index, place) in cut.parts.into_iter().enumerate() {
-            let part = self.requests[whole].scatter_mut().parts[index];
-            self.launch(part, place);
+        self.requests[parent].scatter_mut().part_of_key = plan.part_of_key;
+        for (index, location) in plan.parts.into_iter().enumerate() {
+            let part = self.requests[parent].scatter_mut().parts[index];
+            self.enqueue(part, location);
         }
-        Taken::Yes
+        Acceptance::Accepted
     }
 
     /// Allocates and fills the record of an unsplit request, and appends it to its client's reply order.
     #[inline(always)]
     pub fn prepare(&mut self, id: ClientId, spec: &CommandSpec, bytes: &[u8], large: Option<Bytes>) -> RequestKey {
-        let request = self.claim_whole(id, spec, bytes.len());
+        let request = self.allocate_request(id, spec, bytes.len());
         self.requests[request].fill(bytes, large);
         request
     }
 
     /// Allocates an empty record for a request of `cost_bytes` bytes, and appends it to its client's reply order.
     #[inline(always)]
-    pub fn claim_whole(&mut self, id: ClientId, spec: &CommandSpec, cost_bytes: usize) -> RequestKey {
-        let request_key = self.claim(id, spec, cost_bytes);
+    pub fn allocate_request(&mut self, id: ClientId, spec: &CommandSpec, cost_bytes: usize) -> RequestKey {
+        let request_key = self.allocate(id, spec, cost_bytes);
         let client = &mut self.clients[id];
         let request = &mut self.requests[request_key];
         request.delivery.muted = !client.session.starts_request();
@@ -309,11 +324,11 @@ impl<B: Backend> Frontend<B> {
 
     /// Allocates a record. `cost_bytes` is what it adds to its client's in-flight bytes.
     #[inline]
-    pub(crate) fn claim(&mut self, id: ClientId, spec: &CommandSpec, cost_bytes: usize) -> RequestKey {
+    pub(crate) fn allocate(&mut self, id: ClientId, spec: &CommandSpec, cost_bytes: usize) -> RequestKey {
         let client = &self.clients[id];
         let arrived = client.waits_since().unwrap_or(self.env.now());
-        let timeout = self.env.settings().limits.patience(client.in_flight_bytes() + cost_bytes);
-        let request_key = self.requests.claim(id, self.env.now(), Deadline::after(arrived, timeout));
+        let timeout = self.env.settings().limits.timeout(client.in_flight_bytes() + cost_bytes);
+        let request_key = self.requests.allocate(id, self.env.now(), Deadline::after(arrived, timeout));
         let request = &mut self.requests[request_key];
         request.write = spec.is_write();
         request.class = if request.write { CommandClass::Write } else { CommandClass::Read };
@@ -327,9 +342,9 @@ impl<B: Backend> Frontend<B> {
 
     /// Allocates a record that does some of the work of `origin`, and gives it the same settings. Those of the connection may have
     /// changed since `origin` was accepted.
-    pub(crate) fn claim_for(&mut self, origin: RequestKey, spec: &CommandSpec) -> RequestKey {
+    pub(crate) fn allocate_like(&mut self, origin: RequestKey, spec: &CommandSpec) -> RequestKey {
         let Request { client, selection, resp3, level, fallback, .. } = self.requests[origin];
-        let request_key = self.claim(client, spec, 0);
+        let request_key = self.allocate(client, spec, 0);
         let request = &mut self.requests[request_key];
         request.selection = selection;
         request.resp3 = resp3;
@@ -339,79 +354,79 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Allocates the parent record of a request that is split across shards.
-    pub fn claim_scatter(
+    pub fn allocate_parent(
         &mut self,
         id: ClientId,
         spec: &CommandSpec,
         cost_bytes: usize,
         scatter: Scatter,
     ) -> RequestKey {
-        let whole = self.claim_whole(id, spec, cost_bytes);
-        let request = &mut self.requests[whole];
+        let parent = self.allocate_request(id, spec, cost_bytes);
+        let request = &mut self.requests[parent];
         (request.state, request.answer) = (State::Scattered, Answer::Scatter(Box::new(scatter)));
-        whole
+        parent
     }
 
     /// Allocates the record for one part of `whole`.
-    pub fn claim_part(&mut self, whole: RequestKey, spec: &CommandSpec) -> RequestKey {
-        let part = self.claim_for(whole, spec);
+    pub fn allocate_part(&mut self, parent: RequestKey, spec: &CommandSpec) -> RequestKey {
+        let part = self.allocate_like(parent, spec);
         let request = &mut self.requests[part];
-        (request.answer, request.class) = (Answer::Part(whole), CommandClass::Multi);
-        self.requests[whole].scatter_mut().add(part);
+        (request.answer, request.class) = (Answer::Part(parent), CommandClass::Multi);
+        self.requests[parent].scatter_mut().add(part);
         part
     }
 
     /// Dispatches one part of `whole` to each place. `fill` gets a part's index, and writes its request.
     pub fn scatter(
         &mut self,
-        whole: RequestKey,
+        parent: RequestKey,
         spec: &CommandSpec,
-        places: Vec<Place>,
+        locations: Vec<KeyLocation>,
         mut fill: impl FnMut(usize, &mut Request<B>),
     ) {
         // Allocate all parts first, because one may be answered immediately.
-        let parts: Vec<RequestKey> = places.iter().map(|_| self.claim_part(whole, spec)).collect();
-        for (at, (part, place)) in parts.into_iter().zip(places).enumerate() {
+        let parts: Vec<RequestKey> = locations.iter().map(|_| self.allocate_part(parent, spec)).collect();
+        for (at, (part, location)) in parts.into_iter().zip(locations).enumerate() {
             fill(at, &mut self.requests[part]);
-            self.launch(part, place);
+            self.enqueue(part, location);
         }
     }
 
     /// Dispatches a request to its shard.
     #[inline]
-    pub fn launch(&mut self, key: RequestKey, place: Place) {
+    pub fn enqueue(&mut self, key: RequestKey, location: KeyLocation) {
         let request = &mut self.requests[key];
-        (request.shard, request.slot) = (place.shard, place.slot);
-        request.has_many_slots = place.many;
-        B::launch(self, key, place.many);
+        (request.shard, request.slot) = (location.shard, location.slot);
+        request.is_multi_slot = location.is_multi_slot;
+        B::enqueue(self, key, location.is_multi_slot);
     }
 
     /// Handles an unknown slot owner: the request waits for a limited time if the backend may still learn the owner, and otherwise fails.
-    pub fn refuse_without_owner(&mut self, id: ClientId) -> Taken {
-        let taken = self.wait_for_owner(id);
-        if taken == Taken::Yes {
-            self.error_here(id, errors::NO_OWNER);
+    pub fn refuse_without_owner(&mut self, id: ClientId) -> Acceptance {
+        let acceptance = self.wait_for_owner(id);
+        if acceptance == Acceptance::Accepted {
+            self.fail_locally(id, errors::NO_OWNER);
         }
-        taken
+        acceptance
     }
 
     /// Postpones a client's request, unless it has already waited for `timeout`.
-    pub fn postpone_within(&mut self, id: ClientId, timeout: Duration) -> Option<Taken> {
+    pub fn postpone_within(&mut self, id: ClientId, timeout: Duration) -> Option<Acceptance> {
         let since = self.clients[id].wait_start(self.env.now());
         (self.env.now().since(since) < timeout).then(|| self.clients.postpone(id))
     }
 
-    /// Postpones a request whose slot owner is unknown. Returns `Taken::Yes` once it should wait no longer.
-    pub fn wait_for_owner(&mut self, id: ClientId) -> Taken {
+    /// Postpones a request whose slot owner is unknown. Returns `Acceptance::Accepted` once it should wait no longer.
+    pub fn wait_for_owner(&mut self, id: ClientId) -> Acceptance {
         let since = self.clients[id].wait_start(self.env.now());
         if B::RETRIES && self.env.now().since(since) < self.env.settings().limits.request_deadline {
             return self.clients.postpone(id);
         }
-        Taken::Yes
+        Acceptance::Accepted
     }
 
     /// Refuses a request whose keys span several shards.
-    pub fn refuse_cross_slot(&mut self, id: ClientId) -> Taken {
+    pub fn refuse_cross_slot(&mut self, id: ClientId) -> Acceptance {
         self.env.stats().cross_slot.add(1);
         self.reject(id, errors::CROSS_SLOT)
     }

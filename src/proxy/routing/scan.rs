@@ -10,8 +10,8 @@
 
 use std::time::Duration;
 
-use super::backend::{Backend, Taken};
-use super::route::Place;
+use super::backend::{Acceptance, Backend};
+use super::route::KeyLocation;
 use super::scatter::Scatter;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, Merge};
@@ -39,7 +39,7 @@ pub trait CursorRanges: Backend {
     const READ_LEVEL: Option<ReadLevel>;
 
     /// Where the page at `cursor` is read, and the cursor to send there.
-    fn page_at(&self, cursor: u64) -> Option<(Place, u64)>;
+    fn page_at(&self, cursor: u64) -> Option<(KeyLocation, u64)>;
 
     /// The start of the range after the one that contains `cursor`.
     fn next_range(&self, cursor: u64) -> Option<u64>;
@@ -115,7 +115,7 @@ impl Scan {
     }
 
     /// Takes the replies of a round, in the order of their cursors.
-    fn take_round<'a, B: CursorRanges>(&mut self, backend: &B, replies: impl Iterator<Item = &'a [u8]>) -> Next {
+    fn receive_round<'a, B: CursorRanges>(&mut self, backend: &B, replies: impl Iterator<Item = &'a [u8]>) -> Next {
         let mut used = 0;
         for (start, reply) in std::mem::take(&mut self.starts).into_iter().zip(replies) {
             if planted::is(Bug::ScanSkipsSlots) {
@@ -162,58 +162,58 @@ impl Scan {
 
 impl<B: CursorRanges> Frontend<B> {
     /// Accepts a `SCAN` whose cursor belongs to a known shard.
-    pub fn take_scan(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>, cursor: u64) -> Taken {
+    pub fn handle_scan(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>, cursor: u64) -> Acceptance {
         let has_several_shards = self.backend.shards().nth(1).is_some();
         if has_several_shards && B::must_wait_for(self, id, Slot::all()) {
             return self.clients.postpone(id);
         }
-        let whole = self.claim_scatter(id, spec, args.bytes().len(), Scatter::new(Merge::Concatenate, false));
+        let parent = self.allocate_parent(id, spec, args.bytes().len(), Scatter::new(Merge::Concatenate, false));
         if has_several_shards {
-            self.await_answer(whole);
+            self.await_answer(parent);
         }
-        self.request_pages(whole, Box::new(Scan::new(spec, args, cursor)), 1);
-        Taken::Yes
+        self.request_pages(parent, Box::new(Scan::new(spec, args, cursor)), 1);
+        Acceptance::Accepted
     }
 
     /// Handles a request whose parts are all answered, if it is a scan. Returns whether it is.
-    pub fn continue_scan(&mut self, whole: RequestKey) -> bool {
-        let scatter = self.requests[whole].scatter_mut();
+    pub fn continue_scan(&mut self, parent: RequestKey) -> bool {
+        let scatter = self.requests[parent].scatter_mut();
         let Some(mut scan) = scatter.scan.take() else { return false };
         let parts = std::mem::take(&mut scatter.parts);
-        let next = scan.take_round(&self.backend, parts.iter().map(|part| self.requests[*part].body()));
+        let next = scan.receive_round(&self.backend, parts.iter().map(|part| self.requests[*part].body()));
         parts.into_iter().for_each(|part| self.requests.free(part));
-        let request = &self.requests[whole];
+        let request = &self.requests[parent];
         match next {
             Next::Round(pages) if request.delivery.awaited && !request.deadline.has_passed(self.env.now()) => {
-                self.request_pages(whole, scan, pages);
+                self.request_pages(parent, scan, pages);
             }
-            Next::Round(_) | Next::Reply => self.finish_scan(whole, &scan),
+            Next::Round(_) | Next::Reply => self.finish_scan(parent, &scan),
             Next::Error(reply) => {
-                self.requests[whole].answer = Answer::Plain;
-                self.answer_with(whole, reply);
+                self.requests[parent].answer = Answer::Plain;
+                self.answer_with(parent, reply);
             }
         }
         true
     }
 
-    fn request_pages(&mut self, whole: RequestKey, mut scan: Box<Scan>, pages: usize) {
+    fn request_pages(&mut self, parent: RequestKey, mut scan: Box<Scan>, pages: usize) {
         let starts = std::iter::successors(Some(scan.cursor), |cursor| self.backend.next_range(*cursor));
-        let (mut places, mut requests) = (Vec::new(), Vec::new());
+        let (mut locations, mut requests) = (Vec::new(), Vec::new());
         for start in starts.take(pages) {
-            let Some((place, cursor)) = self.backend.page_at(start) else { break };
-            places.push(place);
+            let Some((location, cursor)) = self.backend.page_at(start) else { break };
+            locations.push(location);
             requests.push(scan.request(cursor));
             scan.starts.push(start);
         }
-        if places.is_empty() {
-            return self.finish_scan(whole, &scan);
+        if locations.is_empty() {
+            return self.finish_scan(parent, &scan);
         }
-        let (spec, mut deadline) = (scan.spec, self.requests[whole].deadline);
+        let (spec, mut deadline) = (scan.spec, self.requests[parent].deadline);
         if scan.pages > 0 {
             deadline.shorten(self.env.now(), LATER_PAGE_DEADLINE);
         }
-        self.requests[whole].scatter_mut().scan = Some(scan);
-        self.scatter(whole, spec, places, |at, part| {
+        self.requests[parent].scatter_mut().scan = Some(scan);
+        self.scatter(parent, spec, locations, |at, part| {
             part.fill(&requests[at], None);
             part.deadline.end_with(deadline);
             part.class = CommandClass::Read;
@@ -223,10 +223,10 @@ impl<B: CursorRanges> Frontend<B> {
         });
     }
 
-    fn finish_scan(&mut self, whole: RequestKey, scan: &Scan) {
+    fn finish_scan(&mut self, parent: RequestKey, scan: &Scan) {
         let mut reply = self.clients.take_buffer();
         scan.write_reply(&mut reply);
-        self.requests[whole].answer = Answer::Plain;
-        self.answer_with(whole, reply);
+        self.requests[parent].answer = Answer::Plain;
+        self.answer_with(parent, reply);
     }
 }

@@ -4,7 +4,7 @@
 
 use std::io::Write;
 
-use super::route::Place;
+use super::route::KeyLocation;
 use super::scan::Scan;
 use crate::protocol::command::{CommandSpec, Merge};
 use crate::protocol::errors;
@@ -71,9 +71,9 @@ impl Scatter {
 
 /// A request split by shard.
 #[derive(Debug, Default)]
-pub struct Cut {
+pub struct SplitPlan {
     /// The parts, in the order of their first keys.
-    pub parts: Vec<Place>,
+    pub parts: Vec<KeyLocation>,
     /// The part that each key goes to.
     pub part_of_key: Vec<u16>,
     /// Arguments per key.
@@ -83,7 +83,7 @@ pub struct Cut {
     slots: Vec<Slot>,
 }
 
-impl Cut {
+impl SplitPlan {
     /// Splits a request whose keys start at argument 1 and are evenly spaced. Returns `None` if `owner` does not know a slot's owner.
     pub fn new(
         spec: &CommandSpec,
@@ -95,22 +95,22 @@ impl Cut {
         let trailing = spec.trailing_arguments();
         let keys = (args.len() - 1 - trailing).div_ceil(step);
         let (part_of_key, slots) = (Vec::with_capacity(keys), Vec::with_capacity(keys));
-        let mut cut = Self { step, trailing, part_of_key, slots, ..Self::default() };
+        let mut plan = Self { step, trailing, part_of_key, slots, ..Self::default() };
         for position in (1..args.len() - trailing).step_by(step) {
             let slot = database.slot(args.get(position));
             let shard = owner(slot)?;
-            let part = match cut.parts.iter().position(|p| p.shard == shard) {
+            let part = match plan.parts.iter().position(|p| p.shard == shard) {
                 Some(part) => part,
                 None => {
-                    cut.parts.push(Place { shard, slot: Some(slot), many: false });
-                    cut.parts.len() - 1
+                    plan.parts.push(KeyLocation { shard, slot: Some(slot), is_multi_slot: false });
+                    plan.parts.len() - 1
                 }
             };
-            cut.parts[part].many |= cut.parts[part].slot != Some(slot);
-            cut.part_of_key.push(part as u16);
-            cut.slots.push(slot);
+            plan.parts[part].is_multi_slot |= plan.parts[part].slot != Some(slot);
+            plan.part_of_key.push(part as u16);
+            plan.slots.push(slot);
         }
-        Some(cut)
+        Some(plan)
     }
 
     pub fn slots(&self) -> &[Slot] {

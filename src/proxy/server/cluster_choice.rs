@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::links::Upstreams;
-use super::worker::{Mail, Postbox};
+use super::worker::{Mail, MailSender};
 use crate::cluster::client::census::{Census, Confirmation};
 use crate::cluster::client::operator::{Operator, Target};
 use crate::proxy::process::Process;
@@ -24,7 +24,7 @@ pub struct ClusterChoice {
     operator: Operator,
     process: Arc<Process>,
     file: watch::Receiver<ShardsConfig>,
-    workers: Vec<Postbox>,
+    workers: Vec<MailSender>,
     confirmation: Confirmation,
 }
 
@@ -34,7 +34,7 @@ impl ClusterChoice {
         name: &str,
         process: Arc<Process>,
         file: watch::Receiver<ShardsConfig>,
-        workers: Vec<Postbox>,
+        workers: Vec<MailSender>,
     ) -> Self {
         let operator = Operator { keyring: process.keyring.clone(), ..Operator::new(name) };
         let choice = Self { operator, process, file, workers, confirmation: Confirmation::default() };

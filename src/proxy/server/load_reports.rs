@@ -2,12 +2,12 @@
 
 use tokio::time::sleep;
 
-use super::worker::{Mail, Postbox};
+use super::worker::{Mail, MailSender};
 use crate::net::Clock;
 use crate::proxy::process::{LOOK_EVERY, LoadMeter};
 
 /// Runs for as long as the proxy does.
-pub async fn run(mut meter: LoadMeter, clock: Clock, worker: Postbox) {
+pub async fn run(mut meter: LoadMeter, clock: Clock, worker: MailSender) {
     loop {
         if let Some(frame) = meter.look(clock.now()).and_then(|report| report.frame()) {
             // If the worker has stopped, the report is not needed.

@@ -18,7 +18,7 @@ use super::container::{ContainerOptions, ProxyContainer};
 use super::links::{BackendLinks, Upstreams};
 use super::load_reports;
 use super::metrics::ProxyMetrics;
-use super::worker::{self, Listener, Mail, Postbox, WorkerOptions, postbox};
+use super::worker::{self, Listener, Mail, MailSender, WorkerOptions, mailbox};
 use crate::cluster::admin::{self, LostLines};
 use crate::cluster::reload::accepted::AcceptedFile;
 use crate::cluster::reload::follow::Follow;
@@ -210,7 +210,7 @@ pub struct Proxy {
     admin_address: Option<SocketAddr>,
     process: Arc<Process>,
     catalog: Arc<ArcSwapOption<Catalog>>,
-    mail: Vec<Postbox>,
+    mail: Vec<MailSender>,
     workers: Vec<JoinHandle<()>>,
     /// Stops the background thread when dropped.
     _supervised: DropGuard,
@@ -350,7 +350,7 @@ pub fn start(options: ProxyOptions) -> Result<Proxy, ProxyError> {
         ..ServerState::default()
     });
     let catalog = Arc::new(ArcSwapOption::empty());
-    let boxes = (0..count).map(|_| postbox()).collect::<std::io::Result<Vec<_>>>()?;
+    let boxes = (0..count).map(|_| mailbox()).collect::<std::io::Result<Vec<_>>>()?;
     let (mail, inboxes): (Vec<_>, Vec<_>) = boxes.into_iter().unzip();
     let reload = follower(&options, &process, &catalog, &mail)?;
     let meter =
@@ -468,7 +468,7 @@ fn follower(
     options: &ProxyOptions,
     process: &Arc<Process>,
     catalog: &Arc<ArcSwapOption<Catalog>>,
-    workers: &[Postbox],
+    workers: &[MailSender],
 ) -> Result<Follower, ProxyError> {
     let file = options.config.display().to_string();
     let unwatched = |error: std::io::Error| ProxyError::Watch { file, reason: os_reason(&error) };

@@ -26,7 +26,7 @@ use crate::proxy::frontend::Frontend;
 use crate::proxy::process::{
     COPY_BYTES_MAX, ClientId, ClientRef, ReplyRoom, ServerStats, Settings, ShardIndex, WaitedFor, WorkerStats,
 };
-use crate::proxy::routing::{Backend, BackendStats, Place, ShardMap, Taken, TickRate, Unsupported};
+use crate::proxy::routing::{Acceptance, Backend, BackendStats, KeyLocation, ShardMap, TickRate, Unsupported};
 use crate::topology::gates::DATABASES_FROM;
 use crate::topology::{Catalog, Epoch, Level, LogIndex, ShardId, ShardName, Slot, Spread, WriteId};
 
@@ -166,41 +166,41 @@ impl Backend for OwnReplicas {
         SendQueue::default()
     }
 
-    fn take(frontend: &mut Clients, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        let place = match spec.route {
+    fn take(frontend: &mut Clients, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
+        let location = match spec.route {
             Route::Cursor => frontend.backend.place_of_cursor(args),
             Route::Search => Err(crate::protocol::search::errors::NEEDS_PROXY),
             Route::EveryShard(_) => frontend.backend.only_shard(),
-            _ if spec.group == CommandGroup::Stream => return frontend.take_stream_read(client, spec, args),
+            _ if spec.group == CommandGroup::Stream => return frontend.handle_stream_read(client, spec, args),
             _ => Err(errors::BLOCKING_NEEDS_A_PROXY),
         };
-        match place {
-            Ok(place) => {
+        match location {
+            Ok(location) => {
                 let request = frontend.prepare(client, spec, args.bytes(), None);
-                frontend.launch(request, place);
+                frontend.enqueue(request, location);
             }
-            Err(error) => frontend.error_here(client, error),
+            Err(error) => frontend.fail_locally(client, error),
         }
-        Taken::Yes
+        Acceptance::Accepted
     }
 
     /// A node-wide command runs after all earlier requests are answered. Statistics are collected only on demand, for `INFO` and the like.
-    fn take_connection(
+    fn handle_connection(
         frontend: &mut Clients,
         client: ClientId,
         spec: &'static CommandSpec,
         _: Args<'_>,
-    ) -> Option<Taken> {
+    ) -> Option<Acceptance> {
         let tells = matches!(spec.id, CommandId::Info | CommandId::LastSave | CommandId::Memory | CommandId::Wait)
             || spec.name == "config|resetstat";
-        if (tells || spec.id == CommandId::Config) && frontend.clients.must_drain(client) {
-            return Some(Taken::Later);
+        if (tells || spec.id == CommandId::Config) && frontend.clients.wait_for_replies(client) {
+            return Some(Acceptance::Later);
         }
         if !tells || frontend.backend.facts.is_some() {
             return None;
         }
         frontend.backend.awaiting_facts.push(frontend.clients.reference(client));
-        Some(Taken::Later)
+        Some(Acceptance::Later)
     }
 
     fn fill_transaction(request: &mut Request<Self>, transaction: Vec<u8>) {
@@ -208,7 +208,7 @@ impl Backend for OwnReplicas {
         request.backend.transaction = true;
     }
 
-    fn launch(frontend: &mut Clients, key: RequestKey, _many: bool) {
+    fn enqueue(frontend: &mut Clients, key: RequestKey, _many: bool) {
         let request = &mut frontend.requests[key];
         let catalog = frontend.backend.catalog.as_ref().expect("its shard is known");
         request.backend.shard = catalog.shards[request.shard.at()].id;
@@ -246,7 +246,7 @@ impl Backend for OwnReplicas {
         self.recheck
     }
 
-    fn settle(frontend: &mut Clients) {
+    fn run_deferred(frontend: &mut Clients) {
         frontend.backend.recheck = false;
     }
 
@@ -263,16 +263,16 @@ impl Backend for OwnReplicas {
 }
 
 impl OwnReplicas {
-    fn place_of_cursor(&self, args: Args<'_>) -> Result<Place, &'static str> {
+    fn place_of_cursor(&self, args: Args<'_>) -> Result<KeyLocation, &'static str> {
         let cursor = parse_i64(args.get(1)).unwrap_or(0);
         let slot = Slot::of_cursor(cursor as u64).ok_or(errors::INVALID_CURSOR)?;
-        self.place_of(slot).ok_or(errors::NO_OWNER)
+        self.locate_slot(slot).ok_or(errors::NO_OWNER)
     }
 
-    fn only_shard(&self) -> Result<Place, &'static str> {
+    fn only_shard(&self) -> Result<KeyLocation, &'static str> {
         let mut shards = self.shards();
         match (shards.next(), shards.next()) {
-            (Some(shard), None) => Ok(Place { shard, slot: None, many: false }),
+            (Some(shard), None) => Ok(KeyLocation { shard, slot: None, is_multi_slot: false }),
             (None, _) => Err(errors::NO_OWNER),
             _ => Err(errors::EVERY_SHARD_NEEDS_A_PROXY),
         }
@@ -317,10 +317,10 @@ impl Clients {
     /// Resumes those clients.
     pub fn facts_collected(&mut self, clients: Vec<ClientRef>, facts: NodeFacts) {
         // Others that are ready now need newer statistics.
-        self.settle();
+        self.run_deferred();
         self.backend.facts = Some(facts);
         self.clients.wake_all(clients);
-        self.settle();
+        self.run_deferred();
         self.backend.facts = None;
     }
 
@@ -391,7 +391,7 @@ impl Clients {
     fn send(&mut self, key: RequestKey, follows: Follows, serial: u64) -> Sent {
         let id = self.requests.id(key);
         let request = &mut self.requests[key];
-        request.state = State::Handed;
+        request.state = State::InFlight;
         request.backend.follows = follows;
         // Nothing is retried here, so only blocking requests need a write ID.
         let kind = match (request.write, request.backend.transaction) {
@@ -424,7 +424,7 @@ impl Clients {
     }
 
     /// Handles an engine's response. Fails if it is malformed.
-    pub fn take_response(&mut self, kind: Kind, payload: &[u8]) -> Result<(), FrameError> {
+    pub fn receive_response(&mut self, kind: Kind, payload: &[u8]) -> Result<(), FrameError> {
         if kind == Kind::Refusal {
             let refusal = Refusal::decode(payload)?;
             self.requests.find(refusal.id).into_iter().for_each(|key| self.refused(key, &refusal));

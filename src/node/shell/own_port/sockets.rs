@@ -128,11 +128,11 @@ impl OwnPort {
         port.take_responses(node.supervisor().engines().own_port());
         let Port { clients, batches, .. } = port;
         loop {
-            clients.settle();
+            clients.run_deferred();
             for action in clients.take_actions() {
                 carry_out(clients, sockets, action);
             }
-            if !clients.send_requests(batches) && !clients.is_unsettled() {
+            if !clients.send_requests(batches) && !clients.has_deferred_work() {
                 break;
             }
         }
@@ -141,7 +141,7 @@ impl OwnPort {
         let ids = clients.dirty_clients();
         ids.iter().for_each(|id| flush_one(clients, sockets, *id, self));
         clients.reuse_dirty_clients(ids);
-        if clients.is_unsettled() {
+        if clients.has_deferred_work() {
             node.wake();
         }
         let waiting = if port.is_counting { Vec::new() } else { port.clients.take_awaiting_facts() };
@@ -190,8 +190,9 @@ impl SocketList {
     }
 
     fn close(&mut self, ClientRef { id, serial }: ClientRef) {
-        let place = self.0.get_mut(id.index()).and_then(|place| place.take_if(|socket| socket.serial == serial));
-        if let Some(socket) = place {
+        let location =
+            self.0.get_mut(id.index()).and_then(|location| location.take_if(|socket| socket.serial == serial));
+        if let Some(socket) = location {
             socket.end();
         }
     }
@@ -301,7 +302,7 @@ impl Port {
             while let Some(frame) = split_frame(rest).expect(OWN) {
                 rest = &rest[frame.consumed..];
                 if let Some(message) = self.assembler.push(frame).expect(OWN) {
-                    self.clients.take_response(message.kind, message.payload).expect(OWN);
+                    self.clients.receive_response(message.kind, message.payload).expect(OWN);
                 }
                 self.assembler.release();
             }

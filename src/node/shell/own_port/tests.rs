@@ -54,7 +54,7 @@ impl Port {
         let (uptime, keys) =
             (Duration::from_secs(9), [(0, KeyCounts { all: 5, expiring: 1, mean_ttl_ms: 0 })].into_iter().collect());
         let (connections, data_bytes, memory) = (3, 0, Default::default());
-        clients.settle();
+        clients.run_deferred();
         let waiting = clients.take_awaiting_facts();
         let facts = NodeFacts { uptime, connections, data_bytes, memory, keys, replicas_acknowledging: 1 };
         clients.facts_collected(waiting, facts);
@@ -65,13 +65,13 @@ impl Port {
         let mut payload = Vec::new();
         ReplyHead { id: sent.head.id, index: LogIndex(index) }.encode(&mut payload);
         payload.extend_from_slice(reply.as_bytes());
-        self.clients.take_response(Kind::Reply, &payload).unwrap();
+        self.clients.receive_response(Kind::Reply, &payload).unwrap();
     }
 
     fn refuse(&mut self, sent: &Sent, reason: RefusalReason, leader: Option<ReplicaId>) {
         let mut frame = Vec::new();
         Refusal { id: sent.head.id, reason, leader, moved: None }.put(&mut frame);
-        self.clients.take_response(Kind::Refusal, &frame[HEADER_BYTES..]).unwrap();
+        self.clients.receive_response(Kind::Refusal, &frame[HEADER_BYTES..]).unwrap();
     }
 
     fn heard(&mut self) -> String {

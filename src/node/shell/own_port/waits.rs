@@ -15,7 +15,7 @@ use crate::protocol::internal::request_kind::{Named, RequestKind, WriteKind};
 use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{RequestKey, State};
 use crate::proxy::process::ClientId;
-use crate::proxy::routing::Taken;
+use crate::proxy::routing::Acceptance;
 use crate::topology::gates::OFFERS_FROM;
 use crate::topology::{LogTime, SessionId, ShardId, WriteId};
 
@@ -50,12 +50,12 @@ impl OwnWaits {
 }
 
 impl Clients {
-    pub(super) fn take_stream_read(&mut self, client: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
-        let timeout = blocking_timeout(spec, args).map_err(|error| self.error_here(client, error));
-        let Ok(timeout) = timeout else { return Taken::Yes };
-        let place = match self.find_place(client, spec, args) {
-            Ok(place) => place,
-            Err(taken) => return taken,
+    pub(super) fn handle_stream_read(&mut self, client: ClientId, spec: &CommandSpec, args: Args<'_>) -> Acceptance {
+        let timeout = blocking_timeout(spec, args).map_err(|error| self.fail_locally(client, error));
+        let Ok(timeout) = timeout else { return Acceptance::Accepted };
+        let location = match self.find_location(client, spec, args) {
+            Ok(location) => location,
+            Err(acceptance) => return acceptance,
         };
         let key = self.prepare(client, spec, args.bytes(), None);
         self.block(key);
@@ -68,8 +68,8 @@ impl Clients {
         waits
             .endings
             .extend(timeout.map(|timeout| (self.requests.id(key), (self.env.now() + timeout, CancelHow::Timeout))));
-        self.launch(key, place);
-        Taken::Yes
+        self.enqueue(key, location);
+        Acceptance::Accepted
     }
 
     /// Whether any wait is scheduled to end.
@@ -98,7 +98,7 @@ impl Clients {
         let OwnWaits { endings, due, .. } = &mut self.backend.waits;
         for (id, (at, how)) in endings.iter_mut().filter(|(_, (at, _))| *at <= self.env.now()) {
             // A request that is queued behind its client's reads has not reached its shard yet.
-            if self.requests.find(*id).is_some_and(|key| self.requests[key].state == State::Handed) {
+            if self.requests.find(*id).is_some_and(|key| self.requests[key].state == State::InFlight) {
                 *at = self.env.now() + REPEAT;
                 due.push((*id, *how));
             }

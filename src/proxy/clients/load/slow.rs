@@ -51,13 +51,13 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Resumes a client's input by calling `take`, which returns the bytes consumed. The first request may be one that was held.
-    pub(crate) fn take_held(&mut self, id: ClientId, take: impl FnOnce(&mut Self) -> usize) -> usize {
+    pub(crate) fn retry_held(&mut self, id: ClientId, take: impl FnOnce(&mut Self) -> usize) -> usize {
         let Some(hold) = self.holds.begin_retry(id, self.env.now(), self.env.slow_from(), &mut self.sampler) else {
             return take(self);
         };
-        let taken = take(self);
-        self.holds.end_retry(id, hold, taken > 0);
-        taken
+        let parsed = take(self);
+        self.holds.end_retry(id, hold, parsed > 0);
+        parsed
     }
 
     /// Adds an answered request to the logs if it was slow or large. Its record must still hold the request, which `bytes` extracts.
@@ -69,7 +69,7 @@ impl<B: Backend> Frontend<B> {
         bytes: impl FnOnce(&'a Request<B>) -> Cow<'a, [u8]>,
     ) {
         let request = &self.requests[key];
-        let took = self.env.now().since(request.born);
+        let took = self.env.now().since(request.accepted_at);
         let is_large = (request.body().len() | reply_bytes) >= self.env.large_from();
         if is_large || self.env.slow_from().is_some_and(|slow| took >= slow) {
             self.note_slow(request, took, &bytes(request), reply_bytes);
@@ -82,7 +82,7 @@ impl<B: Backend> Frontend<B> {
         let is_slow = request.class != CommandClass::Blocking && self.env.slow_from().is_some_and(|slow| took >= slow);
         let named;
         let bytes = match &request.answer {
-            Answer::Part(whole) if is_internal(&self.requests[*whole]) => return,
+            Answer::Part(parent) if is_internal(&self.requests[*parent]) => return,
             // A transaction's commands are timed as a whole.
             Answer::Exec(_) => EXEC,
             Answer::Script(ScriptAnswer::Lookup | ScriptAnswer::Offers) | Answer::Batch(_) => return,
@@ -99,19 +99,19 @@ impl<B: Backend> Frontend<B> {
         let (client, args) = (&self.clients[request.client], Args::new(bytes, &spans));
         log_large(client, args, [request.body().len(), reply_bytes], &self.env);
         // Only the last part counts as slow, because it is the one that the request waited for.
-        if is_slow && !matches!(request.answer, Answer::Part(whole) if !lacks_one_part(&self.requests[whole])) {
+        if is_slow && !matches!(request.answer, Answer::Part(parent) if !lacks_one_part(&self.requests[parent])) {
             log_slow(client, args, took, B::waited_for(self, request, reply_bytes), &self.env);
         }
     }
 }
 
 /// Whether its parts are those of `INFO` or of a round's own requests, which the client did not send.
-fn is_internal<B: Backend>(whole: &Request<B>) -> bool {
-    matches!(&whole.answer, Answer::Scatter(scatter) if scatter.info || scatter.is_of_round && whole.cost_bytes == 0)
+fn is_internal<B: Backend>(parent: &Request<B>) -> bool {
+    matches!(&parent.answer, Answer::Scatter(scatter) if scatter.info || scatter.is_of_round && parent.cost_bytes == 0)
 }
 
-fn lacks_one_part<B: Backend>(whole: &Request<B>) -> bool {
-    matches!(&whole.answer, Answer::Scatter(scatter) if scatter.missing == 1)
+fn lacks_one_part<B: Backend>(parent: &Request<B>) -> bool {
+    matches!(&parent.answer, Answer::Scatter(scatter) if scatter.missing == 1)
 }
 
 /// Adds a client's request to the slow log.

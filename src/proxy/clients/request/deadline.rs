@@ -68,8 +68,8 @@ impl Deadline {
     }
 
     /// Makes a part end with its whole request.
-    pub const fn end_with(&mut self, whole: Self) {
-        *self = whole.for_part();
+    pub const fn end_with(&mut self, parent: Self) {
+        *self = parent.for_part();
     }
 
     /// Leaves at most `timeout`.
@@ -83,8 +83,8 @@ impl Deadline {
     }
 
     /// Allows a request that has become larger the timeout for its new size, counted from its arrival at `born`.
-    pub fn allow(&mut self, born: Moment, timeout: Duration) {
-        *self = Self { at: self.at.max(born + timeout), is_extended: false };
+    pub fn allow(&mut self, accepted_at: Moment, timeout: Duration) {
+        *self = Self { at: self.at.max(accepted_at + timeout), is_extended: false };
     }
 
     /// Does not count the time that the request has waited behind others of its client's batch.
@@ -93,9 +93,9 @@ impl Deadline {
     }
 
     /// Restarts from the last progress of the request's queue, if that came after its arrival at `born`. This never shortens it.
-    pub fn follow(&mut self, progress: QueueProgress, born: Moment, timeout: Duration) {
+    pub fn follow(&mut self, progress: QueueProgress, accepted_at: Moment, timeout: Duration) {
         let at = progress.0 + timeout;
-        if progress.0 > born && at > self.at {
+        if progress.0 > accepted_at && at > self.at {
             *self = Self { at, is_extended: true };
         }
     }
@@ -123,8 +123,8 @@ impl QueueProgress {
     }
 
     /// The queue waits behind other clients' data or slow commands. That counts for a limited time after a request arrived at `born`.
-    pub fn note_congestion(&mut self, born: Moment, now: Moment) {
-        if now < born + deadlines::LONGEST {
+    pub fn note_congestion(&mut self, accepted_at: Moment, now: Moment) {
+        if now < accepted_at + deadlines::LONGEST {
             self.0 = now;
         }
     }

@@ -19,7 +19,7 @@ use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandRow};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::script::Sha;
-use crate::proxy::process::{COPY_BYTES_MAX, Callee, ClientId, CommandClass, NOBODY, ShardIndex};
+use crate::proxy::process::{COPY_BYTES_MAX, Callee, ClientId, CommandClass, INTERNAL_CLIENT, ShardIndex};
 use crate::proxy::routing::{Backend, Scatter};
 use crate::topology::{Selection, Slot};
 
@@ -49,7 +49,7 @@ pub enum State {
     /// It waits until it can be sent to its shard.
     Waiting,
     /// It was put into the output of a connection to its shard.
-    Handed,
+    InFlight,
     /// It was refused, and waits for the responses to all requests that were sent after it.
     Refused,
     /// Its parts are in flight.
@@ -135,7 +135,7 @@ pub struct Request<B: Backend> {
     /// The slot of its first key, where it has keys.
     pub slot: Option<Slot>,
     /// Whether it was dispatched with keys in further slots.
-    pub has_many_slots: bool,
+    pub is_multi_slot: bool,
     pub write: bool,
     /// Whether it runs a script that may access undeclared keys, and would then be rerun under locks.
     pub may_stray: bool,
@@ -150,7 +150,7 @@ pub struct Request<B: Backend> {
     pub class: CommandClass,
     pub command: CommandRow,
     /// When it arrived.
-    pub born: Moment,
+    pub accepted_at: Moment,
     pub deadline: Deadline,
     /// The bytes that it counts toward its client's in-flight limit.
     pub cost_bytes: usize,
@@ -168,11 +168,11 @@ impl<B: Backend> Request<B> {
             serial: 1,
             state: State::Free,
             answer: Answer::Plain,
-            client: NOBODY,
+            client: INTERNAL_CLIENT,
             next: RequestKey::NONE,
             shard: ShardIndex(0),
             slot: None,
-            has_many_slots: false,
+            is_multi_slot: false,
             write: false,
             may_stray: false,
             resp3: false,
@@ -182,7 +182,7 @@ impl<B: Backend> Request<B> {
             delivery: Delivery::default(),
             class: CommandClass::Read,
             command: CommandId::Get.row(),
-            born: Moment::default(),
+            accepted_at: Moment::default(),
             deadline: Deadline::unused(),
             cost_bytes: 0,
             bytes: Vec::new(),
@@ -279,7 +279,7 @@ impl<B: Backend> Default for Requests<B> {
 impl<B: Backend> Requests<B> {
     /// Allocates a record for a new request.
     #[inline]
-    pub fn claim(&mut self, client: ClientId, born: Moment, deadline: Deadline) -> RequestKey {
+    pub fn allocate(&mut self, client: ClientId, accepted_at: Moment, deadline: Deadline) -> RequestKey {
         let key = match self.free.pop() {
             Some(key) => key,
             None => {
@@ -296,7 +296,7 @@ impl<B: Backend> Requests<B> {
         request.may_stray = false;
         request.fallback = None;
         request.delivery = Delivery::default();
-        request.born = born;
+        request.accepted_at = accepted_at;
         request.deadline = deadline;
         request.cost_bytes = 0;
         RequestKey(key)

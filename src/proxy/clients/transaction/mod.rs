@@ -161,7 +161,7 @@ struct Queue {
 #[derive(Debug, Default)]
 pub struct ReplyPlan {
     /// For each request, its range in `bytes`, or `None` if the shard answers it. Empty if the shard answers all of them.
-    places: Vec<Option<Range<u32>>>,
+    locations: Vec<Option<Range<u32>>>,
     bytes: Vec<u8>,
     /// Whether the transaction changes libraries or flushes scripts.
     pub(crate) changes_registry: bool,
@@ -241,8 +241,8 @@ impl Transaction {
     /// Records the versions of keys. Keys that are already watched keep their earlier version.
     fn watch<'a>(&mut self, database: Database, versions: impl Iterator<Item = (&'a [u8], u64)>) {
         for (key, version) in versions {
-            if let Entry::Vacant(place) = self.watched.entry((database, key.into())) {
-                place.insert(version);
+            if let Entry::Vacant(location) = self.watched.entry((database, key.into())) {
+                location.insert(version);
                 self.bytes = self.bytes_with(key.len());
                 self.note_slot(database.slot(key));
             }
@@ -387,30 +387,30 @@ pub fn resolve_queued(args: Args<'_>) -> Result<&'static CommandSpec, CommandErr
 
 impl ReplyPlan {
     fn add_here(&mut self, requests_before: usize, request: &[u8]) {
-        self.places.resize(requests_before, None);
+        self.locations.resize(requests_before, None);
         let start = self.bytes.len() as u32;
         self.bytes.extend_from_slice(request);
-        self.places.push(Some(start..self.bytes.len() as u32));
+        self.locations.push(Some(start..self.bytes.len() as u32));
     }
 
     fn add_shards(&mut self) {
-        if !self.places.is_empty() {
-            self.places.push(None);
+        if !self.locations.is_empty() {
+            self.locations.push(None);
         }
     }
 
     /// Whether the shard answers every request, so that its reply is complete.
     pub const fn is_shards_alone(&self) -> bool {
-        self.places.is_empty()
+        self.locations.is_empty()
     }
 
     /// Whether `is_it` is true for any request that the caller executes itself.
-    pub fn any_here(&self, is_it: impl Fn(&CommandSpec, Args<'_>) -> bool) -> bool {
-        self.filter_map_here(|spec, args| is_it(spec, args).then_some(())).next().is_some()
+    pub fn any_local(&self, is_it: impl Fn(&CommandSpec, Args<'_>) -> bool) -> bool {
+        self.filter_map_local(|spec, args| is_it(spec, args).then_some(())).next().is_some()
     }
 
     /// What `find` returns for those requests, in their order.
-    pub fn filter_map_here<T>(&self, find: impl Fn(&CommandSpec, Args<'_>) -> Option<T>) -> impl Iterator<Item = T> {
+    pub fn filter_map_local<T>(&self, find: impl Fn(&CommandSpec, Args<'_>) -> Option<T>) -> impl Iterator<Item = T> {
         let mut spans = Vec::new();
         self.here().filter_map(move |request| {
             parse_array(request, &mut spans).ok()?;
@@ -420,7 +420,7 @@ impl ReplyPlan {
     }
 
     fn here(&self) -> impl Iterator<Item = &[u8]> {
-        self.places.iter().flatten().map(|place| &self.bytes[place.start as usize..place.end as usize])
+        self.locations.iter().flatten().map(|location| &self.bytes[location.start as usize..location.end as usize])
     }
 
     /// Appends the complete `EXEC` reply. `answer` is the shard's reply. `execute` executes each of the other requests at its position,
@@ -437,7 +437,7 @@ impl ReplyPlan {
         }
         let mut elements = Vec::new();
         let counted = array_elements(answer, &mut elements).ok().flatten();
-        if counted != Some(self.places.iter().filter(|place| place.is_none()).count()) {
+        if counted != Some(self.locations.iter().filter(|location| location.is_none()).count()) {
             return ReplyWriter::new(out, false).error(errors::UNEXPECTED_REPLY);
         }
         self.interleave(elements.iter().map(|s| &answer[s.start as usize..s.end as usize]), is_muted, execute, out);
@@ -451,11 +451,11 @@ impl ReplyPlan {
         out: &mut Vec<u8>,
     ) {
         if !is_muted.get() {
-            ReplyWriter::new(out, false).array(self.places.len());
+            ReplyWriter::new(out, false).array(self.locations.len());
         }
-        for place in &self.places {
-            match place {
-                Some(place) => execute(&self.bytes[place.start as usize..place.end as usize], out),
+        for location in &self.locations {
+            match location {
+                Some(location) => execute(&self.bytes[location.start as usize..location.end as usize], out),
                 None if is_muted.get() => _ = replies.next(),
                 None => out.extend_from_slice(replies.next().unwrap_or_default()),
             }

@@ -94,7 +94,7 @@ impl BeanstalkClient {
         }
     }
 
-    /// Writes the command for a request, or nothing if [no shard is needed](Self::answer_here).
+    /// Writes the command for a request, or nothing if [no shard is needed](Self::answer_locally).
     pub(super) fn write_command(
         &mut self,
         demand: JobDemand<'_>,
@@ -155,7 +155,7 @@ impl BeanstalkClient {
     }
 
     /// Executes a request that needs no shard.
-    pub(super) fn answer_here(&mut self, demand: JobDemand<'_>, port: &BeanstalkPort, out: &mut Vec<u8>) {
+    pub(super) fn answer_locally(&mut self, demand: JobDemand<'_>, port: &BeanstalkPort, out: &mut Vec<u8>) {
         let place = self.watched.iter().position(|tube| tube.name == demand.tube);
         match (demand.verb, place) {
             (JobVerb::Use, _) => {

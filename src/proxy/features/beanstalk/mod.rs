@@ -20,15 +20,15 @@ use crate::protocol::resp::reply_scan::integer;
 use crate::protocol::resp::request::{Args, Span, parse_array, write_array};
 use crate::proxy::clients::{ClientTable, Codec, KEPT_BYTES_MAX, RequestKey};
 use crate::proxy::frontend::Frontend;
-use crate::proxy::process::{BeanstalkPort, ClientId, Env, NOBODY};
-use crate::proxy::routing::{Backend, Taken};
+use crate::proxy::process::{BeanstalkPort, ClientId, Env, INTERNAL_CLIENT};
+use crate::proxy::routing::{Acceptance, Backend};
 
 const PUT: CommandId = CommandId::named("bs.put");
 
 impl<B: Backend> Frontend<B> {
     /// Accepts the request at the start of `input`. Returns its length, 0 if it is incomplete, or `None` if it must wait.
     #[inline(never)]
-    pub(crate) fn take_beanstalk(
+    pub(crate) fn handle_beanstalk(
         &mut self,
         id: ClientId,
         input: &[u8],
@@ -45,7 +45,7 @@ impl<B: Backend> Frontend<B> {
         };
         match parsed.demand {
             Some(Ok(demand)) => {
-                if self.take_demand(id, demand, scratch, spans) == Taken::Later {
+                if self.handle_demand(id, demand, scratch, spans) == Acceptance::Later {
                     return None;
                 }
                 let (client, port) = self.beanstalk(id);
@@ -57,7 +57,7 @@ impl<B: Backend> Frontend<B> {
                     let (client, port) = self.beanstalk(id);
                     client.count(JobVerb::Put, port);
                 }
-                self.put_here(id, |out| reply::line(out, error));
+                self.put_locally(id, |out| reply::line(out, error));
             }
             None => {}
         }
@@ -71,56 +71,56 @@ impl<B: Backend> Frontend<B> {
         (client.expect("it is a beanstalkd client"), &self.env.process().beanstalk)
     }
 
-    fn take_demand(
+    fn handle_demand(
         &mut self,
         id: ClientId,
         demand: JobDemand<'_>,
         scratch: &mut Vec<u8>,
         spans: &mut Vec<Span>,
-    ) -> Taken {
+    ) -> Acceptance {
         scratch.clear();
         let (now, (client, port)) = (self.env.now(), self.beanstalk(id));
         client.write_command(demand, port, now, scratch);
         if scratch.is_empty() {
-            return self.take_demand_here(id, demand, scratch, spans);
+            return self.handle_demand_locally(id, demand, scratch, spans);
         }
         // A large command is shared, not copied again, and its buffer is not kept.
         let large = (scratch.len() > KEPT_BYTES_MAX).then(|| Bytes::from(std::mem::take(scratch)));
         let bytes = large.as_deref().unwrap_or(scratch);
         parse_array(bytes, spans).expect("it was written as a request");
-        let taken = self.take_request(id, Args::new(bytes, spans), large.clone());
+        let acceptance = self.handle_request(id, Args::new(bytes, spans), large.clone());
         let client = &mut self.clients[id];
-        client.draining |= taken == Taken::Yes && demand.verb != JobVerb::Put;
+        client.draining |= acceptance == Acceptance::Accepted && demand.verb != JobVerb::Put;
         let (is_waiting, (client, port)) = (client.blocked().is_some(), self.beanstalk(id));
         client.set_waiting(is_waiting, port);
-        taken
+        acceptance
     }
 
-    fn take_demand_here(
+    fn handle_demand_locally(
         &mut self,
         id: ClientId,
         demand: JobDemand<'_>,
         scratch: &mut Vec<u8>,
         spans: &mut Vec<Span>,
-    ) -> Taken {
+    ) -> Acceptance {
         if demand.verb == JobVerb::Quit {
             self.clients.close_after_replies(id);
-            return Taken::Yes;
+            return Acceptance::Accepted;
         }
         // Check an unauthenticated client as if it listed the tubes, so that it cannot open one.
         if self.guard.lacks_login(&self.clients[id].session) {
             let space = &self.env.process().beanstalk.space[..];
             write_array(scratch, [b"BS.TUBES", space, space].into_iter());
             let (spec, args) = command_of(scratch, spans).expect("it is a command");
-            if let Some(taken) = self.intercept(id, spec, args) {
-                return taken;
+            if let Some(acceptance) = self.intercept(id, spec, args) {
+                return acceptance;
             }
         }
         let (client, port) = self.beanstalk(id);
         scratch.clear();
-        client.answer_here(demand, port, scratch);
-        self.put_here(id, |out| out.extend_from_slice(scratch));
-        Taken::Yes
+        client.answer_locally(demand, port, scratch);
+        self.put_locally(id, |out| out.extend_from_slice(scratch));
+        Acceptance::Accepted
     }
 
     /// Translates an answer for a beanstalkd client, records its latency, and delivers it.
@@ -163,10 +163,10 @@ impl<B: Backend> Frontend<B> {
             let token = DecimalText::of(job.token);
             write_array(&mut bytes, [&b"BS.RETURN"[..], &job.key, &job.id, token.as_bytes()].into_iter());
             let (spec, args) = command_of(&bytes, &mut spans).expect("it is a command");
-            if let Ok(place) = self.backend.place(spec, args, self.selection(NOBODY)) {
-                self.clients[NOBODY].session.skip_next_reply(true);
-                let request = self.prepare(NOBODY, spec, &bytes, None);
-                self.launch(request, place);
+            if let Ok(location) = self.backend.locate(spec, args, self.selection(INTERNAL_CLIENT)) {
+                self.clients[INTERNAL_CLIENT].session.skip_next_reply(true);
+                let request = self.prepare(INTERNAL_CLIENT, spec, &bytes, None);
+                self.enqueue(request, location);
             }
         }
     }

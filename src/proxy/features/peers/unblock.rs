@@ -16,7 +16,7 @@ use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{Action, ReplyPlan, RequestKey, State, Unblock};
 use crate::proxy::frontend::Frontend;
 use crate::proxy::process::ClientId;
-use crate::proxy::routing::{Backend, Taken};
+use crate::proxy::routing::{Acceptance, Backend};
 
 /// An `EXEC` whose shard has answered, and whose reply waits for the outcomes of its queued attempts.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl Unblocks {
     }
 
     /// Notes the reply that has ended a client's wait. Returns whether that settles an attempt.
-    pub fn settle(&mut self, id: ClientId, reply: &[u8]) -> bool {
+    pub fn note_outcome(&mut self, id: ClientId, reply: &[u8]) -> bool {
         let Some(attempts) = self.received.remove(&id) else { return false };
         let first = &attempts[0];
         let is_cancelled =
@@ -75,7 +75,12 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Handles a `CLIENT UNBLOCK` for a blocked client of this process. Returns `None` for any other request.
-    pub(crate) fn take_unblock(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Option<Taken> {
+    pub(crate) fn handle_unblock(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Option<Acceptance> {
         let (serial, how) = self.local_unblock(spec, args)?;
         // An earlier request may have been refused while it waited.
         let sent = self.unblocks.sent.remove(&id).filter(|(unblock, _)| unblock.serial == serial);
@@ -99,9 +104,9 @@ impl<B: Backend> Frontend<B> {
             return Some(self.clients.postpone(id));
         };
         self.forget_views(id);
-        self.env.stats().answered_here.add(1);
+        self.env.stats().answered_locally.add(1);
         self.reply_unless_muted(id, |out| ReplyWriter::new(out, false).integer(has_ended.into()));
-        Some(Taken::Yes)
+        Some(Acceptance::Accepted)
     }
 
     /// Starts the attempts of an executed transaction. Returns whether its reply must wait for them.
@@ -110,7 +115,7 @@ impl<B: Backend> Frontend<B> {
         if self.unblocks.execs.contains_key(&id) {
             return false;
         }
-        let wanted = plan.filter_map_here(|spec, args| self.local_unblock(spec, args));
+        let wanted = plan.filter_map_local(|spec, args| self.local_unblock(spec, args));
         let attempts: VecDeque<_> = wanted.map(|(serial, how)| Unblock::new(serial, how)).collect();
         if attempts.is_empty() {
             return false;

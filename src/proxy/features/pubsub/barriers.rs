@@ -74,7 +74,7 @@ impl Barriers {
         if !ends_all && (follows(UNSUBSCRIBES) || follows(SUBSCRIBES) && !needs_sync) {
             return None;
         }
-        if clients.must_drain(id) {
+        if clients.wait_for_replies(id) {
             return Some(Wait::Pending);
         }
         if !needs_sync {

@@ -16,7 +16,7 @@ use crate::net::Moment;
 use crate::proxy::process::NodeIndex;
 
 /// How long a fence waits for a node, plus two round trips.
-const PATIENCE: Duration = Duration::from_millis(100);
+const TIMEOUT: Duration = Duration::from_millis(100);
 /// A fence ends early once this much is held.
 const HELD_BYTES_MAX: usize = 8 << 20;
 
@@ -62,8 +62,8 @@ pub struct Fences {
 }
 
 /// How long to wait for an answer on links with this round trip.
-pub fn patience(round_trip: Duration) -> Duration {
-    PATIENCE + round_trip * 2
+pub fn timeout(round_trip: Duration) -> Duration {
+    TIMEOUT + round_trip * 2
 }
 
 impl Fences {
@@ -114,9 +114,9 @@ impl Fences {
 
     /// Ends a fence that has taken too long, or behind which too much is held. Returns whether it did. A worker gets twice the time of a
     /// node, for which it may be waiting.
-    pub fn give_up(&mut self, patience: Duration, now: Moment) -> bool {
+    pub fn give_up(&mut self, timeout: Duration, now: Moment) -> bool {
         let is_full = self.held_bytes >= HELD_BYTES_MAX;
-        let is_late = |fence: &Fence| now.since(fence.began) >= patience * 2;
+        let is_late = |fence: &Fence| now.since(fence.began) >= timeout * 2;
         let Some(fence) = self.running.take_if(|fence| is_full || is_late(fence)) else {
             return false;
         };

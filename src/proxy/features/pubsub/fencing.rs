@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::feeds;
-use super::fences::{Held, Question, patience};
+use super::fences::{Held, Question, timeout};
 use crate::planted::{self, Bug};
 use crate::protocol::resp::reply_scan::{is_error, is_null};
 use crate::proxy::clients::{Action, ClientProtocol, FenceMail, FenceStep, RequestKey, State};
@@ -43,8 +43,8 @@ impl Frontend<RaftShards> {
 
     /// Delivers what may be delivered, and begins a fence for the rest.
     pub(super) fn advance_fences(&mut self) {
-        let (now, patience) = (self.env.now(), patience(self.backend.links.round_trip()));
-        if self.backend.pubsub.fences.give_up(patience, now) {
+        let (now, timeout) = (self.env.now(), timeout(self.backend.links.round_trip()));
+        if self.backend.pubsub.fences.give_up(timeout, now) {
             self.env.stats().late_fences.add(1);
         }
         loop {
@@ -79,7 +79,7 @@ impl Frontend<RaftShards> {
     }
 
     /// Handles what a worker has sent by [`Action::Fence`].
-    pub(crate) fn take_fence_mail(&mut self, FenceMail { from, number, step, .. }: FenceMail) {
+    pub(crate) fn receive_fence_mail(&mut self, FenceMail { from, number, step, .. }: FenceMail) {
         if step == FenceStep::Answer {
             self.backend.pubsub.fences.note_answer(from, number);
             return self.advance_fences();
@@ -94,7 +94,7 @@ impl Frontend<RaftShards> {
     pub(super) fn answer_fences(&mut self) {
         let RaftShards { pubsub, links, .. } = &mut self.backend;
         let Some(oldest) = pubsub.questions.oldest() else { return };
-        if self.env.now().since(oldest.asked) >= patience(links.round_trip()) {
+        if self.env.now().since(oldest.asked) >= timeout(links.round_trip()) {
             feeds::note_late_nodes(oldest.sync, links);
             self.env.stats().late_fences.add(1);
         }

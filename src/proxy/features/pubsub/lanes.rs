@@ -23,7 +23,7 @@ pub const MESSAGE_BYTES_MAX: usize = 32 << 20;
 #[derive(Debug)]
 struct Outgoing {
     sequence: u64,
-    born: Moment,
+    accepted_at: Moment,
     request: Vec<u8>,
     /// `None` once it is answered.
     recipient: Option<Recipient>,
@@ -59,15 +59,15 @@ impl PublishLane {
         }
         self.last_sequence += 1;
         let recipient = Some(recipient);
-        self.unsettled.push_back(Outgoing { sequence: self.last_sequence, born: now, request, recipient });
+        self.unsettled.push_back(Outgoing { sequence: self.last_sequence, accepted_at: now, request, recipient });
         self.send(self.unsettled.len() - 1, links, now);
     }
 
     /// Sends the messages from index `from` on, if the relay is connected.
     fn send(&mut self, from: usize, links: &mut Links, now: Moment) {
         if let Some((node, _)) = self.relay.filter(|(node, link)| links[*node].hub.number() == *link) {
-            for Outgoing { sequence, born, request, .. } in self.unsettled.range(from..) {
-                let age = now.since(*born);
+            for Outgoing { sequence, accepted_at, request, .. } in self.unsettled.range(from..) {
+                let age = now.since(*accepted_at);
                 links.send_to_hub(node, ToHub::Relay { lane: self.number, sequence: *sequence, age, request });
             }
             self.sent = self.last_sequence;
@@ -94,7 +94,8 @@ impl PublishLane {
     pub fn next_expired(&mut self, limits: &WorkerLimits, now: Moment) -> Option<(Recipient, &'static str)> {
         // They are answered in order.
         let at = self.unsettled.partition_point(|it| it.recipient.is_none());
-        let first = self.unsettled.get_mut(at).filter(|it| now.since(it.born) >= limits.patience(it.request.len()))?;
+        let first =
+            self.unsettled.get_mut(at).filter(|it| now.since(it.accepted_at) >= limits.timeout(it.request.len()))?;
         let recipient = first.recipient.take()?;
         if first.sequence <= self.sent {
             return Some((recipient, RELAY_SILENT));

@@ -36,7 +36,7 @@ use crate::proxy::clients::{Action, Invalidation, Redirected, RequestKey, Sessio
 use crate::proxy::forward::RaftShards;
 use crate::proxy::frontend::Frontend;
 use crate::proxy::process::{ClientId, NodeIndex, WorkerStats};
-use crate::proxy::routing::{Supported, Taken, lane_of, slot_of};
+use crate::proxy::routing::{Acceptance, Supported, lane_of, slot_of};
 use crate::reclaim::Reclaim;
 use crate::topology::Slot;
 
@@ -193,20 +193,20 @@ impl Frontend<RaftShards> {
     }
 
     /// Makes a subscription change wait for earlier messages. Returns `None` if the command can run now.
-    pub(crate) fn await_earlier_messages(&mut self, id: ClientId, spec: &CommandSpec) -> Option<Taken> {
+    pub(crate) fn await_earlier_messages(&mut self, id: ClientId, spec: &CommandSpec) -> Option<Acceptance> {
         let PubSubState { barriers, fences, .. } = &mut *self.backend.pubsub;
         if barriers.check(id, spec, fences.holds_any(), &mut self.clients, &self.requests)? == Wait::NeedsSync {
             self.sync_hubs(Recipient::Barrier(self.clients.reference(id)));
         }
-        Some(Taken::Later)
+        Some(Acceptance::Later)
     }
 
     /// Accepts `PUBLISH` or `SPUBLISH`. It is sent once the client's earlier requests are answered, so that subscribers see their writes.
-    pub(crate) fn take_publish(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
+    pub(crate) fn handle_publish(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Acceptance {
         if let Err(error) = check_channel(args.get(1)) {
             return self.reject(id, &error);
         }
-        self.take_published(Supported, id, spec, args)
+        self.handle_published(Supported, id, spec, args)
     }
 
     pub(crate) fn publish(&mut self, request: RequestKey, command: Vec<u8>) {
@@ -309,7 +309,7 @@ impl Frontend<RaftShards> {
         let RaftShards { pubsub, routing, links, catalog, .. } = &mut self.backend;
         pubsub.feeds.follow_shards(is_first, routing, links);
         if catalog.as_ref().is_some_and(|catalog| pubsub.feeds.give_up_removed(catalog, links, self.env.now())) {
-            NoticeKind::ALL.into_iter().for_each(|kind| self.take_gap(None, kind, Duration::ZERO));
+            NoticeKind::ALL.into_iter().for_each(|kind| self.note_gap(None, kind, Duration::ZERO));
         }
     }
 
@@ -368,10 +368,10 @@ impl Frontend<RaftShards> {
         }
     }
 
-    pub(crate) fn take_from_hub(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), FrameError> {
+    pub(crate) fn receive_from_hub(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), FrameError> {
         match FromHub::decode(payload)? {
-            FromHub::Batch { feed, position, age, notices } => self.take_batch((node, feed, position), age, notices),
-            FromHub::Gap { kind, age } => self.take_gap(Some(node), kind, age),
+            FromHub::Batch { feed, position, age, notices } => self.receive_batch((node, feed, position), age, notices),
+            FromHub::Gap { kind, age } => self.note_gap(Some(node), kind, age),
             FromHub::Allowance { bytes } => self.backend.links[node].hub.allowance_bytes = Some(bytes as usize),
             FromHub::Drained { feed } => self.backend.pubsub.feeds.note_drained(feed),
             FromHub::Synced { .. } if self.backend.links[node].hub.is_registering() => {
@@ -383,22 +383,28 @@ impl Frontend<RaftShards> {
                 self.answer_synced();
             }
             FromHub::Relayed { lane, sequence, is_settled, reply } => {
-                self.take_relayed(node, (lane, sequence), Some(reply), is_settled);
+                self.receive_relayed(node, (lane, sequence), Some(reply), is_settled);
             }
-            FromHub::Settled { lane, sequence } => self.take_relayed(node, (lane, sequence), None, true),
+            FromHub::Settled { lane, sequence } => self.receive_relayed(node, (lane, sequence), None, true),
             FromHub::ReadNothing { request } => self.backend.pubsub.tracked.note_read_nothing(request),
         }
         Ok(())
     }
 
-    fn take_relayed(&mut self, node: NodeIndex, (lane, sequence): (u8, u64), reply: Option<&[u8]>, is_settled: bool) {
+    fn receive_relayed(
+        &mut self,
+        node: NodeIndex,
+        (lane, sequence): (u8, u64),
+        reply: Option<&[u8]>,
+        is_settled: bool,
+    ) {
         let Some(lane) = self.backend.pubsub.lanes.get_mut(usize::from(lane)) else { return };
         let recipient = lane.acknowledge(node, sequence, reply.is_some(), is_settled, &self.backend.links);
         recipient.zip(reply).into_iter().for_each(|(recipient, reply)| self.fill_in_order(recipient, reply));
     }
 
     /// Delivers the invalidations of a batch, and then its messages and events.
-    fn take_batch(&mut self, source: BatchSource, age: Duration, batch: &[u8]) {
+    fn receive_batch(&mut self, source: BatchSource, age: Duration, batch: &[u8]) {
         if !self.backend.pubsub.feeds.advance(source, batch, &mut self.backend.links, self.env.now())
             || batch.is_empty()
         {
@@ -422,7 +428,7 @@ impl Frontend<RaftShards> {
         let mut buffers = [self.clients.take_buffer(), self.clients.take_buffer()];
         for notice in notices(batch) {
             match notice {
-                Notice::EventsLost => self.take_gap(Some(node), NoticeKind::Events, self.env.now().since(published)),
+                Notice::EventsLost => self.note_gap(Some(node), NoticeKind::Events, self.env.now().since(published)),
                 Notice::Message { .. } | Notice::Event { .. } => {
                     let subscriptions = std::mem::take(&mut self.backend.pubsub.subscriptions);
                     subscriptions.deliver(notice, published, &mut buffers, |id, message, shared| {
@@ -439,7 +445,7 @@ impl Frontend<RaftShards> {
 
     /// Handles lost notifications. Affected subscribers are disconnected, as if a Redis server had gone down, and client caches are
     /// flushed. There is no `node` if the shard has been removed.
-    pub(crate) fn take_gap(&mut self, node: Option<NodeIndex>, lost: NoticeKind, age: Duration) {
+    pub(crate) fn note_gap(&mut self, node: Option<NodeIndex>, lost: NoticeKind, age: Duration) {
         let PubSubState { subscriptions, tracked, .. } = &mut *self.backend.pubsub;
         let ids = subscriptions.affected_by(lost, latest_time(age, self.env.now()));
         if ids.is_empty() {
@@ -498,7 +504,7 @@ impl Frontend<RaftShards> {
     }
 
     /// Handles a redirected invalidation whose target client belongs to this worker.
-    pub(crate) fn take_redirected(&mut self, Redirected { to, from, news }: Redirected) {
+    pub(crate) fn receive_redirected(&mut self, Redirected { to, from, news }: Redirected) {
         match (self.backend.pubsub.tracked.redirect_target(to, &self.clients), news) {
             (None, Invalidation::Undeliverable) => {}
             (None, _) => {

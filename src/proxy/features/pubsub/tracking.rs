@@ -143,14 +143,15 @@ impl TrackedKeys {
     fn note_change(&mut self, key: &[u8], (node, shard, position): BatchSource, now: Moment) {
         self.recent.resize(RECENT_CHANGES, RecentChange::default());
         let (hash, origin) = (xxh3_64(key), Some((node, shard)));
-        let place = &mut self.recent[hash as usize % RECENT_CHANGES];
-        let displaced = if (place.hash, place.origin) == (hash, origin) { place.displaced } else { place.came };
-        *place =
+        let location = &mut self.recent[hash as usize % RECENT_CHANGES];
+        let displaced =
+            if (location.hash, location.origin) == (hash, origin) { location.displaced } else { location.came };
+        *location =
             RecentChange { hash, origin, rank: rank(position.index, position.part > 0), came: Some(now), displaced };
     }
 
     /// Whether a change may already have arrived that a read did not see. The read started at `born` and was answered at `position`.
-    fn is_overtaken(&self, key: &[u8], born: Moment, position: Option<ReadPosition>) -> bool {
+    fn is_overtaken(&self, key: &[u8], accepted_at: Moment, position: Option<ReadPosition>) -> bool {
         if planted::is(Bug::InvalidationBeforeValue) {
             return false;
         }
@@ -159,7 +160,7 @@ impl TrackedKeys {
         let is_unseen =
             last.hash == hash && position.is_none_or(|(origin, seen)| last.origin != Some(origin) || last.rank > seen);
         let latest = self.flushed.max(last.displaced).max(last.came.filter(|_| is_unseen));
-        latest >= Some(born)
+        latest >= Some(accepted_at)
     }
 
     pub const fn note_read_nothing(&mut self, request: u64) {
@@ -183,14 +184,14 @@ impl TrackedKeys {
             return None;
         }
         // A retried write may get a cached reply from an earlier index.
-        let index = if request.backend.hands > 1 { 0 } else { head.index.0 };
+        let index = if request.backend.attempts > 1 { 0 } else { head.index.0 };
         let seen = rank(index, request.write || request.backend.read.after_writes);
         self.last_reply = Some((head.id, (origin, seen)));
         let mut overtaken = Vec::new();
         request.parsed_body().any_command(&mut Vec::new(), |args| {
             let spec = resolve(args).ok().filter(|spec| spec.flags.has(Flag::Read) || spec.route == Route::Script);
             for key in spec.into_iter().flat_map(|spec| spec.key_positions(args)).map(|at| args.get(at)) {
-                match self.is_overtaken(key, request.born, Some((origin, seen))) {
+                match self.is_overtaken(key, request.accepted_at, Some((origin, seen))) {
                     true => overtaken.push(key.into()),
                     false => self.add(key, reader),
                 }
@@ -207,7 +208,7 @@ impl TrackedKeys {
         let position = self.last_reply.filter(|(answered, _)| *answered == id).map(|(_, position)| position);
         let mut overtaken = Vec::new();
         for key in keys {
-            match self.is_overtaken(key, request.born, position) {
+            match self.is_overtaken(key, request.accepted_at, position) {
                 true => overtaken.push(key.into()),
                 false => self.add(key, clients.reference(request.client)),
             }
@@ -332,7 +333,7 @@ impl Audience<'_> {
 pub fn mark_tracked(request: &mut Request, session: &Session) {
     // A queued `CLIENT CACHING` runs after the reads that it applies to. Tracking too many keys is harmless.
     let is_caching = |spec: &CommandSpec, _: Args<'_>| spec.name == "client|caching";
-    let may_cache = matches!(&request.answer, Answer::Exec(plan) if plan.any_here(is_caching));
+    let may_cache = matches!(&request.answer, Answer::Exec(plan) if plan.any_local(is_caching));
     if session.tracking().is_some_and(|it| it.tracks_next() || may_cache) {
         request.backend.is_tracked = true;
         request.backend.leader_only = true;

@@ -14,7 +14,7 @@ use crate::protocol::script::{CallHead, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYT
 use crate::proxy::clients::{Answer, PortRole, RequestKey, ScriptAnswer, TrackingMode};
 use crate::proxy::frontend::Frontend;
 use crate::proxy::process::{Callee, ClientId, are_tagged};
-use crate::proxy::routing::{Backend, Capabilities, Destination, Taken, advise_once};
+use crate::proxy::routing::{Acceptance, Backend, Capabilities, Destination, advise_once};
 use crate::topology::gates::{BY_HASH_FROM, GUARDS_FROM, KEYS_READ_FROM};
 use crate::topology::{Database, Slot};
 
@@ -34,12 +34,12 @@ enum Forecast {
 }
 
 impl<B: Backend> Frontend<B> {
-    pub(super) fn take_call(
+    pub(super) fn handle_call(
         &mut self,
         id: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
-    ) -> Result<Taken, NotSent> {
+    ) -> Result<Acceptance, NotSent> {
         let is_given = matches!(spec.id, CommandId::Eval | CommandId::Eval_Ro);
         // Check for errors in the same order as Redis.
         let (key_count, callee) = if is_given {
@@ -65,7 +65,7 @@ impl<B: Backend> Frontend<B> {
         let is_unplaced = key_count == 0 && !database.is_whole();
         // A node's own port pins the sources of its calls, so it needs no feature level.
         let may_omit = client.session.transaction().filter(|_| in_multi).is_none_or(|transaction| {
-            (!B::RETRIES || self.backend.offered_level() >= BY_HASH_FROM)
+            (!B::RETRIES || self.backend.enabled_level() >= BY_HASH_FROM)
                 && transaction.scripts.omitted_bytes + callee.source.len() <= OMITTED_BYTES_MAX
         });
         let has_source = is_given || !may_omit || callee.source.len() <= SHORT_SOURCE_BYTES_MAX;
@@ -81,7 +81,7 @@ impl<B: Backend> Frontend<B> {
             may_move: is_unplaced && !in_multi && may_stray && self.backend.forwards_calls(),
             is_traced: !in_multi && self.env.server_state().is_monitored(),
             reports_reads: client.session.tracking().is_some_and(|it| it.mode != TrackingMode::Broadcast)
-                && self.backend.offered_level() >= KEYS_READ_FROM,
+                && self.backend.enabled_level() >= KEYS_READ_FROM,
             may_lock: self.backend.coordinates() == Some(true),
             shortage: None,
             subscribers: &[],
@@ -99,7 +99,7 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn forecast(&self, callee: &Callee, database: Database, args: Args<'_>, key_count: usize) -> Forecast {
-        let has_guards = self.backend.coordinates() == Some(true) && self.backend.offered_level() >= GUARDS_FROM;
+        let has_guards = self.backend.coordinates() == Some(true) && self.backend.enabled_level() >= GUARDS_FROM;
         let has_others = self.backend.forwards_calls();
         let keys = || args.from(3).take(key_count);
         // Without guards, a cluster of one shard would lose its pipelining for the sake of a rare reshard.
@@ -149,14 +149,14 @@ impl<B: Backend> Frontend<B> {
         args: Args<'_>,
         mut head: CallHead<'_>,
         callee: &Arc<Callee>,
-    ) -> Taken {
+    ) -> Acceptance {
         let is_first = !self.clients[id].session.transaction_mut().scripts.sources.contains(&head.sha);
         head.source = head.source.filter(|_| is_first);
         let (mut call, mut spans) = (Vec::new(), Vec::new());
         head.write(args, &mut call);
         parse_array(&call, &mut spans).expect("a call is a request");
-        let taken = self.take_queued(id, spec, Args::new(&call, &spans));
-        if taken == Taken::Yes && is_first && callee.source.len() > SHORT_SOURCE_BYTES_MAX {
+        let acceptance = self.queue_command(id, spec, Args::new(&call, &spans));
+        if acceptance == Acceptance::Accepted && is_first && callee.source.len() > SHORT_SOURCE_BYTES_MAX {
             let scripts = &mut self.clients[id].session.transaction_mut().scripts;
             scripts.sources.insert(head.sha);
             if head.source.is_none() {
@@ -164,7 +164,7 @@ impl<B: Backend> Frontend<B> {
                 scripts.omitted_bytes += callee.source.len();
             }
         }
-        taken
+        acceptance
     }
 
     fn send_call(
@@ -174,38 +174,38 @@ impl<B: Backend> Frontend<B> {
         args: Args<'_>,
         (head, forecast): (&CallHead<'_>, Forecast),
         callee: &Arc<Callee>,
-    ) -> Taken {
+    ) -> Acceptance {
         if self.pause.holds(self.env.now(), || !head.read_only) {
             return self.clients.hold_for_pause(id, self.env.stats());
         }
-        if head.may_move && self.clients.must_drain(id) {
-            return Taken::Later;
+        if head.may_move && self.clients.wait_for_replies(id) {
+            return Acceptance::Later;
         }
         let destination = match head.home {
             Some(slot) => {
-                self.backend.place_of(slot).map(Destination::Shard).ok_or_else(|| self.refuse_without_owner(id))
+                self.backend.locate_slot(slot).map(Destination::Shard).ok_or_else(|| self.refuse_without_owner(id))
             }
             None => self.find_destination(id, spec, args),
         };
         let destination = match destination {
-            Ok(Destination::Shard(place)) if forecast == Forecast::Strays => {
-                let Ok(coordinator) = self.find_coordinator(id, place.slot) else { return Taken::Later };
+            Ok(Destination::Shard(location)) if forecast == Forecast::Strays => {
+                let Ok(coordinator) = self.find_coordinator(id, location.slot) else { return Acceptance::Later };
                 callee.note_straying();
-                coordinator.unwrap_or(Destination::Shard(place))
+                coordinator.unwrap_or(Destination::Shard(location))
             }
             Ok(destination @ Destination::Coordinator(..)) => {
                 advise_once(callee, "declares keys in several shards");
                 destination
             }
             Ok(destination) => destination,
-            Err(taken) => return taken,
+            Err(acceptance) => return acceptance,
         };
         let may_stray = forecast != Forecast::Stays;
         if self.waits_for_chain(id, Some(destination), may_stray) {
-            return Taken::Later;
+            return Acceptance::Later;
         }
         self.share_script(id, spec, callee);
-        let request_key = self.claim_whole(id, spec, args.bytes().len());
+        let request_key = self.allocate_request(id, spec, args.bytes().len());
         self.set_write(request_key, !head.read_only);
         let request = &mut self.requests[request_key];
         let mut call = std::mem::take(&mut request.bytes);
@@ -218,13 +218,13 @@ impl<B: Backend> Frontend<B> {
         if head.may_move {
             self.await_answer(request_key);
         }
-        self.launch_to(request_key, destination);
-        Taken::Yes
+        self.enqueue_to(request_key, destination);
+        Acceptance::Accepted
     }
 
     /// Forwards a call to the slot of the first key that it accessed, under a new request ID.
     pub(super) fn call_elsewhere(&mut self, key: RequestKey, callee: Arc<Callee>, slot: Slot) {
-        let Some(place) = self.backend.place_of(slot) else {
+        let Some(location) = self.backend.locate_slot(slot) else {
             return self.answer_with(key, format!("-{}\r\n", errors::NO_OWNER).into());
         };
         let request = self.requests.restart(key);
@@ -237,7 +237,7 @@ impl<B: Backend> Frontend<B> {
         request.fill_with(call);
         request.answer = Answer::Script(ScriptAnswer::Call(callee));
         self.env.stats().reroutes.add(1);
-        self.launch(key, place);
+        self.enqueue(key, location);
     }
 }
 

@@ -18,7 +18,7 @@ use crate::proxy::routing::Backend;
 /// The maximum delay before another process's change is visible here.
 const FRESH_FOR: Duration = Duration::from_secs(1);
 /// How long a request waits for an optional lookup, in addition to twice the usual lookup latency.
-const PATIENCE: Duration = Duration::from_millis(250);
+const TIMEOUT: Duration = Duration::from_millis(250);
 
 /// One worker's view of the registry.
 #[derive(Debug, Default)]
@@ -86,7 +86,7 @@ impl RegistryView {
         if age < FRESH_FOR && !self.is_outdated(cache) {
             return if age >= FRESH_FOR / 2 { Freshness::Aging } else { Freshness::Usable };
         }
-        let timeout = PATIENCE + self.round_trip.allowance() * 2;
+        let timeout = TIMEOUT + self.round_trip.allowance() * 2;
         let is_overdue = self.open.is_some_and(|(since, _)| now.since(since) >= timeout);
         if is_overdue { Freshness::Usable } else { Freshness::Stale }
     }
@@ -141,7 +141,12 @@ impl RegistryView {
     }
 
     /// Updates the view and the cache from the registry's answer.
-    pub(super) fn take_answer(&mut self, answer: &[u8], cache: &ScriptCache, wall_ms: u64) -> Result<(), ScriptError> {
+    pub(super) fn receive_answer(
+        &mut self,
+        answer: &[u8],
+        cache: &ScriptCache,
+        wall_ms: u64,
+    ) -> Result<(), ScriptError> {
         match (LookupReply::read(answer), answer) {
             (Some(reply), _) => {
                 self.learn(&reply, cache, wall_ms);

@@ -20,7 +20,7 @@ use crate::protocol::script::{ScriptError, ScriptFlags, Sha, TOO_MANY_SCRIPTS, r
 use crate::proxy::clients::{Answer, RequestKey, ScriptAnswer};
 use crate::proxy::frontend::Frontend;
 use crate::proxy::process::{Callee, ClientId, CommandClass};
-use crate::proxy::routing::{Backend, Taken};
+use crate::proxy::routing::{Acceptance, Backend};
 
 const NOT_SHOWN: &str = "NOSCRIPT No matching script.";
 
@@ -41,44 +41,44 @@ impl<E: Into<ScriptError>> From<E> for NotSent {
 
 impl<B: Backend> Frontend<B> {
     /// Accepts a scripting command, inside or outside a transaction.
-    pub(crate) fn take_scripting(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+    pub(crate) fn handle_script(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
         let serial = self.clients[id].serial;
         let result = match spec.name {
-            _ if !spec.keys.is_empty() => self.take_call(id, spec, args),
-            "script|exists" => self.take_exists(id, args),
+            _ if !spec.keys.is_empty() => self.handle_call(id, spec, args),
+            "script|exists" => self.handle_exists(id, args),
             // The flush must not overtake the offer of an earlier `EVAL`.
-            "script|flush" if self.clients.must_drain(id) => Err(NotSent::Later),
-            "script|load" => self.take_load(id, spec, args),
-            "script|show" => self.take_show(id, args),
-            _ => Ok(self.take_for_registry(id, spec, args)),
+            "script|flush" if self.clients.wait_for_replies(id) => Err(NotSent::Later),
+            "script|load" => self.handle_load(id, spec, args),
+            "script|show" => self.handle_show(id, args),
+            _ => Ok(self.handle_for_registry(id, spec, args)),
         };
-        let taken = result.unwrap_or_else(|not_sent| match not_sent {
-            NotSent::Later => Taken::Later,
+        let acceptance = result.unwrap_or_else(|not_sent| match not_sent {
+            NotSent::Later => Acceptance::Later,
             // The transaction must not commit without its script.
             NotSent::LookupFailed(error) if self.clients[id].session.in_multi() => {
                 self.clients[id].session.break_transaction();
                 self.reply_unless_muted(id, |out| error.write(out));
                 self.account_transaction(id);
-                Taken::Yes
+                Acceptance::Accepted
             }
             NotSent::Error(error) | NotSent::LookupFailed(error) => self.reply_or_queue(id, |out| error.write(out)),
         });
-        if taken == Taken::Yes {
+        if acceptance == Acceptance::Accepted {
             self.registry.forget(serial);
         }
-        taken
+        acceptance
     }
 
     /// Replies now, or in a transaction queues the reply for `EXEC`.
-    fn reply_or_queue(&mut self, id: ClientId, write: impl FnOnce(&mut Vec<u8>)) -> Taken {
+    fn reply_or_queue(&mut self, id: ClientId, write: impl FnOnce(&mut Vec<u8>)) -> Acceptance {
         if self.clients[id].session.in_multi() {
             let mut reply = Vec::new();
             write(&mut reply);
             return self.queue_reply(id, &reply);
         }
-        self.env.stats().answered_here.add(1);
+        self.env.stats().answered_locally.add(1);
         self.reply_unless_muted(id, write);
-        Taken::Yes
+        Acceptance::Accepted
     }
 
     fn known_script(&mut self, sha: Sha) -> Option<Arc<Callee>> {
@@ -106,7 +106,7 @@ impl<B: Backend> Frontend<B> {
         Ok(self.env.server_state().scripts.add(script))
     }
 
-    fn take_exists(&mut self, id: ClientId, args: Args<'_>) -> Result<Taken, NotSent> {
+    fn handle_exists(&mut self, id: ClientId, args: Args<'_>) -> Result<Acceptance, NotSent> {
         let shas: Vec<Sha> = args.from(2).filter_map(Sha::parse).collect();
         if shas.iter().all(|sha| self.known_script(*sha).is_some()) {
             self.prefer_fresh(id, &shas)?;
@@ -124,7 +124,7 @@ impl<B: Backend> Frontend<B> {
         Ok(self.reply_or_queue(id, |out| out.append(&mut reply)))
     }
 
-    fn take_show(&mut self, id: ClientId, args: Args<'_>) -> Result<Taken, NotSent> {
+    fn handle_show(&mut self, id: ClientId, args: Args<'_>) -> Result<Acceptance, NotSent> {
         let sha = Sha::parse(args.get(2)).ok_or(NOT_SHOWN)?;
         if self.known_script(sha).is_some() {
             self.prefer_fresh(id, &[sha])?;
@@ -136,7 +136,7 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// In a transaction the script is stored immediately, so that the transaction need not involve the registry's shard.
-    fn take_load(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Result<Taken, NotSent> {
+    fn handle_load(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Result<Acceptance, NotSent> {
         let script = self.given_script(id, args.get(2))?;
         let answer = match self.clients[id].session.in_multi() {
             true => Some(ScriptAnswer::Queued),
@@ -145,7 +145,7 @@ impl<B: Backend> Frontend<B> {
         Ok(self.send_to_registry(id, spec, args, true, answer))
     }
 
-    fn take_for_registry(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+    fn handle_for_registry(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
         let answer = match spec.name {
             "script|flush" => Some(ScriptAnswer::Flushed),
             _ => spec.is_write().then_some(ScriptAnswer::Changed),
@@ -154,7 +154,7 @@ impl<B: Backend> Frontend<B> {
         if session.in_multi() {
             session.transaction_mut().scripts.changes_functions |= spec.is_write();
             session.transaction_mut().scripts.changes_registry |= answer.is_some();
-            return self.take_queued(id, spec, args);
+            return self.queue_command(id, spec, args);
         }
         self.send_to_registry(id, spec, args, answer.is_some(), answer)
     }
@@ -167,8 +167,8 @@ impl<B: Backend> Frontend<B> {
         args: Args<'_>,
         write: bool,
         answer: Option<ScriptAnswer>,
-    ) -> Taken {
-        let Some(place) = self.backend.place_of(registry_slot()) else { return self.refuse_without_owner(id) };
+    ) -> Acceptance {
+        let Some(location) = self.backend.locate_slot(registry_slot()) else { return self.refuse_without_owner(id) };
         let request = self.prepare(id, spec, args.bytes(), None);
         self.set_write(request, write);
         if let Some(answer) = answer {
@@ -177,8 +177,8 @@ impl<B: Backend> Frontend<B> {
             }
             self.requests[request].answer = Answer::Script(answer);
         }
-        self.launch(request, place);
-        Taken::Yes
+        self.enqueue(request, location);
+        Acceptance::Accepted
     }
 
     /// The command table does not say which of these requests go through the log.

@@ -11,7 +11,7 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::script::{Sha, registry_slot};
 use crate::proxy::clients::{Answer, Deadline, RequestKey, ScriptAnswer, State};
 use crate::proxy::frontend::Frontend;
-use crate::proxy::process::{Callee, ClientId, NOBODY};
+use crate::proxy::process::{Callee, ClientId, INTERNAL_CLIENT};
 use crate::proxy::routing::Backend;
 use crate::topology::gates::SHARING_FROM;
 
@@ -53,17 +53,17 @@ impl<B: Backend> Frontend<B> {
 
     fn send_lookup(&mut self) {
         let Some(body) = self.registry.begin(&self.env.server_state().scripts, self.env.now()) else { return };
-        let Some(place) = self.backend.place_of(registry_slot()) else {
+        let Some(location) = self.backend.locate_slot(registry_slot()) else {
             return self.registry.end(&Err(errors::NO_OWNER.into()), &mut self.clients, self.env.now());
         };
         let key = self.prepare_internal(body, ScriptAnswer::Lookup);
         self.requests[key].require_level(ReadLevel::Strong);
-        self.launch(key, place);
+        self.enqueue(key, location);
     }
 
     pub(super) fn lookup_answered(&mut self, answer: &[u8]) {
         let wall_ms = self.env.wall().get();
-        let result = self.registry.take_answer(answer, &self.env.server_state().scripts, wall_ms);
+        let result = self.registry.receive_answer(answer, &self.env.server_state().scripts, wall_ms);
         self.registry.end(&result, &mut self.clients, self.env.now());
     }
 
@@ -71,12 +71,12 @@ impl<B: Backend> Frontend<B> {
     #[inline]
     pub(super) fn share_script(&mut self, id: ClientId, spec: &CommandSpec, script: &Arc<Callee>) {
         let is_given = matches!(spec.id, CommandId::Eval | CommandId::Eval_Ro);
-        if !is_given && !script.is_evictable() || self.backend.offered_level() < SHARING_FROM {
+        if !is_given && !script.is_evictable() || self.backend.enabled_level() < SHARING_FROM {
             return;
         }
         let times = (self.env.now(), self.env.wall().get());
         let placeholder = || {
-            let key = self.requests.claim(id, self.env.now(), Deadline::unused());
+            let key = self.requests.allocate(id, self.env.now(), Deadline::unused());
             (self.requests[key].state, self.requests[key].command) = (State::Scattered, spec.row());
             self.clients[id].enlist(&mut self.requests, key);
             self.requests.id(key)
@@ -87,11 +87,11 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn send_offers(&mut self) {
-        let Some(place) = self.backend.place_of(registry_slot()) else { return };
+        let Some(location) = self.backend.locate_slot(registry_slot()) else { return };
         let Some(body) = self.offers.next_request(self.env.now()) else { return };
         let key = self.prepare_internal(body, ScriptAnswer::Offers);
         self.set_write(key, true);
-        self.launch(key, place);
+        self.enqueue(key, location);
     }
 
     pub(super) fn offers_answered(&mut self, reply: &[u8]) {
@@ -124,7 +124,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Allocates a registry request that belongs to no client.
     fn prepare_internal(&mut self, body: Vec<u8>, answer: ScriptAnswer) -> RequestKey {
-        let key = self.claim(NOBODY, lookup(b"script").expect("SCRIPT is a command"), body.len());
+        let key = self.allocate(INTERNAL_CLIENT, lookup(b"script").expect("SCRIPT is a command"), body.len());
         self.requests[key].answer = Answer::Script(answer);
         self.requests[key].fill_with(body);
         key

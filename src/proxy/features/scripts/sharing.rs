@@ -99,7 +99,7 @@ impl ShareQueue {
     }
 
     /// Takes the registry's reply. Returns the placeholders to release.
-    fn take_reply(&mut self, reply: &[u8], wall_ms: u64) -> Vec<u64> {
+    fn receive_reply(&mut self, reply: &[u8], wall_ms: u64) -> Vec<u64> {
         let sent = std::mem::take(&mut self.in_flight);
         let Some(outcomes) = ShareOutcome::all_in(reply) else {
             self.offers.retain(|_, offer| !offer.held.is_empty() || wall_ms < offer.date_ms + RETRIED_MS_MAX);
@@ -169,12 +169,12 @@ impl ShareQueue {
         holds
     }
 
-    /// Like `take_reply`, and also measures the round trip.
+    /// Like `receive_reply`, and also measures the round trip.
     pub(super) fn answered(&mut self, reply: &[u8], now: Moment, wall_ms: u64) -> Vec<u64> {
         if !self.is_failing && ShareOutcome::all_in(reply).is_some() {
             self.round_trip.note(now.since(self.sent_at));
         }
-        self.take_reply(reply, wall_ms)
+        self.receive_reply(reply, wall_ms)
     }
 
     /// Whether the last offer failed or timed out.
@@ -211,14 +211,14 @@ mod tests {
         script.note_shared(ShareOutcome::Shared, 1);
         hold(&mut queue, &script, 7);
         assert_eq!([sources(&mut queue, now), sources(&mut queue, now)], [Some(vec![false]), None]);
-        assert!(queue.take_reply(b"+m\r\n", 2).is_empty());
+        assert!(queue.receive_reply(b"+m\r\n", 2).is_empty());
         assert_eq!(sources(&mut queue, now), Some(vec![true]));
-        assert_eq!((queue.take_reply(b"+s\r\n", 3), script.shared_ms()), (vec![7], Some(3)));
+        assert_eq!((queue.receive_reply(b"+s\r\n", 3), script.shared_ms()), (vec![7], Some(3)));
 
         queue.entry(&script, 4);
         assert_eq!(sources(&mut queue, now), None);
         assert_eq!(sources(&mut queue, now + BACKGROUND_PAUSE), Some(vec![false]));
-        queue.take_reply(b"+m\r\n", 5);
+        queue.receive_reply(b"+m\r\n", 5);
         assert_eq!((queue.offers.len(), queue.bytes, script.shared_ms()), (0, 0, None));
     }
 
@@ -228,9 +228,9 @@ mod tests {
         hold(&mut queue, &script, 7);
         assert_eq!(sources(&mut queue, start), Some(vec![true]));
         assert_eq!([queue.expire(start), queue.expire(start + HOLD_MAX)], [vec![], vec![7]]);
-        assert!(queue.take_reply(b"-TIMEOUT late\r\n", 2).is_empty() && queue.is_failing);
+        assert!(queue.receive_reply(b"-TIMEOUT late\r\n", 2).is_empty() && queue.is_failing);
         assert_eq!(sources(&mut queue, start + HOLD_MAX), Some(vec![true]));
-        queue.take_reply(b"+s\r\n", 3);
+        queue.receive_reply(b"+s\r\n", 3);
         assert!(!queue.is_failing && queue.offers.is_empty());
     }
 }

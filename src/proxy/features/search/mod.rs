@@ -20,55 +20,55 @@ use crate::protocol::resp::request::{Args, Span, request_of};
 use crate::protocol::script::registry_slot;
 use crate::protocol::search::{RESULT_BYTES_MAX, SearchResult, errors};
 use crate::proxy::clients::{Answer, Deadline, RequestKey};
-use crate::proxy::forward::{Cover, PendingKind, RaftShards};
+use crate::proxy::forward::{AllKeys, PendingKind, RaftShards};
 use crate::proxy::frontend::Frontend;
 use crate::proxy::process::{ClientId, Cursor, Mark};
-use crate::proxy::routing::{Cut, FanOut, Scatter, ShardMap, Supported, Taken};
+use crate::proxy::routing::{Acceptance, FanOut, Scatter, ShardMap, SplitPlan, Supported};
 use crate::topology::Database;
 
 /// More than the longest query with the longest options. A request is copied for each shard.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
 impl Frontend<RaftShards> {
-    pub(crate) fn take_search(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        if !self.backend.routing.is_charted() {
+    pub(crate) fn handle_search(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
+        if !self.backend.routing.has_slot_map() {
             return self.refuse_without_owner(id);
         }
         if let Err(error) = self.check_search(id, spec, args) {
             return self.reject(id, &error);
         }
-        if (spec.is_write() || self.clients[id].is_writing(&self.requests)) && self.clients.must_drain(id) {
-            return Taken::Later;
+        if (spec.is_write() || self.clients[id].is_writing(&self.requests)) && self.clients.wait_for_replies(id) {
+            return Acceptance::Later;
         }
         if self.has_misplaced(id) {
             return self.clients.postpone(id);
         }
         let request_bytes = match self.admit_search(id, args) {
             Ok(bytes) => bytes,
-            Err(taken) => return taken,
+            Err(acceptance) => return acceptance,
         };
-        let whole = self.claim_scatter(id, spec, args.bytes().len(), Scatter::new(Merge::Sum, spec.is_write()));
-        self.backend.searches.add(whole, request_bytes);
+        let parent = self.allocate_parent(id, spec, args.bytes().len(), Scatter::new(Merge::Sum, spec.is_write()));
+        self.backend.searches.add(parent, request_bytes);
         self.publish_search_bytes();
-        self.requests[whole].fill(args.bytes(), None);
+        self.requests[parent].fill(args.bytes(), None);
         if spec.is_write() {
-            self.await_answer(whole);
+            self.await_answer(parent);
         } else {
-            self.clients[id].mark_unproven(whole);
+            self.clients[id].mark_unproven(parent);
         }
-        let cx = self.search_context(whole, spec, args);
+        let cx = self.search_context(parent, spec, args);
         if spec.id == CommandId::FtCursor {
             let mut out = Vec::new();
             let mut reply = ReplyWriter::new(&mut out, cx.resp3);
             if let Err(error) = self.use_cursor(id, &cx, &mut reply) {
                 reply.error(&error);
             }
-            self.finish_search(whole, Outcome::Reply(out));
+            self.finish_search(parent, Outcome::Reply(out));
         } else {
             let (run, step) = Run::start(&cx);
-            self.take_step(whole, run, step);
+            self.run_step(parent, run, step);
         }
-        Taken::Yes
+        Acceptance::Accepted
     }
 
     pub(crate) fn tick_searches(&mut self) {
@@ -96,8 +96,8 @@ impl Frontend<RaftShards> {
         }
     }
 
-    fn search_context<'a>(&'a self, whole: RequestKey, spec: &'static CommandSpec, args: Args<'a>) -> Context<'a> {
-        let request = &self.requests[whole];
+    fn search_context<'a>(&'a self, parent: RequestKey, spec: &'static CommandSpec, args: Args<'a>) -> Context<'a> {
+        let request = &self.requests[parent];
         let rights = self.clients[request.client].session.seat().map(|seat| &seat.user.rights);
         let room = self.merge_room();
         let level = self.backend.level();
@@ -113,52 +113,52 @@ impl Frontend<RaftShards> {
         }
     }
 
-    fn search_command<'a>(&'a self, whole: RequestKey, spans: &'a mut Vec<Span>) -> (&'static CommandSpec, Args<'a>) {
-        command_of(self.requests[whole].body(), spans).expect("the request was accepted")
+    fn search_command<'a>(&'a self, parent: RequestKey, spans: &'a mut Vec<Span>) -> (&'static CommandSpec, Args<'a>) {
+        command_of(self.requests[parent].body(), spans).expect("the request was accepted")
     }
 
     /// Called when the parts of a step are answered. `left` is the number of slots that they have failed to cover.
-    pub(crate) fn continue_search(&mut self, whole: RequestKey, mut run: Run, left: usize) {
-        let parts = std::mem::take(&mut self.requests[whole].scatter_mut().parts);
-        self.requests[whole].backend.cover = None;
+    pub(crate) fn continue_search(&mut self, parent: RequestKey, mut run: Run, left: usize) {
+        let parts = std::mem::take(&mut self.requests[parent].scatter_mut().parts);
+        self.requests[parent].backend.all_keys = None;
         let answered =
             parts.iter().map(|part| &self.requests[*part]).filter(|part| !part.backend.probe || is_error(part.body()));
         let incomplete = (left > 0).then(|| format!("-{}\r\n", not_covered(false, left)));
         let replies = Vec::from_iter(answered.map(|part| part.body()).chain(incomplete.as_ref().map(String::as_bytes)));
         let mut spans = Vec::new();
-        let (spec, args) = self.search_command(whole, &mut spans);
-        let step = run.advance(&replies, &self.search_context(whole, spec, args));
+        let (spec, args) = self.search_command(parent, &mut spans);
+        let step = run.advance(&replies, &self.search_context(parent, spec, args));
         parts.into_iter().for_each(|part| self.requests.free(part));
         if spec.is_write() {
             self.poll_indexes();
         }
-        self.take_step(whole, run, step);
+        self.run_step(parent, run, step);
     }
 
-    fn take_step(&mut self, whole: RequestKey, run: Run, step: Step) {
+    fn run_step(&mut self, parent: RequestKey, run: Run, step: Step) {
         let is_strong = run.needs_strong_reads();
-        self.backend.searches.begin_step(whole, run);
+        self.backend.searches.begin_step(parent, run);
         let deadline = Deadline::after(self.env.now(), self.env.settings().limits.request_deadline);
-        let launched = match step {
-            Step::End(outcome) => return self.finish_search(whole, outcome),
+        let enqueued = match step {
+            Step::End(outcome) => return self.finish_search(parent, outcome),
             Step::Cover(slots, request) => {
                 // The parts only read, even those of `DD`.
                 let spec = by_id(CommandId::FtSearch).expect("it is a command");
-                self.requests[whole].backend.cover =
-                    Some(Box::new(Cover::of_slots(spec, request, deadline, slots, is_strong)));
-                self.backend.routing.is_charted().then(|| self.launch_round(whole))
+                self.requests[parent].backend.all_keys =
+                    Some(Box::new(AllKeys::of_slots(spec, request, deadline, slots, is_strong)));
+                self.backend.routing.has_slot_map().then(|| self.enqueue_round(parent))
             }
-            Step::Registry(request) => self.ask_registry(whole, &request, deadline),
-            Step::Unlink(request) => self.unlink_documents(whole, &request, deadline),
+            Step::Registry(request) => self.ask_registry(parent, &request, deadline),
+            Step::Unlink(request) => self.unlink_documents(parent, &request, deadline),
         };
-        if launched.is_none() {
-            self.finish_search(whole, Outcome::Reply(format!("-{NO_OWNER}\r\n").into()));
+        if enqueued.is_none() {
+            self.finish_search(parent, Outcome::Reply(format!("-{NO_OWNER}\r\n").into()));
         }
     }
 
-    fn ask_registry(&mut self, whole: RequestKey, request: &[u8], deadline: Deadline) -> Option<()> {
+    fn ask_registry(&mut self, parent: RequestKey, request: &[u8], deadline: Deadline) -> Option<()> {
         let (spec, _) = command_of(request, &mut Vec::new())?;
-        self.scatter(whole, spec, vec![self.backend.place_of(registry_slot())?], |_, part| {
+        self.scatter(parent, spec, vec![self.backend.locate_slot(registry_slot())?], |_, part| {
             part.deadline = deadline;
             part.require_level(ReadLevel::Strong);
             part.fill(request, None);
@@ -166,30 +166,30 @@ impl Frontend<RaftShards> {
         Some(())
     }
 
-    fn unlink_documents(&mut self, whole: RequestKey, request: &[u8], deadline: Deadline) -> Option<()> {
+    fn unlink_documents(&mut self, parent: RequestKey, request: &[u8], deadline: Deadline) -> Option<()> {
         let mut spans = Vec::new();
         let (spec, args) = command_of(request, &mut spans)?;
-        let cut = Cut::new(spec, args, Database::FIRST, |slot| self.backend.owner(slot))?;
-        self.scatter(whole, spec, cut.parts.clone(), |number, part| {
+        let plan = SplitPlan::new(spec, args, Database::FIRST, |slot| self.backend.owner(slot))?;
+        self.scatter(parent, spec, plan.parts.clone(), |number, part| {
             part.deadline = deadline;
-            Supported.fill_part(part, args, &cut, number, Merge::Sum);
+            Supported.fill_part(part, args, &plan, number, Merge::Sum);
         });
         Some(())
     }
 
-    fn finish_search(&mut self, whole: RequestKey, outcome: Outcome) {
-        if self.backend.searches.remove(whole) {
+    fn finish_search(&mut self, parent: RequestKey, outcome: Outcome) {
+        if self.backend.searches.remove(parent) {
             self.publish_search_bytes();
             self.clients.wake_postponed();
         }
-        let id = self.requests[whole].client;
+        let id = self.requests[parent].client;
         let mut out = Vec::new();
-        let mut reply = ReplyWriter::new(&mut out, self.requests[whole].resp3);
+        let mut reply = ReplyWriter::new(&mut out, self.requests[parent].resp3);
         match outcome {
             Outcome::Reply(bytes) => out = bytes,
             Outcome::Deny(denial) => {
                 let mut spans = Vec::new();
-                let (spec, args) = self.search_command(whole, &mut spans);
+                let (spec, args) = self.search_command(parent, &mut spans);
                 reply.error(&self.record_denial(id, spec, args, Some(denial)));
             }
             Outcome::OpenCursor(rows, options, definition) => {
@@ -203,8 +203,8 @@ impl Frontend<RaftShards> {
                 }
             }
         }
-        self.requests[whole].answer = Answer::Plain;
-        self.answer_with(whole, out);
+        self.requests[parent].answer = Answer::Plain;
+        self.answer_with(parent, out);
     }
 
     fn user_of(&self, id: ClientId) -> &str {
@@ -233,7 +233,8 @@ impl Frontend<RaftShards> {
 /// The client's own request, if this is a part of a search command.
 pub fn without_additions(part: &crate::proxy::forward::Request) -> Option<Vec<u8>> {
     by_id(part.command.id()).filter(|spec| spec.route == Route::Search)?;
-    let body = if part.backend.kind == PendingKind::Cover { coverage::split(part.body()).ok()?.1 } else { part.body() };
+    let body =
+        if part.backend.kind == PendingKind::AllKeys { coverage::split(part.body()).ok()?.1 } else { part.body() };
     let mut spans = Vec::new();
     let (_, args) = command_of(body, &mut spans)?;
     Some(request_of(&Vec::from_iter(args.from(0).take(args.len() - 1))))

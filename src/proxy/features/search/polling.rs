@@ -13,8 +13,8 @@ use crate::topology::gates::SEARCH_FROM;
 
 impl Frontend<RaftShards> {
     pub(crate) fn poll_indexes(&mut self) {
-        let RaftShards { routing, links, offered, .. } = &mut self.backend;
-        if *offered < SEARCH_FROM {
+        let RaftShards { routing, links, enabled_level, .. } = &mut self.backend;
+        if *enabled_level < SEARCH_FROM {
             return;
         }
         let cache = &self.env.server_state().indexes;
@@ -36,7 +36,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    pub(crate) fn take_index_list(&mut self, payload: &[u8]) -> Result<(), FrameError> {
+    pub(crate) fn receive_index_list(&mut self, payload: &[u8]) -> Result<(), FrameError> {
         let malformed = FrameError::Malformed("indexes");
         let Some(ListMessage::Answer { known, list }) = ListMessage::decoded(payload) else { return Err(malformed) };
         self.env.server_state().indexes.replace(known, &Arc::new(IndexList::decode(list).map_err(|_| malformed)?));

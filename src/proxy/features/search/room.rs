@@ -11,7 +11,7 @@ use crate::proxy::clients::{Answer, RequestKey};
 use crate::proxy::forward::RaftShards;
 use crate::proxy::frontend::Frontend;
 use crate::proxy::process::{ClientId, Mark, WorkerMemory};
-use crate::proxy::routing::Taken;
+use crate::proxy::routing::Acceptance;
 
 /// A search that needs no more for its requests never waits for other searches.
 const SMALL_BYTES_MAX: usize = 64 << 10;
@@ -39,28 +39,28 @@ pub struct Searches {
 }
 
 impl Searches {
-    pub(super) fn add(&mut self, whole: RequestKey, request_bytes: usize) {
-        let earlier = self.all.insert(whole.0, Held { run: None, request_bytes, part_bytes: 0 });
+    pub(super) fn add(&mut self, parent: RequestKey, request_bytes: usize) {
+        let earlier = self.all.insert(parent.0, Held { run: None, request_bytes, part_bytes: 0 });
         debug_assert!(earlier.is_none(), "a search ends with its request");
         self.request_bytes += request_bytes;
     }
 
-    pub(super) fn begin_step(&mut self, whole: RequestKey, run: Run) {
-        self.all.get_mut(&whole.0).expect("the search has not ended").run = Some(run);
+    pub(super) fn begin_step(&mut self, parent: RequestKey, run: Run) {
+        self.all.get_mut(&parent.0).expect("the search has not ended").run = Some(run);
     }
 
     /// Counts its parts as freed. Returns `None` if the request is no search.
-    pub fn end_step(&mut self, whole: RequestKey) -> Option<Run> {
-        let held = self.all.get_mut(&whole.0)?;
+    pub fn end_step(&mut self, parent: RequestKey) -> Option<Run> {
+        let held = self.all.get_mut(&parent.0)?;
         self.part_bytes -= std::mem::take(&mut held.part_bytes);
 
         held.run.take()
     }
 
     /// Returns whether it was large, so that another search may start now.
-    pub fn remove(&mut self, whole: RequestKey) -> bool {
-        self.end_step(whole);
-        let bytes = self.all.remove(&whole.0).map_or(0, |held| held.request_bytes);
+    pub fn remove(&mut self, parent: RequestKey) -> bool {
+        self.end_step(parent);
+        let bytes = self.all.remove(&parent.0).map_or(0, |held| held.request_bytes);
         self.request_bytes -= bytes;
         bytes > 0
     }
@@ -71,8 +71,8 @@ impl Searches {
 
     /// Counts a shard's reply, if it is part of a search. Returns whether it may be kept.
     pub fn admit_part(&mut self, answer: &Answer<RaftShards>, bytes: usize) -> bool {
-        let Answer::Part(whole) = answer else { return true };
-        let Some(held) = self.all.get_mut(&whole.0) else { return true };
+        let Answer::Part(parent) = answer else { return true };
+        let Some(held) = self.all.get_mut(&parent.0) else { return true };
         let fits = self.part_bytes + bytes <= RESULT_BYTES_MAX;
         if fits {
             held.part_bytes += bytes;
@@ -125,7 +125,7 @@ impl Frontend<RaftShards> {
     }
 
     /// Returns what a search's requests and plan count as, or postpones or refuses it.
-    pub(super) fn admit_search(&mut self, id: ClientId, args: Args<'_>) -> Result<usize, Taken> {
+    pub(super) fn admit_search(&mut self, id: ClientId, args: Args<'_>) -> Result<usize, Acceptance> {
         let list = self.env.server_state().indexes.list();
         let index = args.from(1).next().and_then(|name| list.resolve(name).ok());
         let part_bytes = args.bytes().len() + index.map_or(0, |(_, definition)| definition.canonical().len());
@@ -155,7 +155,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    fn refuse_for_memory(&mut self, id: ClientId) -> Taken {
+    fn refuse_for_memory(&mut self, id: ClientId) -> Acceptance {
         self.env.stats().memory_refusals.add(1);
         self.reject(id, PROXY_MEMORY)
     }

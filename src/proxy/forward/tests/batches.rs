@@ -68,11 +68,11 @@ fn the_slot_budget_follows_lock_conflicts() {
 #[test]
 fn unanswered_items_follow_even_after_a_disconnect() {
     let (mut w, c) = world(BATCHES_FROM, "4", &CROSS.repeat(40));
-    w.engine.client_broke(c);
+    w.frontend.client_broke(c);
     assert_eq!(w.commit_items(5, Pace::Grow), Some(40));
     assert_eq!(w.commit_items(0, Pace::Singly), Some(35));
     assert_eq!(w.batch_sizes(), [&[0; 32][..], &[3]].concat());
-    assert!(w.engine.is_drained());
+    assert!(w.frontend.is_drained());
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn a_script_that_may_need_a_silent_shard_fails_only_the_scripts_behind_it() {
 #[test]
 fn a_killed_client_leaves_no_batch_behind() {
     let (mut w, c) = world(BATCHES_FROM, "4", &CROSS.repeat(3));
-    w.engine.close_client(c);
+    w.frontend.close_client(c);
     assert_eq!(w.batch_sizes(), [3]);
     w.nothing_left();
 }

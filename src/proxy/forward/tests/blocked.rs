@@ -37,7 +37,7 @@ fn what_a_blocked_client_sends_waits_for_its_answer() {
     w.send(c, &["GET", &key_of(0, 2)]);
     w.pass(60, &[0, 1, 2]);
     assert_eq!(w.read(c), "", "and the deadline of other requests is not its own");
-    assert!(w.engine.wants_input(c), "its end would be noticed");
+    assert!(w.frontend.wants_input(c), "its end would be noticed");
     w.reply(0, &got, 20, POPPED);
     assert_eq!(w.read(c), format!("{POPPED}+PONG\r\n"));
     let node = w.only();
@@ -226,11 +226,11 @@ fn one_who_was_taken_for_gone_does_not_wait_again_when_its_time_is_over() {
 fn the_shard_is_told_of_those_who_went_away() {
     let mut w = World::new();
     let (c, got) = w.blocked("0");
-    w.engine.client_ended(c);
+    w.frontend.client_ended(c);
     // Until its socket is closed, that tells its end again.
-    assert!(!w.engine.wants_input(c));
-    w.engine.client_ended(c);
-    w.engine.client_broke(c);
+    assert!(!w.frontend.wants_input(c));
+    w.frontend.client_ended(c);
+    w.frontend.client_broke(c);
     w.turn();
     assert_eq!(w.closed, [c]);
     let cancel = w.take(0);
@@ -241,12 +241,12 @@ fn the_shard_is_told_of_those_who_went_away() {
     assert!(is_cancel(&again, CancelHow::Gone));
     w.reply(2, &again, 20, "");
     w.reply(0, &got, 20, POPPED);
-    assert_eq!(w.engine.client_count(), 0);
+    assert_eq!(w.frontend.client_count(), 0);
     w.nothing_left();
     let other = w.client();
     w.send(other, &["BLPOP", &key_of(0, 1), "0"]);
     w.take(2);
-    w.engine.kill(&[2]);
+    w.frontend.kill(&[2]);
     w.turn();
     assert!(is_cancel(&w.take(2), CancelHow::Gone) && w.closed.contains(&other));
 }
@@ -306,11 +306,11 @@ fn a_node_whose_address_changes_is_not_kept_by_those_who_wait_there() {
     let other = w.client();
     w.send(other, &["SET", &key_of(0, 1), "1"]);
     let set = w.take(0);
-    assert_eq!(w.engine.routing().node(NodeIndex(0)).in_flight, 1, "who waits is no work");
+    assert_eq!(w.frontend.routing().node(NodeIndex(0)).in_flight, 1, "who waits is no work");
     let mut catalog = Catalog::clone(&w.catalog);
     catalog.revision = Revision(2);
     catalog.nodes.get_mut(&NodeName::new("n1")).unwrap().addr = "127.0.0.1:9".to_owned();
-    w.engine.learn_catalog(&Arc::new(catalog));
+    w.frontend.learn_catalog(&Arc::new(catalog));
     w.turn();
     w.reply(0, &set, 11, "+OK\r\n");
     assert_eq!(w.read(other), "+OK\r\n");
@@ -321,7 +321,7 @@ fn a_node_whose_address_changes_is_not_kept_by_those_who_wait_there() {
     assert_eq!(again.identity(), got.identity());
     w.reply(0, &again, 20, POPPED);
     assert_eq!(w.read(c), POPPED);
-    assert_eq!(w.engine.routing().node(NodeIndex(0)).in_flight, 0);
+    assert_eq!(w.frontend.routing().node(NodeIndex(0)).in_flight, 0);
     w.nothing_left();
 }
 
@@ -351,11 +351,11 @@ fn a_shard_that_does_not_answer_is_not_waited_for_past_the_deadline() {
     let (cancel, gone) = (w.take(0), w.take(0));
     assert!(is_cancel(&cancel, CancelHow::Timeout) && is_cancel(&gone, CancelHow::Gone));
     assert_eq!(gone.identity().unwrap().id, got.identity().unwrap().id);
-    w.engine.drain();
+    w.frontend.drain();
     w.turn();
-    assert!(w.engine.client_count() == 0 && !w.engine.is_drained());
+    assert!(w.frontend.client_count() == 0 && !w.frontend.is_drained());
     w.reply(0, &gone, 20, "");
-    assert!(w.engine.is_drained());
+    assert!(w.frontend.is_drained());
     w.nothing_left();
 }
 
@@ -367,7 +367,7 @@ fn a_client_may_go_before_the_request_that_ended_its_wait_comes_back() {
     let cancel = w.take(0);
     w.reply(0, &got, 20, "*-1\r\n");
     assert_eq!(w.read(c), "*-1\r\n");
-    w.engine.client_ended(c);
+    w.frontend.client_ended(c);
     w.turn();
     assert_eq!(w.closed, [c]);
     w.reply(0, &cancel, 20, "");
@@ -375,7 +375,7 @@ fn a_client_may_go_before_the_request_that_ended_its_wait_comes_back() {
     // Both gone at once, and the cancel still on its way.
     let (c, _) = w.blocked("0.5");
     w.tick(500);
-    w.engine.client_broke(c);
+    w.frontend.client_broke(c);
     w.turn();
     let (cancel, gone) = (w.take(0), w.take(0));
     w.reply(0, &cancel, 21, "");

@@ -40,7 +40,7 @@ fn requests_and_parts_that_expire_together_are_answered_once() {
         w.send_together(c, "SET @a 1; MGET @a @b @c; GET @c; MSET @a 1 @c 1; DBSIZE");
         w.answer_all("*1\r\n$-1\r\n");
         if leaves {
-            w.engine.client_broke(c);
+            w.frontend.client_broke(c);
         }
         w.outwait_deadline();
         if !leaves {
@@ -56,8 +56,8 @@ fn a_wait_that_ends_before_it_is_sent_is_not_withdrawn_again() {
     w.read(c);
     w.cut(0);
     w.send_together(c, "BLPOP @a 0");
-    w.engine.close_gracefully(c);
-    w.engine.client_broke(c);
+    w.frontend.close_gracefully(c);
+    w.frontend.client_broke(c);
     w.turn();
     w.nothing_left();
 }

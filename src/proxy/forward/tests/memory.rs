@@ -13,7 +13,7 @@ const MIB: usize = 1 << 20;
 fn small_world() -> World {
     let mut w = World::patient();
     w.change_catalog(|catalog| catalog.level = crate::topology::Level::NEWEST);
-    w.engine.env.process().client_memory.limit(Some(8 * MIB));
+    w.frontend.env.process().client_memory.limit(Some(8 * MIB));
     w.tick(100);
     w
 }
@@ -28,7 +28,7 @@ impl World {
         let node = self.only();
         let got = self.take(node);
         self.reply(node, &got, 0, reply);
-        self.engine.note_input(reply.len());
+        self.frontend.note_input(reply.len());
         got
     }
 
@@ -47,7 +47,7 @@ fn searching_world() -> World {
     let w = small_world();
     let definition = Definition::parse(&[b"SCHEMA", b"t", b"TAG"]).unwrap();
     let list = IndexList::decode(&(&b"ii"[..], definition.canonical()).encoded()).unwrap();
-    let cache = &w.engine.env.server_state().indexes;
+    let cache = &w.frontend.env.server_state().indexes;
     cache.replace(cache.list().digest(), &list.into());
     w
 }
@@ -79,7 +79,7 @@ fn the_parts_of_many_searches_do_not_block_each_other() {
     let reply = bulk(900_000);
     for (node, got) in [0, 1].into_iter().flat_map(|shard| searches.iter().map(move |(_, parts)| &parts[shard])) {
         w.cover(*node, got, &[], &reply);
-        w.engine.note_input(reply.len());
+        w.frontend.note_input(reply.len());
     }
     for _ in &searches {
         pass(&mut w, 100);
@@ -98,7 +98,7 @@ fn a_request_that_is_too_long_is_dropped_and_aborts_its_transaction() {
     let c = w.new_sender(&["MULTI"]);
     for piece in request_of(&[b"SET", b"k", &vec![b'v'; 4 * MIB], b"NX"]).chunks(50_001) {
         w.send_raw(c, piece);
-        assert!(w.engine.clients[c].input().len() < 100);
+        assert!(w.frontend.clients[c].input().len() < 100);
     }
     w.send(c, &["EXEC"]);
     assert!(w.read(c).starts_with(&format!("+OK\r\n-{}\r\n-EXECABORT", errors::PROXY_MEMORY)));
@@ -127,7 +127,7 @@ fn stalled_readers_are_closed_and_the_reply_that_waited_for_their_memory_arrives
         w.write_bytes_max = usize::MAX;
     }
     let last = clients.pop().unwrap();
-    assert!(w.engine.client_output(last).unwrap().is_empty(), "its reply was dropped");
+    assert!(w.frontend.client_output(last).unwrap().is_empty(), "its reply was dropped");
     pass(&mut w, 1200);
     assert_eq!(w.closed.len(), 12, "only as many as needed to get below half of the memory");
     w.answer_only(&bulk(200_000));
@@ -143,12 +143,12 @@ fn long_requests_take_turns_and_one_that_stalls_loses_its_turn() {
         w.send_raw(client, &request[..MIB + extra_bytes]);
         client
     });
-    assert_eq!(clients.map(|it| w.engine.wants_input(it)), [true, false, false]);
+    assert_eq!(clients.map(|it| w.frontend.wants_input(it)), [true, false, false]);
     let light = w.new_sender(&["PING"]);
     assert_eq!(w.read(light), "+PONG\r\n");
     w.tick(100);
-    assert!(w.engine.wants_input(clients[1]));
-    assert!(!w.engine.wants_input(clients[2]));
+    assert!(w.frontend.wants_input(clients[1]));
+    assert!(!w.frontend.wants_input(clients[2]));
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn concurrent_mgets(part_bytes: [usize; 2]) -> [String; 10] {
         for (node, got) in parts {
             let reply = format!("*1\r\n{}", bulk(part_bytes[usize::from(got.head.shard != ShardId(1))]));
             w.reply(node, &got, 0, &reply);
-            w.engine.note_input(reply.len());
+            w.frontend.note_input(reply.len());
         }
         pass(&mut w, 100);
     }
@@ -264,15 +264,18 @@ fn tracked_keys_that_do_not_fit_are_invalidated() {
     for number in 0..100 {
         w.send(c, &["GET", &format!("{number:060000}")]);
         w.answer_only("_\r\n");
-        assert!(w.engine.backend.pubsub.listener_bytes() <= 2 * MIB + 61_000, "only the last key may exceed its share");
+        assert!(
+            w.frontend.backend.pubsub.listener_bytes() <= 2 * MIB + 61_000,
+            "only the last key may exceed its share"
+        );
     }
-    let kept = w.engine.backend.pubsub.listener_bytes() / 60_000;
+    let kept = w.frontend.backend.pubsub.listener_bytes() / 60_000;
     assert!(kept >= 30);
     assert_eq!(w.read(c).matches("invalidate").count(), 100 - kept);
 
-    w.engine.env.process().client_memory.gauge().supply(Scarcity::Short);
+    w.frontend.env.process().client_memory.gauge().supply(Scarcity::Short);
     w.tick(100);
-    let left = w.engine.backend.pubsub.listener_bytes() / 60_000;
+    let left = w.frontend.backend.pubsub.listener_bytes() / 60_000;
     assert!(left <= kept / 2, "a short proxy reclaims them");
     assert_eq!(w.read(c).matches("invalidate").count(), kept - left);
 }
@@ -288,7 +291,7 @@ fn an_evicted_key_is_invalidated_after_a_reply_that_was_still_queued() {
         w.send(c, &["GET", &format!("{number:060000}")]);
         w.answer_only("_\r\n");
     }
-    let evicted = 40 - w.engine.backend.pubsub.listener_bytes() / 60_000;
+    let evicted = 40 - w.frontend.backend.pubsub.listener_bytes() / 60_000;
     assert!(evicted > 0);
     w.reply(0, &slow, 0, "_\r\n");
     let output = w.read(c);
@@ -310,8 +313,8 @@ fn the_nodes_share_the_frames_that_end_many_subscriptions() {
     for number in 1..=20 {
         w.ask_hubs(c, &["SUBSCRIBE", &format!("{number:060000}")], number);
     }
-    w.engine.stop_listening(c);
-    for link in w.engine.backend.links.iter() {
+    w.frontend.stop_listening(c);
+    for link in w.frontend.backend.links.iter() {
         assert!(link.outbox.held_bytes() > 20 * 60_000);
         assert!(link.outbox.own_bytes() < 60_000);
     }
@@ -323,9 +326,9 @@ fn a_critical_proxy_closes_the_client_that_holds_the_most_and_then_the_newest() 
     let [oldest, heavy, newest] = [(); 3].map(|()| w.client());
     w.send_raw(heavy, &request_of(&[b"SET", b"k", &vec![b'v'; MIB]])[..MIB / 2]);
     for expected in [[true, false, true], [true, false, false]] {
-        w.engine.close_for_memory();
+        w.frontend.close_for_memory();
         w.turn();
-        let is_open = |id| w.engine.clients.iter().any(|(other, _)| other == id);
+        let is_open = |id| w.frontend.clients.iter().any(|(other, _)| other == id);
         assert_eq!([oldest, heavy, newest].map(is_open), expected);
     }
 }

@@ -127,7 +127,7 @@ struct FakeNode {
 }
 
 struct World {
-    engine: RaftFrontend,
+    frontend: RaftFrontend,
     now: Moment,
     nodes: Vec<FakeNode>,
     outputs: BTreeMap<ClientId, Vec<u8>>,
@@ -165,9 +165,9 @@ impl World {
             seed: 42,
             session: SessionId(1 << 64),
         };
-        let engine = RaftFrontend::new(settings, shared(), Moment::default());
+        let frontend = RaftFrontend::new(settings, shared(), Moment::default());
         let mut world = Self {
-            engine,
+            frontend,
             now: Moment::default(),
             nodes: (0..3).map(|_| FakeNode::default()).collect(),
             outputs: BTreeMap::new(),
@@ -181,7 +181,7 @@ impl World {
             answers_elsewhere: true,
             sounded: Vec::new(),
         };
-        world.engine.learn_catalog(&world.catalog.clone());
+        world.frontend.learn_catalog(&world.catalog.clone());
         world.tick(1);
         (0..3).for_each(|node| world.push_status(node));
         world.turn();
@@ -190,9 +190,9 @@ impl World {
 
     /// The engine forgets what it heard of the shards' leaders.
     fn stranger(&mut self) {
-        let engine = RaftFrontend::new(self.engine.env.settings().clone(), shared(), self.now);
-        *self = Self { engine, nodes: (0..3).map(|_| FakeNode::default()).collect(), ..Self::new() };
-        self.engine.learn_catalog(&self.catalog.clone());
+        let frontend = RaftFrontend::new(self.frontend.env.settings().clone(), shared(), self.now);
+        *self = Self { frontend, nodes: (0..3).map(|_| FakeNode::default()).collect(), ..Self::new() };
+        self.frontend.learn_catalog(&self.catalog.clone());
         self.tick(1);
     }
 
@@ -208,17 +208,17 @@ impl World {
 
     fn tick(&mut self, ms: u64) {
         self.now = self.now + Duration::from_millis(ms);
-        self.engine.tick(self.now, LogTime(1));
+        self.frontend.tick(self.now, LogTime(1));
         self.turn();
     }
 
     fn turn(&mut self) {
         loop {
-            self.engine.settle();
-            let nodes = self.engine.dirty_nodes();
-            let clients = self.engine.dirty_clients();
-            let actions = self.engine.take_actions();
-            if nodes.is_empty() && clients.is_empty() && actions.is_empty() && !self.engine.is_unsettled() {
+            self.frontend.run_deferred();
+            let nodes = self.frontend.dirty_nodes();
+            let clients = self.frontend.dirty_clients();
+            let actions = self.frontend.take_actions();
+            if nodes.is_empty() && clients.is_empty() && actions.is_empty() && !self.frontend.has_deferred_work() {
                 return;
             }
             nodes.into_iter().for_each(|node| self.send_to_node(node));
@@ -229,38 +229,38 @@ impl World {
 
     fn carry_out(&mut self, order: Action) {
         match order {
-            Action::Connect(node, _) if self.nodes[node.at()].connected => self.engine.node_connected(node),
+            Action::Connect(node, _) if self.nodes[node.at()].connected => self.frontend.node_connected(node),
             Action::Connect(..) | Action::ConnectInTurn(..) => {}
             Action::Probe(node, target, _) => {
                 if self.answers_elsewhere {
-                    self.engine.node_answers(node, &target.addr);
+                    self.frontend.node_answers(node, &target.addr);
                 }
                 self.sounded.push(target.addr);
             }
             Action::Disconnect(node) => self.nodes[node.at()].input.clear(),
             Action::CloseClient(client) => self.closed.push(client.id),
             Action::ResumeClient(client) => self.resumed.push(client),
-            Action::CollectViews(client) => self.engine.take_views(client, Vec::new()),
-            Action::Kill(ids) => self.engine.kill(&ids),
-            Action::Unblock(unblock) => self.engine.unblock(unblock),
-            Action::Pause(until, writes_only) => self.engine.pause(until, writes_only),
+            Action::CollectViews(client) => self.frontend.receive_views(client, Vec::new()),
+            Action::Kill(ids) => self.frontend.kill(&ids),
+            Action::Unblock(unblock) => self.frontend.unblock(unblock),
+            Action::Pause(until, writes_only) => self.frontend.pause(until, writes_only),
             Action::ShowMonitors(_) | Action::Export(..) => unreachable!("no client monitors, or asks for a file"),
-            Action::Fence(mail) => self.engine.deliver_fence_mail(mail),
+            Action::Fence(mail) => self.frontend.deliver_fence_mail(mail),
             Action::Redirect(_) => panic!("no client redirects invalidations"),
             Action::CatalogLearned(_) => self.nodes.iter_mut().for_each(|n| n.connected = true),
         }
     }
 
     fn send_to_node(&mut self, node: NodeIndex) {
-        let bytes = take(self.engine.node_output(node), self.write_bytes_max);
-        self.engine.node_sent(node, bytes.len());
+        let bytes = take(self.frontend.node_output(node), self.write_bytes_max);
+        self.frontend.node_sent(node, bytes.len());
         self.nodes[node.at()].input.extend(bytes);
         self.read_node(node.at());
     }
 
     /// Sends a node all of its output, which a single turn does not do for a large request.
     fn flush_link(&mut self, node: u32) {
-        while !self.engine.node_output(NodeIndex(node)).is_empty() {
+        while !self.frontend.node_output(NodeIndex(node)).is_empty() {
             self.send_to_node(NodeIndex(node));
         }
     }
@@ -271,11 +271,11 @@ impl World {
             input.drain(..PREAMBLE.len());
         }
         let mut assembler = Assembler::new(1 << 30);
-        let (mut taken, mut whole) = (0, 0);
-        while let Some(frame) = split_frame(&input[taken..]).unwrap() {
-            taken += frame.consumed;
+        let (mut parsed, mut whole) = (0, 0);
+        while let Some(frame) = split_frame(&input[parsed..]).unwrap() {
+            parsed += frame.consumed;
             let Some(message) = assembler.push(frame).unwrap() else { continue };
-            whole = taken;
+            whole = parsed;
             match message.kind {
                 Kind::Hello => {
                     let name = NodeName::new(&format!("n{}", node + 1));
@@ -324,10 +324,10 @@ impl World {
     fn feed(&mut self, node: usize, write: impl FnOnce(&mut Vec<u8>)) {
         let mut bytes = Vec::new();
         write(&mut bytes);
-        self.engine.at(self.now);
+        self.frontend.at(self.now);
         // These nodes respond to no heartbeat, so that tests decide when a status arrives.
-        self.engine.backend.links[NodeIndex(node as u32)].health.heard(self.now);
-        self.engine.node_data(NodeIndex(node as u32), &bytes);
+        self.frontend.backend.links[NodeIndex(node as u32)].health.heard(self.now);
+        self.frontend.node_data(NodeIndex(node as u32), &bytes);
     }
 
     /// The node says how its replicas are: those of the leaders lead, all have applied the same.
@@ -370,7 +370,7 @@ impl World {
     fn client(&mut self) -> ClientId {
         let id = self.next_client;
         self.next_client += 1;
-        let key = self.engine.client_opened(Session::new(id, ReadLevel::Session, self.now), None, None);
+        let key = self.frontend.client_opened(Session::new(id, ReadLevel::Session, self.now), None, None);
         self.outputs.insert(key, Vec::new());
         key
     }
@@ -397,18 +397,18 @@ impl World {
     }
 
     fn send_raw(&mut self, client: ClientId, bytes: &[u8]) {
-        self.engine.at(self.now);
-        self.engine.client_data(client, bytes);
+        self.frontend.at(self.now);
+        self.frontend.client_data(client, bytes);
         self.turn();
     }
 
     fn send_to_client(&mut self, client: ClientId) {
-        let Some(output) = self.engine.client_output(client) else { return };
+        let Some(output) = self.frontend.client_output(client) else { return };
         let bytes = take(output, self.write_bytes_max);
         if bytes.is_empty() && !output.is_empty() {
             return;
         }
-        self.engine.client_sent(client, bytes.len());
+        self.frontend.client_sent(client, bytes.len());
         self.outputs.entry(client).or_default().extend(bytes);
     }
 
@@ -448,8 +448,8 @@ impl World {
     /// The connection to a node breaks, and cannot be made again.
     fn cut(&mut self, node: usize) {
         self.nodes[node] = FakeNode::default();
-        self.engine.at(self.now);
-        self.engine.node_lost(NodeIndex(node as u32), &LinkError::Socket("cut".into()));
+        self.frontend.at(self.now);
+        self.frontend.node_lost(NodeIndex(node as u32), &LinkError::Socket("cut".into()));
         self.turn();
     }
 
@@ -463,9 +463,9 @@ impl World {
     }
 
     fn nothing_left(&self) {
-        assert_eq!(self.engine.requests.used(), 0);
-        assert_eq!(self.engine.backpressure.waiting(), (0, 0));
-        assert!(self.engine.backend.routing.nodes().iter().all(|n| n.in_flight == 0));
+        assert_eq!(self.frontend.requests.used(), 0);
+        assert_eq!(self.frontend.backpressure.waiting(), (0, 0));
+        assert!(self.frontend.backend.routing.nodes().iter().all(|n| n.in_flight == 0));
     }
 }
 

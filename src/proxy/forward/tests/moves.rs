@@ -37,13 +37,13 @@ impl World {
     /// Somebody else's request teaches the worker where a key's slot is.
     pub fn teach(&mut self, key: &str, owner: u64, epoch: u64) {
         let c = self.client();
-        let shard = self.engine.routing().owner(slot_of(key)).unwrap();
+        let shard = self.frontend.routing().owner(slot_of(key)).unwrap();
         let node = self.leaders[shard.at()].0;
         self.send(c, &["APPEND", key, "taught"]);
         let mine = self.nodes[node].got.iter().position(|got| text(got).contains("taught")).unwrap();
         let got = self.nodes[node].got.remove(mine);
         self.redirect(node, &got, Some(at(key, owner, epoch)));
-        self.engine.forget_client(c);
+        self.frontend.forget_client(c);
         self.nodes.iter_mut().for_each(|node| node.got.retain(|got| !text(got).contains("taught")));
     }
 
@@ -53,7 +53,7 @@ impl World {
         catalog.revision = catalog.revision.next();
         change(&mut catalog);
         self.catalog = Arc::new(catalog);
-        self.engine.learn_catalog(&self.catalog.clone());
+        self.frontend.learn_catalog(&self.catalog.clone());
         self.turn();
     }
 }
@@ -84,7 +84,7 @@ fn one_refusal_moves_a_request_and_all_behind_it_in_order() {
     let fifth = w.take(1);
     w.reply(1, &fifth, 13, ":5\r\n");
     assert_eq!(w.read(c), ":5\r\n");
-    assert_eq!((w.engine.env.stats().reroutes.get(), w.engine.env.stats().moves_learned.get()), (3, 1));
+    assert_eq!((w.frontend.env.stats().reroutes.get(), w.frontend.env.stats().moves_learned.get()), (3, 1));
     w.nothing_left();
 }
 
@@ -138,7 +138,7 @@ fn old_news_change_nothing_whoever_tells_them() {
     let (c, k) = (w.client(), key_of(0, 1));
     w.teach(&k, 2, 9);
     w.change_catalog(|_| {});
-    assert_eq!(w.engine.routing().epoch(slot_of(&k)), Epoch(9));
+    assert_eq!(w.frontend.routing().epoch(slot_of(&k)), Epoch(9));
     w.send(c, &["APPEND", &k, "one"]);
     let got = w.take(1);
     w.redirect(1, &got, Some(at(&k, 1, 8)));
@@ -262,7 +262,7 @@ fn r10_a_split_write_is_cut_again_under_the_names_that_its_slots_had() {
     w.reply(1, &moved, 13, ":1\r\n");
     w.reply(1, &low, 14, ":1\r\n");
     assert_eq!(w.read(c), ":3\r\n:1\r\n");
-    assert_eq!(w.engine.backend.write_ids.span(), 0);
+    assert_eq!(w.frontend.backend.write_ids.span(), 0);
     w.nothing_left();
 }
 
@@ -287,7 +287,7 @@ fn a_split_write_of_one_shard_becomes_one_of_several() {
     w.reply(0, &stays, 12, "+OK\r\n");
     w.reply(1, &moved, 14, "+OK\r\n");
     assert_eq!(w.read(c), "+OK\r\n:2\r\n");
-    assert_eq!(w.engine.backend.write_ids.span(), 0);
+    assert_eq!(w.frontend.backend.write_ids.span(), 0);
     w.nothing_left();
 }
 
@@ -339,7 +339,7 @@ fn keys_that_parted_are_told_of_and_counted() {
     assert_eq!(w.read(c), format!("{cross}:1\r\n"));
     w.send(c, &["RENAME", &a, &b]);
     assert_eq!(w.read(c), cross);
-    assert_eq!(w.engine.env.stats().cross_slot.get(), 2);
+    assert_eq!(w.frontend.env.stats().cross_slot.get(), 2);
     w.teach(&a, 2, 9);
     w.send(c, &["RENAME", &a, &b]);
     let rename = w.take(1);
@@ -462,7 +462,7 @@ fn a_transaction_follows_its_slots_or_is_aborted_where_they_part() {
     w.redirect(1, &exec, Some(at(&b, 1, 10)));
     let read = w.read(c);
     assert!(read.ends_with("+QUEUED\r\n-EXECABORT Transaction discarded because of: CROSSSLOT Keys in request don't hash to the same slot\r\n"), "{read}");
-    assert_eq!((w.engine.env.stats().transactions_aborted.get(), w.engine.env.stats().cross_slot.get()), (1, 1));
+    assert_eq!((w.frontend.env.stats().transactions_aborted.get(), w.frontend.env.stats().cross_slot.get()), (1, 1));
     w.nothing_left();
 }
 
@@ -573,7 +573,7 @@ fn r15_nothing_before_or_behind_a_flush_goes_past_it() {
     let behind = w.take(0);
     w.reply(0, &behind, 12, ":1\r\n");
     assert_eq!(w.read(c), ":1\r\n+OK\r\n:1\r\n");
-    assert_eq!(w.engine.backend.write_ids.span(), 0);
+    assert_eq!(w.frontend.backend.write_ids.span(), 0);
     w.nothing_left();
 }
 
@@ -618,7 +618,7 @@ fn r15_what_was_not_covered_in_time_is_said() {
         w.cover(1, &second, &[], reply);
         w.cover(0, &first, &[slot_of(&k)], reply);
         // The slot is where it was, and then again it is not, until it is too late.
-        let deadline = w.engine.env.settings().limits.request_deadline;
+        let deadline = w.frontend.env.settings().limits.request_deadline;
         let probe = w.take(0);
         w.now = w.now + deadline;
         w.reply(0, &probe, 12, "*2\r\n$1\r\n0\r\n*0\r\n");

@@ -10,7 +10,7 @@ fn relearn(w: &mut World, change: impl FnOnce(&mut crate::topology::NodeRecord))
     catalog.revision = catalog.revision.next();
     change(catalog.nodes.get_mut(&NodeName::new("n1")).unwrap());
     w.catalog = Arc::new(catalog);
-    w.engine.learn_catalog(&w.catalog.clone());
+    w.frontend.learn_catalog(&w.catalog.clone());
     w.turn();
 }
 
@@ -18,10 +18,10 @@ fn relearn(w: &mut World, change: impl FnOnce(&mut crate::topology::NodeRecord))
 fn welcome(w: &mut World, cluster: Option<ClusterId>, incarnation: Incarnation) -> bool {
     w.cut(0);
     w.tick(100);
-    w.engine.node_connected(NodeIndex(0));
+    w.frontend.node_connected(NodeIndex(0));
     // It answers for itself here.
-    let greeting = take(w.engine.node_output(NodeIndex(0)), usize::MAX).len();
-    w.engine.node_sent(NodeIndex(0), greeting);
+    let greeting = take(w.frontend.node_output(NodeIndex(0)), usize::MAX).len();
+    w.frontend.node_sent(NodeIndex(0), greeting);
     let welcome = Welcome {
         cluster,
         node: NodeName::new("n1"),
@@ -36,24 +36,24 @@ fn welcome(w: &mut World, cluster: Option<ClusterId>, incarnation: Incarnation) 
 }
 
 fn is_up(w: &World) -> bool {
-    w.engine.routing().node(NodeIndex(0)).up
+    w.frontend.routing().node(NodeIndex(0)).up
 }
 
 #[test]
 fn a_node_that_is_gone_is_sought_at_both_addresses_by_turns() {
     let mut w = World::new();
-    w.engine.seed_nodes([(NodeName::new("n1"), ELSEWHERE.to_owned(), None)]);
+    w.frontend.seed_nodes([(NodeName::new("n1"), ELSEWHERE.to_owned(), None)]);
     assert!(is_up(&w), "a connection that works is not touched by a file");
     let accepted = w.catalog.addr(&NodeName::new("n1")).unwrap().to_owned();
-    w.engine.node_lost(NodeIndex(0), &LinkError::Socket("cut".into()));
+    w.frontend.node_lost(NodeIndex(0), &LinkError::Socket("cut".into()));
     let mut tried = Vec::new();
     for _ in 0..100 {
         w.now = w.now + Duration::from_millis(100);
-        w.engine.tick(w.now, LogTime(1));
-        for order in w.engine.take_actions() {
+        w.frontend.tick(w.now, LogTime(1));
+        for order in w.frontend.take_actions() {
             if let Action::Connect(NodeIndex(0), addr) = order {
                 tried.push(addr);
-                w.engine.node_lost(NodeIndex(0), &LinkError::Socket("refused".into()));
+                w.frontend.node_lost(NodeIndex(0), &LinkError::Socket("refused".into()));
             }
         }
     }
@@ -129,7 +129,7 @@ fn the_last_answer_on_a_draining_connection_may_name_an_unknown_shard() {
     let key = key_of(0, 1);
     w.send(client, &["APPEND", &key, "one"]);
     let write = w.take(0);
-    w.engine.backend.links[NodeIndex(0)].leaving = true;
+    w.frontend.backend.links[NodeIndex(0)].leaving = true;
     w.redirect(0, &write, Some(moves::at(&key, 3, 9)));
     (0..30).for_each(|_| w.tick(100));
     let reply = w.read(client);

@@ -34,13 +34,13 @@ fn a_blocking_command_gets_nil_or_a_closed_connection_but_no_error() {
 #[test]
 fn a_blocking_command_waits_at_a_proxy_that_has_reached_no_node_yet() {
     let mut w = World::new();
-    w.engine = RaftFrontend::new(w.engine.env.settings().clone(), shared(), w.now);
+    w.frontend = RaftFrontend::new(w.frontend.env.settings().clone(), shared(), w.now);
     let [patient, leaving] = [w.client(), w.client()];
     w.send_together(patient, "BRPOP @a 10; BRPOP @a 10");
     w.send_together(leaving, "BRPOP @a 0");
     w.tick(9_000);
-    assert!(w.read(patient).is_empty() && w.engine.is_blocked(leaving));
-    w.engine.client_ended(leaving);
+    assert!(w.read(patient).is_empty() && w.frontend.is_blocked(leaving));
+    w.frontend.client_ended(leaving);
     w.tick(1_000);
     assert_eq!(w.reply_codes(patient), "*-1");
     assert_eq!(w.closed, [leaving]);
@@ -89,7 +89,7 @@ fn a_request_for_a_dead_shard_fails_as_soon_as_another_waits_behind_it() {
             w.send_together(c, "DEL @b");
             assert_eq!(w.waves(), [1], "{line}");
             assert_eq!(w.reply_codes(c), "-UNAVAILABLE +OK", "{line}");
-            assert_eq!(w.engine.env.stats().early_failures.get(), 1);
+            assert_eq!(w.frontend.env.stats().early_failures.get(), 1);
             w.nothing_left();
         }
     }
@@ -116,7 +116,7 @@ fn a_lookup_that_a_follower_can_answer_does_not_fail_early() {
     let (mut w, c) = without_registry_leader(true);
     w.send_together(c, &format!("EVALSHA {} 1 @b; PING", "a".repeat(40)));
     assert_eq!(w.read(c), "");
-    assert_eq!(w.engine.env.stats().early_failures.get(), 0);
+    assert_eq!(w.frontend.env.stats().early_failures.get(), 0);
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn a_lookup_in_a_dead_registry_holds_up_no_other_request() {
     for line in [&format!("EVALSHA {} 1 @b", "a".repeat(40)), "FCALL unknown 1 @b"] {
         w.send_together(c, line);
         assert_eq!(w.read(c), "", "a lone request waits: {line}");
-        assert!(w.engine.wants_input(c));
+        assert!(w.frontend.wants_input(c));
         w.send_together(c, "PING");
         assert_eq!(w.reply_codes(c), "-UNAVAILABLE +PONG", "{line}");
     }
@@ -219,14 +219,14 @@ fn an_outage_closes_the_connection_of_a_memcached_read_instead_of_looking_like_a
         ("get @b;delete @a;delete @c;mg @a v", "END SERVER_ERROR SERVER_ERROR SERVER_ERROR", false),
     ] {
         let (mut w, _) = world(Level::NEWEST, "4", "");
-        let c = w.engine.client_opened_with(
+        let c = w.frontend.client_opened_with(
             ClientProtocol::Memcached,
             Session::new(9, ReadLevel::Strong, w.now),
             None,
             None,
         );
         w.outputs.insert(c, Vec::new());
-        w.engine.clients[c].session.set_order("4".parse().unwrap());
+        w.frontend.clients[c].session.set_order("4".parse().unwrap());
         w.cut(0);
         w.send_together(c, lines);
         w.answer_all("*1\r\n$-1\r\n");

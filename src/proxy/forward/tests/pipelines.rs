@@ -44,7 +44,7 @@ fn a_read_before_a_queued_write_of_its_key_is_logged_and_keeps_its_id() {
     assert_eq!(ids(&again), ids(&first));
     again.iter().zip(["+OK\r\n", ":1\r\n", "$-1\r\n", "+OK\r\n"]).for_each(|(got, reply)| w.reply(2, got, 11, reply));
     assert_eq!(w.read(c), "+OK\r\n:1\r\n$-1\r\n+OK\r\n");
-    assert_eq!(w.engine.env.stats().logged_reads.get(), 1);
+    assert_eq!(w.frontend.env.stats().logged_reads.get(), 1);
     w.nothing_left();
 }
 
@@ -93,7 +93,7 @@ fn a_logged_read_whose_slots_part_is_looked_up_before_it_is_split() {
     w.send(stranger, &["SET", &other, "1"]);
     let got = w.take(0);
     w.redirect(0, &got, Some(at(&other, 2, 9)));
-    w.engine.forget_client(stranger);
+    w.frontend.forget_client(stranger);
     w.take_all(1);
     sent[1..].iter().for_each(|got| w.refuse(0, got, RefusalReason::Unknown, None));
     w.tick(50);
@@ -165,7 +165,7 @@ fn large_replies_are_fetched_only_as_fast_as_their_client_reads() {
             });
         });
     }
-    w.engine.dirty_clients();
+    w.frontend.dirty_clients();
     sent[2..].iter().for_each(|got| w.refuse(0, got, RefusalReason::Backpressure, None));
     pass(&mut w, 10_000);
     assert!(w.nodes[0].got.is_empty());

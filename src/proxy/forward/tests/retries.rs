@@ -67,13 +67,13 @@ fn a_large_reply_to_a_closed_client_is_acknowledged_without_holding_up_a_stop() 
     let client = w.client();
     w.send(client, &["GETDEL", &key_of(0, 1)]);
     let large = w.take(0);
-    w.engine.close_client(client);
+    w.frontend.close_client(client);
     w.reply(0, &large, 12, &format!("$70000\r\n{}\r\n", "x".repeat(70_000)));
     w.tick(100);
     assert_eq!(low(&w.take(0)), name(&large).sequence + 1);
     w.cut(0);
     (0..25).for_each(|_| w.tick(100));
-    assert!(w.engine.is_drained());
+    assert!(w.frontend.is_drained());
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn r9_low_is_the_oldest_write_of_all_clients_that_is_needed() {
     w.reply(1, &third, 12, ":1\r\n");
     w.send(other, &["INCR", &key_of(1, 3)]);
     assert_eq!(low(&w.nodes[1].got[0]), name(&first).sequence, "of another shard and another client");
-    w.engine.forget_client(gone);
+    w.frontend.forget_client(gone);
     w.reply(0, &first, 11, ":1\r\n");
     w.send(one, &["INCR", &key_of(0, 1)]);
     let newest = w.nodes[0].got.last().unwrap();
@@ -273,10 +273,10 @@ fn r1_a_forgotten_write_is_not_sent_again_behind_a_later_one_that_may_have_been_
 #[test]
 fn without_a_catalog_a_pipeline_waits_once_for_all() {
     let mut w = World::new();
-    w.engine = RaftFrontend::new(w.engine.env.settings().clone(), shared(), w.now);
+    w.frontend = RaftFrontend::new(w.frontend.env.settings().clone(), shared(), w.now);
     let c = w.client();
     for _ in 0..3 {
-        w.engine.client_data(c, b"GET a\r\nGET b\r\nGET c\r\n");
+        w.frontend.client_data(c, b"GET a\r\nGET b\r\nGET c\r\n");
         (0..20).for_each(|_| w.tick(100));
         assert_eq!(w.read(c), "");
         (0..10).for_each(|_| w.tick(100));
@@ -287,12 +287,12 @@ fn without_a_catalog_a_pipeline_waits_once_for_all() {
 #[test]
 fn what_waited_for_a_catalog_has_waited_already() {
     let mut w = World::new();
-    w.engine = RaftFrontend::new(w.engine.env.settings().clone(), shared(), w.now);
+    w.frontend = RaftFrontend::new(w.frontend.env.settings().clone(), shared(), w.now);
     let c = w.client();
-    w.engine.client_data(c, b"MULTI\r\nGET a\r\nEXEC\r\nGET a\r\n");
+    w.frontend.client_data(c, b"MULTI\r\nGET a\r\nEXEC\r\nGET a\r\n");
     (0..20).for_each(|_| w.tick(100));
     // The catalog comes, but none of its nodes is there.
-    w.engine.learn_catalog(&w.catalog.clone());
+    w.frontend.learn_catalog(&w.catalog.clone());
     w.nodes.iter_mut().for_each(|node| node.connected = false);
     (0..10).for_each(|_| w.tick(100));
     assert_eq!(w.read(c).matches("-").count(), 2, "2.5 s after they came");
@@ -309,7 +309,7 @@ fn a_read_that_two_nodes_fell_silent_over_is_asked_of_no_third() {
         let node = w.only();
         assert_eq!(w.nodes[node].got.len(), 2);
         w.nodes[node] = FakeNode::default();
-        w.engine.node_lost(NodeIndex(node as u32), &LinkError::Silent);
+        w.frontend.node_lost(NodeIndex(node as u32), &LinkError::Silent);
         w.turn();
     }
     let third = w.only();

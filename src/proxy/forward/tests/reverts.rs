@@ -22,11 +22,11 @@ impl World {
     }
 
     fn uses(&self, node: u32) -> bool {
-        self.engine.routing().node(NodeIndex(node)).up
+        self.frontend.routing().node(NodeIndex(node)).up
     }
 
     fn exits(&self) -> bool {
-        self.engine.env.process().exit.is_made()
+        self.frontend.env.process().exit.is_made()
     }
 }
 

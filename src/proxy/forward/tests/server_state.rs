@@ -74,7 +74,7 @@ fn info_counts_commands_and_their_answers_until_they_are_reset() {
 fn an_info_that_asks_shards_is_answered_before_replies_go_off() {
     let mut w = World::new();
     let c = w.client();
-    w.engine.client_data(c, b"INFO keyspace\r\nCLIENT REPLY OFF\r\nPING\r\n");
+    w.frontend.client_data(c, b"INFO keyspace\r\nCLIENT REPLY OFF\r\nPING\r\n");
     (0..20).for_each(|_| w.tick(100));
     let heard = w.read(c);
     assert!(heard.starts_with("$") && heard.contains("# Keyspace") && !heard.contains("PONG"), "{heard}");
@@ -92,7 +92,7 @@ fn a_client_that_waits_for_replicas_hears_how_many_have_its_writes() {
 fn clients_that_a_pause_holds_are_told() {
     let mut w = World::new();
     let (c, held) = (w.client(), w.client());
-    w.engine.pause(w.now + Duration::from_secs(60), true);
+    w.frontend.pause(w.now + Duration::from_secs(60), true);
     w.send(held, &["SET", "k", "v"]);
     w.tick(1000);
     // This one only waits for its own read.
@@ -101,7 +101,7 @@ fn clients_that_a_pause_holds_are_told() {
     w.send(reader, &["INFO", "clients"]);
     w.send(c, &["INFO", "clients"]);
     assert!(w.read(c).contains("\r\nblocked_clients:1\r\n"));
-    w.engine.pause(w.now, false);
+    w.frontend.pause(w.now, false);
     w.tick(1000);
     w.tick(1000);
     w.send(c, &["INFO", "clients"]);
@@ -113,22 +113,22 @@ fn nodes_hear_who_a_proxy_is_and_what_is_wrong_with_its_file_as_long_as_it_is() 
     let mut w = World::new();
     let trouble = |w: &World, node: usize| w.nodes[node].report.as_ref().unwrap().file_trouble.clone();
     // A node that is silent for so long is given up, comes back, and hears it then.
-    let settle = |w: &mut World| (0..30).for_each(|_| w.tick(100));
+    let run_deferred = |w: &mut World| (0..30).for_each(|_| w.tick(100));
     assert!((0..3).all(|node| trouble(&w, node).is_none()));
     let info = FileTrouble::default();
-    w.engine.env.process().set_file_trouble(info.clone());
+    w.frontend.env.process().set_file_trouble(info.clone());
     info.set(Some((u64::MAX, "x".repeat(ProxyReport::REASON_BYTES_MAX) + "y")));
-    settle(&mut w);
+    run_deferred(&mut w);
     assert!((0..3).all(|node| trouble(&w, node).unwrap().ends_with("xx")));
     // One that comes back hears it too.
     w.cut(1);
     w.reconnect(1);
     assert!(trouble(&w, 1).is_some());
     info.set(None);
-    settle(&mut w);
+    run_deferred(&mut w);
     assert!((0..3).all(|node| trouble(&w, node).is_none()));
     // What is in conflict with version 1 is nobody's trouble once 2 is accepted.
     info.set(Some((0, "old".to_owned())));
-    settle(&mut w);
+    run_deferred(&mut w);
     assert!((0..3).all(|node| trouble(&w, node).is_none()));
 }

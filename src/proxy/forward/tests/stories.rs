@@ -137,14 +137,16 @@ fn a_write_that_never_left_is_sent_to_the_next_leader() {
     let c = w.client();
     let a = key_of(0, 1);
     w.write_bytes_max = 0;
-    w.engine.client_data(c, format!("*3\r\n$3\r\nSET\r\n${}\r\n{a}\r\n$1\r\n1\r\n", a.len()).as_bytes());
+    w.frontend.client_data(c, format!("*3\r\n$3\r\nSET\r\n${}\r\n{a}\r\n$1\r\n1\r\n", a.len()).as_bytes());
     assert_eq!(
-        w.engine.node_output(NodeIndex(0)).sent_position(),
-        w.engine.node_output(NodeIndex(0)).position() - { w.engine.node_output(NodeIndex(0)).waiting_bytes() as u64 }
+        w.frontend.node_output(NodeIndex(0)).sent_position(),
+        w.frontend.node_output(NodeIndex(0)).position() - {
+            w.frontend.node_output(NodeIndex(0)).waiting_bytes() as u64
+        }
     );
     w.write_bytes_max = usize::MAX;
     w.nodes[0] = FakeNode::default();
-    w.engine.node_lost(NodeIndex(0), &LinkError::Socket("cut".into()));
+    w.frontend.node_lost(NodeIndex(0), &LinkError::Socket("cut".into()));
     w.elect(0, 1);
     let got = w.take(1);
     w.reply(1, &got, 12, "+OK\r\n");
@@ -253,7 +255,7 @@ fn a_strong_read_that_a_follower_hands_back_goes_to_the_leader_before_all_behind
     // The leader is busy with this shard, and so is one follower.
     let follower = 2;
     for node in 0..2 {
-        (0..100).for_each(|_| w.engine.backend.routing.note_sent(ShardIndex(0), NodeIndex(node)));
+        (0..100).for_each(|_| w.frontend.backend.routing.note_sent(ShardIndex(0), NodeIndex(node)));
     }
     while w.nodes[follower].got.is_empty() {
         w.send(c, &["GET", &a]);
@@ -344,19 +346,19 @@ fn depth_and_output_limits_stop_parsing_and_lose_nothing() {
     let request = format!("*3\r\n$3\r\nSET\r\n${}\r\n{a}\r\n$1\r\n1\r\n", a.len());
     w.send_raw(c, request.repeat(10).as_bytes());
     assert_eq!(w.nodes[0].got.len(), 4);
-    assert!(!w.engine.wants_input(c));
+    assert!(!w.frontend.wants_input(c));
     for answered in 0..10 {
         let got = w.take(0);
         w.reply(0, &got, 11 + answered, "+OK\r\n");
     }
     assert_eq!(w.read(c), "+OK\r\n".repeat(10));
-    assert!(w.engine.wants_input(c));
+    assert!(w.frontend.wants_input(c));
     assert_eq!(w.resumed.last(), Some(&c));
     // A client that does not read its replies is not read either.
     w.write_bytes_max = 0;
-    w.engine.client_data(c, "*1\r\n$4\r\nPING\r\n".repeat(100).as_bytes());
-    assert!(!w.engine.wants_input(c));
-    assert!(w.engine.client_output(c).unwrap().waiting_bytes() <= 64 + 7);
+    w.frontend.client_data(c, "*1\r\n$4\r\nPING\r\n".repeat(100).as_bytes());
+    assert!(!w.frontend.wants_input(c));
+    assert!(w.frontend.client_output(c).unwrap().waiting_bytes() <= 64 + 7);
     w.write_bytes_max = usize::MAX;
     w.send_to_client(c);
     for _ in 0..100 {
@@ -373,24 +375,24 @@ fn who_sends_all_before_reading_is_answered_up_to_a_limit() {
     let c = w.client();
     let ping = "*1\r\n$4\r\nPING\r\n";
     w.write_bytes_max = 0;
-    w.engine.client_data(c, ping.repeat(100).as_bytes());
-    let unread = |w: &World| w.engine.client_output(c).map(|output| output.waiting_bytes());
-    assert!(!w.engine.wants_input(c) && unread(&w) < Some(100));
+    w.frontend.client_data(c, ping.repeat(100).as_bytes());
+    let unread = |w: &World| w.frontend.client_output(c).map(|output| output.waiting_bytes());
+    assert!(!w.frontend.wants_input(c) && unread(&w) < Some(100));
     w.tick(100);
     w.tick(100);
-    assert!(w.engine.wants_input(c) && unread(&w) == Some(700));
-    w.engine.client_data(c, ping.repeat(1000).as_bytes());
+    assert!(w.frontend.wants_input(c) && unread(&w) == Some(700));
+    w.frontend.client_data(c, ping.repeat(1000).as_bytes());
     (0..10).for_each(|_| w.tick(100));
-    assert!(!w.engine.wants_input(c) && unread(&w) < Some(2010), "{:?}", unread(&w));
+    assert!(!w.frontend.wants_input(c) && unread(&w) < Some(2010), "{:?}", unread(&w));
     w.tick(limits.unread_max.as_millis() as u64);
     assert_eq!(unread(&w), None, "it is closed");
     // Nobody gets more while all together have too much.
     let mut w = World::with(WorkerLimits { outputs_bytes_max: 64, ..limits });
     assert_eq!(w.client(), c);
     w.write_bytes_max = 0;
-    w.engine.client_data(c, ping.repeat(100).as_bytes());
+    w.frontend.client_data(c, ping.repeat(100).as_bytes());
     (0..10).for_each(|_| w.tick(100));
-    assert!(!w.engine.wants_input(c) && unread(&w) < Some(100));
+    assert!(!w.frontend.wants_input(c) && unread(&w) < Some(100));
     w.tick(limits.unread_max.as_millis() as u64);
     assert_eq!(unread(&w), None, "it is closed");
 }
@@ -403,8 +405,8 @@ fn waiting_requests_are_bounded_and_a_full_room_stops_only_those_who_wait() {
     let a = key_of(0, 1);
     let request = format!("*3\r\n$3\r\nSET\r\n${}\r\n{a}\r\n$1\r\n1\r\n", a.len());
     w.send_raw(c, request.repeat(20).as_bytes());
-    assert!(!w.engine.wants_input(c));
-    assert_eq!(w.engine.backpressure.waiting().0, 5);
+    assert!(!w.frontend.wants_input(c));
+    assert_eq!(w.frontend.backpressure.waiting().0, 5);
     w.send(d, &["SET", &key_of(1, 1), "1"]);
     let got = w.take(1);
     w.reply(1, &got, 11, "+OK\r\n");
@@ -487,7 +489,7 @@ fn a_client_that_is_killed_takes_its_requests_along() {
     w.send(c, &["SET", &a, "1"]);
     w.send(c, &["MSET", &a, "1", &b, "1"]);
     let late = w.take(0);
-    w.engine.forget_client(c);
+    w.frontend.forget_client(c);
     w.nothing_left();
     let next = w.client();
     w.send(next, &["SET", &a, "2"]);
@@ -510,7 +512,7 @@ fn a_new_address_moves_the_connection_and_keeps_the_clients() {
     catalog.revision = Revision(2);
     catalog.nodes.get_mut(&NodeName::new("n1")).unwrap().addr = "127.0.0.1:9".to_owned();
     w.nodes[0].got.clear();
-    w.engine.learn_catalog(&Arc::new(catalog));
+    w.frontend.learn_catalog(&Arc::new(catalog));
     w.turn();
     w.tick(100);
     w.push_status(0);
@@ -525,30 +527,30 @@ fn a_node_of_another_cluster_is_not_used() {
     let mut w = World::new();
     w.cut(0);
     w.tick(100);
-    w.engine.node_connected(NodeIndex(0));
+    w.frontend.node_connected(NodeIndex(0));
     let (cluster, node, incarnation) = (Some(ClusterId(8)), NodeName::new("n1"), Incarnation(1));
     let welcome = Welcome { cluster, node, incarnation, keeps_leases: false, start: None, release: Release::own() };
     let json = serde_json::to_vec(&welcome).unwrap();
     w.feed(0, |out| put_message(out, Kind::Welcome, |out| out.extend(json)));
-    assert!(!w.engine.routing().node(NodeIndex(0)).up);
-    let actions = w.engine.take_actions();
+    assert!(!w.frontend.routing().node(NodeIndex(0)).up);
+    let actions = w.frontend.take_actions();
     assert!(actions.iter().any(|o| matches!(o, Action::Disconnect(NodeIndex(0)))), "{actions:?}");
 }
 
 #[test]
 fn before_a_catalog_is_known_requests_wait_and_the_proxy_answers_for_itself() {
     let mut w = World::patient();
-    let settings = w.engine.env.settings().clone();
-    w.engine = RaftFrontend::new(settings, shared(), w.now);
+    let settings = w.frontend.env.settings().clone();
+    w.frontend = RaftFrontend::new(settings, shared(), w.now);
     let c = w.client();
     w.send(c, &["PING"]);
     w.send(c, &["GET", &key_of(0, 1)]);
     assert_eq!(w.read(c), "+PONG\r\n");
-    assert!(!w.engine.wants_input(c));
+    assert!(!w.frontend.wants_input(c));
     w.tick(10_100);
     assert!(w.read(c).starts_with("-UNAVAILABLE "));
     w.send(c, &["SET", &key_of(0, 1), "1"]);
-    w.engine.learn_catalog(&w.catalog.clone());
+    w.frontend.learn_catalog(&w.catalog.clone());
     w.turn();
     w.reconnect(0);
     let got = w.take(0);
@@ -644,7 +646,7 @@ fn a_node_whose_address_changes_answers_what_it_has_first() {
     let mut catalog = Catalog::clone(&w.catalog);
     catalog.revision = Revision(2);
     catalog.nodes.get_mut(&NodeName::new("n1")).unwrap().addr = "127.0.0.1:9".to_owned();
-    w.engine.learn_catalog(&Arc::new(catalog));
+    w.frontend.learn_catalog(&Arc::new(catalog));
     w.turn();
     w.send(c, &["SET", &a, "2"]);
     w.tick(100);

@@ -47,7 +47,7 @@ fn a_transaction_is_one_write_of_its_shard() {
     assert_eq!(transaction(&got), (vec![], vec![format!("INCR {a}"), format!("MGET {a} {b}")]));
     w.reply(0, &got, 11, "*2\r\n:1\r\n*2\r\n$1\r\n1\r\n$-1\r\n");
     assert_eq!(w.read(c), "*2\r\n:1\r\n*2\r\n$1\r\n1\r\n$-1\r\n+PONG\r\n");
-    assert_eq!((w.engine.env.stats().transactions.get(), w.engine.env.stats().transactions_aborted.get()), (1, 0));
+    assert_eq!((w.frontend.env.stats().transactions.get(), w.frontend.env.stats().transactions_aborted.get()), (1, 0));
     w.nothing_left();
 }
 
@@ -74,7 +74,7 @@ fn exec_in_the_packet_of_watch_waits_for_the_versions() {
     assert_eq!(transaction(&exec), (vec![(k, 7)], vec![set]));
     w.reply(0, &exec, 26, "*-1\r\n");
     assert_eq!(w.read(c), "*-1\r\n");
-    assert_eq!(w.engine.env.stats().transactions_aborted.get(), 1);
+    assert_eq!(w.frontend.env.stats().transactions_aborted.get(), 1);
     let node = w.only();
     let read = w.take(node);
     assert_eq!(read.head.level, ReadLevel::Any, "nothing is watched any more");
@@ -131,7 +131,7 @@ fn keys_of_another_shard_break_the_transaction() {
     let got = w.take(node);
     w.reply(node, &got, 11, "*1\r\n:7\r\n");
     assert_eq!(w.says(c, &["MULTI", &get_far, "EXEC"]), format!("+OK\r\n+OK\r\n{cross}{abort}"));
-    assert_eq!(w.engine.transaction_bytes(), 0);
+    assert_eq!(w.frontend.transaction_bytes(), 0);
     w.nothing_left();
 }
 
@@ -216,9 +216,9 @@ fn reset_discard_and_a_broken_connection_leave_nothing_behind() {
         let got = w.take(node);
         w.reply(node, &got, 11, "*1\r\n:7\r\n");
         w.says(c, &["MULTI", &set]);
-        assert!(w.engine.transaction_bytes() > 0);
+        assert!(w.frontend.transaction_bytes() > 0);
         w.says(c, end);
-        assert_eq!(w.engine.transaction_bytes(), 0);
+        assert_eq!(w.frontend.transaction_bytes(), 0);
         assert!(w.says(c, &["EXEC"]).starts_with("-ERR EXEC without MULTI"));
         w.says(c, &["MULTI", &set, "EXEC"]);
         let got = w.take(0);
@@ -227,12 +227,12 @@ fn reset_discard_and_a_broken_connection_leave_nothing_behind() {
     }
     let c = w.client();
     w.says(c, &["MULTI", &set]);
-    w.engine.client_broke(c);
+    w.frontend.client_broke(c);
     let c = w.client();
     w.says(c, &[&watch, "MULTI", &set]);
-    w.engine.client_broke(c);
+    w.frontend.client_broke(c);
     w.answer_all("*1\r\n:7\r\n");
-    assert_eq!(w.engine.transaction_bytes(), 0);
+    assert_eq!(w.frontend.transaction_bytes(), 0);
     w.nothing_left();
 }
 

@@ -90,8 +90,8 @@ impl Cluster {
         let mut shards = [vec![State::default()], vec![State::default()]];
         for key in keys {
             let slot = slot_of(key);
-            let owner = w.engine.routing().owner(slot).unwrap();
-            shards[owner.at()][0].owned.insert(slot, w.engine.routing().epoch(slot).0);
+            let owner = w.frontend.routing().owner(slot).unwrap();
+            shards[owner.at()][0].owned.insert(slot, w.frontend.routing().epoch(slot).0);
         }
         let connections = (0..3).map(|node| Connection { node, live: true, ..Connection::default() }).collect();
         let (records, held) = Default::default();
@@ -478,7 +478,7 @@ fn story(seed: u64, clients: usize, steps: usize) {
         check(&w.read(client), &asked.remove(&client).unwrap_or_default(), &values, seed);
     }
     w.nothing_left();
-    assert_eq!(w.engine.backend.write_ids.span(), 0, "seed {seed}");
+    assert_eq!(w.frontend.backend.write_ids.span(), 0, "seed {seed}");
 }
 
 /// Cuts the next line off.

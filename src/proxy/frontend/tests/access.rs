@@ -45,7 +45,7 @@ impl Side {
 
     fn edit(&mut self, default: &str, shop: &str) {
         self.0.follow_users(self.0.guard.users().version + 1, || Some(users(default, shop)));
-        self.0.settle();
+        self.0.run_deferred();
     }
 
     fn connect(&mut self) -> ClientId {
@@ -80,18 +80,18 @@ impl Side {
     }
 
     fn heard(&mut self, client: ClientId) -> String {
-        std::mem::take(&mut self.0.backend.launched)
+        std::mem::take(&mut self.0.backend.enqueued)
             .into_iter()
             .for_each(|request| self.0.answer(request, b"+shard\r\n", None));
         let bytes = self.0.client_output(client).and_then(Outbox::contiguous).unwrap_or_default().to_vec();
         self.0.client_sent(client, bytes.len());
-        self.0.settle();
+        self.0.run_deferred();
         String::from_utf8(bytes).unwrap().trim_end().replace("\r\n", " ")
     }
 
     fn pass(&mut self, ms: u64) {
         self.0.tick(self.0.env.now() + Duration::from_millis(ms), LogTime(1));
-        self.0.settle();
+        self.0.run_deferred();
     }
 
     fn are_connected<const N: usize>(&self, clients: [ClientId; N]) -> [bool; N] {

@@ -30,9 +30,9 @@ impl Side {
 
     /// Answers the request that came as the `at`th of those that are left.
     fn answer(&mut self, at: usize, reply: &[u8]) {
-        let request = self.frontend.backend.launched.remove(at);
+        let request = self.frontend.backend.enqueued.remove(at);
         self.frontend.answer(request, reply, None);
-        self.frontend.settle();
+        self.frontend.run_deferred();
     }
 
     /// What the client can read now.
@@ -59,7 +59,7 @@ fn replies_leave_in_the_order_of_the_requests() {
 fn what_is_for_several_shards_is_cut_and_answered_once() {
     let mut side = Side::new(WorkerLimits::default());
     side.say("DEL a b c d e f g h\r\n");
-    assert_eq!(side.frontend.backend.launched.len(), 2, "one for each shard");
+    assert_eq!(side.frontend.backend.enqueued.len(), 2, "one for each shard");
     side.answer(1, b":3\r\n");
     assert_eq!(side.heard(), "");
     side.answer(0, b":4\r\n");
@@ -70,11 +70,11 @@ fn what_is_for_several_shards_is_cut_and_answered_once() {
 fn a_client_goes_on_when_there_is_room_again() {
     let mut side = Side::new(WorkerLimits { pipeline_depth_max: 2, ..WorkerLimits::default() });
     side.say("GET a\r\nGET b\r\nGET c\r\n");
-    assert_eq!(side.frontend.backend.launched.len(), 2);
+    assert_eq!(side.frontend.backend.enqueued.len(), 2);
     assert!(!side.frontend.wants_input(side.client));
     assert_eq!(side.frontend.env.stats().stalled.get(), 1);
     side.answer(0, b"$-1\r\n");
-    assert_eq!(side.frontend.backend.launched.len(), 2, "the third was taken");
+    assert_eq!(side.frontend.backend.enqueued.len(), 2, "the third was taken");
     side.answer(0, b"$-1\r\n");
     assert!(side.frontend.wants_input(side.client));
     assert_eq!(side.frontend.env.stats().stalled.get(), 0);
@@ -84,10 +84,10 @@ fn a_client_goes_on_when_there_is_room_again() {
 fn a_transaction_is_one_request_with_the_connections_replies_between() {
     let mut side = Side::new(WorkerLimits::default());
     side.say("MULTI\r\nINCR a\r\nPING\r\nEXEC\r\nGET a\r\n");
-    assert_eq!(side.frontend.backend.launched.len(), 1, "what comes behind waits for the answer");
+    assert_eq!(side.frontend.backend.enqueued.len(), 1, "what comes behind waits for the answer");
     side.answer(0, b"*1\r\n:1\r\n");
     assert_eq!(side.heard(), "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:1\r\n+PONG\r\n");
-    assert_eq!(side.frontend.backend.launched.len(), 1);
+    assert_eq!(side.frontend.backend.enqueued.len(), 1);
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn a_blocked_client_is_let_go_and_then_its_next_request_is_taken() {
     side.say("PING\r\n");
     assert_eq!((side.heard(), side.frontend.env.stats().clients_blocked.get()), (String::new(), 1));
     side.frontend.unblock(Unblock::new(1, CancelHow::Timeout));
-    side.frontend.settle();
+    side.frontend.run_deferred();
     assert_eq!((side.heard().as_str(), side.frontend.env.stats().clients_blocked.get()), ("*-1\r\n+PONG\r\n", 0));
 }
 
@@ -107,11 +107,11 @@ fn in_a_pause_requests_wait_and_come_after_it_in_order() {
     let at = |ms| Moment::at(Duration::from_millis(ms));
     side.frontend.pause(at(50), true);
     side.say("GET a\r\nSET a 1\r\nGET a\r\n");
-    assert_eq!(side.frontend.backend.launched.len(), 1, "a read goes on, until a write is before it");
+    assert_eq!(side.frontend.backend.enqueued.len(), 1, "a read goes on, until a write is before it");
     for (ms, count) in [(49, 1), (50, 3)] {
         side.frontend.tick(at(ms), LogTime(ms));
-        side.frontend.settle();
-        assert_eq!(side.frontend.backend.launched.len(), count, "after {ms} ms");
+        side.frontend.run_deferred();
+        assert_eq!(side.frontend.backend.enqueued.len(), count, "after {ms} ms");
     }
 }
 
@@ -129,7 +129,7 @@ fn arguments_that_would_be_multiplied_or_refused_later_are_refused_at_once() {
         let words = Vec::from_iter(line.split(' ').map(str::as_bytes));
         side.frontend.client_data(side.client, &crate::protocol::resp::request::request_of(&words));
         let heard = side.heard();
-        assert!(heard.starts_with(error) && side.frontend.backend.launched.is_empty(), "{line:.30}: {heard}");
+        assert!(heard.starts_with(error) && side.frontend.backend.enqueued.is_empty(), "{line:.30}: {heard}");
     }
 }
 

@@ -240,7 +240,7 @@ impl RoutingTable {
     }
 
     /// Whether slot owners are known, which requires a catalog.
-    pub const fn is_charted(&self) -> bool {
+    pub const fn has_slot_map(&self) -> bool {
         self.cluster.is_some()
     }
 
@@ -258,7 +258,7 @@ impl RoutingTable {
 
     /// Tells shards that have no leader from leaders that cannot be reached from here.
     pub fn reach(&self) -> Reach {
-        if !self.is_charted() {
+        if !self.has_slot_map() {
             return Reach::Starting;
         } else if !self.nodes.iter().any(|node| node.up) {
             return Reach::Nothing;

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::process_gauge::{ProcessGauge, Scarcity};
-use super::reply_queue::{Arrival, Place, ReplyQueue, ReplyRoom, Usage};
+use super::reply_queue::{Arrival, QueuePosition, ReplyQueue, ReplyRoom, Usage};
 use super::worker_part::WorkerPart;
 use crate::net::Moment;
 
@@ -223,7 +223,7 @@ impl WorkerMemory {
         self.with_replies(|replies, usage| replies.judge(reply, usage))
     }
 
-    pub fn review_replies(&mut self, now: Moment, is_deliverable: impl Fn(Place) -> Option<bool>) {
+    pub fn review_replies(&mut self, now: Moment, is_deliverable: impl Fn(QueuePosition) -> Option<bool>) {
         self.with_replies(|replies, usage| replies.review(usage, now, is_deliverable));
     }
 

@@ -40,7 +40,7 @@ pub struct WorkerLimits {
     pub transactions_bytes_max: usize,
     /// Bytes that one node connection may have to send; more requests wait.
     pub link_bytes_max: usize,
-    /// How long a small request may wait for its answer; see [`Self::patience`].
+    /// How long a small request may wait for its answer; see [`Self::timeout`].
     pub request_deadline: Duration,
     /// The largest reply that is accepted from a node.
     pub reply_bytes_max: usize,
@@ -64,7 +64,7 @@ impl WorkerLimits {
     /// The timeout of a request, counted from its last byte. `unanswered_bytes` is the size of its client's unanswered requests, including
     /// this one.
     #[inline]
-    pub fn patience(&self, unanswered_bytes: usize) -> Duration {
+    pub fn timeout(&self, unanswered_bytes: usize) -> Duration {
         deadlines::with_bytes(self.request_deadline, unanswered_bytes)
     }
 

@@ -28,8 +28,8 @@ pub enum ReplyRoom {
 
 /// Identifies a client's request, and orders it by age.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
-    pub born: Moment,
+pub struct QueuePosition {
+    pub accepted_at: Moment,
     pub key: u32,
 }
 
@@ -45,7 +45,7 @@ pub enum ReplyKind {
 /// A reply, or one shard's part of it.
 #[derive(Clone, Copy, Debug)]
 pub struct Arrival {
-    pub place: Place,
+    pub position: QueuePosition,
     pub kind: ReplyKind,
     pub bytes: usize,
     /// The parts of the same reply that were kept earlier.
@@ -95,7 +95,7 @@ struct Queued {
 
 #[derive(Debug, Default)]
 pub struct ReplyQueue {
-    queued: BTreeMap<Place, Queued>,
+    queued: BTreeMap<QueuePosition, Queued>,
     reserved_bytes: usize,
 }
 
@@ -109,20 +109,20 @@ impl ReplyQueue {
         self.reserved_bytes
     }
 
-    pub fn places(&self) -> impl Iterator<Item = Place> {
+    pub fn positions(&self) -> impl Iterator<Item = QueuePosition> {
         self.queued.keys().copied()
     }
 
     /// Whether a request must not be sent yet.
-    pub fn holds(&self, place: Place) -> bool {
-        self.queued.get(&place).is_some_and(|queued| !queued.is_granted)
+    pub fn holds(&self, position: QueuePosition) -> bool {
+        self.queued.get(&position).is_some_and(|queued| !queued.is_granted)
     }
 
     pub fn judge(&mut self, reply: Arrival, usage: Usage) -> ReplyRoom {
         if reply.bytes + reply.kept_bytes > usage.bytes_at(Mark::Message) {
             return ReplyRoom::Never;
         }
-        let granted = self.queued.get(&reply.place).filter(|queued| queued.is_granted);
+        let granted = self.queued.get(&reply.position).filter(|queued| queued.is_granted);
         let fits =
             if granted.is_some() { usage.fits_at_all(reply.kept_bytes) } else { self.has_room_for(reply, usage) };
         if fits && !reply.is_lost {
@@ -131,7 +131,7 @@ impl ReplyQueue {
         if reply.kind == ReplyKind::Impatient || granted.is_some_and(|queued| queued.is_last_try) {
             return ReplyRoom::Never;
         }
-        let queued = self.queued.entry(reply.place).or_default();
+        let queued = self.queued.entry(reply.position).or_default();
         queued.is_write = reply.kind == ReplyKind::Write;
         if std::mem::take(&mut queued.is_granted) {
             self.reserved_bytes -= COPIES * queued.wanted_bytes;
@@ -158,20 +158,20 @@ impl ReplyQueue {
 
     /// Forgets the requests that have ended, and reserves memory for the oldest ones. `is_deliverable` returns `None` for one that has
     /// ended.
-    pub fn review(&mut self, mut usage: Usage, now: Moment, is_deliverable: impl Fn(Place) -> Option<bool>) {
+    pub fn review(&mut self, mut usage: Usage, now: Moment, is_deliverable: impl Fn(QueuePosition) -> Option<bool>) {
         let mut has_progress = false;
         let others_bytes = usage.reserved_bytes.saturating_sub(self.reserved_bytes);
-        self.queued.retain(|place, queued| {
-            let is_deliverable = is_deliverable(*place);
+        self.queued.retain(|position, queued| {
+            let is_deliverable = is_deliverable(*position);
             has_progress |= queued.is_granted && is_deliverable == Some(true);
             if queued.is_granted && is_deliverable.is_none() {
                 self.reserved_bytes -= COPIES * queued.wanted_bytes;
             }
             is_deliverable.is_some()
         });
-        for (place, queued) in self.queued.iter_mut().filter(|(_, queued)| !queued.is_granted) {
+        for (position, queued) in self.queued.iter_mut().filter(|(_, queued)| !queued.is_granted) {
             usage.reserved_bytes = others_bytes + self.reserved_bytes;
-            let is_deliverable = is_deliverable(*place) == Some(true);
+            let is_deliverable = is_deliverable(*position) == Some(true);
             queued.is_granted = match queued.is_write {
                 true => usage.fits(queued.wanted_bytes, Mark::Reserve),
                 false => usage.fits(COPIES * queued.wanted_bytes, Mark::Full),
@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn all_requests_end_within_the_limit_and_little_is_fetched_twice() {
-        let place = |number: usize| Place { born: Moment::default(), key: number as u32 };
+        let position = |number: usize| QueuePosition { accepted_at: Moment::default(), key: number as u32 };
         for seed in 0..40 {
             let mut random = Random::new(seed);
             let mut all = Vec::from_iter((0..REQUESTS).map(|number| draw(number, &mut random)));
@@ -242,11 +242,11 @@ mod tests {
                 // One part of each request arrives in a round, which is the worst order.
                 for number in 0..REQUESTS {
                     let Request { kind, kept_bytes, ref missing, .. } = all[number];
-                    let Some(&bytes) = missing.last().filter(|_| !queue.holds(place(number))) else { continue };
+                    let Some(&bytes) = missing.last().filter(|_| !queue.holds(position(number))) else { continue };
                     let is_deliverable = is_deliverable(&all, number);
                     let missing = missing.len();
                     let reply = Arrival {
-                        place: place(number),
+                        position: position(number),
                         kind,
                         bytes,
                         kept_bytes,
@@ -273,8 +273,8 @@ mod tests {
                 for number in 0..REQUESTS {
                     all[number].is_delivered |= all[number].missing.is_empty() && is_deliverable(&all, number);
                 }
-                let state = |place: Place| {
-                    let number = place.key as usize;
+                let state = |position: QueuePosition| {
+                    let number = position.key as usize;
                     (!all[number].missing.is_empty()).then(|| is_deliverable(&all, number))
                 };
                 queue.review(usage(&all, &queue), Moment::at(Duration::from_millis(10 * round)), state);
@@ -287,15 +287,15 @@ mod tests {
     #[test]
     fn a_request_that_finds_no_room_for_long_fails() {
         let mut queue = ReplyQueue::default();
-        let place = Place { born: Moment::default(), key: 0 };
+        let position = QueuePosition { accepted_at: Moment::default(), key: 0 };
         let kind = ReplyKind::Read;
         let reply =
-            Arrival { place, kind, bytes: 1 << 20, kept_bytes: 0, missing: 1, is_deliverable: true, is_lost: false };
+            Arrival { position, kind, bytes: 1 << 20, kept_bytes: 0, missing: 1, is_deliverable: true, is_lost: false };
         let full = Usage { capacity_bytes: CAPACITY_BYTES, held_bytes: CAPACITY_BYTES, reserved_bytes: 0 };
         assert_eq!(queue.judge(reply, full), ReplyRoom::Later);
         for (waited, is_held) in [(Duration::ZERO, true), (JAM_MAX, false)] {
             queue.review(full, Moment::at(waited), |_| Some(true));
-            assert_eq!(queue.holds(place), is_held);
+            assert_eq!(queue.holds(position), is_held);
         }
         assert_eq!(queue.judge(reply, full), ReplyRoom::Never);
     }

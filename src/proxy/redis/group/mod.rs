@@ -386,7 +386,7 @@ impl Frontend<RedisShards> {
     }
 
     /// Handles a server's role, or the leader that a sentinel reports.
-    pub(super) fn take_role(&mut self, key: usize, asked: Moment, reply: &[u8]) -> Result<(), LinkError> {
+    pub(super) fn receive_role(&mut self, key: usize, asked: Moment, reply: &[u8]) -> Result<(), LinkError> {
         if refuses_connection(reply) || reply.starts_with(b"-NOPERM") {
             return Err(LinkError::Goodbye(first_line(reply)));
         }
@@ -407,7 +407,7 @@ impl Frontend<RedisShards> {
             self.backend.check_role_at_address(key, role)?;
             self.backend.check_identity(key, &self.env)?;
         }
-        if self.backend.servers[at].lanes[0] != key && !self.take_probe(key, role)? {
+        if self.backend.servers[at].lanes[0] != key && !self.receive_probe(key, role)? {
             return Ok(());
         }
         if is_new {
@@ -421,7 +421,7 @@ impl Frontend<RedisShards> {
         server.poll_at = self.env.now() + pause;
         if server.sentinel {
             server.trouble = None;
-            self.backend.take_named(at, reply, &self.env).into_iter().for_each(|server| self.unlist(server));
+            self.backend.receive_named(at, reply, &self.env).into_iter().for_each(|server| self.unlist(server));
             return Ok(());
         }
         if trouble.is_some() && server.trouble != trouble {
@@ -556,7 +556,7 @@ impl Frontend<RedisShards> {
             }
         }
         self.backend.recheck = true;
-        self.settle_lost(key);
+        self.recover_lost(key);
         if is_first && other != NO_LINK {
             self.give_up_link(other, reason);
         }

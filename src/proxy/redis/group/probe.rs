@@ -108,8 +108,8 @@ impl Frontend<RedisShards> {
     }
 
     /// Gives a request's parts a short deadline, and does not wait for unresponsive servers at all.
-    pub(in crate::proxy::redis) fn hurry_parts(&mut self, whole: RequestKey) {
-        let Answer::Scatter(scatter) = &self.requests[whole].answer else { return };
+    pub(in crate::proxy::redis) fn hurry_parts(&mut self, parent: RequestKey) {
+        let Answer::Scatter(scatter) = &self.requests[parent].answer else { return };
         for part in scatter.parts.clone() {
             let leader = self.backend.shards[self.requests[part].shard.at()].leader;
             let is_silent = leader.is_none_or(|leader| self.backend.servers[leader].silent);
@@ -146,7 +146,7 @@ impl Frontend<RedisShards> {
     }
 
     /// Handles a role reported on a connection that is not the primary one. Returns whether it becomes that, which only a probe can.
-    pub(super) fn take_probe(&mut self, key: usize, role: Option<ServerRole>) -> Result<bool, LinkError> {
+    pub(super) fn receive_probe(&mut self, key: usize, role: Option<ServerRole>) -> Result<bool, LinkError> {
         if self.backend.links[key].usage != Use::Probe {
             return Ok(false);
         }

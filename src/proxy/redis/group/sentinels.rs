@@ -17,7 +17,7 @@ const NAMED_MAX: Duration = Duration::from_secs(5);
 
 impl RedisShards {
     /// Handles a sentinel's report of the leader. Returns the servers that have left the group.
-    pub(super) fn take_named(&mut self, sentinel: usize, reply: &[u8], env: &Env) -> Vec<usize> {
+    pub(super) fn receive_named(&mut self, sentinel: usize, reply: &[u8], env: &Env) -> Vec<usize> {
         let it = &mut self.servers[sentinel];
         let shard = it.shard;
         it.named = NamedServer::parse(reply, &it.watched).map(|named| (named, env.now()));

@@ -64,7 +64,7 @@ fn a_server_that_talks_nonsense_is_left() {
     let mut world = World::new();
     let client = world.client();
     let node = world.sockets.iter().find(|(_, socket)| socket.addr == "h:1").map(|(node, _)| *node).unwrap();
-    world.engine.node_data(NodeIndex(node), b"+nobody asked\r\n");
+    world.frontend.node_data(NodeIndex(node), b"+nobody asked\r\n");
     world.turn();
     assert!(!world.sockets.contains_key(&node) || world.sockets[&node].id > 1);
     world.pass(300);

@@ -27,11 +27,11 @@ fn each_client_reads_and_writes_its_database() {
     world.pass(500);
     assert_eq!(world.asks(client, &format!("GET {a}\nINCR {a}\nRESET\nGET {a}")), "$1 3 :4 +RESET $1 0");
     world
-        .engine
+        .frontend
         .follow(&config(&FILE.replace("version = 1", "version = 2\nremap = true").replace("name = 'b'", "name = 'c'")));
     world.pass(500);
     assert_eq!(world.asks(client, &format!("SELECT 3\nGET {a}\nSET {b} 4\nGET {b}")), "+OK $1 4 +OK $1 4");
-    world.engine.client_broke(client);
+    world.frontend.client_broke(client);
     world.pass(61_000);
     assert!(world.sockets.values().all(|socket| socket.database == 0), "nobody uses it any more");
 }
@@ -46,7 +46,7 @@ fn what_is_counted_does_not_grow_with_databases_that_come_and_go() {
         world.send(client, &format!("SELECT 3\nGET {a}\nSELECT 0"));
         world.pass(61_500);
         assert_eq!(world.heard(client), "+OK $-1 +OK");
-        counted.push(world.engine.env.stats().reads().len());
+        counted.push(world.frontend.env.stats().reads().len());
     }
     assert_eq!(counted, [1, 1, 1]);
 }
@@ -60,7 +60,10 @@ fn a_database_that_a_server_does_not_have_is_refused() {
         world.send(client, &format!("SELECT 16\nSET {a} 1"));
         world.pass(50);
         assert_eq!(world.heard(client), "-ERR DB index is out of range +OK");
-        assert!(world.engine.env.stats().nodes().iter().all(|server| server.up.get() == 1), "they are up all the same");
+        assert!(
+            world.frontend.env.stats().nodes().iter().all(|server| server.up.get() == 1),
+            "they are up all the same"
+        );
     }
     let connects: usize = world.servers.values().map(|server| server.connects).sum();
     for _ in 0..20 {

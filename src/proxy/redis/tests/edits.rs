@@ -10,7 +10,7 @@ fn servers_that_go_answer_what_they_have() {
     world.server("h:1").frozen = true;
     world.send(client, &format!("INCR {a}\nSET {b} 1"));
     world.fail_over("h:1", "h:2");
-    world.engine.follow(&config(&FILE.replace("['h:1', 'h:2']", "['h:2']").replace("version = 1", "version = 2")));
+    world.frontend.follow(&config(&FILE.replace("['h:1', 'h:2']", "['h:2']").replace("version = 1", "version = 2")));
     world.turn();
     world.server("h:1").replica = false;
     world.thaw("h:1");
@@ -28,10 +28,10 @@ fn clients_wait_on_though_their_server_has_the_place_of_another_groups_old_leade
     let client = world.client();
     // All servers of the first group are others now, and do not answer yet.
     let moved = FILE.replace("['h:1', 'h:2']", "['h:8']").replace("version = 1", "version = 2");
-    world.engine.follow(&config(&moved));
+    world.frontend.follow(&config(&moved));
     world.pass(100);
     world.servers.insert("h:5".to_owned(), Server { replica: true, ..Server::default() });
-    world.engine.follow(&config(&moved.replace("'h:4'", "'h:4', 'h:5'").replace("version = 2", "version = 3")));
+    world.frontend.follow(&config(&moved.replace("'h:4'", "'h:4', 'h:5'").replace("version = 2", "version = 3")));
     world.pass(100);
     world.fail_over("h:3", "h:5");
     world.pass(2_500);
@@ -51,7 +51,7 @@ fn a_shard_more_takes_its_slots_at_once() {
     let more = format!("{FILE}[[shard]]\nname = 'c'\nkind = 'redis'\nservers = ['h:7']\n")
         .replace("version = 1", "version = 2");
     world.servers.insert("h:7".to_owned(), Server::default());
-    world.engine.follow(&config(&more));
+    world.frontend.follow(&config(&more));
     world.pass(50);
     let client = world.client();
     let key = (0..).map(|i| format!("k{i}")).find(|k| Slot::of_key(k.as_bytes()).number() > 11_000).unwrap();
@@ -61,7 +61,7 @@ fn a_shard_more_takes_its_slots_at_once() {
     world.server("h:7").dead = true;
     world.break_server("h:7");
     world.send(client, &format!("SET {key} 2"));
-    world.engine.follow(&config(&FILE.replace("version = 1", "version = 3")));
+    world.frontend.follow(&config(&FILE.replace("version = 1", "version = 3")));
     world.pass(50);
     assert_eq!(world.heard(client), "+OK");
     assert_eq!(world.done("h:3"), [format!("SET {key} 2")]);
@@ -95,7 +95,7 @@ fn what_waits_with_several_keys_is_given_up_where_they_part() {
     world.send(together, &format!("MSET {low} 2 {near} 2"));
     assert_eq!(world.done("h:1"), [format!("DEL {first}")]);
     let (before_b, _) = FILE.split_once("[[shard]]\nname = 'b'").unwrap();
-    world.engine.follow(&config(&format!("{before_b}{c}").replace("version = 1", "version = 2\nremap = true")));
+    world.frontend.follow(&config(&format!("{before_b}{c}").replace("version = 1", "version = 2\nremap = true")));
     world.pass(50);
     for client in parted {
         let heard = world.heard(client);
@@ -104,5 +104,5 @@ fn what_waits_with_several_keys_is_given_up_where_they_part() {
     assert_eq!(world.heard(together), "+OK");
     assert_eq!(world.done("h:1"), [format!("MSET {low} 2 {near} 2")]);
     assert_eq!(world.done("h:7"), Vec::<String>::new());
-    assert_eq!(world.engine.backpressure.waiting(), (0, 0));
+    assert_eq!(world.frontend.backpressure.waiting(), (0, 0));
 }

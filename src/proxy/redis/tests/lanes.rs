@@ -37,7 +37,7 @@ fn a_lane_that_is_refused_at_its_greeting_is_tried_again_after_pauses() {
         world.server("h:1").refuses_hello = None;
         world.pass(1_500);
         assert_eq!(world.heard(new), "$1 1");
-        assert!(world.engine.is_ready());
+        assert!(world.frontend.is_ready());
     }
 }
 

@@ -8,7 +8,7 @@ impl World {
         let message = format!("*{}\r\n{}", words.len(), words.iter().map(|word| bulk(word)).collect::<String>());
         let listening = self.sockets.iter().filter(|(_, socket)| socket.addr == addr && socket.listens);
         for node in listening.map(|(node, _)| *node).collect::<Vec<_>>() {
-            self.engine.node_data(NodeIndex(node), message.as_bytes());
+            self.frontend.node_data(NodeIndex(node), message.as_bytes());
         }
         self.turn();
     }
@@ -36,7 +36,7 @@ fn all_clients_listen_on_one_connection_to_each_group() {
         );
     }
     assert_eq!(world.done("h:1").len(), 2, "one listens still");
-    world.engine.client_broke(clients[0]);
+    world.frontend.client_broke(clients[0]);
     world.turn();
     assert_eq!(world.done("h:1"), ["unsubscribe c"]);
     world.says("h:1", &["message", "c", "late"]);
@@ -120,10 +120,10 @@ fn who_does_not_read_its_messages_is_disconnected() {
     let (feed, payload) = (*world.sockets.iter().find(|(_, socket)| socket.listens).unwrap().0, "x".repeat(1 << 20));
     let message = format!("*3\r\n{}{}{}", bulk("message"), bulk("c"), bulk(&payload));
     for _ in 0..40 {
-        world.engine.node_data(NodeIndex(feed), message.as_bytes());
+        world.frontend.node_data(NodeIndex(feed), message.as_bytes());
         // One of them reads.
-        let bytes = world.engine.client_output(good).map_or(0, |output| output.waiting_bytes());
-        world.engine.client_sent(good, bytes);
+        let bytes = world.frontend.client_output(good).map_or(0, |output| output.waiting_bytes());
+        world.frontend.client_sent(good, bytes);
     }
     world.turn();
     assert_eq!(world.closed, [slow]);

@@ -113,7 +113,7 @@ struct Socket {
 }
 
 struct World {
-    engine: RedisFrontend,
+    frontend: RedisFrontend,
     now: Moment,
     servers: BTreeMap<String, Server>,
     sockets: BTreeMap<u32, Socket>,
@@ -160,7 +160,7 @@ impl World {
         let process = Arc::new(Process::new(vec![stats.clone()], ServerStats::default(), Clock::system()));
         let shared = Shared { stats, process, server_state: Arc::new(ServerState::default()) };
         let mut world = Self {
-            engine: RedisFrontend::new(settings, shared, Moment::default()),
+            frontend: RedisFrontend::new(settings, shared, Moment::default()),
             now: Moment::default(),
             servers: BTreeMap::new(),
             sockets: BTreeMap::new(),
@@ -178,10 +178,10 @@ impl World {
                 world.servers.insert(addr.to_string(), Server { replica: at > 0, replicas, ..Server::default() });
             }
         }
-        world.engine.follow(&config);
+        world.frontend.follow(&config);
         world.pass(1);
         world.pass(1);
-        assert!(world.engine.is_ready());
+        assert!(world.frontend.is_ready());
         world
     }
 
@@ -197,31 +197,31 @@ impl World {
     fn pass(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(10) {
             self.now = self.now + Duration::from_millis(ms.min(10));
-            self.engine.tick(self.now, LogTime(1));
+            self.frontend.tick(self.now, LogTime(1));
             self.turn();
         }
     }
 
     fn turn(&mut self) {
         loop {
-            self.engine.at(self.now);
-            self.engine.settle();
-            let actions = self.engine.take_actions();
+            self.frontend.at(self.now);
+            self.frontend.run_deferred();
+            let actions = self.frontend.take_actions();
             let busy = !actions.is_empty();
             actions.into_iter().for_each(|order| self.carry_out(order));
-            let nodes = self.engine.dirty_nodes();
-            let clients = self.engine.dirty_clients();
-            if !busy && nodes.is_empty() && clients.is_empty() && !self.engine.is_unsettled() {
+            let nodes = self.frontend.dirty_nodes();
+            let clients = self.frontend.dirty_clients();
+            if !busy && nodes.is_empty() && clients.is_empty() && !self.frontend.has_deferred_work() {
                 return;
             }
             for node in &nodes {
                 self.flush_node(*node);
             }
             for key in clients {
-                let Some(output) = self.engine.client_output(key) else { continue };
+                let Some(output) = self.frontend.client_output(key) else { continue };
                 let bytes = drain(output);
                 self.outputs.entry(key).or_default().extend_from_slice(&bytes);
-                self.engine.client_sent(key, bytes.len());
+                self.frontend.client_sent(key, bytes.len());
             }
             nodes.into_iter().for_each(|node| self.answer(node));
         }
@@ -238,21 +238,21 @@ impl World {
                         let refused = server.refuses_connections;
                         let socket = Socket { addr, id: server.next_id, refused, ..Socket::default() };
                         self.sockets.insert(node.0, socket);
-                        self.engine.node_connected(node);
+                        self.frontend.node_connected(node);
                     }
-                    _ => self.engine.node_lost(node, &LinkError::Socket("connection refused".to_owned())),
+                    _ => self.frontend.node_lost(node, &LinkError::Socket("connection refused".to_owned())),
                 }
             }
             Action::Disconnect(node) => drop(self.sockets.remove(&node.0)),
             Action::CloseClient(client) => self.closed.push(client.id),
-            Action::Unblock(unblock) => self.engine.unblock(unblock),
+            Action::Unblock(unblock) => self.frontend.unblock(unblock),
             _ => {}
         }
     }
 
     fn flush_node(&mut self, node: NodeIndex) {
         let Some(socket) = self.sockets.get_mut(&node.0) else { return };
-        let mut bytes = drain(self.engine.node_output(node));
+        let mut bytes = drain(self.frontend.node_output(node));
         let mut breaks = false;
         if let Some((addr, left)) = &mut self.breaks_after
             && *addr == socket.addr
@@ -261,7 +261,7 @@ impl World {
             bytes.truncate(*left);
             *left -= bytes.len();
         }
-        self.engine.node_sent(node, bytes.len());
+        self.frontend.node_sent(node, bytes.len());
         if socket.cut {
             bytes.clear();
         }
@@ -279,7 +279,7 @@ impl World {
         while let Some(socket) = self.sockets.get_mut(&node.0).filter(|socket| !socket.replies.is_empty()) {
             let count = socket.replies.len().min(self.read_bytes_max);
             let bytes: Vec<u8> = socket.replies.drain(..count).collect();
-            self.engine.node_data(node, &bytes);
+            self.frontend.node_data(node, &bytes);
         }
         let hangs_up = |socket: &Socket| self.servers[&socket.addr].hangs_up;
         if self.sockets.get(&node.0).is_some_and(hangs_up) {
@@ -319,7 +319,7 @@ impl World {
 
     fn break_socket(&mut self, node: u32) {
         self.sockets.remove(&node);
-        self.engine.node_lost(NodeIndex(node), &LinkError::Socket("connection reset by peer".to_owned()));
+        self.frontend.node_lost(NodeIndex(node), &LinkError::Socket("connection reset by peer".to_owned()));
     }
 
     /// A server carries out all that it has got, and goes on.
@@ -346,7 +346,7 @@ impl World {
     fn client_at(&mut self, level: ReadLevel) -> ClientId {
         let session = Session::new(self.next_client, level, self.now);
         self.next_client += 1;
-        self.engine.client_opened(session, None, None)
+        self.frontend.client_opened(session, None, None)
     }
 
     /// A client sends requests, one a line, as one piece.
@@ -355,8 +355,8 @@ impl World {
         for line in lines.lines() {
             write_array(&mut bytes, line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
         }
-        self.engine.at(self.now);
-        self.engine.client_data(client, &bytes);
+        self.frontend.at(self.now);
+        self.frontend.client_data(client, &bytes);
         self.turn();
     }
 

@@ -61,15 +61,15 @@ fn a_client_that_waits_holds_up_nobody_and_may_go() {
     assert_eq!(world.heard(client), "", "no deadline ends it");
     let node = world.sockets.iter().find(|(_, socket)| socket.blocked.is_some()).map(|(node, _)| *node).unwrap();
     let id = world.sockets[&node].id;
-    world.engine.unblock(Unblock::new(1, CancelHow::Unblocked));
+    world.frontend.unblock(Unblock::new(1, CancelHow::Unblocked));
     world.turn();
     assert_eq!(world.servers.values().flat_map(|server| server.unblocked.clone()).collect::<Vec<_>>(), [id]);
-    world.engine.node_data(NodeIndex(node), b"*2\r\n$1\r\nq\r\n$1\r\nv\r\n");
+    world.frontend.node_data(NodeIndex(node), b"*2\r\n$1\r\nq\r\n$1\r\nv\r\n");
     world.turn();
     assert_eq!(world.heard(client), "*2 $1 q $1 v");
     world.sockets.get_mut(&node).unwrap().blocked = None;
     world.send(client, &format!("BLPOP q{a} 0"));
-    world.engine.client_ended(client);
+    world.frontend.client_ended(client);
     world.turn();
     assert!(world.closed.contains(&client) && !world.sockets.contains_key(&node), "its server is to notice");
 }
@@ -82,10 +82,10 @@ fn a_wait_without_a_leader_can_be_ended() {
     world.server("h:1").dead = true;
     world.break_server("h:1");
     world.send(client, &format!("BLPOP {a} 0"));
-    world.engine.unblock(Unblock::new(1, CancelHow::Timeout));
+    world.frontend.unblock(Unblock::new(1, CancelHow::Timeout));
     world.turn();
     assert_eq!(world.heard(client), "*-1");
-    assert_eq!(world.engine.backpressure.waiting().0, 0);
+    assert_eq!(world.frontend.backpressure.waiting().0, 0);
 }
 
 #[test]
@@ -94,13 +94,13 @@ fn what_comes_while_a_client_waits_is_taken_when_it_waits_no_more() {
     let mut world = World::new();
     let client = world.client();
     world.send(client, &format!("BLPOP q{a} 0"));
-    assert!(world.engine.wants_input(client), "its end is to be noticed");
+    assert!(world.frontend.wants_input(client), "its end is to be noticed");
     world.send(client, "PING");
     world.send(client, "PING 2");
     assert_eq!(world.heard(client), "");
     let node = world.sockets.iter().find(|(_, socket)| socket.blocked.is_some()).map(|(node, _)| *node).unwrap();
     world.sockets.get_mut(&node).unwrap().blocked = None;
-    world.engine.node_data(NodeIndex(node), b"*2\r\n$1\r\nq\r\n$1\r\nv\r\n");
+    world.frontend.node_data(NodeIndex(node), b"*2\r\n$1\r\nq\r\n$1\r\nv\r\n");
     world.turn();
     world.turn();
     assert_eq!(world.heard(client), "*2 $1 q $1 v +PONG $1 2");
@@ -122,13 +122,13 @@ fn what_was_watched_in_another_group_is_not_guarded() {
             let mut world = World::new();
             let client = world.client();
             assert_eq!(world.asks(client, &format!("SET {a} 1\nWATCH {a}\nGET {a}")), "+OK +OK $1 1");
-            world.engine.follow(&swapped());
+            world.frontend.follow(&swapped());
             world.pass(50);
             if reads_between {
                 assert_eq!(world.asks(client, &format!("GET {a}")), "$-1");
             }
             if and_back {
-                world.engine.follow(&config(&FILE.replace("version = 1", "version = 3")));
+                world.frontend.follow(&config(&FILE.replace("version = 1", "version = 3")));
                 world.pass(50);
             }
             world.done("h:1");
@@ -147,10 +147,10 @@ fn nobody_waits_in_a_group_that_has_the_slot_no_more() {
     let mut world = World::new();
     let client = world.client();
     world.send(client, &format!("BLPOP {a} 0"));
-    world.engine.follow(&config(&FILE.replace("version = 1", "version = 2")));
+    world.frontend.follow(&config(&FILE.replace("version = 1", "version = 2")));
     world.pass(50);
     assert_eq!(world.heard(client), "", "its slot has stayed");
-    world.engine.follow(&swapped());
+    world.frontend.follow(&swapped());
     world.pass(50);
     assert!(world.heard(client).is_empty() && world.closed == [client]);
     assert!(world.sockets.values().all(|socket| socket.blocked.is_none()), "its server is to notice");
@@ -166,7 +166,7 @@ fn what_is_watched_while_slots_go_to_another_group_is_not_guarded() {
     let client = world.client();
     world.server("h:1").frozen = true;
     world.send(client, &format!("WATCH {a}"));
-    world.engine.follow(&swapped());
+    world.frontend.follow(&swapped());
     world.turn();
     world.thaw("h:1");
     world.pass(100);
@@ -182,7 +182,7 @@ fn what_is_watched_twice_is_guarded_in_one_place() {
     let client = world.client();
     world.send(client, &format!("WATCH {a}"));
     let one = FILE.replace("name = 'b'", "name = 'b'\nweight = 0").replace("version = 1", "version = 2\nremap = true");
-    world.engine.follow(&config(&one));
+    world.frontend.follow(&config(&one));
     world.pass(50);
     let heard = world.asks(client, &format!("WATCH {b}\nMULTI\nSET {a} 1\nEXEC"));
     assert!(heard.ends_with("*1 +OK"), "the group of what was watched before is the same: {heard}");

@@ -117,7 +117,7 @@ fn one_server_under_two_addresses_leads_once() {
         world.server(addr).run = run;
     }
     world.leads_to.insert("vip:1", vec!["h:1"]);
-    world.engine.follow(&config(&file));
+    world.frontend.follow(&config(&file));
     world.break_server("h:1");
     world.pass(500);
     let client = world.client();
@@ -220,7 +220,7 @@ fn a_renewed_connection_loses_no_reply_and_keeps_the_order() {
     world.server("h:1").frozen = true;
     world.send(client, &format!("SET {key} 1"));
     let (&old, _) = world.sockets.iter().find(|(_, socket)| socket.addr == "h:1").unwrap();
-    world.engine.renew_link(old as usize);
+    world.frontend.renew_link(old as usize);
     world.send(client, &format!("GET {key}"));
     world.pass(100);
     world.thaw("h:1");

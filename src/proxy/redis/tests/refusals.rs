@@ -52,7 +52,7 @@ fn a_busy_leader_stays_one_and_says_so_itself() {
         assert!(world.asks(client, &format!("SET {a} 1")).starts_with("-BUSY Redis is busy running a script"));
         world.pass(1_000);
     }
-    assert!(world.engine.is_ready());
+    assert!(world.frontend.is_ready());
     world.server("h:1").busy = false;
     assert_eq!(world.asks(client, &format!("SET {a} 1")), "+OK");
     world.server("h:2").busy = true;
@@ -86,7 +86,7 @@ fn a_wait_that_a_demoted_leader_ends_goes_on_at_the_next() {
     world.fail_over("h:1", "h:2");
     world.sockets.get_mut(&node).unwrap().blocked = None;
     let ended = b"-UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)\r\n";
-    world.engine.node_data(NodeIndex(node), ended);
+    world.frontend.node_data(NodeIndex(node), ended);
     world.turn();
     world.pass(500);
     assert_eq!(world.heard(client), "");
@@ -108,7 +108,9 @@ fn a_wait_is_not_of_unknown_outcome_because_the_leader_changed_before_its_end_wa
     world.pass(100);
     assert_eq!(world.heard(other), "+OK", "the next one leads");
     assert!(world.sockets.contains_key(&node), "the last words of the old one count");
-    world.engine.node_data(NodeIndex(node), b"-UNBLOCKED force unblock from blocking operation, it leads no more\r\n");
+    world
+        .frontend
+        .node_data(NodeIndex(node), b"-UNBLOCKED force unblock from blocking operation, it leads no more\r\n");
     world.turn();
     world.pass(100);
     assert_eq!(world.heard(client), "");

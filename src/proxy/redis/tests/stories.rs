@@ -155,12 +155,12 @@ fn who_is_gone_leaves_nothing_behind() {
     world.server("h:1").frozen = true;
     let client = world.client();
     world.send(client, &format!("GET {a}\nMGET {a} {b}\nSET {b} 1"));
-    world.engine.client_broke(client);
+    world.frontend.client_broke(client);
     world.thaw("h:1");
     world.pass(200);
     let other = world.client();
     assert_eq!(world.asks(other, &format!("GET {a}\nGET {b}")), "$-1 $1 1");
-    assert_eq!((world.engine.requests.used(), world.engine.backpressure.waiting().0), (0, 0));
+    assert_eq!((world.frontend.requests.used(), world.frontend.backpressure.waiting().0), (0, 0));
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn large_requests_and_replies_may_take_longer() {
     world.execute(node);
     world.server("h:1").frozen = true;
     let first: Vec<u8> = world.sockets.get_mut(&node).unwrap().replies.drain(..4 << 20).collect();
-    world.engine.node_data(NodeIndex(node), &first);
+    world.frontend.node_data(NodeIndex(node), &first);
     world.pass(500);
     assert_eq!(world.heard(large), "");
     world.thaw("h:1");

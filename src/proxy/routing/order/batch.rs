@@ -26,7 +26,7 @@ use crate::proxy::process::{Callee, ClientId, CommandClass, OrderLimit};
 use crate::proxy::routing::backend::Backend;
 use crate::proxy::routing::capabilities::Capability;
 use crate::proxy::routing::cross_shard::Destination;
-use crate::proxy::routing::route::Place;
+use crate::proxy::routing::route::KeyLocation;
 use crate::topology::Slot;
 use crate::topology::gates::{BATCH_DATABASES_FROM, BATCHES_FROM};
 
@@ -151,7 +151,7 @@ impl<B: Backend> Frontend<B> {
     pub(super) fn may_batch(&self, id: ClientId) -> bool {
         let client = &self.clients[id];
         B::CrossShard::SUPPORT.is_some()
-            && self.backend.offered_level() >= BATCHES_FROM
+            && self.backend.enabled_level() >= BATCHES_FROM
             && client.protocol() == ClientProtocol::Redis
             && client.session.tracking().is_none()
             && !self.env.server_state().is_monitored()
@@ -174,7 +174,7 @@ impl<B: Backend> Frontend<B> {
             // It is only queued, unless it goes to the script registry.
             (Some(_), _) => spec.route != Route::Script || !spec.keys.is_empty(),
             (None, CommandId::Multi) => true,
-            (None, CommandId::Select) => self.backend.offered_level() >= BATCH_DATABASES_FROM,
+            (None, CommandId::Select) => self.backend.enabled_level() >= BATCH_DATABASES_FROM,
             (None, _) if is_tie_breaker(session, spec, args) => false,
             (None, _) => can_be_item(spec, args) && self.fits_batch(id, spec, args, args.bytes().len()),
         };
@@ -212,7 +212,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Adds an accepted request to the batch or run that is forming, or starts a batch with a cross-shard request if it can.
     #[inline(never)]
-    pub(crate) fn launch_batched(&mut self, key: RequestKey, mut destination: Destination<B::CrossShard>) {
+    pub(crate) fn enqueue_batched(&mut self, key: RequestKey, mut destination: Destination<B::CrossShard>) {
         let request = &self.requests[key];
         let (id, body) = (request.client, request.body());
         if self.clients[id].order.stage == Stage::Reading {
@@ -222,29 +222,29 @@ impl<B: Backend> Frontend<B> {
         let is_plain = !request.delivery.awaited && (!is_transaction(request) || batch::watches_nothing(body));
         let changes_registry = matches!(&request.answer, Answer::Exec(plan) if plan.changes_registry);
         if is_first && (changes_registry || body.len() > BYTES_MAX) {
-            return self.launch_alone(key, destination);
+            return self.enqueue_alone(key, destination);
         }
-        let (Destination::Shard(place) | Destination::Coordinator(place, _)) = destination;
-        let mut slots = Vec::from_iter(place.slot);
+        let (Destination::Shard(location) | Destination::Coordinator(location, _)) = destination;
+        let mut slots = Vec::from_iter(location.slot);
         let parsed = if is_transaction(request) { RequestBody::Transaction(body) } else { RequestBody::Command(body) };
         parsed.put_slots(request.selection, &mut Vec::new(), &mut slots);
         if is_first && (slots.len() > SLOTS_MAX.into() || self.backend.is_any_down(slots.iter().copied())) {
-            return self.launch_alone(key, destination);
+            return self.enqueue_alone(key, destination);
         }
         if let Destination::Coordinator(coordinator, _) = &mut destination
             && let Some(hot) = self.hot_slots.choose(&slots)
-            && let Some(place) = self.backend.place_of(slots[hot])
+            && let Some(location) = self.backend.locate_slot(slots[hot])
         {
-            *coordinator = place;
+            *coordinator = location;
             slots.swap(0, hot);
         }
         if is_first && !(self.may_batch(id) && is_plain) {
-            return self.launch_alone(key, destination);
+            return self.enqueue_alone(key, destination);
         }
         let is_cross_shard = matches!(destination, Destination::Coordinator(..));
         // Its shard would need it with a write ID for each slot (R10).
-        let is_split =
-            place.many && by_id(request.command.id()).is_some_and(|spec| matches!(spec.route, Route::Split(_)));
+        let is_split = location.is_multi_slot
+            && by_id(request.command.id()).is_some_and(|spec| matches!(spec.route, Route::Split(_)));
         let needs_locks = is_cross_shard && by_id(request.command.id()).and_then(merge_of_read).is_none();
         let may_stray = may_have_calls(body) || by_id(request.command.id()).is_some_and(CommandSpec::is_sort);
         let order = &mut self.clients[id].order;
@@ -257,7 +257,7 @@ impl<B: Backend> Frontend<B> {
         batch.items.push_back(Item { key, slots, is_coordinated: is_cross_shard || is_split, may_stray });
         let request = &mut self.requests[key];
         request.state = State::Scattered;
-        request.shard = place.shard;
+        request.shard = location.shard;
     }
 }
 
@@ -279,14 +279,14 @@ impl<B: Backend> Frontend<B> {
                 client.order.batch = None;
                 return;
             };
-            match self.backend.place_of(first.slots[0]).zip(B::CrossShard::SUPPORT) {
+            match self.backend.locate_slot(first.slots[0]).zip(B::CrossShard::SUPPORT) {
                 _ if client.order.stage == Stage::Aborted => self.fail_item(id, &Cause::EarlierFailure.not_executed()),
                 None => self.fail_item(id, errors::NO_OWNER),
-                Some((place, cross_shard)) if batch.items.len() == 1 || client.order.pacer.singles > 0 => {
+                Some((location, cross_shard)) if batch.items.len() == 1 || client.order.pacer.singles > 0 => {
                     client.order.pacer.singles = client.order.pacer.singles.saturating_sub(1);
-                    self.send_singly(id, place, cross_shard);
+                    self.send_singly(id, location, cross_shard);
                 }
-                Some((place, cross_shard)) => self.send_carrier(id, Destination::Coordinator(place, cross_shard)),
+                Some((location, cross_shard)) => self.send_carrier(id, Destination::Coordinator(location, cross_shard)),
             }
         }
     }
@@ -307,15 +307,15 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Routes the first item again, because its slots may have moved.
-    fn send_singly(&mut self, id: ClientId, place: Place, cross_shard: B::CrossShard) {
+    fn send_singly(&mut self, id: ClientId, location: KeyLocation, cross_shard: B::CrossShard) {
         let Some(Item { key, slots, is_coordinated, may_stray }) = self.pop_item(id) else { return };
         let destination = if is_coordinated || !self.are_in_one_shard(&slots) {
-            Destination::Coordinator(place, cross_shard)
+            Destination::Coordinator(location, cross_shard)
         } else {
-            Destination::Shard(Place { many: slots.iter().any(|slot| *slot != slots[0]), ..place })
+            Destination::Shard(KeyLocation { is_multi_slot: slots.iter().any(|slot| *slot != slots[0]), ..location })
         };
         let request = &mut self.requests[key];
-        request.deadline.discount(self.env.now().since(request.born));
+        request.deadline.discount(self.env.now().since(request.accepted_at));
         let is_last = self.clients[id].order.batch.as_ref().is_some_and(|batch| batch.items.is_empty());
         if is_last && matches!(destination, Destination::Coordinator(..)) && self.begin_read_only(key, slots[0]) {
             return;
@@ -330,7 +330,7 @@ impl<B: Backend> Frontend<B> {
         }
         request.state = State::Waiting;
         self.await_answer(key);
-        self.launch_alone(key, destination);
+        self.enqueue_alone(key, destination);
     }
 
     fn send_carrier(&mut self, id: ClientId, coordinator: Destination<B::CrossShard>) {
@@ -341,7 +341,7 @@ impl<B: Backend> Frontend<B> {
         let mut database = selection.database;
         for request in batch.items.iter().map(|item| &self.requests[item.key]) {
             if request.selection.database != database && !planted::is(Bug::BatchKeepsDatabase) {
-                debug_assert!(self.backend.offered_level() >= BATCH_DATABASES_FROM, "an older node would misread it");
+                debug_assert!(self.backend.enabled_level() >= BATCH_DATABASES_FROM, "an older node would misread it");
                 database = request.selection.database;
                 put_select(&mut body, database);
             }
@@ -352,10 +352,10 @@ impl<B: Backend> Frontend<B> {
                 }
             }
         }
-        let key = self.requests.claim(
+        let key = self.requests.allocate(
             id,
             self.env.now(),
-            Deadline::after(self.env.now(), self.env.settings().limits.patience(body.len())),
+            Deadline::after(self.env.now(), self.env.settings().limits.timeout(body.len())),
         );
         batch.carrier = Some(key);
         let carrier = &mut self.requests[key];
@@ -365,7 +365,7 @@ impl<B: Backend> Frontend<B> {
         carrier.answer = Answer::Batch(callees.into());
         carrier.fill_with(body);
         self.env.stats().batches.add(1);
-        self.launch_alone(key, coordinator);
+        self.enqueue_alone(key, coordinator);
     }
 
     /// Distributes the answer to a carrier, and sends the items that remain.

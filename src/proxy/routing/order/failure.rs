@@ -12,7 +12,7 @@ use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{ClientProtocol, PortRole, Request, RequestKey, Session, State};
 use crate::proxy::frontend::Frontend;
 use crate::proxy::process::{ClientId, CommandClass, OrderLimit, ShardIndex};
-use crate::proxy::routing::backend::{Backend, Taken};
+use crate::proxy::routing::backend::{Acceptance, Backend};
 
 /// Memcached's `get` and its like. libmemcached takes an error line for a miss, and its caller may then overwrite the value.
 const RETRIEVALS: [CommandId; 4] =
@@ -37,13 +37,13 @@ impl<B: Backend> Frontend<B> {
     pub(crate) fn review_error(&mut self, key: RequestKey, error: &[u8]) -> Option<Vec<u8>> {
         let id = self.requests[key].client;
         if self.clients[id].session.role() == PortRole::Replica
-            && let Some(place) = error[1..].strip_prefix(errors::READ_ONLY_SCRIPT.as_bytes())
+            && let Some(location) = error[1..].strip_prefix(errors::READ_ONLY_SCRIPT.as_bytes())
         {
             let mut spans = Vec::new();
             let call = command_of(self.requests[key].body(), &mut spans);
             return Some(match call.and_then(|(spec, args)| self.redirect_to_master(id, spec, args)) {
                 Some(moved) => format!("-{moved}\r\n").into(),
-                None => [b"-", errors::READ_ONLY_PORT.as_bytes(), place].concat(),
+                None => [b"-", errors::READ_ONLY_PORT.as_bytes(), location].concat(),
             });
         }
         let outage = self.note_error(key, error)?;
@@ -161,12 +161,12 @@ impl<B: Backend> Frontend<B> {
         id: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
-    ) -> Option<Taken> {
+    ) -> Option<Acceptance> {
         self.clients[id].order.has_skipped = true;
         let client = &self.clients[id];
         if client.order.is_aborted() && spec.may_wait(args) {
             self.clients.close_after_replies(id);
-            return Some(Taken::Yes);
+            return Some(Acceptance::Accepted);
         }
         let may_fail = reaches_shard(spec, client.session.in_multi())
             && spec.id != CommandId::Watch
@@ -182,12 +182,12 @@ impl<B: Backend> Frontend<B> {
 
     /// Postpones or refuses a request while the proxy knows too little about the cluster to send it.
     #[cold]
-    pub(crate) fn take_unrouted(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
+    pub(crate) fn handle_unrouted(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Acceptance {
         self.block_unrouted(id, spec, args).unwrap_or_else(|| self.refuse_without_owner(id))
     }
 
     /// Keeps a blocking command waiting, up to its own timeout. Returns `None` for other requests.
-    pub(crate) fn block_unrouted(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Option<Taken> {
+    pub(crate) fn block_unrouted(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Option<Acceptance> {
         let client = &mut self.clients[id];
         if !B::RETRIES
             || !spec.may_wait(args)
@@ -208,6 +208,6 @@ impl<B: Backend> Frontend<B> {
             let mut reply = ReplyWriter::new(out, resp3);
             if spec.times_out_empty() { reply.array(0) } else { reply.null_array() }
         });
-        Some(Taken::Yes)
+        Some(Acceptance::Accepted)
     }
 }

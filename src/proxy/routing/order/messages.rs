@@ -20,7 +20,7 @@ use crate::protocol::resp::request::{Args, Span};
 use crate::proxy::clients::{Answer, Deferred, NO_REPLIES, ReplyPlan, RequestKey, State};
 use crate::proxy::frontend::Frontend;
 use crate::proxy::process::ClientId;
-use crate::proxy::routing::backend::{Backend, Taken};
+use crate::proxy::routing::backend::{Acceptance, Backend};
 use crate::proxy::routing::capabilities::{Capability, PubSub};
 use crate::topology::Slot;
 
@@ -41,7 +41,7 @@ impl Deferred {
         let add = |lanes: u64, slot| lanes | 1 << lane_of(Some(slot));
         match self {
             Self::Message => slot.into_iter().fold(0, add),
-            Self::Exec(plan) => plan.filter_map_here(slot_of).fold(0, add),
+            Self::Exec(plan) => plan.filter_map_local(slot_of).fold(0, add),
         }
     }
 }
@@ -91,11 +91,11 @@ impl DeferredRequests {
 impl ReplyPlan {
     /// Whether the client's later requests can be accepted before the connection commands of this transaction have run.
     pub(crate) fn can_be_deferred(&self) -> bool {
-        !self.any_here(|spec, _| !spec.publishes() && !is_stateless(spec))
+        !self.any_local(|spec, _| !spec.publishes() && !is_stateless(spec))
     }
 
     fn publishes(&self) -> bool {
-        self.any_here(|spec, _| spec.publishes())
+        self.any_local(|spec, _| spec.publishes())
     }
 }
 
@@ -117,7 +117,13 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Accepts `PUBLISH` or `SPUBLISH`.
-    pub fn take_published(&mut self, pubsub: B::PubSub, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
+    pub fn handle_published(
+        &mut self,
+        pubsub: B::PubSub,
+        id: ClientId,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) -> Acceptance {
         let slot = slot_of(spec, args);
         let client = &mut self.clients[id];
         let is_due = client.newest().map(|last| &self.requests[last]).is_none_or(|last| {
@@ -125,12 +131,12 @@ impl<B: Backend> Frontend<B> {
             is_in_flight && last.command.id() == spec.id && lane_of(last.slot) == lane_of(slot)
         });
         if !is_due {
-            let Some(is_long) = client.order.deferred.is_in_long_pipeline() else { return Taken::Later };
-            if !is_long && self.clients.must_drain(id) {
-                return Taken::Later;
+            let Some(is_long) = client.order.deferred.is_in_long_pipeline() else { return Acceptance::Later };
+            if !is_long && self.clients.wait_for_replies(id) {
+                return Acceptance::Later;
             }
         }
-        let key = self.claim_whole(id, spec, args.bytes().len());
+        let key = self.allocate_request(id, spec, args.bytes().len());
         let request = &mut self.requests[key];
         request.state = State::Scattered;
         request.slot = slot;
@@ -141,7 +147,7 @@ impl<B: Backend> Frontend<B> {
             request.answer = Answer::Deferred(Deferred::Message);
             self.clients[id].order.deferred.count += 1;
         }
-        Taken::Yes
+        Acceptance::Accepted
     }
 
     /// Whether the connection commands in a client's transaction are deferred. `None` if its `EXEC` has to be offered again.
@@ -157,7 +163,7 @@ impl<B: Backend> Frontend<B> {
         }
         // An item of a batch cannot make later requests wait.
         let is_item = client.order.is_batching();
-        (!self.clients.must_drain(id)).then_some(is_item)
+        (!self.clients.wait_for_replies(id)).then_some(is_item)
     }
 
     /// Counts a transaction that is about to be sent.
@@ -168,7 +174,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Makes a client's next request wait for the earlier replies, if some are deferred. Returns whether it has to.
     pub fn waits_for_deferred(&mut self, id: ClientId) -> bool {
-        self.clients[id].order.has_deferred() && self.clients.must_drain(id)
+        self.clients[id].order.has_deferred() && self.clients.wait_for_replies(id)
     }
 }
 
@@ -200,7 +206,7 @@ impl<B: Backend> Frontend<B> {
         let id = self.requests[key].client;
         self.clients[id].order.deferred.count -= 1;
         let mut reply = self.clients.take_buffer();
-        self.merge_here(id, Some(key), plan, answer, &DatabaseKeys::default(), &mut reply);
+        self.merge_locally(id, Some(key), plan, answer, &DatabaseKeys::default(), &mut reply);
         self.answer_with(key, reply);
     }
 

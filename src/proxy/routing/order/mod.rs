@@ -16,7 +16,7 @@ mod reads;
 use self::batch::{Batch, BatchPacer};
 use self::messages::DeferredRequests;
 use self::reads::OrderedReads;
-use super::backend::{Backend, Taken};
+use super::backend::{Acceptance, Backend};
 use super::capabilities::{Capabilities, Capability};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Route};
@@ -142,7 +142,12 @@ impl<B: Backend> Client<B> {
 impl<B: Backend> Frontend<B> {
     /// Returns `None` if a request may proceed, and otherwise whether it was refused or has to wait.
     #[inline(never)]
-    pub(super) fn keep_order(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Option<Taken> {
+    pub(super) fn keep_order(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Option<Acceptance> {
         let client = &mut self.clients[id];
         let is_gone = client.hangup.is_some() && client.protocol() == ClientProtocol::Redis;
         if is_gone && spec.may_wait(args) && !client.session.in_multi() {
@@ -208,25 +213,25 @@ impl<B: Backend> Frontend<B> {
         if is_change && order.stage == Stage::Unordered {
             order.stage = Stage::Comparing;
         }
-        is_change && self.clients.must_drain(id)
+        is_change && self.clients.wait_for_replies(id)
     }
 
-    fn end_input_at_wait(&mut self, id: ClientId) -> Taken {
-        if self.clients.must_drain(id) {
-            return Taken::Later;
+    fn end_input_at_wait(&mut self, id: ClientId) -> Acceptance {
+        if self.clients.wait_for_replies(id) {
+            return Acceptance::Later;
         }
         self.clients.close_after_replies(id);
-        Taken::Yes
+        Acceptance::Accepted
     }
 
-    fn wait_for_order(&mut self, id: ClientId) -> Option<Taken> {
+    fn wait_for_order(&mut self, id: ClientId) -> Option<Acceptance> {
         debug_assert!(
             !self.clients[id].order.is_batching(),
             "a batch or run is complete before a request waits for it"
         );
         self.clients[id].stop_waiting();
         self.clients[id].order.stage = Stage::Waiting;
-        self.clients.must_drain(id).then_some(Taken::Later)
+        self.clients.wait_for_replies(id).then_some(Acceptance::Later)
     }
 
     fn has_several_shards(&self) -> bool {
@@ -246,7 +251,7 @@ impl<B: Backend> Frontend<B> {
         if B::HAS_EXTERNAL_SERVERS || planted::is(Bug::OrderedByShard) {
             return self.uses_only_shard(earlier.client, spec, args, earlier.shard);
         }
-        !earlier.has_many_slots && self.all_slots(earlier.client, spec, args, |slot| Some(slot) == earlier.slot)
+        !earlier.is_multi_slot && self.all_slots(earlier.client, spec, args, |slot| Some(slot) == earlier.slot)
     }
 
     fn uses_only_shard(&self, id: ClientId, spec: &CommandSpec, args: Args<'_>, shard: ShardIndex) -> bool {

@@ -61,7 +61,7 @@ impl<B: BackendLinks> Worker<B> {
     pub(super) fn read_tls_client(&mut self, id: ClientId) {
         for _ in 0..READS_PER_TURN_MAX {
             let Some(socket) = &mut self.clients[id.index()] else { return };
-            if !socket.inflow.is_readable() || !self.engine.wants_input(id) {
+            if !socket.inflow.is_readable() || !self.frontend.wants_input(id) {
                 return self.read_client(id);
             }
             let found = match &mut socket.transport {
@@ -78,10 +78,10 @@ impl<B: BackendLinks> Worker<B> {
                         return;
                     }
                     self.client_reads += 1;
-                    self.engine.client_data(id, &self.scratch[..count]);
+                    self.frontend.client_data(id, &self.scratch[..count]);
                 }
                 Inflowing::Nothing => {}
-                Inflowing::End => return self.engine.client_ended(id),
+                Inflowing::End => return self.frontend.client_ended(id),
                 Inflowing::Broken(_) => return self.client_broke(id),
             }
         }
@@ -116,7 +116,7 @@ impl<B: BackendLinks> Worker<B> {
             }
             return true;
         } else {
-            let reply = self.engine.clients[id].protocol().refusal(errors::TLS_REQUIRED);
+            let reply = self.frontend.clients[id].protocol().refusal(errors::TLS_REQUIRED);
             self.shared.process.keyring.plain_refused(socket.stream.peer_addr().ok());
             // The send buffer is empty, so this succeeds unless the connection is broken.
             let _ = send(&socket.stream, &reply);
@@ -151,7 +151,7 @@ impl<B: BackendLinks> Worker<B> {
                     (socket.blocked, socket.transport) = (session.has_output(), Transport::Handshake(session, false))
                 }
                 Ok(false) => {
-                    self.engine.client_certified(id, || session.peer_common_name());
+                    self.frontend.client_certified(id, || session.peer_common_name());
                     (socket.blocked, socket.transport) = (false, Transport::Tls(session));
                     self.shared.process.keyring.handshake_done();
                     // Its first requests may have come with the end of the handshake.
@@ -213,15 +213,15 @@ impl<B: BackendLinks> Worker<B> {
         else {
             // A handshake may have been waiting for the socket to become writable.
             self.queue_handshake(id);
-            self.engine.client_sent(id, 0);
+            self.frontend.client_sent(id, 0);
             return Ok(());
         };
         let was_worn_out = session.is_worn_out();
-        while let Some(output) = self.engine.client_output(id).filter(|_| !*blocked) {
+        while let Some(output) = self.frontend.client_output(id).filter(|_| !*blocked) {
             let waiting = output.waiting_bytes();
             match output.with_slices(|slices| session.write(Sender(stream), slices)) {
                 Ok(sent) => {
-                    self.engine.client_sent(id, sent);
+                    self.frontend.client_sent(id, sent);
                     if sent == waiting {
                         break;
                     }

@@ -115,7 +115,7 @@ impl<B: BackendLinks> Worker<B> {
         let serial = self.shared.process.next_client_id(self.number);
         let local = if address.is_some() { stream.local_addr().ok() } else { Some(UNIX_ADDRESS) };
         let session = Session::new(serial, port.read_level(self.reads), self.now).on_port(role);
-        let id = self.engine.client_opened_with(port, session, address.or(Some(UNIX_ADDRESS)), local);
+        let id = self.frontend.client_opened_with(port, session, address.or(Some(UNIX_ADDRESS)), local);
         if self.clients.len() <= id.index() {
             self.clients.resize_with(id.index() + 1, || None);
         }
@@ -126,7 +126,7 @@ impl<B: BackendLinks> Worker<B> {
         // Registering also reports any input that has already arrived.
         if let Err(error) = self.readiness.watch(&stream, Socket::Client(id).token()) {
             tracing::error!(%error, "cannot register a connection for polling");
-            return self.engine.client_broke(id);
+            return self.frontend.client_broke(id);
         }
         // A Unix socket is never encrypted: its file's permissions take the place of the policy.
         let transport = if address.is_some() { Transport::Unknown } else { Transport::Plain };
@@ -148,7 +148,7 @@ impl<B: BackendLinks> Worker<B> {
     pub(super) fn relieve_memory(&mut self) {
         if self.is_memory_critical() && self.now.since(self.relieved_at) >= RELIEF_INTERVAL {
             self.relieved_at = self.now;
-            self.engine.close_for_memory();
+            self.frontend.close_for_memory();
         }
     }
 
@@ -178,7 +178,7 @@ impl<B: BackendLinks> Worker<B> {
 
     /// Closes a client that was sent an error directly, outside the reply order.
     pub(super) fn turn_away(&mut self, id: ClientId) {
-        self.engine.client_broke(id);
+        self.frontend.client_broke(id);
         if let Some(socket) = self.clients[id.index()].take() {
             self.close_socket(socket);
         }
@@ -224,27 +224,27 @@ impl<B: BackendLinks> Worker<B> {
             if !socket.inflow.is_readable() {
                 return;
             }
-            if !self.engine.wants_input(id) {
+            if !self.frontend.wants_input(id) {
                 // A blocked client that has closed must not be served, however much input it left behind.
-                if socket.inflow.has_ended() && self.engine.is_blocked(id) {
-                    self.engine.client_ended(id);
+                if socket.inflow.has_ended() && self.frontend.is_blocked(id) {
+                    self.frontend.client_ended(id);
                 }
                 return;
             }
             if !matches!(socket.transport, Transport::Plain) {
                 return self.read_tls_client(id);
             }
-            match socket.inflow.read_to(&socket.stream, self.engine.client_room(id), &mut self.scratch) {
+            match socket.inflow.read_to(&socket.stream, self.frontend.client_room(id), &mut self.scratch) {
                 Inflowing::Bytes(count) => {
                     self.client_reads += 1;
-                    self.engine.client_data(id, &self.scratch[..count]);
+                    self.frontend.client_data(id, &self.scratch[..count]);
                 }
                 Inflowing::More(count) => {
                     self.client_reads += 1;
-                    self.engine.client_read_on(id, count);
+                    self.frontend.client_read_on(id, count);
                 }
                 Inflowing::Nothing => return,
-                Inflowing::End => return self.engine.client_ended(id),
+                Inflowing::End => return self.frontend.client_ended(id),
                 Inflowing::Broken(_) => return self.client_broke(id),
             }
         }
@@ -254,7 +254,7 @@ impl<B: BackendLinks> Worker<B> {
     }
 
     pub(super) fn client_broke(&mut self, id: ClientId) {
-        self.engine.client_broke(id);
+        self.frontend.client_broke(id);
         self.clients[id.index()] = None;
     }
 }

@@ -64,14 +64,14 @@ impl<B: BackendLinks> Worker<B> {
             (0..self.listeners.len()).for_each(|index| self.accept(index));
             // Closing does not end the events of a Unix socket that other workers still have open.
             self.listeners.drain(..).for_each(|listener| self.readiness.unwatch(&listener));
-            B::announce_shutdown(&mut self.engine);
+            B::announce_shutdown(&mut self.frontend);
             self.drain = Some(Drain { began: self.now, lingering: VecDeque::new() });
         }
     }
 
     /// Whether the engine has dropped all clients, and the actions that close their sockets have run.
     pub(super) fn is_rid_of_clients(&self) -> bool {
-        self.engine.is_drained() && !self.engine.has_actions()
+        self.frontend.is_drained() && !self.frontend.has_actions()
     }
 
     /// Closes the clients that are between requests. Runs before replies are flushed.
@@ -80,13 +80,13 @@ impl<B: BackendLinks> Worker<B> {
         let Some(drain) = &mut self.drain else { return };
         drain.close_finished(self.now, &mut self.scratch);
         if self.now.since(drain.began) >= GOOD_MOMENT_MAX {
-            return self.engine.drain();
+            return self.frontend.drain();
         }
-        for id in self.engine.clients.between_requests(self.engine.env.now()) {
+        for id in self.frontend.clients.between_requests(self.frontend.env.now()) {
             if let Some(socket) = self.clients.get(id.index()).and_then(Option::as_ref) {
                 descriptors::send_rest_with_end(&socket.stream);
             }
-            self.engine.close_gracefully(id);
+            self.frontend.close_gracefully(id);
         }
     }
 }

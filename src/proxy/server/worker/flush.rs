@@ -24,14 +24,14 @@ pub struct Unblocked {
 
 impl<B: BackendLinks> Worker<B> {
     pub(super) fn flush_nodes(&mut self) {
-        let mut nodes = B::dirty(&mut self.engine);
+        let mut nodes = B::dirty(&mut self.frontend);
         nodes.append(&mut self.unblocked.nodes);
         for node in &nodes {
             if let Err(error) = self.flush_node(*node) {
                 self.link_broke(*node, &LinkError::Socket(os_reason(&error)));
             }
         }
-        B::reuse_dirty(&mut self.engine, nodes);
+        B::reuse_dirty(&mut self.frontend, nodes);
     }
 
     fn flush_node(&mut self, node: NodeIndex) -> std::io::Result<()> {
@@ -41,14 +41,14 @@ impl<B: BackendLinks> Worker<B> {
         }
         let Some(stream) = &mut link.stream else { return Ok(()) };
         while !link.blocked {
-            let output = B::output(&self.engine, node);
+            let output = B::output(&self.frontend, node);
             if output.is_empty() {
                 break;
             }
             let (sent, is_full) = write_once(stream, output)?;
             link.blocked = is_full;
             if sent > 0 {
-                B::sent(&mut self.engine, node, sent);
+                B::sent(&mut self.frontend, node, sent);
             }
         }
         Ok(())
@@ -58,14 +58,14 @@ impl<B: BackendLinks> Worker<B> {
         if self.drain.is_some() {
             self.close_clients_gracefully();
         }
-        let mut ids = self.engine.dirty_clients();
+        let mut ids = self.frontend.dirty_clients();
         ids.append(&mut self.unblocked.clients);
         for id in &ids {
             if self.flush_client(*id).is_err() {
                 self.client_broke(*id);
             }
         }
-        self.engine.reuse_dirty_clients(ids);
+        self.frontend.reuse_dirty_clients(ids);
     }
 
     #[inline]
@@ -76,11 +76,11 @@ impl<B: BackendLinks> Worker<B> {
         }
         let mut sent_any = false;
         while !socket.blocked {
-            let Some(output) = self.engine.client_output(id) else { return Ok(()) };
+            let Some(output) = self.frontend.client_output(id) else { return Ok(()) };
             if output.is_empty() {
                 // The client may only be waiting for this call to be closed.
                 if !sent_any {
-                    self.engine.client_sent(id, 0);
+                    self.frontend.client_sent(id, 0);
                 }
                 break;
             }
@@ -88,7 +88,7 @@ impl<B: BackendLinks> Worker<B> {
             (socket.blocked, sent_any) = (is_full, true);
             // A write of zero bytes is no evidence that the client is reading.
             if sent > 0 {
-                self.engine.client_sent(id, sent);
+                self.frontend.client_sent(id, sent);
             }
         }
         Ok(())

@@ -92,22 +92,22 @@ impl<B: BackendLinks> Worker<B> {
         let (Some(session), Some(stream), true) = (&mut link.tls, &link.stream, link.is_open) else { return Ok(()) };
         loop {
             link.blocked = is_blocked(session.send(Sender(stream)))?;
-            let output = B::output(&self.engine, node);
+            let output = B::output(&self.frontend, node);
             if link.blocked || output.is_empty() {
                 return Ok(());
             }
             let was_worn_out = session.is_worn_out();
             let sealed = output.with_slices(|slices| session.seal(slices))?;
-            B::sent(&mut self.engine, node, sealed);
+            B::sent(&mut self.frontend, node, sealed);
             if session.is_worn_out() && !was_worn_out {
-                B::renew(&mut self.engine, node);
+                B::renew(&mut self.frontend, node);
             }
         }
     }
 
     /// The local file may be less strict than the cluster. Closes the clients that only it admitted, before their requests are forwarded.
     pub(super) fn take_first_catalog(&mut self) {
-        if let Some(catalog) = B::catalog(&self.engine) {
+        if let Some(catalog) = B::catalog(&self.frontend) {
             self.tls.knows_catalog = true;
             self.shared.process.keyring.follow(catalog);
             self.close_clients_below(catalog.access.clients);

@@ -213,7 +213,7 @@ impl<B: BackendLinks> Worker<B> {
             match link.first_connected() {
                 Ok(true) if self.secure_link(node) => {
                     self.links[node.at()].is_open = true;
-                    B::connected(&mut self.engine, node);
+                    B::connected(&mut self.frontend, node);
                 }
                 Ok(_) => return,
                 Err(error) => {
@@ -238,12 +238,12 @@ impl<B: BackendLinks> Worker<B> {
             let link = &mut self.links[node.at()];
             let Some(stream) = link.stream.as_ref().filter(|_| link.inflow.is_readable()) else { return };
             let found = match &mut link.tls {
-                None => link.inflow.read_to(stream, B::room(&mut self.engine, node), &mut self.scratch),
+                None => link.inflow.read_to(stream, B::room(&mut self.frontend, node), &mut self.scratch),
                 Some(session) => link.inflow.read_tls(stream, session, &mut self.scratch),
             };
             match found {
-                Inflowing::Bytes(count) => B::received(&mut self.engine, node, &self.scratch[..count]),
-                Inflowing::More(_) => B::received_in_room(&mut self.engine, node),
+                Inflowing::Bytes(count) => B::received(&mut self.frontend, node, &self.scratch[..count]),
+                Inflowing::More(_) => B::received_in_room(&mut self.frontend, node),
                 Inflowing::Nothing => {}
                 Inflowing::End => return self.link_broke(node, &LinkError::Socket("closed by the node".to_owned())),
                 Inflowing::Broken(error) => return self.link_broke(node, &LinkError::Socket(os_reason(&error))),
@@ -256,7 +256,7 @@ impl<B: BackendLinks> Worker<B> {
 
     pub(super) fn link_broke(&mut self, node: NodeIndex, reason: &LinkError) {
         self.disconnect(node);
-        B::lost(&mut self.engine, node, reason);
+        B::lost(&mut self.frontend, node, reason);
     }
 }
 

@@ -10,7 +10,7 @@ use std::io::Result;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::{Mail, Postbox};
+use super::{Mail, MailSender};
 use crate::net::Moment;
 use crate::net::resolver::{Fallback, LATE, resolve};
 use crate::proxy::process::NodeIndex;
@@ -36,7 +36,7 @@ pub struct WantedName {
 ///
 /// # Errors
 /// No thread can be spawned.
-pub fn look_up(name: String, home: Postbox) -> Result<()> {
+pub fn look_up(name: String, home: MailSender) -> Result<()> {
     let look_up = move || {
         let found = resolve(&name);
         home.send(Mail::Resolved(name, found));

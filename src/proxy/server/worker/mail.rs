@@ -46,7 +46,7 @@ pub enum Mail {
 
 /// The sending end of a worker's channel.
 #[derive(Clone, Debug)]
-pub struct Postbox {
+pub struct MailSender {
     letters: mpsc::Sender<Mail>,
     bell: Arc<Bell>,
 }
@@ -59,13 +59,13 @@ pub struct Inbox {
 }
 
 /// Creates the channel for a worker. Fails if no file descriptor is available.
-pub fn postbox() -> std::io::Result<(Postbox, Inbox)> {
+pub fn mailbox() -> std::io::Result<(MailSender, Inbox)> {
     let (sender, receiver) = mpsc::channel();
     let bell = Arc::new(Bell::new()?);
-    Ok((Postbox { letters: sender, bell: bell.clone() }, Inbox { letters: receiver, bell }))
+    Ok((MailSender { letters: sender, bell: bell.clone() }, Inbox { letters: receiver, bell }))
 }
 
-impl Postbox {
+impl MailSender {
     /// Sends a message. Returns whether the worker is still running.
     pub fn send(&self, letter: Mail) -> bool {
         let posted = self.letters.send(letter).is_ok();

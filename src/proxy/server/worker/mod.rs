@@ -26,7 +26,7 @@ use arc_swap::ArcSwapOption;
 use clients::ClientSocket;
 use links::LinkSocket;
 use lookups::Lookups;
-use write_coalescing::{Came, WriteCoalescing};
+use write_coalescing::{TrafficCounts, WriteCoalescing};
 
 use super::links::BackendLinks;
 use crate::net::lingering::LingeringSockets;
@@ -41,7 +41,7 @@ use crate::proxy::routing::TickRate;
 use crate::topology::Catalog;
 
 pub use listener::Listener;
-pub use mail::{Inbox, Mail, Postbox, postbox};
+pub use mail::{Inbox, Mail, MailSender, mailbox};
 
 const READ_BYTES_MAX: usize = 64 * 1024;
 /// The tick interval while a short timeout or backoff is pending.
@@ -62,7 +62,7 @@ pub struct WorkerOptions {
     pub catalog: Arc<ArcSwapOption<Catalog>>,
     pub mail: Inbox,
     /// The senders for all workers, including this one, by worker number.
-    pub peers: Vec<Postbox>,
+    pub peers: Vec<MailSender>,
     /// The default read level of a connection.
     pub reads: ReadLevel,
 }
@@ -107,7 +107,7 @@ impl Socket {
 }
 
 struct Worker<B: BackendLinks> {
-    engine: Frontend<B>,
+    frontend: Frontend<B>,
     readiness: Readiness,
     clients: Vec<Option<ClientSocket>>,
     links: Vec<LinkSocket>,
@@ -140,7 +140,7 @@ struct Worker<B: BackendLinks> {
     lingering: LingeringSockets,
     reads: ReadLevel,
     number: usize,
-    peers: Vec<Postbox>,
+    peers: Vec<MailSender>,
     /// Clients that wait for the other workers' connection lists, as (client, missing responses, connections so far).
     collections: Vec<(ClientRef, usize, Vec<ClientView>)>,
     /// Set once a graceful shutdown has begun.
@@ -196,21 +196,21 @@ impl<B: BackendLinks> Worker<B> {
             collections: Vec::new(),
             drain: None,
             done: false,
-            engine: Frontend::new(options.settings, options.shared, now),
+            frontend: Frontend::new(options.settings, options.shared, now),
         })
     }
 
     fn turn(&mut self) -> std::io::Result<()> {
-        self.look(self.patience())?;
-        self.settle();
-        if B::has_dirty(&self.engine) {
-            if let Some(pause) = self.write_coalescing.pause(self.now, self.came()) {
+        self.poll(self.poll_timeout())?;
+        self.run_deferred();
+        if B::has_dirty(&self.frontend) {
+            if let Some(pause) = self.write_coalescing.pause(self.now, self.traffic_counts()) {
                 self.flush_clients();
                 write_coalescing::sleep(pause);
-                self.look(Duration::ZERO)?;
-                self.settle();
+                self.poll(Duration::ZERO)?;
+                self.run_deferred();
             }
-            self.write_coalescing.sent_on(self.came());
+            self.write_coalescing.sent_on(self.traffic_counts());
         }
         self.flush_nodes();
         self.flush_clients();
@@ -218,21 +218,21 @@ impl<B: BackendLinks> Worker<B> {
         Ok(())
     }
 
-    fn came(&self) -> Came {
-        let clients = self.engine.client_count() as u64;
-        Came { requests: self.stats.requests.get(), reads: self.client_reads, clients }
+    fn traffic_counts(&self) -> TrafficCounts {
+        let clients = self.frontend.client_count() as u64;
+        TrafficCounts { requests: self.stats.requests.get(), reads: self.client_reads, clients }
     }
 
     /// How long the next poll may block.
-    fn patience(&self) -> Duration {
-        if self.engine.is_unsettled() || B::has_dirty(&self.engine) || !self.again.is_empty() {
+    fn poll_timeout(&self) -> Duration {
+        if self.frontend.has_deferred_work() || B::has_dirty(&self.frontend) || !self.again.is_empty() {
             return Duration::ZERO;
         }
         self.next_tick().since(self.now)
     }
 
     fn next_tick(&self) -> Moment {
-        let pause = match self.engine.tick_rate() {
+        let pause = match self.frontend.tick_rate() {
             TickRate::Fast => TICK_SOON,
             TickRate::Idle if self.drain.is_none() => TICK_AT_REST,
             TickRate::Idle | TickRate::Normal => TICK,
@@ -241,14 +241,14 @@ impl<B: BackendLinks> Worker<B> {
     }
 
     /// Polls the sockets for up to `at_most`, and processes their input.
-    fn look(&mut self, at_most: Duration) -> std::io::Result<()> {
+    fn poll(&mut self, at_most: Duration) -> std::io::Result<()> {
         let mut again = std::mem::take(&mut self.again);
         // Deduplicate, or a requeued socket that also gets an event would gain one more read in every turn.
         again.sort_unstable();
         again.dedup();
         let count = self.readiness.wait(at_most)?;
         self.now = self.clock.now();
-        self.engine.at(self.now);
+        self.frontend.at(self.now);
         for at in 0..count {
             self.became_ready(self.readiness.ready(at));
         }
@@ -261,7 +261,7 @@ impl<B: BackendLinks> Worker<B> {
         }
         if self.now >= self.next_tick() {
             self.ticked = self.now;
-            self.engine.tick(self.now, self.clock.wall());
+            self.frontend.tick(self.now, self.clock.wall());
             self.shared.process.client_memory.gauge().refresh(self.now);
             self.accept_after_exhaustion();
             self.pass_over_silent();
@@ -299,15 +299,15 @@ impl<B: BackendLinks> Worker<B> {
     }
 
     /// Runs the engine's deferred work, and executes its actions.
-    fn settle(&mut self) {
-        self.engine.settle();
-        if self.engine.has_actions() {
+    fn run_deferred(&mut self) {
+        self.frontend.run_deferred();
+        if self.frontend.has_actions() {
             self.carry_out_actions();
         }
     }
 
     fn carry_out_actions(&mut self) {
-        for action in self.engine.take_actions() {
+        for action in self.frontend.take_actions() {
             match action {
                 Action::Connect(node, addr) => self.connect(node, addr, 0, None),
                 Action::ConnectInTurn(node, addr, turn, tls) => self.connect(node, addr, turn, tls),
@@ -319,7 +319,7 @@ impl<B: BackendLinks> Worker<B> {
                 Action::CollectViews(client) => self.ask_for_views(client),
                 // Serial numbers are interleaved across the workers, after a multiple of their count.
                 Action::Redirect(it) => match (it.to as usize - 1) % self.peers.len() {
-                    own if own == self.number => self.engine.deliver_redirected(it),
+                    own if own == self.number => self.frontend.deliver_redirected(it),
                     other => _ = self.peers[other].send(Mail::Redirected(it)),
                 },
                 Action::Fence(mail) => self.pass_on_fence(mail),
@@ -339,30 +339,30 @@ impl<B: BackendLinks> Worker<B> {
     fn read_mail(&mut self) {
         while let Ok(letter) = self.mail.letters.try_recv() {
             match letter {
-                Mail::Upstreams(upstreams) => B::follow(&mut self.engine, upstreams),
+                Mail::Upstreams(upstreams) => B::follow(&mut self.frontend, upstreams),
                 Mail::ListViews(to, client) => {
                     // A worker that has stopped has no waiting client.
-                    self.peers[to].send(Mail::Views(client, self.engine.clients.views(self.engine.env.now())));
+                    self.peers[to].send(Mail::Views(client, self.frontend.clients.views(self.frontend.env.now())));
                 }
                 Mail::Views(client, views) => self.collect(client, views),
                 Mail::Resolved(name, found) => self.looked_up(&name, found),
-                Mail::Answers(node, addr) => B::found_at(&mut self.engine, node, &addr),
+                Mail::Answers(node, addr) => B::found_at(&mut self.frontend, node, &addr),
                 Mail::Renew(node, attempt) if self.links[node.at()].attempt == attempt => {
-                    B::renew(&mut self.engine, node)
+                    B::renew(&mut self.frontend, node)
                 }
                 Mail::Renew(..) => {}
-                Mail::Kill(ids) => self.engine.kill(&ids),
-                Mail::Pause(until, writes_only) => self.engine.pause(until, writes_only),
-                Mail::Unblock(unblock) => self.engine.unblock(unblock),
-                Mail::Redirected(it) => self.engine.deliver_redirected(it),
-                Mail::Fence(mail) => self.engine.deliver_fence_mail(mail),
-                Mail::ShowMonitors(lines) => self.engine.show_monitors(&lines),
+                Mail::Kill(ids) => self.frontend.kill(&ids),
+                Mail::Pause(until, writes_only) => self.frontend.pause(until, writes_only),
+                Mail::Unblock(unblock) => self.frontend.unblock(unblock),
+                Mail::Redirected(it) => self.frontend.deliver_redirected(it),
+                Mail::Fence(mail) => self.frontend.deliver_fence_mail(mail),
+                Mail::ShowMonitors(lines) => self.frontend.show_monitors(&lines),
                 Mail::Sync(route, news) => {
-                    if !self.engine.take_sync_news(route.client, news) {
+                    if !self.frontend.receive_sync_news(route.client, news) {
                         route.room.close();
                     }
                 }
-                Mail::Load(frame) => B::tell_load(&mut self.engine, frame),
+                Mail::Load(frame) => B::tell_load(&mut self.frontend, frame),
                 Mail::Drain => self.begin_drain(),
                 Mail::Stop => self.done = true,
             }
@@ -374,7 +374,7 @@ impl<B: BackendLinks> Worker<B> {
             self.flush_clients();
         }
         if mail.to == self.number {
-            self.engine.deliver_fence_mail(mail);
+            self.frontend.deliver_fence_mail(mail);
         } else {
             self.peers[mail.to].send(Mail::Fence(mail));
         }
@@ -404,7 +404,7 @@ impl<B: BackendLinks> Worker<B> {
         self.collections[at].2.extend(views);
         if self.collections[at].1 == 0 {
             let (_, _, views) = self.collections.swap_remove(at);
-            self.engine.take_views(client, views);
+            self.frontend.receive_views(client, views);
         }
     }
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use super::{Mail, Postbox, Worker};
+use super::{Mail, MailSender, Worker};
 use crate::cluster::client::export::{ExportError, Exporter, FrozenCluster};
 use crate::cluster::client::operator::{Operator, Target};
 use crate::net::Entropy;
@@ -35,7 +35,7 @@ const UNREAD_MAX: Duration = Duration::from_secs(30);
 pub struct SyncRoute {
     pub(super) client: ClientRef,
     pub(super) room: Arc<Semaphore>,
-    home: Postbox,
+    home: MailSender,
 }
 
 /// A piece of the file. Its permit is released once the bytes are sent.

@@ -13,7 +13,7 @@ use crate::proxy::server::links::Upstreams;
 
 const NODE: NodeIndex = NodeIndex(0);
 const OTHER: NodeIndex = NodeIndex(1);
-/// The first client. `NOBODY` has the ID before it.
+/// The first client. `INTERNAL_CLIENT` has the ID before it.
 const CLIENT: ClientId = ClientId(1);
 /// An address to which the kernel refuses connections immediately.
 const NOWHERE: &str = "255.255.255.255:1";
@@ -62,7 +62,7 @@ fn worker() -> (Worker<Shards>, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     let address = listener.local_addr().unwrap();
-    let (post, mail) = postbox().unwrap();
+    let (post, mail) = mailbox().unwrap();
     let options = WorkerOptions {
         number: 0,
         settings,
@@ -79,7 +79,7 @@ fn worker() -> (Worker<Shards>, SocketAddr) {
 
 /// What came of the client's request, of which the end is missing.
 fn heard(worker: &Worker<Shards>) -> &[u8] {
-    worker.engine.clients.get(CLIENT).map_or(&[], |client| client.input())
+    worker.frontend.clients.get(CLIENT).map_or(&[], |client| client.input())
 }
 
 /// Turns until `holds`.
@@ -96,22 +96,22 @@ fn turn_until(worker: &mut Worker<Shards>, holds: impl Fn(&Worker<Shards>) -> bo
 #[test]
 fn what_failed_at_once_is_told_when_all_orders_are_carried_out() {
     let (mut worker, _) = worker();
-    worker.engine.backend.links.on_loss = vec![Action::Disconnect(OTHER)];
-    worker.engine.actions.push(Action::Connect(NODE, NOWHERE.to_owned()));
-    worker.engine.actions.push(Action::Connect(OTHER, NOWHERE.to_owned()));
-    worker.engine.actions.push(Action::Disconnect(OTHER));
-    worker.settle();
-    assert_eq!(worker.engine.backend.links.lost, [NODE], "the other one was given up by a later order");
-    assert!(worker.engine.has_actions(), "what follows from it comes after the orders before it");
+    worker.frontend.backend.links.on_loss = vec![Action::Disconnect(OTHER)];
+    worker.frontend.actions.push(Action::Connect(NODE, NOWHERE.to_owned()));
+    worker.frontend.actions.push(Action::Connect(OTHER, NOWHERE.to_owned()));
+    worker.frontend.actions.push(Action::Disconnect(OTHER));
+    worker.run_deferred();
+    assert_eq!(worker.frontend.backend.links.lost, [NODE], "the other one was given up by a later order");
+    assert!(worker.frontend.has_actions(), "what follows from it comes after the orders before it");
 }
 
 #[test]
 fn a_name_that_leads_nowhere_is_a_lost_node() {
     let (mut worker, _) = worker();
-    worker.engine.actions.push(Action::Connect(NODE, "no port".to_owned()));
-    turn_until(&mut worker, |worker| worker.engine.backend.links.lost == [NODE]);
-    worker.engine.actions.push(Action::Connect(NODE, "no port".to_owned()));
-    turn_until(&mut worker, |worker| worker.engine.backend.links.lost == [NODE, NODE]);
+    worker.frontend.actions.push(Action::Connect(NODE, "no port".to_owned()));
+    turn_until(&mut worker, |worker| worker.frontend.backend.links.lost == [NODE]);
+    worker.frontend.actions.push(Action::Connect(NODE, "no port".to_owned()));
+    turn_until(&mut worker, |worker| worker.frontend.backend.links.lost == [NODE, NODE]);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn the_silent_addresses_of_a_name_are_passed_over() {
     worker.clock = Clock::of(time.clone());
     turn_until(&mut worker, |worker| {
         time.advance(TICK_SOON);
-        worker.engine.backend.links.connected == [NODE]
+        worker.frontend.backend.links.connected == [NODE]
     });
     assert!(worker.now.since(began) < Duration::from_secs(1));
     assert_eq!(worker.links[0].stream.as_ref().unwrap().peer_addr().unwrap(), there_at);
@@ -141,7 +141,7 @@ fn the_silent_addresses_of_a_name_are_passed_over() {
         time.advance(TICK);
         worker.now.since(began) > Duration::from_secs(1)
     });
-    assert_eq!((worker.engine.backend.links.connected.len(), worker.engine.backend.links.lost.len()), (1, 0));
+    assert_eq!((worker.frontend.backend.links.connected.len(), worker.frontend.backend.links.lost.len()), (1, 0));
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn the_addresses_of_a_name_are_tried_from_the_one_whose_turn_it_is() {
         let attempt = worker.next_attempt;
         (worker.links[0].attempt, worker.next_attempt) = (attempt, attempt + 1);
         worker.resolved(NODE, attempt, Ok(addrs.clone()));
-        turn_until(&mut worker, |worker| worker.engine.backend.links.connected.len() == turn + 1);
+        turn_until(&mut worker, |worker| worker.frontend.backend.links.connected.len() == turn + 1);
         assert_eq!(worker.links[0].stream.as_ref().unwrap().peer_addr().unwrap(), addrs[turn % 2]);
     }
 }
@@ -174,21 +174,22 @@ fn a_client_that_reads_nothing_makes_no_progress() {
     let mut client = TcpStream::connect(address).unwrap();
     client.write_all(b"x").unwrap();
     turn_until(&mut worker, |worker| heard(worker) == b"x");
-    worker.engine.clients[CLIENT].ready_output(worker.now, &mut Vec::new()).put(&vec![b'y'; 16 << 20]);
+    worker.frontend.clients[CLIENT].ready_output(worker.now, &mut Vec::new()).put(&vec![b'y'; 16 << 20]);
     // As if it were told again and again that there is room, until there is none.
     let is_full = (0..1_000).any(|_| {
-        let before = worker.engine.clients[CLIENT].progress();
+        let before = worker.frontend.clients[CLIENT].progress();
         worker.clients[CLIENT.index()].as_mut().unwrap().blocked = false;
         worker.unblocked.clients.push(CLIENT);
         worker.turn().unwrap();
-        worker.engine.clients[CLIENT].progress() == before
+        worker.frontend.clients[CLIENT].progress() == before
     });
     assert!(is_full, "a write that found no room was told as one that sent something");
     assert!(worker.clients[CLIENT.index()].as_ref().unwrap().blocked);
-    let (sent, left) = (worker.stats.bytes_out.get() as usize, worker.engine.clients[CLIENT].output().waiting_bytes());
+    let (sent, left) =
+        (worker.stats.bytes_out.get() as usize, worker.frontend.clients[CLIENT].output().waiting_bytes());
     assert!(left > 0 && sent + left == 16 << 20);
     let reader = std::thread::spawn(move || client.read_exact(&mut vec![0; 16 << 20]));
-    turn_until(&mut worker, |worker| worker.engine.clients[CLIENT].output().is_empty());
+    turn_until(&mut worker, |worker| worker.frontend.clients[CLIENT].output().is_empty());
     reader.join().unwrap().unwrap();
 }
 

@@ -25,7 +25,7 @@ const WINDOW: Duration = Duration::from_millis(1);
 
 /// A sample of the client traffic counters.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Came {
+pub struct TrafficCounts {
     /// The number of requests so far.
     pub requests: u64,
     /// The number of reads that returned data so far.
@@ -37,7 +37,7 @@ pub struct Came {
 #[derive(Debug)]
 pub struct WriteCoalescing {
     window_began: Moment,
-    then: Came,
+    then: TrafficCounts,
     promised: u64,
     length: Duration,
     /// The read count at the last write to nodes.
@@ -46,28 +46,28 @@ pub struct WriteCoalescing {
 
 impl WriteCoalescing {
     pub const fn new(now: Moment) -> Self {
-        let then = Came { requests: 0, reads: 0, clients: 0 };
+        let then = TrafficCounts { requests: 0, reads: 0, clients: 0 };
         Self { window_began: now, then, promised: 0, length: PAUSE_MAX, reads_sent_on: 0 }
     }
 
     /// How long to pause, if a pause is worthwhile.
-    pub fn pause(&mut self, now: Moment, came: Came) -> Option<Duration> {
+    pub fn pause(&mut self, now: Moment, counts: TrafficCounts) -> Option<Duration> {
         let span = now.since(self.window_began);
         if span >= WINDOW {
             let span = span.as_micros() as u64;
-            self.promised = came.requests.wrapping_sub(self.then.requests) * PAUSE_MAX.as_micros() as u64 / span;
-            let reads = came.reads.wrapping_sub(self.then.reads).max(1);
-            self.length = Duration::from_micros(came.clients * span / (reads * CLIENTS_PER_READ_OF_PAUSE))
+            self.promised = counts.requests.wrapping_sub(self.then.requests) * PAUSE_MAX.as_micros() as u64 / span;
+            let reads = counts.reads.wrapping_sub(self.then.reads).max(1);
+            self.length = Duration::from_micros(counts.clients * span / (reads * CLIENTS_PER_READ_OF_PAUSE))
                 .clamp(PAUSE_MIN, PAUSE_MAX);
-            (self.window_began, self.then) = (now, came);
+            (self.window_began, self.then) = (now, counts);
         }
-        let gathered = came.reads.wrapping_sub(self.reads_sent_on);
-        (self.promised >= PROMISED_MIN && gathered * CLIENTS_PER_READ_ENOUGH < came.clients).then_some(self.length)
+        let gathered = counts.reads.wrapping_sub(self.reads_sent_on);
+        (self.promised >= PROMISED_MIN && gathered * CLIENTS_PER_READ_ENOUGH < counts.clients).then_some(self.length)
     }
 
     /// Records a write to the nodes.
-    pub const fn sent_on(&mut self, came: Came) {
-        self.reads_sent_on = came.reads;
+    pub const fn sent_on(&mut self, counts: TrafficCounts) {
+        self.reads_sent_on = counts.reads;
     }
 }
 
@@ -93,8 +93,8 @@ mod tests {
 
     /// Each request of 64 clients in a read of its own, and all sent on but the last few.
     fn pause(write_coalescing: &mut WriteCoalescing, us: u64, requests: u64) -> Option<Duration> {
-        write_coalescing.sent_on(Came { requests, reads: requests - 5, clients: 64 });
-        write_coalescing.pause(at(us), Came { requests, reads: requests, clients: 64 })
+        write_coalescing.sent_on(TrafficCounts { requests, reads: requests - 5, clients: 64 });
+        write_coalescing.pause(at(us), TrafficCounts { requests, reads: requests, clients: 64 })
     }
 
     #[test]
@@ -113,20 +113,20 @@ mod tests {
         assert_eq!(pause(&mut write_coalescing, 1_000, 80), Some(Duration::from_micros(80)));
         assert_eq!(pause(&mut write_coalescing, 2_000, 580), Some(PAUSE_MIN));
         // As many requests, but in few reads.
-        let came = Came { requests: 1_080, reads: 580 + 16, clients: 64 };
-        write_coalescing.sent_on(came);
-        assert_eq!(write_coalescing.pause(at(3_000), came), Some(PAUSE_MAX));
+        let counts = TrafficCounts { requests: 1_080, reads: 580 + 16, clients: 64 };
+        write_coalescing.sent_on(counts);
+        assert_eq!(write_coalescing.pause(at(3_000), counts), Some(PAUSE_MAX));
     }
 
     #[test]
     fn once_half_of_the_clients_have_spoken_nothing_is_waited_for() {
         let mut write_coalescing = WriteCoalescing::new(at(0));
-        let came = |requests, reads| Came { requests, reads, clients: 64 };
-        write_coalescing.sent_on(came(10_000, 100));
-        assert!(write_coalescing.pause(at(1_000), came(20_000, 131)).is_some());
-        assert_eq!(write_coalescing.pause(at(1_100), came(20_100, 132)), None);
-        assert!(write_coalescing.pause(at(1_100), Came { clients: 65, ..came(20_100, 132) }).is_some());
-        write_coalescing.sent_on(came(20_100, 132));
-        assert!(write_coalescing.pause(at(1_200), came(20_200, 133)).is_some());
+        let counts = |requests, reads| TrafficCounts { requests, reads, clients: 64 };
+        write_coalescing.sent_on(counts(10_000, 100));
+        assert!(write_coalescing.pause(at(1_000), counts(20_000, 131)).is_some());
+        assert_eq!(write_coalescing.pause(at(1_100), counts(20_100, 132)), None);
+        assert!(write_coalescing.pause(at(1_100), TrafficCounts { clients: 65, ..counts(20_100, 132) }).is_some());
+        write_coalescing.sent_on(counts(20_100, 132));
+        assert!(write_coalescing.pause(at(1_200), counts(20_200, 133)).is_some());
     }
 }

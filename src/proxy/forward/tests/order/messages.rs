@@ -141,11 +141,11 @@ fn deferred_messages_survive_a_disconnect() {
     for end in [RaftFrontend::client_ended, RaftFrontend::client_broke] {
         for last in ["", "BLPOP @a 0", "QUIT"] {
             let (mut w, c) = sent("4", &(PAIRS.repeat(3) + last));
-            end(&mut w.engine, c);
+            end(&mut w.frontend, c);
             assert_eq!(w.waves(), [6]);
             assert_eq!(relay_waves(&mut w).iter().sum::<usize>(), 6, "{last}");
             w.tick(1);
-            assert!(w.engine.is_drained(), "{last}");
+            assert!(w.frontend.is_drained(), "{last}");
         }
     }
 }
@@ -156,14 +156,14 @@ fn a_committed_transaction_publishes_however_its_client_leaves() {
     for events in [&[ended][..], &[broke], &[ended, broke]] {
         for last in ["", "BLPOP @b 0", "QUIT"] {
             let (mut w, c) = sent("1", &format!("MULTI; DEL @a; PUBLISH news 1; EXEC; {last}"));
-            events.iter().for_each(|event| event(&mut w.engine, c));
+            events.iter().for_each(|event| event(&mut w.frontend, c));
             w.turn();
             assert_eq!(answer_at(&mut w, 0, COMMITTED), 1);
             assert_eq!(relay(&mut w), 1, "{last}");
             // The cancel of the blocking command.
             answer_at(&mut w, 1, "");
             w.tick(1);
-            assert!(w.engine.is_drained(), "{last}");
+            assert!(w.frontend.is_drained(), "{last}");
         }
     }
 }
@@ -174,7 +174,7 @@ fn an_accepted_write_is_retried_for_a_client_that_has_gone_and_its_wait_is_cance
         let (mut w, c) = sent("1", "DEL @a; BLPOP @b 0");
         let write = w.take(0);
         let wait = w.take(1);
-        end(&mut w.engine, c);
+        end(&mut w.frontend, c);
         w.turn();
         let cancel = w.take(1);
         assert_eq!(cancel.identity().map(|it| it.id), wait.identity().map(|it| it.id));
@@ -193,7 +193,7 @@ fn a_refused_write_is_retried_once_the_wait_behind_it_is_abandoned() {
     let write = w.take(0);
     w.take(0);
     w.refuse(0, &write, crate::protocol::internal::frame::RefusalReason::Busy, None);
-    w.engine.client_broke(c);
+    w.frontend.client_broke(c);
     w.tick(100);
     let id = write.identity().map(|it| it.id);
     assert!(w.nodes[0].got.iter().any(|got| got.identity().map(|it| it.id) == id));

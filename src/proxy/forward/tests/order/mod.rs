@@ -67,7 +67,7 @@ fn a_request_waits_for_other_slots_unless_the_pipeline_exceeds_the_limit() {
         w.send_together(c, lines);
         assert_eq!(w.waves(), waves, "{lines}");
         assert_eq!(w.read(c).lines().count(), lines.split(';').count());
-        assert_eq!(w.engine.env.stats().unordered_pipelines.get(), u64::from(waves == [5]));
+        assert_eq!(w.frontend.env.stats().unordered_pipelines.get(), u64::from(waves == [5]));
         w.nothing_left();
     }
 }
@@ -77,7 +77,7 @@ fn more_input_ends_a_wait_and_the_next_short_pipeline_is_ordered_again() {
     let mut w = World::new();
     let c = w.ordered_client("4");
     for line in ["DEL @a", "DEL @b", "DEL @a", "DEL @b", "DEL @a"] {
-        assert!(w.engine.wants_input(c) && w.nodes[1].got.is_empty());
+        assert!(w.frontend.wants_input(c) && w.nodes[1].got.is_empty());
         w.send_together(c, line);
     }
     assert_eq!(w.waves(), [5]);
@@ -128,9 +128,9 @@ fn waiting_requests_survive_a_disconnect() {
         let mut w = World::new();
         let c = w.ordered_client("4");
         w.send_together(c, "DEL @a; DEL @b; DEL @a; DEL @b");
-        events.iter().for_each(|event| event(&mut w.engine, c));
+        events.iter().for_each(|event| event(&mut w.frontend, c));
         assert_eq!(w.waves(), [1; 4]);
-        assert!(w.engine.is_drained());
+        assert!(w.frontend.is_drained());
     }
 }
 
@@ -183,7 +183,7 @@ fn no_blocking_pop_is_sent_for_a_client_that_has_gone() {
     let mut w = World::new();
     let c = w.ordered_client("4");
     w.send_together(c, "DEL @a; DEL @b; BLPOP @b 0");
-    w.engine.client_ended(c);
+    w.frontend.client_ended(c);
     assert_eq!(w.waves(), [1, 1]);
     assert_eq!(w.reply_codes(c), "+OK +OK");
     assert_eq!(w.closed, [c]);

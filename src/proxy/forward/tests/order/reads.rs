@@ -41,7 +41,7 @@ fn phase(w: &mut World, level: ReadLevel, reply: &str, changed: Option<usize>) -
                 fetched.push(got.head.shard);
             } else {
                 w.reply(node, &got, 10, reply);
-                w.engine.note_input(reply.len());
+                w.frontend.note_input(reply.len());
                 reads += 1;
             }
         }
@@ -200,7 +200,7 @@ fn a_client_may_leave_in_either_phase() {
             if is_second {
                 first_phase(&mut w);
             }
-            w.engine.client_broke(c);
+            w.frontend.client_broke(c);
             w.answer_all(OK);
             // An accepted transaction still finishes, if need be at its coordinator.
             w.answer_all("*1\r\n+locked\r\n");
@@ -247,7 +247,7 @@ fn a_transaction_that_writes_or_depends_on_the_time_takes_locks() {
 #[test]
 fn a_transaction_whose_reads_do_not_fit_the_memory_takes_locks() {
     let (mut w, c) = sent("4", &format!("MULTI; {}; EXEC", gets(8)));
-    w.engine.env.process().client_memory.limit(Some(8 << 20));
+    w.frontend.env.process().client_memory.limit(Some(8 << 20));
     w.tick(100);
     assert_eq!(round(&mut w, &format!("$1000000\r\n{}\r\n", "v".repeat(1_000_000)), None), 8);
     assert_coordinated(&mut w, c);

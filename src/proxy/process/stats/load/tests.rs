@@ -48,7 +48,7 @@ impl Metered {
 
     /// Answers all that has reached a shard; returns what a client reads.
     fn answer(&mut self, client: ClientId, reply: &str) -> String {
-        for request in std::mem::take(&mut self.side.backend.launched) {
+        for request in std::mem::take(&mut self.side.backend.enqueued) {
             self.side.note_if_slow(request, reply.len(), |request| request.body().into());
             self.side.answer(request, format!("{reply}\r\n").as_bytes(), None);
         }
@@ -64,7 +64,7 @@ impl Metered {
 
     fn pass(&mut self, ms: u64) {
         self.side.tick(self.side.env.now() + Duration::from_millis(ms), LogTime(1));
-        self.side.settle();
+        self.side.run_deferred();
     }
 
     /// Lets the second end.

@@ -53,7 +53,7 @@ worker_stats! {
         connections_taken: "connections_taken", "Client connections accepted";
         connections_rejected: "connections_rejected", "Client connections refused because of a limit";
         requests: "client_requests", "Client requests";
-        answered_here: "answered_here", "Requests that needed no shard";
+        answered_locally: "answered_here", "Requests that needed no shard";
         cross_slot: "cross_slot", "Requests refused because their keys span shards";
         straying_calls: "straying_calls", "Script calls stopped for accessing undeclared keys";
         unproven_calls: "unproven_calls", "Script calls and transactions that might access undeclared keys, which limits pipelining";

@@ -30,7 +30,7 @@ impl<B: Backend> Frontend<B> {
         self.clients[id].order.batch = None;
         self.requests[exec].slot = Some(record);
         for (spec, body) in reads {
-            let read = self.claim_for(exec, spec);
+            let read = self.allocate_like(exec, spec);
             self.requests[read].fill_with(body);
             self.add_to_run(read);
         }
@@ -44,7 +44,7 @@ impl<B: Backend> Frontend<B> {
         let request = &self.requests[exec];
         let is_possible = matches!(&request.answer, Answer::Exec(plan) if plan.is_shards_alone())
             && request.level == ReadLevel::Strong
-            && self.backend.offered_level() >= WATCH_EXACT_FROM;
+            && self.backend.enabled_level() >= WATCH_EXACT_FROM;
         if !is_possible {
             return None;
         }
@@ -96,14 +96,14 @@ impl<B: Backend> Frontend<B> {
         }
         self.clients.recycle(reply);
         self.clients[id].order.reads.locking.start();
-        let place = self.requests[exec].slot.and_then(|slot| self.backend.place_of(slot));
-        let Some((place, cross_shard)) = place.zip(B::CrossShard::SUPPORT) else {
+        let location = self.requests[exec].slot.and_then(|slot| self.backend.locate_slot(slot));
+        let Some((location, cross_shard)) = location.zip(B::CrossShard::SUPPORT) else {
             return self.fail_read(exec, errors::NO_OWNER);
         };
         // Slow reads may have extended the round.
         let timeout_min = 2 * self.phase_timeout();
         self.requests[exec].deadline.allow(self.env.now(), timeout_min);
         self.requests[exec].state = State::Waiting;
-        self.launch_alone(exec, Destination::Coordinator(place, cross_shard));
+        self.enqueue_alone(exec, Destination::Coordinator(location, cross_shard));
     }
 }

@@ -23,7 +23,7 @@ use crate::proxy::frontend::Frontend;
 use crate::proxy::process::{ClientId, CommandClass, OrderLimit, ShardIndex};
 use crate::proxy::routing::backend::Backend;
 use crate::proxy::routing::capabilities::Capability;
-use crate::proxy::routing::scatter::{Cut, Scatter};
+use crate::proxy::routing::scatter::{Scatter, SplitPlan};
 use crate::topology::Selection;
 use crate::topology::gates::WATCH_EXACT_FROM;
 
@@ -37,7 +37,7 @@ const REQUEST_BYTES_MAX: usize = 256 << 10;
 /// So many reads go singly after a round that has saved no round trip.
 const SINGLES: u8 = 32;
 /// A phase of a round gets this fraction of a request's deadline, because the reads are sent again if it fails.
-const PATIENCE_ONE_IN: u32 = 4;
+const TIMEOUT_ONE_IN: u32 = 4;
 
 /// The validated reads of one client.
 #[derive(Debug, Default)]
@@ -145,7 +145,7 @@ impl<B: Backend> Frontend<B> {
     fn may_validate_reads(&self, id: ClientId) -> bool {
         let (client, session) = (&self.clients[id], &self.clients[id].session);
         B::CrossShard::SUPPORT.is_some()
-            && self.backend.offered_level() >= WATCH_EXACT_FROM
+            && self.backend.enabled_level() >= WATCH_EXACT_FROM
             && client.protocol() == ClientProtocol::Redis
             && session.order() != OrderLimit::OFF
             && self.has_several_shards()
@@ -301,12 +301,12 @@ impl<B: Backend> Frontend<B> {
 
     /// Whether a request is a part of a round's read or fetch.
     pub fn is_of_round(&self, key: RequestKey) -> bool {
-        let Answer::Part(whole) = self.requests[key].answer else { return false };
-        matches!(&self.requests[whole].answer, Answer::Scatter(scatter) if scatter.is_of_round)
+        let Answer::Part(parent) = self.requests[key].answer else { return false };
+        matches!(&self.requests[parent].answer, Answer::Scatter(scatter) if scatter.is_of_round)
     }
 
     pub fn phase_timeout(&self) -> Duration {
-        self.env.settings().limits.request_deadline / PATIENCE_ONE_IN
+        self.env.settings().limits.request_deadline / TIMEOUT_ONE_IN
     }
 
     fn fail_read(&mut self, key: RequestKey, error: &str) {
@@ -315,26 +315,26 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Sends the read in a record to the shards of its keys. Returns `false` if an owner is unknown.
-    fn send_in_parts(&mut self, whole: RequestKey, sending: Sending) -> bool {
-        let selection = self.requests[whole].selection;
-        let (body, mut spans) = (self.requests[whole].body().to_vec(), Vec::new());
+    fn send_in_parts(&mut self, parent: RequestKey, sending: Sending) -> bool {
+        let selection = self.requests[parent].selection;
+        let (body, mut spans) = (self.requests[parent].body().to_vec(), Vec::new());
         let (spec, args) = command_of(&body, &mut spans).expect("it has been accepted");
         let is_split = spec.id == CommandId::Watch || spec.route != Route::OneShard;
-        let cut = is_split.then(|| Cut::new(spec, args, selection.database, |slot| self.backend.owner(slot)));
-        let places = match &cut {
-            Some(cut) => cut.as_ref().map(|cut| cut.parts.clone()),
-            None => self.backend.place(spec, args, selection).ok().map(|place| vec![place]),
+        let plan = is_split.then(|| SplitPlan::new(spec, args, selection.database, |slot| self.backend.owner(slot)));
+        let locations = match &plan {
+            Some(plan) => plan.as_ref().map(|plan| plan.parts.clone()),
+            None => self.backend.locate(spec, args, selection).ok().map(|location| vec![location]),
         };
-        let (Some(places), cut) = (places, cut.flatten()) else { return false };
-        let scatter = self.requests[whole].scatter_mut();
+        let (Some(locations), plan) = (locations, plan.flatten()) else { return false };
+        let scatter = self.requests[parent].scatter_mut();
         scatter.is_of_round = matches!(sending, Sending::InRound(_));
-        scatter.part_of_key = cut.as_ref().map(|cut| cut.part_of_key.clone()).unwrap_or_default();
-        let class = if places.len() == 1 { CommandClass::Read } else { CommandClass::Multi };
+        scatter.part_of_key = plan.as_ref().map(|plan| plan.part_of_key.clone()).unwrap_or_default();
+        let class = if locations.len() == 1 { CommandClass::Read } else { CommandClass::Multi };
         let now = self.env.now();
         let phase_timeout = self.phase_timeout();
-        self.scatter(whole, spec, places, |at, part| {
-            match &cut {
-                Some(cut) => cut.write_part(args, at, &mut part.bytes),
+        self.scatter(parent, spec, locations, |at, part| {
+            match &plan {
+                Some(plan) => plan.write_part(args, at, &mut part.bytes),
                 None => part.fill(args.bytes(), None),
             }
             part.class = class;
@@ -373,11 +373,11 @@ impl<B: Backend> Frontend<B> {
     /// Withdraws those requests of a client that is being freed.
     pub(crate) fn forget_run(&mut self, id: ClientId) {
         let Some(run) = self.clients[id].order.reads.run.take() else { return };
-        for whole in run.added_requests() {
-            for part in std::mem::take(&mut self.requests[whole].scatter_mut().parts) {
+        for parent in run.added_requests() {
+            for part in std::mem::take(&mut self.requests[parent].scatter_mut().parts) {
                 self.forget_request(part);
             }
-            self.forget_request(whole);
+            self.forget_request(parent);
         }
     }
 }

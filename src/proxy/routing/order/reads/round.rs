@@ -81,7 +81,7 @@ impl<B: Backend> Frontend<B> {
 
     fn begin_phase(&mut self, id: ClientId, before: Option<Vec<i64>>) {
         let is_second = before.is_some();
-        let fetch = self.claim_fetch(id);
+        let fetch = self.allocate_fetch(id);
         let mut requests = Vec::new();
         if is_second != planted::is(Bug::ReadsBeforeVersions) {
             requests.extend(self.run_of(id).of_round().map(|read| (read.request, ReadLevel::Strong)));
@@ -103,7 +103,7 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Allocates a request for the versions of the checked keys. It is a `WATCH` that the session does not see.
-    fn claim_fetch(&mut self, id: ClientId) -> RequestKey {
+    fn allocate_fetch(&mut self, id: ClientId) -> RequestKey {
         let watch = by_id(CommandId::Watch).expect("WATCH is a command");
         let run = self.clients[id].order.reads.run.as_deref().expect("the client has a run");
         let mut body = Vec::new();
@@ -116,7 +116,7 @@ impl<B: Backend> Frontend<B> {
                 command_of(self.requests[read.request].body(), &mut spans).expect("it has been accepted");
             spec.key_positions(args).for_each(|at| words.bulk(args.get(at)));
         }
-        let fetch = self.claim_for(run.reads[0].request, watch);
+        let fetch = self.allocate_like(run.reads[0].request, watch);
         let request = &mut self.requests[fetch];
         request.fill_with(body);
         request.state = State::Scattered;
@@ -126,11 +126,11 @@ impl<B: Backend> Frontend<B> {
 
     /// Called when all parts of a read or a fetch of a round are answered.
     #[inline(never)]
-    pub(crate) fn round_answered(&mut self, whole: RequestKey) {
-        let id = self.requests[whole].client;
+    pub(crate) fn round_answered(&mut self, parent: RequestKey) {
+        let id = self.requests[parent].client;
         let mut round = self.run_of(id).round.take().expect("a round is in flight");
-        if whole != round.fetch {
-            round.held_bytes += self.hold_replies(whole, HELD_BYTES_MAX - round.held_bytes);
+        if parent != round.fetch {
+            round.held_bytes += self.hold_replies(parent, HELD_BYTES_MAX - round.held_bytes);
         }
         round.missing -= 1;
         if round.missing > 0 {
@@ -176,8 +176,8 @@ impl<B: Backend> Frontend<B> {
 
     /// Keeps the replies to a read's parts, and returns their size. They are dropped if they exceed `room`, or report
     /// an outage or a lack of memory.
-    fn hold_replies(&mut self, whole: RequestKey, room: usize) -> usize {
-        let parts = self.requests[whole].scatter_mut().parts.clone();
+    fn hold_replies(&mut self, parent: RequestKey, room: usize) -> usize {
+        let parts = self.requests[parent].scatter_mut().parts.clone();
         let replies = || parts.iter().map(|part| self.requests[*part].body());
         let bytes = replies().map(<[u8]>::len).sum();
         let is_transient =
@@ -185,12 +185,12 @@ impl<B: Backend> Frontend<B> {
         if bytes <= room && !replies().any(|reply| reply.starts_with(b"-") && is_transient(reply)) {
             return bytes;
         }
-        self.drop_replies(whole);
+        self.drop_replies(parent);
         0
     }
 
-    pub(super) fn drop_replies(&mut self, whole: RequestKey) {
-        for part in std::mem::take(&mut self.requests[whole].scatter_mut().parts) {
+    pub(super) fn drop_replies(&mut self, parent: RequestKey) {
+        for part in std::mem::take(&mut self.requests[parent].scatter_mut().parts) {
             self.requests.free(part);
         }
     }
