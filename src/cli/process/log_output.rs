@@ -4,6 +4,9 @@
 //! buffer, or cannot be written, are dropped and counted, and the count is logged as soon as writing works again.
 //!
 //! Invariants: only the writer thread writes, so no other thread blocks; lines keep their order; a note marks each gap.
+//!
+//! While a process serves, nothing else may write to standard error, not even a panic: `eprintln!` panics if the reader
+//! is gone, and a full pipe would block the node.
 
 use std::io::{self, ErrorKind, Write};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,6 @@
 //! Queries all nodes of a cluster concurrently for their status reports, for the operator commands.
+//!
+//! Proxies are never queried. Each reports itself, and any problem with its file, to every node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

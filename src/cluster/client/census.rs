@@ -2,6 +2,9 @@
 //!
 //! The *chosen* cluster is the one that most of the file's nodes name. That is enough to read from it and to serve its clients. Its
 //! catalog may be changed only once the choice is *confirmed*, by over half of the file's nodes or of the catalog's voters.
+//!
+//! Until then, a proxy serves, counts again each second, and exits if more nodes name another cluster. Nodes and
+//! `pontoon init` need no confirmation.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

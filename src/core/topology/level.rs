@@ -3,6 +3,18 @@
 //! The cluster's feature level is stored in the catalog. Only `pontoon upgrade --finish` raises it, once all processes support the next
 //! one. Until then, processes can read the newer formats but do not send, log or store them. This allows rolling upgrades, and lets each
 //! process roll back to the previous release.
+//!
+//! - A shard's feature level is the highest among its log entries. The first release stops a replica at an entry of any
+//!   other feature level, so an overlooked process falls behind but never diverges.
+//! - Shards are bootstrapped at the first feature level, because their replicas may know different catalog revisions.
+//! - A proxy offers a command once all its nodes have the revision that raised the feature level. Below the command's
+//!   feature level, apply returns "unknown command", as an older follower does.
+//! - The catalog refuses a file with a newer key, as its older members must. So does `pontoon init` if any node is
+//!   older.
+//! - A node stores a higher feature level in its data directory first. Only then does it use that feature level, and
+//!   disconnect older processes.
+//! - Catalogs are not sent to older processes, because the first release would drop unknown fields and forward the rest
+//!   under the same revision.
 
 use serde::{Deserialize, Serialize};
 

@@ -2,6 +2,9 @@
 //!
 //! It is read when a connection starts and on ticks, never per request. Until a process knows the policy that the cluster has accepted, it
 //! enforces the one in its local file.
+//!
+//! A node starts with the policy in its stored catalog. A proxy has none, so at its first catalog it disconnects the
+//! clients that the catalog would not have admitted.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -5,6 +5,9 @@
 //! pick it.
 //!
 //! Invariants: no error or `Debug` output contains any part of the file. Sessions are never resumed, so each link proves the key.
+//!
+//! The connecting end uses the first secret of its file. `Hello` and `Welcome` still identify both ends inside the
+//! session, so a link that reaches the wrong node is closed.
 
 use std::fmt;
 use std::sync::Arc;

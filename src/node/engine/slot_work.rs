@@ -1,4 +1,8 @@
 //! Counts each request against the slot of its first key. The keyspace adds long replies, and the steps of costly commands and of scripts.
+//!
+//! A cross-shard request counts for the slot that selects its coordinator, even if most of its bytes are for another
+//! shard. The counters belong to the node and outlive its replicas, so the planner needs one request per node, however
+//! many shards there are.
 
 use crate::keyspace::SlotWork;
 use crate::protocol::internal::frame::RequestHead;

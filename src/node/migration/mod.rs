@@ -21,6 +21,9 @@
 //! - After the freeze, only the target's applied state determines the outcome. A timeout never does.
 //! - A piece that may have been received is resent with identical bytes, for as long as this leader leads.
 //! - A target does not propose a step again until it knows the first proposal's outcome, or a long timeout has passed.
+//!
+//! If the target has accepted a piece that an earlier leader split differently, the cursor reveals this, or failing
+//! that the digest. Reads carry the epoch that their proxy knows, and a replica that is behind it refuses them.
 
 pub mod failpoints;
 mod pace;

@@ -1,4 +1,7 @@
 //! The manifest: the object that lists a backup's contents. It is replaced atomically, after everything that it names has been stored.
+//!
+//! Each write is conditional on the version that was read before the writer's ID was checked. Otherwise a delayed
+//! upload could overwrite the manifest of the process that took over, whose objects would then be deleted as unlisted.
 
 use std::collections::{BTreeMap, BTreeSet};
 

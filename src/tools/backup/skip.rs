@@ -1,6 +1,8 @@
 //! Applies entries in a replay, catches their panics, and skips those that an operator has named (docs/internals/poison.md).
 //!
 //! Invariant: every skip is listed in [`Skips::skipped`], and no shard has one unless the operator has named an entry of it.
+//!
+//! X8 covers a skipped write set, and a skipped commit record whose participant has already released its lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -2,6 +2,9 @@
 //!
 //! SIGUSR1 takes over with whatever can be read. SIGUSR2 takes over only at a given position. Separate signals keep a misplaced file from
 //! turning a planned takeover into a lossy one, and a forgotten file from blocking an emergency.
+//!
+//! A standby rereads its `shards.toml` at a takeover, and acts on an early signal once it has caught up. It can take
+//! over even after its replay has failed.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

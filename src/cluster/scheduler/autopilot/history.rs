@@ -1,6 +1,9 @@
 //! What the planner remembers between rounds: how long nodes have not worked, and whether copies advance.
 //!
 //! It starts empty with each leader of the catalog, and uses that leader's monotonic clock. So after a power cut no node looks dead (A5).
+//!
+//! Downtime accumulates. A timer that restarted at each response would never replace a node that is down most of the
+//! time, and counting from the first failure would replace one that has only restarted twice.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! The commands that turn one version of a list into another.
+//!
+//! Commands for the inside keep a small edit in the middle of a long list from resending much of it.
 
 use super::commands::KeyCommands;
 use crate::keyspace::value::{List, ListGap};

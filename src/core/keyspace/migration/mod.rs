@@ -29,6 +29,10 @@
 //!
 //! Invariants: a slot is in the keyspace's `slots`, or frozen in one export, or neither; it is in at most one export and one import;
 //! `copying` contains exactly the slots of exports in the `Copying` phase. All of this is replicated state.
+//!
+//! A freeze only removes the slot's handle from the served slots, so ownership checks, totals, timers and `SCAN` need
+//! no special cases. Freezing, finishing and dropping a slot cost a few map operations, whatever its size. Writes to
+//! slots that are not moving pay one bit test.
 
 mod changes;
 mod codec;

@@ -3,6 +3,9 @@
 //! Removal is never immediate. A removed shard is *closing* until it owns no slots, a replica is *leaving* until its group is known to
 //! have dropped it, and a node keeps its record and address until it has no replicas. `reports` completes each of these. A later file may
 //! restore a leaving replica or node, which then keeps its identity. A closing shard never returns: its name is free at once for a new one.
+//!
+//! A leaving replica still serves requests. A removed node can restart while it has replicas, at the address in its
+//! stored catalog, because draining may wait long for room and its shards still need its vote.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,8 @@
 //! The slot moves that the last change of the targets has asked for. The record outlives the moves, edits that move nothing, and every
 //! leader. So it gives progress a fixed total, and lets each move keep the terms on which it was accepted.
+//!
+//! A batch has slots of one kind, and each target gets the kinds from the strongest to the weakest. A forced edit also
+//! forces the unfinished moves of earlier edits.
 
 use serde::{Deserialize, Serialize};
 

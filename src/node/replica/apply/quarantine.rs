@@ -9,6 +9,10 @@
 //! A snapshot that includes the entry leads back to `Clear` from any stage.
 //!
 //! Invariants: while it is stopped, the replica applies nothing, serves nothing and does not lead. No entry is ever skipped.
+//!
+//! Outside `Clear`, the commit index is stored at once, because after a restart there may be no leader to supply it. A
+//! replay applies earlier poison entries on forks. Otherwise two entries that fail only in place would take turns to
+//! fail, one at each start. A retry that loops occupies one CPU until its process ends.
 
 use std::time::Duration;
 

@@ -2,6 +2,10 @@
 //!
 //! The catalog does not record that, so its leader first polls all nodes, and through them the connected proxies. If any process is
 //! silent or too old, it is reported and nothing is proposed, because it could no longer take part.
+//!
+//! This can race with an edit: the file determines which nodes to check, and the feature level determines which nodes
+//! an edit may add. So each of the two commands records the value that it was checked against. If that has changed at
+//! apply, the result is `Unready`, and the leader checks again.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -1,5 +1,8 @@
 //! Ends a node whose engine loops in a log entry, because a thread cannot be stopped. The entry is recorded first, so that the next start
 //! tries it on a fork, and the node's other shards serve again.
+//!
+//! The watchdog counts samples instead of reading a clock, so a paused process does not look stuck. Nothing detects a
+//! loop outside apply.
 
 use std::time::Duration;
 

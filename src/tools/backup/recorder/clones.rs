@@ -8,6 +8,9 @@
 //! - That writer does not report to this cluster. A backup that has merely fallen behind does.
 //!
 //! The catalog records the refusal. Otherwise a retry would win as soon as the other backup pauses.
+//!
+//! `--retire` does not lift a refusal. The logs alone cannot identify a clone: a replica may have compacted the entry,
+//! and a manifest has no log positions during a first copy.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! What a recovery in place needs from the shards that keep serving.
+//!
+//! A replica's read age proves that its summary is current. A `Mark` would prove that too, but makes nodes retain
+//! snapshots. Decisions are sent in chunks, because a write set can exceed one message.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

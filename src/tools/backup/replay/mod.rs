@@ -4,6 +4,8 @@
 //! their leader's timestamp is no later than the target. Then each log is replayed as far as others [depend](super::dependencies) on it.
 //!
 //! Tiered shards keep their keys in a [`Workspace`], from their snapshot on or from the entry that makes them tiered.
+//!
+//! Before that entry, a shard stays in memory, because earlier entries need complete tables.
 
 mod read_ahead;
 

@@ -11,6 +11,7 @@ use crate::topology::placement::SiteIndex;
 /// A shorter downtime, like that of a restart, does not keep replicas off a node.
 const DOWNTIME_TOLERATED: Duration = Duration::from_secs(10);
 /// How long a node's share is kept for it while it is absent.
+/// The limit keeps a node that never starts from holding up a drain.
 const EXPECTED_FOR_MAX: Duration = Duration::from_secs(600);
 
 /// Whether a node can take replicas, from the best to the worst.

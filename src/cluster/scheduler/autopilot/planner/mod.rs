@@ -2,6 +2,10 @@
 //!
 //! The plan includes moves that cannot start yet. Otherwise a move would take the second-best node whenever the best one is busy, and need
 //! another move later. `round` picks those that can start.
+//!
+//! Each move takes the node with room that spreads the shard best, and then the one that is furthest below its share.
+//! Ties are broken differently for each shard, so that many nodes can take part in a repair. An automatic catalog is
+//! repaired, drained and spread like a shard, but never moved for balance.
 
 mod balance;
 mod fitness;

@@ -1,4 +1,7 @@
 //! The moves that a dead node, the file or the spread requires.
+//!
+//! A shard has one change at a time, so a repair first undoes a move that is still copying. It does so even if the
+//! move's target is paused, because undoing takes no voter from that node.
 
 use std::collections::BTreeSet;
 

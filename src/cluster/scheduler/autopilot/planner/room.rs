@@ -2,6 +2,10 @@
 //!
 //! A node that gains data keeps some headroom, with one exception: the *successor* of a node may become as full as that node was.
 //! Successors are recognized by their replicas and the logged decisions, so that a replacement survives a change of the planner.
+//!
+//! Without that exception, a node above the usual headroom could never be replaced by an equal one. A node that got
+//! replicas by balancing may become only a tenth fuller than the fullest other node, or a shrinking cluster would fill
+//! it.
 
 use std::cmp::Reverse;
 

@@ -1,5 +1,10 @@
 //! Adds a shard when shards are too large or too busy, and gives a shard with an oversized slot more of its nodes. Shards are never
 //! removed, because a lull would undo the growth.
+//!
+//! The planner chooses a new shard's slots itself. An edit would give away the shortest ranges first, which are those
+//! that balancing has placed, and the check for room needs the real size.
+//!
+//! A shard is added for load only if the limited shard's node has idle threads, and no slot has over half of its load.
 
 use std::cmp::Reverse;
 

@@ -22,11 +22,13 @@ const MEASUREMENT_AGE_MAX: Duration = Duration::from_secs(1800);
 /// How long a slot stays with a new target (S3).
 const SLOTS_REST: Duration = HOUR;
 /// The time over which copied bytes are limited (S4).
+/// It is a sliding window, because a full token bucket and a day's refill would allow twice as much in one day.
 const BUDGET_SPAN: Duration = Duration::from_secs(24 * 3600);
 /// The time from the filling of one new shard to the next.
 const GROWTH_RESTS: Duration = Duration::from_secs(1800);
 const CPU_LIMITED_FOR_MIN: Duration = Duration::from_secs(600);
 /// A shard's bulk changes once it has been this far off for an hour.
+/// It is an integer that rarely changes, so that the placement of replicas still works with exact counts.
 const BULK_ERROR_MAX: f64 = 0.75;
 
 /// An amount for each slot, stored as running totals.

@@ -10,6 +10,7 @@ use crate::topology::compact::CompactSort;
 use crate::topology::{Catalog, SLOT_COUNT, ShardId, ShardRecord, Slot};
 
 /// Each shard counts as having its share of this much more data, so a small imbalance moves nothing. No move changes it.
+/// Damping per slot would make moves of empty slots look like progress.
 const DAMPING_BYTES: f64 = 256.0 * 1024.0 * 1024.0;
 /// A shard that lacks more than this part of its share, compared with the median shard, is underfull.
 pub(super) const UNDERFULL_BY: f64 = 0.25;

@@ -1,4 +1,8 @@
 //! The planner of slots with a model load, one virtual minute at a time.
+//!
+//! `cargo test --lib all_loads_for_a_day -- --ignored --nocapture` runs a whole day, and prints each load's unevenness
+//! and the data copied. Unevenness is the highest size or load of a shard, relative to the greater of its share and the
+//! largest slot.
 
 use super::*;
 use crate::protocol::reports::slots::{KeySample, Measure, SlotLoadReport, SlotReport};

@@ -1,4 +1,6 @@
 //! A node's part in `pontoon recover` (docs/internals/recovery.md).
+//!
+//! A node admits one upload at a time, so a superseded upload cannot finish over the latest one (L7).
 
 use super::with_replica;
 use crate::net::spawn_blocking;

@@ -103,6 +103,7 @@ impl S3Bucket {
     }
 
     /// Once, repeats the upload that has just succeeded under conditions that cannot hold. Returns whether the store has ignored one.
+    /// Some stores ignore conditions silently. The content is the same, so the test changes and adds no object.
     fn test_conditions(&self, path: &Path, payload: &PutPayload) -> bool {
         if self.is_tested.swap(true, Relaxed) {
             return false;
