@@ -271,8 +271,8 @@ impl<'a> Reports<'a> {
 
     /// Picks few nodes that explain all faulty links, each with its peers on those. A link counts only if both of its ends have another
     /// that was heard within `heard_ms`.
-    /// That excludes dead nodes. The end with more faulty links is blamed, then one that is not fast elsewhere, and then
-    /// the one with fewer leaders.
+    /// That excludes dead nodes. The end with more faulty links is blamed, then one that is not fast elsewhere, and
+    /// then the one with fewer leaders.
     fn ends_of(
         &self,
         is_faulty: fn(&LinkReport) -> bool,
