@@ -6,6 +6,8 @@
 //! Invariants:
 //! - A round is confirmed only by responses to itself or to later rounds, all in the term in which it began.
 //! - Those responses and the leader are a majority of the current voters, and during joint consensus of the outgoing ones too.
+//!
+//! The ReadIndex requests of followers are always confirmed with heartbeats.
 
 use std::collections::VecDeque;
 

@@ -35,7 +35,7 @@ pub mod price {
     pub const VALUES_PER_STEP: usize = 4;
 }
 
-/// The accounted size of each kind of object, in bytes.
+/// The accounted size of each kind of object, in bytes. The process may use more, because arenas grow by doubling.
 pub mod size {
     pub const VALUE: usize = 16;
     pub const TABLE: usize = 64;

@@ -1,6 +1,8 @@
 //! Requests for frozen slots, which are held until the migration's outcome determines the owner.
 //!
 //! Invariant: each ticket is released exactly once, with its slot's outcome.
+//!
+//! A held request counts as refused immediately, so that its client's later requests cannot overtake it (R1).
 
 use crate::net::Moment;
 use crate::node::answers::Ticket;

@@ -8,6 +8,10 @@
 //!   has its own lanes, so a dead shard delays only the requests that need it.
 //! - A lane with a slot is ready, or a running group holds its slot. No lane is empty.
 //! - A write ID appears at most once in a group.
+//!
+//! Without a conflict, only requests for the same shards form a group. Sending all of a proxy's requests to one
+//! coordinator and merging them would save CPU time on a single node. On three, it loads the busiest node more, and the
+//! large groups of different proxies refuse each other's locks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -106,7 +106,7 @@ impl Recorder {
     }
 
     /// Records the keys that another shard's write set names. That shard applies it only after the client has its reply, which is too late
-    /// for the client's cache.
+    /// for the client's cache. Only that shard raises keyspace events, because a false or repeated event would do harm.
     #[cold]
     pub fn foreign_changes(&mut self, write_set: &[u8]) {
         let mut spans = Vec::new();

@@ -234,7 +234,7 @@ impl<'a> ScriptHost<'a> {
         }
     }
 
-    /// What Lua may hold now.
+    /// What Lua may hold now. Under a work limit, this shrinks as the script's changes take memory.
     pub fn lua_bytes_max(&self) -> usize {
         self.memory_bytes_max().min(self.work_limit().lua_bytes())
     }

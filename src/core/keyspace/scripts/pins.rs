@@ -2,6 +2,8 @@
 //!
 //! A call that is not logged takes its source from a local cache, which may drop it while the call waits. So a replica *pins* the source
 //! when it accepts the call. Pins are local, and apply never uses them.
+//!
+//! A node's own port does not retry, so it pins the sources of its calls too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};

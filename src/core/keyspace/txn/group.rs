@@ -1,4 +1,7 @@
 //! What group commit needs from the state: the commit record of several requests, and the checks that decide who may share one.
+//!
+//! A group's changes have no single writer, so a client with `CLIENT TRACKING NOLOOP` may get invalidations for its own
+//! cross-shard writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,6 +2,8 @@
 //!
 //! Nothing meters the coordinator's run, so only an attempt's first operations qualify, and their work is linear in the answers. Later ones
 //! keep their host, which counts their steps and may use a fork. So do the calls of scripts, which pay what the host reports.
+//!
+//! The set operations always keep their host, because rebuilding one more set costs more than it saves.
 
 use super::commands::{Loans, PendingReply, TxnCall};
 use super::parts::Halt;

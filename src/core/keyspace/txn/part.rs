@@ -4,6 +4,8 @@
 //! rest is dropped. If the participant has prepared a dropped write, it is sent a `Reset` and the remaining writes.
 //!
 //! Invariant: an answer is stored only if the participant gave it after exactly the writes that precede its operation here.
+//!
+//! A `Reset` is numbered like an operation, so duplicated messages do no harm.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -2,6 +2,8 @@
 //! this without the log and discard the result at any time.
 //!
 //! Slots and values are copy-on-write, and long strings get an overlay, so the copy costs only as much as is changed.
+//!
+//! Prepared reads count as uses for eviction, also at followers.
 
 use std::sync::Arc;
 

@@ -3,6 +3,8 @@
 //!
 //! Invariant: every proxy's waiter that is attached at the end of the leader's log belongs to a connection that is listed here, or
 //! [`BlockedLinks::due`] reports all connections.
+//!
+//! The leader logs `Detach` ahead of the other entries of its turn, so a push that arrives later cannot overtake it.
 
 use std::collections::BTreeMap;
 

@@ -397,6 +397,7 @@ fn was_taken(kind: &WriteKind, log: &AppliedLog) -> bool {
 }
 
 /// Whether a write is too old to be executed at `time`.
+/// The leader refuses it before proposing it, since the proxy cannot resend it behind accepted later writes.
 fn is_forgotten(kind: &WriteKind, time: LogTime, log: &AppliedLog) -> bool {
     kind.named().is_some_and(|named| log.keyspace().is_some_and(|keyspace| keyspace.would_refuse(named.identity, time)))
 }

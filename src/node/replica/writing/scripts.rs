@@ -2,6 +2,9 @@
 //!
 //! A script's source must never be missing at apply. A refusal there would be too late, since the client's next writes are already in the
 //! log (docs/internals/consistency.md: in order, R1). So a leader relies only on sources that it has logged itself, in its current term.
+//!
+//! The first source that a leader logs in its term replaces all sources in the state. So the leader knows which ones
+//! the state will have, without waiting for apply.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

@@ -37,8 +37,9 @@ pub use reply::{CachedAnswer, Kept, Reply};
 use session::{ReplyPosition, SessionReplies};
 
 /// A write first sent longer ago than this is not executed. No request waits that long for its reply.
+/// This must exceed the longest deadline plus [`NEWS_AHEAD_MS`].
 pub const BORN_MS: u64 = 60_000;
-/// A session that has been idle for longer than this is forgotten.
+/// A session that has been idle for longer than this is forgotten. An idle leader logs ticks for this.
 pub const SILENT_MS: u64 = 120_000;
 const REPLIES_MAX: usize = 1 << 20;
 /// The maximum total size of cached replies, apart from the newest, unless the ceiling allows for more than half as much.

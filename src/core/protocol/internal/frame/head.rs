@@ -260,6 +260,7 @@ pub struct ReplyHead {
     /// The id of the request.
     pub id: u64,
     /// The applied index at which the request was answered. It raises the client's minimum read index for the shard.
+    /// A retried write gets the index of the retry, because its original index may belong to the slot's previous owner.
     pub index: LogIndex,
 }
 

@@ -49,6 +49,7 @@ wire_enum! {
     /// From a node.
     pub enum FromHub<'a> {
         /// The notifications at a position, `age` old. An empty batch means that there is nothing more for this worker up to there.
+        /// The age keeps a replayed batch from reaching clients that subscribed later.
         Batch { feed: ShardId, position: FeedPosition, age: Duration, notices: &'a [u8] } = 0,
         /// Notifications of this kind may have been lost, the latest one `age` ago.
         Gap { kind: NoticeKind, age: Duration } = 1,
