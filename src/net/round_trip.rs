@@ -1,4 +1,7 @@
 //! A measured round trip, and how much of it timeouts add to their fixed part (docs/internals/timeouts.md).
+//!
+//! A link has no sample for two seconds. Moves and cross-shard transactions still make progress then, because
+//! their timeouts also grow with each retry.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The limit on one request's working memory, and the sizes that follow from it (docs/internals/memory.md).
+//! The limit on one request's working memory, and the sizes that follow from it (docs/internals/containers.md).
 //!
 //! A logged request's limit is in its shard's ceiling, and decides its result. So changing a factor here needs a feature level.
 

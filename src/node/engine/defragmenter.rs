@@ -1,4 +1,5 @@
-//! Walks over an engine's data while the allocator wastes much memory, and moves values out of sparse pages (docs/internals/memory.md).
+//! Walks over an engine's data while the allocator wastes much memory, and moves values out of sparse pages
+//! (docs/internals/containers.md).
 
 use std::time::Duration;
 

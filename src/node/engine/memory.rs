@@ -1,4 +1,5 @@
-//! Holds an engine to its node's memory plan, and each shard to the offers of its members (docs/internals/memory.md).
+//! Holds an engine to its node's memory plan, and each shard to the offers of its members
+//! (docs/internals/containers.md).
 
 use super::Engine;
 use crate::net::Moment;

@@ -26,6 +26,8 @@ impl Engine {
                 }
             } else if let Some(answer) = replica.group_mut().note_term_check(check.from, check.term, check.round) {
                 replica.confirmed(answer.context, answer.index, &mut self.buffers.turn(now, wall, answers));
+                // A leader with only `strong` reads skips its full run, because with many shards each run starts from a
+                // cold cache. Holding term checks or proposals until earlier ones are answered gains under 10%.
                 if !(replica.reads().only_await_responses() || planted::is(Bug::ShortRunDropsWork)) {
                     self.run_queue.push(replica);
                 }

@@ -4,6 +4,8 @@
 //!
 //! Invariant (M9): of the large forks, only the first in the queue grows beyond the pool. It keeps that place until its result is freed, or it has made
 //! others wait for [`TURN_TIME_MAX`], so that one that never ends cannot stop the rest.
+//!
+//! Waiting for a turn changes no result, and does not count toward the time limit of an entry. Engines never wait.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

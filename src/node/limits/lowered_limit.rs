@@ -1,5 +1,8 @@
 //! The last resort of a cache that stays short of memory below its limit, and so refuses writes without evicting anything: it lowers that
 //! limit until it is no longer short, and raises it again as memory becomes free (docs/internals/containers.md).
+//!
+//! A shortage does not count while a frozen copy exists or a snapshot arrives. It will end by itself, and evicting for
+//! it could empty the cache. The limit never falls below half.
 
 use std::time::Duration;
 

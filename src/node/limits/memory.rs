@@ -20,6 +20,20 @@
 //!
 //! Under an eviction policy, memory is full only when nothing is left to evict. Eviction is driven by applied writes, not by those in
 //! flight, which may only replace data. So a node can briefly exceed its limit, and writers wait if the overshoot gets too large.
+//!
+//! A node overshoots its limit by about one request and its shards' slack. That is up to 200 KiB per shard on a node
+//! that is nearly full, and a quarter of the limit otherwise. The exceptions:
+//! - A node can overshoot by one request for each node that leads some of its shards.
+//! - In each shard, cross-shard transactions may add one more request and 1 MiB, and up to 16 KiB for each that is in
+//!   progress.
+//! - In each shard, one `XREADGROUP` or `XCLAIM` may add about 120 bytes for each entry that it delivers.
+//! - Replies to writes count until the proxy acknowledges them, unless they are transient. They may stay for two
+//!   minutes if they are short, belong to a blocking command, or meet an outage.
+//! - If clients' writes use the room that a slot move has reserved, a batch that is about to end still arrives. The
+//!   others are undone, and wait.
+//! - Through a node's own port, each shard may use the memory that was free when a burst of writes began.
+//! - While memory is full, writes that do not count as adding data still run, such as `EXPIRE`, `XREADGROUP` (1,000
+//!   entries at a time) and scripts that begin by deleting. None of these may add data while a member is critical.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;

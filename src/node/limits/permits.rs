@@ -5,6 +5,19 @@
 //! - Permits total at most the memory that is free below the mark for *short*, or one unit if that is more. The exceptions are one permit
 //!   of any size in each [`Lane`], which is granted while the lane is nearly empty (M18), and the passing lane.
 //! - The oldest refused claim is granted next, as long as it is repeated. So no legal request starves (M19).
+//!
+//! Permits do not count as used memory, or a large request would make the node short and refuse itself. A request
+//! returns its permit when it is applied, answered or discarded, not when its client times out.
+//!
+//! The plan is a budget, not a proof. These can exceed it, and the gauge reacts only after they have taken their
+//! memory:
+//! - The oversized permits and the passing lane. Another request's fork may already be using the working memory.
+//! - A fork on a node that is far above the mark for short, because a write within the reserved working memory
+//!   continues after a wait, whatever is free.
+//! - Entries from other nodes' leaders, which take no permit. Only offers limit them.
+//! - What a removal copies from a frozen copy of a shard with `disk`, and what a removal by range copies from a
+//!   snapshot or fork.
+//! - The kernel's memory, which grows between readings, and other processes in the same cgroup or on the same machine.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;

@@ -65,6 +65,8 @@ impl Reclaiming {
 
 /// A node's frozen copies: those of snapshots, backups, exports and `verify`. Each keeps alive whatever writes replace, so their holders
 /// must finish or give up when memory runs out. Clones share the same state.
+/// Read forks are not counted: they end with their request, and every slow read would otherwise stop removals. Nor are
+/// shards with `disk`, whose copies keep little memory alive, but can take long to read.
 #[derive(Clone, Debug, Default)]
 pub struct FrozenCopies(Arc<CopyState>);
 

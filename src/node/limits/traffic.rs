@@ -1,4 +1,5 @@
-//! Bounds the memory of the requests and replies on all of a node's connections from proxies (docs/internals/memory.md).
+//! Bounds the memory of the requests and replies on all of a node's connections from proxies
+//! (docs/internals/containers.md).
 //!
 //! Invariant: a connection that holds less than an equal part is always served, so one that stalls stops no other.
 

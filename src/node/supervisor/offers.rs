@@ -1,5 +1,5 @@
-//! Turns the node's real memory into its [`Offer`], and keeps those of its peers (docs/internals/memory.md). `engine::memory` has the rules
-//! that follow from them.
+//! Turns the node's real memory into its [`Offer`], and keeps those of its peers (docs/internals/containers.md).
+//! `engine::memory` has the rules that follow from them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,6 +4,9 @@
 //! grow with the attempt's operations and their answers.
 //!
 //! Invariant: an attempt continues only while less than [`LONG_REQUEST_BYTES`] of them are uncovered (M18).
+//!
+//! The coordinator covers its traffic beyond the length of its requests, which have permits of their own. A participant
+//! covers its latest answers, and also its operations if it is on another node.
 
 use super::TxnContext;
 use crate::node::limits::prepare_permits::PreparePermit;

@@ -1,4 +1,8 @@
 //! Splits the input of one connection into one batch per engine.
+//!
+//! A connection that wakes several engines *marks* their input, and the mark passes to their output. On marked output,
+//! a connection or the log yields once before it writes, so that one write or sync serves many engines. Never yielding
+//! multiplies the writes by five, and always yielding wakes a second thread for every lone request.
 
 use std::sync::Arc;
 

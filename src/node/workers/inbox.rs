@@ -13,6 +13,7 @@ use crate::storage::WriteBatch;
 use crate::topology::NodeName;
 
 /// Messages from peers are dropped while an engine has this much waiting. Their senders repeat them.
+/// Pausing the link instead would delay the heartbeats of all shards.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
 /// Work that runs in an engine's turn.

@@ -6,6 +6,19 @@
 //! ```
 //!
 //! The shell runs each of them as a task on any of its threads. The simulation runs them in an order that its seed picks.
+//!
+//! These alternatives were rejected:
+//! - Engines that are bound to threads. Each request would need two wake-ups, and hot shards could share a thread. Work
+//!   stealing evens out unequal shards, and a lone request stays on the thread that read it.
+//! - A custom scheduler. It took a quarter less CPU time in a model, but two CPUs cannot verify that.
+//! - A connection per thread, or a process per CPU. With 8 nodes on a host, a proxy made 7 times as many sends.
+//! - A log per thread. 8 logs took 8 times the fsyncs.
+//! - Time slices instead of forks. Every command would have to be resumable.
+//! - Quiescence per group. Hashing makes shards busy or idle together, so a node sleeps as a whole. It would change
+//!   elections and R4, to save 1% of a CPU per hundred idle replicas.
+//!
+//! If the log ever limits throughput, its format allows writing the next batch during the sync. If a link does, a node
+//! could open several and choose by shard ID. Neither is built.
 
 mod admission;
 mod batches;

@@ -45,6 +45,7 @@ pub struct Router {
     /// The part of a long Raft message that has arrived so far.
     long: Vec<u8>,
     /// The engines that have yet to check the peer's `Acknowledged`. No later frame is passed on until all have (C6).
+    /// So a link that reconnects waits for the node's slowest engine.
     checks: Arc<AtomicUsize>,
 }
 

@@ -1,4 +1,4 @@
-//! Moves allocations out of the allocator's sparse pages, by copying them (docs/internals/memory.md).
+//! Moves allocations out of the allocator's sparse pages, by copying them (docs/internals/containers.md).
 //!
 //! Invariant: whatever a snapshot or a fork shares stays where it is, because a copy would double it.
 

@@ -1,4 +1,5 @@
-//! The working memory that a command needs, as far as its arguments and the sizes of its values tell (docs/internals/memory.md).
+//! The working memory that a command needs, as far as its arguments and the sizes of its values tell
+//! (docs/internals/containers.md).
 //!
 //! Replies are measured instead. Commands whose needs show only as they run, such as `SORT`, `RESTORE` and those of JSON,
 //! [hold](meter::hold) their memory themselves. `tests/model/growth/working_memory.rs` compares both with the allocator's count.
@@ -33,6 +34,8 @@ pub fn hold_for(store: &Store, database: Database, spec: &CommandSpec, args: Arg
 }
 
 /// Whether a lone `ZREMRANGEBY*` must run in place although it is slow, because a fork would copy more than the shard's working memory.
+/// Trimming a sorted set is how an application frees a full node (M22). In place, it copies only the leaves that a
+/// snapshot or fork shares. It does not yield, because every reader of the state would have to wait for it anyway.
 #[inline]
 pub fn is_too_large_for_fork(store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) -> bool {
     spec.frees && needs_place(Command { store, database, spec, args }) == Some(true)
@@ -71,6 +74,7 @@ fn share_of(value: &Value, count: u64) -> u64 {
 }
 
 /// What removing so many scattered items copies.
+/// The undo log or a fork may share the leaves, so each item can cost a whole one.
 fn of_removing(value: &Value, count: u64) -> u64 {
     meter::of_removing(value.heap_bytes() as u64, count)
 }

@@ -1,4 +1,7 @@
 //! How much work a replica may do in place, in one request and in one turn of its engine.
+//!
+//! Once a turn has had enough nearly slow entries, the rest wait for the next one, which follows at once. That costs
+//! less than a fork, and lets heartbeats through.
 
 use crate::keyspace::call::meter;
 use crate::planted::{self, Bug};

@@ -1,4 +1,4 @@
-//! The walk over a shard's records that moves them out of sparse pages (docs/internals/memory.md).
+//! The walk over a shard's records that moves them out of sparse pages (docs/internals/containers.md).
 //!
 //! Writes between two steps may make it miss a record or visit one twice, which does no harm.
 

@@ -5,6 +5,8 @@
 //! footprint from feature level 8, unless the shard is tiered, and otherwise the price.
 //!
 //! Invariant (M25): no result of apply depends on a footprint or a counted size.
+//!
+//! `MEMORY USAGE` returns the price, because scripts can call it. The sizes by type in `status` are prices too.
 
 use std::sync::Weak;
 

@@ -1,5 +1,5 @@
-//! The memory that a node offers to the leaders of its shards (docs/internals/memory.md). Every replica applies every write, so a leader
-//! admits only what all members can hold.
+//! The memory that a node offers to the leaders of its shards (docs/internals/containers.md). Every replica applies
+//! every write, so a leader admits only what all members can hold.
 
 use crate::protocol::wire::Wire;
 use crate::protocol::work_limit::WorkLimit;

@@ -346,6 +346,8 @@ pub struct MemoryPlan {
     /// The effective limit on the data in memory.
     limit_bytes: u64,
     /// Whether the container is only the machine's memory, for which the rules are milder.
+    /// The operator has not chosen that size. A cache there still evicts by counted size, because evicting by the gauge
+    /// could empty it.
     is_of_machine: bool,
 }
 

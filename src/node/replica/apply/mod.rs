@@ -313,6 +313,8 @@ impl Replica {
 
     /// Whether it can do without its state, once its backlog is applied, because a snapshot at `index` is arriving. Only a replica whose
     /// log ends before that committed index can: it could not be elected anyway.
+    /// A replica that is rebuilt after a divergence has a current log, and so needs room for two copies. So does one
+    /// with a poison entry.
     pub fn can_release_state(&self, index: LogIndex) -> bool {
         let is_plain = self.keyspace().is_some() && !self.is_tiered() && !self.log.quarantine().is_active();
         let is_outdated = index > self.group().last_index() && !self.group().leads();

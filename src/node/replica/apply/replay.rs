@@ -2,6 +2,8 @@
 //!
 //! The Raft group starts after them, as if they had been compacted. To the replica they are the older part of its backlog, which reads
 //! them a chunk at a time.
+//!
+//! A follower or a backup that needs such an entry gets a snapshot.
 
 use crate::consensus::{Committed, LogEntry};
 use crate::storage::{EntryReader, RecoveredEntry, StorageError, UnloadedEntries};

@@ -1,4 +1,6 @@
 //! Decides which of a replica's logged entries are in memory when it starts (docs/internals/memory.md, M10).
+//!
+//! A replica with a poison entry or without a state loads its whole log, which a recovery or a relay needs.
 
 use crate::consensus::{LogEntry, SnapshotPoint};
 use crate::node::replica::{Replay, log_entry};

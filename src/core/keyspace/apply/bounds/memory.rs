@@ -2,6 +2,8 @@
 //!
 //! A command holds its temporaries before it changes anything. A reply that may be long is built under the undo log. A script or
 //! transaction also counts what its earlier commands have left in memory.
+//!
+//! A cross-shard transaction is checked while it prepares. Its commit must not fail, and so has no limit.
 
 use crate::keyspace::apply::{REPLY_BYTES_MAX, dispatch};
 use crate::keyspace::call::meter::LEAF_BYTES;

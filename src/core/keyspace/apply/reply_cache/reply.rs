@@ -24,6 +24,7 @@ enum Form {
     },
     Long(Arc<[u8]>),
     /// A long reply that its sender will soon acknowledge. It counts against the ceiling's limit on replies, and not as data.
+    /// Replies to blocking commands are not transient, except those to `XREAD` and `XREADGROUP`.
     Transient(Arc<[u8]>),
 }
 

@@ -93,6 +93,8 @@ pub enum Kind {
     /// Node to node (feature level 1): `u64 shard`, then the keys that were read there (`keyspace::eviction`).
     Reads = 55,
     /// Follower to leader (feature level 1), the eviction target: `u64 shard | u64 bytes to evict | u64 bytes held | u64 index`.
+    /// A cache that waits for a snapshot sends `u64 shard | u64 bytes` instead, which is the size that it has room for.
+    /// It is repeated to the current leader at each tick, so it also holds during the transfer and after an election.
     EvictionTarget = 56,
     /// Node to node (feature level 1): one two-phase commit message of a [cross-shard transaction](super::txn).
     CrossShard = 57,

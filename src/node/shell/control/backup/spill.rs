@@ -4,6 +4,8 @@
 //! needs the memory writes the rest of the pieces to a temporary file, frees the copy, and serves the backup from that file.
 //!
 //! Invariant: the reader gets all pieces in order and then the end, or else an error.
+//!
+//! A shard with `disk` is never spilled, because its copy is far larger than the memory that it keeps alive.
 
 use std::collections::VecDeque;
 use std::io;
