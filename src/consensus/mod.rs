@@ -16,8 +16,21 @@
 //! - Only the leader proposes. A follower would forward the entry, and the outcome would never be reported.
 //! - Reads use `ReadOnlyOption::Safe`. The raft-rs lease has no clock, so a paused leader would return stale data.
 //! - A ReadIndex context is never reused, because two requests with the same context get only one response.
+//! - ReadIndex requests are retried, because the library drops them until a leader has committed an entry of its term.
+//! - Only one membership change is made at a time, because the library turns a second one into an empty entry.
+//! - The result of every snapshot transfer is reported, even a failure, or the library sends that follower nothing
+//!   more.
+//! - All logs are opened before any group ticks, or the group that was opened first wins every election.
+//! - Appends whose entries do not follow their index are dropped. `batch_append` produces them when a leader backs up
+//!   in a follower's log within one turn, and the follower would acknowledge entries that it lacks.
+//! - Each peer has one ordered connection, because reordered rejections confuse the library.
 //!
 //! Out of scope: clocks, and therefore leases (which build on [`Reign`]), and the meaning of entries.
+//!
+//! The reference is Diego Ongaro's thesis, *Consensus: Bridging Theory and Practice* (Stanford, 2014): elections and
+//! log replication (chapter 3), leadership transfer (§3.10), learners (§4.2.1), joint consensus (§4.3), snapshots and
+//! checkpoints (chapter 5), write IDs and the reply cache (§6.3), ReadIndex (§6.4), read leases (§6.4.1) and pre-vote
+//! (§9.6).
 
 mod change;
 mod codec;

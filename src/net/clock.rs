@@ -4,6 +4,7 @@
 //! for timeouts and intervals. The wall clock may jump, so it is only used to propose log time, never for a decision.
 //!
 //! The monotonic clock includes the time for which the machine sleeps. Rust's `Instant` does not, so keys would outlive their expiries.
+//! Pausing or migrating a virtual machine can still stop it.
 
 use std::fmt;
 use std::ops::{Add, Sub};

@@ -11,6 +11,8 @@
 //! `PONTOON_DISK=1` keeps data on disk in every seed, and `PONTOON_DISK=0` in none.
 //! `PONTOON_ENGINES=61` and `PONTOON_SLOW_STEPS=0` fix every node's number of engines and its threshold for forks.
 //! Deliberately absent: real sockets and threads, the catalog's own group, wiped disks.
+//!
+//! Stores are models that delay, fail and find damage, and panic if an engine blocks on them.
 
 mod autopilot;
 #[path = "../model/checkers/mod.rs"]

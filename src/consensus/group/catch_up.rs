@@ -2,6 +2,10 @@
 //!
 //! raft-rs asks its storage for entries. For a block that is not in memory it gets `LogTemporarilyUnavailable`, and sends nothing.
 //! [`Group::replay`] finds the next blocks from the follower's progress, requests their reads, and then lets raft-rs send again.
+//!
+//! Followers spool too, so that the next leader can serve the entries. Heartbeats tell them which ones are needed. A
+//! restarted node has an empty spool, and can serve only the entries after its last snapshot. A learner is promoted
+//! only when the rest of its log is in the window. Transfer, replay and promotion have no limit on their total time.
 
 use raft::{Progress, ProgressState, StateRole};
 

@@ -3,6 +3,9 @@
 //! Such a notice costs each follower a turn, and with many groups nearly every write is a commit. While a group keeps getting writes, the
 //! next append carries the commit index anyway, and after the last one the next heartbeat does. A follower's ReadIndex response has it too,
 //! so a `strong` read waits for it only if that response overtakes a long append.
+//!
+//! Only a node that has many replicas or too few CPUs omits notices. `session` reads rarely wait for them, because
+//! proxies send those reads to replicas that have caught up.
 
 use super::Group;
 

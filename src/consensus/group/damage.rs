@@ -2,6 +2,17 @@
 //!
 //! A follower that waits for a snapshot confirms no reads and accepts no entries, and a damaged leader can send none. So without this,
 //! damage on every replica would stop the group. Raft's safety does not depend on it.
+//!
+//! A follower requests no snapshot from a damaged leader, and a leader picks no damaged successor. A request from an
+//! earlier term can still reach a new, damaged leader. That leader fails it instead of waiting for its own apply,
+//! because it may need the follower for its first commit.
+//!
+//! A leader must commit the requested index before it can send a snapshot, and its quorum may need the damaged
+//! follower. So that follower repeats its last acknowledgment. Under a new leader it withdraws the request until it has
+//! an entry of the new term, and its next heartbeat response tells the leader so.
+//!
+//! A voter that is leaving the group takes over from a damaged leader if no other can, because that leader cannot bring
+//! up the voter's replacement.
 
 use raft::eraftpb::{Message, MessageType};
 

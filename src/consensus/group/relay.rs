@@ -4,6 +4,15 @@
 //! *relay*: Raft's leader, which replicates its log and then transfers leadership.
 //!
 //! Invariant: a relay does not lead as far as any caller can tell. It takes no proposal, changes no member and confirms no read.
+//!
+//! A replica campaigns as a relay after 10 s without a leader. It commits the empty entry of its term, and transfers
+//! leadership to an undamaged voter that has the whole log, which then rebuilds it. All of that is ordinary Raft, which
+//! needs only the log, so no committed entry is lost. Everything that needs state asks `Group::leads` or
+//! `Group::leads_surely`, and both are false on a relay.
+//!
+//! A relay logs no time, so it marks its `MsgTimeoutNow`, and its successor treats the time without a leader as an
+//! outage. So does a successor that knows of the damage. A relay sends no snapshot, so it cannot help a voter that
+//! needs one. That shard has no leader until another replica returns.
 
 use raft::StateRole;
 

@@ -99,6 +99,8 @@ impl Group {
     }
 
     /// Whether a follower needs another snapshot, although it is probed at the end of the log.
+    /// The leader keeps no log for it until the next transfer starts. A new leader does not know of the failure, and
+    /// keeps the log again until the spool overflows.
     pub(super) fn awaits_new_snapshot(&self, follower: ReplicaId, progress: &Progress) -> bool {
         progress.matched == 0
             && progress.state == ProgressState::Probe

@@ -10,6 +10,9 @@
 //!
 //! Reads need commits too: of a new leader's first entry, and of a tick when a key expires. So if a majority is below [`LEAST_BYTES`], its
 //! voters keep accepting entries, up to [`RESERVE_BYTES`] per node. Few arrive, because the leader accepts no writes then.
+//!
+//! If a shard has no majority without full disks, its leader also pauses imports and the removal of expired keys. A
+//! node whose disk is filling writes snapshots early if they release much of the log.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

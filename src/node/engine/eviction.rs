@@ -6,6 +6,9 @@
 //! in use.
 //!
 //! Both messages are advisory. A lost or late one leads to worse victims, but never makes replicas diverge.
+//!
+//! A stalled shard is assigned no more. The node refuses writes as `Busy` while it is too far above its limit, and
+//! under a volatile policy also once they exceed what eviction could free.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,7 @@
 //! Runs the builds of a replica's search indexes, one at a time and within the node's memory (docs/internals/search.md).
+//!
+//! A replica is *cold* until it has built the indexes that it started with, whether or not their graphs are linked. A
+//! cold follower refuses searches, so that they go to its leader.
 
 use super::{Replica, Turn};
 use crate::keyspace::{BuildLimits, Built, Definitions, GraphThresholds, Indexes, Linked, Panic, is_search};

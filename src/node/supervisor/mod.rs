@@ -525,6 +525,7 @@ impl Supervisor {
     }
 
     /// Whether all engines have reported, after [`Self::stop_leading`], that they have no leadership left to transfer.
+    /// A shutdown waits for this, but not for forks.
     pub fn may_stop(&self) -> bool {
         self.views.summaries().all(|summary| summary.may_stop)
     }

@@ -2,6 +2,10 @@
 //!
 //! The stores' block cache gets a quarter of the limit, and records the rest. Above that, a *round* asks every replica to drop the same
 //! fraction of its clean records. So the replicas that fetch most end up with most of the memory, as they would under one LRU list.
+//!
+//! When a threshold for checkpoints is exceeded, the replicas with more than the average take one. When checkpoints or
+//! compaction are too far behind, leaders refuse writes as `Busy`, and followers pause apply. On a nearly full disk,
+//! deletions never wait for a checkpoint.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -23,6 +23,8 @@ const BATCH_MAX: usize = 8;
 /// A quicker fetch was served by the page cache, and took less time than handing it to a thread.
 const QUICK: Duration = Duration::from_micros(80);
 /// After a quick job, the engine itself may read this much, within this time.
+/// This allowance bounds a turn, and ensures that jobs keep measuring the disk. A miss ends it, because the kernel may
+/// submit a read on the engine's thread.
 const INLINE_BYTES: u64 = 1 << 20;
 const INLINE_PERIOD: Duration = Duration::from_secs(1);
 /// A fetch reads at least one block of the store.

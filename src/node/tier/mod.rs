@@ -54,6 +54,7 @@ const DROPS_MAX: usize = 1024;
 /// How much of a moving slot one job reads.
 const EXPORT_BYTES: usize = 1 << 20;
 /// If no fetch ends for this long, the disk hangs.
+/// Parked requests are then refused, and the replica gives up leadership.
 const HANGS_AFTER: Duration = Duration::from_secs(2);
 /// A checkpoint is due once the data has shrunk by this much and by a quarter, or by a sixteenth on a nearly full disk, so that
 /// compaction can free the space.

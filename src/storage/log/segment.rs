@@ -12,6 +12,9 @@
 //! The log is not read until the next start, so writes use direct I/O, in whole blocks. The block in which the last batch ends is
 //! rewritten with the next batch, with the same bytes in its first sectors. The final block is padded with the zeros that are already
 //! there.
+//!
+//! Rewriting that block is safe because sector writes are atomic. The simulated disk rejects a write that changes its
+//! synced part.
 
 use std::path::{Path, PathBuf};
 

@@ -3,6 +3,8 @@
 //! A `.spare` file is reusable if it has the length of a segment. An `.excess` file is being freed, so its length is not durable and it
 //! is never reused. A crash may undo the rename from one to the other, but it also discards any unsynced change, so the length that
 //! is then found is the durable one.
+//!
+//! Each batch frees at least its own length, so that deletion keeps pace with writing.
 
 use std::path::{Path, PathBuf};
 

@@ -3,6 +3,16 @@
 //! By default it runs a selection, one run for each class of faults. `PONTOON_RUNS=200` runs more, `PONTOON_SEED=17` repeats one, and
 //! `PONTOON_KEEP=DIRECTORY` keeps the files of runs that broke a promise. `PONTOON_DISK=1` keeps the data on disk.
 //! See `docs/internals/testing.md`.
+//!
+//! A run has three to five nodes, two shards and two proxies. Sixteen clients read and write, also in mixed pipelines,
+//! while blocked clients and the simulation's workers run concurrently. In two of three runs an operator edits the
+//! cluster: in one, slots are moving whenever a fault begins, and in the other, members change. Runs that neither edit
+//! the cluster nor lose a spool use a tiny log window, and demand that followers catch up without a snapshot. A run
+//! ends when everything is where the last file wants it, and `verify` agrees.
+//!
+//! The gate runs seed 2 (membership changes) and, with data on disk, seed 4 (slot moves). The first 87 seeds have every
+//! brief fault in a quiet cluster, during moves, and during membership changes. In the long runs, each node has a
+//! memory cgroup of 512 MiB (`PONTOON_CONTAINER_MIB`), and a kill by the kernel fails the run.
 
 mod abilities;
 mod audit;

@@ -12,6 +12,8 @@
 //! memory. In the second, the disk's cache is lost too (`replay.rs`): the write log yields disk images for other points
 //! in time, which lack some of the sectors written since the last flush. Half of the boots use such an image, so that
 //! recoveries build on earlier recoveries.
+//!
+//! Nodes write snapshots often and use short log segments, so that cuts hit those operations too.
 
 mod machine;
 mod replay;

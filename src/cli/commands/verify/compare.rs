@@ -1,6 +1,9 @@
 //! Finds the differences between one shard's replicas, from their reports at the same log position. No I/O.
 //!
 //! No replica is treated as authoritative: a difference shows each replica's value.
+//!
+//! Slot digests cover counters, keys, versions, expiries and values. Access times and the catalog's group are not
+//! compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,6 +11,8 @@
 //!
 //! `file` reads whole RDB files, and transcodes the formats of Redis 7.4 and later. `modules` has JSON documents and Bloom filters.
 //! Other module types are deliberately unsupported. `aof` replays the commands that follow the RDB part of an AOF.
+//!
+//! `RESTORE` decodes its payload at apply, so all replicas reach the same result.
 
 pub(super) mod aof;
 mod cbor;

@@ -1,6 +1,16 @@
 //! The RDB objects of the two module types that Pontoon implements: JSON documents and Bloom filters.
 //!
 //! A module object is an ID, and then values that are each preceded by their kind.
+//!
+//! - `ReJSON-RL` 3 is one string of JSON.
+//! - `ReJSON-RL` 4, from Redis 8.8, is one string of CBOR (`cbor.rs`). It is only read.
+//! - `MBbloom--` 4 has the items, layers, options and expansion. Then each layer has its capacity, error, hashes, bits
+//!   per item, bits, a zero, the bytes, and its items.
+//!
+//! The importer leaves out other modules, versions and options. `SYNC` includes these two types without
+//! `--with-modules`, because it could not tell its client that keys are missing. A live import rereads the keys of
+//! `JSON.*` and `BF.*` writes instead of repeating the commands, because the source's settings and version affect what
+//! they store. An AOF has no source to ask, so its commands are replayed.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,6 @@
 //! Finds the words by which a hit has matched in the values that it returns, and applies the [`Markup`].
+//!
+//! The index has no byte offsets, so the values are tokenized again.
 
 use std::collections::BTreeSet;
 

@@ -2,6 +2,10 @@
 //!
 //! A clause is left to the rows if postings cannot decide it, if other clauses have left only a few candidates, or if its postings would
 //! take too much memory.
+//!
+//! The cheapest clause runs first. Postings cannot decide cut values, shared document IDs, phrases, radii or
+//! `ismissing`. Each candidate also gets an upper bound on its score, and a certain match whose bound is below the top
+//! N is counted without reading its row.
 
 use std::ops::Range;
 

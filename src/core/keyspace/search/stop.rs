@@ -1,4 +1,7 @@
 //! Lets an engine end a search that runs on a fork.
+//!
+//! A fork keeps replaced data alive. So the engine stops the search once its proxy cannot be waiting any more, or
+//! sooner if the container is nearly full.
 
 use std::cell::RefCell;
 use std::sync::{Arc, OnceLock};

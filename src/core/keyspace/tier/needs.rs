@@ -2,6 +2,11 @@
 //!
 //! The answer is a superset: it ignores ownership, locks and cached replies, and covers all commands of a transaction. It does not cover
 //! the keys that a script uses without declaring them.
+//!
+//! New keys cost no read, because the store's filters exclude them. Heads suffice for `DEL`, `EXISTS`, `TYPE`, `TTL`,
+//! `WATCH`, `SET` without `GET`, and their relatives. That also holds in a transaction, but not in a script, which pays
+//! for the size of its values. A script that uses an undeclared cold key is undone, and runs once more on a fork that
+//! blocks on the disk.
 
 use crate::keyspace::call::replace::SWAPPED_KEYS_MAX;
 use crate::keyspace::eviction::Victim;

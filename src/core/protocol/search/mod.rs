@@ -4,6 +4,22 @@
 //! [`Plan`], which the proxy and each shard derive for themselves. Shards return parts, and the proxy merges them.
 //!
 //! Invariant: an option or a query either has the result that Redis gives, or is refused.
+//!
+//! An index is identified by its canonical definition: two names with equal definitions share one, and `FT.ALTER`
+//! builds a new one. A proxy rereads the list before it returns an error that rests on its cache, such as an unknown
+//! field or `NOPERM`.
+//!
+//! # Rounds
+//! - The statistics of the first round may be older than the matches.
+//! - Each shard returns its total, and its first offset + limit hits with their sort keys and content. For `KNN` it
+//!   returns its k nearest, and the proxy cuts to k before it sorts and pages.
+//! - An aggregation runs in the shards up to its first `GROUPBY`, `SORTBY` or `LIMIT`, whose partial results the proxy
+//!   merges. It loads a column after `LIMIT` if no earlier step needs it. With `KNN`, the proxy runs all stages.
+//! - For `FT.HYBRID`, each shard runs both searches on one state. The proxy merges each ranking, fuses the two, and
+//!   runs all stages.
+//! - `FT.DROPINDEX DD` alternates between listing and unlinking a batch of keys, and removes the definition last.
+//! - A search whose next part does not fit the proxy's memory waits in the reply queue, and keeps the parts that it
+//!   has.
 
 mod allowance;
 mod arguments;

@@ -1,4 +1,7 @@
 //! What a client asks of a proxy. Of a call's arguments, only the first is decoded.
+//!
+//! `CALL_16` is forwarded as such, for Node's driver. Servers get the client's `sync`, which need not be unique. An
+//! invalid body leaves the connection open, and an invalid frame closes it.
 
 use std::io::{Cursor, Write};
 

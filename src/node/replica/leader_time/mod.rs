@@ -7,6 +7,10 @@
 //! durations, and slews log time by 1% until the two agree again.
 //!
 //! Below the feature [level](Level) that introduced this, log time is the leader's wall clock, capped at elapsed time plus one second.
+//!
+//! An imported slot can make log time jump. Every replica shifts its clock by as much, so one that applies the import
+//! late loses no time. Expiries are stored in log time. Correcting one that was set under a wrong clock would need a
+//! flag on every key and field, and a second expiry index.
 
 mod votes;
 

@@ -1,5 +1,7 @@
 //! Background work that must not slow down requests. It runs on its own low-priority thread, and is throttled so that it leaves
 //! disk bandwidth for the log.
+//!
+//! A node that is short of memory ignores the rate limit for snapshots.
 
 use std::thread;
 use std::time::Duration;

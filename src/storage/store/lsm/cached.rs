@@ -1,6 +1,9 @@
 //! Lookups that use only the block cache and the page cache. On a miss, the kernel may start a read, but does not wait for its data.
 //!
 //! They treat every failure as a miss, a wrong checksum included. The blocking read that follows reports it.
+//!
+//! The library has only blocking reads, so this searches a table's blocks itself, with `preadv2(RWF_NOWAIT)` on files
+//! that are already open. Where that call is not supported, only the block cache can answer.
 
 use lsm_tree::table::block::BlockType;
 use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock};

@@ -2,6 +2,10 @@
 //!
 //! The library writes and compacts. A commit ingests one sorted run, so its memtables stay empty. Reads bypass its locks and its snapshots
 //! (`view.rs`), so it never has to keep an old version of a key or of the tree. It uses the real file system, not a [`Disk`].
+//!
+//! All stores of a node share one block cache and one cache of file descriptors. Reads also go through the page cache,
+//! which the memory limit does not count. The library has no range delete and no rate limit, so the compaction filter
+//! drops retired keys and paces the work.
 
 mod blooms;
 mod cached;

@@ -2,6 +2,8 @@
 //!
 //! Invariant: no command sees a field that has expired at the command's time. Only some expired fields are removed before a write
 //! (`KeyWriter::remove_if_expired`), so every command passes its current time to the hash.
+//!
+//! Unlike in Valkey 9.1, a key may be named `fields`, and `HSCAN` cursors follow Redis.
 
 mod basic;
 mod counter;

@@ -1,6 +1,8 @@
 //! The counts of the dense sketches that this thread has estimated last.
 //!
 //! An entry has a copy of its registers, and is used only if they are equal. So nothing invalidates it, and it changes no result.
+//!
+//! `PFCOUNT` is a read, so it cannot cache its count in the value. A hit is charged the same steps as a miss.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

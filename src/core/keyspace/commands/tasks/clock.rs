@@ -1,4 +1,7 @@
 //! Pauses and advances the lease time of slots, which is one of [a queue's clocks](crate::keyspace::call::clocks).
+//!
+//! A locked slot's lease time cannot be adjusted after an outage, because a lock's write set must have the same effect
+//! as its prepare step. So the lock records the pause, which takes effect when it is released.
 
 use std::collections::BTreeMap;
 

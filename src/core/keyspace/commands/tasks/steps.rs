@@ -2,6 +2,10 @@
 //!
 //! Nothing is logged when a task becomes due, unless a client is waiting or very many tasks are due at once. The set of queues to check is
 //! not replicated state: a new leader checks all of them.
+//!
+//! A time zone database can differ between machines, so apply leaves a `CRON` task *unplanned*, and the leader logs its
+//! next run time. The leader logs `Wake` when a group member's lease ends, whether or not a client is waiting. So reads
+//! see expired members disappear, and an abandoned lock leaves no key behind.
 
 use std::collections::BTreeSet;
 

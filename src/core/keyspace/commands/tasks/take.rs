@@ -1,4 +1,8 @@
 //! TASK.TAKE.
+//!
+//! `BLOCK` blocks like `BLPOP`. The entry that makes a task ready also serves the waiting clients, and stops at the
+//! first client for which no task is available. A client that blocks on queues in several shards looks and listens with
+//! `TASK.READY`. For a queue with parts, it first tries to take from an arbitrary part, without looking.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

@@ -3,6 +3,9 @@
 //! It collects the nearest nodes by their estimates, and keeps those that may be among the wanted ones, given the errors
 //! of the estimates. If that is nearly all of them, it repeats with a wider beam. So data that 8 bits cannot tell apart
 //! costs time instead of recall.
+//!
+//! With a filter, a walk passes through nodes that do not match. The candidates' codes are scanned instead if there are
+//! few of them, if the walk does not fill its beam, or once it has cost as much as that scan.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,7 @@
 //! One layer of a filter: its parameters, and the bits that an item picks. The arithmetic is that of Redis, so that imported filters work.
+//!
+//! Each layer has half the error rate of the one before. Logarithms come from `libm`, so all replicas compute the same
+//! sizes.
 
 use super::BloomError;
 use crate::keyspace::value::murmur_64a;

@@ -5,6 +5,8 @@
 //! counts as memory from the start.
 //!
 //! Invariant: any ordered sequence of valid rows is safe to use, because a filter is loaded and patched row by row.
+//!
+//! There is no head row. The totals are derived from the layers' rows, so they cannot disagree with them meanwhile.
 
 mod layer;
 #[cfg(test)]

@@ -4,6 +4,10 @@
 //! ([`Hash::live`], [`Hash::live_len`]).
 //!
 //! Invariant: a flat hash is a `listpack` without expiring fields, and is in insertion order unless it is empty.
+//!
+//! Counting the expired fields takes one search, however many there are. Sweeps remove them in steps, and a write first
+//! removes a few from its own key. A read waits for a tick only if a field of its hash expires between log time and the
+//! reader's clock.
 
 mod tree;
 

@@ -1,6 +1,11 @@
 //! The limits on the work and memory of one command.
 //!
 //! Work is counted in bytes scanned. The counts decide results, so changing one requires a feature level.
+//!
+//! A name, or an index from the start, costs the text up to the end of its match. Any other selector, one after `..`,
+//! or one without a match costs the value's length, and so does parsing, inserting or returning a value. Matches,
+//! member names and floats cost extra, because they take much longer than scanning their few bytes. No operation is
+//! free.
 
 use super::pieces::SPLIT_BYTES;
 use super::{DEPTH_MAX, DOCUMENT_BYTES_MAX, JsonError, Node};

@@ -1,4 +1,6 @@
 //! JSON numbers: exact integers from `i64::MIN` to `u64::MAX`, and finite floats.
+//!
+//! The crate `ryu`, which prints floats, is pinned, because its output is replicated state.
 
 use std::cmp::Ordering;
 use std::io::Write;

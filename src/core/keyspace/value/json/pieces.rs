@@ -2,6 +2,8 @@
 //!
 //! Invariants: a container is split exactly if its text exceeds [`SPLIT_BYTES`]. Two neighbouring runs never fit into
 //! one. The borders of runs depend on history, so no reply, charge, digest or stored byte may depend on them.
+//!
+//! A packed tree would not do: it cannot nest, and would double the size of an array of digits.
 
 use std::sync::Arc;
 

@@ -6,6 +6,8 @@
 //! 1, whose existing items stay in place when new ones are appended.
 //!
 //! Invariant: in both orders an item's prefix is the [position](element_position) of its first part.
+//!
+//! A slot move sends a collection in insertion order whole, never as a patch.
 
 use super::element_position;
 use crate::keyspace::collections::packed::{Packed, PackedItem};

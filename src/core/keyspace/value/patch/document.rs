@@ -3,6 +3,8 @@
 //! Most changes shift the rest of the text, so the two versions have to be aligned again after each. The pieces that they share in
 //! memory give exact alignments, and a short search by content finds the nearer ones. Only the source's leader computes a patch, so
 //! it may depend on that sharing.
+//!
+//! To decide on a freeze, the source measures the patch, because a short request can change all of a document.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -4,6 +4,9 @@
 //! That item is a *bucket*: the sorted lower key bytes and positions of tasks at that place. A place may have many buckets.
 //!
 //! Invariants: equal spots are in one bucket. Bucket boundaries depend on history, so nothing that replicas compare may depend on them.
+//!
+//! All deadlines are in one line, which is divided into ranges when a worker takes a task. So no spot has to move as
+//! time passes.
 
 use std::ops::Range;
 

@@ -3,6 +3,8 @@
 //!
 //! Invariants: the tree and the index have the same members with the same scores. Whether a set has an index depends on its history, so
 //! no reply, stream or accounted size depends on it.
+//!
+//! A set gets its index with its 129th member, a member above 64 bytes, or a score of -0, and keeps it when it shrinks.
 
 use std::ops::Range;
 

@@ -2,6 +2,8 @@
 //!
 //! The expiry of those other keys is decided by log time alone: they are not among the arguments, so nothing has checked whether they are
 //! about to expire. Equal elements keep their order in the key. Redis leaves that order unspecified.
+//!
+//! Patterns may leave the sorted key's slot if the shard owns all slots. Otherwise a coordinator sorts.
 
 mod options;
 #[cfg(test)]
