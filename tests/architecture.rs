@@ -1,6 +1,9 @@
 //! Keeps the code in order: imports follow the layers, also inside the larger folders, folders and files stay small, and the
 //! documentation names only paths that exist. `docs/internals/architecture.md` describes the layers.
 
+#[path = "support/generated.rs"]
+mod generated;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -67,29 +70,22 @@ const FORBIDDEN_NAMES: [&str; 11] =
     ["common", "util", "utils", "helper", "helpers", "manager", "managers", "service", "services", "misc", "types"];
 /// Of code; the tests at its end do not count.
 const FILE_LINES_MAX: usize = 700;
-/// How an error for clients begins.
-const ERROR_CODES: [&str; 18] = [
-    "BUSYGROUP",
-    "BUSYKEY",
-    "CROSSSLOT",
-    "ERR",
-    "EXECABORT",
-    "FULL",
-    "MISCONF",
-    "MOVED",
-    "NOAUTH",
-    "NOGROUP",
-    "NOPERM",
-    "NOPROTO",
-    "OOM",
-    "TIMEOUT",
-    "UNAVAILABLE",
-    "UNBLOCKED",
-    "WRONGPASS",
-    "WRONGTYPE",
+/// The codes of errors that say something about the cluster, so that a hand-written page must explain each of them.
+const EXPLAINED_CODES: [&str; 7] = ["CROSSSLOT", "FULL", "MISCONF", "MOVED", "OOM", "TIMEOUT", "UNAVAILABLE"];
+/// The other codes with which an error for clients begins.
+#[rustfmt::skip]
+const OTHER_CODES: [&str; 16] = [
+    "BUSYGROUP", "BUSYKEY", "ERR", "EXECABORT", "INVALIDOBJ", "NOAUTH", "NOGROUP", "NOMASTERLINK", "NOPERM", "NOPROTO",
+    "NOSCRIPT", "NOTBUSY", "READONLY", "UNBLOCKED", "WRONGPASS", "WRONGTYPE",
 ];
-/// Of an error so much must be in the documentation.
+/// So many characters of an explained error must be on its page.
 const ERROR_START_CHARS: usize = 24;
+const ERROR_TEXTS_INTRO: &str = "\
+# Error texts
+
+These are the error texts in Pontoon's source, in alphabetical order. `...` stands for a variable part. [Errors](errors.md) explains those
+that need advice, including those without a code, such as most errors of search.
+";
 /// Errors that no client gets: a test finds the mistake that would cause them.
 const IMPOSSIBLE_ERRORS: [&str; 3] = [
     "ERR this command needs a shard",
@@ -198,18 +194,51 @@ fn pages() -> Vec<(PathBuf, String)> {
     paths.into_iter().map(read).collect()
 }
 
-/// How the errors for clients begin that a text of code has: the line, and as much as is fixed.
-fn errors(text: &str) -> Vec<(usize, &str)> {
-    let mut found = Vec::new();
-    for code in ERROR_CODES {
-        for (at, _) in text.match_indices(&format!("\"{code} ")) {
-            let error = &text[at + 1..];
-            let fixed = &error[..error.find(['"', '{', '\\', '\'']).unwrap_or(error.len())];
-            if fixed.len() > code.len() + 4 {
-                found.push((text[..at].matches('\n').count() + 1, fixed));
+fn hand_written_pages() -> Vec<(PathBuf, String)> {
+    pages().into_iter().filter(|(_, text)| !text.starts_with("Generated")).collect()
+}
+
+/// The first line of the string literal whose content starts `code`, with `...` for each placeholder.
+fn literal_text(code: &str) -> String {
+    let mut text = String::new();
+    let mut chars = code.chars().peekable();
+    while let Some(c) = chars.next() {
+        match c {
+            '"' => break,
+            '\\' => match chars.next() {
+                Some('\n') => while chars.next_if(|c| c.is_whitespace()).is_some() {},
+                Some('r' | 'n') | None => break,
+                Some(escaped) => text.push(escaped),
+            },
+            '{' | '}' if chars.next_if_eq(&c).is_some() => text.push(c),
+            '{' => {
+                while chars.next().is_some_and(|c| c != '}') {}
+                text.push_str("...");
             }
+            _ => text.push(c),
         }
     }
+    // The code appends the rest to such a text.
+    if text.ends_with(' ') || text.ends_with(" '") {
+        text.push_str("...");
+    }
+    text.replace("......", "...")
+}
+
+/// The errors for clients in `src/` that begin with one of these codes.
+fn error_texts(codes: &[&str]) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    for (_, text) in sources("src").into_iter().filter(|(path, _)| !is_test(path)) {
+        let text = without_tests(&text);
+        for code in codes {
+            let start = format!("\"{code} ");
+            let is_pattern = |at: usize| text[..at].ends_with("starts_with(") || text[..at].ends_with("_matches(");
+            let quotes = text.match_indices(&start).map(|(at, _)| at).filter(|at| !is_pattern(*at));
+            let errors = quotes.map(|at| literal_text(&text[at + 1..]));
+            found.extend(errors.filter(|error| error[code.len()..].contains(char::is_alphabetic)));
+        }
+    }
+    found.retain(|error| !IMPOSSIBLE_ERRORS.iter().any(|known| error.starts_with(known)));
     found
 }
 
@@ -442,20 +471,48 @@ fn paths_that_are_named_exist() {
 }
 
 #[test]
-fn every_error_for_clients_has_its_line() {
-    let documented: String = pages().into_iter().map(|(_, text)| text).collect();
+fn literals_are_read_as_clients_see_them() {
+    assert_eq!(literal_text(r#"ERR no \"{name}\" in {{tag}}\r\n", x"#), r#"ERR no "..." in {tag}"#);
+    assert_eq!(literal_text("ERR a \\\n    b: \", x"), "ERR a b: ...");
+}
+
+#[test]
+fn the_generated_page_of_error_texts_is_current() {
+    let mut errors = Vec::from_iter(error_texts(&[&EXPLAINED_CODES[..], &OTHER_CODES].concat()));
+    errors.sort_by_key(|error| error.to_lowercase());
+    generated::check("error-texts", &format!("{ERROR_TEXTS_INTRO}\n```text\n{}\n```", errors.join("\n")));
+}
+
+#[test]
+fn every_error_about_the_cluster_is_explained() {
+    let explained: String = hand_written_pages().into_iter().map(|(_, text)| text).collect();
     let mut missing = Vec::new();
-    for (path, text) in sources("src").into_iter().filter(|(path, _)| !is_test(path)) {
-        for (line, error) in errors(without_tests(&text)) {
-            let start: String = error.chars().take(ERROR_START_CHARS).collect();
-            if !documented.contains(start.trim_end())
-                && !IMPOSSIBLE_ERRORS.iter().any(|known| known.starts_with(&start))
-            {
-                missing.push(format!("{}:{line}: `{error}...` is not in docs/reference/errors.md", path.display()));
-            }
+    for error in error_texts(&EXPLAINED_CODES) {
+        let fixed = error.split("...").next().unwrap_or_default();
+        let start: String = fixed.chars().take(ERROR_START_CHARS).collect();
+        if !explained.contains(start.trim_end()) {
+            missing.push(format!("`{error}` is not in docs/reference/errors.md"));
         }
     }
     complain(&missing);
+}
+
+#[test]
+fn only_the_page_on_mixed_releases_names_feature_levels() {
+    let mut wrong = Vec::new();
+    for (page, text) in hand_written_pages().into_iter().filter(|(page, _)| !page.ends_with("mixed-releases.md")) {
+        // The phrase may span two lines.
+        let text = text.to_lowercase();
+        let words = Vec::from_iter(text.split_whitespace());
+        for phrase in words.windows(3) {
+            let is_feature_level = phrase[0].ends_with("feature") && ["level", "levels"].contains(&phrase[1]);
+            if is_feature_level && phrase[2].starts_with(|c: char| c.is_ascii_digit()) {
+                let phrase = phrase.join(" ");
+                wrong.push(format!("{}: `{phrase}` belongs in docs/reference/mixed-releases.md", page.display()));
+            }
+        }
+    }
+    complain(&wrong);
 }
 
 /// Each constant of 8 MiB or more in a node, and why the node's memory suffices all the same (docs/internals/containers.md).
