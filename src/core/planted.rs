@@ -434,6 +434,8 @@ bugs! {
     OrderedByShard,
     /// At `all`, the requests behind a failed one are executed.
     PipelineOutlivesFailure,
+    /// A queue sends its next request while the failure of an earlier one is not delivered yet.
+    SentBeforeFailure,
     /// Requests that wait for earlier ones are dropped when their client disconnects.
     WaitingRequestsDropped,
     /// The later items of a batch with an unknown outcome are sent again under a new write ID.

@@ -2,6 +2,7 @@
 //!
 //! An idle client owns no buffers. Input and output buffers come from the worker's pool, and return to it when empty.
 
+use std::fmt::Debug;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -72,6 +73,8 @@ pub struct Client<B: Backend> {
     pub order: PipelineOrder,
     /// The number of answers that must arrive before more of its requests are accepted.
     awaited: u32,
+    /// The number of its answers that are [listed](super::answers), but not delivered yet.
+    pub(super) listed_answers: u32,
     /// When its next request started waiting for a slot's owner. Deadlines of the requests that arrived since then count from this time.
     waits_since: Option<Moment>,
     /// The size of its transaction when last measured.
@@ -88,6 +91,8 @@ pub struct Client<B: Backend> {
     pub(crate) hangup: Option<Hangup>,
     /// Whether it is to be closed when all is answered and sent.
     pub(crate) closing: bool,
+    /// Whether it is on the list of clients to close at the end of this turn.
+    pub(super) is_dismissed: bool,
     /// Whether a wait that the drain cancels gets no reply.
     pub(crate) omits_timeout: bool,
     /// When it last read a reply, or last had nothing to read.
@@ -119,6 +124,7 @@ impl<B: Backend> Client<B> {
             draining: false,
             order: PipelineOrder::default(),
             awaited: 0,
+            listed_answers: 0,
             waits_since: None,
             transaction_bytes: 0,
             dirty: false,
@@ -128,6 +134,7 @@ impl<B: Backend> Client<B> {
             is_blocked_unrouted: false,
             hangup: None,
             closing: false,
+            is_dismissed: false,
             omits_timeout: false,
             progress: now,
             memory_turn: MemoryTurn::Ordinary,
@@ -262,6 +269,12 @@ impl<B: Backend> Client<B> {
 
     pub const fn awaits_answer(&self) -> bool {
         self.awaited > 0
+    }
+
+    /// Whether nothing may be sent for it until the frontend has delivered its listed answers.
+    #[inline]
+    pub const fn has_listed_answers(&self) -> bool {
+        self.listed_answers > 0
     }
 
     /// The oldest unanswered request.

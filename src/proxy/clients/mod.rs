@@ -1,6 +1,7 @@
 //! One client connection without its socket: input, session state, the order of replies, and output.
 
 mod action;
+mod answers;
 mod backpressure;
 mod client;
 mod codec;
@@ -19,6 +20,7 @@ mod table;
 pub mod transaction;
 
 pub use self::action::{Action, Actions, Unblock};
+pub use self::answers::AnswerList;
 pub use self::backpressure::Backpressure;
 pub use self::client::{Client, Hangup, MemoryTurn};
 pub use self::codec::{ClientProtocol, Codec};

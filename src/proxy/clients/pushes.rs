@@ -75,6 +75,7 @@ impl<B: Backend> Frontend<B> {
     pub fn deliver_fence_mail(&mut self, mail: FenceMail) {
         if let Some(pubsub) = B::PubSub::SUPPORT {
             pubsub.receive_fence_mail(self, mail);
+            self.deliver_answers();
         }
     }
 }

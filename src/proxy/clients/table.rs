@@ -1,5 +1,7 @@
 //! The table of a worker's clients, with the lists of those that need attention, and the pool of their buffers.
 
+use std::collections::VecDeque;
+use std::fmt::Debug;
 use std::ops::{Index, IndexMut};
 
 use bytes::Bytes;
@@ -26,8 +28,8 @@ pub struct ClientTable<B: Backend> {
     resumable: Vec<ClientRef>,
     /// Clients to retry at the next tick.
     postponed: Vec<ClientRef>,
-    /// Subscribers to disconnect at the end of the turn.
-    dismissed: Vec<ClientRef>,
+    /// Clients to disconnect at the end of the turn.
+    dismissed: VecDeque<ClientRef>,
     /// Clients whose deferred messages are due.
     publishers: Vec<ClientRef>,
 }
@@ -168,8 +170,8 @@ impl<B: Backend> ClientTable<B> {
         self.resumable.extend(clients);
     }
 
-    pub(crate) const fn has_due_clients(&self) -> bool {
-        !self.resumable.is_empty() || !self.publishers.is_empty()
+    pub(crate) fn has_due_clients(&self) -> bool {
+        !self.resumable.is_empty() || !self.publishers.is_empty() || !self.dismissed.is_empty()
     }
 
     /// Ends the stall of the next client that was woken, and returns it.
@@ -357,19 +359,18 @@ impl<B: Backend> ClientTable<B> {
 
     /// Disconnects a client that has missed a message, at the end of this turn. It is sent nothing more until then.
     pub fn dismiss(&mut self, id: ClientId, stats: &WorkerStats) {
-        if !std::mem::replace(&mut self[id].closing, true) {
+        if !self[id].closing {
             stats.listeners_dismissed.add(1);
-            self.dismissed.push(self.reference(id));
+            self.close_at_once(id);
         }
     }
 
-    /// Closes a client when the turn settles, whatever it has left to send. Returns `false` if that was decided before.
+    /// Closes a client at the end of this turn, whatever it has left to send. Returns `false` if that was decided before.
     pub(crate) fn close_at_once(&mut self, id: ClientId) -> bool {
-        let client = self.reference(id);
-        let is_new = !self.dismissed.contains(&client);
+        let is_new = !std::mem::replace(&mut self[id].is_dismissed, true);
         if is_new {
             self[id].closing = true;
-            self.dismissed.push(client);
+            self.dismissed.push_back(self.reference(id));
         }
         is_new
     }
@@ -378,7 +379,7 @@ impl<B: Backend> ClientTable<B> {
     #[inline]
     pub(crate) fn next_dismissed(&mut self) -> Option<ClientId> {
         loop {
-            let dismissed = self.dismissed.pop()?;
+            let dismissed = self.dismissed.pop_front()?;
             if self.find(dismissed).is_some() {
                 return Some(dismissed.id);
             }

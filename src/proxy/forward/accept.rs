@@ -219,7 +219,7 @@ impl Frontend<RaftShards> {
             }
             State::Waiting | State::Refused => self.leave_queue(key),
             State::Scattered => _ = self.backend.searches.remove(key),
-            State::Ready | State::Free => {}
+            State::Answered | State::Ready | State::Free => {}
         }
         self.backend.large_replies.note_abandoned(&self.requests[key]);
         // It will not be retried, whatever its outcome.

@@ -13,6 +13,7 @@
 //! earlier requests are answered. The command touches every slot, and reaches some of them late. Reads may follow a
 //! [search](crate::proxy::features::search).
 
+use std::fmt::Debug;
 use std::time::Duration;
 
 use super::request::PendingKind;
@@ -158,15 +159,14 @@ pub fn needs_another_round(requests: &Requests, parent: RequestKey, now: Moment)
         && !parts.any(|part| is_error(part.body()) || is_found(part))
 }
 
-/// The client's reply. If the command is incomplete, the error says how many slots are left.
-pub fn final_reply(Merged { scatter, mut bytes, replies, is_failed }: Merged, left: usize) -> Vec<u8> {
-    let is_enough = left == 0 || scatter.info || scatter.merge == Merge::AnyOne && !is_null(&bytes);
-    if is_failed && scatter.write && left > 0 && replies > 1 {
+/// Makes the reply to an incomplete command an error that says how many slots are left.
+pub fn report_uncovered(Merged { scatter, bytes, replies, is_failed, .. }: &mut Merged, left: usize) {
+    let is_enough = left == 0 || scatter.info || scatter.merge == Merge::AnyOne && !is_null(bytes);
+    if *is_failed && scatter.write && left > 0 && *replies > 1 {
         bytes.truncate(bytes.len() - 2);
         bytes.extend_from_slice(format!("; {left} of {SLOT_COUNT} slots are left\r\n").as_bytes());
-    } else if !is_failed && !is_enough {
+    } else if !*is_failed && !is_enough {
         bytes.clear();
-        ReplyWriter::new(&mut bytes, false).error(&errors::not_covered(scatter.write, left));
+        ReplyWriter::new(bytes, false).error(&errors::not_covered(scatter.write, left));
     }
-    bytes
 }

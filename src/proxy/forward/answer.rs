@@ -17,31 +17,90 @@ use crate::protocol::internal::frame::{FrameError, ReadLevel, RefusalReason, Rep
 use crate::protocol::internal::{coverage, split};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::is_error;
-use crate::proxy::clients::{RequestKey, State};
-use crate::proxy::frontend::Frontend;
-use crate::proxy::process::{ClientId, CommandClass, NodeIndex, Outcome};
-use crate::topology::Slot;
+use crate::protocol::search;
+use crate::proxy::clients::{Answer, Recourse, RequestKey, State};
+use crate::proxy::frontend::{Frontend, Merged};
+use crate::proxy::process::{ClientId, CommandClass, NodeIndex, Outcome, ReplyRoom};
+use crate::topology::{LogIndex, Slot};
 
 impl Frontend<RaftShards> {
     pub(crate) fn receive_reply(&mut self, node: NodeIndex, head: ReplyHead, body: &[u8], large: Option<Bytes>) {
-        let Some(key) = self.requests.find(head.id).filter(|k| self.is_in_flight_to(*k, node)) else {
-            return self.backend.large_replies.add_late(body.len());
-        };
-        if body.len() >= LARGE_REPLY_BYTES && self.turns_reply_away(key, head, body.len()) {
+        let Some(key) = self.find_in_flight(node, head.id, body.len()) else { return };
+        if body.len() >= LARGE_REPLY_BYTES {
+            let room = self.room_for(key, body.len(), Recourse::Retry);
+            if room != ReplyRoom::Now {
+                return self.drop_reply(key, head, body.len(), room);
+            }
+        }
+        if !self.accept_reply(key, node, body) {
             return;
         }
+        let request = &self.requests[key];
+        let (client, shard) = (request.client, request.shard);
+        let is_too_large = request.backend.kind == PendingKind::AllKeys
+            && !self.backend.searches.admit_part(&request.answer, body.len());
+        if self.clients[client].session.listens() {
+            self.track(key, node, head);
+        }
+        let reply = if is_too_large {
+            Cow::Owned(format!("-{}\r\n", search::errors::TOO_LARGE).into())
+        } else {
+            self.unwrap_reply(key, body)
+        };
+        let large =
+            large.filter(|_| matches!(reply, Cow::Borrowed(_))).map(|large| large.slice(body.len() - reply.len()..));
+        let may_send = self.complete_request(key, node, head.index, &reply);
+        if self.finish(key, &reply) {
+            self.answer(key, &reply, large);
+        }
+        if may_send {
+            self.reopen_queue(client, shard);
+        }
+    }
+
+    /// Handles a reply for which there was no memory. Its request is sent again, or gets an error.
+    #[cold]
+    fn drop_reply(&mut self, key: RequestKey, head: ReplyHead, bytes: usize, room: ReplyRoom) {
+        let node = self.requests[key].backend.node;
+        if let Some(error) = self.miss_reply(key, bytes, room) {
+            self.receive_reply(node, head, format!("-{error}\r\n").as_bytes(), None);
+        }
+    }
+
+    /// Handles the end of a reply that was not kept.
+    pub(crate) fn receive_skipped_reply(&mut self, node: NodeIndex, head: ReplyHead, bytes: usize) {
+        if let Some(key) = self.find_in_flight(node, head.id, bytes) {
+            let room = self.room_for(key, bytes, Recourse::Lost);
+            self.drop_reply(key, head, bytes, room);
+        }
+    }
+
+    /// The request that a node's reply of this size belongs to, unless it no longer waits for that node.
+    #[inline]
+    pub fn find_in_flight(&mut self, node: NodeIndex, id: u64, bytes: usize) -> Option<RequestKey> {
+        let found = self.requests.find(id).filter(|key| self.is_in_flight_to(*key, node));
+        if found.is_none() {
+            self.backend.large_replies.add_late(bytes);
+        }
+        found
+    }
+
+    /// Whether a reply answers its request. If not, the request is sent again.
+    #[inline]
+    pub fn accept_reply(&mut self, key: RequestKey, node: NodeIndex, body: &[u8]) -> bool {
         if self.requests[key].backend.kind == PendingKind::Block
             && let Some(request) = body.strip_prefix(ASK_AGAIN)
         {
-            return self.ask_again(key, node, request);
+            self.ask_again(key, node, request);
+            return false;
         }
         self.end_in_flight(key);
-        if self.requests[key].is_in_chain() && self.requeue_if_void(key, body) {
-            return;
-        }
-        if self.clients[self.requests[key].client].session.listens() {
-            self.track(key, node, head);
-        }
+        !(self.requests[key].is_in_chain() && self.requeue_if_void(key, body))
+    }
+
+    /// Returns the reply in the form that the client expects. If it is borrowed, it is the end of `body`.
+    #[inline]
+    pub fn unwrap_reply<'a>(&mut self, key: RequestKey, body: &'a [u8]) -> Cow<'a, [u8]> {
         let request = &self.requests[key];
         if request.class == CommandClass::Blocking && request.backend.kind == PendingKind::Transaction {
             self.note_grant(key, body);
@@ -49,33 +108,30 @@ impl Frontend<RaftShards> {
         if body.len() >= LARGE_REPLY_BYTES {
             self.backend.large_replies.add(&self.requests[key], body.len());
         }
+        let kind = self.requests[key].backend.kind;
+        match kind {
+            PendingKind::AllKeys if all_keys::note_covered(&mut self.requests, key, body).is_some() => {
+                without_slots(body).into()
+            }
+            // An error for a panic or for lack of memory replaces the whole reply, with its slots.
+            PendingKind::AllKeys if !is_error(body) => unexpected_reply().into(),
+            PendingKind::Split(parts) => merge_split(body, parts.merge).into(),
+            _ => body.into(),
+        }
+    }
+
+    /// Counts a reply that was read at the log index `index`, and removes its request from its queue. Returns whether that queue may be able to send again.
+    #[inline]
+    pub fn complete_request(&mut self, key: RequestKey, node: NodeIndex, index: LogIndex, body: &[u8]) -> bool {
         self.release_write_id(key);
-        let request = &self.requests[key];
-        let (client_id, shard) = (request.client, request.shard);
-        let kind = request.backend.kind;
-        let merged = match kind {
-            PendingKind::AllKeys if !self.backend.searches.admit_part(&request.answer, body.len()) => {
-                Some(format!("-{}\r\n", crate::protocol::search::errors::TOO_LARGE).into())
-            }
-            PendingKind::AllKeys if all_keys::note_covered(&mut self.requests, key, body).is_none() => {
-                // An error for a panic or for lack of memory replaces the whole reply, with its slots.
-                Some(if is_error(body) { body.to_vec() } else { unexpected_reply() })
-            }
-            PendingKind::Split(parts) => Some(merge_split(body, parts.merge)),
-            _ => None,
-        };
-        let (body, large) = match &merged {
-            Some(merged) => (&merged[..], None),
-            None if matches!(kind, PendingKind::AllKeys) => without_slots(body, large),
-            None => (body, large),
-        };
+        let (client_id, shard) = (self.requests[key].client, self.requests[key].shard);
         let outcome = if is_error(body) {
             self.backend.shard_stats[shard.at()].failed.add(errors::failure_in(body).is_some().into());
             Outcome::Error
         } else {
             Outcome::Ok
         };
-        self.backend.routing.merge_applied(shard, node, head.index);
+        self.backend.routing.merge_applied(shard, node, index);
         self.count_answer(key, outcome);
         self.note_if_slow(key, body.len(), original_request);
         let client = &mut self.clients[client_id];
@@ -84,15 +140,12 @@ impl Frontend<RaftShards> {
             client.backend.queues.iter_mut().for_each(|queue| queue.progress().note_reply(self.env.now()));
         }
         let at = client.backend.queue_at(shard);
-        let may_send = client.backend.queues[at].note_reply(&mut self.requests, key, head.index, self.env.now());
-        self.finish(key, body, large);
-        if may_send {
-            self.reopen_queue(client_id, shard);
-        }
+        client.backend.queues[at].note_reply(&mut self.requests, key, index, self.env.now())
     }
 
-    /// Delivers the reply to a request that has already left its queue.
-    pub(super) fn finish(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
+    /// Ends a request that has left its queue. Returns whether the frontend must deliver the reply, which is not so for the backend's own requests.
+    #[inline]
+    pub fn finish(&mut self, key: RequestKey, body: &[u8]) -> bool {
         let request = &self.requests[key];
         let (client, is_wait) = (request.client, matches!(request.backend.kind, PendingKind::Block));
         let (holds, is_cross_shard) =
@@ -107,7 +160,19 @@ impl Frontend<RaftShards> {
             self.forget_wait(client);
             self.note_grant(key, body);
         }
-        self.answer(key, body, large);
+        match (&self.requests[key].answer, self.requests[key].backend.kind) {
+            (Answer::Backend, PendingKind::Cancel { .. }) => self.finish_cancel(key),
+            (Answer::Backend, _) => self.stage_answered(key, body),
+            _ => return true,
+        }
+        false
+    }
+
+    /// Like [`Self::finish`], for a reply that the backend has made itself.
+    pub(super) fn finish_with(&mut self, key: RequestKey, reply: Vec<u8>) {
+        if self.finish(key, &reply) {
+            self.answer_later(key, reply);
+        }
     }
 
     /// Makes a client's next read of each shard `strong`. The client has written to shards whose log indexes it does not know, or has
@@ -143,23 +208,25 @@ impl Frontend<RaftShards> {
         it.read_stats[shard].push((node, stats));
     }
 
-    /// Continues or finishes a request whose parts are all answered.
-    pub(super) fn finish_parts(&mut self, parent: RequestKey) {
+    /// Continues a request whose parts are all answered, or merges their replies.
+    pub(super) fn finish_parts(&mut self, parent: RequestKey) -> Option<Merged> {
         if all_keys::needs_another_round(&self.requests, parent, self.env.now()) {
             self.enqueue_round(parent);
             if self.requests[parent].scatter_mut().missing > 0 {
-                return;
+                return None;
             }
         }
         let left = self.requests[parent].backend.all_keys.as_ref().map_or(0, |all_keys| all_keys.slots_left());
         if let Some(run) = self.backend.searches.end_step(parent) {
-            return self.continue_search(parent, run, left);
+            self.continue_search(parent, run, left);
+            return None;
         }
         if matches!(self.requests[parent].command.id(), CommandId::FlushAll | CommandId::FlushDb) {
             self.env.server_state().indexes.poll_soon();
         }
-        let merged = self.merge_parts(parent, |part| !part.backend.probe || is_error(part.body()));
-        self.answer_with(parent, all_keys::final_reply(merged, left));
+        let mut merged = self.merge_parts(parent, |part| !part.backend.probe || is_error(part.body()));
+        all_keys::report_uncovered(&mut merged, left);
+        Some(merged)
     }
 
     /// Handles a replica's reply to a task queue request whose shard has no leader.
@@ -182,7 +249,7 @@ impl Frontend<RaftShards> {
         self.leave_queue(key);
         self.count_answer(key, Outcome::Ok);
         self.release_write_id(key);
-        self.finish(key, reply, None);
+        self.finish_with(key, reply.into());
         self.reopen_queue(client, shard);
         gone.into_iter().for_each(|gone| self.tell_gone(gone));
         Ok(())
@@ -236,7 +303,7 @@ pub fn original_request(request: &Request) -> Cow<'_, [u8]> {
             split::join(request.body(), &mut Vec::new(), &mut joined);
             joined.into()
         }
-        PendingKind::AllKeys => without_slots(request.body(), None).0.into(),
+        PendingKind::AllKeys => without_slots(request.body()).into(),
         _ => request.body().into(),
     }
 }
@@ -248,9 +315,8 @@ fn unexpected_reply() -> Vec<u8> {
 }
 
 /// Strips the covered slots from the front of a reply.
-fn without_slots(body: &[u8], large: Option<Bytes>) -> (&[u8], Option<Bytes>) {
-    let start = coverage::split(body).map_or(0, |(_, reply)| body.len() - reply.len());
-    (&body[start..], large.map(|large| large.slice(start..)))
+fn without_slots(body: &[u8]) -> &[u8] {
+    coverage::split(body).map_or(body, |(_, reply)| reply)
 }
 
 /// Merges the replies to the parts of a split command.

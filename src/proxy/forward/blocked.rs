@@ -10,6 +10,7 @@
 //! Invariant: a client has at most one blocking request, and is blocked until that is answered.
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::time::Duration;
 
 use super::client::RaftClient;
@@ -28,7 +29,7 @@ use crate::proxy::clients::{Answer, Deadline, RequestKey, State};
 use crate::proxy::frontend::Frontend;
 use crate::proxy::leaders::RoutingTable;
 use crate::proxy::process::{ClientId, ClientRef, CommandClass, INTERNAL_CLIENT, NodeIndex, Outcome, ShardIndex};
-use crate::proxy::routing::{KeyLocation, Supported};
+use crate::proxy::routing::KeyLocation;
 use crate::topology::gates::DETACHING_FROM;
 use crate::topology::{LogTime, Selection, SessionId, Slot, WriteId};
 
@@ -201,7 +202,7 @@ impl Frontend<RaftShards> {
             let reply = unserved_reply(waiting, how);
             self.leave_queue(wait.request);
             self.count_answer(wait.request, Outcome::Ok);
-            return self.finish(wait.request, &reply, None);
+            return self.finish_with(wait.request, reply);
         }
         self.requests[wait.request].deadline.restart(self.env.now(), self.env.settings().limits.request_deadline);
         // A blocking request always has a key, and gets its write ID before dispatch.
@@ -236,7 +237,7 @@ impl Frontend<RaftShards> {
         let deadline = Deadline::after(self.env.now(), self.env.settings().limits.request_deadline);
         let request_key = self.requests.allocate(id, self.env.now(), deadline);
         let request = &mut self.requests[request_key];
-        request.answer = Answer::Backend(Supported);
+        request.answer = Answer::Backend;
         (request.write, request.selection) = (true, Selection::DEFAULT);
         request.backend.kind = PendingKind::Cancel { slot, how };
         request.backend.identity = Some(identity);
@@ -398,7 +399,7 @@ impl Frontend<RaftShards> {
     pub(super) fn end_wait_cross_shard(&mut self, id: ClientId, reply: &[u8]) {
         let Some(parent) = self.forget_wait_cross_shard(id) else { return };
         self.require_strong_reads(id);
-        self.answer(parent, reply, None);
+        self.answer_later(parent, reply.into());
     }
 
     /// Drops a client's cross-shard wait, if it has one, and returns its original request.

@@ -10,6 +10,7 @@
 //! - A wait has requests of only one stage at a time.
 
 use std::borrow::Cow;
+use std::fmt::Debug;
 use std::time::Duration;
 
 use super::blocked::unserved_reply;
@@ -30,7 +31,6 @@ use crate::protocol::{deadlines, errors};
 use crate::proxy::clients::{Answer, Deadline, RequestKey};
 use crate::proxy::leaders::RoutingTable;
 use crate::proxy::process::CommandClass;
-use crate::proxy::routing::Supported;
 use crate::topology::{Selection, Slot};
 
 /// After this many empty long polls the client looks again, because it is not notified when a group is destroyed.
@@ -265,8 +265,7 @@ impl CrossShardWait {
         let key = requests.allocate(client, now, Deadline::after(now, timeout));
         let request = &mut requests[key];
         (request.shard, request.slot) = (routing.owner(slot).unwrap_or(shard), Some(slot));
-        (request.answer, request.class, request.command) =
-            (Answer::Backend(Supported), CommandClass::Blocking, spec.row());
+        (request.answer, request.class, request.command) = (Answer::Backend, CommandClass::Blocking, spec.row());
         (request.write, request.selection, request.resp3) = (is_take, selection, resp3 && is_take);
         request.level = if kind == PendingKind::Listen { ReadLevel::Any } else { ReadLevel::Strong };
         (request.backend.kind, request.backend.leader_only) = (kind, kind == PendingKind::Listen);

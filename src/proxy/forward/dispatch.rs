@@ -268,9 +268,9 @@ impl Frontend<RaftShards> {
             }
             let refused = queue.reopen(&mut self.requests, client.backend.generation);
             self.backpressure.add(&mut client.backlog, refused, bytes);
-        } else if client.backend.stuck_wait(at, &self.requests).is_some() && client.backend.queues[at].list() {
+        } else if client.backend.stuck_wait(at, &self.requests).is_some() {
             // It is recalled at the next retry, unless its own refusal arrives first.
-            self.backend.retry_list.push((client.reference(client_id), shard));
+            self.retry_later(client_id, at);
         }
         self.dispatch(client_id, at);
     }
@@ -319,7 +319,7 @@ impl Frontend<RaftShards> {
         self.count_answer(key, outcome);
         self.backend.large_replies.note_abandoned(&self.requests[key]);
         self.release_write_id(key);
-        self.finish(key, &reply, None);
+        self.finish_with(key, reply);
     }
 
     /// Releases the write ID of a write that will not be retried under it.
@@ -352,7 +352,7 @@ impl Frontend<RaftShards> {
         let overdue = self.requests.select(|f| match f.state {
             State::Waiting | State::Refused => f.deadline.has_passed(now),
             State::InFlight => f.deadline.with_grace(grace).has_passed(now),
-            State::Free | State::Scattered | State::Ready => false,
+            State::Free | State::Scattered | State::Answered | State::Ready => false,
         });
         let overdue: Vec<u64> = overdue.into_iter().map(|key| self.requests.id(key)).collect();
         for id in overdue {
@@ -360,8 +360,8 @@ impl Frontend<RaftShards> {
             let is_lost = |key: &RequestKey| !self.is_coming(*key) && !self.waits_for_slow_read(*key);
             let Some(key) = self.requests.find(id).filter(is_lost) else { continue };
             let request = &self.requests[key];
-            // Failing an earlier request reopens its queue, which may answer this one or split it. Its parts then expire on their own.
-            if matches!(request.state, State::Scattered | State::Ready) {
+            // Failing an earlier request reopens its queue, which may split this one. Its parts then expire on their own.
+            if request.state == State::Scattered {
                 continue;
             }
             let (client_id, shard) = (request.client, request.shard);

@@ -35,10 +35,9 @@ mod write_ids;
 pub use self::all_keys::AllKeys;
 pub use self::request::PendingKind;
 
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
-
-use bytes::Bytes;
 
 use self::client::RaftClient;
 use self::request::{RaftRequest, SplitParts};
@@ -54,15 +53,15 @@ use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{FenceMail, Redirected, RequestKey};
-use crate::proxy::frontend::Frontend;
+use crate::proxy::frontend::{Frontend, Merged};
 use crate::proxy::leaders::{AT_REST_AFTER, Links, RoutingTable};
 use crate::proxy::process::{
     ClientId, ClientRef, Departure, NodeIndex, NodeStats, ReadStats, ServerStats, Settings, ShardIndex, ShardStats,
     WaitedFor, WorkerStats,
 };
 use crate::proxy::routing::{
-    Acceptance, AnswerHook, Backend, BackendStats, CrossShard, FanOut, PubSub, ShardMap, SplitPlan, Subscribers,
-    Supported, TickRate, Unsupported,
+    Acceptance, Backend, BackendStats, CrossShard, FanOut, PubSub, ShardMap, SplitPlan, Subscribers, Supported,
+    TickRate, Unsupported,
 };
 use crate::random::Random;
 use crate::topology::gates::{
@@ -234,7 +233,6 @@ impl Backend for RaftShards {
     type Subscribers = Supported;
     type PubSub = Supported;
     type ExternalServers = Unsupported;
-    type AnswerHook = Supported;
 
     const RETRIES: bool = true;
 
@@ -384,10 +382,8 @@ impl Backend for RaftShards {
         frontend.enter_queue(request);
     }
 
-    fn parts_answered(frontend: &mut RaftFrontend, parent: RequestKey) {
-        if !frontend.continue_scan(parent) {
-            frontend.finish_parts(parent);
-        }
+    fn gather(frontend: &mut RaftFrontend, parent: RequestKey) -> Option<Merged> {
+        if frontend.continue_scan(parent) { None } else { frontend.finish_parts(parent) }
     }
 
     fn end_wait(frontend: &mut RaftFrontend, client: ClientId, how: CancelHow) {
@@ -621,15 +617,6 @@ impl PubSub<RaftShards> for Supported {
 
     fn receive_fence_mail(self, frontend: &mut RaftFrontend, mail: FenceMail) {
         frontend.receive_fence_mail(mail);
-    }
-}
-
-impl AnswerHook<RaftShards> for Supported {
-    fn answered(self, frontend: &mut RaftFrontend, request: RequestKey, body: &[u8], large: Option<Bytes>) {
-        match frontend.requests[request].backend.kind {
-            PendingKind::Cancel { .. } => frontend.finish_cancel(request),
-            _ => frontend.stage_answered(request, large.as_deref().unwrap_or(body)),
-        }
     }
 }
 

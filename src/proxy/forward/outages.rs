@@ -7,6 +7,7 @@
 //! Invariant: a request that fails early has had no effect, and no reachable replica could have answered it.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::time::Duration;
 
 use super::read_order::Logging;
@@ -101,7 +102,7 @@ impl Request {
             || self.backend.kind.is_blocking()
             || self.backend.kind == PendingKind::Listen;
         let is_weak_read = self.is_read() && (self.level != ReadLevel::Strong || self.fallback.is_some());
-        let is_internal = matches!(self.answer, Answer::Batch(_) | Answer::Backend(_));
+        let is_internal = matches!(self.answer, Answer::Batch(_) | Answer::Backend);
         let may_have_effect = self.backend.outcome_unknown && !planted::is(Bug::SentWriteFailsEarly);
         !is_blocking && !is_weak_read && !is_internal && !may_have_effect && !self.command.id().may_run_orphaned()
     }
@@ -141,7 +142,7 @@ impl Frontend<RaftShards> {
     /// Fails the requests for shards that are down, where they hold up others.
     #[cold]
     pub(super) fn fail_early(&mut self) {
-        while let Some(client) = self.backend.leaderless.held_up.pop() {
+        for client in std::mem::take(&mut self.backend.leaderless.held_up) {
             while self.clients.find(client).is_some()
                 && let Some(key) = self.next_to_fail(client.id)
             {
@@ -149,6 +150,10 @@ impl Frontend<RaftShards> {
                 self.env.stats().early_failures.add(1);
                 self.give_up(key, Outcome::TimedOut);
                 self.reopen_queue(client.id, shard);
+            }
+            // Their delivery may send further requests.
+            if self.clients.find(client).is_some_and(|client| client.has_listed_answers()) {
+                self.backend.leaderless.check_later(client);
             }
         }
     }

@@ -5,7 +5,7 @@
 use super::RaftShards;
 use super::write_ids::large_replies::ACKNOWLEDGMENT_TIMEOUT;
 use crate::protocol::errors;
-use crate::protocol::internal::frame::{RefusalReason, ReplyHead};
+use crate::protocol::internal::frame::RefusalReason;
 use crate::proxy::clients::{Recourse, RequestKey};
 use crate::proxy::frontend::Frontend;
 use crate::proxy::process::{CommandClass, NodeIndex, ReplyRoom, ShardIndex};
@@ -28,16 +28,6 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Drops a complete reply if there is no memory to keep it. Returns whether it did.
-    #[inline(never)]
-    pub(super) fn turns_reply_away(&mut self, key: RequestKey, head: ReplyHead, bytes: usize) -> bool {
-        let room = self.room_for_reply(key, bytes, self.recourse_of(key, Recourse::Retry));
-        if room != ReplyRoom::Now {
-            self.miss_reply(key, head, bytes, room);
-        }
-        room != ReplyRoom::Now
-    }
-
     /// Counts the partly received messages, and stops keeping this node's reply if it outgrows the memory.
     pub(crate) fn review_arriving_reply(&mut self, node: NodeIndex) {
         let arriving_bytes = self.backend.links.iter().map(|link| link.reader.gathered_bytes()).sum();
@@ -48,34 +38,23 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Handles the end of a reply that was not kept.
-    pub(crate) fn receive_skipped_reply(&mut self, node: NodeIndex, head: ReplyHead, bytes: usize) {
-        match self.requests.find(head.id).filter(|key| self.is_in_flight_to(*key, node)) {
-            Some(key) => {
-                let room = self.room_for_reply(key, bytes, self.recourse_of(key, Recourse::Lost));
-                self.miss_reply(key, head, bytes, room);
-            }
-            None => self.backend.large_replies.add_late(bytes),
-        }
+    /// Whether a long reply may be kept.
+    #[inline(never)]
+    pub fn room_for(&mut self, key: RequestKey, bytes: usize, usual: Recourse) -> ReplyRoom {
+        // A round holds its other replies while it waits, so it gives up instead. Its reads are then sent in another way.
+        let recourse = if self.is_of_round(key) { Recourse::None } else { usual };
+        self.room_for_reply(key, bytes, recourse)
     }
 
-    /// A round holds its other replies while it waits, so it gives up instead. Its reads are then sent in another way.
-    fn recourse_of(&self, key: RequestKey, usual: Recourse) -> Recourse {
-        if self.is_of_round(key) { Recourse::None } else { usual }
-    }
-
+    /// Sends a request again whose reply was dropped, or returns the error that replaces the reply.
     #[cold]
-    fn miss_reply(&mut self, key: RequestKey, head: ReplyHead, bytes: usize, room: ReplyRoom) {
+    pub fn miss_reply(&mut self, key: RequestKey, bytes: usize, room: ReplyRoom) -> Option<&'static str> {
         let request = &self.requests[key];
         if room != ReplyRoom::Later {
             self.env.stats().memory_refusals.add(u64::from(!self.is_of_round(key)));
             self.backend.large_replies.add(request, bytes);
-            let error = if request.write && request.class != CommandClass::Read {
-                errors::REPLY_DROPPED
-            } else {
-                errors::PROXY_MEMORY
-            };
-            return self.receive_reply(request.backend.node, head, format!("-{error}\r\n").as_bytes(), None);
+            let is_write = request.write && request.class != CommandClass::Read;
+            return Some(if is_write { errors::REPLY_DROPPED } else { errors::PROXY_MEMORY });
         }
         self.env.stats().retries(RefusalReason::Backpressure).add(1);
         if let Some(queue) = self.clients[request.client].backend.queue_mut(request.shard) {
@@ -85,5 +64,6 @@ impl Frontend<RaftShards> {
             }
         }
         self.recall_from(vec![key], |_| true);
+        None
     }
 }

@@ -23,7 +23,7 @@ use crate::protocol::resp::request::{Args, parse_array};
 use crate::proxy::clients::{RequestKey, State};
 use crate::proxy::frontend::Frontend;
 use crate::proxy::leaders::{Heard, Standing};
-use crate::proxy::process::{ClientId, ClientRef, Outcome, ShardIndex};
+use crate::proxy::process::{ClientId, Outcome, ShardIndex};
 use crate::topology::gates::CROSS_SHARD_FROM;
 use crate::topology::{Slot, SlotLocation};
 
@@ -257,9 +257,9 @@ impl Frontend<RaftShards> {
         client.backend.held -= 1;
         client.end_await();
         client.backend.checked_at = u64::MAX;
-        for queue in client.backend.queues.iter_mut().filter(|queue| queue.waiting().is_some()) {
-            if queue.list() {
-                self.backend.retry_list.push((ClientRef { id: client_id, serial: client.serial }, queue.shard()));
+        for at in 0..client.backend.queues.len() {
+            if self.clients[client_id].backend.queues[at].waiting().is_some() {
+                self.retry_later(client_id, at);
             }
         }
         self.backend.recheck = true;
@@ -343,7 +343,7 @@ impl Frontend<RaftShards> {
         } else {
             writer.error(errors::CROSS_SLOT)
         }
-        self.finish(key, &reply, None);
+        self.finish_with(key, reply);
         gone.into_iter().for_each(|gone| self.tell_gone(gone));
     }
 }

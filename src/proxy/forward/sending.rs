@@ -9,6 +9,7 @@ use super::read_order::{Intake, Logging};
 use super::straying::Turn;
 use super::target::target;
 use super::{RaftShards, Requests, pacing};
+use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{LONG_REQUEST_BYTES, ReadLevel};
 use crate::proxy::clients::{Answer, RequestKey};
 use crate::proxy::frontend::Frontend;
@@ -39,7 +40,8 @@ impl Frontend<RaftShards> {
             let request = &self.requests[key];
             let needs_decision =
                 !request.write && queue.follows_writes() && request.backend.read.logging == Logging::Undecided;
-            if client.backend.held > 0 || client.order.is_aborted() || client.is_paced() || needs_decision {
+            let may_be_held = client.backend.held > 0 || client.has_listed_answers() || client.order.is_aborted();
+            if may_be_held || client.is_paced() || needs_decision {
                 if self.is_held_by_client(id, at, key) || needs_decision && !self.decide_read_logging(id, at) {
                     return;
                 }
@@ -60,12 +62,26 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Whether the request waits for its client's other queues, or for its client to read.
+    /// Whether the request waits for its client's listed answers or other queues, or for its client to read.
     fn is_held_by_client(&mut self, id: ClientId, at: usize, key: RequestKey) -> bool {
+        if self.clients[id].has_listed_answers() && !planted::is(Bug::SentBeforeFailure) {
+            self.retry_later(id, at);
+            self.backend.recheck = true;
+            return true;
+        }
         let client = &self.clients[id];
         client.backend.held > 0 && !self.requests[key].backend.holds
             || client.order.is_aborted() && !self.requests[key].backend.kind.is_blocking()
             || client.is_paced() && self.waits_for_window(id, at, key)
+    }
+
+    /// Puts a queue on the retry list, unless it is there.
+    pub(super) fn retry_later(&mut self, id: ClientId, at: usize) {
+        let client = self.clients.reference(id);
+        let queue = &mut self.clients[id].backend.queues[at];
+        if queue.list() {
+            self.backend.retry_list.push((client, queue.shard()));
+        }
     }
 
     /// Whether the request waits until there is memory for its reply. Its queue is then retried at each tick.
@@ -75,12 +91,9 @@ impl Frontend<RaftShards> {
         if self.requests[key].backend.holds || !self.awaits_reply_room(key) {
             return false;
         }
-        let client = &mut self.clients[id];
-        let queue = &mut client.backend.queues[at];
+        let queue = &mut self.clients[id].backend.queues[at];
         queue.progress().note_congestion(self.requests[key].accepted_at, self.env.now());
-        if queue.list() {
-            self.backend.retry_list.push((ClientRef { id, serial: client.serial }, queue.shard()));
-        }
+        self.retry_later(id, at);
         true
     }
 
@@ -114,13 +127,10 @@ impl Frontend<RaftShards> {
         {
             return false;
         }
-        let client = &mut self.clients[client_id];
-        let queue = &mut client.backend.queues[at];
+        let queue = &mut self.clients[client_id].backend.queues[at];
         if queue.in_flight() == 0 {
             queue.progress().note_pacing(self.env.now());
-            if queue.list() {
-                self.backend.retry_list.push((ClientRef { id: client_id, serial: client.serial }, queue.shard()));
-            }
+            self.retry_later(client_id, at);
         }
         true
     }

@@ -77,6 +77,7 @@ impl<B: Backend> Frontend<B> {
         self.clients[id].hangup = Some(Hangup::Broken);
         self.clients.revisit(id, self.env.stats());
         B::abandon_wait(self, id);
+        self.deliver_answers();
         true
     }
 
@@ -117,6 +118,7 @@ impl<B: Backend> Frontend<B> {
         client.closing = true;
         if client.blocked.is_some() {
             B::end_wait(self, id, CancelHow::Timeout);
+            self.deliver_answers();
         }
         self.close_if_done(id);
     }

@@ -3,6 +3,7 @@
 //! Requests are parsed in place; only an incomplete request is buffered. When a limit is reached, parsing stops between two requests and
 //! the client's socket is no longer read. The event that clears the limit resumes the client.
 
+use std::fmt::Debug;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -159,6 +160,13 @@ impl<B: Backend> Frontend<B> {
         self.actions.push(Action::CloseClient(client));
     }
 
+    /// Closes the clients that other parts of the worker have dismissed.
+    pub fn close_dismissed(&mut self) {
+        while let Some(id) = self.clients.next_dismissed() {
+            self.close_client(id);
+        }
+    }
+
     /// Frees all of a client's state.
     pub fn forget_client(&mut self, id: ClientId) {
         self.clients.end_waits(id, self.env.stats());
@@ -183,6 +191,7 @@ impl<B: Backend> Frontend<B> {
         B::client_leaves(self, id);
         self.clients.remove(id);
         self.env.stats().connections.set(self.client_count() as u64);
+        self.deliver_answers();
     }
 
     pub(super) fn forget_with_parts(&mut self, key: RequestKey) {
@@ -365,6 +374,7 @@ impl<B: Backend> Frontend<B> {
         }
         self.end_ordering(id, parsed > 0);
         B::end_intake(self, id);
+        self.deliver_answers();
         parsed
     }
 }

@@ -31,6 +31,7 @@ mod tests;
 pub use self::replies::Merged;
 pub use self::sync::SyncNews;
 
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,8 +39,8 @@ use self::intake::Parsing;
 use crate::net::Moment;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::proxy::clients::{
-    Action, Actions, Backpressure, Client, ClientPause, ClientTable, Guard, Holds, RequestSampler, Requests, Session,
-    TransactionMemory,
+    Action, Actions, AnswerList, Backpressure, Client, ClientPause, ClientTable, Guard, Holds, RequestSampler,
+    Requests, Session, TransactionMemory,
 };
 use crate::proxy::features::{Monitors, PeerViews, SentinelListeners, Unblocks, expire_held_jobs};
 use crate::proxy::process::{ClientId, Env, Settings, Shared};
@@ -74,6 +75,7 @@ pub struct Frontend<B: Backend> {
     pub(crate) offers: crate::proxy::features::ShareQueue,
     pub(crate) sampler: RequestSampler,
     pub(crate) holds: Holds,
+    pub(crate) answers: AnswerList,
     pub(crate) hot_slots: crate::proxy::routing::HotSlots,
     next_deadline_scan: Moment,
 }
@@ -102,6 +104,7 @@ impl<B: Backend> Frontend<B> {
             peer_views: PeerViews::default(),
             unblocks: Unblocks::default(),
             holds: Holds::default(),
+            answers: AnswerList::default(),
             hot_slots: crate::proxy::routing::HotSlots::default(),
             offers: crate::proxy::features::ShareQueue::default(),
             pause: ClientPause::default(),
@@ -155,7 +158,7 @@ impl<B: Backend> Frontend<B> {
     /// Whether [`Self::run_deferred`] or the shell has more to do.
     #[inline]
     pub fn has_deferred_work(&self) -> bool {
-        self.clients.has_due_clients() || self.has_actions() || self.backend.has_deferred_work()
+        self.clients.has_due_clients() || self.has_answers() || self.has_actions() || self.backend.has_deferred_work()
     }
 
     pub fn tick_rate(&self) -> TickRate {
@@ -173,13 +176,13 @@ impl<B: Backend> Frontend<B> {
         if self.unblocks.holds_execs() {
             self.release_execs();
         }
+        self.deliver_answers();
         B::run_deferred(self);
+        self.deliver_answers();
         if self.memory.is_review_due(self.env.now()) {
             self.review_memory();
         }
-        while let Some(id) = self.clients.next_dismissed() {
-            self.close_client(id);
-        }
+        self.close_dismissed();
         while let Some(id) = self.clients.next_resumed(self.env.stats()) {
             self.resume_client(id);
         }
@@ -187,6 +190,7 @@ impl<B: Backend> Frontend<B> {
             && let Some(id) = self.clients.next_publisher()
         {
             self.send_deferred(pubsub, id);
+            self.deliver_answers();
         }
     }
 
@@ -194,10 +198,12 @@ impl<B: Backend> Frontend<B> {
     pub fn tick(&mut self, now: Moment, wall: LogTime) {
         self.env.tick(now, wall);
         B::tick(self);
+        self.deliver_answers();
         self.guard.tick(&mut self.clients, &self.env.process().access, now);
         if now >= self.next_deadline_scan {
             self.next_deadline_scan = now + DEADLINE_SCAN;
             B::expire(self);
+            self.deliver_answers();
             self.watch_readers();
             self.review_memory();
             self.close_idle_clients();
@@ -207,6 +213,7 @@ impl<B: Backend> Frontend<B> {
             self.tick_offers();
             self.report();
             self.tick_sentinel();
+            self.deliver_answers();
         }
         self.clients.tick();
     }

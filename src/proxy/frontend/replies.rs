@@ -1,7 +1,9 @@
 //! Delivers replies to clients in request order, after merging the parts of split requests.
 //!
-//! Invariant: each request is answered once, through [`Frontend::answer`], wherever the answer comes from.
+//! Invariant: each request is answered once, through [`Frontend::answer`]. A shard's reply goes there directly, and an answer that is made
+//! below the frontend goes through the list of `Core::answer_later`.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,8 +20,7 @@ use crate::proxy::clients::{Answer, ClientProtocol, Deadline, Request, RequestKe
 use crate::proxy::features::show_trace;
 use crate::proxy::process::{COPY_BYTES_MAX, ClientId, CommandClass};
 use crate::proxy::routing::{
-    Acceptance, AnswerHook, Backend, Capabilities, Capability, PartReply, PubSub, Scatter, merge_replies,
-    wants_key_counts,
+    Acceptance, Backend, Capabilities, Capability, PartReply, PubSub, Scatter, merge_replies, wants_key_counts,
 };
 
 /// The merged replies to all parts of a request.
@@ -28,6 +29,8 @@ pub struct Merged {
     /// The split request.
     pub scatter: Box<Scatter>,
     pub bytes: Vec<u8>,
+    /// For `INFO`, whose reply the frontend has yet to write: the shards' key counts.
+    pub keys: DatabaseKeys,
     /// How many replies it is made of.
     pub replies: usize,
     /// Whether one of them was an error.
@@ -50,13 +53,60 @@ impl<B: Backend> Frontend<B> {
                 let scatter = self.requests[parent].scatter_mut();
                 scatter.missing -= 1;
                 match (scatter.missing, scatter.is_of_round) {
-                    (0, false) => B::parts_answered(self, parent),
+                    (0, false) => self.parts_answered(parent),
                     (0, true) => self.round_answered(parent),
                     _ => {}
                 }
             }
             _ => self.answer_specially(key, body, large),
         }
+    }
+
+    /// Delivers the answers that were made below the frontend.
+    #[inline]
+    pub fn deliver_answers(&mut self) {
+        if self.has_answers() {
+            self.deliver_listed();
+        }
+    }
+
+    #[inline(never)]
+    fn deliver_listed(&mut self) {
+        while let Some((id, request, reply)) = self.next_answer() {
+            match request {
+                Some(key) if reply.len() > COPY_BYTES_MAX => {
+                    let large = Bytes::from(reply);
+                    self.answer(key, &large, Some(large.clone()));
+                }
+                Some(key) => {
+                    self.answer(key, &reply, None);
+                    self.clients.recycle(reply);
+                }
+                None => {}
+            }
+            if self.clients[id].order.resumes_after_delivery() {
+                self.continue_pipeline(id);
+            }
+        }
+    }
+
+    /// AnswerList a request whose parts are all answered, unless it has further steps.
+    fn parts_answered(&mut self, parent: RequestKey) {
+        let Some(Merged { scatter, mut bytes, keys, .. }) = B::gather(self, parent) else { return };
+        if scatter.info {
+            self.finish_info(parent, scatter.queued_in.as_deref(), keys, &mut bytes);
+        }
+        self.answer_with(parent, bytes);
+    }
+
+    /// Distributes the answer to a batch among its items, and sends those that remain.
+    fn unpack_batch(&mut self, carrier: RequestKey, answer: &[u8]) {
+        let id = self.requests[carrier].client;
+        for reply in self.batch_answered(carrier, answer) {
+            let Some(item) = self.next_item(id, reply.len()) else { break };
+            self.answer(item, reply, None);
+        }
+        self.continue_pipeline(id);
     }
 
     /// Handles an answer that needs more processing than delivery to the client.
@@ -125,9 +175,9 @@ impl<B: Backend> Frontend<B> {
                     is_null(answer) && by_id(self.requests[key].command.id()).is_some_and(CommandSpec::times_out_empty);
                 return self.conclude(key, if is_empty { b"*0\r\n" } else { body }, large);
             }
-            Answer::Batch(_) => return self.batch_answered(key, answer),
+            Answer::Batch(_) => return self.unpack_batch(key, answer),
             Answer::Deferred(_) => unreachable!("no shard has a request that waits for its turn"),
-            Answer::Backend(hook) => return hook.answered(self, key, body, large),
+            Answer::Backend => unreachable!("the backend keeps its own answers"),
             Answer::Plain | Answer::Part(_) | Answer::Scatter(_) => return self.conclude(key, body, large),
         }
         self.answer_with(key, reply);
@@ -171,9 +221,7 @@ impl<B: Backend> Frontend<B> {
         }
         self.clients[client_id].end_await();
         self.deliver(key, body, large);
-        self.continue_batch(client_id);
-        self.continue_run(client_id);
-        self.consider_resuming(client_id);
+        self.continue_pipeline(client_id);
     }
 
     /// Records an answer's statistics, translates it to the client's protocol, and delivers it in order.
@@ -224,11 +272,16 @@ impl<B: Backend> Frontend<B> {
         let answer = std::mem::replace(&mut self.requests[parent].answer, Answer::Plain);
         let Answer::Scatter(scatter) = answer else { unreachable!("only a request in parts has parts") };
         debug_assert_eq!(scatter.missing, 0, "parts are merged once all are answered");
-        let mut merged = Merged { scatter, bytes: self.clients.take_buffer(), replies: 0, is_failed: false };
+        let mut merged = Merged {
+            scatter,
+            bytes: self.clients.take_buffer(),
+            keys: DatabaseKeys::default(),
+            replies: 0,
+            is_failed: false,
+        };
         let parts = merged.scatter.parts.iter().map(|part| &self.requests[*part]).filter(|part| counts(part));
         if merged.scatter.info {
-            let keys = parts.map(|part| DatabaseKeys::of_info(part.body())).sum();
-            self.finish_info(parent, merged.scatter.queued_in.as_deref(), keys, &mut merged.bytes);
+            merged.keys = parts.map(|part| DatabaseKeys::of_info(part.body())).sum();
         } else {
             let reply = parts.map(|part| PartReply { shard: self.backend.shard_name(part.shard), bytes: part.body() });
             let replies: Vec<PartReply<'_>> = reply.collect();

@@ -1,5 +1,7 @@
 //! A mock backend for frontend tests: two shards whose answers the test supplies.
 
+use std::fmt::Debug;
+
 use super::Frontend;
 use crate::net::Moment;
 use crate::protocol::command::{CommandError, CommandSpec, Merge, resolve};
@@ -60,7 +62,6 @@ impl<L: Default + std::fmt::Debug + 'static> Backend for Scripted<L> {
     type Subscribers = Unsupported;
     type PubSub = Unsupported;
     type ExternalServers = Unsupported;
-    type AnswerHook = Unsupported;
 
     fn new(_: &Settings, _: Moment) -> Self {
         let names = ["a", "b"].map(ShardName::new);
@@ -88,7 +89,7 @@ impl<L: Default + std::fmt::Debug + 'static> Backend for Scripted<L> {
 
     fn end_wait(frontend: &mut Frontend<Self>, client: ClientId, _: CancelHow) {
         let request = frontend.clients[client].blocked().expect("it waits");
-        frontend.answer(request, b"*-1\r\n", None);
+        frontend.answer_later(request, b"*-1\r\n".into());
     }
 
     fn withdraw(frontend: &mut Frontend<Self>, request: RequestKey) {

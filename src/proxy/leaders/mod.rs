@@ -32,6 +32,7 @@ pub use self::rest::AT_REST_AFTER;
 pub use self::roster::{Departures, FRESH, WATCH_EVERY, departed, known};
 pub use self::table::{Avoided, Heard, ReplicaRoute, RoutingTable, Standing};
 
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -354,7 +355,10 @@ impl Frontend<RaftShards> {
                 }
                 link.reader.keep_input(rest);
             }
-            Err(reason) => self.give_up_link(node, &reason),
+            Err(reason) => {
+                self.give_up_link(node, &reason);
+                self.deliver_answers();
+            }
         }
     }
 
@@ -365,11 +369,13 @@ impl Frontend<RaftShards> {
             parsed = frame.consumed;
             has_response = true;
             self.receive_frame(node, frame)?;
+            self.deliver_answers();
         }
         while let Some(frame) = split_frame(&buffer[parsed..])? {
             parsed += frame.consumed;
             has_response |= !matches!(frame.kind, Kind::Messages | Kind::Status);
             self.receive_frame(node, frame)?;
+            self.deliver_answers();
         }
         if buffer.len() - parsed > LONG_FRAME_BYTES
             && let Some(frame) = self.backend.links[node].reader.begin_fragment(&buffer[parsed..])
@@ -377,6 +383,7 @@ impl Frontend<RaftShards> {
             parsed = buffer.len();
             has_response = true;
             self.receive_frame(node, frame)?;
+            self.deliver_answers();
         }
         if has_response {
             self.backend.links[node].health.heard(self.env.now());

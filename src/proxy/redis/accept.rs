@@ -164,7 +164,7 @@ impl Frontend<RedisShards> {
                     client = client.serial,
                     "client disconnected: it uses RESP3, which a new leader does not support"
                 );
-                self.close_client(client.id);
+                self.clients.close_at_once(client.id);
             }
         }
     }

@@ -40,6 +40,8 @@ mod waits;
 pub use self::group::roles::{Choice, NamedServer, Seen, ServerRole, choose, run_of_info};
 pub use self::refusal::refuses_connection;
 
+use std::fmt::Debug;
+
 use self::databases::Databases;
 use self::group::{Server, Shard};
 use self::learned::LearnedCommands;
@@ -54,7 +56,7 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{Answer, Outbox, RequestKey};
-use crate::proxy::frontend::Frontend;
+use crate::proxy::frontend::{Frontend, Merged};
 use crate::proxy::process::{ClientId, ClientRef, Settings, ShardIndex, WorkerStats};
 use crate::proxy::routing::{
     Acceptance, Backend, BackendStats, ExternalServers, FanOut, ShardMap, SplitPlan, Subscribers, Supported, TickRate,
@@ -157,7 +159,6 @@ impl Backend for RedisShards {
     type Subscribers = Supported;
     type PubSub = Unsupported;
     type ExternalServers = Supported;
-    type AnswerHook = Unsupported;
 
     fn new(settings: &Settings, _: Moment) -> Self {
         Self {
@@ -240,11 +241,8 @@ impl Backend for RedisShards {
         frontend.dispatch(key);
     }
 
-    fn parts_answered(frontend: &mut RedisFrontend, parent: RequestKey) {
-        if !frontend.continue_scan(parent) {
-            let merged = frontend.merge_parts(parent, |_| true);
-            frontend.answer_with(parent, merged.bytes);
-        }
+    fn gather(frontend: &mut RedisFrontend, parent: RequestKey) -> Option<Merged> {
+        (!frontend.continue_scan(parent)).then(|| frontend.merge_parts(parent, |_| true))
     }
 
     fn end_wait(frontend: &mut RedisFrontend, client: ClientId, how: CancelHow) {

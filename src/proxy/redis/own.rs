@@ -4,8 +4,6 @@
 //! demand, from the idle pool if possible, and returned as soon as nothing is watched. Requests on it and on the shared lane never overtake
 //! each other: a request is sent on it only after the client's earlier ones are answered, and is answered before later ones are accepted.
 
-use bytes::Bytes;
-
 use super::RedisShards;
 use super::link::{AnswerTo, Stage};
 use crate::protocol::command::{CommandId, resolve_with_foreign};
@@ -21,36 +19,37 @@ use crate::proxy::process::{ClientId, Outcome};
 use crate::topology::Slot;
 
 impl Frontend<RedisShards> {
-    /// Delivers the reply to a request that has already left its queue.
-    #[inline(always)]
-    pub(super) fn finish(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
+    /// AnswerList a request that has left its queue with a reply that the backend has made itself.
+    pub(super) fn finish_with(&mut self, key: RequestKey, reply: Vec<u8>) {
+        self.answer_later(key, reply);
         if self.requests[key].backend.own {
-            self.finish_own(key, body, large);
-        } else {
-            self.answer(key, body, large);
+            self.release_unless_watching(self.requests[key].client);
         }
     }
 
-    /// Delivers a reply from a dedicated connection, and releases the connection if it is no longer needed.
-    fn finish_own(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
+    /// Handles a reply on a dedicated connection. Returns whether the frontend must deliver it as it is.
+    pub(super) fn finish_own(&mut self, key: RequestKey, body: &[u8]) -> bool {
         let request = &self.requests[key];
         let client = request.client;
-        match &request.answer {
-            Answer::Watch(keys) if !is_error(body) => {
-                let slots: Vec<Slot> = keys.iter().map(|key| Slot::of_key(key)).collect();
-                // The server tracks the watched keys, so the versions here are only placeholders.
-                let mut versions = Vec::new();
-                let mut writer = ReplyWriter::new(&mut versions, false);
-                writer.array(keys.len());
-                keys.iter().for_each(|_| writer.integer(0));
-                self.answer(key, &versions, None);
-                self.clients[client].backend.watching = true;
-                self.end_moved_watch(client, &slots);
-            }
-            _ => self.answer(key, body, large),
-        }
-        if !self.clients[client].backend.watching {
-            self.release_own(client);
+        let (Answer::Watch(keys), false) = (&request.answer, is_error(body)) else {
+            self.release_unless_watching(client);
+            return true;
+        };
+        let slots: Vec<Slot> = keys.iter().map(|key| Slot::of_key(key)).collect();
+        // The server tracks the watched keys, so the versions here are only placeholders.
+        let mut versions = Vec::new();
+        let mut writer = ReplyWriter::new(&mut versions, false);
+        writer.array(keys.len());
+        keys.iter().for_each(|_| writer.integer(0));
+        self.answer_later(key, versions);
+        self.clients[client].backend.watching = true;
+        self.end_moved_watch(client, &slots);
+        false
+    }
+
+    fn release_unless_watching(&mut self, id: ClientId) {
+        if !self.clients[id].backend.watching {
+            self.release_own(id);
         }
     }
 
@@ -111,7 +110,7 @@ impl Frontend<RedisShards> {
             _ if request.state == State::Waiting => {
                 let reply = unblocked_reply(request.body(), request.resp3, how);
                 self.withdraw_anywhere(awaited);
-                self.finish(awaited, &reply, None);
+                self.finish_with(awaited, reply);
             }
             _ => {}
         }

@@ -141,7 +141,7 @@ impl Frontend<RedisShards> {
                     let id = self.requests[request].client;
                     let reply = self.backend.subscriptions.confirm_oldest(shard, id, &mut self.clients[id], &self.env);
                     self.update_special_routing(id);
-                    self.answer_with(request, reply);
+                    self.answer_later(request, reply);
                 }
                 self.backend.subscriptions.remove_oldest(shard, &mut self.backend.links, self.env.now());
             }
@@ -153,9 +153,8 @@ impl Frontend<RedisShards> {
             while let Some((Some(request), _)) = self.backend.subscriptions.oldest(shard, &self.requests)
                 && self.requests[request].deadline.has_passed(self.env.now())
             {
-                let error = format!("-{}\r\n", self.backend.not_sent(&self.requests[request]));
-                self.answer_with(request, error.into_bytes());
-                // This removes the entry, whose request no longer exists.
+                self.fail_later(request, &self.backend.not_sent(&self.requests[request]));
+                // This removes the entry, whose request ID is no longer valid.
                 self.answer_subscribers();
             }
         }
@@ -169,7 +168,9 @@ impl Frontend<RedisShards> {
     /// Disconnects the current and pending subscribers of sharded channels that moved to another group, so that they resubscribe there.
     pub(super) fn end_moved_subscriptions(&mut self) {
         let clients = self.backend.subscriptions.subscribers_of_moved(&self.backend, &self.requests);
-        clients.into_iter().for_each(|client| self.close_client(client));
+        for client in clients {
+            self.clients.close_at_once(client);
+        }
     }
 
     /// Sends all subscriptions on a newly opened feed.
@@ -182,13 +183,13 @@ impl Frontend<RedisShards> {
 
     /// Disconnects the subscribers of a group whose feed was down, because they may have missed messages.
     fn end_gaps(&mut self, shard: usize) {
-        let subscribers = self.backend.subscriptions.subscribers_in(shard);
+        let mut subscribers = self.backend.subscriptions.subscribers_in(shard);
+        subscribers.retain(|client| self.clients.close_at_once(*client));
         if !subscribers.is_empty() {
             let (shard, clients) = (&self.backend.shards[shard].config.name, subscribers.len());
             tracing::warn!(%shard, clients, "messages may have been missed: disconnecting subscribers so that they resubscribe");
         }
         self.env.stats().listeners_dismissed.add(subscribers.len() as u64);
-        subscribers.into_iter().for_each(|client| self.close_client(client));
     }
 
     /// Handles input that is not the reply to a request.
@@ -211,16 +212,14 @@ impl Frontend<RedisShards> {
         // Messages may still be in flight after the last unsubscribe.
         let Some(subscribers) = self.backend.subscriptions.subscribers(kind, name) else { return Ok(()) };
         self.env.stats().messages.add(subscribers.len() as u64);
-        let mut slow = Vec::new();
-        for client in subscribers {
-            if self.clients.push(*client, body, shared, self.env.now()) > UNREAD_BYTES_MAX {
-                slow.push(*client);
+        for &client in subscribers {
+            if self.clients.push(client, body, shared, self.env.now()) > UNREAD_BYTES_MAX {
+                tracing::warn!(
+                    client = self.clients[client].serial,
+                    "client disconnected: it does not read its messages"
+                );
+                self.clients.dismiss(client, self.env.stats());
             }
-        }
-        for client in slow {
-            tracing::warn!(client = self.clients[client].serial, "client disconnected: it does not read its messages");
-            self.env.stats().listeners_dismissed.add(1);
-            self.close_client(client);
         }
         Ok(())
     }
@@ -270,7 +269,7 @@ impl Frontend<RedisShards> {
         let name = next_request(&mut rest, &mut spans).map(|request| Args::new(request, &spans).name());
         let name = String::from_utf8_lossy(name.unwrap_or_default()).to_lowercase();
         let error = format!("-{}\r\n", errors::only_listens(&name));
-        self.finish(key, error.as_bytes(), None);
+        self.finish_with(key, error.into());
     }
 
     /// Answers `PING` from a RESP2 subscriber.

@@ -139,17 +139,26 @@ impl Frontend<RedisShards> {
             // Ignore push messages, which this connection did not ask for.
             if rest[0] != b'>' {
                 let large = shared.filter(|_| end > COPY_BYTES_MAX).map(|shared| shared.slice(parsed..parsed + end));
-                self.receive_reply(key, &rest[..end], large)?;
+                if let Some(request) = self.receive_reply(key, &rest[..end], large.as_ref())? {
+                    self.answer(request, &rest[..end], large);
+                }
+                self.deliver_answers();
             }
             parsed += end;
         }
         Ok(parsed)
     }
 
+    /// Handles a complete reply. Returns the request that the frontend must answer with it, if any.
     #[inline(always)]
-    fn receive_reply(&mut self, key: usize, body: &[u8], large: Option<Bytes>) -> Result<(), LinkError> {
+    fn receive_reply(
+        &mut self,
+        key: usize,
+        body: &[u8],
+        large: Option<&Bytes>,
+    ) -> Result<Option<RequestKey>, LinkError> {
         let link = &mut self.backend.links[key];
-        let Some(expected) = link.due.front_mut() else { return self.receive_message(key, body, large.as_ref()) };
+        let Some(expected) = link.due.front_mut() else { return self.receive_message(key, body, large).map(|()| None) };
         if expected.replies > 1 {
             expected.replies -= 1;
             if link.queue_error.is_none() && ServerRefusal::of(body).is_some() {
@@ -157,21 +166,20 @@ impl Frontend<RedisShards> {
             }
             // Queued commands never return an array, so this can only be the reply to the `ROLE` before `MULTI`.
             link.demoted |= matches!(ServerRole::parse(body), Some(ServerRole::Replica { .. }));
-            return Ok(());
+            return Ok(None);
         }
         let due = expected.due;
         link.due.pop_front();
+        let mut answered = None;
         if let AnswerTo::Request(id) = due {
             let (queue_error, demoted) = (link.queue_error.take(), std::mem::take(&mut link.demoted));
-            if let Some(request) = self.requests.find(id) {
-                let transaction_refused = queue_error.filter(|_| body.starts_with(b"-EXECABORT"));
-                match transaction_refused {
-                    _ if demoted => self.receive_error(request, key, ServerRefusal::READ_ONLY, body, None),
-                    Some(error) => self.receive_error(request, key, &error, body, None),
-                    None if body[0] == b'-' => self.receive_error(request, key, body, body, large),
-                    None => self.receive_answer(request, key, body, large),
-                }
-            }
+            let transaction_refused = queue_error.filter(|_| body.starts_with(b"-EXECABORT"));
+            answered = self.requests.find(id).filter(|&request| match &transaction_refused {
+                _ if demoted => self.receive_error(request, key, ServerRefusal::READ_ONLY, body),
+                Some(error) => self.receive_error(request, key, error, body),
+                None if body[0] == b'-' => self.receive_error(request, key, body, body),
+                None => self.receive_answer(request, key, body),
+            });
         } else {
             self.receive_own_answer(key, due, body)?;
         }
@@ -184,7 +192,7 @@ impl Frontend<RedisShards> {
                 self.give_up_link(key, &LinkError::Moved);
             }
         }
-        Ok(())
+        Ok(answered)
     }
 
     /// Handles the reply to a command that the proxy itself sent.
@@ -285,25 +293,41 @@ impl Frontend<RedisShards> {
     }
 
     /// Handles an error reply about the request or the server. `error` is the error to classify, and `body` is the reply for the client.
-    fn receive_error(&mut self, key: RequestKey, link: usize, error: &[u8], body: &[u8], large: Option<Bytes>) {
+    /// Returns whether the frontend must deliver that.
+    fn receive_error(&mut self, key: RequestKey, link: usize, error: &[u8], body: &[u8]) -> bool {
         let Some(refusal) = ServerRefusal::of(error) else {
             if self.is_for_leader_after_all(key, link, error) {
-                return self.dispatch(key);
+                self.dispatch(key);
+                return false;
             }
-            return self.receive_answer(key, link, body, large);
+            return self.receive_answer(key, link, body);
         };
         let (server, request) = (self.backend.links[link].server, &self.requests[key]);
-        let (shard, any, guarded) = (request.shard.at(), request.is_for_any(), request.is_guarded());
-        let is_beside_leader = any && self.backend.shards[shard].leader != Some(server);
+        let is_beside_leader = request.is_for_any() && self.backend.shards[request.shard.at()].leader != Some(server);
         if refusal == ServerRefusal::Busy && !is_beside_leader {
-            return self.receive_answer(key, link, body, large);
+            return self.receive_answer(key, link, body);
         }
+        self.receive_refusal(key, link, refusal, is_beside_leader, body);
+        false
+    }
+
+    /// Retries a request that a server has not executed, or fails it if that is not safe.
+    fn receive_refusal(
+        &mut self,
+        key: RequestKey,
+        link: usize,
+        refusal: ServerRefusal,
+        is_beside_leader: bool,
+        body: &[u8],
+    ) {
+        let server = self.backend.links[link].server;
+        let shard = self.requests[key].shard.at();
         let reason =
             if refusal == ServerRefusal::NotLeader { RefusalReason::NotLeader } else { RefusalReason::Loading };
         self.env.stats().retries(reason).add(1);
         if refusal == ServerRefusal::Cluster {
             let error = self.backend.cluster_node_error(server);
-            return self.receive_answer(key, link, error.as_bytes(), None);
+            return self.replace_answer(key, link, error);
         }
         if is_beside_leader && refusal != ServerRefusal::NotLeader {
             return self.repeat(key, server);
@@ -316,13 +340,12 @@ impl Frontend<RedisShards> {
             self.give_up_link(link, &LinkError::Moved);
             return match prepare_retry(&mut self.requests[key], body, &self.env) {
                 Ok(()) => self.park_refused(key),
-                Err(reply) => self.finish(key, &reply, None),
+                Err(reply) => self.finish_with(key, reply),
             };
         }
         // Only this server has the `WATCH` state, and it is no longer the leader.
-        if guarded {
-            let error = format!("-{}\r\n", errors::EXEC_UNGUARDED);
-            self.receive_answer(key, link, error.as_bytes(), None);
+        if self.requests[key].is_guarded() {
+            self.replace_answer(key, link, format!("-{}\r\n", errors::EXEC_UNGUARDED));
             return self.give_up_link(link, &LinkError::Moved);
         }
         if let Some(link) = self.backend.links.get_mut(link).filter(|link| link.usage == Use::Shared) {
@@ -343,10 +366,18 @@ impl Frontend<RedisShards> {
         is_of_replica
     }
 
+    fn replace_answer(&mut self, key: RequestKey, link: usize, error: String) {
+        if self.receive_answer(key, link, error.as_bytes()) {
+            self.answer_later(key, error.into());
+        }
+    }
+
+    /// Counts the reply to a request. Returns whether the frontend must deliver it as it is.
     #[inline]
-    fn receive_answer(&mut self, key: RequestKey, link: usize, body: &[u8], large: Option<Bytes>) {
+    fn receive_answer(&mut self, key: RequestKey, link: usize, body: &[u8]) -> bool {
         if self.clients[self.requests[key].client].backend.refused > 0 && self.backend.is_stale(key, &self.requests) {
-            return self.park_refused(key);
+            self.park_refused(key);
+            return false;
         }
         let outcome = if is_error(body) { Outcome::Error } else { Outcome::Ok };
         self.count_answer(key, outcome, body.len());
@@ -363,9 +394,10 @@ impl Frontend<RedisShards> {
             && self.requests[key].write
             && let Some(corrected) = self.recount_subscribers(key, body)
         {
-            return self.finish(key, &corrected, None);
+            self.finish_with(key, corrected);
+            return false;
         }
-        self.finish(key, body, large);
+        !self.requests[key].backend.own || self.finish_own(key, body)
     }
 
     #[inline]

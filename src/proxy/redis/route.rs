@@ -165,8 +165,12 @@ impl Frontend<RedisShards> {
         self.unpark(key);
     }
 
-    /// Dispatches a shard's parked requests in arrival order.
+    /// Dispatches a shard's parked requests in arrival order, once all listed answers are delivered.
     pub(super) fn release_parked(&mut self, shard: usize) {
+        if self.has_answers() {
+            self.backend.recheck = true;
+            return;
+        }
         for queue in 0..QUEUES {
             let mut parked = std::mem::take(&mut self.backend.shards[shard].parked[queue]);
             parked.sort_unstable_by_key(|key| self.requests[*key].backend.sequence);
@@ -268,8 +272,7 @@ impl Frontend<RedisShards> {
 
     pub(super) fn fail(&mut self, key: RequestKey, outcome: Outcome, text: &str) {
         self.count_answer(key, outcome, 0);
-        let reply = format!("-{text}\r\n");
-        self.finish(key, reply.as_bytes(), None);
+        self.finish_with(key, format!("-{text}\r\n").into());
     }
 
     pub(super) fn expire_requests(&mut self) {
@@ -373,8 +376,7 @@ impl Frontend<RedisShards> {
                 self.send_on(own.unwrap_or(NO_LINK), key)
             }
             _ => {
-                let error = format!("-{}\r\n", errors::EXEC_UNGUARDED);
-                self.finish(key, error.as_bytes(), None);
+                self.finish_with(key, format!("-{}\r\n", errors::EXEC_UNGUARDED).into());
                 if let Some(own) = own {
                     self.give_up_link(own, &LinkError::Moved);
                 }

@@ -8,7 +8,7 @@
 
 use std::fmt::Debug;
 
-use super::capabilities::{AnswerHook, CrossShard, ExternalServers, FanOut, PubSub, Subscribers};
+use super::capabilities::{CrossShard, ExternalServers, FanOut, PubSub, Subscribers};
 use super::route::KeyLocation;
 use crate::cluster::readiness::Reach;
 use crate::net::Moment;
@@ -17,7 +17,7 @@ use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{Misplaced, Request, RequestKey};
-use crate::proxy::frontend::Frontend;
+use crate::proxy::frontend::{Frontend, Merged};
 use crate::proxy::process::{
     ClientId, ClientView, Departure, ServerStats, Settings, ShardIndex, WaitedFor, WorkerStats,
 };
@@ -185,7 +185,6 @@ pub trait Backend: ShardMap + BackendStats + Sized + Debug + 'static {
     type Subscribers: Subscribers<Self>;
     type PubSub: PubSub<Self>;
     type ExternalServers: ExternalServers<Self>;
-    type AnswerHook: AnswerHook<Self>;
 
     /// Whether requests wait for an unknown slot owner, and are retried if refused.
     const RETRIES: bool = false;
@@ -239,10 +238,9 @@ pub trait Backend: ShardMap + BackendStats + Sized + Debug + 'static {
     /// Dispatches a request to its shard. `many` means that it has keys in several slots.
     fn enqueue(frontend: &mut Frontend<Self>, request: RequestKey, is_multi_slot: bool);
 
-    /// All parts of a request are answered.
-    fn parts_answered(frontend: &mut Frontend<Self>, parent: RequestKey) {
-        let merged = frontend.merge_parts(parent, |_| true);
-        frontend.answer_with(parent, merged.bytes);
+    /// Merges the replies once all parts of a request are answered. Returns `None` if the request goes on, or is answered in another way.
+    fn gather(frontend: &mut Frontend<Self>, parent: RequestKey) -> Option<Merged> {
+        Some(frontend.merge_parts(parent, |_| true))
     }
 
     /// What a slow request waited for, and at which shard. `reply_bytes` is 0 if there is no reply.

@@ -6,8 +6,6 @@
 
 use std::fmt::Debug;
 
-use bytes::Bytes;
-
 use super::backend::Backend;
 use super::scatter::SplitPlan;
 use crate::protocol::access::Rights;
@@ -166,17 +164,6 @@ impl<B: Backend> ExternalServers<B> for Unsupported {
     fn executes(self, _: &CommandSpec) -> bool { match self {} }
     fn could_overtake(self, _: &Frontend<B>, _: ClientId, _: &CommandSpec) -> bool { match self {} }
     fn session_changed(self, _: &mut Frontend<B>, _: ClientId) { match self {} }
-}
-
-/// The backend processes some answers itself, which it marks with [`Answer::Backend`](crate::proxy::clients::request::Answer::Backend).
-pub trait AnswerHook<B: Backend>: Capability {
-    /// Handles such an answer.
-    fn answered(self, frontend: &mut Frontend<B>, request: RequestKey, body: &[u8], large: Option<Bytes>);
-}
-
-#[rustfmt::skip]
-impl<B: Backend> AnswerHook<B> for Unsupported {
-    fn answered(self, _: &mut Frontend<B>, _: RequestKey, _: &[u8], _: Option<Bytes>) { match self {} }
 }
 
 /// What any backend can do at this moment, derived from its capabilities.

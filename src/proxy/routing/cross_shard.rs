@@ -3,6 +3,7 @@
 //! Invariant: such a request is its client's only request in flight. Otherwise it could overtake an earlier request to a participant, or be
 //! overtaken by a later one.
 
+use std::fmt::Debug;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -124,7 +125,7 @@ impl<B: Backend> Frontend<B> {
         let Some(location) = slot.and_then(|slot| self.backend.locate_slot(slot)).filter(|_| is_alone) else {
             let text = errors::NON_LOCAL_KEY;
             let text = if is_transaction { &errors::exec_abort(text) } else { text };
-            return self.answer(key, format!("-{text}\r\n").as_bytes(), None);
+            return self.fail_later(key, text);
         };
         self.requests.restart(key);
         self.enqueue_alone(key, Destination::Coordinator(location, cross_shard));

@@ -18,8 +18,7 @@ mod scatter;
 
 pub use self::backend::{Acceptance, Backend, BackendStats, ShardMap, TickRate};
 pub use self::capabilities::{
-    AnswerHook, Capabilities, Capability, CrossShard, ExternalServers, FanOut, PubSub, Subscribers, Supported,
-    Unsupported,
+    Capabilities, Capability, CrossShard, ExternalServers, FanOut, PubSub, Subscribers, Supported, Unsupported,
 };
 pub use self::checks::{keep_turn, must_read_first};
 pub use self::cross_shard::{Destination, advise_once};

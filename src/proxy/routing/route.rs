@@ -2,6 +2,7 @@
 //!
 //! Every client request passes through `Frontend::handle_request` once, before any part of it is executed.
 
+use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -101,6 +102,7 @@ impl<B: Backend> Frontend<B> {
                 self.clients[id].session.end_caching();
             }
         }
+        self.deliver_answers();
         acceptance
     }
 

@@ -8,6 +8,7 @@
 //! and keeps their guarantees while slots move. The client's later requests wait for the reply, or a later page could show their writes
 //! (docs/internals/consistency.md: reads precede writes, R17).
 
+use std::fmt::Debug;
 use std::time::Duration;
 
 use super::backend::{Acceptance, Backend};
@@ -190,7 +191,7 @@ impl<B: CursorRanges> Frontend<B> {
             Next::Round(_) | Next::Reply => self.finish_scan(parent, &scan),
             Next::Error(reply) => {
                 self.requests[parent].answer = Answer::Plain;
-                self.answer_with(parent, reply);
+                self.answer_later(parent, reply);
             }
         }
         true
@@ -227,6 +228,6 @@ impl<B: CursorRanges> Frontend<B> {
         let mut reply = self.clients.take_buffer();
         scan.write_reply(&mut reply);
         self.requests[parent].answer = Answer::Plain;
-        self.answer_with(parent, reply);
+        self.answer_later(parent, reply);
     }
 }

@@ -3,6 +3,7 @@
 //! A request waits in its client's [`SendQueue`] until [`Clients::send_requests`] passes it to its engine. The port is one more
 //! connection to the engines, so responses come back as frames.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -156,7 +157,6 @@ impl Backend for OwnReplicas {
     type Subscribers = Unsupported;
     type PubSub = Unsupported;
     type ExternalServers = Unsupported;
-    type AnswerHook = Unsupported;
 
     fn new(_: &Settings, _: Moment) -> Self {
         Self::default()

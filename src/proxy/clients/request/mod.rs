@@ -8,6 +8,7 @@ pub mod deadline;
 pub mod key_set;
 mod sources;
 
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -54,13 +55,15 @@ pub enum State {
     Refused,
     /// Its parts are in flight.
     Scattered,
+    /// It has left its queue, and its answer is [listed](super::answers).
+    Answered,
     /// The buffer holds the reply.
     Ready,
 }
 
 /// How the answer is handled.
 #[derive(Debug)]
-pub enum Answer<B: Backend> {
+pub enum Answer {
     /// It is sent to the client unchanged.
     Plain,
     /// It is a part of the request in this record.
@@ -79,8 +82,8 @@ pub enum Answer<B: Backend> {
     Deferred(Deferred),
     /// Its client is blocked until it comes.
     Block,
-    /// The backend processes it first.
-    Backend(B::AnswerHook),
+    /// The backend sent the request for its own purposes, and keeps the answer.
+    Backend,
 }
 
 /// The kind of a script-related request, which determines how its answer is handled.
@@ -127,7 +130,7 @@ pub struct Delivery {
 pub struct Request<B: Backend> {
     serial: u32,
     pub state: State,
-    pub answer: Answer<B>,
+    pub answer: Answer,
     pub client: ClientId,
     /// The next request in the client's reply order.
     pub next: RequestKey,

@@ -3,6 +3,7 @@
 //! Invariant: of all requests that try to end one wait, at most one replies 1, and none if the wait got an element.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Debug;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::net::Moment;
@@ -72,6 +73,7 @@ impl<B: Backend> Frontend<B> {
         attempts.retain_mut(|attempt| attempt.outcome().is_none());
         attempts.push(unblock);
         B::end_wait(self, id, how);
+        self.deliver_answers();
     }
 
     /// Handles a `CLIENT UNBLOCK` for a blocked client of this process. Returns `None` for any other request.
@@ -136,7 +138,7 @@ impl<B: Backend> Frontend<B> {
             held.request.take_if(|_| is_due)
         };
         while let Some((key, answer)) = self.unblocks.execs.values_mut().find_map(release) {
-            self.answer(key, &answer, None);
+            self.answer_later(key, answer);
         }
     }
 

@@ -7,9 +7,8 @@
 //! Invariants: a fence releases only what arrived before it began; items are released in arrival order; invalidations are never held.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::fmt::Debug;
 use std::time::Duration;
-
-use bytes::Bytes;
 
 use super::placeholders::Recipient;
 use crate::net::Moment;
@@ -26,7 +25,7 @@ pub enum Held {
     /// A batch from this node with messages or events. They were published at this time at the latest.
     Notices(NodeIndex, Moment, Box<[u8]>),
     /// The reply to the blocking request with this ID.
-    Reply(u64, Bytes),
+    Reply(u64, Vec<u8>),
     /// A response that needs no fence of its own, but must follow the held messages. Otherwise `UNSUBSCRIBE` would overtake them.
     Response(Recipient, Vec<u8>),
 }

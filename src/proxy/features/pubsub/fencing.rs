@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::feeds;
 use super::fences::{Held, Question, timeout};
 use crate::planted::{self, Bug};
@@ -36,7 +34,7 @@ impl Frontend<RaftShards> {
         if holds {
             self.requests[key].state = State::Scattered;
             self.move_grant(key, None);
-            self.hold_behind_fence(Held::Reply(self.requests.id(key), Bytes::copy_from_slice(reply)));
+            self.hold_behind_fence(Held::Reply(self.requests.id(key), reply.into()));
         }
         holds
     }
@@ -65,7 +63,7 @@ impl Frontend<RaftShards> {
             Held::Reply(id, reply) => {
                 if let Some(key) = self.requests.find(id) {
                     self.move_grant(key, Some(reply.len()));
-                    self.answer(key, &reply, None);
+                    self.answer_later(key, reply);
                 }
             }
             Held::Response(recipient, response) => self.fill(recipient, &response),

@@ -14,6 +14,7 @@ mod placeholders;
 mod subscriptions;
 pub mod tracking;
 
+use std::fmt::Debug;
 use std::time::Duration;
 
 use self::barriers::{Barriers, UNSUBSCRIBES, Wait, can_receive_own_messages};
@@ -250,14 +251,20 @@ impl Frontend<RaftShards> {
         if let Some((id, reply)) = self.backend.pubsub.placeholders.take_complete(held, || self.clients.take_buffer())
             && let Some(request) = self.requests.find(id)
         {
-            self.answer_with(request, reply);
+            self.answer_later(request, reply);
         }
     }
 
     /// Delivers a response to its recipient, whose client may have disconnected.
     fn fill(&mut self, recipient: Recipient, bytes: &[u8]) {
         match recipient {
-            Recipient::Request(id) => self.requests.find(id).into_iter().for_each(|it| self.answer(it, bytes, None)),
+            Recipient::Request(id) => {
+                if let Some(key) = self.requests.find(id) {
+                    let mut reply = self.clients.take_buffer();
+                    reply.extend_from_slice(bytes);
+                    self.answer_later(key, reply);
+                }
+            }
             Recipient::Barrier(client) => {
                 self.backend.pubsub.barriers.pass(client);
                 self.clients.wake(client);

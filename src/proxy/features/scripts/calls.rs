@@ -3,6 +3,7 @@
 //! A call without keys goes to the slot that its SHA would have as a key. If the first key that it accesses is on another shard, it has had
 //! no effect, and is forwarded there, once. To preserve request order, it is its client's only request in flight.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use super::NotSent;
@@ -225,7 +226,7 @@ impl<B: Backend> Frontend<B> {
     /// Forwards a call to the slot of the first key that it accessed, under a new request ID.
     pub(super) fn call_elsewhere(&mut self, key: RequestKey, callee: Arc<Callee>, slot: Slot) {
         let Some(location) = self.backend.locate_slot(slot) else {
-            return self.answer_with(key, format!("-{}\r\n", errors::NO_OWNER).into());
+            return self.fail_later(key, errors::NO_OWNER);
         };
         let request = self.requests.restart(key);
         let (mut call, mut spans) = (Vec::new(), Vec::new());

@@ -9,6 +9,7 @@ pub mod lookup;
 mod registry;
 pub mod sharing;
 
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use crate::keyspace::SourceKind;
@@ -228,7 +229,7 @@ impl<B: Backend> Frontend<B> {
             }
             ScriptAnswer::Queued => {
                 self.clients[client].session.transaction_mut().queue_reply(answer);
-                self.answer_with(key, b"+QUEUED\r\n".into());
+                self.answer_later(key, b"+QUEUED\r\n".into());
                 false
             }
         }

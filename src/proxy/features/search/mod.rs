@@ -204,7 +204,7 @@ impl Frontend<RaftShards> {
             }
         }
         self.requests[parent].answer = Answer::Plain;
-        self.answer_with(parent, out);
+        self.answer_later(parent, out);
     }
 
     fn user_of(&self, id: ClientId) -> &str {

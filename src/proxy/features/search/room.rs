@@ -1,6 +1,7 @@
 //! The memory of a worker's searches: which may start, and how much their results may total.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 
 use super::run::Run;
 use crate::protocol::deadlines;
@@ -70,7 +71,7 @@ impl Searches {
     }
 
     /// Counts a shard's reply, if it is part of a search. Returns whether it may be kept.
-    pub fn admit_part(&mut self, answer: &Answer<RaftShards>, bytes: usize) -> bool {
+    pub fn admit_part(&mut self, answer: &Answer, bytes: usize) -> bool {
         let Answer::Part(parent) = answer else { return true };
         let Some(held) = self.all.get_mut(&parent.0) else { return true };
         let fits = self.part_bytes + bytes <= RESULT_BYTES_MAX;

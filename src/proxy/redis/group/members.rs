@@ -126,10 +126,12 @@ impl Frontend<RedisShards> {
         self.review_watches();
         advertise(&self.backend.servers, self.env.server_state());
         self.end_moved_subscriptions();
-        self.follow_users(config.version, || Some(config.users.clone()));
         self.reroute_parked();
         self.backend.recheck = true;
         self.clients.wake_postponed();
+        self.deliver_answers();
+        self.close_dismissed();
+        self.follow_users(config.version, || Some(config.users.clone()));
     }
 
     /// Closes a group that is no longer used.

@@ -6,6 +6,7 @@
 //! Invariants: the carrier or a single item is its client's only read or write in flight; the items of a carrier never change.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use super::Stage;
@@ -267,6 +268,7 @@ impl<B: Backend> Frontend<B> {
     #[inline(never)]
     pub(crate) fn continue_batch(&mut self, id: ClientId) {
         while let Some(client) = self.clients.get_mut(id).filter(|client| !client.awaits_answer())
+            && !client.pauses_for_delivery()
             && let Some(batch) = &mut client.order.batch
         {
             debug_assert!(batch.carrier.is_none(), "a carrier is its client's only request in flight");
@@ -295,6 +297,13 @@ impl<B: Backend> Frontend<B> {
         self.clients.get_mut(id)?.order.batch.as_mut()?.items.pop_front()
     }
 
+    /// Removes the item that gets the next reply of a carrier.
+    pub fn next_item(&mut self, id: ClientId, reply_bytes: usize) -> Option<RequestKey> {
+        let key = self.pop_item(id)?.key;
+        self.note_if_slow(key, reply_bytes, |request| request.body().into());
+        Some(key)
+    }
+
     fn fail_item(&mut self, id: ClientId, error: &str) {
         if let Some(item) = self.pop_item(id) {
             self.answer_item(&item, format!("-{error}\r\n").as_bytes());
@@ -303,7 +312,7 @@ impl<B: Backend> Frontend<B> {
 
     fn answer_item(&mut self, item: &Item, reply: &[u8]) {
         self.note_if_slow(item.key, reply.len(), |request| request.body().into());
-        self.answer(item.key, reply, None);
+        self.answer_later(item.key, reply.into());
     }
 
     /// Routes the first item again, because its slots may have moved.
@@ -368,8 +377,8 @@ impl<B: Backend> Frontend<B> {
         self.enqueue_alone(key, coordinator);
     }
 
-    /// Distributes the answer to a carrier, and sends the items that remain.
-    pub(crate) fn batch_answered(&mut self, carrier: RequestKey, answer: &[u8]) {
+    /// Handles the answer to a carrier. Returns the replies to its first items, which the caller delivers before it continues the batch.
+    pub(crate) fn batch_answered<'a>(&mut self, carrier: RequestKey, answer: &'a [u8]) -> Vec<&'a [u8]> {
         let id = self.requests[carrier].client;
         self.requests.free(carrier);
         let client = &mut self.clients[id];
@@ -382,10 +391,7 @@ impl<B: Backend> Frontend<B> {
             (Some((pace, replies)), _) => {
                 client.order.pacer.note(pace);
                 self.env.stats().batched_requests.add(replies.len() as u64);
-                for reply in replies {
-                    let Some(item) = self.pop_item(id) else { break };
-                    self.answer_item(&item, reply);
-                }
+                return replies;
             }
             (None, Some(Outage::NoEffect(_))) => {
                 if let Some(first) = self.pop_item(id) {
@@ -404,8 +410,7 @@ impl<B: Backend> Frontend<B> {
                 }
             }
         }
-        self.continue_batch(id);
-        self.consider_resuming(id);
+        Vec::new()
     }
 
     /// Fails the items that would wait for the same thing as a failed one, so that their deadlines do not add up.

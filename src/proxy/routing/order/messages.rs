@@ -7,6 +7,8 @@
 //! Invariants: a message is sent only when all earlier requests of its client are answered, or are messages that it cannot overtake. While
 //! a client has deferred requests, nothing changes how their replies are written.
 
+use std::fmt::Debug;
+
 use bytes::Bytes;
 
 use super::{UNBATCHED_MAX, is_stateless};
@@ -262,14 +264,10 @@ impl<B: Backend> Frontend<B> {
             _ => false,
         };
         let behind = Vec::from_iter(self.requests.chain_from(self.requests[failed].next.some()).filter(has_no_effect));
-        // All of them first, because each error leads back here.
-        for key in &behind {
-            self.requests[*key].answer = Answer::Plain;
-            self.clients[id].order.deferred.count -= 1;
-        }
-        let error = format!("-{}\r\n", Cause::EarlierFailure.not_executed());
         for key in behind {
-            self.answer(key, error.as_bytes(), None);
+            self.requests[key].answer = Answer::Plain;
+            self.clients[id].order.deferred.count -= 1;
+            self.fail_later(key, &Cause::EarlierFailure.not_executed());
         }
     }
 }

@@ -13,6 +13,8 @@ mod failure;
 pub mod messages;
 mod reads;
 
+use std::fmt::Debug;
+
 use self::batch::{Batch, BatchPacer};
 use self::messages::DeferredRequests;
 use self::reads::OrderedReads;
@@ -70,6 +72,8 @@ pub struct PipelineOrder {
     deferred: DeferredRequests,
     /// Whether the request that waits in the input fails as soon as another arrives.
     yields_to_next: bool,
+    /// Whether its batch or run has stopped because the client has listed answers.
+    awaits_delivery: bool,
 }
 
 impl PipelineOrder {
@@ -93,6 +97,11 @@ impl PipelineOrder {
     pub fn is_aborted(&self) -> bool {
         self.stage == Stage::Aborted
     }
+
+    /// Whether its batch or run has to be continued, now that a listed answer was delivered.
+    pub fn resumes_after_delivery(&mut self) -> bool {
+        std::mem::take(&mut self.awaits_delivery)
+    }
 }
 
 impl<B: Backend> Client<B> {
@@ -105,6 +114,13 @@ impl<B: Backend> Client<B> {
 
     fn waits_for_order(&self) -> bool {
         self.order.stage == Stage::Waiting && self.draining
+    }
+
+    /// Whether its batch or run has to stop until its listed answers are delivered. The frontend then continues it.
+    fn pauses_for_delivery(&mut self) -> bool {
+        let must_pause = self.has_listed_answers() && (self.order.has_batch() || self.order.reads.has_run());
+        self.order.awaits_delivery |= must_pause;
+        must_pause
     }
 
     /// Whether it is read although its next request waits, because more requests would end the wait.
@@ -393,6 +409,13 @@ impl<B: Backend> Frontend<B> {
         } else if order.reads.has_run() {
             self.continue_run(id);
         }
+    }
+
+    /// Sends what remains of a client's batch or run, and accepts its next requests if it can.
+    pub fn continue_pipeline(&mut self, id: ClientId) {
+        self.continue_batch(id);
+        self.continue_run(id);
+        self.consider_resuming(id);
     }
 }
 

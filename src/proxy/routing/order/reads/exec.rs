@@ -92,7 +92,7 @@ impl<B: Backend> Frontend<B> {
             self.env.stats().validated_reads.add(valid as u64);
             self.note_if_slow(exec, reply.len(), |request| request.body().into());
             self.requests[exec].answer = Answer::Plain;
-            return self.answer_with(exec, reply);
+            return self.answer_later(exec, reply);
         }
         self.clients.recycle(reply);
         self.clients[id].order.reads.locking.start();

@@ -9,6 +9,7 @@ mod exec;
 mod round;
 
 use std::collections::VecDeque;
+use std::fmt::Debug;
 use std::time::Duration;
 
 use self::round::Round;
@@ -256,7 +257,8 @@ impl<B: Backend> Frontend<B> {
     /// Sends the remaining reads of a client, unless a request is in flight.
     #[inline(never)]
     pub(crate) fn continue_run(&mut self, id: ClientId) {
-        while let Some(client) = self.clients.get(id)
+        while let Some(client) = self.clients.get_mut(id)
+            && !client.pauses_for_delivery()
             && let Some(run) = &client.order.reads.run
             && (!client.awaits_answer() || run.failed_shard.is_some())
         {
@@ -311,7 +313,7 @@ impl<B: Backend> Frontend<B> {
 
     fn fail_read(&mut self, key: RequestKey, error: &str) {
         self.requests[key].answer = Answer::Plain;
-        self.answer(key, format!("-{error}\r\n").as_bytes(), None);
+        self.fail_later(key, error);
     }
 
     /// Sends the read in a record to the shards of its keys. Returns `false` if an owner is unknown.
@@ -359,10 +361,12 @@ impl<B: Backend> Frontend<B> {
         if valid < DISTANT_READS_MIN {
             self.clients[id].order.reads.singles.start();
         }
-        delivered.iter().for_each(|read| B::parts_answered(self, read.request));
+        for read in delivered {
+            let merged = self.merge_parts(read.request, |_| true);
+            self.answer_later(read.request, merged.bytes);
+        }
         self.clients[id].end_await();
-        self.continue_run(id);
-        self.consider_resuming(id);
+        self.continue_pipeline(id);
     }
 
     /// The requests that a client's run has added to those in its reply order.
