@@ -28,10 +28,24 @@ const INNER_LAYERS: &[(&str, &[&[&str]])] = &[
     ("cli", &[&["*"], &["dashboard"], &["status"]]),
     ("tools", &[&["import"], &["backup"], &["workspace"]]),
     ("node", NODE_LAYERS),
+    ("proxy", PROXY_LAYERS),
     ("cluster", &[&["*"], &["client"], &["scheduler"]]),
 ];
 /// The files that may import a layer above their own, and that layer. This list may only shrink.
-const UPWARD_IMPORTS: &[(&str, &str)] = &[];
+const UPWARD_IMPORTS: &[(&str, &str)] =
+    &[("proxy/clients/client.rs", "routing"), ("proxy/clients/request/mod.rs", "routing")];
+const PROXY_LAYERS: &[&[&str]] = &[
+    &["tarantool"],
+    &["server"],
+    &["frontend"],
+    &["features"],
+    &["commands"],
+    &["forward", "redis"],
+    &["leaders"],
+    &["routing"],
+    &["clients"],
+    &["process"],
+];
 /// A node's shell is on top.
 const NODE_LAYERS: &[&[&str]] = &[
     &["shell/server"],

@@ -11,7 +11,7 @@ use pontoon::protocol::internal::frame::{
 };
 use pontoon::protocol::internal::txn::batch::{self, Pace};
 use pontoon::proxy::clients::{Action, ClientProtocol};
-use pontoon::proxy::forward::RaftFrontend;
+use pontoon::proxy::frontend::RaftFrontend;
 use pontoon::proxy::process::{ClientId, NodeIndex, WorkerStats};
 use pontoon::topology::{
     Catalog, ClusterId, Incarnation, Level, LogIndex, LogTime, Release, Revision, Selection, ShardsConfig, Term,

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use pontoon::net::Moment;
 use pontoon::proxy::clients::Action;
+use pontoon::proxy::frontend::RedisFrontend;
 use pontoon::proxy::process::{ClientId, NodeIndex};
-use pontoon::proxy::redis::RedisFrontend;
 use pontoon::topology::{LogTime, ShardsFile};
 
 use crate::Meter;

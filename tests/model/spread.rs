@@ -27,7 +27,7 @@ use pontoon::protocol::internal::frame::{
 use pontoon::protocol::outage::OutageErrors;
 use pontoon::protocol::resp::request::Limits;
 use pontoon::proxy::clients::{Action, SLICES_MAX};
-use pontoon::proxy::forward::RaftFrontend as Proxy;
+use pontoon::proxy::frontend::RaftFrontend as Proxy;
 use pontoon::proxy::process::{
     HealthTimes, NodeIndex, OrderLimit, Process, ServerState, ServerStats, Settings, Shared, WorkerLimits, WorkerStats,
 };

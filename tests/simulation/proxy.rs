@@ -9,7 +9,7 @@ use pontoon::protocol::internal::frame::ReadLevel;
 use pontoon::protocol::outage::OutageErrors;
 use pontoon::protocol::resp::request::Limits;
 use pontoon::proxy::clients::{Action, Outbox, SLICES_MAX, Session};
-use pontoon::proxy::forward::RaftFrontend;
+use pontoon::proxy::frontend::RaftFrontend;
 use pontoon::proxy::leaders::LinkError;
 use pontoon::proxy::process::{
     ClientId, ClientRef, HealthTimes, NodeIndex, OrderLimit, Process, ServerState, ServerStats, Settings, Shared,

@@ -4,12 +4,10 @@
 //! Invariant: nothing is sent for a client that has listed answers. One of them may be the failure that aborts its pipeline.
 
 use std::collections::VecDeque;
-use std::fmt::Debug;
 
+use super::core::{BackendState, Core};
 use super::request::{RequestKey, State};
-use crate::proxy::frontend::Frontend;
 use crate::proxy::process::{ClientId, ClientRef};
-use crate::proxy::routing::Backend;
 
 /// Listed answers, oldest first.
 #[derive(Debug, Default)]
@@ -23,7 +21,7 @@ struct Listed {
     reply: Vec<u8>,
 }
 
-impl<B: Backend> Frontend<B> {
+impl<B: BackendState> Core<B> {
     /// Lists the answer to a request that is in no queue. A reply that a shard sends for it later is ignored.
     pub fn answer_later(&mut self, key: RequestKey, reply: Vec<u8>) {
         self.requests.change_id(key);

@@ -1,11 +1,11 @@
 //! Backpressure: decides whether a client's next request may be accepted, from its own usage and the totals of its worker.
 
 use super::client::{Client, MemoryTurn};
+use super::core::BackendState;
 use super::pushes::UNREAD_BYTES_MAX;
 use super::table::ClientTable;
 use crate::net::Moment;
 use crate::proxy::process::{Readers, WorkerLimits};
-use crate::proxy::routing::Backend;
 
 /// The number of one client's requests that cannot be sent yet. It changes only together with the totals in [`Backpressure`].
 #[derive(Debug, Default)]
@@ -60,7 +60,7 @@ impl Backpressure {
 
     /// Whether a client's next request may be accepted.
     #[inline]
-    pub(crate) fn has_room<B: Backend>(&self, client: &Client<B>, now: Moment) -> bool {
+    pub(crate) fn has_room<B: BackendState>(&self, client: &Client<B>, now: Moment) -> bool {
         let limits = &self.limits;
         client.window.has_room()
             && !client.awaits_answer()
@@ -74,19 +74,19 @@ impl Backpressure {
 
     /// Whether a client has read enough of its replies to be given more.
     #[inline]
-    pub fn has_output_room<B: Backend>(&self, client: &Client<B>, now: Moment) -> bool {
+    pub fn has_output_room<B: BackendState>(&self, client: &Client<B>, now: Moment) -> bool {
         (client.memory_turn != MemoryTurn::Waiting || client.output.is_empty())
             && self.is_within_output_limit(client, now)
     }
 
     #[inline]
-    fn is_within_output_limit<B: Backend>(&self, client: &Client<B>, now: Moment) -> bool {
+    fn is_within_output_limit<B: BackendState>(&self, client: &Client<B>, now: Moment) -> bool {
         self.limits.has_output_room(client.output.waiting_bytes(), now.since(client.progress), self.unread_bytes)
     }
 
     /// Whether a subscriber is so far behind that it must be disconnected.
     #[inline]
-    pub(super) const fn is_flooded<B: Backend>(&self, client: &Client<B>) -> bool {
+    pub(super) const fn is_flooded<B: BackendState>(&self, client: &Client<B>) -> bool {
         let limits = &self.limits;
         let room =
             if self.unread_bytes < limits.outputs_bytes_max { UNREAD_BYTES_MAX } else { limits.output_bytes_max };
@@ -94,7 +94,7 @@ impl Backpressure {
     }
 
     /// Finds the clients with many unread replies, and updates the total.
-    pub(crate) fn scan_readers<B: Backend>(&mut self, clients: &ClientTable<B>, now: Moment) -> Readers {
+    pub(crate) fn scan_readers<B: BackendState>(&mut self, clients: &ClientTable<B>, now: Moment) -> Readers {
         let unread = clients.iter().map(|(id, it)| (id, it.output.waiting_bytes(), now.since(it.progress)));
         let readers = self.limits.scan_readers(unread);
         self.unread_bytes = readers.unread_bytes;

@@ -2,21 +2,20 @@
 //!
 //! An idle client owns no buffers. Input and output buffers come from the worker's pool, and return to it when empty.
 
-use std::fmt::Debug;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use super::backpressure::Backlog;
 use super::codec::{ClientProtocol, Codec};
+use super::core::BackendState;
 use super::outbox::Outbox;
 use super::request::{RequestKey, Requests};
 use super::session::Session;
 use super::transaction::Transaction;
 use crate::net::Moment;
 use crate::protocol::command::{Route, by_id};
-use crate::proxy::features::AttachedTasks;
 use crate::proxy::process::{ClientId, ClientRef, ClientView, ConnectionInfo, Window, address_text};
-use crate::proxy::routing::{Backend, PipelineOrder};
+use crate::proxy::routing::PipelineOrder;
 
 /// The most input that is buffered for a blocked client.
 const BLOCKED_INPUT_BYTES_MAX: usize = 64 * 1024;
@@ -43,7 +42,7 @@ pub enum Hangup {
 }
 
 #[derive(Debug)]
-pub struct Client<B: Backend> {
+pub struct Client<B: BackendState> {
     /// The number that `CLIENT ID` returns. It is unique for the lifetime of the process.
     pub serial: u64,
     pub session: Session,
@@ -100,11 +99,12 @@ pub struct Client<B: Backend> {
     pub(crate) memory_turn: MemoryTurn,
     /// While memory is tight: when it last sent input, or was allowed to again.
     pub(crate) heard: Moment,
-    pub(crate) attached_tasks: Option<Box<AttachedTasks>>,
+    /// The number of its unanswered takes that attach tasks to it.
+    pub(crate) attaching_takes: u32,
     pub backend: B::Client,
 }
 
-impl<B: Backend> Client<B> {
+impl<B: BackendState> Client<B> {
     pub fn new(session: Session, backend: B::Client, now: Moment) -> Self {
         Self {
             serial: session.id(),
@@ -139,7 +139,7 @@ impl<B: Backend> Client<B> {
             progress: now,
             memory_turn: MemoryTurn::Ordinary,
             heard: now,
-            attached_tasks: None,
+            attaching_takes: 0,
             backend,
         }
     }
@@ -221,6 +221,11 @@ impl<B: Backend> Client<B> {
 
     pub const fn is_closing(&self) -> bool {
         self.closing
+    }
+
+    /// Whether a reply may still bring it attached tasks, so that a broken connection must wait for it.
+    pub const fn expects_tasks(&self) -> bool {
+        self.attaching_takes > 0
     }
 
     /// Whether its socket should be read. A blocked client is still read, to detect a disconnect.

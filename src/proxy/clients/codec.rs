@@ -1,13 +1,13 @@
 //! The choice among the three client protocols, and what depends on it.
 
+use super::core::{BackendState, Core};
 use crate::protocol::beanstalk::reply::{error_word, line};
 use crate::protocol::command::CommandId;
 use crate::protocol::internal::frame::ReadLevel;
-use crate::protocol::memcached::{MemcachedParser, translate, translate_error};
+use crate::protocol::memcached::{MemcachedParser, Permissions, translate, translate_error};
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::request::{RequestParser, RequestSkipper};
-use crate::proxy::features::BeanstalkClient;
-use crate::proxy::process::BeanstalkPort;
+use crate::protocol::resp::request::{RequestParser, RequestSkipper, Span};
+use crate::proxy::process::{ClientId, MemcachedPort};
 
 /// A client's wire protocol. Each has its own port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,8 +61,8 @@ impl ClientProtocol {
 pub enum Codec {
     Resp(RequestParser),
     Memcached(MemcachedParser),
-    /// For beanstalkd clients. Also holds the connection state that their requests depend on.
-    Beanstalk(Box<BeanstalkClient>),
+    /// Its state is in `features::Beanstalk`, because its requests depend on more than the parser.
+    Beanstalk,
     /// RESP, within a request that is too long for the memory.
     Skipping(Box<RequestSkipper>),
 }
@@ -74,11 +74,11 @@ impl Default for Codec {
 }
 
 impl Codec {
-    pub(crate) fn new(protocol: ClientProtocol, beanstalk: &BeanstalkPort) -> Self {
+    pub(crate) fn new(protocol: ClientProtocol) -> Self {
         match protocol {
             ClientProtocol::Redis => Self::default(),
             ClientProtocol::Memcached => Self::Memcached(MemcachedParser::default()),
-            ClientProtocol::Beanstalk => Self::Beanstalk(Box::new(BeanstalkClient::open(beanstalk))),
+            ClientProtocol::Beanstalk => Self::Beanstalk,
         }
     }
 
@@ -87,21 +87,43 @@ impl Codec {
         match self {
             Self::Resp(_) | Self::Skipping(_) => ClientProtocol::Redis,
             Self::Memcached(_) => ClientProtocol::Memcached,
-            Self::Beanstalk(_) => ClientProtocol::Beanstalk,
+            Self::Beanstalk => ClientProtocol::Beanstalk,
         }
     }
 
     /// Whether a blocked client that half-closes its connection gets a timeout reply, as in beanstalkd. Redis closes it immediately.
     pub(crate) const fn times_out_on_eof(&self) -> bool {
-        matches!(self, Self::Beanstalk(_))
+        matches!(self, Self::Beanstalk)
     }
 
     /// Whether its requests translate into the internal `BS.*` commands, which no other client may send.
     pub(crate) const fn uses_beanstalk_commands(&self) -> bool {
-        matches!(self, Self::Beanstalk(_))
+        matches!(self, Self::Beanstalk)
+    }
+}
+
+impl<B: BackendState> Core<B> {
+    pub fn permissions(&self, id: ClientId) -> Permissions {
+        let MemcachedPort { may_flush, data_bytes_max, .. } = self.env.process().memcached;
+        Permissions { lacks_login: self.guard.lacks_login(&self.clients[id].session), may_flush, data_bytes_max }
     }
 
-    pub(crate) fn beanstalk(&mut self) -> Option<&mut BeanstalkClient> {
-        if let Self::Beanstalk(client) = self { Some(client) } else { None }
+    /// Whether `input` starts with at least `count` complete requests.
+    pub(crate) fn has_memcached_requests(
+        &self,
+        id: ClientId,
+        mut input: &[u8],
+        count: usize,
+        spans: &mut Vec<Span>,
+        scratch: &mut Vec<u8>,
+    ) -> bool {
+        let mut parser = MemcachedParser::default();
+        for _ in 0..count {
+            match parser.parse(input, self.permissions(id), scratch, spans) {
+                Ok(request) if !input.is_empty() => input = &input[parser.advance(request, input.len())..],
+                _ => return false,
+            }
+        }
+        true
     }
 }

@@ -5,16 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::client::Client;
+use super::core::{BackendState, Core};
 use super::session::{PortRole, Session};
 use super::table::ClientTable;
 use crate::cluster::AUDIT;
 use crate::net::Moment;
-use crate::protocol::access::denial_in_script;
+use crate::protocol::access::{Denial, denial_in_script};
 use crate::protocol::command::{CommandSpec, Flag};
+use crate::protocol::errors;
+use crate::protocol::resp::request::Args;
 use crate::proxy::process::{
     AccessControl, ClientId, ClientRef, Credential, Env, FailedLogins, Incident, Users, UsersSource, tell_incident,
 };
-use crate::proxy::routing::Backend;
 use crate::topology::config::UserList;
 
 /// How often the addresses of clients that are still connected without a login are recorded.
@@ -65,7 +67,7 @@ impl Guard {
     }
 
     /// Records a failed login, and throttles the client if failures are too frequent.
-    pub fn login_failed<B: Backend>(&mut self, id: ClientId, client: &Client<B>, incident: Incident, env: &Env) {
+    pub fn login_failed<B: BackendState>(&mut self, id: ClientId, client: &Client<B>, incident: Incident, env: &Env) {
         self.record(client, incident, env);
         if client.session.seat().is_none()
             && let Some(turn) = self.failed_logins.count(env.now())
@@ -76,7 +78,7 @@ impl Guard {
 
     /// Records a script's error reply if it is an ACL denial.
     #[cold]
-    pub fn script_failed<B: Backend>(&self, client: &Client<B>, reply: &[u8], env: &Env) {
+    pub fn script_failed<B: BackendState>(&self, client: &Client<B>, reply: &[u8], env: &Env) {
         if let (Some(seat), Some((reason, object))) = (client.session.seat(), denial_in_script(reply)) {
             seat.user.count_denial();
             self.record(client, Incident::new(reason, "lua", object, seat.user.config.name.as_bytes()), env);
@@ -84,7 +86,7 @@ impl Guard {
     }
 
     /// Adds an incident to the ACL log and the audit log.
-    pub(crate) fn record<B: Backend>(&self, client: &Client<B>, incident: Incident, env: &Env) {
+    pub(crate) fn record<B: BackendState>(&self, client: &Client<B>, incident: Incident, env: &Env) {
         let view = client.view(env.now());
         let entries_max = env.server_state().parameters.value("acllog-max-len").parse().unwrap_or(usize::MAX);
         if let Some(entry) = env.process().access.log.push(incident, &view.line, env.wall(), entries_max) {
@@ -93,7 +95,7 @@ impl Guard {
     }
 
     /// Writes an admin command to the audit log, without its arguments, which may be secrets.
-    pub fn audit_command<B: Backend>(&self, client: &Client<B>, spec: &CommandSpec) {
+    pub fn audit_command<B: BackendState>(&self, client: &Client<B>, spec: &CommandSpec) {
         if spec.flags.has(Flag::Admin) && self.has_users() {
             let (user, address) = (client.session.user_name(), client.address());
             tracing::info!(target: AUDIT, user, client = address, command = spec.name, "admin command");
@@ -105,7 +107,7 @@ impl Guard {
     }
 
     /// Resumes throttled clients whose delay has passed, and records the clients without a login.
-    pub fn tick<B: Backend>(&mut self, clients: &mut ClientTable<B>, access: &AccessControl, now: Moment) {
+    pub fn tick<B: BackendState>(&mut self, clients: &mut ClientTable<B>, access: &AccessControl, now: Moment) {
         self.throttled.retain(|client, turn| {
             clients.wake_all((*turn <= now).then_some(*client));
             now < *turn
@@ -120,7 +122,7 @@ impl Guard {
     }
 
     /// Switches to the users of this file version and ends all throttling, if the version is new. Returns whether it is.
-    pub(crate) fn adopt<B: Backend>(
+    pub(crate) fn adopt<B: BackendState>(
         &mut self,
         version: u64,
         access: &AccessControl,
@@ -133,5 +135,21 @@ impl Guard {
             clients.wake_all(std::mem::take(&mut self.throttled).into_keys());
         }
         is_new
+    }
+}
+
+impl<B: BackendState> Core<B> {
+    /// Returns the error for the client.
+    pub fn record_denial(&self, id: ClientId, spec: &CommandSpec, args: Args<'_>, denial: Option<Denial>) -> String {
+        let session = &self.clients[id].session;
+        let user = &session.seat().expect("only a user is denied").user;
+        user.count_denial();
+        let error =
+            denial.map_or_else(|| errors::UNCHECKED_SCRIPT.to_owned(), |denial| user.rights.error(denial, spec));
+        let (reason, object) = denial.unwrap_or(Denial::Command).object(spec, args);
+        let context = if session.in_multi() { "multi" } else { "toplevel" };
+        let incident = Incident::new(reason, context, object, user.config.name.as_bytes());
+        self.guard.record(&self.clients[id], incident, &self.env);
+        error
     }
 }

@@ -5,6 +5,7 @@ mod answers;
 mod backpressure;
 mod client;
 mod codec;
+mod core;
 mod guard;
 mod inbox;
 mod load;
@@ -20,13 +21,10 @@ mod table;
 pub mod transaction;
 
 pub use self::action::{Action, Actions, Unblock};
-pub use self::answers::AnswerList;
-pub use self::backpressure::Backpressure;
 pub use self::client::{Client, Hangup, MemoryTurn};
 pub use self::codec::{ClientProtocol, Codec};
-pub use self::guard::Guard;
+pub use self::core::{BackendState, Core};
 pub use self::inbox::room_behind;
-pub use self::load::holds::Holds;
 pub use self::load::sampling::{RequestSampler, count_for_user, count_sample};
 pub use self::load::slow::{is_secret, log_large, log_slow};
 pub use self::outbox::{KEPT_BYTES_MAX, Outbox, SLICES_MAX};
@@ -39,11 +37,9 @@ pub use self::request::{Answer, Deferred, Request, RequestKey, Requests, ScriptA
 pub use self::session::{PortRole, Replies, Session, SyncWish};
 pub use self::subscription_quota::{Subscription, SubscriptionQuota, SubscriptionRoom};
 pub use self::subscriptions::{
-    DEFAULT_EVENTS, FenceMail, FenceStep, Invalidation, ListenerCounts, Redirected, Tracking, TrackingMode,
-    write_change,
+    DEFAULT_EVENTS, FenceMail, FenceStep, Invalidation, Redirected, Tracking, TrackingMode, write_change,
 };
-pub use self::table::ClientTable;
-pub use self::transaction::memory::TransactionMemory;
+pub use self::table::{Acceptance, ClientTable};
 pub use self::transaction::{
-    Misplaced, NO_REPLIES, ReplyPlan, Transaction, TransactionStep, next_step, resolve_queued,
+    Misplaced, NO_REPLIES, ReplyPlan, Transaction, TransactionStep, complain, next_step, resolve_queued,
 };

@@ -2,17 +2,15 @@
 
 use bytes::Bytes;
 
+use super::core::{BackendState, Core};
 use super::request::deadline::Deadline;
 use super::request::{Answer, State};
-use super::subscriptions::{FenceMail, Redirected};
-use crate::proxy::frontend::Frontend;
 use crate::proxy::process::ClientId;
-use crate::proxy::routing::{Backend, Capability, PubSub};
 
 /// A subscriber with more unread output is disconnected. This is Redis's default.
 pub const UNREAD_BYTES_MAX: usize = 32 << 20;
 
-impl<B: Backend> Frontend<B> {
+impl<B: BackendState> Core<B> {
     /// Like [`ClientTable::push`](super::table::ClientTable::push), but ordered after the client's outstanding replies.
     /// It may overtake the reply to a blocking command.
     pub fn push_in_order(&mut self, id: ClientId, message: &[u8], shared: Option<&Bytes>) {
@@ -55,27 +53,6 @@ impl<B: Backend> Frontend<B> {
         self.clients.push(id, message, None, self.env.now());
         if !has_no_value {
             self.push_in_order(id, message, None);
-        }
-    }
-
-    /// Gives this worker's monitors what a worker has posted by [`Action::ShowMonitors`](crate::proxy::frontend::Action::ShowMonitors).
-    pub fn show_monitors(&mut self, lines: &Bytes) {
-        let monitors = self.monitors.prune(&mut self.clients, self.env.server_state()).to_vec();
-        monitors.into_iter().for_each(|monitor| self.push_in_order(monitor.id, lines, None));
-    }
-
-    /// Passes on an invalidation that a worker has sent by [`Action::Redirect`](crate::proxy::frontend::Action::Redirect).
-    pub fn deliver_redirected(&mut self, redirected: Redirected) {
-        if let Some(pubsub) = B::PubSub::SUPPORT {
-            pubsub.receive_redirected(self, redirected);
-        }
-    }
-
-    /// Passes on what a worker has sent by [`Action::Fence`](crate::proxy::frontend::Action::Fence).
-    pub fn deliver_fence_mail(&mut self, mail: FenceMail) {
-        if let Some(pubsub) = B::PubSub::SUPPORT {
-            pubsub.receive_fence_mail(self, mail);
-            self.deliver_answers();
         }
     }
 }

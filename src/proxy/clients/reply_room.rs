@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::request::{Answer, RequestKey, State};
-use crate::proxy::frontend::Frontend;
+use super::core::{BackendState, Core};
+use super::request::{Answer, Request, RequestKey, State};
 use crate::proxy::process::{Arrival, Mark, QueuePosition, ReplyKind, ReplyRoom};
-use crate::proxy::routing::Backend;
 
 /// What can be done about a reply that does not fit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,7 +15,7 @@ pub enum Recourse {
     None,
 }
 
-impl<B: Backend> Frontend<B> {
+impl<B: BackendState> Core<B> {
     /// Whether a request's reply would be sent at once.
     fn is_sent_next(&self, key: RequestKey) -> bool {
         let client = &self.clients[self.requests[key].client];
@@ -90,5 +89,14 @@ impl<B: Backend> Frontend<B> {
             }
         }
         self.memory.review_replies(self.env.now(), |position| states.get(&position).copied());
+    }
+
+    /// The size of a request or of its reply, with its parts.
+    pub(crate) fn received_bytes(&self, key: RequestKey) -> usize {
+        let request = &self.requests[key];
+        let parts = if let Answer::Scatter(scatter) = &request.answer { &scatter.parts[..] } else { &[] };
+        size_of::<Request<B>>()
+            + request.body().len()
+            + parts.iter().map(|part| self.received_bytes(*part)).sum::<usize>()
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::proxy::process::{Counter, LISTENER_FIELDS};
 
 /// The classes of keyspace events that are delivered while `notify-keyspace-events` is not set.
 pub const DEFAULT_EVENTS: &str = "AKE";
@@ -85,9 +84,6 @@ pub enum Invalidation {
     /// The client that it redirects to is gone.
     Undeliverable,
 }
-
-/// What one worker adds to each of [`LISTENER_FIELDS`].
-pub type ListenerCounts = [Counter; LISTENER_FIELDS.len()];
 
 impl Tracking {
     /// Whether the keys that the next command reads are tracked.

@@ -1,25 +1,24 @@
 //! The table of a worker's clients, with the lists of those that need attention, and the pool of their buffers.
 
 use std::collections::VecDeque;
-use std::fmt::Debug;
 use std::ops::{Index, IndexMut};
 
 use bytes::Bytes;
 use slab::Slab;
 
 use super::client::Client;
+use super::core::BackendState;
 use super::outbox::{KEPT_BYTES_MAX, Outbox};
 use super::pushes::first_byte;
 use super::request::{Answer, RequestKey, Requests, State};
 use crate::net::Moment;
 use crate::proxy::process::{ClientId, ClientRef, ClientView, Counter, INTERNAL_CLIENT, WorkerStats};
-use crate::proxy::routing::{Acceptance, Backend};
 
 /// The maximum number of empty buffers kept for reuse.
 const POOLED_BUFFERS_MAX: usize = 1024;
 
 #[derive(Debug)]
-pub struct ClientTable<B: Backend> {
+pub struct ClientTable<B: BackendState> {
     slab: Slab<Client<B>>,
     buffers: Vec<Vec<u8>>,
     /// Clients that have replies to send, or are to be closed.
@@ -34,7 +33,7 @@ pub struct ClientTable<B: Backend> {
     publishers: Vec<ClientRef>,
 }
 
-impl<B: Backend> ClientTable<B> {
+impl<B: BackendState> ClientTable<B> {
     /// Creates a table that holds only [`INTERNAL_CLIENT`].
     pub(crate) fn new(internal: Client<B>) -> Self {
         let (buffers, dirty, resumable, postponed, dismissed, publishers) = Default::default();
@@ -89,10 +88,6 @@ impl<B: Backend> ClientTable<B> {
         self.slab.iter().map(|(index, client)| (ClientId(index as u32), client))
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Client<B>> {
-        self.slab.iter_mut().map(|(_, client)| client)
-    }
-
     /// The clients that have a socket.
     pub fn connected(&self) -> impl Iterator<Item = (ClientId, &Client<B>)> {
         self.iter().filter(|(id, _)| *id != INTERNAL_CLIENT)
@@ -121,7 +116,7 @@ impl<B: Backend> ClientTable<B> {
 }
 
 /// Stalling and resuming input.
-impl<B: Backend> ClientTable<B> {
+impl<B: BackendState> ClientTable<B> {
     /// Buffers input that cannot be processed yet.
     pub(crate) fn keep_input(&mut self, id: ClientId, rest: &[u8]) {
         let client = self.slab.get_mut(id.index()).filter(|client| !client.closing && !rest.is_empty());
@@ -137,6 +132,11 @@ impl<B: Backend> ClientTable<B> {
         let client = &mut self[id];
         client.draining = !client.is_answered();
         client.draining
+    }
+
+    /// Like [`Self::wait_for_replies`], as a check that postpones the request.
+    pub fn await_replies(&mut self, id: ClientId) -> Result<(), Acceptance> {
+        if self.wait_for_replies(id) { Err(Acceptance::Later) } else { Ok(()) }
     }
 
     /// Retries a client's request at the next tick.
@@ -236,7 +236,7 @@ impl<B: Backend> ClientTable<B> {
 }
 
 /// Output and closing.
-impl<B: Backend> ClientTable<B> {
+impl<B: BackendState> ClientTable<B> {
     /// The client's output, with a buffer.
     #[inline]
     pub(crate) fn output(&mut self, id: ClientId, now: Moment) -> &mut Outbox {
@@ -387,7 +387,7 @@ impl<B: Backend> ClientTable<B> {
     }
 }
 
-impl<B: Backend> Index<ClientId> for ClientTable<B> {
+impl<B: BackendState> Index<ClientId> for ClientTable<B> {
     type Output = Client<B>;
 
     #[inline]
@@ -396,7 +396,7 @@ impl<B: Backend> Index<ClientId> for ClientTable<B> {
     }
 }
 
-impl<B: Backend> IndexMut<ClientId> for ClientTable<B> {
+impl<B: BackendState> IndexMut<ClientId> for ClientTable<B> {
     #[inline]
     fn index_mut(&mut self, id: ClientId) -> &mut Client<B> {
         &mut self.slab[id.index()]
@@ -413,4 +413,13 @@ fn put_reply(output: &mut Outbox, body: &[u8], large: Option<Bytes>) {
 
 fn decrement(gauge: &Counter) {
     gauge.set(gauge.get() - 1);
+}
+
+/// Whether a request was accepted. A check that returns it as an error has ended or postponed the request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Acceptance {
+    /// Accepted: it has been answered, or will be.
+    Accepted,
+    /// Not yet: the client is not read until the request can be accepted.
+    Later,
 }

@@ -21,7 +21,6 @@ mod connection;
 mod golden;
 mod help;
 mod info;
-mod memory_request;
 mod replication;
 mod sentinel;
 mod server;
@@ -29,7 +28,6 @@ mod slow_log;
 mod tracking;
 
 pub use self::client_filter::ClientFilter;
-pub use self::memory_request::MemoryRequest;
 
 use crate::net::clock::Moment;
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec};

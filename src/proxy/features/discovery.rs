@@ -5,6 +5,7 @@
 //! knows may be gone. An `SMIGRATED` push makes it fetch the map, and other clients ignore it.
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::ops::RangeInclusive;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -13,14 +14,14 @@ use crate::net::Moment;
 use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
-use crate::proxy::forward::RaftShards;
-use crate::proxy::frontend::Frontend;
-use crate::proxy::leaders::{FRESH, WATCH_EVERY, roster};
-use crate::proxy::process::{ClientId, ClusterMap};
+use crate::proxy::forward::Router;
+use crate::proxy::leaders::{Departures, FRESH, Nodes, WATCH_EVERY, roster};
+use crate::proxy::process::{ClientId, ClusterMap, Departure};
+use crate::topology::gates::ROSTER_FROM;
 
-/// Notices the proxies that join, while any client of this worker wants to know.
+/// Notices the proxies that join or leave, while any client of this worker wants to know.
 #[derive(Debug, Default)]
-pub struct Arrivals {
+pub struct Discovery {
     listeners: BTreeSet<ClientId>,
     asked: Option<Moment>,
     /// The numbers of the proxies in the last roster.
@@ -31,9 +32,11 @@ pub struct Arrivals {
     draining_since: Option<Moment>,
     /// It is announced only once, because redis-py reconnects in response.
     has_announced_drain: bool,
+    /// Present while clients listen for proxies that leave.
+    departures: Option<Departures>,
 }
 
-impl Arrivals {
+impl Discovery {
     /// Notes a client's `CLIENT MAINT_NOTIFICATIONS`.
     pub fn configure(&mut self, client: ClientId, args: Args<'_>) {
         if args.is(2, "on") {
@@ -45,7 +48,11 @@ impl Arrivals {
 
     pub fn forget(&mut self, client: ClientId) {
         if self.listeners.remove(&client) && self.listeners.is_empty() {
-            *self = Self { has_announced_drain: self.has_announced_drain, ..Self::default() };
+            *self = Self {
+                has_announced_drain: self.has_announced_drain,
+                departures: self.departures.take(),
+                ..Self::default()
+            };
         }
     }
 
@@ -58,6 +65,74 @@ impl Arrivals {
             }
         }
         self.unannounced.extract_if(.., |(at, _)| now.since(*at) >= WATCH_EVERY).map(|(_, number)| number).collect()
+    }
+
+    pub(crate) fn tick(&mut self, router: &mut Router) {
+        let Nodes { links, routing, .. } = &mut router.backend.nodes;
+        if self.listeners.is_empty() || router.core.env.server_state().cluster.shared_endpoint().is_none() {
+            return;
+        }
+        let now = router.core.env.now();
+        let is_leaving = router.core.env.process().is_draining() && !self.has_announced_drain;
+        if is_leaving || self.asked.is_none_or(|at| now.since(at) >= WATCH_EVERY) {
+            self.asked = Some(now);
+            roster::refresh(links, routing, now);
+        }
+        for number in self.watch(roster::known(links, routing, now), now) {
+            for id in self.listeners.clone() {
+                let client = &router.core.clients[id];
+                if client.session.resp3() && !client.session.is_subscriber() {
+                    let own = router.core.env.server_state().cluster.masters("", client.local_ip(), &[]).remove(0);
+                    router.core.push_in_order(
+                        id,
+                        &notification(
+                            number,
+                            UNKNOWN_SOURCE,
+                            &[(format!("{}:{}", own.host, own.port), "0".to_owned())],
+                        ),
+                        None,
+                    );
+                    router.core.env.stats().arrival_notifications.add(1);
+                }
+            }
+        }
+        // By then, the other proxies' cached rosters have expired.
+        if is_leaving && now.since(*self.draining_since.get_or_insert(now)) >= FRESH * 2 {
+            self.announce_drain(router);
+        }
+    }
+
+    /// Also called just before the clients are closed, in case the drain had no delay.
+    pub(crate) fn announce_drain(&mut self, router: &mut Router) {
+        if !self.has_announced_drain {
+            for id in self.listeners.clone() {
+                let Some(message) = drain_notification(router, id) else { continue };
+                router.core.push_in_order(id, &message, None);
+                router.core.env.stats().drain_notifications.add(1);
+                self.has_announced_drain = true;
+            }
+        }
+    }
+
+    /// The proxies that have left since the last call. They are watched only while that `is_wanted`.
+    pub fn departed_proxies(&mut self, router: &mut Router, is_wanted: bool) -> Vec<Departure> {
+        if !is_wanted || router.backend.nodes.enabled_level() < ROSTER_FROM {
+            self.departures = None;
+            return Vec::new();
+        }
+        let process = router.core.env.process();
+        let is_ready = process.not_ready().is_none();
+        let departures = self.departures.get_or_insert_default();
+        let gone = departures.watch(
+            &process.constant.run_id,
+            is_ready,
+            &mut router.backend.nodes.links,
+            router.core.env.now(),
+        );
+        if departures.has_asked_at(router.core.env.now()) {
+            router.backend.with_nodes(&mut router.core, |nodes, cx| nodes.align_heartbeats(cx));
+        }
+        gone
     }
 }
 
@@ -116,72 +191,23 @@ fn slots_of_targets(ranges: &[RangeInclusive<usize>], number: u32) -> Vec<String
     lists
 }
 
-impl Frontend<RaftShards> {
-    pub(crate) fn announce_arrivals(&mut self) {
-        let RaftShards { arrivals, links, routing, .. } = &mut self.backend;
-        if arrivals.listeners.is_empty() || self.env.server_state().cluster.shared_endpoint().is_none() {
-            return;
-        }
-        let now = self.env.now();
-        let is_leaving = self.env.process().is_draining() && !arrivals.has_announced_drain;
-        if is_leaving || arrivals.asked.is_none_or(|at| now.since(at) >= WATCH_EVERY) {
-            arrivals.asked = Some(now);
-            roster::refresh(links, routing, now);
-        }
-        for number in arrivals.watch(roster::known(links, routing, now), now) {
-            for id in self.backend.arrivals.listeners.clone() {
-                let client = &self.clients[id];
-                if client.session.resp3() && !client.session.is_subscriber() {
-                    let own = self.env.server_state().cluster.masters("", client.local_ip(), &[]).remove(0);
-                    self.push_in_order(
-                        id,
-                        &notification(
-                            number,
-                            UNKNOWN_SOURCE,
-                            &[(format!("{}:{}", own.host, own.port), "0".to_owned())],
-                        ),
-                        None,
-                    );
-                    self.env.stats().arrival_notifications.add(1);
-                }
-            }
-        }
-        // By then, the other proxies' cached rosters have expired.
-        if is_leaving && now.since(*self.backend.arrivals.draining_since.get_or_insert(now)) >= FRESH * 2 {
-            self.announce_drain();
-        }
+/// `None` while this proxy's address keeps its slots. go-redis acts only if the source is a node that it knows.
+fn drain_notification(router: &Router, id: ClientId) -> Option<Vec<u8>> {
+    let client = Some(&router.core.clients[id]).filter(|it| it.session.resp3() && !it.session.is_subscriber())?;
+    let state = router.core.env.server_state();
+    let live = roster::known(&router.backend.nodes.links, &router.backend.nodes.routing, router.core.env.now());
+    let own = live.iter().find(|entry| entry.run_id == router.core.env.process().constant.run_id)?;
+    let draining = RosterEntry { is_draining: true, ..own.clone() };
+    let map = ClusterMap::new(&state.cluster, &draining, client.local_ip(), live, &[]);
+    if map.own().slots.is_some() {
+        return None;
     }
-
-    /// Also called just before the clients are closed, in case the drain had no delay.
-    pub(crate) fn announce_drain(&mut self) {
-        if !self.backend.arrivals.has_announced_drain {
-            for id in self.backend.arrivals.listeners.clone() {
-                let Some(message) = self.drain_notification(id) else { continue };
-                self.push_in_order(id, &message, None);
-                self.env.stats().drain_notifications.add(1);
-                self.backend.arrivals.has_announced_drain = true;
-            }
-        }
-    }
-
-    /// `None` while this proxy's address keeps its slots. go-redis acts only if the source is a node that it knows.
-    fn drain_notification(&self, id: ClientId) -> Option<Vec<u8>> {
-        let client = Some(&self.clients[id]).filter(|it| it.session.resp3() && !it.session.is_subscriber())?;
-        let state = self.env.server_state();
-        let live = roster::known(&self.backend.links, &self.backend.routing, self.env.now());
-        let own = live.iter().find(|entry| entry.run_id == self.env.process().constant.run_id)?;
-        let draining = RosterEntry { is_draining: true, ..own.clone() };
-        let map = ClusterMap::new(&state.cluster, &draining, client.local_ip(), live, &[]);
-        if map.own().slots.is_some() {
-            return None;
-        }
-        // Clients ignore a number that they have seen at the arrival.
-        let number = number_of(own) ^ 1;
-        let ranges = Vec::from_iter(map.serving().map(|(_, slots)| slots.clone()));
-        let targets = map.serving().map(|(shard, _)| shard.master.address());
-        let moves = Vec::from_iter(targets.zip(slots_of_targets(&ranges, number)));
-        Some(notification(number, &map.own().master.address(), &moves))
-    }
+    // Clients ignore a number that they have seen at the arrival.
+    let number = number_of(own) ^ 1;
+    let ranges = Vec::from_iter(map.serving().map(|(_, slots)| slots.clone()));
+    let targets = map.serving().map(|(shard, _)| shard.master.address());
+    let moves = Vec::from_iter(targets.zip(slots_of_targets(&ranges, number)));
+    Some(notification(number, &map.own().master.address(), &moves))
 }
 
 #[cfg(test)]

@@ -4,30 +4,25 @@
 //! subscriptions never reach a node, and receive no application's messages.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use crate::protocol::command::{CommandError, CommandId, CommandSpec, resolve};
-use crate::protocol::internal::roster::SENTINEL_PORT;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, request_of};
 use crate::protocol::{errors, glob, redis_version};
-use crate::proxy::clients::{PortRole, write_change};
-use crate::proxy::frontend::Frontend;
+use crate::proxy::clients::{Acceptance, Core, PortRole, write_change};
 use crate::proxy::process::{ClientId, Departure};
-use crate::proxy::routing::{Acceptance, Backend};
+use crate::proxy::routing::{Backend, Router};
 use crate::topology::gates::AGREED_MASTER_FROM;
 
 /// The channel on which Sentinels announce a new master.
 pub const SWITCH_CHANNEL: &[u8] = b"+switch-master";
-/// A proxy that can reach its cluster is ready within this time.
-const STARTING: Duration = Duration::from_millis(1500);
 /// The limits on the subscriptions of one connection.
 const SUBSCRIPTIONS_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 256;
 
 /// The subscriptions on a worker's Sentinel port.
 #[derive(Debug, Default)]
-pub struct SentinelListeners {
+pub struct Sentinel {
     /// Each client's channels and patterns.
     names: BTreeMap<ClientId, [Names; 2]>,
     /// Whether the proxy and this worker were ready at the last tick. The proxy may have been ready only between two ticks.
@@ -40,7 +35,7 @@ type Names = BTreeMap<Vec<u8>, bool>;
 /// A subscription to [`SWITCH_CHANNEL`]: a client, and its pattern if it has used one.
 type Listener = (ClientId, Option<Vec<u8>>);
 
-impl SentinelListeners {
+impl Sentinel {
     pub fn forget(&mut self, id: ClientId) {
         self.names.remove(&id);
     }
@@ -56,85 +51,48 @@ impl SentinelListeners {
 }
 
 /// Requests.
-impl<B: Backend> Frontend<B> {
-    /// Answers or refuses a request on the Sentinel port.
+impl Sentinel {
+    /// Answers or refuses a request on the Sentinel port. Returns `Ok` if the frontend is to answer it as on a data port.
     #[cold]
-    pub(crate) fn handle_sentinel_request(
+    pub(crate) fn handle<B: Backend>(
         &mut self,
+        router: &mut Router<B>,
         id: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
-    ) -> Acceptance {
-        if let Some(acceptance) = self.close_unready_sentinel(id).or_else(|| self.intercept_subscriber(id, spec)) {
-            return acceptance;
-        }
-        if spec.id == CommandId::Sentinel
-            && let Some(acceptance) = B::handle_connection(self, id, spec, args)
-        {
-            return acceptance;
-        }
-        self.env.stats().sentinel_requests.add(1);
-        self.clients[id].session.note(spec, self.env.now());
-        let mut out = self.clients.take_buffer();
-        let mut reply = ReplyWriter::new(&mut out, self.clients[id].session.resp3());
+    ) -> Result<(), Acceptance> {
+        router.core.env.stats().sentinel_requests.add(1);
+        router.core.clients[id].session.note(spec, router.core.env.now());
+        let mut out = Vec::new();
+        let mut reply = ReplyWriter::new(&mut out, router.core.clients[id].session.resp3());
         match spec.name {
             "hello" | "ping" | "echo" | "quit" | "role" | "client|id" | "client|setinfo" | "client|setname" => {
-                self.answer_locally(id, spec, args);
+                return Ok(());
             }
-            _ if spec.id == CommandId::Sentinel => self.answer_locally(id, spec, args),
-            "client|getname" | "client|getredir" | "client|trackinginfo" => self.answer_locally(id, spec, args),
+            "client|getname" | "client|getredir" | "client|trackinginfo" => return Ok(()),
+            _ if spec.id == CommandId::Sentinel => return Ok(()),
             // Some libraries greet a Sentinel as they greet a data server.
             "auth" | "client|tracking" | "client|caching" | "client|no-evict" | "client|no-touch" => reply.ok(),
-            "info" => reply.verbatim("txt", self.sentinel_info().as_bytes()),
+            "info" => reply.verbatim("txt", sentinel_info(router).as_bytes()),
             "subscribe" | "psubscribe" | "unsubscribe" | "punsubscribe" => {
-                self.change_names(id, spec, args, &mut reply)
+                self.change_names(&mut router.core, id, spec, args, &mut reply)
             }
             _ => CommandError::UnknownCommand.write(args, &mut out),
         }
-        if !out.is_empty() {
-            self.reply_locally(id, |output| output.extend_from_slice(&out));
-        }
-        self.clients.recycle(out);
-        Acceptance::Accepted
+        router.reply_locally(id, |output| output.extend_from_slice(&out));
+        Err(Acceptance::Accepted)
     }
 
-    /// Closes a connection to the Sentinel port while the proxy is not ready. Lettuce and redis-rs try their next
-    /// Sentinel only if this one does not answer at all.
-    #[cold]
-    pub(crate) fn close_unready_sentinel(&mut self, id: ClientId) -> Option<Acceptance> {
-        if self.clients[id].session.role() != PortRole::Sentinel || self.env.process().not_ready().is_none() {
-            return None;
-        }
-        self.postpone_while_starting(id).or_else(|| {
-            self.clients.close_after_replies(id);
-            Some(Acceptance::Accepted)
-        })
-    }
-
-    pub fn postpone_while_starting(&mut self, id: ClientId) -> Option<Acceptance> {
-        if self.env.process().uptime() < STARTING { self.postpone_within(id, STARTING) } else { None }
-    }
-
-    /// Whether this is `SENTINEL` on the Sentinel port. A starting proxy must not call it unknown before it knows the feature level.
-    #[cold]
-    pub(crate) fn is_discovery(&self, id: ClientId, args: Args<'_>) -> bool {
-        self.clients[id].session.role() == PortRole::Sentinel
-            && resolve(args).is_ok_and(|spec| spec.id == CommandId::Sentinel)
-    }
-
-    fn sentinel_info(&self) -> String {
-        let (version, run_id) = (redis_version(self.backend.command_level()), &self.env.process().constant.run_id);
-        let masters =
-            if self.env.process().not_ready().is_none() { self.env.server_state().sentinel_names.len() } else { 0 };
-        format!(
-            "# Server\r\nredis_version:{version}\r\nredis_mode:sentinel\r\nrun_id:{run_id}\r\n\r\n\
-             # Sentinel\r\nsentinel_masters:{masters}\r\nsentinel_tilt:0\r\n"
-        )
-    }
-
-    fn change_names(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>, reply: &mut ReplyWriter<'_>) {
+    fn change_names<B: Backend>(
+        &mut self,
+        core: &mut Core<B>,
+        id: ClientId,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        reply: &mut ReplyWriter<'_>,
+    ) {
         let (kind, listens) = (usize::from(spec.name.starts_with('p')), !spec.name.contains("unsubscribe"));
-        let names = self.sentinel.names.entry(id).or_default();
+        let names = self.names.entry(id).or_default();
         let count = |names: &[Names; 2]| names[0].len() + names[1].len();
         let new = BTreeSet::from_iter(args.from(1).filter(|name| listens && !names[kind].contains_key(*name)));
         if count(names) + new.len() > SUBSCRIPTIONS_MAX || new.iter().any(|name| name.len() > NAME_BYTES_MAX) {
@@ -152,54 +110,90 @@ impl<B: Backend> Frontend<B> {
             }
             write_change(reply, spec.name, Some(name), count(names));
         }
-        self.clients[id].session.listen(|listening| listening.counts = [names[0].len(), names[1].len(), 0]);
+        core.clients[id].session.listen(|listening| listening.counts = [names[0].len(), names[1].len(), 0]);
     }
 }
 
 /// Announcements.
-impl<B: Backend> Frontend<B> {
+impl Sentinel {
     /// Tells this worker's listeners of proxies that have left. When this one stops being ready, closes them, so that they ask again.
-    pub(crate) fn tick_sentinel(&mut self) {
-        let are_ready = [self.env.process().not_ready().is_none(), self.env.stats().readiness.reason().is_none()];
-        let were_ready = std::mem::replace(&mut self.sentinel.were_ready, are_ready);
-        let on_data_port = self.backend.channel_subscribers(SWITCH_CHANNEL);
-        let is_wanted = !on_data_port.is_empty() || self.env.process().other_ports.contains_key(SENTINEL_PORT);
-        let departures = B::departed_proxies(self, is_wanted);
+    pub(crate) fn tick<B: Backend>(
+        &mut self,
+        router: &mut Router<B>,
+        on_data_port: Vec<ClientId>,
+        departures: Vec<Departure>,
+    ) {
+        let are_ready =
+            [router.core.env.process().not_ready().is_none(), router.core.env.stats().readiness.reason().is_none()];
+        let were_ready = std::mem::replace(&mut self.were_ready, are_ready);
+
         let withdraws = were_ready.into_iter().zip(are_ready).any(|(was_ready, is_ready)| was_ready && !is_ready);
         if departures.is_empty() && !withdraws {
             return;
         }
         let on_data_port = on_data_port.into_iter().map(|id| (id, None));
-        let listeners: Vec<Listener> = self.sentinel.of_switches().chain(on_data_port).collect();
+        let listeners: Vec<Listener> = self.of_switches().chain(on_data_port).collect();
         if withdraws {
             // node-redis listens to other channels of a Sentinel.
-            let all = BTreeSet::from_iter(listeners.iter().map(|(id, _)| id).chain(self.sentinel.names.keys()));
-            all.into_iter().for_each(|id| self.clients.dismiss(*id, self.env.stats()));
+            let all = BTreeSet::from_iter(listeners.iter().map(|(id, _)| id).chain(self.names.keys()));
+            all.into_iter().for_each(|id| router.core.clients.dismiss(*id, router.core.env.stats()));
         }
         for departure in departures {
-            listeners.iter().for_each(|listener| self.announce(listener, &departure));
+            listeners.iter().for_each(|listener| announce(router, listener, &departure));
         }
     }
+}
 
-    fn announce(&mut self, (id, pattern): &Listener, departure: &Departure) {
-        let (client, state) = (&self.clients[*id], std::sync::Arc::clone(self.env.server_state()));
-        let Some([old, own]) = state.cluster.switch(departure, client.local_ip()) else { return };
-        let may_know =
-            client.session.role() == PortRole::Sentinel || client.session.may_know_proxies(self.guard.users());
-        let old = if may_know { format!("{} {}", old.host, old.port) } else { "0.0.0.0 0".to_owned() };
-        let may_agree = may_know && self.backend.command_level() >= AGREED_MASTER_FROM;
-        let roster = self.backend.roster(self.env.now()).filter(|_| may_agree).unwrap_or_default();
-        let ip = client.ip().map_or(client.local_ip(), |ip| ip.to_canonical());
-        let agreed = state.cluster.agreed_master(&departure.own.run_id, client.local_ip(), ip, roster);
-        let (host, port) = agreed.map_or((own.host, own.port), |(master, _)| (master.host, master.port));
-        for name in &state.sentinel_names {
-            let body = format!("{name} {old} {host} {port}");
-            let message = match pattern {
-                Some(pattern) => request_of(&[b"pmessage", pattern, SWITCH_CHANNEL, body.as_bytes()]),
-                None => request_of(&[b"message", SWITCH_CHANNEL, body.as_bytes()]),
-            };
-            self.push_in_order(*id, &message, None);
-            self.env.stats().sentinel_announcements.add(1);
-        }
+/// Closes a connection to the Sentinel port while the proxy is not ready. Lettuce and redis-rs try their next
+/// Sentinel only if this one does not answer at all.
+#[cold]
+pub fn close_unready_sentinel<B: Backend>(core: &mut Core<B>, id: ClientId) -> Result<(), Acceptance> {
+    if core.clients[id].session.role() != PortRole::Sentinel || core.env.process().not_ready().is_none() {
+        return Ok(());
+    }
+    core.postpone_while_starting(id)?;
+    core.clients.close_after_replies(id);
+    Err(Acceptance::Accepted)
+}
+
+/// Whether this is `SENTINEL` on the Sentinel port. A starting proxy must not call it unknown before it knows the feature level.
+#[cold]
+pub fn is_discovery<B: Backend>(core: &Core<B>, id: ClientId, args: Args<'_>) -> bool {
+    core.clients[id].session.role() == PortRole::Sentinel
+        && resolve(args).is_ok_and(|spec| spec.id == CommandId::Sentinel)
+}
+
+fn sentinel_info<B: Backend>(router: &Router<B>) -> String {
+    let (version, run_id) = (redis_version(router.backend.command_level()), &router.core.env.process().constant.run_id);
+    let masters = if router.core.env.process().not_ready().is_none() {
+        router.core.env.server_state().sentinel_names.len()
+    } else {
+        0
+    };
+    format!(
+        "# Server\r\nredis_version:{version}\r\nredis_mode:sentinel\r\nrun_id:{run_id}\r\n\r\n\
+             # Sentinel\r\nsentinel_masters:{masters}\r\nsentinel_tilt:0\r\n"
+    )
+}
+
+fn announce<B: Backend>(router: &mut Router<B>, (id, pattern): &Listener, departure: &Departure) {
+    let (client, state) = (&router.core.clients[*id], std::sync::Arc::clone(router.core.env.server_state()));
+    let Some([old, own]) = state.cluster.switch(departure, client.local_ip()) else { return };
+    let may_know =
+        client.session.role() == PortRole::Sentinel || client.session.may_know_proxies(router.core.guard.users());
+    let old = if may_know { format!("{} {}", old.host, old.port) } else { "0.0.0.0 0".to_owned() };
+    let may_agree = may_know && router.backend.command_level() >= AGREED_MASTER_FROM;
+    let roster = router.backend.roster(router.core.env.now()).filter(|_| may_agree).unwrap_or_default();
+    let ip = client.ip().map_or(client.local_ip(), |ip| ip.to_canonical());
+    let agreed = state.cluster.agreed_master(&departure.own.run_id, client.local_ip(), ip, roster);
+    let (host, port) = agreed.map_or((own.host, own.port), |(master, _)| (master.host, master.port));
+    for name in &state.sentinel_names {
+        let body = format!("{name} {old} {host} {port}");
+        let message = match pattern {
+            Some(pattern) => request_of(&[b"pmessage", pattern, SWITCH_CHANNEL, body.as_bytes()]),
+            None => request_of(&[b"message", SWITCH_CHANNEL, body.as_bytes()]),
+        };
+        router.core.push_in_order(*id, &message, None);
+        router.core.env.stats().sentinel_announcements.add(1);
     }
 }

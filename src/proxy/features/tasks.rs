@@ -4,19 +4,17 @@
 //! with `TASK.TOUCH`. A token fences that command, so it does no harm to a task that has been finished or taken again. If the proxy dies
 //! or forgets a task, the lease ends as usual.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 
-use bytes::Bytes;
-
-use crate::protocol::command::{CommandId, CommandSpec, QueueHandling, TakeRequest, command_of};
+use crate::protocol::command::CommandId;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::queue_parts::PartedName;
 use crate::protocol::resp::reply_scan::{bulk, elements, integer, is_error};
 use crate::protocol::resp::request::{Args, parse_array, request_of};
-use crate::proxy::clients::{RequestKey, State};
-use crate::proxy::frontend::Frontend;
-use crate::proxy::process::{ClientId, INTERNAL_CLIENT};
-use crate::proxy::routing::{Acceptance, Backend};
+use crate::proxy::clients::{Core, RequestKey};
+use crate::proxy::process::ClientId;
+use crate::proxy::routing::{Backend, Router};
 
 /// A connection remembers at least this size of its newest unfinished tasks, and at most twice as much.
 const GENERATION_BYTES: usize = 1 << 20;
@@ -27,7 +25,6 @@ const TOUCHED_MAX: usize = 256;
 
 const ACK: CommandId = CommandId::named("task.ack");
 const FAIL: CommandId = CommandId::named("task.fail");
-const IN_MULTI: &str = "ERR TASK.TAKE cannot be ATTACHED in a transaction: send it outside MULTI";
 
 /// Sorted by queue, so that one command can free all tasks of a queue.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,19 +49,13 @@ impl Task {
 
 /// The unfinished tasks of one connection. A worker may report on another connection, so the oldest are dropped at a limit.
 #[derive(Debug, Default)]
-pub struct AttachedTasks {
+struct AttachedTasks {
     recent: BTreeSet<Task>,
     recent_bytes: usize,
     older: BTreeSet<Task>,
-    takes_in_flight: u32,
 }
 
 impl AttachedTasks {
-    /// Whether a reply may still bring tasks, so that a broken connection must wait for it.
-    pub const fn expects_more(&self) -> bool {
-        self.takes_in_flight > 0
-    }
-
     /// Removes the tasks that a report names by ID and token, in its arguments before `end`.
     fn remove_reported(&mut self, database: u8, args: Args<'_>, end: usize) {
         for at in (3..end.min(args.len())).step_by(2) {
@@ -99,55 +90,37 @@ impl AttachedTasks {
     }
 }
 
-impl<B: Backend> Frontend<B> {
-    /// Accepts a task queue command, and follows it if it attaches tasks or reports on attached ones.
-    pub(crate) fn handle_task(
-        &mut self,
-        id: ClientId,
-        spec: &'static CommandSpec,
-        handling: QueueHandling,
-        args: Args<'_>,
-        large: Option<Bytes>,
-    ) -> Acceptance {
-        let before = self.clients[id].newest();
-        let stripped = if spec.id == CommandId::TaskTake { TakeRequest::without_attached(args) } else { None };
-        let mut is_followed =
-            matches!(spec.id, ACK | FAIL | CommandId::TaskRelease) && self.clients[id].attached_tasks.is_some();
-        let acceptance = match stripped {
-            None => self.route_queue_command(id, spec, handling, args, large),
-            Some(Err(error)) => self.refuse_known(id, error),
-            Some(Ok((_, true))) if self.clients[id].session.in_multi() => self.refuse_known(id, IN_MULTI),
-            Some(Ok((request, is_attached))) => {
-                is_followed = is_attached;
-                let mut spans = Vec::new();
-                let (_, args) = command_of(&request, &mut spans).expect("it is still a command");
-                self.route_queue_command(id, spec, handling, args, None)
-            }
-        };
-        let client = &mut self.clients[id];
-        // A command that is queued in a transaction or refused has only a reply.
-        let sent = client.newest().filter(|key| Some(*key) != before && self.requests[*key].state != State::Ready);
-        let Some(key) = sent else { return acceptance };
-        if !is_followed {
-            return acceptance;
-        }
-        let attached = client.attached_tasks.get_or_insert_default();
-        if spec.id == ACK && self.requests[key].body().is_empty() {
+/// The attached tasks of a worker's clients.
+#[derive(Debug, Default)]
+pub struct Tasks(BTreeMap<ClientId, AttachedTasks>);
+
+impl Tasks {
+    /// Follows a request that was just sent, if it attaches tasks or reports on attached ones.
+    pub fn accepted<B: Backend>(&mut self, core: &mut Core<B>, key: RequestKey, args: Args<'_>, attaches: bool) {
+        let request = &mut core.requests[key];
+        let client = &mut core.clients[request.client];
+        let is_report = matches!(request.command.id(), ACK | FAIL | CommandId::TaskRelease);
+        match self.0.get_mut(&request.client).filter(|_| is_report) {
             // It is split by part, so its arguments are gone when it is answered.
-            attached.remove_reported(client.session.database(), args, args.len());
-        } else {
-            self.requests[key].delivery.changes_attached_tasks = true;
-            attached.takes_in_flight += u32::from(spec.id == CommandId::TaskTake);
+            Some(attached) if request.command.id() == ACK && request.body().is_empty() => {
+                attached.remove_reported(client.session.database(), args, args.len())
+            }
+            Some(_) => request.delivery.changes_attached_tasks = true,
+            None if attaches => {
+                request.delivery.changes_attached_tasks = true;
+                client.attaching_takes += 1;
+                self.0.entry(request.client).or_default();
+            }
+            None => {}
         }
-        acceptance
     }
 
     /// Notes the reply to a request that is followed.
     #[cold]
-    pub(crate) fn update_attached_tasks(&mut self, key: RequestKey, reply: &[u8]) {
-        let request = &self.requests[key];
+    pub(crate) fn on_reply<B: Backend>(&mut self, core: &mut Core<B>, key: RequestKey, reply: &[u8]) {
+        let request = &core.requests[key];
         let database = request.selection.database.number();
-        let attached = self.clients[request.client].attached_tasks.get_or_insert_default();
+        let attached = self.0.entry(request.client).or_default();
         if request.command.id() != CommandId::TaskTake {
             let mut spans = Vec::new();
             if !is_error(reply) && parse_array(request.body(), &mut spans).is_ok() {
@@ -157,7 +130,8 @@ impl<B: Backend> Frontend<B> {
             }
             return;
         }
-        attached.takes_in_flight = attached.takes_in_flight.saturating_sub(1);
+        let takes = &mut core.clients[request.client].attaching_takes;
+        *takes = takes.saturating_sub(1);
         for row in elements(reply) {
             if let [queue, id, token, ..] = elements(row)[..]
                 && let (Some(queue), Some(id), Some(token)) = (bulk(queue), bulk(id), integer(token))
@@ -168,35 +142,26 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Ends the leases of a closing client's tasks.
-    pub(crate) fn free_attached_tasks(&mut self, id: ClientId) {
-        let Some(attached) = self.clients[id].attached_tasks.take() else { return };
+    pub(crate) fn close<B: Backend>(&mut self, router: &mut Router<B>, id: ClientId) {
+        let Some(attached) = self.0.remove(&id) else { return };
         let tasks = attached.into_sorted();
-        self.env.stats().attached_tasks_freed.add(tasks.len() as u64);
+        router.core.env.stats().attached_tasks_freed.add(tasks.len() as u64);
         for of_queue in tasks.chunk_by(|a, b| (a.database, &a.key) == (b.database, &b.key)) {
             for touched in of_queue.chunks(TOUCHED_MAX) {
-                self.end_leases(touched);
+                end_leases(router, touched);
             }
         }
     }
+}
 
-    fn end_leases(&mut self, of_one_queue: &[Task]) {
-        let Task { database, key, .. } = &of_one_queue[0];
-        let tokens = Vec::from_iter(of_one_queue.iter().map(|task| task.token.to_string()));
-        let mut words: Vec<&[u8]> = vec![b"TASK.TOUCH", key, b"1"];
-        for (task, token) in of_one_queue.iter().zip(&tokens) {
-            words.extend([&task.id[..], token.as_bytes()]);
-        }
-        let bytes = request_of(&words);
-        let mut spans = Vec::new();
-        let (spec, args) = command_of(&bytes, &mut spans).expect("it is a command");
-        let selection = self.backend.spread().selection(*database);
-        if let Ok(location) = self.backend.locate(spec, args, selection) {
-            self.clients[INTERNAL_CLIENT].session.skip_next_reply(true);
-            let request = self.prepare(INTERNAL_CLIENT, spec, &bytes, None);
-            self.requests[request].selection = selection;
-            self.enqueue(request, location);
-        }
+fn end_leases<B: Backend>(router: &mut Router<B>, of_one_queue: &[Task]) {
+    let Task { database, key, .. } = &of_one_queue[0];
+    let tokens = Vec::from_iter(of_one_queue.iter().map(|task| task.token.to_string()));
+    let mut words: Vec<&[u8]> = vec![b"TASK.TOUCH", key, b"1"];
+    for (task, token) in of_one_queue.iter().zip(&tokens) {
+        words.extend([&task.id[..], token.as_bytes()]);
     }
+    router.send_internal(*database, &request_of(&words));
 }
 
 #[cfg(test)]

@@ -1,19 +1,19 @@
-//! Puts new requests into their shards' queues, including the special cases: blocking commands, cursors, commands over all keys, and
-//! connection commands that wait for nodes.
+//! Accepts the requests that need more than one place in a queue: blocking commands, cursors, commands over all keys, and connection
+//! commands that wait for nodes.
 
-use super::RaftShards;
-use super::all_keys::{AllKeys, COUNT_DEADLINE};
+use super::all_keys::{self, AllKeys, COUNT_DEADLINE};
+use super::{RaftShards, Router};
 use crate::protocol::command::{CommandId, CommandSpec, Merge, blocking_timeout};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::identity::CancelHow;
+use crate::protocol::resp::reply_scan::is_error;
 use crate::protocol::resp::request::Args;
-use crate::proxy::clients::{Answer, Deadline, RequestKey, State};
-use crate::proxy::commands::MemoryRequest;
-use crate::proxy::frontend::Frontend;
-use crate::proxy::leaders::{MemoryPoll, memory, roster};
-use crate::proxy::process::ClientId;
-use crate::proxy::routing::{Acceptance, CursorRanges, Destination, KeyLocation, Scatter, ShardMap, parse_cursor};
+use crate::proxy::clients::{Acceptance, Deadline, RequestKey};
+use crate::proxy::leaders::{MemoryPoll, Nodes, memory, roster};
+use crate::proxy::process::{ClientId, MemoryRequest};
+use crate::proxy::routing::{CursorRanges, Destination, KeyLocation, Merged, Scatter, ShardMap, parse_cursor};
+use crate::topology::Level;
 use crate::topology::gates::{REDIS_8_FROM, ROSTER_FROM};
 use crate::topology::slot::{CURSOR_SLOT_SHIFT, Slot};
 
@@ -28,8 +28,8 @@ impl CursorRanges for RaftShards {
 
     fn next_range(&self, cursor: u64) -> Option<u64> {
         let first = Slot::of_cursor(cursor)?;
-        let owner = self.routing.owner(first);
-        let slots = self.routing.slots_by_owner().iter().find(|(shard, _)| Some(*shard) == owner);
+        let owner = self.nodes.routing.owner(first);
+        let slots = self.nodes.routing.slots_by_owner().iter().find(|(shard, _)| Some(*shard) == owner);
         let last = slots.and_then(|(_, runs)| runs.end_of_run(first)).unwrap_or(first);
         let mut later = (last.number()..).map_while(Slot::new);
         later.find(|slot| self.owner(*slot) != self.owner(first)).map(Slot::cursor)
@@ -40,14 +40,17 @@ impl CursorRanges for RaftShards {
     }
 }
 
-impl Frontend<RaftShards> {
+impl Router {
     /// Accepts a blocking command.
-    pub(super) fn handle_blocking(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Acceptance {
+    pub fn handle_blocking(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Acceptance {
         // A blocked client's disconnect is handled at once, which needs its deferred messages sent, and its attached tasks known.
-        if self.waits_for_deferred(id) || self.clients[id].expects_tasks() && self.clients.wait_for_replies(id) {
+        if self.waits_for_deferred(id)
+            || self.core.clients[id].expects_tasks() && self.core.clients.wait_for_replies(id)
+        {
             return Acceptance::Later;
         }
-        let waited = self.clients[id].waits_since().map(|since| self.env.now().since(since)).unwrap_or_default();
+        let waited =
+            self.core.clients[id].waits_since().map(|since| self.core.env.now().since(since)).unwrap_or_default();
         let timeout = match blocking_timeout(spec, args) {
             Ok(timeout) => timeout.map(|timeout| timeout.saturating_sub(waited)),
             Err(text) => return self.reject(id, text),
@@ -56,13 +59,11 @@ impl Frontend<RaftShards> {
             Ok(Destination::Shard(location)) => location,
             Ok(Destination::Coordinator(location, _)) => {
                 let request = self.prepare(id, spec, args.bytes(), None);
-                self.requests[request].shard = location.shard;
-                self.block(request);
-                self.wait_cross_shard(
-                    request,
-                    timeout.map(|timeout| self.env.now() + timeout),
-                    (!spec.may_wait(args)).then_some(CancelHow::Timeout),
-                );
+                self.core.requests[request].shard = location.shard;
+                self.core.block(request);
+                let until = timeout.map(|timeout| self.core.env.now() + timeout);
+                let ending = (!spec.may_wait(args)).then_some(CancelHow::Timeout);
+                self.backend.wait_cross_shard(&mut self.core, request, until, ending);
                 return Acceptance::Accepted;
             }
             Err(acceptance) => return acceptance,
@@ -70,14 +71,14 @@ impl Frontend<RaftShards> {
         let request = self.prepare(id, spec, args.bytes(), None);
         // Without keys the command can only fail, so there is nothing to wait for.
         if location.slot.is_some() {
-            self.wait_for(id, request, timeout);
+            self.backend.wait_for(&mut self.core, id, request, timeout);
         }
         self.enqueue(request, location);
         Acceptance::Accepted
     }
 
     /// Accepts a scan. The cursor's upper bits are the slot at which it continues.
-    pub(super) fn handle_cursor(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
+    pub fn handle_cursor(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
         match parse_cursor(args.get(1)).filter(|cursor| Slot::of_cursor(*cursor).is_some()) {
             Some(cursor) if self.backend.page_at(cursor).is_some() => self.handle_scan(id, spec, args, cursor),
             Some(_) => self.refuse_without_owner(id),
@@ -86,143 +87,135 @@ impl Frontend<RaftShards> {
     }
 
     /// Accepts a command over all keys.
-    pub(super) fn handle_all_keys(
+    pub fn handle_all_keys(
         &mut self,
         id: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
         merge: Merge,
     ) -> Acceptance {
-        if !self.backend.routing.has_slot_map() {
+        if !self.backend.nodes.routing.has_slot_map() {
             return self.refuse_without_owner(id);
         }
-        if spec.is_write() && self.clients.wait_for_replies(id) {
+        if spec.is_write() && self.core.clients.wait_for_replies(id) {
             return Acceptance::Later;
         }
-        if self.has_misplaced_of(id, Slot::all()) {
-            return self.clients.postpone(id);
+        if self.backend.has_misplaced_of(&mut self.core, id, Slot::all()) {
+            return self.core.clients.postpone(id);
         }
         let rng = if merge == Merge::AnyOne { self.backend.rng.next() } else { 0 };
         let scatter = Scatter { rng, ..Scatter::new(merge, spec.is_write()) };
         let parent = self.allocate_parent(id, spec, args.bytes().len(), scatter);
-        let all_keys = AllKeys::new(spec, args.bytes(), self.requests[parent].deadline);
-        self.requests[parent].backend.all_keys = Some(Box::new(all_keys));
-        self.await_answer(parent);
+        let all_keys = AllKeys::new(spec, args.bytes(), self.core.requests[parent].deadline);
+        self.core.requests[parent].backend.all_keys = Some(Box::new(all_keys));
+        self.core.await_answer(parent);
         self.enqueue_round(parent);
         Acceptance::Accepted
     }
 
     /// Runs a key-counting command on all shards as a part of another request, with a short deadline.
     pub(super) fn count_keys(&mut self, parent: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
-        let timeout = COUNT_DEADLINE + self.backend.links.round_trip() * 3;
-        let all_keys = AllKeys::new(spec, command, Deadline::after(self.env.now(), timeout));
-        self.requests[parent].backend.all_keys = Some(Box::new(all_keys));
+        let timeout = COUNT_DEADLINE + self.backend.nodes.links.round_trip() * 3;
+        let all_keys = AllKeys::new(spec, command, Deadline::after(self.core.env.now(), timeout));
+        self.core.requests[parent].backend.all_keys = Some(Box::new(all_keys));
         self.enqueue_round(parent);
     }
 
-    /// Launches the parts of the next round of a command over all keys.
+    /// Sends the parts of the next round of a command over all keys.
     pub(crate) fn enqueue_round(&mut self, parent: RequestKey) {
-        let Some(all_keys) = &mut self.requests[parent].backend.all_keys else { return };
-        let (round, parts) = all_keys.next_round(&self.backend.routing);
+        let Some(all_keys) = &mut self.core.requests[parent].backend.all_keys else { return };
+        let (round, parts) = all_keys.next_round(&self.backend.nodes.routing);
         let mut allocated = Vec::with_capacity(parts.len());
         for (location, body) in parts {
             let part = self.allocate_part(parent, round.spec);
-            round.prepare(&mut self.requests[part], body);
+            round.prepare(&mut self.core.requests[part], body);
             allocated.push((part, location));
         }
         allocated.into_iter().for_each(|(part, location)| self.enqueue(part, location));
     }
 
-    /// Makes a command that reports the Redis version wait briefly for the feature level, as just after the proxy starts.
-    pub(super) fn await_version(&mut self, id: ClientId) -> Option<Acceptance> {
-        if self.backend.is_enabled(REDIS_8_FROM).is_some() {
-            return None;
+    /// Starts the next round of a command over all keys whose parts are all answered. Returns whether there is one.
+    pub fn continue_all_keys(&mut self, parent: RequestKey) -> bool {
+        if all_keys::needs_another_round(&self.core.requests, parent, self.core.env.now()) {
+            self.enqueue_round(parent);
         }
-        self.postpone_within(id, roster::TIMEOUT + self.backend.links.round_trip())
+        self.core.requests[parent].scatter_mut().missing > 0
+    }
+
+    /// Merges the replies to the parts of a request, without those that only located a slot.
+    pub fn finish_parts(&mut self, parent: RequestKey) -> Merged {
+        let left = self.core.requests[parent].backend.all_keys.as_ref().map_or(0, |all_keys| all_keys.slots_left());
+        if matches!(self.core.requests[parent].command.id(), CommandId::FlushAll | CommandId::FlushDb) {
+            self.core.env.server_state().indexes.poll_soon();
+        }
+        let mut merged = self.merge_parts(parent, |part| !part.backend.probe || is_error(part.body()));
+        all_keys::report_uncovered(&mut merged, left);
+        merged
+    }
+
+    /// Makes a command that reports the Redis version wait briefly for the feature level, as just after the proxy starts.
+    pub fn await_version(&mut self, id: ClientId) -> Result<(), Acceptance> {
+        if self.backend.nodes.is_enabled(REDIS_8_FROM).is_some() {
+            return Ok(());
+        }
+        self.core.postpone_within(id, roster::TIMEOUT + self.backend.nodes.links.round_trip())
+    }
+
+    /// Makes a command wait until it is known whether the cluster has a feature level, because a client that is refused does not retry.
+    pub fn await_level(&mut self, id: ClientId, level: Level) -> Result<(), Acceptance> {
+        if self.backend.nodes.is_enabled(level).is_none() { Err(self.refuse_without_owner(id)) } else { Ok(()) }
     }
 
     /// Makes `SENTINEL` wait for the roster, or briefly for a proxy that is starting, which would otherwise name no master.
-    pub(super) fn await_readiness(&mut self, id: ClientId) -> Option<Acceptance> {
-        match self.env.process().not_ready() {
+    pub fn await_readiness(&mut self, id: ClientId) -> Result<(), Acceptance> {
+        match self.core.env.process().not_ready() {
             None => self.await_roster(id),
-            Some(_) => self.postpone_while_starting(id),
+            Some(_) => self.core.postpone_while_starting(id),
         }
     }
 
-    /// Makes a `CLUSTER` or `SENTINEL` command wait for the roster. Returns `None` if it can be answered now.
-    pub(super) fn await_roster(&mut self, id: ClientId) -> Option<Acceptance> {
-        // Wait until the feature level is known, because a client that is refused does not retry.
-        let Some(is_enabled) = self.backend.is_enabled(ROSTER_FROM) else { return Some(self.refuse_without_owner(id)) };
-        let shares = is_enabled && self.env.server_state().cluster.shared_endpoint().is_some();
-        if !shares || roster::refresh(&mut self.backend.links, &self.backend.routing, self.env.now()) {
-            return None;
+    /// Makes a `CLUSTER` or `SENTINEL` command wait for the roster. Returns `Ok` if it can be answered now.
+    pub fn await_roster(&mut self, id: ClientId) -> Result<(), Acceptance> {
+        self.await_level(id, ROSTER_FROM)?;
+        let shares = self.backend.nodes.enabled_level() >= ROSTER_FROM
+            && self.core.env.server_state().cluster.shared_endpoint().is_some();
+        if !shares || roster::refresh(&mut self.backend.nodes.links, &self.backend.nodes.routing, self.core.env.now()) {
+            return Ok(());
         }
-        self.postpone_within(id, roster::TIMEOUT + self.backend.links.round_trip())
+        self.core.postpone_within(id, roster::TIMEOUT + self.backend.nodes.links.round_trip())
     }
 
-    /// Makes a connection command wait for the nodes if it concerns memory. Returns `None` if it can be answered now.
-    pub(super) fn await_memory(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Option<Acceptance> {
-        let poll = self.clients[id].backend.memory_poll.take();
-        let request = MemoryRequest::of(spec, args, &self.env.server_state().parameters)?;
-        let (level, RaftShards { catalog, routing, links, .. }) = (self.backend.level(), &mut self.backend);
+    /// Makes a connection command wait for the nodes if it concerns memory. Returns `Ok` if it can be answered now.
+    pub fn await_memory(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Result<(), Acceptance> {
+        let poll = self.core.clients[id].backend.memory_poll.take();
+        let Some(request) = MemoryRequest::of(spec, args, &self.core.env.server_state().parameters) else {
+            return Ok(());
+        };
+        let level = self.backend.nodes.level();
+        let Nodes { catalog, routing, links, .. } = &mut self.backend.nodes;
         if level.is_first() {
             // A catalog with a higher feature level may be about to arrive, such as just after the proxy starts.
             let is_behind = catalog.is_none() || links.iter().any(|link| link.revision > routing.revision());
             let timeout = memory::TIMEOUT + links.round_trip() * 2;
-            return if spec.id == CommandId::Config && is_behind { self.postpone_within(id, timeout) } else { None };
+            return if spec.id == CommandId::Config && is_behind {
+                self.core.postpone_within(id, timeout)
+            } else {
+                Ok(())
+            };
         }
-        let next = match poll.map(|poll| poll.advance(request, catalog.as_deref(), links, self.env.now())) {
-            None if self.clients.wait_for_replies(id) => return Some(Acceptance::Later),
+        let next = match poll.map(|poll| poll.advance(request, catalog.as_deref(), links, self.core.env.now())) {
+            None if self.core.clients.wait_for_replies(id) => return Err(Acceptance::Later),
             None => MemoryPoll::send(
                 None,
-                self.env.now() + self.env.settings().limits.request_deadline,
+                self.core.env.now() + self.core.env.settings().limits.request_deadline,
                 links,
-                self.env.now(),
+                self.core.env.now(),
             ),
-            Some(Ok(next)) => next?,
-            Some(Err(error)) => return Some(self.refuse_known(id, &error)),
+            Some(Ok(Some(next))) => next,
+            Some(Ok(None)) => return Ok(()),
+            Some(Err(error)) => return Err(self.refuse_known(id, &error)),
         };
-        self.clients[id].backend.memory_poll = Some(Box::new(next));
-        Some(self.clients.postpone(id))
-    }
-
-    /// Appends a request to its queue, and dispatches it if possible.
-    #[inline]
-    pub(super) fn enter_queue(&mut self, request_key: RequestKey) {
-        let client_id = self.requests[request_key].client;
-        if self.may_be_misplaced(client_id)
-            && let Some(slot) = self.requests[request_key].slot
-            && let Some(shard) = self.queue_of_slot(client_id, slot)
-        {
-            self.requests[request_key].shard = shard;
-        }
-        let request = &mut self.requests[request_key];
-        if matches!(request.answer, Answer::Part(_)) {
-            request.cost_bytes = request.body().len();
-        }
-        let (shard, cost_bytes) = (request.shard, request.cost_bytes);
-        let client = &mut self.clients[client_id];
-        self.backpressure.add(&mut client.backlog, 1, cost_bytes);
-        let at = client.backend.queue_at(shard);
-        client.backend.queues[at].append(&mut self.requests, request_key);
-        self.dispatch(client_id, at);
-    }
-
-    /// Removes an abandoned request from its queue.
-    pub(super) fn withdraw_request(&mut self, key: RequestKey) {
-        let abandoned = self.given_up_wait(key);
-        self.backend.wait_ends.abandoned.extend(abandoned);
-        match self.requests[key].state {
-            State::InFlight => {
-                self.end_in_flight(key);
-                self.leave_queue(key);
-            }
-            State::Waiting | State::Refused => self.leave_queue(key),
-            State::Scattered => _ = self.backend.searches.remove(key),
-            State::Answered | State::Ready | State::Free => {}
-        }
-        self.backend.large_replies.note_abandoned(&self.requests[key]);
-        // It will not be retried, whatever its outcome.
-        self.release_write_id(key);
+        self.core.clients[id].backend.memory_poll = Some(Box::new(next));
+        Err(self.core.clients.postpone(id))
     }
 }

@@ -13,7 +13,6 @@
 //! earlier requests are answered. The command touches every slot, and reaches some of them late. Reads may follow a
 //! [search](crate::proxy::features::search).
 
-use std::fmt::Debug;
 use std::time::Duration;
 
 use super::request::PendingKind;
@@ -27,9 +26,8 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{is_error, is_null};
 use crate::protocol::resp::request::request_of;
 use crate::proxy::clients::{Answer, Deadline, RequestKey};
-use crate::proxy::frontend::Merged;
 use crate::proxy::leaders::RoutingTable;
-use crate::proxy::routing::KeyLocation;
+use crate::proxy::routing::{KeyLocation, Merged};
 use crate::topology::{SLOT_COUNT, Selection};
 
 /// The maximum number of slots that are probed at once.

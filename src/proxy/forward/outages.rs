@@ -7,17 +7,15 @@
 //! Invariant: a request that fails early has had no effect, and no reachable replica could have answered it.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::time::Duration;
 
 use super::read_order::Logging;
 use super::request::PendingKind;
-use super::{RaftShards, Request};
+use super::{Core, RaftShards, Request};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::proxy::clients::{Answer, RequestKey, State};
-use crate::proxy::frontend::Frontend;
 use crate::proxy::leaders::{ReplicaRoute, RoutingTable};
 use crate::proxy::process::{ClientId, ClientRef, CommandClass, INTERNAL_CLIENT, Outcome, ShardIndex};
 
@@ -117,69 +115,67 @@ impl RaftShards {
         }
         let mut slots = Vec::new();
         request.parsed_body().put_slots(request.selection, &mut Vec::new(), &mut slots);
-        let mut shards = slots.into_iter().filter_map(|slot| self.routing.owner(slot));
-        shards.find(|shard| self.leaderless.is_down_for_nodes(*shard, &self.routing))
+        let mut shards = slots.into_iter().filter_map(|slot| self.nodes.routing.owner(slot));
+        shards.find(|shard| self.leaderless.is_down_for_nodes(*shard, &self.nodes.routing))
     }
 
     /// If this proxy reaches no replica of the participant, the coordinator still may. A lone request is then sent after a short wait.
     #[inline]
     pub(super) fn awaits_participant(&self, request: &Request, now: Moment) -> bool {
         request.backend.down_participant.is_some_and(|shard| {
-            let is_confirmed = reachable_replicas(shard, &self.routing).next().is_some();
-            self.leaderless.is_down_for_nodes(shard, &self.routing)
+            let is_confirmed = reachable_replicas(shard, &self.nodes.routing).next().is_some();
+            self.leaderless.is_down_for_nodes(shard, &self.nodes.routing)
                 && (is_confirmed || now.since(request.accepted_at) < GRACE)
         })
     }
 
     fn is_unservable(&self, request: &Request, now: Moment) -> bool {
         // A follower may still reach the leader.
-        let has_reader = || !request.needs_leader() && !self.leaderless.is_down_for_nodes(request.shard, &self.routing);
-        self.leaderless.is_down(request.shard, &self.routing) && !has_reader() || self.awaits_participant(request, now)
+        let has_reader =
+            || !request.needs_leader() && !self.leaderless.is_down_for_nodes(request.shard, &self.nodes.routing);
+        self.leaderless.is_down(request.shard, &self.nodes.routing) && !has_reader()
+            || self.awaits_participant(request, now)
     }
-}
 
-impl Frontend<RaftShards> {
     /// Fails the requests for shards that are down, where they hold up others.
     #[cold]
-    pub(super) fn fail_early(&mut self) {
-        for client in std::mem::take(&mut self.backend.leaderless.held_up) {
-            while self.clients.find(client).is_some()
-                && let Some(key) = self.next_to_fail(client.id)
+    pub(super) fn fail_early(&mut self, core: &mut Core) {
+        for client in std::mem::take(&mut self.leaderless.held_up) {
+            while core.clients.find(client).is_some()
+                && let Some(key) = self.next_to_fail(core, client.id)
             {
-                let shard = self.requests[key].shard;
-                self.env.stats().early_failures.add(1);
-                self.give_up(key, Outcome::TimedOut);
-                self.reopen_queue(client.id, shard);
+                let shard = core.requests[key].shard;
+                core.env.stats().early_failures.add(1);
+                self.give_up(core, key, Outcome::TimedOut);
+                self.reopen_queue(core, client.id, shard);
             }
             // Their delivery may send further requests.
-            if self.clients.find(client).is_some_and(|client| client.has_listed_answers()) {
-                self.backend.leaderless.check_later(client);
+            if core.clients.find(client).is_some_and(|client| client.has_listed_answers()) {
+                self.leaderless.check_later(client);
             }
         }
     }
 
     /// Only the first waiting request of a queue counts. If that has to wait, so do the replies behind it.
-    fn next_to_fail(&self, id: ClientId) -> Option<RequestKey> {
-        let client = &self.clients[id];
+    fn next_to_fail(&self, core: &Core, id: ClientId) -> Option<RequestKey> {
+        let client = &core.clients[id];
         if client.backlog.is_empty() {
             return None;
         }
         client.backend.queues.iter().filter_map(|queue| queue.waiting()).find(|key| {
-            let request = &self.requests[*key];
-            self.backend.is_unservable(request, self.env.now())
-                && request.may_fail_early()
-                && self.holds_up_another(*key)
+            let request = &core.requests[*key];
+            self.is_unservable(request, core.env.now()) && request.may_fail_early() && holds_up_another(core, *key)
         })
     }
+}
 
-    fn holds_up_another(&self, key: RequestKey) -> bool {
-        let request = &self.requests[key];
-        let parent = if let Answer::Part(parent) = request.answer { parent } else { key };
-        let is_push = |it: &Request| it.state == State::Ready && it.body().starts_with(b">");
-        let mut behind = self.requests.chain_from(self.requests[parent].next.some());
-        let has_others =
-            !self.clients[request.client].input().is_empty() || behind.any(|key| !is_push(&self.requests[key]));
-        // The reads of a round are sent again if they fail.
-        has_others && !self.is_of_round(key)
-    }
+fn holds_up_another(core: &Core, key: RequestKey) -> bool {
+    let request = &core.requests[key];
+    let parent = if let Answer::Part(parent) = request.answer { parent } else { key };
+    let is_push = |it: &Request| it.state == State::Ready && it.body().starts_with(b">");
+    let mut behind = core.requests.chain_from(core.requests[parent].next.some());
+    let has_others =
+        !core.clients[request.client].input().is_empty() || behind.any(|key| !is_push(&core.requests[key]));
+    // The reads of a round are sent again if they fail.
+    has_others && !core.is_of_round(key)
 }

@@ -4,7 +4,7 @@ use super::queue::RequestQueue;
 use super::{RaftShards, Request, Requests};
 use crate::protocol::deadlines;
 use crate::proxy::clients::{Answer, Client, RequestKey, State};
-use crate::proxy::frontend::Frontend;
+use crate::proxy::forward::Core;
 use crate::proxy::process::ShardIndex;
 
 /// For a client whose window is overfull, whether its next request for a shard is among the oldest ones. Replies are sent in order, so
@@ -22,27 +22,27 @@ pub fn is_followed_by_own_part(answered: &Request, queue: &RequestQueue, request
     queue.first().is_some_and(|next| matches!(requests[next].answer, Answer::Part(other) if other == parent))
 }
 
-impl Frontend<RaftShards> {
+impl RaftShards {
     /// Restarts a request's deadline from the last progress of its queue.
-    pub(super) fn extend_deadline(&mut self, key: RequestKey) {
-        self.note_slow_commands(key);
-        let now = self.env.now();
-        let phase_timeout = self.is_of_round(key).then(|| self.phase_timeout());
-        let request = &mut self.requests[key];
-        let Some(queue) = self.clients[request.client].backend.queue_mut(request.shard) else { return };
+    pub(super) fn extend_deadline(&mut self, core: &mut Core, key: RequestKey) {
+        self.note_slow_commands(core, key);
+        let now = core.env.now();
+        let phase_timeout = core.is_of_round(key).then(|| core.phase_timeout());
+        let request = &mut core.requests[key];
+        let Some(queue) = core.clients[request.client].backend.queue_mut(request.shard) else { return };
         if request.state == State::InFlight && request.backend.previous_in_queue.some().is_none() {
-            let link = &self.backend.links[request.backend.node];
+            let link = &self.nodes.links[request.backend.node];
             if request.backend.position > link.outbox.sent_position() && link.flow.is_sending(now) {
                 queue.progress().note_congestion(request.accepted_at, now);
             }
         }
-        let timeout = phase_timeout.unwrap_or_else(|| self.env.settings().limits.timeout(request.body().len()));
+        let timeout = phase_timeout.unwrap_or_else(|| core.env.settings().limits.timeout(request.body().len()));
         request.deadline.follow(*queue.progress(), request.accepted_at, timeout);
     }
 
     /// Counts it as progress if the first request of a queue waits for a live replica that is busy with slow commands.
-    fn note_slow_commands(&mut self, key: RequestKey) {
-        let (request, routing, now) = (&self.requests[key], &self.backend.routing, self.env.now());
+    fn note_slow_commands(&mut self, core: &mut Core, key: RequestKey) {
+        let (request, routing, now) = (&core.requests[key], &self.nodes.routing, core.env.now());
         let in_flight = Some(request.backend.node).filter(|_| request.state == State::InFlight);
         // A new leader takes no requests until it has applied its predecessor's entries.
         let leader = routing.leader_node(request.shard);
@@ -50,7 +50,7 @@ impl Frontend<RaftShards> {
             |node| routing.node(node).up && (leader.is_none_or(|it| it == node) || in_flight == Some(node));
         let is_delayed = routing.shard(request.shard).replicas.iter().any(|it| it.delayed && is_awaited(it.node));
         if is_delayed && request.backend.previous_in_queue.some().is_none() {
-            let queues = self.clients[request.client].backend.queues.iter_mut();
+            let queues = core.clients[request.client].backend.queues.iter_mut();
             let behind = queues.filter(|queue| queue.shard() == request.shard || request.backend.holds);
             behind.for_each(|queue| queue.progress().note_congestion(request.accepted_at, now));
         }
@@ -59,14 +59,14 @@ impl Frontend<RaftShards> {
     /// Whether an overdue request is a slow read that is running, or is queued behind one. A node refuses a read that has not started by
     /// its deadline, so one that a live node has not refused is on a fork. Only the answer to a later heartbeat shows that
     /// the node lives: delayed replies keep the connection to a hung node up too.
-    pub(super) fn waits_for_slow_read(&self, key: RequestKey) -> bool {
-        let request = &self.requests[key];
-        let queue = self.clients[request.client].backend.queue(request.shard);
-        queue.and_then(RequestQueue::first).map(|first| &self.requests[first]).is_some_and(|first| {
+    pub(super) fn waits_for_slow_read(&self, core: &Core, key: RequestKey) -> bool {
+        let request = &core.requests[key];
+        let queue = core.clients[request.client].backend.queue(request.shard);
+        queue.and_then(RequestQueue::first).map(|first| &core.requests[first]).is_some_and(|first| {
             first.state == State::InFlight
-                && !first.deadline.with_grace(deadlines::LONGEST).has_passed(self.env.now())
-                && self.backend.routing.node(first.backend.node).up
-                && self.backend.links[first.backend.node].flow.caught_up > first.accepted_at
+                && !first.deadline.with_grace(deadlines::LONGEST).has_passed(core.env.now())
+                && self.nodes.routing.node(first.backend.node).up
+                && self.nodes.links[first.backend.node].flow.caught_up > first.accepted_at
                 && first.may_take_long()
         })
     }

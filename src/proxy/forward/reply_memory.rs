@@ -7,63 +7,69 @@ use super::write_ids::large_replies::ACKNOWLEDGMENT_TIMEOUT;
 use crate::protocol::errors;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::proxy::clients::{Recourse, RequestKey};
-use crate::proxy::frontend::Frontend;
+use crate::proxy::forward::Core;
 use crate::proxy::process::{CommandClass, NodeIndex, ReplyRoom, ShardIndex};
 use crate::topology::gates::OFFERS_FROM;
 
-impl Frontend<RaftShards> {
-    pub(super) fn acknowledge_due_replies(&mut self) {
-        let RaftShards { large_replies, write_ids, routing, enabled_level, .. } = &mut self.backend;
-        for cancel in large_replies.take_due(write_ids.low(), *enabled_level, routing) {
-            self.send_own_cancel(cancel, ACKNOWLEDGMENT_TIMEOUT);
+impl RaftShards {
+    pub(super) fn acknowledge_due_replies(&mut self, core: &mut Core) {
+        let low = self.write_ids.low();
+        for cancel in self.large_replies.take_due(low, self.nodes.enabled_level(), &self.nodes.routing) {
+            self.send_own_cancel(core, cancel, ACKNOWLEDGMENT_TIMEOUT);
         }
     }
 
     /// Called when a shard has refused a write, perhaps because of its cached replies.
-    pub(super) fn acknowledge_replies_of(&mut self, shard: ShardIndex) {
-        if self.backend.enabled_level >= OFFERS_FROM {
-            for cancel in self.backend.large_replies.take_all_of(shard, self.backend.write_ids.low()) {
-                self.send_own_cancel(cancel, ACKNOWLEDGMENT_TIMEOUT);
+    pub(super) fn acknowledge_replies_of(&mut self, core: &mut Core, shard: ShardIndex) {
+        if self.nodes.enabled_level() >= OFFERS_FROM {
+            for cancel in self.large_replies.take_all_of(shard, self.write_ids.low()) {
+                self.send_own_cancel(core, cancel, ACKNOWLEDGMENT_TIMEOUT);
             }
         }
     }
 
     /// Counts the partly received messages, and stops keeping this node's reply if it outgrows the memory.
-    pub(crate) fn review_arriving_reply(&mut self, node: NodeIndex) {
-        let arriving_bytes = self.backend.links.iter().map(|link| link.reader.gathered_bytes()).sum();
-        self.memory.set_arriving(arriving_bytes);
-        let link = &mut self.backend.links[node];
-        if link.reader.arriving_reply().is_some() && !self.memory.may_gather(link.reader.gathered_bytes()) {
+    pub(crate) fn review_arriving_reply(&mut self, core: &mut Core, node: NodeIndex) {
+        let arriving_bytes = self.nodes.links.iter().map(|link| link.reader.gathered_bytes()).sum();
+        core.memory.set_arriving(arriving_bytes);
+        let link = &mut self.nodes.links[node];
+        if link.reader.arriving_reply().is_some() && !core.memory.may_gather(link.reader.gathered_bytes()) {
             link.reader.skip_reply();
         }
     }
 
-    /// Whether a long reply may be kept.
-    #[inline(never)]
-    pub fn room_for(&mut self, key: RequestKey, bytes: usize, usual: Recourse) -> ReplyRoom {
-        // A round holds its other replies while it waits, so it gives up instead. Its reads are then sent in another way.
-        let recourse = if self.is_of_round(key) { Recourse::None } else { usual };
-        self.room_for_reply(key, bytes, recourse)
-    }
-
     /// Sends a request again whose reply was dropped, or returns the error that replaces the reply.
     #[cold]
-    pub fn miss_reply(&mut self, key: RequestKey, bytes: usize, room: ReplyRoom) -> Option<&'static str> {
-        let request = &self.requests[key];
+    pub fn miss_reply(
+        &mut self,
+        core: &mut Core,
+        key: RequestKey,
+        bytes: usize,
+        room: ReplyRoom,
+    ) -> Option<&'static str> {
+        let request = &core.requests[key];
         if room != ReplyRoom::Later {
-            self.env.stats().memory_refusals.add(u64::from(!self.is_of_round(key)));
-            self.backend.large_replies.add(request, bytes);
+            core.env.stats().memory_refusals.add(u64::from(!core.is_of_round(key)));
+            self.large_replies.add(request, bytes);
             let is_write = request.write && request.class != CommandClass::Read;
             return Some(if is_write { errors::REPLY_DROPPED } else { errors::PROXY_MEMORY });
         }
-        self.env.stats().retries(RefusalReason::Backpressure).add(1);
-        if let Some(queue) = self.clients[request.client].backend.queue_mut(request.shard) {
-            queue.progress().note_congestion(request.accepted_at, self.env.now());
+        core.env.stats().retries(RefusalReason::Backpressure).add(1);
+        if let Some(queue) = core.clients[request.client].backend.queue_mut(request.shard) {
+            queue.progress().note_congestion(request.accepted_at, core.env.now());
             if request.backend.holds {
-                queue.back_off(RefusalReason::Backpressure, true, self.env.now());
+                queue.back_off(RefusalReason::Backpressure, true, core.env.now());
             }
         }
-        self.recall_from(vec![key], |_| true);
+        self.recall_from(core, vec![key], |_| true);
         None
     }
+}
+
+/// Whether a long reply may be kept.
+#[inline(never)]
+pub fn room_for(core: &mut Core, key: RequestKey, bytes: usize, usual: Recourse) -> ReplyRoom {
+    // A round holds its other replies while it waits, so it gives up instead. Its reads are then sent in another way.
+    let recourse = if core.is_of_round(key) { Recourse::None } else { usual };
+    core.room_for_reply(key, bytes, recourse)
 }

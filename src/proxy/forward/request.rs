@@ -6,14 +6,14 @@ use super::Request;
 use super::all_keys::AllKeys;
 use super::read_order::Logging;
 use super::write_ids::WriteIds;
-use crate::protocol::command::{Flag, Merge, resolve};
+use crate::protocol::command::{CommandSpec, Flag, Merge, resolve};
 use crate::protocol::internal::frame::{ReadLevel, RefusalReason};
 use crate::protocol::internal::identity::{CancelHow, Identity};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::request_kind::{Named, ReadKind, RequestKind, TxnKind, WriteKind};
 use crate::protocol::internal::split::{next_part, put_ordinal};
 use crate::protocol::resp::request::{Args, Span, parse_array};
-use crate::proxy::clients::{Answer, RequestKey};
+use crate::proxy::clients::{Answer, RequestKey, Session};
 use crate::proxy::process::{NodeIndex, ShardIndex};
 use crate::topology::{LogTime, SessionId, Slot, WriteId};
 
@@ -289,5 +289,18 @@ impl Request {
     #[inline]
     pub const fn sent_level(&self) -> ReadLevel {
         if self.backend.read.strong { ReadLevel::Strong } else { self.level }
+    }
+}
+
+/// Marks a request as tracked before it is sent, if its client tracks it.
+#[cold]
+pub fn mark_tracked(request: &mut Request, session: &Session) {
+    // A queued `CLIENT CACHING` runs after the reads that it applies to. Tracking too many keys is harmless.
+    let is_caching = |spec: &CommandSpec, _: Args<'_>| spec.name == "client|caching";
+    let may_cache = matches!(&request.answer, Answer::Exec(plan) if plan.any_local(is_caching));
+    if session.tracking().is_some_and(|it| it.tracks_next() || may_cache) {
+        request.backend.is_tracked = true;
+        request.backend.leader_only = true;
+        request.require_level(ReadLevel::Strong);
     }
 }

@@ -12,7 +12,7 @@ use super::{RaftShards, Requests, pacing};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{LONG_REQUEST_BYTES, ReadLevel};
 use crate::proxy::clients::{Answer, RequestKey};
-use crate::proxy::frontend::Frontend;
+use crate::proxy::forward::Core;
 use crate::proxy::process::{ClientId, ClientRef, Env, INTERNAL_CLIENT, NodeIndex, WaitedFor};
 
 /// One queue, with the parts of the worker that sending changes.
@@ -24,113 +24,100 @@ struct Sender<'a> {
     env: &'a Env,
 }
 
-impl Frontend<RaftShards> {
-    pub(super) fn send_queued(&mut self, id: ClientId, at: usize) {
-        let mut client = &mut self.clients[id];
+impl RaftShards {
+    pub(super) fn send_queued(&mut self, core: &mut Core, id: ClientId, at: usize) {
+        let mut client = &mut core.clients[id];
         loop {
             let queue = &client.backend.queues[at];
             let Some(key) = queue.waiting().filter(|_| !queue.is_closed()) else { return };
-            if !self.memory.replies().is_empty() {
-                if self.waits_for_reply_room(id, at, key) {
+            if !core.memory.replies().is_empty() {
+                if self.waits_for_reply_room(core, id, at, key) {
                     return;
                 }
-                client = &mut self.clients[id];
+                client = &mut core.clients[id];
             }
             let queue = &client.backend.queues[at];
-            let request = &self.requests[key];
+            let request = &core.requests[key];
             let needs_decision =
                 !request.write && queue.follows_writes() && request.backend.read.logging == Logging::Undecided;
             let may_be_held = client.backend.held > 0 || client.has_listed_answers() || client.order.is_aborted();
             if may_be_held || client.is_paced() || needs_decision {
-                if self.is_held_by_client(id, at, key) || needs_decision && !self.decide_read_logging(id, at) {
+                if self.is_held_by_client(core, id, at, key) || needs_decision && !decide_read_logging(core, id, at) {
                     return;
                 }
-                client = &mut self.clients[id];
+                client = &mut core.clients[id];
             }
             // Only now, because a logged read has become a write.
-            let follows_reads = self.requests[key].write && client.backend.queues[at].has_reads_behind_writes();
-            let is_ordered = follows_reads.then(|| client.is_ordered(&self.requests));
+            let follows_reads = core.requests[key].write && client.backend.queues[at].has_reads_behind_writes();
+            let is_ordered = follows_reads.then(|| client.is_ordered(&core.requests));
             let mut sender = Sender {
                 queue: &mut client.backend.queues[at],
                 client: ClientRef { id, serial: client.serial },
-                requests: &mut self.requests,
-                shards: &mut self.backend,
-                env: &self.env,
+                requests: &mut core.requests,
+                shards: self,
+                env: &core.env,
             };
             let Some(cost_bytes) = sender.try_send(key, is_ordered) else { return };
-            self.backpressure.remove(&mut client.backlog, cost_bytes);
+            core.backpressure.remove(&mut client.backlog, cost_bytes);
         }
     }
 
     /// Whether the request waits for its client's listed answers or other queues, or for its client to read.
-    fn is_held_by_client(&mut self, id: ClientId, at: usize, key: RequestKey) -> bool {
-        if self.clients[id].has_listed_answers() && !planted::is(Bug::SentBeforeFailure) {
-            self.retry_later(id, at);
-            self.backend.recheck = true;
+    fn is_held_by_client(&mut self, core: &mut Core, id: ClientId, at: usize, key: RequestKey) -> bool {
+        if core.clients[id].has_listed_answers() && !planted::is(Bug::SentBeforeFailure) {
+            self.retry_later(core, id, at);
+            self.recheck = true;
             return true;
         }
-        let client = &self.clients[id];
-        client.backend.held > 0 && !self.requests[key].backend.holds
-            || client.order.is_aborted() && !self.requests[key].backend.kind.is_blocking()
-            || client.is_paced() && self.waits_for_window(id, at, key)
+        let client = &core.clients[id];
+        client.backend.held > 0 && !core.requests[key].backend.holds
+            || client.order.is_aborted() && !core.requests[key].backend.kind.is_blocking()
+            || client.is_paced() && self.waits_for_window(core, id, at, key)
     }
 
     /// Puts a queue on the retry list, unless it is there.
-    pub(super) fn retry_later(&mut self, id: ClientId, at: usize) {
-        let client = self.clients.reference(id);
-        let queue = &mut self.clients[id].backend.queues[at];
+    pub(super) fn retry_later(&mut self, core: &mut Core, id: ClientId, at: usize) {
+        let client = core.clients.reference(id);
+        let queue = &mut core.clients[id].backend.queues[at];
         if queue.list() {
-            self.backend.retry_list.push((client, queue.shard()));
+            self.retry_list.push((client, queue.shard()));
         }
     }
 
     /// Whether the request waits until there is memory for its reply. Its queue is then retried at each tick.
     #[cold]
-    fn waits_for_reply_room(&mut self, id: ClientId, at: usize, key: RequestKey) -> bool {
+    fn waits_for_reply_room(&mut self, core: &mut Core, id: ClientId, at: usize, key: RequestKey) -> bool {
         // Earlier requests may be waiting for one that holds its client's other queues.
-        if self.requests[key].backend.holds || !self.awaits_reply_room(key) {
+        if core.requests[key].backend.holds || !core.awaits_reply_room(key) {
             return false;
         }
-        let queue = &mut self.clients[id].backend.queues[at];
-        queue.progress().note_congestion(self.requests[key].accepted_at, self.env.now());
-        self.retry_later(id, at);
-        true
-    }
-
-    /// Decides whether a read behind writes goes into the log. Returns `false` if that depends on requests that are still being parsed.
-    fn decide_read_logging(&mut self, id: ClientId, at: usize) -> bool {
-        let client = &mut self.clients[id];
-        if client.backend.intake != Intake::Idle {
-            client.backend.intake = Intake::ReadWaits;
-            return false;
-        }
-        let is_ordered = client.is_ordered(&self.requests);
-        let logged = client.backend.queues[at].decide_logging(&mut self.requests, client.window.depth(), is_ordered);
-        self.env.stats().logged_reads.add(logged);
+        let queue = &mut core.clients[id].backend.queues[at];
+        queue.progress().note_congestion(core.requests[key].accepted_at, core.env.now());
+        self.retry_later(core, id, at);
         true
     }
 
     /// Backpressure: whether the queue's next request must wait for its client's replies to drain. Its deadline is paused meanwhile.
     #[cold]
-    fn waits_for_window(&mut self, client_id: ClientId, at: usize, key: RequestKey) -> bool {
-        let request = &self.requests[key];
+    fn waits_for_window(&mut self, core: &mut Core, client_id: ClientId, at: usize, key: RequestKey) -> bool {
+        let request = &core.requests[key];
         // Earlier requests may be waiting for one of these.
         let is_exempt = request.backend.holds || request.backend.kind.is_blocking();
         // Its shard keeps its reply only for a short time.
-        let is_exempt = is_exempt || request.backend.outcome_unknown && self.memory.is_limited();
-        let client = &self.clients[client_id];
+        let is_exempt = is_exempt || request.backend.outcome_unknown && core.memory.is_limited();
+        let client = &core.clients[client_id];
         if is_exempt
-            || self.backpressure.has_output_room(client, self.env.now())
+            || core.backpressure.has_output_room(client, core.env.now())
                 && (matches!(request.answer, Answer::Batch(_))
-                    || self.is_of_round(key)
-                    || pacing::is_in_window(client, request.shard, &self.requests))
+                    || core.is_of_round(key)
+                    || pacing::is_in_window(client, request.shard, &core.requests))
         {
             return false;
         }
-        let queue = &mut self.clients[client_id].backend.queues[at];
+        let queue = &mut core.clients[client_id].backend.queues[at];
         if queue.in_flight() == 0 {
-            queue.progress().note_pacing(self.env.now());
-            self.retry_later(client_id, at);
+            queue.progress().note_pacing(core.env.now());
+            self.retry_later(core, client_id, at);
         }
         true
     }
@@ -145,12 +132,12 @@ impl Sender<'_> {
             self.consider_fallback(key, level);
         }
         let request = &self.requests[key];
-        let level = self.queue.level_for(request, &self.shards.routing);
+        let level = self.queue.level_for(request, &self.shards.nodes.routing);
         let target =
             if self.queue.is_backing_off(self.env.now()) || self.shards.awaits_participant(request, self.env.now()) {
                 None
             } else {
-                target(&self.shards.routing, self.queue, request, level, &mut self.shards.rng)
+                target(&self.shards.nodes.routing, self.queue, request, level, &mut self.shards.rng)
             };
         let Some(node) = target.filter(|node| self.has_room(*node)) else {
             self.wait_for_node(key, target);
@@ -162,7 +149,7 @@ impl Sender<'_> {
         {
             return None;
         }
-        let after = match self.queue.turn_of(self.requests, key, self.shards.enabled_level) {
+        let after = match self.queue.turn_of(self.requests, key, self.shards.nodes.enabled_level()) {
             Turn::Free => None,
             Turn::After(sequence) => Some(sequence),
             Turn::Later => return None,
@@ -176,7 +163,7 @@ impl Sender<'_> {
     /// Lowers the level of a read whose shard has no reachable leader, if a replica can then answer it at once.
     #[inline(always)]
     fn consider_fallback(&mut self, key: RequestKey, level: ReadLevel) {
-        let routing = &self.shards.routing;
+        let routing = &self.shards.nodes.routing;
         let shard = self.queue.shard();
         let now = self.env.now();
         let is_due = !self.requests[key].write && !self.queue.follows_writes() && !self.queue.is_backing_off(now);
@@ -193,7 +180,7 @@ impl Sender<'_> {
 
     #[inline(always)]
     fn has_room(&self, node: NodeIndex) -> bool {
-        self.shards.links[node].outbox.waiting_bytes() < self.env.settings().limits.link_bytes_max
+        self.shards.nodes.links[node].outbox.waiting_bytes() < self.env.settings().limits.link_bytes_max
     }
 
     /// Notes why the queue waits, and makes sure that it is retried. `full` is the node to send to, if there is one but its link is full.
@@ -208,7 +195,7 @@ impl Sender<'_> {
                 now,
             );
         }
-        if full.is_some_and(|node| self.shards.links[node].flow.is_sending(now)) {
+        if full.is_some_and(|node| self.shards.nodes.links[node].flow.is_sending(now)) {
             queue.progress().note_congestion(request.accepted_at, now);
         }
         // The last reply in flight resumes the queue. But the reply to a blocking request may itself wait for this cancel.
@@ -223,7 +210,7 @@ impl Sender<'_> {
         let (queue, requests) = (&mut *self.queue, &*self.requests);
         let may_have_large_reply =
             || requests[key].backend.read.logging == Logging::Yes || requests[key].has_unbounded_reply();
-        queue.delays_writes(self.shards.links[node].level)
+        queue.delays_writes(self.shards.nodes.links[node].level)
             || is_ordered.is_some_and(|is_ordered| queue.has_conflicting_read(requests, is_ordered))
             || queue.waits_for_slow_start(may_have_large_reply)
             || queue.waits_for_resends(|| requests[key].body().len() >= LONG_REQUEST_BYTES)
@@ -236,23 +223,36 @@ impl Sender<'_> {
         queue.mark_sent(self.requests, key, node, level);
         let id = self.requests.id(key);
         let request = &mut self.requests[key];
-        request.backend.sent_at = self.shards.routing.changes();
+        request.backend.sent_at = self.shards.nodes.routing.changes();
         if request.backend.read.after_writes || request.backend.read.logging == Logging::Yes {
-            request.attach_source_early(self.shards.enabled_level);
+            request.attach_source_early(self.shards.nodes.enabled_level());
         }
         let cost_bytes = request.cost_bytes;
-        let log_time = self.shards.routing.shard(queue.shard()).log_time;
+        let log_time = self.shards.nodes.routing.shard(queue.shard()).log_time;
         let named = request.name(self.env.settings().session, &mut self.shards.write_ids, log_time, after);
         let sender =
             if client.id == INTERNAL_CLIENT { sender_of_abandoned(request, client.serial) } else { client.serial };
-        let head = head(id, sender, request, named, queue, &self.shards.routing, self.env.now());
+        let head = head(id, sender, request, named, queue, &self.shards.nodes.routing, self.env.now());
         request.backend.refused = None;
-        let link = self.shards.links.for_output(node);
+        let link = self.shards.nodes.links.for_output(node);
         link.put_request(&head, &request.bytes, request.large.as_ref());
         request.backend.position = link.outbox.position();
         if !request.is_idle() {
-            self.shards.routing.note_sent(request.shard, node);
+            self.shards.nodes.routing.note_sent(request.shard, node);
         }
         cost_bytes
     }
+}
+
+/// Decides whether a read behind writes goes into the log. Returns `false` if that depends on requests that are still being parsed.
+fn decide_read_logging(core: &mut Core, id: ClientId, at: usize) -> bool {
+    let client = &mut core.clients[id];
+    if client.backend.intake != Intake::Idle {
+        client.backend.intake = Intake::ReadWaits;
+        return false;
+    }
+    let is_ordered = client.is_ordered(&core.requests);
+    let logged = client.backend.queues[at].decide_logging(&mut core.requests, client.window.depth(), is_ordered);
+    core.env.stats().logged_reads.add(logged);
+    true
 }

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use super::Frontend;
+use super::backend_features::BackendFeatures;
 use crate::net::Moment;
 use crate::protocol::command::{blocking_timeout, command_of};
 use crate::protocol::outage::OutageErrors;
@@ -24,28 +25,28 @@ impl<B: Backend> ClientTable<B> {
     }
 }
 
-impl<B: Backend> Frontend<B> {
+impl<B: BackendFeatures> Frontend<B> {
     /// Stops accepting a client's requests, and closes it once they are answered. A blocking command is cancelled, not dropped,
     /// because the shard may have just served it.
     pub fn close_gracefully(&mut self, id: ClientId) {
-        if self.clients.get(id).is_some_and(|client| !client.closing) {
-            self.clients[id].omits_timeout = self.expects_no_timeout(id);
+        if self.router.core.clients.get(id).is_some_and(|client| !client.closing) {
+            self.router.core.clients[id].omits_timeout = self.expects_no_timeout(id);
             self.close_when_answered(id);
         }
     }
 
     /// Whether a client waits, and would be surprised by nil. When Redis stops, it closes the connection instead.
     fn expects_no_timeout(&self, id: ClientId) -> bool {
-        let client = &self.clients[id];
+        let client = &self.router.core.clients[id];
         let Some(key) = client.blocked.filter(|_| client.protocol() == ClientProtocol::Redis) else { return false };
-        let is_like_redis = self.env.settings().outage_errors == OutageErrors::Redis;
-        command_of(self.requests[key].body(), &mut Vec::new()).is_some_and(|(spec, args)| {
+        let is_like_redis = self.router.core.env.settings().outage_errors == OutageErrors::Redis;
+        command_of(self.router.core.requests[key].body(), &mut Vec::new()).is_some_and(|(spec, args)| {
             spec.may_wait(args) && (is_like_redis || blocking_timeout(spec, args) == Ok(None))
         })
     }
 
     /// Starts closing all clients, whatever their state.
     pub fn drain(&mut self) {
-        self.clients.select(|_| true).into_iter().for_each(|id| self.close_gracefully(id));
+        self.router.core.clients.select(|_| true).into_iter().for_each(|id| self.close_gracefully(id));
     }
 }

@@ -4,6 +4,7 @@
 //! only wait for their client's earlier ones. A blocking command ends at once, and nothing behind it runs.
 
 use super::Frontend;
+use super::backend_features::BackendFeatures;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, by_id};
 use crate::protocol::internal::identity::CancelHow;
@@ -12,11 +13,6 @@ use crate::proxy::process::ClientId;
 use crate::proxy::routing::{Backend, Capability};
 
 impl<B: Backend> Client<B> {
-    /// Whether a reply may still bring it attached tasks.
-    pub fn expects_tasks(&self) -> bool {
-        self.attached_tasks.as_ref().is_some_and(|tasks| tasks.expects_more())
-    }
-
     fn is_held_up(&self) -> bool {
         self.blocked.is_some() || self.is_blocked_unrouted || self.is_paused
     }
@@ -41,7 +37,7 @@ impl<B: Backend> Client<B> {
     }
 }
 
-impl<B: Backend> Frontend<B> {
+impl<B: BackendFeatures> Frontend<B> {
     /// Whether a client may be kept after its socket. A node's own port frees both together.
     fn outlives_socket() -> bool {
         B::FanOut::SUPPORT.is_some() && !planted::is(Bug::WaitingRequestsDropped)
@@ -49,7 +45,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Handles EOF from a client. Its requests are still answered, but a blocked client gets no more replies, as in Redis.
     pub fn client_ended(&mut self, id: ClientId) {
-        match self.clients.get_mut(id) {
+        match self.router.core.clients.get_mut(id) {
             Some(client) if client.stalled && client.has_waiting_requests() && Self::outlives_socket() => {
                 client.hangup = Some(Hangup::Ended);
             }
@@ -59,46 +55,46 @@ impl<B: Backend> Frontend<B> {
 
     /// Handles a failed client connection.
     pub fn client_broke(&mut self, id: ClientId) {
-        if self.clients.get(id).is_some() && !self.finish_without_client(id) {
+        if self.router.core.clients.get(id).is_some() && !self.finish_without_client(id) {
             self.forget_client(id);
         }
     }
 
     /// Lets a client's requests finish without anyone to read their replies. Returns `false` if none needs to.
     fn finish_without_client(&mut self, id: ClientId) -> bool {
-        let client = &self.clients[id];
-        let takes_more = client.has_waiting_requests() && !B::has_unsent_grant(self, id);
-        if !Self::outlives_socket() || !takes_more && !client.has_unfinished_effects(&self.requests) {
+        let client = &self.router.core.clients[id];
+        let takes_more = client.has_waiting_requests() && !self.router.backend.has_unsent_grant(&self.router.core, id);
+        if !Self::outlives_socket() || !takes_more && !client.has_unfinished_effects(&self.router.core.requests) {
             return false;
         }
         if !takes_more || client.closing {
             self.drop_input(id);
         }
-        self.clients[id].hangup = Some(Hangup::Broken);
-        self.clients.revisit(id, self.env.stats());
-        B::abandon_wait(self, id);
+        self.router.core.clients[id].hangup = Some(Hangup::Broken);
+        self.router.core.clients.revisit(id, self.router.core.env.stats());
+        self.router.backend.abandon_wait(&mut self.router.core, id);
         self.deliver_answers();
         true
     }
 
     /// Drops the blocking request of a client that has gone, and all requests that are not accepted yet.
     fn drop_input(&mut self, id: ClientId) {
-        let client = &mut self.clients[id];
+        let client = &mut self.router.core.clients[id];
         client.closing = false;
         client.is_blocked_unrouted = false;
         client.input.clear();
         if let Some(blocked) = client.blocked {
-            client.unlist(&mut self.requests, blocked);
+            client.unlist(&mut self.router.core.requests, blocked);
             self.forget_with_parts(blocked);
         }
-        self.clients.end_waits(id, self.env.stats());
+        self.router.core.clients.end_waits(id, self.router.core.env.stats());
     }
 
     /// Accepts no more requests from a client, and closes it once the others are answered.
     pub(crate) fn end_input(&mut self, id: ClientId) {
-        let Some(client) = self.clients.get(id) else { return };
+        let Some(client) = self.router.core.clients.get(id) else { return };
         // A lease or lock that was granted in this turn is released.
-        let waits = client.blocked.is_some() || B::has_unsent_grant(self, id);
+        let waits = client.blocked.is_some() || self.router.backend.has_unsent_grant(&self.router.core, id);
         if waits && !client.codec.times_out_on_eof() || client.hangup == Some(Hangup::Broken) {
             return self.close_when_finished(id);
         }
@@ -107,17 +103,17 @@ impl<B: Backend> Frontend<B> {
 
     fn close_when_finished(&mut self, id: ClientId) {
         // The socket must not get a reply whose grant is being given back.
-        let client = self.clients.reference(id);
+        let client = self.router.core.clients.reference(id);
         self.client_broke(id);
-        self.actions.push(Action::CloseClient(client));
+        self.router.core.actions.push(Action::CloseClient(client));
     }
 
     /// Like `end_input`, but a blocking command ends as if it had timed out.
     pub(super) fn close_when_answered(&mut self, id: ClientId) {
-        let client = &mut self.clients[id];
+        let client = &mut self.router.core.clients[id];
         client.closing = true;
         if client.blocked.is_some() {
-            B::end_wait(self, id, CancelHow::Timeout);
+            self.router.backend.end_wait(&mut self.router.core, id, CancelHow::Timeout);
             self.deliver_answers();
         }
         self.close_if_done(id);
@@ -126,7 +122,7 @@ impl<B: Backend> Frontend<B> {
     /// Closes a resumed client that has hung up, or whose pipeline is aborted, unless more of its requests wait.
     #[cold]
     pub(super) fn continue_closing(&mut self, id: ClientId) {
-        let client = &mut self.clients[id];
+        let client = &mut self.router.core.clients[id];
         let is_over = client.blocked.is_some() || client.is_blocked_unrouted || client.closing;
         match client.hangup {
             Some(Hangup::Broken) if !client.stalled && client.is_answered() => self.close_client(id),
@@ -134,9 +130,9 @@ impl<B: Backend> Frontend<B> {
             Some(Hangup::Broken) => {
                 client.output.clear();
                 client.draining |= !client.stalled;
-                self.clients.stall(id, self.env.stats());
+                self.router.core.clients.stall(id, self.router.core.env.stats());
                 // No socket event will come for it.
-                self.clients.postpone(id);
+                self.router.core.clients.postpone(id);
             }
             _ if client.stalled && !is_over => {}
             Some(Hangup::Ended) => self.end_input(id),

@@ -3,7 +3,11 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::Frontend;
+use super::backend_features::{BackendFeatures, FeatureSet};
+use crate::cluster::AUDIT;
 use crate::net::Moment;
 use crate::protocol::command::{CommandId, CommandSpec, Merge, command_of, lookup};
 use crate::protocol::internal::roster::RosterEntry;
@@ -11,20 +15,24 @@ use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, request_of};
 use crate::proxy::clients::{
-    Action, Answer, ClientPause, ReplyPlan, RequestKey, State, Unblock, is_secret, log_large, log_slow,
+    Action, Answer, ClientPause, FenceMail, Redirected, ReplyPlan, RequestKey, State, Unblock, is_secret, log_large,
+    log_slow,
 };
 use crate::proxy::commands::{ConnectionAction, Context, ProcessInfo, answer, needs_views};
-use crate::proxy::features::caller_info;
+use crate::proxy::features::{Messages, caller_info};
 use crate::proxy::process::{
     ClientId, ClientRef, ClientView, INTERNAL_CLIENT, Process, ServerStats, WaitedFor, WorkerMemory,
 };
-use crate::proxy::routing::{Backend, Capabilities, Capability, FanOut, PubSub, Scatter};
+use crate::proxy::routing::{Backend, Capability, FanOut, Scatter};
+use crate::topology::config::UserList;
+use crate::topology::gates::MESSAGES_FROM;
 use crate::topology::{DATABASE_NUMBERS, Level};
 
 /// The process information that the commands can query.
-struct ProcessView<'a, B> {
+struct ProcessView<'a, B: Backend> {
     process: &'a Process,
     backend: &'a B,
+    messages: Option<&'a dyn Messages<B>>,
     memory: &'a WorkerMemory,
     caller: ClientId,
     now: Moment,
@@ -56,12 +64,12 @@ impl<B: Backend> ProcessInfo for ProcessView<'_, B> {
     }
 
     fn has_messages(&self) -> bool {
-        B::PubSub::SUPPORT.is_some_and(|it| it.is_available(self.backend))
+        B::HAS_MESSAGES && self.backend.enabled_level() >= MESSAGES_FROM
     }
 
     fn admit_prefixes(&self, prefixes: &[&[u8]]) -> Result<(), String> {
         let free_bytes = self.memory.subscription_room_bytes();
-        B::PubSub::SUPPORT.map_or(Ok(()), |it| it.admit_prefixes(self.backend, self.caller, prefixes, free_bytes))
+        self.messages.map_or(Ok(()), |it| it.admit_prefixes(self.backend, self.caller, prefixes, free_bytes))
     }
 
     fn roster(&self) -> Option<&[RosterEntry]> {
@@ -93,37 +101,37 @@ impl<B: Backend> ProcessInfo for ProcessView<'_, B> {
     }
 }
 
-impl<B: Backend> Frontend<B> {
+impl<B: BackendFeatures> Frontend<B> {
     /// Delivers the other workers' connection lists to the client that requested them.
     pub fn receive_views(&mut self, client: ClientRef, mut views: Vec<ClientView>) {
         if client.id == INTERNAL_CLIENT {
-            views.extend(self.clients.views(self.env.now()));
-            B::views_collected(self, &views);
-        } else if self.clients.find(client).is_some() {
-            self.peer_views.insert(client.serial, views);
-            self.clients.wake(client);
+            views.extend(self.router.core.clients.views(self.router.core.env.now()));
+            self.features.views_collected(&mut self.router, &views);
+        } else if self.router.core.clients.find(client).is_some() {
+            self.peers.set_views(client.serial, views);
+            self.router.core.clients.wake(client);
         }
     }
 
     /// Answers a connection command.
     pub(crate) fn answer_locally(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) {
-        let mut reply = self.clients.take_buffer();
+        let mut reply = self.router.core.clients.take_buffer();
         let action = self.execute_locally(id, spec, args, DatabaseKeys::default(), &mut reply);
-        self.peer_views.forget(self.clients[id].serial);
-        if self.backend.with_blanks().is_some() {
-            let request = self.allocate(id, spec, 0);
-            self.clients[id].enlist(&mut self.requests, request);
+        self.peers.forget_views(self.router.core.clients[id].serial);
+        if self.features.has_blanks() {
+            let request = self.router.allocate(id, spec, 0);
+            self.router.core.clients[id].enlist(&mut self.router.core.requests, request);
             // A read after `CLIENT TRACKING` must not be answered before the nodes have started to record changes.
             if spec.id == CommandId::Client {
-                self.await_answer(request);
+                self.router.core.await_answer(request);
             }
             self.answer_with(request, reply);
         } else {
-            self.reply_locally(id, |out| out.extend_from_slice(&reply));
-            self.clients.recycle(reply);
+            self.router.reply_locally(id, |out| out.extend_from_slice(&reply));
+            self.router.core.clients.recycle(reply);
         }
         self.apply_action(id, action);
-        self.account_transaction(id);
+        self.router.account_transaction(id);
     }
 
     /// Answers a connection command that was queued in a transaction.
@@ -138,7 +146,7 @@ impl<B: Backend> Frontend<B> {
         if spec.id == CommandId::Monitor {
             return ReplyWriter::new(out, false).error("ERR MONITOR isn't allowed for DENY BLOCKING client");
         }
-        if self.answer_queued_unblock(id, spec, args, out) {
+        if self.peers.answer_queued_unblock(&mut self.router.core, id, spec, args, out) {
             return;
         }
         let action = self.execute_locally(id, spec, args, keys, out);
@@ -153,27 +161,30 @@ impl<B: Backend> Frontend<B> {
         keys: DatabaseKeys,
         out: &mut Vec<u8>,
     ) -> ConnectionAction {
-        self.guard.audit_command(&self.clients[id], spec);
-        let clients = if needs_views(spec, args) {
-            self.peer_views.merged(&self.clients, id, args, self.env.now())
-        } else {
-            Vec::new()
-        };
+        self.router.core.guard.audit_command(&self.router.core.clients[id], spec);
+        let clients =
+            if needs_views(spec, args) { self.peers.all_views(&self.router.core, id, args) } else { Vec::new() };
         let start = out.len();
         let action = self.execute_command(id, spec, args, (clients, keys), out);
         if action == ConnectionAction::Messages
-            && let Some(pubsub) = B::PubSub::SUPPORT
+            && let Some(messages) = self.features.messages()
         {
-            pubsub.execute(self, id, spec, args, out);
+            messages.execute(&mut self.router, id, spec, args, out);
         }
         // The command may have changed the threshold. Its own duration is below the clock's resolution.
-        self.env.refresh(self.env.now());
-        if self.env.slow_from() == Some(Duration::ZERO) && !is_secret(spec, args) {
-            log_slow(&self.clients[id], args, Duration::ZERO, (WaitedFor::Proxy, None), &self.env);
+        self.router.core.env.refresh(self.router.core.env.now());
+        if self.router.core.env.slow_from() == Some(Duration::ZERO) && !is_secret(spec, args) {
+            log_slow(
+                &self.router.core.clients[id],
+                args,
+                Duration::ZERO,
+                (WaitedFor::Proxy, None),
+                &self.router.core.env,
+            );
         }
         let bytes = [args.bytes().len(), out.len().saturating_sub(start)];
-        if bytes[0].max(bytes[1]) >= self.env.large_from() && !is_secret(spec, args) {
-            log_large(&self.clients[id], args, bytes, &self.env);
+        if bytes[0].max(bytes[1]) >= self.router.core.env.large_from() && !is_secret(spec, args) {
+            log_large(&self.router.core.clients[id], args, bytes, &self.router.core.env);
         }
         action
     }
@@ -186,25 +197,26 @@ impl<B: Backend> Frontend<B> {
         (clients, keys): (Vec<ClientView>, DatabaseKeys),
         out: &mut Vec<u8>,
     ) -> ConnectionAction {
-        let wall = self.env.wall();
+        let wall = self.router.core.env.wall();
         let process_info = ProcessView {
-            process: self.env.process(),
-            backend: &self.backend,
-            memory: &self.memory,
+            process: self.router.core.env.process(),
+            backend: &self.router.backend,
+            messages: self.features.messages().map(|it| &*it),
+            memory: &self.router.core.memory,
             caller: id,
-            now: self.env.now(),
+            now: self.router.core.env.now(),
             keys,
             clients,
         };
-        let client = &mut self.clients[id];
+        let client = &mut self.router.core.clients[id];
         let connection_info = caller_info(client, args);
         let context = Context {
-            server_state: self.env.server_state(),
+            server_state: self.router.core.env.server_state(),
             process_info: &process_info,
-            users: self.guard.users(),
-            access: &self.env.process().access,
+            users: self.router.core.guard.users(),
+            access: &self.router.core.env.process().access,
             connection_info: &connection_info,
-            now: self.env.now(),
+            now: self.router.core.env.now(),
             wall,
         };
         answer(spec, args, &mut client.session, &context, out)
@@ -213,35 +225,41 @@ impl<B: Backend> Frontend<B> {
     fn apply_action(&mut self, id: ClientId, action: ConnectionAction) {
         match action {
             ConnectionAction::None | ConnectionAction::Messages => {}
-            ConnectionAction::Close => self.clients.close_after_replies(id),
+            ConnectionAction::Close => self.router.core.clients.close_after_replies(id),
             ConnectionAction::Kill(ids) => {
-                if ids.contains(&self.clients[id].serial) {
-                    self.clients.close_after_replies(id);
+                if ids.contains(&self.router.core.clients[id].serial) {
+                    self.router.core.clients.close_after_replies(id);
                 }
-                self.actions.push(Action::Kill(ids));
+                self.router.core.actions.push(Action::Kill(ids));
             }
-            ConnectionAction::Pause { until, writes_only } => self.actions.push(Action::Pause(until, writes_only)),
+            ConnectionAction::Pause { until, writes_only } => {
+                self.router.core.actions.push(Action::Pause(until, writes_only))
+            }
             ConnectionAction::Unblock { id: serial, how } => {
-                self.actions.push(Action::Unblock(Unblock::new(serial, how)))
+                self.router.core.actions.push(Action::Unblock(Unblock::new(serial, how)))
             }
             ConnectionAction::LoginFailed(incident) => {
-                self.guard.login_failed(id, &self.clients[id], incident, &self.env)
+                self.router.core.guard.login_failed(id, &self.router.core.clients[id], incident, &self.router.core.env)
             }
-            ConnectionAction::Monitor => self.monitors.add(id, &mut self.clients, self.env.server_state()),
-            ConnectionAction::Unpause => self.actions.push(Action::Pause(self.env.now(), false)),
-            ConnectionAction::ResetStatistics => self.env.process().reset_statistics(),
+            ConnectionAction::Monitor => {
+                self.monitors.add(id, &mut self.router.core.clients, self.router.core.env.server_state())
+            }
+            ConnectionAction::Unpause => {
+                self.router.core.actions.push(Action::Pause(self.router.core.env.now(), false))
+            }
+            ConnectionAction::ResetStatistics => self.router.core.env.process().reset_statistics(),
         }
     }
 
     /// Closes the clients with these serial numbers, except those that are already closing.
     pub fn kill(&mut self, serials: &[u64]) {
-        let killed = self.clients.select(|client| serials.contains(&client.serial) && !client.is_closing());
+        let killed = self.router.core.clients.select(|client| serials.contains(&client.serial) && !client.is_closing());
         killed.into_iter().for_each(|id| self.close_client(id));
     }
 
     /// Pauses all requests, or only writes, until `until`.
     pub const fn pause(&mut self, until: Moment, writes_only: bool) {
-        self.pause = ClientPause::new(until, writes_only);
+        self.router.core.pause = ClientPause::new(until, writes_only);
     }
 
     /// Fetches the shards' key counts for a request. `bytes` is the `INFO` request, or the shard's reply to the transaction that contains
@@ -255,11 +273,11 @@ impl<B: Backend> Frontend<B> {
     ) {
         let info = lookup(b"info").expect("INFO is a command");
         let scatter = Scatter { info: true, queued_in, ..Scatter::new(Merge::Sum, false) };
-        let request = &mut self.requests[parent];
+        let request = &mut self.router.core.requests[parent];
         request.keep_reply(bytes, None);
         (request.state, request.answer) = (State::Scattered, Answer::Scatter(Box::new(scatter)));
-        self.await_answer(parent);
-        fan_out.ask_all(self, parent, info, &request_of(&[b"INFO", b"keyspace"]));
+        self.router.core.await_answer(parent);
+        fan_out.ask_all(&mut self.router, parent, info, &request_of(&[b"INFO", b"keyspace"]));
     }
 
     /// Writes the reply, with the key counts that the shards could provide.
@@ -270,8 +288,8 @@ impl<B: Backend> Frontend<B> {
         keys: DatabaseKeys,
         out: &mut Vec<u8>,
     ) {
-        let key = self.requests[parent].client;
-        let request = std::mem::take(&mut self.requests[parent].bytes);
+        let key = self.router.core.requests[parent].client;
+        let request = std::mem::take(&mut self.router.core.requests[parent].bytes);
         if let Some(plan) = queued_in {
             return self.merge_locally(key, Some(parent), plan, &request, &keys, out);
         }
@@ -279,5 +297,58 @@ impl<B: Backend> Frontend<B> {
             let action = self.execute_command(key, spec, args, (Vec::new(), keys), out);
             self.apply_action(key, action);
         }
+    }
+
+    /// Gives this worker's monitors what a worker has posted by [`Action::ShowMonitors`](crate::proxy::frontend::Action::ShowMonitors).
+    pub fn show_monitors(&mut self, lines: &Bytes) {
+        let monitors = self.monitors.prune(&mut self.router.core.clients, self.router.core.env.server_state()).to_vec();
+        monitors.into_iter().for_each(|monitor| self.router.core.push_in_order(monitor.id, lines, None));
+    }
+
+    /// Passes on an invalidation that a worker has sent by [`Action::Redirect`].
+    pub fn deliver_redirected(&mut self, redirected: Redirected) {
+        if let Some(messages) = self.features.messages() {
+            messages.receive_redirected(&mut self.router, redirected);
+        }
+    }
+
+    /// Passes on what a worker has sent by [`Action::Fence`].
+    pub fn deliver_fence_mail(&mut self, mail: FenceMail) {
+        if let Some(messages) = self.features.messages() {
+            messages.receive_fence_mail(&mut self.router, mail);
+            self.deliver_answers();
+        }
+    }
+
+    /// Begins to end the wait of a client, if it belongs to this worker and is blocked.
+    pub fn unblock(&mut self, unblock: Unblock) {
+        self.peers.unblock(&mut self.router, unblock);
+        self.deliver_answers();
+    }
+
+    /// Switches to the users of this file version. `read` returns them, or `None` if they cannot be parsed.
+    pub fn follow_users(&mut self, version: u64, read: impl FnOnce() -> Option<UserList>) {
+        if !self.router.core.guard.adopt(
+            version,
+            &self.router.core.env.process().access,
+            read,
+            &mut self.router.core.clients,
+        ) {
+            return;
+        }
+        let ousted: Vec<ClientId> = self
+            .router
+            .core
+            .clients
+            .select(|_| true)
+            .into_iter()
+            .filter(|id| {
+                !self.router.reseat(*id, |rights| self.features.messages().is_none_or(|it| it.may_listen(*id, rights)))
+            })
+            .collect();
+        if !ousted.is_empty() {
+            tracing::info!(target: AUDIT, version, connections = ousted.len(), "connections closed because the user configuration no longer allows them");
+        }
+        ousted.into_iter().for_each(|id| self.end_input(id));
     }
 }

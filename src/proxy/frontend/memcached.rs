@@ -10,24 +10,22 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Frontend;
-use crate::protocol::command::{CommandId, CommandSpec, Merge, command_of, resolve};
+use super::backend_features::BackendFeatures;
+use crate::protocol::command::{CommandId, CommandSpec, command_of, resolve};
 use crate::protocol::errors;
 use crate::protocol::memcached::{
-    DURATION_SECONDS_MAX, Demand, MemcachedParser, MemcachedRequest, Permissions, around_marks, lines, stats,
-    translate, translate_error,
+    DURATION_SECONDS_MAX, Demand, MemcachedParser, MemcachedRequest, around_marks, lines, stats, translate,
+    translate_error,
 };
-use crate::protocol::resp::request::{Args, Span, request_of, write_array};
-use crate::proxy::clients::{KEPT_BYTES_MAX, RequestKey, Session};
-use crate::proxy::process::{ClientId, CommandClass, INTERNAL_CLIENT, MemcachedPort};
-use crate::proxy::routing::{Acceptance, Backend, Scatter};
+use crate::protocol::resp::request::{Args, Span, request_of};
+use crate::proxy::clients::{Acceptance, KEPT_BYTES_MAX, RequestKey, Session};
+use crate::proxy::process::{ClientId, CommandClass, INTERNAL_CLIENT};
 
-/// The most keys in one `gat`. This is more than fit in its request line.
-const TOUCHED_KEYS_MAX: usize = 8192;
 /// The magic byte of a binary protocol response, and its "not supported" status.
 const BINARY_REPLY: u8 = 0x81;
 const BINARY_NOT_SUPPORTED: u16 = 0x83;
 
-impl<B: Backend> Frontend<B> {
+impl<B: BackendFeatures> Frontend<B> {
     /// Accepts the request at the start of `input`. Returns its length, 0 if it is incomplete, or `None` if it must wait.
     #[inline(never)]
     pub(crate) fn handle_memcached(
@@ -38,11 +36,11 @@ impl<B: Backend> Frontend<B> {
         scratch: &mut Vec<u8>,
         spans: &mut Vec<Span>,
     ) -> Option<usize> {
-        let permissions = self.permissions(id);
+        let permissions = self.router.core.permissions(id);
         let request = match parser.parse(input, permissions, scratch, spans) {
             Ok(request) => request,
             Err(bytes_min) => {
-                self.clients[id].input_wanted = bytes_min;
+                self.router.core.clients[id].input_wanted = bytes_min;
                 return Some(0);
             }
         };
@@ -55,40 +53,16 @@ impl<B: Backend> Frontend<B> {
         Some(parser.advance(request, input.len()))
     }
 
-    /// Whether `input` starts with at least `count` complete requests.
-    pub(crate) fn has_memcached_requests(
-        &self,
-        id: ClientId,
-        mut input: &[u8],
-        count: usize,
-        spans: &mut Vec<Span>,
-        scratch: &mut Vec<u8>,
-    ) -> bool {
-        let mut parser = MemcachedParser::default();
-        for _ in 0..count {
-            match parser.parse(input, self.permissions(id), scratch, spans) {
-                Ok(request) if !input.is_empty() => input = &input[parser.advance(request, input.len())..],
-                _ => return false,
-            }
-        }
-        true
-    }
-
     /// Such clients hide the error from their users, and reconnect for each request.
     fn log_binary_client(&self, id: ClientId) {
-        let minute = self.env.wall().get() / 60_000;
-        if self.env.process().memcached.binary_logged_minute.swap(minute, Relaxed) != minute {
+        let minute = self.router.core.env.wall().get() / 60_000;
+        if self.router.core.env.process().memcached.binary_logged_minute.swap(minute, Relaxed) != minute {
             tracing::warn!(
-                client = self.clients[id].address(),
+                client = self.router.core.clients[id].address(),
                 "a client uses memcached's binary protocol, which is not supported: switch it to the text or meta protocol \
                  (Dalli: `protocol: :meta`; PHP sessions: `memcached.sess_binary_protocol=0`)"
             );
         }
-    }
-
-    fn permissions(&self, id: ClientId) -> Permissions {
-        let MemcachedPort { may_flush, data_bytes_max, .. } = self.env.process().memcached;
-        Permissions { lacks_login: self.guard.lacks_login(&self.clients[id].session), may_flush, data_bytes_max }
     }
 
     /// Executes a parsed request. `args` is valid only if the request translates into a command.
@@ -101,7 +75,7 @@ impl<B: Backend> Frontend<B> {
         large: Option<Bytes>,
     ) -> Acceptance {
         let MemcachedRequest { demand, noreply, .. } = request;
-        self.clients[id].session.skip_next_reply(noreply || demand == Demand::TooLarge);
+        self.router.core.clients[id].session.skip_next_reply(noreply || demand == Demand::TooLarge);
         let acceptance = match demand {
             Demand::Command | Demand::TooLarge => self.handle_request(id, args, large),
             Demand::Flush(expiry) => self.handle_flush(id, expiry, args),
@@ -110,134 +84,133 @@ impl<B: Backend> Frontend<B> {
         if acceptance == Acceptance::Later || demand == Demand::Unwanted {
             return acceptance;
         }
-        self.env.stats().memcached_requests.add(1);
+        self.router.core.env.stats().memcached_requests.add(1);
         let is_bad = matches!(demand, Demand::Error(_) | Demand::Fatal(_) | Demand::TooLarge | Demand::Binary);
-        self.env.stats().memcached_bad_requests.add(u64::from(is_bad));
+        self.router.core.env.stats().memcached_bad_requests.add(u64::from(is_bad));
         match demand {
             _ if noreply => {}
             Demand::Line(line) | Demand::Error(line) | Demand::Fatal(line) => {
-                self.put_locally(id, |out| lines::put(out, line))
+                self.router.core.put_locally(id, |out| lines::put(out, line))
             }
-            Demand::TooLarge => self.put_locally(id, |out| lines::put(out, lines::TOO_LARGE)),
+            Demand::TooLarge => self.router.core.put_locally(id, |out| lines::put(out, lines::TOO_LARGE)),
             Demand::Binary => {
                 self.log_binary_client(id);
-                self.put_locally(id, |out| refuse_binary(input, out));
+                self.router.core.put_locally(id, |out| refuse_binary(input, out));
             }
             Demand::Settings => {
-                let (clients_max, workers) =
-                    (self.env.server_state().parameters.clients_max(), self.env.settings().workers);
-                let (permissions, needs_login) = (self.permissions(id), self.guard.users().needs_login);
-                self.put_locally(id, |out| stats::settings(clients_max, workers, permissions, needs_login, out));
+                let (clients_max, workers) = (
+                    self.router.core.env.server_state().parameters.clients_max(),
+                    self.router.core.env.settings().workers,
+                );
+                let (permissions, needs_login) =
+                    (self.router.core.permissions(id), self.router.core.guard.users().needs_login);
+                self.router
+                    .core
+                    .put_locally(id, |out| stats::settings(clients_max, workers, permissions, needs_login, out));
             }
             Demand::Command | Demand::Flush(_) | Demand::Quit | Demand::Unwanted => {}
         }
         if matches!(demand, Demand::Quit | Demand::Fatal(_) | Demand::Binary) {
-            self.clients.close_after_replies(id);
+            self.router.core.clients.close_after_replies(id);
         }
         Acceptance::Accepted
     }
 
     /// As in memcached, each `flush_all` replaces a pending one.
     fn handle_flush(&mut self, id: ClientId, expiry: i64, args: Args<'_>) -> Acceptance {
-        let (spec, now_ms) = (resolve(args).expect("FLUSHDB is a command"), self.env.wall().get());
+        let (spec, now_ms) = (resolve(args).expect("FLUSHDB is a command"), self.router.core.env.wall().get());
         let origin_ms = if expiry > DURATION_SECONDS_MAX { 0 } else { now_ms };
         let due_ms = origin_ms.saturating_add(expiry.max(0).cast_unsigned().saturating_mul(1000));
         if due_ms <= now_ms {
             let acceptance = self.handle_request(id, args, None);
-            if acceptance == Acceptance::Accepted && has_rights(&self.clients[id].session, spec, args) {
-                self.env.process().memcached.flush_due_ms.store(0, Relaxed);
+            if acceptance == Acceptance::Accepted && has_rights(&self.router.core.clients[id].session, spec, args) {
+                self.router.core.env.process().memcached.flush_due_ms.store(0, Relaxed);
             }
             return acceptance;
         }
-        self.intercept(id, spec, args).unwrap_or_else(|| {
-            self.env.process().memcached.flush_due_ms.store(due_ms, Relaxed);
-            if self.clients[id].session.starts_request() {
-                self.put_locally(id, |out| lines::put(out, "OK"));
-            }
-            Acceptance::Accepted
-        })
+        if let Err(acceptance) = self.router.authorize(id, spec, args) {
+            return acceptance;
+        }
+        self.router.core.env.process().memcached.flush_due_ms.store(due_ms, Relaxed);
+        if self.router.core.clients[id].session.starts_request() {
+            self.router.core.put_locally(id, |out| lines::put(out, "OK"));
+        }
+        Acceptance::Accepted
     }
 
     /// Executes a delayed `flush_all` that is due, unless another worker claims it first.
     pub(crate) fn flush_if_due(&mut self) {
-        let due_ms = self.env.process().memcached.flush_due_ms.load(Relaxed);
-        let exchange =
-            |it: &Self, from, to| it.env.process().memcached.flush_due_ms.compare_exchange(from, to, Relaxed, Relaxed);
-        if due_ms == 0 || due_ms > self.env.wall().get() || exchange(self, due_ms, 0).is_err() {
+        let due_ms = self.router.core.env.process().memcached.flush_due_ms.load(Relaxed);
+        let exchange = |it: &Self, from, to| {
+            it.core().env.process().memcached.flush_due_ms.compare_exchange(from, to, Relaxed, Relaxed)
+        };
+        if due_ms == 0 || due_ms > self.router.core.env.wall().get() || exchange(self, due_ms, 0).is_err() {
             return;
         }
         let (bytes, mut spans) = (request_of(&[b"FLUSHDB"]), Vec::new());
         let (spec, args) = command_of(&bytes, &mut spans).expect("FLUSHDB is a command");
-        self.clients[INTERNAL_CLIENT].session.skip_next_reply(true);
-        if self.pause.holds_request(self.env.now(), spec, || &self.clients[INTERNAL_CLIENT].session)
+        self.router.core.clients[INTERNAL_CLIENT].session.skip_next_reply(true);
+        if self
+            .router
+            .core
+            .pause
+            .holds_request(self.router.core.env.now(), spec, || &self.router.core.clients[INTERNAL_CLIENT].session)
             || self.handle_ordinary(INTERNAL_CLIENT, spec, args, None) == Acceptance::Later
         {
             // Put it back for the next scan. This fails if a newer one has arrived in the meantime.
             let _ = exchange(self, 0, due_ms);
         }
-        let internal = &mut self.clients[INTERNAL_CLIENT];
+        let internal = &mut self.router.core.clients[INTERNAL_CLIENT];
         internal.session.skip_next_reply(false);
         internal.stop_waiting();
-    }
-
-    /// Accepts a multi-key `gat`. Each key is a separate write, so that the values stay in order even if their slots move.
-    #[cold]
-    pub(crate) fn split_by_key(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Acceptance {
-        if args.len().is_multiple_of(2) || args.len() / 2 > TOUCHED_KEYS_MAX {
-            return self.refuse_known(id, &errors::wrong_arity(spec.name));
-        }
-        let Some(locations) = spec.slots(args, self.selection(id)).map(|slot| self.backend.locate_slot(slot)).collect()
-        else {
-            return self.refuse_without_owner(id);
-        };
-        let parent = self.allocate_parent(id, spec, args.bytes().len(), Scatter::new(Merge::Concatenate, true));
-        self.scatter(parent, spec, locations, |at, part| {
-            write_array(&mut part.bytes, [args.name(), args.get(2 * at + 1), args.get(2 * at + 2)].into_iter());
-        });
-        Acceptance::Accepted
     }
 
     /// Translates an answer for a memcached client, records its latency, and delivers it.
     #[inline(never)]
     pub(crate) fn deliver_to_memcached(&mut self, key: RequestKey, took: Option<Duration>, reply: &[u8]) {
-        let (command, mut text) = (self.requests[key].command, self.clients.take_buffer());
+        let (command, mut text) = (self.router.core.requests[key].command, self.router.core.clients.take_buffer());
         let (found, missed) = if command.id() == CommandId::McMg && reply.starts_with(b"*") {
             if self.send_to_win(key, reply, &mut text) {
-                return self.clients.recycle(text);
+                return self.router.core.clients.recycle(text);
             }
             (1, 0)
         } else {
             translate(command.id(), reply, &mut text)
         };
-        self.env.stats().command_stats.answered_with(command, took, reply, (found, missed));
-        self.env.stats().memcached_hits.add(found);
-        self.env.stats().memcached_misses.add(missed);
-        self.pass_on_text(key, text);
+        self.router.core.env.stats().command_stats.answered_with(command, took, reply, (found, missed));
+        self.router.core.env.stats().memcached_hits.add(found);
+        self.router.core.env.stats().memcached_misses.add(missed);
+        self.router.core.pass_on_text(key, text);
     }
 
     /// Handles an `mg` whose key needs to be recached. Its answer is the write that decides which client wins that job, and is sent in its
     /// place. A client that may not write now gets the value that was read, in `text`, and leaves the recaching to others.
     #[cold]
     fn send_to_win(&mut self, key: RequestKey, write: &[u8], text: &mut Vec<u8>) -> bool {
-        let (client, slot, mut spans) = (self.requests[key].client, self.requests[key].slot, Vec::new());
+        let (client, slot, mut spans) =
+            (self.router.core.requests[key].client, self.router.core.requests[key].slot, Vec::new());
         let Some((spec, args)) = command_of(write, &mut spans).filter(|(spec, _)| spec.id == CommandId::McWin) else {
             translate_error(errors::UNEXPECTED_REPLY, text);
             return false;
         };
-        let location = slot.and_then(|slot| self.backend.locate_slot(slot));
+        let location = slot.and_then(|slot| self.router.backend.locate_slot(slot));
         let Some(location) = location.filter(|_| {
-            has_rights(&self.clients[client].session, spec, args)
-                && !self.pause.holds_request(self.env.now(), spec, || &self.clients[client].session)
+            has_rights(&self.router.core.clients[client].session, spec, args)
+                && !self
+                    .router
+                    .core
+                    .pause
+                    .holds_request(self.router.core.env.now(), spec, || &self.router.core.clients[client].session)
         }) else {
             let (before, behind) = around_marks(args.get(4));
             [before, args.get(3), behind].iter().for_each(|part| text.extend_from_slice(part));
             return false;
         };
-        let request = self.requests.restart(key);
+        let request = self.router.core.requests.restart(key);
         (request.write, request.class, request.large) = (true, CommandClass::Write, None);
-        request.deadline.allow(request.accepted_at, self.env.settings().limits.timeout(write.len()));
+        request.deadline.allow(request.accepted_at, self.router.core.env.settings().limits.timeout(write.len()));
         request.fill_with(write.to_vec());
-        self.enqueue(key, location);
+        self.router.enqueue(key, location);
         true
     }
 }

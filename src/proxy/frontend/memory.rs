@@ -6,9 +6,10 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use super::Frontend;
+use super::backend_features::{BackendFeatures, FeatureSet};
 use crate::net::Moment;
 use crate::protocol::errors;
-use crate::proxy::clients::{Answer, Client, Codec, MemoryTurn, Request, RequestKey};
+use crate::proxy::clients::{Client, Codec, MemoryTurn};
 use crate::proxy::process::{ClientId, INTERNAL_CLIENT, Mark};
 use crate::proxy::routing::Backend;
 
@@ -40,11 +41,11 @@ impl<B: Backend> Client<B> {
     }
 }
 
-impl<B: Backend> Frontend<B> {
+impl<B: BackendFeatures> Frontend<B> {
     /// Counts bytes that have arrived, after they were handled.
     #[inline]
     pub fn note_input(&mut self, bytes: usize) {
-        if self.memory.add_input(bytes) {
+        if self.router.core.memory.add_input(bytes) {
             self.review_memory();
         }
     }
@@ -52,7 +53,7 @@ impl<B: Backend> Frontend<B> {
     /// The same for a client's input.
     #[inline]
     pub(super) fn note_input_of(&mut self, id: ClientId, bytes: usize) {
-        if let Some(part_bytes) = self.memory.part_bytes() {
+        if let Some(part_bytes) = self.router.core.memory.part_bytes() {
             self.hold_if_heavy(id, part_bytes);
         }
         self.note_input(bytes);
@@ -60,10 +61,10 @@ impl<B: Backend> Frontend<B> {
 
     #[cold]
     fn hold_if_heavy(&mut self, id: ClientId, part_bytes: usize) {
-        let Some(client) = self.clients.get_mut(id) else { return };
-        client.heard = self.env.now();
+        let Some(client) = self.router.core.clients.get_mut(id) else { return };
+        client.heard = self.router.core.env.now();
         if client.memory_turn == MemoryTurn::Ordinary
-            && client.buffered_bytes(self.env.now()) + client.in_flight_bytes() > part_bytes
+            && client.buffered_bytes(self.router.core.env.now()) + client.in_flight_bytes() > part_bytes
         {
             self.set_memory_turn(id, MemoryTurn::Waiting);
         }
@@ -72,27 +73,29 @@ impl<B: Backend> Frontend<B> {
     /// Measures what the clients hold, and decides which of them continue. Any that it closes stay until the turn settles.
     #[cold]
     pub(crate) fn review_memory(&mut self) {
-        let was_tight = self.memory.part_bytes().is_some();
-        self.publish_listener_bytes();
+        let was_tight = self.router.core.memory.part_bytes().is_some();
+        let feature_bytes = self.features.messages().map_or(0, |it| it.listener_bytes());
+        self.router.core.memory.set_listener_bytes(self.router.backend.listener_bytes() + feature_bytes);
         let mut holders = Vec::new();
-        if self.memory.is_limited() || was_tight {
-            for (id, client) in self.clients.iter().filter(|(id, _)| *id != INTERNAL_CLIENT) {
+        if self.router.core.memory.is_limited() || was_tight {
+            for (id, client) in self.router.core.clients.iter().filter(|(id, _)| *id != INTERNAL_CLIENT) {
                 let bytes = self.bytes_held_by(id);
                 if bytes > 0 || client.memory_turn != MemoryTurn::Ordinary {
                     holders.push((id, bytes));
                 }
             }
         }
-        let cursor_bytes = self.env.server_state().cursors.bytes() / self.env.settings().workers.max(1);
-        self.memory.publish(
+        let cursor_bytes =
+            self.router.core.env.server_state().cursors.bytes() / self.router.core.env.settings().workers.max(1);
+        self.router.core.memory.publish(
             cursor_bytes + holders.iter().map(|(_, bytes)| bytes).sum::<usize>(),
             holders.len(),
-            self.env.now(),
+            self.router.core.env.now(),
         );
-        let part_bytes = self.memory.part_bytes().unwrap_or(usize::MAX);
+        let part_bytes = self.router.core.memory.part_bytes().unwrap_or(usize::MAX);
         holders.retain(|&(id, bytes)| {
             if !was_tight {
-                self.clients[id].heard = self.env.now();
+                self.router.core.clients[id].heard = self.router.core.env.now();
             }
             if bytes <= part_bytes {
                 self.set_memory_turn(id, MemoryTurn::Ordinary);
@@ -101,46 +104,33 @@ impl<B: Backend> Frontend<B> {
         });
         holders.sort_unstable_by_key(|(_, bytes)| Reverse(*bytes));
         self.shed_holders(&mut holders);
-        self.review_reply_queue();
+        self.router.core.review_reply_queue();
         self.grant_turns(&holders);
     }
 
     fn bytes_held_by(&self, id: ClientId) -> usize {
-        let client = &self.clients[id];
-        let requests = std::iter::successors(client.oldest(), |key| self.requests[*key].next.some());
-        let request_bytes: usize = requests.chain(self.added_by_run(id)).map(|key| self.received_bytes(key)).sum();
-        client.buffered_bytes(self.env.now()) + request_bytes
+        let client = &self.router.core.clients[id];
+        let requests = std::iter::successors(client.oldest(), |key| self.router.core.requests[*key].next.some());
+        let request_bytes: usize =
+            requests.chain(self.router.added_by_run(id)).map(|key| self.router.core.received_bytes(key)).sum();
+        client.buffered_bytes(self.router.core.env.now()) + request_bytes
     }
 
     /// Closes a few clients of a process whose memory is critical: those that hold the most, or else the newest. What a connection takes
     /// besides its requests and replies is not known, so the caller measures again before it closes more.
     #[cold]
     pub fn close_for_memory(&mut self) {
-        let open = self.clients.iter().filter(|(id, _)| *id != INTERNAL_CLIENT);
+        let open = self.router.core.clients.iter().filter(|(id, _)| *id != INTERNAL_CLIENT);
         let mut ranked =
             Vec::from_iter(open.map(|(id, client)| (self.bytes_held_by(id) / TURN_BYTES_MIN, client.serial, id)));
         ranked.sort_unstable_by_key(|(turns, serial, _)| Reverse((*turns, *serial)));
         let heavy = ranked.iter().take_while(|(turns, ..)| *turns > 0).count();
         let count = if heavy > 0 { heavy } else { ranked.len() }.div_ceil(CLOSED_ONE_IN);
-        let closed = ranked[..count].iter().filter(|(.., id)| self.clients.close_at_once(*id)).count();
-        self.env.stats().memory_disconnects.add(closed as u64);
+        let closed = ranked[..count].iter().filter(|(.., id)| self.router.core.clients.close_at_once(*id)).count();
+        self.router.core.env.stats().memory_disconnects.add(closed as u64);
         if closed > 0 {
             tracing::warn!(closed, "clients disconnected: the proxy is critically short of memory");
         }
-    }
-
-    /// Tells the other workers what this one's subscriptions and tracked keys take.
-    pub fn publish_listener_bytes(&mut self) {
-        self.memory.set_listener_bytes(self.backend.listener_bytes());
-    }
-
-    /// The size of a request or of its reply, with its parts.
-    pub(crate) fn received_bytes(&self, key: RequestKey) -> usize {
-        let request = &self.requests[key];
-        let parts = if let Answer::Scatter(scatter) = &request.answer { &scatter.parts[..] } else { &[] };
-        size_of::<Request<B>>()
-            + request.body().len()
-            + parts.iter().map(|part| self.received_bytes(*part)).sum::<usize>()
     }
 
     /// Closes stalled clients while memory is full, and others as a last resort. `heavy` starts with the largest.
@@ -148,9 +138,10 @@ impl<B: Backend> Frontend<B> {
         for is_last_resort in [false, true] {
             heavy.retain(|&(id, bytes)| {
                 let is_shed = if is_last_resort {
-                    !self.memory.fits(0, Mark::Last) && self.memory.is_heavy()
+                    !self.router.core.memory.fits(0, Mark::Last) && self.router.core.memory.is_heavy()
                 } else {
-                    !self.memory.fits(0, Mark::Full) && self.clients[id].has_stalled(self.env.now())
+                    !self.router.core.memory.fits(0, Mark::Full)
+                        && self.router.core.clients[id].has_stalled(self.router.core.env.now())
                 };
                 if is_shed {
                     self.shed(id, bytes);
@@ -166,17 +157,23 @@ impl<B: Backend> Frontend<B> {
         let mut mark = Mark::Reserve;
         let mut first_refused = None;
         for &(id, bytes) in heavy {
-            let client = &self.clients[id];
+            let client = &self.router.core.clients[id];
             let wanted_bytes = client.input_wanted.saturating_sub(client.input.len()).max(TURN_BYTES_MIN);
             // Many clients send a whole pipeline before they read, so one that does not read needs turns too.
-            let is_reading = !client.output.is_empty() && self.env.now().since(client.progress) < SILENT_AFTER;
-            let turn = if client.blocked.is_some() || client.silent_for(self.env.now()) >= SILENT_AFTER {
+            let is_reading =
+                !client.output.is_empty() && self.router.core.env.now().since(client.progress) < SILENT_AFTER;
+            let turn = if client.blocked.is_some() || client.silent_for(self.router.core.env.now()) >= SILENT_AFTER {
                 MemoryTurn::Ordinary
             } else if is_reading || !client.is_answered() && client.output.is_empty() {
                 has_progress = true;
                 MemoryTurn::Waiting
-            } else if self.memory.fits(wanted_bytes, if client.output.is_empty() { mark } else { Mark::Full }) {
-                self.memory.reserve(wanted_bytes);
+            } else if self
+                .router
+                .core
+                .memory
+                .fits(wanted_bytes, if client.output.is_empty() { mark } else { Mark::Full })
+            {
+                self.router.core.memory.reserve(wanted_bytes);
                 if client.output.is_empty() {
                     has_progress = true;
                     mark = Mark::Full;
@@ -188,39 +185,42 @@ impl<B: Backend> Frontend<B> {
             };
             self.set_memory_turn(id, turn);
         }
-        if self.memory.stays_jammed(first_refused.is_some() && !has_progress, self.env.now()) {
-            let stalled = heavy.iter().copied().find(|(id, _)| self.clients[*id].has_stalled(self.env.now()));
+        if self.router.core.memory.stays_jammed(first_refused.is_some() && !has_progress, self.router.core.env.now()) {
+            let stalled = heavy
+                .iter()
+                .copied()
+                .find(|(id, _)| self.router.core.clients[*id].has_stalled(self.router.core.env.now()));
             let (id, bytes) = stalled.or(first_refused).expect("a client waits");
             self.shed(id, bytes);
         }
     }
 
     fn set_memory_turn(&mut self, id: ClientId, turn: MemoryTurn) {
-        let client = &mut self.clients[id];
+        let client = &mut self.router.core.clients[id];
         let was_waiting = std::mem::replace(&mut client.memory_turn, turn) == MemoryTurn::Waiting;
         if turn != MemoryTurn::Waiting && was_waiting {
-            client.heard = self.env.now();
-            B::output_sent(self, id);
-            self.consider_resuming(id);
+            client.heard = self.router.core.env.now();
+            self.router.backend.output_sent(&mut self.router.core, id);
+            self.router.core.consider_resuming(id);
         } else if turn == MemoryTurn::Waiting && !client.stalled && client.blocked.is_none() {
-            self.clients.stall(id, self.env.stats());
+            self.router.core.clients.stall(id, self.router.core.env.stats());
         }
     }
 
     /// Frees what a client holds. If that is only an incomplete request, it keeps its connection.
     fn shed(&mut self, id: ClientId, bytes: usize) {
-        self.memory.release(bytes);
-        let client = &self.clients[id];
+        self.router.core.memory.release(bytes);
+        let client = &self.router.core.clients[id];
         let is_midway = matches!(&client.codec, Codec::Resp(parser) if parser.is_midway());
         if is_midway && client.input.len() == bytes && !client.closing {
             self.skip_request(id);
-            self.clients[id].memory_turn = MemoryTurn::Granted;
-            self.clients.revisit(id, self.env.stats());
+            self.router.core.clients[id].memory_turn = MemoryTurn::Granted;
+            self.router.core.clients.revisit(id, self.router.core.env.stats());
         } else if client.is_skipping() && client.input.len() == bytes {
             self.set_memory_turn(id, MemoryTurn::Granted);
-        } else if self.clients.close_at_once(id) {
-            self.env.stats().memory_disconnects.add(1);
-            let client = self.clients[id].serial;
+        } else if self.router.core.clients.close_at_once(id) {
+            self.router.core.env.stats().memory_disconnects.add(1);
+            let client = self.router.core.clients[id].serial;
             tracing::warn!(client, held_bytes = bytes, "client disconnected: its memory is needed for other clients");
         }
     }
@@ -228,23 +228,23 @@ impl<B: Backend> Frontend<B> {
     /// Answers the incomplete request at the start of a client's input with an error, and has it dropped as it arrives.
     #[cold]
     pub(super) fn skip_request(&mut self, id: ClientId) {
-        self.env.stats().memory_refusals.add(1);
-        let client = &mut self.clients[id];
+        self.router.core.env.stats().memory_refusals.add(1);
+        let client = &mut self.router.core.clients[id];
         client.codec = Codec::Skipping(Box::default());
         client.input_wanted = 0;
         if client.session.in_multi() {
             client.session.transaction_mut().make_broken();
         }
-        self.fail_locally(id, errors::PROXY_MEMORY);
+        self.router.fail_locally(id, errors::PROXY_MEMORY);
     }
 
     /// Drops the next piece of that request, and returns its length.
     #[cold]
     pub(super) fn skip_input(&mut self, id: ClientId, input: &[u8]) -> usize {
-        let codec = &mut self.clients[id].codec;
+        let codec = &mut self.router.core.clients[id].codec;
         let Codec::Skipping(skipper) = codec else { unreachable!("a request is being skipped") };
         let Some(skipped) = skipper.skip(input) else {
-            self.clients.close_after_replies(id);
+            self.router.core.clients.close_after_replies(id);
             return input.len();
         };
         if skipper.is_done() {

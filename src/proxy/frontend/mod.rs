@@ -1,230 +1,230 @@
-//! The client-facing side of a proxy: it parses client input into requests for a [`Backend`], and turns the answers into client output.
+//! Parses client input, dispatches requests, and delivers their answers. It may use every folder below it, and only `server` uses it.
 //!
-//! The code is generic over the backend and monomorphized, so the request path has no dynamic dispatch. It has no I/O, clock or threads:
-//! an I/O shell owns the sockets. The shell calls `client_*` and [`Frontend::tick`], then [`Frontend::run_deferred`]. It then writes to the
-//! clients that [`Frontend::dirty_clients`] lists, and executes [`Frontend::take_actions`].
+//! [`Frontend`] has no I/O, clock or threads, and is monomorphized for its backend. A shell owns the sockets. It calls `client_*`,
+//! `node_*` and [`Frontend::tick`], and then [`Frontend::run_deferred`]. It then writes to the clients that [`Frontend::dirty_clients`]
+//! lists, and executes [`Frontend::take_actions`].
 //!
-//! A request is parsed in place (`intake`), routed to its shard (`route`), and given a record (`request`) and a position in its client's
-//! reply order (`client`). The backend sends it and delivers the answer, which the client gets after all earlier replies (`replies`).
-//! Commands that need no shard are answered here: `commands` builds the reply, and `local` applies the side effects. Transactions are
-//! buffered in the client's session (`multi`, `transaction`). Multi-shard requests are split, and their replies merged (`scatter`).
-//!
-//! [`Frontend`] coordinates parts that own their state and cannot reach it: the client table, the request pool, backpressure, the
-//! transactions' memory, the access guard, the script registry view and its offers, the monitors, and others.
+//! A request is parsed in place (`intake`), and then admitted and dispatched (`request`). Its reply arrives in `raft` or `redis`, and the
+//! client gets it after all earlier replies (`replies`). `local` answers the commands that need no shard.
 //!
 //! Invariants: replies are sent in request order; each request is answered exactly once; an idle client owns no buffers.
 
+mod backend_features;
 mod drain;
+mod exec;
 mod hangup;
 mod intake;
+mod links;
 mod local;
 mod memcached;
 mod memory;
 mod queues;
+mod raft;
+mod redis;
 mod replies;
+mod request;
 #[cfg(test)]
 pub mod scripted;
 mod sync;
 #[cfg(test)]
 mod tests;
 
-pub use self::replies::Merged;
+pub use self::backend_features::{BackendFeatures, FeatureSet};
+pub use self::raft::RaftFrontend;
+pub use self::redis::RedisFrontend;
 pub use self::sync::SyncNews;
 
-use std::fmt::Debug;
-use std::sync::Arc;
 use std::time::Duration;
 
 use self::intake::Parsing;
 use crate::net::Moment;
-use crate::protocol::internal::frame::ReadLevel;
-use crate::proxy::clients::{
-    Action, Actions, AnswerList, Backpressure, Client, ClientPause, ClientTable, Guard, Holds, RequestSampler,
-    Requests, Session, TransactionMemory,
-};
-use crate::proxy::features::{Monitors, PeerViews, SentinelListeners, Unblocks, expire_held_jobs};
-use crate::proxy::process::{ClientId, Env, Settings, Shared};
-use crate::proxy::routing::{Backend, Capability, TickRate};
+use crate::protocol::internal::roster::SENTINEL_PORT;
+use crate::proxy::clients::{Action, Core, RequestSampler};
+use crate::proxy::features::{Beanstalk, Monitors, Peers, SWITCH_CHANNEL, Scripts, Sentinel, Tasks};
+use crate::proxy::process::{ClientId, Settings, Shared};
+use crate::proxy::routing::{Router, TickRate};
 use crate::topology::LogTime;
 
 /// The interval between scans for expired requests and for clients that do not read their replies.
 const DEADLINE_SCAN: Duration = Duration::from_millis(100);
 
-/// One worker's clients, and the backend that serves them. A backend sees only the fields that are `pub(crate)`.
+/// One worker's clients, the backend that serves them, and the features. No other folder can reach its fields.
 #[derive(Debug)]
-pub struct Frontend<B: Backend> {
-    /// Executes the requests that need a shard.
-    pub(crate) backend: B,
-    pub(crate) env: Env,
-    pub(crate) clients: ClientTable<B>,
-    /// All unanswered requests.
-    pub(crate) requests: Requests<B>,
-    /// The totals that limit how many requests are accepted.
-    pub(crate) backpressure: Backpressure,
-    pub(crate) actions: Actions,
-    pub(crate) memory: crate::proxy::process::WorkerMemory,
-    pub(crate) transactions: TransactionMemory,
+pub struct Frontend<B: BackendFeatures> {
+    router: Router<B>,
+    features: B::Features,
+    scripts: Scripts,
+    tasks: Tasks,
+    beanstalk: Beanstalk,
+    sentinel: Sentinel,
+    peers: Peers,
+    monitors: Monitors,
     parsing: Parsing,
-    pub(crate) monitors: Monitors,
-    pub(crate) sentinel: SentinelListeners,
-    pub(crate) peer_views: PeerViews,
-    pub(crate) unblocks: Unblocks,
-    pub(crate) pause: ClientPause,
-    pub(crate) guard: Guard,
-    pub(crate) registry: crate::proxy::features::RegistryView,
-    pub(crate) offers: crate::proxy::features::ShareQueue,
-    pub(crate) sampler: RequestSampler,
-    pub(crate) holds: Holds,
-    pub(crate) answers: AnswerList,
-    pub(crate) hot_slots: crate::proxy::routing::HotSlots,
+    sampler: RequestSampler,
     next_deadline_scan: Moment,
 }
 
-impl<B: Backend> Frontend<B> {
+impl<B: BackendFeatures> Frontend<B> {
     pub fn new(settings: Settings, shared: Shared, now: Moment) -> Self {
-        let backend = B::new(&settings, now);
-        let internal = Session::new(0, ReadLevel::Session, now);
-        let clients = ClientTable::new(Client::new(internal, backend.new_client(), now));
         Self {
-            backend,
             sampler: RequestSampler::new(settings.seed),
-            backpressure: Backpressure::new(settings.limits),
-            memory: crate::proxy::process::WorkerMemory::new(
-                Arc::clone(&shared.process.client_memory),
-                settings.workers,
-            ),
-            guard: Guard::new(shared.process.access.users(), now),
-            env: Env::new(settings, shared, now),
-            clients,
-            requests: Requests::default(),
-            transactions: TransactionMemory::default(),
-            parsing: Parsing::default(),
+            router: Router::new(settings, shared, now),
+            features: B::Features::new(now),
+            scripts: Scripts::default(),
+            tasks: Tasks::default(),
+            beanstalk: Beanstalk::default(),
+            sentinel: Sentinel::default(),
+            peers: Peers::default(),
             monitors: Monitors::default(),
-            sentinel: SentinelListeners::default(),
-            peer_views: PeerViews::default(),
-            unblocks: Unblocks::default(),
-            holds: Holds::default(),
-            answers: AnswerList::default(),
-            hot_slots: crate::proxy::routing::HotSlots::default(),
-            offers: crate::proxy::features::ShareQueue::default(),
-            pause: ClientPause::default(),
-            registry: crate::proxy::features::RegistryView::default(),
+            parsing: Parsing::default(),
             next_deadline_scan: now,
-            actions: Actions::default(),
         }
+    }
+
+    /// Lets the shell read the clients and the environment.
+    pub(crate) const fn core(&self) -> &Core<B> {
+        &self.router.core
+    }
+
+    pub(crate) const fn backend(&self) -> &B {
+        &self.router.backend
+    }
+
+    /// Passes an event of the shell to the backend, and delivers the answers that it leads to.
+    #[inline]
+    pub(crate) fn with_backend<T>(&mut self, event: impl FnOnce(&mut B, &mut Core<B>) -> T) -> T {
+        let result = event(&mut self.router.backend, &mut self.router.core);
+        self.deliver_answers();
+        result
     }
 
     /// Sets the current time. Called once per turn, before any input is passed in.
     pub fn at(&mut self, now: Moment) {
-        self.env.refresh(now);
+        self.router.core.env.refresh(now);
     }
 
     pub fn client_count(&self) -> usize {
-        self.clients.count()
+        self.router.core.clients.count()
     }
 
     /// Whether all clients are gone and no request to a shard is outstanding.
     pub fn is_drained(&self) -> bool {
-        self.client_count() == 0 && self.requests.used() == 0
+        self.client_count() == 0 && self.router.core.requests.used() == 0
     }
 
     /// The memory of all clients' transactions.
     pub const fn transaction_bytes(&self) -> usize {
-        self.transactions.bytes()
+        self.router.core.transactions.bytes()
     }
 
     pub const fn dirty_count(&self) -> usize {
-        self.clients.dirty_count()
+        self.router.core.clients.dirty_count()
     }
 
     /// Clients with replies to send, each once.
     pub fn dirty_clients(&mut self) -> Vec<ClientId> {
-        self.clients.take_dirty()
+        self.router.core.clients.take_dirty()
     }
 
     /// Returns the list, so that its allocation is reused.
     pub fn reuse_dirty_clients(&mut self, list: Vec<ClientId>) {
-        self.clients.reuse_dirty(list);
+        self.router.core.clients.reuse_dirty(list);
     }
 
     pub fn take_actions(&mut self) -> Vec<Action> {
-        self.actions.take()
+        self.router.core.actions.take()
     }
 
     pub fn has_actions(&self) -> bool {
-        !self.actions.is_empty()
+        !self.router.core.actions.is_empty()
     }
 
     /// Whether [`Self::run_deferred`] or the shell has more to do.
     #[inline]
     pub fn has_deferred_work(&self) -> bool {
-        self.clients.has_due_clients() || self.has_answers() || self.has_actions() || self.backend.has_deferred_work()
+        self.router.core.clients.has_due_clients()
+            || self.router.core.has_answers()
+            || self.has_actions()
+            || self.router.backend.has_deferred_work()
     }
 
     pub fn tick_rate(&self) -> TickRate {
-        if self.clients.has_postponed() || self.unblocks.holds_execs() || self.memory.has_waiters() {
+        if self.router.core.clients.has_postponed() || self.peers.holds_execs() || self.router.core.memory.has_waiters()
+        {
             return TickRate::Fast;
         }
-        match B::tick_rate(self) {
-            TickRate::Idle if self.guard.throttles_any() => TickRate::Normal,
+        match self.router.backend.tick_rate(&self.router.core).min(self.features.tick_rate()) {
+            TickRate::Idle if self.router.core.guard.throttles_any() => TickRate::Normal,
             rate => rate,
         }
     }
 
     /// Does the work that this turn has unblocked: sends waiting requests, and resumes stalled clients.
     pub fn run_deferred(&mut self) {
-        if self.unblocks.holds_execs() {
-            self.release_execs();
+        if self.peers.holds_execs() {
+            self.peers.release_execs(&mut self.router.core);
         }
+        self.features.run_deferred(&mut self.router);
         self.deliver_answers();
-        B::run_deferred(self);
+        self.router.backend.run_deferred(&mut self.router.core);
         self.deliver_answers();
-        if self.memory.is_review_due(self.env.now()) {
+        if self.router.core.memory.is_review_due(self.router.core.env.now()) {
             self.review_memory();
         }
         self.close_dismissed();
-        while let Some(id) = self.clients.next_resumed(self.env.stats()) {
+        while let Some(id) = self.router.core.clients.next_resumed(self.router.core.env.stats()) {
             self.resume_client(id);
         }
-        while let Some(pubsub) = B::PubSub::SUPPORT
-            && let Some(id) = self.clients.next_publisher()
+        while B::HAS_MESSAGES
+            && let Some(id) = self.router.core.clients.next_publisher()
         {
-            self.send_deferred(pubsub, id);
+            self.send_deferred(id);
             self.deliver_answers();
         }
     }
 
     /// Runs the timers: deadlines, slow readers, and the backend's periodic work.
     pub fn tick(&mut self, now: Moment, wall: LogTime) {
-        self.env.tick(now, wall);
-        B::tick(self);
+        self.router.core.env.tick(now, wall);
+        self.router.backend.tick(&mut self.router.core);
         self.deliver_answers();
-        self.guard.tick(&mut self.clients, &self.env.process().access, now);
+        self.features.tick(&mut self.router);
+        self.deliver_answers();
+        self.router.core.guard.tick(&mut self.router.core.clients, &self.router.core.env.process().access, now);
         if now >= self.next_deadline_scan {
             self.next_deadline_scan = now + DEADLINE_SCAN;
-            B::expire(self);
+            self.router.backend.expire(&mut self.router.core);
             self.deliver_answers();
+            self.features.expire(&mut self.router);
             self.watch_readers();
             self.review_memory();
             self.close_idle_clients();
-            self.monitors.prune(&mut self.clients, self.env.server_state());
+            self.monitors.prune(&mut self.router.core.clients, self.router.core.env.server_state());
             self.flush_if_due();
-            expire_held_jobs(&mut self.clients, &self.env);
-            self.tick_offers();
+            self.beanstalk.tick(&self.router.core.env);
+            self.scripts.tick(&mut self.router);
             self.report();
             self.tick_sentinel();
             self.deliver_answers();
         }
-        self.clients.tick();
+        self.router.core.clients.tick();
+    }
+
+    fn tick_sentinel(&mut self) {
+        let on_data_port = self.features.messages().map_or_else(Vec::new, |it| it.subscribers_of(SWITCH_CHANNEL));
+        let is_wanted =
+            !on_data_port.is_empty() || self.router.core.env.process().other_ports.contains_key(SENTINEL_PORT);
+        let departures = self.features.departed_proxies(&mut self.router, is_wanted);
+        self.sentinel.tick(&mut self.router, on_data_port, departures);
     }
 
     fn report(&self) {
-        let stats = self.env.stats();
+        let stats = self.router.core.env.stats();
         stats.connections.set(self.client_count() as u64);
-        stats.in_flight.set(self.requests.used() as u64);
-        stats.waiting.set(self.backpressure.waiting().0 as u64);
+        stats.in_flight.set(self.router.core.requests.used() as u64);
+        stats.waiting.set(self.router.core.backpressure.waiting().0 as u64);
         stats.transaction_bytes.set(self.transaction_bytes() as u64);
-        stats.readiness.observe(self.backend.reach(), self.env.now());
-        self.backend.report(stats);
+        stats.readiness.observe(self.router.backend.reach(), self.router.core.env.now());
+        self.router.backend.report(stats);
     }
 }

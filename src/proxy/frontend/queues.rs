@@ -3,18 +3,80 @@
 use bytes::Bytes;
 
 use super::Frontend;
+use super::backend_features::{BackendFeatures, FeatureSet};
 use crate::net::time_zones::time_zone;
-use crate::protocol::command::{CommandSpec, QueueHandling};
+use crate::protocol::command::{CommandId, CommandSpec, QueueHandling, TakeRequest, command_of};
 use crate::protocol::queue_parts::{PartRequests, SEVERAL_PARTS, put_option, to_parts};
-use crate::protocol::resp::request::{Args, parse_array, second_argument};
-use crate::proxy::clients::Misplaced;
+use crate::protocol::resp::request::{Args, Span, parse_array, second_argument};
+use crate::proxy::clients::{Acceptance, KEPT_BYTES_MAX, Misplaced, State};
 use crate::proxy::process::ClientId;
-use crate::proxy::routing::{Acceptance, Backend, Capabilities, Scatter};
+use crate::proxy::routing::{Capabilities, Scatter};
 
 const ONLY_BEANSTALK: &str = "ERR this command is internal to the port for clients of beanstalkd";
+const IN_MULTI: &str = "ERR TASK.TAKE cannot be ATTACHED in a transaction: send it outside MULTI";
 const UNKNOWN_ZONE: &str = "ERR unknown time zone: its name is like Europe/Berlin";
 
-impl<B: Backend> Frontend<B> {
+impl<B: BackendFeatures> Frontend<B> {
+    /// Accepts a task queue command.
+    pub fn handle_task(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        handling: QueueHandling,
+        args: Args<'_>,
+        large: Option<Bytes>,
+    ) -> Acceptance {
+        let before = self.router.core.clients[id].newest();
+        let stripped = if spec.id == CommandId::TaskTake { TakeRequest::without_attached(args) } else { None };
+        let attaches = matches!(stripped, Some(Ok((_, true))));
+        let acceptance = match stripped {
+            None => self.route_queue_command(id, spec, handling, args, large),
+            Some(Err(error)) => self.router.refuse_known(id, error),
+            Some(_) if attaches && self.router.core.clients[id].session.in_multi() => {
+                self.router.refuse_known(id, IN_MULTI)
+            }
+            Some(Ok((request, _))) => {
+                let mut spans = Vec::new();
+                let (_, args) = command_of(&request, &mut spans).expect("it is still a command");
+                self.route_queue_command(id, spec, handling, args, None)
+            }
+        };
+        // A command that is queued in a transaction or refused has only a reply.
+        let sent = self.router.core.clients[id]
+            .newest()
+            .filter(|key| Some(*key) != before && self.router.core.requests[*key].state != State::Ready);
+        if let Some(key) = sent {
+            self.tasks.accepted(&mut self.router.core, key, args, attaches);
+        }
+        acceptance
+    }
+
+    /// Accepts the beanstalkd request at the start of `input`. Returns its length, 0 if it is incomplete, or `None` if it must wait.
+    #[inline(never)]
+    pub fn handle_beanstalk(
+        &mut self,
+        id: ClientId,
+        input: &[u8],
+        scratch: &mut Vec<u8>,
+        spans: &mut Vec<Span>,
+    ) -> Option<usize> {
+        let Some(parsed) = self.beanstalk.parse(&mut self.router.core, id, input, scratch) else { return Some(0) };
+        let is_command = !scratch.is_empty();
+        let acceptance = match parsed.demand {
+            Some(Ok(_)) if is_command => {
+                // A large command is shared, not copied again, and its buffer is not kept.
+                let large = (scratch.len() > KEPT_BYTES_MAX).then(|| Bytes::from(std::mem::take(scratch)));
+                let bytes = large.as_deref().unwrap_or(scratch);
+                parse_array(bytes, spans).expect("it was written as a request");
+                self.handle_request(id, Args::new(bytes, spans), large.clone())
+            }
+            Some(Ok(demand)) => self.beanstalk.handle_locally(&mut self.router, id, demand, scratch, spans),
+            Some(Err(_)) | None => Acceptance::Accepted,
+        };
+        (acceptance == Acceptance::Accepted)
+            .then(|| self.beanstalk.accepted(&mut self.router.core, id, parsed, is_command))
+    }
+
     /// Routes a task queue command, inside or outside a transaction.
     pub(crate) fn route_queue_command(
         &mut self,
@@ -25,27 +87,27 @@ impl<B: Backend> Frontend<B> {
         large: Option<Bytes>,
     ) -> Acceptance {
         if handling == QueueHandling::BeanstalkOnly {
-            return match self.clients[id].codec.uses_beanstalk_commands() {
+            return match self.router.core.clients[id].codec.uses_beanstalk_commands() {
                 true => self.handle_ordinary(id, spec, args, large),
-                false => self.refuse_known(id, ONLY_BEANSTALK),
+                false => self.router.refuse_known(id, ONLY_BEANSTALK),
             };
         }
         // The state machine cannot validate the time zone, because machines differ in the zones they know.
         if handling == QueueHandling::ChecksTimeZone
             && put_option(args, "tz").is_some_and(|zone| time_zone(zone).is_none())
         {
-            return self.refuse_known(id, UNKNOWN_ZONE);
+            return self.router.refuse_known(id, UNKNOWN_ZONE);
         }
         let chance = || {
             xxhash_rust::xxh3::xxh3_64_with_seed(
-                &self.env.stats().requests.get().to_le_bytes(),
-                self.env.settings().seed,
+                &self.router.core.env.stats().requests.get().to_le_bytes(),
+                self.router.core.env.settings().seed,
             )
         };
         let parts = match to_parts(args, chance) {
             Ok(Some(parts)) => parts,
             Ok(None) => return self.handle_single_queue(id, spec, args, large),
-            Err(error) => return self.refuse_known(id, error),
+            Err(error) => return self.router.refuse_known(id, error),
         };
         match &parts.requests[..] {
             [request] => {
@@ -53,7 +115,7 @@ impl<B: Backend> Frontend<B> {
                 parse_array(request, &mut spans).expect("it was written as a request");
                 self.handle_single_queue(id, spec, Args::new(request, &spans), None)
             }
-            _ if self.clients[id].session.in_multi() => self.refuse_known(id, SEVERAL_PARTS),
+            _ if self.router.core.clients[id].session.in_multi() => self.router.refuse_known(id, SEVERAL_PARTS),
             _ => self.handle_queue_parts(id, spec, args, parts),
         }
     }
@@ -65,19 +127,22 @@ impl<B: Backend> Frontend<B> {
         args: Args<'_>,
         large: Option<Bytes>,
     ) -> Acceptance {
-        if self.clients[id].session.transaction().is_some()
-            && let Some(acceptance) = self.handle_multi(id, spec, args)
+        if self.router.core.clients[id].session.transaction().is_some()
+            && let Err(acceptance) = self.handle_multi(id, spec, args)
         {
             return acceptance;
         }
         // Even a non-blocking take tries one shard at a time, instead of locking all of its queues.
         let is_cross_shard = spec.queue == Some(QueueHandling::TakesInTurn)
-            && self.backend.coordinates() == Some(true)
-            && matches!(self.backend.locate(spec, args, self.selection(id)), Err(Misplaced::SeveralShards));
+            && self.router.backend.coordinates() == Some(true)
+            && matches!(
+                self.router.backend.locate(spec, args, self.router.selection(id)),
+                Err(Misplaced::SeveralShards)
+            );
         if is_cross_shard || spec.may_wait(args) {
-            B::take(self, id, spec, args)
+            self.features.handle(&mut self.router, id, spec, args)
         } else {
-            self.send_to_shard(id, spec, args, large)
+            self.router.send_to_shard(id, spec, args, large)
         }
     }
 
@@ -88,14 +153,15 @@ impl<B: Backend> Frontend<B> {
         args: Args<'_>,
         mut parts: PartRequests,
     ) -> Acceptance {
-        let database = self.selection(id).database;
-        let location = |request: &Vec<u8>| self.backend.locate_slot(database.slot(second_argument(request)?));
+        let database = self.router.selection(id).database;
+        let location = |request: &Vec<u8>| self.router.backend.locate_slot(database.slot(second_argument(request)?));
         let Some(locations) = parts.requests.iter().map(location).collect() else {
-            return self.refuse_without_owner(id);
+            return self.router.refuse_without_owner(id);
         };
         let scatter = Scatter { part_of_key: parts.request_of_id, ..Scatter::new(parts.merge, spec.is_write()) };
-        let parent = self.allocate_parent(id, spec, args.bytes().len(), scatter);
-        self.scatter(parent, spec, locations, |at, part| part.fill_with(std::mem::take(&mut parts.requests[at])));
+        let parent = self.router.allocate_parent(id, spec, args.bytes().len(), scatter);
+        self.router
+            .scatter(parent, spec, locations, |at, part| part.fill_with(std::mem::take(&mut parts.requests[at])));
         Acceptance::Accepted
     }
 }

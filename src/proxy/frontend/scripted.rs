@@ -1,17 +1,16 @@
 //! A mock backend for frontend tests: two shards whose answers the test supplies.
 
-use std::fmt::Debug;
-
-use super::Frontend;
+use super::backend_features::{BackendFeatures, FeatureSet};
 use crate::net::Moment;
 use crate::protocol::command::{CommandError, CommandSpec, Merge, resolve};
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::resp::request::Args;
-use crate::proxy::clients::{Request, RequestKey, State};
-use crate::proxy::process::{ClientId, OrderLimit, Settings, ShardIndex, WorkerStats};
+use crate::proxy::clients::{Acceptance, BackendState, Core, Request, RequestKey, State};
+use crate::proxy::features::Peers;
+use crate::proxy::process::{ClientId, OrderLimit, Settings, ShardIndex, WaitedFor, WorkerStats};
 use crate::proxy::routing::{
-    Acceptance, Backend, BackendStats, FanOut, KeyLocation, ShardMap, SplitPlan, Supported, TickRate, Unsupported,
+    Backend, BackendStats, FanOut, KeyLocation, Router, ShardMap, SplitPlan, Supported, TickRate, Unsupported,
 };
 use crate::topology::{SLOT_COUNT, ShardName, Slot};
 
@@ -54,13 +53,23 @@ impl<L> BackendStats for Scripted<L> {
     fn report(&self, _: &WorkerStats) {}
 }
 
-impl<L: Default + std::fmt::Debug + 'static> Backend for Scripted<L> {
+impl<L: Default + std::fmt::Debug + 'static> BackendState for Scripted<L> {
     type Client = ();
     type Request = ();
+
+    fn waited_for(
+        &self,
+        _: &Core<Self>,
+        request: &Request<Self>,
+        reply_bytes: usize,
+    ) -> (WaitedFor, Option<ShardName>) {
+        (WaitedFor::by_kind(request, reply_bytes), Some(self.shard_name(request.shard).clone()))
+    }
+}
+
+impl<L: Default + std::fmt::Debug + 'static> Backend for Scripted<L> {
     type FanOut = Supported;
     type CrossShard = Unsupported;
-    type Subscribers = Unsupported;
-    type PubSub = Unsupported;
     type ExternalServers = Unsupported;
 
     fn new(_: &Settings, _: Moment) -> Self {
@@ -70,38 +79,25 @@ impl<L: Default + std::fmt::Debug + 'static> Backend for Scripted<L> {
 
     fn new_client(&self) {}
 
-    fn take(frontend: &mut Frontend<Self>, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
-        let acceptance = frontend.send_to_shard(client, spec, args, None);
-        if spec.is_blocking() {
-            frontend.block(frontend.backend.enqueued[frontend.backend.enqueued.len() - 1]);
-        }
-        acceptance
-    }
-
     fn fill_transaction(request: &mut Request<Self>, transaction: Vec<u8>) {
         request.fill_with(transaction);
     }
 
-    fn enqueue(frontend: &mut Frontend<Self>, request: RequestKey, _: bool) {
-        frontend.requests[request].state = State::InFlight;
-        frontend.backend.enqueued.push(request);
+    fn enqueue(&mut self, core: &mut Core<Self>, request: RequestKey, _: bool) {
+        core.requests[request].state = State::InFlight;
+        self.enqueued.push(request);
     }
 
-    fn end_wait(frontend: &mut Frontend<Self>, client: ClientId, _: CancelHow) {
-        let request = frontend.clients[client].blocked().expect("it waits");
-        frontend.answer_later(request, b"*-1\r\n".into());
+    fn end_wait(&mut self, core: &mut Core<Self>, client: ClientId, _: CancelHow) {
+        let request = core.clients[client].blocked().expect("it waits");
+        core.answer_later(request, b"*-1\r\n".into());
     }
 
-    fn withdraw(frontend: &mut Frontend<Self>, request: RequestKey) {
-        frontend.backend.enqueued.retain(|enqueued| *enqueued != request);
+    fn withdraw(&mut self, _: &mut Core<Self>, request: RequestKey) {
+        self.enqueued.retain(|enqueued| *enqueued != request);
     }
 
-    fn client_leaves(_: &mut Frontend<Self>, _: ClientId) {}
-    fn run_deferred(_: &mut Frontend<Self>) {}
-    fn tick(_: &mut Frontend<Self>) {}
-    fn expire(_: &mut Frontend<Self>) {}
-
-    fn tick_rate(_: &Frontend<Self>) -> TickRate {
+    fn tick_rate(&self, _: &Core<Self>) -> TickRate {
         TickRate::Fast
     }
 }
@@ -115,16 +111,43 @@ impl<L: Default + std::fmt::Debug + 'static> FanOut<Scripted<L>> for Supported {
         false
     }
 
-    fn ask_all(
-        self,
-        frontend: &mut Frontend<Scripted<L>>,
-        parent: RequestKey,
-        spec: &'static CommandSpec,
-        command: &[u8],
-    ) {
+    fn ask_all(self, router: &mut Router<Scripted<L>>, parent: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
         let locations =
-            frontend.backend.shards().map(|shard| KeyLocation { shard, slot: None, is_multi_slot: false }).collect();
-        frontend.scatter(parent, spec, locations, |_, part| part.fill(command, None));
+            router.backend.shards().map(|shard| KeyLocation { shard, slot: None, is_multi_slot: false }).collect();
+        router.scatter(parent, spec, locations, |_, part| part.fill(command, None));
+    }
+}
+
+impl<L: Default + std::fmt::Debug + 'static> BackendFeatures for Scripted<L> {
+    type Features = ();
+}
+
+impl<L: Default + std::fmt::Debug + 'static> FeatureSet<Scripted<L>> for () {
+    fn new(_: Moment) {}
+
+    fn handle(
+        &mut self,
+        router: &mut Router<Scripted<L>>,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Acceptance {
+        let acceptance = router.send_to_shard(id, spec, args, None);
+        if spec.is_blocking() {
+            router.core.block(router.backend.enqueued[router.backend.enqueued.len() - 1]);
+        }
+        acceptance
+    }
+
+    fn admit_connection(
+        &mut self,
+        _: &mut Router<Scripted<L>>,
+        _: &mut Peers,
+        _: ClientId,
+        _: &'static CommandSpec,
+        _: Args<'_>,
+    ) -> Result<(), Acceptance> {
+        Ok(())
     }
 }
 

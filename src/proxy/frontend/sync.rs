@@ -6,11 +6,12 @@
 use bytes::Bytes;
 
 use super::Frontend;
+use super::backend_features::BackendFeatures;
 use crate::protocol::command::CommandSpec;
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::proxy::clients::{Action, State};
+use crate::proxy::clients::{Acceptance, Action, State};
 use crate::proxy::process::{ClientId, ClientRef};
-use crate::proxy::routing::{Acceptance, Backend};
+use crate::proxy::routing::{Backend, Router};
 
 /// The progress of an [`Action::Export`].
 #[derive(Debug)]
@@ -25,33 +26,16 @@ pub enum SyncNews {
     Broken,
 }
 
-impl<B: Backend> Frontend<B> {
-    /// Starts an export. Returns `None` if the client is a replica, which is refused as for `PSYNC`.
-    pub fn handle_sync(&mut self, id: ClientId, spec: &'static CommandSpec) -> Option<Acceptance> {
-        let wish = self.clients[id].session.sync_wish();
-        if wish.listens && !wish.file_only {
-            return None;
-        }
-        // The file must include the client's own writes, and no other reply may be mixed into it.
-        if self.clients.wait_for_replies(id) {
-            return Some(Acceptance::Later);
-        }
-        self.guard.audit_command(&self.clients[id], spec);
-        let request = self.allocate_request(id, spec, 0);
-        self.requests[request].state = State::Scattered;
-        self.await_answer(request);
-        self.clients.close_after_replies(id);
-        self.actions.push(Action::Export(self.clients.reference(id), wish));
-        Some(Acceptance::Accepted)
-    }
-
+impl<B: BackendFeatures> Frontend<B> {
     /// Delivers export progress to a client. Returns `false` if the client is gone.
     pub fn receive_sync_news(&mut self, client: ClientRef, news: SyncNews) -> bool {
-        let Some(request) = self.clients.find(client).and_then(|client| client.oldest()) else { return false };
+        let Some(request) = self.router.core.clients.find(client).and_then(|client| client.oldest()) else {
+            return false;
+        };
         match news {
             SyncNews::Bytes(bytes) => {
-                self.clients.output(client.id, self.env.now()).put_shared(bytes);
-                self.clients.mark_dirty(client.id);
+                self.router.core.clients.output(client.id, self.router.core.env.now()).put_shared(bytes);
+                self.router.core.clients.mark_dirty(client.id);
             }
             SyncNews::Done => self.answer_with(request, Vec::new()),
             SyncNews::Refused(reason) => {
@@ -63,4 +47,25 @@ impl<B: Backend> Frontend<B> {
         }
         true
     }
+}
+
+/// Starts an export. Returns `Ok` if the client is a replica, which is refused as for `PSYNC`.
+pub fn handle_sync<B: Backend>(
+    router: &mut Router<B>,
+    id: ClientId,
+    spec: &'static CommandSpec,
+) -> Result<(), Acceptance> {
+    let wish = router.core.clients[id].session.sync_wish();
+    if wish.listens && !wish.file_only {
+        return Ok(());
+    }
+    // The file must include the client's own writes, and no other reply may be mixed into it.
+    router.core.clients.await_replies(id)?;
+    router.core.guard.audit_command(&router.core.clients[id], spec);
+    let request = router.allocate_request(id, spec, 0);
+    router.core.requests[request].state = State::Scattered;
+    router.core.await_answer(request);
+    router.core.clients.close_after_replies(id);
+    router.core.actions.push(Action::Export(router.core.clients.reference(id), wish));
+    Err(Acceptance::Accepted)
 }

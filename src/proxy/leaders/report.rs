@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use super::Nodes;
 use super::link::Links;
 use super::table::RoutingTable;
 use crate::net::Moment;
@@ -15,7 +16,7 @@ use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::reports::tls::TlsReport;
 use crate::protocol::reports::users::UsersReport;
-use crate::proxy::process::{NodeIndex, OrderLimit, Process, ServerState, Settings};
+use crate::proxy::process::{Env, NodeIndex, OrderLimit, Process, ServerState, Settings};
 use crate::topology::gates::{
     AGREED_MASTER_FROM, LOAD_REPORTS_FROM, OFFER_REPORTED_FROM, REACH_FROM, SENTINEL_PORTS_FROM,
 };
@@ -152,5 +153,40 @@ impl LoadForwarder {
                 links.for_output(node).outbox.put(&self.0);
             }
         }
+    }
+}
+
+impl Nodes {
+    pub(super) fn reporter<'a>(&'a mut self, env: &'a Env) -> Reporter<'a> {
+        let Self { last_report: last, links, routing, enabled_level, .. } = self;
+        let (settings, process, server_state) = (env.settings(), env.process(), env.server_state());
+        Reporter {
+            last,
+            links,
+            routing,
+            settings,
+            process,
+            server_state,
+            enabled_level: *enabled_level,
+            now: env.now(),
+        }
+    }
+
+    /// Sends the nodes what they lack of both reports.
+    pub fn send_reports(&mut self, env: &Env) {
+        let level = self.level();
+        self.reporter(env).send_changes(level);
+        self.load.send(self.catalog.as_deref(), &self.routing, &mut self.links);
+    }
+
+    /// Replaces the load report with this frame, and sends it.
+    pub fn offer_load(&mut self, frame: Vec<u8>) {
+        self.load.replace(frame, &mut self.links);
+        self.load.send(self.catalog.as_deref(), &self.routing, &mut self.links);
+    }
+
+    /// Reports to all nodes that this proxy is shutting down on request.
+    pub fn announce_shutdown(&mut self, env: &Env) {
+        self.reporter(env).announce_shutdown();
     }
 }

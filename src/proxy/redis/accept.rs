@@ -3,16 +3,15 @@
 
 use super::learned::{Handling, Keys};
 use super::link::AnswerTo;
-use super::{RedisShards, Request};
+use super::{Core, RedisShards, Request, Router};
 use crate::protocol::command::{CommandError, CommandId, CommandSpec, Merge, Route};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::transaction::split;
 use crate::protocol::resp::request::Args;
-use crate::proxy::clients::RequestKey;
-use crate::proxy::frontend::Frontend;
+use crate::proxy::clients::{Acceptance, RequestKey};
 use crate::proxy::process::{ClientId, ShardIndex};
-use crate::proxy::routing::{Acceptance, CursorRanges, KeyLocation, Scatter, parse_cursor};
+use crate::proxy::routing::{CursorRanges, KeyLocation, Scatter, parse_cursor};
 
 /// The low bits of a cursor hold the server's cursor, and the bits above hold the shard. The result stays below 2^53 for any number of
 /// shards, because some clients parse cursors as floating-point numbers.
@@ -26,8 +25,8 @@ const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const ROLE: &[u8] = b"*1\r\n$4\r\nROLE\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
-impl Frontend<RedisShards> {
-    pub(super) fn handle_special(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
+impl Router {
+    pub fn handle_special(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
         match spec.route {
             Route::EveryShard(merge) => {
                 if spec.name == "script|load" {
@@ -41,45 +40,47 @@ impl Frontend<RedisShards> {
     }
 
     /// Accepts a connection command that this backend handles specially.
-    pub(super) fn handle_for_servers(
+    pub fn handle_for_servers(
         &mut self,
         id: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
-    ) -> Option<Acceptance> {
+    ) -> Result<(), Acceptance> {
         let refusal = match spec.id {
             CommandId::Quit => return self.await_earlier_messages(id),
-            _ if self.clients[id].is_resp2_subscriber()
+            _ if self.core.clients[id].is_resp2_subscriber()
                 && !matches!(spec.id, CommandId::Ping | CommandId::Reset | CommandId::Foreign) =>
             {
                 errors::only_listens(spec.name)
             }
             // The servers have functions and modules of their own.
-            CommandId::Function => return Some(self.handle_every_shard(id, spec, args, Merge::AllOk)),
-            CommandId::Module => return Some(self.send_to_shard(id, spec, args, None)),
+            CommandId::Function => return Err(self.handle_every_shard(id, spec, args, Merge::AllOk)),
+            CommandId::Module => return Err(self.send_to_shard(id, spec, args, None)),
             // Later requests will use other connections, and must not overtake earlier ones.
-            CommandId::Hello | CommandId::Reset if self.clients.wait_for_replies(id) => return Some(Acceptance::Later),
+            CommandId::Hello | CommandId::Reset if self.core.clients.wait_for_replies(id) => {
+                return Err(Acceptance::Later);
+            }
             CommandId::Hello => return self.handle_hello(id, args),
             CommandId::Select => return self.handle_select(id, args),
-            CommandId::SwapDb => return Some(self.handle_every_shard(id, spec, args, Merge::AllOk)),
+            CommandId::SwapDb => return Err(self.handle_every_shard(id, spec, args, Merge::AllOk)),
             CommandId::Reset => {
-                if let Some(later) = self.await_earlier_messages(id) {
-                    return Some(later);
-                }
-                self.leave_database(id);
-                self.unsubscribe_all(id);
-                return None;
+                self.await_earlier_messages(id)?;
+                self.backend.leave_database(&mut self.core, id);
+                self.backend.unsubscribe_all(&mut self.core, id);
+                return Ok(());
             }
             CommandId::Ping => return self.ping_subscriber(id, args),
             CommandId::Wait => WAIT_REFUSED.to_owned(),
             // The proxy can answer `ACL WHOAMI`, but has nothing else to report unless it has its own users.
-            CommandId::Acl if spec.own_name() != "whoami" && !self.has_users() => errors::not_through_proxy("acl"),
+            CommandId::Acl if spec.own_name() != "whoami" && !self.core.guard.has_users() => {
+                errors::not_through_proxy("acl")
+            }
             CommandId::Save => SAVE_REFUSED.to_owned(),
-            CommandId::Foreign => return Some(self.handle_subscription(id, spec, args)),
-            _ => return None,
+            CommandId::Foreign => return Err(self.handle_subscription(id, spec, args)),
+            _ => return Ok(()),
         };
-        self.env.stats().answered_locally.add(1);
-        Some(self.reject(id, &refusal))
+        self.core.env.stats().answered_locally.add(1);
+        Err(self.reject(id, &refusal))
     }
 
     fn handle_blocking(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Acceptance {
@@ -87,11 +88,11 @@ impl Frontend<RedisShards> {
             Ok(location) => location,
             Err(acceptance) => return acceptance,
         };
-        if self.clients.wait_for_replies(id) {
+        if self.core.clients.wait_for_replies(id) {
             return Acceptance::Later;
         }
         let request = self.prepare(id, spec, args.bytes(), None);
-        self.block(request);
+        self.core.block(request);
         self.enqueue(request, location);
         Acceptance::Accepted
     }
@@ -133,45 +134,29 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Accepts `HELLO`. Returns `None`, leaving it to the frontend, if the servers support what it asks for.
-    fn handle_hello(&mut self, id: ClientId, args: Args<'_>) -> Option<Acceptance> {
-        let client = &self.clients[id];
+    /// Accepts `HELLO`. Returns `Ok`, leaving it to the frontend, if the servers support what it asks for.
+    fn handle_hello(&mut self, id: ClientId, args: Args<'_>) -> Result<(), Acceptance> {
+        let client = &self.core.clients[id];
         if args.len() == 1 || args.get(1) != b"3" || client.session.resp3() {
-            return None;
+            return Ok(());
         }
-        let refusal = match self.backend.resp3_support(&self.env, &mut self.actions) {
-            Some(Ok(())) => None,
-            Some(Err(text)) => Some(text),
+        let support = match self.backend.resp3_support(&self.core.env, &mut self.core.actions) {
+            Some(support) => support,
             None => {
-                if let Some(postponed) = self.postpone_within(id, self.env.settings().limits.request_deadline) {
-                    return Some(postponed);
-                }
-                Some(errors::not_sent("no server could be asked whether it speaks RESP3"))
+                self.core.postpone_within(id, self.core.env.settings().limits.request_deadline)?;
+                Err(errors::not_sent("no server could be asked whether it speaks RESP3"))
             }
         };
-        self.clients[id].stop_waiting();
-        refusal.map(|text| {
-            self.env.stats().answered_locally.add(1);
+        self.core.clients[id].stop_waiting();
+        support.map_err(|text| {
+            self.core.env.stats().answered_locally.add(1);
             self.reject(id, &text)
         })
     }
 
-    /// Disconnects the RESP3 clients that need a server without RESP3 support.
-    pub(super) fn close_resp3_clients(&mut self) {
-        for client in std::mem::take(&mut self.backend.unserved_resp3) {
-            if self.clients.find(client).is_some() {
-                tracing::warn!(
-                    client = client.serial,
-                    "client disconnected: it uses RESP3, which a new leader does not support"
-                );
-                self.clients.close_at_once(client.id);
-            }
-        }
-    }
-
     /// Handles a command that is not in the table. Returns its row, unless the request was postponed or refused.
     #[cold]
-    pub(super) fn handle_unknown(
+    pub fn handle_unknown(
         &mut self,
         id: ClientId,
         args: Args<'_>,
@@ -179,8 +164,8 @@ impl Frontend<RedisShards> {
     ) -> Result<&'static CommandSpec, Acceptance> {
         let handling = match error {
             CommandError::UnknownCommand => {
-                let lane = self.backend.lookup_lane(&self.env);
-                self.backend.learned.handling(args, lane, &mut self.backend.links, &self.env)
+                let lane = self.backend.lookup_lane(&self.core.env);
+                self.backend.learned.handling(args, lane, &mut self.backend.links, &self.core.env)
             }
             _ => Handling::Absent,
         };
@@ -188,10 +173,10 @@ impl Frontend<RedisShards> {
         let refusal = match handling {
             Handling::Row(spec, keys) if keys == Keys::Known || self.backend.order.len() <= 1 => return Ok(spec),
             Handling::Asked => {
-                self.backend.learned.wait(self.clients.reference(id));
+                self.backend.learned.wait(self.core.clients.reference(id));
                 return Err(Acceptance::Later);
             }
-            Handling::Unasked => return Err(self.clients.postpone(id)),
+            Handling::Unasked => return Err(self.core.clients.postpone(id)),
             Handling::Absent | Handling::Container => {
                 return Err(self.refuse_unresolved(id, args, error));
             }
@@ -201,6 +186,36 @@ impl Frontend<RedisShards> {
             Handling::Refused => errors::not_through_proxy(&name()),
         };
         Err(self.refuse_known(id, &refusal))
+    }
+}
+
+impl RedisShards {
+    /// Disconnects the RESP3 clients that need a server without RESP3 support.
+    pub(super) fn close_resp3_clients(&mut self, core: &mut Core) {
+        for client in std::mem::take(&mut self.unserved_resp3) {
+            if core.clients.find(client).is_some() {
+                tracing::warn!(
+                    client = client.serial,
+                    "client disconnected: it uses RESP3, which a new leader does not support"
+                );
+                core.clients.close_at_once(client.id);
+            }
+        }
+    }
+
+    /// The position in `order` of the shard that a cursor selects.
+    fn rank_of(&self, cursor: u64) -> Option<usize> {
+        self.order.iter().position(|shard| cursor == 0 || tagged(*shard, 0) >> CURSOR_BITS == cursor >> CURSOR_BITS)
+    }
+
+    /// Loads a script on the replicas too, because scripts are not replicated since Redis 7.
+    fn load_at_replicas(&mut self, command: &[u8]) {
+        let replicas = self.order.iter().flat_map(|shard| &self.shards[*shard].replicas);
+        for replica in replicas.copied().collect::<Vec<_>>() {
+            if let Some(lane) = self.lane_of(replica, false) {
+                self.links.writer(lane).put(command, AnswerTo::Nothing, 1);
+            }
+        }
     }
 }
 
@@ -222,23 +237,6 @@ impl CursorRanges for RedisShards {
             0 => Some(self.next_range(start).unwrap_or(0)),
             _ if returned >> CURSOR_BITS == 0 => Some(tagged(self.order[self.rank_of(start)?], returned)),
             _ => None,
-        }
-    }
-}
-
-impl RedisShards {
-    /// The position in `order` of the shard that a cursor selects.
-    fn rank_of(&self, cursor: u64) -> Option<usize> {
-        self.order.iter().position(|shard| cursor == 0 || tagged(*shard, 0) >> CURSOR_BITS == cursor >> CURSOR_BITS)
-    }
-
-    /// Loads a script on the replicas too, because scripts are not replicated since Redis 7.
-    fn load_at_replicas(&mut self, command: &[u8]) {
-        let replicas = self.order.iter().flat_map(|shard| &self.shards[*shard].replicas);
-        for replica in replicas.copied().collect::<Vec<_>>() {
-            if let Some(lane) = self.lane_of(replica, false) {
-                self.links.writer(lane).put(command, AnswerTo::Nothing, 1);
-            }
         }
     }
 }

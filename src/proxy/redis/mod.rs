@@ -1,6 +1,7 @@
 //! The backend for shards that are groups of Redis servers: decides which server gets a request, and handles the replies.
 //!
-//! It is the alternative to [`raft`](crate::proxy::forward), which talks to Pontoon's own nodes, and it is simpler: writes have no write ID to retry
+//! It may use `leaders` and the folders below it. It is the alternative to [`forward`](crate::proxy::forward), which
+//! talks to Pontoon's own nodes, and it is simpler: writes have no write ID to retry
 //! with, slots do not migrate, and a request is forwarded with the bytes that its client sent.
 //!
 //! A request is appended to the output buffer of its shard's connection (`route`). Replies come back in FIFO order (`link`, `replies`). One
@@ -38,14 +39,13 @@ mod undeclared;
 mod waits;
 
 pub use self::group::roles::{Choice, NamedServer, Seen, ServerRole, choose, run_of_info};
+pub use self::link::Stage;
 pub use self::refusal::refuses_connection;
-
-use std::fmt::Debug;
 
 use self::databases::Databases;
 use self::group::{Server, Shard};
 use self::learned::LearnedCommands;
-use self::link::{AnswerTo, Link, Links, Stage};
+use self::link::{AnswerTo, Link, Links};
 use self::request::{RedisClient, RedisRequest};
 use self::subscriptions::Subscriptions;
 use crate::cluster::readiness::Reach;
@@ -55,12 +55,11 @@ use crate::protocol::command::{CommandError, CommandId, CommandSpec, Flag, Merge
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::request::Args;
-use crate::proxy::clients::{Answer, Outbox, RequestKey};
-use crate::proxy::frontend::{Frontend, Merged};
-use crate::proxy::process::{ClientId, ClientRef, Settings, ShardIndex, WorkerStats};
+use crate::proxy::clients::{Answer, BackendState, Outbox, RequestKey};
+use crate::proxy::leaders::{Connections, LinkError};
+use crate::proxy::process::{ClientId, ClientRef, NodeIndex, Settings, ShardIndex, WaitedFor, WorkerStats};
 use crate::proxy::routing::{
-    Acceptance, Backend, BackendStats, ExternalServers, FanOut, ShardMap, SplitPlan, Subscribers, Supported, TickRate,
-    Unsupported,
+    Backend, BackendStats, ExternalServers, FanOut, ShardMap, SplitPlan, Supported, TickRate, Unsupported,
 };
 use crate::random::Random;
 use crate::topology::{SLOT_COUNT, ShardName, Slot};
@@ -68,8 +67,8 @@ use crate::topology::{SLOT_COUNT, ShardName, Slot};
 const NO_LINK: usize = usize::MAX;
 const NO_OWNER: u16 = u16::MAX;
 
-/// One worker's frontend, with groups of Redis servers as its backend.
-pub type RedisFrontend = Frontend<RedisShards>;
+type Core = crate::proxy::clients::Core<RedisShards>;
+type Router = crate::proxy::routing::Router<RedisShards>;
 type Client = crate::proxy::clients::Client<RedisShards>;
 type Clients = crate::proxy::clients::ClientTable<RedisShards>;
 type Request = crate::proxy::clients::Request<RedisShards>;
@@ -85,7 +84,7 @@ pub struct RedisShards {
     order: Vec<usize>,
     shards: Vec<Shard>,
     servers: Vec<Server>,
-    links: Links,
+    pub(in crate::proxy) links: Links,
     learned: LearnedCommands,
     /// When the current version of the file was applied.
     followed: Moment,
@@ -99,7 +98,7 @@ pub struct RedisShards {
     had_replica_reads: bool,
     next_sequence: u64,
     no_output: Outbox,
-    /// Whether `settle` has to review the groups.
+    /// Whether the groups have to be reviewed in this turn.
     recheck: bool,
 }
 
@@ -151,13 +150,18 @@ impl BackendStats for RedisShards {
     }
 }
 
-impl Backend for RedisShards {
+impl BackendState for RedisShards {
     type Client = RedisClient;
     type Request = RedisRequest;
+
+    fn waited_for(&self, _: &Core, request: &Request, reply_bytes: usize) -> (WaitedFor, Option<ShardName>) {
+        (WaitedFor::by_kind(request, reply_bytes), Some(self.shard_name(request.shard).clone()))
+    }
+}
+
+impl Backend for RedisShards {
     type FanOut = Supported;
     type CrossShard = Unsupported;
-    type Subscribers = Supported;
-    type PubSub = Unsupported;
     type ExternalServers = Supported;
 
     fn new(settings: &Settings, _: Moment) -> Self {
@@ -185,30 +189,16 @@ impl Backend for RedisShards {
         self.subscriptions.memory_bytes()
     }
 
+    fn is_subscriber(client: &RedisClient) -> bool {
+        client.topics.is_some()
+    }
+
+    fn may_listen(&self, core: &Core, client: ClientId, rights: &Rights) -> bool {
+        self.subscriptions.are_allowed(client, &core.clients[client], &core.requests, rights)
+    }
+
     fn new_client(&self) -> RedisClient {
         RedisClient::default()
-    }
-
-    fn handle_unresolved(
-        frontend: &mut RedisFrontend,
-        client: ClientId,
-        args: Args<'_>,
-        error: CommandError,
-    ) -> Result<&'static CommandSpec, Acceptance> {
-        frontend.handle_unknown(client, args, error)
-    }
-
-    fn take(frontend: &mut RedisFrontend, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
-        frontend.handle_special(client, spec, args)
-    }
-
-    fn handle_connection(
-        frontend: &mut RedisFrontend,
-        client: ClientId,
-        spec: &'static CommandSpec,
-        args: Args<'_>,
-    ) -> Option<Acceptance> {
-        frontend.handle_for_servers(client, spec, args)
     }
 
     fn fill_transaction(request: &mut Request, transaction: Vec<u8>) {
@@ -216,47 +206,42 @@ impl Backend for RedisShards {
     }
 
     #[inline]
-    fn enqueue(frontend: &mut RedisFrontend, key: RequestKey, _many: bool) {
-        let request = &mut frontend.requests[key];
-        request.backend.sequence = frontend.backend.next_sequence;
-        frontend.backend.next_sequence += 1;
+    fn enqueue(&mut self, core: &mut Core, key: RequestKey, _many: bool) {
+        let request = &mut core.requests[key];
+        request.backend.sequence = self.next_sequence;
+        self.next_sequence += 1;
         match request.answer {
             Answer::Watch(_) | Answer::Block => (request.backend.own, request.level) = (true, ReadLevel::Strong),
-            Answer::Exec(_) => frontend.clients[request.client].backend.watching = false,
+            Answer::Exec(_) => core.clients[request.client].backend.watching = false,
             _ => {}
         }
         if request.fallback.is_some() {
-            frontend.prepare_fallback(key);
+            self.prepare_fallback(core, key);
         }
-        let request = &frontend.requests[key];
+        let request = &core.requests[key];
         let client = request.client;
-        let is_ordered =
-            if request.write { frontend.backend.had_replica_reads } else { request.level == ReadLevel::Any };
+        let is_ordered = if request.write { self.had_replica_reads } else { request.level == ReadLevel::Any };
         if is_ordered {
-            frontend.keep_read_order(key);
+            self.keep_read_order(core, key);
         }
-        if frontend.backend.had_special_routing && frontend.clients[client].backend.has_special_routing {
-            return frontend.enqueue_specially(key);
+        if self.had_special_routing && core.clients[client].backend.has_special_routing {
+            return self.enqueue_specially(core, key);
         }
-        frontend.dispatch(key);
+        self.dispatch(core, key);
     }
 
-    fn gather(frontend: &mut RedisFrontend, parent: RequestKey) -> Option<Merged> {
-        (!frontend.continue_scan(parent)).then(|| frontend.merge_parts(parent, |_| true))
+    fn end_wait(&mut self, core: &mut Core, client: ClientId, how: CancelHow) {
+        self.end_own_wait(core, client, how);
     }
 
-    fn end_wait(frontend: &mut RedisFrontend, client: ClientId, how: CancelHow) {
-        frontend.end_own_wait(client, how);
+    fn withdraw(&mut self, core: &mut Core, request: RequestKey) {
+        self.withdraw_request(core, request);
     }
 
-    fn withdraw(frontend: &mut RedisFrontend, request: RequestKey) {
-        frontend.withdraw_request(request);
-    }
-
-    fn client_leaves(frontend: &mut RedisFrontend, client: ClientId) {
-        frontend.leave_own(client);
-        frontend.unsubscribe_all(client);
-        frontend.leave_database(client);
+    fn client_leaves(&mut self, core: &mut Core, client: ClientId) {
+        self.leave_own(core, client);
+        self.unsubscribe_all(core, client);
+        self.leave_database(core, client);
     }
 
     #[inline]
@@ -264,31 +249,31 @@ impl Backend for RedisShards {
         self.recheck
     }
 
-    fn run_deferred(frontend: &mut RedisFrontend) {
+    fn run_deferred(&mut self, core: &mut Core) {
         // The I/O shell closes them with the next batch of actions, before it reads from them again.
-        frontend.backend.links.remove_closed();
-        if std::mem::take(&mut frontend.backend.recheck) {
-            (0..frontend.backend.shards.len()).for_each(|shard| frontend.review(shard));
-            frontend.env.stats().ready.set(u64::from(frontend.is_ready()));
+        self.links.remove_closed();
+        if std::mem::take(&mut self.recheck) {
+            (0..self.shards.len()).for_each(|shard| self.review(core, shard));
+            core.env.stats().ready.set(u64::from(self.is_ready()));
         }
-        frontend.close_resp3_clients();
+        self.close_resp3_clients(core);
     }
 
     /// Polls the servers and reconnects.
-    fn tick(frontend: &mut RedisFrontend) {
-        frontend.tick_servers();
-        frontend.tick_feeds();
-        frontend.forget_databases();
-        frontend.backend.recheck |= frontend.backpressure.waiting().0 > 0;
+    fn tick(&mut self, core: &mut Core) {
+        self.tick_servers(core);
+        self.tick_feeds(core);
+        self.forget_databases(core);
+        self.recheck |= core.backpressure.waiting().0 > 0;
     }
 
-    fn expire(frontend: &mut RedisFrontend) {
-        frontend.backend.recheck = true;
-        frontend.expire_requests();
+    fn expire(&mut self, core: &mut Core) {
+        self.recheck = true;
+        self.expire_requests(core);
     }
 
-    fn tick_rate(frontend: &RedisFrontend) -> TickRate {
-        if frontend.backpressure.waiting().0 > 0 { TickRate::Fast } else { TickRate::Normal }
+    fn tick_rate(&self, core: &Core) -> TickRate {
+        if core.backpressure.waiting().0 > 0 { TickRate::Fast } else { TickRate::Normal }
     }
 }
 
@@ -303,19 +288,9 @@ impl FanOut<RedisShards> for Supported {
         backend.is_ready()
     }
 
-    fn ask_all(self, frontend: &mut RedisFrontend, parent: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
-        frontend.ask_shards(parent, spec, command);
-        frontend.hurry_parts(parent);
-    }
-}
-
-impl Subscribers<RedisShards> for Supported {
-    fn is_subscriber(self, frontend: &RedisFrontend, client: ClientId) -> bool {
-        frontend.clients[client].backend.topics.is_some()
-    }
-
-    fn may_listen(self, frontend: &RedisFrontend, client: ClientId, rights: &Rights) -> bool {
-        frontend.backend.subscriptions.are_allowed(client, &frontend.clients[client], &frontend.requests, rights)
+    fn ask_all(self, router: &mut Router, parent: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
+        router.ask_shards(parent, spec, command);
+        router.backend.hurry_parts(&mut router.core, parent);
     }
 }
 
@@ -328,14 +303,52 @@ impl ExternalServers<RedisShards> for Supported {
 
     /// A replica could get a write from its leader before it answers an earlier read.
     #[inline]
-    fn could_overtake(self, frontend: &RedisFrontend, client: ClientId, spec: &CommandSpec) -> bool {
-        frontend.backend.had_replica_reads
+    fn could_overtake(self, router: &Router, client: ClientId, spec: &CommandSpec) -> bool {
+        router.backend.had_replica_reads
             && (spec.is_write() || spec.id == CommandId::Exec)
-            && frontend.requests.find(frontend.clients[client].backend.last_replica_read).is_some()
+            && router.core.requests.find(router.core.clients[client].backend.last_replica_read).is_some()
     }
 
-    fn session_changed(self, frontend: &mut RedisFrontend, client: ClientId) {
-        frontend.release_own_if_unused(client);
-        frontend.update_special_routing(client);
+    fn session_changed(self, router: &mut Router, client: ClientId) {
+        router.backend.release_own_if_unused(&mut router.core, client);
+        router.backend.update_special_routing(&mut router.core, client);
+    }
+}
+
+impl Connections for RedisShards {
+    fn connected(&mut self, core: &mut Core, link: NodeIndex) {
+        self.node_connected(core, link);
+    }
+
+    fn lost(&mut self, core: &mut Core, link: NodeIndex, reason: &LinkError) {
+        self.node_lost(core, link, reason);
+    }
+
+    fn renew(&mut self, core: &mut Core, link: NodeIndex) {
+        self.renew_link(core, link.at());
+    }
+
+    #[inline]
+    fn output(&self, link: NodeIndex) -> &Outbox {
+        self.links.get(link.at()).map_or(&self.no_output, |link| &link.outbox)
+    }
+
+    #[inline]
+    fn sent(&mut self, link: NodeIndex, count: usize, _: Moment) {
+        if let Some(link) = self.links.get_mut(link.at()) {
+            link.outbox.advance(count);
+        }
+    }
+
+    fn has_dirty(&self) -> bool {
+        self.links.has_dirty()
+    }
+
+    fn take_dirty(&mut self) -> Vec<NodeIndex> {
+        self.links.take_dirty()
+    }
+
+    fn reuse_dirty(&mut self, list: Vec<NodeIndex>) {
+        self.links.reuse_dirty(list);
     }
 }

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use super::RedisShards;
 use super::feeds::parse_message;
 use super::group::first_line;
 use super::link::Use;
 use super::subscriptions::SubscriptionKind;
+use super::{Core, RedisShards, Router};
 use crate::net::Moment;
 use crate::protocol::command::CommandSpec;
 use crate::protocol::errors;
@@ -14,11 +14,10 @@ use crate::protocol::internal::transaction::next_request;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{elements, integer, is_error};
 use crate::protocol::resp::request::Args;
-use crate::proxy::clients::{Actions, RequestKey, State, UNREAD_BYTES_MAX};
-use crate::proxy::frontend::Frontend;
+use crate::proxy::clients::{Acceptance, Actions, RequestKey, State, UNREAD_BYTES_MAX};
 use crate::proxy::leaders::LinkError;
 use crate::proxy::process::{ClientId, Env};
-use crate::proxy::routing::{Acceptance, ShardMap};
+use crate::proxy::routing::{Backend, ShardMap};
 use crate::topology::Slot;
 
 impl RedisShards {
@@ -56,9 +55,128 @@ impl RedisShards {
         }
         is_confirmed
     }
+
+    /// Answers the subscribe requests that all reachable groups have confirmed.
+    fn answer_subscribers(&mut self, core: &mut Core) {
+        for shard in self.subscriptions.awaited_groups() {
+            while let Some((request, number)) = self.subscriptions.oldest(shard, &core.requests)
+                && request.is_none_or(|request| {
+                    self.is_confirmed(shard, number, core.requests[request].accepted_at, &core.env)
+                })
+            {
+                if let Some(request) = request {
+                    let id = core.requests[request].client;
+                    let reply = self.subscriptions.confirm_oldest(shard, id, &mut core.clients[id], &core.env);
+                    self.update_special_routing(core, id);
+                    core.answer_later(request, reply);
+                }
+                self.subscriptions.remove_oldest(shard, &mut self.links, core.env.now());
+            }
+        }
+    }
+
+    fn expire_subscribers(&mut self, core: &mut Core) {
+        for shard in self.subscriptions.awaited_groups() {
+            while let Some((Some(request), _)) = self.subscriptions.oldest(shard, &core.requests)
+                && core.requests[request].deadline.has_passed(core.env.now())
+            {
+                core.fail_later(request, &self.not_sent(&core.requests[request]));
+                // This removes the entry, whose request ID is no longer valid.
+                self.answer_subscribers(core);
+            }
+        }
+    }
+
+    /// Ends all of a client's subscriptions.
+    pub(super) fn unsubscribe_all(&mut self, core: &mut Core, id: ClientId) {
+        self.subscriptions.leave(id, &mut core.clients[id], &mut self.links, &core.env);
+    }
+
+    /// Disconnects the current and pending subscribers of sharded channels that moved to another group, so that they resubscribe there.
+    pub(super) fn end_moved_subscriptions(&mut self, core: &mut Core) {
+        let clients = self.subscriptions.subscribers_of_moved(self, &core.requests);
+        for client in clients {
+            core.clients.close_at_once(client);
+        }
+    }
+
+    /// Sends all subscriptions on a newly opened feed.
+    pub(super) fn begin_feed(&mut self, core: &mut Core, link: usize) {
+        let Some(shard) = self.subscriptions.feeds.shard_of(link) else { return };
+        self.end_gaps(core, shard);
+        self.subscriptions.resubscribe(shard, &mut self.links, core.env.now());
+        self.answer_subscribers(core);
+    }
+
+    /// Disconnects the subscribers of a group whose feed was down, because they may have missed messages.
+    fn end_gaps(&mut self, core: &mut Core, shard: usize) {
+        let mut subscribers = self.subscriptions.subscribers_in(shard);
+        subscribers.retain(|client| core.clients.close_at_once(*client));
+        if !subscribers.is_empty() {
+            let (shard, clients) = (&self.shards[shard].config.name, subscribers.len());
+            tracing::warn!(%shard, clients, "messages may have been missed: disconnecting subscribers so that they resubscribe");
+        }
+        core.env.stats().listeners_dismissed.add(subscribers.len() as u64);
+    }
+
+    /// Handles input that is not the reply to a request.
+    pub(super) fn receive_message(
+        &mut self,
+        core: &mut Core,
+        link: usize,
+        body: &[u8],
+        shared: Option<&Bytes>,
+    ) -> Result<(), LinkError> {
+        if self.links[link].usage != Use::Feed {
+            // An unsolicited error is the server's reason for closing the connection.
+            let reason = if is_error(body) { first_line(body) } else { "it answered what nobody asked".to_owned() };
+            return Err(LinkError::Socket(reason));
+        }
+        let Some((kind, name)) = parse_message(body) else {
+            self.subscriptions.receive_confirmation(link, body)?;
+            self.answer_subscribers(core);
+            return Ok(());
+        };
+        // Messages may still be in flight after the last unsubscribe.
+        let Some(subscribers) = self.subscriptions.subscribers(kind, name) else { return Ok(()) };
+        core.env.stats().messages.add(subscribers.len() as u64);
+        for &client in subscribers {
+            if core.clients.push(client, body, shared, core.env.now()) > UNREAD_BYTES_MAX {
+                tracing::warn!(
+                    client = core.clients[client].serial,
+                    "client disconnected: it does not read its messages"
+                );
+                core.clients.dismiss(client, core.env.stats());
+            }
+        }
+        Ok(())
+    }
+
+    /// Periodic work: opens, pings and closes feeds, and times out subscribe requests.
+    pub(super) fn tick_feeds(&mut self, core: &mut Core) {
+        core.env.stats().subscriptions.set(self.subscriptions.topic_count() as u64);
+        if self.subscriptions.topic_count() > 0 {
+            self.open_feeds(&core.env, &mut core.actions).into_iter().for_each(|shard| self.end_gaps(core, shard));
+            self.answer_subscribers(core);
+            self.expire_subscribers(core);
+        }
+        let is_unused = self.subscriptions.topic_count() == 0;
+        for (link, reason) in self.subscriptions.feeds.tick(is_unused, &mut self.links, &self.servers, &core.env) {
+            self.give_up_link(core, link, &reason);
+        }
+    }
+
+    /// Refuses a data command from a RESP2 subscriber.
+    pub(super) fn refuse_subscriber(&mut self, core: &mut Core, key: RequestKey) {
+        let (mut rest, mut spans) = (core.requests[key].body(), Vec::new());
+        let name = next_request(&mut rest, &mut spans).map(|request| Args::new(request, &spans).name());
+        let name = String::from_utf8_lossy(name.unwrap_or_default()).to_lowercase();
+        let error = format!("-{}\r\n", errors::only_listens(&name));
+        self.finish_with(core, key, error.into());
+    }
 }
 
-impl Frontend<RedisShards> {
+impl Router {
     /// Accepts `SUBSCRIBE` and related commands. Earlier requests are answered first, so that no message precedes the confirmation.
     pub(super) fn handle_subscription(
         &mut self,
@@ -66,7 +184,7 @@ impl Frontend<RedisShards> {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) -> Acceptance {
-        if self.clients.wait_for_replies(id) {
+        if self.core.clients.wait_for_replies(id) {
             return Acceptance::Later;
         }
         let kind = match spec.name.as_bytes()[0] {
@@ -77,28 +195,29 @@ impl Frontend<RedisShards> {
         if spec.name == kind.words()[0] {
             return self.subscribe(id, kind, spec, args);
         }
-        if let Some(later) = self.await_earlier_messages(id) {
+        if let Err(later) = self.await_earlier_messages(id) {
             return later;
         }
-        let (backend, env) = (&mut self.backend, &self.env);
-        let reply = backend.subscriptions.unsubscribe(id, &mut self.clients[id], kind, args, &mut backend.links, env);
-        self.update_special_routing(id);
-        self.env.stats().answered_locally.add(1);
+        let (backend, env) = (&mut self.backend, &self.core.env);
+        let reply =
+            backend.subscriptions.unsubscribe(id, &mut self.core.clients[id], kind, args, &mut backend.links, env);
+        self.backend.update_special_routing(&mut self.core, id);
+        self.core.env.stats().answered_locally.add(1);
         self.reply_unless_muted(id, |out| out.extend_from_slice(&reply));
         Acceptance::Accepted
     }
 
-    /// Delays an unsubscribe until the messages that the client published have arrived. They come on the feeds, which replies can
-    /// overtake. Returns `None` if the request can run now.
-    pub(super) fn await_earlier_messages(&mut self, id: ClientId) -> Option<Acceptance> {
-        let client = &self.clients[id];
-        if client.backend.topics.is_some() && client.session.resp3() && self.clients.wait_for_replies(id) {
-            return Some(Acceptance::Later);
+    /// Delays an unsubscribe until the messages that the client published have arrived. They come on the feeds, which replies can overtake.
+    pub(super) fn await_earlier_messages(&mut self, id: ClientId) -> Result<(), Acceptance> {
+        let client = &self.core.clients[id];
+        if client.backend.topics.is_none() || !client.session.resp3() {
+            return Ok(());
         }
-        let (backend, client) = (&mut self.backend, &mut self.clients[id]);
-        let own = client.backend.topics.as_mut().filter(|_| client.session.resp3())?;
-        let is_passed = own.pass_barrier(&mut backend.subscriptions.feeds, &mut backend.links, self.env.now());
-        (!is_passed).then(|| self.clients.postpone(id))
+        self.core.clients.await_replies(id)?;
+        let own = self.core.clients[id].backend.topics.as_mut().expect("it is a subscriber");
+        let is_passed =
+            own.pass_barrier(&mut self.backend.subscriptions.feeds, &mut self.backend.links, self.core.env.now());
+        if is_passed { Ok(()) } else { Err(self.core.clients.postpone(id)) }
     }
 
     fn subscribe(
@@ -114,176 +233,58 @@ impl Frontend<RedisShards> {
         if is_sharded && owners.any(|owner| owner != first) {
             return self.refuse_cross_slot(id);
         }
-        self.publish_listener_bytes();
-        if let Err(error) = self.backend.subscriptions.admit(id, kind, args, self.memory.subscription_room_bytes()) {
+        self.core.memory.set_listener_bytes(self.backend.listener_bytes());
+        if let Err(error) = self.backend.subscriptions.admit(id, kind, args, self.core.memory.subscription_room_bytes())
+        {
             return self.reject(id, &error);
         }
         let request = self.allocate_request(id, spec, args.bytes().len());
-        (self.requests[request].state, self.requests[request].shard) = (State::Scattered, first);
+        (self.core.requests[request].state, self.core.requests[request].shard) = (State::Scattered, first);
         // Later commands may behave differently once the client is a subscriber.
-        self.await_answer(request);
-        let (request, shard) = (self.requests.id(request), is_sharded.then(|| first.at()));
-        self.backend.subscriptions.request(request, kind, args, shard, &mut self.backend.links, self.env.now());
-        self.backend.open_feeds(&self.env, &mut self.actions);
-        self.answer_subscribers();
+        self.core.await_answer(request);
+        let (request, shard) = (self.core.requests.id(request), is_sharded.then(|| first.at()));
+        self.backend.subscriptions.request(request, kind, args, shard, &mut self.backend.links, self.core.env.now());
+        self.backend.open_feeds(&self.core.env, &mut self.core.actions);
+        self.backend.answer_subscribers(&mut self.core);
         Acceptance::Accepted
     }
 
-    /// Answers the subscribe requests that all reachable groups have confirmed.
-    fn answer_subscribers(&mut self) {
-        for shard in self.backend.subscriptions.awaited_groups() {
-            while let Some((request, number)) = self.backend.subscriptions.oldest(shard, &self.requests)
-                && request.is_none_or(|request| {
-                    self.backend.is_confirmed(shard, number, self.requests[request].accepted_at, &self.env)
-                })
-            {
-                if let Some(request) = request {
-                    let id = self.requests[request].client;
-                    let reply = self.backend.subscriptions.confirm_oldest(shard, id, &mut self.clients[id], &self.env);
-                    self.update_special_routing(id);
-                    self.answer_later(request, reply);
-                }
-                self.backend.subscriptions.remove_oldest(shard, &mut self.backend.links, self.env.now());
-            }
-        }
-    }
-
-    fn expire_subscribers(&mut self) {
-        for shard in self.backend.subscriptions.awaited_groups() {
-            while let Some((Some(request), _)) = self.backend.subscriptions.oldest(shard, &self.requests)
-                && self.requests[request].deadline.has_passed(self.env.now())
-            {
-                self.fail_later(request, &self.backend.not_sent(&self.requests[request]));
-                // This removes the entry, whose request ID is no longer valid.
-                self.answer_subscribers();
-            }
-        }
-    }
-
-    /// Ends all of a client's subscriptions.
-    pub(super) fn unsubscribe_all(&mut self, id: ClientId) {
-        self.backend.subscriptions.leave(id, &mut self.clients[id], &mut self.backend.links, &self.env);
-    }
-
-    /// Disconnects the current and pending subscribers of sharded channels that moved to another group, so that they resubscribe there.
-    pub(super) fn end_moved_subscriptions(&mut self) {
-        let clients = self.backend.subscriptions.subscribers_of_moved(&self.backend, &self.requests);
-        for client in clients {
-            self.clients.close_at_once(client);
-        }
-    }
-
-    /// Sends all subscriptions on a newly opened feed.
-    pub(super) fn begin_feed(&mut self, link: usize) {
-        let Some(shard) = self.backend.subscriptions.feeds.shard_of(link) else { return };
-        self.end_gaps(shard);
-        self.backend.subscriptions.resubscribe(shard, &mut self.backend.links, self.env.now());
-        self.answer_subscribers();
-    }
-
-    /// Disconnects the subscribers of a group whose feed was down, because they may have missed messages.
-    fn end_gaps(&mut self, shard: usize) {
-        let mut subscribers = self.backend.subscriptions.subscribers_in(shard);
-        subscribers.retain(|client| self.clients.close_at_once(*client));
-        if !subscribers.is_empty() {
-            let (shard, clients) = (&self.backend.shards[shard].config.name, subscribers.len());
-            tracing::warn!(%shard, clients, "messages may have been missed: disconnecting subscribers so that they resubscribe");
-        }
-        self.env.stats().listeners_dismissed.add(subscribers.len() as u64);
-    }
-
-    /// Handles input that is not the reply to a request.
-    pub(super) fn receive_message(
-        &mut self,
-        link: usize,
-        body: &[u8],
-        shared: Option<&Bytes>,
-    ) -> Result<(), LinkError> {
-        if self.backend.links[link].usage != Use::Feed {
-            // An unsolicited error is the server's reason for closing the connection.
-            let reason = if is_error(body) { first_line(body) } else { "it answered what nobody asked".to_owned() };
-            return Err(LinkError::Socket(reason));
-        }
-        let Some((kind, name)) = parse_message(body) else {
-            self.backend.subscriptions.receive_confirmation(link, body)?;
-            self.answer_subscribers();
-            return Ok(());
-        };
-        // Messages may still be in flight after the last unsubscribe.
-        let Some(subscribers) = self.backend.subscriptions.subscribers(kind, name) else { return Ok(()) };
-        self.env.stats().messages.add(subscribers.len() as u64);
-        for &client in subscribers {
-            if self.clients.push(client, body, shared, self.env.now()) > UNREAD_BYTES_MAX {
-                tracing::warn!(
-                    client = self.clients[client].serial,
-                    "client disconnected: it does not read its messages"
-                );
-                self.clients.dismiss(client, self.env.stats());
-            }
-        }
-        Ok(())
-    }
-
-    /// Periodic work: opens, pings and closes feeds, and times out subscribe requests.
-    pub(super) fn tick_feeds(&mut self) {
-        self.env.stats().subscriptions.set(self.backend.subscriptions.topic_count() as u64);
-        if self.backend.subscriptions.topic_count() > 0 {
-            self.backend.open_feeds(&self.env, &mut self.actions).into_iter().for_each(|shard| self.end_gaps(shard));
-            self.answer_subscribers();
-            self.expire_subscribers();
-        }
-        let (backend, env) = (&mut self.backend, &self.env);
-        let is_unused = backend.subscriptions.topic_count() == 0;
-        for (link, reason) in backend.subscriptions.feeds.tick(is_unused, &mut backend.links, &backend.servers, env) {
-            self.give_up_link(link, &reason);
-        }
-    }
-
-    /// Corrects a server's reply to `PUBSUB NUMSUB` or `SHARDNUMSUB`, which counts each worker once. `None` for any other request.
-    #[inline(never)]
-    pub(super) fn recount_subscribers(&self, key: RequestKey, reply: &[u8]) -> Option<Vec<u8>> {
-        const NAME: &[u8] = b"\n$6\r\npubsub\r";
-        let mut request = self.requests[key].body();
-        request[memchr::memchr(b'\n', request)?..].get(..NAME.len()).filter(|name| name.eq_ignore_ascii_case(NAME))?;
-        let mut spans = Vec::new();
-        let args = Args::new(next_request(&mut request, &mut spans)?, &spans);
-        let is_sharded = args.is(1, "shardnumsub");
-        let pairs = elements(reply);
-        if !is_sharded && !args.is(1, "numsub") || pairs.len() != 2 * (args.len() - 2) {
-            return None;
-        }
-        let mut corrected = Vec::new();
-        let mut writer = ReplyWriter::new(&mut corrected, false);
-        writer.array(pairs.len());
-        for (channel, pair) in args.from(2).zip(pairs.chunks(2)) {
-            let hidden = self.env.process().hidden_subscribers.of(is_sharded, channel);
-            writer.bulk(channel);
-            writer.integer(integer(pair[1])?.saturating_add_unsigned(hidden));
-        }
-        Some(corrected)
-    }
-
-    /// Refuses a data command from a RESP2 subscriber.
-    pub(super) fn refuse_subscriber(&mut self, key: RequestKey) {
-        let (mut rest, mut spans) = (self.requests[key].body(), Vec::new());
-        let name = next_request(&mut rest, &mut spans).map(|request| Args::new(request, &spans).name());
-        let name = String::from_utf8_lossy(name.unwrap_or_default()).to_lowercase();
-        let error = format!("-{}\r\n", errors::only_listens(&name));
-        self.finish_with(key, error.into());
-    }
-
     /// Answers `PING` from a RESP2 subscriber.
-    pub(super) fn ping_subscriber(&mut self, id: ClientId, args: Args<'_>) -> Option<Acceptance> {
-        if !self.clients[id].is_resp2_subscriber() || args.len() > 2 {
-            return None;
+    pub(super) fn ping_subscriber(&mut self, id: ClientId, args: Args<'_>) -> Result<(), Acceptance> {
+        if !self.core.clients[id].is_resp2_subscriber() || args.len() > 2 {
+            return Ok(());
         }
-        self.env.stats().answered_locally.add(1);
+        self.core.env.stats().answered_locally.add(1);
         self.reply_unless_muted(id, |out| {
             let mut reply = ReplyWriter::new(out, false);
             reply.array(2);
             reply.bulk(b"pong");
             reply.bulk(if args.len() > 1 { args.get(1) } else { b"" });
         });
-        Some(Acceptance::Accepted)
+        Err(Acceptance::Accepted)
     }
+}
+
+/// Corrects a server's reply to `PUBSUB NUMSUB` or `SHARDNUMSUB`, which counts each worker once. `None` for any other request.
+#[inline(never)]
+pub(super) fn recount_subscribers(core: &Core, key: RequestKey, reply: &[u8]) -> Option<Vec<u8>> {
+    const NAME: &[u8] = b"\n$6\r\npubsub\r";
+    let mut request = core.requests[key].body();
+    request[memchr::memchr(b'\n', request)?..].get(..NAME.len()).filter(|name| name.eq_ignore_ascii_case(NAME))?;
+    let mut spans = Vec::new();
+    let args = Args::new(next_request(&mut request, &mut spans)?, &spans);
+    let is_sharded = args.is(1, "shardnumsub");
+    let pairs = elements(reply);
+    if !is_sharded && !args.is(1, "numsub") || pairs.len() != 2 * (args.len() - 2) {
+        return None;
+    }
+    let mut corrected = Vec::new();
+    let mut writer = ReplyWriter::new(&mut corrected, false);
+    writer.array(pairs.len());
+    for (channel, pair) in args.from(2).zip(pairs.chunks(2)) {
+        let hidden = core.env.process().hidden_subscribers.of(is_sharded, channel);
+        writer.bulk(channel);
+        writer.integer(integer(pair[1])?.saturating_add_unsigned(hidden));
+    }
+    Some(corrected)
 }

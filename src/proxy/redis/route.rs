@@ -3,6 +3,7 @@
 //! Invariant: a client's requests for a shard's leader are sent on its lanes in arrival order. Waiting (*parked*) requests are in one queue
 //! per shard, and nothing else is sent on a lane while that queue is non-empty.
 
+use crate::proxy::redis::Core;
 use std::borrow::Cow;
 
 use super::group::Server;
@@ -14,7 +15,6 @@ use crate::protocol::errors::{self, Cause};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::identity::CancelHow;
 use crate::proxy::clients::{Actions, Answer, RequestKey, State};
-use crate::proxy::frontend::Frontend;
 use crate::proxy::leaders::LinkError;
 use crate::proxy::process::{ClientId, Env, Outcome};
 
@@ -79,37 +79,35 @@ impl RedisShards {
         let is_backlogged = |link: &&Link| link.outbox.waiting_bytes() > env.settings().limits.link_bytes_max / 2;
         self.links.get(lane).filter(|_| !request.backend.own).filter(is_backlogged)
     }
-}
 
-impl Frontend<RedisShards> {
     /// Sends a request, or parks it.
     #[inline]
-    pub(super) fn dispatch(&mut self, key: RequestKey) {
-        let request = &self.requests[key];
-        let shard = &self.backend.shards[request.shard.at()];
+    pub(super) fn dispatch(&mut self, core: &mut Core, key: RequestKey) {
+        let request = &core.requests[key];
+        let shard = &self.shards[request.shard.at()];
         if request.is_for_any() && !shard.replicas.is_empty() {
-            return self.dispatch_to_replica(key);
+            return self.dispatch_to_replica(core, key);
         }
         if request.backend.own {
-            return self.dispatch_own(key);
+            return self.dispatch_own(core, key);
         }
         let lane = shard.lanes[usize::from(request.resp3)];
         if lane == NO_LINK || !shard.parked[request.queue()].is_empty() {
-            return self.park(key);
+            return self.park(core, key);
         }
-        if self.backend.links[lane].outbox.waiting_bytes() > self.env.settings().limits.link_bytes_max {
-            return self.park(key);
+        if self.links[lane].outbox.waiting_bytes() > core.env.settings().limits.link_bytes_max {
+            return self.park(core, key);
         }
-        self.send_on(lane, key);
+        self.send_on(core, lane, key);
     }
 
     /// Appends a request to a connection's output.
     #[inline]
-    pub(super) fn send_on(&mut self, lane: usize, key: RequestKey) {
-        let request = &mut self.requests[key];
+    pub(super) fn send_on(&mut self, core: &mut Core, lane: usize, key: RequestKey) {
+        let request = &mut core.requests[key];
         request.state = State::InFlight;
         request.backend.link = lane;
-        let link = self.backend.links.writer(lane);
+        let link = self.links.writer(lane);
         match &request.large {
             Some(large) => link.outbox.put_shared(large.clone()),
             None => link.outbox.put(&request.bytes),
@@ -118,182 +116,177 @@ impl Frontend<RedisShards> {
         link.due.push_back(Expected { due, replies: request.backend.replies, end: link.outbox.position() });
     }
 
-    fn dispatch_to_replica(&mut self, key: RequestKey) {
-        let request = &self.requests[key];
+    fn dispatch_to_replica(&mut self, core: &mut Core, key: RequestKey) {
+        let request = &core.requests[key];
         let resp3 = request.resp3;
-        let replicas = &self.backend.shards[request.shard.at()].replicas;
-        let server = replicas[(self.backend.rng.next() % replicas.len() as u64) as usize];
-        match self.backend.lane_of(server, resp3) {
-            Some(lane) => self.send_on(lane, key),
+        let replicas = &self.shards[request.shard.at()].replicas;
+        let server = replicas[(self.rng.next() % replicas.len() as u64) as usize];
+        match self.lane_of(server, resp3) {
+            Some(lane) => self.send_on(core, lane, key),
             None => {
-                self.backend.want_lane(server, resp3, &self.env, &mut self.actions);
-                self.requests[key].require_level(ReadLevel::Strong);
-                self.dispatch(key);
+                self.want_lane(server, resp3, &core.env, &mut core.actions);
+                core.requests[key].require_level(ReadLevel::Strong);
+                self.dispatch(core, key);
             }
         }
     }
 
     /// Queues a request until its shard's leader is available.
-    pub(super) fn park(&mut self, key: RequestKey) {
-        let request = &mut self.requests[key];
+    pub(super) fn park(&mut self, core: &mut Core, key: RequestKey) {
+        let request = &mut core.requests[key];
         request.state = State::Waiting;
         let (shard, resp3, client, cost) = (request.shard.at(), request.resp3, request.client, request.body().len());
-        self.backend.shards[shard].parked[request.queue()].push(key);
-        self.backpressure.add(&mut self.clients[client].backlog, 1, cost);
-        if let Some(leader) = self.backend.shards[shard].leader {
+        self.shards[shard].parked[request.queue()].push(key);
+        core.backpressure.add(&mut core.clients[client].backlog, 1, cost);
+        if let Some(leader) = self.shards[shard].leader {
             // A request that only waits for buffer space is retried on the next tick.
-            self.backend.want_lane(leader, resp3, &self.env, &mut self.actions);
-            if resp3 && !self.backend.servers[leader].supports_resp3() {
-                self.backend.unserved_resp3.push(self.clients.reference(client));
+            self.want_lane(leader, resp3, &core.env, &mut core.actions);
+            if resp3 && !self.servers[leader].supports_resp3() {
+                self.unserved_resp3.push(core.clients.reference(client));
             }
         }
     }
 
-    /// Updates the counters for a request that has left its wait queue.
-    pub(super) fn unpark(&mut self, key: RequestKey) {
-        let request = &mut self.requests[key];
-        let (client, cost) = (request.client, request.body().len());
-        let client = &mut self.clients[client];
-        client.backend.refused -= u32::from(std::mem::take(&mut request.backend.refused));
-        self.backpressure.remove(&mut client.backlog, cost);
-    }
-
     /// Removes a parked request from its queue.
-    pub(super) fn withdraw(&mut self, key: RequestKey) {
-        let request = &self.requests[key];
-        self.backend.shards[request.shard.at()].parked[request.queue()].retain(|other| *other != key);
-        self.unpark(key);
+    pub(super) fn withdraw_parked(&mut self, core: &mut Core, key: RequestKey) {
+        let request = &core.requests[key];
+        self.shards[request.shard.at()].parked[request.queue()].retain(|other| *other != key);
+        unpark(core, key);
     }
 
-    /// Dispatches a shard's parked requests in arrival order, once all listed answers are delivered.
-    pub(super) fn release_parked(&mut self, shard: usize) {
-        if self.has_answers() {
-            self.backend.recheck = true;
+    /// Dispatches a shard's parked requests in arrival order, once all listed answers are delivered. Those of an aborted pipeline fail.
+    pub(super) fn release_parked(&mut self, core: &mut Core, shard: usize) {
+        if core.has_answers() {
+            self.recheck = true;
             return;
         }
         for queue in 0..QUEUES {
-            let mut parked = std::mem::take(&mut self.backend.shards[shard].parked[queue]);
-            parked.sort_unstable_by_key(|key| self.requests[*key].backend.sequence);
+            let mut parked = std::mem::take(&mut self.shards[shard].parked[queue]);
+            parked.sort_unstable_by_key(|key| core.requests[*key].backend.sequence);
             let mut parked = parked.into_iter();
             for key in parked.by_ref() {
-                self.unpark(key);
-                self.dispatch(key);
+                unpark(core, key);
+                let request = &core.requests[key];
+                if core.clients[request.client].order.is_aborted() && !matches!(request.answer, Answer::Block) {
+                    self.fail(core, key, Outcome::TimedOut, &Cause::EarlierFailure.not_executed());
+                    continue;
+                }
+                self.dispatch(core, key);
                 // Requests on dedicated connections do not wait for each other.
-                if queue != OWN && !self.backend.shards[shard].parked[queue].is_empty() {
+                if queue != OWN && !self.shards[shard].parked[queue].is_empty() {
                     break;
                 }
             }
             // If one was parked again, the rest queue behind it.
-            self.backend.shards[shard].parked[queue].extend(parked);
+            self.shards[shard].parked[queue].extend(parked);
         }
     }
 
     /// Handles the requests of a lost connection. Reads are retried. Writes that the server may have received fail with an unknown outcome.
-    pub(super) fn recover_lost(&mut self, key: usize) {
-        let link = &mut self.backend.links[key];
+    pub(super) fn recover_lost(&mut self, core: &mut Core, key: usize) {
+        let link = &mut self.links[key];
         let (due, pending) = (std::mem::take(&mut link.due), std::mem::take(&mut link.pending));
         let (sent, usage, server) = (link.outbox.sent_position(), link.usage, link.server);
         link.outbox.clear();
         link.input = Vec::new();
         if let Use::Own(Some(client)) = usage {
-            self.lose_own(client, key);
+            lose_own(core, client, key);
         }
         if usage == Use::Feed {
-            self.backend.subscriptions.feeds.remove(key);
+            self.subscriptions.feeds.remove(key);
         }
-        self.give_up_overtaken(due.iter(), sent);
+        self.give_up_overtaken(core, due.iter(), sent);
         for expected in due {
             if let AnswerTo::Layout(number) = expected.due {
-                self.backend.learned.cancel(number, &mut self.clients);
+                self.learned.cancel(number, &mut core.clients);
             }
             let AnswerTo::Request(id) = expected.due else { continue };
-            let Some(key) = self.requests.find(id) else { continue };
-            let request = &self.requests[key];
+            let Some(key) = core.requests.find(id) else { continue };
+            let request = &core.requests[key];
             let may_be_done = request.write && expected.end <= sent;
             if may_be_done || request.is_guarded() {
-                self.give_up(key, if may_be_done { Outcome::Unknown } else { Outcome::TimedOut });
+                self.give_up(core, key, if may_be_done { Outcome::Unknown } else { Outcome::TimedOut });
             } else {
-                self.repeat(key, server);
+                self.repeat(core, key, server);
             }
         }
         for request in pending {
-            self.park(request);
+            self.park(core, request);
         }
     }
 
     /// Retries a read, or a request that was certainly not executed.
-    pub(super) fn repeat(&mut self, key: RequestKey, server: usize) {
-        self.env.stats().repeats.add(1);
-        if self.requests[key].is_for_any() {
-            self.backend.mark_unfit(server, &self.env);
-            let shard = self.requests[key].shard.at();
-            self.backend.shards[shard].replicas.retain(|it| *it != server);
-            return self.dispatch(key);
+    pub(super) fn repeat(&mut self, core: &mut Core, key: RequestKey, server: usize) {
+        core.env.stats().repeats.add(1);
+        if core.requests[key].is_for_any() {
+            self.mark_unfit(server, &core.env);
+            let shard = core.requests[key].shard.at();
+            self.shards[shard].replicas.retain(|it| *it != server);
+            return self.dispatch(core, key);
         }
-        self.park(key);
-        self.backend.recheck = true;
+        self.park(core, key);
+        self.recheck = true;
     }
 
     /// Parks a refused request ahead of all later ones, which the server may refuse too.
-    pub(super) fn park_refused(&mut self, key: RequestKey) {
-        let client = self.requests[key].client;
-        self.park(key);
-        self.requests[key].backend.refused = true;
-        self.clients[client].backend.refused += 1;
+    pub(super) fn park_refused(&mut self, core: &mut Core, key: RequestKey) {
+        let client = core.requests[key].client;
+        self.park(core, key);
+        core.requests[key].backend.refused = true;
+        core.clients[client].backend.refused += 1;
     }
 
     /// Fails a client's refused requests that came before an executed one, because a retry would execute them out of order.
-    pub(super) fn fail_overtaken(&mut self, client: ClientId, shard: usize, sequence: u64) {
-        let parked = self.backend.shards[shard].parked.iter().flatten().copied();
+    pub(super) fn fail_overtaken(&mut self, core: &mut Core, client: ClientId, shard: usize, sequence: u64) {
+        let parked = self.shards[shard].parked.iter().flatten().copied();
         let overtaken = parked.filter(|key| {
-            let request = &self.requests[*key];
+            let request = &core.requests[*key];
             request.client == client && request.backend.refused && request.backend.sequence < sequence
         });
         for key in overtaken.collect::<Vec<_>>() {
-            self.withdraw(key);
-            self.fail(key, Outcome::TimedOut, &Cause::Overtaken.not_executed());
+            self.withdraw_parked(core, key);
+            self.fail(core, key, Outcome::TimedOut, &Cause::Overtaken.not_executed());
         }
     }
 
     /// Fails a request that has left its queue. A reply that arrives later is ignored.
-    pub(super) fn give_up(&mut self, key: RequestKey, outcome: Outcome) {
-        let request = &self.requests[key];
+    pub(super) fn give_up(&mut self, core: &mut Core, key: RequestKey, outcome: Outcome) {
+        let request = &core.requests[key];
         let in_flight = request.state == State::InFlight;
         let text = match outcome {
             Outcome::Unknown => errors::OUTCOME_UNKNOWN.into(),
             _ if in_flight && !request.write => errors::READ_TIMED_OUT.into(),
-            _ if self.backend.backlogged_lane(key, &self.requests, &self.env).is_some() => {
+            _ if self.backlogged_lane(key, &core.requests, &core.env).is_some() => {
                 Cause::FullLink.not_executed().into()
             }
-            _ => Cow::from(self.backend.not_sent(request)),
+            _ => Cow::from(self.not_sent(request)),
         };
-        self.fail(key, outcome, &text);
+        self.fail(core, key, outcome, &text);
     }
 
-    pub(super) fn fail(&mut self, key: RequestKey, outcome: Outcome, text: &str) {
-        self.count_answer(key, outcome, 0);
-        self.finish_with(key, format!("-{text}\r\n").into());
+    pub(super) fn fail(&mut self, core: &mut Core, key: RequestKey, outcome: Outcome, text: &str) {
+        self.count_answer(core, key, outcome, 0);
+        self.finish_with(core, key, format!("-{text}\r\n").into());
     }
 
-    pub(super) fn expire_requests(&mut self) {
-        let overdue = self.requests.select(|request| {
+    pub(super) fn expire_requests(&mut self, core: &mut Core) {
+        let overdue = core.requests.select(|request| {
             let waits = matches!(request.state, State::Waiting | State::InFlight);
             let blocks = request.state == State::InFlight && matches!(request.answer, Answer::Block);
-            waits && !blocks && request.deadline.has_passed(self.env.now())
+            waits && !blocks && request.deadline.has_passed(core.env.now())
         });
-        let overdue: Vec<u64> = overdue.into_iter().map(|key| self.requests.id(key)).collect();
+        let overdue: Vec<u64> = overdue.into_iter().map(|key| core.requests.id(key)).collect();
         for id in overdue {
-            let Some(key) =
-                self.requests.find(id).filter(|key| !self.backend.is_coming(*key, &self.requests, &self.env))
+            let Some(key) = core.requests.find(id).filter(|key| !self.is_coming(*key, &core.requests, &core.env))
             else {
                 continue;
             };
-            let request = &self.requests[key];
+            let request = &core.requests[key];
             let (own, client) = (request.backend.own, request.client);
             // A blocking command waits for a server as long as it would wait for an element.
-            if let Some(is_over) = super::waits::is_over(request, &self.env) {
+            if let Some(is_over) = super::waits::is_over(request, &core.env) {
                 if is_over {
-                    self.end_own_wait(client, CancelHow::Timeout);
+                    self.end_own_wait(core, client, CancelHow::Timeout);
                 }
                 continue;
             }
@@ -302,123 +295,132 @@ impl Frontend<RedisShards> {
                 _ => Outcome::TimedOut,
             };
             if request.state == State::Waiting {
-                self.withdraw_anywhere(key);
+                self.withdraw_anywhere(core, key);
             }
-            self.give_up(key, outcome);
-            if own && let Some(link) = self.clients.get(client).and_then(|client| client.backend.own) {
-                self.give_up_link(link, &LinkError::Silent);
+            self.give_up(core, key, outcome);
+            if own && let Some(link) = core.clients.get(client).and_then(|client| client.backend.own) {
+                self.give_up_link(core, link, &LinkError::Silent);
             }
         }
     }
 
     /// Removes an abandoned request from its queue.
-    pub(super) fn withdraw_request(&mut self, key: RequestKey) {
-        if self.requests[key].state == State::Waiting {
-            self.withdraw_anywhere(key);
+    pub(super) fn withdraw_request(&mut self, core: &mut Core, key: RequestKey) {
+        if core.requests[key].state == State::Waiting {
+            self.withdraw_anywhere(core, key);
         }
     }
 
     /// Removes a waiting request from its shard's queue, or from the pending list of its dedicated connection.
-    pub(super) fn withdraw_anywhere(&mut self, key: RequestKey) {
-        let request = &self.requests[key];
-        let own = self.clients[request.client].backend.own.filter(|_| request.backend.own);
-        match own.and_then(|own| self.backend.links.get_mut(own)) {
+    pub(super) fn withdraw_anywhere(&mut self, core: &mut Core, key: RequestKey) {
+        let request = &core.requests[key];
+        let own = core.clients[request.client].backend.own.filter(|_| request.backend.own);
+        match own.and_then(|own| self.links.get_mut(own)) {
             Some(link) if link.pending.contains(&key) => link.pending.retain(|other| *other != key),
-            _ => self.withdraw(key),
+            _ => self.withdraw_parked(core, key),
         }
     }
 
     /// Sends a request on its client's dedicated connection, which is opened if needed.
-    fn dispatch_own(&mut self, key: RequestKey) {
-        let request = &self.requests[key];
+    fn dispatch_own(&mut self, core: &mut Core, key: RequestKey) {
+        let request = &core.requests[key];
         let (shard, client, resp3) = (request.shard.at(), request.client, request.resp3);
         let can_serve = |leader: &usize| {
-            self.backend.lane_of(*leader, false).is_some() && (!resp3 || self.backend.servers[*leader].supports_resp3())
+            self.lane_of(*leader, false).is_some() && (!resp3 || self.servers[*leader].supports_resp3())
         };
-        let Some(leader) = self.backend.shards[shard].leader.filter(can_serve) else { return self.park(key) };
+        let Some(leader) = self.shards[shard].leader.filter(can_serve) else { return self.park(core, key) };
         if matches!(request.answer, Answer::Exec(_)) {
-            return self.dispatch_guarded(key, leader);
+            return self.dispatch_guarded(core, key, leader);
         }
-        let own = self.clients[client].backend.own.filter(|own| {
-            self.backend.links.get(*own).is_some_and(|link| link.server == leader && link.stage != Stage::Closed)
+        let own = core.clients[client].backend.own.filter(|own| {
+            self.links.get(*own).is_some_and(|link| link.server == leader && link.stage != Stage::Closed)
         });
         let own = match own {
             Some(own) => own,
             None => {
                 // Keys that were watched on another connection are no longer guarded.
-                if let Some(other) = self.clients[client].backend.own {
-                    self.give_up_link(other, &LinkError::Moved);
+                if let Some(other) = core.clients[client].backend.own {
+                    self.give_up_link(core, other, &LinkError::Moved);
                 }
-                let idle = self.backend.servers[leader].idle[usize::from(resp3)].pop();
-                if idle.is_none() && !self.backend.servers[leader].may_open(resp3, self.env.now()) {
-                    return self.park(key);
+                let idle = self.servers[leader].idle[usize::from(resp3)].pop();
+                if idle.is_none() && !self.servers[leader].may_open(resp3, core.env.now()) {
+                    return self.park(core, key);
                 }
                 let own = idle.unwrap_or_else(|| {
-                    self.backend.open_link(leader, Use::Own(Some(client)), resp3, &self.env, &mut self.actions)
+                    self.open_link(leader, Use::Own(Some(client)), resp3, &core.env, &mut core.actions)
                 });
-                self.backend.links[own].usage = Use::Own(Some(client));
-                self.clients[client].backend.own = Some(own);
+                self.links[own].usage = Use::Own(Some(client));
+                core.clients[client].backend.own = Some(own);
                 own
             }
         };
-        if self.backend.links[own].stage == Stage::Open {
-            self.send_on(own, key);
+        if self.links[own].stage == Stage::Open {
+            self.send_on(core, own, key);
         } else {
-            self.backend.links[own].pending.push(key);
+            self.links[own].pending.push(key);
         }
     }
 
     /// Sends a transaction on the connection that watches its keys. Fails it if that connection does not go to the current leader.
-    fn dispatch_guarded(&mut self, key: RequestKey, leader: usize) {
-        let own = self.clients[self.requests[key].client].backend.own;
-        match own.and_then(|own| self.backend.links.get(own)) {
+    fn dispatch_guarded(&mut self, core: &mut Core, key: RequestKey, leader: usize) {
+        let own = core.clients[core.requests[key].client].backend.own;
+        match own.and_then(|own| self.links.get(own)) {
             Some(link) if link.server == leader && link.stage == Stage::Open => {
-                self.send_on(own.unwrap_or(NO_LINK), key)
+                self.send_on(core, own.unwrap_or(NO_LINK), key)
             }
             _ => {
-                self.finish_with(key, format!("-{}\r\n", errors::EXEC_UNGUARDED).into());
+                self.finish_with(core, key, format!("-{}\r\n", errors::EXEC_UNGUARDED).into());
                 if let Some(own) = own {
-                    self.give_up_link(own, &LinkError::Moved);
+                    self.give_up_link(core, own, &LinkError::Moved);
                 }
             }
         }
     }
 
     /// Returns a client's dedicated connection to the idle pool, or closes it.
-    pub(super) fn release_own(&mut self, client: ClientId) {
-        let client = &mut self.clients[client];
+    pub(super) fn release_own(&mut self, core: &mut Core, client: ClientId) {
+        let client = &mut core.clients[client];
         let Some(own) = client.backend.own.take() else { return };
         let watched = std::mem::take(&mut client.backend.watching);
-        let Some(link) = self.backend.links.get_mut(own) else { return };
-        let idle = &mut self.backend.servers[link.server].idle[usize::from(link.resp3)];
+        let Some(link) = self.links.get_mut(own) else { return };
+        let idle = &mut self.servers[link.server].idle[usize::from(link.resp3)];
         if link.is_usable() && link.due.is_empty() && idle.len() < IDLE_LINKS_MAX {
             link.usage = Use::Own(None);
             idle.push(own);
             if watched {
-                self.backend.links.writer(own).put_command(&["UNWATCH"], AnswerTo::Nothing);
+                self.links.writer(own).put_command(&["UNWATCH"], AnswerTo::Nothing);
             }
         } else {
-            self.give_up_link(own, &LinkError::Moved);
-        }
-    }
-
-    /// Handles the loss of a dedicated connection: the client's watched keys are no longer guarded.
-    fn lose_own(&mut self, id: ClientId, link: usize) {
-        let Some(client) = self.clients.get_mut(id).filter(|client| client.backend.own == Some(link)) else {
-            return;
-        };
-        client.backend.own = None;
-        if std::mem::take(&mut client.backend.watching) {
-            client.session.transaction_mut().watch_failed();
+            self.give_up_link(core, own, &LinkError::Moved);
         }
     }
 
     /// Closes the dedicated connections and feeds of a server that lost leadership.
-    pub(super) fn close_own_links(&mut self, server: Option<usize>) {
+    pub(super) fn close_own_links(&mut self, core: &mut Core, server: Option<usize>) {
         let Some(server) = server else { return };
         let is_of_clients = |usage| matches!(usage, Use::Own(_) | Use::Feed);
-        for key in self.backend.links.select(|link| link.server == server && is_of_clients(link.usage)) {
-            self.leave_own_link(key);
+        for key in self.links.select(|link| link.server == server && is_of_clients(link.usage)) {
+            self.leave_own_link(core, key);
         }
+    }
+}
+
+/// Updates the counters for a request that has left its wait queue.
+pub(super) fn unpark(core: &mut Core, key: RequestKey) {
+    let request = &mut core.requests[key];
+    let (client, cost) = (request.client, request.body().len());
+    let client = &mut core.clients[client];
+    client.backend.refused -= u32::from(std::mem::take(&mut request.backend.refused));
+    core.backpressure.remove(&mut client.backlog, cost);
+}
+
+/// Handles the loss of a dedicated connection: the client's watched keys are no longer guarded.
+fn lose_own(core: &mut Core, id: ClientId, link: usize) {
+    let Some(client) = core.clients.get_mut(id).filter(|client| client.backend.own == Some(link)) else {
+        return;
+    };
+    client.backend.own = None;
+    if std::mem::take(&mut client.backend.watching) {
+        client.session.transaction_mut().watch_failed();
     }
 }

@@ -3,15 +3,16 @@
 
 use bytes::Bytes;
 
-use super::backend::{Acceptance, Backend};
+use super::backend::Backend;
 use super::capabilities::Capabilities;
+use super::router::Router;
 use crate::protocol::command::CommandSpec;
 use crate::protocol::resp::request::Args;
-use crate::proxy::frontend::Frontend;
+use crate::proxy::clients::Acceptance;
 use crate::proxy::process::ClientId;
 use crate::topology::gates::ALL_KEYS_FROM;
 
-impl<B: Backend> Frontend<B> {
+impl<B: Backend> Router<B> {
     /// Whether there are several shards, and their coordinators support such requests.
     pub(super) fn coordinates_all_keys(&self) -> bool {
         self.backend.enabled_level() >= ALL_KEYS_FROM && self.backend.forwards_calls()

@@ -1,38 +1,23 @@
-//! The interface between the frontend and a kind of shard.
+//! The interface between the router and a kind of shard.
 //!
-//! Every backend implements three traits: [`ShardMap`] says where keys are, [`BackendStats`] reports on the backend, and [`Backend`]
-//! executes requests. What only some backends can do is in [`capabilities`](super::capabilities).
-//!
-//! [`Frontend`] is monomorphized for each backend type. The methods of [`Backend`] receive the frontend, which contains the backend,
-//! because a request needs state from both, and may be answered immediately.
+//! [`ShardMap`] says where keys are, [`BackendStats`] reports on the backend, and [`Backend`] executes requests. What only some backends
+//! can do is in [`capabilities`](super::capabilities). A backend borrows the [`Core`], and never delivers an answer itself.
 
-use std::fmt::Debug;
-
-use super::capabilities::{CrossShard, ExternalServers, FanOut, PubSub, Subscribers};
+use super::capabilities::{CrossShard, ExternalServers, FanOut};
 use super::route::KeyLocation;
 use crate::cluster::readiness::Reach;
 use crate::net::Moment;
+use crate::protocol::access::Rights;
 use crate::protocol::command::{CommandError, CommandSpec};
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::resp::request::Args;
-use crate::proxy::clients::{Misplaced, Request, RequestKey};
-use crate::proxy::frontend::{Frontend, Merged};
-use crate::proxy::process::{
-    ClientId, ClientView, Departure, ServerStats, Settings, ShardIndex, WaitedFor, WorkerStats,
-};
+use crate::proxy::clients::{BackendState, Core, Misplaced, Request, RequestKey};
+use crate::proxy::process::{ClientId, ServerStats, Settings, ShardIndex, WorkerStats};
 use crate::topology::{Level, Selection, ShardName, Slot, Spread};
 
-/// Whether a request was accepted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Acceptance {
-    /// Accepted: it has been answered, or will be.
-    Accepted,
-    /// Not yet: the client is not read until the request can be accepted.
-    Later,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// How often a worker needs a tick, from the most to the least frequent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TickRate {
     /// Something waits on a short timer.
     Fast,
@@ -158,11 +143,6 @@ pub trait BackendStats {
         0
     }
 
-    /// This worker's clients that have subscribed to a channel by its name, if the proxy itself can send them messages.
-    fn channel_subscribers(&self, _channel: &[u8]) -> Vec<ClientId> {
-        Vec::new()
-    }
-
     /// How much of the cluster it can reach now.
     fn reach(&self) -> Reach {
         Reach::All
@@ -173,112 +153,78 @@ pub trait BackendStats {
 }
 
 /// The shards that serve a frontend's requests.
-pub trait Backend: ShardMap + BackendStats + Sized + Debug + 'static {
-    /// Per-client backend state.
-    type Client: Debug;
-    /// Per-request backend state. The default is that of a new request.
-    type Request: Debug + Default;
-
+pub trait Backend: BackendState + ShardMap + BackendStats {
     // The capabilities. Each is either `Supported` or `Unsupported`.
     type FanOut: FanOut<Self>;
     type CrossShard: CrossShard<Self>;
-    type Subscribers: Subscribers<Self>;
-    type PubSub: PubSub<Self>;
     type ExternalServers: ExternalServers<Self>;
 
     /// Whether requests wait for an unknown slot owner, and are retried if refused.
     const RETRIES: bool = false;
+    /// Whether `PUBLISH` is a connection command, which the frontend sends when its turn comes.
+    const HAS_MESSAGES: bool = false;
 
     fn new(settings: &Settings, now: Moment) -> Self;
 
     fn new_client(&self) -> Self::Client;
 
-    /// The memory of its subscriptions and tracked keys.
+    /// The memory of the subscriptions that the backend holds itself.
     fn listener_bytes(&self) -> usize {
         0
+    }
+
+    /// Whether a client has such subscriptions.
+    fn is_subscriber(_client: &Self::Client) -> bool {
+        false
+    }
+
+    /// Whether these rights allow all of them.
+    fn may_listen(&self, _core: &Core<Self>, _client: ClientId, _rights: &Rights) -> bool {
+        true
     }
 
     /// Called before a batch of one client's requests is parsed.
     fn begin_intake(_client: &mut Self::Client) {}
 
     /// Called after the last request of that batch.
-    fn end_intake(_frontend: &mut Frontend<Self>, _client: ClientId) {}
-
-    /// Handles a request that failed to resolve. Returns a command to use after all, or the request's outcome.
-    fn handle_unresolved(
-        frontend: &mut Frontend<Self>,
-        client: ClientId,
-        args: Args<'_>,
-        error: CommandError,
-    ) -> Result<&'static CommandSpec, Acceptance> {
-        Err(frontend.refuse_unresolved(client, args, error))
-    }
-
-    /// Accepts a command with backend-specific handling: commands over all keys, cursors, and commands that may block.
-    fn take(frontend: &mut Frontend<Self>, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance;
-
-    /// Accepts a connection command, if the backend has its own handling for it.
-    fn handle_connection(
-        _frontend: &mut Frontend<Self>,
-        _client: ClientId,
-        _spec: &'static CommandSpec,
-        _args: Args<'_>,
-    ) -> Option<Acceptance> {
-        None
-    }
+    fn end_intake(&mut self, _core: &mut Core<Self>, _client: ClientId) {}
 
     /// Whether a multi-slot request must wait, because its client's earlier requests for one of the slots are in flight to another shard.
-    fn must_wait_for(_frontend: &mut Frontend<Self>, _client: ClientId, _slots: impl Iterator<Item = Slot>) -> bool {
+    fn must_wait_for(&mut self, _core: &mut Core<Self>, _client: ClientId, _slots: impl Iterator<Item = Slot>) -> bool {
         false
     }
 
     /// Fills the request for a [transaction](crate::protocol::internal::transaction).
     fn fill_transaction(request: &mut Request<Self>, transaction: Vec<u8>);
 
-    /// Dispatches a request to its shard. `many` means that it has keys in several slots.
-    fn enqueue(frontend: &mut Frontend<Self>, request: RequestKey, is_multi_slot: bool);
-
-    /// Merges the replies once all parts of a request are answered. Returns `None` if the request goes on, or is answered in another way.
-    fn gather(frontend: &mut Frontend<Self>, parent: RequestKey) -> Option<Merged> {
-        Some(frontend.merge_parts(parent, |_| true))
-    }
-
-    /// What a slow request waited for, and at which shard. `reply_bytes` is 0 if there is no reply.
-    fn waited_for(
-        frontend: &Frontend<Self>,
-        request: &Request<Self>,
-        reply_bytes: usize,
-    ) -> (WaitedFor, Option<ShardName>) {
-        (WaitedFor::by_kind(request, reply_bytes), Some(frontend.backend.shard_name(request.shard).clone()))
-    }
+    /// Dispatches a request to its shard.
+    fn enqueue(&mut self, core: &mut Core<Self>, request: RequestKey, is_multi_slot: bool);
 
     /// Cancels a request whose answer is no longer needed.
-    fn withdraw(frontend: &mut Frontend<Self>, request: RequestKey);
+    fn withdraw(&mut self, core: &mut Core<Self>, request: RequestKey);
+
+    /// Cancels such a request, and frees its record.
+    fn forget_request(&mut self, core: &mut Core<Self>, request: RequestKey) {
+        self.withdraw(core, request);
+        core.requests.free(request);
+    }
 
     /// Ends the wait of a blocked client.
-    fn end_wait(frontend: &mut Frontend<Self>, client: ClientId, how: CancelHow);
+    fn end_wait(&mut self, core: &mut Core<Self>, client: ClientId, how: CancelHow);
 
     /// Tells the shards that a client has gone from its withdrawn wait, and gives back what it was granted but not sent.
-    fn abandon_wait(_frontend: &mut Frontend<Self>, _client: ClientId) {}
+    fn abandon_wait(&mut self, _core: &mut Core<Self>, _client: ClientId) {}
 
     /// Whether a client's last wait was granted a lease or a lock, and the reply is not sent yet.
-    fn has_unsent_grant(_frontend: &Frontend<Self>, _client: ClientId) -> bool {
+    fn has_unsent_grant(&self, _core: &Core<Self>, _client: ClientId) -> bool {
         false
     }
 
     /// Called when a client has read some replies, or its output limit may have grown.
-    fn output_sent(_frontend: &mut Frontend<Self>, _client: ClientId) {}
-
-    /// The proxies that have left since the last call. They are watched only while that `is_wanted`.
-    fn departed_proxies(_frontend: &mut Frontend<Self>, _is_wanted: bool) -> Vec<Departure> {
-        Vec::new()
-    }
-
-    /// Takes the connections of all workers, which the backend has requested for [`INTERNAL_CLIENT`](crate::proxy::frontend::NOBODY).
-    fn views_collected(_frontend: &mut Frontend<Self>, _views: &[ClientView]) {}
+    fn output_sent(&mut self, _core: &mut Core<Self>, _client: ClientId) {}
 
     /// Called when a client disconnects, after all of its requests are freed.
-    fn client_leaves(frontend: &mut Frontend<Self>, client: ClientId);
+    fn client_leaves(&mut self, _core: &mut Core<Self>, _client: ClientId) {}
 
     /// Whether [`Self::run_deferred`] has work to do.
     fn has_deferred_work(&self) -> bool {
@@ -286,12 +232,12 @@ pub trait Backend: ShardMap + BackendStats + Sized + Debug + 'static {
     }
 
     /// Does the work that this turn has unblocked.
-    fn run_deferred(frontend: &mut Frontend<Self>);
+    fn run_deferred(&mut self, _core: &mut Core<Self>) {}
 
-    fn tick(frontend: &mut Frontend<Self>);
+    fn tick(&mut self, _core: &mut Core<Self>) {}
 
-    /// Fails the requests that are past their deadline. Called ten times a second.
-    fn expire(frontend: &mut Frontend<Self>);
+    /// Fails the requests that are past their deadline. Called ten times a second, and needed unless the shards enforce it.
+    fn expire(&mut self, _core: &mut Core<Self>) {}
 
-    fn tick_rate(frontend: &Frontend<Self>) -> TickRate;
+    fn tick_rate(&self, core: &Core<Self>) -> TickRate;
 }

@@ -7,12 +7,11 @@
 use std::fmt::Debug;
 
 use super::backend::Backend;
+use super::router::Router;
 use super::scatter::SplitPlan;
-use crate::protocol::access::Rights;
 use crate::protocol::command::{CommandSpec, Merge};
 use crate::protocol::resp::request::Args;
-use crate::proxy::clients::{FenceMail, Redirected, Request, RequestKey};
-use crate::proxy::frontend::Frontend;
+use crate::proxy::clients::{Request, RequestKey};
 use crate::proxy::process::{ClientId, ShardIndex};
 
 /// Proof that a backend has a capability.
@@ -43,15 +42,15 @@ pub trait FanOut<B: Backend>: Capability {
     /// Whether the shards can currently report their key counts.
     fn can_count_keys(self, backend: &B) -> bool;
 
-    /// Sends `command` to every shard, as parts of the request `whole`.
-    fn ask_all(self, frontend: &mut Frontend<B>, parent: RequestKey, spec: &'static CommandSpec, command: &[u8]);
+    /// Sends `command` to every shard, as parts of the request `parent`.
+    fn ask_all(self, router: &mut Router<B>, parent: RequestKey, spec: &'static CommandSpec, command: &[u8]);
 }
 
 #[rustfmt::skip]
 impl<B: Backend> FanOut<B> for Unsupported {
     fn fill_part(self, _: &mut Request<B>, _: Args<'_>, _: &SplitPlan, _: usize, _: Merge) { match self {} }
     fn can_count_keys(self, _: &B) -> bool { match self {} }
-    fn ask_all(self, _: &mut Frontend<B>, _: RequestKey, _: &'static CommandSpec, _: &[u8]) { match self {} }
+    fn ask_all(self, _: &mut Router<B>, _: RequestKey, _: &'static CommandSpec, _: &[u8]) { match self {} }
 }
 
 /// Cross-shard transactions, by two-phase commit.
@@ -62,88 +61,18 @@ pub trait CrossShard<B: Backend>: Capability {
     fn has_several_shards(self, backend: &B) -> bool;
 
     /// Whether all unanswered requests of a client are for this shard.
-    fn uses_only(self, frontend: &mut Frontend<B>, client: ClientId, shard: ShardIndex) -> bool;
+    fn uses_only(self, router: &mut Router<B>, client: ClientId, shard: ShardIndex) -> bool;
 
     /// Dispatches a cross-shard command or transaction to its coordinator.
-    fn enqueue(self, frontend: &mut Frontend<B>, request: RequestKey);
+    fn enqueue(self, router: &mut Router<B>, request: RequestKey);
 }
 
 #[rustfmt::skip]
 impl<B: Backend> CrossShard<B> for Unsupported {
     fn is_available(self, _: &B) -> Option<bool> { match self {} }
     fn has_several_shards(self, _: &B) -> bool { match self {} }
-    fn uses_only(self, _: &mut Frontend<B>, _: ClientId, _: ShardIndex) -> bool { match self {} }
-    fn enqueue(self, _: &mut Frontend<B>, _: RequestKey) { match self {} }
-}
-
-/// Clients can subscribe to channels, and the backend holds their subscriptions.
-pub trait Subscribers<B: Backend>: Capability {
-    fn is_subscriber(self, frontend: &Frontend<B>, client: ClientId) -> bool;
-
-    /// Whether these rights allow all channels that a client subscribes to.
-    fn may_listen(self, frontend: &Frontend<B>, client: ClientId, rights: &Rights) -> bool;
-}
-
-#[rustfmt::skip]
-impl<B: Backend> Subscribers<B> for Unsupported {
-    fn is_subscriber(self, _: &Frontend<B>, _: ClientId) -> bool { match self {} }
-    fn may_listen(self, _: &Frontend<B>, _: ClientId, _: &Rights) -> bool { match self {} }
-}
-
-/// Pub/sub and key tracking as connection commands, which the frontend parses and the backend completes.
-pub trait PubSub<B: Backend>: Capability {
-    /// Whether the cluster's feature level has them.
-    fn is_available(self, backend: &B) -> bool;
-
-    /// Checks whether there is memory for a caching client's new key prefixes. The error is the reply.
-    fn admit_prefixes(self, backend: &B, client: ClientId, prefixes: &[&[u8]], free_bytes: usize)
-    -> Result<(), String>;
-
-    /// Executes a pub/sub command, or applies a change to a client's key tracking. It appends to the reply, and may leave blanks in it to
-    /// be filled in later.
-    fn execute(
-        self,
-        frontend: &mut Frontend<B>,
-        client: ClientId,
-        spec: &CommandSpec,
-        args: Args<'_>,
-        out: &mut Vec<u8>,
-    );
-
-    /// Sends the `PUBLISH` or `SPUBLISH` of a request, and answers that when it has arrived.
-    fn publish(self, frontend: &mut Frontend<B>, request: RequestKey, command: Vec<u8>);
-
-    /// Whether the reply that is being written has blanks.
-    fn has_blanks(self, backend: &B) -> bool;
-
-    /// Holds this reply until its blanks are filled in, then answers the request with it.
-    fn hold_reply(self, frontend: &mut Frontend<B>, request: RequestKey, reply: Vec<u8>);
-
-    /// Tracks the [keys that the scripts of a request have read](crate::protocol::script::KeysRead), before the client gets the reply.
-    fn track_keys_read(self, frontend: &mut Frontend<B>, request: RequestKey, keys: &[u8]);
-
-    /// Passes on an invalidation that a worker has sent by [`Action::Redirect`](crate::proxy::frontend::Action::Redirect).
-    fn receive_redirected(self, frontend: &mut Frontend<B>, redirected: Redirected);
-
-    /// Holds the reply to a blocking command if it must not overtake invalidations. Returns whether it did, and will answer the request.
-    fn holds_for_fence(self, frontend: &mut Frontend<B>, request: RequestKey, reply: &[u8]) -> bool;
-
-    /// Handles what a worker has sent by [`Action::Fence`](crate::proxy::frontend::Action::Fence).
-    fn receive_fence_mail(self, frontend: &mut Frontend<B>, mail: FenceMail);
-}
-
-#[rustfmt::skip]
-impl<B: Backend> PubSub<B> for Unsupported {
-    fn is_available(self, _: &B) -> bool { match self {} }
-    fn admit_prefixes(self, _: &B, _: ClientId, _: &[&[u8]], _: usize) -> Result<(), String> { match self {} }
-    fn execute(self, _: &mut Frontend<B>, _: ClientId, _: &CommandSpec, _: Args<'_>, _: &mut Vec<u8>) { match self {} }
-    fn publish(self, _: &mut Frontend<B>, _: RequestKey, _: Vec<u8>) { match self {} }
-    fn has_blanks(self, _: &B) -> bool { match self {} }
-    fn hold_reply(self, _: &mut Frontend<B>, _: RequestKey, _: Vec<u8>) { match self {} }
-    fn track_keys_read(self, _: &mut Frontend<B>, _: RequestKey, _: &[u8]) { match self {} }
-    fn receive_redirected(self, _: &mut Frontend<B>, _: Redirected) { match self {} }
-    fn holds_for_fence(self, _: &mut Frontend<B>, _: RequestKey, _: &[u8]) -> bool { match self {} }
-    fn receive_fence_mail(self, _: &mut Frontend<B>, _: FenceMail) { match self {} }
+    fn uses_only(self, _: &mut Router<B>, _: ClientId, _: ShardIndex) -> bool { match self {} }
+    fn enqueue(self, _: &mut Router<B>, _: RequestKey) { match self {} }
 }
 
 /// The shards are Redis servers. They do not check a script's commands against Pontoon's ACL rules. They also tie watches to a
@@ -153,17 +82,17 @@ pub trait ExternalServers<B: Backend>: Capability {
     fn executes(self, spec: &CommandSpec) -> bool;
 
     /// Whether a command has to wait until its client's earlier requests are answered, because it could overtake one of them.
-    fn could_overtake(self, frontend: &Frontend<B>, client: ClientId, spec: &CommandSpec) -> bool;
+    fn could_overtake(self, router: &Router<B>, client: ClientId, spec: &CommandSpec) -> bool;
 
     /// Called when a client's watched keys or queued commands may have changed.
-    fn session_changed(self, frontend: &mut Frontend<B>, client: ClientId);
+    fn session_changed(self, router: &mut Router<B>, client: ClientId);
 }
 
 #[rustfmt::skip]
 impl<B: Backend> ExternalServers<B> for Unsupported {
     fn executes(self, _: &CommandSpec) -> bool { match self {} }
-    fn could_overtake(self, _: &Frontend<B>, _: ClientId, _: &CommandSpec) -> bool { match self {} }
-    fn session_changed(self, _: &mut Frontend<B>, _: ClientId) { match self {} }
+    fn could_overtake(self, _: &Router<B>, _: ClientId, _: &CommandSpec) -> bool { match self {} }
+    fn session_changed(self, _: &mut Router<B>, _: ClientId) { match self {} }
 }
 
 /// What any backend can do at this moment, derived from its capabilities.
@@ -183,11 +112,6 @@ pub trait Capabilities: Backend {
     /// `Some` if the shards can report their key counts.
     fn key_counter(&self) -> Option<Self::FanOut> {
         Self::FanOut::SUPPORT.filter(|it| it.can_count_keys(self))
-    }
-
-    /// `Some` if the reply that is being written has blanks.
-    fn with_blanks(&self) -> Option<Self::PubSub> {
-        Self::PubSub::SUPPORT.filter(|it| it.has_blanks(self))
     }
 }
 

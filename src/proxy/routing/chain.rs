@@ -8,23 +8,29 @@
 use super::backend::Backend;
 use super::capabilities::{Capability, CrossShard};
 use super::cross_shard::Destination;
+use super::router::Router;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Flag, Route};
 use crate::protocol::resp::request::Args;
-use crate::proxy::clients::RequestKey;
-use crate::proxy::frontend::Frontend;
+use crate::proxy::clients::{Acceptance, RequestKey};
 use crate::proxy::process::{ClientId, ShardIndex};
 
-impl<B: Backend> Frontend<B> {
-    /// For a client with an unanswered unproven call or search: whether its next request has to wait for all earlier ones.
+impl<B: Backend> Router<B> {
+    /// Makes a request wait for all earlier ones, if one of them is an unproven call or a search that it may not follow.
+    #[inline(always)]
+    pub fn check_unproven(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Result<(), Acceptance> {
+        let must_wait = self.core.clients[id].has_unproven() && !self.may_follow_unproven(id, spec, args);
+        if must_wait { self.core.clients.await_replies(id) } else { Ok(()) }
+    }
+
     #[inline(never)]
-    pub(super) fn waits_behind_unproven(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
-        let may_follow = match (spec.id, spec.route) {
+    fn may_follow_unproven(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
+        match (spec.id, spec.route) {
             _ if self.is_neutral(id, spec, args) => true,
-            _ if self.clients[id].is_searching(&self.requests) => may_follow_search(spec, args),
+            _ if self.core.clients[id].is_searching(&self.core.requests) => may_follow_search(spec, args),
             // Calls and `EXEC` are checked once their shards are known.
             (_, Route::Script) => !spec.keys.is_empty(),
-            _ if self.clients[id].session.in_multi() => true,
+            _ if self.core.clients[id].session.in_multi() => true,
             (CommandId::Multi | CommandId::Select, _) => true,
             _ if spec.group == CommandGroup::Transactions || spec.queue.is_some() || spec.may_wait(args) => false,
             (_, Route::OneShard | Route::Split(_)) => {
@@ -32,8 +38,7 @@ impl<B: Backend> Frontend<B> {
                 location.is_ok_and(|location| location.slot.is_some() && self.uses_only(id, location.shard))
             }
             _ => false,
-        };
-        !may_follow && self.clients.wait_for_replies(id)
+        }
     }
 
     /// Whether a call or a transaction has to wait for its client's earlier requests, because it or one of them may stray.
@@ -44,17 +49,17 @@ impl<B: Backend> Frontend<B> {
         may_stray: bool,
     ) -> bool {
         let Some(Destination::Shard(location)) = destination else { return false };
-        let is_in_chain = may_stray || self.clients[id].has_unproven();
-        is_in_chain && !self.uses_only(id, location.shard) && self.clients.wait_for_replies(id)
+        let is_in_chain = may_stray || self.core.clients[id].has_unproven();
+        is_in_chain && !self.uses_only(id, location.shard) && self.core.clients.wait_for_replies(id)
     }
 
-    /// Records that a request that is about to be launched may stray.
+    /// Records that a request that is about to be sent may stray.
     pub(crate) fn mark_unproven(&mut self, key: RequestKey, destination: Destination<B::CrossShard>) {
-        self.env.stats().unproven_calls.add(1);
+        self.core.env.stats().unproven_calls.add(1);
         if let Destination::Shard(_) = destination {
-            let request = &mut self.requests[key];
+            let request = &mut self.core.requests[key];
             request.may_stray = true;
-            self.clients[request.client].mark_unproven(key);
+            self.core.clients[request.client].mark_unproven(key);
         }
     }
 

@@ -1,76 +1,82 @@
-//! One worker's authentication, ACL and rate limit checks. They run before each request, and when the users change.
+//! One worker's checks of logins, ACL rules, rate limits, sizes and pauses. They run before each request, and when the users change.
 
 use std::sync::Arc;
 
-use super::backend::{Acceptance, Backend};
-use super::capabilities::{Capabilities, Capability, Subscribers};
-use crate::cluster::AUDIT;
+use super::backend::Backend;
+use super::capabilities::Capabilities;
+use super::oversize;
+use super::router::Router;
 use crate::net::Moment;
-use crate::protocol::access::Denial;
+use crate::protocol::access::{Denial, Rights};
 use crate::protocol::command::{Category, CommandId, CommandSpec, Flag, Route};
 use crate::protocol::errors;
 use crate::protocol::resp::request::{Args, parse_array};
-use crate::proxy::clients::{Client, PortRole};
-use crate::proxy::frontend::Frontend;
-use crate::proxy::process::{ClientId, Credential, Incident, Seat, User, UsersSource};
-use crate::topology::config::{DEFAULT_USER, UserList};
+use crate::proxy::clients::{Acceptance, Client, PortRole};
+use crate::proxy::process::{ClientId, Credential, Seat, User, UsersSource};
+use crate::topology::config::DEFAULT_USER;
 
 /// An unauthenticated client with more unread output than this is no longer read.
 const UNREAD_BYTES_MAX: usize = 16 * 1024;
 
-impl<B: Backend> Frontend<B> {
-    pub fn has_users(&self) -> bool {
-        self.guard.has_users()
-    }
-
-    /// Checks a request. Returns `None` if it may proceed, and otherwise whether it was refused or postponed.
+impl<B: Backend> Router<B> {
+    /// Checks the client's login, its user's rate limit and rights, and the role of its port.
     #[inline(never)]
-    pub(crate) fn intercept(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Option<Acceptance> {
-        let client = &mut self.clients[id];
+    pub(crate) fn authorize(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Result<(), Acceptance> {
+        let client = &mut self.core.clients[id];
         let role = client.session.role();
-        if role == PortRole::Sentinel {
-            return Some(self.handle_sentinel_request(id, spec, args));
-        }
-        let Some(seat) = client.session.seat_mut() else { return self.intercept_anonymous(id, spec, args) };
-        if let Some(turn) = seat.waits_until(self.env.now()) {
-            self.guard.throttle(client.reference(id), turn);
-            return Some(Acceptance::Later);
+
+        let Some(seat) = client.session.seat_mut() else { return self.authorize_anonymous(id, spec, args) };
+        if let Some(turn) = seat.waits_until(self.core.env.now()) {
+            self.core.guard.throttle(client.reference(id), turn);
+            return Err(Acceptance::Later);
         }
         match seat.user.rights.check(spec, args) {
             Ok(()) if B::HAS_EXTERNAL_SERVERS && escapes_rules(&seat.user, spec) => {
-                Some(self.deny(id, spec, args, None))
+                Err(self.deny(id, spec, args, None))
             }
             Ok(()) if role == PortRole::Replica && spec.is_write() => {
                 let moved = self.redirect_to_master(id, spec, args);
-                Some(self.refuse(id, spec, moved.as_deref().unwrap_or(errors::READ_ONLY_PORT)))
+                Err(self.refuse(id, spec, moved.as_deref().unwrap_or(errors::READ_ONLY_PORT)))
             }
-            Ok(()) => None,
-            Err(denial) => Some(self.deny(id, spec, args, Some(denial))),
+            Ok(()) => Ok(()),
+            Err(denial) => Err(self.deny(id, spec, args, Some(denial))),
         }
     }
 
     #[cold]
-    fn intercept_anonymous(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Option<Acceptance> {
-        let (users, client) = (self.guard.users(), &mut self.clients[id]);
+    fn authorize_anonymous(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Result<(), Acceptance> {
+        let (users, client) = (self.core.guard.users(), &mut self.core.clients[id]);
         if let UsersSource::Awaited { expected } = users.source {
-            return (spec.id != CommandId::Quit && (expected || depends_on_users(spec, args)))
-                .then(|| self.block_unrouted(id, spec, args).unwrap_or_else(|| self.await_users(id, spec)));
+            if spec.id == CommandId::Quit || !expected && !depends_on_users(spec, args) {
+                return Ok(());
+            }
+            return Err(self.block_unrouted(id, spec, args).unwrap_or_else(|| self.await_users(id, spec)));
         }
-        if self.guard.throttles(client.reference(id)) {
-            return Some(Acceptance::Later);
+        if self.core.guard.throttles(client.reference(id)) {
+            return Err(Acceptance::Later);
         }
         if spec.flags.has(Flag::NoAuth) {
-            return None;
+            return Ok(());
         }
         let Some(user) = users.admit(DEFAULT_USER.as_bytes(), Credential::None) else {
-            return Some(self.refuse(id, spec, errors::NO_AUTH));
+            return Err(self.refuse(id, spec, errors::NO_AUTH));
         };
         let Some(seat) = Seat::take(user, Credential::None, None) else {
-            return Some(self.refuse(id, spec, errors::TOO_MANY_CLIENTS));
+            return Err(self.refuse(id, spec, errors::TOO_MANY_CLIENTS));
         };
         client.session.set_seat(Some(seat));
-        self.env.process().access.without_login.note(client.ip(), self.env.now());
-        self.intercept(id, spec, args)
+        self.core.env.process().access.without_login.note(client.ip(), self.core.env.now());
+        self.authorize(id, spec, args)
     }
 
     /// Waits for the user list as a request waits for a leader, because `WRONGPASS` would make the client give up.
@@ -79,13 +85,13 @@ impl<B: Backend> Frontend<B> {
             return Acceptance::Later;
         }
         if spec.id == CommandId::Watch {
-            self.clients[id].session.transaction_mut().watch_failed();
+            self.core.clients[id].session.transaction_mut().watch_failed();
         }
         let error = if spec.route == Route::Connection { errors::USERS_UNKNOWN } else { errors::NO_OWNER };
         let acceptance = self.refuse(id, spec, error);
         // Requests pipelined after the failed `SELECT` must not run in the wrong database.
         if spec.id == CommandId::Select {
-            self.clients.close_after_replies(id);
+            self.core.clients.close_after_replies(id);
         }
         acceptance
     }
@@ -93,52 +99,52 @@ impl<B: Backend> Frontend<B> {
     /// Refuses and records a request. A `denial` of `None` means a script that would bypass the ACL rules.
     #[cold]
     fn deny(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>, denial: Option<Denial>) -> Acceptance {
-        self.clients[id].session.note(spec, self.env.now());
-        let error = self.record_denial(id, spec, args, denial);
+        self.core.clients[id].session.note(spec, self.core.env.now());
+        let error = self.core.record_denial(id, spec, args, denial);
         self.refuse(id, spec, &error)
     }
 
-    /// Returns the error for the client.
-    pub fn record_denial(&self, id: ClientId, spec: &CommandSpec, args: Args<'_>, denial: Option<Denial>) -> String {
-        let session = &self.clients[id].session;
-        let user = &session.seat().expect("only a user is denied").user;
-        user.count_denial();
-        let error =
-            denial.map_or_else(|| errors::UNCHECKED_SCRIPT.to_owned(), |denial| user.rights.error(denial, spec));
-        let (reason, object) = denial.unwrap_or(Denial::Command).object(spec, args);
-        let context = if session.in_multi() { "multi" } else { "toplevel" };
-        let incident = Incident::new(reason, context, object, user.config.name.as_bytes());
-        self.guard.record(&self.clients[id], incident, &self.env);
-        error
+    /// Refuses most commands from a RESP2 subscriber, which could not distinguish their replies from messages.
+    #[inline]
+    pub fn check_subscriber(&mut self, id: ClientId, spec: &CommandSpec) -> Result<(), Acceptance> {
+        let is_refused = self.core.clients[id].session.only_listens()
+            && !matches!(spec.id, CommandId::Ping | CommandId::Quit | CommandId::Reset)
+            && !spec.name.ends_with("subscribe");
+        if is_refused { Err(self.refuse_known(id, &errors::only_listens(spec.name))) } else { Ok(()) }
+    }
+
+    /// Refuses a request that is too large to be worth sending.
+    #[inline(always)]
+    pub fn check_size(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Result<(), Acceptance> {
+        if args.bytes().len() <= oversize::CHECKED_BYTES_MIN {
+            return Ok(());
+        }
+        let checks_values = !B::HAS_EXTERNAL_SERVERS && self.core.clients[id].session.transaction().is_none();
+        oversize::refusal(spec, args, checks_values).map_or(Ok(()), |error| Err(self.refuse_known(id, &error)))
+    }
+
+    /// Postpones a request until `CLIENT PAUSE` ends.
+    #[inline(always)]
+    pub fn check_pause(&mut self, id: ClientId, spec: &CommandSpec) -> Result<(), Acceptance> {
+        let is_held = self.core.pause.holds_request(self.core.env.now(), spec, || &self.core.clients[id].session);
+        if is_held { Err(self.core.clients.hold_for_pause(id, self.core.env.stats())) } else { Ok(()) }
     }
 
     /// Refuses a request. If it is `EXEC`, the transaction is discarded.
     pub(crate) fn refuse(&mut self, id: ClientId, spec: &'static CommandSpec, error: &str) -> Acceptance {
-        self.clients[id].session.note(spec, self.env.now());
-        self.env.stats().command_stats.refused(spec.row());
+        self.core.clients[id].session.note(spec, self.core.env.now());
+        self.core.env.stats().command_stats.refused(spec.row());
         if spec.id != CommandId::Exec {
             return self.refuse_known(id, error);
         }
-        self.clients[id].session.drop_transaction();
+        self.core.clients[id].session.drop_transaction();
         self.refuse_known(id, &errors::exec_abort(error))
     }
 
-    /// Switches to the users of this file version. `read` returns them, or `None` if they cannot be parsed.
-    pub fn follow_users(&mut self, version: u64, read: impl FnOnce() -> Option<UserList>) {
-        if !self.guard.adopt(version, &self.env.process().access, read, &mut self.clients) {
-            return;
-        }
-        let ousted: Vec<ClientId> = self.clients.select(|_| true).into_iter().filter(|id| !self.reseat(*id)).collect();
-        if !ousted.is_empty() {
-            tracing::info!(target: AUDIT, version, connections = ousted.len(), "connections closed because the user configuration no longer allows them");
-        }
-        ousted.into_iter().for_each(|id| self.end_input(id));
-    }
-
-    /// Revalidates a client against the new users. Returns whether it may stay connected.
-    fn reseat(&mut self, id: ClientId) -> bool {
-        let has_users = self.has_users();
-        let session = &mut self.clients[id].session;
+    /// Revalidates a client against the new users. Returns whether it may stay connected. `may_listen` checks the subscriptions that the frontend holds.
+    pub fn reseat(&mut self, id: ClientId, may_listen: impl FnOnce(&Rights) -> bool) -> bool {
+        let has_users = self.core.guard.has_users();
+        let session = &mut self.core.clients[id].session;
         let Some(held) = session.seat() else {
             // Commands that it queued before the users were known were never checked.
             if has_users {
@@ -151,7 +157,8 @@ impl<B: Backend> Frontend<B> {
             }
             return true;
         };
-        let Some(user) = self.guard.users().admit(held.user.config.name.as_bytes(), held.credential).cloned() else {
+        let Some(user) = self.core.guard.users().admit(held.user.config.name.as_bytes(), held.credential).cloned()
+        else {
             return false;
         };
         if Arc::ptr_eq(&user, &held.user) {
@@ -165,21 +172,21 @@ impl<B: Backend> Frontend<B> {
         }
         session.break_transaction();
         self.account_transaction(id);
-        self.may_stay(id, &user)
+        self.may_stay(id, &user) && may_listen(&user.rights)
     }
 
     /// Whether the user's rights still allow the client's blocking command, tracked prefixes and subscriptions.
     fn may_stay(&self, id: ClientId, user: &User) -> bool {
-        let may_wait = self.clients[id].blocked().is_none_or(|request| {
-            let (body, mut spans) = (self.requests[request].body(), Vec::new());
+        let may_wait = self.core.clients[id].blocked().is_none_or(|request| {
+            let (body, mut spans) = (self.core.requests[request].body(), Vec::new());
             parse_array(body, &mut spans).is_ok() && {
                 let args = Args::new(body, &spans);
                 self.backend.resolve(args).is_ok_and(|spec| user.rights.check(spec, args).is_ok())
             }
         });
-        let tracking = self.clients[id].session.tracking();
+        let tracking = self.core.clients[id].session.tracking();
         let may_track = tracking.iter().flat_map(|it| &it.prefixes).all(|prefix| user.rights.allows_prefix(prefix));
-        may_wait && may_track && B::Subscribers::SUPPORT.is_none_or(|it| it.may_listen(self, id, &user.rights))
+        may_wait && may_track && self.backend.may_listen(&self.core, id, &user.rights)
     }
 }
 

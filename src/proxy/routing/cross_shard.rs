@@ -3,21 +3,20 @@
 //! Invariant: such a request is its client's only request in flight. Otherwise it could overtake an earlier request to a participant, or be
 //! overtaken by a later one.
 
-use std::fmt::Debug;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::backend::{Acceptance, Backend};
+use super::backend::Backend;
 use super::capabilities::{Capabilities, Capability, CrossShard};
 use super::route::KeyLocation;
+use super::router::Router;
 use super::scatter::Scatter;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, Merge};
 use crate::protocol::errors;
 use crate::protocol::reports::transactions::CROSS_SHARD_CURES;
 use crate::protocol::resp::request::{Args, write_array};
-use crate::proxy::clients::{Answer, Misplaced, RequestKey, ScriptAnswer};
-use crate::proxy::frontend::Frontend;
+use crate::proxy::clients::{Acceptance, Answer, Core, Misplaced, RequestKey, ScriptAnswer};
 use crate::proxy::process::{Callee, ClientId};
 use crate::topology::Slot;
 
@@ -40,7 +39,7 @@ pub fn advise_once(callee: &Callee, cause: &str) {
     }
 }
 
-impl<B: Backend> Frontend<B> {
+impl<B: Backend> Router<B> {
     /// Routes an incoming request. `Err` means that it was refused or postponed.
     #[inline(always)]
     pub fn find_destination(
@@ -72,17 +71,17 @@ impl<B: Backend> Frontend<B> {
         let cross_shard = B::CrossShard::SUPPORT.filter(|it| it.is_available(&self.backend) == Some(true));
         let location = record.and_then(|slot| self.backend.locate_slot(slot));
         let coordinator = location.zip(cross_shard).map(|(location, it)| Destination::Coordinator(location, it));
-        if self.clients[id].order.is_batching() || planted::is(Bug::TxnOvertakes) {
+        if self.core.clients[id].order.is_batching() || planted::is(Bug::TxnOvertakes) {
             return Ok(coordinator);
         }
-        if self.clients.wait_for_replies(id) { Err(Acceptance::Later) } else { Ok(coordinator) }
+        if self.core.clients.wait_for_replies(id) { Err(Acceptance::Later) } else { Ok(coordinator) }
     }
 
     /// Dispatches a command or a transaction that is being accepted, on its own or in a batch.
     #[inline]
     pub fn enqueue_to(&mut self, key: RequestKey, destination: Destination<B::CrossShard>) {
         let is_batching =
-            B::CrossShard::SUPPORT.is_some() && self.clients[self.requests[key].client].order.is_batching();
+            B::CrossShard::SUPPORT.is_some() && self.core.clients[self.core.requests[key].client].order.is_batching();
         match destination {
             Destination::Shard(location) if !is_batching => self.enqueue(key, location),
             _ => self.enqueue_batched(key, destination),
@@ -93,41 +92,32 @@ impl<B: Backend> Frontend<B> {
         match destination {
             Destination::Shard(location) => self.enqueue(key, location),
             Destination::Coordinator(location, cross_shard) => {
-                let request = &mut self.requests[key];
+                let request = &mut self.core.requests[key];
                 (request.shard, request.slot) = (location.shard, location.slot);
                 request.attach_source_early(self.backend.enabled_level());
-                self.await_answer(key);
+                self.core.await_answer(key);
                 cross_shard.enqueue(self, key);
             }
         }
-    }
-
-    /// Counts a call that had no effect, because it accessed undeclared keys that its shard could not serve.
-    pub fn count_stray(&self, key: RequestKey) {
-        if let Answer::Script(ScriptAnswer::Call(callee)) = &self.requests[key].answer {
-            callee.note_straying();
-            advise_once(callee, "uses keys that it does not declare, and that are in other shards");
-        }
-        self.env.stats().straying_calls.add(1);
     }
 
     /// Reruns a call that strayed although it was not expected to: at feature level 1, the cluster's only shard has begun to split. It
     /// fails instead if other requests of its client may have overtaken it.
     #[cold]
     pub(crate) fn send_under_locks(&mut self, cross_shard: B::CrossShard, key: RequestKey) {
-        self.count_stray(key);
-        let request = &self.requests[key];
-        let (client, is_transaction) = (&self.clients[request.client], matches!(request.answer, Answer::Exec(_)));
-        let mut earlier = std::iter::successors(client.oldest(), |it| self.requests[*it].next.some());
+        count_stray(&self.core, key);
+        let request = &self.core.requests[key];
+        let (client, is_transaction) = (&self.core.clients[request.client], matches!(request.answer, Answer::Exec(_)));
+        let mut earlier = std::iter::successors(client.oldest(), |it| self.core.requests[*it].next.some());
         let is_alone = client.newest() == Some(key)
-            && earlier.find(|it| !self.requests[*it].is_done_or_placeholder()) == Some(key);
+            && earlier.find(|it| !self.core.requests[*it].is_done_or_placeholder()) == Some(key);
         let slot = request.slot.or_else(|| Slot::all().next());
         let Some(location) = slot.and_then(|slot| self.backend.locate_slot(slot)).filter(|_| is_alone) else {
             let text = errors::NON_LOCAL_KEY;
             let text = if is_transaction { &errors::exec_abort(text) } else { text };
-            return self.fail_later(key, text);
+            return self.core.fail_later(key, text);
         };
-        self.requests.restart(key);
+        self.core.requests.restart(key);
         self.enqueue_alone(key, Destination::Coordinator(location, cross_shard));
     }
 
@@ -147,11 +137,20 @@ impl<B: Backend> Frontend<B> {
         let watched = args.from(1).map(Box::from).collect();
         let scatter = Scatter { part_of_key, watched, ..Scatter::new(Merge::Interleave, false) };
         let parent = self.allocate_parent(id, spec, args.bytes().len(), scatter);
-        self.await_answer(parent);
+        self.core.await_answer(parent);
         self.scatter(parent, spec, locations, |at, part| {
             write_array(&mut part.bytes, words[at].iter().copied());
             part.require_session();
         });
         Acceptance::Accepted
     }
+}
+
+/// Counts a call that had no effect, because it accessed undeclared keys that its shard could not serve.
+pub fn count_stray<B: Backend>(core: &Core<B>, key: RequestKey) {
+    if let Answer::Script(ScriptAnswer::Call(callee)) = &core.requests[key].answer {
+        callee.note_straying();
+        advise_once(callee, "uses keys that it does not declare, and that are in other shards");
+    }
+    core.env.stats().straying_calls.add(1);
 }

@@ -12,19 +12,20 @@ mod multi;
 mod order;
 mod oversize;
 mod redirects;
+mod replies;
 mod route;
+mod router;
 mod scan;
 mod scatter;
 
-pub use self::backend::{Acceptance, Backend, BackendStats, ShardMap, TickRate};
-pub use self::capabilities::{
-    Capabilities, Capability, CrossShard, ExternalServers, FanOut, PubSub, Subscribers, Supported, Unsupported,
-};
+pub use self::backend::{Backend, BackendStats, ShardMap, TickRate};
+pub use self::capabilities::{Capabilities, Capability, CrossShard, ExternalServers, FanOut, Supported, Unsupported};
 pub use self::checks::{keep_turn, must_read_first};
-pub use self::cross_shard::{Destination, advise_once};
-pub use self::hot_slots::HotSlots;
+pub use self::cross_shard::{Destination, advise_once, count_stray};
 pub use self::order::messages::{lane_of, slot_of};
 pub use self::order::{PipelineOrder, wants_key_counts};
+pub use self::replies::Merged;
 pub use self::route::KeyLocation;
+pub use self::router::Router;
 pub use self::scan::{CursorRanges, parse_cursor};
-pub use self::scatter::{PartReply, Scatter, SplitPlan, merge_replies};
+pub use self::scatter::{Scatter, SplitPlan};

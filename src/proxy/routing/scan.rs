@@ -8,11 +8,11 @@
 //! and keeps their guarantees while slots move. The client's later requests wait for the reply, or a later page could show their writes
 //! (docs/internals/consistency.md: reads precede writes, R17).
 
-use std::fmt::Debug;
 use std::time::Duration;
 
-use super::backend::{Acceptance, Backend};
+use super::backend::Backend;
 use super::route::KeyLocation;
+use super::router::Router;
 use super::scatter::Scatter;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, Merge};
@@ -21,8 +21,7 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{bulk, elements, is_error};
 use crate::protocol::resp::request::{Args, request_of};
-use crate::proxy::clients::{Answer, RequestKey};
-use crate::proxy::frontend::Frontend;
+use crate::proxy::clients::{Acceptance, Answer, RequestKey};
 use crate::proxy::process::{ClientId, CommandClass};
 use crate::topology::Slot;
 
@@ -161,16 +160,16 @@ impl Scan {
     }
 }
 
-impl<B: CursorRanges> Frontend<B> {
+impl<B: CursorRanges> Router<B> {
     /// Accepts a `SCAN` whose cursor belongs to a known shard.
     pub fn handle_scan(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>, cursor: u64) -> Acceptance {
         let has_several_shards = self.backend.shards().nth(1).is_some();
-        if has_several_shards && B::must_wait_for(self, id, Slot::all()) {
-            return self.clients.postpone(id);
+        if has_several_shards && self.backend.must_wait_for(&mut self.core, id, Slot::all()) {
+            return self.core.clients.postpone(id);
         }
         let parent = self.allocate_parent(id, spec, args.bytes().len(), Scatter::new(Merge::Concatenate, false));
         if has_several_shards {
-            self.await_answer(parent);
+            self.core.await_answer(parent);
         }
         self.request_pages(parent, Box::new(Scan::new(spec, args, cursor)), 1);
         Acceptance::Accepted
@@ -178,20 +177,20 @@ impl<B: CursorRanges> Frontend<B> {
 
     /// Handles a request whose parts are all answered, if it is a scan. Returns whether it is.
     pub fn continue_scan(&mut self, parent: RequestKey) -> bool {
-        let scatter = self.requests[parent].scatter_mut();
+        let scatter = self.core.requests[parent].scatter_mut();
         let Some(mut scan) = scatter.scan.take() else { return false };
         let parts = std::mem::take(&mut scatter.parts);
-        let next = scan.receive_round(&self.backend, parts.iter().map(|part| self.requests[*part].body()));
-        parts.into_iter().for_each(|part| self.requests.free(part));
-        let request = &self.requests[parent];
+        let next = scan.receive_round(&self.backend, parts.iter().map(|part| self.core.requests[*part].body()));
+        parts.into_iter().for_each(|part| self.core.requests.free(part));
+        let request = &self.core.requests[parent];
         match next {
-            Next::Round(pages) if request.delivery.awaited && !request.deadline.has_passed(self.env.now()) => {
+            Next::Round(pages) if request.delivery.awaited && !request.deadline.has_passed(self.core.env.now()) => {
                 self.request_pages(parent, scan, pages);
             }
             Next::Round(_) | Next::Reply => self.finish_scan(parent, &scan),
             Next::Error(reply) => {
-                self.requests[parent].answer = Answer::Plain;
-                self.answer_later(parent, reply);
+                self.core.requests[parent].answer = Answer::Plain;
+                self.core.answer_later(parent, reply);
             }
         }
         true
@@ -209,11 +208,11 @@ impl<B: CursorRanges> Frontend<B> {
         if locations.is_empty() {
             return self.finish_scan(parent, &scan);
         }
-        let (spec, mut deadline) = (scan.spec, self.requests[parent].deadline);
+        let (spec, mut deadline) = (scan.spec, self.core.requests[parent].deadline);
         if scan.pages > 0 {
-            deadline.shorten(self.env.now(), LATER_PAGE_DEADLINE);
+            deadline.shorten(self.core.env.now(), LATER_PAGE_DEADLINE);
         }
-        self.requests[parent].scatter_mut().scan = Some(scan);
+        self.core.requests[parent].scatter_mut().scan = Some(scan);
         self.scatter(parent, spec, locations, |at, part| {
             part.fill(&requests[at], None);
             part.deadline.end_with(deadline);
@@ -225,9 +224,9 @@ impl<B: CursorRanges> Frontend<B> {
     }
 
     fn finish_scan(&mut self, parent: RequestKey, scan: &Scan) {
-        let mut reply = self.clients.take_buffer();
+        let mut reply = self.core.clients.take_buffer();
         scan.write_reply(&mut reply);
-        self.requests[parent].answer = Answer::Plain;
-        self.answer_later(parent, reply);
+        self.core.requests[parent].answer = Answer::Plain;
+        self.core.answer_later(parent, reply);
     }
 }

@@ -28,7 +28,7 @@ use crate::protocol::prose::os_reason;
 use crate::proxy::server::client_limit::{WORKER_DESCRIPTORS, descriptors_max, within_descriptors};
 use crate::proxy::server::container::ProxyContainer;
 use crate::proxy::server::start::{DRAIN_MAX, listen_for_admin, refused};
-use crate::proxy::{ProxyError, ProxyOptions};
+use crate::proxy::server::start::{ProxyError, ProxyOptions};
 use crate::topology::GroupsConfig;
 
 #[derive(Debug)]

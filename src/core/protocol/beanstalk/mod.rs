@@ -6,7 +6,7 @@
 mod parser;
 pub mod reply;
 
-pub use parser::{BeanstalkParser, JobDemand, JobVerb};
+pub use parser::{BeanstalkParser, JobDemand, JobInput, JobVerb};
 
 /// The tube that a connection uses and watches at first.
 pub const DEFAULT_TUBE: &str = "default";

@@ -1,9 +1,9 @@
 //! The backend that connects the frontend for plain RESP clients to this node's replicas.
 //!
-//! A request waits in its client's [`SendQueue`] until [`Clients::send_requests`] passes it to its engine. The port is one more
+//! A request waits in its client's [`SendQueue`] until [`OwnReplicas::send_requests`] passes it to its engine. The port is one more
 //! connection to the engines, so responses come back as frames.
 
-use std::fmt::Debug;
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,12 +22,13 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::reports::memory::{CacheLimit, MachineShare, MemoryReport, OwnLimits};
 use crate::protocol::resp::request::Args;
-use crate::proxy::clients::{Recourse, Request, RequestKey, State};
-use crate::proxy::frontend::Frontend;
+use crate::proxy::clients::{Acceptance, BackendState, Core, Recourse, Request, RequestKey, State};
+use crate::proxy::features::Peers;
+use crate::proxy::frontend::{BackendFeatures, FeatureSet, Frontend};
 use crate::proxy::process::{
     COPY_BYTES_MAX, ClientId, ClientRef, ReplyRoom, ServerStats, Settings, ShardIndex, WaitedFor, WorkerStats,
 };
-use crate::proxy::routing::{Acceptance, Backend, BackendStats, KeyLocation, ShardMap, TickRate, Unsupported};
+use crate::proxy::routing::{Backend, BackendStats, KeyLocation, Router, ShardMap, TickRate, Unsupported};
 use crate::topology::gates::DATABASES_FROM;
 use crate::topology::{Catalog, Epoch, Level, LogIndex, ShardId, ShardName, Slot, Spread, WriteId};
 
@@ -52,7 +53,7 @@ pub struct OwnReplicas {
     awaiting_facts: Vec<ClientRef>,
     facts: Option<NodeFacts>,
     pub(super) waits: OwnWaits,
-    /// Whether `settle` has work to do.
+    /// Whether requests may be sent in this turn.
     recheck: bool,
 }
 
@@ -149,13 +150,24 @@ impl BackendStats for OwnReplicas {
     }
 }
 
-impl Backend for OwnReplicas {
+impl BackendState for OwnReplicas {
     type Client = SendQueue;
     type Request = OwnRequest;
+
+    fn waited_for(
+        &self,
+        _: &Core<Self>,
+        request: &Request<Self>,
+        reply_bytes: usize,
+    ) -> (WaitedFor, Option<ShardName>) {
+        let shard = self.catalog.as_ref().and_then(|catalog| catalog.shard(request.backend.shard));
+        (WaitedFor::by_kind(request, reply_bytes), shard.map(|shard| shard.name.clone()))
+    }
+}
+
+impl Backend for OwnReplicas {
     type FanOut = Unsupported;
     type CrossShard = Unsupported;
-    type Subscribers = Unsupported;
-    type PubSub = Unsupported;
     type ExternalServers = Unsupported;
 
     fn new(_: &Settings, _: Moment) -> Self {
@@ -166,78 +178,34 @@ impl Backend for OwnReplicas {
         SendQueue::default()
     }
 
-    fn take(frontend: &mut Clients, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
-        let location = match spec.route {
-            Route::Cursor => frontend.backend.place_of_cursor(args),
-            Route::Search => Err(crate::protocol::search::errors::NEEDS_PROXY),
-            Route::EveryShard(_) => frontend.backend.only_shard(),
-            _ if spec.group == CommandGroup::Stream => return frontend.handle_stream_read(client, spec, args),
-            _ => Err(errors::BLOCKING_NEEDS_A_PROXY),
-        };
-        match location {
-            Ok(location) => {
-                let request = frontend.prepare(client, spec, args.bytes(), None);
-                frontend.enqueue(request, location);
-            }
-            Err(error) => frontend.fail_locally(client, error),
-        }
-        Acceptance::Accepted
-    }
-
-    /// A node-wide command runs after all earlier requests are answered. Statistics are collected only on demand, for `INFO` and the like.
-    fn handle_connection(
-        frontend: &mut Clients,
-        client: ClientId,
-        spec: &'static CommandSpec,
-        _: Args<'_>,
-    ) -> Option<Acceptance> {
-        let tells = matches!(spec.id, CommandId::Info | CommandId::LastSave | CommandId::Memory | CommandId::Wait)
-            || spec.name == "config|resetstat";
-        if (tells || spec.id == CommandId::Config) && frontend.clients.wait_for_replies(client) {
-            return Some(Acceptance::Later);
-        }
-        if !tells || frontend.backend.facts.is_some() {
-            return None;
-        }
-        frontend.backend.awaiting_facts.push(frontend.clients.reference(client));
-        Some(Acceptance::Later)
-    }
-
     fn fill_transaction(request: &mut Request<Self>, transaction: Vec<u8>) {
         request.fill_with(transaction);
         request.backend.transaction = true;
     }
 
-    fn enqueue(frontend: &mut Clients, key: RequestKey, _many: bool) {
-        let request = &mut frontend.requests[key];
-        let catalog = frontend.backend.catalog.as_ref().expect("its shard is known");
+    fn enqueue(&mut self, core: &mut Core<Self>, key: RequestKey, _many: bool) {
+        let request = &mut core.requests[key];
+        let catalog = self.catalog.as_ref().expect("its shard is known");
         request.backend.shard = catalog.shards[request.shard.at()].id;
         let (client, write) = (request.client, request.write);
-        if frontend.clients[client].backend.enter(key, write) {
-            frontend.backend.due.push(client);
+        if core.clients[client].backend.enter(key, write) {
+            self.due.push(client);
         }
     }
 
-    fn end_wait(frontend: &mut Clients, client: ClientId, how: CancelHow) {
-        frontend.clients[client].blocked().into_iter().for_each(|key| frontend.end_wait_now(key, how));
-    }
-
-    fn waited_for(frontend: &Clients, request: &Request<Self>, reply_bytes: usize) -> (WaitedFor, Option<ShardName>) {
-        let shard = frontend.backend.catalog.as_ref().and_then(|catalog| catalog.shard(request.backend.shard));
-        (WaitedFor::by_kind(request, reply_bytes), shard.map(|shard| shard.name.clone()))
+    fn end_wait(&mut self, core: &mut Core<Self>, client: ClientId, how: CancelHow) {
+        core.clients[client].blocked().into_iter().for_each(|key| self.end_wait_now(core, key, how));
     }
 
     /// A late reply is ignored.
-    fn withdraw(frontend: &mut Clients, key: RequestKey) {
-        frontend.abandon_wait(key);
+    fn withdraw(&mut self, core: &mut Core<Self>, key: RequestKey) {
+        self.give_up_wait(core, key);
     }
 
-    fn client_leaves(_: &mut Clients, _: ClientId) {}
-
-    fn output_sent(frontend: &mut Clients, client: ClientId) {
-        if frontend.clients[client].backend.resume() {
-            frontend.backend.due.push(client);
-            frontend.backend.recheck = true;
+    fn output_sent(&mut self, core: &mut Core<Self>, client: ClientId) {
+        if core.clients[client].backend.resume() {
+            self.due.push(client);
+            self.recheck = true;
         }
     }
 
@@ -246,19 +214,69 @@ impl Backend for OwnReplicas {
         self.recheck
     }
 
-    fn run_deferred(frontend: &mut Clients) {
-        frontend.backend.recheck = false;
+    fn run_deferred(&mut self, _: &mut Core<Self>) {
+        self.recheck = false;
     }
 
-    fn tick(frontend: &mut Clients) {
-        frontend.find_due_waits();
+    fn tick(&mut self, core: &mut Core<Self>) {
+        self.find_due_waits(core);
     }
 
-    /// Nothing to do, because replicas enforce the deadlines.
-    fn expire(_: &mut Clients) {}
-
-    fn tick_rate(_: &Clients) -> TickRate {
+    fn tick_rate(&self, _: &Core<Self>) -> TickRate {
         TickRate::Normal
+    }
+}
+
+impl BackendFeatures for OwnReplicas {
+    type Features = ();
+}
+
+impl FeatureSet<OwnReplicas> for () {
+    fn new(_: Moment) {}
+
+    fn handle(
+        &mut self,
+        router: &mut Router<OwnReplicas>,
+        client: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Acceptance {
+        let location = match spec.route {
+            Route::Cursor => router.backend.place_of_cursor(args),
+            Route::Search => Err(crate::protocol::search::errors::NEEDS_PROXY),
+            Route::EveryShard(_) => router.backend.only_shard(),
+            _ if spec.group == CommandGroup::Stream => return router.handle_stream_read(client, spec, args),
+            _ => Err(errors::BLOCKING_NEEDS_A_PROXY),
+        };
+        match location {
+            Ok(location) => {
+                let request = router.prepare(client, spec, args.bytes(), None);
+                router.enqueue(request, location);
+            }
+            Err(error) => router.fail_locally(client, error),
+        }
+        Acceptance::Accepted
+    }
+
+    /// A node-wide command runs after all earlier requests are answered. Statistics are collected only on demand, for `INFO` and the like.
+    fn admit_connection(
+        &mut self,
+        router: &mut Router<OwnReplicas>,
+        _: &mut Peers,
+        client: ClientId,
+        spec: &'static CommandSpec,
+        _: Args<'_>,
+    ) -> Result<(), Acceptance> {
+        let tells = matches!(spec.id, CommandId::Info | CommandId::LastSave | CommandId::Memory | CommandId::Wait)
+            || spec.name == "config|resetstat";
+        if (tells || spec.id == CommandId::Config) && router.core.clients.wait_for_replies(client) {
+            return Err(Acceptance::Later);
+        }
+        if !tells || router.backend.facts.is_some() {
+            return Ok(());
+        }
+        router.backend.awaiting_facts.push(router.core.clients.reference(client));
+        Err(Acceptance::Later)
     }
 }
 
@@ -277,58 +295,24 @@ impl OwnReplicas {
             _ => Err(errors::EVERY_SHARD_NEEDS_A_PROXY),
         }
     }
-}
 
-/// A request that is ready for a replica.
-#[derive(Debug)]
-pub struct Sent {
-    pub head: RequestHead,
-    /// The request whose body it has. A cancellation has none.
-    body_of: Option<RequestKey>,
-}
-
-impl Clients {
-    /// Updates the time, feature level and catalog. Call this before processing input.
-    pub fn keep_up(&mut self, supervisor: &Supervisor, now: Moment) {
-        let plan = supervisor.memory().plan();
-        self.env
-            .process()
-            .client_memory
-            .limit(plan.map(|plan| plan.own_port_bytes(supervisor.memory_used_bytes()) as usize));
-        self.at(now);
-        let backend = &mut self.backend;
-        backend.level = supervisor.level();
-        backend.own_limits = supervisor.memory().own_limits();
-        if backend.catalog.as_ref().map(|known| known.revision) != supervisor.catalog().map(|catalog| catalog.revision)
-        {
-            backend.catalog = supervisor.catalog().cloned();
-            backend.script_steps = supervisor.catalog().and_then(|catalog| catalog.script_limit());
-            if let Some(catalog) = supervisor.catalog() {
-                self.follow_users(catalog.version, || catalog.users());
-            }
+    /// Returns the node's catalog if it has changed.
+    fn follow<'a>(&mut self, supervisor: &'a Supervisor) -> Option<&'a Arc<Catalog>> {
+        self.level = supervisor.level();
+        self.own_limits = supervisor.memory().own_limits();
+        if self.catalog.as_ref().map(|known| known.revision) == supervisor.catalog().map(|catalog| catalog.revision) {
+            return None;
         }
-    }
-
-    /// Takes the clients that wait for the node's statistics, which must be collected after this call.
-    pub fn take_awaiting_facts(&mut self) -> Vec<ClientRef> {
-        std::mem::take(&mut self.backend.awaiting_facts)
-    }
-
-    /// Resumes those clients.
-    pub fn facts_collected(&mut self, clients: Vec<ClientRef>, facts: NodeFacts) {
-        // Others that are ready now need newer statistics.
-        self.run_deferred();
-        self.backend.facts = Some(facts);
-        self.clients.wake_all(clients);
-        self.run_deferred();
-        self.backend.facts = None;
+        self.catalog = supervisor.catalog().cloned();
+        self.script_steps = supervisor.catalog().and_then(|catalog| catalog.script_limit());
+        supervisor.catalog()
     }
 
     /// Adds the requests that may be sent to `batches`. Returns whether there were any.
-    pub fn send_requests(&mut self, batches: &mut Batches) -> bool {
+    pub fn send_requests(&mut self, core: &mut Core<Self>, batches: &mut Batches) -> bool {
         let mut any = false;
-        while let Some(Sent { head, body_of }) = self.next_request() {
-            let (request, RequestHead { id, shard, .. }) = (body_of.map(|key| &self.requests[key]), head);
+        while let Some(Sent { head, body_of }) = self.next_request(core) {
+            let (request, RequestHead { id, shard, .. }) = (body_of.map(|key| &core.requests[key]), head);
             if let Some(callees) =
                 request.map(Request::callees).filter(|callees| !callees.is_empty()).map(<[_]>::to_vec)
             {
@@ -347,7 +331,7 @@ impl Clients {
             });
             any = true;
         }
-        for (shard, id) in self.backend.waits.take_abandoned() {
+        for (shard, id) in self.waits.take_abandoned() {
             batches.call(shard, move |it| it.answers.abandon_wait(id));
             any = true;
         }
@@ -355,104 +339,63 @@ impl Clients {
     }
 
     /// The next request that may be sent to a replica.
-    pub fn next_request(&mut self) -> Option<Sent> {
-        while let Some(client) = self.backend.due.last().copied() {
-            if let Some(sent) = self.next_of(client) {
+    pub fn next_request(&mut self, core: &mut Core<Self>) -> Option<Sent> {
+        while let Some(client) = self.due.last().copied() {
+            if let Some(sent) = next_of(core, client) {
                 return Some(sent);
             }
-            self.backend.due.pop();
+            self.due.pop();
         }
-        if let Some(head) = self.backend.waits.next_receipt() {
+        if let Some(head) = self.waits.next_receipt() {
             return Some(Sent { head, body_of: None });
         }
-        let (key, cancel) = self.next_cancel()?;
+        let (key, cancel) = self.next_cancel(core)?;
         // It names its client, so that it cannot overtake a request that is parked behind a slow read.
-        let serial = self.clients[self.requests[key].client].serial;
+        let serial = core.clients[core.requests[key].client].serial;
         // The cancellation's own reply is discarded, and the blocked request is answered instead.
-        Some(Sent { head: self.head(key, NO_REQUEST, RequestKind::Write(cancel), serial), body_of: None })
+        Some(Sent { head: head(core, key, NO_REQUEST, RequestKind::Write(cancel), serial), body_of: None })
     }
 
-    fn next_of(&mut self, client_id: ClientId) -> Option<Sent> {
-        // The client may have gone.
-        let client = self.clients.get(client_id)?;
-        let is_unbounded = self.requests[client.backend.front()?].has_unbounded_reply();
-        let has_output_room = self.backpressure.has_output_room(client, self.env.now());
-        let client = &mut self.clients[client_id];
-        if client.backend.pauses(is_unbounded, &client.window, has_output_room) {
-            return None;
-        }
-        let ((key, follows), serial) = (client.backend.next()?, client.serial);
-        if is_unbounded {
-            client.backend.count_unbounded(true);
-        }
-        Some(self.send(key, follows, serial))
-    }
-
-    fn send(&mut self, key: RequestKey, follows: Follows, serial: u64) -> Sent {
-        let id = self.requests.id(key);
-        let request = &mut self.requests[key];
-        request.state = State::InFlight;
-        request.backend.follows = follows;
-        // Nothing is retried here, so only blocking requests need a write ID.
-        let kind = match (request.write, request.backend.transaction) {
-            _ if let Some(name) = request.backend.wait => RequestKind::Write(WriteKind::Block(named(name))),
-            (_, true) => RequestKind::Write(WriteKind::Transaction(None)),
-            (true, false) => RequestKind::Write(WriteKind::Command(None)),
-            (false, false) => RequestKind::Read(ReadKind { after_writes: follows == Follows::Writes, covers: false }),
-        };
-        Sent { head: self.head(key, id, kind, serial), body_of: Some(key) }
-    }
-
-    /// A head that is addressed to the shard of the request `key`.
-    pub(super) fn head(&self, key: RequestKey, id: u64, kind: RequestKind, client: u64) -> RequestHead {
-        let request = &self.requests[key];
-        let shard = request.backend.shard;
-        RequestHead {
-            id,
-            shard,
-            client,
-            generation: 0,
-            resp3: request.resp3,
-            selection: request.selection,
-            level: request.level,
-            slot: request.slot,
-            epoch: Epoch(0),
-            remaining_ms: deadlines::with_bytes(deadlines::SHORT, request.body().len()).as_millis() as u32,
-            floor: self.clients[request.client].backend.floor(shard),
-            kind,
-        }
-    }
-
-    /// Handles an engine's response. Fails if it is malformed.
-    pub fn receive_response(&mut self, kind: Kind, payload: &[u8]) -> Result<(), FrameError> {
-        if kind == Kind::Refusal {
+    /// Ends the request that a response belongs to, and returns it with the reply for its client.
+    fn receive<'a>(
+        &mut self,
+        core: &mut Core<Self>,
+        kind: Kind,
+        payload: &'a [u8],
+    ) -> Result<Option<(RequestKey, Cow<'a, [u8]>)>, FrameError> {
+        let answer = if kind == Kind::Refusal {
             let refusal = Refusal::decode(payload)?;
-            self.requests.find(refusal.id).into_iter().for_each(|key| self.refused(key, &refusal));
+            core.requests.find(refusal.id).map(|key| (key, self.refused(core, key, &refusal).into()))
         } else {
             let (ReplyHead { id, index }, reply) = ReplyHead::decode(payload)?;
-            self.requests.find(id).into_iter().for_each(|key| self.replied(key, index, reply));
-        }
-        Ok(())
+            core.requests.find(id).map(|key| (key, self.replied(core, key, index, reply)))
+        };
+        Ok(answer.inspect(|(key, reply)| self.finish(core, *key, reply)))
     }
 
-    fn replied(&mut self, key: RequestKey, index: LogIndex, reply: &[u8]) {
-        let request = &self.requests[key];
-        self.clients[request.client].backend.saw(request.backend.shard, index);
+    fn replied<'a>(
+        &mut self,
+        core: &mut Core<Self>,
+        key: RequestKey,
+        index: LogIndex,
+        reply: &'a [u8],
+    ) -> Cow<'a, [u8]> {
+        let request = &core.requests[key];
+        core.clients[request.client].backend.saw(request.backend.shard, index);
         // The shard lacked the memory to serve all its readers at once, and nothing is retried here.
         if request.backend.wait.is_some() && reply.starts_with(ASK_AGAIN) {
-            return self.finish(key, format!("-{}\r\n", errors::OVERLOADED).as_bytes());
+            return Cow::Owned(format!("-{}\r\n", errors::OVERLOADED).into());
         }
-        self.acknowledge(key, reply);
-        if reply.len() > COPY_BYTES_MAX && self.room_for_reply(key, reply.len(), Recourse::None) != ReplyRoom::Now {
-            return self.finish(key, format!("-{}\r\n", errors::REPLY_DROPPED).as_bytes());
+        self.acknowledge(core, key, reply);
+        if reply.len() > COPY_BYTES_MAX && core.room_for_reply(key, reply.len(), Recourse::None) != ReplyRoom::Now {
+            return Cow::Owned(format!("-{}\r\n", errors::REPLY_DROPPED).into());
         }
-        self.finish(key, reply);
+        reply.into()
     }
 
-    fn refused(&mut self, key: RequestKey, &Refusal { reason, leader, .. }: &Refusal) {
-        let request = &self.requests[key];
+    fn refused(&self, core: &Core<Self>, key: RequestKey, &Refusal { reason, leader, .. }: &Refusal) -> Vec<u8> {
+        let request = &core.requests[key];
         let leader = self
-            .backend
             .catalog
             .as_ref()
             .and_then(|catalog| catalog.addr(&catalog.shard(request.backend.shard)?.replica(leader?)?.node));
@@ -475,24 +418,117 @@ impl Clients {
         };
         let mut error = Vec::new();
         crate::protocol::resp::reply::ReplyWriter::new(&mut error, false).error(&text);
-        self.finish(key, &error);
+        error
     }
 
-    fn finish(&mut self, key: RequestKey, reply: &[u8]) {
-        self.forget_ending(key);
-        let request = &self.requests[key];
+    fn finish(&mut self, core: &mut Core<Self>, key: RequestKey, reply: &[u8]) {
+        self.forget_ending(core, key);
+        let request = &core.requests[key];
         let (client, follows) = (request.client, request.backend.follows);
-        let queue = &mut self.clients[client].backend;
+        let queue = &mut core.clients[client].backend;
         if request.has_unbounded_reply() {
             queue.count_unbounded(false);
         }
         if queue.answered(follows) {
-            self.backend.due.push(client);
+            self.due.push(client);
         }
-        self.note_if_slow(key, reply.len(), |request| request.body().into());
-        // In a buffer of its own, a long reply is freed as soon as it is sent.
-        let large = (reply.len() > COPY_BYTES_MAX).then(|| bytes::Bytes::copy_from_slice(reply));
-        self.answer(key, reply, large);
-        self.note_input(reply.len());
+        core.note_if_slow(self, key, reply.len(), |request| request.body().into());
+    }
+}
+
+/// A request that is ready for a replica.
+#[derive(Debug)]
+pub struct Sent {
+    pub head: RequestHead,
+    /// The request whose body it has. A cancellation has none.
+    body_of: Option<RequestKey>,
+}
+
+impl Frontend<OwnReplicas> {
+    /// Updates the time, feature level and catalog. Call this before processing input.
+    pub fn keep_up(&mut self, supervisor: &Supervisor, now: Moment) {
+        let plan = supervisor.memory().plan();
+        let limit_bytes = plan.map(|plan| plan.own_port_bytes(supervisor.memory_used_bytes()) as usize);
+        self.core().env.process().client_memory.limit(limit_bytes);
+        self.at(now);
+        if let Some(catalog) = self.with_backend(|backend, _| backend.follow(supervisor)) {
+            self.follow_users(catalog.version, || catalog.users());
+        }
+    }
+
+    /// Takes the clients that wait for the node's statistics, which must be collected after this call.
+    pub fn take_awaiting_facts(&mut self) -> Vec<ClientRef> {
+        self.with_backend(|backend, _| std::mem::take(&mut backend.awaiting_facts))
+    }
+
+    /// Resumes those clients.
+    pub fn facts_collected(&mut self, clients: Vec<ClientRef>, facts: NodeFacts) {
+        // Others that are ready now need newer statistics.
+        self.run_deferred();
+        self.with_backend(|backend, core| {
+            backend.facts = Some(facts);
+            core.clients.wake_all(clients);
+        });
+        self.run_deferred();
+        self.with_backend(|backend, _| backend.facts = None);
+    }
+
+    /// Handles an engine's response. Fails if it is malformed.
+    pub fn receive_response(&mut self, kind: Kind, payload: &[u8]) -> Result<(), FrameError> {
+        if let Some((key, reply)) = self.with_backend(|backend, core| backend.receive(core, kind, payload))? {
+            self.receive_answer(key, &reply);
+        }
+        Ok(())
+    }
+}
+
+fn next_of(core: &mut Core<OwnReplicas>, client_id: ClientId) -> Option<Sent> {
+    // The client may have gone.
+    let client = core.clients.get(client_id)?;
+    let is_unbounded = core.requests[client.backend.front()?].has_unbounded_reply();
+    let has_output_room = core.backpressure.has_output_room(client, core.env.now());
+    let client = &mut core.clients[client_id];
+    if client.backend.pauses(is_unbounded, &client.window, has_output_room) {
+        return None;
+    }
+    let ((key, follows), serial) = (client.backend.next()?, client.serial);
+    if is_unbounded {
+        client.backend.count_unbounded(true);
+    }
+    Some(send(core, key, follows, serial))
+}
+
+fn send(core: &mut Core<OwnReplicas>, key: RequestKey, follows: Follows, serial: u64) -> Sent {
+    let id = core.requests.id(key);
+    let request = &mut core.requests[key];
+    request.state = State::InFlight;
+    request.backend.follows = follows;
+    // Nothing is retried here, so only blocking requests need a write ID.
+    let kind = match (request.write, request.backend.transaction) {
+        _ if let Some(name) = request.backend.wait => RequestKind::Write(WriteKind::Block(named(name))),
+        (_, true) => RequestKind::Write(WriteKind::Transaction(None)),
+        (true, false) => RequestKind::Write(WriteKind::Command(None)),
+        (false, false) => RequestKind::Read(ReadKind { after_writes: follows == Follows::Writes, covers: false }),
+    };
+    Sent { head: head(core, key, id, kind, serial), body_of: Some(key) }
+}
+
+/// A head that is addressed to the shard of the request `key`.
+pub(super) fn head(core: &Core<OwnReplicas>, key: RequestKey, id: u64, kind: RequestKind, client: u64) -> RequestHead {
+    let request = &core.requests[key];
+    let shard = request.backend.shard;
+    RequestHead {
+        id,
+        shard,
+        client,
+        generation: 0,
+        resp3: request.resp3,
+        selection: request.selection,
+        level: request.level,
+        slot: request.slot,
+        epoch: Epoch(0),
+        remaining_ms: deadlines::with_bytes(deadlines::SHORT, request.body().len()).as_millis() as u32,
+        floor: core.clients[request.client].backend.floor(shard),
+        kind,
     }
 }

@@ -85,11 +85,15 @@ impl OwnPort {
     }
 
     pub fn has_timeouts(&self) -> bool {
-        self.sockets.borrow().clients().is_some_and(|clients| clients.has_timeouts())
+        self.sockets.borrow().clients().is_some_and(|clients| clients.backend().has_timeouts())
     }
 
     pub fn users_report(&self, now: Moment) -> UsersReport {
-        self.sockets.borrow().clients().map(|clients| clients.env.process().access.report(now)).unwrap_or_default()
+        self.sockets
+            .borrow()
+            .clients()
+            .map(|clients| clients.core().env.process().access.report(now))
+            .unwrap_or_default()
     }
 
     /// Serves one client until it disconnects or is closed.
@@ -132,7 +136,9 @@ impl OwnPort {
             for action in clients.take_actions() {
                 carry_out(clients, sockets, action);
             }
-            if !clients.send_requests(batches) && !clients.has_deferred_work() {
+            if !clients.with_backend(|backend, core| backend.send_requests(core, batches))
+                && !clients.has_deferred_work()
+            {
                 break;
             }
         }
@@ -222,7 +228,7 @@ fn open(own_port: &OwnPort, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> ClientRe
         let clients = new_clients(Arc::clone(server_state), access, clock, SessionId(entropy.next_u128()), constant);
         let name = node.name().to_string();
         Box::new(Port {
-            meter: LoadMeter::new(name, run_id, Arc::clone(clients.env.process()), Arc::clone(server_state)),
+            meter: LoadMeter::new(name, run_id, Arc::clone(clients.core().env.process()), Arc::clone(server_state)),
             clients,
             batches: Batches::new(engines.clone(), Arc::clone(engines.own_port())),
             responses: Vec::new(),
@@ -233,7 +239,7 @@ fn open(own_port: &OwnPort, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> ClientRe
     let clients = &mut port.clients;
     clients.at(clock.now());
     sockets.opened += 1;
-    let serial = clients.env.process().client_id_base + sockets.opened;
+    let serial = clients.core().env.process().client_id_base + sockets.opened;
     let session = Session::new(serial, ReadLevel::default(), clock.now());
     let id = clients.client_opened(session, stream.socket().peer_addr().ok(), stream.socket().local_addr().ok());
     clients.client_certified(id, || stream.peer_common_name());

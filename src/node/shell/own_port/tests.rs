@@ -1,5 +1,6 @@
 //! A client of a node's own port, and replicas that answer when the test says so.
 
+use super::backend::OwnReplicas;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,7 +59,7 @@ impl Port {
         let waiting = clients.take_awaiting_facts();
         let facts = NodeFacts { uptime, connections, data_bytes, memory, keys, replicas_acknowledging: 1 };
         clients.facts_collected(waiting, facts);
-        std::iter::from_fn(|| clients.next_request()).collect()
+        std::iter::from_fn(|| clients.with_backend(OwnReplicas::next_request)).collect()
     }
 
     fn answer(&mut self, sent: &Sent, index: u64, reply: &str) {
@@ -158,7 +159,7 @@ fn a_client_that_waits_for_replicas_is_answered_after_its_writes() {
 fn what_is_set_for_the_node_is_set_after_what_came_before() {
     let mut port = Port::new(&["a"]);
     let sent = port.say("SET k 1\r\nCONFIG SET maxmemory 1\r\n");
-    let taken = |port: &Port| port.clients.env.stats().requests.get();
+    let taken = |port: &Port| port.clients.core().env.stats().requests.get();
     assert_eq!((sent.len(), taken(&port)), (1, 1), "else the limit would be that of the write before it");
     port.answer(&sent[0], 1, "+OK\r\n");
     assert!(port.sent().is_empty());
@@ -170,10 +171,13 @@ fn what_a_client_asked_that_has_gone_is_awaited_by_nobody() {
     let mut port = Port::new(&["a"]);
     port.supervisor.adopt_level(Level::NEWEST);
     let sent = port.say("XREAD BLOCK 0 STREAMS s 0\r\n");
-    assert_eq!(port.clients.backend.waits.take_abandoned(), []);
+    assert_eq!(port.clients.with_backend(|backend, _| backend.waits.take_abandoned()), []);
     port.clients.client_broke(port.client);
     port.sent();
-    assert_eq!(port.clients.backend.waits.take_abandoned(), [(sent[0].head.shard, sent[0].head.id)]);
+    assert_eq!(
+        port.clients.with_backend(|backend, _| backend.waits.take_abandoned()),
+        [(sent[0].head.shard, sent[0].head.id)]
+    );
     port.answer(&sent[0], 1, "*-1\r\n");
 }
 

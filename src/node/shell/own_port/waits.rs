@@ -6,16 +6,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::backend::{Clients, NO_REQUEST};
+use super::backend::{NO_REQUEST, OwnReplicas, head};
 use crate::net::Moment;
 use crate::protocol::command::{CommandSpec, blocking_timeout};
 use crate::protocol::internal::frame::RequestHead;
 use crate::protocol::internal::identity::{CancelHow, Identity};
 use crate::protocol::internal::request_kind::{Named, RequestKind, WriteKind};
 use crate::protocol::resp::request::Args;
-use crate::proxy::clients::{RequestKey, State};
+use crate::proxy::clients::{Acceptance, Core, RequestKey, State};
 use crate::proxy::process::ClientId;
-use crate::proxy::routing::Acceptance;
+use crate::proxy::routing::Router;
 use crate::topology::gates::OFFERS_FROM;
 use crate::topology::{LogTime, SessionId, ShardId, WriteId};
 
@@ -49,7 +49,7 @@ impl OwnWaits {
     }
 }
 
-impl Clients {
+impl Router<OwnReplicas> {
     pub(super) fn handle_stream_read(&mut self, client: ClientId, spec: &CommandSpec, args: Args<'_>) -> Acceptance {
         let timeout = blocking_timeout(spec, args).map_err(|error| self.fail_locally(client, error));
         let Ok(timeout) = timeout else { return Acceptance::Accepted };
@@ -58,69 +58,72 @@ impl Clients {
             Err(acceptance) => return acceptance,
         };
         let key = self.prepare(client, spec, args.bytes(), None);
-        self.block(key);
+        self.core.block(key);
         let waits = &mut self.backend.waits;
         waits.sequence += 1;
         // Each client is a session of its own, as at a proxy.
-        let session = SessionId(self.env.settings().session.0.wrapping_add(self.clients[client].serial.into()));
-        let request = &mut self.requests[key];
+        let session =
+            SessionId(self.core.env.settings().session.0.wrapping_add(self.core.clients[client].serial.into()));
+        let request = &mut self.core.requests[key];
         (request.write, request.backend.wait) = (true, Some(WriteId { session, sequence: waits.sequence }));
-        waits
-            .endings
-            .extend(timeout.map(|timeout| (self.requests.id(key), (self.env.now() + timeout, CancelHow::Timeout))));
+        waits.endings.extend(
+            timeout.map(|timeout| (self.core.requests.id(key), (self.core.env.now() + timeout, CancelHow::Timeout))),
+        );
         self.enqueue(key, location);
         Acceptance::Accepted
     }
+}
 
+impl OwnReplicas {
     /// Whether any wait is scheduled to end.
     pub fn has_timeouts(&self) -> bool {
-        !self.backend.waits.endings.is_empty()
+        !self.waits.endings.is_empty()
     }
 
-    pub(super) fn end_wait_now(&mut self, key: RequestKey, how: CancelHow) {
-        self.backend.waits.endings.insert(self.requests.id(key), (self.env.now(), how));
-        self.find_due_waits();
+    pub(super) fn end_wait_now(&mut self, core: &mut Core<Self>, key: RequestKey, how: CancelHow) {
+        self.waits.endings.insert(core.requests.id(key), (core.env.now(), how));
+        self.find_due_waits(core);
     }
 
     /// Handles the disconnect of a request's client. The leader cancels a wait that no client awaits.
-    pub(super) fn abandon_wait(&mut self, key: RequestKey) {
-        let request = &self.requests[key].backend;
-        self.backend.waits.abandoned.extend(request.wait.map(|_| (request.shard, self.requests.id(key))));
-        self.forget_ending(key);
+    pub(super) fn give_up_wait(&mut self, core: &mut Core<Self>, key: RequestKey) {
+        let request = &core.requests[key].backend;
+        self.waits.abandoned.extend(request.wait.map(|_| (request.shard, core.requests.id(key))));
+        self.forget_ending(core, key);
     }
 
     /// Drops the scheduled end of a request's wait.
-    pub(super) fn forget_ending(&mut self, key: RequestKey) {
-        self.backend.waits.endings.remove(&self.requests.id(key));
+    pub(super) fn forget_ending(&mut self, core: &mut Core<Self>, key: RequestKey) {
+        self.waits.endings.remove(&core.requests.id(key));
     }
 
-    pub(super) fn find_due_waits(&mut self) {
-        let OwnWaits { endings, due, .. } = &mut self.backend.waits;
-        for (id, (at, how)) in endings.iter_mut().filter(|(_, (at, _))| *at <= self.env.now()) {
+    pub(super) fn find_due_waits(&mut self, core: &mut Core<Self>) {
+        let OwnWaits { endings, due, .. } = &mut self.waits;
+        for (id, (at, how)) in endings.iter_mut().filter(|(_, (at, _))| *at <= core.env.now()) {
             // A request that is queued behind its client's reads has not reached its shard yet.
-            if self.requests.find(*id).is_some_and(|key| self.requests[key].state == State::InFlight) {
-                *at = self.env.now() + REPEAT;
+            if core.requests.find(*id).is_some_and(|key| core.requests[key].state == State::InFlight) {
+                *at = core.env.now() + REPEAT;
                 due.push((*id, *how));
             }
         }
     }
 
     /// Lets the shard drop its copy of a wait's reply, which is long or has been replaced with an error.
-    pub(super) fn acknowledge(&mut self, key: RequestKey, reply: &[u8]) {
-        let request = &self.requests[key];
+    pub(super) fn acknowledge(&mut self, core: &mut Core<Self>, key: RequestKey, reply: &[u8]) {
+        let request = &core.requests[key];
         let Some((id, slot)) = request.backend.wait.zip(request.slot) else { return };
-        if self.backend.level >= OFFERS_FROM && (reply.len() >= ACKNOWLEDGED_BYTES_MIN || reply.starts_with(b"-")) {
+        if self.level >= OFFERS_FROM && (reply.len() >= ACKNOWLEDGED_BYTES_MIN || reply.starts_with(b"-")) {
             let cancel = WriteKind::Cancel { named: named(id), slot, how: CancelHow::Received };
-            let head = self.head(key, NO_REQUEST, RequestKind::Write(cancel), self.clients[request.client].serial);
-            self.backend.waits.receipts.push(head);
+            let head = head(core, key, NO_REQUEST, RequestKind::Write(cancel), core.clients[request.client].serial);
+            self.waits.receipts.push(head);
         }
     }
 
     /// The next wait to cancel, and the cancel request for its shard.
-    pub(super) fn next_cancel(&mut self) -> Option<(RequestKey, WriteKind)> {
-        std::iter::from_fn(|| self.backend.waits.due.pop()).find_map(|(id, how)| {
-            let key = self.requests.find(id)?;
-            let request = &self.requests[key];
+    pub(super) fn next_cancel(&mut self, core: &mut Core<Self>) -> Option<(RequestKey, WriteKind)> {
+        std::iter::from_fn(|| self.waits.due.pop()).find_map(|(id, how)| {
+            let key = core.requests.find(id)?;
+            let request = &core.requests[key];
             Some((key, WriteKind::Cancel { named: named(request.backend.wait?), slot: request.slot?, how }))
         })
     }

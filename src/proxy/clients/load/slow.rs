@@ -11,10 +11,9 @@ use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::resp::request::{Args, parse_array, request_of};
 use crate::protocol::script::CallHead;
 use crate::proxy::clients::client::Client;
+use crate::proxy::clients::core::{BackendState, Core};
 use crate::proxy::clients::request::{Answer, Request, RequestKey, ScriptAnswer};
-use crate::proxy::frontend::Frontend;
 use crate::proxy::process::{Callee, ClientId, CommandClass, Env, SlowRequest, WaitedFor};
-use crate::proxy::routing::Backend;
 use crate::topology::ShardName;
 
 /// What stands in the slow log for a whole transaction.
@@ -24,7 +23,7 @@ const LARGE_BYTES_MIN: usize = 256 * 1024;
 
 impl WaitedFor {
     /// Classifies a request that met no known obstacle.
-    pub fn by_kind<B: Backend>(request: &Request<B>, reply_bytes: usize) -> Self {
+    pub fn by_kind<B: BackendState>(request: &Request<B>, reply_bytes: usize) -> Self {
         match request.answer {
             _ if request.body().len().max(reply_bytes) >= LARGE_BYTES_MIN => Self::LargeValue,
             Answer::Script(_) => Self::Script,
@@ -34,7 +33,7 @@ impl WaitedFor {
     }
 }
 
-impl<B: Backend> Frontend<B> {
+impl<B: BackendState> Core<B> {
     /// Records that a client's next request cannot be accepted yet.
     #[cold]
     pub(crate) fn note_hold(&mut self, id: ClientId) {
@@ -50,20 +49,11 @@ impl<B: Backend> Frontend<B> {
         self.holds.insert(id, Hold { since: self.env.now(), waits_for });
     }
 
-    /// Resumes a client's input by calling `take`, which returns the bytes consumed. The first request may be one that was held.
-    pub(crate) fn retry_held(&mut self, id: ClientId, take: impl FnOnce(&mut Self) -> usize) -> usize {
-        let Some(hold) = self.holds.begin_retry(id, self.env.now(), self.env.slow_from(), &mut self.sampler) else {
-            return take(self);
-        };
-        let parsed = take(self);
-        self.holds.end_retry(id, hold, parsed > 0);
-        parsed
-    }
-
     /// Adds an answered request to the logs if it was slow or large. Its record must still hold the request, which `bytes` extracts.
     #[inline(always)]
     pub fn note_if_slow<'a>(
         &'a self,
+        backend: &B,
         key: RequestKey,
         reply_bytes: usize,
         bytes: impl FnOnce(&'a Request<B>) -> Cow<'a, [u8]>,
@@ -72,12 +62,12 @@ impl<B: Backend> Frontend<B> {
         let took = self.env.now().since(request.accepted_at);
         let is_large = (request.body().len() | reply_bytes) >= self.env.large_from();
         if is_large || self.env.slow_from().is_some_and(|slow| took >= slow) {
-            self.note_slow(request, took, &bytes(request), reply_bytes);
+            self.note_slow(backend, request, took, &bytes(request), reply_bytes);
         }
     }
 
     #[cold]
-    fn note_slow(&self, request: &Request<B>, took: Duration, bytes: &[u8], reply_bytes: usize) {
+    fn note_slow(&self, backend: &B, request: &Request<B>, took: Duration, bytes: &[u8], reply_bytes: usize) {
         // Time spent blocked does not count as latency.
         let is_slow = request.class != CommandClass::Blocking && self.env.slow_from().is_some_and(|slow| took >= slow);
         let named;
@@ -100,22 +90,22 @@ impl<B: Backend> Frontend<B> {
         log_large(client, args, [request.body().len(), reply_bytes], &self.env);
         // Only the last part counts as slow, because it is the one that the request waited for.
         if is_slow && !matches!(request.answer, Answer::Part(parent) if !lacks_one_part(&self.requests[parent])) {
-            log_slow(client, args, took, B::waited_for(self, request, reply_bytes), &self.env);
+            log_slow(client, args, took, backend.waited_for(self, request, reply_bytes), &self.env);
         }
     }
 }
 
 /// Whether its parts are those of `INFO` or of a round's own requests, which the client did not send.
-fn is_internal<B: Backend>(parent: &Request<B>) -> bool {
+fn is_internal<B: BackendState>(parent: &Request<B>) -> bool {
     matches!(&parent.answer, Answer::Scatter(scatter) if scatter.info || scatter.is_of_round && parent.cost_bytes == 0)
 }
 
-fn lacks_one_part<B: Backend>(parent: &Request<B>) -> bool {
+fn lacks_one_part<B: BackendState>(parent: &Request<B>) -> bool {
     matches!(&parent.answer, Answer::Scatter(scatter) if scatter.missing == 1)
 }
 
 /// Adds a client's request to the slow log.
-pub fn log_slow<B: Backend>(
+pub fn log_slow<B: BackendState>(
     client: &Client<B>,
     args: Args<'_>,
     took: Duration,
@@ -128,7 +118,7 @@ pub fn log_slow<B: Backend>(
 }
 
 /// Adds a client's request to the logs whose thresholds it reaches. `bytes` are the sizes of the request and of its reply.
-pub fn log_large<B: Backend>(client: &Client<B>, args: Args<'_>, bytes: [usize; 2], env: &Env) {
+pub fn log_large<B: BackendState>(client: &Client<B>, args: Args<'_>, bytes: [usize; 2], env: &Env) {
     let parameters = &env.server_state().parameters;
     for log in (0..bytes.len()).filter(|log| bytes[*log] >= parameters.large_from_bytes()[*log]) {
         let (measure, address, name) = (bytes[log] as u64, client.socket_address(), client.session.name());

@@ -8,12 +8,12 @@ pub mod deadline;
 pub mod key_set;
 mod sources;
 
-use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use self::deadline::Deadline;
+use super::core::BackendState;
 use super::transaction::ReplyPlan;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
@@ -21,7 +21,7 @@ use crate::protocol::command::{CommandId, CommandRow};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::script::Sha;
 use crate::proxy::process::{COPY_BYTES_MAX, Callee, ClientId, CommandClass, INTERNAL_CLIENT, ShardIndex};
-use crate::proxy::routing::{Backend, Scatter};
+use crate::proxy::routing::Scatter;
 use crate::topology::{Selection, Slot};
 
 /// A buffer that has grown past this size is dropped when its record is freed.
@@ -127,7 +127,7 @@ pub struct Delivery {
 
 /// One request, or one part of one.
 #[derive(Debug)]
-pub struct Request<B: Backend> {
+pub struct Request<B: BackendState> {
     serial: u32,
     pub state: State,
     pub answer: Answer,
@@ -164,7 +164,7 @@ pub struct Request<B: Backend> {
     pub backend: B::Request,
 }
 
-impl<B: Backend> Request<B> {
+impl<B: BackendState> Request<B> {
     fn blank() -> Self {
         Self {
             // Start at 1, so that no ID is zero.
@@ -204,6 +204,12 @@ impl<B: Backend> Request<B> {
     pub const fn require_level(&mut self, level: ReadLevel) {
         self.level = level;
         self.fallback = None;
+    }
+
+    /// Sets whether it goes through the log, where the command table does not say so.
+    pub const fn set_write(&mut self, write: bool) {
+        self.write = write;
+        self.class = if write { CommandClass::Write } else { CommandClass::Read };
     }
 
     /// Rules out the read level `any`.
@@ -268,18 +274,18 @@ impl<B: Backend> Request<B> {
 }
 
 #[derive(Debug)]
-pub struct Requests<B: Backend> {
+pub struct Requests<B: BackendState> {
     records: Vec<Request<B>>,
     free: Vec<u32>,
 }
 
-impl<B: Backend> Default for Requests<B> {
+impl<B: BackendState> Default for Requests<B> {
     fn default() -> Self {
         Self { records: Vec::new(), free: Vec::new() }
     }
 }
 
-impl<B: Backend> Requests<B> {
+impl<B: BackendState> Requests<B> {
     /// Allocates a record for a new request.
     #[inline]
     pub fn allocate(&mut self, client: ClientId, accepted_at: Moment, deadline: Deadline) -> RequestKey {
@@ -372,7 +378,7 @@ impl<B: Backend> Requests<B> {
     }
 }
 
-impl<B: Backend> std::ops::Index<RequestKey> for Requests<B> {
+impl<B: BackendState> std::ops::Index<RequestKey> for Requests<B> {
     type Output = Request<B>;
     #[inline]
     fn index(&self, key: RequestKey) -> &Request<B> {
@@ -380,14 +386,14 @@ impl<B: Backend> std::ops::Index<RequestKey> for Requests<B> {
     }
 }
 
-impl<B: Backend> std::ops::IndexMut<RequestKey> for Requests<B> {
+impl<B: BackendState> std::ops::IndexMut<RequestKey> for Requests<B> {
     #[inline]
     fn index_mut(&mut self, key: RequestKey) -> &mut Request<B> {
         &mut self.records[key.0 as usize]
     }
 }
 
-impl<B: Backend> Request<B> {
+impl<B: BackendState> Request<B> {
     /// Whether it has nothing left to do at any shard.
     pub(crate) fn is_done_or_placeholder(&self) -> bool {
         let is_eval = matches!(self.command.id(), CommandId::Eval | CommandId::Eval_Ro);

@@ -6,12 +6,12 @@ use super::{Answer, Request, ScriptAnswer};
 use crate::protocol::internal::transaction::{self, next_request};
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::{CallHead, SHORT_SOURCE_BYTES_MAX};
+use crate::proxy::clients::core::BackendState;
 use crate::proxy::process::Callee;
-use crate::proxy::routing::Backend;
 use crate::topology::Level;
 use crate::topology::gates::BY_HASH_FROM;
 
-impl<B: Backend> Request<B> {
+impl<B: BackendState> Request<B> {
     /// The scripts and functions whose sources it may lack.
     pub fn callees(&self) -> &[Arc<Callee>] {
         match &self.answer {

@@ -3,8 +3,8 @@
 use super::{ITEM_BYTES, Transaction};
 use crate::protocol::errors;
 use crate::proxy::clients::client::Client;
+use crate::proxy::clients::core::BackendState;
 use crate::proxy::process::WorkerLimits;
-use crate::proxy::routing::Backend;
 
 /// The total size of all transactions of a worker's clients.
 #[derive(Debug, Default)]
@@ -16,18 +16,18 @@ impl TransactionMemory {
     }
 
     /// Updates the total with a client's current size.
-    pub(crate) fn update<B: Backend>(&mut self, client: &mut Client<B>) {
+    pub(crate) fn update<B: BackendState>(&mut self, client: &mut Client<B>) {
         let bytes = client.session.transaction().map_or(0, Transaction::bytes);
         self.0 = self.0 - std::mem::replace(&mut client.transaction_bytes, bytes) + bytes;
     }
 
     /// Removes a disconnecting client from the total.
-    pub(crate) const fn release<B: Backend>(&mut self, client: &Client<B>) {
+    pub(crate) const fn release<B: BackendState>(&mut self, client: &Client<B>) {
         self.0 -= client.transaction_bytes;
     }
 
     /// The error to return if adding requests or keys of these lengths to a client's transaction would exceed a limit.
-    pub(crate) fn refusal<B: Backend>(
+    pub(crate) fn refusal<B: BackendState>(
         &self,
         client: &Client<B>,
         lengths: impl IntoIterator<Item = usize>,

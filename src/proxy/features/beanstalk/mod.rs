@@ -7,135 +7,142 @@
 pub mod connection;
 mod held;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
-
-use bytes::Bytes;
 
 use self::connection::BeanstalkClient;
 use crate::protocol::beanstalk::reply::{self, EXPECTED_CRLF, INTERNAL_ERROR, JOB_TOO_BIG, TubeReport, error_word};
-use crate::protocol::beanstalk::{JobDemand, JobVerb};
+use crate::protocol::beanstalk::{JobDemand, JobInput, JobVerb};
 use crate::protocol::command::{CommandId, command_of};
 use crate::protocol::memcached::decimal::DecimalText;
 use crate::protocol::resp::reply_scan::integer;
-use crate::protocol::resp::request::{Args, Span, parse_array, write_array};
-use crate::proxy::clients::{ClientTable, Codec, KEPT_BYTES_MAX, RequestKey};
-use crate::proxy::frontend::Frontend;
-use crate::proxy::process::{BeanstalkPort, ClientId, Env, INTERNAL_CLIENT};
-use crate::proxy::routing::{Acceptance, Backend};
+use crate::protocol::resp::request::{Span, write_array};
+use crate::proxy::clients::{Acceptance, Core, RequestKey};
+use crate::proxy::process::{BeanstalkPort, ClientId, Env};
+use crate::proxy::routing::{Backend, Router};
 
 const PUT: CommandId = CommandId::named("bs.put");
 
-impl<B: Backend> Frontend<B> {
-    /// Accepts the request at the start of `input`. Returns its length, 0 if it is incomplete, or `None` if it must wait.
-    #[inline(never)]
-    pub(crate) fn handle_beanstalk(
+/// A worker's beanstalkd connections.
+#[derive(Debug, Default)]
+pub struct Beanstalk(BTreeMap<ClientId, BeanstalkClient>);
+
+impl Beanstalk {
+    pub fn open(&mut self, id: ClientId, port: &BeanstalkPort) {
+        self.0.insert(id, BeanstalkClient::open(port));
+    }
+
+    fn client(&mut self, id: ClientId) -> &mut BeanstalkClient {
+        self.0.get_mut(&id).expect("it is a beanstalkd client")
+    }
+
+    /// Counts the jobs whose time to run has expired.
+    pub fn tick(&mut self, env: &Env) {
+        let ended: u64 = self.0.values_mut().map(|client| client.held.expire(env.now())).sum();
+        if ended > 0 {
+            env.stats().beanstalk_timeouts.add(ended);
+            env.process().beanstalk.timeouts.add(ended.cast_signed());
+        }
+    }
+
+    /// Parses the request at the start of `input`, unless it is incomplete. If it needs a shard, `command` becomes the command to execute.
+    pub fn parse<'a, B: Backend>(
         &mut self,
+        core: &mut Core<B>,
         id: ClientId,
-        input: &[u8],
-        scratch: &mut Vec<u8>,
-        spans: &mut Vec<Span>,
-    ) -> Option<usize> {
-        let job_bytes_max = self.env.process().beanstalk.job_bytes_max;
-        let parsed = match self.beanstalk(id).0.parser.parse(input, job_bytes_max) {
-            Ok(parsed) => parsed,
-            Err(bytes_min) => {
-                self.clients[id].input_wanted = bytes_min;
-                return Some(0);
-            }
-        };
+        input: &'a [u8],
+        command: &mut Vec<u8>,
+    ) -> Option<JobInput<'a>> {
+        let client = self.client(id);
+        let port = &core.env.process().beanstalk;
+        let parsed = client
+            .parser
+            .parse(input, port.job_bytes_max)
+            .map_err(|bytes_min| core.clients[id].input_wanted = bytes_min)
+            .ok()?;
+        command.clear();
+        if let Some(Ok(demand)) = parsed.demand {
+            client.write_command(demand, port, core.env.now(), command);
+        }
+        Some(parsed)
+    }
+
+    /// Counts a request that was accepted, answers it if it is malformed, and returns its length.
+    pub fn accepted<B: Backend>(
+        &mut self,
+        core: &mut Core<B>,
+        id: ClientId,
+        parsed: JobInput<'_>,
+        is_command: bool,
+    ) -> usize {
+        let client = self.client(id);
+        let port = &core.env.process().beanstalk;
+        client.parser = parsed.next;
+        core.env.stats().beanstalk_requests.add(parsed.demand.is_some().into());
         match parsed.demand {
             Some(Ok(demand)) => {
-                if self.handle_demand(id, demand, scratch, spans) == Acceptance::Later {
-                    return None;
-                }
-                let (client, port) = self.beanstalk(id);
+                core.clients[id].draining |= is_command && demand.verb != JobVerb::Put;
+                client.set_waiting(core.clients[id].blocked().is_some(), port);
                 client.count(demand.verb, port);
             }
             Some(Err(error)) => {
-                self.env.stats().beanstalk_bad_requests.add(1);
+                core.env.stats().beanstalk_bad_requests.add(1);
                 if matches!(error, JOB_TOO_BIG | EXPECTED_CRLF) {
-                    let (client, port) = self.beanstalk(id);
                     client.count(JobVerb::Put, port);
                 }
-                self.put_locally(id, |out| reply::line(out, error));
+                core.put_locally(id, |out| reply::line(out, error));
             }
             None => {}
         }
-        self.env.stats().beanstalk_requests.add(parsed.demand.is_some().into());
-        self.beanstalk(id).0.parser = parsed.next;
-        Some(parsed.bytes)
+        parsed.bytes
     }
 
-    fn beanstalk(&mut self, id: ClientId) -> (&mut BeanstalkClient, &BeanstalkPort) {
-        let client = self.clients[id].codec.beanstalk();
-        (client.expect("it is a beanstalkd client"), &self.env.process().beanstalk)
-    }
-
-    fn handle_demand(
+    /// Executes a request that needs no shard.
+    pub fn handle_locally<B: Backend>(
         &mut self,
-        id: ClientId,
-        demand: JobDemand<'_>,
-        scratch: &mut Vec<u8>,
-        spans: &mut Vec<Span>,
-    ) -> Acceptance {
-        scratch.clear();
-        let (now, (client, port)) = (self.env.now(), self.beanstalk(id));
-        client.write_command(demand, port, now, scratch);
-        if scratch.is_empty() {
-            return self.handle_demand_locally(id, demand, scratch, spans);
-        }
-        // A large command is shared, not copied again, and its buffer is not kept.
-        let large = (scratch.len() > KEPT_BYTES_MAX).then(|| Bytes::from(std::mem::take(scratch)));
-        let bytes = large.as_deref().unwrap_or(scratch);
-        parse_array(bytes, spans).expect("it was written as a request");
-        let acceptance = self.handle_request(id, Args::new(bytes, spans), large.clone());
-        let client = &mut self.clients[id];
-        client.draining |= acceptance == Acceptance::Accepted && demand.verb != JobVerb::Put;
-        let (is_waiting, (client, port)) = (client.blocked().is_some(), self.beanstalk(id));
-        client.set_waiting(is_waiting, port);
-        acceptance
-    }
-
-    fn handle_demand_locally(
-        &mut self,
+        router: &mut Router<B>,
         id: ClientId,
         demand: JobDemand<'_>,
         scratch: &mut Vec<u8>,
         spans: &mut Vec<Span>,
     ) -> Acceptance {
         if demand.verb == JobVerb::Quit {
-            self.clients.close_after_replies(id);
+            router.core.clients.close_after_replies(id);
             return Acceptance::Accepted;
         }
         // Check an unauthenticated client as if it listed the tubes, so that it cannot open one.
-        if self.guard.lacks_login(&self.clients[id].session) {
-            let space = &self.env.process().beanstalk.space[..];
+        if router.core.guard.lacks_login(&router.core.clients[id].session) {
+            let space = &router.core.env.process().beanstalk.space[..];
             write_array(scratch, [b"BS.TUBES", space, space].into_iter());
             let (spec, args) = command_of(scratch, spans).expect("it is a command");
-            if let Some(acceptance) = self.intercept(id, spec, args) {
+            if let Err(acceptance) = router.authorize(id, spec, args) {
                 return acceptance;
             }
         }
-        let (client, port) = self.beanstalk(id);
         scratch.clear();
-        client.answer_locally(demand, port, scratch);
-        self.put_locally(id, |out| out.extend_from_slice(scratch));
+        self.client(id).answer_locally(demand, &router.core.env.process().beanstalk, scratch);
+        router.core.put_locally(id, |out| out.extend_from_slice(scratch));
         Acceptance::Accepted
     }
 
     /// Translates an answer for a beanstalkd client, records its latency, and delivers it.
     #[inline(never)]
-    pub(crate) fn deliver_to_beanstalk(&mut self, key: RequestKey, took: Option<Duration>, answer: &[u8]) {
-        let (command, mut text) = (self.requests[key].command, self.clients.take_buffer());
-        self.env.stats().command_stats.answered(command, took, answer);
-        let (process, port) = (self.env.process(), &self.env.process().beanstalk);
-        let client = self.clients[self.requests[key].client].codec.beanstalk();
-        let client = client.expect("it is a beanstalkd client");
+    pub(crate) fn translate<B: Backend>(
+        &mut self,
+        core: &mut Core<B>,
+        key: RequestKey,
+        took: Option<Duration>,
+        answer: &[u8],
+    ) {
+        let (command, mut text) = (core.requests[key].command, core.clients.take_buffer());
+        core.env.stats().command_stats.answered(command, took, answer);
+        let (process, port) = (core.env.process(), &core.env.process().beanstalk);
+        let client = self.client(core.requests[key].client);
         if command.id() != PUT {
             client.set_waiting(false, port);
         }
         let stats =
-            |reports: &[TubeReport<'_>]| port.stats(reports, &process.server_stats(), &self.env.settings().name);
+            |reports: &[TubeReport<'_>]| port.stats(reports, &process.server_stats(), &core.env.settings().name);
         let translated = match answer.strip_prefix(b"-") {
             Some(error) => {
                 reply::line(&mut text, error_word(error));
@@ -145,40 +152,24 @@ impl<B: Backend> Frontend<B> {
                 port.jobs.add(1);
                 reply::line(&mut text, format_args!("INSERTED {id}"));
             }),
-            None => client.translate(answer, port, self.env.now(), stats, &mut text),
+            None => client.translate(answer, port, core.env.now(), stats, &mut text),
         };
         if translated.is_none() {
             reply::line(&mut text, INTERNAL_ERROR);
         }
-        self.pass_on_text(key, text);
+        core.pass_on_text(key, text);
     }
 
     /// Releases the reserved jobs of a disconnecting beanstalkd client. If that fails, they become ready when their time to run expires.
-    pub(crate) fn release_jobs(&mut self, id: ClientId) {
-        let Codec::Beanstalk(mut client) = std::mem::take(&mut self.clients[id].codec) else { return };
-        client.close(&self.env.process().beanstalk);
-        let (mut bytes, mut spans) = (Vec::new(), Vec::new());
+    pub(crate) fn close<B: Backend>(&mut self, router: &mut Router<B>, id: ClientId) {
+        let Some(mut client) = self.0.remove(&id) else { return };
+        client.close(&router.core.env.process().beanstalk);
+        let mut bytes = Vec::new();
         for job in client.held.all() {
             bytes.clear();
             let token = DecimalText::of(job.token);
             write_array(&mut bytes, [&b"BS.RETURN"[..], &job.key, &job.id, token.as_bytes()].into_iter());
-            let (spec, args) = command_of(&bytes, &mut spans).expect("it is a command");
-            if let Ok(location) = self.backend.locate(spec, args, self.selection(INTERNAL_CLIENT)) {
-                self.clients[INTERNAL_CLIENT].session.skip_next_reply(true);
-                let request = self.prepare(INTERNAL_CLIENT, spec, &bytes, None);
-                self.enqueue(request, location);
-            }
+            router.send_internal(0, &bytes);
         }
     }
-}
-
-/// Counts the jobs whose time to run has expired.
-pub fn expire_held_jobs<B: Backend>(clients: &mut ClientTable<B>, env: &Env) {
-    if env.process().beanstalk.space.is_empty() {
-        return;
-    }
-    let clients = clients.iter_mut().filter_map(|client| client.codec.beanstalk());
-    let ended: u64 = clients.map(|client| client.held.expire(env.now())).sum();
-    env.stats().beanstalk_timeouts.add(ended);
-    env.process().beanstalk.timeouts.add(ended.cast_signed());
 }

@@ -1,54 +1,44 @@
 //! The other workers' connection lists, which `CLIENT LIST` and similar commands need.
 
-use std::collections::BTreeMap;
-
-use crate::net::Moment;
+use super::Peers;
 use crate::protocol::resp::request::Args;
-use crate::proxy::clients::{Action, Actions, Client, ClientTable};
-use crate::proxy::process::{ClientId, ClientRef, ClientView, ConnectionInfo, Env};
+use crate::proxy::clients::{Acceptance, Action, Client, Core};
+use crate::proxy::process::{ClientId, ClientView, ConnectionInfo};
 use crate::proxy::routing::Backend;
 
-/// The lists that have arrived, by the serial number of the client that requested them.
-#[derive(Debug, Default)]
-pub struct PeerViews(BTreeMap<u64, Vec<ClientView>>);
-
-impl PeerViews {
-    pub fn insert(&mut self, serial: u64, views: Vec<ClientView>) {
-        self.0.insert(serial, views);
+impl Peers {
+    pub fn set_views(&mut self, serial: u64, views: Vec<ClientView>) {
+        self.views.insert(serial, views);
     }
 
-    pub fn extend(&mut self, serial: u64, views: Vec<ClientView>) {
-        self.0.entry(serial).or_default().extend(views);
+    pub fn add_foreign_views(&mut self, serial: u64, views: Vec<ClientView>) {
+        self.views.entry(serial).or_default().extend(views);
     }
 
-    /// If the other workers' lists are missing for a client, requests them and returns `true`.
-    pub fn must_collect(&self, client: ClientRef, env: &Env, actions: &mut Actions) -> bool {
-        let is_missing = env.settings().workers > 1 && !self.0.contains_key(&client.serial);
-        if is_missing {
-            actions.push(Action::CollectViews(client));
+    /// Requests the other workers' lists and postpones a client's request, unless they have arrived.
+    pub fn collect_views<B: Backend>(&self, core: &mut Core<B>, id: ClientId) -> Result<(), Acceptance> {
+        let client = core.clients.reference(id);
+        if core.env.settings().workers <= 1 || self.views.contains_key(&client.serial) {
+            return Ok(());
         }
-        is_missing
+        core.actions.push(Action::CollectViews(client));
+        Err(Acceptance::Later)
     }
 
     /// This worker's connections and any collected from other workers, with an up-to-date entry for the caller.
-    pub fn merged<B: Backend>(
-        &self,
-        clients: &ClientTable<B>,
-        id: ClientId,
-        args: Args<'_>,
-        now: Moment,
-    ) -> Vec<ClientView> {
-        let (caller, mut views) = (&clients[id], clients.views(now));
+    pub fn all_views<B: Backend>(&self, core: &Core<B>, id: ClientId, args: Args<'_>) -> Vec<ClientView> {
+        let caller = &core.clients[id];
+        let mut views = core.clients.views(core.env.now());
         views.retain(|view| view.id != caller.serial);
-        views.push(caller.session.view(&caller_info(caller, args), now));
-        views.extend(self.0.get(&caller.serial).into_iter().flatten().cloned());
+        views.push(caller.session.view(&caller_info(caller, args), core.env.now()));
+        views.extend(self.views.get(&caller.serial).into_iter().flatten().cloned());
         views.sort_unstable_by_key(|view| view.id);
         views
     }
 
     /// Discards a client's list, which is stale after one use.
-    pub fn forget(&mut self, serial: u64) {
-        self.0.remove(&serial);
+    pub fn forget_views(&mut self, serial: u64) {
+        self.views.remove(&serial);
     }
 }
 

@@ -7,6 +7,7 @@
 //! that has overtaken the reply is found in the table of recent changes.
 
 use std::collections::{BTreeSet, HashMap};
+use std::fmt::Debug;
 use std::time::Duration;
 
 use indexmap::IndexMap;
@@ -16,13 +17,12 @@ use super::feeds::BatchSource;
 use super::subscriptions::Subscriptions;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
-use crate::protocol::command::{CommandSpec, Flag, Route, resolve};
-use crate::protocol::internal::frame::{ReadLevel, ReplyHead};
+use crate::protocol::command::{Flag, Route, resolve};
+use crate::protocol::internal::frame::ReplyHead;
 use crate::protocol::internal::pubsub::{Notice, TopicKind, notices};
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::request::Args;
 use crate::protocol::script::listed_keys;
-use crate::proxy::clients::{Answer, Invalidation, Session};
+use crate::proxy::clients::{Invalidation, Session};
 use crate::proxy::forward::{Clients, Request};
 use crate::proxy::process::{ClientId, ClientRef, NodeIndex};
 use crate::topology::{ShardId, WriteId};
@@ -325,19 +325,6 @@ impl Audience<'_> {
                 }
             }
         }
-    }
-}
-
-/// Marks a request as tracked before it is sent, if its client tracks it.
-#[cold]
-pub fn mark_tracked(request: &mut Request, session: &Session) {
-    // A queued `CLIENT CACHING` runs after the reads that it applies to. Tracking too many keys is harmless.
-    let is_caching = |spec: &CommandSpec, _: Args<'_>| spec.name == "client|caching";
-    let may_cache = matches!(&request.answer, Answer::Exec(plan) if plan.any_local(is_caching));
-    if session.tracking().is_some_and(|it| it.tracks_next() || may_cache) {
-        request.backend.is_tracked = true;
-        request.backend.leader_only = true;
-        request.require_level(ReadLevel::Strong);
     }
 }
 

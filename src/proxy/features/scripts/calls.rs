@@ -3,19 +3,17 @@
 //! A call without keys goes to the slot that its SHA would have as a key. If the first key that it accesses is on another shard, it has had
 //! no effect, and is forwarded there, once. To preserve request order, it is its client's only request in flight.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 
-use super::NotSent;
+use super::{NotSent, Scripts};
 use crate::protocol::command::{CommandId, CommandSpec, Flag};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::script::{CallHead, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYTES_MAX, ScriptFlags, Sha};
-use crate::proxy::clients::{Answer, PortRole, RequestKey, ScriptAnswer, TrackingMode};
-use crate::proxy::frontend::Frontend;
+use crate::proxy::clients::{Acceptance, Answer, PortRole, RequestKey, ScriptAnswer, TrackingMode};
 use crate::proxy::process::{Callee, ClientId, are_tagged};
-use crate::proxy::routing::{Acceptance, Backend, Capabilities, Destination, advise_once};
+use crate::proxy::routing::{Backend, Capabilities, Destination, Router, advise_once};
 use crate::topology::gates::{BY_HASH_FROM, GUARDS_FROM, KEYS_READ_FROM};
 use crate::topology::{Database, Slot};
 
@@ -34,9 +32,10 @@ enum Forecast {
     Strays,
 }
 
-impl<B: Backend> Frontend<B> {
-    pub(super) fn handle_call(
+impl Scripts {
+    pub(super) fn handle_call<B: Backend>(
         &mut self,
+        router: &mut Router<B>,
         id: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
@@ -44,34 +43,34 @@ impl<B: Backend> Frontend<B> {
         let is_given = matches!(spec.id, CommandId::Eval | CommandId::Eval_Ro);
         // Check for errors in the same order as Redis.
         let (key_count, callee) = if is_given {
-            (key_count(args, errors::NOT_AN_INTEGER)?, self.given_script(id, args.get(1))?)
+            (key_count(args, errors::NOT_AN_INTEGER)?, self.given_script(router, id, args.get(1))?)
         } else if matches!(spec.id, CommandId::FCall | CommandId::FCall_Ro) {
-            if self.clients[id].session.transaction().is_some_and(|it| it.scripts.changes_functions) {
-                return Ok(self.refuse_known(id, CALL_AFTER_CHANGE));
+            if router.core.clients[id].session.transaction().is_some_and(|it| it.scripts.changes_functions) {
+                return Ok(router.refuse_known(id, CALL_AFTER_CHANGE));
             }
-            let function = self.named_function(id, args.get(1))?;
+            let function = self.named_function(router, id, args.get(1))?;
             (key_count(args, "ERR Bad number of keys provided")?, function)
         } else {
             let sha = Sha::parse(args.get(1)).ok_or(NO_SCRIPT)?;
-            (key_count(args, errors::NOT_AN_INTEGER)?, self.named_script(id, sha)?)
+            (key_count(args, errors::NOT_AN_INTEGER)?, self.named_script(router, id, sha)?)
         };
         let (flags, must_only_read) = (callee.flags, spec.flags.has(Flag::Read));
         if must_only_read && flags.has(ScriptFlags::DECLARED) && !flags.has(ScriptFlags::NO_WRITES) {
             return Err("ERR Can not execute a script with write flag using *_ro command.".into());
         }
-        let client = &self.clients[id];
+        let client = &router.core.clients[id];
         let read_only =
             must_only_read || flags.has(ScriptFlags::NO_WRITES) || client.session.role() == PortRole::Replica;
-        let (database, in_multi) = (self.next_selection(id).database, client.session.in_multi());
+        let (database, in_multi) = (router.next_selection(id).database, client.session.in_multi());
         let is_unplaced = key_count == 0 && !database.is_whole();
         // A node's own port pins the sources of its calls, so it needs no feature level.
         let may_omit = client.session.transaction().filter(|_| in_multi).is_none_or(|transaction| {
-            (!B::RETRIES || self.backend.enabled_level() >= BY_HASH_FROM)
+            (!B::RETRIES || router.backend.enabled_level() >= BY_HASH_FROM)
                 && transaction.scripts.omitted_bytes + callee.source.len() <= OMITTED_BYTES_MAX
         });
         let has_source = is_given || !may_omit || callee.source.len() <= SHORT_SOURCE_BYTES_MAX;
         let user = client.session.seat().filter(|_| client.session.is_checked()).map(|seat| Arc::clone(&seat.user));
-        let forecast = self.forecast(&callee, database, args, key_count);
+        let forecast = forecast(router, &callee, database, args, key_count);
         let may_stray = forecast != Forecast::Stays;
         let head = CallHead {
             sha: callee.sha,
@@ -79,53 +78,36 @@ impl<B: Backend> Frontend<B> {
             read_only,
             // In a transaction, it runs on the shard of the other requests.
             home: (key_count == 0 && !(in_multi && is_unplaced)).then(|| database.slot(&callee.sha.hex())),
-            may_move: is_unplaced && !in_multi && may_stray && self.backend.forwards_calls(),
-            is_traced: !in_multi && self.env.server_state().is_monitored(),
+            may_move: is_unplaced && !in_multi && may_stray && router.backend.forwards_calls(),
+            is_traced: !in_multi && router.core.env.server_state().is_monitored(),
             reports_reads: client.session.tracking().is_some_and(|it| it.mode != TrackingMode::Broadcast)
-                && self.backend.enabled_level() >= KEYS_READ_FROM,
-            may_lock: self.backend.coordinates() == Some(true),
+                && router.backend.enabled_level() >= KEYS_READ_FROM,
+            may_lock: router.backend.coordinates() == Some(true),
             shortage: None,
             subscribers: &[],
-            steps_limit: self.backend.script_steps(),
+            steps_limit: router.backend.script_steps(),
             function: &callee.function,
             rights: user.as_ref().map_or(&[], |user| &user.script_rights),
             source: has_source.then_some(&callee.source),
         };
         if !in_multi {
-            return Ok(self.send_call(id, spec, args, (&head, forecast), &callee));
+            return Ok(self.send_call(router, id, spec, args, (&head, forecast), &callee));
         }
-        self.clients[id].session.transaction_mut().scripts.may_stray |= may_stray;
-        self.share_script(id, spec, &callee);
-        Ok(self.queue_call(id, spec, args, head, &callee))
+        router.core.clients[id].session.transaction_mut().scripts.may_stray |= may_stray;
+        self.share_script(router, id, spec, &callee);
+        Ok(queue_call(router, id, spec, args, head, &callee))
     }
 
-    fn forecast(&self, callee: &Callee, database: Database, args: Args<'_>, key_count: usize) -> Forecast {
-        let has_guards = self.backend.coordinates() == Some(true) && self.backend.enabled_level() >= GUARDS_FROM;
-        let has_others = self.backend.forwards_calls();
-        let keys = || args.from(3).take(key_count);
-        // Without guards, a cluster of one shard would lose its pipelining for the sake of a rare reshard.
-        if !has_guards && !has_others || callee.scope().proves(database, keys()) {
-            return Forecast::Stays;
+    fn named_script<B: Backend>(
+        &mut self,
+        router: &mut Router<B>,
+        id: ClientId,
+        sha: Sha,
+    ) -> Result<Arc<Callee>, NotSent> {
+        if let Some(script) = self.known_script(&mut router.core, sha) {
+            return self.prefer_fresh(router, id, &[sha]).map(|()| script);
         }
-        // The same script may also be called with keys that keep it in one slot.
-        let is_usual = || !database.is_whole() && key_count > 0 && !are_tagged(keys());
-        if has_guards
-            && has_others
-            && callee.expects_stray()
-            && args.bytes().len() <= COORDINATED_BYTES_MAX
-            && is_usual()
-        {
-            Forecast::Strays
-        } else {
-            Forecast::MayStray
-        }
-    }
-
-    fn named_script(&mut self, id: ClientId, sha: Sha) -> Result<Arc<Callee>, NotSent> {
-        if let Some(script) = self.known_script(sha) {
-            return self.prefer_fresh(id, &[sha]).map(|()| script);
-        }
-        match self.require_lookup(id, &[sha]) {
+        match self.require_lookup(router, id, &[sha]) {
             Err(NotSent::Later) => Err(NotSent::Later),
             // A node that cannot ask the registry can still run the script if it is given the source.
             Err(error) if B::RETRIES => Err(error),
@@ -133,64 +115,45 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    fn named_function(&mut self, id: ClientId, name: &[u8]) -> Result<Arc<Callee>, NotSent> {
+    fn named_function<B: Backend>(
+        &mut self,
+        router: &mut Router<B>,
+        id: ClientId,
+        name: &[u8],
+    ) -> Result<Arc<Callee>, NotSent> {
         let function = self.registry.function(name);
-        if function.is_none() || self.registry.is_outdated(&self.env.server_state().scripts) {
-            self.require_lookup(id, &[])?;
+        if function.is_none() || self.registry.is_outdated(&router.core.env.server_state().scripts) {
+            self.require_lookup(router, id, &[])?;
         } else {
-            self.prefer_fresh(id, &[])?;
+            self.prefer_fresh(router, id, &[])?;
         }
         Ok(function.ok_or(NO_FUNCTION)?)
     }
 
-    fn queue_call(
+    fn send_call<B: Backend>(
         &mut self,
-        id: ClientId,
-        spec: &'static CommandSpec,
-        args: Args<'_>,
-        mut head: CallHead<'_>,
-        callee: &Arc<Callee>,
-    ) -> Acceptance {
-        let is_first = !self.clients[id].session.transaction_mut().scripts.sources.contains(&head.sha);
-        head.source = head.source.filter(|_| is_first);
-        let (mut call, mut spans) = (Vec::new(), Vec::new());
-        head.write(args, &mut call);
-        parse_array(&call, &mut spans).expect("a call is a request");
-        let acceptance = self.queue_command(id, spec, Args::new(&call, &spans));
-        if acceptance == Acceptance::Accepted && is_first && callee.source.len() > SHORT_SOURCE_BYTES_MAX {
-            let scripts = &mut self.clients[id].session.transaction_mut().scripts;
-            scripts.sources.insert(head.sha);
-            if head.source.is_none() {
-                scripts.omitted.push(Arc::clone(callee));
-                scripts.omitted_bytes += callee.source.len();
-            }
-        }
-        acceptance
-    }
-
-    fn send_call(
-        &mut self,
+        router: &mut Router<B>,
         id: ClientId,
         spec: &CommandSpec,
         args: Args<'_>,
         (head, forecast): (&CallHead<'_>, Forecast),
         callee: &Arc<Callee>,
     ) -> Acceptance {
-        if self.pause.holds(self.env.now(), || !head.read_only) {
-            return self.clients.hold_for_pause(id, self.env.stats());
+        if router.core.pause.holds(router.core.env.now(), || !head.read_only) {
+            return router.core.clients.hold_for_pause(id, router.core.env.stats());
         }
-        if head.may_move && self.clients.wait_for_replies(id) {
+        if head.may_move && router.core.clients.wait_for_replies(id) {
             return Acceptance::Later;
         }
         let destination = match head.home {
             Some(slot) => {
-                self.backend.locate_slot(slot).map(Destination::Shard).ok_or_else(|| self.refuse_without_owner(id))
+                router.backend.locate_slot(slot).map(Destination::Shard).ok_or_else(|| router.refuse_without_owner(id))
             }
-            None => self.find_destination(id, spec, args),
+            None => router.find_destination(id, spec, args),
         };
         let destination = match destination {
             Ok(Destination::Shard(location)) if forecast == Forecast::Strays => {
-                let Ok(coordinator) = self.find_coordinator(id, location.slot) else { return Acceptance::Later };
+                let Ok(coordinator) = router.find_coordinator(id, location.slot) else { return Acceptance::Later };
                 callee.note_straying();
                 coordinator.unwrap_or(Destination::Shard(location))
             }
@@ -202,43 +165,25 @@ impl<B: Backend> Frontend<B> {
             Err(acceptance) => return acceptance,
         };
         let may_stray = forecast != Forecast::Stays;
-        if self.waits_for_chain(id, Some(destination), may_stray) {
+        if router.waits_for_chain(id, Some(destination), may_stray) {
             return Acceptance::Later;
         }
-        self.share_script(id, spec, callee);
-        let request_key = self.allocate_request(id, spec, args.bytes().len());
-        self.set_write(request_key, !head.read_only);
-        let request = &mut self.requests[request_key];
+        self.share_script(router, id, spec, callee);
+        let request_key = router.allocate_request(id, spec, args.bytes().len());
+        router.core.requests[request_key].set_write(!head.read_only);
+        let request = &mut router.core.requests[request_key];
         let mut call = std::mem::take(&mut request.bytes);
         head.write(args, &mut call);
         request.fill_with(call);
         request.answer = Answer::Script(ScriptAnswer::Call(Arc::clone(callee)));
         if may_stray {
-            self.mark_unproven(request_key, destination);
+            router.mark_unproven(request_key, destination);
         }
         if head.may_move {
-            self.await_answer(request_key);
+            router.core.await_answer(request_key);
         }
-        self.enqueue_to(request_key, destination);
+        router.enqueue_to(request_key, destination);
         Acceptance::Accepted
-    }
-
-    /// Forwards a call to the slot of the first key that it accessed, under a new request ID.
-    pub(super) fn call_elsewhere(&mut self, key: RequestKey, callee: Arc<Callee>, slot: Slot) {
-        let Some(location) = self.backend.locate_slot(slot) else {
-            return self.fail_later(key, errors::NO_OWNER);
-        };
-        let request = self.requests.restart(key);
-        let (mut call, mut spans) = (Vec::new(), Vec::new());
-        parse_array(request.body(), &mut spans).expect("a call is a request");
-        let args = Args::new(request.body(), &spans);
-        let head = CallHead::of(args).expect("it was written as a call");
-        CallHead { home: Some(slot), may_move: false, ..head }.write(args, &mut call);
-        request.bytes.clear();
-        request.fill_with(call);
-        request.answer = Answer::Script(ScriptAnswer::Call(callee));
-        self.env.stats().reroutes.add(1);
-        self.enqueue(key, location);
     }
 }
 
@@ -246,4 +191,70 @@ fn key_count(args: Args<'_>, no_number: &'static str) -> Result<usize, &'static 
     let count = parse_i64(args.get(2)).ok_or(no_number)?;
     let count = usize::try_from(count).map_err(|_| "ERR Number of keys can't be negative")?;
     if count > args.len() - 3 { Err("ERR Number of keys can't be greater than number of args") } else { Ok(count) }
+}
+
+fn forecast<B: Backend>(
+    router: &Router<B>,
+    callee: &Callee,
+    database: Database,
+    args: Args<'_>,
+    key_count: usize,
+) -> Forecast {
+    let has_guards = router.backend.coordinates() == Some(true) && router.backend.enabled_level() >= GUARDS_FROM;
+    let has_others = router.backend.forwards_calls();
+    let keys = || args.from(3).take(key_count);
+    // Without guards, a cluster of one shard would lose its pipelining for the sake of a rare reshard.
+    if !has_guards && !has_others || callee.scope().proves(database, keys()) {
+        return Forecast::Stays;
+    }
+    // The same script may also be called with keys that keep it in one slot.
+    let is_usual = || !database.is_whole() && key_count > 0 && !are_tagged(keys());
+    if has_guards && has_others && callee.expects_stray() && args.bytes().len() <= COORDINATED_BYTES_MAX && is_usual() {
+        Forecast::Strays
+    } else {
+        Forecast::MayStray
+    }
+}
+
+fn queue_call<B: Backend>(
+    router: &mut Router<B>,
+    id: ClientId,
+    spec: &'static CommandSpec,
+    args: Args<'_>,
+    mut head: CallHead<'_>,
+    callee: &Arc<Callee>,
+) -> Acceptance {
+    let is_first = !router.core.clients[id].session.transaction_mut().scripts.sources.contains(&head.sha);
+    head.source = head.source.filter(|_| is_first);
+    let (mut call, mut spans) = (Vec::new(), Vec::new());
+    head.write(args, &mut call);
+    parse_array(&call, &mut spans).expect("a call is a request");
+    let acceptance = router.queue_command(id, spec, Args::new(&call, &spans));
+    if acceptance == Acceptance::Accepted && is_first && callee.source.len() > SHORT_SOURCE_BYTES_MAX {
+        let scripts = &mut router.core.clients[id].session.transaction_mut().scripts;
+        scripts.sources.insert(head.sha);
+        if head.source.is_none() {
+            scripts.omitted.push(Arc::clone(callee));
+            scripts.omitted_bytes += callee.source.len();
+        }
+    }
+    acceptance
+}
+
+/// Forwards a call to the slot of the first key that it accessed, under a new request ID.
+pub(super) fn call_elsewhere<B: Backend>(router: &mut Router<B>, key: RequestKey, callee: Arc<Callee>, slot: Slot) {
+    let Some(location) = router.backend.locate_slot(slot) else {
+        return router.core.fail_later(key, errors::NO_OWNER);
+    };
+    let request = router.core.requests.restart(key);
+    let (mut call, mut spans) = (Vec::new(), Vec::new());
+    parse_array(request.body(), &mut spans).expect("a call is a request");
+    let args = Args::new(request.body(), &spans);
+    let head = CallHead::of(args).expect("it was written as a call");
+    CallHead { home: Some(slot), may_move: false, ..head }.write(args, &mut call);
+    request.bytes.clear();
+    request.fill_with(call);
+    request.answer = Answer::Script(ScriptAnswer::Call(callee));
+    router.core.env.stats().reroutes.add(1);
+    router.enqueue(key, location);
 }

@@ -3,36 +3,45 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::NotSent;
 use super::lookup::Freshness;
+use super::{NotSent, Scripts};
 use crate::protocol::command::{CommandId, CommandSpec, lookup};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::script::{Sha, registry_slot};
-use crate::proxy::clients::{Answer, Deadline, RequestKey, ScriptAnswer, State};
-use crate::proxy::frontend::Frontend;
+use crate::proxy::clients::{Answer, Core, Deadline, RequestKey, ScriptAnswer, State};
 use crate::proxy::process::{Callee, ClientId, INTERNAL_CLIENT};
-use crate::proxy::routing::Backend;
+use crate::proxy::routing::{Backend, Router};
 use crate::topology::gates::SHARING_FROM;
 
-impl<B: Backend> Frontend<B> {
+impl Scripts {
     /// Succeeds once a lookup that started after the client's request arrived has been answered.
-    pub(super) fn require_lookup(&mut self, id: ClientId, wanted: &[Sha]) -> Result<(), NotSent> {
-        let client = self.clients.reference(id);
+    pub(super) fn require_lookup<B: Backend>(
+        &mut self,
+        router: &mut Router<B>,
+        id: ClientId,
+        wanted: &[Sha],
+    ) -> Result<(), NotSent> {
+        let client = router.core.clients.reference(id);
         if self.registry.enqueue(client, wanted) {
-            self.send_lookup();
+            self.send_lookup(router);
         }
         self.registry.result(client.serial).ok_or(NotSent::Later)?.clone().map_err(NotSent::LookupFailed)
     }
 
     /// Succeeds if the view is fresh, or the registry is unreachable. `wanted` is fetched too, since it may have been flushed and reloaded.
-    pub(super) fn prefer_fresh(&mut self, id: ClientId, wanted: &[Sha]) -> Result<(), NotSent> {
-        match self.registry.freshness(&self.env.server_state().scripts, self.env.now()) {
+    pub(super) fn prefer_fresh<B: Backend>(
+        &mut self,
+        router: &mut Router<B>,
+        id: ClientId,
+        wanted: &[Sha],
+    ) -> Result<(), NotSent> {
+        match self.registry.freshness(&router.core.env.server_state().scripts, router.core.env.now()) {
             Freshness::Usable => {}
-            Freshness::Aging => self.send_lookup(),
+            Freshness::Aging => self.send_lookup(router),
             Freshness::Stale => {
-                if matches!(self.require_lookup(id, wanted), Err(NotSent::Later)) {
-                    self.clients.postpone(id);
+                if matches!(self.require_lookup(router, id, wanted), Err(NotSent::Later)) {
+                    router.core.clients.postpone(id);
                     return Err(NotSent::Later);
                 }
             }
@@ -41,92 +50,100 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Whether a client waits for a lookup although the registry's shard is down.
-    pub(crate) fn awaits_registry_in_outage(&self, id: ClientId) -> bool {
-        self.registry.is_waiting(self.clients[id].serial) && self.backend.is_unreadable(registry_slot())
+    pub(crate) fn awaits_registry_in_outage<B: Backend>(&self, router: &Router<B>, id: ClientId) -> bool {
+        self.registry.is_waiting(router.core.clients[id].serial) && router.backend.is_unreadable(registry_slot())
     }
 
     /// Ends that wait, because it holds up other requests.
-    pub(crate) fn fail_lookup(&mut self, id: ClientId) {
-        self.env.stats().early_failures.add(1);
-        self.registry.fail(self.clients[id].serial, errors::Cause::NoLeader.not_executed().as_str().into());
+    pub(crate) fn fail_lookup<B: Backend>(&mut self, core: &mut Core<B>, id: ClientId) {
+        core.env.stats().early_failures.add(1);
+        self.registry.fail(core.clients[id].serial, errors::Cause::NoLeader.not_executed().as_str().into());
     }
 
-    fn send_lookup(&mut self) {
-        let Some(body) = self.registry.begin(&self.env.server_state().scripts, self.env.now()) else { return };
-        let Some(location) = self.backend.locate_slot(registry_slot()) else {
-            return self.registry.end(&Err(errors::NO_OWNER.into()), &mut self.clients, self.env.now());
+    fn send_lookup<B: Backend>(&mut self, router: &mut Router<B>) {
+        let Some(body) = self.registry.begin(&router.core.env.server_state().scripts, router.core.env.now()) else {
+            return;
         };
-        let key = self.prepare_internal(body, ScriptAnswer::Lookup);
-        self.requests[key].require_level(ReadLevel::Strong);
-        self.enqueue(key, location);
+        let Some(location) = router.backend.locate_slot(registry_slot()) else {
+            return self.registry.end(&Err(errors::NO_OWNER.into()), &mut router.core.clients, router.core.env.now());
+        };
+        let key = prepare_internal(router, body, ScriptAnswer::Lookup);
+        router.core.requests[key].require_level(ReadLevel::Strong);
+        router.enqueue(key, location);
     }
 
-    pub(super) fn lookup_answered(&mut self, answer: &[u8]) {
-        let wall_ms = self.env.wall().get();
-        let result = self.registry.receive_answer(answer, &self.env.server_state().scripts, wall_ms);
-        self.registry.end(&result, &mut self.clients, self.env.now());
+    pub(super) fn lookup_answered<B: Backend>(&mut self, core: &mut Core<B>, answer: &[u8]) {
+        let wall_ms = core.env.wall().get();
+        let result = self.registry.receive_answer(answer, &core.env.server_state().scripts, wall_ms);
+        self.registry.end(&result, &mut core.clients, core.env.now());
     }
 
     /// Offers the script of a call that is about to be sent or queued, if that is due.
     #[inline]
-    pub(super) fn share_script(&mut self, id: ClientId, spec: &CommandSpec, script: &Arc<Callee>) {
+    pub(super) fn share_script<B: Backend>(
+        &mut self,
+        router: &mut Router<B>,
+        id: ClientId,
+        spec: &CommandSpec,
+        script: &Arc<Callee>,
+    ) {
         let is_given = matches!(spec.id, CommandId::Eval | CommandId::Eval_Ro);
-        if !is_given && !script.is_evictable() || self.backend.enabled_level() < SHARING_FROM {
+        if !is_given && !script.is_evictable() || router.backend.enabled_level() < SHARING_FROM {
             return;
         }
-        let times = (self.env.now(), self.env.wall().get());
+        let times = (router.core.env.now(), router.core.env.wall().get());
         let placeholder = || {
-            let key = self.requests.allocate(id, self.env.now(), Deadline::unused());
-            (self.requests[key].state, self.requests[key].command) = (State::Scattered, spec.row());
-            self.clients[id].enlist(&mut self.requests, key);
-            self.requests.id(key)
+            let key = router.core.requests.allocate(id, router.core.env.now(), Deadline::unused());
+            (router.core.requests[key].state, router.core.requests[key].command) = (State::Scattered, spec.row());
+            router.core.clients[id].enlist(&mut router.core.requests, key);
+            router.core.requests.id(key)
         };
         if self.offers.offer(script, is_given, times, placeholder) {
-            self.send_offers();
+            self.send_offers(router);
         }
     }
 
-    fn send_offers(&mut self) {
-        let Some(location) = self.backend.locate_slot(registry_slot()) else { return };
-        let Some(body) = self.offers.next_request(self.env.now()) else { return };
-        let key = self.prepare_internal(body, ScriptAnswer::Offers);
-        self.set_write(key, true);
-        self.enqueue(key, location);
+    fn send_offers<B: Backend>(&mut self, router: &mut Router<B>) {
+        let Some(location) = router.backend.locate_slot(registry_slot()) else { return };
+        let Some(body) = self.offers.next_request(router.core.env.now()) else { return };
+        let key = prepare_internal(router, body, ScriptAnswer::Offers);
+        router.core.requests[key].set_write(true);
+        router.enqueue(key, location);
     }
 
-    pub(super) fn offers_answered(&mut self, reply: &[u8]) {
-        let wall_ms = self.env.wall().get();
-        let released = self.offers.answered(reply, self.env.now(), wall_ms);
-        self.release_placeholders(released);
+    pub(super) fn offers_answered<B: Backend>(&mut self, router: &mut Router<B>, reply: &[u8]) {
+        let wall_ms = router.core.env.wall().get();
+        let released = self.offers.answered(reply, router.core.env.now(), wall_ms);
+        release_placeholders(&mut router.core, released);
         if !self.offers.is_failing() {
-            self.send_offers();
+            self.send_offers(router);
         }
     }
 
     /// Releases overdue replies, and sends the offers for which no reply waits.
-    pub(crate) fn tick_offers(&mut self) {
-        let released = self.offers.expire(self.env.now());
-        self.release_placeholders(released);
+    pub(crate) fn tick<B: Backend>(&mut self, router: &mut Router<B>) {
+        let released = self.offers.expire(router.core.env.now());
+        release_placeholders(&mut router.core, released);
         // During shutdown, a new request would delay the exit.
-        if !self.env.process().is_ending.load(Relaxed) {
-            self.send_offers();
+        if !router.core.env.process().is_ending.load(Relaxed) {
+            self.send_offers(router);
         }
     }
+}
 
-    fn release_placeholders(&mut self, ids: Vec<u64>) {
-        for id in ids {
-            // Its client may be gone.
-            let Some(key) = self.requests.find(id) else { continue };
-            self.requests[key].delivery.muted = true;
-            self.pass_on(key, &[], None);
-        }
+fn release_placeholders<B: Backend>(core: &mut Core<B>, ids: Vec<u64>) {
+    for id in ids {
+        // Its client may be gone.
+        let Some(key) = core.requests.find(id) else { continue };
+        core.requests[key].delivery.muted = true;
+        core.pass_on(key, &[], None);
     }
+}
 
-    /// Allocates a registry request that belongs to no client.
-    fn prepare_internal(&mut self, body: Vec<u8>, answer: ScriptAnswer) -> RequestKey {
-        let key = self.allocate(INTERNAL_CLIENT, lookup(b"script").expect("SCRIPT is a command"), body.len());
-        self.requests[key].answer = Answer::Script(answer);
-        self.requests[key].fill_with(body);
-        key
-    }
+/// Allocates a registry request that belongs to no client.
+fn prepare_internal<B: Backend>(router: &mut Router<B>, body: Vec<u8>, answer: ScriptAnswer) -> RequestKey {
+    let key = router.allocate(INTERNAL_CLIENT, lookup(b"script").expect("SCRIPT is a command"), body.len());
+    router.core.requests[key].answer = Answer::Script(answer);
+    router.core.requests[key].fill_with(body);
+    key
 }

@@ -8,11 +8,9 @@ use crate::protocol::deadlines;
 use crate::protocol::errors::PROXY_MEMORY;
 use crate::protocol::resp::request::Args;
 use crate::protocol::search::{Allowance, RESULT_BYTES_MAX};
-use crate::proxy::clients::{Answer, RequestKey};
-use crate::proxy::forward::RaftShards;
-use crate::proxy::frontend::Frontend;
+use crate::proxy::clients::{Acceptance, Answer, RequestKey};
+use crate::proxy::forward::{Core, Router};
 use crate::proxy::process::{ClientId, Mark, WorkerMemory};
-use crate::proxy::routing::Acceptance;
 
 /// A search that needs no more for its requests never waits for other searches.
 const SMALL_BYTES_MAX: usize = 64 << 10;
@@ -24,6 +22,7 @@ const CLAUSES_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug)]
 struct Held {
+    client: ClientId,
     /// `None` while it decides on its next step.
     run: Option<Run>,
     request_bytes: usize,
@@ -40,8 +39,8 @@ pub struct Searches {
 }
 
 impl Searches {
-    pub(super) fn add(&mut self, parent: RequestKey, request_bytes: usize) {
-        let earlier = self.all.insert(parent.0, Held { run: None, request_bytes, part_bytes: 0 });
+    pub(super) fn add(&mut self, parent: RequestKey, client: ClientId, request_bytes: usize) {
+        let earlier = self.all.insert(parent.0, Held { client, run: None, request_bytes, part_bytes: 0 });
         debug_assert!(earlier.is_none(), "a search ends with its request");
         self.request_bytes += request_bytes;
     }
@@ -66,6 +65,14 @@ impl Searches {
         bytes > 0
     }
 
+    /// Drops the searches of a client that has closed.
+    pub fn forget(&mut self, client: ClientId) {
+        let own = self.all.iter().filter(|(_, held)| held.client == client).map(|(key, _)| RequestKey(*key));
+        for parent in Vec::from_iter(own) {
+            self.remove(parent);
+        }
+    }
+
     pub(super) const fn part_bytes(&self) -> usize {
         self.part_bytes
     }
@@ -80,6 +87,48 @@ impl Searches {
             self.part_bytes += bytes;
         }
         fits
+    }
+
+    /// Tells the other workers what this one's searches take.
+    pub(super) fn publish_search_bytes(&mut self, core: &mut Core) {
+        core.memory.set_search_bytes(self.request_bytes);
+    }
+
+    /// Returns what a search's requests and plan count as, or postpones or refuses it.
+    pub(super) fn admit_search(
+        &mut self,
+        router: &mut Router,
+        id: ClientId,
+        args: Args<'_>,
+    ) -> Result<usize, Acceptance> {
+        let list = router.core.env.server_state().indexes.list();
+        let index = args.from(1).next().and_then(|name| list.resolve(name).ok());
+        let part_bytes = args.bytes().len() + index.map_or(0, |(_, definition)| definition.canonical().len());
+        // Each shard's request is in its record and in its link. The client's record, the round and the plan have the others.
+        let copies = 2 * router.backend.nodes.routing.slots_by_owner().len() + 4;
+        let query_bytes = crate::protocol::search::query_bytes(args);
+        let bytes = copies * part_bytes + (PLAN_FACTOR * query_bytes).min(CLAUSES_BYTES_MAX);
+        if bytes <= SMALL_BYTES_MAX {
+            router.core.memory.add_input(bytes);
+            Ok(0)
+        } else if bytes > router.core.memory.bytes_at(Mark::Message).min(RESULT_BYTES_MAX) {
+            Err(refuse_for_memory(router, id))
+        } else if !self.has_room_for_search(&router.core, bytes) {
+            router.core.postpone_within(id, deadlines::LONGEST)?;
+            Err(refuse_for_memory(router, id))
+        } else {
+            router.core.memory.add_input(bytes / 2);
+            Ok(bytes)
+        }
+    }
+
+    /// A worker without searches may run any one, if it is within its part or no other worker has any.
+    fn has_room_for_search(&self, core: &Core, bytes: usize) -> bool {
+        let room_bytes = core.memory.search_bytes_max();
+        match self.request_bytes {
+            0 => bytes <= room_bytes || room_bytes == core.memory.bytes_at(Mark::Tight),
+            held_bytes => held_bytes + bytes <= room_bytes.min(REQUESTS_BYTES_MAX),
+        }
     }
 }
 
@@ -110,56 +159,18 @@ impl MergeRoom<'_> {
     }
 }
 
-impl Frontend<RaftShards> {
-    pub(super) fn merge_room(&self) -> MergeRoom<'_> {
-        let bytes = self.memory.bytes_at(Mark::Message);
-        MergeRoom {
-            part_bytes: (bytes / self.env.settings().workers.max(1)).min(2 * RESULT_BYTES_MAX),
-            whole_bytes: bytes.min(2 * RESULT_BYTES_MAX),
-            memory: &self.memory,
-        }
+pub(super) fn merge_room(core: &Core) -> MergeRoom<'_> {
+    let bytes = core.memory.bytes_at(Mark::Message);
+    MergeRoom {
+        part_bytes: (bytes / core.env.settings().workers.max(1)).min(2 * RESULT_BYTES_MAX),
+        whole_bytes: bytes.min(2 * RESULT_BYTES_MAX),
+        memory: &core.memory,
     }
+}
 
-    /// Tells the other workers what this one's searches take.
-    pub(super) fn publish_search_bytes(&mut self) {
-        self.memory.set_search_bytes(self.backend.searches.request_bytes);
-    }
-
-    /// Returns what a search's requests and plan count as, or postpones or refuses it.
-    pub(super) fn admit_search(&mut self, id: ClientId, args: Args<'_>) -> Result<usize, Acceptance> {
-        let list = self.env.server_state().indexes.list();
-        let index = args.from(1).next().and_then(|name| list.resolve(name).ok());
-        let part_bytes = args.bytes().len() + index.map_or(0, |(_, definition)| definition.canonical().len());
-        // Each shard's request is in its record and in its link. The client's record, the round and the plan have the others.
-        let copies = 2 * self.backend.routing.slots_by_owner().len() + 4;
-        let query_bytes = crate::protocol::search::query_bytes(args);
-        let bytes = copies * part_bytes + (PLAN_FACTOR * query_bytes).min(CLAUSES_BYTES_MAX);
-        if bytes <= SMALL_BYTES_MAX {
-            self.memory.add_input(bytes);
-            Ok(0)
-        } else if bytes > self.memory.bytes_at(Mark::Message).min(RESULT_BYTES_MAX) {
-            Err(self.refuse_for_memory(id))
-        } else if !self.has_room_for_search(bytes) {
-            Err(self.postpone_within(id, deadlines::LONGEST).unwrap_or_else(|| self.refuse_for_memory(id)))
-        } else {
-            self.memory.add_input(bytes / 2);
-            Ok(bytes)
-        }
-    }
-
-    /// A worker without searches may run any one, if it is within its part or no other worker has any.
-    fn has_room_for_search(&self, bytes: usize) -> bool {
-        let room_bytes = self.memory.search_bytes_max();
-        match self.backend.searches.request_bytes {
-            0 => bytes <= room_bytes || room_bytes == self.memory.bytes_at(Mark::Tight),
-            held_bytes => held_bytes + bytes <= room_bytes.min(REQUESTS_BYTES_MAX),
-        }
-    }
-
-    fn refuse_for_memory(&mut self, id: ClientId) -> Acceptance {
-        self.env.stats().memory_refusals.add(1);
-        self.reject(id, PROXY_MEMORY)
-    }
+fn refuse_for_memory(router: &mut Router, id: ClientId) -> Acceptance {
+    router.core.env.stats().memory_refusals.add(1);
+    router.reject(id, PROXY_MEMORY)
 }
 
 #[cfg(test)]

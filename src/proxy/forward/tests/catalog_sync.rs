@@ -56,7 +56,7 @@ fn nobody_is_asked_for_what_is_known_and_one_alone_for_what_is_newer() {
 fn a_node_that_was_asked_and_is_gone_holds_up_nobody() {
     let mut w = World::new();
     w.asked();
-    w.frontend.compare_revisions(NodeIndex(1), Revision(2));
+    w.frontend.with_nodes(|nodes, cx| nodes.compare_revisions(cx, NodeIndex(1), Revision(2)));
     w.cut(1);
     w.asked();
     w.tick(200);

@@ -38,7 +38,7 @@ fn a_removed_shard_is_a_gap_if_the_followed_node_never_reaches_its_end() {
     let (mut w, c) = subscribed();
     remove(&mut w);
     wait(&mut w);
-    assert!(w.frontend.backend.links[NodeIndex(0)].is_open());
+    assert!(w.frontend.backend().nodes.links[NodeIndex(0)].is_open());
     assert_eq!(w.closed, [c]);
 }
 
@@ -176,7 +176,7 @@ mod invalidations {
         use crate::proxy::routing::Backend;
         let mut story = Story::new();
         let is_unsent =
-            |story: &Story| crate::proxy::forward::RaftShards::has_unsent_grant(&story.w.frontend, story.cache);
+            |story: &Story| story.w.frontend.backend().has_unsent_grant(story.w.frontend.core(), story.cache);
         story.w.send_together(story.cache, "TASK.TAKE @a BLOCK 0");
         story.w.answer_all("*1\r\n:1\r\n");
         story.change();
@@ -210,7 +210,7 @@ mod invalidations {
         story.w.tick(1);
         story.publish(b"held");
         story.sync(0..2);
-        assert_eq!((story.messages(), story.w.frontend.env.stats().late_fences.get()), (0, 1));
+        assert_eq!((story.messages(), story.w.frontend.core().env.stats().late_fences.get()), (0, 1));
     }
 
     #[test]

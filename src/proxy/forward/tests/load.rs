@@ -13,7 +13,7 @@ fn after(story: impl FnOnce(&mut World, &Got)) -> String {
     let got = w.take(0);
     story(&mut w, &got);
     assert_ne!(w.read(c), "");
-    let [slow] = &w.frontend.env.server_state().slow_log.newest(9)[..] else { panic!("not one slow request") };
+    let [slow] = &w.frontend.core().env.server_state().slow_log.newest(9)[..] else { panic!("not one slow request") };
     assert_eq!((&*slow.command, &slow.key, slow.shard.is_some()), ("set", &Some(key_of(0, 1)), true));
     slow.waited_for.clone()
 }
@@ -76,7 +76,7 @@ fn of_a_request_in_parts_the_last_is_the_slow_one() {
         let got = w.take(node);
         w.reply(node, &got, 11, "*1\r\n$-1\r\n");
     }
-    let slow = w.frontend.env.server_state().slow_log.newest(9);
+    let slow = w.frontend.core().env.server_state().slow_log.newest(9);
     assert_eq!(slow.iter().map(|it| (it.key.clone(), it.took_us)).collect::<Vec<_>>(), [(Some(key_of(1, 1)), 200_000)]);
 }
 
@@ -84,7 +84,7 @@ fn of_a_request_in_parts_the_last_is_the_slow_one() {
 fn nodes_hear_each_report_once_from_level_1_on_and_again_when_they_are_back() {
     let mut w = World::new();
     let heard = |w: &World| w.nodes.iter().map(|node| node.loads).collect::<Vec<_>>();
-    w.frontend.offer_load(LoadReport::default().frame().unwrap());
+    w.frontend.with_nodes(|nodes, _| nodes.offer_load(LoadReport::default().frame().unwrap()));
     pass(&mut w, 200);
     assert_eq!(heard(&w), [0, 0, 0]);
     let mut raised = (*w.catalog).clone();
@@ -97,7 +97,7 @@ fn nodes_hear_each_report_once_from_level_1_on_and_again_when_they_are_back() {
     w.nodes[2].connected = true;
     pass(&mut w, 500);
     assert_eq!(heard(&w), [1, 1, 1], "the third has forgotten what it had heard");
-    w.frontend.offer_load(LoadReport::default().frame().unwrap());
+    w.frontend.with_nodes(|nodes, _| nodes.offer_load(LoadReport::default().frame().unwrap()));
     w.turn();
     assert_eq!(heard(&w), [2, 2, 2]);
 }

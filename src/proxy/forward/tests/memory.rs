@@ -13,7 +13,7 @@ const MIB: usize = 1 << 20;
 fn small_world() -> World {
     let mut w = World::patient();
     w.change_catalog(|catalog| catalog.level = crate::topology::Level::NEWEST);
-    w.frontend.env.process().client_memory.limit(Some(8 * MIB));
+    w.frontend.core().env.process().client_memory.limit(Some(8 * MIB));
     w.tick(100);
     w
 }
@@ -47,7 +47,7 @@ fn searching_world() -> World {
     let w = small_world();
     let definition = Definition::parse(&[b"SCHEMA", b"t", b"TAG"]).unwrap();
     let list = IndexList::decode(&(&b"ii"[..], definition.canonical()).encoded()).unwrap();
-    let cache = &w.frontend.env.server_state().indexes;
+    let cache = &w.frontend.core().env.server_state().indexes;
     cache.replace(cache.list().digest(), &list.into());
     w
 }
@@ -98,7 +98,7 @@ fn a_request_that_is_too_long_is_dropped_and_aborts_its_transaction() {
     let c = w.new_sender(&["MULTI"]);
     for piece in request_of(&[b"SET", b"k", &vec![b'v'; 4 * MIB], b"NX"]).chunks(50_001) {
         w.send_raw(c, piece);
-        assert!(w.frontend.clients[c].input().len() < 100);
+        assert!(w.frontend.core().clients[c].input().len() < 100);
     }
     w.send(c, &["EXEC"]);
     assert!(w.read(c).starts_with(&format!("+OK\r\n-{}\r\n-EXECABORT", errors::PROXY_MEMORY)));
@@ -264,18 +264,15 @@ fn tracked_keys_that_do_not_fit_are_invalidated() {
     for number in 0..100 {
         w.send(c, &["GET", &format!("{number:060000}")]);
         w.answer_only("_\r\n");
-        assert!(
-            w.frontend.backend.pubsub.listener_bytes() <= 2 * MIB + 61_000,
-            "only the last key may exceed its share"
-        );
+        assert!(w.frontend.messages().listener_bytes() <= 2 * MIB + 61_000, "only the last key may exceed its share");
     }
-    let kept = w.frontend.backend.pubsub.listener_bytes() / 60_000;
+    let kept = w.frontend.messages().listener_bytes() / 60_000;
     assert!(kept >= 30);
     assert_eq!(w.read(c).matches("invalidate").count(), 100 - kept);
 
-    w.frontend.env.process().client_memory.gauge().supply(Scarcity::Short);
+    w.frontend.core().env.process().client_memory.gauge().supply(Scarcity::Short);
     w.tick(100);
-    let left = w.frontend.backend.pubsub.listener_bytes() / 60_000;
+    let left = w.frontend.messages().listener_bytes() / 60_000;
     assert!(left <= kept / 2, "a short proxy reclaims them");
     assert_eq!(w.read(c).matches("invalidate").count(), kept - left);
 }
@@ -291,7 +288,7 @@ fn an_evicted_key_is_invalidated_after_a_reply_that_was_still_queued() {
         w.send(c, &["GET", &format!("{number:060000}")]);
         w.answer_only("_\r\n");
     }
-    let evicted = 40 - w.frontend.backend.pubsub.listener_bytes() / 60_000;
+    let evicted = 40 - w.frontend.messages().listener_bytes() / 60_000;
     assert!(evicted > 0);
     w.reply(0, &slow, 0, "_\r\n");
     let output = w.read(c);
@@ -314,7 +311,7 @@ fn the_nodes_share_the_frames_that_end_many_subscriptions() {
         w.ask_hubs(c, &["SUBSCRIBE", &format!("{number:060000}")], number);
     }
     w.frontend.stop_listening(c);
-    for link in w.frontend.backend.links.iter() {
+    for link in w.frontend.backend().nodes.links.iter() {
         assert!(link.outbox.held_bytes() > 20 * 60_000);
         assert!(link.outbox.own_bytes() < 60_000);
     }
@@ -328,7 +325,7 @@ fn a_critical_proxy_closes_the_client_that_holds_the_most_and_then_the_newest() 
     for expected in [[true, false, true], [true, false, false]] {
         w.frontend.close_for_memory();
         w.turn();
-        let is_open = |id| w.frontend.clients.iter().any(|(other, _)| other == id);
+        let is_open = |id| w.frontend.core().clients.iter().any(|(other, _)| other == id);
         assert_eq!([oldest, heavy, newest].map(is_open), expected);
     }
 }

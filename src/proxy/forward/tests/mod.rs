@@ -30,7 +30,6 @@ use std::io::IoSlice;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::RaftFrontend;
 use crate::net::{Clock, Moment};
 use crate::protocol::internal::control::Welcome;
 use crate::protocol::internal::frame::{
@@ -43,6 +42,7 @@ use crate::protocol::internal::request_kind::{ReadKind, RequestKind, WriteKind};
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::resp::request::Limits;
 use crate::proxy::clients::{Action, Outbox, SLICES_MAX, Session};
+use crate::proxy::frontend::RaftFrontend;
 use crate::proxy::leaders::LinkError;
 use crate::proxy::leaders::table::tests::FILE;
 use crate::proxy::process::{
@@ -190,7 +190,7 @@ impl World {
 
     /// The engine forgets what it heard of the shards' leaders.
     fn stranger(&mut self) {
-        let frontend = RaftFrontend::new(self.frontend.env.settings().clone(), shared(), self.now);
+        let frontend = RaftFrontend::new(self.frontend.core().env.settings().clone(), shared(), self.now);
         *self = Self { frontend, nodes: (0..3).map(|_| FakeNode::default()).collect(), ..Self::new() };
         self.frontend.learn_catalog(&self.catalog.clone());
         self.tick(1);
@@ -326,7 +326,7 @@ impl World {
         write(&mut bytes);
         self.frontend.at(self.now);
         // These nodes respond to no heartbeat, so that tests decide when a status arrives.
-        self.frontend.backend.links[NodeIndex(node as u32)].health.heard(self.now);
+        self.frontend.with_nodes(|nodes, _| nodes.links[NodeIndex(node as u32)].health.heard(self.now));
         self.frontend.node_data(NodeIndex(node as u32), &bytes);
     }
 
@@ -463,9 +463,9 @@ impl World {
     }
 
     fn nothing_left(&self) {
-        assert_eq!(self.frontend.requests.used(), 0);
-        assert_eq!(self.frontend.backpressure.waiting(), (0, 0));
-        assert!(self.frontend.backend.routing.nodes().iter().all(|n| n.in_flight == 0));
+        assert_eq!(self.frontend.core().requests.used(), 0);
+        assert_eq!(self.frontend.core().backpressure.waiting(), (0, 0));
+        assert!(self.frontend.backend().nodes.routing.nodes().iter().all(|n| n.in_flight == 0));
     }
 }
 

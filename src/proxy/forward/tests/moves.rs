@@ -84,7 +84,10 @@ fn one_refusal_moves_a_request_and_all_behind_it_in_order() {
     let fifth = w.take(1);
     w.reply(1, &fifth, 13, ":5\r\n");
     assert_eq!(w.read(c), ":5\r\n");
-    assert_eq!((w.frontend.env.stats().reroutes.get(), w.frontend.env.stats().moves_learned.get()), (3, 1));
+    assert_eq!(
+        (w.frontend.core().env.stats().reroutes.get(), w.frontend.core().env.stats().moves_learned.get()),
+        (3, 1)
+    );
     w.nothing_left();
 }
 
@@ -262,7 +265,7 @@ fn r10_a_split_write_is_cut_again_under_the_names_that_its_slots_had() {
     w.reply(1, &moved, 13, ":1\r\n");
     w.reply(1, &low, 14, ":1\r\n");
     assert_eq!(w.read(c), ":3\r\n:1\r\n");
-    assert_eq!(w.frontend.backend.write_ids.span(), 0);
+    assert_eq!(w.frontend.backend().write_ids.span(), 0);
     w.nothing_left();
 }
 
@@ -287,7 +290,7 @@ fn a_split_write_of_one_shard_becomes_one_of_several() {
     w.reply(0, &stays, 12, "+OK\r\n");
     w.reply(1, &moved, 14, "+OK\r\n");
     assert_eq!(w.read(c), "+OK\r\n:2\r\n");
-    assert_eq!(w.frontend.backend.write_ids.span(), 0);
+    assert_eq!(w.frontend.backend().write_ids.span(), 0);
     w.nothing_left();
 }
 
@@ -339,7 +342,7 @@ fn keys_that_parted_are_told_of_and_counted() {
     assert_eq!(w.read(c), format!("{cross}:1\r\n"));
     w.send(c, &["RENAME", &a, &b]);
     assert_eq!(w.read(c), cross);
-    assert_eq!(w.frontend.env.stats().cross_slot.get(), 2);
+    assert_eq!(w.frontend.core().env.stats().cross_slot.get(), 2);
     w.teach(&a, 2, 9);
     w.send(c, &["RENAME", &a, &b]);
     let rename = w.take(1);
@@ -462,7 +465,10 @@ fn a_transaction_follows_its_slots_or_is_aborted_where_they_part() {
     w.redirect(1, &exec, Some(at(&b, 1, 10)));
     let read = w.read(c);
     assert!(read.ends_with("+QUEUED\r\n-EXECABORT Transaction discarded because of: CROSSSLOT Keys in request don't hash to the same slot\r\n"), "{read}");
-    assert_eq!((w.frontend.env.stats().transactions_aborted.get(), w.frontend.env.stats().cross_slot.get()), (1, 1));
+    assert_eq!(
+        (w.frontend.core().env.stats().transactions_aborted.get(), w.frontend.core().env.stats().cross_slot.get()),
+        (1, 1)
+    );
     w.nothing_left();
 }
 
@@ -573,7 +579,7 @@ fn r15_nothing_before_or_behind_a_flush_goes_past_it() {
     let behind = w.take(0);
     w.reply(0, &behind, 12, ":1\r\n");
     assert_eq!(w.read(c), ":1\r\n+OK\r\n:1\r\n");
-    assert_eq!(w.frontend.backend.write_ids.span(), 0);
+    assert_eq!(w.frontend.backend().write_ids.span(), 0);
     w.nothing_left();
 }
 
@@ -618,7 +624,7 @@ fn r15_what_was_not_covered_in_time_is_said() {
         w.cover(1, &second, &[], reply);
         w.cover(0, &first, &[slot_of(&k)], reply);
         // The slot is where it was, and then again it is not, until it is too late.
-        let deadline = w.frontend.env.settings().limits.request_deadline;
+        let deadline = w.frontend.core().env.settings().limits.request_deadline;
         let probe = w.take(0);
         w.now = w.now + deadline;
         w.reply(0, &probe, 12, "*2\r\n$1\r\n0\r\n*0\r\n");

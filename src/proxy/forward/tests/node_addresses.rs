@@ -129,7 +129,7 @@ fn the_last_answer_on_a_draining_connection_may_name_an_unknown_shard() {
     let key = key_of(0, 1);
     w.send(client, &["APPEND", &key, "one"]);
     let write = w.take(0);
-    w.frontend.backend.links[NodeIndex(0)].leaving = true;
+    w.frontend.with_nodes(|nodes, _| nodes.links[NodeIndex(0)].leaving = true);
     w.redirect(0, &write, Some(moves::at(&key, 3, 9)));
     (0..30).for_each(|_| w.tick(100));
     let reply = w.read(client);

@@ -34,7 +34,7 @@ fn a_blocking_command_gets_nil_or_a_closed_connection_but_no_error() {
 #[test]
 fn a_blocking_command_waits_at_a_proxy_that_has_reached_no_node_yet() {
     let mut w = World::new();
-    w.frontend = RaftFrontend::new(w.frontend.env.settings().clone(), shared(), w.now);
+    w.frontend = RaftFrontend::new(w.frontend.core().env.settings().clone(), shared(), w.now);
     let [patient, leaving] = [w.client(), w.client()];
     w.send_together(patient, "BRPOP @a 10; BRPOP @a 10");
     w.send_together(leaving, "BRPOP @a 0");
@@ -89,7 +89,7 @@ fn a_request_for_a_dead_shard_fails_as_soon_as_another_waits_behind_it() {
             w.send_together(c, "DEL @b");
             assert_eq!(w.waves(), [1], "{line}");
             assert_eq!(w.reply_codes(c), "-UNAVAILABLE +OK", "{line}");
-            assert_eq!(w.frontend.env.stats().early_failures.get(), 1);
+            assert_eq!(w.frontend.core().env.stats().early_failures.get(), 1);
             w.nothing_left();
         }
     }
@@ -116,7 +116,7 @@ fn a_lookup_that_a_follower_can_answer_does_not_fail_early() {
     let (mut w, c) = without_registry_leader(true);
     w.send_together(c, &format!("EVALSHA {} 1 @b; PING", "a".repeat(40)));
     assert_eq!(w.read(c), "");
-    assert_eq!(w.frontend.env.stats().early_failures.get(), 0);
+    assert_eq!(w.frontend.core().env.stats().early_failures.get(), 0);
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn an_outage_closes_the_connection_of_a_memcached_read_instead_of_looking_like_a
             None,
         );
         w.outputs.insert(c, Vec::new());
-        w.frontend.clients[c].session.set_order("4".parse().unwrap());
+        w.frontend.with_backend(|_, core| core.clients[c].session.set_order("4".parse().unwrap()));
         w.cut(0);
         w.send_together(c, lines);
         w.answer_all("*1\r\n$-1\r\n");

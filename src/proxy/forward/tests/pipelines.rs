@@ -44,7 +44,7 @@ fn a_read_before_a_queued_write_of_its_key_is_logged_and_keeps_its_id() {
     assert_eq!(ids(&again), ids(&first));
     again.iter().zip(["+OK\r\n", ":1\r\n", "$-1\r\n", "+OK\r\n"]).for_each(|(got, reply)| w.reply(2, got, 11, reply));
     assert_eq!(w.read(c), "+OK\r\n:1\r\n$-1\r\n+OK\r\n");
-    assert_eq!(w.frontend.env.stats().logged_reads.get(), 1);
+    assert_eq!(w.frontend.core().env.stats().logged_reads.get(), 1);
     w.nothing_left();
 }
 

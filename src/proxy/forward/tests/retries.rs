@@ -273,7 +273,7 @@ fn r1_a_forgotten_write_is_not_sent_again_behind_a_later_one_that_may_have_been_
 #[test]
 fn without_a_catalog_a_pipeline_waits_once_for_all() {
     let mut w = World::new();
-    w.frontend = RaftFrontend::new(w.frontend.env.settings().clone(), shared(), w.now);
+    w.frontend = RaftFrontend::new(w.frontend.core().env.settings().clone(), shared(), w.now);
     let c = w.client();
     for _ in 0..3 {
         w.frontend.client_data(c, b"GET a\r\nGET b\r\nGET c\r\n");
@@ -287,7 +287,7 @@ fn without_a_catalog_a_pipeline_waits_once_for_all() {
 #[test]
 fn what_waited_for_a_catalog_has_waited_already() {
     let mut w = World::new();
-    w.frontend = RaftFrontend::new(w.frontend.env.settings().clone(), shared(), w.now);
+    w.frontend = RaftFrontend::new(w.frontend.core().env.settings().clone(), shared(), w.now);
     let c = w.client();
     w.frontend.client_data(c, b"MULTI\r\nGET a\r\nEXEC\r\nGET a\r\n");
     (0..20).for_each(|_| w.tick(100));

@@ -26,7 +26,7 @@ impl World {
     }
 
     fn exits(&self) -> bool {
-        self.frontend.env.process().exit.is_made()
+        self.frontend.core().env.process().exit.is_made()
     }
 }
 

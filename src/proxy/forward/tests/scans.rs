@@ -108,7 +108,7 @@ fn calls_return_count_keys_and_each_key_once_however_the_slots_are_divided() {
 fn assign(w: &mut World, data: &Data) {
     for slot in Slot::all() {
         let owner = ShardId((data.node_of)(slot.number().into()) as u64 + 1);
-        w.frontend.backend.routing.merge_locations(SlotLocation { slot, owner, epoch: Epoch(9) });
+        w.frontend.with_nodes(|nodes, _| nodes.routing.merge_locations(SlotLocation { slot, owner, epoch: Epoch(9) }));
     }
 }
 

@@ -116,7 +116,7 @@ fn nodes_hear_who_a_proxy_is_and_what_is_wrong_with_its_file_as_long_as_it_is() 
     let run_deferred = |w: &mut World| (0..30).for_each(|_| w.tick(100));
     assert!((0..3).all(|node| trouble(&w, node).is_none()));
     let info = FileTrouble::default();
-    w.frontend.env.process().set_file_trouble(info.clone());
+    w.frontend.core().env.process().set_file_trouble(info.clone());
     info.set(Some((u64::MAX, "x".repeat(ProxyReport::REASON_BYTES_MAX) + "y")));
     run_deferred(&mut w);
     assert!((0..3).all(|node| trouble(&w, node).unwrap().ends_with("xx")));

@@ -255,7 +255,8 @@ fn a_strong_read_that_a_follower_hands_back_goes_to_the_leader_before_all_behind
     // The leader is busy with this shard, and so is one follower.
     let follower = 2;
     for node in 0..2 {
-        (0..100).for_each(|_| w.frontend.backend.routing.note_sent(ShardIndex(0), NodeIndex(node)));
+        (0..100)
+            .for_each(|_| w.frontend.with_nodes(|nodes, _| nodes.routing.note_sent(ShardIndex(0), NodeIndex(node))));
     }
     while w.nodes[follower].got.is_empty() {
         w.send(c, &["GET", &a]);
@@ -406,7 +407,7 @@ fn waiting_requests_are_bounded_and_a_full_room_stops_only_those_who_wait() {
     let request = format!("*3\r\n$3\r\nSET\r\n${}\r\n{a}\r\n$1\r\n1\r\n", a.len());
     w.send_raw(c, request.repeat(20).as_bytes());
     assert!(!w.frontend.wants_input(c));
-    assert_eq!(w.frontend.backpressure.waiting().0, 5);
+    assert_eq!(w.frontend.core().backpressure.waiting().0, 5);
     w.send(d, &["SET", &key_of(1, 1), "1"]);
     let got = w.take(1);
     w.reply(1, &got, 11, "+OK\r\n");
@@ -540,7 +541,7 @@ fn a_node_of_another_cluster_is_not_used() {
 #[test]
 fn before_a_catalog_is_known_requests_wait_and_the_proxy_answers_for_itself() {
     let mut w = World::patient();
-    let settings = w.frontend.env.settings().clone();
+    let settings = w.frontend.core().env.settings().clone();
     w.frontend = RaftFrontend::new(settings, shared(), w.now);
     let c = w.client();
     w.send(c, &["PING"]);

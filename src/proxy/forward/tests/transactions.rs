@@ -47,7 +47,10 @@ fn a_transaction_is_one_write_of_its_shard() {
     assert_eq!(transaction(&got), (vec![], vec![format!("INCR {a}"), format!("MGET {a} {b}")]));
     w.reply(0, &got, 11, "*2\r\n:1\r\n*2\r\n$1\r\n1\r\n$-1\r\n");
     assert_eq!(w.read(c), "*2\r\n:1\r\n*2\r\n$1\r\n1\r\n$-1\r\n+PONG\r\n");
-    assert_eq!((w.frontend.env.stats().transactions.get(), w.frontend.env.stats().transactions_aborted.get()), (1, 0));
+    assert_eq!(
+        (w.frontend.core().env.stats().transactions.get(), w.frontend.core().env.stats().transactions_aborted.get()),
+        (1, 0)
+    );
     w.nothing_left();
 }
 
@@ -74,7 +77,7 @@ fn exec_in_the_packet_of_watch_waits_for_the_versions() {
     assert_eq!(transaction(&exec), (vec![(k, 7)], vec![set]));
     w.reply(0, &exec, 26, "*-1\r\n");
     assert_eq!(w.read(c), "*-1\r\n");
-    assert_eq!(w.frontend.env.stats().transactions_aborted.get(), 1);
+    assert_eq!(w.frontend.core().env.stats().transactions_aborted.get(), 1);
     let node = w.only();
     let read = w.take(node);
     assert_eq!(read.head.level, ReadLevel::Any, "nothing is watched any more");

@@ -478,7 +478,7 @@ fn story(seed: u64, clients: usize, steps: usize) {
         check(&w.read(client), &asked.remove(&client).unwrap_or_default(), &values, seed);
     }
     w.nothing_left();
-    assert_eq!(w.frontend.backend.write_ids.span(), 0, "seed {seed}");
+    assert_eq!(w.frontend.backend().write_ids.span(), 0, "seed {seed}");
 }
 
 /// Cuts the next line off.

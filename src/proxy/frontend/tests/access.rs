@@ -44,14 +44,14 @@ impl Side {
     }
 
     fn edit(&mut self, default: &str, shop: &str) {
-        self.0.follow_users(self.0.guard.users().version + 1, || Some(users(default, shop)));
+        self.0.follow_users(self.0.core().guard.users().version + 1, || Some(users(default, shop)));
         self.0.run_deferred();
     }
 
     fn connect(&mut self) -> ClientId {
-        let id = self.0.env.stats().connections_taken.get() + 1;
+        let id = self.0.core().env.stats().connections_taken.get() + 1;
         self.0.client_opened(
-            Session::new(id, ReadLevel::Session, self.0.env.now()),
+            Session::new(id, ReadLevel::Session, self.0.core().env.now()),
             Some(([10, 0, 0, id as u8], 1).into()),
             None,
         )
@@ -64,7 +64,7 @@ impl Side {
     }
 
     fn allow_certificate_logins(&self) {
-        self.0.env.server_state().parameters.preset(&"tls-auth-clients-user=cn".parse().unwrap(), true).unwrap();
+        self.0.core().env.server_state().parameters.preset(&"tls-auth-clients-user=cn".parse().unwrap(), true).unwrap();
     }
 
     fn connect_as(&mut self, common_name: &str) -> ClientId {
@@ -80,7 +80,7 @@ impl Side {
     }
 
     fn heard(&mut self, client: ClientId) -> String {
-        std::mem::take(&mut self.0.backend.enqueued)
+        std::mem::take(&mut self.0.router.backend.enqueued)
             .into_iter()
             .for_each(|request| self.0.answer(request, b"+shard\r\n", None));
         let bytes = self.0.client_output(client).and_then(Outbox::contiguous).unwrap_or_default().to_vec();
@@ -90,16 +90,16 @@ impl Side {
     }
 
     fn pass(&mut self, ms: u64) {
-        self.0.tick(self.0.env.now() + Duration::from_millis(ms), LogTime(1));
+        self.0.tick(self.0.core().env.now() + Duration::from_millis(ms), LogTime(1));
         self.0.run_deferred();
     }
 
     fn are_connected<const N: usize>(&self, clients: [ClientId; N]) -> [bool; N] {
-        clients.map(|client| self.0.clients.get(client).is_some())
+        clients.map(|client| self.0.core().clients.get(client).is_some())
     }
 
     fn report(&self) -> UsersReport {
-        self.0.env.process().access.report(self.0.env.now())
+        self.0.core().env.process().access.report(self.0.core().env.now())
     }
 }
 
@@ -226,8 +226,8 @@ fn logins_that_fail_in_a_row_wait_and_nobody_else_does() {
     let guesses: Vec<String> = (0..5000).map(|number| format!("AUTH u{number} x")).collect();
     side.ask(guesser, &guesses.join(";"));
     while !side.heard(guesser).is_empty() {}
-    let failed = |side: &Side| side.0.env.process().access.log.total("auth");
-    assert_eq!((failed(&side), side.0.env.process().access.log.newest(1000).len()), (402, 128));
+    let failed = |side: &Side| side.0.core().env.process().access.log.total("auth");
+    assert_eq!((failed(&side), side.0.core().env.process().access.log.newest(1000).len()), (402, 128));
     side.log_in("shop one");
     side.pass(20);
     assert_eq!(failed(&side), 442);

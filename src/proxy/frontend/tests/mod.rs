@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use super::scripted::{Scripted, parts};
 use super::*;
+use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::identity::CancelHow;
-use crate::proxy::clients::{Outbox, Unblock};
+use crate::proxy::clients::{Outbox, Session, Unblock};
 use crate::proxy::process::WorkerLimits;
 
 struct Side {
@@ -30,7 +31,7 @@ impl Side {
 
     /// Answers the request that came as the `at`th of those that are left.
     fn answer(&mut self, at: usize, reply: &[u8]) {
-        let request = self.frontend.backend.enqueued.remove(at);
+        let request = self.frontend.router.backend.enqueued.remove(at);
         self.frontend.answer(request, reply, None);
         self.frontend.run_deferred();
     }
@@ -59,7 +60,7 @@ fn replies_leave_in_the_order_of_the_requests() {
 fn what_is_for_several_shards_is_cut_and_answered_once() {
     let mut side = Side::new(WorkerLimits::default());
     side.say("DEL a b c d e f g h\r\n");
-    assert_eq!(side.frontend.backend.enqueued.len(), 2, "one for each shard");
+    assert_eq!(side.frontend.router.backend.enqueued.len(), 2, "one for each shard");
     side.answer(1, b":3\r\n");
     assert_eq!(side.heard(), "");
     side.answer(0, b":4\r\n");
@@ -70,24 +71,24 @@ fn what_is_for_several_shards_is_cut_and_answered_once() {
 fn a_client_goes_on_when_there_is_room_again() {
     let mut side = Side::new(WorkerLimits { pipeline_depth_max: 2, ..WorkerLimits::default() });
     side.say("GET a\r\nGET b\r\nGET c\r\n");
-    assert_eq!(side.frontend.backend.enqueued.len(), 2);
+    assert_eq!(side.frontend.router.backend.enqueued.len(), 2);
     assert!(!side.frontend.wants_input(side.client));
-    assert_eq!(side.frontend.env.stats().stalled.get(), 1);
+    assert_eq!(side.frontend.core().env.stats().stalled.get(), 1);
     side.answer(0, b"$-1\r\n");
-    assert_eq!(side.frontend.backend.enqueued.len(), 2, "the third was taken");
+    assert_eq!(side.frontend.router.backend.enqueued.len(), 2, "the third was taken");
     side.answer(0, b"$-1\r\n");
     assert!(side.frontend.wants_input(side.client));
-    assert_eq!(side.frontend.env.stats().stalled.get(), 0);
+    assert_eq!(side.frontend.core().env.stats().stalled.get(), 0);
 }
 
 #[test]
 fn a_transaction_is_one_request_with_the_connections_replies_between() {
     let mut side = Side::new(WorkerLimits::default());
     side.say("MULTI\r\nINCR a\r\nPING\r\nEXEC\r\nGET a\r\n");
-    assert_eq!(side.frontend.backend.enqueued.len(), 1, "what comes behind waits for the answer");
+    assert_eq!(side.frontend.router.backend.enqueued.len(), 1, "what comes behind waits for the answer");
     side.answer(0, b"*1\r\n:1\r\n");
     assert_eq!(side.heard(), "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:1\r\n+PONG\r\n");
-    assert_eq!(side.frontend.backend.enqueued.len(), 1);
+    assert_eq!(side.frontend.router.backend.enqueued.len(), 1);
 }
 
 #[test]
@@ -95,10 +96,13 @@ fn a_blocked_client_is_let_go_and_then_its_next_request_is_taken() {
     let mut side = Side::new(WorkerLimits::default());
     side.say("BLPOP a 0\r\n");
     side.say("PING\r\n");
-    assert_eq!((side.heard(), side.frontend.env.stats().clients_blocked.get()), (String::new(), 1));
+    assert_eq!((side.heard(), side.frontend.core().env.stats().clients_blocked.get()), (String::new(), 1));
     side.frontend.unblock(Unblock::new(1, CancelHow::Timeout));
     side.frontend.run_deferred();
-    assert_eq!((side.heard().as_str(), side.frontend.env.stats().clients_blocked.get()), ("*-1\r\n+PONG\r\n", 0));
+    assert_eq!(
+        (side.heard().as_str(), side.frontend.core().env.stats().clients_blocked.get()),
+        ("*-1\r\n+PONG\r\n", 0)
+    );
 }
 
 #[test]
@@ -107,11 +111,11 @@ fn in_a_pause_requests_wait_and_come_after_it_in_order() {
     let at = |ms| Moment::at(Duration::from_millis(ms));
     side.frontend.pause(at(50), true);
     side.say("GET a\r\nSET a 1\r\nGET a\r\n");
-    assert_eq!(side.frontend.backend.enqueued.len(), 1, "a read goes on, until a write is before it");
+    assert_eq!(side.frontend.router.backend.enqueued.len(), 1, "a read goes on, until a write is before it");
     for (ms, count) in [(49, 1), (50, 3)] {
         side.frontend.tick(at(ms), LogTime(ms));
         side.frontend.run_deferred();
-        assert_eq!(side.frontend.backend.enqueued.len(), count, "after {ms} ms");
+        assert_eq!(side.frontend.router.backend.enqueued.len(), count, "after {ms} ms");
     }
 }
 
@@ -129,7 +133,7 @@ fn arguments_that_would_be_multiplied_or_refused_later_are_refused_at_once() {
         let words = Vec::from_iter(line.split(' ').map(str::as_bytes));
         side.frontend.client_data(side.client, &crate::protocol::resp::request::request_of(&words));
         let heard = side.heard();
-        assert!(heard.starts_with(error) && side.frontend.backend.enqueued.is_empty(), "{line:.30}: {heard}");
+        assert!(heard.starts_with(error) && side.frontend.router.backend.enqueued.is_empty(), "{line:.30}: {heard}");
     }
 }
 
@@ -149,7 +153,7 @@ fn no_command_multiplies_a_long_argument() {
             arguments[at] = &long;
             let request = request_of(&[&name[..], &arguments].concat());
             let mut side = Side::new(WorkerLimits::default());
-            side.frontend.backend.set_shards(64);
+            side.frontend.router.backend.set_shards(64);
             let ((), allocated) = crate::net::Allocations::of(|| {
                 side.frontend.client_data(side.client, &request);
                 side.say(&"CLIENT INFO\r\nGET a\r\n".repeat(20));

@@ -145,7 +145,7 @@ pub struct ScriptCache {
 }
 
 #[derive(Debug, Default)]
-struct Scripts {
+pub struct Scripts {
     by_sha: HashMap<Sha, Arc<Callee>>,
     bytes: usize,
 }

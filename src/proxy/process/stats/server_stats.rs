@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::command_stats::LATENCY_BUCKETS;
+use super::metrics::Counter;
 use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::reports::memory::MemoryReport;
 
@@ -144,3 +145,6 @@ pub const LISTENER_FIELDS: [&str; 7] = [
 pub fn address_text(address: Option<SocketAddr>) -> String {
     address.map_or_else(|| "unknown:0".to_owned(), |address| address.to_string())
 }
+
+/// What one worker adds to each of [`LISTENER_FIELDS`].
+pub type ListenerCounts = [Counter; LISTENER_FIELDS.len()];

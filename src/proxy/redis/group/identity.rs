@@ -8,11 +8,10 @@
 
 use super::probe::GRACE_PERIOD;
 use crate::net::Moment;
-use crate::proxy::frontend::Frontend;
 use crate::proxy::leaders::LinkError;
 use crate::proxy::process::Env;
-use crate::proxy::redis::RedisShards;
 use crate::proxy::redis::link::{Stage, Use};
+use crate::proxy::redis::{Core, RedisShards};
 
 /// The server of another shard that was last found at a server's address. After a restart, it gets the first chance to reconnect.
 #[derive(Debug)]
@@ -95,12 +94,10 @@ impl RedisShards {
         };
         Err(format!("a server of shard {} answers at its address", self.shards[self.servers[owner].shard].config.name))
     }
-}
 
-impl Frontend<RedisShards> {
     /// After a server has got a new primary connection, moves its other connections that still go to another server.
-    pub(super) fn follow_primary(&mut self, server: usize) {
-        let backend = &self.backend;
+    pub(super) fn follow_primary(&mut self, core: &mut Core, server: usize) {
+        let backend = &self;
         let Some(run) = backend.run(server) else { return };
         let outdated = backend.links.select(|link| {
             link.run.as_deref().is_some_and(|other| other != run)
@@ -108,8 +105,8 @@ impl Frontend<RedisShards> {
                 && backend.in_database_zero(link.server) == server
         });
         for key in outdated {
-            let is_silent = self.backend.servers[self.backend.links[key].server].silent;
-            self.replace_link(key, if is_silent { GRACE_PERIOD } else { self.env.settings().health.silence_max });
+            let is_silent = self.servers[self.links[key].server].silent;
+            self.replace_link(core, key, if is_silent { GRACE_PERIOD } else { core.env.settings().health.silence_max });
         }
     }
 }

@@ -1,18 +1,16 @@
 //! Applies the file: adds and removes groups, and their servers and sentinels.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::address_probe::AddressProbe;
 use super::roles::Choice;
 use super::{Server, Shard};
 use crate::net::Moment;
-use crate::proxy::frontend::Frontend;
 use crate::proxy::leaders::LinkError;
 use crate::proxy::process::Env;
 use crate::proxy::redis::advertised::{CachedInfo, Resp3, advertise};
 use crate::proxy::redis::link::{AnswerTo, Use};
-use crate::proxy::redis::{NO_LINK, NO_OWNER, RedisShards};
+use crate::proxy::redis::{Core, NO_LINK, NO_OWNER, RedisShards};
 use crate::topology::{GroupConfig, GroupsConfig, NodeName, SLOT_COUNT};
 
 impl Shard {
@@ -98,66 +96,66 @@ impl RedisShards {
             }
         }
     }
-}
 
-impl Frontend<RedisShards> {
     /// Applies a new version of the file.
-    pub fn follow(&mut self, config: &Arc<GroupsConfig>) {
-        for shard in &mut self.backend.shards {
+    pub fn follow_file(&mut self, core: &mut Core, config: &GroupsConfig) {
+        for shard in &mut self.shards {
             shard.listed = false;
         }
-        let places: Vec<usize> = config.shards.iter().map(|shard| self.place_shard(shard, 0)).collect();
-        self.place_all_pools();
-        self.backend.owners = vec![NO_OWNER; SLOT_COUNT];
-        self.backend.order.clear();
+        let places: Vec<usize> = config.shards.iter().map(|shard| self.place_shard(core, shard, 0)).collect();
+        self.place_all_pools(core);
+        self.owners = vec![NO_OWNER; SLOT_COUNT];
+        self.order.clear();
         for run in config.slots() {
-            self.backend.order.push(places[run.shard]);
-            self.backend.owners[usize::from(run.first)..=usize::from(run.last)].fill(places[run.shard] as u16);
+            self.order.push(places[run.shard]);
+            self.owners[usize::from(run.first)..=usize::from(run.last)].fill(places[run.shard] as u16);
         }
-        self.end_moved_waits();
-        for at in 0..self.backend.shards.len() {
-            if !self.backend.shards[at].listed {
-                self.close_shard(at);
+        self.end_moved_waits(core);
+        for at in 0..self.shards.len() {
+            if !self.shards[at].listed {
+                self.close_shard(core, at);
             }
         }
-        self.backend.hide_removed();
-        self.backend.followed = self.env.now();
-        self.env.stats().revision.set(config.version);
-        self.review_watches();
-        advertise(&self.backend.servers, self.env.server_state());
-        self.end_moved_subscriptions();
-        self.reroute_parked();
-        self.backend.recheck = true;
-        self.clients.wake_postponed();
-        self.deliver_answers();
-        self.close_dismissed();
-        self.follow_users(config.version, || Some(config.users.clone()));
+        self.hide_removed();
+        self.followed = core.env.now();
+        core.env.stats().revision.set(config.version);
+        self.review_watches(core);
+        advertise(&self.servers, core.env.server_state());
+        self.end_moved_subscriptions(core);
+        self.reroute_parked(core);
+        self.recheck = true;
+        core.clients.wake_postponed();
     }
 
     /// Closes a group that is no longer used.
-    pub(in crate::proxy::redis) fn close_shard(&mut self, at: usize) {
-        self.backend.shut(at);
-        let shard = &mut self.backend.shards[at];
+    pub(in crate::proxy::redis) fn close_shard(&mut self, core: &mut Core, at: usize) {
+        self.shut(at);
+        let shard = &mut self.shards[at];
         let members = [std::mem::take(&mut shard.servers), std::mem::take(&mut shard.sentinels)];
-        members.into_iter().flatten().for_each(|server| self.unlist(server));
+        members.into_iter().flatten().for_each(|server| self.unlist(core, server));
     }
 
     /// Creates or updates a shard's entry for a database, with the servers that the file lists. Returns its index.
-    pub(in crate::proxy::redis) fn place_shard(&mut self, config: &GroupConfig, database: u32) -> usize {
+    pub(in crate::proxy::redis) fn place_shard(
+        &mut self,
+        core: &mut Core,
+        config: &GroupConfig,
+        database: u32,
+    ) -> usize {
         let named = |shard: &Shard| shard.config.name == config.name;
         let is_free = |shard: &Shard| shard.database != 0 && database != 0 && !shard.listed;
-        let shards = &self.backend.shards;
+        let shards = &self.shards;
         let known = shards.iter().position(|shard| named(shard) && shard.database == database);
         let at = match known.or_else(|| shards.iter().position(|shard| named(shard) && is_free(shard))) {
             Some(at) => at,
             None => {
-                self.backend.shards.push(Shard::new(config, &self.env));
-                self.backend.shards.len() - 1
+                self.shards.push(Shard::new(config, &core.env));
+                self.shards.len() - 1
             }
         };
-        (self.backend.shards[at].database, self.backend.shards[at].group) = (database, at);
-        let before = std::mem::replace(&mut self.backend.shards[at].config, config.clone());
-        self.backend.shards[at].listed = true;
+        (self.shards[at].database, self.shards[at].group) = (database, at);
+        let before = std::mem::replace(&mut self.shards[at].config, config.clone());
+        self.shards[at].listed = true;
         let sentinels_login = |of: &GroupConfig| of.sentinels.as_ref().map(|it| (it.login.clone(), it.tls.clone()));
         let servers_differ = before.login != config.login || before.tls != config.tls;
         let other_login = [servers_differ, sentinels_login(&before) != sentinels_login(config)];
@@ -165,41 +163,36 @@ impl Frontend<RedisShards> {
         let watched: Vec<String> =
             config.sentinels.iter().flat_map(|s| s.addrs.iter().map(ToString::to_string)).collect();
         for (sentinel, wanted) in [(false, wanted), (true, watched)] {
-            let known = if sentinel { &self.backend.shards[at].sentinels } else { &self.backend.shards[at].servers };
+            let known = if sentinel { &self.shards[at].sentinels } else { &self.shards[at].servers };
             let logs_in_otherwise = other_login[usize::from(sentinel)];
-            let (stay, go): (Vec<usize>, Vec<usize>) = known
-                .iter()
-                .partition(|server| wanted.contains(&self.backend.servers[**server].addr) && !logs_in_otherwise);
-            go.into_iter().for_each(|server| self.unlist(server));
+            let (stay, go): (Vec<usize>, Vec<usize>) =
+                known.iter().partition(|server| wanted.contains(&self.servers[**server].addr) && !logs_in_otherwise);
+            go.into_iter().for_each(|server| self.unlist(core, server));
             let mut members = Vec::new();
             for addr in wanted {
-                let known = stay.iter().copied().find(|server| self.backend.servers[*server].addr == addr);
-                members.push(known.unwrap_or_else(|| self.backend.list(at, addr, sentinel, &self.env)));
+                let known = stay.iter().copied().find(|server| self.servers[*server].addr == addr);
+                members.push(known.unwrap_or_else(|| self.list(at, addr, sentinel, &core.env)));
             }
-            if sentinel {
-                self.backend.shards[at].sentinels = members
-            } else {
-                self.backend.shards[at].servers = members
-            }
+            if sentinel { self.shards[at].sentinels = members } else { self.shards[at].servers = members }
         }
         at
     }
 
     /// Removes a server. Its connections are closed once their requests are answered.
-    pub(super) fn unlist(&mut self, server: usize) {
-        self.backend.servers[server].listed = false;
-        self.backend.servers[server].role = None;
+    pub(super) fn unlist(&mut self, core: &mut Core, server: usize) {
+        self.servers[server].listed = false;
+        self.servers[server].role = None;
         // Connections for other databases come and go while a server is up.
-        if self.backend.shards[self.backend.servers[server].shard].database == 0 {
-            self.backend.servers[server].stats.up.set(0);
+        if self.shards[self.servers[server].shard].database == 0 {
+            self.servers[server].stats.up.set(0);
         }
-        for key in self.backend.links.select(|link| link.server == server) {
-            self.backend.links[key].leaving = true;
-            let client_has_it = matches!(self.backend.links[key].usage, Use::Own(Some(_)));
-            if self.backend.links[key].due.iter().all(|e| !matches!(e.due, AnswerTo::Request(..))) && !client_has_it {
-                self.give_up_link(key, &LinkError::Moved);
+        for key in self.links.select(|link| link.server == server) {
+            self.links[key].leaving = true;
+            let client_has_it = matches!(self.links[key].usage, Use::Own(Some(_)));
+            if self.links[key].due.iter().all(|e| !matches!(e.due, AnswerTo::Request(..))) && !client_has_it {
+                self.give_up_link(core, key, &LinkError::Moved);
             }
         }
-        self.backend.recheck = true;
+        self.recheck = true;
     }
 }

@@ -26,11 +26,10 @@ use super::advertised::{CachedInfo, Resp3};
 use super::link::{AnswerTo, Link, Stage, Use};
 use super::refusal::{ServerRefusal, refuses_connection};
 use super::request::QUEUES;
-use super::{NO_LINK, RedisShards};
+use super::{Core, NO_LINK, RedisShards};
 use crate::cluster::readiness::Reach;
 use crate::net::Moment;
 use crate::proxy::clients::{Action, Actions, RequestKey};
-use crate::proxy::frontend::Frontend;
 use crate::proxy::leaders::LinkError;
 use crate::proxy::process::{Env, NodeIndex, NodeStats, ReadStats, ShardStats};
 use crate::topology::{GroupConfig, NodeName};
@@ -129,7 +128,7 @@ impl Server {
 
 impl RedisShards {
     /// Whether every shard has a leader that can be reached.
-    pub(super) fn is_ready(&self) -> bool {
+    pub fn is_ready(&self) -> bool {
         !self.order.is_empty() && self.order.iter().all(|at| self.shards[*at].lanes[0] != NO_LINK)
     }
 
@@ -293,76 +292,71 @@ impl RedisShards {
         stats.reads.add(1);
         self.shards[shard].reads.push((server, stats));
     }
-}
 
-impl Frontend<RedisShards> {
-    pub(super) fn tick_servers(&mut self) {
-        for server in 0..self.backend.servers.len() {
-            if self.backend.servers[server].listed {
-                self.tick_server(server);
-                self.ping_secondary(server);
+    pub(super) fn tick_servers(&mut self, core: &mut Core) {
+        for server in 0..self.servers.len() {
+            if self.servers[server].listed {
+                self.tick_server(core, server);
+                self.ping_secondary(core, server);
             }
         }
-        self.give_up_stuck();
+        self.give_up_stuck(core);
     }
 
-    fn tick_server(&mut self, at: usize) {
-        let lane = self.backend.servers[at].lanes[0];
+    fn tick_server(&mut self, core: &mut Core, at: usize) {
+        let lane = self.servers[at].lanes[0];
         if lane == NO_LINK {
-            if self.env.now() >= self.backend.servers[at].retry_at {
-                self.backend.open_lane(at, false, &self.env, &mut self.actions);
+            if core.env.now() >= self.servers[at].retry_at {
+                self.open_lane(at, false, &core.env, &mut core.actions);
             }
             return;
         }
-        let link = &self.backend.links[lane];
+        let link = &self.links[lane];
         if link.stage != Stage::Open {
             return;
         }
         let asked = link.due.iter().find_map(|e| if let AnswerTo::Role(asked) = e.due { Some(asked) } else { None });
         match asked {
-            None if self.env.now() >= self.backend.servers[at].poll_at => {
-                let server = &mut self.backend.servers[at];
-                if !server.sentinel && server.info.begin_refresh(self.env.now()) {
-                    self.backend.links.writer(lane).put_command(&["INFO"], AnswerTo::Identity);
+            None if core.env.now() >= self.servers[at].poll_at => {
+                let server = &mut self.servers[at];
+                if !server.sentinel && server.info.begin_refresh(core.env.now()) {
+                    self.links.writer(lane).put_command(&["INFO"], AnswerTo::Identity);
                 }
-                self.backend.poll(at, lane, &self.env);
+                self.poll(at, lane, &core.env);
             }
-            Some(asked)
-                if !self.backend.servers[at].silent
-                    && self.backend.is_silent(link, asked, &self.requests, &self.env) =>
-            {
-                self.backend.servers[at].silent = true;
-                self.cancel_lookups(lane);
+            Some(asked) if !self.servers[at].silent && self.is_silent(link, asked, &core.requests, &core.env) => {
+                self.servers[at].silent = true;
+                self.cancel_lookups(core, lane);
                 // Another server can answer a silent replica's requests.
-                if matches!(self.backend.servers[at].role, Some((ServerRole::Replica { .. }, _))) {
-                    return self.give_up_link(lane, &LinkError::Silent);
+                if matches!(self.servers[at].role, Some((ServerRole::Replica { .. }, _))) {
+                    return self.give_up_link(core, lane, &LinkError::Silent);
                 }
-                self.backend.seek(self.backend.servers[at].shard, &self.env);
-                self.backend.recheck = true;
+                self.seek(self.servers[at].shard, &core.env);
+                self.recheck = true;
             }
             _ => {}
         }
-        if !self.backend.servers[at].sentinel {
-            self.backend.probe(at, &self.env, &mut self.actions);
+        if !self.servers[at].sentinel {
+            self.probe(at, &core.env, &mut core.actions);
         }
     }
 
     /// Drops a silent server's command lookups, so that they are retried on other servers.
-    fn cancel_lookups(&mut self, lane: usize) {
-        let due = self.backend.links[lane].due.iter();
+    fn cancel_lookups(&mut self, core: &mut Core, lane: usize) {
+        let due = self.links[lane].due.iter();
         let asked = due.filter_map(|e| if let AnswerTo::Layout(number) = e.due { Some(number) } else { None });
-        asked.collect::<Vec<_>>().into_iter().for_each(|number| self.backend.learned.cancel(number, &mut self.clients));
+        asked.collect::<Vec<_>>().into_iter().for_each(|number| self.learned.cancel(number, &mut core.clients));
     }
 
     /// Starts the handshake on a new connection: authenticates, and asks for the server's identity and role.
-    pub fn node_connected(&mut self, node: NodeIndex) {
-        let Some(link) = self.backend.links.get(node.at()).filter(|link| link.stage == Stage::Opening) else { return };
-        let has_run = self.backend.expected_run(link.server).is_some();
-        let link = &mut self.backend.links[node.at()];
+    pub fn node_connected(&mut self, core: &mut Core, node: NodeIndex) {
+        let Some(link) = self.links.get(node.at()).filter(|link| link.stage == Stage::Opening) else { return };
+        let has_run = self.expected_run(link.server).is_some();
+        let link = &mut self.links[node.at()];
         link.stage = Stage::Handshake;
-        link.heard = self.env.now();
-        let server = &self.backend.servers[link.server];
-        let config = &self.backend.shards[server.shard].config;
+        link.heard = core.env.now();
+        let server = &self.servers[link.server];
+        let config = &self.shards[server.shard].config;
         let sentinels = config.sentinels.as_ref().and_then(|sentinels| sentinels.login.as_ref());
         if let Some(login) = if server.sentinel { sentinels } else { config.login.as_ref() } {
             link.put_command(&login.words(), AnswerTo::Auth);
@@ -370,7 +364,7 @@ impl Frontend<RedisShards> {
         if link.resp3 {
             link.put_command(&["HELLO", "3"], AnswerTo::Hello);
         }
-        let database = self.backend.shards[server.shard].database;
+        let database = self.shards[server.shard].database;
         if database != 0 && !server.sentinel {
             link.put_command(&["SELECT", &database.to_string()], AnswerTo::Select);
         }
@@ -382,19 +376,25 @@ impl Frontend<RedisShards> {
         } else if has_run {
             link.put_command(&["INFO", "server"], AnswerTo::Run);
         }
-        self.backend.poll(self.backend.links[node.at()].server, node.at(), &self.env);
+        self.poll(self.links[node.at()].server, node.at(), &core.env);
     }
 
     /// Handles a server's role, or the leader that a sentinel reports.
-    pub(super) fn receive_role(&mut self, key: usize, asked: Moment, reply: &[u8]) -> Result<(), LinkError> {
+    pub(super) fn receive_role(
+        &mut self,
+        core: &mut Core,
+        key: usize,
+        asked: Moment,
+        reply: &[u8],
+    ) -> Result<(), LinkError> {
         if refuses_connection(reply) || reply.starts_with(b"-NOPERM") {
             return Err(LinkError::Goodbye(first_line(reply)));
         }
-        let at = self.backend.links[key].server;
-        let shard = self.backend.servers[at].shard;
-        let before = self.backend.servers[at].role.map(|(role, _)| role);
+        let at = self.links[key].server;
+        let shard = self.servers[at].shard;
+        let before = self.servers[at].role.map(|(role, _)| role);
         let (mut role, mut trouble) = (ServerRole::parse(reply), None);
-        if role.is_none() && self.backend.shards[shard].servers.len() == 1 && reply.starts_with(b"-ERR") {
+        if role.is_none() && self.shards[shard].servers.len() == 1 && reply.starts_with(b"-ERR") {
             // An intermediary that does not support `ROLE`.
             role = Some(ServerRole::Leader { replicas: 0 });
         } else if role.is_none() {
@@ -402,120 +402,113 @@ impl Frontend<RedisShards> {
             // A busy server keeps its previous role.
             role = before.filter(|_| ServerRefusal::of(reply) == Some(ServerRefusal::Busy));
         }
-        let is_new = self.backend.links[key].stage == Stage::Handshake;
+        let is_new = self.links[key].stage == Stage::Handshake;
         if is_new {
-            self.backend.check_role_at_address(key, role)?;
-            self.backend.check_identity(key, &self.env)?;
+            self.check_role_at_address(key, role)?;
+            self.check_identity(key, &core.env)?;
         }
-        if self.backend.servers[at].lanes[0] != key && !self.receive_probe(key, role)? {
+        if self.servers[at].lanes[0] != key && !self.receive_probe(core, key, role)? {
             return Ok(());
         }
         if is_new {
-            self.follow_primary(at);
+            self.follow_primary(core, at);
         }
-        let pause = if self.backend.shards[shard].leader.is_none() { POLL_SOON } else { POLL };
-        let server = &mut self.backend.servers[at];
-        server.stats.round_trip_us.set(self.env.now().since(asked).as_micros() as u64);
+        let pause = if self.shards[shard].leader.is_none() { POLL_SOON } else { POLL };
+        let server = &mut self.servers[at];
+        server.stats.round_trip_us.set(core.env.now().since(asked).as_micros() as u64);
         server.stats.up.set(1);
         server.silent = false;
-        server.poll_at = self.env.now() + pause;
+        server.poll_at = core.env.now() + pause;
         if server.sentinel {
             server.trouble = None;
-            self.backend.receive_named(at, reply, &self.env).into_iter().for_each(|server| self.unlist(server));
+            self.receive_named(at, reply, &core.env).into_iter().for_each(|server| self.unlist(core, server));
             return Ok(());
         }
         if trouble.is_some() && server.trouble != trouble {
             let told = trouble.as_deref().unwrap_or_default();
-            warn!(shard = %self.backend.shards[shard].config.name, server = server.addr, "the server did not report its role: {told}");
+            warn!(shard = %self.shards[shard].config.name, server = server.addr, "the server did not report its role: {told}");
         }
         // Keep the last error until the connection has lasted, so that one that recurs on each reconnect is logged once.
-        if trouble.is_some()
-            || self.env.now().since(self.backend.links[key].began) >= self.env.settings().health.backoff_max
-        {
+        if trouble.is_some() || core.env.now().since(self.links[key].began) >= core.env.settings().health.backoff_max {
             server.trouble = trouble;
         }
-        server.role = role.map(|role| (role, self.env.now()));
-        self.backend.recheck |= before != role || self.backend.shards[shard].leader.is_none();
+        server.role = role.map(|role| (role, core.env.now()));
+        self.recheck |= before != role || self.shards[shard].leader.is_none();
         Ok(())
     }
 
     /// Reevaluates a group's leader, replicas and lanes, and releases its parked requests if possible.
-    pub(super) fn review(&mut self, at: usize) {
-        if !self.backend.shards[at].listed {
+    pub(super) fn review(&mut self, core: &mut Core, at: usize) {
+        if !self.shards[at].listed {
             return;
         }
-        let choice = choose(&self.backend.seen(at, &self.env), self.backend.shards[at].leader);
-        self.backend.log_choice(at, &choice, &self.env);
+        let choice = choose(&self.seen(at, &core.env), self.shards[at].leader);
+        self.log_choice(at, &choice, &core.env);
         let leader = if let Choice::Leader(leader) = choice { Some(leader) } else { None };
-        let before = self.backend.shards[at].leader;
+        let before = self.shards[at].leader;
         if before != leader {
-            self.backend.shut(at);
+            self.shut(at);
             if leader.is_none() {
-                self.backend.seek(at, &self.env);
+                self.seek(at, &core.env);
             }
-            self.close_own_links(before);
-            self.backend.shards[at].leader = leader;
+            self.close_own_links(core, before);
+            self.shards[at].leader = leader;
         }
         // A leader that was only doubted keeps its blocked clients until another server takes over.
         if let Some(leader) = leader
-            && let Some(last) = self.backend.shards[at].last_leader.replace(leader).filter(|last| *last != leader)
+            && let Some(last) = self.shards[at].last_leader.replace(leader).filter(|last| *last != leader)
         {
-            self.close_own_links(Some(last));
+            self.close_own_links(core, Some(last));
         }
-        self.backend.shards[at].replicas = self.backend.readable(at, &self.env);
-        let Some(leader) = leader else { return self.fall_back_parked(at) };
-        self.close_silent(at);
-        if self.backend.is_draining(at) {
+        self.shards[at].replicas = self.readable(at, &core.env);
+        let Some(leader) = leader else { return self.fall_back_parked(core, at) };
+        self.close_silent(core, at);
+        if self.is_draining(at) {
             return;
         }
         for resp3 in [false, true] {
-            self.backend.shards[at].lanes[usize::from(resp3)] = self.backend.lane_of(leader, resp3).unwrap_or(NO_LINK);
+            self.shards[at].lanes[usize::from(resp3)] = self.lane_of(leader, resp3).unwrap_or(NO_LINK);
         }
-        self.release_parked(at);
+        self.release_parked(core, at);
     }
 
     /// Closes the draining connections of a silent former leader. It may never answer, so its requests do not wait for it.
-    fn close_silent(&mut self, shard: usize) {
+    fn close_silent(&mut self, core: &mut Core, shard: usize) {
         let is_hung = |link: &Link| {
-            let server = &self.backend.servers[link.server];
+            let server = &self.servers[link.server];
             link.draining && server.silent && server.shard == shard
         };
-        self.backend.links.select(is_hung).into_iter().for_each(|key| self.give_up_link(key, &LinkError::Silent));
-    }
-
-    /// Whether every shard has a leader that can be reached.
-    pub fn is_ready(&self) -> bool {
-        self.backend.is_ready()
+        self.links.select(is_hung).into_iter().for_each(|key| self.give_up_link(core, key, &LinkError::Silent));
     }
 
     /// Handles a connection that broke or could not be established.
-    pub fn node_lost(&mut self, node: NodeIndex, reason: &LinkError) {
-        if self.backend.links.get(node.at()).is_some_and(|link| link.stage != Stage::Closed) {
-            self.lose_link(node.at(), reason);
-            self.backend.links.remove(node.at());
+    pub fn node_lost(&mut self, core: &mut Core, node: NodeIndex, reason: &LinkError) {
+        if self.links.get(node.at()).is_some_and(|link| link.stage != Stage::Closed) {
+            self.lose_link(core, node.at(), reason);
+            self.links.remove(node.at());
         }
     }
 
-    pub(super) fn give_up_link(&mut self, key: usize, reason: &LinkError) {
-        if self.backend.links.get(key).is_some_and(|link| link.stage != Stage::Closed) {
-            self.actions.push(Action::Disconnect(NodeIndex(key as u32)));
-            self.lose_link(key, reason);
+    pub fn give_up_link(&mut self, core: &mut Core, key: usize, reason: &LinkError) {
+        if self.links.get(key).is_some_and(|link| link.stage != Stage::Closed) {
+            core.actions.push(Action::Disconnect(NodeIndex(key as u32)));
+            self.lose_link(core, key, reason);
             // Its slab entry is freed once the action has run.
-            self.backend.links.remove_later(key);
+            self.links.remove_later(key);
         }
     }
 
-    fn lose_link(&mut self, key: usize, reason: &LinkError) {
-        let link = &mut self.backend.links[key];
+    fn lose_link(&mut self, core: &mut Core, key: usize, reason: &LinkError) {
+        let link = &mut self.links[key];
         let (at, is_probe) = (link.server, link.usage == Use::Probe);
         // A connection that closes right after opening counts as a failed attempt.
         let lasted =
-            link.stage == Stage::Open && self.env.now().since(link.began) >= self.env.settings().health.backoff_max;
+            link.stage == Stage::Open && core.env.now().since(link.began) >= core.env.settings().health.backoff_max;
         link.stage = Stage::Closed;
         link.draining = false;
         let left = link.leaving;
-        let server = &mut self.backend.servers[at];
-        let shard = &mut self.backend.shards[server.shard];
+        let server = &mut self.servers[at];
+        let shard = &mut self.shards[server.shard];
         // The primary connection carries the `ROLE` polls and determines the server's health. The other is opened on demand.
         let (is_first, other) = (server.lanes[0] == key, server.lanes[1]);
         shard.lanes.iter_mut().filter(|lane| **lane == key).for_each(|lane| *lane = NO_LINK);
@@ -527,8 +520,7 @@ impl Frontend<RedisShards> {
         if !left
             && !is_first
             && !is_probe
-            && let Some(told) =
-                server.backoffs[usize::from(resp3)].failed(lasted, reason, &mut self.backend.rng, &self.env)
+            && let Some(told) = server.backoffs[usize::from(resp3)].failed(lasted, reason, &mut self.rng, &core.env)
         {
             let what = if resp3 { "a connection that speaks RESP3" } else { "a further connection" };
             warn!(shard = %shard.config.name, server = server.addr, "{what} was refused: {told}");
@@ -536,29 +528,29 @@ impl Frontend<RedisShards> {
         if !left && is_first {
             server.resp3 = Resp3::Unknown;
             server.stats.failures.add(1);
-            if self.backend.shards[server.shard].database == 0 {
+            if self.shards[server.shard].database == 0 {
                 server.stats.up.set(0);
             }
             server.silent = false;
-            let times = &self.env.settings().health;
+            let times = &core.env.settings().health;
             let longer = (server.retry_delay * 2).clamp(times.backoff_min, times.backoff_max);
             server.retry_delay = if lasted { Duration::ZERO } else { longer };
-            let jitter = server.retry_delay.mul_f64((self.backend.rng.next() % 256) as f64 / 512.0);
-            server.retry_at = self.env.now() + server.retry_delay - jitter;
+            let jitter = server.retry_delay.mul_f64((self.rng.next() % 256) as f64 / 512.0);
+            server.retry_at = core.env.now() + server.retry_delay - jitter;
             let told = reason.to_string();
             if server.trouble.as_ref() != Some(&told) {
-                warn!(shard = %self.backend.shards[server.shard].config.name, server = server.addr, "connection lost: {told}");
+                warn!(shard = %self.shards[server.shard].config.name, server = server.addr, "connection lost: {told}");
                 server.trouble = Some(told);
             }
             let shard = server.shard;
-            if self.backend.shards[shard].leader == Some(at) {
-                self.backend.doubt(shard, &self.env);
+            if self.shards[shard].leader == Some(at) {
+                self.doubt(shard, &core.env);
             }
         }
-        self.backend.recheck = true;
-        self.recover_lost(key);
+        self.recheck = true;
+        self.recover_lost(core, key);
         if is_first && other != NO_LINK {
-            self.give_up_link(other, reason);
+            self.give_up_link(core, other, reason);
         }
     }
 }

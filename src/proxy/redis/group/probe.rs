@@ -5,6 +5,7 @@
 //! server answers on the primary connection but not on this one, this one is dead and is closed. Dedicated connections cannot be polled
 //! while their clients are blocked, so they rely on TCP keepalive.
 
+use crate::proxy::redis::Core;
 use std::time::Duration;
 
 use tracing::info;
@@ -13,7 +14,6 @@ use super::roles::ServerRole;
 use crate::net::Moment;
 use crate::protocol::deadlines;
 use crate::proxy::clients::{Actions, Answer, RequestKey};
-use crate::proxy::frontend::Frontend;
 use crate::proxy::leaders::LinkError;
 use crate::proxy::process::Env;
 use crate::proxy::redis::advertised::Resp3;
@@ -98,47 +98,45 @@ impl RedisShards {
         }
         Ok(())
     }
-}
 
-impl Frontend<RedisShards> {
-    pub(super) fn give_up_stuck(&mut self) {
-        for key in self.backend.links.select(|link| self.backend.is_stuck(link, &self.env)) {
-            self.give_up_link(key, &LinkError::Silent);
+    pub(super) fn give_up_stuck(&mut self, core: &mut Core) {
+        for key in self.links.select(|link| self.is_stuck(link, &core.env)) {
+            self.give_up_link(core, key, &LinkError::Silent);
         }
     }
 
     /// Gives a request's parts a short deadline, and does not wait for unresponsive servers at all.
-    pub(in crate::proxy::redis) fn hurry_parts(&mut self, parent: RequestKey) {
-        let Answer::Scatter(scatter) = &self.requests[parent].answer else { return };
+    pub(in crate::proxy::redis) fn hurry_parts(&mut self, core: &mut Core, parent: RequestKey) {
+        let Answer::Scatter(scatter) = &core.requests[parent].answer else { return };
         for part in scatter.parts.clone() {
-            let leader = self.backend.shards[self.requests[part].shard.at()].leader;
-            let is_silent = leader.is_none_or(|leader| self.backend.servers[leader].silent);
-            let deadline = &mut self.requests[part].deadline;
+            let leader = self.shards[core.requests[part].shard.at()].leader;
+            let is_silent = leader.is_none_or(|leader| self.servers[leader].silent);
+            let deadline = &mut core.requests[part].deadline;
             if is_silent {
-                deadline.expire(self.env.now());
+                deadline.expire(core.env.now());
             } else {
-                deadline.restart(self.env.now(), COUNTED_WITHIN);
+                deadline.restart(core.env.now(), COUNTED_WITHIN);
             }
         }
     }
 
     /// Checks that a server's RESP3 connection is alive.
-    pub(super) fn ping_secondary(&mut self, server: usize) {
-        let [first, second] = self.backend.servers[server].lanes;
-        let (Some(first), Some(link)) = (self.backend.links.get(first), self.backend.links.get(second)) else { return };
+    pub(super) fn ping_secondary(&mut self, core: &mut Core, server: usize) {
+        let [first, second] = self.servers[server].lanes;
+        let (Some(first), Some(link)) = (self.links.get(first), self.links.get(second)) else { return };
         if link.stage != Stage::Open {
             return;
         }
         let asked = link.due.iter().find_map(|e| if let AnswerTo::Alive(asked) = e.due { Some(asked) } else { None });
-        let timeout = self.env.settings().health.silence_max;
+        let timeout = core.env.settings().health.silence_max;
         match asked {
-            None if self.env.now().since(link.heard) >= QUIET => {
-                self.backend.links.writer(second).put_command(&["PING"], AnswerTo::Alive(self.env.now()));
+            None if core.env.now().since(link.heard) >= QUIET => {
+                self.links.writer(second).put_command(&["PING"], AnswerTo::Alive(core.env.now()));
             }
             Some(asked) => {
-                let is_quiet = self.env.now().since(asked.max(link.heard)) >= timeout;
+                let is_quiet = core.env.now().since(asked.max(link.heard)) >= timeout;
                 if is_quiet && first.heard.since(asked) >= timeout / 2 {
-                    self.give_up_link(second, &LinkError::Silent);
+                    self.give_up_link(core, second, &LinkError::Silent);
                 }
             }
             None => {}
@@ -146,13 +144,18 @@ impl Frontend<RedisShards> {
     }
 
     /// Handles a role reported on a connection that is not the primary one. Returns whether it becomes that, which only a probe can.
-    pub(super) fn receive_probe(&mut self, key: usize, role: Option<ServerRole>) -> Result<bool, LinkError> {
-        if self.backend.links[key].usage != Use::Probe {
+    pub(super) fn receive_probe(
+        &mut self,
+        core: &mut Core,
+        key: usize,
+        role: Option<ServerRole>,
+    ) -> Result<bool, LinkError> {
+        if self.links[key].usage != Use::Probe {
             return Ok(false);
         }
-        let at = self.backend.links[key].server;
-        let has_other_run = self.backend.has_other_run(key);
-        let server = &mut self.backend.servers[at];
+        let at = self.links[key].server;
+        let has_other_run = self.has_other_run(key);
+        let server = &mut self.servers[at];
         let follows = matches!(server.role, Some((ServerRole::Replica { .. }, _)));
         // A leader is not the server on the old connection if that has reported that it is a replica.
         let is_elsewhere = has_other_run || follows && !server.silent;
@@ -161,66 +164,66 @@ impl Frontend<RedisShards> {
             Some(ServerRole::Replica { .. }) => has_other_run && follows && server.address.is_doubted(),
             None => false,
         };
-        if !may_replace || !server.address.reached_leader(is_elsewhere, self.env.now()) {
+        if !may_replace || !server.address.reached_leader(is_elsewhere, core.env.now()) {
             return Err(LinkError::Moved);
         }
-        self.lead_through(at, key, is_elsewhere);
+        self.lead_through(core, at, key, is_elsewhere);
         Ok(true)
     }
 
     /// Replaces a connection once its requests are answered. Later requests wait for that, so they keep their order.
-    pub fn renew_link(&mut self, key: usize) {
-        self.replace_link(key, SILENCE_MAX);
+    pub fn renew_link(&mut self, core: &mut Core, key: usize) {
+        self.replace_link(core, key, SILENCE_MAX);
     }
 
-    pub(super) fn replace_link(&mut self, key: usize, timeout: Duration) {
-        let Some(link) = self.backend.links.get(key).filter(|link| link.stage != Stage::Closed) else { return };
+    pub(super) fn replace_link(&mut self, core: &mut Core, key: usize, timeout: Duration) {
+        let Some(link) = self.links.get(key).filter(|link| link.stage != Stage::Closed) else { return };
         let at = link.server;
-        let shard = self.backend.servers[at].shard;
-        if self.backend.shards[shard].lanes.contains(&key) {
-            self.backend.shut(shard);
+        let shard = self.servers[at].shard;
+        if self.shards[shard].lanes.contains(&key) {
+            self.shut(shard);
         }
-        let server = &mut self.backend.servers[at];
+        let server = &mut self.servers[at];
         server.lanes.iter_mut().filter(|lane| **lane == key).for_each(|lane| *lane = NO_LINK);
-        self.leave(key, timeout);
-        self.backend.recheck = true;
+        self.leave(core, key, timeout);
+        self.recheck = true;
     }
 
     /// Makes a probe the server's primary connection, and closes all others if they go to a different server.
-    fn lead_through(&mut self, at: usize, key: usize, is_elsewhere: bool) {
-        let shard = self.backend.servers[at].shard;
-        if self.backend.shards[shard].leader == Some(at) {
-            self.backend.shut(shard);
+    fn lead_through(&mut self, core: &mut Core, at: usize, key: usize, is_elsewhere: bool) {
+        let shard = self.servers[at].shard;
+        if self.shards[shard].leader == Some(at) {
+            self.shut(shard);
         }
         if is_elsewhere {
-            self.close_own_links(Some(at));
+            self.close_own_links(core, Some(at));
         }
-        self.backend.links[key].usage = Use::Shared;
-        let server = &mut self.backend.servers[at];
+        self.links[key].usage = Use::Shared;
+        let server = &mut self.servers[at];
         // A silent server may only have stalled, in which case it answers as soon as the new connection does.
-        let timeout = if server.silent { GRACE_PERIOD } else { self.env.settings().health.silence_max };
-        info!(shard = %self.backend.shards[shard].config.name, server = server.addr, "a leader answers at this address on a new connection");
+        let timeout = if server.silent { GRACE_PERIOD } else { core.env.settings().health.silence_max };
+        info!(shard = %self.shards[shard].config.name, server = server.addr, "a leader answers at this address on a new connection");
         server.resp3 = Resp3::Unknown;
         let second = if is_elsewhere { NO_LINK } else { server.lanes[1] };
         for lane in std::mem::replace(&mut server.lanes, [key, second]) {
             if lane != second {
-                self.leave(lane, timeout);
+                self.leave(core, lane, timeout);
             }
         }
-        self.backend.recheck = true;
+        self.recheck = true;
     }
 
     /// Drains a connection: closes it once its requests are answered, or after `timeout`.
-    fn leave(&mut self, key: usize, timeout: Duration) {
-        let Some(link) = self.backend.links.get_mut(key) else { return };
-        (link.leaving, link.leaves_by) = (true, Some(self.env.now() + timeout));
+    fn leave(&mut self, core: &mut Core, key: usize, timeout: Duration) {
+        let Some(link) = self.links.get_mut(key) else { return };
+        (link.leaving, link.leaves_by) = (true, Some(core.env.now() + timeout));
         if link.due.iter().all(|expected| !matches!(expected.due, AnswerTo::Request(_))) {
-            self.give_up_link(key, &LinkError::Moved);
+            self.give_up_link(core, key, &LinkError::Moved);
         }
     }
 
     /// Drains a dedicated connection whose server lost leadership.
-    pub(in crate::proxy::redis) fn leave_own_link(&mut self, key: usize) {
-        self.leave(key, GRACE_PERIOD);
+    pub(in crate::proxy::redis) fn leave_own_link(&mut self, core: &mut Core, key: usize) {
+        self.leave(core, key, GRACE_PERIOD);
     }
 }

@@ -102,3 +102,40 @@ fn a_write_waits_for_reads_at_replicas_and_later_reads_follow_it() {
     assert_eq!(world.heard(client), "$-1 +OK $1 1 +OK");
     assert_eq!(world.done("h:1").len(), 3);
 }
+
+#[test]
+fn a_read_follows_an_unanswered_write_although_a_later_write_has_failed() {
+    let (a, b) = keys();
+    let mut world = World::new();
+    let client = world.client_at(ReadLevel::Any);
+    assert_eq!(world.asks(client, "CLIENT ORDER 1"), "+OK");
+    world.server("h:1").frozen = true;
+    world.server("h:3").frozen = true;
+    world.send(client, &format!("SET {a} 1\nSET {b} 1"));
+    world.break_server("h:3");
+    world.send(client, &format!("GET {a}"));
+    world.thaw("h:1");
+    let heard = world.heard(client);
+    assert!(heard.starts_with("+OK -TIMEOUT") && heard.ends_with("$1 1"), "{heard}");
+}
+
+#[test]
+fn at_all_a_parked_write_is_not_sent_after_an_earlier_one_has_failed() {
+    let (a, _) = keys();
+    let mut world = World::with(FILE, WorkerLimits { link_bytes_max: 1, ..WorkerLimits::default() });
+    let client = world.client();
+    assert_eq!(world.asks(client, "CLIENT ORDER all"), "+OK");
+    world.server("h:1").frozen = true;
+    // The second write finds the connection full.
+    let input = format!("SET {a} 1\r\nDEL {a}\r\n");
+    world.frontend.client_data(client, input.as_bytes());
+    for node in world.frontend.dirty_nodes() {
+        world.flush_node(node);
+    }
+    world.break_server("h:1");
+    world.server("h:1").frozen = false;
+    world.pass(500);
+    assert!(!world.done("h:1").contains(&format!("DEL {a}")));
+    let heard = world.heard(client);
+    assert!(heard.starts_with("-TIMEOUT") && heard.contains("-UNAVAILABLE"), "{heard}");
+}

@@ -46,7 +46,7 @@ fn what_is_counted_does_not_grow_with_databases_that_come_and_go() {
         world.send(client, &format!("SELECT 3\nGET {a}\nSELECT 0"));
         world.pass(61_500);
         assert_eq!(world.heard(client), "+OK $-1 +OK");
-        counted.push(world.frontend.env.stats().reads().len());
+        counted.push(world.frontend.core().env.stats().reads().len());
     }
     assert_eq!(counted, [1, 1, 1]);
 }
@@ -61,7 +61,7 @@ fn a_database_that_a_server_does_not_have_is_refused() {
         world.pass(50);
         assert_eq!(world.heard(client), "-ERR DB index is out of range +OK");
         assert!(
-            world.frontend.env.stats().nodes().iter().all(|server| server.up.get() == 1),
+            world.frontend.core().env.stats().nodes().iter().all(|server| server.up.get() == 1),
             "they are up all the same"
         );
     }

@@ -104,5 +104,5 @@ fn what_waits_with_several_keys_is_given_up_where_they_part() {
     assert_eq!(world.heard(together), "+OK");
     assert_eq!(world.done("h:1"), [format!("MSET {low} 2 {near} 2")]);
     assert_eq!(world.done("h:7"), Vec::<String>::new());
-    assert_eq!(world.frontend.backpressure.waiting(), (0, 0));
+    assert_eq!(world.frontend.core().backpressure.waiting(), (0, 0));
 }

@@ -12,7 +12,7 @@ fn a_write_that_a_demoted_leader_refuses_waits_for_the_next_one() {
     world.pass(300);
     assert_eq!(world.heard(client), ":1 :2 $1 2");
     assert_eq!(world.done("h:2"), [format!("INCR {a}"), format!("INCR {a}"), format!("GET {a}")]);
-    assert_eq!(world.frontend.backpressure.waiting(), (0, 0));
+    assert_eq!(world.frontend.core().backpressure.waiting(), (0, 0));
 }
 
 #[test]

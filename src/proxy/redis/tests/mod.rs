@@ -19,12 +19,12 @@ use std::io::IoSlice;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::RedisFrontend;
 use crate::net::{Clock, Moment};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::resp::request::{Limits, Span, parse_first, write_array};
 use crate::proxy::clients::{Action, Outbox, SLICES_MAX, Session};
+use crate::proxy::frontend::RedisFrontend;
 use crate::proxy::leaders::LinkError;
 use crate::proxy::process::{
     ClientId, HealthTimes, NodeIndex, OrderLimit, Process, ServerState, ServerStats, Settings, Shared, WorkerLimits,

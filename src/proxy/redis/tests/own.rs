@@ -85,7 +85,7 @@ fn a_wait_without_a_leader_can_be_ended() {
     world.frontend.unblock(Unblock::new(1, CancelHow::Timeout));
     world.turn();
     assert_eq!(world.heard(client), "*-1");
-    assert_eq!(world.frontend.backpressure.waiting().0, 0);
+    assert_eq!(world.frontend.core().backpressure.waiting().0, 0);
 }
 
 #[test]

@@ -220,7 +220,7 @@ fn a_renewed_connection_loses_no_reply_and_keeps_the_order() {
     world.server("h:1").frozen = true;
     world.send(client, &format!("SET {key} 1"));
     let (&old, _) = world.sockets.iter().find(|(_, socket)| socket.addr == "h:1").unwrap();
-    world.frontend.renew_link(old as usize);
+    world.frontend.renew_link(NodeIndex(old));
     world.send(client, &format!("GET {key}"));
     world.pass(100);
     world.thaw("h:1");

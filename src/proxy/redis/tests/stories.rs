@@ -160,7 +160,7 @@ fn who_is_gone_leaves_nothing_behind() {
     world.pass(200);
     let other = world.client();
     assert_eq!(world.asks(other, &format!("GET {a}\nGET {b}")), "$-1 $1 1");
-    assert_eq!((world.frontend.requests.used(), world.frontend.backpressure.waiting().0), (0, 0));
+    assert_eq!((world.frontend.core().requests.used(), world.frontend.core().backpressure.waiting().0), (0, 0));
 }
 
 #[test]

@@ -6,7 +6,6 @@
 //! Invariants: the carrier or a single item is its client's only read or write in flight; the items of a carrier never change.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::fmt::Debug;
 use std::sync::Arc;
 
 use super::Stage;
@@ -22,12 +21,12 @@ use crate::protocol::outage::Outage;
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::may_have_calls;
 use crate::proxy::clients::{Answer, ClientProtocol, Deadline, Request, RequestKey, State};
-use crate::proxy::frontend::Frontend;
 use crate::proxy::process::{Callee, ClientId, CommandClass, OrderLimit};
 use crate::proxy::routing::backend::Backend;
 use crate::proxy::routing::capabilities::Capability;
 use crate::proxy::routing::cross_shard::Destination;
 use crate::proxy::routing::route::KeyLocation;
+use crate::proxy::routing::router::Router;
 use crate::topology::Slot;
 use crate::topology::gates::{BATCH_DATABASES_FROM, BATCHES_FROM};
 
@@ -147,26 +146,26 @@ const fn merge_of_read(spec: &CommandSpec) -> Option<Merge> {
 }
 
 /// Forming a batch.
-impl<B: Backend> Frontend<B> {
+impl<B: Backend> Router<B> {
     /// Key tracking and `MONITOR` need the reply of each request from its own shard.
     pub(super) fn may_batch(&self, id: ClientId) -> bool {
-        let client = &self.clients[id];
+        let client = &self.core.clients[id];
         B::CrossShard::SUPPORT.is_some()
             && self.backend.enabled_level() >= BATCHES_FROM
             && client.protocol() == ClientProtocol::Redis
             && client.session.tracking().is_none()
-            && !self.env.server_state().is_monitored()
+            && !self.core.env.server_state().is_monitored()
     }
 
     /// Lets the next requests of a client that has none in flight form a batch.
     pub(super) fn open_batch(&mut self, id: ClientId) {
-        let client = &mut self.clients[id];
+        let client = &mut self.core.clients[id];
         client.order.stage = if client.is_answered() { Stage::Batching } else { Stage::Comparing };
     }
 
     /// Whether a request may be accepted while the batch forms. If not, the batch is complete.
     pub(super) fn joins_batch(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
-        let session = &self.clients[id].session;
+        let session = &self.core.clients[id].session;
         let joins = match (session.transaction().filter(|_| session.in_multi()), spec.id) {
             (Some(it), CommandId::Exec) => {
                 it.can_be_batched() && (!it.concerns_shard() || self.fits_batch(id, spec, args, it.bytes()))
@@ -180,13 +179,13 @@ impl<B: Backend> Frontend<B> {
             (None, _) => can_be_item(spec, args) && self.fits_batch(id, spec, args, args.bytes().len()),
         };
         if !joins {
-            self.clients[id].order.stage = Stage::Comparing;
+            self.core.clients[id].order.stage = Stage::Comparing;
         }
         joins
     }
 
     fn fits_batch(&self, id: ClientId, spec: &CommandSpec, args: Args<'_>, bytes: usize) -> bool {
-        let client = &self.clients[id];
+        let client = &self.core.clients[id];
         let mut slots = Vec::new();
         let is_small = self.all_slots(id, spec, args, |slot| {
             slots.push(slot);
@@ -214,12 +213,12 @@ impl<B: Backend> Frontend<B> {
     /// Adds an accepted request to the batch or run that is forming, or starts a batch with a cross-shard request if it can.
     #[inline(never)]
     pub(crate) fn enqueue_batched(&mut self, key: RequestKey, mut destination: Destination<B::CrossShard>) {
-        let request = &self.requests[key];
+        let request = &self.core.requests[key];
         let (id, body) = (request.client, request.body());
-        if self.clients[id].order.stage == Stage::Reading {
+        if self.core.clients[id].order.stage == Stage::Reading {
             return self.add_to_run(key);
         }
-        let is_first = !self.clients[id].order.is_batching();
+        let is_first = !self.core.clients[id].order.is_batching();
         let is_plain = !request.delivery.awaited && (!is_transaction(request) || batch::watches_nothing(body));
         let changes_registry = matches!(&request.answer, Answer::Exec(plan) if plan.changes_registry);
         if is_first && (changes_registry || body.len() > BYTES_MAX) {
@@ -248,7 +247,7 @@ impl<B: Backend> Frontend<B> {
             && by_id(request.command.id()).is_some_and(|spec| matches!(spec.route, Route::Split(_)));
         let needs_locks = is_cross_shard && by_id(request.command.id()).and_then(merge_of_read).is_none();
         let may_stray = may_have_calls(body) || by_id(request.command.id()).is_some_and(CommandSpec::is_sort);
-        let order = &mut self.clients[id].order;
+        let order = &mut self.core.clients[id].order;
         order.stage = Stage::Batching;
         let batch = order.batch.get_or_insert_default();
         debug_assert!(batch.carrier.is_none(), "the items of a carrier never change");
@@ -256,18 +255,18 @@ impl<B: Backend> Frontend<B> {
         batch.bytes += body.len();
         batch.one_shard_run = if needs_locks { 0 } else { batch.one_shard_run + 1 };
         batch.items.push_back(Item { key, slots, is_coordinated: is_cross_shard || is_split, may_stray });
-        let request = &mut self.requests[key];
+        let request = &mut self.core.requests[key];
         request.state = State::Scattered;
         request.shard = location.shard;
     }
 }
 
 /// Sending a batch.
-impl<B: Backend> Frontend<B> {
+impl<B: Backend> Router<B> {
     /// Sends the remaining items of a client, unless a request is in flight.
     #[inline(never)]
     pub(crate) fn continue_batch(&mut self, id: ClientId) {
-        while let Some(client) = self.clients.get_mut(id).filter(|client| !client.awaits_answer())
+        while let Some(client) = self.core.clients.get_mut(id).filter(|client| !client.awaits_answer())
             && !client.pauses_for_delivery()
             && let Some(batch) = &mut client.order.batch
         {
@@ -294,13 +293,13 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn pop_item(&mut self, id: ClientId) -> Option<Item> {
-        self.clients.get_mut(id)?.order.batch.as_mut()?.items.pop_front()
+        self.core.clients.get_mut(id)?.order.batch.as_mut()?.items.pop_front()
     }
 
     /// Removes the item that gets the next reply of a carrier.
     pub fn next_item(&mut self, id: ClientId, reply_bytes: usize) -> Option<RequestKey> {
         let key = self.pop_item(id)?.key;
-        self.note_if_slow(key, reply_bytes, |request| request.body().into());
+        self.core.note_if_slow(&self.backend, key, reply_bytes, |request| request.body().into());
         Some(key)
     }
 
@@ -311,8 +310,8 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn answer_item(&mut self, item: &Item, reply: &[u8]) {
-        self.note_if_slow(item.key, reply.len(), |request| request.body().into());
-        self.answer_later(item.key, reply.into());
+        self.core.note_if_slow(&self.backend, item.key, reply.len(), |request| request.body().into());
+        self.core.answer_later(item.key, reply.into());
     }
 
     /// Routes the first item again, because its slots may have moved.
@@ -323,32 +322,32 @@ impl<B: Backend> Frontend<B> {
         } else {
             Destination::Shard(KeyLocation { is_multi_slot: slots.iter().any(|slot| *slot != slots[0]), ..location })
         };
-        let request = &mut self.requests[key];
-        request.deadline.discount(self.env.now().since(request.accepted_at));
-        let is_last = self.clients[id].order.batch.as_ref().is_some_and(|batch| batch.items.is_empty());
+        let request = &mut self.core.requests[key];
+        request.deadline.discount(self.core.env.now().since(request.accepted_at));
+        let is_last = self.core.clients[id].order.batch.as_ref().is_some_and(|batch| batch.items.is_empty());
         if is_last && matches!(destination, Destination::Coordinator(..)) && self.begin_read_only(key, slots[0]) {
             return;
         }
-        if let Some(batch) = &mut self.clients[id].order.batch {
+        if let Some(batch) = &mut self.core.clients[id].order.batch {
             batch.single = Some((Item { key, slots, is_coordinated, may_stray }, None));
         }
-        let request = &mut self.requests[key];
+        let request = &mut self.core.requests[key];
         debug_assert_eq!(request.state, State::Scattered, "an item is neither in flight nor answered");
         if is_coordinated && let Some(merge) = by_id(request.command.id()).and_then(merge_of_read) {
             return self.send_item_in_parts(key, merge);
         }
         request.state = State::Waiting;
-        self.await_answer(key);
+        self.core.await_answer(key);
         self.enqueue_alone(key, destination);
     }
 
     fn send_carrier(&mut self, id: ClientId, coordinator: Destination<B::CrossShard>) {
-        let Some(batch) = &mut self.clients[id].order.batch else { return };
+        let Some(batch) = &mut self.core.clients[id].order.batch else { return };
         let mut body = Vec::new();
         let mut callees: Vec<Arc<Callee>> = Vec::new();
-        let Request { selection, resp3, level, .. } = self.requests[batch.items[0].key];
+        let Request { selection, resp3, level, .. } = self.core.requests[batch.items[0].key];
         let mut database = selection.database;
-        for request in batch.items.iter().map(|item| &self.requests[item.key]) {
+        for request in batch.items.iter().map(|item| &self.core.requests[item.key]) {
             if request.selection.database != database && !planted::is(Bug::BatchKeepsDatabase) {
                 debug_assert!(self.backend.enabled_level() >= BATCH_DATABASES_FROM, "an older node would misread it");
                 database = request.selection.database;
@@ -361,27 +360,27 @@ impl<B: Backend> Frontend<B> {
                 }
             }
         }
-        let key = self.requests.allocate(
+        let key = self.core.requests.allocate(
             id,
-            self.env.now(),
-            Deadline::after(self.env.now(), self.env.settings().limits.timeout(body.len())),
+            self.core.env.now(),
+            Deadline::after(self.core.env.now(), self.core.env.settings().limits.timeout(body.len())),
         );
         batch.carrier = Some(key);
-        let carrier = &mut self.requests[key];
+        let carrier = &mut self.core.requests[key];
         (carrier.selection, carrier.resp3, carrier.level) = (selection, resp3, level);
         carrier.class = CommandClass::Write;
         carrier.command = CommandId::Exec.row();
         carrier.answer = Answer::Batch(callees.into());
         carrier.fill_with(body);
-        self.env.stats().batches.add(1);
+        self.core.env.stats().batches.add(1);
         self.enqueue_alone(key, coordinator);
     }
 
     /// Handles the answer to a carrier. Returns the replies to its first items, which the caller delivers before it continues the batch.
     pub(crate) fn batch_answered<'a>(&mut self, carrier: RequestKey, answer: &'a [u8]) -> Vec<&'a [u8]> {
-        let id = self.requests[carrier].client;
-        self.requests.free(carrier);
-        let client = &mut self.clients[id];
+        let id = self.core.requests[carrier].client;
+        self.core.requests.free(carrier);
+        let client = &mut self.core.clients[id];
         client.end_await();
         if let Some(batch) = &mut client.order.batch {
             debug_assert_eq!(batch.carrier, Some(carrier), "a batch has one carrier at a time");
@@ -390,7 +389,7 @@ impl<B: Backend> Frontend<B> {
         match (batch::decode_reply(answer), Outage::of(answer, false)) {
             (Some((pace, replies)), _) => {
                 client.order.pacer.note(pace);
-                self.env.stats().batched_requests.add(replies.len() as u64);
+                self.core.env.stats().batched_requests.add(replies.len() as u64);
                 return replies;
             }
             (None, Some(Outage::NoEffect(_))) => {
@@ -404,8 +403,11 @@ impl<B: Backend> Frontend<B> {
             (None, _) if planted::is(Bug::UnknownBatchResent) => self.fail_item(id, errors::OUTCOME_UNKNOWN),
             (None, _) => {
                 while let Some(item) = self.pop_item(id) {
-                    let error =
-                        if self.requests[item.key].write { errors::OUTCOME_UNKNOWN } else { errors::READ_TIMED_OUT };
+                    let error = if self.core.requests[item.key].write {
+                        errors::OUTCOME_UNKNOWN
+                    } else {
+                        errors::READ_TIMED_OUT
+                    };
                     self.answer_item(&item, format!("-{error}\r\n").as_bytes());
                 }
             }
@@ -415,7 +417,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Fails the items that would wait for the same thing as a failed one, so that their deadlines do not add up.
     fn fail_alike(&mut self, id: ClientId, failed: &Item, extent: Extent, error: &[u8]) {
-        let Some(batch) = self.clients.get_mut(id).and_then(|client| client.order.batch.as_mut()) else { return };
+        let Some(batch) = self.core.clients.get_mut(id).and_then(|client| client.order.batch.as_mut()) else { return };
         let shards_of = |item: &Item| BTreeSet::from_iter(item.slots.iter().map(|slot| self.backend.owner(*slot)));
         let (shards, slots) = (shards_of(failed), BTreeSet::from_iter(&failed.slots));
         let (failed, others) = batch.items.drain(..).partition(|item| match extent {
@@ -431,8 +433,8 @@ impl<B: Backend> Frontend<B> {
 
     /// Withdraws the carrier of a client that is being freed.
     pub(crate) fn forget_batch(&mut self, id: ClientId) {
-        if let Some(carrier) = self.clients[id].order.batch.take().and_then(|batch| batch.carrier) {
-            self.forget_request(carrier);
+        if let Some(carrier) = self.core.clients[id].order.batch.take().and_then(|batch| batch.carrier) {
+            self.backend.forget_request(&mut self.core, carrier);
         }
     }
 }

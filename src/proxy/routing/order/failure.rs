@@ -9,10 +9,10 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::outage::{Outage, OutageErrors};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
-use crate::proxy::clients::{ClientProtocol, PortRole, Request, RequestKey, Session, State};
-use crate::proxy::frontend::Frontend;
+use crate::proxy::clients::{Acceptance, ClientProtocol, PortRole, Request, RequestKey, Session, State};
 use crate::proxy::process::{ClientId, CommandClass, OrderLimit, ShardIndex};
-use crate::proxy::routing::backend::{Acceptance, Backend};
+use crate::proxy::routing::backend::Backend;
+use crate::proxy::routing::router::Router;
 
 /// Memcached's `get` and its like. libmemcached takes an error line for a miss, and its caller may then overwrite the value.
 const RETRIEVALS: [CommandId; 4] =
@@ -31,36 +31,36 @@ fn expire_if_unsent<B: Backend>(request: &mut Request<B>, now: Moment) {
     }
 }
 
-impl<B: Backend> Frontend<B> {
+impl<B: Backend> Router<B> {
     /// Inspects the error that a request is about to get. Returns the reply to send instead, if any.
     #[cold]
     pub(crate) fn review_error(&mut self, key: RequestKey, error: &[u8]) -> Option<Vec<u8>> {
-        let id = self.requests[key].client;
-        if self.clients[id].session.role() == PortRole::Replica
+        let id = self.core.requests[key].client;
+        if self.core.clients[id].session.role() == PortRole::Replica
             && let Some(location) = error[1..].strip_prefix(errors::READ_ONLY_SCRIPT.as_bytes())
         {
             let mut spans = Vec::new();
-            let call = command_of(self.requests[key].body(), &mut spans);
+            let call = command_of(self.core.requests[key].body(), &mut spans);
             return Some(match call.and_then(|(spec, args)| self.redirect_to_master(id, spec, args)) {
                 Some(moved) => format!("-{moved}\r\n").into(),
                 None => [b"-", errors::READ_ONLY_PORT.as_bytes(), location].concat(),
             });
         }
         let outage = self.note_error(key, error)?;
-        let request = &self.requests[key];
+        let request = &self.core.requests[key];
         let is_blocking = request.class == CommandClass::Blocking
             && command_of(request.body(), &mut Vec::new()).is_some_and(|(spec, args)| spec.may_wait(args));
         let reply = self.as_restarting_server(id, request.command.id(), outage, is_blocking);
         if reply.as_ref().is_some_and(Vec::is_empty) {
             // The client would take a later reply for this one.
             let mut next = Some(key);
-            while let Some(request) = next.map(|key| &mut self.requests[key]) {
+            while let Some(request) = next.map(|key| &mut self.core.requests[key]) {
                 request.delivery.muted = true;
-                expire_if_unsent(request, self.env.now());
+                expire_if_unsent(request, self.core.env.now());
                 next = request.next.some();
             }
         }
-        if self.clients[id].order.is_aborted() {
+        if self.core.clients[id].order.is_aborted() {
             self.fail_messages_behind(key);
         }
         reply
@@ -71,16 +71,16 @@ impl<B: Backend> Frontend<B> {
     pub(crate) fn review_local_error(&mut self, id: ClientId, error: &[u8]) -> Option<Vec<u8>> {
         let outage = Outage::of(error, false)?;
         self.note_failure(id, None);
-        self.as_restarting_server(id, self.clients[id].session.last_command(), outage, false)
+        self.as_restarting_server(id, self.core.clients[id].session.last_command(), outage, false)
     }
 
     /// Notes the error of a request or of a part, if an outage has caused it.
     #[cold]
     pub(crate) fn note_error<'a>(&mut self, key: RequestKey, error: &'a [u8]) -> Option<Outage<'a>> {
-        let request = &self.requests[key];
+        let request = &self.core.requests[key];
         let is_script = by_id(request.command.id()).is_some_and(|spec| spec.categories.has(Category::Scripting));
         let outage = Outage::of(error, is_script)?;
-        let session = &self.clients[request.client].session;
+        let session = &self.core.clients[request.client].session;
         if request.command.id() == CommandId::Get
             && session.order() == OrderLimit::ALL
             && command_of(request.body(), &mut Vec::new())
@@ -89,7 +89,7 @@ impl<B: Backend> Frontend<B> {
             return Some(outage);
         }
         let is_of_one_shard = request.state != State::Scattered && !request.may_stray;
-        if let Some(batch) = &mut self.clients[request.client].order.batch {
+        if let Some(batch) = &mut self.core.clients[request.client].order.batch {
             batch.note_failure(key, error);
         }
         self.note_failure(request.client, is_of_one_shard.then_some(request.shard));
@@ -97,7 +97,7 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn note_failure(&mut self, id: ClientId, shard: Option<ShardIndex>) {
-        let client = &mut self.clients[id];
+        let client = &mut self.core.clients[id];
         if client.session.order() == OrderLimit::ALL && !planted::is(Bug::PipelineOutlivesFailure) {
             return self.abort_pipeline(id);
         }
@@ -114,16 +114,16 @@ impl<B: Backend> Frontend<B> {
 
     /// Refuses a client's buffered requests, and then closes it. The part of its pipeline that is still unread must not run after a gap.
     fn abort_pipeline(&mut self, id: ClientId) {
-        if std::mem::replace(&mut self.clients[id].order.stage, Stage::Aborted) != Stage::Aborted {
-            self.env.stats().outage_disconnects.add(1);
+        if std::mem::replace(&mut self.core.clients[id].order.stage, Stage::Aborted) != Stage::Aborted {
+            self.core.env.stats().outage_disconnects.add(1);
             // Accepted requests are not sent or retried either, so they need not wait for their deadlines.
-            let mut next = self.clients[id].oldest();
-            while let Some(request) = next.map(|key| &mut self.requests[key]) {
-                expire_if_unsent(request, self.env.now());
+            let mut next = self.core.clients[id].oldest();
+            while let Some(request) = next.map(|key| &mut self.core.requests[key]) {
+                expire_if_unsent(request, self.core.env.now());
                 next = request.next.some();
             }
         }
-        self.clients.revisit(id, self.env.stats());
+        self.core.clients.revisit(id, self.core.env.stats());
     }
 
     /// What a restarting server would send, if the client is to get that. It is empty if the connection closes instead. Job queues exit
@@ -135,21 +135,21 @@ impl<B: Backend> Frontend<B> {
         outage: Outage<'_>,
         is_blocking: bool,
     ) -> Option<Vec<u8>> {
-        let client = &self.clients[id];
+        let client = &self.core.clients[id];
         if client.protocol() == ClientProtocol::Memcached && RETRIEVALS.contains(&command) {
-            self.env.stats().outage_disconnects.add(u64::from(!client.is_closing() && !client.order.is_aborted()));
-            self.clients.close_after_replies(id);
+            self.core.env.stats().outage_disconnects.add(u64::from(!client.is_closing() && !client.order.is_aborted()));
+            self.core.clients.close_after_replies(id);
             return Some(Vec::new());
         }
-        let is_wanted = is_blocking || self.env.settings().outage_errors == OutageErrors::Redis;
-        if !is_wanted || self.clients[id].protocol() != ClientProtocol::Redis {
+        let is_wanted = is_blocking || self.core.env.settings().outage_errors == OutageErrors::Redis;
+        if !is_wanted || self.core.clients[id].protocol() != ClientProtocol::Redis {
             return None;
         }
         if let Outage::NoEffect(reason) = outage {
             return Some([b"-LOADING", reason].concat());
         }
         self.abort_pipeline(id);
-        self.clients.close_after_replies(id);
+        self.core.clients.close_after_replies(id);
         Some(Vec::new())
     }
 
@@ -161,12 +161,12 @@ impl<B: Backend> Frontend<B> {
         id: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
-    ) -> Option<Acceptance> {
-        self.clients[id].order.has_skipped = true;
-        let client = &self.clients[id];
+    ) -> Result<(), Acceptance> {
+        self.core.clients[id].order.has_skipped = true;
+        let client = &self.core.clients[id];
         if client.order.is_aborted() && spec.may_wait(args) {
-            self.clients.close_after_replies(id);
-            return Some(Acceptance::Accepted);
+            self.core.clients.close_after_replies(id);
+            return Err(Acceptance::Accepted);
         }
         let may_fail = reaches_shard(spec, client.session.in_multi())
             && spec.id != CommandId::Watch
@@ -177,7 +177,7 @@ impl<B: Backend> Frontend<B> {
         let needs_leader = spec.is_write() || spec.id == CommandId::Exec || is_strong;
         let is_doomed = |shard| may_fail && needs_leader && self.uses_only_shard(id, spec, args, shard);
         let is_refused = client.order.is_aborted() || client.order.failed_shard.is_some_and(is_doomed);
-        is_refused.then(|| self.refuse(id, spec, &Cause::EarlierFailure.not_executed()))
+        if is_refused { Err(self.refuse(id, spec, &Cause::EarlierFailure.not_executed())) } else { Ok(()) }
     }
 
     /// Postpones or refuses a request while the proxy knows too little about the cluster to send it.
@@ -188,7 +188,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Keeps a blocking command waiting, up to its own timeout. Returns `None` for other requests.
     pub(crate) fn block_unrouted(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Option<Acceptance> {
-        let client = &mut self.clients[id];
+        let client = &mut self.core.clients[id];
         if !B::RETRIES
             || !spec.may_wait(args)
             || client.session.in_multi()
@@ -197,10 +197,10 @@ impl<B: Backend> Frontend<B> {
             return None;
         }
         let timeout = blocking_timeout(spec, args).ok()?;
-        let waited = self.env.now().since(client.wait_start(self.env.now()));
+        let waited = self.core.env.now().since(client.wait_start(self.core.env.now()));
         if timeout.is_none_or(|timeout| waited < timeout) {
             client.is_blocked_unrouted = true;
-            return Some(self.clients.postpone(id));
+            return Some(self.core.clients.postpone(id));
         }
         client.stop_waiting();
         let resp3 = client.session.resp3();

@@ -13,21 +13,19 @@ mod failure;
 pub mod messages;
 mod reads;
 
-use std::fmt::Debug;
-
 use self::batch::{Batch, BatchPacer};
 use self::messages::DeferredRequests;
 use self::reads::OrderedReads;
-use super::backend::{Acceptance, Backend};
-use super::capabilities::{Capabilities, Capability};
+use super::backend::Backend;
+use super::capabilities::{Capabilities, Capability, ExternalServers};
+use super::router::Router;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Route};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::queue_parts::PartedName;
 use crate::protocol::resp::request::{Args, Form, Parsed, RequestParser, Span};
-use crate::proxy::clients::{Client, ClientProtocol, Request, Requests, State};
-use crate::proxy::frontend::Frontend;
+use crate::proxy::clients::{Acceptance, BackendState, Client, ClientProtocol, Request, Requests, State};
 use crate::proxy::process::{ClientId, OrderLimit, ShardIndex};
 use crate::topology::Slot;
 
@@ -94,8 +92,18 @@ impl PipelineOrder {
         !self.deferred.is_empty()
     }
 
+    /// Counts a deferred request that is sent or has failed.
+    pub const fn end_deferral(&mut self) {
+        self.deferred.count -= 1;
+    }
+
     pub fn is_aborted(&self) -> bool {
         self.stage == Stage::Aborted
+    }
+
+    /// Sets whether the request that waits in the input fails as soon as another arrives.
+    pub const fn yield_to_next(&mut self, yields: bool) {
+        self.yields_to_next = yields;
     }
 
     /// Whether its batch or run has to be continued, now that a listed answer was delivered.
@@ -104,15 +112,15 @@ impl PipelineOrder {
     }
 }
 
-impl<B: Backend> Client<B> {
-    /// Whether [`Frontend::keep_order`] has to see its next request.
+impl<B: BackendState> Client<B> {
+    /// Whether [`Router::keep_order`] has to see its next request.
     #[inline]
     pub(super) fn needs_ordering(&self) -> bool {
         self.order.stage != Stage::Unordered && (!self.is_answered() || self.order.stage != Stage::Comparing)
             || self.hangup.is_some()
     }
 
-    fn waits_for_order(&self) -> bool {
+    pub fn waits_for_order(&self) -> bool {
         self.order.stage == Stage::Waiting && self.draining
     }
 
@@ -155,58 +163,71 @@ impl<B: Backend> Client<B> {
     }
 }
 
-impl<B: Backend> Frontend<B> {
-    /// Returns `None` if a request may proceed, and otherwise whether it was refused or has to wait.
+impl<B: Backend> Router<B> {
+    /// Makes a request wait for its client's earlier ones if the order of the pipeline requires that, or refuses it after a failure.
+    #[inline(always)]
+    pub fn keep_order(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Acceptance> {
+        if self.core.clients[id].needs_ordering() { self.order_request(id, spec, args) } else { Ok(()) }
+    }
+
+    /// Makes a request wait if Redis servers could execute it before an earlier one.
+    #[inline(always)]
+    pub fn check_overtaking(&mut self, id: ClientId, spec: &CommandSpec) -> Result<(), Acceptance> {
+        let could_overtake = B::ExternalServers::SUPPORT.is_some_and(|it| it.could_overtake(self, id, spec));
+        if could_overtake { self.core.clients.await_replies(id) } else { Ok(()) }
+    }
+
     #[inline(never)]
-    pub(super) fn keep_order(
-        &mut self,
-        id: ClientId,
-        spec: &'static CommandSpec,
-        args: Args<'_>,
-    ) -> Option<Acceptance> {
-        let client = &mut self.clients[id];
+    fn order_request(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Acceptance> {
+        let client = &mut self.core.clients[id];
         let is_gone = client.hangup.is_some() && client.protocol() == ClientProtocol::Redis;
         if is_gone && spec.may_wait(args) && !client.session.in_multi() {
             // It could take an element that no one would receive.
-            return Some(self.end_input_at_wait(id));
+            return Err(self.end_input_at_wait(id));
         }
         let stage = client.order.stage;
         match stage {
-            Stage::Unordered => return None,
+            Stage::Unordered => return Ok(()),
             Stage::Released | Stage::Aborted => return self.refuse_after_failure(id, spec, args),
             Stage::WaitingToBatch if self.may_batch(id) => self.open_batch(id),
             Stage::WaitingToBatch | Stage::Waiting => {
-                self.clients[id].order.stage = Stage::Comparing;
+                self.core.clients[id].order.stage = Stage::Comparing;
             }
             Stage::Comparing | Stage::Batching | Stage::Reading => {}
         }
-        let joins = match self.clients[id].order.stage {
+        let joins = match self.core.clients[id].order.stage {
             Stage::Batching | Stage::Reading if self.is_neutral(id, spec, args) => true,
             Stage::Batching => self.joins_batch(id, spec, args),
             Stage::Reading => self.joins_run(id, spec, args),
             _ => false,
         };
         if joins {
-            return None;
+            return Ok(());
         }
-        let client = &self.clients[id];
+        let client = &self.core.clients[id];
         if client.order.has_batch() || client.order.reads.has_run() {
             return self.wait_for_order(id);
         }
         if client.session.order() == OrderLimit::OFF || !self.has_several_shards() {
-            self.clients[id].order.stage = Stage::Unordered;
-            return None;
+            self.core.clients[id].order.stage = Stage::Unordered;
+            return Ok(());
         }
         if !reaches_shard(spec, client.session.in_multi()) {
-            return None;
+            return Ok(());
         }
-        let oldest = client.records(&self.requests).find(|request| !request.is_done_or_placeholder())?;
-        if !client.order.has_skipped && self.shares_queue(oldest, spec, args) { None } else { self.wait_for_order(id) }
+        let Some(oldest) = client.records(&self.core.requests).find(|request| !request.is_done_or_placeholder()) else {
+            return Ok(());
+        };
+        if !client.order.has_skipped && self.shares_queue(oldest, spec, args) {
+            Ok(())
+        } else {
+            self.wait_for_order(id)
+        }
     }
 
     /// Whether a command uses no key, and changes nothing for the requests around it. It ends no batch, run of reads or chain of scripts.
     pub(super) fn is_neutral(&self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
-        let session = &self.clients[id].session;
+        let session = &self.core.clients[id].session;
         match spec.id {
             CommandId::Select => parse_i64(args.get(1)) == Some(session.database().into()),
             CommandId::ReadOnly => session.is_read_only(),
@@ -217,37 +238,44 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Whether a connection command has to wait for the earlier replies, because it may change the limit, or how deferred requests run.
-    pub(super) fn waits_to_change_order(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
+    /// Makes a connection command wait for the earlier replies if it may change the limit, or how deferred requests run.
+    pub fn keep_connection_order(
+        &mut self,
+        id: ClientId,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) -> Result<(), Acceptance> {
         let affects_only_later = spec.id == CommandId::Select || spec.name == "client|caching";
         let passes_deferred = affects_only_later || self.is_neutral(id, spec, args);
         if !passes_deferred && self.waits_for_deferred(id) {
-            return true;
+            return Err(Acceptance::Later);
         }
-        let is_change = spec.name == "client|order" || spec.id == CommandId::Reset;
-        let order = &mut self.clients[id].order;
-        if is_change && order.stage == Stage::Unordered {
+        if spec.name != "client|order" && spec.id != CommandId::Reset {
+            return Ok(());
+        }
+        let order = &mut self.core.clients[id].order;
+        if order.stage == Stage::Unordered {
             order.stage = Stage::Comparing;
         }
-        is_change && self.clients.wait_for_replies(id)
+        self.core.clients.await_replies(id)
     }
 
     fn end_input_at_wait(&mut self, id: ClientId) -> Acceptance {
-        if self.clients.wait_for_replies(id) {
+        if self.core.clients.wait_for_replies(id) {
             return Acceptance::Later;
         }
-        self.clients.close_after_replies(id);
+        self.core.clients.close_after_replies(id);
         Acceptance::Accepted
     }
 
-    fn wait_for_order(&mut self, id: ClientId) -> Option<Acceptance> {
+    fn wait_for_order(&mut self, id: ClientId) -> Result<(), Acceptance> {
         debug_assert!(
-            !self.clients[id].order.is_batching(),
+            !self.core.clients[id].order.is_batching(),
             "a batch or run is complete before a request waits for it"
         );
-        self.clients[id].stop_waiting();
-        self.clients[id].order.stage = Stage::Waiting;
-        self.clients.wait_for_replies(id).then_some(Acceptance::Later)
+        self.core.clients[id].stop_waiting();
+        self.core.clients[id].order.stage = Stage::Waiting;
+        self.core.clients.await_replies(id)
     }
 
     fn has_several_shards(&self) -> bool {
@@ -288,7 +316,7 @@ impl<B: Backend> Frontend<B> {
             matches(slot)
         };
         let all_match = if spec.id == CommandId::Exec {
-            self.clients[id].session.transaction().is_some_and(|transaction| transaction.slots().all(check))
+            self.core.clients[id].session.transaction().is_some_and(|transaction| transaction.slots().all(check))
         } else {
             let has_parts = |at| PartedName::of(args.get(at)).is_some();
             !(spec.queue.is_some() && spec.key_positions(args).any(has_parts))
@@ -306,39 +334,33 @@ impl<B: Backend> Frontend<B> {
         spans: &mut Vec<Span>,
         scratch: &mut Vec<u8>,
     ) -> bool {
-        let client = &self.clients[id];
+        let client = &self.core.clients[id];
         if client.order.deferred.wants_length() {
             self.measure_pipeline(id, behind, spans, scratch);
             return true;
         }
         if !client.waits_for_order() {
-            let is_hopeless = self.awaits_registry_in_outage(id);
-            let fails = is_hopeless && !behind.is_empty();
-            self.clients[id].order.yields_to_next = is_hopeless && !fails;
-            if fails {
-                self.fail_lookup(id);
-            }
-            return fails;
+            return false;
         }
         let Some(limit) = client.session.order().requests() else {
             if self.may_batch(id) && self.has_buffered(id, behind, UNBATCHED_MAX, spans, scratch) {
-                self.clients[id].order.stage = Stage::WaitingToBatch;
+                self.core.clients[id].order.stage = Stage::WaitingToBatch;
             }
             return false;
         };
         if client.order.has_batch() {
-            self.clients[id].order.stage = Stage::Comparing;
+            self.core.clients[id].order.stage = Stage::Comparing;
             return false;
         }
         if client.order.reads.has_run() {
             return false;
         }
-        let missing = limit - client.count_unanswered(&self.requests, limit);
+        let missing = limit - client.count_unanswered(&self.core.requests, limit);
         if !self.has_buffered(id, behind, missing, spans, scratch) {
             return false;
         }
-        self.env.stats().unordered_pipelines.add(1);
-        let client = &mut self.clients[id];
+        self.core.env.stats().unordered_pipelines.add(1);
+        let client = &mut self.core.clients[id];
         debug_assert_ne!(client.session.order(), OrderLimit::ALL, "no request skips its wait at `all`");
         client.order.stage = Stage::Unordered;
         client.order.has_skipped = true;
@@ -355,17 +377,17 @@ impl<B: Backend> Frontend<B> {
         spans: &mut Vec<Span>,
         scratch: &mut Vec<u8>,
     ) -> bool {
-        match self.clients[id].protocol() {
+        match self.core.clients[id].protocol() {
             ClientProtocol::Redis => {}
             // Here `input` still starts with the request that waits.
-            ClientProtocol::Memcached => return self.has_memcached_requests(id, input, count + 1, spans, scratch),
+            ClientProtocol::Memcached => return self.core.has_memcached_requests(id, input, count + 1, spans, scratch),
             // Only `put`s are pipelined, and they always keep their order.
             ClientProtocol::Beanstalk => return false,
         }
         let mut parser = RequestParser::default();
         let mut in_multi = false;
         while count > 0 {
-            match parser.parse(input, &self.env.settings().request_limits, spans, scratch) {
+            match parser.parse(input, &self.core.env.settings().request_limits, spans, scratch) {
                 Ok(Parsed::Request { consumed, form }) => {
                     if spans.len() == 1 {
                         let args = Args::new(if form == Form::InPlace { &input[..consumed] } else { scratch }, spans);
@@ -384,7 +406,7 @@ impl<B: Backend> Frontend<B> {
     /// Called before a client's input is parsed.
     #[inline]
     pub(crate) fn begin_ordering(&mut self, id: ClientId) {
-        let client = &mut self.clients[id];
+        let client = &mut self.core.clients[id];
         debug_assert!(!(client.is_answered() && client.order.has_deferred()), "a deferred request is unanswered");
         client.order.has_skipped &= !client.is_answered();
         client.order.deferred.forget_length();
@@ -394,7 +416,7 @@ impl<B: Backend> Frontend<B> {
     /// Called when no more of that input can be accepted for now.
     #[inline]
     pub(crate) fn end_ordering(&mut self, id: ClientId, has_accepted: bool) {
-        let order = &mut self.clients[id].order;
+        let order = &mut self.core.clients[id].order;
         debug_assert!(
             !(order.has_batch() && order.reads.has_run()),
             "a client has a batch or a run of reads, not both"
@@ -415,7 +437,7 @@ impl<B: Backend> Frontend<B> {
     pub fn continue_pipeline(&mut self, id: ClientId) {
         self.continue_batch(id);
         self.continue_run(id);
-        self.consider_resuming(id);
+        self.core.consider_resuming(id);
     }
 }
 

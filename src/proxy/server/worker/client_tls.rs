@@ -116,7 +116,7 @@ impl<B: BackendLinks> Worker<B> {
             }
             return true;
         } else {
-            let reply = self.frontend.clients[id].protocol().refusal(errors::TLS_REQUIRED);
+            let reply = self.frontend.core().clients[id].protocol().refusal(errors::TLS_REQUIRED);
             self.shared.process.keyring.plain_refused(socket.stream.peer_addr().ok());
             // The send buffer is empty, so this succeeds unless the connection is broken.
             let _ = send(&socket.stream, &reply);

@@ -82,7 +82,7 @@ impl<B: BackendLinks> Worker<B> {
         if self.now.since(drain.began) >= GOOD_MOMENT_MAX {
             return self.frontend.drain();
         }
-        for id in self.frontend.clients.between_requests(self.frontend.env.now()) {
+        for id in self.frontend.core().clients.between_requests(self.frontend.core().env.now()) {
             if let Some(socket) = self.clients.get(id.index()).and_then(Option::as_ref) {
                 descriptors::send_rest_with_end(&socket.stream);
             }

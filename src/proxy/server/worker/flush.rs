@@ -24,14 +24,14 @@ pub struct Unblocked {
 
 impl<B: BackendLinks> Worker<B> {
     pub(super) fn flush_nodes(&mut self) {
-        let mut nodes = B::dirty(&mut self.frontend);
+        let mut nodes = self.frontend.dirty_nodes();
         nodes.append(&mut self.unblocked.nodes);
         for node in &nodes {
             if let Err(error) = self.flush_node(*node) {
                 self.link_broke(*node, &LinkError::Socket(os_reason(&error)));
             }
         }
-        B::reuse_dirty(&mut self.frontend, nodes);
+        self.frontend.reuse_dirty_nodes(nodes);
     }
 
     fn flush_node(&mut self, node: NodeIndex) -> std::io::Result<()> {
@@ -41,14 +41,14 @@ impl<B: BackendLinks> Worker<B> {
         }
         let Some(stream) = &mut link.stream else { return Ok(()) };
         while !link.blocked {
-            let output = B::output(&self.frontend, node);
+            let output = self.frontend.node_output(node);
             if output.is_empty() {
                 break;
             }
             let (sent, is_full) = write_once(stream, output)?;
             link.blocked = is_full;
             if sent > 0 {
-                B::sent(&mut self.frontend, node, sent);
+                self.frontend.node_sent(node, sent);
             }
         }
         Ok(())

@@ -92,15 +92,15 @@ impl<B: BackendLinks> Worker<B> {
         let (Some(session), Some(stream), true) = (&mut link.tls, &link.stream, link.is_open) else { return Ok(()) };
         loop {
             link.blocked = is_blocked(session.send(Sender(stream)))?;
-            let output = B::output(&self.frontend, node);
+            let output = self.frontend.node_output(node);
             if link.blocked || output.is_empty() {
                 return Ok(());
             }
             let was_worn_out = session.is_worn_out();
             let sealed = output.with_slices(|slices| session.seal(slices))?;
-            B::sent(&mut self.frontend, node, sealed);
+            self.frontend.node_sent(node, sealed);
             if session.is_worn_out() && !was_worn_out {
-                B::renew(&mut self.frontend, node);
+                self.frontend.renew_link(node);
             }
         }
     }

@@ -213,7 +213,7 @@ impl<B: BackendLinks> Worker<B> {
             match link.first_connected() {
                 Ok(true) if self.secure_link(node) => {
                     self.links[node.at()].is_open = true;
-                    B::connected(&mut self.frontend, node);
+                    self.frontend.node_connected(node);
                 }
                 Ok(_) => return,
                 Err(error) => {
@@ -256,7 +256,7 @@ impl<B: BackendLinks> Worker<B> {
 
     pub(super) fn link_broke(&mut self, node: NodeIndex, reason: &LinkError) {
         self.disconnect(node);
-        B::lost(&mut self.frontend, node, reason);
+        self.frontend.node_lost(node, reason);
     }
 }
 

@@ -23,11 +23,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use clients::ClientSocket;
-use links::LinkSocket;
-use lookups::Lookups;
-use write_coalescing::{TrafficCounts, WriteCoalescing};
 
+use self::clients::ClientSocket;
+use self::links::LinkSocket;
+use self::lookups::Lookups;
+use self::write_coalescing::{TrafficCounts, WriteCoalescing};
 use super::links::BackendLinks;
 use crate::net::lingering::LingeringSockets;
 use crate::net::readiness::{Readiness, Ready};
@@ -203,7 +203,7 @@ impl<B: BackendLinks> Worker<B> {
     fn turn(&mut self) -> std::io::Result<()> {
         self.poll(self.poll_timeout())?;
         self.run_deferred();
-        if B::has_dirty(&self.frontend) {
+        if self.frontend.has_dirty_nodes() {
             if let Some(pause) = self.write_coalescing.pause(self.now, self.traffic_counts()) {
                 self.flush_clients();
                 write_coalescing::sleep(pause);
@@ -225,7 +225,7 @@ impl<B: BackendLinks> Worker<B> {
 
     /// How long the next poll may block.
     fn poll_timeout(&self) -> Duration {
-        if self.frontend.has_deferred_work() || B::has_dirty(&self.frontend) || !self.again.is_empty() {
+        if self.frontend.has_deferred_work() || self.frontend.has_dirty_nodes() || !self.again.is_empty() {
             return Duration::ZERO;
         }
         self.next_tick().since(self.now)
@@ -342,13 +342,14 @@ impl<B: BackendLinks> Worker<B> {
                 Mail::Upstreams(upstreams) => B::follow(&mut self.frontend, upstreams),
                 Mail::ListViews(to, client) => {
                     // A worker that has stopped has no waiting client.
-                    self.peers[to].send(Mail::Views(client, self.frontend.clients.views(self.frontend.env.now())));
+                    self.peers[to]
+                        .send(Mail::Views(client, self.frontend.core().clients.views(self.frontend.core().env.now())));
                 }
                 Mail::Views(client, views) => self.collect(client, views),
                 Mail::Resolved(name, found) => self.looked_up(&name, found),
                 Mail::Answers(node, addr) => B::found_at(&mut self.frontend, node, &addr),
                 Mail::Renew(node, attempt) if self.links[node.at()].attempt == attempt => {
-                    B::renew(&mut self.frontend, node)
+                    self.frontend.renew_link(node)
                 }
                 Mail::Renew(..) => {}
                 Mail::Kill(ids) => self.frontend.kill(&ids),

@@ -6,8 +6,9 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use super::*;
 use crate::net::clock::ManualTime;
 use crate::net::connect;
-use crate::proxy::clients::Outbox;
+use crate::proxy::clients::{Core, Outbox};
 use crate::proxy::frontend::scripted::{Scripted, parts};
+use crate::proxy::leaders::Connections;
 use crate::proxy::process::WorkerLimits;
 use crate::proxy::server::links::Upstreams;
 
@@ -33,28 +34,34 @@ type Shards = Scripted<Told>;
 impl BackendLinks for Shards {
     const FALLBACK: crate::net::resolver::Fallback = crate::net::resolver::Fallback::Always;
 
-    fn renew(_: &mut Frontend<Self>, _: NodeIndex) {}
-
     fn follow(_: &mut Frontend<Self>, _: Upstreams) {}
-    fn connected(side: &mut Frontend<Self>, node: NodeIndex) {
-        side.backend.links.connected.push(node);
-    }
-    fn lost(side: &mut Frontend<Self>, node: NodeIndex, _: &LinkError) {
-        side.backend.links.lost.push(node);
-        side.backend.links.on_loss.drain(..).for_each(|action| side.actions.push(action));
-    }
     fn received(_: &mut Frontend<Self>, _: NodeIndex, _: &[u8]) {}
-    fn output(side: &Frontend<Self>, _: NodeIndex) -> &Outbox {
-        &side.backend.links.nothing
+}
+
+impl Connections for Shards {
+    fn renew(&mut self, _: &mut Core<Self>, _: NodeIndex) {}
+    fn connected(&mut self, _: &mut Core<Self>, node: NodeIndex) {
+        self.links.connected.push(node);
     }
-    fn sent(_: &mut Frontend<Self>, _: NodeIndex, _: usize) {}
-    fn has_dirty(_: &Frontend<Self>) -> bool {
+    fn lost(&mut self, core: &mut Core<Self>, node: NodeIndex, _: &LinkError) {
+        self.links.lost.push(node);
+        self.links.on_loss.drain(..).for_each(|action| core.actions.push(action));
+    }
+    fn output(&self, _: NodeIndex) -> &Outbox {
+        &self.links.nothing
+    }
+    fn sent(&mut self, _: NodeIndex, _: usize, _: Moment) {}
+    fn has_dirty(&self) -> bool {
         false
     }
-    fn dirty(_: &mut Frontend<Self>) -> Vec<NodeIndex> {
+    fn take_dirty(&mut self) -> Vec<NodeIndex> {
         Vec::new()
     }
-    fn reuse_dirty(_: &mut Frontend<Self>, _: Vec<NodeIndex>) {}
+    fn reuse_dirty(&mut self, _: Vec<NodeIndex>) {}
+}
+
+fn order(worker: &mut Worker<Shards>, action: Action) {
+    worker.frontend.with_backend(|_, core| core.actions.push(action));
 }
 
 fn worker() -> (Worker<Shards>, SocketAddr) {
@@ -79,7 +86,7 @@ fn worker() -> (Worker<Shards>, SocketAddr) {
 
 /// What came of the client's request, of which the end is missing.
 fn heard(worker: &Worker<Shards>) -> &[u8] {
-    worker.frontend.clients.get(CLIENT).map_or(&[], |client| client.input())
+    worker.frontend.core().clients.get(CLIENT).map_or(&[], |client| client.input())
 }
 
 /// Turns until `holds`.
@@ -96,22 +103,22 @@ fn turn_until(worker: &mut Worker<Shards>, holds: impl Fn(&Worker<Shards>) -> bo
 #[test]
 fn what_failed_at_once_is_told_when_all_orders_are_carried_out() {
     let (mut worker, _) = worker();
-    worker.frontend.backend.links.on_loss = vec![Action::Disconnect(OTHER)];
-    worker.frontend.actions.push(Action::Connect(NODE, NOWHERE.to_owned()));
-    worker.frontend.actions.push(Action::Connect(OTHER, NOWHERE.to_owned()));
-    worker.frontend.actions.push(Action::Disconnect(OTHER));
+    worker.frontend.with_backend(|shards, _| shards.links.on_loss = vec![Action::Disconnect(OTHER)]);
+    order(&mut worker, Action::Connect(NODE, NOWHERE.to_owned()));
+    order(&mut worker, Action::Connect(OTHER, NOWHERE.to_owned()));
+    order(&mut worker, Action::Disconnect(OTHER));
     worker.run_deferred();
-    assert_eq!(worker.frontend.backend.links.lost, [NODE], "the other one was given up by a later order");
+    assert_eq!(worker.frontend.backend().links.lost, [NODE], "the other one was given up by a later order");
     assert!(worker.frontend.has_actions(), "what follows from it comes after the orders before it");
 }
 
 #[test]
 fn a_name_that_leads_nowhere_is_a_lost_node() {
     let (mut worker, _) = worker();
-    worker.frontend.actions.push(Action::Connect(NODE, "no port".to_owned()));
-    turn_until(&mut worker, |worker| worker.frontend.backend.links.lost == [NODE]);
-    worker.frontend.actions.push(Action::Connect(NODE, "no port".to_owned()));
-    turn_until(&mut worker, |worker| worker.frontend.backend.links.lost == [NODE, NODE]);
+    order(&mut worker, Action::Connect(NODE, "no port".to_owned()));
+    turn_until(&mut worker, |worker| worker.frontend.backend().links.lost == [NODE]);
+    order(&mut worker, Action::Connect(NODE, "no port".to_owned()));
+    turn_until(&mut worker, |worker| worker.frontend.backend().links.lost == [NODE, NODE]);
 }
 
 #[test]
@@ -130,7 +137,7 @@ fn the_silent_addresses_of_a_name_are_passed_over() {
     worker.clock = Clock::of(time.clone());
     turn_until(&mut worker, |worker| {
         time.advance(TICK_SOON);
-        worker.frontend.backend.links.connected == [NODE]
+        worker.frontend.backend().links.connected == [NODE]
     });
     assert!(worker.now.since(began) < Duration::from_secs(1));
     assert_eq!(worker.links[0].stream.as_ref().unwrap().peer_addr().unwrap(), there_at);
@@ -141,7 +148,7 @@ fn the_silent_addresses_of_a_name_are_passed_over() {
         time.advance(TICK);
         worker.now.since(began) > Duration::from_secs(1)
     });
-    assert_eq!((worker.frontend.backend.links.connected.len(), worker.frontend.backend.links.lost.len()), (1, 0));
+    assert_eq!((worker.frontend.backend().links.connected.len(), worker.frontend.backend().links.lost.len()), (1, 0));
 }
 
 #[test]
@@ -155,7 +162,7 @@ fn the_addresses_of_a_name_are_tried_from_the_one_whose_turn_it_is() {
         let attempt = worker.next_attempt;
         (worker.links[0].attempt, worker.next_attempt) = (attempt, attempt + 1);
         worker.resolved(NODE, attempt, Ok(addrs.clone()));
-        turn_until(&mut worker, |worker| worker.frontend.backend.links.connected.len() == turn + 1);
+        turn_until(&mut worker, |worker| worker.frontend.backend().links.connected.len() == turn + 1);
         assert_eq!(worker.links[0].stream.as_ref().unwrap().peer_addr().unwrap(), addrs[turn % 2]);
     }
 }
@@ -174,22 +181,24 @@ fn a_client_that_reads_nothing_makes_no_progress() {
     let mut client = TcpStream::connect(address).unwrap();
     client.write_all(b"x").unwrap();
     turn_until(&mut worker, |worker| heard(worker) == b"x");
-    worker.frontend.clients[CLIENT].ready_output(worker.now, &mut Vec::new()).put(&vec![b'y'; 16 << 20]);
+    worker.frontend.with_backend(|_, core| {
+        core.clients[CLIENT].ready_output(worker.now, &mut Vec::new()).put(&vec![b'y'; 16 << 20])
+    });
     // As if it were told again and again that there is room, until there is none.
     let is_full = (0..1_000).any(|_| {
-        let before = worker.frontend.clients[CLIENT].progress();
+        let before = worker.frontend.core().clients[CLIENT].progress();
         worker.clients[CLIENT.index()].as_mut().unwrap().blocked = false;
         worker.unblocked.clients.push(CLIENT);
         worker.turn().unwrap();
-        worker.frontend.clients[CLIENT].progress() == before
+        worker.frontend.core().clients[CLIENT].progress() == before
     });
     assert!(is_full, "a write that found no room was told as one that sent something");
     assert!(worker.clients[CLIENT.index()].as_ref().unwrap().blocked);
     let (sent, left) =
-        (worker.stats.bytes_out.get() as usize, worker.frontend.clients[CLIENT].output().waiting_bytes());
+        (worker.stats.bytes_out.get() as usize, worker.frontend.core().clients[CLIENT].output().waiting_bytes());
     assert!(left > 0 && sent + left == 16 << 20);
     let reader = std::thread::spawn(move || client.read_exact(&mut vec![0; 16 << 20]));
-    turn_until(&mut worker, |worker| worker.frontend.clients[CLIENT].output().is_empty());
+    turn_until(&mut worker, |worker| worker.frontend.core().clients[CLIENT].output().is_empty());
     reader.join().unwrap().unwrap();
 }
 

@@ -67,7 +67,7 @@ fn a_request_waits_for_other_slots_unless_the_pipeline_exceeds_the_limit() {
         w.send_together(c, lines);
         assert_eq!(w.waves(), waves, "{lines}");
         assert_eq!(w.read(c).lines().count(), lines.split(';').count());
-        assert_eq!(w.frontend.env.stats().unordered_pipelines.get(), u64::from(waves == [5]));
+        assert_eq!(w.frontend.core().env.stats().unordered_pipelines.get(), u64::from(waves == [5]));
         w.nothing_left();
     }
 }

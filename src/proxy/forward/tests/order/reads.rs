@@ -247,7 +247,7 @@ fn a_transaction_that_writes_or_depends_on_the_time_takes_locks() {
 #[test]
 fn a_transaction_whose_reads_do_not_fit_the_memory_takes_locks() {
     let (mut w, c) = sent("4", &format!("MULTI; {}; EXEC", gets(8)));
-    w.frontend.env.process().client_memory.limit(Some(8 << 20));
+    w.frontend.core().env.process().client_memory.limit(Some(8 << 20));
     w.tick(100);
     assert_eq!(round(&mut w, &format!("$1000000\r\n{}\r\n", "v".repeat(1_000_000)), None), 8);
     assert_coordinated(&mut w, c);

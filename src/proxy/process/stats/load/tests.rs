@@ -37,8 +37,8 @@ impl Metered {
     }
 
     fn connect(&mut self) -> ClientId {
-        let id = self.side.env.stats().connections_taken.get() + 1;
-        self.side.client_opened(Session::new(id, ReadLevel::Session, self.side.env.now()), None, None)
+        let id = self.side.core().env.stats().connections_taken.get() + 1;
+        self.side.client_opened(Session::new(id, ReadLevel::Session, self.side.core().env.now()), None, None)
     }
 
     /// Sends requests that are separated by `;`.
@@ -48,9 +48,9 @@ impl Metered {
 
     /// Answers all that has reached a shard; returns what a client reads.
     fn answer(&mut self, client: ClientId, reply: &str) -> String {
-        for request in std::mem::take(&mut self.side.backend.enqueued) {
-            self.side.note_if_slow(request, reply.len(), |request| request.body().into());
-            self.side.answer(request, format!("{reply}\r\n").as_bytes(), None);
+        for request in self.side.with_backend(|backend, _| std::mem::take(&mut backend.enqueued)) {
+            self.side.core().note_if_slow(self.side.backend(), request, reply.len(), |request| request.body().into());
+            self.side.receive_answer(request, format!("{reply}\r\n").as_bytes());
         }
         let bytes = self.side.client_output(client).and_then(Outbox::contiguous).unwrap_or_default().to_vec();
         self.side.client_sent(client, bytes.len());
@@ -63,14 +63,14 @@ impl Metered {
     }
 
     fn pass(&mut self, ms: u64) {
-        self.side.tick(self.side.env.now() + Duration::from_millis(ms), LogTime(1));
+        self.side.tick(self.side.core().env.now() + Duration::from_millis(ms), LogTime(1));
         self.side.run_deferred();
     }
 
     /// Lets the second end.
     fn look(&mut self) -> Option<LoadReport> {
         self.side.tick(self.meter.looked + LOOK_EVERY, LogTime(1));
-        self.meter.look(self.side.env.now())
+        self.meter.look(self.side.core().env.now())
     }
 }
 
@@ -109,7 +109,7 @@ fn users_are_counted_and_what_their_requests_are_held_for_is_told() {
     it.ask(shop, "AUTH shop x;GET shop:1;GET shop:2");
     (0..3).for_each(|_| it.pass(20));
     it.answer(shop, "+OK");
-    it.side.pause(it.side.env.now() + Duration::from_millis(300), true);
+    it.side.pause(it.side.core().env.now() + Duration::from_millis(300), true);
     it.send(admin, "SET held secret");
     (0..15).for_each(|_| it.pass(20));
     it.pass(30);

@@ -1,5 +1,6 @@
 //! A proxy's scalar metrics. A new one needs only a row here, and the code that updates it.
 
+use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
 
 use super::{Counter, NodeStats, ReadStats, Refusals, ShardStats, UserStats};
@@ -117,7 +118,7 @@ worker_stats! {
         /// Requests by their command, and errors by their code.
         pub command_stats: CommandStats,
         /// The `INFO` counters for pub/sub and key tracking.
-        pub listeners: crate::proxy::clients::ListenerCounts,
+        pub listeners: crate::proxy::process::stats::server_stats::ListenerCounts,
         /// Sampled keys, for hot key detection.
         pub samples: super::super::load::hot_keys::KeySamples,
         pub(super) retries: Refusals,

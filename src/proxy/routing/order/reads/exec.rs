@@ -10,28 +10,28 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::transaction::{self, next_request};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::proxy::clients::{Answer, RequestKey, State};
-use crate::proxy::frontend::Frontend;
 use crate::proxy::process::ClientId;
 use crate::proxy::routing::backend::Backend;
 use crate::proxy::routing::capabilities::Capability;
 use crate::proxy::routing::cross_shard::Destination;
+use crate::proxy::routing::router::Router;
 use crate::topology::Slot;
 use crate::topology::gates::WATCH_EXACT_FROM;
 
-impl<B: Backend> Frontend<B> {
+impl<B: Backend> Router<B> {
     /// Starts a round for the only item of a batch, and returns `true`, if it is a transaction that one can answer.
     /// `record` is the slot that selects its coordinator.
     pub(crate) fn begin_read_only(&mut self, exec: RequestKey, record: Slot) -> bool {
-        let id = self.requests[exec].client;
+        let id = self.core.requests[exec].client;
         let Some(reads) = self.reads_of(exec) else { return false };
-        if !self.clients[id].order.reads.locking.allows() {
+        if !self.core.clients[id].order.reads.locking.allows() {
             return false;
         }
-        self.clients[id].order.batch = None;
-        self.requests[exec].slot = Some(record);
+        self.core.clients[id].order.batch = None;
+        self.core.requests[exec].slot = Some(record);
         for (spec, body) in reads {
             let read = self.allocate_like(exec, spec);
-            self.requests[read].fill_with(body);
+            self.core.requests[read].fill_with(body);
             self.add_to_run(read);
         }
         self.run_of(id).exec = Some(exec);
@@ -41,7 +41,7 @@ impl<B: Backend> Frontend<B> {
 
     /// The commands of a transaction, if their replies depend only on the versions of their keys.
     fn reads_of(&self, exec: RequestKey) -> Option<Vec<(&'static CommandSpec, Vec<u8>)>> {
-        let request = &self.requests[exec];
+        let request = &self.core.requests[exec];
         let is_possible = matches!(&request.answer, Answer::Exec(plan) if plan.is_shards_alone())
             && request.level == ReadLevel::Strong
             && self.backend.enabled_level() >= WATCH_EXACT_FROM;
@@ -70,9 +70,9 @@ impl<B: Backend> Frontend<B> {
 
     /// Answers a transaction whose round has ended with `valid` reads, or sends it to its coordinator.
     pub(super) fn end_read_only(&mut self, id: ClientId, exec: RequestKey, valid: usize) {
-        let run = self.clients[id].order.reads.run.take().expect("the client has a run");
+        let run = self.core.clients[id].order.reads.run.take().expect("the client has a run");
         let mut is_answered = valid == run.reads.len();
-        let mut reply = self.clients.take_buffer();
+        let mut reply = self.core.clients.take_buffer();
         ReplyWriter::new(&mut reply, false).array(valid);
         for read in &run.reads {
             if is_answered {
@@ -80,30 +80,30 @@ impl<B: Backend> Frontend<B> {
                 // Only the coordinator knows whether an error ends the whole transaction.
                 is_answered = !merged.is_failed;
                 reply.extend_from_slice(&merged.bytes);
-                self.clients.recycle(merged.bytes);
+                self.core.clients.recycle(merged.bytes);
             } else {
                 self.drop_replies(read.request);
             }
-            self.requests.free(read.request);
+            self.core.requests.free(read.request);
         }
-        self.clients[id].end_await();
-        self.await_answer(exec);
+        self.core.clients[id].end_await();
+        self.core.await_answer(exec);
         if is_answered {
-            self.env.stats().validated_reads.add(valid as u64);
-            self.note_if_slow(exec, reply.len(), |request| request.body().into());
-            self.requests[exec].answer = Answer::Plain;
-            return self.answer_later(exec, reply);
+            self.core.env.stats().validated_reads.add(valid as u64);
+            self.core.note_if_slow(&self.backend, exec, reply.len(), |request| request.body().into());
+            self.core.requests[exec].answer = Answer::Plain;
+            return self.core.answer_later(exec, reply);
         }
-        self.clients.recycle(reply);
-        self.clients[id].order.reads.locking.start();
-        let location = self.requests[exec].slot.and_then(|slot| self.backend.locate_slot(slot));
+        self.core.clients.recycle(reply);
+        self.core.clients[id].order.reads.locking.start();
+        let location = self.core.requests[exec].slot.and_then(|slot| self.backend.locate_slot(slot));
         let Some((location, cross_shard)) = location.zip(B::CrossShard::SUPPORT) else {
             return self.fail_read(exec, errors::NO_OWNER);
         };
         // Slow reads may have extended the round.
-        let timeout_min = 2 * self.phase_timeout();
-        self.requests[exec].deadline.allow(self.env.now(), timeout_min);
-        self.requests[exec].state = State::Waiting;
+        let timeout_min = 2 * self.core.phase_timeout();
+        self.core.requests[exec].deadline.allow(self.core.env.now(), timeout_min);
+        self.core.requests[exec].state = State::Waiting;
         self.enqueue_alone(exec, Destination::Coordinator(location, cross_shard));
     }
 }

@@ -9,7 +9,6 @@ mod exec;
 mod round;
 
 use std::collections::VecDeque;
-use std::fmt::Debug;
 use std::time::Duration;
 
 use self::round::Round;
@@ -20,10 +19,10 @@ use crate::protocol::errors::{self, Cause};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::resp::request::{Args, Form, Parsed, RequestParser, Span};
 use crate::proxy::clients::{Answer, ClientProtocol, RequestKey, State};
-use crate::proxy::frontend::Frontend;
 use crate::proxy::process::{ClientId, CommandClass, OrderLimit, ShardIndex};
 use crate::proxy::routing::backend::Backend;
 use crate::proxy::routing::capabilities::Capability;
+use crate::proxy::routing::router::Router;
 use crate::proxy::routing::scatter::{Scatter, SplitPlan};
 use crate::topology::Selection;
 use crate::topology::gates::WATCH_EXACT_FROM;
@@ -37,8 +36,6 @@ const KEYS_MAX: usize = 4096;
 const REQUEST_BYTES_MAX: usize = 256 << 10;
 /// So many reads go singly after a round that has saved no round trip.
 const SINGLES: u8 = 32;
-/// A phase of a round gets this fraction of a request's deadline, because the reads are sent again if it fails.
-const TIMEOUT_ONE_IN: u32 = 4;
 
 /// The validated reads of one client.
 #[derive(Debug, Default)]
@@ -141,10 +138,10 @@ pub(super) fn is_versioned_read(spec: &CommandSpec, args: Args<'_>) -> bool {
 }
 
 /// Forming a run.
-impl<B: Backend> Frontend<B> {
+impl<B: Backend> Router<B> {
     /// Whether a client's reads can be validated. `CLIENT CACHING` applies only to a request that is sent as it is accepted.
     fn may_validate_reads(&self, id: ClientId) -> bool {
-        let (client, session) = (&self.clients[id], &self.clients[id].session);
+        let (client, session) = (&self.core.clients[id], &self.core.clients[id].session);
         B::CrossShard::SUPPORT.is_some()
             && self.backend.enabled_level() >= WATCH_EXACT_FROM
             && client.protocol() == ClientProtocol::Redis
@@ -163,7 +160,7 @@ impl<B: Backend> Frontend<B> {
         is_versioned_read(spec, args)
             && (spec.route != Route::OneShard || slots.all(|slot| Some(slot) == first))
             && !self.backend.is_any_down(spec.slots(args, selection))
-            && !is_tie_breaker(&self.clients[id].session, spec, args)
+            && !is_tie_breaker(&self.core.clients[id].session, spec, args)
     }
 
     fn reads_min(&self) -> usize {
@@ -173,7 +170,7 @@ impl<B: Backend> Frontend<B> {
     /// Whether a request that has not been accepted yet could be the first of a run.
     #[inline(never)]
     pub(crate) fn may_begin_run(&self, id: ClientId, args: Args<'_>) -> bool {
-        let client = &self.clients[id];
+        let client = &self.core.clients[id];
         client.is_answered()
             && matches!(client.order.stage, Stage::Comparing | Stage::Waiting | Stage::WaitingToBatch)
             && self.may_validate_reads(id)
@@ -183,12 +180,12 @@ impl<B: Backend> Frontend<B> {
     /// Lets the requests at the start of `input` form a run, if they would otherwise wait for each other.
     #[inline(never)]
     pub(crate) fn consider_run(&mut self, id: ClientId, input: &[u8], spans: &mut Vec<Span>, scratch: &mut Vec<u8>) {
-        let limit = self.clients[id].session.order().requests();
+        let limit = self.core.clients[id].session.order().requests();
         if limit.is_some_and(|limit| self.has_buffered(id, input, limit + 1, spans, scratch)) {
             return;
         }
-        if self.begins_with_run(id, input, spans, scratch) && self.clients[id].order.reads.singles.allows() {
-            self.clients[id].order.stage = Stage::Reading;
+        if self.begins_with_run(id, input, spans, scratch) && self.core.clients[id].order.reads.singles.allows() {
+            self.core.clients[id].order.stage = Stage::Reading;
         }
     }
 
@@ -199,7 +196,7 @@ impl<B: Backend> Frontend<B> {
         let mut previous = None;
         let selection = self.selection(id);
         for _ in 0..READS_MAX {
-            let parsed = parser.parse(input, &self.env.settings().request_limits, spans, scratch);
+            let parsed = parser.parse(input, &self.core.env.settings().request_limits, spans, scratch);
             let Ok(Parsed::Request { consumed, form }) = parsed else { break };
             let args = Args::new(if form == Form::InPlace { &input[..consumed] } else { scratch }, spans);
             input = &input[consumed..];
@@ -221,27 +218,27 @@ impl<B: Backend> Frontend<B> {
 
     /// Whether a request may be accepted while the run forms. If not, the run is complete.
     pub(super) fn joins_run(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
-        let run = self.clients[id].order.reads.run.as_deref();
+        let run = self.core.clients[id].order.reads.run.as_deref();
         let (reads, keys, bytes) = run.map_or((0, 0, 0), |run| (run.reads.len(), run.keys, run.bytes));
         let joins = reads < READS_MAX
             && bytes + args.bytes().len() <= REQUEST_BYTES_MAX
             && self.is_read_for_run(id, self.selection(id), spec, args)
             && keys + spec.key_positions(args).count() <= KEYS_MAX;
         if !joins {
-            self.clients[id].order.stage = Stage::Comparing;
+            self.core.clients[id].order.stage = Stage::Comparing;
         }
         joins
     }
 
     /// Adds an accepted request to the run that is forming. Its record keeps the request, and its parts carry each attempt.
     pub(super) fn add_to_run(&mut self, key: RequestKey) {
-        let (request, mut spans) = (&mut self.requests[key], Vec::new());
+        let (request, mut spans) = (&mut self.core.requests[key], Vec::new());
         let (spec, args) = command_of(request.body(), &mut spans).expect("it has been accepted");
         let (keys, bytes) = (spec.key_positions(args).count(), args.bytes().len());
         let merge = if let Route::Split(merge) = spec.route { merge } else { Merge::AnyOne };
         request.state = State::Scattered;
         request.answer = Answer::Scatter(Box::new(Scatter::new(merge, false)));
-        let run = self.clients[request.client].order.reads.run.get_or_insert_default();
+        let run = self.core.clients[request.client].order.reads.run.get_or_insert_default();
         run.keys += keys;
         run.bytes += bytes;
         run.reads.push_back(Read { request: key, keys });
@@ -249,27 +246,27 @@ impl<B: Backend> Frontend<B> {
 }
 
 /// Sending a run.
-impl<B: Backend> Frontend<B> {
+impl<B: Backend> Router<B> {
     fn run_of(&mut self, id: ClientId) -> &mut Run {
-        self.clients[id].order.reads.run.as_mut().expect("the client has a run")
+        self.core.clients[id].order.reads.run.as_mut().expect("the client has a run")
     }
 
     /// Sends the remaining reads of a client, unless a request is in flight.
     #[inline(never)]
     pub(crate) fn continue_run(&mut self, id: ClientId) {
-        while let Some(client) = self.clients.get_mut(id)
+        while let Some(client) = self.core.clients.get_mut(id)
             && !client.pauses_for_delivery()
             && let Some(run) = &client.order.reads.run
             && (!client.awaits_answer() || run.failed_shard.is_some())
         {
             let is_intact = !client.order.is_aborted() && run.failed_shard.is_none();
             let has_enough = run.reads.len() >= self.reads_min();
-            if is_intact && has_enough && self.clients[id].order.reads.singles.allows() {
+            if is_intact && has_enough && self.core.clients[id].order.reads.singles.allows() {
                 self.open_round(id);
             } else if let Some(read) = self.run_of(id).reads.pop_front() {
                 self.send_read_singly(id, read.request);
             } else {
-                self.clients[id].order.reads.run = None;
+                self.core.clients[id].order.reads.run = None;
             }
         }
     }
@@ -278,15 +275,15 @@ impl<B: Backend> Frontend<B> {
         let Run { failed_shard, spent, .. } = *self.run_of(id);
         let is_doomed = failed_shard.is_some_and(|shard| {
             let mut spans = Vec::new();
-            let (spec, args) = command_of(self.requests[read].body(), &mut spans).expect("it has been accepted");
+            let (spec, args) = command_of(self.core.requests[read].body(), &mut spans).expect("it has been accepted");
             self.uses_only_shard(id, spec, args, shard)
         });
-        if is_doomed || self.clients[id].order.is_aborted() {
+        if is_doomed || self.core.clients[id].order.is_aborted() {
             return self.fail_read(read, &Cause::EarlierFailure.not_executed());
         }
         // A short pipeline fails within one deadline, which clients' own timeouts rely on.
-        let is_short = self.clients[id].session.order() != OrderLimit::ALL;
-        self.await_answer(read);
+        let is_short = self.core.clients[id].session.order() != OrderLimit::ALL;
+        self.core.await_answer(read);
         if !self.send_in_parts(read, Sending::Singly(if is_short { spent } else { Duration::ZERO })) {
             self.fail_read(read, errors::NO_OWNER);
         }
@@ -294,32 +291,22 @@ impl<B: Backend> Frontend<B> {
 
     /// Sends a read of several slots that a batch has left unanswered. Its parts meet none of a coordinator's limits.
     pub(super) fn send_item_in_parts(&mut self, read: RequestKey, merge: Merge) {
-        self.requests[read].answer = Answer::Scatter(Box::new(Scatter::new(merge, false)));
-        self.await_answer(read);
+        self.core.requests[read].answer = Answer::Scatter(Box::new(Scatter::new(merge, false)));
+        self.core.await_answer(read);
         if !self.send_in_parts(read, Sending::Singly(Duration::ZERO)) {
             self.fail_read(read, errors::NO_OWNER);
         }
     }
 
-    /// Whether a request is a part of a round's read or fetch.
-    pub fn is_of_round(&self, key: RequestKey) -> bool {
-        let Answer::Part(parent) = self.requests[key].answer else { return false };
-        matches!(&self.requests[parent].answer, Answer::Scatter(scatter) if scatter.is_of_round)
-    }
-
-    pub fn phase_timeout(&self) -> Duration {
-        self.env.settings().limits.request_deadline / TIMEOUT_ONE_IN
-    }
-
     fn fail_read(&mut self, key: RequestKey, error: &str) {
-        self.requests[key].answer = Answer::Plain;
-        self.fail_later(key, error);
+        self.core.requests[key].answer = Answer::Plain;
+        self.core.fail_later(key, error);
     }
 
     /// Sends the read in a record to the shards of its keys. Returns `false` if an owner is unknown.
     fn send_in_parts(&mut self, parent: RequestKey, sending: Sending) -> bool {
-        let selection = self.requests[parent].selection;
-        let (body, mut spans) = (self.requests[parent].body().to_vec(), Vec::new());
+        let selection = self.core.requests[parent].selection;
+        let (body, mut spans) = (self.core.requests[parent].body().to_vec(), Vec::new());
         let (spec, args) = command_of(&body, &mut spans).expect("it has been accepted");
         let is_split = spec.id == CommandId::Watch || spec.route != Route::OneShard;
         let plan = is_split.then(|| SplitPlan::new(spec, args, selection.database, |slot| self.backend.owner(slot)));
@@ -328,12 +315,12 @@ impl<B: Backend> Frontend<B> {
             None => self.backend.locate(spec, args, selection).ok().map(|location| vec![location]),
         };
         let (Some(locations), plan) = (locations, plan.flatten()) else { return false };
-        let scatter = self.requests[parent].scatter_mut();
+        let scatter = self.core.requests[parent].scatter_mut();
         scatter.is_of_round = matches!(sending, Sending::InRound(_));
         scatter.part_of_key = plan.as_ref().map(|plan| plan.part_of_key.clone()).unwrap_or_default();
         let class = if locations.len() == 1 { CommandClass::Read } else { CommandClass::Multi };
-        let now = self.env.now();
-        let phase_timeout = self.phase_timeout();
+        let now = self.core.env.now();
+        let phase_timeout = self.core.phase_timeout();
         self.scatter(parent, spec, locations, |at, part| {
             match &plan {
                 Some(plan) => plan.write_part(args, at, &mut part.bytes),
@@ -354,34 +341,34 @@ impl<B: Backend> Frontend<B> {
 
     /// Delivers the first `valid` reads of a round that has ended, and sends the others again.
     fn deliver_reads(&mut self, id: ClientId, valid: usize) {
-        self.env.stats().validated_reads.add(valid as u64);
+        self.core.env.stats().validated_reads.add(valid as u64);
         let run = self.run_of(id);
         let delivered = Vec::from_iter(run.reads.drain(..valid));
         run.window = Some(READS_MIN.max(2 * valid));
         if valid < DISTANT_READS_MIN {
-            self.clients[id].order.reads.singles.start();
+            self.core.clients[id].order.reads.singles.start();
         }
         for read in delivered {
             let merged = self.merge_parts(read.request, |_| true);
-            self.answer_later(read.request, merged.bytes);
+            self.core.answer_later(read.request, merged.bytes);
         }
-        self.clients[id].end_await();
+        self.core.clients[id].end_await();
         self.continue_pipeline(id);
     }
 
     /// The requests that a client's run has added to those in its reply order.
     pub(crate) fn added_by_run(&self, id: ClientId) -> impl Iterator<Item = RequestKey> {
-        self.clients[id].order.reads.run.iter().flat_map(|run| run.added_requests())
+        self.core.clients[id].order.reads.run.iter().flat_map(|run| run.added_requests())
     }
 
     /// Withdraws those requests of a client that is being freed.
     pub(crate) fn forget_run(&mut self, id: ClientId) {
-        let Some(run) = self.clients[id].order.reads.run.take() else { return };
+        let Some(run) = self.core.clients[id].order.reads.run.take() else { return };
         for parent in run.added_requests() {
-            for part in std::mem::take(&mut self.requests[parent].scatter_mut().parts) {
-                self.forget_request(part);
+            for part in std::mem::take(&mut self.core.requests[parent].scatter_mut().parts) {
+                self.backend.forget_request(&mut self.core, part);
             }
-            self.forget_request(parent);
+            self.backend.forget_request(&mut self.core, parent);
         }
     }
 }

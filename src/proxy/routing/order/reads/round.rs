@@ -17,9 +17,9 @@ use crate::protocol::outage::Outage;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{array, integer};
 use crate::proxy::clients::{Answer, RequestKey, State};
-use crate::proxy::frontend::Frontend;
 use crate::proxy::process::ClientId;
 use crate::proxy::routing::backend::Backend;
+use crate::proxy::routing::router::Router;
 use crate::proxy::routing::scatter::Scatter;
 
 /// A round keeps no more replies than this. The reads beyond it are sent again.
@@ -72,10 +72,10 @@ impl Run {
     }
 }
 
-impl<B: Backend> Frontend<B> {
+impl<B: Backend> Router<B> {
     pub(super) fn open_round(&mut self, id: ClientId) {
-        self.env.stats().read_rounds.add(1);
-        self.clients[id].begin_await();
+        self.core.env.stats().read_rounds.add(1);
+        self.core.clients[id].begin_await();
         self.begin_phase(id, None);
     }
 
@@ -92,8 +92,14 @@ impl<B: Backend> Frontend<B> {
             requests.rotate_right(1);
         }
         let routing_changes = self.backend.routing_changes();
-        let round =
-            Round { fetch, before, missing: requests.len(), held_bytes: 0, since: self.env.now(), routing_changes };
+        let round = Round {
+            fetch,
+            before,
+            missing: requests.len(),
+            held_bytes: 0,
+            since: self.core.env.now(),
+            routing_changes,
+        };
         self.run_of(id).round = Some(round);
         for (request, level) in requests {
             if !self.send_in_parts(request, Sending::InRound(level)) {
@@ -105,7 +111,7 @@ impl<B: Backend> Frontend<B> {
     /// Allocates a request for the versions of the checked keys. It is a `WATCH` that the session does not see.
     fn allocate_fetch(&mut self, id: ClientId) -> RequestKey {
         let watch = by_id(CommandId::Watch).expect("WATCH is a command");
-        let run = self.clients[id].order.reads.run.as_deref().expect("the client has a run");
+        let run = self.core.clients[id].order.reads.run.as_deref().expect("the client has a run");
         let mut body = Vec::new();
         let mut spans = Vec::new();
         let mut words = ReplyWriter::new(&mut body, false);
@@ -113,11 +119,11 @@ impl<B: Backend> Frontend<B> {
         words.bulk(watch.name.as_bytes());
         for read in run.checked() {
             let (spec, args) =
-                command_of(self.requests[read.request].body(), &mut spans).expect("it has been accepted");
+                command_of(self.core.requests[read.request].body(), &mut spans).expect("it has been accepted");
             spec.key_positions(args).for_each(|at| words.bulk(args.get(at)));
         }
         let fetch = self.allocate_like(run.reads[0].request, watch);
-        let request = &mut self.requests[fetch];
+        let request = &mut self.core.requests[fetch];
         request.fill_with(body);
         request.state = State::Scattered;
         request.answer = Answer::Scatter(Box::new(Scatter::new(Merge::Interleave, false)));
@@ -127,7 +133,7 @@ impl<B: Backend> Frontend<B> {
     /// Called when all parts of a read or a fetch of a round are answered.
     #[inline(never)]
     pub(crate) fn round_answered(&mut self, parent: RequestKey) {
-        let id = self.requests[parent].client;
+        let id = self.core.requests[parent].client;
         let mut round = self.run_of(id).round.take().expect("a round is in flight");
         if parent != round.fetch {
             round.held_bytes += self.hold_replies(parent, HELD_BYTES_MAX - round.held_bytes);
@@ -145,7 +151,7 @@ impl<B: Backend> Frontend<B> {
         // A read that has followed its slot to another shard may have run after the fetch.
         let is_in_order =
             round.routing_changes == self.backend.routing_changes() || planted::is(Bug::MovedRoundTrusted);
-        let took = self.env.now().since(round.since);
+        let took = self.core.env.now().since(round.since);
         let run = self.run_of(id);
         run.spent += took;
         let unchanged = match (round.before, versions) {
@@ -156,7 +162,7 @@ impl<B: Backend> Frontend<B> {
         let in_order = unchanged + usize::from(!run.is_atomic());
         let reads = Vec::from_iter(run.of_round().map(|read| read.request));
         let exec = run.exec;
-        let has_replies = |read: &&RequestKey| !self.requests[**read].scatter_mut().parts.is_empty();
+        let has_replies = |read: &&RequestKey| !self.core.requests[**read].scatter_mut().parts.is_empty();
         let valid = reads[..in_order].iter().take_while(has_replies).count();
         reads[valid..].iter().for_each(|read| self.drop_replies(*read));
         match exec {
@@ -168,17 +174,17 @@ impl<B: Backend> Frontend<B> {
     /// Frees a fetch. Returns its versions, unless it has failed.
     fn take_versions(&mut self, id: ClientId, fetch: RequestKey) -> Option<Vec<i64>> {
         let merged = self.merge_parts(fetch, |_| true);
-        self.requests.free(fetch);
+        self.core.requests.free(fetch);
         let versions: Option<Vec<i64>> = array(&merged.bytes).and_then(|all| all.into_iter().map(integer).collect());
-        self.clients.recycle(merged.bytes);
+        self.core.clients.recycle(merged.bytes);
         versions.filter(|versions| versions.len() == self.run_of(id).checked_keys())
     }
 
     /// Keeps the replies to a read's parts, and returns their size. They are dropped if they exceed `room`, or report
     /// an outage or a lack of memory.
     fn hold_replies(&mut self, parent: RequestKey, room: usize) -> usize {
-        let parts = self.requests[parent].scatter_mut().parts.clone();
-        let replies = || parts.iter().map(|part| self.requests[*part].body());
+        let parts = self.core.requests[parent].scatter_mut().parts.clone();
+        let replies = || parts.iter().map(|part| self.core.requests[*part].body());
         let bytes = replies().map(<[u8]>::len).sum();
         let is_transient =
             |error: &[u8]| Outage::of(error, false).is_some() || error[1..].starts_with(PROXY_MEMORY.as_bytes());
@@ -190,8 +196,8 @@ impl<B: Backend> Frontend<B> {
     }
 
     pub(super) fn drop_replies(&mut self, parent: RequestKey) {
-        for part in std::mem::take(&mut self.requests[parent].scatter_mut().parts) {
-            self.requests.free(part);
+        for part in std::mem::take(&mut self.core.requests[parent].scatter_mut().parts) {
+            self.core.requests.free(part);
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Recognizes the connection commands that concern the cluster's memory, so that a backend can query the nodes before they are answered.
 
+use super::{EVICTION_POLICY, MEMORY_LIMIT, ParameterKind, Parameters, find};
 use crate::protocol::command::CommandSpec;
 use crate::protocol::glob;
 use crate::protocol::resp::request::Args;
-use crate::proxy::process::{EVICTION_POLICY, MEMORY_LIMIT, ParameterKind, Parameters, find};
 use crate::topology::EvictionPolicy;
 
 /// The `INFO` sections that report memory or evictions.

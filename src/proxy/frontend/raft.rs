@@ -1,0 +1,421 @@
+//! Connects the frontend to Pontoon's own nodes: the frames that they send, and the features that only they support.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Frontend;
+use super::backend_features::{BackendFeatures, FeatureSet};
+use super::sync::handle_sync;
+use crate::keyspace::is_search;
+use crate::net::Moment;
+use crate::protocol::command::{CommandError, CommandId, CommandSpec, Route, resolve};
+use crate::protocol::internal::frame::{Kind, RawFrame, Refusal, ReplyHead, split_frame};
+use crate::protocol::resp::request::Args;
+use crate::protocol::{errors, search};
+use crate::proxy::clients::{Acceptance, Recourse, RequestKey};
+use crate::proxy::features::{Discovery, Messages, OtherProxies, Peers, PubSub, Searches, receive_index_list};
+use crate::proxy::forward::{LARGE_REPLY_BYTES, PendingKind, RaftShards, room_for};
+use crate::proxy::leaders::{LinkError, NodeContext, Nodes, RoutingTable, Stage};
+use crate::proxy::process::{COPY_BYTES_MAX, ClientId, ClientView, Departure, NodeIndex, ReplyRoom};
+use crate::proxy::routing::{Merged, Router, TickRate};
+use crate::topology::gates::{MESSAGES_FROM, SCRIPTS_FROM, SEARCH_FROM, SWAP_FROM, SYNC_FROM};
+use crate::topology::{Catalog, NodeName};
+
+/// While a frame beyond this size is arriving, responses may be waiting behind it.
+const LONG_FRAME_BYTES: usize = 4096;
+
+/// One worker's frontend, with Pontoon's own nodes as its backend.
+pub type RaftFrontend = Frontend<RaftShards>;
+
+#[derive(Debug)]
+pub struct RaftFeatures {
+    pubsub: Box<PubSub>,
+    searches: Searches,
+    discovery: Discovery,
+    other_proxies: OtherProxies,
+}
+
+impl BackendFeatures for RaftShards {
+    type Features = RaftFeatures;
+}
+
+impl FeatureSet<RaftShards> for RaftFeatures {
+    fn new(now: Moment) -> Self {
+        Self {
+            pubsub: Box::new(PubSub::new(now)),
+            searches: Searches::default(),
+            discovery: Discovery::default(),
+            other_proxies: OtherProxies::default(),
+        }
+    }
+
+    fn handle(
+        &mut self,
+        router: &mut Router<RaftShards>,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Acceptance {
+        match spec.route {
+            Route::EveryShard(merge) => router.handle_all_keys(id, spec, args, merge),
+            Route::Search => self.searches.handle(router, id, spec, args),
+            Route::Cursor => router.handle_cursor(id, spec, args),
+            _ => router.handle_blocking(id, spec, args),
+        }
+    }
+
+    /// A command that the cluster might support waits until the feature level is known.
+    fn handle_unresolved(
+        &mut self,
+        router: &mut Router<RaftShards>,
+        id: ClientId,
+        args: Args<'_>,
+        error: CommandError,
+    ) -> Result<&'static CommandSpec, Acceptance> {
+        if matches!(error, CommandError::UnknownCommand)
+            && is_search(args)
+            && router.backend.nodes.enabled_level() >= SEARCH_FROM
+        {
+            return Err(router.refuse_known(id, &crate::protocol::search::errors::unsupported(args.name())));
+        }
+        let Some(spec) = resolve(args).ok().filter(|spec| router.backend.nodes.is_enabled(spec.level).is_none()) else {
+            return Err(router.refuse_unresolved(id, args, error));
+        };
+        router.core.clients[id].session.note(spec, router.core.env.now());
+        Err(match router.wait_for_owner(id) {
+            Acceptance::Later => Acceptance::Later,
+            Acceptance::Accepted => router.refuse_known(id, errors::NO_OWNER),
+        })
+    }
+
+    fn admit_connection(
+        &mut self,
+        router: &mut Router<RaftShards>,
+        peers: &mut Peers,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Result<(), Acceptance> {
+        match spec.id {
+            CommandId::Publish | CommandId::SPublish => Err(self.pubsub.handle_publish(router, id, spec, args)),
+            CommandId::Client if args.is(1, "tracking") && args.is(2, "on") => router.await_level(id, MESSAGES_FROM),
+            CommandId::Client if args.is(1, "maint_notifications") => {
+                self.discovery.configure(id, args);
+                Ok(())
+            }
+            CommandId::Client => self.other_proxies.handle(router, peers, id, spec, args),
+            CommandId::Sync => router.await_level(id, SYNC_FROM).and_then(|()| handle_sync(router, id, spec)),
+            CommandId::SwapDb => router.await_level(id, SWAP_FROM),
+            // The proxy answers `FUNCTION FLUSH` itself only once it knows that the cluster has no functions.
+            CommandId::Function => router.await_level(id, SCRIPTS_FROM),
+            CommandId::Cluster
+                if router.core.env.server_state().hides_cluster_from(&router.core.clients[id].session) =>
+            {
+                Ok(())
+            }
+            CommandId::Cluster => router.await_roster(id),
+            CommandId::Sentinel => router.await_readiness(id),
+            CommandId::Config => router.await_memory(id, spec, args),
+            CommandId::Info => router.await_version(id).and_then(|()| router.await_memory(id, spec, args)),
+            CommandId::Hello => router.await_version(id),
+            _ => self.pubsub.await_earlier_messages(router, id, spec),
+        }
+    }
+
+    fn gather(&mut self, router: &mut Router<RaftShards>, parent: RequestKey) -> Option<Merged> {
+        let goes_on = router.continue_scan(parent)
+            || router.continue_all_keys(parent)
+            || self.searches.continue_search(router, parent);
+        (!goes_on).then(|| router.finish_parts(parent))
+    }
+
+    #[inline]
+    fn messages(&mut self) -> Option<&mut dyn Messages<RaftShards>> {
+        Some(&mut *self.pubsub)
+    }
+
+    fn departed_proxies(&mut self, router: &mut Router<RaftShards>, is_wanted: bool) -> Vec<Departure> {
+        self.discovery.departed_proxies(router, is_wanted)
+    }
+
+    fn views_collected(&mut self, router: &mut Router<RaftShards>, views: &[ClientView]) {
+        self.other_proxies.answer_forwarded(router, views);
+    }
+
+    fn client_leaves(&mut self, router: &mut Router<RaftShards>, id: ClientId) {
+        self.pubsub.stop_listening(router, id);
+        self.searches.forget(id);
+        self.other_proxies.forget(id);
+        self.discovery.forget(id);
+    }
+
+    #[inline]
+    fn run_deferred(&mut self, router: &mut Router<RaftShards>) {
+        if router.backend.has_news() {
+            self.pubsub.review(router);
+        }
+    }
+
+    fn tick(&mut self, router: &mut Router<RaftShards>) {
+        self.pubsub.review(router);
+        self.discovery.tick(router);
+        self.other_proxies.tick(router);
+    }
+
+    fn expire(&mut self, router: &mut Router<RaftShards>) {
+        for kind in router.backend.nodes.review_isolation(router.core.env.now()) {
+            self.pubsub.note_gap(router, None, *kind, Duration::ZERO);
+        }
+        self.searches.tick(router);
+    }
+
+    fn tick_rate(&self) -> TickRate {
+        match (self.other_proxies.is_unblocking(), self.pubsub.is_fencing()) {
+            (true, _) => TickRate::Fast,
+            (false, true) => TickRate::Normal,
+            (false, false) => TickRate::Idle,
+        }
+    }
+}
+
+/// The shell's entry points.
+impl Frontend<RaftShards> {
+    pub const fn routing(&self) -> &RoutingTable {
+        &self.router.backend.nodes.routing
+    }
+
+    pub const fn catalog(&self) -> Option<&Arc<Catalog>> {
+        self.router.backend.nodes.catalog.as_ref()
+    }
+
+    /// Adopts a catalog if it is newer. It need not come from a node.
+    pub fn learn_catalog(&mut self, catalog: &Arc<Catalog>) {
+        if self.with_nodes(|nodes, cx| nodes.adopt_catalog(cx, catalog)) {
+            self.follow_users(catalog.version, || catalog.users());
+            self.router.core.clients.wake_postponed();
+        }
+    }
+
+    /// See [`Nodes::seed_nodes`].
+    pub fn seed_nodes(&mut self, seeds: impl IntoIterator<Item = (NodeName, String, Option<String>)>) {
+        self.with_nodes(|nodes, cx| nodes.seed_nodes(cx, seeds));
+    }
+
+    /// See [`Nodes::node_answers`].
+    pub fn node_answers(&mut self, node: NodeIndex, addr: &str) {
+        self.with_nodes(|nodes, cx| nodes.node_answers(cx, node, addr));
+    }
+
+    /// Passes an event to the nodes' state, and delivers the answers that it leads to.
+    pub(in crate::proxy) fn with_nodes<T>(&mut self, event: impl FnOnce(&mut Nodes, &mut NodeContext<'_>) -> T) -> T {
+        self.with_backend(|backend, core| backend.with_nodes(core, event))
+    }
+
+    /// Tells all nodes and cluster clients that this proxy is shutting down on request.
+    pub(in crate::proxy) fn tell_end(&mut self) {
+        self.router.backend.nodes.announce_shutdown(&self.router.core.env);
+        self.features.discovery.announce_drain(&mut self.router);
+    }
+}
+
+/// Frames.
+impl Frontend<RaftShards> {
+    /// Handles bytes from a node. After an error the connection is closed, and the proxy already treats it as lost.
+    pub fn node_data(&mut self, node: NodeIndex, bytes: &[u8]) {
+        if self.router.backend.nodes.links[node].stage == Stage::Closed {
+            return;
+        }
+        self.router.backend.nodes.links[node].health.heard_anything(self.router.core.env.now());
+        let mut kept = self.router.backend.nodes.links[node].reader.take_input();
+        let parsed = if kept.is_empty() {
+            self.receive_frames(node, bytes)
+        } else {
+            kept.extend_from_slice(bytes);
+            self.receive_frames(node, &kept)
+        };
+        match parsed {
+            Ok(parsed) => {
+                let rest = if kept.is_empty() {
+                    bytes[parsed..].to_vec()
+                } else {
+                    kept.drain(..parsed);
+                    kept
+                };
+                let link = &mut self.router.backend.nodes.links[node];
+                if rest.len() > LONG_FRAME_BYTES {
+                    link.health.heard(self.router.core.env.now());
+                }
+                if !rest.is_empty() {
+                    link.flow.note_received(self.router.core.env.now());
+                }
+                link.reader.keep_input(rest);
+            }
+            Err(reason) => self.with_nodes(|nodes, cx| nodes.give_up_link(cx, node, &reason)),
+        }
+    }
+
+    fn receive_frames(&mut self, node: NodeIndex, buffer: &[u8]) -> Result<usize, LinkError> {
+        let mut parsed = 0;
+        let mut has_response = false;
+        if let Some(frame) = self.router.backend.nodes.links[node].reader.continue_fragment(buffer) {
+            parsed = frame.consumed;
+            has_response = true;
+            self.receive_frame(node, frame)?;
+            self.deliver_answers();
+        }
+        while let Some(frame) = split_frame(&buffer[parsed..])? {
+            parsed += frame.consumed;
+            has_response |= !matches!(frame.kind, Kind::Messages | Kind::Status);
+            self.receive_frame(node, frame)?;
+            self.deliver_answers();
+        }
+        if buffer.len() - parsed > LONG_FRAME_BYTES
+            && let Some(frame) = self.router.backend.nodes.links[node].reader.begin_fragment(&buffer[parsed..])
+        {
+            parsed = buffer.len();
+            has_response = true;
+            self.receive_frame(node, frame)?;
+            self.deliver_answers();
+        }
+        if has_response {
+            self.router.backend.nodes.links[node].health.heard(self.router.core.env.now());
+        }
+        self.router.backend.nodes.links.confirm_to_hub(node);
+        Ok(parsed)
+    }
+
+    #[inline(always)]
+    fn receive_frame(&mut self, node: NodeIndex, frame: RawFrame<'_>) -> Result<(), LinkError> {
+        if frame.kind.is_urgent() || (!frame.more && !self.router.backend.nodes.links[node].reader.is_within_message())
+        {
+            return self.receive_message(node, frame.kind, frame.payload, None);
+        }
+        self.receive_fragment(node, frame)
+    }
+
+    fn receive_fragment(&mut self, node: NodeIndex, frame: RawFrame<'_>) -> Result<(), LinkError> {
+        let link = &mut self.router.backend.nodes.links[node];
+        link.flow.note_received(self.router.core.env.now());
+        let assembled = link.reader.gather(frame, self.router.core.env.settings().limits.reply_bytes_max)?;
+        self.router.backend.review_arriving_reply(&mut self.router.core, node);
+        let Some(assembled) = assembled else { return Ok(()) };
+        if let Some(bytes) = self.router.backend.nodes.links[node].reader.take_skipped() {
+            self.receive_skipped_reply(node, ReplyHead::decode(&assembled)?.0, bytes);
+            return Ok(());
+        }
+        self.receive_message(node, frame.kind, &assembled, Some(&assembled))
+    }
+
+    fn receive_message(
+        &mut self,
+        node: NodeIndex,
+        kind: Kind,
+        payload: &[u8],
+        assembled: Option<&Bytes>,
+    ) -> Result<(), LinkError> {
+        let open = self.router.backend.nodes.links[node].is_open();
+        match kind {
+            Kind::Reply if open => {
+                let (head, body) = ReplyHead::decode(payload)?;
+                let large = match assembled {
+                    Some(assembled) => Some(assembled.slice(payload.len() - body.len()..)),
+                    None if body.len() > COPY_BYTES_MAX => Some(Bytes::copy_from_slice(body)),
+                    None => None,
+                };
+                self.receive_reply(node, head, body, large);
+            }
+            Kind::Refusal if open => {
+                self.router.backend.receive_refusal(&mut self.router.core, node, Refusal::decode(payload)?)
+            }
+            Kind::Orphan if open => self.router.backend.receive_orphan_answer(&mut self.router.core, payload)?,
+            Kind::Messages if open => self.features.pubsub.receive(&mut self.router, node, payload)?,
+            Kind::Clients if open => self.features.other_proxies.receive(&mut self.router, node, payload)?,
+            Kind::Indexes if open => receive_index_list(&mut self.router, payload)?,
+            Kind::Catalog if open => {
+                if let Some(catalog) = self.router.backend.nodes.receive_catalog(node, payload)? {
+                    self.learn_catalog(&Arc::new(catalog));
+                }
+            }
+            Kind::Welcome => {
+                if self.with_nodes(|nodes, cx| nodes.receive_welcome(cx, node, payload))? {
+                    self.features.pubsub.greet_hub(&mut self.router, node);
+                    self.with_nodes(|nodes, cx| nodes.tick_node(cx, node));
+                }
+            }
+            _ => {
+                if self.with_nodes(|nodes, cx| nodes.receive_control(cx, node, kind, payload))? {
+                    self.router.core.clients.wake_postponed();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes a shard's reply from its node to its client.
+    pub(crate) fn receive_reply(&mut self, node: NodeIndex, head: ReplyHead, body: &[u8], large: Option<Bytes>) {
+        let Some(key) = self.router.backend.find_in_flight(&mut self.router.core, node, head.id, body.len()) else {
+            return;
+        };
+        if body.len() >= LARGE_REPLY_BYTES {
+            let room = room_for(&mut self.router.core, key, body.len(), Recourse::Retry);
+            if room != ReplyRoom::Now {
+                return self.drop_reply(key, head, body.len(), room);
+            }
+        }
+        if !self.router.backend.accept_reply(&mut self.router.core, key, node, body) {
+            return;
+        }
+        let request = &self.router.core.requests[key];
+        let (client, shard) = (request.client, request.shard);
+        let is_too_large = request.backend.kind == PendingKind::AllKeys
+            && !self.features.searches.admit_part(&request.answer, body.len());
+        if self.router.core.clients[client].session.listens() {
+            self.features.pubsub.track(&mut self.router, key, node, head);
+        }
+        let reply = if is_too_large {
+            Cow::Owned(format!("-{}\r\n", search::errors::TOO_LARGE).into())
+        } else {
+            self.router.backend.unwrap_reply(&mut self.router.core, key, body)
+        };
+        let large =
+            large.filter(|_| matches!(reply, Cow::Borrowed(_))).map(|large| large.slice(body.len() - reply.len()..));
+        let may_send = self.router.backend.complete_request(&mut self.router.core, key, node, head.index, &reply);
+        if self.router.backend.finish(&mut self.router.core, key, &reply) {
+            self.answer(key, &reply, large);
+        }
+        if may_send {
+            self.router.backend.reopen_queue(&mut self.router.core, client, shard);
+        }
+    }
+
+    /// Handles a reply for which there was no memory. Its request is sent again, or gets an error.
+    #[cold]
+    fn drop_reply(&mut self, key: RequestKey, head: ReplyHead, bytes: usize, room: ReplyRoom) {
+        let node = self.router.core.requests[key].backend.node;
+        if let Some(error) = self.router.backend.miss_reply(&mut self.router.core, key, bytes, room) {
+            self.receive_reply(node, head, format!("-{error}\r\n").as_bytes(), None);
+        }
+    }
+
+    /// Handles the end of a reply that was not kept.
+    pub(crate) fn receive_skipped_reply(&mut self, node: NodeIndex, head: ReplyHead, bytes: usize) {
+        if let Some(key) = self.router.backend.find_in_flight(&mut self.router.core, node, head.id, bytes) {
+            let room = room_for(&mut self.router.core, key, bytes, Recourse::Lost);
+            self.drop_reply(key, head, bytes, room);
+        }
+    }
+}
+
+#[cfg(test)]
+impl Frontend<RaftShards> {
+    pub fn messages(&self) -> &dyn Messages<RaftShards> {
+        &*self.features.pubsub
+    }
+
+    pub fn stop_listening(&mut self, id: ClientId) {
+        self.features.pubsub.stop_listening(&mut self.router, id);
+    }
+}
