@@ -1,9 +1,20 @@
 //! The proxy: reads requests from client sockets, routes them to the shards that own their keys, and returns the replies in order.
 //!
-//! The client-facing code is in [`frontend`](frontend). This module has its two backends, which do no I/O: [`raft`] for Pontoon's
-//! nodes, and [`redis`] for groups of Redis servers. A `worker` is a thread that owns the sockets of one backend, and drives it through the
-//! interface in `links`. [`start()`] runs the workers and what they share: the file watcher, metrics and shutdown.
-//! `docs/internals/proxy.md` explains the design. [`tarantool`] is a proxy of its own, which shares none of that request path.
+//! Each folder may use only those below it, which `tests/architecture.rs` checks:
+//!
+//! | folder | job |
+//! | --- | --- |
+//! | `server` | owns the threads and sockets |
+//! | [`frontend`] | parses and dispatches requests, and delivers their answers |
+//! | [`features`] | scripts, pub/sub, search, tasks and Sentinel |
+//! | [`commands`] | answers the commands that need no shard |
+//! | [`forward`], [`redis`] | send writes to the leader and reads to any replica, on Pontoon's nodes or on Redis servers |
+//! | [`leaders`] | tracks leaders through heartbeats |
+//! | [`routing`] | hashes keys to shards, and keeps the order of a pipeline |
+//! | [`clients`] | connections and their requests |
+//! | [`process`] | settings, and the data that workers share |
+//!
+//! `docs/internals/architecture.md` follows a request through them. [`tarantool`] is a proxy of its own, with its own request path.
 
 pub mod clients;
 pub mod commands;

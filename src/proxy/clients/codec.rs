@@ -109,7 +109,7 @@ impl<B: BackendState> Core<B> {
     }
 
     /// Whether `input` starts with at least `count` complete requests.
-    pub(crate) fn has_memcached_requests(
+    pub fn has_memcached_requests(
         &self,
         id: ClientId,
         mut input: &[u8],

@@ -19,6 +19,7 @@ use super::session::Session;
 use super::table::{Acceptance, ClientTable};
 use super::transaction::memory::TransactionMemory;
 use crate::net::Moment;
+use crate::protocol::command::CommandSpec;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::proxy::process::{COPY_BYTES_MAX, ClientId, CommandClass, Env, Settings, Shared, WaitedFor, WorkerMemory};
 use crate::topology::ShardName;
@@ -88,6 +89,12 @@ impl<B: BackendState> Core<B> {
         if self.env.process().uptime() < STARTING { self.postpone_within(id, STARTING) } else { Ok(()) }
     }
 
+    /// Whether a request has to wait for the end of `CLIENT PAUSE`.
+    #[inline]
+    pub fn is_paused(&self, id: ClientId, spec: &CommandSpec) -> bool {
+        self.pause.holds_request(self.env.now(), spec, || &self.clients[id].session)
+    }
+
     /// Schedules a stalled client to resume, if it is within its limits again.
     #[inline]
     pub fn consider_resuming(&mut self, id: ClientId) {
@@ -115,14 +122,14 @@ impl<B: BackendState> Core<B> {
 
     /// Writes a reply in its final encoding to the output, or stores it until all earlier replies are written.
     #[inline]
-    pub(crate) fn pass_on(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
+    pub fn pass_on(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         if let Some(id) = self.clients.deliver(&mut self.requests, key, body, large, self.env.now()) {
             self.consider_resuming(id);
         }
     }
 
     /// Like `pass_on`, for a translated reply in a pooled buffer.
-    pub(crate) fn pass_on_text(&mut self, key: RequestKey, text: Vec<u8>) {
+    pub fn pass_on_text(&mut self, key: RequestKey, text: Vec<u8>) {
         if text.len() > COPY_BYTES_MAX {
             return self.pass_on(key, &[], Some(Bytes::from(text)));
         }
@@ -131,7 +138,7 @@ impl<B: BackendState> Core<B> {
     }
 
     /// Like `reply_locally`, for bytes that are already in the client's protocol.
-    pub(crate) fn put_locally(&mut self, id: ClientId, write: impl FnOnce(&mut Vec<u8>)) {
+    pub fn put_locally(&mut self, id: ClientId, write: impl FnOnce(&mut Vec<u8>)) {
         if self.clients[id].is_answered() {
             self.clients.output(id, self.env.now()).put_with(write);
             return self.clients.mark_dirty(id);

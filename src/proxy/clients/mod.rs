@@ -1,4 +1,7 @@
-//! One client connection without its socket: input, session state, the order of replies, and output.
+//! Client connections without their sockets: input, session state, requests, the order of replies, and output. [`Core`] holds them all.
+//!
+//! It may use only `process`. The two exceptions are `routing`'s `PipelineOrder` and `Scatter`, which are fields of a client and of a
+//! request, so that `GET` and `SET` need no lookup in a map.
 
 mod action;
 mod answers;

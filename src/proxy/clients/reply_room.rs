@@ -73,7 +73,7 @@ impl<B: BackendState> Core<B> {
         self.memory.replies().holds(self.queue_position(self.parent_of(key)))
     }
 
-    pub(crate) fn review_reply_queue(&mut self) {
+    pub fn review_reply_queue(&mut self) {
         if self.memory.replies().is_empty() {
             return;
         }
@@ -92,7 +92,7 @@ impl<B: BackendState> Core<B> {
     }
 
     /// The size of a request or of its reply, with its parts.
-    pub(crate) fn received_bytes(&self, key: RequestKey) -> usize {
+    pub fn received_bytes(&self, key: RequestKey) -> usize {
         let request = &self.requests[key];
         let parts = if let Answer::Scatter(scatter) = &request.answer { &scatter.parts[..] } else { &[] };
         size_of::<Request<B>>()

@@ -9,6 +9,8 @@
 //! Out of scope: commands with keys, which the shards execute, and subscriptions, which the backend holds.
 //!
 //! [`Route::Connection`]: crate::protocol::command::Route::Connection
+//!
+//! It may use `clients` and `process`. It changes only the session, and returns other side effects to the frontend.
 
 mod acl;
 mod client;

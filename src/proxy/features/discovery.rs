@@ -67,32 +67,26 @@ impl Discovery {
         self.unannounced.extract_if(.., |(at, _)| now.since(*at) >= WATCH_EVERY).map(|(_, number)| number).collect()
     }
 
-    pub(crate) fn tick(&mut self, router: &mut Router) {
+    pub fn tick(&mut self, router: &mut Router) {
         let Nodes { links, routing, .. } = &mut router.backend.nodes;
-        if self.listeners.is_empty() || router.core.env.server_state().cluster.shared_endpoint().is_none() {
+        let core = &mut router.core;
+        if self.listeners.is_empty() || core.env.server_state().cluster.shared_endpoint().is_none() {
             return;
         }
-        let now = router.core.env.now();
-        let is_leaving = router.core.env.process().is_draining() && !self.has_announced_drain;
+        let now = core.env.now();
+        let is_leaving = core.env.process().is_draining() && !self.has_announced_drain;
         if is_leaving || self.asked.is_none_or(|at| now.since(at) >= WATCH_EVERY) {
             self.asked = Some(now);
             roster::refresh(links, routing, now);
         }
         for number in self.watch(roster::known(links, routing, now), now) {
             for id in self.listeners.clone() {
-                let client = &router.core.clients[id];
+                let client = &core.clients[id];
                 if client.session.resp3() && !client.session.is_subscriber() {
-                    let own = router.core.env.server_state().cluster.masters("", client.local_ip(), &[]).remove(0);
-                    router.core.push_in_order(
-                        id,
-                        &notification(
-                            number,
-                            UNKNOWN_SOURCE,
-                            &[(format!("{}:{}", own.host, own.port), "0".to_owned())],
-                        ),
-                        None,
-                    );
-                    router.core.env.stats().arrival_notifications.add(1);
+                    let own = core.env.server_state().cluster.masters("", client.local_ip(), &[]).remove(0);
+                    let moves = [(format!("{}:{}", own.host, own.port), "0".to_owned())];
+                    core.push_in_order(id, &notification(number, UNKNOWN_SOURCE, &moves), None);
+                    core.env.stats().arrival_notifications.add(1);
                 }
             }
         }
@@ -103,7 +97,7 @@ impl Discovery {
     }
 
     /// Also called just before the clients are closed, in case the drain had no delay.
-    pub(crate) fn announce_drain(&mut self, router: &mut Router) {
+    pub fn announce_drain(&mut self, router: &mut Router) {
         if !self.has_announced_drain {
             for id in self.listeners.clone() {
                 let Some(message) = drain_notification(router, id) else { continue };

@@ -1,4 +1,7 @@
 //! What the proxy does beyond routing: scripts, pub/sub, search, tasks, other protocols, and commands about other connections.
+//!
+//! Each feature owns its state, and borrows the `Router` or the `Core` for one call. It may use `commands` and the folders below it. The
+//! frontend calls each feature by name, and delivers the answers that a feature lists.
 
 mod beanstalk;
 mod discovery;

@@ -87,7 +87,7 @@ impl OtherProxies {
     }
 
     /// Makes a `CLIENT` command wait for the other proxies, if it concerns them. Returns `Ok` if it can be answered now.
-    pub(crate) fn handle(
+    pub fn handle(
         &mut self,
         router: &mut Router,
         peers: &mut Peers,
@@ -110,14 +110,15 @@ impl OtherProxies {
             peers.forget_views(router.core.clients[id].serial);
             return Err(router.refuse_known(id, errors::CLIENT_LIST_TOO_LONG));
         }
-        let lacks_any = foreign_ids(&router.core, &query).any(|id| !sent.views.contains_key(&id));
-        let has_found_all = !lacks_any && foreign_ids(&router.core, &query).next().is_some();
-        if !has_found_all && sent.missing != Some(0) && router.core.env.now() < sent.deadline {
+        let core = &mut router.core;
+        let lacks_any = foreign_ids(core, &query).any(|id| !sent.views.contains_key(&id));
+        let has_found_all = !lacks_any && foreign_ids(core, &query).next().is_some();
+        if !has_found_all && sent.missing != Some(0) && core.env.now() < sent.deadline {
             self.sent.insert(id, sent);
-            return Err(router.core.clients.postpone(id));
+            return Err(core.clients.postpone(id));
         }
         let is_incomplete = !has_found_all && (sent.missing != Some(0) || sent.has_left_out);
-        router.core.env.stats().late_client_queries.add(is_incomplete.into());
+        core.env.stats().late_client_queries.add(is_incomplete.into());
         if is_incomplete && query.needs_all() {
             peers.forget_views(router.core.clients[id].serial);
             return Err(router.refuse_known(id, errors::PROXY_TIMEOUT));
@@ -144,7 +145,7 @@ impl OtherProxies {
         }
     }
 
-    pub(crate) fn receive(&mut self, router: &mut Router, node: NodeIndex, payload: &[u8]) -> Result<(), FrameError> {
+    pub fn receive(&mut self, router: &mut Router, node: NodeIndex, payload: &[u8]) -> Result<(), FrameError> {
         let links = &mut router.backend.nodes.links;
         match ClientsMessage::decode(payload)? {
             ClientsMessage::Ask { .. } => return Err(FrameError::Malformed("clients")),
@@ -182,7 +183,7 @@ impl OtherProxies {
     }
 
     /// Executes and answers forwarded requests, once the connections of all workers are known.
-    pub(crate) fn answer_forwarded(&mut self, router: &mut Router, views: &[ClientView]) {
+    pub fn answer_forwarded(&mut self, router: &mut Router, views: &[ClientView]) {
         for query in std::mem::take(&mut self.collecting) {
             let QueryResult { found, is_cut, unblock } = execute_query(&mut router.core, &query.request, views);
             if let Some((unblock, &view)) = unblock.zip(found.first()) {
@@ -198,7 +199,7 @@ impl OtherProxies {
     }
 
     /// After its deadline a request gets no answer, so its client gets `TIMEOUT`.
-    pub(crate) fn tick(&mut self, router: &mut Router) {
+    pub fn tick(&mut self, router: &mut Router) {
         for mut open in std::mem::take(&mut self.unblocking) {
             match open.unblock.outcome() {
                 _ if router.core.env.now() >= open.deadline => {}

@@ -54,7 +54,7 @@ impl Sentinel {
 impl Sentinel {
     /// Answers or refuses a request on the Sentinel port. Returns `Ok` if the frontend is to answer it as on a data port.
     #[cold]
-    pub(crate) fn handle<B: Backend>(
+    pub fn handle<B: Backend>(
         &mut self,
         router: &mut Router<B>,
         id: ClientId,
@@ -117,7 +117,7 @@ impl Sentinel {
 /// Announcements.
 impl Sentinel {
     /// Tells this worker's listeners of proxies that have left. When this one stops being ready, closes them, so that they ask again.
-    pub(crate) fn tick<B: Backend>(
+    pub fn tick<B: Backend>(
         &mut self,
         router: &mut Router<B>,
         on_data_port: Vec<ClientId>,
@@ -177,13 +177,13 @@ fn sentinel_info<B: Backend>(router: &Router<B>) -> String {
 }
 
 fn announce<B: Backend>(router: &mut Router<B>, (id, pattern): &Listener, departure: &Departure) {
-    let (client, state) = (&router.core.clients[*id], std::sync::Arc::clone(router.core.env.server_state()));
+    let core = &mut router.core;
+    let (client, state) = (&core.clients[*id], std::sync::Arc::clone(core.env.server_state()));
     let Some([old, own]) = state.cluster.switch(departure, client.local_ip()) else { return };
-    let may_know =
-        client.session.role() == PortRole::Sentinel || client.session.may_know_proxies(router.core.guard.users());
+    let may_know = client.session.role() == PortRole::Sentinel || client.session.may_know_proxies(core.guard.users());
     let old = if may_know { format!("{} {}", old.host, old.port) } else { "0.0.0.0 0".to_owned() };
     let may_agree = may_know && router.backend.command_level() >= AGREED_MASTER_FROM;
-    let roster = router.backend.roster(router.core.env.now()).filter(|_| may_agree).unwrap_or_default();
+    let roster = router.backend.roster(core.env.now()).filter(|_| may_agree).unwrap_or_default();
     let ip = client.ip().map_or(client.local_ip(), |ip| ip.to_canonical());
     let agreed = state.cluster.agreed_master(&departure.own.run_id, client.local_ip(), ip, roster);
     let (host, port) = agreed.map_or((own.host, own.port), |(master, _)| (master.host, master.port));
@@ -193,7 +193,7 @@ fn announce<B: Backend>(router: &mut Router<B>, (id, pattern): &Listener, depart
             Some(pattern) => request_of(&[b"pmessage", pattern, SWITCH_CHANNEL, body.as_bytes()]),
             None => request_of(&[b"message", SWITCH_CHANNEL, body.as_bytes()]),
         };
-        router.core.push_in_order(*id, &message, None);
-        router.core.env.stats().sentinel_announcements.add(1);
+        core.push_in_order(*id, &message, None);
+        core.env.stats().sentinel_announcements.add(1);
     }
 }

@@ -117,7 +117,7 @@ impl Tasks {
 
     /// Notes the reply to a request that is followed.
     #[cold]
-    pub(crate) fn on_reply<B: Backend>(&mut self, core: &mut Core<B>, key: RequestKey, reply: &[u8]) {
+    pub fn on_reply<B: Backend>(&mut self, core: &mut Core<B>, key: RequestKey, reply: &[u8]) {
         let request = &core.requests[key];
         let database = request.selection.database.number();
         let attached = self.0.entry(request.client).or_default();
@@ -142,7 +142,7 @@ impl Tasks {
     }
 
     /// Ends the leases of a closing client's tasks.
-    pub(crate) fn close<B: Backend>(&mut self, router: &mut Router<B>, id: ClientId) {
+    pub fn close<B: Backend>(&mut self, router: &mut Router<B>, id: ClientId) {
         let Some(attached) = self.0.remove(&id) else { return };
         let tasks = attached.into_sorted();
         router.core.env.stats().attached_tasks_freed.add(tasks.len() as u64);

@@ -57,7 +57,7 @@ impl Router {
         };
         let location = match self.find_destination(id, spec, args) {
             Ok(Destination::Shard(location)) => location,
-            Ok(Destination::Coordinator(location, _)) => {
+            Ok(Destination::Coordinator(location)) => {
                 let request = self.prepare(id, spec, args.bytes(), None);
                 self.core.requests[request].shard = location.shard;
                 self.core.block(request);
@@ -114,7 +114,7 @@ impl Router {
     }
 
     /// Runs a key-counting command on all shards as a part of another request, with a short deadline.
-    pub(super) fn count_keys(&mut self, parent: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
+    pub fn count_keys(&mut self, parent: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
         let timeout = COUNT_DEADLINE + self.backend.nodes.links.round_trip() * 3;
         let all_keys = AllKeys::new(spec, command, Deadline::after(self.core.env.now(), timeout));
         self.core.requests[parent].backend.all_keys = Some(Box::new(all_keys));
@@ -122,7 +122,7 @@ impl Router {
     }
 
     /// Sends the parts of the next round of a command over all keys.
-    pub(crate) fn enqueue_round(&mut self, parent: RequestKey) {
+    pub fn enqueue_round(&mut self, parent: RequestKey) {
         let Some(all_keys) = &mut self.core.requests[parent].backend.all_keys else { return };
         let (round, parts) = all_keys.next_round(&self.backend.nodes.routing);
         let mut allocated = Vec::with_capacity(parts.len());
@@ -203,14 +203,10 @@ impl Router {
                 Ok(())
             };
         }
-        let next = match poll.map(|poll| poll.advance(request, catalog.as_deref(), links, self.core.env.now())) {
+        let now = self.core.env.now();
+        let next = match poll.map(|poll| poll.advance(request, catalog.as_deref(), links, now)) {
             None if self.core.clients.wait_for_replies(id) => return Err(Acceptance::Later),
-            None => MemoryPoll::send(
-                None,
-                self.core.env.now() + self.core.env.settings().limits.request_deadline,
-                links,
-                self.core.env.now(),
-            ),
+            None => MemoryPoll::send(None, now + self.core.env.settings().limits.request_deadline, links, now),
             Some(Ok(Some(next))) => next,
             Some(Ok(None)) => return Ok(()),
             Some(Err(error)) => return Err(self.refuse_known(id, &error)),

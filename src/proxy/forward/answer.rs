@@ -142,7 +142,7 @@ impl RaftShards {
     }
 
     /// Handles a replica's reply to a task queue request whose shard has no leader.
-    pub(crate) fn receive_orphan_answer(&mut self, core: &mut Core, payload: &[u8]) -> Result<(), FrameError> {
+    pub fn receive_orphan_answer(&mut self, core: &mut Core, payload: &[u8]) -> Result<(), FrameError> {
         let (id, reply) = split_numbered(payload)?;
         self.orphan_requests.note_reply(id, core.env.now());
         let waits = |key: &RequestKey| waits_for_leader(*key, &core.requests, &core.clients, &self.nodes.routing);

@@ -219,11 +219,8 @@ impl RaftShards {
         if self.nodes.routing.owner(slot) != Some(shard) || client.queues[at].has_misplaced() {
             // The cancel is stuck behind the misplaced request, so recall that. The old owner would refuse it, unless it is unhealthy or
             // has regained the slot. The new owner has all of the old owner's state for the wait.
-            self.recall_those(
-                core,
-                |f| f.backend.kind == PendingKind::Block && f.backend.identity == Some(identity),
-                |_| true,
-            );
+            let is_wait = |it: &Request| it.backend.kind == PendingKind::Block && it.backend.identity == Some(identity);
+            self.recall_those(core, is_wait, |_| true);
         }
     }
 
@@ -384,7 +381,7 @@ impl RaftShards {
     }
 
     /// Drops a client's cross-shard wait, if it has one, and returns its original request.
-    pub(super) fn forget_wait_cross_shard(&mut self, core: &mut Core, id: ClientId) -> Option<RequestKey> {
+    fn forget_wait_cross_shard(&mut self, core: &mut Core, id: ClientId) -> Option<RequestKey> {
         self.withdraw_stage(core, id);
         let (wait, client) = (core.clients[id].backend.wait_cross_shard.take()?, core.clients.reference(id));
         wait.until().into_iter().for_each(|until| _ = self.wait_ends.timeouts.remove(&(until, client)));

@@ -61,7 +61,7 @@ impl RaftShards {
     }
 
     /// Handles a node's refusal: schedules a retry, or fails the request.
-    pub(crate) fn receive_refusal(&mut self, core: &mut Core, node: NodeIndex, refusal: Refusal) {
+    pub fn receive_refusal(&mut self, core: &mut Core, node: NodeIndex, refusal: Refusal) {
         let Some(key) = core.requests.find(refusal.id).filter(|k| is_in_flight_to(core, *k, node)) else { return };
         self.end_in_flight(core, key);
         core.env.stats().retries(refusal.reason).add(1);
@@ -177,7 +177,7 @@ impl RaftShards {
     }
 
     /// Requeues a node's requests, in order, after its connection was lost. Writes are retried under the same write ID.
-    pub fn recall(&mut self, core: &mut Core, LostLink { node, sent, was_silent }: LostLink) {
+    pub(super) fn recall(&mut self, core: &mut Core, LostLink { node, sent, was_silent }: LostLink) {
         if was_silent {
             self.give_up_deadly_reads(core, node, sent);
         }
@@ -430,16 +430,6 @@ impl RaftShards {
             (request.write, request.backend.read.logging, request.backend.outcome_unknown) =
                 (false, Logging::No, false);
         }
-    }
-
-    /// Whether the client has no unanswered requests for other shards.
-    pub(super) fn uses_only_queue(&mut self, core: &mut Core, client_id: ClientId, shard: ShardIndex) -> bool {
-        !self.has_misplaced(core, client_id)
-            && core.clients[client_id]
-                .backend
-                .queues
-                .iter()
-                .all(|queue| queue.shard() == shard || queue.first().is_none())
     }
 
     /// Appends a request to its queue, and dispatches it if possible.

@@ -42,6 +42,7 @@ pub use self::write_ids::large_replies::LARGE_REPLY_BYTES;
 use std::time::Duration;
 
 use self::client::RaftClient;
+use self::queue::RequestQueue;
 use self::request::{RaftRequest, SplitParts, mark_tracked};
 use self::write_ids::WriteIds;
 use self::write_ids::large_replies::LargeReplies;
@@ -52,13 +53,11 @@ use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{BackendState, Outbox, RequestKey, State};
-use crate::proxy::leaders::{AT_REST_AFTER, Connections, InFlight, LinkError, NodeContext, Nodes};
+use crate::proxy::leaders::{AT_REST_AFTER, Connections, InFlight, LinkError, NodeContext, Nodes, memory, roster};
 use crate::proxy::process::{
     ClientId, ClientRef, NodeIndex, ServerStats, Settings, ShardIndex, WaitedFor, WorkerStats,
 };
-use crate::proxy::routing::{
-    Backend, BackendStats, CrossShard, FanOut, ShardMap, SplitPlan, Supported, TickRate, Unsupported,
-};
+use crate::proxy::routing::{Backend, BackendStats, ShardMap, SplitPlan, TickRate};
 use crate::random::Random;
 use crate::topology::gates::{CROSS_SHARD_FROM, DATABASES_FROM, ROSTER_FROM};
 use crate::topology::{Level, ShardName, Slot, Spread};
@@ -129,6 +128,19 @@ impl ShardMap for RaftShards {
             .is_some_and(|shard| self.leaderless.is_down_for_nodes(shard, &self.nodes.routing))
     }
 
+    fn coordinates(&self) -> Option<bool> {
+        self.nodes.is_enabled(CROSS_SHARD_FROM)
+    }
+
+    /// A shard counts even before it owns slots.
+    fn forwards_calls(&self) -> bool {
+        self.nodes.catalog.as_ref().is_none_or(|catalog| catalog.data_shards().len() > 1)
+    }
+
+    fn can_count_keys(&self) -> bool {
+        self.nodes.routing.owners().next().is_some()
+    }
+
     fn round_trip(&self) -> std::time::Duration {
         self.nodes.links.round_trip()
     }
@@ -158,7 +170,7 @@ impl ShardMap for RaftShards {
 impl BackendStats for RaftShards {
     /// If there is a memory limit, also reports the bytes that count against it.
     fn complete(&self, stats: ServerStats) -> ServerStats {
-        let memory = crate::proxy::leaders::total(self.nodes.catalog.as_deref(), &self.nodes.links);
+        let memory = memory::total(self.nodes.catalog.as_deref(), &self.nodes.links);
         // At the first feature level, nodes are not asked.
         let accounted_bytes = (!self.nodes.level().is_first()).then_some(memory.used_bytes);
         let data_bytes = memory.store.map_or(memory.used_bytes, |store| store.data_bytes);
@@ -166,19 +178,16 @@ impl BackendStats for RaftShards {
     }
 
     fn rooms(&self) -> Vec<crate::protocol::reports::room::NodeRoom> {
-        self.nodes
-            .catalog
-            .as_ref()
-            .map_or_else(Vec::new, |it| crate::proxy::leaders::rooms(it, &self.nodes.routing, &self.nodes.links))
+        let Nodes { catalog, routing, links, .. } = &self.nodes;
+        catalog.as_ref().map_or_else(Vec::new, |catalog| memory::rooms(catalog, routing, links))
     }
 
     fn roster(&self, now: Moment) -> Option<&[RosterEntry]> {
-        (self.nodes.enabled_level() >= ROSTER_FROM)
-            .then(|| crate::proxy::leaders::known(&self.nodes.links, &self.nodes.routing, now))
+        (self.nodes.enabled_level() >= ROSTER_FROM).then(|| roster::known(&self.nodes.links, &self.nodes.routing, now))
     }
 
     fn departed(&self, now: Moment) -> &[RosterEntry] {
-        crate::proxy::leaders::departed(&self.nodes.links, &self.nodes.routing, now)
+        roster::departed(&self.nodes.links, &self.nodes.routing, now)
     }
 
     fn replicas_acknowledging(&self) -> usize {
@@ -208,10 +217,7 @@ impl BackendState for RaftShards {
 }
 
 impl Backend for RaftShards {
-    type FanOut = Supported;
-    type CrossShard = Supported;
-    type ExternalServers = Unsupported;
-
+    const COORDINATES: bool = true;
     const RETRIES: bool = true;
     const HAS_MESSAGES: bool = true;
 
@@ -263,6 +269,32 @@ impl Backend for RaftShards {
             mark_tracked(&mut core.requests[request], session);
         }
         self.enter_queue(core, request);
+    }
+
+    /// A write is split by slot, so that each slot's part has its own write ID (docs/internals/consistency.md: a number per slot, R10).
+    fn fill_part(request: &mut Request, args: Args<'_>, plan: &SplitPlan, part: usize, merge: Merge) {
+        let mut bytes = std::mem::take(&mut request.bytes);
+        if request.write {
+            let parts = plan.write_split(args, part, &mut bytes);
+            if parts > 1 {
+                request.backend.kind = PendingKind::Split(SplitParts { merge, count: parts, is_resplit: false });
+            }
+        } else {
+            plan.write_part(args, part, &mut bytes);
+        }
+        request.fill_with(bytes);
+    }
+
+    fn uses_only(&mut self, core: &mut Core, client: ClientId, shard: ShardIndex) -> bool {
+        let is_allowed = |queue: &RequestQueue| queue.shard() == shard || queue.first().is_none();
+        !self.has_misplaced(core, client) && core.clients[client].backend.queues.iter().all(is_allowed)
+    }
+
+    fn enqueue_cross_shard(&mut self, core: &mut Core, key: RequestKey) {
+        let request = &mut core.requests[key];
+        request.make_cross_shard();
+        request.backend.down_participant = self.down_participant(request);
+        self.enqueue(core, key, false);
     }
 
     fn end_wait(&mut self, core: &mut Core, client: ClientId, how: CancelHow) {
@@ -349,52 +381,6 @@ impl Backend for RaftShards {
             false if self.is_idle(&core.requests, core.env.now()) => TickRate::Idle,
             false => TickRate::Normal,
         }
-    }
-}
-
-impl FanOut<RaftShards> for Supported {
-    /// A write is split by slot, so that each slot's part has its own write ID (docs/internals/consistency.md: a number per slot, R10).
-    fn fill_part(self, request: &mut Request, args: Args<'_>, plan: &SplitPlan, part: usize, merge: Merge) {
-        let mut bytes = std::mem::take(&mut request.bytes);
-        if request.write {
-            let parts = plan.write_split(args, part, &mut bytes);
-            if parts > 1 {
-                request.backend.kind = PendingKind::Split(SplitParts { merge, count: parts, is_resplit: false });
-            }
-        } else {
-            plan.write_part(args, part, &mut bytes);
-        }
-        request.fill_with(bytes);
-    }
-
-    fn can_count_keys(self, backend: &RaftShards) -> bool {
-        backend.nodes.routing.owners().next().is_some()
-    }
-
-    fn ask_all(self, router: &mut Router, parent: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
-        router.count_keys(parent, spec, command);
-    }
-}
-
-impl CrossShard<RaftShards> for Supported {
-    fn is_available(self, backend: &RaftShards) -> Option<bool> {
-        backend.nodes.is_enabled(CROSS_SHARD_FROM)
-    }
-
-    /// A shard counts even before it owns slots.
-    fn has_several_shards(self, backend: &RaftShards) -> bool {
-        backend.nodes.catalog.as_ref().is_none_or(|catalog| catalog.data_shards().len() > 1)
-    }
-
-    fn uses_only(self, router: &mut Router, client: ClientId, shard: ShardIndex) -> bool {
-        router.backend.uses_only_queue(&mut router.core, client, shard)
-    }
-
-    fn enqueue(self, router: &mut Router, request: RequestKey) {
-        router.core.requests[request].make_cross_shard();
-        router.core.requests[request].backend.down_participant =
-            router.backend.down_participant(&router.core.requests[request]);
-        router.backend.enqueue(&mut router.core, request, false);
     }
 }
 

@@ -1,4 +1,4 @@
-//! The memory that long replies take (docs/internals/memory.md): on nodes until they are acknowledged, and here until their clients have
+//! The memory that long replies take (docs/internals/containers.md): on nodes until they are acknowledged, and here until their clients have
 //! read them. A proxy never stops reading from a node, so it drops a reply that does not fit, and asks for it again when its
 //! [queue](crate::proxy::process::limits::reply_queue) has reserved the memory.
 
@@ -29,7 +29,7 @@ impl RaftShards {
     }
 
     /// Counts the partly received messages, and stops keeping this node's reply if it outgrows the memory.
-    pub(crate) fn review_arriving_reply(&mut self, core: &mut Core, node: NodeIndex) {
+    pub fn review_arriving_reply(&mut self, core: &mut Core, node: NodeIndex) {
         let arriving_bytes = self.nodes.links.iter().map(|link| link.reader.gathered_bytes()).sum();
         core.memory.set_arriving(arriving_bytes);
         let link = &mut self.nodes.links[node];

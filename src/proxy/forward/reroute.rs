@@ -79,7 +79,7 @@ impl RaftShards {
         slots.any(|slot| misplaced.binary_search_by_key(&slot, |(slot, _)| *slot).is_ok())
     }
 
-    pub(crate) fn has_misplaced(&mut self, core: &mut Core, client_id: ClientId) -> bool {
+    pub fn has_misplaced(&mut self, core: &mut Core, client_id: ClientId) -> bool {
         self.find_misplaced(core, client_id);
         !core.clients[client_id].backend.misplaced.is_empty()
     }

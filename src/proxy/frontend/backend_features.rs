@@ -56,6 +56,11 @@ pub trait FeatureSet<B: Backend>: Debug {
         Some(router.merge_parts(parent, |_| true))
     }
 
+    /// Sends a command that counts keys to every shard, as parts of the request `parent`.
+    fn count_keys(&mut self, router: &mut Router<B>, parent: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
+        router.ask_shards(parent, spec, command);
+    }
+
     /// Pub/sub and key tracking, if the backend [has them](Backend::HAS_MESSAGES).
     fn messages(&mut self) -> Option<&mut dyn Messages<B>> {
         None

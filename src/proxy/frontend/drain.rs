@@ -37,10 +37,11 @@ impl<B: BackendFeatures> Frontend<B> {
 
     /// Whether a client waits, and would be surprised by nil. When Redis stops, it closes the connection instead.
     fn expects_no_timeout(&self, id: ClientId) -> bool {
-        let client = &self.router.core.clients[id];
+        let core = &self.router.core;
+        let client = &core.clients[id];
         let Some(key) = client.blocked.filter(|_| client.protocol() == ClientProtocol::Redis) else { return false };
-        let is_like_redis = self.router.core.env.settings().outage_errors == OutageErrors::Redis;
-        command_of(self.router.core.requests[key].body(), &mut Vec::new()).is_some_and(|(spec, args)| {
+        let is_like_redis = core.env.settings().outage_errors == OutageErrors::Redis;
+        command_of(core.requests[key].body(), &mut Vec::new()).is_some_and(|(spec, args)| {
             spec.may_wait(args) && (is_like_redis || blocking_timeout(spec, args) == Ok(None))
         })
     }

@@ -19,11 +19,11 @@ use crate::proxy::clients::{
 };
 use crate::proxy::commands::needs_views;
 use crate::proxy::process::{ClientId, CommandClass};
-use crate::proxy::routing::{Capabilities, Destination, KeyLocation, wants_key_counts};
+use crate::proxy::routing::{Destination, KeyLocation, wants_key_counts};
 
 impl<B: BackendFeatures> Frontend<B> {
     /// Accepts a transaction command, or queues a request in a transaction. Returns `Ok` for an ordinary request.
-    pub(crate) fn handle_multi(
+    pub(super) fn handle_multi(
         &mut self,
         id: ClientId,
         spec: &'static CommandSpec,
@@ -65,21 +65,17 @@ impl<B: BackendFeatures> Frontend<B> {
         Ok(self.send_exec(id, spec, destination))
     }
 
-    fn send_exec(
-        &mut self,
-        id: ClientId,
-        spec: &'static CommandSpec,
-        destination: Option<Destination<B::CrossShard>>,
-    ) -> Acceptance {
-        let transaction = self.router.core.clients[id].session.transaction_mut();
+    fn send_exec(&mut self, id: ClientId, spec: &'static CommandSpec, destination: Option<Destination>) -> Acceptance {
+        let core = &mut self.router.core;
+        let transaction = core.clients[id].session.transaction_mut();
         let is_multi_slot = matches!(destination, Some(Destination::Shard(KeyLocation { is_multi_slot: true, .. })));
         let (is_guarded, may_stray) = (transaction.watches(), transaction.scripts.may_stray);
         let is_of_messages = |spec: &CommandSpec, _: Args<'_>| spec.categories.has(Category::PubSub);
         let has_local = transaction.plan().is_some_and(|plan| !plan.is_shards_alone());
         let has_messages = has_local && transaction.plan().is_some_and(|plan| plan.any_local(is_of_messages));
         let slots = if is_multi_slot { transaction.slots().collect() } else { Vec::new() };
-        if is_multi_slot && self.router.backend.must_wait_for(&mut self.router.core, id, slots.into_iter()) {
-            return self.router.core.clients.postpone(id);
+        if is_multi_slot && self.router.backend.must_wait_for(core, id, slots.into_iter()) {
+            return core.clients.postpone(id);
         }
         let Some(is_deferred) = (if has_local { self.router.defers_exec(id) } else { Some(false) }) else {
             return Acceptance::Later;
@@ -111,11 +107,9 @@ impl<B: BackendFeatures> Frontend<B> {
                 self.answer(parent, NO_REPLIES, None);
                 return Acceptance::Accepted;
             }
-            if plan.any_local(wants_key_counts)
-                && let Some(fan_out) = self.router.backend.key_counter()
-            {
+            if plan.any_local(wants_key_counts) && self.router.backend.can_count_keys() {
                 let parent = self.router.allocate_request(id, spec, 0);
-                self.count_keys_for(fan_out, parent, NO_REPLIES, Some(Box::new(plan)));
+                self.count_keys_for(parent, NO_REPLIES, Some(Box::new(plan)));
                 return Acceptance::Accepted;
             }
             let mut reply = Vec::new();
@@ -147,7 +141,7 @@ impl<B: BackendFeatures> Frontend<B> {
     }
 
     /// Builds the `EXEC` reply from the shard's answer. `keys` holds the key counts for a queued `INFO`.
-    pub(crate) fn merge_locally(
+    pub(super) fn merge_locally(
         &mut self,
         id: ClientId,
         exec: Option<RequestKey>,
@@ -167,13 +161,14 @@ impl<B: BackendFeatures> Frontend<B> {
             skips_next |= !is_muted.get() && !session.starts_request();
         };
         plan.merge(answer, &is_muted, execute, reply);
+        let core = &mut self.router.core;
         if skips_next {
-            self.router.core.clients[id].session.set_replies(Replies::SkipNext);
+            core.clients[id].session.set_replies(Replies::SkipNext);
         }
         if let Some(exec) = exec.filter(|_| was_muted && !is_muted.get()) {
-            self.router.core.requests[exec].delivery.muted = false;
+            core.requests[exec].delivery.muted = false;
         }
-        self.peers.forget_views(self.router.core.clients[id].serial);
+        self.peers.forget_views(core.clients[id].serial);
     }
 
     fn execute_queued(&mut self, id: ClientId, request: &[u8], keys: &DatabaseKeys, out: &mut Vec<u8>) {
@@ -193,7 +188,7 @@ impl<B: BackendFeatures> Frontend<B> {
     }
 
     /// Handles the shard's answer to a deferred transaction.
-    pub(crate) fn deferred_exec_answered(
+    pub(super) fn deferred_exec_answered(
         &mut self,
         key: RequestKey,
         plan: Box<ReplyPlan>,
@@ -205,25 +200,27 @@ impl<B: BackendFeatures> Frontend<B> {
         if is_error(answer) || is_null(answer) || !plan.publishes() {
             return self.finish_deferred_exec(key, &plan, answer);
         }
-        let request = &mut self.router.core.requests[key];
+        let core = &mut self.router.core;
+        let request = &mut core.requests[key];
         request.keep_reply(body, large);
         request.state = State::Scattered;
         request.answer = Answer::Deferred(Deferred::Exec(plan));
-        if self.router.core.clients[id].oldest() == Some(key) {
-            self.router.core.clients.note_publisher(id);
+        if core.clients[id].oldest() == Some(key) {
+            core.clients.note_publisher(id);
         }
     }
 
     fn finish_deferred_exec(&mut self, key: RequestKey, plan: &ReplyPlan, answer: &[u8]) {
-        let id = self.router.core.requests[key].client;
-        self.router.core.clients[id].order.end_deferral();
-        let mut reply = self.router.core.clients.take_buffer();
+        let core = &mut self.router.core;
+        let id = core.requests[key].client;
+        core.clients[id].order.end_deferral();
+        let mut reply = core.clients.take_buffer();
         self.merge_locally(id, Some(key), plan, answer, &DatabaseKeys::default(), &mut reply);
         self.answer_with(key, reply);
     }
 
     /// Sends the messages of a client whose turn has come. This runs at the end of a turn, so that they go together.
-    pub(crate) fn send_deferred(&mut self, id: ClientId) {
+    pub(super) fn send_deferred(&mut self, id: ClientId) {
         for key in self.router.due_messages(id) {
             self.router.core.env.stats().deferred_messages.add(1);
             let request = &mut self.router.core.requests[key];

@@ -10,7 +10,7 @@ use crate::protocol::command::{CommandSpec, by_id};
 use crate::protocol::internal::identity::CancelHow;
 use crate::proxy::clients::{Action, Answer, Client, Hangup, Request, Requests};
 use crate::proxy::process::ClientId;
-use crate::proxy::routing::{Backend, Capability};
+use crate::proxy::routing::Backend;
 
 impl<B: Backend> Client<B> {
     fn is_held_up(&self) -> bool {
@@ -40,7 +40,7 @@ impl<B: Backend> Client<B> {
 impl<B: BackendFeatures> Frontend<B> {
     /// Whether a client may be kept after its socket. A node's own port frees both together.
     fn outlives_socket() -> bool {
-        B::FanOut::SUPPORT.is_some() && !planted::is(Bug::WaitingRequestsDropped)
+        !B::IS_NODE && !planted::is(Bug::WaitingRequestsDropped)
     }
 
     /// Handles EOF from a client. Its requests are still answered, but a blocked client gets no more replies, as in Redis.
@@ -62,17 +62,19 @@ impl<B: BackendFeatures> Frontend<B> {
 
     /// Lets a client's requests finish without anyone to read their replies. Returns `false` if none needs to.
     fn finish_without_client(&mut self, id: ClientId) -> bool {
-        let client = &self.router.core.clients[id];
-        let takes_more = client.has_waiting_requests() && !self.router.backend.has_unsent_grant(&self.router.core, id);
-        if !Self::outlives_socket() || !takes_more && !client.has_unfinished_effects(&self.router.core.requests) {
+        let core = &mut self.router.core;
+        let client = &core.clients[id];
+        let takes_more = client.has_waiting_requests() && !self.router.backend.has_unsent_grant(core, id);
+        if !Self::outlives_socket() || !takes_more && !client.has_unfinished_effects(&core.requests) {
             return false;
         }
         if !takes_more || client.closing {
             self.drop_input(id);
         }
-        self.router.core.clients[id].hangup = Some(Hangup::Broken);
-        self.router.core.clients.revisit(id, self.router.core.env.stats());
-        self.router.backend.abandon_wait(&mut self.router.core, id);
+        let core = &mut self.router.core;
+        core.clients[id].hangup = Some(Hangup::Broken);
+        core.clients.revisit(id, core.env.stats());
+        self.router.backend.abandon_wait(core, id);
         self.deliver_answers();
         true
     }
@@ -91,7 +93,7 @@ impl<B: BackendFeatures> Frontend<B> {
     }
 
     /// Accepts no more requests from a client, and closes it once the others are answered.
-    pub(crate) fn end_input(&mut self, id: ClientId) {
+    pub(super) fn end_input(&mut self, id: ClientId) {
         let Some(client) = self.router.core.clients.get(id) else { return };
         // A lease or lock that was granted in this turn is released.
         let waits = client.blocked.is_some() || self.router.backend.has_unsent_grant(&self.router.core, id);

@@ -47,14 +47,14 @@ impl<B: BackendFeatures> Frontend<B> {
     ) -> ClientId {
         self.router.core.env.stats().connections_taken.add(1);
         self.router.core.env.stats().connections.set(self.client_count() as u64 + 1);
-        session.start_with_order(self.router.core.env.settings().order);
-        let client = Client::new(session, self.router.backend.new_client(), self.router.core.env.now());
+        let core = &mut self.router.core;
+        session.start_with_order(core.env.settings().order);
+        let client = Client::new(session, self.router.backend.new_client(), core.env.now());
 
-        let window = Window::new(self.router.core.env.settings().limits.pipeline_depth_max);
-        let id =
-            self.router.core.clients.insert(client.connected((address, local_address), Codec::new(protocol), window));
+        let window = Window::new(core.env.settings().limits.pipeline_depth_max);
+        let id = core.clients.insert(client.connected((address, local_address), Codec::new(protocol), window));
         if protocol == ClientProtocol::Beanstalk {
-            self.beanstalk.open(id, &self.router.core.env.process().beanstalk);
+            self.beanstalk.open(id, &core.env.process().beanstalk);
         }
         id
     }
@@ -67,13 +67,14 @@ impl<B: BackendFeatures> Frontend<B> {
 
     #[inline]
     fn receive_input(&mut self, id: ClientId, bytes: &[u8]) {
-        let Some(client) = self.router.core.clients.get_mut(id) else { return };
-        self.router.core.env.stats().bytes_in.add(bytes.len() as u64);
+        let core = &mut self.router.core;
+        let Some(client) = core.clients.get_mut(id) else { return };
+        core.env.stats().bytes_in.add(bytes.len() as u64);
         if client.closing {
             return;
         }
         if client.blocked.is_some() {
-            return self.router.core.clients.keep_input(id, bytes);
+            return core.clients.keep_input(id, bytes);
         }
         if client.input.is_empty() {
             // Pipelined requests that wait for a slot's owner all time out from their arrival, not one after another.
@@ -131,21 +132,22 @@ impl<B: BackendFeatures> Frontend<B> {
     }
 
     pub fn client_sent(&mut self, id: ClientId, count: usize) {
-        let Some(client) = self.router.core.clients.get_mut(id) else { return };
-        self.router.core.env.stats().bytes_out.add(count as u64);
+        let core = &mut self.router.core;
+        let Some(client) = core.clients.get_mut(id) else { return };
+        core.env.stats().bytes_out.add(count as u64);
         client.output.advance(count);
-        client.progress = self.router.core.env.now();
+        client.progress = core.env.now();
         if client.output.is_empty() && client.is_answered() {
             let buffer = client.output.take_buffer();
-            self.router.core.clients.recycle(buffer);
+            core.clients.recycle(buffer);
         }
-        self.router.backend.output_sent(&mut self.router.core, id);
-        self.router.core.consider_resuming(id);
+        self.router.backend.output_sent(core, id);
+        core.consider_resuming(id);
         self.close_if_done(id);
     }
 
     /// Enforces the `timeout` parameter. Subscribers and clients that wait for a reply are not idle.
-    pub(crate) fn close_idle_clients(&mut self) {
+    pub(super) fn close_idle_clients(&mut self) {
         let Some(idle_max) = self.router.core.env.server_state().parameters.idle_max() else { return };
         for id in self.router.core.clients.select(|client| client.is_idle(self.router.core.env.now(), idle_max)) {
             let client = &self.router.core.clients[id];
@@ -169,7 +171,7 @@ impl<B: BackendFeatures> Frontend<B> {
     }
 
     /// Closes the clients that other parts of the worker have dismissed.
-    pub fn close_dismissed(&mut self) {
+    pub(super) fn close_dismissed(&mut self) {
         while let Some(id) = self.router.core.clients.next_dismissed() {
             self.close_client(id);
         }
@@ -180,12 +182,13 @@ impl<B: BackendFeatures> Frontend<B> {
         self.router.core.clients.end_waits(id, self.router.core.env.stats());
         self.router.forget_batch(id);
         self.router.forget_run(id);
-        let client = &mut self.router.core.clients[id];
-        self.router.core.guard.forget(client.reference(id));
-        self.router.core.holds.forget(id);
+        let core = &mut self.router.core;
+        let client = &mut core.clients[id];
+        core.guard.forget(client.reference(id));
+        core.holds.forget(id);
         self.sentinel.forget(id);
         self.peers.forget(client.reference(id));
-        self.router.core.transactions.release(client);
+        core.transactions.release(client);
         let input = std::mem::take(&mut client.input);
         let mut next = client.oldest();
         while let Some(request) = next {
@@ -203,13 +206,14 @@ impl<B: BackendFeatures> Frontend<B> {
     }
 
     pub(super) fn forget_with_parts(&mut self, key: RequestKey) {
-        if let Answer::Scatter(scatter) = std::mem::replace(&mut self.router.core.requests[key].answer, Answer::Plain) {
-            scatter.parts.iter().for_each(|part| self.router.backend.forget_request(&mut self.router.core, *part));
+        let core = &mut self.router.core;
+        if let Answer::Scatter(scatter) = std::mem::replace(&mut core.requests[key].answer, Answer::Plain) {
+            scatter.parts.iter().for_each(|part| self.router.backend.forget_request(core, *part));
         }
-        self.router.backend.forget_request(&mut self.router.core, key);
+        self.router.backend.forget_request(core, key);
     }
 
-    pub(crate) fn resume_client(&mut self, id: ClientId) {
+    pub(super) fn resume_client(&mut self, id: ClientId) {
         let client = &mut self.router.core.clients[id];
         client.is_blocked_unrouted = false;
         client.draining &= !client.reads_ahead();
@@ -282,13 +286,13 @@ impl<B: BackendFeatures> Frontend<B> {
     /// Accepts the requests at the start of `buffer`. Returns the number of bytes consumed.
     fn parse_requests(&mut self, id: ClientId, buffer: &[u8], shared: Option<&Bytes>) -> usize {
         let Parsing { mut spans, mut scratch } = std::mem::take(&mut self.parsing);
-        let limits = self.router.core.env.settings().request_limits;
-        let needs_login = self.router.core.guard.users().needs_login
-            || self.router.core.clients[id].session.role() == PortRole::Sentinel;
-        let requests_before = self.router.core.env.stats().requests.get();
+        let core = &mut self.router.core;
+        let limits = core.env.settings().request_limits;
+        let needs_login = core.guard.users().needs_login || core.clients[id].session.role() == PortRole::Sentinel;
+        let requests_before = core.env.stats().requests.get();
         let (mut parsed, mut is_late) = (0, false);
         let mut is_measured = false;
-        B::begin_intake(&mut self.router.core.clients[id].backend);
+        B::begin_intake(&mut core.clients[id].backend);
         self.router.begin_ordering(id);
         while parsed < buffer.len() {
             let client = &self.router.core.clients[id];
@@ -364,21 +368,18 @@ impl<B: BackendFeatures> Frontend<B> {
             }
         }
         self.parsing = Parsing { spans, scratch };
-        if self.router.core.guard.has_users()
-            && let Some(client) = self.router.core.clients.get_mut(id)
+        let core = &mut self.router.core;
+        if core.guard.has_users()
+            && let Some(client) = core.clients.get_mut(id)
         {
-            count_for_user(
-                &mut client.session,
-                self.router.core.env.stats(),
-                self.router.core.env.stats().requests.get() - requests_before,
-            );
+            count_for_user(&mut client.session, core.env.stats(), core.env.stats().requests.get() - requests_before);
         }
         if is_late {
-            self.router.core.note_hold(id);
-            keep_turn(&mut self.router.core.clients[id], self.router.core.env.now());
-            self.router.core.clients.stall(id, self.router.core.env.stats());
+            core.note_hold(id);
+            keep_turn(&mut core.clients[id], core.env.now());
+            core.clients.stall(id, core.env.stats());
         } else if B::RETRIES {
-            self.router.core.clients[id].stop_waiting();
+            core.clients[id].stop_waiting();
         }
         self.router.end_ordering(id, parsed > 0);
         self.router.backend.end_intake(&mut self.router.core, id);
@@ -387,7 +388,7 @@ impl<B: BackendFeatures> Frontend<B> {
     }
 
     /// Resumes a client's input by calling `take`, which returns the bytes consumed. The first request may be one that was held.
-    pub(crate) fn retry_held(&mut self, id: ClientId, take: impl FnOnce(&mut Self) -> usize) -> usize {
+    fn retry_held(&mut self, id: ClientId, take: impl FnOnce(&mut Self) -> usize) -> usize {
         let Some(hold) = self.router.core.holds.begin_retry(
             id,
             self.router.core.env.now(),

@@ -23,7 +23,7 @@ use crate::proxy::features::{Messages, caller_info};
 use crate::proxy::process::{
     ClientId, ClientRef, ClientView, INTERNAL_CLIENT, Process, ServerStats, WaitedFor, WorkerMemory,
 };
-use crate::proxy::routing::{Backend, Capability, FanOut, Scatter};
+use crate::proxy::routing::{Backend, Scatter};
 use crate::topology::config::UserList;
 use crate::topology::gates::MESSAGES_FROM;
 use crate::topology::{DATABASE_NUMBERS, Level};
@@ -85,7 +85,7 @@ impl<B: Backend> ProcessInfo for ProcessView<'_, B> {
     }
 
     fn is_node(&self) -> bool {
-        B::FanOut::SUPPORT.is_none()
+        B::IS_NODE
     }
 
     fn rooms(&self) -> Vec<crate::protocol::reports::room::NodeRoom> {
@@ -114,7 +114,7 @@ impl<B: BackendFeatures> Frontend<B> {
     }
 
     /// Answers a connection command.
-    pub(crate) fn answer_locally(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) {
+    pub(super) fn answer_locally(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) {
         let mut reply = self.router.core.clients.take_buffer();
         let action = self.execute_locally(id, spec, args, DatabaseKeys::default(), &mut reply);
         self.peers.forget_views(self.router.core.clients[id].serial);
@@ -135,7 +135,7 @@ impl<B: BackendFeatures> Frontend<B> {
     }
 
     /// Answers a connection command that was queued in a transaction.
-    pub(crate) fn answer_queued(
+    pub(super) fn answer_queued(
         &mut self,
         id: ClientId,
         spec: &'static CommandSpec,
@@ -161,9 +161,9 @@ impl<B: BackendFeatures> Frontend<B> {
         keys: DatabaseKeys,
         out: &mut Vec<u8>,
     ) -> ConnectionAction {
-        self.router.core.guard.audit_command(&self.router.core.clients[id], spec);
-        let clients =
-            if needs_views(spec, args) { self.peers.all_views(&self.router.core, id, args) } else { Vec::new() };
+        let core = &mut self.router.core;
+        core.guard.audit_command(&core.clients[id], spec);
+        let clients = if needs_views(spec, args) { self.peers.all_views(core, id, args) } else { Vec::new() };
         let start = out.len();
         let action = self.execute_command(id, spec, args, (clients, keys), out);
         if action == ConnectionAction::Messages
@@ -171,20 +171,15 @@ impl<B: BackendFeatures> Frontend<B> {
         {
             messages.execute(&mut self.router, id, spec, args, out);
         }
+        let core = &mut self.router.core;
         // The command may have changed the threshold. Its own duration is below the clock's resolution.
-        self.router.core.env.refresh(self.router.core.env.now());
-        if self.router.core.env.slow_from() == Some(Duration::ZERO) && !is_secret(spec, args) {
-            log_slow(
-                &self.router.core.clients[id],
-                args,
-                Duration::ZERO,
-                (WaitedFor::Proxy, None),
-                &self.router.core.env,
-            );
+        core.env.refresh(core.env.now());
+        if core.env.slow_from() == Some(Duration::ZERO) && !is_secret(spec, args) {
+            log_slow(&core.clients[id], args, Duration::ZERO, (WaitedFor::Proxy, None), &core.env);
         }
         let bytes = [args.bytes().len(), out.len().saturating_sub(start)];
-        if bytes[0].max(bytes[1]) >= self.router.core.env.large_from() && !is_secret(spec, args) {
-            log_large(&self.router.core.clients[id], args, bytes, &self.router.core.env);
+        if bytes[0].max(bytes[1]) >= core.env.large_from() && !is_secret(spec, args) {
+            log_large(&core.clients[id], args, bytes, &core.env);
         }
         action
     }
@@ -197,57 +192,53 @@ impl<B: BackendFeatures> Frontend<B> {
         (clients, keys): (Vec<ClientView>, DatabaseKeys),
         out: &mut Vec<u8>,
     ) -> ConnectionAction {
-        let wall = self.router.core.env.wall();
+        let core = &mut self.router.core;
+        let wall = core.env.wall();
         let process_info = ProcessView {
-            process: self.router.core.env.process(),
+            process: core.env.process(),
             backend: &self.router.backend,
             messages: self.features.messages().map(|it| &*it),
-            memory: &self.router.core.memory,
+            memory: &core.memory,
             caller: id,
-            now: self.router.core.env.now(),
+            now: core.env.now(),
             keys,
             clients,
         };
-        let client = &mut self.router.core.clients[id];
+        let client = &mut core.clients[id];
         let connection_info = caller_info(client, args);
         let context = Context {
-            server_state: self.router.core.env.server_state(),
+            server_state: core.env.server_state(),
             process_info: &process_info,
-            users: self.router.core.guard.users(),
-            access: &self.router.core.env.process().access,
+            users: core.guard.users(),
+            access: &core.env.process().access,
             connection_info: &connection_info,
-            now: self.router.core.env.now(),
+            now: core.env.now(),
             wall,
         };
         answer(spec, args, &mut client.session, &context, out)
     }
 
     fn apply_action(&mut self, id: ClientId, action: ConnectionAction) {
+        let core = &mut self.router.core;
         match action {
             ConnectionAction::None | ConnectionAction::Messages => {}
-            ConnectionAction::Close => self.router.core.clients.close_after_replies(id),
+            ConnectionAction::Close => core.clients.close_after_replies(id),
             ConnectionAction::Kill(ids) => {
-                if ids.contains(&self.router.core.clients[id].serial) {
-                    self.router.core.clients.close_after_replies(id);
+                if ids.contains(&core.clients[id].serial) {
+                    core.clients.close_after_replies(id);
                 }
-                self.router.core.actions.push(Action::Kill(ids));
+                core.actions.push(Action::Kill(ids));
             }
-            ConnectionAction::Pause { until, writes_only } => {
-                self.router.core.actions.push(Action::Pause(until, writes_only))
-            }
+            ConnectionAction::Pause { until, writes_only } => core.actions.push(Action::Pause(until, writes_only)),
             ConnectionAction::Unblock { id: serial, how } => {
-                self.router.core.actions.push(Action::Unblock(Unblock::new(serial, how)))
+                core.actions.push(Action::Unblock(Unblock::new(serial, how)))
             }
             ConnectionAction::LoginFailed(incident) => {
-                self.router.core.guard.login_failed(id, &self.router.core.clients[id], incident, &self.router.core.env)
+                core.guard.login_failed(id, &core.clients[id], incident, &core.env)
             }
-            ConnectionAction::Monitor => {
-                self.monitors.add(id, &mut self.router.core.clients, self.router.core.env.server_state())
-            }
-            ConnectionAction::Unpause => {
-                self.router.core.actions.push(Action::Pause(self.router.core.env.now(), false))
-            }
-            ConnectionAction::ResetStatistics => self.router.core.env.process().reset_statistics(),
+            ConnectionAction::Monitor => self.monitors.add(id, &mut core.clients, core.env.server_state()),
+            ConnectionAction::Unpause => core.actions.push(Action::Pause(core.env.now(), false)),
+            ConnectionAction::ResetStatistics => core.env.process().reset_statistics(),
         }
     }
 
@@ -264,24 +255,18 @@ impl<B: BackendFeatures> Frontend<B> {
 
     /// Fetches the shards' key counts for a request. `bytes` is the `INFO` request, or the shard's reply to the transaction that contains
     /// it.
-    pub(crate) fn count_keys_for(
-        &mut self,
-        fan_out: B::FanOut,
-        parent: RequestKey,
-        bytes: &[u8],
-        queued_in: Option<Box<ReplyPlan>>,
-    ) {
+    pub(super) fn count_keys_for(&mut self, parent: RequestKey, bytes: &[u8], queued_in: Option<Box<ReplyPlan>>) {
         let info = lookup(b"info").expect("INFO is a command");
         let scatter = Scatter { info: true, queued_in, ..Scatter::new(Merge::Sum, false) };
         let request = &mut self.router.core.requests[parent];
         request.keep_reply(bytes, None);
         (request.state, request.answer) = (State::Scattered, Answer::Scatter(Box::new(scatter)));
         self.router.core.await_answer(parent);
-        fan_out.ask_all(&mut self.router, parent, info, &request_of(&[b"INFO", b"keyspace"]));
+        self.features.count_keys(&mut self.router, parent, info, &request_of(&[b"INFO", b"keyspace"]));
     }
 
     /// Writes the reply, with the key counts that the shards could provide.
-    pub(crate) fn finish_info(
+    pub(super) fn finish_info(
         &mut self,
         parent: RequestKey,
         queued_in: Option<&ReplyPlan>,
@@ -301,8 +286,9 @@ impl<B: BackendFeatures> Frontend<B> {
 
     /// Gives this worker's monitors what a worker has posted by [`Action::ShowMonitors`](crate::proxy::frontend::Action::ShowMonitors).
     pub fn show_monitors(&mut self, lines: &Bytes) {
-        let monitors = self.monitors.prune(&mut self.router.core.clients, self.router.core.env.server_state()).to_vec();
-        monitors.into_iter().for_each(|monitor| self.router.core.push_in_order(monitor.id, lines, None));
+        let core = &mut self.router.core;
+        let monitors = self.monitors.prune(&mut core.clients, core.env.server_state()).to_vec();
+        monitors.into_iter().for_each(|monitor| core.push_in_order(monitor.id, lines, None));
     }
 
     /// Passes on an invalidation that a worker has sent by [`Action::Redirect`].
@@ -328,24 +314,13 @@ impl<B: BackendFeatures> Frontend<B> {
 
     /// Switches to the users of this file version. `read` returns them, or `None` if they cannot be parsed.
     pub fn follow_users(&mut self, version: u64, read: impl FnOnce() -> Option<UserList>) {
-        if !self.router.core.guard.adopt(
-            version,
-            &self.router.core.env.process().access,
-            read,
-            &mut self.router.core.clients,
-        ) {
+        let core = &mut self.router.core;
+        if !core.guard.adopt(version, &core.env.process().access, read, &mut core.clients) {
             return;
         }
-        let ousted: Vec<ClientId> = self
-            .router
-            .core
-            .clients
-            .select(|_| true)
-            .into_iter()
-            .filter(|id| {
-                !self.router.reseat(*id, |rights| self.features.messages().is_none_or(|it| it.may_listen(*id, rights)))
-            })
-            .collect();
+        let mut ousted = core.clients.select(|_| true);
+        let messages = self.features.messages().map(|it| &*it);
+        ousted.retain(|&id| !self.router.reseat(id, |rights| messages.is_none_or(|it| it.may_listen(id, rights))));
         if !ousted.is_empty() {
             tracing::info!(target: AUDIT, version, connections = ousted.len(), "connections closed because the user configuration no longer allows them");
         }

@@ -28,7 +28,7 @@ const BINARY_NOT_SUPPORTED: u16 = 0x83;
 impl<B: BackendFeatures> Frontend<B> {
     /// Accepts the request at the start of `input`. Returns its length, 0 if it is incomplete, or `None` if it must wait.
     #[inline(never)]
-    pub(crate) fn handle_memcached(
+    pub(super) fn handle_memcached(
         &mut self,
         id: ClientId,
         parser: &mut MemcachedParser,
@@ -55,10 +55,11 @@ impl<B: BackendFeatures> Frontend<B> {
 
     /// Such clients hide the error from their users, and reconnect for each request.
     fn log_binary_client(&self, id: ClientId) {
-        let minute = self.router.core.env.wall().get() / 60_000;
-        if self.router.core.env.process().memcached.binary_logged_minute.swap(minute, Relaxed) != minute {
+        let core = &self.router.core;
+        let minute = core.env.wall().get() / 60_000;
+        if core.env.process().memcached.binary_logged_minute.swap(minute, Relaxed) != minute {
             tracing::warn!(
-                client = self.router.core.clients[id].address(),
+                client = core.clients[id].address(),
                 "a client uses memcached's binary protocol, which is not supported: switch it to the text or meta protocol \
                  (Dalli: `protocol: :meta`; PHP sessions: `memcached.sess_binary_protocol=0`)"
             );
@@ -131,15 +132,16 @@ impl<B: BackendFeatures> Frontend<B> {
         if let Err(acceptance) = self.router.authorize(id, spec, args) {
             return acceptance;
         }
-        self.router.core.env.process().memcached.flush_due_ms.store(due_ms, Relaxed);
-        if self.router.core.clients[id].session.starts_request() {
-            self.router.core.put_locally(id, |out| lines::put(out, "OK"));
+        let core = &mut self.router.core;
+        core.env.process().memcached.flush_due_ms.store(due_ms, Relaxed);
+        if core.clients[id].session.starts_request() {
+            core.put_locally(id, |out| lines::put(out, "OK"));
         }
         Acceptance::Accepted
     }
 
     /// Executes a delayed `flush_all` that is due, unless another worker claims it first.
-    pub(crate) fn flush_if_due(&mut self) {
+    pub(super) fn flush_if_due(&mut self) {
         let due_ms = self.router.core.env.process().memcached.flush_due_ms.load(Relaxed);
         let exchange = |it: &Self, from, to| {
             it.core().env.process().memcached.flush_due_ms.compare_exchange(from, to, Relaxed, Relaxed)
@@ -150,11 +152,7 @@ impl<B: BackendFeatures> Frontend<B> {
         let (bytes, mut spans) = (request_of(&[b"FLUSHDB"]), Vec::new());
         let (spec, args) = command_of(&bytes, &mut spans).expect("FLUSHDB is a command");
         self.router.core.clients[INTERNAL_CLIENT].session.skip_next_reply(true);
-        if self
-            .router
-            .core
-            .pause
-            .holds_request(self.router.core.env.now(), spec, || &self.router.core.clients[INTERNAL_CLIENT].session)
+        if self.router.core.is_paused(INTERNAL_CLIENT, spec)
             || self.handle_ordinary(INTERNAL_CLIENT, spec, args, None) == Acceptance::Later
         {
             // Put it back for the next scan. This fails if a newer one has arrived in the meantime.
@@ -167,7 +165,7 @@ impl<B: BackendFeatures> Frontend<B> {
 
     /// Translates an answer for a memcached client, records its latency, and delivers it.
     #[inline(never)]
-    pub(crate) fn deliver_to_memcached(&mut self, key: RequestKey, took: Option<Duration>, reply: &[u8]) {
+    pub(super) fn deliver_to_memcached(&mut self, key: RequestKey, took: Option<Duration>, reply: &[u8]) {
         let (command, mut text) = (self.router.core.requests[key].command, self.router.core.clients.take_buffer());
         let (found, missed) = if command.id() == CommandId::McMg && reply.starts_with(b"*") {
             if self.send_to_win(key, reply, &mut text) {
@@ -177,38 +175,34 @@ impl<B: BackendFeatures> Frontend<B> {
         } else {
             translate(command.id(), reply, &mut text)
         };
-        self.router.core.env.stats().command_stats.answered_with(command, took, reply, (found, missed));
-        self.router.core.env.stats().memcached_hits.add(found);
-        self.router.core.env.stats().memcached_misses.add(missed);
-        self.router.core.pass_on_text(key, text);
+        let core = &mut self.router.core;
+        core.env.stats().command_stats.answered_with(command, took, reply, (found, missed));
+        core.env.stats().memcached_hits.add(found);
+        core.env.stats().memcached_misses.add(missed);
+        core.pass_on_text(key, text);
     }
 
     /// Handles an `mg` whose key needs to be recached. Its answer is the write that decides which client wins that job, and is sent in its
     /// place. A client that may not write now gets the value that was read, in `text`, and leaves the recaching to others.
     #[cold]
     fn send_to_win(&mut self, key: RequestKey, write: &[u8], text: &mut Vec<u8>) -> bool {
-        let (client, slot, mut spans) =
-            (self.router.core.requests[key].client, self.router.core.requests[key].slot, Vec::new());
+        let core = &mut self.router.core;
+        let (client, slot, mut spans) = (core.requests[key].client, core.requests[key].slot, Vec::new());
         let Some((spec, args)) = command_of(write, &mut spans).filter(|(spec, _)| spec.id == CommandId::McWin) else {
             translate_error(errors::UNEXPECTED_REPLY, text);
             return false;
         };
         let location = slot.and_then(|slot| self.router.backend.locate_slot(slot));
-        let Some(location) = location.filter(|_| {
-            has_rights(&self.router.core.clients[client].session, spec, args)
-                && !self
-                    .router
-                    .core
-                    .pause
-                    .holds_request(self.router.core.env.now(), spec, || &self.router.core.clients[client].session)
-        }) else {
+        let Some(location) =
+            location.filter(|_| has_rights(&core.clients[client].session, spec, args) && !core.is_paused(client, spec))
+        else {
             let (before, behind) = around_marks(args.get(4));
             [before, args.get(3), behind].iter().for_each(|part| text.extend_from_slice(part));
             return false;
         };
-        let request = self.router.core.requests.restart(key);
+        let request = core.requests.restart(key);
         (request.write, request.class, request.large) = (true, CommandClass::Write, None);
-        request.deadline.allow(request.accepted_at, self.router.core.env.settings().limits.timeout(write.len()));
+        request.deadline.allow(request.accepted_at, core.env.settings().limits.timeout(write.len()));
         request.fill_with(write.to_vec());
         self.router.enqueue(key, location);
         true

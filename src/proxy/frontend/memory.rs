@@ -1,4 +1,4 @@
-//! Keeps a worker's clients within the [memory](crate::proxy::process::limits::memory) of their process (docs/internals/memory.md).
+//! Keeps a worker's clients within the [memory](crate::proxy::process::limits::memory) of their process (docs/internals/containers.md).
 //!
 //! Invariant: a client that holds no more than an equal part is neither held back nor closed, so one that stalls harms no other.
 
@@ -72,7 +72,7 @@ impl<B: BackendFeatures> Frontend<B> {
 
     /// Measures what the clients hold, and decides which of them continue. Any that it closes stay until the turn settles.
     #[cold]
-    pub(crate) fn review_memory(&mut self) {
+    pub(super) fn review_memory(&mut self) {
         let was_tight = self.router.core.memory.part_bytes().is_some();
         let feature_bytes = self.features.messages().map_or(0, |it| it.listener_bytes());
         self.router.core.memory.set_listener_bytes(self.router.backend.listener_bytes() + feature_bytes);
@@ -85,14 +85,14 @@ impl<B: BackendFeatures> Frontend<B> {
                 }
             }
         }
-        let cursor_bytes =
-            self.router.core.env.server_state().cursors.bytes() / self.router.core.env.settings().workers.max(1);
-        self.router.core.memory.publish(
+        let core = &mut self.router.core;
+        let cursor_bytes = core.env.server_state().cursors.bytes() / core.env.settings().workers.max(1);
+        core.memory.publish(
             cursor_bytes + holders.iter().map(|(_, bytes)| bytes).sum::<usize>(),
             holders.len(),
-            self.router.core.env.now(),
+            core.env.now(),
         );
-        let part_bytes = self.router.core.memory.part_bytes().unwrap_or(usize::MAX);
+        let part_bytes = core.memory.part_bytes().unwrap_or(usize::MAX);
         holders.retain(|&(id, bytes)| {
             if !was_tight {
                 self.router.core.clients[id].heard = self.router.core.env.now();
@@ -196,14 +196,15 @@ impl<B: BackendFeatures> Frontend<B> {
     }
 
     fn set_memory_turn(&mut self, id: ClientId, turn: MemoryTurn) {
-        let client = &mut self.router.core.clients[id];
+        let core = &mut self.router.core;
+        let client = &mut core.clients[id];
         let was_waiting = std::mem::replace(&mut client.memory_turn, turn) == MemoryTurn::Waiting;
         if turn != MemoryTurn::Waiting && was_waiting {
-            client.heard = self.router.core.env.now();
-            self.router.backend.output_sent(&mut self.router.core, id);
-            self.router.core.consider_resuming(id);
+            client.heard = core.env.now();
+            self.router.backend.output_sent(core, id);
+            core.consider_resuming(id);
         } else if turn == MemoryTurn::Waiting && !client.stalled && client.blocked.is_none() {
-            self.router.core.clients.stall(id, self.router.core.env.stats());
+            core.clients.stall(id, core.env.stats());
         }
     }
 

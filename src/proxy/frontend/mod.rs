@@ -149,12 +149,12 @@ impl<B: BackendFeatures> Frontend<B> {
     }
 
     pub fn tick_rate(&self) -> TickRate {
-        if self.router.core.clients.has_postponed() || self.peers.holds_execs() || self.router.core.memory.has_waiters()
-        {
+        let core = &self.router.core;
+        if core.clients.has_postponed() || self.peers.holds_execs() || core.memory.has_waiters() {
             return TickRate::Fast;
         }
-        match self.router.backend.tick_rate(&self.router.core).min(self.features.tick_rate()) {
-            TickRate::Idle if self.router.core.guard.throttles_any() => TickRate::Normal,
+        match self.router.backend.tick_rate(core).min(self.features.tick_rate()) {
+            TickRate::Idle if core.guard.throttles_any() => TickRate::Normal,
             rate => rate,
         }
     }
@@ -190,7 +190,8 @@ impl<B: BackendFeatures> Frontend<B> {
         self.deliver_answers();
         self.features.tick(&mut self.router);
         self.deliver_answers();
-        self.router.core.guard.tick(&mut self.router.core.clients, &self.router.core.env.process().access, now);
+        let core = &mut self.router.core;
+        core.guard.tick(&mut core.clients, &core.env.process().access, now);
         if now >= self.next_deadline_scan {
             self.next_deadline_scan = now + DEADLINE_SCAN;
             self.router.backend.expire(&mut self.router.core);

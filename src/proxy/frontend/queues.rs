@@ -10,7 +10,7 @@ use crate::protocol::queue_parts::{PartRequests, SEVERAL_PARTS, put_option, to_p
 use crate::protocol::resp::request::{Args, Span, parse_array, second_argument};
 use crate::proxy::clients::{Acceptance, KEPT_BYTES_MAX, Misplaced, State};
 use crate::proxy::process::ClientId;
-use crate::proxy::routing::{Capabilities, Scatter};
+use crate::proxy::routing::Scatter;
 
 const ONLY_BEANSTALK: &str = "ERR this command is internal to the port for clients of beanstalkd";
 const IN_MULTI: &str = "ERR TASK.TAKE cannot be ATTACHED in a transaction: send it outside MULTI";
@@ -18,7 +18,7 @@ const UNKNOWN_ZONE: &str = "ERR unknown time zone: its name is like Europe/Berli
 
 impl<B: BackendFeatures> Frontend<B> {
     /// Accepts a task queue command.
-    pub fn handle_task(
+    pub(super) fn handle_task(
         &mut self,
         id: ClientId,
         spec: &'static CommandSpec,
@@ -41,19 +41,19 @@ impl<B: BackendFeatures> Frontend<B> {
                 self.route_queue_command(id, spec, handling, args, None)
             }
         };
+        let core = &mut self.router.core;
         // A command that is queued in a transaction or refused has only a reply.
-        let sent = self.router.core.clients[id]
-            .newest()
-            .filter(|key| Some(*key) != before && self.router.core.requests[*key].state != State::Ready);
+        let sent =
+            core.clients[id].newest().filter(|key| Some(*key) != before && core.requests[*key].state != State::Ready);
         if let Some(key) = sent {
-            self.tasks.accepted(&mut self.router.core, key, args, attaches);
+            self.tasks.accepted(core, key, args, attaches);
         }
         acceptance
     }
 
     /// Accepts the beanstalkd request at the start of `input`. Returns its length, 0 if it is incomplete, or `None` if it must wait.
     #[inline(never)]
-    pub fn handle_beanstalk(
+    pub(super) fn handle_beanstalk(
         &mut self,
         id: ClientId,
         input: &[u8],
@@ -78,7 +78,7 @@ impl<B: BackendFeatures> Frontend<B> {
     }
 
     /// Routes a task queue command, inside or outside a transaction.
-    pub(crate) fn route_queue_command(
+    fn route_queue_command(
         &mut self,
         id: ClientId,
         spec: &'static CommandSpec,
@@ -98,12 +98,9 @@ impl<B: BackendFeatures> Frontend<B> {
         {
             return self.router.refuse_known(id, UNKNOWN_ZONE);
         }
-        let chance = || {
-            xxhash_rust::xxh3::xxh3_64_with_seed(
-                &self.router.core.env.stats().requests.get().to_le_bytes(),
-                self.router.core.env.settings().seed,
-            )
-        };
+        let env = &self.router.core.env;
+        let chance =
+            || xxhash_rust::xxh3::xxh3_64_with_seed(&env.stats().requests.get().to_le_bytes(), env.settings().seed);
         let parts = match to_parts(args, chance) {
             Ok(Some(parts)) => parts,
             Ok(None) => return self.handle_single_queue(id, spec, args, large),

@@ -132,6 +132,16 @@ impl FeatureSet<RaftShards> for RaftFeatures {
         (!goes_on).then(|| router.finish_parts(parent))
     }
 
+    fn count_keys(
+        &mut self,
+        router: &mut Router<RaftShards>,
+        parent: RequestKey,
+        spec: &'static CommandSpec,
+        command: &[u8],
+    ) {
+        router.count_keys(parent, spec, command);
+    }
+
     #[inline]
     fn messages(&mut self) -> Option<&mut dyn Messages<RaftShards>> {
         Some(&mut *self.pubsub)
@@ -215,7 +225,7 @@ impl Frontend<RaftShards> {
     }
 
     /// Tells all nodes and cluster clients that this proxy is shutting down on request.
-    pub(in crate::proxy) fn tell_end(&mut self) {
+    pub fn tell_end(&mut self) {
         self.router.backend.nodes.announce_shutdown(&self.router.core.env);
         self.features.discovery.announce_drain(&mut self.router);
     }
@@ -298,9 +308,10 @@ impl Frontend<RaftShards> {
 
     fn receive_fragment(&mut self, node: NodeIndex, frame: RawFrame<'_>) -> Result<(), LinkError> {
         let link = &mut self.router.backend.nodes.links[node];
-        link.flow.note_received(self.router.core.env.now());
-        let assembled = link.reader.gather(frame, self.router.core.env.settings().limits.reply_bytes_max)?;
-        self.router.backend.review_arriving_reply(&mut self.router.core, node);
+        let core = &mut self.router.core;
+        link.flow.note_received(core.env.now());
+        let assembled = link.reader.gather(frame, core.env.settings().limits.reply_bytes_max)?;
+        self.router.backend.review_arriving_reply(core, node);
         let Some(assembled) = assembled else { return Ok(()) };
         if let Some(bytes) = self.router.backend.nodes.links[node].reader.take_skipped() {
             self.receive_skipped_reply(node, ReplyHead::decode(&assembled)?.0, bytes);
@@ -355,7 +366,7 @@ impl Frontend<RaftShards> {
     }
 
     /// Takes a shard's reply from its node to its client.
-    pub(crate) fn receive_reply(&mut self, node: NodeIndex, head: ReplyHead, body: &[u8], large: Option<Bytes>) {
+    fn receive_reply(&mut self, node: NodeIndex, head: ReplyHead, body: &[u8], large: Option<Bytes>) {
         let Some(key) = self.router.backend.find_in_flight(&mut self.router.core, node, head.id, body.len()) else {
             return;
         };
@@ -401,7 +412,7 @@ impl Frontend<RaftShards> {
     }
 
     /// Handles the end of a reply that was not kept.
-    pub(crate) fn receive_skipped_reply(&mut self, node: NodeIndex, head: ReplyHead, bytes: usize) {
+    fn receive_skipped_reply(&mut self, node: NodeIndex, head: ReplyHead, bytes: usize) {
         if let Some(key) = self.router.backend.find_in_flight(&mut self.router.core, node, head.id, bytes) {
             let room = room_for(&mut self.router.core, key, bytes, Recourse::Lost);
             self.drop_reply(key, head, bytes, room);

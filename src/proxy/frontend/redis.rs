@@ -61,6 +61,17 @@ impl FeatureSet<RedisShards> for () {
     fn gather(&mut self, router: &mut Router<RedisShards>, parent: RequestKey) -> Option<Merged> {
         (!router.continue_scan(parent)).then(|| router.merge_parts(parent, |_| true))
     }
+
+    fn count_keys(
+        &mut self,
+        router: &mut Router<RedisShards>,
+        parent: RequestKey,
+        spec: &'static CommandSpec,
+        command: &[u8],
+    ) {
+        router.ask_shards(parent, spec, command);
+        router.backend.hurry_parts(&mut router.core, parent);
+    }
 }
 
 impl Frontend<RedisShards> {

@@ -15,12 +15,12 @@ use crate::protocol::script::{split_keys_read, split_trace};
 use crate::proxy::clients::{Answer, ClientProtocol, RequestKey, State};
 use crate::proxy::features::show_trace;
 use crate::proxy::process::{COPY_BYTES_MAX, CommandClass};
-use crate::proxy::routing::{Capabilities, Capability, Merged, wants_key_counts};
+use crate::proxy::routing::{Merged, wants_key_counts};
 
 impl<B: BackendFeatures> Frontend<B> {
     /// Handles the answer to a request. The request must no longer be in any queue.
     #[inline]
-    pub fn answer(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
+    pub(super) fn answer(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         debug_assert!(
             !matches!(self.router.core.requests[key].state, State::Free | State::Ready),
             "a request is answered once"
@@ -56,7 +56,7 @@ impl<B: BackendFeatures> Frontend<B> {
 
     /// Delivers the answers that were made below the frontend.
     #[inline]
-    pub fn deliver_answers(&mut self) {
+    pub(super) fn deliver_answers(&mut self) {
         if self.router.core.has_answers() {
             self.deliver_listed();
         }
@@ -107,8 +107,8 @@ impl<B: BackendFeatures> Frontend<B> {
     fn answer_specially(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         let client_id = self.router.core.requests[key].client;
         let answer = large.as_deref().unwrap_or(body);
-        if let Some(cross_shard) = B::CrossShard::SUPPORT.filter(|_| answer == NEEDS_LOCKS) {
-            return self.router.send_under_locks(cross_shard, key);
+        if B::COORDINATES && answer == NEEDS_LOCKS {
+            return self.router.send_under_locks(key);
         }
         if matches!(self.router.core.requests[key].answer, Answer::Script(_) | Answer::Exec(_))
             && let Some((keys, rest)) = split_keys_read(answer)
@@ -138,11 +138,8 @@ impl<B: BackendFeatures> Frontend<B> {
                     self.router.core.requests[key].answer = Answer::Exec(plan);
                     return;
                 }
-                if !is_aborted
-                    && plan.any_local(wants_key_counts)
-                    && let Some(fan_out) = self.router.backend.key_counter()
-                {
-                    return self.count_keys_for(fan_out, key, answer, Some(plan));
+                if !is_aborted && plan.any_local(wants_key_counts) && self.router.backend.can_count_keys() {
+                    return self.count_keys_for(key, answer, Some(plan));
                 }
                 self.merge_locally(client_id, Some(key), &plan, answer, &DatabaseKeys::default(), &mut reply);
             }
@@ -180,7 +177,7 @@ impl<B: BackendFeatures> Frontend<B> {
     }
 
     /// Answers a request with a reply that the proxy built.
-    pub fn answer_with(&mut self, key: RequestKey, reply: Vec<u8>) {
+    pub(super) fn answer_with(&mut self, key: RequestKey, reply: Vec<u8>) {
         if let Some(messages) = self.features.messages().filter(|it| it.has_blanks()) {
             return messages.hold_reply(&mut self.router, key, reply);
         }
@@ -206,14 +203,14 @@ impl<B: BackendFeatures> Frontend<B> {
     /// Records an answer's statistics, translates it to the client's protocol, and delivers it in order.
     #[inline]
     fn deliver(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
-        let request = &self.router.core.requests[key];
+        let core = &mut self.router.core;
+        let request = &core.requests[key];
         // Time spent blocked does not count as latency.
-        let took =
-            (request.class != CommandClass::Blocking).then(|| self.router.core.env.now().since(request.accepted_at));
+        let took = (request.class != CommandClass::Blocking).then(|| core.env.now().since(request.accepted_at));
         let (id, command) = (request.client, request.command);
         let reply = large.as_deref().unwrap_or(body);
         if request.delivery.changes_attached_tasks {
-            self.tasks.on_reply(&mut self.router.core, key, reply);
+            self.tasks.on_reply(core, key, reply);
         }
         if is_error(reply)
             && let Some(instead) = self.router.review_error(key, reply)
@@ -231,11 +228,12 @@ impl<B: BackendFeatures> Frontend<B> {
     }
 
     /// Raises the output limit of clients that are not reading their replies, and disconnects those that never do.
-    pub(crate) fn watch_readers(&mut self) {
-        let readers = self.router.core.backpressure.scan_readers(&self.router.core.clients, self.router.core.env.now());
+    pub(super) fn watch_readers(&mut self) {
+        let core = &mut self.router.core;
+        let readers = core.backpressure.scan_readers(&core.clients, core.env.now());
         for id in readers.full {
-            self.router.backend.output_sent(&mut self.router.core, id);
-            self.router.core.consider_resuming(id);
+            self.router.backend.output_sent(core, id);
+            core.consider_resuming(id);
         }
         for id in readers.late {
             let client = &self.router.core.clients[id];

@@ -13,7 +13,7 @@ use crate::proxy::clients::{Acceptance, PortRole, count_sample, is_secret, log_s
 use crate::proxy::commands::needs_views;
 use crate::proxy::features::{close_unready_sentinel, is_discovery, show_request};
 use crate::proxy::process::ClientId;
-use crate::proxy::routing::{Capabilities, wants_key_counts};
+use crate::proxy::routing::wants_key_counts;
 
 impl<B: BackendFeatures> Frontend<B> {
     #[inline]
@@ -69,7 +69,7 @@ impl<B: BackendFeatures> Frontend<B> {
 
     /// Dispatches a request that is not queued in a transaction. `GET` and `SET` take the second arm.
     #[inline(always)]
-    pub(crate) fn handle_ordinary(
+    pub(super) fn handle_ordinary(
         &mut self,
         id: ClientId,
         spec: &'static CommandSpec,
@@ -101,31 +101,21 @@ impl<B: BackendFeatures> Frontend<B> {
         if self.sampler.is_due(number) {
             self.inspect_request(id, spec, args);
         }
-        if self.router.core.env.server_state().is_monitored() {
-            show_request(
-                &self.router.core.clients[id],
-                spec,
-                args,
-                self.router.core.env.wall(),
-                &mut self.router.core.actions,
-            );
+        let core = &mut self.router.core;
+        if core.env.server_state().is_monitored() {
+            show_request(&core.clients[id], spec, args, core.env.wall(), &mut core.actions);
         }
         if is_checked && spec.id != CommandId::Client {
-            self.router.core.clients[id].session.end_caching();
+            core.clients[id].session.end_caching();
         }
     }
 
     /// Inspects an accepted request that is a sample, or that was held for a long time.
     #[cold]
     fn inspect_request(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) {
-        if let Some(hold) = self.router.core.holds.take_overdue().filter(|_| !is_secret(spec, args)) {
-            log_slow(
-                &self.router.core.clients[id],
-                args,
-                self.router.core.env.now().since(hold.since),
-                (hold.waits_for, None),
-                &self.router.core.env,
-            );
+        let core = &mut self.router.core;
+        if let Some(hold) = core.holds.take_overdue().filter(|_| !is_secret(spec, args)) {
+            log_slow(&core.clients[id], args, core.env.now().since(hold.since), (hold.waits_for, None), &core.env);
         }
         if self.sampler.is_sample(self.router.core.env.stats().requests.get()) {
             count_sample(self.router.core.env.stats(), self.router.next_selection(id).database, spec, args);
@@ -176,11 +166,9 @@ impl<B: BackendFeatures> Frontend<B> {
             return acceptance;
         }
         self.router.core.env.stats().answered_locally.add(1);
-        if wants_key_counts(spec, args)
-            && let Some(fan_out) = self.router.backend.key_counter()
-        {
+        if wants_key_counts(spec, args) && self.router.backend.can_count_keys() {
             let parent = self.router.allocate_request(id, spec, args.bytes().len());
-            self.count_keys_for(fan_out, parent, args.bytes(), None);
+            self.count_keys_for(parent, args.bytes(), None);
         } else {
             self.answer_locally(id, spec, args);
         }

@@ -2,16 +2,14 @@
 
 use super::backend_features::{BackendFeatures, FeatureSet};
 use crate::net::Moment;
-use crate::protocol::command::{CommandError, CommandSpec, Merge, resolve};
+use crate::protocol::command::{CommandError, CommandSpec, resolve};
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{Acceptance, BackendState, Core, Request, RequestKey, State};
 use crate::proxy::features::Peers;
 use crate::proxy::process::{ClientId, OrderLimit, Settings, ShardIndex, WaitedFor, WorkerStats};
-use crate::proxy::routing::{
-    Backend, BackendStats, FanOut, KeyLocation, Router, ShardMap, SplitPlan, Supported, TickRate, Unsupported,
-};
+use crate::proxy::routing::{Backend, BackendStats, Router, ShardMap, TickRate};
 use crate::topology::{SLOT_COUNT, ShardName, Slot};
 
 /// Records the requests that it receives. `L` is extra state for tests of shard connections.
@@ -68,20 +66,12 @@ impl<L: Default + std::fmt::Debug + 'static> BackendState for Scripted<L> {
 }
 
 impl<L: Default + std::fmt::Debug + 'static> Backend for Scripted<L> {
-    type FanOut = Supported;
-    type CrossShard = Unsupported;
-    type ExternalServers = Unsupported;
-
     fn new(_: &Settings, _: Moment) -> Self {
         let names = ["a", "b"].map(ShardName::new);
         Self { enqueued: Vec::new(), links: L::default(), names: names.to_vec() }
     }
 
     fn new_client(&self) {}
-
-    fn fill_transaction(request: &mut Request<Self>, transaction: Vec<u8>) {
-        request.fill_with(transaction);
-    }
 
     fn enqueue(&mut self, core: &mut Core<Self>, request: RequestKey, _: bool) {
         core.requests[request].state = State::InFlight;
@@ -99,22 +89,6 @@ impl<L: Default + std::fmt::Debug + 'static> Backend for Scripted<L> {
 
     fn tick_rate(&self, _: &Core<Self>) -> TickRate {
         TickRate::Fast
-    }
-}
-
-impl<L: Default + std::fmt::Debug + 'static> FanOut<Scripted<L>> for Supported {
-    fn fill_part(self, request: &mut Request<Scripted<L>>, args: Args<'_>, plan: &SplitPlan, part: usize, _: Merge) {
-        plan.write_part(args, part, &mut request.bytes);
-    }
-
-    fn can_count_keys(self, _: &Scripted<L>) -> bool {
-        false
-    }
-
-    fn ask_all(self, router: &mut Router<Scripted<L>>, parent: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
-        let locations =
-            router.backend.shards().map(|shard| KeyLocation { shard, slot: None, is_multi_slot: false }).collect();
-        router.scatter(parent, spec, locations, |_, part| part.fill(command, None));
     }
 }
 

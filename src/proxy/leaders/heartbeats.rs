@@ -14,13 +14,13 @@ const WORK_BYTES_PER_MS: usize = 16 * 1024;
 
 impl Nodes {
     /// Sends a node its next heartbeat early. This never closes a connection, because the caller may be handling one of its requests.
-    pub(crate) fn ask_at_once(&mut self, cx: &mut NodeContext<'_>, node: NodeIndex) {
+    pub(super) fn ask_at_once(&mut self, cx: &mut NodeContext<'_>, node: NodeIndex) {
         self.links[node].health.hurry(cx.env.now());
         self.contact(cx, node);
     }
 
     /// Lets the heartbeats of resting links share a packet with what has just been queued for all nodes.
-    pub(crate) fn align_heartbeats(&mut self, cx: &mut NodeContext<'_>) {
+    pub fn align_heartbeats(&mut self, cx: &mut NodeContext<'_>) {
         for node in self.links.nodes() {
             if self.links[node].health.is_between_idle_heartbeats(cx.env.now()) {
                 self.ask_at_once(cx, node);
@@ -29,7 +29,7 @@ impl Nodes {
     }
 
     /// Connects or sends a heartbeat, if that is due. Returns what was due.
-    pub(super) fn contact(&mut self, cx: &mut NodeContext<'_>, node: NodeIndex) -> Due {
+    fn contact(&mut self, cx: &mut NodeContext<'_>, node: NodeIndex) -> Due {
         if !self.routing.node(node).listed && !self.links[node].leaving {
             return Due::Nothing;
         }

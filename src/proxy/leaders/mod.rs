@@ -28,11 +28,11 @@ pub use self::connections::Connections;
 pub use self::isolation::Isolation;
 pub use self::last_status::LastStatus;
 pub use self::link::{Link, Links, Stage};
-pub use self::memory::{MemoryPoll, rooms, total};
+pub use self::memory::MemoryPoll;
 pub use self::registration::Registration;
 pub use self::report::{LastReport, LoadForwarder};
 pub use self::rest::AT_REST_AFTER;
-pub use self::roster::{Departures, FRESH, WATCH_EVERY, departed, known};
+pub use self::roster::{Departures, FRESH, WATCH_EVERY, known};
 pub use self::table::{Avoided, Heard, ReplicaRoute, RoutingTable, Standing};
 
 use std::sync::Arc;
@@ -288,7 +288,7 @@ impl Nodes {
         }
     }
 
-    pub(super) fn follow(&mut self, cx: &mut NodeContext<'_>, changes: Vec<NodeChange>) {
+    fn follow(&mut self, cx: &mut NodeContext<'_>, changes: Vec<NodeChange>) {
         for change in changes {
             match change {
                 NodeChange::Added(node) if node.at() == self.links.nodes().len() => {
@@ -331,7 +331,7 @@ impl Nodes {
     }
 
     /// Probes a node's accepted address if it is connected at another one.
-    pub(super) fn probe_address(&mut self, cx: &mut NodeContext<'_>, node: NodeIndex) {
+    fn probe_address(&mut self, cx: &mut NodeContext<'_>, node: NodeIndex) {
         let (route, link) = (self.routing.node(node), &mut self.links[node]);
         if link.is_open() && !link.leaving && link.address.start_probe(&route.addr, cx.env.now()) {
             let (name, addr) = (route.name.clone(), route.addr.clone());
@@ -504,7 +504,7 @@ impl Nodes {
     }
 
     /// Compares a node's catalog revision with ours, and fetches the catalog if it is newer.
-    pub(super) fn compare_revisions(&mut self, cx: &mut NodeContext<'_>, node: NodeIndex, theirs: Revision) {
+    pub fn compare_revisions(&mut self, cx: &mut NodeContext<'_>, node: NodeIndex, theirs: Revision) {
         if theirs > self.routing.revision() && self.catalog_fetch.start(node, cx.env.now()) {
             self.ask_at_once(cx, node);
         }

@@ -9,7 +9,7 @@ use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::transaction::split;
 use crate::protocol::resp::request::Args;
-use crate::proxy::clients::{Acceptance, RequestKey};
+use crate::proxy::clients::Acceptance;
 use crate::proxy::process::{ClientId, ShardIndex};
 use crate::proxy::routing::{CursorRanges, KeyLocation, Scatter, parse_cursor};
 
@@ -117,12 +117,6 @@ impl Router {
             }
         }
         Acceptance::Accepted
-    }
-
-    /// Sends a command to every shard that has slots, as the parts of `whole`.
-    pub(super) fn ask_shards(&mut self, parent: RequestKey, spec: &CommandSpec, command: &[u8]) {
-        let locations = self.backend.order.iter().copied().map(locate_slot).collect();
-        self.scatter(parent, spec, locations, |_, part| part.fill(command, None));
     }
 
     /// Accepts a scan. The cursor's upper bits select the shard, and the rest is valid only on that shard's leader.

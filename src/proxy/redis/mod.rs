@@ -51,16 +51,14 @@ use self::subscriptions::Subscriptions;
 use crate::cluster::readiness::Reach;
 use crate::net::Moment;
 use crate::protocol::access::Rights;
-use crate::protocol::command::{CommandError, CommandId, CommandSpec, Flag, Merge, resolve_with_foreign};
+use crate::protocol::command::{CommandError, CommandId, CommandSpec, Flag, resolve_with_foreign};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{Answer, BackendState, Outbox, RequestKey};
 use crate::proxy::leaders::{Connections, LinkError};
 use crate::proxy::process::{ClientId, ClientRef, NodeIndex, Settings, ShardIndex, WaitedFor, WorkerStats};
-use crate::proxy::routing::{
-    Backend, BackendStats, ExternalServers, FanOut, ShardMap, SplitPlan, Supported, TickRate, Unsupported,
-};
+use crate::proxy::routing::{Backend, BackendStats, ShardMap, TickRate};
 use crate::random::Random;
 use crate::topology::{SLOT_COUNT, ShardName, Slot};
 
@@ -124,6 +122,10 @@ impl ShardMap for RedisShards {
         &self.shards[shard.at()].config.name
     }
 
+    fn can_count_keys(&self) -> bool {
+        self.is_ready()
+    }
+
     #[inline]
     fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
         match resolve_with_foreign(args) {
@@ -160,9 +162,7 @@ impl BackendState for RedisShards {
 }
 
 impl Backend for RedisShards {
-    type FanOut = Supported;
-    type CrossShard = Unsupported;
-    type ExternalServers = Supported;
+    const HAS_EXTERNAL_SERVERS: bool = true;
 
     fn new(settings: &Settings, _: Moment) -> Self {
         Self {
@@ -195,6 +195,19 @@ impl Backend for RedisShards {
 
     fn may_listen(&self, core: &Core, client: ClientId, rights: &Rights) -> bool {
         self.subscriptions.are_allowed(client, &core.clients[client], &core.requests, rights)
+    }
+
+    /// A replica could get a write from its leader before it answers an earlier read.
+    #[inline]
+    fn could_overtake(&self, core: &Core, client: ClientId, spec: &CommandSpec) -> bool {
+        self.had_replica_reads
+            && (spec.is_write() || spec.id == CommandId::Exec)
+            && core.requests.find(core.clients[client].backend.last_replica_read).is_some()
+    }
+
+    fn session_changed(&mut self, core: &mut Core, client: ClientId) {
+        self.release_own_if_unused(core, client);
+        self.update_special_routing(core, client);
     }
 
     fn new_client(&self) -> RedisClient {
@@ -274,44 +287,6 @@ impl Backend for RedisShards {
 
     fn tick_rate(&self, core: &Core) -> TickRate {
         if core.backpressure.waiting().0 > 0 { TickRate::Fast } else { TickRate::Normal }
-    }
-}
-
-impl FanOut<RedisShards> for Supported {
-    fn fill_part(self, request: &mut Request, args: Args<'_>, plan: &SplitPlan, part: usize, _: Merge) {
-        let mut bytes = std::mem::take(&mut request.bytes);
-        plan.write_part(args, part, &mut bytes);
-        request.fill_with(bytes);
-    }
-
-    fn can_count_keys(self, backend: &RedisShards) -> bool {
-        backend.is_ready()
-    }
-
-    fn ask_all(self, router: &mut Router, parent: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
-        router.ask_shards(parent, spec, command);
-        router.backend.hurry_parts(&mut router.core, parent);
-    }
-}
-
-impl ExternalServers<RedisShards> for Supported {
-    /// Commands about functions, modules and databases.
-    #[inline]
-    fn executes(self, spec: &CommandSpec) -> bool {
-        matches!(spec.id, CommandId::Function | CommandId::Module | CommandId::Select | CommandId::SwapDb)
-    }
-
-    /// A replica could get a write from its leader before it answers an earlier read.
-    #[inline]
-    fn could_overtake(self, router: &Router, client: ClientId, spec: &CommandSpec) -> bool {
-        router.backend.had_replica_reads
-            && (spec.is_write() || spec.id == CommandId::Exec)
-            && router.core.requests.find(router.core.clients[client].backend.last_replica_read).is_some()
-    }
-
-    fn session_changed(self, router: &mut Router, client: ClientId) {
-        router.backend.release_own_if_unused(&mut router.core, client);
-        router.backend.update_special_routing(&mut router.core, client);
     }
 }
 

@@ -132,7 +132,7 @@ impl RedisShards {
     }
 
     /// Queues a request until its shard's leader is available.
-    pub(super) fn park(&mut self, core: &mut Core, key: RequestKey) {
+    fn park(&mut self, core: &mut Core, key: RequestKey) {
         let request = &mut core.requests[key];
         request.state = State::Waiting;
         let (shard, resp3, client, cost) = (request.shard.at(), request.resp3, request.client, request.body().len());

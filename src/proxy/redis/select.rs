@@ -111,11 +111,8 @@ impl Router {
         self.core.env.stats().answered_locally.add(1);
         match selected {
             Ok((database, _)) => {
-                self.backend.databases.select(
-                    &mut self.core.clients[id].backend.database,
-                    Some(database),
-                    self.core.env.now(),
-                );
+                let selection = &mut self.core.clients[id].backend.database;
+                self.backend.databases.select(selection, Some(database), self.core.env.now());
                 self.backend.update_special_routing(&mut self.core, id);
                 self.reply_unless_muted(id, |out| ReplyWriter::new(out, false).ok());
             }

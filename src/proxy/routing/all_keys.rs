@@ -4,7 +4,6 @@
 use bytes::Bytes;
 
 use super::backend::Backend;
-use super::capabilities::Capabilities;
 use super::router::Router;
 use crate::protocol::command::CommandSpec;
 use crate::protocol::resp::request::Args;
@@ -19,7 +18,7 @@ impl<B: Backend> Router<B> {
     }
 
     #[cold]
-    pub(crate) fn handle_sort(
+    pub fn handle_sort(
         &mut self,
         id: ClientId,
         spec: &CommandSpec,

@@ -1,14 +1,14 @@
 //! The interface between the router and a kind of shard.
 //!
-//! [`ShardMap`] says where keys are, [`BackendStats`] reports on the backend, and [`Backend`] executes requests. What only some backends
-//! can do is in [`capabilities`](super::capabilities). A backend borrows the [`Core`], and never delivers an answer itself.
+//! [`ShardMap`] says where keys are, [`BackendStats`] reports on the backend, and [`Backend`] executes requests. The defaults describe the
+//! simplest backend. A backend borrows the [`Core`], and never delivers an answer itself.
 
-use super::capabilities::{CrossShard, ExternalServers, FanOut};
 use super::route::KeyLocation;
+use super::scatter::SplitPlan;
 use crate::cluster::readiness::Reach;
 use crate::net::Moment;
 use crate::protocol::access::Rights;
-use crate::protocol::command::{CommandError, CommandSpec};
+use crate::protocol::command::{CommandError, CommandSpec, Merge};
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::resp::request::Args;
@@ -56,6 +56,21 @@ pub trait ShardMap {
 
     /// Whether that holds for this slot's shard, and none of its followers could answer a read either.
     fn is_unreadable(&self, _slot: Slot) -> bool {
+        false
+    }
+
+    /// Whether a shard can coordinate a cross-shard transaction now. `None` if not known yet.
+    fn coordinates(&self) -> Option<bool> {
+        Some(false)
+    }
+
+    /// Whether a script call without keys may need to be forwarded to another shard, and can be.
+    fn forwards_calls(&self) -> bool {
+        false
+    }
+
+    /// Whether the shards can report their key counts now.
+    fn can_count_keys(&self) -> bool {
         false
     }
 
@@ -154,10 +169,12 @@ pub trait BackendStats {
 
 /// The shards that serve a frontend's requests.
 pub trait Backend: BackendState + ShardMap + BackendStats {
-    // The capabilities. Each is either `Supported` or `Unsupported`.
-    type FanOut: FanOut<Self>;
-    type CrossShard: CrossShard<Self>;
-    type ExternalServers: ExternalServers<Self>;
+    /// Whether it serves a node's own port. All keys of a request must then be on one shard, and a client is freed with its socket.
+    const IS_NODE: bool = false;
+    /// Whether its shards can coordinate cross-shard transactions, by two-phase commit.
+    const COORDINATES: bool = false;
+    /// Whether its shards are Redis servers. They do not check a script's commands against Pontoon's ACL rules. They also tie watches to a connection, so a request that involves watched keys must wait for all earlier ones.
+    const HAS_EXTERNAL_SERVERS: bool = false;
 
     /// Whether requests wait for an unknown slot owner, and are retried if refused.
     const RETRIES: bool = false;
@@ -194,11 +211,38 @@ pub trait Backend: BackendState + ShardMap + BackendStats {
         false
     }
 
+    /// Whether a command has to wait until its client's earlier requests are answered, because it could overtake one of them.
+    fn could_overtake(&self, _core: &Core<Self>, _client: ClientId, _spec: &CommandSpec) -> bool {
+        false
+    }
+
+    /// Whether all unanswered requests of a client are for this shard, as far as a script that strays depends on that.
+    fn uses_only(&mut self, _core: &mut Core<Self>, _client: ClientId, _shard: ShardIndex) -> bool {
+        true
+    }
+
+    /// Called when a client's watched keys or queued commands may have changed.
+    fn session_changed(&mut self, _core: &mut Core<Self>, _client: ClientId) {}
+
+    /// Encodes one shard's part of a split command.
+    fn fill_part(request: &mut Request<Self>, args: Args<'_>, plan: &SplitPlan, part: usize, _merge: Merge) {
+        let mut bytes = std::mem::take(&mut request.bytes);
+        plan.write_part(args, part, &mut bytes);
+        request.fill_with(bytes);
+    }
+
     /// Fills the request for a [transaction](crate::protocol::internal::transaction).
-    fn fill_transaction(request: &mut Request<Self>, transaction: Vec<u8>);
+    fn fill_transaction(request: &mut Request<Self>, transaction: Vec<u8>) {
+        request.fill_with(transaction);
+    }
 
     /// Dispatches a request to its shard.
     fn enqueue(&mut self, core: &mut Core<Self>, request: RequestKey, is_multi_slot: bool);
+
+    /// Dispatches a cross-shard command or transaction to its coordinator.
+    fn enqueue_cross_shard(&mut self, _core: &mut Core<Self>, _request: RequestKey) {
+        unreachable!("only a backend that coordinates is given such a request");
+    }
 
     /// Cancels a request whose answer is no longer needed.
     fn withdraw(&mut self, core: &mut Core<Self>, request: RequestKey);

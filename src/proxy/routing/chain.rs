@@ -6,7 +6,6 @@
 //! A search may also be rerun, and reaches some slots late. Only reads may follow it (R17).
 
 use super::backend::Backend;
-use super::capabilities::{Capability, CrossShard};
 use super::cross_shard::Destination;
 use super::router::Router;
 use crate::planted::{self, Bug};
@@ -42,19 +41,14 @@ impl<B: Backend> Router<B> {
     }
 
     /// Whether a call or a transaction has to wait for its client's earlier requests, because it or one of them may stray.
-    pub(crate) fn waits_for_chain(
-        &mut self,
-        id: ClientId,
-        destination: Option<Destination<B::CrossShard>>,
-        may_stray: bool,
-    ) -> bool {
+    pub fn waits_for_chain(&mut self, id: ClientId, destination: Option<Destination>, may_stray: bool) -> bool {
         let Some(Destination::Shard(location)) = destination else { return false };
         let is_in_chain = may_stray || self.core.clients[id].has_unproven();
         is_in_chain && !self.uses_only(id, location.shard) && self.core.clients.wait_for_replies(id)
     }
 
     /// Records that a request that is about to be sent may stray.
-    pub(crate) fn mark_unproven(&mut self, key: RequestKey, destination: Destination<B::CrossShard>) {
+    pub fn mark_unproven(&mut self, key: RequestKey, destination: Destination) {
         self.core.env.stats().unproven_calls.add(1);
         if let Destination::Shard(_) = destination {
             let request = &mut self.core.requests[key];
@@ -64,10 +58,7 @@ impl<B: Backend> Router<B> {
     }
 
     fn uses_only(&mut self, id: ClientId, shard: ShardIndex) -> bool {
-        if planted::is(Bug::StrayBesideOtherShard) {
-            return true;
-        }
-        B::CrossShard::SUPPORT.is_none_or(|it| it.uses_only(self, id, shard))
+        planted::is(Bug::StrayBesideOtherShard) || self.backend.uses_only(&mut self.core, id, shard)
     }
 }
 

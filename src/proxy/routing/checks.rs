@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use super::backend::Backend;
-use super::capabilities::Capabilities;
 use super::oversize;
 use super::router::Router;
 use crate::net::Moment;
@@ -21,12 +20,7 @@ const UNREAD_BYTES_MAX: usize = 16 * 1024;
 impl<B: Backend> Router<B> {
     /// Checks the client's login, its user's rate limit and rights, and the role of its port.
     #[inline(never)]
-    pub(crate) fn authorize(
-        &mut self,
-        id: ClientId,
-        spec: &'static CommandSpec,
-        args: Args<'_>,
-    ) -> Result<(), Acceptance> {
+    pub fn authorize(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Acceptance> {
         let client = &mut self.core.clients[id];
         let role = client.session.role();
 
@@ -126,12 +120,15 @@ impl<B: Backend> Router<B> {
     /// Postpones a request until `CLIENT PAUSE` ends.
     #[inline(always)]
     pub fn check_pause(&mut self, id: ClientId, spec: &CommandSpec) -> Result<(), Acceptance> {
-        let is_held = self.core.pause.holds_request(self.core.env.now(), spec, || &self.core.clients[id].session);
-        if is_held { Err(self.core.clients.hold_for_pause(id, self.core.env.stats())) } else { Ok(()) }
+        if self.core.is_paused(id, spec) {
+            Err(self.core.clients.hold_for_pause(id, self.core.env.stats()))
+        } else {
+            Ok(())
+        }
     }
 
     /// Refuses a request. If it is `EXEC`, the transaction is discarded.
-    pub(crate) fn refuse(&mut self, id: ClientId, spec: &'static CommandSpec, error: &str) -> Acceptance {
+    pub(super) fn refuse(&mut self, id: ClientId, spec: &'static CommandSpec, error: &str) -> Acceptance {
         self.core.clients[id].session.note(spec, self.core.env.now());
         self.core.env.stats().command_stats.refused(spec.row());
         if spec.id != CommandId::Exec {

@@ -7,7 +7,6 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::backend::Backend;
-use super::capabilities::{Capabilities, Capability, CrossShard};
 use super::route::KeyLocation;
 use super::router::Router;
 use super::scatter::Scatter;
@@ -22,11 +21,11 @@ use crate::topology::Slot;
 
 /// The shard that answers a request.
 #[derive(Clone, Copy, Debug)]
-pub enum Destination<C> {
+pub enum Destination {
     /// The shard that owns all of its keys.
     Shard(KeyLocation),
-    /// The shard of its first key or of a hot one, which coordinates the shards of the other keys. `C` is the backend's [`CrossShard`] capability.
-    Coordinator(KeyLocation, C),
+    /// The shard of its first key or of a hot one, which coordinates the shards of the other keys.
+    Coordinator(KeyLocation),
 }
 
 /// Logs why a script needs a cross-shard transaction, and the cures, unless that has been done.
@@ -47,7 +46,7 @@ impl<B: Backend> Router<B> {
         id: ClientId,
         spec: &CommandSpec,
         args: Args<'_>,
-    ) -> Result<Destination<B::CrossShard>, Acceptance> {
+    ) -> Result<Destination, Acceptance> {
         let selection = self.selection(id);
         match self.backend.locate(spec, args, selection) {
             Err(Misplaced::SeveralShards) if self.backend.coordinates() != Some(false) => {
@@ -63,14 +62,9 @@ impl<B: Backend> Router<B> {
     /// # Errors
     /// Earlier requests of its client have to be answered first.
     #[cold]
-    pub(crate) fn find_coordinator(
-        &mut self,
-        id: ClientId,
-        record: Option<Slot>,
-    ) -> Result<Option<Destination<B::CrossShard>>, Acceptance> {
-        let cross_shard = B::CrossShard::SUPPORT.filter(|it| it.is_available(&self.backend) == Some(true));
+    pub fn find_coordinator(&mut self, id: ClientId, record: Option<Slot>) -> Result<Option<Destination>, Acceptance> {
         let location = record.and_then(|slot| self.backend.locate_slot(slot));
-        let coordinator = location.zip(cross_shard).map(|(location, it)| Destination::Coordinator(location, it));
+        let coordinator = location.filter(|_| self.backend.coordinates() == Some(true)).map(Destination::Coordinator);
         if self.core.clients[id].order.is_batching() || planted::is(Bug::TxnOvertakes) {
             return Ok(coordinator);
         }
@@ -79,24 +73,23 @@ impl<B: Backend> Router<B> {
 
     /// Dispatches a command or a transaction that is being accepted, on its own or in a batch.
     #[inline]
-    pub fn enqueue_to(&mut self, key: RequestKey, destination: Destination<B::CrossShard>) {
-        let is_batching =
-            B::CrossShard::SUPPORT.is_some() && self.core.clients[self.core.requests[key].client].order.is_batching();
+    pub fn enqueue_to(&mut self, key: RequestKey, destination: Destination) {
+        let is_batching = B::COORDINATES && self.core.clients[self.core.requests[key].client].order.is_batching();
         match destination {
             Destination::Shard(location) if !is_batching => self.enqueue(key, location),
             _ => self.enqueue_batched(key, destination),
         }
     }
 
-    pub(crate) fn enqueue_alone(&mut self, key: RequestKey, destination: Destination<B::CrossShard>) {
+    pub(super) fn enqueue_alone(&mut self, key: RequestKey, destination: Destination) {
         match destination {
             Destination::Shard(location) => self.enqueue(key, location),
-            Destination::Coordinator(location, cross_shard) => {
+            Destination::Coordinator(location) => {
                 let request = &mut self.core.requests[key];
                 (request.shard, request.slot) = (location.shard, location.slot);
                 request.attach_source_early(self.backend.enabled_level());
                 self.core.await_answer(key);
-                cross_shard.enqueue(self, key);
+                self.backend.enqueue_cross_shard(&mut self.core, key);
             }
         }
     }
@@ -104,7 +97,7 @@ impl<B: Backend> Router<B> {
     /// Reruns a call that strayed although it was not expected to: at feature level 1, the cluster's only shard has begun to split. It
     /// fails instead if other requests of its client may have overtaken it.
     #[cold]
-    pub(crate) fn send_under_locks(&mut self, cross_shard: B::CrossShard, key: RequestKey) {
+    pub fn send_under_locks(&mut self, key: RequestKey) {
         count_stray(&self.core, key);
         let request = &self.core.requests[key];
         let (client, is_transaction) = (&self.core.clients[request.client], matches!(request.answer, Answer::Exec(_)));
@@ -118,11 +111,11 @@ impl<B: Backend> Router<B> {
             return self.core.fail_later(key, text);
         };
         self.core.requests.restart(key);
-        self.enqueue_alone(key, Destination::Coordinator(location, cross_shard));
+        self.enqueue_alone(key, Destination::Coordinator(location));
     }
 
     /// Fetches key versions with one request per slot, so that each request can follow its slot through a migration.
-    pub(crate) fn watch_by_slot(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Acceptance {
+    pub(super) fn watch_by_slot(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Acceptance {
         let database = self.selection(id).database;
         let mut slots: Vec<Slot> = args.from(1).map(|watched| database.slot(watched)).collect();
         let of_keys = slots.clone();

@@ -1,8 +1,11 @@
-//! From a parsed request to the shards that execute it.
+//! Hashes keys to slots with CRC32, finds the shards that own them, and decides when a request may be sent. It may use `clients` and
+//! `process`, and reaches shards only through the trait [`Backend`].
+//!
+//! [`Router`] checks a request (`checks`), keeps the order of its pipeline (`order`, `chain`), and sends it to one shard (`route`), to
+//! several (`scatter`, `scan`), or to a coordinator (`cross_shard`). `multi` queues the commands of a transaction.
 
 mod all_keys;
 mod backend;
-mod capabilities;
 mod certificate;
 mod chain;
 mod checks;
@@ -19,7 +22,6 @@ mod scan;
 mod scatter;
 
 pub use self::backend::{Backend, BackendStats, ShardMap, TickRate};
-pub use self::capabilities::{Capabilities, Capability, CrossShard, ExternalServers, FanOut, Supported, Unsupported};
 pub use self::checks::{keep_turn, must_read_first};
 pub use self::cross_shard::{Destination, advise_once, count_stray};
 pub use self::order::messages::{lane_of, slot_of};

@@ -6,11 +6,10 @@
 //! commands, which are executed only if the shard executed its part, unless they can be [deferred](crate::proxy::routing::order::messages).
 
 use super::backend::{Backend, ShardMap};
-use super::capabilities::{Capabilities, Capability, ExternalServers};
 use super::cross_shard::Destination;
 use super::route::KeyLocation;
 use super::router::Router;
-use crate::protocol::command::CommandSpec;
+use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::errors;
 use crate::protocol::internal::transaction::selected;
 use crate::protocol::once::Once;
@@ -22,11 +21,14 @@ use crate::topology::{Selection, Slot};
 
 impl<B: Backend> Router<B> {
     /// Updates the worker's total of transaction bytes with this client's current size.
-    pub(crate) fn account_transaction(&mut self, id: ClientId) {
+    pub fn account_transaction(&mut self, id: ClientId) {
         self.core.transactions.update(&mut self.core.clients[id]);
-        if let Some(servers) = B::ExternalServers::SUPPORT {
-            servers.session_changed(self, id);
-        }
+        self.backend.session_changed(&mut self.core, id);
+    }
+
+    /// The error to return if adding requests or keys of these lengths to a client's transaction would exceed a limit.
+    fn transaction_refusal(&self, id: ClientId, lengths: impl IntoIterator<Item = usize>) -> Option<String> {
+        self.core.transactions.refusal(&self.core.clients[id], lengths, &self.core.env.settings().limits)
     }
 
     pub fn write_locally(&mut self, id: ClientId, say: impl FnOnce(&mut ReplyWriter<'_>)) -> Acceptance {
@@ -39,19 +41,15 @@ impl<B: Backend> Router<B> {
         let selection = self.selection(id);
         let slots = spec.slots(args, selection);
         let first = selection.database.slot(args.get(1));
-        let shard = match (
-            shard_with(&mut self.core.clients[id].session, &self.backend, slots.clone()),
-            self.backend.coordinates(),
-        ) {
+        let placed = shard_with(&mut self.core.clients[id].session, &self.backend, slots.clone());
+        let shard = match (placed, self.backend.coordinates()) {
             (Err(Misplaced::SeveralShards), Some(false)) => return self.fail_watch(id, errors::CROSS_SLOT),
             (Ok(_), _) | (Err(Misplaced::SeveralShards), Some(true)) => self.backend.owner(first),
             (Err(_), _) => None,
         };
         let Some(shard) = shard else { return self.watch_without_owner(id) };
         let added = args.from(1).map(<[u8]>::len);
-        if let Some(error) =
-            self.core.transactions.refusal(&self.core.clients[id], added, &self.core.env.settings().limits)
-        {
+        if let Some(error) = self.transaction_refusal(id, added) {
             return self.fail_watch(id, &error);
         }
         let is_multi_slot = slots.clone().any(|slot| slot != first);
@@ -73,7 +71,7 @@ impl<B: Backend> Router<B> {
         Acceptance::Accepted
     }
 
-    pub(crate) fn watch_without_owner(&mut self, id: ClientId) -> Acceptance {
+    pub(super) fn watch_without_owner(&mut self, id: ClientId) -> Acceptance {
         let acceptance = self.wait_for_owner(id);
         if acceptance == Acceptance::Accepted { self.fail_watch(id, errors::NO_OWNER) } else { acceptance }
     }
@@ -85,12 +83,12 @@ impl<B: Backend> Router<B> {
     }
 
     /// The database selection for a client's next request, including any `SELECT` queued in its transaction.
-    pub(crate) fn next_selection(&self, id: ClientId) -> Selection {
+    pub fn next_selection(&self, id: ClientId) -> Selection {
         let queued = self.core.clients[id].session.transaction().and_then(Transaction::selection);
         queued.unwrap_or_else(|| self.selection(id))
     }
 
-    pub(crate) fn queue_command(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
+    pub fn queue_command(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Acceptance {
         let before = self.next_selection(id);
         let chosen = selected(args, before).filter(|_| self.backend.has_databases() == Some(true));
         if chosen == Some(before) {
@@ -98,14 +96,14 @@ impl<B: Backend> Router<B> {
         }
         let selection = chosen.unwrap_or(before);
         let is_of_all = spec.is_beyond_locks(selection.database) && !self.coordinates_all_keys();
-        let is_of_servers = B::ExternalServers::SUPPORT.is_some_and(|it| it.executes(spec));
+        // Redis servers execute these connection commands themselves.
+        let is_of_servers = B::HAS_EXTERNAL_SERVERS
+            && matches!(spec.id, CommandId::Function | CommandId::Module | CommandId::Select | CommandId::SwapDb);
         if is_of_all && self.backend.shards().nth(1).is_some() || is_of_servers {
             return self.refuse_queued(id, &errors::every_shard_in_multi(spec.name));
         }
-        match (
-            shard_with(&mut self.core.clients[id].session, &self.backend, spec.slots(args, selection)),
-            self.backend.coordinates(),
-        ) {
+        let placed = shard_with(&mut self.core.clients[id].session, &self.backend, spec.slots(args, selection));
+        match (placed, self.backend.coordinates()) {
             (Ok(_), _) if !self.selects_too_early(spec, args) => {}
             (Err(Misplaced::SeveralShards), Some(true)) => {}
             (Err(Misplaced::SeveralShards), Some(false)) => return self.refuse_queued(id, errors::CROSS_SLOT),
@@ -118,11 +116,7 @@ impl<B: Backend> Router<B> {
                 };
             }
         }
-        if let Some(error) = self.core.transactions.refusal(
-            &self.core.clients[id],
-            [args.bytes().len()],
-            &self.core.env.settings().limits,
-        ) {
+        if let Some(error) = self.transaction_refusal(id, [args.bytes().len()]) {
             return self.refuse_queued(id, &error);
         }
         self.core.clients[id].session.transaction_mut().queue(spec, args, selection);
@@ -139,10 +133,8 @@ impl<B: Backend> Router<B> {
     }
 
     /// Queues a request whose reply is known already.
-    pub(crate) fn queue_reply(&mut self, id: ClientId, reply: &[u8]) -> Acceptance {
-        if let Some(error) =
-            self.core.transactions.refusal(&self.core.clients[id], [reply.len()], &self.core.env.settings().limits)
-        {
+    pub fn queue_reply(&mut self, id: ClientId, reply: &[u8]) -> Acceptance {
+        if let Some(error) = self.transaction_refusal(id, [reply.len()]) {
             return self.refuse_queued(id, &error);
         }
         self.core.clients[id].session.transaction_mut().queue_reply(reply);
@@ -157,7 +149,7 @@ impl<B: Backend> Router<B> {
 
     /// Routes the transaction again, because slot ownership may have changed since its requests were queued. It has no destination if it
     /// concerns no shard.
-    pub fn locate_exec(&mut self, id: ClientId) -> Result<Option<Destination<B::CrossShard>>, Acceptance> {
+    pub fn locate_exec(&mut self, id: ClientId) -> Result<Option<Destination>, Acceptance> {
         let coordinates_all_keys = self.coordinates_all_keys();
         let (backend, transaction) = (&self.backend, self.core.clients[id].session.transaction_mut());
         let placed = if transaction.may_reach_others && coordinates_all_keys {

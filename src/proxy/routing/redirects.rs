@@ -17,7 +17,7 @@ impl<B: Backend> Router<B> {
 
     /// The error that sends a cluster client's write from the replica port to this proxy's data port. As in Redis, a write without keys
     /// is not redirected.
-    pub(crate) fn redirect_to_master(&self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Option<String> {
+    pub(super) fn redirect_to_master(&self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Option<String> {
         let session = &self.core.clients[id].session;
         if !session.is_read_only() || self.core.env.server_state().hides_cluster_from(session) {
             return None;

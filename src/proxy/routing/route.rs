@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use super::backend::Backend;
-use super::capabilities::{Capability, FanOut};
 use super::router::Router;
 use super::scatter::{Scatter, SplitPlan};
 use crate::protocol::command::{CommandId, CommandSpec, Merge, command_of};
@@ -34,7 +33,7 @@ impl<B: Backend> Router<B> {
     }
 
     /// Whether a request selects a database before it is known whether databases are supported. A refusal would make the client give up.
-    pub(crate) fn selects_too_early(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
+    pub(super) fn selects_too_early(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
         spec.id == CommandId::Select && !args.is(1, "0") && self.backend.has_databases().is_none()
     }
 
@@ -113,9 +112,9 @@ impl<B: Backend> Router<B> {
     ) -> Acceptance {
         let is_split =
             args.len() > 1 + spec.key_step() + spec.trailing_arguments() && !self.core.clients[id].order.is_batching();
-        let Some(fan_out) = B::FanOut::SUPPORT.filter(|_| is_split) else {
+        if B::IS_NODE || !is_split {
             return self.send_to_shard(id, spec, args, large);
-        };
+        }
         if merge == Merge::Concatenate {
             return self.split_by_key(id, spec, args);
         }
@@ -130,7 +129,7 @@ impl<B: Backend> Router<B> {
         if let [location] = plan.parts[..] {
             let request = self.allocate_request(id, spec, args.bytes().len());
             if is_multi_slot && spec.is_write() {
-                fan_out.fill_part(&mut self.core.requests[request], args, &plan, 0, merge);
+                B::fill_part(&mut self.core.requests[request], args, &plan, 0, merge);
             } else {
                 self.core.requests[request].fill(args.bytes(), large);
             }
@@ -140,7 +139,7 @@ impl<B: Backend> Router<B> {
         let parent = self.allocate_parent(id, spec, args.bytes().len(), Scatter::new(merge, spec.is_write()));
         for index in 0..plan.parts.len() {
             let part = self.allocate_part(parent, spec);
-            fan_out.fill_part(&mut self.core.requests[part], args, &plan, index, merge);
+            B::fill_part(&mut self.core.requests[part], args, &plan, index, merge);
         }
         self.core.requests[parent].scatter_mut().part_of_key = plan.part_of_key;
         for (index, location) in plan.parts.into_iter().enumerate() {
@@ -152,7 +151,7 @@ impl<B: Backend> Router<B> {
 
     /// Accepts a multi-key `gat`. Each key is a separate write, so that the values stay in order even if their slots move.
     #[cold]
-    pub(crate) fn split_by_key(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Acceptance {
+    fn split_by_key(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Acceptance {
         if args.len().is_multiple_of(2) || args.len() / 2 > TOUCHED_KEYS_MAX {
             return self.refuse_known(id, &errors::wrong_arity(spec.name));
         }
@@ -189,7 +188,7 @@ impl<B: Backend> Router<B> {
 
     /// Allocates a record. `cost_bytes` is what it adds to its client's in-flight bytes.
     #[inline]
-    pub(crate) fn allocate(&mut self, id: ClientId, spec: &CommandSpec, cost_bytes: usize) -> RequestKey {
+    pub fn allocate(&mut self, id: ClientId, spec: &CommandSpec, cost_bytes: usize) -> RequestKey {
         let client = &self.core.clients[id];
         let arrived = client.waits_since().unwrap_or(self.core.env.now());
         let timeout = self.core.env.settings().limits.timeout(client.in_flight_bytes() + cost_bytes);
@@ -207,7 +206,7 @@ impl<B: Backend> Router<B> {
 
     /// Allocates a record that does some of the work of `origin`, and gives it the same settings. Those of the connection may have
     /// changed since `origin` was accepted.
-    pub(crate) fn allocate_like(&mut self, origin: RequestKey, spec: &CommandSpec) -> RequestKey {
+    pub(super) fn allocate_like(&mut self, origin: RequestKey, spec: &CommandSpec) -> RequestKey {
         let Request { client, selection, resp3, level, fallback, .. } = self.core.requests[origin];
         let request_key = self.allocate(client, spec, 0);
         let request = &mut self.core.requests[request_key];
@@ -255,6 +254,12 @@ impl<B: Backend> Router<B> {
             fill(at, &mut self.core.requests[part]);
             self.enqueue(part, location);
         }
+    }
+
+    /// Sends a command to every shard that has slots, as the parts of `parent`.
+    pub fn ask_shards(&mut self, parent: RequestKey, spec: &CommandSpec, command: &[u8]) {
+        let locations = self.backend.shards().map(|shard| KeyLocation { shard, slot: None, is_multi_slot: false });
+        self.scatter(parent, spec, locations.collect(), |_, part| part.fill(command, None));
     }
 
     /// Dispatches a request to its shard.

@@ -1,4 +1,4 @@
-//! What follows from the memory that a proxy can get (docs/internals/memory.md). It is read once, at startup.
+//! What follows from the memory that a proxy can get (docs/internals/containers.md). It is read once, at startup.
 
 use crate::net::cgroup::{Cgroups, machine_memory_bytes};
 use crate::net::usage::resident_and_anonymous_bytes;

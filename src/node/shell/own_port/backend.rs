@@ -28,7 +28,7 @@ use crate::proxy::frontend::{BackendFeatures, FeatureSet, Frontend};
 use crate::proxy::process::{
     COPY_BYTES_MAX, ClientId, ClientRef, ReplyRoom, ServerStats, Settings, ShardIndex, WaitedFor, WorkerStats,
 };
-use crate::proxy::routing::{Backend, BackendStats, KeyLocation, Router, ShardMap, TickRate, Unsupported};
+use crate::proxy::routing::{Backend, BackendStats, KeyLocation, Router, ShardMap, TickRate};
 use crate::topology::gates::DATABASES_FROM;
 use crate::topology::{Catalog, Epoch, Level, LogIndex, ShardId, ShardName, Slot, Spread, WriteId};
 
@@ -166,9 +166,7 @@ impl BackendState for OwnReplicas {
 }
 
 impl Backend for OwnReplicas {
-    type FanOut = Unsupported;
-    type CrossShard = Unsupported;
-    type ExternalServers = Unsupported;
+    const IS_NODE: bool = true;
 
     fn new(_: &Settings, _: Moment) -> Self {
         Self::default()
@@ -309,7 +307,7 @@ impl OwnReplicas {
     }
 
     /// Adds the requests that may be sent to `batches`. Returns whether there were any.
-    pub fn send_requests(&mut self, core: &mut Core<Self>, batches: &mut Batches) -> bool {
+    pub(super) fn send_requests(&mut self, core: &mut Core<Self>, batches: &mut Batches) -> bool {
         let mut any = false;
         while let Some(Sent { head, body_of }) = self.next_request(core) {
             let (request, RequestHead { id, shard, .. }) = (body_of.map(|key| &core.requests[key]), head);
@@ -339,7 +337,7 @@ impl OwnReplicas {
     }
 
     /// The next request that may be sent to a replica.
-    pub fn next_request(&mut self, core: &mut Core<Self>) -> Option<Sent> {
+    pub(super) fn next_request(&mut self, core: &mut Core<Self>) -> Option<Sent> {
         while let Some(client) = self.due.last().copied() {
             if let Some(sent) = next_of(core, client) {
                 return Some(sent);
@@ -362,7 +360,7 @@ impl OwnReplicas {
         core: &mut Core<Self>,
         kind: Kind,
         payload: &'a [u8],
-    ) -> Result<Option<(RequestKey, Cow<'a, [u8]>)>, FrameError> {
+    ) -> Result<Option<Response<'a>>, FrameError> {
         let answer = if kind == Kind::Refusal {
             let refusal = Refusal::decode(payload)?;
             core.requests.find(refusal.id).map(|key| (key, self.refused(core, key, &refusal).into()))
@@ -436,6 +434,9 @@ impl OwnReplicas {
     }
 }
 
+/// A request that has ended, and the reply for its client.
+type Response<'a> = (RequestKey, Cow<'a, [u8]>);
+
 /// A request that is ready for a replica.
 #[derive(Debug)]
 pub struct Sent {
@@ -446,7 +447,7 @@ pub struct Sent {
 
 impl Frontend<OwnReplicas> {
     /// Updates the time, feature level and catalog. Call this before processing input.
-    pub fn keep_up(&mut self, supervisor: &Supervisor, now: Moment) {
+    pub(super) fn keep_up(&mut self, supervisor: &Supervisor, now: Moment) {
         let plan = supervisor.memory().plan();
         let limit_bytes = plan.map(|plan| plan.own_port_bytes(supervisor.memory_used_bytes()) as usize);
         self.core().env.process().client_memory.limit(limit_bytes);
@@ -457,12 +458,12 @@ impl Frontend<OwnReplicas> {
     }
 
     /// Takes the clients that wait for the node's statistics, which must be collected after this call.
-    pub fn take_awaiting_facts(&mut self) -> Vec<ClientRef> {
+    pub(super) fn take_awaiting_facts(&mut self) -> Vec<ClientRef> {
         self.with_backend(|backend, _| std::mem::take(&mut backend.awaiting_facts))
     }
 
     /// Resumes those clients.
-    pub fn facts_collected(&mut self, clients: Vec<ClientRef>, facts: NodeFacts) {
+    pub(super) fn facts_collected(&mut self, clients: Vec<ClientRef>, facts: NodeFacts) {
         // Others that are ready now need newer statistics.
         self.run_deferred();
         self.with_backend(|backend, core| {
@@ -474,7 +475,7 @@ impl Frontend<OwnReplicas> {
     }
 
     /// Handles an engine's response. Fails if it is malformed.
-    pub fn receive_response(&mut self, kind: Kind, payload: &[u8]) -> Result<(), FrameError> {
+    pub(super) fn receive_response(&mut self, kind: Kind, payload: &[u8]) -> Result<(), FrameError> {
         if let Some((key, reply)) = self.with_backend(|backend, core| backend.receive(core, kind, payload))? {
             self.receive_answer(key, &reply);
         }

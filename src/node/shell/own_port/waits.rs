@@ -76,7 +76,7 @@ impl Router<OwnReplicas> {
 
 impl OwnReplicas {
     /// Whether any wait is scheduled to end.
-    pub fn has_timeouts(&self) -> bool {
+    pub(super) fn has_timeouts(&self) -> bool {
         !self.waits.endings.is_empty()
     }
 

@@ -36,7 +36,7 @@ impl WaitedFor {
 impl<B: BackendState> Core<B> {
     /// Records that a client's next request cannot be accepted yet.
     #[cold]
-    pub(crate) fn note_hold(&mut self, id: ClientId) {
+    pub fn note_hold(&mut self, id: ClientId) {
         let client = &self.clients[id];
         let waits_for = match () {
             () if self.guard.throttles(client.reference(id)) => WaitedFor::Rate,

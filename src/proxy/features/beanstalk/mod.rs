@@ -55,11 +55,13 @@ impl Beanstalk {
     ) -> Option<JobInput<'a>> {
         let client = self.client(id);
         let port = &core.env.process().beanstalk;
-        let parsed = client
-            .parser
-            .parse(input, port.job_bytes_max)
-            .map_err(|bytes_min| core.clients[id].input_wanted = bytes_min)
-            .ok()?;
+        let parsed = match client.parser.parse(input, port.job_bytes_max) {
+            Ok(parsed) => parsed,
+            Err(bytes_min) => {
+                core.clients[id].input_wanted = bytes_min;
+                return None;
+            }
+        };
         command.clear();
         if let Some(Ok(demand)) = parsed.demand {
             client.write_command(demand, port, core.env.now(), command);
@@ -127,7 +129,7 @@ impl Beanstalk {
 
     /// Translates an answer for a beanstalkd client, records its latency, and delivers it.
     #[inline(never)]
-    pub(crate) fn translate<B: Backend>(
+    pub fn translate<B: Backend>(
         &mut self,
         core: &mut Core<B>,
         key: RequestKey,
@@ -161,7 +163,7 @@ impl Beanstalk {
     }
 
     /// Releases the reserved jobs of a disconnecting beanstalkd client. If that fails, they become ready when their time to run expires.
-    pub(crate) fn close<B: Backend>(&mut self, router: &mut Router<B>, id: ClientId) {
+    pub fn close<B: Backend>(&mut self, router: &mut Router<B>, id: ClientId) {
         let Some(mut client) = self.0.remove(&id) else { return };
         client.close(&router.core.env.process().beanstalk);
         let mut bytes = Vec::new();

@@ -58,26 +58,27 @@ impl Peers {
     }
 
     /// Handles a `CLIENT UNBLOCK` for a blocked client of this process. Returns `Ok` for any other request.
-    pub(crate) fn handle_unblock<B: Backend>(
+    pub fn handle_unblock<B: Backend>(
         &mut self,
         router: &mut Router<B>,
         id: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) -> Result<(), Acceptance> {
-        let Some((serial, how)) = local_unblock(&router.core, spec, args) else { return Ok(()) };
+        let core = &mut router.core;
+        let Some((serial, how)) = local_unblock(core, spec, args) else { return Ok(()) };
         // An earlier request may have been refused while it waited.
         let sent = self.sent.remove(&id).filter(|(unblock, _)| unblock.serial == serial);
         let (mut unblock, deadline) = match sent {
             Some(sent) => sent,
             None => {
-                if !self.all_views(&router.core, id, args).iter().any(|view| view.id == serial && view.is_blocked) {
+                if !self.all_views(core, id, args).iter().any(|view| view.id == serial && view.is_blocked) {
                     return Ok(());
                 }
                 let unblock = Unblock::new(serial, how);
-                router.core.guard.audit_command(&router.core.clients[id], spec);
-                router.core.actions.push(Action::Unblock(unblock.clone()));
-                (unblock, router.core.env.now() + router.core.env.settings().limits.request_deadline)
+                core.guard.audit_command(&core.clients[id], spec);
+                core.actions.push(Action::Unblock(unblock.clone()));
+                (unblock, core.env.now() + core.env.settings().limits.request_deadline)
             }
         };
         if router.core.env.now() >= deadline {
@@ -95,7 +96,7 @@ impl Peers {
     }
 
     /// Starts the attempts of an executed transaction. Returns whether its reply must wait for them.
-    pub(crate) fn holds_exec<B: Backend>(
+    pub fn holds_exec<B: Backend>(
         &mut self,
         core: &mut Core<B>,
         key: RequestKey,
@@ -120,7 +121,7 @@ impl Peers {
 
     /// Continues with the transactions whose attempts have all ended or timed out.
     #[cold]
-    pub(crate) fn release_execs<B: Backend>(&mut self, core: &mut Core<B>) {
+    pub fn release_execs<B: Backend>(&mut self, core: &mut Core<B>) {
         let now = core.env.now();
         let release = |held: &mut HeldExec| {
             let is_due = now >= held.deadline || held.attempts.iter_mut().all(|attempt| attempt.outcome().is_some());
@@ -132,7 +133,7 @@ impl Peers {
     }
 
     /// Writes the outcome of a queued request, if [`Self::holds_exec`] has started it. Returns whether it has.
-    pub(crate) fn answer_queued_unblock<B: Backend>(
+    pub fn answer_queued_unblock<B: Backend>(
         &mut self,
         core: &mut Core<B>,
         id: ClientId,

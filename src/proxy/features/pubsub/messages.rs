@@ -80,12 +80,8 @@ impl Messages<RaftShards> for PubSub {
 
     fn publish(&mut self, router: &mut Router, request: RequestKey, command: Vec<u8>) {
         self.join_hubs(router);
-        self.relay(
-            router,
-            router.core.requests[request].slot,
-            command,
-            Recipient::Request(router.core.requests.id(request)),
-        );
+        let recipient = Recipient::Request(router.core.requests.id(request));
+        self.relay(router, router.core.requests[request].slot, command, recipient);
     }
 
     fn hold_reply(&mut self, router: &mut Router, request: RequestKey, bytes: Vec<u8>) {
@@ -96,25 +92,27 @@ impl Messages<RaftShards> for PubSub {
 
     #[cold]
     fn track_keys_read(&mut self, router: &mut Router, key: RequestKey, list: &[u8]) {
-        let (request, id) = (&router.core.requests[key], router.core.requests[key].client);
-        let outdated = self.tracked.track_listed(router.core.requests.id(key), request, list, &router.core.clients);
-        self.send_invalidations(&mut router.core, outdated.map(|news| (id, news)), Timing::BehindReplies);
+        let core = &mut router.core;
+        let (request, id) = (&core.requests[key], core.requests[key].client);
+        let outdated = self.tracked.track_listed(core.requests.id(key), request, list, &core.clients);
+        self.send_invalidations(core, outdated.map(|news| (id, news)), Timing::BehindReplies);
     }
 
     fn receive_redirected(&mut self, router: &mut Router, Redirected { to, from, news }: Redirected) {
-        match (self.tracked.redirect_target(to, &router.core.clients), news) {
+        let core = &mut router.core;
+        match (self.tracked.redirect_target(to, &core.clients), news) {
             (None, Invalidation::Undeliverable) => {}
             (None, _) => {
                 let news = Invalidation::Undeliverable;
-                router.core.actions.push(Action::Redirect(Redirected { to: from, from: to, news }));
+                core.actions.push(Action::Redirect(Redirected { to: from, from: to, news }));
             }
             (Some(id), news @ Invalidation::Undeliverable) => {
-                let session = &mut router.core.clients[id].session;
+                let session = &mut core.clients[id].session;
                 let Some(tracking) = session.tracking_mut().filter(|it| it.redirect == Some(from)) else { return };
                 tracking.is_broken = true;
-                push_invalidation(&mut router.core, id, &news, Timing::BehindReplies);
+                push_invalidation(core, id, &news, Timing::BehindReplies);
             }
-            (Some(id), news) => push_invalidation(&mut router.core, id, &news, Timing::BehindReplies),
+            (Some(id), news) => push_invalidation(core, id, &news, Timing::BehindReplies),
         }
     }
 

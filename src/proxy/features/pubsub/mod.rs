@@ -121,7 +121,7 @@ impl PubSub {
     }
 
     /// Ends all of a client's subscriptions and tracking.
-    pub(crate) fn stop_listening(&mut self, router: &mut Router, id: ClientId) {
+    pub fn stop_listening(&mut self, router: &mut Router, id: ClientId) {
         if router.core.clients[id].session.listens() {
             self.barriers.remove(id);
             router.core.clients[id].session.listen(|listening| *listening = Default::default());
@@ -133,7 +133,7 @@ impl PubSub {
     }
 
     /// Makes a subscription change wait for earlier messages. Returns `Ok` if the command can run now.
-    pub(crate) fn await_earlier_messages(
+    pub fn await_earlier_messages(
         &mut self,
         router: &mut Router,
         id: ClientId,
@@ -151,7 +151,7 @@ impl PubSub {
     }
 
     /// Accepts `PUBLISH` or `SPUBLISH`. It is sent once the client's earlier requests are answered, so that subscribers see their writes.
-    pub(crate) fn handle_publish(
+    pub fn handle_publish(
         &mut self,
         router: &mut Router,
         id: ClientId,
@@ -248,7 +248,7 @@ impl PubSub {
     }
 
     /// Restores the pub/sub state on a new node connection.
-    pub(crate) fn greet_hub(&mut self, router: &mut Router, node: NodeIndex) {
+    pub fn greet_hub(&mut self, router: &mut Router, node: NodeIndex) {
         let links = &mut router.backend.nodes.links;
         self.feeds.connected(
             node,
@@ -289,7 +289,7 @@ impl PubSub {
     }
 
     /// Reacts to changes of nodes, leaders and parameters, and fails overdue requests.
-    pub(crate) fn review(&mut self, router: &mut Router) {
+    pub fn review(&mut self, router: &mut Router) {
         if self.fences.holds_any() {
             self.advance_fences(router);
         }
@@ -311,12 +311,13 @@ impl PubSub {
         }
         self.answer_synced(router);
         let Self { subscriptions, tracked, tracked_keys_max, .. } = self;
+        let core = &mut router.core;
         let evicted =
-            tracked_keys_max.map(|max| tracked.evict(max, Audience { subscriptions, clients: &router.core.clients }));
-        self.send_invalidations(&mut router.core, evicted.into_iter().flatten(), Timing::AtOnce);
-        self.shrink_tracking_table(&mut router.core);
-        if router.core.memory.is_short() {
-            let mut table = TrackingTable(self, &mut router.core);
+            tracked_keys_max.map(|max| tracked.evict(max, Audience { subscriptions, clients: &core.clients }));
+        self.send_invalidations(core, evicted.into_iter().flatten(), Timing::AtOnce);
+        self.shrink_tracking_table(core);
+        if core.memory.is_short() {
+            let mut table = TrackingTable(self, core);
             table.keep_within(table.bytes() / 2);
         }
     }
@@ -335,7 +336,7 @@ impl PubSub {
         }
     }
 
-    pub(crate) fn receive(&mut self, router: &mut Router, node: NodeIndex, payload: &[u8]) -> Result<(), FrameError> {
+    pub fn receive(&mut self, router: &mut Router, node: NodeIndex, payload: &[u8]) -> Result<(), FrameError> {
         match FromHub::decode(payload)? {
             FromHub::Batch { feed, position, age, notices } => {
                 self.receive_batch(router, (node, feed, position), age, notices)
@@ -382,12 +383,8 @@ impl PubSub {
         }
         self.follow_parameters(router);
         let Self { subscriptions, tracked, .. } = self;
-        let outdated = tracked.invalidate(
-            source,
-            batch,
-            Audience { subscriptions, clients: &router.core.clients },
-            router.core.env.now(),
-        );
+        let audience = Audience { subscriptions, clients: &router.core.clients };
+        let outdated = tracked.invalidate(source, batch, audience, router.core.env.now());
         self.send_invalidations(&mut router.core, outdated, Timing::AtOnce);
         let (node, published) = (source.0, latest_time(age, router.core.env.now()));
         if !self.needs_fence(&router.core) {
@@ -419,25 +416,26 @@ impl PubSub {
 
     /// Handles lost notifications. Affected subscribers are disconnected, as if a Redis server had gone down, and client caches are
     /// flushed. There is no `node` if the shard has been removed.
-    pub(crate) fn note_gap(&mut self, router: &mut Router, node: Option<NodeIndex>, lost: NoticeKind, age: Duration) {
+    pub fn note_gap(&mut self, router: &mut Router, node: Option<NodeIndex>, lost: NoticeKind, age: Duration) {
         let Self { subscriptions, tracked, .. } = self;
-        let ids = subscriptions.affected_by(lost, latest_time(age, router.core.env.now()));
+        let core = &mut router.core;
+        let ids = subscriptions.affected_by(lost, latest_time(age, core.env.now()));
         if ids.is_empty() {
             return;
         }
         let node = node.map(|node| tracing::field::display(&router.backend.nodes.routing.node(node).name));
         tracing::warn!(node, ?lost, clients = ids.len(), "subscribers missed more messages than nodes retain");
-        router.core.env.stats().message_gaps.add(1);
+        core.env.stats().message_gaps.add(1);
         if lost != NoticeKind::Changes {
-            return ids.into_iter().for_each(|id| router.core.clients.dismiss(id, router.core.env.stats()));
+            return ids.into_iter().for_each(|id| core.clients.dismiss(id, core.env.stats()));
         }
-        let outdated = tracked.invalidate_all(true, subscriptions, router.core.env.now());
-        self.send_invalidations(&mut router.core, outdated, Timing::AtOnce);
+        let outdated = tracked.invalidate_all(true, subscriptions, core.env.now());
+        self.send_invalidations(core, outdated, Timing::AtOnce);
     }
 
     /// Tracks the keys that a request has read, just before its reply goes to the client.
     #[cold]
-    pub(crate) fn track(&mut self, router: &mut Router, key: RequestKey, node: NodeIndex, head: ReplyHead) {
+    pub fn track(&mut self, router: &mut Router, key: RequestKey, node: NodeIndex, head: ReplyHead) {
         // Before this reply's keys are added, because their invalidations must not overtake it.
         self.shrink_tracking_table(&mut router.core);
         let request = &router.core.requests[key];

@@ -13,7 +13,7 @@ use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::script::{CallHead, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYTES_MAX, ScriptFlags, Sha};
 use crate::proxy::clients::{Acceptance, Answer, PortRole, RequestKey, ScriptAnswer, TrackingMode};
 use crate::proxy::process::{Callee, ClientId, are_tagged};
-use crate::proxy::routing::{Backend, Capabilities, Destination, Router, advise_once};
+use crate::proxy::routing::{Backend, Destination, Router, advise_once};
 use crate::topology::gates::{BY_HASH_FROM, GUARDS_FROM, KEYS_READ_FROM};
 use crate::topology::{Database, Slot};
 
@@ -139,10 +139,11 @@ impl Scripts {
         (head, forecast): (&CallHead<'_>, Forecast),
         callee: &Arc<Callee>,
     ) -> Acceptance {
-        if router.core.pause.holds(router.core.env.now(), || !head.read_only) {
-            return router.core.clients.hold_for_pause(id, router.core.env.stats());
+        let core = &mut router.core;
+        if core.pause.holds(core.env.now(), || !head.read_only) {
+            return core.clients.hold_for_pause(id, core.env.stats());
         }
-        if head.may_move && router.core.clients.wait_for_replies(id) {
+        if head.may_move && core.clients.wait_for_replies(id) {
             return Acceptance::Later;
         }
         let destination = match head.home {

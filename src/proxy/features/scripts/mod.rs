@@ -50,7 +50,7 @@ impl<E: Into<ScriptError>> From<E> for NotSent {
 
 impl Scripts {
     /// Accepts a scripting command, inside or outside a transaction.
-    pub(crate) fn handle<B: Backend>(
+    pub fn handle<B: Backend>(
         &mut self,
         router: &mut Router<B>,
         id: ClientId,
@@ -101,9 +101,9 @@ impl Scripts {
             // Its timestamp must be later than this process's own flush.
             self.prefer_fresh(router, id, &[])?;
         }
-        let (sha, date_ms) =
-            (Sha::of(source), router.core.env.server_state().scripts.after_flushes(router.core.env.wall().get()));
-        if let Some(script) = self.known_script(&mut router.core, sha) {
+        let core = &mut router.core;
+        let (sha, date_ms) = (Sha::of(source), core.env.server_state().scripts.after_flushes(core.env.wall().get()));
+        if let Some(script) = self.known_script(core, sha) {
             script.note_given(date_ms);
             return Ok(script);
         }
@@ -111,8 +111,8 @@ impl Scripts {
         SourceKind::Script.compile(source)?;
         let script = Callee::new(sha, source.into(), flags, Vec::new());
         script.note_given(date_ms);
-        script.note_used(router.core.env.wall().get());
-        Ok(router.core.env.server_state().scripts.add(script))
+        script.note_used(core.env.wall().get());
+        Ok(core.env.server_state().scripts.add(script))
     }
 
     fn handle_exists<B: Backend>(
@@ -171,7 +171,7 @@ impl Scripts {
     }
 
     /// Applies the side effects of an answer. Returns whether it should still be delivered to the client.
-    pub(crate) fn on_answer<B: Backend>(
+    pub fn on_answer<B: Backend>(
         &mut self,
         router: &mut Router<B>,
         key: RequestKey,

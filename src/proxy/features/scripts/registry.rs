@@ -50,12 +50,12 @@ impl Scripts {
     }
 
     /// Whether a client waits for a lookup although the registry's shard is down.
-    pub(crate) fn awaits_registry_in_outage<B: Backend>(&self, router: &Router<B>, id: ClientId) -> bool {
+    pub fn awaits_registry_in_outage<B: Backend>(&self, router: &Router<B>, id: ClientId) -> bool {
         self.registry.is_waiting(router.core.clients[id].serial) && router.backend.is_unreadable(registry_slot())
     }
 
     /// Ends that wait, because it holds up other requests.
-    pub(crate) fn fail_lookup<B: Backend>(&mut self, core: &mut Core<B>, id: ClientId) {
+    pub fn fail_lookup<B: Backend>(&mut self, core: &mut Core<B>, id: ClientId) {
         core.env.stats().early_failures.add(1);
         self.registry.fail(core.clients[id].serial, errors::Cause::NoLeader.not_executed().as_str().into());
     }
@@ -91,12 +91,13 @@ impl Scripts {
         if !is_given && !script.is_evictable() || router.backend.enabled_level() < SHARING_FROM {
             return;
         }
-        let times = (router.core.env.now(), router.core.env.wall().get());
+        let core = &mut router.core;
+        let times = (core.env.now(), core.env.wall().get());
         let placeholder = || {
-            let key = router.core.requests.allocate(id, router.core.env.now(), Deadline::unused());
-            (router.core.requests[key].state, router.core.requests[key].command) = (State::Scattered, spec.row());
-            router.core.clients[id].enlist(&mut router.core.requests, key);
-            router.core.requests.id(key)
+            let key = core.requests.allocate(id, core.env.now(), Deadline::unused());
+            (core.requests[key].state, core.requests[key].command) = (State::Scattered, spec.row());
+            core.clients[id].enlist(&mut core.requests, key);
+            core.requests.id(key)
         };
         if self.offers.offer(script, is_given, times, placeholder) {
             self.send_offers(router);
@@ -121,7 +122,7 @@ impl Scripts {
     }
 
     /// Releases overdue replies, and sends the offers for which no reply waits.
-    pub(crate) fn tick<B: Backend>(&mut self, router: &mut Router<B>) {
+    pub fn tick<B: Backend>(&mut self, router: &mut Router<B>) {
         let released = self.offers.expire(router.core.env.now());
         release_placeholders(&mut router.core, released);
         // During shutdown, a new request would delay the exit.

@@ -21,16 +21,16 @@ use crate::protocol::resp::request::{Args, Span};
 use crate::protocol::script::registry_slot;
 use crate::protocol::search::{RESULT_BYTES_MAX, SearchResult, errors};
 use crate::proxy::clients::{Acceptance, Answer, Deadline, RequestKey};
-use crate::proxy::forward::{AllKeys, Core, Router};
+use crate::proxy::forward::{AllKeys, Core, RaftShards, Router};
 use crate::proxy::process::{ClientId, Cursor, Mark};
-use crate::proxy::routing::{FanOut, Scatter, ShardMap, SplitPlan, Supported};
+use crate::proxy::routing::{Backend, Scatter, ShardMap, SplitPlan};
 use crate::topology::Database;
 
 /// More than the longest query with the longest options. A request is copied for each shard.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
 impl Searches {
-    pub(crate) fn handle(
+    pub fn handle(
         &mut self,
         router: &mut Router,
         id: ClientId,
@@ -43,13 +43,12 @@ impl Searches {
         if let Err(error) = check_search(router, id, spec, args) {
             return router.reject(id, &error);
         }
-        if (spec.is_write() || router.core.clients[id].is_writing(&router.core.requests))
-            && router.core.clients.wait_for_replies(id)
-        {
+        let core = &mut router.core;
+        if (spec.is_write() || core.clients[id].is_writing(&core.requests)) && core.clients.wait_for_replies(id) {
             return Acceptance::Later;
         }
-        if router.backend.has_misplaced(&mut router.core, id) {
-            return router.core.clients.postpone(id);
+        if router.backend.has_misplaced(core, id) {
+            return core.clients.postpone(id);
         }
         let request_bytes = match self.admit_search(router, id, args) {
             Ok(bytes) => bytes,
@@ -79,17 +78,18 @@ impl Searches {
         Acceptance::Accepted
     }
 
-    pub(crate) fn tick(&mut self, router: &mut Router) {
+    pub fn tick(&mut self, router: &mut Router) {
         poll_indexes(router);
-        self.publish_search_bytes(&mut router.core);
-        let cursors = &router.core.env.server_state().cursors;
-        cursors.expire(router.core.env.now());
-        let cursor_bytes = cursors.bytes() / router.core.env.settings().workers.max(1);
-        router.core.env.stats().search_bytes.set((self.part_bytes() + cursor_bytes) as u64);
+        let core = &mut router.core;
+        self.publish_search_bytes(core);
+        let cursors = &core.env.server_state().cursors;
+        cursors.expire(core.env.now());
+        let cursor_bytes = cursors.bytes() / core.env.settings().workers.max(1);
+        core.env.stats().search_bytes.set((self.part_bytes() + cursor_bytes) as u64);
     }
 
     /// Handles a request whose parts are all answered, if it is a search. Returns whether it is.
-    pub(crate) fn continue_search(&mut self, router: &mut Router, parent: RequestKey) -> bool {
+    pub fn continue_search(&mut self, router: &mut Router, parent: RequestKey) -> bool {
         let Some(mut run) = self.end_step(parent) else { return false };
         let parts = std::mem::take(&mut router.core.requests[parent].scatter_mut().parts);
         let left = router.core.requests[parent].backend.all_keys.take().map_or(0, |all_keys| all_keys.slots_left());
@@ -189,18 +189,19 @@ fn search_context<'a>(
     spec: &'static CommandSpec,
     args: Args<'a>,
 ) -> Context<'a> {
-    let request = &router.core.requests[parent];
-    let rights = router.core.clients[request.client].session.seat().map(|seat| &seat.user.rights);
-    let room = merge_room(&router.core);
+    let core = &router.core;
+    let request = &core.requests[parent];
+    let rights = core.clients[request.client].session.seat().map(|seat| &seat.user.rights);
+    let room = merge_room(core);
     let level = router.backend.nodes.level();
     Context {
         spec,
         args,
         level,
-        now: router.core.env.now(),
+        now: core.env.now(),
         resp3: request.resp3,
         rights,
-        cache: &router.core.env.server_state().indexes,
+        cache: &core.env.server_state().indexes,
         room,
     }
 }
@@ -229,7 +230,7 @@ fn unlink_documents(router: &mut Router, parent: RequestKey, request: &[u8], dea
     let plan = SplitPlan::new(spec, args, Database::FIRST, |slot| router.backend.owner(slot))?;
     router.scatter(parent, spec, plan.parts.clone(), |number, part| {
         part.deadline = deadline;
-        Supported.fill_part(part, args, &plan, number, Merge::Sum);
+        RaftShards::fill_part(part, args, &plan, number, Merge::Sum);
     });
     Some(())
 }

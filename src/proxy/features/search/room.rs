@@ -50,7 +50,7 @@ impl Searches {
     }
 
     /// Counts its parts as freed. Returns `None` if the request is no search.
-    pub fn end_step(&mut self, parent: RequestKey) -> Option<Run> {
+    pub(super) fn end_step(&mut self, parent: RequestKey) -> Option<Run> {
         let held = self.all.get_mut(&parent.0)?;
         self.part_bytes -= std::mem::take(&mut held.part_bytes);
 
@@ -58,7 +58,7 @@ impl Searches {
     }
 
     /// Returns whether it was large, so that another search may start now.
-    pub fn remove(&mut self, parent: RequestKey) -> bool {
+    pub(super) fn remove(&mut self, parent: RequestKey) -> bool {
         self.end_step(parent);
         let bytes = self.all.remove(&parent.0).map_or(0, |held| held.request_bytes);
         self.request_bytes -= bytes;
@@ -90,7 +90,7 @@ impl Searches {
     }
 
     /// Tells the other workers what this one's searches take.
-    pub(super) fn publish_search_bytes(&mut self, core: &mut Core) {
+    pub fn publish_search_bytes(&mut self, core: &mut Core) {
         core.memory.set_search_bytes(self.request_bytes);
     }
 

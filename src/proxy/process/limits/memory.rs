@@ -1,4 +1,4 @@
-//! The memory for the requests and replies of a process's clients (docs/internals/memory.md). `connection::memory` has the rules.
+//! The memory for the requests and replies of a process's clients (docs/internals/containers.md). `connection::memory` has the rules.
 //!
 //! Nothing is counted per request. A worker adds up what its clients hold whenever a certain amount of input has arrived, and assumes
 //! that all input since then is still held.

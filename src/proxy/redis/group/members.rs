@@ -128,7 +128,7 @@ impl RedisShards {
     }
 
     /// Closes a group that is no longer used.
-    pub(in crate::proxy::redis) fn close_shard(&mut self, core: &mut Core, at: usize) {
+    pub fn close_shard(&mut self, core: &mut Core, at: usize) {
         self.shut(at);
         let shard = &mut self.shards[at];
         let members = [std::mem::take(&mut shard.servers), std::mem::take(&mut shard.sentinels)];
@@ -136,12 +136,7 @@ impl RedisShards {
     }
 
     /// Creates or updates a shard's entry for a database, with the servers that the file lists. Returns its index.
-    pub(in crate::proxy::redis) fn place_shard(
-        &mut self,
-        core: &mut Core,
-        config: &GroupConfig,
-        database: u32,
-    ) -> usize {
+    pub fn place_shard(&mut self, core: &mut Core, config: &GroupConfig, database: u32) -> usize {
         let named = |shard: &Shard| shard.config.name == config.name;
         let is_free = |shard: &Shard| shard.database != 0 && database != 0 && !shard.listed;
         let shards = &self.shards;

@@ -200,7 +200,7 @@ impl RedisShards {
     }
 
     /// Polls all servers of a group right away, and frequently from then on.
-    pub(super) fn seek(&mut self, shard: usize, env: &Env) {
+    fn seek(&mut self, shard: usize, env: &Env) {
         let members = self.shards[shard].servers.iter().chain(&self.shards[shard].sentinels);
         for server in members.copied().collect::<Vec<_>>() {
             let server = &mut self.servers[server];
@@ -223,7 +223,7 @@ impl RedisShards {
     }
 
     /// Closes a shard's lanes to new requests until all in-flight ones are answered.
-    pub(super) fn shut(&mut self, shard: usize) {
+    fn shut(&mut self, shard: usize) {
         self.shards[shard].leader = None;
         for lane in std::mem::replace(&mut self.shards[shard].lanes, [NO_LINK; 2]) {
             if let Some(link) = self.links.get_mut(lane).filter(|link| !link.due.is_empty()) {
@@ -259,7 +259,7 @@ impl RedisShards {
         self.recheck = true;
     }
 
-    pub(super) fn is_draining(&self, shard: usize) -> bool {
+    fn is_draining(&self, shard: usize) -> bool {
         self.links.any(|link| link.draining && self.servers[link.server].shard == shard)
     }
 
@@ -349,7 +349,7 @@ impl RedisShards {
     }
 
     /// Starts the handshake on a new connection: authenticates, and asks for the server's identity and role.
-    pub fn node_connected(&mut self, core: &mut Core, node: NodeIndex) {
+    pub(super) fn node_connected(&mut self, core: &mut Core, node: NodeIndex) {
         let Some(link) = self.links.get(node.at()).filter(|link| link.stage == Stage::Opening) else { return };
         let has_run = self.expected_run(link.server).is_some();
         let link = &mut self.links[node.at()];
@@ -482,7 +482,7 @@ impl RedisShards {
     }
 
     /// Handles a connection that broke or could not be established.
-    pub fn node_lost(&mut self, core: &mut Core, node: NodeIndex, reason: &LinkError) {
+    pub(super) fn node_lost(&mut self, core: &mut Core, node: NodeIndex, reason: &LinkError) {
         if self.links.get(node.at()).is_some_and(|link| link.stage != Stage::Closed) {
             self.lose_link(core, node.at(), reason);
             self.links.remove(node.at());

@@ -106,7 +106,7 @@ impl RedisShards {
     }
 
     /// Gives a request's parts a short deadline, and does not wait for unresponsive servers at all.
-    pub(in crate::proxy::redis) fn hurry_parts(&mut self, core: &mut Core, parent: RequestKey) {
+    pub fn hurry_parts(&mut self, core: &mut Core, parent: RequestKey) {
         let Answer::Scatter(scatter) = &core.requests[parent].answer else { return };
         for part in scatter.parts.clone() {
             let leader = self.shards[core.requests[part].shard.at()].leader;
@@ -223,7 +223,7 @@ impl RedisShards {
     }
 
     /// Drains a dedicated connection whose server lost leadership.
-    pub(in crate::proxy::redis) fn leave_own_link(&mut self, core: &mut Core, key: usize) {
+    pub fn leave_own_link(&mut self, core: &mut Core, key: usize) {
         self.leave(core, key, GRACE_PERIOD);
     }
 }

@@ -23,7 +23,6 @@ use crate::protocol::script::may_have_calls;
 use crate::proxy::clients::{Answer, ClientProtocol, Deadline, Request, RequestKey, State};
 use crate::proxy::process::{Callee, ClientId, CommandClass, OrderLimit};
 use crate::proxy::routing::backend::Backend;
-use crate::proxy::routing::capabilities::Capability;
 use crate::proxy::routing::cross_shard::Destination;
 use crate::proxy::routing::route::KeyLocation;
 use crate::proxy::routing::router::Router;
@@ -150,7 +149,7 @@ impl<B: Backend> Router<B> {
     /// Key tracking and `MONITOR` need the reply of each request from its own shard.
     pub(super) fn may_batch(&self, id: ClientId) -> bool {
         let client = &self.core.clients[id];
-        B::CrossShard::SUPPORT.is_some()
+        B::COORDINATES
             && self.backend.enabled_level() >= BATCHES_FROM
             && client.protocol() == ClientProtocol::Redis
             && client.session.tracking().is_none()
@@ -212,7 +211,7 @@ impl<B: Backend> Router<B> {
 
     /// Adds an accepted request to the batch or run that is forming, or starts a batch with a cross-shard request if it can.
     #[inline(never)]
-    pub(crate) fn enqueue_batched(&mut self, key: RequestKey, mut destination: Destination<B::CrossShard>) {
+    pub fn enqueue_batched(&mut self, key: RequestKey, mut destination: Destination) {
         let request = &self.core.requests[key];
         let (id, body) = (request.client, request.body());
         if self.core.clients[id].order.stage == Stage::Reading {
@@ -224,14 +223,14 @@ impl<B: Backend> Router<B> {
         if is_first && (changes_registry || body.len() > BYTES_MAX) {
             return self.enqueue_alone(key, destination);
         }
-        let (Destination::Shard(location) | Destination::Coordinator(location, _)) = destination;
+        let (Destination::Shard(location) | Destination::Coordinator(location)) = destination;
         let mut slots = Vec::from_iter(location.slot);
         let parsed = if is_transaction(request) { RequestBody::Transaction(body) } else { RequestBody::Command(body) };
         parsed.put_slots(request.selection, &mut Vec::new(), &mut slots);
         if is_first && (slots.len() > SLOTS_MAX.into() || self.backend.is_any_down(slots.iter().copied())) {
             return self.enqueue_alone(key, destination);
         }
-        if let Destination::Coordinator(coordinator, _) = &mut destination
+        if let Destination::Coordinator(coordinator) = &mut destination
             && let Some(hot) = self.hot_slots.choose(&slots)
             && let Some(location) = self.backend.locate_slot(slots[hot])
         {
@@ -265,7 +264,7 @@ impl<B: Backend> Router<B> {
 impl<B: Backend> Router<B> {
     /// Sends the remaining items of a client, unless a request is in flight.
     #[inline(never)]
-    pub(crate) fn continue_batch(&mut self, id: ClientId) {
+    pub(super) fn continue_batch(&mut self, id: ClientId) {
         while let Some(client) = self.core.clients.get_mut(id).filter(|client| !client.awaits_answer())
             && !client.pauses_for_delivery()
             && let Some(batch) = &mut client.order.batch
@@ -280,14 +279,14 @@ impl<B: Backend> Router<B> {
                 client.order.batch = None;
                 return;
             };
-            match self.backend.locate_slot(first.slots[0]).zip(B::CrossShard::SUPPORT) {
+            match self.backend.locate_slot(first.slots[0]) {
                 _ if client.order.stage == Stage::Aborted => self.fail_item(id, &Cause::EarlierFailure.not_executed()),
                 None => self.fail_item(id, errors::NO_OWNER),
-                Some((location, cross_shard)) if batch.items.len() == 1 || client.order.pacer.singles > 0 => {
+                Some(location) if batch.items.len() == 1 || client.order.pacer.singles > 0 => {
                     client.order.pacer.singles = client.order.pacer.singles.saturating_sub(1);
-                    self.send_singly(id, location, cross_shard);
+                    self.send_singly(id, location);
                 }
-                Some((location, cross_shard)) => self.send_carrier(id, Destination::Coordinator(location, cross_shard)),
+                Some(location) => self.send_carrier(id, Destination::Coordinator(location)),
             }
         }
     }
@@ -315,10 +314,10 @@ impl<B: Backend> Router<B> {
     }
 
     /// Routes the first item again, because its slots may have moved.
-    fn send_singly(&mut self, id: ClientId, location: KeyLocation, cross_shard: B::CrossShard) {
+    fn send_singly(&mut self, id: ClientId, location: KeyLocation) {
         let Some(Item { key, slots, is_coordinated, may_stray }) = self.pop_item(id) else { return };
         let destination = if is_coordinated || !self.are_in_one_shard(&slots) {
-            Destination::Coordinator(location, cross_shard)
+            Destination::Coordinator(location)
         } else {
             Destination::Shard(KeyLocation { is_multi_slot: slots.iter().any(|slot| *slot != slots[0]), ..location })
         };
@@ -341,7 +340,7 @@ impl<B: Backend> Router<B> {
         self.enqueue_alone(key, destination);
     }
 
-    fn send_carrier(&mut self, id: ClientId, coordinator: Destination<B::CrossShard>) {
+    fn send_carrier(&mut self, id: ClientId, coordinator: Destination) {
         let Some(batch) = &mut self.core.clients[id].order.batch else { return };
         let mut body = Vec::new();
         let mut callees: Vec<Arc<Callee>> = Vec::new();
@@ -360,11 +359,8 @@ impl<B: Backend> Router<B> {
                 }
             }
         }
-        let key = self.core.requests.allocate(
-            id,
-            self.core.env.now(),
-            Deadline::after(self.core.env.now(), self.core.env.settings().limits.timeout(body.len())),
-        );
+        let deadline = Deadline::after(self.core.env.now(), self.core.env.settings().limits.timeout(body.len()));
+        let key = self.core.requests.allocate(id, self.core.env.now(), deadline);
         batch.carrier = Some(key);
         let carrier = &mut self.core.requests[key];
         (carrier.selection, carrier.resp3, carrier.level) = (selection, resp3, level);
@@ -377,7 +373,7 @@ impl<B: Backend> Router<B> {
     }
 
     /// Handles the answer to a carrier. Returns the replies to its first items, which the caller delivers before it continues the batch.
-    pub(crate) fn batch_answered<'a>(&mut self, carrier: RequestKey, answer: &'a [u8]) -> Vec<&'a [u8]> {
+    pub fn batch_answered<'a>(&mut self, carrier: RequestKey, answer: &'a [u8]) -> Vec<&'a [u8]> {
         let id = self.core.requests[carrier].client;
         self.core.requests.free(carrier);
         let client = &mut self.core.clients[id];
@@ -432,7 +428,7 @@ impl<B: Backend> Router<B> {
     }
 
     /// Withdraws the carrier of a client that is being freed.
-    pub(crate) fn forget_batch(&mut self, id: ClientId) {
+    pub fn forget_batch(&mut self, id: ClientId) {
         if let Some(carrier) = self.core.clients[id].order.batch.take().and_then(|batch| batch.carrier) {
             self.backend.forget_request(&mut self.core, carrier);
         }

@@ -34,7 +34,7 @@ fn expire_if_unsent<B: Backend>(request: &mut Request<B>, now: Moment) {
 impl<B: Backend> Router<B> {
     /// Inspects the error that a request is about to get. Returns the reply to send instead, if any.
     #[cold]
-    pub(crate) fn review_error(&mut self, key: RequestKey, error: &[u8]) -> Option<Vec<u8>> {
+    pub fn review_error(&mut self, key: RequestKey, error: &[u8]) -> Option<Vec<u8>> {
         let id = self.core.requests[key].client;
         if self.core.clients[id].session.role() == PortRole::Replica
             && let Some(location) = error[1..].strip_prefix(errors::READ_ONLY_SCRIPT.as_bytes())
@@ -68,7 +68,7 @@ impl<B: Backend> Router<B> {
 
     /// The same for an error that the proxy has produced without sending the request.
     #[cold]
-    pub(crate) fn review_local_error(&mut self, id: ClientId, error: &[u8]) -> Option<Vec<u8>> {
+    pub fn review_local_error(&mut self, id: ClientId, error: &[u8]) -> Option<Vec<u8>> {
         let outage = Outage::of(error, false)?;
         self.note_failure(id, None);
         self.as_restarting_server(id, self.core.clients[id].session.last_command(), outage, false)
@@ -76,7 +76,7 @@ impl<B: Backend> Router<B> {
 
     /// Notes the error of a request or of a part, if an outage has caused it.
     #[cold]
-    pub(crate) fn note_error<'a>(&mut self, key: RequestKey, error: &'a [u8]) -> Option<Outage<'a>> {
+    pub fn note_error<'a>(&mut self, key: RequestKey, error: &'a [u8]) -> Option<Outage<'a>> {
         let request = &self.core.requests[key];
         let is_script = by_id(request.command.id()).is_some_and(|spec| spec.categories.has(Category::Scripting));
         let outage = Outage::of(error, is_script)?;
@@ -182,12 +182,12 @@ impl<B: Backend> Router<B> {
 
     /// Postpones or refuses a request while the proxy knows too little about the cluster to send it.
     #[cold]
-    pub(crate) fn handle_unrouted(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Acceptance {
+    pub fn handle_unrouted(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Acceptance {
         self.block_unrouted(id, spec, args).unwrap_or_else(|| self.refuse_without_owner(id))
     }
 
     /// Keeps a blocking command waiting, up to its own timeout. Returns `None` for other requests.
-    pub(crate) fn block_unrouted(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Option<Acceptance> {
+    pub fn block_unrouted(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Option<Acceptance> {
         let client = &mut self.core.clients[id];
         if !B::RETRIES
             || !spec.may_wait(args)

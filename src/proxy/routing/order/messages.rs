@@ -144,7 +144,7 @@ impl<B: Backend> Router<B> {
     }
 
     /// Whether the connection commands in a client's transaction are deferred. `None` if its `EXEC` has to be offered again.
-    pub(crate) fn defers_exec(&mut self, id: ClientId) -> Option<bool> {
+    pub fn defers_exec(&mut self, id: ClientId) -> Option<bool> {
         let client = &mut self.core.clients[id];
         let deferrable =
             client.session.transaction().filter(|it| !it.scripts.changes_registry).and_then(|it| it.plan());
@@ -160,7 +160,7 @@ impl<B: Backend> Router<B> {
     }
 
     /// Counts a transaction that is about to be sent.
-    pub(crate) fn defer_exec(&mut self, id: ClientId, plan: &mut ReplyPlan) {
+    pub fn defer_exec(&mut self, id: ClientId, plan: &mut ReplyPlan) {
         plan.is_deferred = true;
         self.core.clients[id].order.deferred.count += 1;
     }

@@ -17,7 +17,6 @@ use self::batch::{Batch, BatchPacer};
 use self::messages::DeferredRequests;
 use self::reads::OrderedReads;
 use super::backend::Backend;
-use super::capabilities::{Capabilities, Capability, ExternalServers};
 use super::router::Router;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Route};
@@ -173,8 +172,7 @@ impl<B: Backend> Router<B> {
     /// Makes a request wait if Redis servers could execute it before an earlier one.
     #[inline(always)]
     pub fn check_overtaking(&mut self, id: ClientId, spec: &CommandSpec) -> Result<(), Acceptance> {
-        let could_overtake = B::ExternalServers::SUPPORT.is_some_and(|it| it.could_overtake(self, id, spec));
-        if could_overtake { self.core.clients.await_replies(id) } else { Ok(()) }
+        if self.backend.could_overtake(&self.core, id, spec) { self.core.clients.await_replies(id) } else { Ok(()) }
     }
 
     #[inline(never)]
@@ -279,11 +277,7 @@ impl<B: Backend> Router<B> {
     }
 
     fn has_several_shards(&self) -> bool {
-        if B::CrossShard::SUPPORT.is_some() {
-            self.backend.forwards_calls()
-        } else {
-            self.backend.shards().nth(1).is_some()
-        }
+        if B::COORDINATES { self.backend.forwards_calls() } else { self.backend.shards().nth(1).is_some() }
     }
 
     /// Whether the backend keeps a request behind `earlier`. On nodes that takes the same slot: when a slot starts to move, its shard
@@ -327,13 +321,7 @@ impl<B: Backend> Router<B> {
 
     /// Measures the pipeline of a client whose next request was not accepted. `behind` is the input after that request. Returns whether
     /// the request skips its wait, and has to be offered again.
-    pub(crate) fn skips_wait(
-        &mut self,
-        id: ClientId,
-        behind: &[u8],
-        spans: &mut Vec<Span>,
-        scratch: &mut Vec<u8>,
-    ) -> bool {
+    pub fn skips_wait(&mut self, id: ClientId, behind: &[u8], spans: &mut Vec<Span>, scratch: &mut Vec<u8>) -> bool {
         let client = &self.core.clients[id];
         if client.order.deferred.wants_length() {
             self.measure_pipeline(id, behind, spans, scratch);
@@ -405,7 +393,7 @@ impl<B: Backend> Router<B> {
 
     /// Called before a client's input is parsed.
     #[inline]
-    pub(crate) fn begin_ordering(&mut self, id: ClientId) {
+    pub fn begin_ordering(&mut self, id: ClientId) {
         let client = &mut self.core.clients[id];
         debug_assert!(!(client.is_answered() && client.order.has_deferred()), "a deferred request is unanswered");
         client.order.has_skipped &= !client.is_answered();
@@ -415,7 +403,7 @@ impl<B: Backend> Router<B> {
 
     /// Called when no more of that input can be accepted for now.
     #[inline]
-    pub(crate) fn end_ordering(&mut self, id: ClientId, has_accepted: bool) {
+    pub fn end_ordering(&mut self, id: ClientId, has_accepted: bool) {
         let order = &mut self.core.clients[id].order;
         debug_assert!(
             !(order.has_batch() && order.reads.has_run()),

@@ -12,7 +12,6 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::proxy::clients::{Answer, RequestKey, State};
 use crate::proxy::process::ClientId;
 use crate::proxy::routing::backend::Backend;
-use crate::proxy::routing::capabilities::Capability;
 use crate::proxy::routing::cross_shard::Destination;
 use crate::proxy::routing::router::Router;
 use crate::topology::Slot;
@@ -21,7 +20,7 @@ use crate::topology::gates::WATCH_EXACT_FROM;
 impl<B: Backend> Router<B> {
     /// Starts a round for the only item of a batch, and returns `true`, if it is a transaction that one can answer.
     /// `record` is the slot that selects its coordinator.
-    pub(crate) fn begin_read_only(&mut self, exec: RequestKey, record: Slot) -> bool {
+    pub fn begin_read_only(&mut self, exec: RequestKey, record: Slot) -> bool {
         let id = self.core.requests[exec].client;
         let Some(reads) = self.reads_of(exec) else { return false };
         if !self.core.clients[id].order.reads.locking.allows() {
@@ -97,13 +96,13 @@ impl<B: Backend> Router<B> {
         self.core.clients.recycle(reply);
         self.core.clients[id].order.reads.locking.start();
         let location = self.core.requests[exec].slot.and_then(|slot| self.backend.locate_slot(slot));
-        let Some((location, cross_shard)) = location.zip(B::CrossShard::SUPPORT) else {
+        let Some(location) = location else {
             return self.fail_read(exec, errors::NO_OWNER);
         };
         // Slow reads may have extended the round.
         let timeout_min = 2 * self.core.phase_timeout();
         self.core.requests[exec].deadline.allow(self.core.env.now(), timeout_min);
         self.core.requests[exec].state = State::Waiting;
-        self.enqueue_alone(exec, Destination::Coordinator(location, cross_shard));
+        self.enqueue_alone(exec, Destination::Coordinator(location));
     }
 }

@@ -21,7 +21,6 @@ use crate::protocol::resp::request::{Args, Form, Parsed, RequestParser, Span};
 use crate::proxy::clients::{Answer, ClientProtocol, RequestKey, State};
 use crate::proxy::process::{ClientId, CommandClass, OrderLimit, ShardIndex};
 use crate::proxy::routing::backend::Backend;
-use crate::proxy::routing::capabilities::Capability;
 use crate::proxy::routing::router::Router;
 use crate::proxy::routing::scatter::{Scatter, SplitPlan};
 use crate::topology::Selection;
@@ -142,7 +141,7 @@ impl<B: Backend> Router<B> {
     /// Whether a client's reads can be validated. `CLIENT CACHING` applies only to a request that is sent as it is accepted.
     fn may_validate_reads(&self, id: ClientId) -> bool {
         let (client, session) = (&self.core.clients[id], &self.core.clients[id].session);
-        B::CrossShard::SUPPORT.is_some()
+        B::COORDINATES
             && self.backend.enabled_level() >= WATCH_EXACT_FROM
             && client.protocol() == ClientProtocol::Redis
             && session.order() != OrderLimit::OFF
@@ -169,7 +168,7 @@ impl<B: Backend> Router<B> {
 
     /// Whether a request that has not been accepted yet could be the first of a run.
     #[inline(never)]
-    pub(crate) fn may_begin_run(&self, id: ClientId, args: Args<'_>) -> bool {
+    pub fn may_begin_run(&self, id: ClientId, args: Args<'_>) -> bool {
         let client = &self.core.clients[id];
         client.is_answered()
             && matches!(client.order.stage, Stage::Comparing | Stage::Waiting | Stage::WaitingToBatch)
@@ -179,7 +178,7 @@ impl<B: Backend> Router<B> {
 
     /// Lets the requests at the start of `input` form a run, if they would otherwise wait for each other.
     #[inline(never)]
-    pub(crate) fn consider_run(&mut self, id: ClientId, input: &[u8], spans: &mut Vec<Span>, scratch: &mut Vec<u8>) {
+    pub fn consider_run(&mut self, id: ClientId, input: &[u8], spans: &mut Vec<Span>, scratch: &mut Vec<u8>) {
         let limit = self.core.clients[id].session.order().requests();
         if limit.is_some_and(|limit| self.has_buffered(id, input, limit + 1, spans, scratch)) {
             return;
@@ -253,7 +252,7 @@ impl<B: Backend> Router<B> {
 
     /// Sends the remaining reads of a client, unless a request is in flight.
     #[inline(never)]
-    pub(crate) fn continue_run(&mut self, id: ClientId) {
+    pub(super) fn continue_run(&mut self, id: ClientId) {
         while let Some(client) = self.core.clients.get_mut(id)
             && !client.pauses_for_delivery()
             && let Some(run) = &client.order.reads.run
@@ -357,12 +356,12 @@ impl<B: Backend> Router<B> {
     }
 
     /// The requests that a client's run has added to those in its reply order.
-    pub(crate) fn added_by_run(&self, id: ClientId) -> impl Iterator<Item = RequestKey> {
+    pub fn added_by_run(&self, id: ClientId) -> impl Iterator<Item = RequestKey> {
         self.core.clients[id].order.reads.run.iter().flat_map(|run| run.added_requests())
     }
 
     /// Withdraws those requests of a client that is being freed.
-    pub(crate) fn forget_run(&mut self, id: ClientId) {
+    pub fn forget_run(&mut self, id: ClientId) {
         let Some(run) = self.core.clients[id].order.reads.run.take() else { return };
         for parent in run.added_requests() {
             for part in std::mem::take(&mut self.core.requests[parent].scatter_mut().parts) {

@@ -132,7 +132,7 @@ impl<B: Backend> Router<B> {
 
     /// Called when all parts of a read or a fetch of a round are answered.
     #[inline(never)]
-    pub(crate) fn round_answered(&mut self, parent: RequestKey) {
+    pub fn round_answered(&mut self, parent: RequestKey) {
         let id = self.core.requests[parent].client;
         let mut round = self.run_of(id).round.take().expect("a round is in flight");
         if parent != round.fetch {
