@@ -25,6 +25,11 @@
 
 pub mod cluster;
 pub mod consensus;
+#[cfg(test)]
+#[path = "../tests/support/generated.rs"]
+mod generated;
+#[cfg(test)]
+mod metrics_page;
 pub mod net;
 pub mod node;
 pub mod proxy;

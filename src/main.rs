@@ -4,6 +4,9 @@
 //! that it instantiates, so work that grows with the data belongs behind an ordinary function of the library.
 
 mod cli;
+#[cfg(test)]
+#[path = "../tests/support/generated.rs"]
+mod generated;
 
 use std::process::ExitCode;
 

@@ -1,6 +1,7 @@
 //! Keeps the code in order: imports follow the layers, also inside the larger folders, folders and files stay small, and the
 //! documentation names only paths that exist. `docs/internals/architecture.md` describes the layers.
 
+#[allow(dead_code, reason = "no page here has a table")]
 #[path = "support/generated.rs"]
 mod generated;
 
@@ -21,7 +22,7 @@ const LAYERS: &[&[&str]] = &[
     &["protocol"],
     &["topology"],
     &["lua", "random"],
-    &["planted", "memory_hook", "reclaim", "test_size"],
+    &["planted", "memory_hook", "reclaim", "test_size", "generated", "metrics_page"],
 ];
 /// The same inside some of those folders. `*` stands for all other modules of the folder, which may import each other.
 const INNER_LAYERS: &[(&str, &[&[&str]])] = &[

@@ -103,7 +103,7 @@ pub enum Command {
     Proxy(ProxyArgs),
     /// Show the nodes and shards of a cluster
     Status(StatusArgs),
-    /// Serve the web dashboard: problems, slots, shards and load of the whole cluster
+    /// Serve the web dashboard: problems, slots, shards and load of the whole cluster (alias: page)
     Dashboard(DashboardArgs),
     /// Alias for `dashboard`
     #[command(hide = true)]
@@ -122,7 +122,7 @@ pub enum Command {
     Plan(PlanArgs),
     /// Edit the shards.toml in place: add, remove and resize shards and nodes
     Reshard(ReshardArgs),
-    /// Show, preview, pause or resume the automatic placement and repair of replicas
+    /// Show, preview, pause or resume the automatic placement and repair of replicas, and the balancing of slots
     Autopilot(super::commands::autopilot::AutopilotArgs),
     /// Spread leaders evenly over hosts, with the fewest transfers
     Balance(BalanceArgs),
@@ -146,9 +146,9 @@ pub enum Command {
     Feed(super::commands::backup::follow::FeedArgs),
     /// Back up a cluster to a directory or an object store, once or continuously, or check a backup
     Backup(BackupArgs),
-    /// Create a cluster from a backup, or put keys back into a serving one
+    /// Create a cluster from a backup, now or as a standby, or put keys back into a serving one
     Restore(RestoreArgs),
-    /// Save what is left after most disks of a shard or of the catalog are lost
+    /// Replace lost or stopped shards in place, or save what is left of a cluster for a new one
     Recover(RecoverArgs),
     /// Release the locks that a lost shard's transactions hold in other shards
     ReleaseLocks(ReleaseLocksArgs),
@@ -198,17 +198,17 @@ pub enum LogFormat {
 /// `pontoon dev`: a whole cluster in one process.
 #[derive(Clone, Debug, Args)]
 pub struct DevArgs {
-    /// Number of shards
+    /// Number of shards, up to 64
     #[arg(long, env = "PONTOON_SHARDS", default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub shards: u16,
-    /// Number of nodes, each with a replica of every shard
+    /// Number of nodes, each with a replica of every shard; up to 9
     #[arg(long, env = "PONTOON_REPLICAS", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub replicas: u16,
     #[command(flatten)]
     pub clients: ClientFlags,
     #[command(flatten)]
     pub secret: SecretFlag,
-    /// Data directory of the whole cluster
+    /// Data directory of the whole cluster, which must contain no other files
     #[arg(long, env = "PONTOON_DATA", default_value = super::commands::serve::dev::DATA_DEFAULT)]
     pub data: PathBuf,
     /// Memory limit for each node's data, like 512mb or 4gb, above which keys are evicted or writes refused (0: no limit)
@@ -240,7 +240,7 @@ pub struct NodeArgs {
     /// Name of this node in the shards.toml
     #[arg(long, env = "PONTOON_NAME", value_parser = node_name)]
     pub name: NodeName,
-    /// Directory for the node's logs and snapshots
+    /// Directory for the node's logs and snapshots, which no other process may use
     #[arg(long, env = "PONTOON_DATA")]
     pub data: PathBuf,
     /// Address to listen on, if it differs from the node's address in the shards.toml
@@ -257,22 +257,27 @@ pub struct NodeArgs {
     /// that disk held is lost
     #[arg(long, env = "PONTOON_DISK_LOST")]
     pub disk_lost: bool,
-    /// Take a snapshot of a shard after this many log entries, however small they are
+    /// Take a snapshot of a shard after this many log entries, however small they are [default: no limit]
     #[arg(long, env = "PONTOON_SNAPSHOT_ENTRIES", value_parser = clap::value_parser!(u64).range(1..))]
     pub snapshot_entries: Option<u64>,
-    /// Take a snapshot after this many bytes of log entries, or after the size of the last snapshot if that is larger
+    /// Take a snapshot after this many bytes of log entries, or after the size of the last snapshot if that is larger. A long
+    /// replay time also triggers one [default: 64 MiB]
     #[arg(long, env = "PONTOON_SNAPSHOT_BYTES", value_parser = bytes_within(1..=u64::MAX))]
     pub snapshot_bytes: Option<u64>,
-    /// Bytes of each shard's newest log entries to keep in memory for lagging replicas
+    /// Bytes of each shard's newest log entries to keep in memory for lagging replicas, from 64 KiB to 128 MiB
+    /// [default: 32 MiB, or less in a container]
     #[arg(long, env = "PONTOON_LOG_WINDOW_BYTES", value_name = "BYTES", value_parser = bytes_within(1 << 16..=1 << 27))]
     pub log_window_bytes: Option<u64>,
-    /// Bytes of older entries that each shard keeps on disk for lagging replicas, or a quarter of its data if that is more
+    /// Bytes of older entries that each shard keeps on disk for lagging replicas, or a quarter of its data if that is more;
+    /// from 1 MiB to 1 TiB [default: 256 MiB]
     #[arg(long, env = "PONTOON_SPOOL_BYTES", value_name = "BYTES", value_parser = bytes_within(1 << 20..=1 << 40))]
     pub spool_bytes: Option<u64>,
-    /// Size of a log segment file, rounded up to a multiple of 4096; at least three stay on disk once snapshots have freed the first
+    /// Size of a log segment file, from 64 KiB to 4 GiB, rounded up to a multiple of 4096; at least three stay on disk once
+    /// snapshots have freed the first [default: 64 MiB]
     #[arg(long, env = "PONTOON_LOG_SEGMENT_BYTES", value_parser = bytes_within(1 << 16..=1 << 32))]
     pub log_segment_bytes: Option<u64>,
-    /// Memory limit for the node's data, like 512mb or 4gb, above which keys are evicted or writes refused (0: no limit)
+    /// Memory limit for the node's data, like 512mb or 4gb, above which keys are evicted or writes refused. 0 means no limit,
+    /// ignores the cgroup and the machine's memory, and cannot be combined with --total-memory
     /// [default: derived from the cgroup's memory limit or --total-memory; with neither, only a cache has a limit]
     #[arg(long, env = "PONTOON_MAX_MEMORY", value_name = "BYTES", value_parser = bytes)]
     pub max_memory: Option<u64>,
@@ -305,7 +310,8 @@ pub struct MoveArgs {
     /// raised, and while this node or the target lags [default: 8 MiB, or 60,000 keys of 100 bytes]
     #[arg(long, env = "PONTOON_MOVE_BYTES_PER_SECOND", value_name = "BYTES", value_parser = rate)]
     pub move_bytes_per_second: Option<u64>,
-    /// Number of slot batches (up to 2 MiB each, or one larger slot) that a shard moves out concurrently [default: 2, or 8 between distant nodes]
+    /// Number of slot batches (up to 2 MiB each, or one larger slot) that a shard moves out concurrently, up to 64
+    /// [default: 2, or 8 between distant nodes]
     #[arg(long, env = "PONTOON_MOVE_PARALLEL", value_parser = clap::value_parser!(u16).range(1..=64))]
     pub move_parallel: Option<u16>,
 }
@@ -324,7 +330,8 @@ impl MoveArgs {
 /// The flag that stands in for a cgroup's memory limit.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct TotalMemoryFlag {
-    /// Memory that the whole process may take, like 2gb, on a machine that it shares with others; it acts like a cgroup's limit
+    /// Memory that the whole process may take, like 2gb, on a machine that it shares with others; at least 32 MiB.
+    /// It acts like a cgroup's limit, and the least of the two and the machine's memory applies
     /// [default: the cgroup's memory limit, or else the machine's memory]
     #[arg(id = "total_memory", long = "total-memory", env = "PONTOON_TOTAL_MEMORY", value_name = "BYTES")]
     #[arg(value_parser = bytes_within(32 << 20..=1 << 50))]
@@ -335,8 +342,8 @@ pub struct TotalMemoryFlag {
 #[derive(Clone, Copy, Debug, Args)]
 #[command(next_help_heading = "Reads")]
 pub struct NodeReadArgs {
-    /// Maximum staleness of `any` reads, in milliseconds; a replica that cannot meet it refuses them. Small values cost more: each replica
-    /// polls its leader five times per period, but between 1 and 40 times a second
+    /// Maximum staleness of `any` reads, from 200 to 600000 milliseconds; a replica that cannot meet it refuses them. Small values cost
+    /// more: each replica polls its leader five times per period, but between 1 and 40 times a second
     #[arg(long, env = "PONTOON_MAX_STALENESS_MS", default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(200..=600_000))]
     pub max_staleness_ms: u64,
     /// Let a leader serve `strong` reads without contacting a majority, for 0.3 s after one confirmed it. Set this on all nodes: a shard
@@ -359,7 +366,7 @@ pub struct ProxyArgs {
     /// With Redis servers as shards: where to save the last accepted shards.toml for the next start [default: CONFIG.accepted]
     #[arg(long, env = "PONTOON_ACCEPTED", value_name = "FILE")]
     pub accepted: Option<PathBuf>,
-    /// Name of this proxy in its own logs and in those of the nodes
+    /// Name of this proxy in logs and in `pontoon status` [default: proxy- and the process ID]
     #[arg(long, env = "PONTOON_NAME")]
     pub name: Option<String>,
     #[command(flatten)]
@@ -369,17 +376,18 @@ pub struct ProxyArgs {
     /// Prefer replicas in this zone for reads
     #[arg(long, env = "PONTOON_ZONE")]
     pub zone: Option<String>,
-    /// Request deadline in milliseconds, plus one second per 8 MiB; the proxy retries writes until then. Keep it below your clients'
-    /// timeout, because some clients resend a write that may already have been applied
+    /// Request deadline in milliseconds, at most 30000, plus one second per 8 MiB; the proxy retries writes until then. Keep it below
+    /// your clients' timeout, because some clients resend a write that may already have been applied
     #[arg(long, env = "PONTOON_DEADLINE_MS", default_value_t = SHORT_MS, value_parser = clap::value_parser!(u64).range(1..=LONGEST_MS))]
     pub deadline_ms: u64,
-    /// Treat a node as down after this many milliseconds of silence
+    /// Treat a node or server as down after this many milliseconds of silence; this can also fail a slow read
     #[arg(long, env = "PONTOON_SILENCE_MS", default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub silence_ms: u64,
     /// After SIGTERM, keep serving for this many milliseconds while /readyz returns 503, so that a load balancer can notice
     #[arg(long, env = "PONTOON_DRAIN_DELAY_MS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=3_600_000))]
     pub drain_delay_ms: u64,
-    /// Number of threads that serve clients [default: the number of CPUs, but at most 64, and one per 32 MiB of memory]
+    /// Number of threads that serve clients, up to 256
+    /// [default: the number of CPUs, but at most 64, and one per 32 MiB of memory]
     #[arg(long, env = "PONTOON_WORKERS", value_parser = clap::value_parser!(u16).range(1..=256))]
     pub workers: Option<u16>,
 }

@@ -16,6 +16,8 @@ mod dev_fallback;
 mod flags;
 mod process;
 mod redact;
+#[cfg(test)]
+mod reference;
 mod status;
 
 use std::ffi::OsString;

@@ -10,6 +10,12 @@ fn path(page: &str) -> String {
     format!("{}/docs/reference/{page}.md", env!("CARGO_MANIFEST_DIR"))
 }
 
+/// A row of a Markdown table.
+pub fn row(cells: &[&str]) -> String {
+    let cells = Vec::from_iter(cells.iter().map(|cell| cell.replace('|', "\\|")));
+    format!("| {} |\n", cells.join(" | "))
+}
+
 /// The text of a page, which is empty if the page does not exist yet.
 pub fn read(page: &str) -> String {
     fs::read_to_string(path(page)).unwrap_or_default()

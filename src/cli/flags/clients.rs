@@ -21,7 +21,7 @@ use crate::proxy::{ProxyError, ProxyOptions, UnixSocket};
 /// A proxy's ports and protocols.
 #[derive(Clone, Debug, Args)]
 pub struct ClientFlags {
-    /// Address to listen on for Redis clients
+    /// Address to listen on for Redis clients, or for Tarantool's if the shards.toml lists Tarantool groups
     #[arg(long, env = "PONTOON_LISTEN", default_value = "127.0.0.1:6379", value_parser = listen_address)]
     pub listen: SocketAddr,
     /// Unix socket to listen on for Redis clients, in addition to --listen [default: disabled]
@@ -39,7 +39,8 @@ pub struct ClientFlags {
     /// Address to listen on for Sentinel clients, which need no login there [default: disabled]
     #[arg(long, env = "PONTOON_SENTINEL_LISTEN", value_name = "ADDRESS", value_parser = listen_address)]
     sentinel_listen: Option<SocketAddr>,
-    /// Address to listen on for clients that read from a replica, and cannot write there [default: disabled]
+    /// Address to listen on for clients that read from a replica, and cannot write there; it has the login and TLS of --listen
+    /// [default: disabled]
     #[arg(long, env = "PONTOON_REPLICA_LISTEN", value_name = "ADDRESS", value_parser = listen_address)]
     replica_listen: Option<SocketAddr>,
     /// Address to serve metrics and health checks on
@@ -56,13 +57,13 @@ pub struct ClientFlags {
     /// Default read level, which a connection can override: strong, session or any
     #[arg(long, env = "PONTOON_READS", default_value = ReadLevel::default().name(), value_parser = read_level)]
     reads: ReadLevel,
-    /// Longest pipeline that keeps its order across shards, which a connection can override: a number of requests, or all
+    /// Longest pipeline that keeps its order across shards, which a connection can override: 1 to 1024 requests, or all
     #[arg(long, env = "PONTOON_ORDER", value_name = "REQUESTS", default_value_t = OrderLimit::DEFAULT)]
     order: OrderLimit,
     /// How Redis clients learn that a shard did not answer in time
     #[arg(long, env = "PONTOON_OUTAGE_ERRORS", value_name = "STYLE", value_enum, default_value_t)]
     outage_errors: OutageErrors,
-    /// Connections that CLIENT LIST shows
+    /// Connections that CLIENT LIST shows; no effect with Redis servers as shards
     #[arg(long, env = "PONTOON_CLIENT_LIST", value_name = "SCOPE", value_enum, default_value_t)]
     client_list: ClientListScope,
     /// Initial value of a CONFIG parameter, such as timeout=300. Repeat the flag, or separate several by commas

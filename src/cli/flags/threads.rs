@@ -7,7 +7,7 @@ use crate::net::scheduling::Cpus;
 /// The flag that `node` and `dev` share.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct ThreadsFlag {
-    /// Number of threads on which a node runs its shards; it may differ at every start
+    /// Number of threads on which a node runs its shards, up to 256; it may differ at every start
     /// [default: the number of CPUs, divided by the nodes that the shards.toml puts on this host, but at most 64, and one per 32 MiB of memory]
     #[arg(long, env = "PONTOON_THREADS", value_parser = clap::value_parser!(u16).range(1..=THREADS_MAX as i64))]
     threads: Option<u16>,

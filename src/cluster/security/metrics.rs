@@ -24,7 +24,7 @@ pub fn register_metrics(registry: &mut Registry, keyring: &Keyring) {
     }
     let mut gauge =
         |name: &str, meaning: &str, value: u64| registry.register(name, meaning, ConstGauge::new(value.cast_signed()));
-    gauge("link_secrets", "Secrets that are accepted on links", report.secrets.len() as u64);
+    gauge("link_secrets", "Secrets that are accepted on links; 2 during a rotation", report.secrets.len() as u64);
     gauge(
         "key_files_refused",
         "Whether the secret or certificate files differ from those in use",
@@ -32,20 +32,43 @@ pub fn register_metrics(registry: &mut Registry, keyring: &Keyring) {
     );
     // Omit these if there is no certificate: an alert would read zero as expired.
     if let Some(certificate) = report.certificate {
-        gauge(
-            "certificate_expiry_timestamp_seconds",
-            "When the certificate for clients, or one that it depends on, expires",
-            certificate.expires_unix_seconds,
-        );
-        gauge(
-            "certificate_start_timestamp_seconds",
-            "When the certificate for clients and its issuers are all valid",
-            certificate.periods.iter().map(|period| period.from).max().unwrap_or_default(),
-        );
-        gauge(
-            "certificate_warning_timestamp_seconds",
-            "When warnings about the expiry begin",
-            certificate.periods.iter().map(|period| period.warn_from).min().unwrap_or_default(),
-        );
+        let valid_from = certificate.periods.iter().map(|period| period.from).max().unwrap_or_default();
+        let warn_from = certificate.periods.iter().map(|period| period.warn_from).min().unwrap_or_default();
+        register_certificate(registry, valid_from, warn_from, certificate.expires_unix_seconds);
+    }
+}
+
+/// Registers the Unix times of a certificate's life.
+fn register_certificate(registry: &mut Registry, valid_from: u64, warn_from: u64, expires: u64) {
+    let mut gauge =
+        |name: &str, meaning: &str, value: u64| registry.register(name, meaning, ConstGauge::new(value.cast_signed()));
+    gauge(
+        "certificate_expiry_timestamp_seconds",
+        "Earliest expiry of the certificate for clients, its issuers and the CAs in ca.crt",
+        expires,
+    );
+    gauge(
+        "certificate_start_timestamp_seconds",
+        "When the certificate for clients and its issuers are all valid",
+        valid_from,
+    );
+    gauge("certificate_warning_timestamp_seconds", "When warnings about the expiry begin", warn_from);
+}
+
+#[cfg(test)]
+mod tests {
+    use prometheus_client::encoding::text::encode;
+
+    use super::*;
+
+    #[test]
+    fn the_generated_page_of_metrics_is_current() {
+        let mut root = Registry::default();
+        for prefix in ["pontoon_node", "pontoon_proxy"] {
+            register_certificate(root.sub_registry_with_prefix(prefix), 0, 0, 0);
+        }
+        let mut text = String::new();
+        encode(&mut text, &root).unwrap();
+        crate::metrics_page::check_section("Processes with a certificate", &text);
     }
 }

@@ -1,7 +1,5 @@
 //! Settings, and the data that the workers of a process share: users, limits, parameters, counters and caches. It uses no other folder of
 //! the proxy.
-//!
-//! It uses no other folder of the proxy.
 
 pub mod access;
 mod beanstalk_port;

@@ -341,6 +341,7 @@ pub fn is_hidden(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::generated;
 
     #[test]
     fn every_parameter_may_be_set_to_what_it_is() {
@@ -350,12 +351,77 @@ mod tests {
         }
     }
 
+    /// What the parameters that work do: those [`OF_A_PROXY`], and the two for memory.
+    #[rustfmt::skip]
+    const EFFECTS: &[(&str, &str)] = &[
+        (SLOW_LOG_MICROSECONDS, "the duration in microseconds from which `SLOWLOG` keeps a request"),
+        (SLOW_LOG_ENTRIES, "how many requests `SLOWLOG` keeps, up to 10,000"),
+        (LARGE_BYTES[0], "the size in bytes from which [`COMMANDLOG`](../operations/load.md#large-requests-and-replies) keeps a request; \
+            -1 for none"),
+        (LARGE_BYTES[1], "the same for a reply"),
+        (LARGE_ENTRIES[0], "how many large requests it keeps, up to 10,000"),
+        (LARGE_ENTRIES[1], "the same for replies"),
+        ("latency-tracking", "whether `INFO latencystats` reports [percentiles](../operations/load.md#latency-by-command)"),
+        ("latency-tracking-info-percentiles", "which percentiles it reports"),
+        (CERTIFICATE_USER, "`CN` [logs a client in](../operations/users.md#login-by-certificate) as the user that its certificate names. \
+            It applies to new connections"),
+        ("acllog-max-len", "how many entries `ACL LOG` keeps, up to 10,000"),
+        ("notify-keyspace-events", "which notifications this proxy's [subscribers](../guides/pubsub.md) receive. An empty value acts as \
+            `AKE`, and `CONFIG GET` returns that"),
+        ("tracking-table-max-keys", "how many keys this proxy tracks for invalidations"),
+        (CLIENTS_MAX, "a proxy refuses clients beyond this number, which starts at what the process supports, and cannot exceed that"),
+        (IDLE_SECONDS, "a proxy disconnects a client after this many idle seconds, unless it is blocked, subscribed or monitoring"),
+        (KEEPALIVE_SECONDS, "a proxy probes an idle client within this many seconds; 0 for never. It applies to new connections"),
+        (MEMORY_LIMIT, "on a proxy, each node's memory limit [for the whole cluster](../guides/eviction.md#config-set). On a node's own \
+            port, that node's own limit, like `--max-memory`"),
+        (EVICTION_POLICY, "on a proxy, the eviction policy for the whole cluster"),
+    ];
+
+    /// A parameter's name, followed by its aliases.
+    fn names(name: &str) -> String {
+        let mut names = vec![name];
+        names.extend(ALIASES.iter().filter(|(_, target)| *target == name).map(|(alias, _)| *alias));
+        format!("`{}`", names.join("`, `"))
+    }
+
     #[test]
-    fn the_manual_has_every_parameter() {
-        let manual = std::fs::read_to_string("docs/reference/parameters.md").unwrap();
-        for (name, ..) in TABLE {
-            assert!(manual.contains(&format!("`{name}`")), "{name}");
+    fn the_generated_page_of_parameters_is_current() {
+        let mut working = String::new();
+        for (name, effect) in EFFECTS {
+            let value = Parameters::default().value(name);
+            let default = if value.is_empty() || *name == CLIENTS_MAX { String::new() } else { format!("`{value}`") };
+            working.push_str(&generated::row(&[&names(name), &default, effect]));
         }
+        let mut refused = String::new();
+        let mut fixed = Vec::new();
+        let mut ignored = Vec::new();
+        for (name, _, kind) in TABLE {
+            if let Some((_, reason)) = LIMITS.iter().find(|(limit, _)| limit == name) {
+                refused.push_str(&generated::row(&[&names(name), reason]));
+            } else if matches!(kind, Fixed | Protected | Address | Listening) {
+                fixed.push(names(name));
+            } else if !OF_A_PROXY.contains(name) {
+                ignored.push(names(name));
+            }
+        }
+        let fixed = fixed.join(",\n");
+        let ignored = ignored.join(",\n");
+        let page = format!(
+            "# CONFIG GET and CONFIG SET\n\n\
+            Pontoon has the Redis and Valkey parameters that this page lists. For any other, `CONFIG GET` returns nothing and `CONFIG SET`\n\
+            fails. [Coming from redis.conf](redis-conf.md) says how far a setting reaches, and how to make it permanent.\n\n\
+            ## What works\n\n\
+            | parameter | default | effect |\n| --- | --- | --- |\n{working}\n\
+            ## What is refused\n\n\
+            Operators rely on these to protect a server, so `CONFIG SET` returns `OK` only for the current value, unless the table above\n\
+            says that the parameter works in that process. Pontoon has its own [limits](limits.md).\n\n\
+            | parameter | reason in the error |\n| --- | --- |\n{refused}\n\
+            These are fixed at startup:\n{fixed}.\n\n\
+            ## What is accepted and has no effect\n\n\
+            These have nothing to tune in Pontoon, and persistence cannot be weakened. `CONFIG SET` validates and stores the value, and\n\
+            `CONFIG GET` returns it:\n{ignored}."
+        );
+        generated::check("parameters", &page);
     }
 
     #[test]
@@ -381,10 +447,9 @@ mod tests {
 
     #[test]
     fn exactly_the_parameters_with_an_effect_on_a_proxy_can_be_preset() {
-        let manual = std::fs::read_to_string("docs/reference/parameters.md").unwrap();
-        let working = manual.split("\n## ").find(|section| section.starts_with("What works")).unwrap();
         for (name, value, _) in TABLE {
-            let has_effect = working.contains(&format!("`{name}`")) && ![MEMORY_LIMIT, EVICTION_POLICY].contains(name);
+            let works = EFFECTS.iter().any(|(known, _)| known == name);
+            let has_effect = works && ![MEMORY_LIMIT, EVICTION_POLICY].contains(name);
             assert_eq!(format!("{name}={value}").parse::<Preset>().is_ok(), has_effect, "{name}");
         }
         let proxy = Parameters::with(&[(CLIENTS_MAX, "500".to_owned())], OF_A_PROXY);

@@ -94,7 +94,7 @@ impl ProxyCollector {
             let labels = vec![("shard", stats.shard.to_string()), ("node", stats.node.to_string())];
             *reads.entry(labels).or_default() += stats.reads.get();
         }
-        family(encoder, "replica_reads", "Reads by the replica that answered", reads)
+        family(encoder, "replica_reads", "Reads, by the shard and node of the replica that served them", reads)
     }
 
     fn nodes(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
@@ -108,10 +108,10 @@ impl ProxyCollector {
             let slowest = round_trips.entry(labels).or_default();
             *slowest = slowest.max(stats.round_trip_us.get() as f64 / 1e6);
         }
-        family(encoder, "node_connection_failures", "Lost or failed connections to nodes", failures)?;
-        gauge_family(encoder, "node_connections", "Usable connections to nodes", &up)?;
-        gauge_family(encoder, "node_requests_in_flight", "Requests that a node has not answered", &in_flight)?;
-        gauge_family(encoder, "node_heartbeat_seconds", "Last round trip of a heartbeat", &round_trips)
+        family(encoder, "node_connection_failures", "Lost connections and failed attempts, by node", failures)?;
+        gauge_family(encoder, "node_connections", "Usable connections, by node", &up)?;
+        gauge_family(encoder, "node_requests_in_flight", "Unanswered requests, by node", &in_flight)?;
+        gauge_family(encoder, "node_heartbeat_seconds", "Latest round trip of a heartbeat, by node", &round_trips)
     }
 
     fn users(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
@@ -119,12 +119,12 @@ impl ProxyCollector {
         let by_user = |count: fn(UserUsage) -> u64| -> BTreeMap<Labels, u64> {
             users.iter().map(|user| (vec![("user", user.config.name.clone())], count(user.usage()))).collect_map()
         };
-        gauge_family(encoder, "user_connections", "Connections of a user", &by_user(|it| it.connections))?;
-        let help = "Connections authenticated with a password other than the user's newest";
+        gauge_family(encoder, "user_connections", "Connections, by user", &by_user(|it| it.connections))?;
+        let help = "Connections that logged in with a password other than the newest, by user";
         gauge_family(encoder, "user_old_password_connections", help, &by_user(|it| it.old_password))?;
-        family(encoder, "user_rejected", "Logins refused at a user's connection limit", by_user(|it| it.rejected))?;
-        family(encoder, "user_throttled", "Requests delayed by a user's rate limit", by_user(|it| it.throttled))?;
-        family(encoder, "user_denied", "Requests denied by a user's ACL rules", by_user(|it| it.denied))
+        family(encoder, "user_rejected", "Logins refused at the connection limit, by user", by_user(|it| it.rejected))?;
+        family(encoder, "user_throttled", "Requests delayed by the rate limit, by user", by_user(|it| it.throttled))?;
+        family(encoder, "user_denied", "Requests denied by ACL rules, by user", by_user(|it| it.denied))
     }
 
     fn latencies(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
@@ -143,7 +143,12 @@ impl ProxyCollector {
                 add_latencies(&mut sums, labels, buckets, sum_us);
             }
         }
-        histogram_family(encoder, "request_duration_seconds", "Time from a request's arrival to its reply", &sums)
+        histogram_family(
+            encoder,
+            "request_duration_seconds",
+            "Time from a request's arrival to its reply, by class, shard and outcome",
+            &sums,
+        )
     }
 
     fn command_latencies(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
@@ -151,7 +156,12 @@ impl ProxyCollector {
         for counted in self.0.command_totals().commands().into_iter().filter(|it| it.timed != BucketCounts::default()) {
             add_latencies(&mut sums, command_label(counted.name), counted.timed, counted.microseconds);
         }
-        histogram_family(encoder, "command_duration_seconds", "Latency of non-blocking requests, by command", &sums)
+        histogram_family(
+            encoder,
+            "command_duration_seconds",
+            "Time from arrival to reply, by command, without requests that block or need no shard",
+            &sums,
+        )
     }
 }
 
@@ -254,13 +264,8 @@ mod tests {
     }
 
     #[test]
-    fn each_metric_is_in_the_documentation() {
+    fn the_generated_page_of_metrics_is_current() {
         let process = Process::new(vec![Arc::default()], ServerStats::default(), Clock::system());
-        let text = text(&Arc::new(process));
-        let kinds = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
-        let names = kinds.map(|(name, kind)| format!("`{name}{}`", if kind == "counter" { "_total" } else { "" }));
-        let documentation = std::fs::read_to_string("docs/reference/metrics.md").unwrap();
-        let missing: Vec<_> = names.filter(|name| !documentation.contains(name)).collect();
-        assert!(missing.is_empty() && text.contains("# TYPE pontoon_proxy_ready gauge"), "{missing:?}");
+        crate::metrics_page::check_section("Proxies", &text(&Arc::new(process)));
     }
 }

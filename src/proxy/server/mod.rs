@@ -1,7 +1,5 @@
 //! The shell: listeners, threads and sockets. A `worker` is a thread that drives one [`Frontend`](super::frontend::Frontend), and `start`
 //! runs the workers and what they share: the file watcher, metrics and shutdown. It may use all other folders of the proxy.
-//!
-//! It drives a `Frontend`, and may use every folder below it.
 
 pub mod client_limit;
 mod cluster_choice;

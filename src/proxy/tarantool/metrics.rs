@@ -105,7 +105,7 @@ impl Collector for TarantoolMetrics {
             |counter: fn(&CallStats) -> &Counter| self.workers.iter().map(|stats| counter(stats).get()).sum::<u64>();
         let is_refused = self.file.borrow().trouble.is_some();
         for (name, help, value) in [
-            ("ready", "Whether every shard has a reachable leader", u64::from(routes.problem().is_none())),
+            ("ready", "Whether every group that has slots has a leader", u64::from(routes.problem().is_none())),
             ("config_refused", "Whether the configuration file differs from the one in use", u64::from(is_refused)),
             ("connections", "Open client connections", sum(|stats| &stats.connections)),
         ] {
@@ -114,7 +114,11 @@ impl Collector for TarantoolMetrics {
         for (name, help, value) in [
             ("connections_rejected", "Client connections refused because of a limit", sum(|stats| &stats.rejected)),
             ("logins_failed", "Logins with a wrong name or password", sum(|stats| &stats.logins_failed)),
-            ("client_requests", "Client requests", sum(|stats| &stats.requests)),
+            (
+                "client_requests",
+                "Client requests, including those that the proxy answers itself",
+                sum(|stats| &stats.requests),
+            ),
             ("leader_changes", "Leader changes detected in groups of servers", routes.leader_changes),
         ] {
             let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
@@ -131,7 +135,12 @@ impl Collector for TarantoolMetrics {
             let with_heartbeats = server.heartbeat.info().map_or(0, |_| 1 + server.links.get() as u64);
             (vec![("node", server.address.to_string())], with_heartbeats)
         });
-        gauge_family(&mut encoder, "node_connections", "Usable connections to servers", &usable.collect_map())?;
+        gauge_family(
+            &mut encoder,
+            "node_connections",
+            "Connections to a server, including the one for heartbeats; 0 while it is silent",
+            &usable.collect_map(),
+        )?;
         let used = routes.servers.iter().map(|(id, server)| {
             (vec![("node", server.address.to_string())], u64::from(routes.groups[server.group].uses(*id)))
         });
@@ -148,8 +157,30 @@ impl Collector for TarantoolMetrics {
         histogram_family(
             &mut encoder,
             "request_duration_seconds",
-            "Time from a call's arrival to its reply",
+            "Time from a call's arrival to its reply, by class, shard and outcome",
             &histograms,
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::routes::RouteTable;
+    use super::*;
+    use crate::topology::ShardsFile;
+
+    const FILE: &str = "version = 1
+        tarantool = { username = 'u', password = 'p', leader = ['put'], replica = ['peek'], keyless = ['take'] }
+        shard = [{ name = 'a', kind = 'tarantool', servers = ['h:1'] }]";
+
+    #[test]
+    fn the_generated_page_of_metrics_is_current() {
+        let ShardsFile::Groups(config) = ShardsFile::parse(FILE, "f").unwrap() else { panic!("{FILE}") };
+        let config = Arc::new(config);
+        let table = RouteTable::new(Arc::clone(&config), 1);
+        let (_, routes) = watch::channel(Arc::new(table.routes().clone()));
+        let (_, file) = watch::channel(Followed { config, remapped: None, trouble: None });
+        let metrics = TarantoolMetrics { workers: Vec::new(), routes, file, ending: CancellationToken::new() };
+        crate::metrics_page::check_section("In front of Tarantool", &metrics.metrics());
     }
 }

@@ -65,18 +65,19 @@ impl FollowerMetrics {
         use FollowerKind::{Mirror, Standby};
         let mut add = Registrar { registry: Registry::with_prefix("pontoon_follower"), kind };
         Self {
-            lag_seconds: add.common("lag_seconds", "Time since the last batch that was delivered was resolved"),
+            lag_seconds: add
+                .common("lag_seconds", "Age of the last delivered batch; until the first, the time since the start"),
             batches: add.common("batches", "Batches that were printed, acknowledged or applied"),
             reopens: add.common("reopens", "Full copies that were loaded after a gap or damage"),
-            other_cluster: add.common("other_cluster", "Whether the store has the backup of another cluster"),
+            other_cluster: add.common("other_cluster", "Whether the follower refuses another cluster's backup"),
             standby_ready: add.only(Standby, "standby_ready", "Whether the checks of a takeover pass"),
-            replicas: add.only(Mirror, "replicas", "Whether a replica is connected"),
+            replicas: add.only(Mirror, "replicas", "Whether a replica is receiving a full sync or batches"),
             full_syncs: add.only(Mirror, "full_syncs", "Full syncs that were started"),
-            sent_bytes: add.only(Mirror, "sent_bytes", "Bytes of commands that were sent to the replica"),
+            sent_bytes: add.only(Mirror, "sent_bytes", "Bytes of commands sent to the replica, without full syncs"),
             module_keys_left_out: add.only(
                 Mirror,
                 "module_keys_left_out",
-                "JSON documents and Bloom filters that the replica does not get",
+                "Keys of modules missing from --with-modules, which the replica does not get",
             ),
             libraries_left_out: add.only(Mirror, "libraries_left_out", "Libraries that the replica does not get"),
             replica_of_other_cluster: add.only(
@@ -108,5 +109,19 @@ impl FollowerMetrics {
         let mut text = String::new();
         encode(&mut text, &self.registry).expect("a String takes all text");
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_generated_page_of_metrics_is_current() {
+        for (heading, kind) in
+            [("Feeds", FollowerKind::Feed), ("Mirrors", FollowerKind::Mirror), ("Standbys", FollowerKind::Standby)]
+        {
+            crate::metrics_page::check_section(heading, &FollowerMetrics::new(Clock::system(), kind).text());
+        }
     }
 }

@@ -204,7 +204,14 @@ impl PublishedReplica {
         let entry = self.poison.as_ref()?;
         let command = entry.summary.as_ref().map(EntrySummary::subject).unwrap_or_default();
         let labels = vec![("shard", self.shard.clone()), ("entry", entry.place.label(self.id)), ("command", command)];
-        Some((("poison_index", "Log index of an entry that the replica cannot apply", entry.place.index.0), labels))
+        Some((
+            (
+                "poison_index",
+                "Log index of an entry that the replica cannot apply; absent otherwise",
+                entry.place.index.0,
+            ),
+            labels,
+        ))
     }
 
     /// For a replica whose engine does not answer. What its summary lacks keeps the value of the previous scrape.
@@ -240,7 +247,11 @@ impl MetricsSource for NodeMetrics {
         upgrade::register_metrics(registry);
         // Not every file system reports free space.
         if let Some(free) = published.disk_free_bytes {
-            registry.register("disk_free_bytes", "Free space on the node's disk", ConstGauge::new(signed(free)));
+            registry.register(
+                "disk_free_bytes",
+                "Free space on the disk of --data, if its file system reports it",
+                ConstGauge::new(signed(free)),
+            );
         }
         let balance = self.balance.load();
         for (name, help, value) in BALANCE_GAUGES {
@@ -271,7 +282,11 @@ impl MetricsSource for NodeMetrics {
         families(registry, gauges, set_gauge);
         families(registry, counters, Counter::<u64>::inc_by);
         let panics = ConstCounter::new(request_panics().map_or(0, |panics| panics.count));
-        registry.register("request_panics", "Reads and prepared requests that have failed because of a panic", panics);
+        registry.register(
+            "request_panics",
+            "Requests of this process that a panic outside apply has failed. Above 0, report the bug",
+            panics,
+        );
         registry.register(LOST_LINES.0, LOST_LINES.1, ConstCounter::new(self.lost_lines.get()));
         registry.register_collector(Box::new(SyncHistogram(self.sync_times.read())));
         let mut text = String::new();
@@ -337,7 +352,7 @@ struct SyncHistogram((Vec<u64>, f64));
 impl Collector for SyncHistogram {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
         let (buckets, sum) = &self.0;
-        let help = "Time from a batch reaching the log thread until it is on disk";
+        let help = "Time until a batch of log entries is on disk; every write waits for it";
         let mut metric = encoder.encode_descriptor("log_sync_seconds", help, None, MetricType::Histogram)?;
         let bounds = SYNC_BUCKETS.iter().map(std::time::Duration::as_secs_f64).chain([f64::INFINITY]);
         let pairs: Vec<_> = bounds.zip(buckets.iter().copied()).collect();
@@ -356,6 +371,32 @@ impl SyncTimes {
 mod tests {
     use super::*;
     use crate::keyspace::ValueType;
+    use crate::node::replica::TransferReason;
+    use crate::protocol::reports::poison::{ApplyFailure, EntryPlace};
+    use crate::topology::{Database, LogIndex};
+
+    /// A node omits a metric that has no value, so this one has a value for each.
+    #[test]
+    fn the_generated_page_of_metrics_is_current() {
+        let place = EntryPlace { index: LogIndex(1), part: 0 };
+        let replica = PublishedReplica {
+            handed_over: TransferCounts::from([(TransferReason::Balance, 1)]),
+            gauges: read(REPLICA_GAUGES, |_| 0),
+            counters: read(REPLICA_COUNTERS, |_| 0),
+            databases: vec![DatabaseReport { database: Database::FIRST, keys: 1, bytes: None, is_held: false }],
+            poison: Some(PoisonEntry { place, failure: ApplyFailure::Panic, was_starting: false, summary: None }),
+            ..PublishedReplica::default()
+        };
+        let metrics = NodeMetrics::default();
+        metrics.published.provide(Published {
+            logins: None,
+            disk_free_bytes: Some(0),
+            gauges: read(NODE_GAUGES, |_| 0),
+            replicas: vec![replica],
+            queues: queues::CountedQueues::example(),
+        });
+        crate::metrics_page::check_section("Nodes", &metrics.metrics());
+    }
 
     #[test]
     fn histograms_end_with_all_that_was_counted() {
@@ -389,12 +430,7 @@ mod tests {
             counters: vec![("reads", "", 1)],
             load: ReplicaLoad::default(),
             held,
-            databases: vec![DatabaseReport {
-                database: crate::topology::Database::FIRST,
-                keys: 1,
-                bytes: None,
-                is_held: false,
-            }],
+            databases: vec![DatabaseReport { database: Database::FIRST, keys: 1, bytes: None, is_held: false }],
             poison: None,
         };
         let mut root = Registry::default();

@@ -34,6 +34,13 @@ impl CountedQueues {
         Self { at: Some(now), queues: Survey::of(shared, count).await.answers.into_iter().flatten().collect() }
     }
 
+    /// One queue without tasks.
+    #[cfg(test)]
+    pub fn example() -> Self {
+        let queue = QueueReport { name: "jobs".to_owned(), database: 0, counts: QueueCounts::default() };
+        Self { at: None, queues: Arc::from([queue]) }
+    }
+
     pub fn gauges(&self) -> Vec<(Metric, Labels)> {
         let of_queue = |queue: &QueueReport| {
             let labels: Labels = vec![("queue", queue.name.clone()), ("database", queue.database.to_string())];

@@ -41,7 +41,7 @@ worker_stats! {
         clients_blocked: "clients_blocked", "Clients waiting in a blocking command";
         stalled: "clients_stalled", "Clients from which reading is paused because of a limit";
         paused: "clients_paused", "Clients that wait for the end of CLIENT PAUSE";
-        avoided_followers: "avoided_followers", "Followers that get no reads for now because they were slow, summed over workers";
+        avoided_followers: "avoided_followers", "Followers that get no reads for 10 s because they were slow, summed over workers";
         names_open: "write_names_open", "Write IDs in use, from the oldest unanswered write to the newest";
         transaction_bytes: "transaction_bytes", "Size of clients' watched keys and queued commands";
         search_bytes: "search_bytes", "Size of open cursors, and of the shards' parts of running searches";
@@ -50,21 +50,21 @@ worker_stats! {
     }
     counters {
         memory_refusals: "memory_refusals", "Requests that got an error because they or their replies did not fit the proxy's memory";
-        memory_disconnects: "memory_disconnects", "Clients closed because other clients needed their memory";
+        memory_disconnects: "memory_disconnects", "Clients closed because other clients needed their memory, or the proxy's memory was critical";
         connections_taken: "connections_taken", "Client connections accepted";
         connections_rejected: "connections_rejected", "Client connections refused because of a limit";
         requests: "client_requests", "Client requests";
         answered_locally: "answered_here", "Requests that needed no shard";
         cross_slot: "cross_slot", "Requests refused because their keys span shards";
-        straying_calls: "straying_calls", "Script calls stopped for accessing undeclared keys";
+        straying_calls: "straying_calls", "Script calls stopped for accessing undeclared keys, to be rerun under locks";
         unproven_calls: "unproven_calls", "Script calls and transactions that might access undeclared keys, which limits pipelining";
         repeated_behind_strays: "requests_repeated_behind_scripts", "Pipelined requests sent again because an earlier script call had no effect";
         reroutes: "rerouted_requests", "Requests rerouted because their slots moved to another shard";
-        unordered_pipelines: "unordered_pipelines", "Times that a pipeline changed slots without waiting, because it exceeded its order limit";
+        unordered_pipelines: "unordered_pipelines", "Times that a pipeline changed slots without waiting, because it exceeded its order limit; limit 1 is not counted";
         batches: "batches", "Batches of pipelined requests sent to a coordinator";
         batched_requests: "batched_requests", "Requests that committed in a batch";
         read_rounds: "read_rounds", "Rounds in which the reads of a pipeline or transaction were sent together and validated";
-        validated_reads: "validated_reads", "Reads that such a round answered";
+        validated_reads: "validated_reads", "Reads that a round of validation answered";
         outage_disconnects: "outage_disconnects", "Connections closed because an outage failed one of their requests";
         early_failures: "early_failures", "Requests for a shard that is down that failed before their deadline, because others waited behind them";
         deferred_messages: "deferred_messages", "Publishing requests that waited for earlier ones while their pipeline continued";
@@ -73,12 +73,12 @@ worker_stats! {
         transactions: "transactions", "Transactions submitted for execution";
         once_transactions: "once_transactions", "Transactions that began with ONCE, including repeats";
         sentinel_requests: "sentinel_requests", "Requests on the Sentinel port";
-        arrival_notifications: "arrival_notifications", "Pushes that told a cluster client of a new proxy";
-        drain_notifications: "drain_notifications", "Pushes that told a cluster client to leave this draining proxy";
+        arrival_notifications: "arrival_notifications", "SMIGRATED pushes that told a cluster client of a new proxy";
+        drain_notifications: "drain_notifications", "SMIGRATED pushes that told a cluster client to leave this draining proxy";
         replica_redirects: "replica_redirects", "Writes on the replica port that were redirected with MOVED";
         certificate_logins: "certificate_logins", "Connections that their client certificate logged in";
         fallback_reads: "fallback_reads", "Reads after READONLY whose read level was lowered because their shard had no reachable leader";
-        sentinel_announcements: "sentinel_announcements", "Messages that told a Sentinel client that another proxy has left";
+        sentinel_announcements: "sentinel_announcements", "Messages sent on +switch-master, one per subscription and master name";
         transactions_aborted: "transactions_aborted",
             "Transactions aborted because a watched key changed or a command could not be queued";
         leader_changes: "leader_changes", "Leader changes detected in groups of Redis servers";
@@ -88,15 +88,15 @@ worker_stats! {
         relayed: "relayed_requests", "PUBLISH, SPUBLISH and PUBSUB requests relayed to nodes";
         invalidations: "invalidations", "Invalidations for clients that track keys";
         fences: "fences", "Times that messages or blocking replies waited for earlier invalidations";
-        late_fences: "late_fences", "Times that such a wait ended without the answer of a node or a worker";
+        late_fences: "late_fences", "Times that a wait for earlier invalidations ended without the answer of a node or a worker";
         client_queries: "client_queries", "CLIENT requests forwarded to the other proxies";
-        late_client_queries: "late_client_queries", "Those that some proxy did not answer";
+        late_client_queries: "late_client_queries", "Forwarded CLIENT requests that some proxy did not answer";
         message_gaps: "message_gaps", "Times that subscribers missed more messages than nodes retain";
         listeners_dismissed: "listeners_dismissed",
-            "Subscribers disconnected after a gap, or because they stopped reading";
+            "Subscribers disconnected after a gap, because they stopped reading, or, for +switch-master, because the proxy is not ready";
         memcached_requests: "memcached_requests", "Requests from memcached clients";
         memcached_bad_requests: "memcached_bad_requests",
-            "Memcached requests that were malformed, too large or not allowed";
+            "Memcached requests that were malformed, too large, unauthenticated, or a forbidden flush_all";
         memcached_hits: "memcached_hits", "Keys that memcached clients requested and found";
         memcached_misses: "memcached_misses", "Keys that memcached clients requested and did not find";
         beanstalk_requests: "beanstalk_requests", "Requests from beanstalkd clients";
