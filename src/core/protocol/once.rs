@@ -2,6 +2,9 @@
 //!
 //! The transaction stores a *record* in `key`: an ordinary string with a format byte, the RESP version as a digit, and the reply. A record
 //! without a reply marks one that was too large to keep.
+//!
+//! As an ordinary string, the record needs no special handling in moves, backups or `disk`. A write ID would not do,
+//! because the reply cache forgets.
 
 use super::errors;
 use super::numbers::parse_i64;

@@ -27,7 +27,7 @@ pub enum Action {
     ResumeClient(ClientId),
     /// A newer catalog was received.
     CatalogLearned(Arc<Catalog>),
-    /// Collect the connections of all workers for a client, and deliver them with [`Frontend::receive_views`].
+    /// Collect the connections of all workers for a client, and deliver them with `Frontend::receive_views`.
     CollectViews(ClientRef),
     /// Make all workers close the clients with these serial numbers.
     Kill(Vec<u64>),
@@ -35,13 +35,13 @@ pub enum Action {
     Pause(Moment, bool),
     /// Make this client's worker unblock it.
     Unblock(Unblock),
-    /// Forward an invalidation to the recipient's worker, which calls [`Frontend::deliver_redirected`].
+    /// Forward an invalidation to the recipient's worker, which calls `Frontend::deliver_redirected`.
     Redirect(crate::proxy::clients::subscriptions::Redirected),
-    /// Pass a step of a fence to its worker, which calls [`Frontend::deliver_fence_mail`].
+    /// Pass a step of a fence to its worker, which calls `Frontend::deliver_fence_mail`.
     Fence(crate::proxy::clients::subscriptions::FenceMail),
-    /// Make all workers send these lines to their monitors, with [`Frontend::show_monitors`].
+    /// Make all workers send these lines to their monitors, with `Frontend::show_monitors`.
     ShowMonitors(Vec<u8>),
-    /// Export all data as an RDB file for a client, and deliver it with [`Frontend::receive_sync_news`].
+    /// Export all data as an RDB file for a client, and deliver it with `Frontend::receive_sync_news`.
     Export(ClientRef, SyncWish),
 }
 

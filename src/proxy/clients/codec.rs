@@ -13,9 +13,9 @@ use crate::proxy::process::{ClientId, MemcachedPort};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClientProtocol {
     Redis,
-    /// [memcached's](crate::proxy::frontend::protocols::memcached).
+    /// [memcached's](crate::protocol::memcached).
     Memcached,
-    /// [beanstalkd's](crate::proxy::frontend::protocols::beanstalk).
+    /// [beanstalkd's](crate::protocol::beanstalk).
     Beanstalk,
 }
 

@@ -29,7 +29,8 @@ pub struct Session {
     no_evict: bool,
     no_touch: bool,
     is_monitor: bool,
-    /// Whether its requests need extra checks: it is not authenticated, its user or its port is restricted, or it subscribes or tracks keys.
+    /// Whether its requests need extra checks: it is not authenticated, its user or its port is restricted, or it
+    /// subscribes or tracks keys.
     is_checked: bool,
     seat: Option<Box<Seat>>,
     labels: Option<Box<Labels>>,

@@ -77,7 +77,8 @@ impl<'b> Call<'_, 'b> {
         &node.unwrap_or_else(|| &map.own().master).id
     }
 
-    /// A Redis Cluster has only database 0. JuiceFS would take an answer to `CLUSTER INFO` for one, and leave the database that it selected.
+    /// A Redis Cluster has only database 0. JuiceFS would take an answer to `CLUSTER INFO` for one, and leave the
+    /// database that it selected.
     fn seems_standalone(&self) -> bool {
         self.session.database() != 0
             && !self.context.server_state.cluster.says_enabled

@@ -131,7 +131,7 @@ pub enum ConnectionAction {
         how: CancelHow,
     },
     LoginFailed(Incident),
-    /// Let the backend [carry out the rest](crate::proxy::routing::capabilities::PubSub::execute).
+    /// Let the backend [carry out the rest](crate::proxy::features::Messages::execute).
     Messages,
     /// Put this connection into `MONITOR` mode.
     Monitor,

@@ -13,7 +13,8 @@ use crate::topology::gates::{MODULE_TYPES_FROM, SEARCH_FROM};
 /// The version of the modules that come with Redis 8.8.
 pub(super) const MODULE_VERSION: i64 = 80800;
 
-/// The modules whose commands are built in, by the names that clients look for. Redis servers have modules of their own, which only they can list.
+/// The modules whose commands are built in, by the names that clients look for. Redis servers have modules of their
+/// own, which only they can list.
 pub(super) fn built_in_modules(behind: Option<&Behind>, level: Level) -> &'static [(&'static str, CommandGroup)] {
     const ALL: &[(&str, CommandGroup)] =
         &[("ReJSON", CommandGroup::Json), ("bf", CommandGroup::Bloom), ("search", CommandGroup::Search)];

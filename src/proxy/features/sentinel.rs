@@ -1,5 +1,7 @@
 //! The Sentinel port, and the announcements that move Sentinel clients away from a proxy that has left.
 //!
+//! `SUBSCRIBE` replays no announcement, because ioredis resubscribes after each.
+//!
 //! Invariants: the port needs no login, so it answers only the commands listed here, and reveals nothing but the addresses of proxies. Its
 //! subscriptions never reach a node, and receive no application's messages.
 

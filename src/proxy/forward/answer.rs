@@ -68,7 +68,8 @@ impl RaftShards {
         }
     }
 
-    /// Counts a reply that was read at the log index `index`, and removes its request from its queue. Returns whether that queue may be able to send again.
+    /// Counts a reply that was read at the log index `index`, and removes its request from its queue. Returns whether
+    /// that queue may be able to send again.
     #[inline]
     pub fn complete_request(
         &mut self,
@@ -98,7 +99,8 @@ impl RaftShards {
         client.backend.queues[at].note_reply(&mut core.requests, key, index, core.env.now())
     }
 
-    /// Ends a request that has left its queue. Returns whether the frontend must deliver the reply, which is not so for the backend's own requests.
+    /// Ends a request that has left its queue. Returns whether the frontend must deliver the reply, which is not so for
+    /// the backend's own requests.
     #[inline]
     pub fn finish(&mut self, core: &mut Core, key: RequestKey, body: &[u8]) -> bool {
         let request = &core.requests[key];

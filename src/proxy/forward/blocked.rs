@@ -5,7 +5,7 @@
 //! requests, directly behind the blocking request. The client then gets the shard's reply to the blocking request: nil, or the element
 //! that was popped before the cancel (docs/internals/consistency.md: honest deadlines, R11).
 //!
-//! If the client has disconnected, the cancel request is sent on behalf of [nobody](INTERNAL_CLIENT).
+//! If the client has disconnected, the cancel request is sent on behalf of [`INTERNAL_CLIENT`].
 //!
 //! Invariant: a client has at most one blocking request, and is blocked until that is answered.
 
@@ -60,8 +60,8 @@ pub struct Wait {
 /// The wait of a disconnected client: its shard, slot and write ID, and how to cancel it.
 pub type Abandoned = (ShardIndex, Slot, Identity, CancelHow);
 
-/// The client that a node is told a request of [`INTERNAL_CLIENT`] comes from. Nodes keep each client's requests in order, and the cancel of one
-/// closed client must not wait behind that of another, whose slot may be locked or frozen.
+/// The client that a node is told a request of [`INTERNAL_CLIENT`] comes from. Nodes keep each client's requests in
+/// order, and the cancel of one closed client must not wait behind that of another, whose slot may be locked or frozen.
 #[cold]
 pub fn sender_of_abandoned(request: &Request, internal: u64) -> u64 {
     match (request.backend.kind, request.backend.identity) {
@@ -290,8 +290,8 @@ impl RaftShards {
         self.enqueue(core, cancel, false);
     }
 
-    /// Notes the leases or the lock that a reply grants, to give them back if its client closes before it is sent. Call it while the request
-    /// still has its write ID.
+    /// Notes the leases or the lock that a reply grants, to give them back if its client closes before it is sent. Call
+    /// it while the request still has its write ID.
     pub(super) fn note_grant(&mut self, core: &mut Core, key: RequestKey, body: &[u8]) {
         let is_transaction = core.requests[key].backend.kind == PendingKind::Transaction;
         let reply = body.strip_prefix(b"*1\r\n").filter(|_| is_transaction).unwrap_or(body);

@@ -137,7 +137,7 @@ impl Command {
     }
 }
 
-/// In these methods, `whole` is the client's original request.
+/// In these methods, `parent` is the client's original request.
 impl CrossShardWait {
     pub fn new(parent: RequestKey, until: Option<Moment>, ending: Option<CancelHow>) -> Self {
         let (stage, parts, seen) = (WaitStage::Checking, Vec::new(), Vec::new());

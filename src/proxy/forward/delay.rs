@@ -28,7 +28,7 @@ pub struct Delay {
 }
 
 impl Delay {
-    /// Records that a request has waited for something since it arrived at `born`, or since the previous call.
+    /// Records that a request has waited for something since it arrived at `accepted_at`, or since the previous call.
     pub fn note(&mut self, waited_for: WaitedFor, accepted_at: Moment, now: Moment) {
         if self.until <= accepted_at {
             *self = Self { until: accepted_at, ..Self::default() };
@@ -41,7 +41,7 @@ impl Delay {
         }
     }
 
-    /// The main cause of delay for a request that arrived at `born`, if it was delayed for at least half of its time.
+    /// The main cause of delay for a request that arrived at `accepted_at`, if it was delayed for at least half of its time.
     fn of(&self, accepted_at: Moment, now: Moment) -> Option<WaitedFor> {
         (self.until > accepted_at && self.until.since(accepted_at) >= now.since(self.until)).then_some(self.longest.0)
     }

@@ -380,6 +380,7 @@ impl RaftShards {
     }
 
     /// Whether the reply to an overdue request is on its way, or may be queued behind other replies that are.
+    /// A heartbeat response queues behind all earlier replies, so it shows when the connection has caught up.
     fn is_coming(&self, core: &Core, key: RequestKey) -> bool {
         let request = &core.requests[key];
         if request.state != State::InFlight {

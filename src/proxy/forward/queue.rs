@@ -68,7 +68,7 @@ pub struct RequestQueue {
     closed: bool,
     /// Whether a slot of its requests has moved. Dispatch then pauses until the in-flight requests are back and can be rerouted.
     has_misplaced: bool,
-    /// Whether it is on the engine's list of queues to retry.
+    /// Whether it is on the backend's list of queues to retry.
     listed: bool,
     /// The end of the current backoff.
     not_before: Moment,
@@ -234,7 +234,8 @@ impl RequestQueue {
         self.slow_start.holds(self.in_flight, is_limited)
     }
 
-    /// The same for a write whose request `is_long`, after `Backpressure`.
+    /// The same for a write whose request `is_long`, after `Backpressure`. The node would only discard a whole
+    /// resent pipeline again.
     #[inline]
     pub fn waits_for_resends(&mut self, is_long: impl FnOnce() -> bool) -> bool {
         self.resends.holds(self.in_flight, is_long)
@@ -296,7 +297,7 @@ impl RequestQueue {
         self.put(requests, key);
     }
 
-    /// Records that a request that arrived at `born` is delayed.
+    /// Records that a request that arrived at `accepted_at` is delayed.
     #[cold]
     pub fn note_delay(&mut self, waited_for: WaitedFor, accepted_at: Moment, now: Moment) {
         self.delay.get_or_insert_default().note(waited_for, accepted_at, now);

@@ -1,11 +1,16 @@
 //! A read never shows a later write of its own connection (docs/internals/consistency.md: reads precede writes, R17).
 //!
-//! A plain read is executed again when it is retried. So the rule is that no write is sent while an earlier plain read of one of its keys is
-//! unanswered ([`SentReads`]). That alone would cost a commit for each pair of a read and a write. Therefore a read that already has such a
-//! write queued behind it is *logged*: it is sent like a write, under a write ID, and a retry returns the reply from its place in the log.
+//! A plain read is executed again when it is retried. So the rule is that no write is sent while an earlier plain read
+//! of one of its keys is unanswered ([`SentReads`]). That alone would cost a commit for each pair of a read and a
+//! write. Therefore a read that already has such a write queued behind it is *logged*: it is sent like a write, under a
+//! write ID, and a retry returns the reply from its place in the log.
 //!
 //! In a pipeline that is promised its order (`is_ordered`), every write conflicts with every read. Another client may see the write, such
 //! as the release of a lock, and then change the key of the read.
+//!
+//! A logged read counts as a write in its queue, and as a read in metrics and errors. It becomes plain again if it was
+//! certainly not executed, and the disks are full or its slots have moved to different shards. Commands over all keys
+//! and `WATCH` need none of this, because later requests wait for their replies.
 
 use super::request::PendingKind;
 use super::{Request, Requests};

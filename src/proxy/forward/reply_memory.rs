@@ -1,6 +1,6 @@
-//! The memory that long replies take (docs/internals/containers.md): on nodes until they are acknowledged, and here until their clients have
-//! read them. A proxy never stops reading from a node, so it drops a reply that does not fit, and asks for it again when its
-//! [queue](crate::proxy::process::limits::reply_queue) has reserved the memory.
+//! The memory that long replies take (docs/internals/containers.md): on nodes until they are acknowledged, and here
+//! until their clients have read them. A proxy never stops reading from a node, so it drops a reply that does not fit,
+//! and asks for it again when its [queue](crate::proxy::process::limits::reply_queue) has reserved the memory.
 
 use super::RaftShards;
 use super::write_ids::large_replies::ACKNOWLEDGMENT_TIMEOUT;

@@ -52,8 +52,8 @@ impl RaftShards {
             && !matches!(request.backend.kind, PendingKind::Split(_))
             && moved.is_none_or(|moved| Some(moved.slot) != record)
         {
-            // The shard looked for the write's record first, and found none (a number per slot, R10). So the write was not executed, even if
-            // the shard cannot say where the missing slot is.
+            // The shard looked for the write's record first, and found none (a number per slot, R10). So the write was
+            // not executed, even if the shard cannot say where the missing slot is.
             request.backend.outcome_unknown = false;
         }
         let (shard, sent_at) = (request.shard, request.backend.sent_at);

@@ -126,7 +126,7 @@ fn renumber(part_of_key: &mut [u16], part: usize, known: usize, plan: &[u16]) {
     }
 }
 
-/// Makes a piece of `key` a request of its own, as a part of `whole`.
+/// Makes a piece of `key` a request of its own, as a part of `parent`.
 fn add_piece(
     core: &mut Core,
     key: RequestKey,

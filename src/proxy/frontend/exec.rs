@@ -1,4 +1,7 @@
 //! `EXEC`, and the messages that wait for their turn: the parts of a transaction or a pipeline that run connection commands.
+//!
+//! A queued `INFO` fetches the shards' key counts after the shard has answered, so they are from after the transaction.
+//! As in Redis, a queued `CLIENT REPLY` mutes or unmutes the rest of the reply to `EXEC`.
 
 use std::cell::Cell;
 use std::convert::identity;

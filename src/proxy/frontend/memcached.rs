@@ -1,6 +1,10 @@
 //! Serves [memcached's protocol](crate::protocol::memcached). Requests are translated into commands and take the normal path, and their
 //! replies are translated back at the end.
 //!
+//! An `mg` that must win the right to refill its key is followed by `MC.WIN`. Resending the `mg` as a write instead
+//! could expose writes that the client pipelined after it. Flags and marks are part of the serialized value, so
+//! snapshots, moves, digests and transactions need no special handling.
+//!
 //! Invariant: every read or change of data is a command that gets the same checks as a Redis client's. So logins, ACL rules, rate limits
 //! and pauses apply here too.
 

@@ -82,7 +82,7 @@ impl<B: BackendFeatures> Frontend<B> {
         }
     }
 
-    /// AnswerList a request whose parts are all answered, unless it has further steps.
+    /// Answers a request whose parts are all answered, unless it has further steps.
     fn parts_answered(&mut self, parent: RequestKey) {
         let Some(Merged { scatter, mut bytes, keys, .. }) = self.features.gather(&mut self.router, parent) else {
             return;

@@ -1,7 +1,7 @@
 //! Node addresses: the one that the cluster has accepted, with the one in the proxy's local file as a fallback.
 //!
 //! Invariants: the two are tried alternately until the right node answers, which is identified by its data directory. A working connection
-//! is kept until a separate probe ([`Action::Probe`](crate::proxy::frontend::Action::Probe)) has reached the node at its new address.
+//! is kept until a separate probe ([`Action::Probe`](crate::proxy::clients::Action::Probe)) has reached the node at its new address.
 
 use std::collections::HashMap;
 use std::time::Duration;

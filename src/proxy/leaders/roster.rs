@@ -2,6 +2,8 @@
 //!
 //! All proxies ask the same node if they can, so that their replies agree. Without a roster a proxy lists only itself, which is always
 //! correct because it serves all keys. For Sentinel clients, [`Departures`] watches the rosters of all nodes.
+//!
+//! The nodes also remember departed addresses, because a proxy may be new or may not have asked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -16,7 +16,7 @@ impl ClientId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClientRef {
     pub id: ClientId,
-    /// Its [serial number](Client::serial).
+    /// Its [serial number](crate::proxy::clients::Client::serial).
     pub serial: u64,
 }
 

@@ -1,5 +1,7 @@
 //! Which proxies a client sees, and at which addresses. Sentinel clients get one of them as their master, and cluster
 //! clients get a [map](super::cluster_map) of all.
+//!
+//! The agreed master may be a hung proxy for 5 s, and answers may differ while a proxy cannot reach all nodes.
 
 use std::net::{IpAddr, SocketAddr};
 

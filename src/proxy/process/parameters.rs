@@ -1,9 +1,10 @@
 //! The parameters that clients read and set with `CONFIG`: Redis's own, with their initial values.
 //!
-//! `slowlog-*` and `commandlog-*` take effect, as do the [`LIMITS`] that the process declares. Other settable Redis parameters are validated as in Redis,
-//! stored and reported, so that applications and test suites that set them work, although most have no effect here. A change is refused if
-//! it would suggest a protection that does not exist (the other limits, `requirepass`), if it is impossible at run time (`port`, `bind`),
-//! or if Redis refuses it too. Changes are local to this process and not persisted, except for [cluster-wide ones](crate::proxy::commands::memory_request::MemoryRequest).
+//! `slowlog-*` and `commandlog-*` take effect, as do the [`LIMITS`] that the process declares. Other settable Redis
+//! parameters are validated as in Redis, stored and reported, so that applications and test suites that set them work,
+//! although most have no effect here. A change is refused if it would suggest a protection that does not exist (the
+//! other limits, `requirepass`), if it is impossible at run time (`port`, `bind`), or if Redis refuses it too. Changes
+//! are local to this process and not persisted, except for [cluster-wide ones](super::MemoryRequest).
 
 use std::collections::HashMap;
 use std::sync::Mutex;

@@ -1,8 +1,9 @@
 //! The databases other than 0 that clients have selected.
 //!
-//! Each database in use has a per-database pool for every group: separate connections to the same servers, with that database
-//! selected. A client's requests go to the pools of its database (`launch`), which otherwise work like any group. So a client needs no
-//! connection of its own. A request cannot reach the wrong database, because a connection is used only after its `SELECT` has succeeded.
+//! Each database in use has a per-database pool for every group: separate connections to the same servers, with that
+//! database selected. A client's requests go to the pools of its database (`enqueue_specially`), which otherwise work
+//! like any group. So a client needs no connection of its own. A request cannot reach the wrong database, because a
+//! connection is used only after its `SELECT` has succeeded.
 
 use std::time::Duration;
 

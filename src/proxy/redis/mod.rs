@@ -8,7 +8,8 @@
 //! pass finds the end of each, and it goes to the client unchanged.
 //!
 //! Each worker has one connection per server, shared by all clients, and opens a second when a RESP3 client needs it. So no reply has to be
-//! translated. A client that watches keys or blocks gets a dedicated connection (`own`).
+//! translated. A client that watches keys or blocks gets a dedicated connection (`own`). A client switches
+//! between the RESP2 and the RESP3 connection only after its earlier requests are answered.
 //!
 //! A group's leader is discovered from its servers and sentinels (`group`, `roles`).
 //!

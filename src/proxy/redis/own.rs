@@ -19,7 +19,7 @@ use crate::proxy::process::{ClientId, Outcome};
 use crate::topology::Slot;
 
 impl RedisShards {
-    /// AnswerList a request that has left its queue with a reply that the backend has made itself.
+    /// Answers a request that has left its queue with a reply that the backend has made itself.
     pub(super) fn finish_with(&mut self, core: &mut Core, key: RequestKey, reply: Vec<u8>) {
         list_answer(core, key, reply);
         if core.requests[key].backend.own {

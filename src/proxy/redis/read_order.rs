@@ -1,4 +1,5 @@
-//! A read never shows a later write of its own connection. Redis servers remember no replies, so a read that cannot be retried safely fails.
+//! A read never shows a later write of its own connection. Redis servers remember no replies, so a read that cannot be
+//! retried safely fails.
 
 use crate::proxy::redis::Core;
 use std::collections::BTreeMap;

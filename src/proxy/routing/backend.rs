@@ -173,7 +173,8 @@ pub trait Backend: BackendState + ShardMap + BackendStats {
     const IS_NODE: bool = false;
     /// Whether its shards can coordinate cross-shard transactions, by two-phase commit.
     const COORDINATES: bool = false;
-    /// Whether its shards are Redis servers. They do not check a script's commands against Pontoon's ACL rules. They also tie watches to a connection, so a request that involves watched keys must wait for all earlier ones.
+    /// Whether its shards are Redis servers. They do not check a script's commands against Pontoon's ACL rules. They
+    /// also tie watches to a connection, so a request that involves watched keys must wait for all earlier ones.
     const HAS_EXTERNAL_SERVERS: bool = false;
 
     /// Whether requests wait for an unknown slot owner, and are retried if refused.

@@ -138,7 +138,8 @@ impl<B: Backend> Router<B> {
         self.refuse_known(id, &errors::exec_abort(error))
     }
 
-    /// Revalidates a client against the new users. Returns whether it may stay connected. `may_listen` checks the subscriptions that the frontend holds.
+    /// Revalidates a client against the new users. Returns whether it may stay connected. `may_listen` checks the
+    /// subscriptions that the frontend holds.
     pub fn reseat(&mut self, id: ClientId, may_listen: impl FnOnce(&Rights) -> bool) -> bool {
         let has_users = self.core.guard.has_users();
         let session = &mut self.core.clients[id].session;

@@ -50,7 +50,7 @@ impl<B: Backend> Router<B> {
         Err(acceptance)
     }
 
-    /// Like [`ShardMap::location`](crate::proxy::routing::backend::ShardMap::place), for an incoming request. `Err` means that it was refused or postponed.
+    /// Like [`ShardMap::locate`](super::backend::ShardMap::locate), for an incoming request. `Err` means that it was refused or postponed.
     #[inline]
     pub fn find_location(
         &mut self,
@@ -231,7 +231,7 @@ impl<B: Backend> Router<B> {
         parent
     }
 
-    /// Allocates the record for one part of `whole`.
+    /// Allocates the record for one part of `parent`.
     pub fn allocate_part(&mut self, parent: RequestKey, spec: &CommandSpec) -> RequestKey {
         let part = self.allocate_like(parent, spec);
         let request = &mut self.core.requests[part];
@@ -240,7 +240,7 @@ impl<B: Backend> Router<B> {
         part
     }
 
-    /// Dispatches one part of `whole` to each place. `fill` gets a part's index, and writes its request.
+    /// Dispatches one part of `parent` to each location. `fill` gets a part's index, and writes its request.
     pub fn scatter(
         &mut self,
         parent: RequestKey,

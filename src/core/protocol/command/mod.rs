@@ -156,7 +156,7 @@ pub struct CommandSpec {
     pub categories: flags::Categories,
     /// Hints for clients that route.
     pub tips: &'static [&'static str],
-    /// The documentation group. The transactions group also selects the commands that `frontend::transaction` handles.
+    /// The documentation group. The transactions group also selects the commands that `proxy/clients/transaction/` handles.
     pub group: CommandGroup,
     /// The Redis version that introduced it.
     pub since: &'static str,

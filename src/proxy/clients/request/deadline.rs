@@ -82,7 +82,7 @@ impl Deadline {
         self.at = now;
     }
 
-    /// Allows a request that has become larger the timeout for its new size, counted from its arrival at `born`.
+    /// Allows a request that has become larger the timeout for its new size, counted from its arrival at `accepted_at`.
     pub fn allow(&mut self, accepted_at: Moment, timeout: Duration) {
         *self = Self { at: self.at.max(accepted_at + timeout), is_extended: false };
     }
@@ -92,7 +92,7 @@ impl Deadline {
         self.at = self.at + waited;
     }
 
-    /// Restarts from the last progress of the request's queue, if that came after its arrival at `born`. This never shortens it.
+    /// Restarts from the last progress of the request's queue, if that came after its arrival at `accepted_at`. This never shortens it.
     pub fn follow(&mut self, progress: QueueProgress, accepted_at: Moment, timeout: Duration) {
         let at = progress.0 + timeout;
         if progress.0 > accepted_at && at > self.at {
@@ -122,7 +122,8 @@ impl QueueProgress {
         self.0 = now;
     }
 
-    /// The queue waits behind other clients' data or slow commands. That counts for a limited time after a request arrived at `born`.
+    /// The queue waits behind other clients' data or slow commands. That counts for a limited time after a request
+    /// arrived at `accepted_at`.
     pub fn note_congestion(&mut self, accepted_at: Moment, now: Moment) {
         if now < accepted_at + deadlines::LONGEST {
             self.0 = now;

@@ -1,4 +1,4 @@
-//! Serves [beanstalkd's protocol](crate::protocol::beanstalk). As for [memcached](crate::proxy::frontend::protocols::memcached), requests are translated into commands
+//! Serves [beanstalkd's protocol](crate::protocol::beanstalk). As for memcached, requests are translated into commands
 //! and take the normal path. This protocol is also stateful: `connection` and `held` have per-client state, and `port` has shared state.
 //!
 //! Invariant: every read or change of jobs is a command that gets the same access checks as a Redis client's. The only exception is

@@ -1,8 +1,9 @@
 //! Delays a change of subscriptions until the messages that the client caused before it have arrived.
 //!
-//! A subscription changes at once, but `PUBLISH`, scripts and keyspace events travel through nodes. So the change first waits for the client's
-//! earlier replies. A script's messages follow its reply, so before it unsubscribes a client also waits for a `Sync` with all nodes. In RESP2
-//! a subscriber cannot send such requests, and needs no `Sync`, unless messages are held behind a [fence](super::fences).
+//! A subscription changes at once, but `PUBLISH`, scripts and keyspace events travel through nodes. So the change first
+//! waits for the client's earlier replies. A script's messages follow its reply, so before it unsubscribes a client
+//! also waits for a `Sync` with all nodes. In RESP2 a subscriber cannot send such requests, and needs no `Sync`, unless
+//! messages are held behind a [fence](super::fences).
 //!
 //! Nothing else may delay a change: many clients subscribe, do not wait for the confirmation, and publish on another connection at once.
 

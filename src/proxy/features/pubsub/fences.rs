@@ -1,8 +1,9 @@
 //! Holds messages, keyspace events and blocking replies back until the proxy's tracking clients have their earlier invalidations.
 //!
-//! Those invalidations come from other nodes, and to other workers. So the worker that holds something begins a *fence*: it asks each worker
-//! that has tracking clients, itself included. That worker sends a `Sync` to all nodes, awaits their answers, writes to its clients and
-//! answers. A node queues a write's invalidations before any later `Synced`.
+//! Those invalidations come from other nodes, and to other workers. So the worker that holds something begins a
+//! *fence*: it asks each worker that has tracking clients, itself included. That worker sends a `Sync` to all nodes,
+//! awaits their answers, writes to its clients and answers. A node queues a write's invalidations before any later
+//! `Synced`.
 //!
 //! Invariants: a fence releases only what arrived before it began; items are released in arrival order; invalidations are never held.
 

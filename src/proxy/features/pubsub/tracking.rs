@@ -150,7 +150,7 @@ impl TrackedKeys {
             RecentChange { hash, origin, rank: rank(position.index, position.part > 0), came: Some(now), displaced };
     }
 
-    /// Whether a change may already have arrived that a read did not see. The read started at `born` and was answered at `position`.
+    /// Whether a change may already have arrived that a read did not see. The read started at `accepted_at` and was answered at `position`.
     fn is_overtaken(&self, key: &[u8], accepted_at: Moment, position: Option<ReadPosition>) -> bool {
         if planted::is(Bug::InvalidationBeforeValue) {
             return false;

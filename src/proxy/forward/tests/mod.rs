@@ -1,4 +1,4 @@
-//! The engine among nodes that do as the story says: no socket, no clock, every byte through the real frames.
+//! The frontend among nodes that do as the story says: no socket, no clock, every byte through the real frames.
 
 mod batches;
 mod blocked;
@@ -188,7 +188,7 @@ impl World {
         world
     }
 
-    /// The engine forgets what it heard of the shards' leaders.
+    /// The proxy forgets what it heard of the shards' leaders.
     fn stranger(&mut self) {
         let frontend = RaftFrontend::new(self.frontend.core().env.settings().clone(), shared(), self.now);
         *self = Self { frontend, nodes: (0..3).map(|_| FakeNode::default()).collect(), ..Self::new() };

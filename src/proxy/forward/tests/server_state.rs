@@ -1,4 +1,4 @@
-//! Commands that the engine answers by itself, as far as they tell of the engine.
+//! Commands that the frontend answers by itself, as far as they tell of the frontend.
 
 use super::*;
 use crate::cluster::reload::proposal::FileTrouble;

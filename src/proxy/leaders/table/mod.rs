@@ -3,6 +3,9 @@
 //! It is built from the catalog (shards, nodes and slot owners), the nodes' statuses (leaders and applied indexes), and refusals that name
 //! a slot's new owner. Each table belongs to one thread, which alone modifies it. There is no I/O here.
 //!
+//! Removed nodes and shards keep their indexes and counters, because a name may return. Only their metric series are
+//! hidden.
+//!
 //! Invariants:
 //! - a shard's term never decreases, and a leader is replaced only by one of the same or a later term;
 //! - the catalog's revision and a slot's epoch never decrease, whatever the source of an update;

@@ -1,4 +1,7 @@
 //! The users of one `shards.toml` version, compiled for ACL checks, and per-user counters that persist across versions.
+//!
+//! The catalog has no field for users, so each process parses them from the accepted file. A script call carries its
+//! caller's rights as text, so every replica applies the same rights, whichever catalog it has.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The engine among servers that do as the story says: no socket, no clock, every byte through the real buffers.
+//! The frontend among servers that do as the story says: no socket, no clock, every byte through the real buffers.
 
 mod advertised;
 mod breaks;

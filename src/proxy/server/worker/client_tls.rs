@@ -1,7 +1,7 @@
 //! TLS for clients: detection from the first byte, handshakes, and encrypted reads and writes.
 //!
 //! Handshakes are queued, and each turn runs only a few, so that a burst of new connections cannot stall existing ones.
-//! Invariant: the engine gets no bytes from a client until the client has satisfied `[access]`.
+//! Invariant: the frontend gets no bytes from a client until the client has satisfied `[access]`.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};

@@ -152,7 +152,7 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// Closes the socket of a client that the engine has dropped, unless its ID has been reused.
+    /// Closes the socket of a client that the frontend has dropped, unless its ID has been reused.
     pub(super) fn close_client(&mut self, ClientRef { id, serial }: ClientRef) {
         if let Some(socket) = self.clients[id.index()].take_if(|socket| socket.serial == serial) {
             self.close_socket(socket);

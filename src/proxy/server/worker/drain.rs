@@ -69,7 +69,7 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// Whether the engine has dropped all clients, and the actions that close their sockets have run.
+    /// Whether the frontend has dropped all clients, and the actions that close their sockets have run.
     pub(super) fn is_rid_of_clients(&self) -> bool {
         self.frontend.is_drained() && !self.frontend.has_actions()
     }

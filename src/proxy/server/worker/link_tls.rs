@@ -1,9 +1,9 @@
 //! TLS on a worker's node links, authenticated with the cluster's secret: handshakes, and secret rotation while serving. Links to Redis
 //! servers use certificates instead, and never fall back to plaintext.
 //!
-//! The engine learns of a link once its handshake is complete. While plaintext links are allowed, the attempt after a failed handshake is
+//! The frontend learns of a link once its handshake is complete. While plaintext links are allowed, the attempt after a failed handshake is
 //! plaintext. A link that is plaintext or uses an older secret is kept until a probe shows that its node accepts the current secret. The
-//! engine then drains and replaces it as it does after an address change, which clients do not notice.
+//! frontend then drains and replaces it as it does after an address change, which clients do not notice.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
@@ -29,7 +29,7 @@ const PROBE_PATIENCE: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub struct WorkerTls {
     pub(super) handshakes: Handshakes,
-    /// Whether the engine has a catalog, and so knows the cluster's access policy.
+    /// Whether the frontend has a catalog, and so knows the cluster's access policy.
     pub(super) knows_catalog: bool,
     /// Nodes whose last handshake did not complete.
     unproven: Vec<NodeIndex>,
@@ -85,7 +85,7 @@ impl<B: BackendLinks> Worker<B> {
         Ok(())
     }
 
-    /// Bytes count as sent once they are encrypted. Until then the engine may insert a heartbeat ahead of them.
+    /// Bytes count as sent once they are encrypted. Until then the frontend may insert a heartbeat ahead of them.
     #[inline(never)]
     pub(super) fn flush_tls_link(&mut self, node: NodeIndex) -> io::Result<()> {
         let link = &mut self.links[node.at()];

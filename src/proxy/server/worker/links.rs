@@ -1,4 +1,4 @@
-//! Opens, reads and closes the sockets to nodes, as the engine requests.
+//! Opens, reads and closes the sockets to nodes, as the frontend requests.
 
 use std::io::{Error, ErrorKind, Result};
 use std::net::{SocketAddr, TcpStream};
@@ -38,7 +38,7 @@ pub struct LinkSocket {
     pub(super) tls: Option<Box<TlsSession>>,
     /// Set for a Redis server that is reached with TLS.
     pub(super) server_tls: Option<Box<TlsTarget>>,
-    /// Whether the engine was told that it is connected.
+    /// Whether the frontend was told that it is connected.
     pub(super) is_open: bool,
     pub(super) attempt: u64,
     /// Connects in progress. Each address is tried in parallel with earlier ones that have not responded (Happy Eyeballs).
@@ -124,7 +124,7 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// Probes whether a node is at an address, on a separate thread. If the probe fails, the engine requests it again.
+    /// Probes whether a node is at an address, on a separate thread. If the probe fails, the frontend requests it again.
     pub(super) fn probe_address(&self, node: NodeIndex, target: Target, cluster: Option<ClusterId>) {
         let home = self.peers[self.number].clone();
         let keyring = self.shared.process.keyring.clone();
@@ -197,8 +197,8 @@ impl<B: BackendLinks> Worker<B> {
         self.report_failed_links();
     }
 
-    /// Reports immediate connection failures to the engine. This is deferred because they occur within a batch of actions, which the
-    /// engine's reaction must not interleave with. A later action in the batch may have superseded the attempt.
+    /// Reports immediate connection failures to the frontend. This is deferred because they occur within a batch of actions, which the
+    /// frontend's reaction must not interleave with. A later action in the batch may have superseded the attempt.
     pub(super) fn report_failed_links(&mut self) {
         for (node, attempt, reason) in std::mem::take(&mut self.failed_links) {
             if self.links[node.at()].attempt == attempt {

@@ -1,6 +1,6 @@
 //! DNS lookups. The C library's resolver blocks, so lookups run on separate threads, a few at a time.
 //!
-//! An unresponsive name server blocks a thread for many seconds, while the engine keeps retrying the node. So each name has at most one
+//! An unresponsive name server blocks a thread for many seconds, while the frontend keeps retrying the node. So each name has at most one
 //! thread, whose result goes to all attempts that wait by then, and a node's new request replaces its previous one. A thread that is stuck
 //! no longer counts against the limit, so a hanging name does not delay other nodes. If a lookup is slow or fails, the cached result is
 //! used, as [`Fallback`] allows.

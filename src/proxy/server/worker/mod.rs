@@ -1,8 +1,8 @@
 //! A worker: a thread with its own listener, its own connections to every node, and a [`Frontend`] that makes the decisions.
 //!
 //! Workers share nothing. One event loop serves all of the thread's sockets, so there are no locks and no request crosses a channel. Each
-//! turn reads the ready sockets into the engine (`clients`, `links`), and then sends all output with one write per socket (`flush`).
-//! There is no async runtime, because a task per connection cost more than the engine itself.
+//! turn reads the ready sockets into the frontend (`clients`, `links`), and then sends all output with one write per socket (`flush`).
+//! There is no async runtime, because a task per connection cost more than the frontend itself.
 
 mod client_tls;
 mod clients;
@@ -111,7 +111,7 @@ struct Worker<B: BackendLinks> {
     readiness: Readiness,
     clients: Vec<Option<ClientSocket>>,
     links: Vec<LinkSocket>,
-    /// Connection attempts that failed immediately and are not reported to the engine yet, as (node, attempt, reason).
+    /// Connection attempts that failed immediately and are not reported to the frontend yet, as (node, attempt, reason).
     failed_links: Vec<(NodeIndex, u64, LinkError)>,
     names: Lookups,
     /// Sockets to read in the next turn, even without a readiness event.
@@ -298,7 +298,7 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// Runs the engine's deferred work, and executes its actions.
+    /// Runs the frontend's deferred work, and executes its actions.
     fn run_deferred(&mut self) {
         self.frontend.run_deferred();
         if self.frontend.has_actions() {

@@ -141,7 +141,7 @@ fn the_silent_addresses_of_a_name_are_passed_over() {
     });
     assert!(worker.now.since(began) < Duration::from_secs(1));
     assert_eq!(worker.links[0].stream.as_ref().unwrap().peer_addr().unwrap(), there_at);
-    // All but one fail, and that one is silent: the engine gives up.
+    // All but one fail, and that one is silent: the frontend gives up.
     worker.links[0] = links::LinkSocket::default();
     worker.resolved(NODE, 0, Ok(vec![silent, closed]));
     turn_until(&mut worker, |worker| {

@@ -4,6 +4,8 @@
 //! worker pauses only under high load, because otherwise the pause adds latency and gains nothing. It also pauses only while other clients
 //! may still send, because clients that wait for replies do not. So a pause lasts as long as a fraction of the clients needs to send, and
 //! there is none once half of them have sent.
+//!
+//! The saving comes from the sleep, during which no sender has to wake the worker, not from holding back bytes.
 
 use std::time::Duration;
 

@@ -1,6 +1,37 @@
 //! The rows of the command table, and the builder functions that define them.
 //!
-//! Each row matches Redis 7.2's `COMMAND INFO`, or for newer commands that of Redis 8.8 or Valkey 9.1, because clients and proxies route by it.
+//! Each row matches Redis 7.2's `COMMAND INFO`, or for newer commands that of Redis 8.8 or Valkey 9.1, because clients
+//! and proxies route by it.
+//!
+//! A row states where the keys are, whether the command writes, and how it is routed. Give a new one `.level(Level(n))`
+//! with an unreleased feature level, which older nodes lack. Also check these points for a new command
+//! (docs/internals/architecture.md has the steps):
+//! - Take time, random numbers and limits from the call. Reset any thread-local state after a panic
+//!   (docs/internals/poison.md).
+//! - If its work grows with the data, say how on its row, with the kinds in `protocol/command/effort.rs`.
+//!   `.does(Work::…)` sets its price in a script (docs/internals/scripts.md), and `.costs(Cost::…)` decides when it
+//!   runs on a fork (docs/internals/threads.md). By default, a `fast` command counts as constant work, and any other as
+//!   its worst case.
+//! - If it is a write whose reply contains stored values, as `LPOP`'s does, add `.returns_values()`, so that the proxy
+//!   allows for a large reply.
+//! - If it never reads the current values of its keys, add `.ignores_values()`, so that cold ones stay on disk.
+//! - If it uses keys that it does not name, list them in `keyspace/tier/needs.rs`, so that they are fetched
+//!   (docs/internals/disk.md) first.
+//! - If it can add data, give it `DenyOom`. The growth test (docs/internals/memory.md) checks that, and what the
+//!   command costs.
+//! - If it adds nothing but its cached reply, add `.frees()`, so that a critical node still runs it
+//!   (docs/internals/containers.md).
+//! - Add its line to `tests/compat/interfaces/command-costs.txt`. Apply stops requests by a command's `Work`, its exact
+//!   `Cost`, `returns_values` and `DenyOom`. Once the command is released, changing any of these needs a feature level.
+//!   The same holds for the working memory that it needs, which `tests/compat/interfaces/work-limits.txt` records for a
+//!   sample of requests.
+//! - A command whose keys can span shards needs a `Merge` (`protocol/command/mod.rs`) that combines the partial
+//!   replies. A command over all keys also needs an arm in `keyspace/apply/covering.rs`, and one that accesses keys
+//!   without naming them needs an arm in `protocol/access/keys.rs`. Tests fail without these arms. Both kinds also need
+//!   support in transactions (docs/internals/transactions.md) and script proofs (docs/internals/scripts.md).
+//! - A test compares the row with a real server's description of the command, so put that line into its file in
+//!   `protocol/command/table/samples`. If no server has the command, list it in `NOT_REDIS` instead.
+//! - Add a new file's `COMMANDS` to the list in its folder's `mod.rs`.
 
 mod blocking;
 mod cluster;

@@ -26,7 +26,8 @@ wire_enum! {
         Fetch { database: Database, key: &'a [u8], bytes_max: u32 } = 129,
         /// Fetches the next small values whose keys start with `prefix`. The answer is `Collected`.
         Collect { database: Database, prefix: &'a [u8], from: CollectCursor } = 130,
-        /// Prefixes an operation of a script, and has no answer of its own. The operation's cost is reported, and it is cut short at the limit.
+        /// Prefixes an operation of a script, and has no answer of its own. The operation's cost is reported, and it is
+        /// cut short at the limit.
         Meter { steps_max: u32 } = 131,
     }
 }

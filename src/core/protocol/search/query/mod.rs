@@ -1,5 +1,5 @@
-//! Queries, in dialect 1 and in the syntax of dialects 2 to 4. `scanner` reads tokens, `parser` combines clauses, and the other files parse one kind
-//! of clause each. Field names and parameters are resolved as they are read.
+//! Queries, in dialect 1 and in the syntax of dialects 2 to 4. `scanner` reads tokens, `parser` combines clauses, and
+//! the other files parse one kind of clause each. Field names and parameters are resolved as they are read.
 
 mod numbers;
 mod parser;
