@@ -39,9 +39,33 @@ fn complaint(rule: &CommandRule) -> Option<String> {
         let is_plain = all_with_foreign().any(|spec| spec.name == command && spec.subcommands.is_empty());
         is_plain && rule.allows
     });
+    if !is_about_argument && name.contains('*') {
+        return Some(format!(
+            "`{name}` matches no command, because rules have no wildcards; use a category such as `@json`"
+        ));
+    }
     // Commands of modules have a dot.
     if is_about_argument || name.contains('.') || commands().any(|known| known == name) {
         return None;
     }
     Some(format!("there is no command `{name}`; the nearest is `{}`", nearest(name, commands()).unwrap_or_default()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn complaint_about(allows: bool, name: &str) -> Option<String> {
+        complaint(&CommandRule { allows, name: name.into() })
+    }
+
+    #[test]
+    fn a_wildcard_is_not_mistaken_for_the_commands_of_a_module() {
+        for (allows, name) in [(false, "json.*"), (true, "bs.*"), (false, "flush*"), (false, "config|*")] {
+            assert!(complaint_about(allows, name).is_some_and(|text| text.contains("no wildcards")), "{name}");
+        }
+        for name in ["json.set", "ts.add", "keys|*"] {
+            assert_eq!(complaint_about(true, name), None);
+        }
+    }
 }
