@@ -57,6 +57,12 @@ pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     String::from_utf8(name.value.value().to_vec()).ok()
 }
 
+/// The first and the last second of a certificate's validity, in Unix time.
+pub(super) fn valid_seconds(certificate: &X509) -> [u64; 2] {
+    let period = certificate.tbs_certificate().validity();
+    [period.not_before, period.not_after].map(|time| time.to_unix_duration().as_secs())
+}
+
 /// A certificate with its key.
 #[derive(Clone)]
 pub struct Certificate {

@@ -13,7 +13,7 @@ use x509_cert::der::Decode;
 use x509_cert::der::oid::ObjectIdentifier;
 use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage};
 
-use super::certificate::{AUTHORITIES, CertificateError, X509};
+use super::certificate::{AUTHORITIES, CertificateError, X509, valid_seconds};
 use crate::net::lock;
 
 /// The extended key usages that allow client certificates: `clientAuth` and `anyExtendedKeyUsage`.
@@ -41,8 +41,7 @@ fn period_as_issuer(certificate: &CertificateDer<'_>) -> Option<RangeInclusive<u
     };
     let purposes = body.get_extension::<ExtendedKeyUsage>().ok()?;
     let is_for_clients = purposes.is_none_or(|(_, purposes)| purposes.0.iter().any(|it| CLIENT_USAGES.contains(it)));
-    let validity = body.validity();
-    let [from, until] = [validity.not_before, validity.not_after].map(|time| time.to_unix_duration().as_secs());
+    let [from, until] = valid_seconds(&parsed);
     (is_authority && signs != Some(false) && is_for_clients).then_some(from..=until)
 }
 

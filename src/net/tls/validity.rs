@@ -3,7 +3,7 @@
 use rustls::pki_types::CertificateDer;
 use x509_cert::der::Decode;
 
-use super::certificate::{AUTHORITIES, CHAIN, CertificateError, X509};
+use super::certificate::{AUTHORITIES, CHAIN, CertificateError, X509, valid_seconds};
 use crate::protocol::reports::tls::{CertificateReport, Validity};
 
 /// Certificates of one file that have the same subject. During a renewal there are two, and either one will do.
@@ -53,8 +53,9 @@ fn subjects(certificates: &[CertificateDer<'_>], file: &'static str) -> Vec<Subj
     let mut found: Vec<Subject> = Vec::new();
     for certificate in certificates.iter().filter_map(|der| X509::from_der(der).ok()) {
         let body = certificate.tbs_certificate();
-        let (name, issuer, period) = (body.subject().to_string(), body.issuer().to_string(), body.validity());
-        let [from, until] = [period.not_before, period.not_after].map(|time| time.to_unix_duration().as_secs());
+        let name = body.subject().to_string();
+        let issuer = body.issuer().to_string();
+        let [from, until] = valid_seconds(&certificate);
         match found.iter_mut().find(|known| known.name == name) {
             Some(known) => (known.from, known.until) = (known.from.min(from), known.until.max(until)),
             None => found.push(Subject { name, issuer, file, from, until }),

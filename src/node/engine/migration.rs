@@ -70,7 +70,7 @@ impl Engine {
         };
         let (shard, Some(catalog)) = (message.to, self.catalog.clone()) else { return };
         let Some(replica) = self.replicas.get_mut(&shard).filter(|r| r.failure().is_none()) else { return };
-        if let MoveBody::Reserve { held_bytes, more_bytes, may_evict, is_forced } = message.body {
+        if let MoveBody::Reserve { held_bytes, more_bytes, kind } = message.body {
             let from = message.from;
             let me = replica.log().id();
             // The source may have finished a batch that this replica is still importing.
@@ -80,8 +80,7 @@ impl Engine {
             let held_bytes = held_bytes.max(arrived_bytes);
             let source = catalog.shard(from).zip(self.peers.homes().get(&me));
             let is_local = source.is_some_and(|(source, node)| source.any_replica_on(node).is_some());
-            let request =
-                RoomRequest { from, to: shard, held_bytes, more_bytes, is_local, may_evict, is_forced, arrived_bytes };
+            let request = RoomRequest { from, to: shard, held_bytes, more_bytes, is_local, kind, arrived_bytes };
             let answer = MoveBody::Room(self.moves.room.reserve(request, &self.shared.memory, now));
             replica.share_mut().count_imports(self.moves.room.evicts_for(shard));
             return self.post_moves(vec![(message.replica, encoded(from, (shard, me), message.id, answer))]);

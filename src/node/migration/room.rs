@@ -13,7 +13,7 @@ use std::time::Duration;
 use crate::net::{Moment, lock};
 use crate::node::limits::memory::Memory;
 use crate::planted::{self, Bug};
-use crate::protocol::internal::migration::{FREE_COPY_BYTES, RoomAnswer, filled_bytes_max};
+use crate::protocol::internal::migration::{FREE_COPY_BYTES, ReserveKind, RoomAnswer, filled_bytes_max};
 use crate::topology::ShardId;
 
 /// A promise ends if the source has not renewed it for this long.
@@ -33,10 +33,7 @@ pub struct RoomRequest {
     pub more_bytes: u64,
     /// Whether the node has a replica of the source too, and so gains nothing in the end.
     pub is_local: bool,
-    /// Whether the next batch is of an edit.
-    pub may_evict: bool,
-    /// Whether it may exceed the limit on data.
-    pub is_forced: bool,
+    pub kind: ReserveKind,
     /// How much of `held_bytes` has arrived.
     pub arrived_bytes: u64,
 }
@@ -78,7 +75,7 @@ impl MoveRoom {
 
     /// Replaces the promise to a source.
     pub fn reserve(&self, request: RoomRequest, memory: &Memory, now: Moment) -> RoomAnswer {
-        let RoomRequest { from, to, held_bytes, more_bytes, is_local, may_evict, is_forced, arrived_bytes } = request;
+        let RoomRequest { from, to, held_bytes, more_bytes, is_local, kind, arrived_bytes } = request;
         let limit_bytes = if memory.is_cache() { 0 } else { memory.limit_bytes() };
         // The keys of a tiered shard go to disk.
         let plan = memory.plan().filter(|_| !memory.has_disk() && !planted::is(Bug::ArrivalUnreserved));
@@ -106,14 +103,18 @@ impl MoveRoom {
             });
             // A local copy may fit once the others have ended.
             let is_stuck = has_waited && (!is_local || total_bytes == more_bytes) && memory.evictable_bytes() > 0;
-            promise.evicts = may_evict && (promise.evicts || is_stuck) || planted::is(Bug::MoveEvictsEarly);
+            promise.evicts =
+                kind == ReserveKind::Evicting && (promise.evicts || is_stuck) || planted::is(Bug::MoveEvictsEarly);
         }
         let evictable_bytes = if promise.evicts || memory.is_cache() { memory.evictable_bytes() } else { 0 };
         let bytes_max = if is_renewal { limit_bytes } else { filled_bytes_max(limit_bytes) };
         let free_bytes = bytes_max.saturating_sub(memory.used_bytes().saturating_sub(evictable_bytes));
         let is_small_copy = is_local && total_bytes <= FREE_COPY_BYTES;
-        let fits_limit =
-            limit_bytes == 0 || is_forced || total_bytes <= free_bytes || is_local && is_renewal || is_small_copy;
+        let fits_limit = limit_bytes == 0
+            || kind == ReserveKind::Forced
+            || total_bytes <= free_bytes
+            || is_local && is_renewal
+            || is_small_copy;
         let awaited_bytes = unarrived_bytes.saturating_add(more_bytes);
         let fits_memory = plan.is_none_or(|plan| {
             let promised_bytes = promises.values().map(|it| it.awaited_bytes).fold(awaited_bytes, u64::saturating_add);
@@ -153,8 +154,7 @@ mod tests {
                 held_bytes,
                 more_bytes,
                 is_local,
-                may_evict: false,
-                is_forced: false,
+                kind: ReserveKind::Ordinary,
                 arrived_bytes: 0,
             };
             room.reserve(request, &memory, Moment::at(Duration::from_secs(second))) == RoomAnswer::Reserved
@@ -182,8 +182,7 @@ mod tests {
                 held_bytes,
                 more_bytes,
                 is_local: false,
-                may_evict: false,
-                is_forced: false,
+                kind: ReserveKind::Ordinary,
                 arrived_bytes,
             };
             room.reserve(request, &memory, Moment::default()) == RoomAnswer::Reserved
@@ -214,8 +213,7 @@ mod tests {
                 held_bytes: 0,
                 more_bytes,
                 is_local: false,
-                may_evict,
-                is_forced: false,
+                kind: if may_evict { ReserveKind::Evicting } else { ReserveKind::Ordinary },
                 arrived_bytes: 0,
             };
             (0..20).find(|second| {
@@ -251,8 +249,7 @@ mod tests {
                     held_bytes: 0,
                     more_bytes: (mib << 20) - 1000_u64,
                     is_local,
-                    may_evict: false,
-                    is_forced,
+                    kind: if is_forced { ReserveKind::Forced } else { ReserveKind::Ordinary },
                     arrived_bytes: 0,
                 };
                 MoveRoom::default().reserve(request, &memory, Moment::default()) == RoomAnswer::Reserved

@@ -61,7 +61,7 @@ pub enum ReshardAction {
     },
     /// Write the current nodes of shards into the file, so that the cluster no longer moves or repairs them
     Pin {
-        /// Shard names, or `catalog` [default: all, which also removes [placement]]
+        /// Shard names, or `catalog` [default: all, which also removes the keys of [placement] that `unpin` would restore]
         #[arg(value_parser = shard_name)]
         names: Vec<ShardName>,
     },

@@ -55,6 +55,17 @@ pub enum ImportState {
     Unknown,
 }
 
+/// What a target may do to find room for a batch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReserveKind {
+    #[default]
+    Ordinary,
+    /// The batch is of an edit, so a cache may evict for it.
+    Evicting = 1,
+    /// It may exceed the limit on data.
+    Forced = 2,
+}
+
 /// Whether a node can take a further batch of slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoomAnswer {
@@ -137,7 +148,7 @@ pub enum MoveBody<'a> {
     Refuse { slots: Vec<SlotEpoch> },
     /// To each replica of the target: keep room for the batches in flight, and for a further one if that fits. The
     /// message's number identifies the request, since no attempt exists yet.
-    Reserve { held_bytes: u64, more_bytes: u64, may_evict: bool, is_forced: bool },
+    Reserve { held_bytes: u64, more_bytes: u64, kind: ReserveKind },
     /// To the source's leader: the answer to `Reserve`.
     Room(RoomAnswer),
     /// To the source's leader: the state of the attempt at the target.
@@ -194,11 +205,10 @@ impl<'a> MoveMessage<'a> {
                 seals.iter().for_each(|seal| seal.put(out));
                 out.extend_from_slice(body);
             }
-            MoveBody::Reserve { held_bytes, more_bytes, may_evict, is_forced } => {
+            MoveBody::Reserve { held_bytes, more_bytes, kind } => {
                 held_bytes.put(out);
                 more_bytes.put(out);
-                out.extend(may_evict.then_some(1));
-                out.extend(is_forced.then_some(2));
+                out.extend((*kind != ReserveKind::Ordinary).then_some(*kind as u8));
             }
             MoveBody::Room(_) => {}
             MoveBody::State { leads, state } => {
@@ -290,8 +300,12 @@ fn take_body<'a>(kind: u8, rest: &mut &'a [u8]) -> Result<MoveBody<'a>, Malforme
         KIND_RESERVE => MoveBody::Reserve {
             held_bytes: take(rest)?,
             more_bytes: take(rest)?,
-            may_evict: *rest == [1] && rest.split_off_first().is_some(),
-            is_forced: *rest == [2] && rest.split_off_first().is_some(),
+            kind: match std::mem::take(rest) {
+                [] => ReserveKind::Ordinary,
+                [1] => ReserveKind::Evicting,
+                [2] => ReserveKind::Forced,
+                _ => return Err(MalformedMove("no such kind of reservation")),
+            },
         },
         KIND_RESERVED => MoveBody::Room(RoomAnswer::Reserved),
         KIND_NO_ROOM => MoveBody::Room(RoomAnswer::NoRoom),

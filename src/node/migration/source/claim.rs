@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::net::Moment;
 use crate::planted::{self, Bug};
-use crate::protocol::internal::migration::RoomAnswer;
+use crate::protocol::internal::migration::{ReserveKind, RoomAnswer};
 use crate::topology::ReplicaId;
 
 const ASK_AGAIN: Duration = Duration::from_millis(200);
@@ -22,8 +22,7 @@ const SMALLER_FOR: Duration = Duration::from_secs(2);
 pub struct Inquiry {
     pub number: u64,
     pub more_bytes: u64,
-    pub may_evict: bool,
-    pub is_forced: bool,
+    pub kind: ReserveKind,
 }
 
 #[derive(Debug, PartialEq, Eq)]

@@ -16,8 +16,8 @@ use super::{MoveAction, MoveOptions, encoded, reserves_room};
 use crate::keyspace::{DataSize, Keyspace, Step};
 use crate::net::Moment;
 use crate::protocol::internal::control::{MoveDirection, MovesReport, StallReport};
-use crate::protocol::internal::migration::RoomAnswer;
 use crate::protocol::internal::migration::{MoveBody, MoveMessage};
+use crate::protocol::internal::migration::{ReserveKind, RoomAnswer};
 use crate::protocol::prose::size;
 use crate::topology::catalog::planned_moves::MoveKind;
 use crate::topology::compact::CompactSort;
@@ -309,8 +309,7 @@ impl Source {
     ) -> bool {
         let bytes = size_of(context.keyspace, slots.iter().copied()).bytes;
         let kind = self.plan.kind_of(slots[0]);
-        let is_forced = kind == Some(MoveKind::Forced);
-        if !reserves_room(context.catalog, is_forced) {
+        if !reserves_room(context.catalog, kind == Some(MoveKind::Forced)) {
             self.claims.entry(to).and_modify(|claim| *claim = RoomClaim::default());
             return true;
         }
@@ -320,8 +319,12 @@ impl Source {
         let replicas = Vec::from_iter(contact::replicas(to, context.catalog));
         let admission = self.claims.entry(to).or_default().admit(bytes, &replicas, context.now);
         if let Admission::Ask(inquiry) = admission {
-            let may_evict = kind == Some(MoveKind::Edit) && context.catalog.level >= PLANNED_MOVES_FROM;
-            self.reserve(to, Inquiry { may_evict, is_forced, ..inquiry }, context, actions);
+            let kind = match kind {
+                Some(MoveKind::Forced) => ReserveKind::Forced,
+                Some(MoveKind::Edit) if context.catalog.level >= PLANNED_MOVES_FROM => ReserveKind::Evicting,
+                _ => ReserveKind::Ordinary,
+            };
+            self.reserve(to, Inquiry { kind, ..inquiry }, context, actions);
         }
         admission == Admission::Start
     }
@@ -342,8 +345,8 @@ impl Source {
         let running: u64 = self.attempts.values().filter(|it| it.to() == to).map(|it| it.size().bytes).sum();
         let held_bytes = running + size_of(context.keyspace, starting).bytes;
         let id = MoveId { source: context.me.0, number: inquiry.number };
-        let Inquiry { more_bytes, may_evict, is_forced, .. } = inquiry;
-        let message = encoded(to, context.me, id, MoveBody::Reserve { held_bytes, more_bytes, may_evict, is_forced });
+        let Inquiry { more_bytes, kind, .. } = inquiry;
+        let message = encoded(to, context.me, id, MoveBody::Reserve { held_bytes, more_bytes, kind });
         let replicas = contact::replicas(to, context.catalog);
         actions.extend(replicas.map(|to| MoveAction::Send { to, message: message.clone() }));
     }
@@ -359,7 +362,8 @@ impl Source {
             let mut slots = self.attempts.values().filter(|it| it.to() == *to).flat_map(Attempt::slots).chain(starting);
             let is_forced = reserves_room(context.catalog, true)
                 && slots.any(|slot| self.plan.kind_of(slot) == Some(MoveKind::Forced));
-            self.reserve(*to, Inquiry { is_forced, ..Inquiry::default() }, context, actions);
+            let kind = if is_forced { ReserveKind::Forced } else { ReserveKind::Ordinary };
+            self.reserve(*to, Inquiry { kind, ..Inquiry::default() }, context, actions);
         }
         self.claims.retain(|to, _| self.progress.get(to).is_some_and(|progress| progress.stats.is_running()));
     }

@@ -7,7 +7,9 @@ use super::super::source::{Source, SourceContext};
 use super::super::{Bucket, MoveAction, MoveOptions};
 use crate::keyspace::{Entry, ExportEndHow, Keyspace, Step};
 use crate::net::Moment;
-use crate::protocol::internal::migration::{ImportState, MOVE_SLOTS_MAX, MoveBody, MoveMessage, RoomAnswer};
+use crate::protocol::internal::migration::{
+    ImportState, MOVE_SLOTS_MAX, MoveBody, MoveMessage, ReserveKind, RoomAnswer,
+};
 use crate::protocol::resp::request::write_array;
 use crate::topology::assignment::TargetRange;
 use crate::topology::{Catalog, ClusterId, Epoch, LogTime, ReplicaId, Selection, ShardId, ShardsConfig, Slot};
@@ -180,7 +182,9 @@ fn a_confirmed_edit_skips_the_wait_for_room_but_the_autopilots_later_moves_do_no
         let slot = Slot::new(0).unwrap();
         fill(&mut shard, slot, 100_000);
         // From feature level 8, a forced move asks for memory alone.
-        let hears = |message: &MoveMessage<'_>| !matches!(message.body, MoveBody::Reserve { is_forced: false, .. });
+        let hears = |message: &MoveMessage<'_>| {
+            !matches!(message.body, MoveBody::Reserve { kind: ReserveKind::Ordinary | ReserveKind::Evicting, .. })
+        };
         give_away(&mut shard, &catalog, 1 << 30, hears, |_| {});
         assert_eq!(shard.owns(slot).is_some(), moved_slots_at.is_some());
     }

@@ -92,14 +92,10 @@ impl SetTree {
         set
     }
 
-    /// Chooses the encoding before a command adds `count` members, starting with `first`. As in Redis, this depends on how many members the
-    /// command passes, not on how many are new.
+    /// Chooses the encoding of an empty set, before a command adds `count` members, starting with `first`.
     pub fn expect(&mut self, first: &[u8], count: usize) {
-        if self.len() == 0 {
-            self.encoding = SetEncoding::expected(first, count);
-        } else if count > self.encoding.entries_max() {
-            self.set_encoding(SetEncoding::HashTable);
-        }
+        debug_assert_eq!(self.len(), 0, "the encoding of other sets can only grow");
+        self.encoding = SetEncoding::expected(first, count);
     }
 
     /// Removes a member. Returns whether it existed.
@@ -121,9 +117,9 @@ impl SetTree {
         self.members = kept;
     }
 
-    /// Recomputes the encoding after a command removed most members, because Redis rebuilds the set in that case.
+    /// Makes a hash table a listpack, if its members fit one.
     pub fn pack(&mut self) {
-        if self.encoding == SetEncoding::HashTable && SetEncoding::is_short(self.len(), self.iter()) {
+        if SetEncoding::is_short(self.len(), self.iter()) {
             self.encoding = SetEncoding::ListPack;
         }
     }
