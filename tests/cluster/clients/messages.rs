@@ -80,15 +80,24 @@ fn events(writer: &mut Line, there: &str) {
     named.gets("[message __keyevent@0__:expired brief]");
     writer.send("PUBLISH after 1").gets("1");
     all.gets("[pmessage * after 1]");
+}
 
+/// This has its own cluster, because each worker learns of the flood at its own time, and would invalidate a later client's keys.
+#[test]
+fn listeners_learn_that_an_entry_had_too_many_events() {
+    let (cluster, [here, there]) = two_proxies();
+    let mut writer = Line::to(&here);
+    let mut named = Line::to(&there);
+    named.send("SUBSCRIBE __keyevent@0__:expired").gets("[subscribe __keyevent@0__:expired 1]");
     // The subscriber's event comes after more than an entry can tell. The cache's key does too.
-    let mut cache = Line::resp3(there);
+    let mut cache = Line::resp3(&there);
     cache.send("CLIENT TRACKING ON;GET {k}last").gets("OK; nil");
     named.send("SUBSCRIBE __keyspace@0__:{k}last").gets("[subscribe __keyspace@0__:{k}last 2]");
     let flood = "local long = string.rep('x', 60000) .. KEYS[1] for n = 1, 300 do redis.call('incr', long) end";
     writer.send(&format!(r#"EVAL "{flood} return redis.call('incr', KEYS[1])" 1 {{k}}last"#)).gets("1");
     cache.gets(">[invalidate nil]");
     assert_eq!(named.0.read_to_end(&mut Vec::new()).unwrap(), 0, "it is disconnected");
+    cluster.end();
 }
 
 fn caches(writer: &mut Line, there: &str) {

@@ -175,7 +175,9 @@ fn a_set_is_the_same_in_all_three_forms() {
                 assert_eq!(set.insert(&members[0]), tree.insert(&members[0]));
             } else {
                 set.expect(&members[0], members.len());
-                tree.expect(&members[0], members.len());
+                if tree.len() == 0 {
+                    tree.expect(&members[0], members.len());
+                }
                 for member in &members[..2] {
                     assert_eq!(set.add(member, ItemOrder::Inserted), tree.add(member, ItemOrder::Inserted));
                 }

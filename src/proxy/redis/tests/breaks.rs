@@ -109,6 +109,8 @@ fn a_read_follows_an_unanswered_write_although_a_later_write_has_failed() {
     let mut world = World::new();
     let client = world.client_at(ReadLevel::Any);
     assert_eq!(world.asks(client, "CLIENT ORDER 1"), "+OK");
+    // A worker notes writes from its first read at a replica on.
+    assert_eq!(world.asks(client, &format!("GET {a}")), "$-1");
     world.server("h:1").frozen = true;
     world.server("h:3").frozen = true;
     world.send(client, &format!("SET {a} 1\nSET {b} 1"));
