@@ -367,7 +367,6 @@ impl Rollback<'_> {
                 {
                     text.edit(|bytes| {
                         bytes.truncate(length);
-                        bytes.shrink_to(2 * length);
                         parts.iter().for_each(|(at, part)| bytes[*at..][..part.len()].copy_from_slice(part));
                     });
                 }

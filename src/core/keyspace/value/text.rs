@@ -81,6 +81,18 @@ fn before_notes(stream: &[u8]) -> &[u8] {
     &stream[..stream.len() - Notes::BYTES]
 }
 
+/// Keeps a long string within the size class of its length. A vector doubles when it grows, and no limit would foresee that: one request
+/// that appends a byte to every string would double the data. Size classes grow geometrically too, so appending stays cheap.
+#[inline]
+fn fit(bytes: &mut Vec<u8>) {
+    bytes.shrink_to(allocation::size_class(bytes.len()));
+}
+
+fn shared(mut bytes: Vec<u8>) -> Arc<Vec<u8>> {
+    fit(&mut bytes);
+    Arc::new(bytes)
+}
+
 /// A string's encoding, as `OBJECT ENCODING` reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
@@ -123,7 +135,7 @@ impl Text {
 
     /// A string that a command built or changed.
     pub fn raw(bytes: Vec<u8>) -> Self {
-        if bytes.len() > BOXED_BYTES_MAX { Self(Form::Shared(Arc::new(bytes))) } else { Self::form(&bytes, true) }
+        if bytes.len() > BOXED_BYTES_MAX { Self(Form::Shared(shared(bytes))) } else { Self::form(&bytes, true) }
     }
 
     /// Like `raw`, for borrowed bytes.
@@ -150,7 +162,7 @@ impl Text {
 
     fn of_noted(stream: Vec<u8>) -> Self {
         if stream.len() > BOXED_BYTES_MAX {
-            return Self(Form::NotedShared(Arc::new(stream)));
+            return Self(Form::NotedShared(shared(stream)));
         }
         Self(Form::NotedBoxed(ShortBytes::new(&stream)))
     }
@@ -323,7 +335,10 @@ impl Text {
     /// Changes the bytes in place; from then on the string is `raw`. Its notes stay.
     pub fn edit<R>(&mut self, change: impl FnOnce(&mut Vec<u8>) -> R) -> R {
         if let Form::Shared(shared) = &mut self.0 {
-            return change(Arc::make_mut(shared));
+            let bytes = Arc::make_mut(shared);
+            let result = change(bytes);
+            fit(bytes);
+            return result;
         }
         let notes = self.notes();
         let mut bytes = self.take_bytes();
@@ -453,6 +468,18 @@ mod tests {
         let mut number = Text::integer(12);
         number.edit(|bytes| bytes.push(b'3'));
         assert_eq!((number.encoding(), number.as_integer()), (Encoding::Raw, Some(123)));
+    }
+
+    #[test]
+    fn a_string_that_grows_takes_no_more_memory_than_one_that_was_set() {
+        let notes = Notes { flags: 1, ..Notes::default() };
+        for length in [1020, 1024, 7100, 14_336, 1_000_000] {
+            for notes in [Notes::default(), notes] {
+                let mut text = Text::noted(&vec![b'x'; length], notes);
+                text.edit(|bytes| bytes.push(b'y'));
+                assert_eq!(text.footprint(), Text::noted(&vec![b'x'; length + 1], notes).footprint(), "{length}");
+            }
+        }
     }
 
     #[test]
