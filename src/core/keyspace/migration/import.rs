@@ -107,10 +107,11 @@ impl PartialValue {
         }
     }
 
-    fn heap_bytes(&self) -> u64 {
+    fn bytes(&self, store: &Store) -> u64 {
+        let size_of = |value: &Value| store.counted_bytes_of_value(value);
         match self {
-            Self::New(builder) => builder.heap_bytes(),
-            Self::Patched(patcher) => patcher.heap_bytes(),
+            Self::New(builder) => builder.bytes_by(size_of),
+            Self::Patched(patcher) => patcher.bytes_by(size_of),
         }
     }
 
@@ -150,12 +151,8 @@ impl Import {
 
     /// The size of the staged data, as `store` counts it.
     pub fn bytes(&self, store: &Store) -> u64 {
-        self.bytes_by(&|data| store.counted_bytes_of_slot(data))
-    }
-
-    pub(super) fn bytes_by(&self, size_of: &impl Fn(&SlotData) -> u64) -> u64 {
-        let half = self.half.as_ref().map_or(0, |half| half.value.heap_bytes());
-        half + self.slots.values().map(|slot| size_of(&slot.data)).sum::<u64>()
+        let half = self.half.as_ref().map_or(0, |half| half.value.bytes(store));
+        half + self.slots.values().map(|slot| store.counted_bytes_of_slot(&slot.data)).sum::<u64>()
     }
 }
 

@@ -233,13 +233,14 @@ impl Keyspace {
 
     /// The memory held for migrations: frozen slots, staged imports, and the bases of large values.
     pub fn aside_bytes(&self) -> u64 {
-        self.aside_bytes_by(&|data| self.counted_bytes_of_slot(data))
+        self.aside_bytes_as_counted_by(&self.store)
     }
 
-    fn aside_bytes_by(&self, size_of: &impl Fn(&SlotData) -> u64) -> u64 {
+    fn aside_bytes_as_counted_by(&self, store: &Store) -> u64 {
         let exported = self.moves.exported.values();
-        let frozen = exported.clone().filter_map(|slot| slot.frozen.as_ref()).map(|data| size_of(data));
+        let frozen =
+            exported.clone().filter_map(|slot| slot.frozen.as_ref()).map(|data| store.counted_bytes_of_slot(data));
         let bases = exported.map(|slot| slot.changed.held_bytes() + slot.sent.held_bytes());
-        frozen.chain(bases).chain(self.moves.imports.values().map(|import| import.bytes_by(size_of))).sum()
+        frozen.chain(bases).chain(self.moves.imports.values().map(|import| import.bytes(store))).sum()
     }
 }

@@ -13,6 +13,7 @@ use std::sync::Weak;
 use super::Store;
 use super::record::Record;
 use super::slot_data::SlotData;
+use crate::keyspace::value::Value;
 use crate::topology::Level;
 use crate::topology::gates::FOOTPRINTS_FROM;
 
@@ -53,6 +54,10 @@ impl Store {
 
     pub(in crate::keyspace) fn counted_bytes_of(&self, record: &Record) -> u64 {
         if self.counts_footprints() { record.footprint() + self.sizing.padding_bytes } else { record.bytes() }
+    }
+
+    pub(in crate::keyspace) fn counted_bytes_of_value(&self, value: &Value) -> u64 {
+        if self.counts_footprints() { value.footprint() } else { value.heap_bytes() as u64 }
     }
 
     pub(in crate::keyspace) const fn sizing(&self) -> &LocalSizing {

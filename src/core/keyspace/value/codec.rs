@@ -371,8 +371,8 @@ impl ValueBuilder {
     }
 
     /// Approximate memory usage so far.
-    pub fn heap_bytes(&self) -> u64 {
-        (self.items.as_ref().map_or(0, Value::heap_bytes) + self.rest.len()) as u64
+    pub fn bytes_by(&self, size_of: impl FnOnce(&Value) -> u64) -> u64 {
+        self.items.as_ref().map_or(0, size_of) + self.rest.len() as u64
     }
 
     /// Returns the partial value, so that the caller can free it.

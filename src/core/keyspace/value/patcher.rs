@@ -73,8 +73,8 @@ impl Patcher {
     }
 
     /// Approximate memory usage.
-    pub fn heap_bytes(&self) -> u64 {
-        self.value.heap_bytes() as u64 + self.rest.len() as u64
+    pub fn bytes_by(&self, size_of: impl FnOnce(&Value) -> u64) -> u64 {
+        size_of(&self.value) + self.rest.len() as u64
     }
 
     /// Returns the partly patched value, so that the caller can free it.

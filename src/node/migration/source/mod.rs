@@ -336,7 +336,10 @@ impl Source {
         if !is_arriving {
             let needs_no_room = |slot| !reserves_room(catalog, self.plan.kind_of(slot) == Some(MoveKind::Forced));
             let copies = self.attempts.values_mut().filter(|attempt| attempt.to() == to && attempt.size().bytes > 0);
-            copies.filter(|attempt| !attempt.slots().any(needs_no_room)).for_each(Attempt::lose_room);
+            for attempt in copies.filter(|attempt| !attempt.slots().any(needs_no_room)) {
+                tracing::info!(to = %catalog.label_of(to), "a batch of slots is given up, because its target no longer has room");
+                attempt.lose_room();
+            }
         }
     }
 

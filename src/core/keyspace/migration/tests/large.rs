@@ -2,7 +2,9 @@
 
 use super::super::super::snapshot::Loader;
 use super::*;
+use crate::keyspace::LocalSizing;
 use crate::keyspace::value::ValueType;
+use crate::topology::Level;
 
 const MEMBERS: usize = 6_000;
 
@@ -82,7 +84,9 @@ fn restored(keyspace: &Keyspace) -> Keyspace {
     let back = loader.finish().unwrap();
     let index = crate::topology::LogIndex(1);
     assert_eq!(back.freeze().digest(index), keyspace.freeze().digest(index));
-    assert!(back.aside_bytes_by(&|data| data.bytes()) >= keyspace.aside_bytes_by(&|data| data.bytes()));
+    let by_price = Keyspace::new(SEED).store;
+    assert!(!by_price.counts_footprints());
+    assert!(back.aside_bytes_as_counted_by(&by_price) >= keyspace.aside_bytes_as_counted_by(&by_price));
     back
 }
 
@@ -122,6 +126,37 @@ fn busy_large_values_are_sent_once_and_then_patched() {
     let last = send_counted(&mut source, &mut target, (number, 8 * PIECE_BYTES), |_| ());
     assert!(first < whole / 3 && second < 60_000 && last < 30_000, "{whole}, {first}, {second}, {last}");
     check_moved(&mut source, &mut target, number, digest);
+}
+
+#[test]
+fn a_partly_received_value_counts_for_no_more_than_its_source_has_reserved() {
+    let (mut source, mut target) = small_pair();
+    for member in 0..MEMBERS {
+        apply(&mut source, 1000, &format!("ZADD {{t}}zset {member} member:{member}"));
+    }
+    for keyspace in [&mut source, &mut target] {
+        keyspace.set_sizing(LocalSizing { level: Level::NEWEST, ..LocalSizing::default() });
+    }
+    let reserved_bytes = source.counted_bytes();
+    let number = export(&mut source, TARGET, &[slot("t")]);
+    import(&source, &mut target, number);
+    let id = MoveId { source: SOURCE, number };
+    let mut reader = ExportReader::resume(&[]).unwrap();
+    let mut most_bytes = 0;
+    loop {
+        let piece = source.read_export(number, &mut reader, PIECE_BYTES).unwrap();
+        let (sequence, _) = next_of(&target, id, &slots_of(&source, number));
+        let (cursor, body) = ((&piece.cursor).into(), (&piece.body).into());
+        log(&mut target, Step::ImportPiece { id, sequence, cursor, body });
+        most_bytes = most_bytes.max(target.aside_bytes());
+        if piece.next != Next::More {
+            break;
+        }
+    }
+    assert!(
+        (reserved_bytes / 2..=reserved_bytes + reserved_bytes / 50).contains(&most_bytes),
+        "{most_bytes} of {reserved_bytes}"
+    );
 }
 
 fn digest_of(data: &std::sync::Arc<crate::keyspace::store::slot_data::SlotData>) -> u64 {
