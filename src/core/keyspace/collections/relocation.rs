@@ -83,6 +83,26 @@ impl Relocation {
         }
     }
 
+    pub fn boxed<T: Default>(&mut self, boxed: &mut Box<T>) {
+        if self.wants(&**boxed) {
+            let moved = Box::new(std::mem::take(&mut **boxed));
+            *boxed = moved;
+        }
+    }
+
+    pub fn slice<T: Copy>(&mut self, slice: &mut Box<[T]>) {
+        if self.wants(&**slice) {
+            *slice = Box::from(&**slice);
+        }
+    }
+
+    /// Leaves shared bytes where they are.
+    pub fn bytes(&mut self, bytes: &mut Arc<[u8]>) {
+        if Arc::strong_count(bytes) == 1 && self.wants(&**bytes) {
+            *bytes = Arc::from(&**bytes);
+        }
+    }
+
     /// Returns the value of the `Arc`, if that is what it holds and nothing shares it.
     pub(in crate::keyspace) fn compact<'a, T: Default>(&mut self, compact: &'a mut Compact<T>) -> Option<&'a mut T> {
         if compact.bytes().is_some_and(|bytes| self.wants(bytes)) {

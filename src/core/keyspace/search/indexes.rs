@@ -11,6 +11,7 @@ use super::doc_id::{DocId, doc_id_of, doc_ids_in, is_wide, only};
 use super::stale::StaleSet;
 use super::trees::Trees;
 use super::vectors::{LinkJob, Linked, VectorIndex};
+use crate::keyspace::collections::relocation::Relocation;
 use crate::keyspace::store::record::HashPosition;
 use crate::keyspace::{FullKey, Garbage, Keyspace, Panic, SlotSet, Store};
 use crate::planted::{self, Bug};
@@ -139,6 +140,17 @@ impl Indexes {
 
     pub(super) fn find(&self, canonical: &[u8]) -> Option<&Index> {
         self.all.iter().find(|index| index.definition.canonical() == canonical)
+    }
+
+    pub(in crate::keyspace) const fn count(&self) -> usize {
+        self.all.len()
+    }
+
+    /// Moves one index out of sparse pages, unless a build or a search shares it.
+    pub(in crate::keyspace) fn defragment(&mut self, number: usize, step: &mut Relocation) {
+        if let Some(trees) = Arc::get_mut(&mut self.all[number].trees) {
+            trees.defragment(step);
+        }
     }
 
     pub(super) fn has_failed(&self, definition: &Definition) -> bool {

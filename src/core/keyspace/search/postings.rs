@@ -10,6 +10,7 @@ use super::doc_id::{DOC_ID_BYTES, DocId};
 use super::row::{NUMBER_BYTES, Row, TextValues, encode_number, terms};
 use crate::keyspace::call::meter;
 use crate::keyspace::collections::packed::{Iter, Packed, PackedItem};
+use crate::keyspace::collections::relocation::Relocation;
 use crate::protocol::search::query::Form;
 use crate::protocol::search::text::{MARKER, TERM_END};
 use crate::protocol::search::{Definition, FieldFlag, FieldType};
@@ -197,6 +198,10 @@ impl Postings {
 
     pub fn bytes(&self) -> u64 {
         self.0.iter().map(|field| &field.tree).filter(|tree| !tree.is_empty()).map(Packed::heap_bytes).sum()
+    }
+
+    pub fn defragment(&mut self, step: &mut Relocation) {
+        self.0.iter_mut().for_each(|field| field.tree.relocate(step));
     }
 
     /// Replaces one row's postings by the time that `changes` are applied. Returns how many differ.

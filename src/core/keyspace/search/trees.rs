@@ -12,6 +12,7 @@ use super::postings::{Posting, PostingChanges, Postings};
 use super::row::{Row, TextValues};
 use super::vectors::VectorIndex;
 use crate::keyspace::collections::packed::{Packed, PackedItem};
+use crate::keyspace::collections::relocation::Relocation;
 use crate::protocol::search::{Definition, FieldType};
 
 /// Identifies a document, even among those that share an ID.
@@ -146,6 +147,12 @@ impl Trees {
             + rejected_bytes
             + self.postings.bytes()
             + self.vectors.iter().map(VectorIndex::bytes).sum::<u64>()
+    }
+
+    pub fn defragment(&mut self, step: &mut Relocation) {
+        self.rows.relocate(step);
+        self.rejected.relocate(step);
+        self.postings.defragment(step);
     }
 
     /// The number of rows before an ID.

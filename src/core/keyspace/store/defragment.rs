@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::Store;
 use super::table::Table;
 use crate::keyspace::collections::relocation::Relocation;
+use crate::keyspace::search::Indexes;
 
 /// Where a walk continues.
 #[derive(Clone, Copy, Debug, Default)]
@@ -15,6 +16,8 @@ pub struct DefragmentCursor {
     table: usize,
     chunk: usize,
     record: usize,
+    /// The search indexes follow the slots.
+    index: usize,
     item: usize,
 }
 
@@ -39,6 +42,19 @@ impl Store {
 }
 
 impl DefragmentCursor {
+    /// Returns whether it has reached the end of the last index.
+    pub(in crate::keyspace) fn walk_indexes(&mut self, indexes: &mut Indexes, step: &mut Relocation) -> bool {
+        while self.index < indexes.count() {
+            let unfinished = step.value(self.item, |step| indexes.defragment(self.index, step));
+            self.item = unfinished.unwrap_or(0);
+            self.index += usize::from(unfinished.is_none());
+            if step.is_spent() {
+                return false;
+            }
+        }
+        true
+    }
+
     /// Returns whether it has reached the end of the table.
     fn walk(&mut self, table: &mut Table, step: &mut Relocation) -> bool {
         while self.chunk < table.records().chunks().len() {
@@ -106,6 +122,36 @@ mod tests {
         assert!(moved.iter().sum::<u64>() > keyspace.usage().bytes * 3 / 4);
         assert!(moved.iter().all(|bytes| *bytes < 256 << 10), "a large value takes several steps");
         assert_eq!(keyspace.freeze().digest(LogIndex(0)), digest);
+    }
+
+    #[test]
+    fn a_walk_moves_all_memory_of_every_type() {
+        let long = "v".repeat(300);
+        let document = format!("[[{}1],{{\"a\":1}}]", format!("\"{long}\",").repeat(100));
+        for line in [
+            format!("SET k# {long}"),
+            format!("HSET h #{long} {long}"),
+            format!("HSETEX h EX 1000 FIELDS 1 #{long} 1"),
+            format!("RPUSH l {long}"),
+            format!("SADD s #{long}"),
+            format!("ZADD z # #{long}"),
+            format!("XADD x * f {long}"),
+            format!("JSON.SET j# $ {document}"),
+            "BF.MADD b #a #b #c #d #e #f #g #h".into(),
+        ] {
+            let mut keyspace = newest();
+            for number in 0..300 {
+                assert!(!apply(&mut keyspace, 1, &line.replace('#', &number.to_string())).starts_with('-'));
+            }
+            let before = (keyspace.freeze().digest(LogIndex(0)), keyspace.footprint());
+            let moved_bytes: u64 = walk(&mut keyspace).iter().sum();
+            assert!(
+                moved_bytes > keyspace.footprint() * 2 / 3,
+                "{line:.20}: {moved_bytes} of {}",
+                keyspace.footprint()
+            );
+            assert_eq!((keyspace.freeze().digest(LogIndex(0)), keyspace.footprint()), before);
+        }
     }
 
     #[test]

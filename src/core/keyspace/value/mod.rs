@@ -337,7 +337,8 @@ impl Value {
             Self::Stream(value) => within(value, step, Stream::defragment),
             Self::Queue(value) => within(value, step, Queue::defragment),
             Self::Json(value) => within(value, step, Json::defragment),
-            Self::Bloom(_) | Self::Head(_) => {}
+            Self::Bloom(value) => within(value, step, Bloom::defragment),
+            Self::Head(_) => {}
         }
     }
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use triomphe::ThinArc;
 
+use super::relocate::MovePart;
 use crate::keyspace::collections::allocation::{self, size_class};
 use crate::keyspace::collections::relocation::Relocation;
 
@@ -197,7 +198,7 @@ impl Block {
         *self = moved;
     }
 
-    pub fn relocate(&mut self, step: &mut Relocation) {
+    pub fn relocate(&mut self, step: &mut Relocation, move_part: MovePart<'_>) {
         if self.is_shared() {
             return;
         }
@@ -206,17 +207,22 @@ impl Block {
         }
         self.with_own_header(|header| {
             let Some(parts) = header else { return };
-            if step.wants(&**parts) {
-                let moved = Box::new(std::mem::take(&mut **parts));
-                *parts = moved;
-            }
+            step.boxed(parts);
             step.vector(&mut parts.places);
-            for part in parts.places.iter_mut().flatten() {
-                if Arc::strong_count(part) == 1 && step.wants(&**part) {
-                    *part = Arc::from(&**part);
-                }
-            }
+            parts.places.iter_mut().flatten().for_each(|part| move_part(step, part));
         });
+    }
+
+    /// Replaces this large part with a new copy, and returns that. Does nothing if the block is shared.
+    pub fn copy_large(&mut self, part: &Arc<[u8]>) -> Option<Arc<[u8]>> {
+        if self.is_shared() {
+            return None;
+        }
+        self.with_own_header(|header| {
+            let own = header.as_mut()?.places.iter_mut().flatten().find(|own| Arc::ptr_eq(own, part))?;
+            *own = Arc::from(&**part);
+            Some(Arc::clone(own))
+        })
     }
 
     #[inline]

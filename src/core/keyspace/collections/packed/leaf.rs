@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::block::{Block, NUMBER_BYTES};
 use super::inner::Separator;
+use super::relocate::MovePart;
 use crate::keyspace::collections::relocation::Relocation;
 
 /// A leaf is split before it would hold more items than this.
@@ -120,8 +121,12 @@ impl<'a, const PREFIX: usize> PackedItem<'a, PREFIX> {
 }
 
 impl Leaf {
-    pub fn relocate(&mut self, step: &mut Relocation) {
-        self.0.relocate(step);
+    pub(super) fn relocate(&mut self, step: &mut Relocation, move_part: MovePart<'_>) {
+        self.0.relocate(step, move_part);
+    }
+
+    pub(super) fn copy_large(&mut self, part: &Arc<[u8]>) -> Option<Arc<[u8]>> {
+        self.0.copy_large(part)
     }
 
     /// Its address, which it has in common with its unchanged clones.

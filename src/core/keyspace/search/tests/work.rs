@@ -3,6 +3,7 @@
 use super::*;
 use crate::keyspace::call::meter;
 use crate::keyspace::tests::newest;
+use crate::keyspace::{DefragmentCursor, Relocation};
 use crate::protocol::search::errors;
 use crate::protocol::work_limit::WorkLimit;
 
@@ -27,6 +28,28 @@ fn the_work_of_a_narrow_search_does_not_grow_with_the_index() {
     });
     assert_eq!(small, large);
     assert!(small.iter().all(|(reply, steps)| reply.contains("k7") && *steps > 0), "{small:?}");
+}
+
+#[test]
+fn defragmentation_moves_an_index_and_changes_no_result() {
+    let (mut keyspace, definition) = filled(5000);
+    let moved_bytes = |keyspace: &mut Keyspace| {
+        let mut cursor = DefragmentCursor::default();
+        let mut bytes = 0;
+        loop {
+            let mut step = Relocation::new(|_| true, 14 << 10, 100);
+            let has_ended = keyspace.defragment(&mut cursor, &mut step);
+            bytes += step.moved_bytes();
+            if has_ended {
+                return bytes;
+            }
+        }
+    };
+    let data_bytes = moved_bytes(&mut keyspace);
+    build_all(&mut keyspace, UNLIMITED);
+    let found = Searcher::of(&keyspace, &definition).ask("FT.SEARCH i '@all:{yes} @id:{7|8}'");
+    assert!(moved_bytes(&mut keyspace) > data_bytes + keyspace.indexes_mut().bytes() / 2);
+    assert_eq!(Searcher::of(&keyspace, &definition).ask("FT.SEARCH i '@all:{yes} @id:{7|8}'"), found);
 }
 
 #[test]

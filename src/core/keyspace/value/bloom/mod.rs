@@ -19,6 +19,7 @@ pub use layer::{Growth, ItemHash, Layer};
 pub use undo::BeforeInsertion;
 
 use crate::keyspace::collections::packed::{Packed, PackedPart};
+use crate::keyspace::collections::relocation::Relocation;
 
 pub const FILTER_BYTES_MAX: u64 = 64 << 20;
 const LAYERS_MAX: usize = 1024;
@@ -223,6 +224,10 @@ impl Bloom {
     pub fn heap_bytes_after(&self, items: u64) -> Option<u64> {
         let (totals, _) = self.grown_by(items);
         (totals.layers > self.totals.layers).then(|| totals.heap_bytes())
+    }
+
+    pub fn defragment(&mut self, step: &mut Relocation) {
+        self.rows.relocate(step);
     }
 
     /// The totals and the last layer after adding so many new items, or as many as fit.

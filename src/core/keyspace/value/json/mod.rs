@@ -182,8 +182,12 @@ impl Json {
     }
 
     pub fn defragment(&mut self, step: &mut Relocation) {
-        if let Body::Text(text) = &mut self.0 {
-            step.vector(text);
+        match &mut self.0 {
+            Body::Text(text) => step.vector(text),
+            Body::Split(split) => {
+                step.boxed(split);
+                split.defragment(step);
+            }
         }
     }
 }

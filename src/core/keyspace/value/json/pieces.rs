@@ -9,11 +9,12 @@ use std::sync::Arc;
 
 use super::{Body, Json, string};
 use crate::keyspace::collections::allocation;
+use crate::keyspace::collections::relocation::Relocation;
 use crate::keyspace::value::element_position;
 
 pub const SPLIT_BYTES: usize = 8 << 10;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Split {
     is_object: bool,
     /// The length of the pieces, each with the comma or bracket after it.
@@ -33,7 +34,7 @@ pub struct Piece {
     pub data: Arc<PieceData>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct PieceData {
     /// A run's children with commas between them, or the name and colon of a split child.
     pub text: Box<[u8]>,
@@ -57,6 +58,15 @@ impl Piece {
         let own_bytes = allocation::of_slice(&data.text) + allocation::of_slice(&data.prints);
         let footprint = allocation::of_arc::<PieceData>() + own_bytes + data.child.as_ref().map_or(0, Split::footprint);
         Self { length: length as u32, count: count as u32, footprint, data: Arc::new(data) }
+    }
+
+    fn defragment(&mut self, step: &mut Relocation) {
+        let Some(data) = step.unshared(&mut self.data) else { return };
+        step.slice(&mut data.text);
+        step.slice(&mut data.prints);
+        if let Some(child) = &mut data.child {
+            child.defragment(step);
+        }
     }
 }
 
@@ -84,6 +94,13 @@ impl Split {
 
     pub const fn footprint(&self) -> u64 {
         allocation::of_vector(&self.pieces) + self.piece_bytes
+    }
+
+    pub fn defragment(&mut self, step: &mut Relocation) {
+        step.vector(&mut self.pieces);
+        for piece in &mut self.pieces {
+            step.items(piece.length as usize, |step| piece.defragment(step));
+        }
     }
 
     pub fn pieces(&self) -> &[Piece] {

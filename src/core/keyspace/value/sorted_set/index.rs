@@ -2,6 +2,8 @@
 //!
 //! Invariant: `negative_zeros` counts the members with the score -0, whose sign the score tree does not store.
 
+use std::sync::Arc;
+
 use super::is_negative_zero;
 use crate::keyspace::collections::allocation;
 use crate::keyspace::collections::packed::{Packed, PackedPart};
@@ -95,6 +97,16 @@ impl MemberIndex {
 
     pub fn relocate(&mut self, step: &mut Relocation) {
         self.tree.relocate(step);
+    }
+
+    /// Moves a large member of the score tree, unless anything other than this index holds it too.
+    pub fn relocate_member(&mut self, step: &mut Relocation, member: &mut Arc<[u8]>) {
+        if Arc::strong_count(member) == 2
+            && step.wants(&**member)
+            && let Some(moved) = self.tree.copy_first_part(element_position(member), member)
+        {
+            *member = moved;
+        }
     }
 }
 

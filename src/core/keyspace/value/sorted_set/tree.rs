@@ -274,10 +274,10 @@ impl Tree<2> for SortedTree {
     }
 
     fn defragment(&mut self, step: &mut Relocation) {
-        if let Some(index) = &mut self.index {
-            index.relocate(step);
-        }
-        self.scores.relocate(step);
+        let Some(index) = &mut self.index else { return self.scores.relocate(step) };
+        step.boxed(index);
+        index.relocate(step);
+        self.scores.relocate_with(step, &mut |step, member| index.relocate_member(step, member));
     }
 }
 
