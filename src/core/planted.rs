@@ -187,6 +187,8 @@ bugs! {
     ArrivalUnreserved,
     /// Removals run while a critical member holds a frozen copy (M27).
     RemovalsCopyFrozenData,
+    /// A follower replays the log however far that takes its node beyond its limit (M28).
+    CatchUpOutgrowsNode,
     /// A lone removal by range needs working memory like any other command.
     TrimNeedsMemory,
     /// A task that is taken again keeps the token of its last worker.

@@ -131,6 +131,8 @@ pub struct Group {
     told_unneeded: LogIndex,
     /// Bytes kept of such entries.
     spare_bytes: usize,
+    /// The newest term in which an append has arrived, and the highest commit index of that term's appends.
+    told_commit: (Term, LogIndex),
     damage: damage::Damage,
     relay: relay::Relay,
     transfers: transfer::Transfers,
@@ -206,6 +208,7 @@ impl Group {
             terms: DurableTerm::of(hard_state.term),
             told_unneeded: LogIndex(0),
             spare_bytes: ready::SPARE_WINDOW_BYTES,
+            told_commit: (Term(0), LogIndex(0)),
             damage: damage::Damage::default(),
             relay: relay::Relay::default(),
             transfers: transfer::Transfers::default(),
@@ -249,6 +252,9 @@ impl Group {
             self.told_unneeded = LogIndex(message.index);
         }
         match message.get_msg_type() {
+            MessageType::MsgAppend => {
+                self.told_commit = self.told_commit.max((Term(message.term), LogIndex(message.commit)));
+            }
             MessageType::MsgReadIndex if self.is_confirmed_by_sender(&message) => return self.answer_at_once(message),
             MessageType::MsgSnapshot if message.term < self.raw.raft.term => {
                 return self.step_earlier_snapshot(message);

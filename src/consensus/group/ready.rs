@@ -217,15 +217,27 @@ impl Group {
         if self.awaits_requested() {
             return;
         }
+        let lacks_committed = self.lacks_committed();
         let raft = &mut self.raw.raft;
-        if raft.raft_log.last_term() == raft.term && !self.damage.has(crate::topology::ReplicaId(raft.leader_id)) {
+        let is_current = raft.raft_log.last_term() == raft.term;
+        if !is_current && !lacks_committed || self.damage.has(crate::topology::ReplicaId(raft.leader_id)) {
+            // A new leader may need this replica in order to commit up to the requested index, and a damaged one has no snapshot.
+            self.withdraw_snapshot_request();
+        } else if is_current {
             self.acknowledge_requested();
             // Fails while no leader is known, or if a request is already pending.
             let _ = self.raw.request_snapshot();
-        } else {
-            // A new leader may need this replica in order to commit up to the requested index, and a damaged one has no snapshot.
-            raft.pending_request_snapshot = raft::INVALID_INDEX;
+        } else if raft.pending_request_snapshot == raft::INVALID_INDEX && raft.snap().is_none() {
+            // raft-rs would refuse, because it does not know that the leader has committed this index. It sends the request as the
+            // response to the leader's next message.
+            raft.pending_request_snapshot = raft.raft_log.last_index();
         }
+    }
+
+    /// Whether the current leader has committed entries beyond the end of this replica's log.
+    pub fn lacks_committed(&self) -> bool {
+        let (term, commit) = self.told_commit;
+        term == self.term() && commit > self.last_index()
     }
 
     /// Accepts entries again. A snapshot that still arrives is installed only if it is ahead of the log.

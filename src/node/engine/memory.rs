@@ -7,10 +7,13 @@ use crate::node::actions::{EngineAction, Job};
 use crate::node::answers::Answers;
 use crate::node::replica::SnapshotNeed;
 use crate::planted::{self, Bug};
-use crate::protocol::internal::offer::Offer;
+use crate::protocol::internal::offer::{Offer, Pressure};
 use crate::protocol::prose::size;
 use crate::protocol::reports::memory::MemoryPlan;
 use crate::topology::{LogIndex, LogTime, ShardId};
+
+/// A busy node may exceed its limit by 1/N.
+const OVERSHOOT_ONE_IN: u64 = 8;
 
 impl Engine {
     pub(super) fn follow_memory_plan(&mut self) {
@@ -36,6 +39,13 @@ impl Engine {
             let common = replica.group().members().all().map(offer_of).fold(own, Offer::and);
             replica.set_offers(own, common, self.conditions.reclaiming);
         }
+    }
+
+    /// Whether the node is short of memory, and has more data than a leader would have admitted.
+    pub(super) fn is_overfull(&self) -> bool {
+        let memory = &self.shared.memory;
+        let admitted_bytes = memory.limit_bytes() + memory.limit_bytes() / OVERSHOOT_ONE_IN;
+        self.conditions.offer.pressure > Pressure::None && !memory.has_disk() && memory.used_bytes() > admitted_bytes
     }
 
     /// Reserves the memory for the snapshot that [`begin_receiving`](Self::begin_receiving) has accepted (M26). Returns the used memory

@@ -344,6 +344,7 @@ impl Engine {
         let (checks, probes, reconciles) = (due(CHECK_TICKS), due(probe_ticks), due(MEMBERS_TICKS));
         let (catalog, per_thread) = (self.catalog.as_deref(), self.per_thread(self.replicas.len()));
         let has_disk = self.shared.memory.has_disk();
+        let is_overfull = self.is_overfull();
         let apply_time_max = self.options.apply_time_max;
         let defers_commits = self.conditions.is_crowded || self.has_many_replicas();
         for replica in self.replicas.values_mut() {
@@ -363,7 +364,17 @@ impl Engine {
             let spool_bytes = spools::limit_spool(replica, &self.options, &self.conditions.disk);
             let leases = self.options.reads.lease
                 && replica.group().members().voters.iter().all(|id| self.peers.keeps_leases(id));
-            let tick = Tick { catalog, spool_bytes, leases, checks, removals_max, probes, has_disk, apply_time_max };
+            let tick = Tick {
+                catalog,
+                spool_bytes,
+                leases,
+                checks,
+                removals_max,
+                probes,
+                has_disk,
+                is_overfull,
+                apply_time_max,
+            };
             replica.tick(&tick, &mut turn);
             replica.tick_indexes(self.conditions.indexes.as_ref());
             // A snapshot may have replaced the keyspace.

@@ -29,6 +29,7 @@ mod access;
 mod apply;
 mod backups;
 mod blocked;
+mod catch_up_growth;
 mod context;
 mod divergence;
 mod evicting;
@@ -127,6 +128,8 @@ pub(super) struct Tick<'a> {
     pub probes: bool,
     /// Whether the cluster keeps data on disk.
     pub has_disk: bool,
+    /// Whether the node is short of memory, and its data is well above its limit.
+    pub is_overfull: bool,
     /// The time limit for one entry.
     pub apply_time_max: Duration,
 }
@@ -580,6 +583,7 @@ impl Replica {
                 context!(self, turn).propose(&entry);
             }
         }
+        self.limit_catch_up(tick.is_overfull);
         if self.proposals.ceiling().has_reservation() {
             self.account();
         }

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use super::SnapshotRoom;
+use super::catch_up_growth::CatchUpGrowth;
 use crate::node::machine::{Machine, Marked};
 use crate::node::options::EngineOptions;
 use crate::planted::{self, Bug};
@@ -45,6 +46,7 @@ pub struct ReplicaSnapshots {
     /// Snapshots taken at marks, which the engine has not collected yet.
     marked: Vec<Marked>,
     pub(super) room: SnapshotRoom,
+    pub(super) growth: CatchUpGrowth,
 }
 
 impl ReplicaSnapshots {
@@ -129,6 +131,7 @@ impl ReplicaSnapshots {
     /// Takes the staged snapshot at `index`, which replaces the state.
     pub(super) fn install(&mut self, index: LogIndex) -> Option<Machine> {
         self.since = SinceSnapshot::default();
+        self.growth = CatchUpGrowth::default();
         self.staged.take_if(|(staged, _)| *staged == index).map(|(_, machine)| machine)
     }
 

@@ -6,6 +6,7 @@ pub(super) mod quarantine;
 pub(super) mod replay;
 pub(super) mod stops;
 
+use super::catch_up_growth::CatchUpGrowth;
 use super::{Context, Replica, Turn, timing};
 use crate::consensus::{Committed, SnapshotPoint};
 use crate::keyspace::{Entry, EntryError, Keyspace, PREFETCHED_ENTRIES, unpack};
@@ -309,6 +310,20 @@ impl Replica {
         let place = ControlReply::Marked(MarkPlace { index: part.index, term: part.term });
         serde_json::to_writer(&mut *turn.scratch, &place).expect("numbers always serialize");
         EntryOutcome::Reply
+    }
+
+    /// Requests a snapshot once the entries that the replica has missed would take its node further beyond its limit (M28).
+    pub(super) fn limit_catch_up(&mut self, is_overfull: bool) {
+        if self.group().leads() {
+            self.snapshots.growth = CatchUpGrowth::default();
+        }
+        let is_at_risk = is_overfull && self.keyspace().is_some() && self.group().lacks_committed();
+        if self.snapshots.growth.observe(self.share.accounted_bytes(), is_at_risk) {
+            tracing::info!(shard = %self.shard(), "the replica requests a snapshot, because its node lacks the memory to replay the log");
+        }
+        if self.snapshots.growth.is_excessive() {
+            self.log.group_mut().request_snapshot();
+        }
     }
 
     /// Whether it can do without its state, once its backlog is applied, because a snapshot at `index` is arriving. Only a replica whose

@@ -5,6 +5,7 @@ use super::*;
 use crate::consensus::SpoolTask;
 use crate::keyspace::{ExportEndHow, Step};
 use crate::node::engine::{Conditions, DiskSpace};
+use crate::protocol::internal::offer::{Offer, Pressure};
 use crate::storage::{SimulatedDisk, SpoolDir};
 use crate::topology::Revision;
 
@@ -20,6 +21,11 @@ struct Story {
 impl Story {
     /// The third replica has missed 54 MB.
     fn new(prepare: impl FnOnce(&mut Self)) -> Self {
+        Self::with_keys(1, prepare)
+    }
+
+    /// The same, with the writes going to so many keys in turn.
+    fn with_keys(keys: usize, prepare: impl FnOnce(&mut Self)) -> Self {
         let mut trio = Trio::new(second(), true);
         trio.engines.iter_mut().for_each(|engine| engine.adopt_level(Level::NEWEST));
         trio.ticks(60);
@@ -28,9 +34,10 @@ impl Story {
         prepare(&mut story);
         story.trio.tick();
         let value = "x".repeat(900_000);
-        for _ in 0..60 {
+        for number in 0..60 {
             story.trio.engines[0].peer_lost(&name(AWAY), false);
-            let write = story.trio.write(0, &value);
+            let key = format!("k{}", number % keys);
+            let write = story.trio.ask(0, &["SET", &key, &value], |head| head.kind = WRITE);
             story.work();
             assert_eq!(story.trio.reply(write), Some("+OK\r\n"));
         }
@@ -82,6 +89,33 @@ fn blocks_that_are_lost_on_their_way_are_sent_again_and_only_so_many_are_in_flig
     story.ticks(30);
     assert_eq!(story.trio.replica(AWAY).applied(), story.trio.replica(0).applied());
     assert_eq!((story.snapshots, story.files().len()), (0, 0));
+}
+
+#[test]
+fn m28_a_follower_that_grows_on_an_overfull_node_requests_a_snapshot() {
+    for (keys, pressure, is_reelected, snapshots) in [
+        (60, Pressure::Short, false, 1),
+        (60, Pressure::Short, true, 1),
+        (1, Pressure::Short, false, 0),
+        (60, Pressure::None, false, 0),
+    ] {
+        let mut story = Story::with_keys(keys, |_| ());
+        if is_reelected {
+            for (from, to) in [(0, 1), (1, 0)] {
+                let successor = story.trio.replica(to).id();
+                story.trio.engines[from].replica_mut(SHARD).unwrap().group_mut().transfer(successor);
+                story.ticks(3);
+                assert_eq!(story.trio.leaders(), [to]);
+            }
+        }
+        let offer = Offer { pressure, ..Offer::UNLIMITED };
+        story.trio.engines[AWAY].set_conditions(Arc::new(Conditions { offer, ..Conditions::default() }));
+        story.trio.cut.clear();
+        story.ticks(40);
+        assert_eq!(story.snapshots, snapshots, "{keys} keys, {pressure:?}, {is_reelected}");
+        let has_replayed_all = story.trio.replica(AWAY).applied() == story.trio.replica(0).applied();
+        assert_eq!(has_replayed_all, snapshots == 0);
+    }
 }
 
 #[test]

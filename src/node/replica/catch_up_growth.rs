@@ -1,0 +1,47 @@
+//! Tells when a follower must catch up from a snapshot instead of the log, because of memory (M28).
+//!
+//! Replaying the log passes through every size that the shard has had, and each shard of a node does so at its own pace. So a node can hold
+//! the data of a slot move twice, or far more than its limit if it is smaller than the others. Apply cannot refuse that, but a snapshot
+//! reserves its memory first.
+//!
+//! A replica that does not grow keeps replaying, because that may free memory.
+
+use crate::planted::{self, Bug};
+
+/// A replica may grow by 1/N. Without that, the few entries after a snapshot could cause the next one.
+const GROWTH_ONE_IN: u64 = 64;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CatchUpGrowth(Stage);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Unwatched,
+    Watched {
+        least_bytes: u64,
+    },
+    /// Only a snapshot ends this, because the request for it has to be repeated until then.
+    Excessive,
+}
+
+impl CatchUpGrowth {
+    /// `is_at_risk` tells whether the replica lacks committed entries while its node is overfull. Returns whether it has just become
+    /// excessive.
+    pub fn observe(&mut self, data_bytes: u64, is_at_risk: bool) -> bool {
+        self.0 = match self.0 {
+            Stage::Excessive => return false,
+            _ if !is_at_risk || planted::is(Bug::CatchUpOutgrowsNode) => Stage::Unwatched,
+            Stage::Unwatched => Stage::Watched { least_bytes: data_bytes },
+            Stage::Watched { least_bytes } if data_bytes > least_bytes + least_bytes / GROWTH_ONE_IN => {
+                Stage::Excessive
+            }
+            Stage::Watched { least_bytes } => Stage::Watched { least_bytes: least_bytes.min(data_bytes) },
+        };
+        self.is_excessive()
+    }
+
+    pub fn is_excessive(self) -> bool {
+        self.0 == Stage::Excessive
+    }
+}
