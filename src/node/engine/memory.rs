@@ -41,11 +41,12 @@ impl Engine {
         }
     }
 
-    /// Whether the node is short of memory, and has more data than a leader would have admitted.
-    pub(super) fn is_overfull(&self) -> bool {
+    /// While the node is short of memory: how far its data is below the most that a leader would admit. Without a limit, that is zero.
+    pub(super) fn data_room_if_short(&self) -> Option<u64> {
         let memory = &self.shared.memory;
+        let is_short = self.conditions.offer.pressure > Pressure::None && !memory.has_disk();
         let admitted_bytes = memory.limit_bytes() + memory.limit_bytes() / OVERSHOOT_ONE_IN;
-        self.conditions.offer.pressure > Pressure::None && !memory.has_disk() && memory.used_bytes() > admitted_bytes
+        is_short.then(|| admitted_bytes.saturating_sub(memory.used_bytes()))
     }
 
     /// Reserves the memory for the snapshot that [`begin_receiving`](Self::begin_receiving) has accepted (M26). Returns the used memory

@@ -344,7 +344,7 @@ impl Engine {
         let (checks, probes, reconciles) = (due(CHECK_TICKS), due(probe_ticks), due(MEMBERS_TICKS));
         let (catalog, per_thread) = (self.catalog.as_deref(), self.per_thread(self.replicas.len()));
         let has_disk = self.shared.memory.has_disk();
-        let is_overfull = self.is_overfull();
+        let data_room = self.data_room_if_short();
         let apply_time_max = self.options.apply_time_max;
         let defers_commits = self.conditions.is_crowded || self.has_many_replicas();
         for replica in self.replicas.values_mut() {
@@ -372,7 +372,7 @@ impl Engine {
                 removals_max,
                 probes,
                 has_disk,
-                is_overfull,
+                data_room,
                 apply_time_max,
             };
             replica.tick(&tick, &mut turn);

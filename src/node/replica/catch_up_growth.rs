@@ -8,8 +8,9 @@
 
 use crate::planted::{self, Bug};
 
-/// A replica may grow by 1/N. Without that, the few entries after a snapshot could cause the next one.
+/// A replica may grow by 1/N, and always by a fixed size. Without that, the few entries after a snapshot could cause the next one.
 const GROWTH_ONE_IN: u64 = 64;
+const GROWTH_BYTES_MIN: u64 = 256 << 10;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CatchUpGrowth(Stage);
@@ -21,19 +22,19 @@ enum Stage {
     Watched {
         least_bytes: u64,
     },
-    /// Only a snapshot ends this, because the request for it has to be repeated until then.
+    /// This lasts until the replica has a snapshot or no longer lags, because a pending request has to be repeated.
     Excessive,
 }
 
 impl CatchUpGrowth {
-    /// `is_at_risk` tells whether the replica lacks committed entries while its node is overfull. Returns whether it has just become
+    /// `is_at_risk` tells whether the replica lacks committed entries while its node is short and above its limit. Returns whether it has just become
     /// excessive.
     pub fn observe(&mut self, data_bytes: u64, is_at_risk: bool) -> bool {
         self.0 = match self.0 {
             Stage::Excessive => return false,
             _ if !is_at_risk || planted::is(Bug::CatchUpOutgrowsNode) => Stage::Unwatched,
             Stage::Unwatched => Stage::Watched { least_bytes: data_bytes },
-            Stage::Watched { least_bytes } if data_bytes > least_bytes + least_bytes / GROWTH_ONE_IN => {
+            Stage::Watched { least_bytes } if data_bytes > least_bytes + growth_bytes_max(least_bytes) => {
                 Stage::Excessive
             }
             Stage::Watched { least_bytes } => Stage::Watched { least_bytes: least_bytes.min(data_bytes) },
@@ -44,4 +45,8 @@ impl CatchUpGrowth {
     pub fn is_excessive(self) -> bool {
         self.0 == Stage::Excessive
     }
+}
+
+fn growth_bytes_max(data_bytes: u64) -> u64 {
+    (data_bytes / GROWTH_ONE_IN).max(GROWTH_BYTES_MIN)
 }

@@ -128,8 +128,8 @@ pub(super) struct Tick<'a> {
     pub probes: bool,
     /// Whether the cluster keeps data on disk.
     pub has_disk: bool,
-    /// Whether the node is short of memory, and its data is well above its limit.
-    pub is_overfull: bool,
+    /// If the node is short of memory: how much more data it may hold.
+    pub data_room: Option<u64>,
     /// The time limit for one entry.
     pub apply_time_max: Duration,
 }
@@ -583,7 +583,7 @@ impl Replica {
                 context!(self, turn).propose(&entry);
             }
         }
-        self.limit_catch_up(tick.is_overfull);
+        self.limit_catch_up(tick.data_room);
         if self.proposals.ceiling().has_reservation() {
             self.account();
         }

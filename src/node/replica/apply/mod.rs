@@ -313,12 +313,16 @@ impl Replica {
     }
 
     /// Requests a snapshot once the entries that the replica has missed would take its node further beyond its limit (M28).
-    pub(super) fn limit_catch_up(&mut self, is_overfull: bool) {
-        if self.group().leads() {
+    /// `data_room` is what the node may still add, if it is short of memory.
+    pub(super) fn limit_catch_up(&mut self, data_room: Option<u64>) {
+        if !self.group().lacks_committed() && !self.group().has_requested(LogIndex(u64::MAX)) {
             self.snapshots.growth = CatchUpGrowth::default();
+            return;
         }
-        let is_at_risk = is_overfull && self.keyspace().is_some() && self.group().lacks_committed();
-        if self.snapshots.growth.observe(self.share.accounted_bytes(), is_at_risk) {
+        // The node has reserved no room for the slots that arrived while it was away.
+        let aside_bytes = self.migration.aside_bytes(self.log.machine());
+        let is_at_risk = self.keyspace().is_some() && data_room.is_some_and(|bytes| aside_bytes >= bytes);
+        if self.snapshots.growth.observe(self.share.accounted_bytes() + aside_bytes, is_at_risk) {
             tracing::info!(shard = %self.shard(), "the replica requests a snapshot, because its node lacks the memory to replay the log");
         }
         if self.snapshots.growth.is_excessive() {

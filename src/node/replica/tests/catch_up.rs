@@ -108,14 +108,27 @@ fn m28_a_follower_that_grows_on_an_overfull_node_requests_a_snapshot() {
                 assert_eq!(story.trio.leaders(), [to]);
             }
         }
+        story.trio.cut.clear();
+        while story.trio.replica(AWAY).share().accounted_bytes() == 0 {
+            story.ticks(1);
+        }
         let offer = Offer { pressure, ..Offer::UNLIMITED };
         story.trio.engines[AWAY].set_conditions(Arc::new(Conditions { offer, ..Conditions::default() }));
-        story.trio.cut.clear();
         story.ticks(40);
         assert_eq!(story.snapshots, snapshots, "{keys} keys, {pressure:?}, {is_reelected}");
         let has_replayed_all = story.trio.replica(AWAY).applied() == story.trio.replica(0).applied();
         assert_eq!(has_replayed_all, snapshots == 0);
     }
+}
+
+#[test]
+fn a_follower_that_has_caught_up_after_all_no_longer_wants_a_snapshot() {
+    let mut trio = Trio::led(second(), true);
+    // A change of leader withdraws a request, and the follower may then get the rest of the log.
+    let growth = &mut trio.engines[AWAY].replica_mut(SHARD).unwrap().snapshots.growth;
+    assert_eq!([0, 1 << 20].map(|bytes| growth.observe(bytes, true)), [false, true]);
+    trio.ticks(5);
+    assert!(!trio.replica(AWAY).group().has_requested(LogIndex(u64::MAX)));
 }
 
 #[test]
