@@ -157,7 +157,8 @@ impl Keyspace {
 
     /// Takes one step of a walk that moves the data out of sparse pages. Returns whether the walk has ended.
     pub fn defragment(&mut self, at: &mut DefragmentCursor, step: &mut Relocation) -> bool {
-        self.store.defragment(at, step) && at.walk_indexes(&mut self.indexes, step)
+        self.store.defragment(at, step)
+            && at.walk_indexes(self.indexes.count(), step, |number, step| self.indexes.defragment(number, step))
     }
 
     /// Takes the removed data that is slow to free, if any has accumulated since the last call.

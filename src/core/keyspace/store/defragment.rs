@@ -7,7 +7,6 @@ use std::sync::Arc;
 use super::Store;
 use super::table::Table;
 use crate::keyspace::collections::relocation::Relocation;
-use crate::keyspace::search::Indexes;
 
 /// Where a walk continues.
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,10 +41,15 @@ impl Store {
 }
 
 impl DefragmentCursor {
-    /// Returns whether it has reached the end of the last index.
-    pub(in crate::keyspace) fn walk_indexes(&mut self, indexes: &mut Indexes, step: &mut Relocation) -> bool {
-        while self.index < indexes.count() {
-            let unfinished = step.value(self.item, |step| indexes.defragment(self.index, step));
+    /// Calls `walk` with the number of each search index. Returns whether it has reached the end of the last.
+    pub(in crate::keyspace) fn walk_indexes(
+        &mut self,
+        count: usize,
+        step: &mut Relocation,
+        mut walk: impl FnMut(usize, &mut Relocation),
+    ) -> bool {
+        while self.index < count {
+            let unfinished = step.value(self.item, |step| walk(self.index, step));
             self.item = unfinished.unwrap_or(0);
             self.index += usize::from(unfinished.is_none());
             if step.is_spent() {
