@@ -18,12 +18,16 @@ fn two_proxies() -> (Cluster, [String; 2]) {
 fn listeners_at_one_proxy_hear_what_happens_at_another() {
     let (cluster, [here, there]) = two_proxies();
     let mut writer = Line::to(&here);
+    // A node that is applying an entry when the first client starts tracking has all caches flushed. So one tracks from the start.
+    let mut first_cache = Line::resp3(&there);
+    first_cache.send("CLIENT TRACKING ON").gets("OK");
     subscribers(&mut writer, &there);
     events(&mut writer, &there);
     caches(&mut writer, &there);
     redirects(&mut writer, &there);
     own_messages(&there);
     undeclared_keys(&mut writer, &there);
+    drop(first_cache);
     limits(&mut writer, &there);
     Line::to(&cluster.nodes["n1"].address).send("SUBSCRIBE a").gets("ERR messages need a proxy");
 
