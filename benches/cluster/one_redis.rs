@@ -14,6 +14,8 @@ use crate::support::table::{Table, Target, alternate};
 
 pub const CPUS: [&str; 2] = ["0", "1"];
 pub const KEYS: &str = "100000";
+const CLIENTS: u32 = 64;
+const NO_FLOOR: Target = Target { goal: 1.0, floor: 0.0 };
 
 /// Requests per second of 64 clients on the second CPU, with values of 100 bytes and random keys among `keys`.
 pub fn rate(port: u16, command: &str, depth: u32, requests: u32, keys: &str) -> f64 {
@@ -22,13 +24,27 @@ pub fn rate(port: u16, command: &str, depth: u32, requests: u32, keys: &str) -> 
 
 /// The same on this CPU, or on any.
 pub fn rate_on(cpu: Option<&str>, port: u16, command: &str, depth: u32, requests: u32, keys: &str) -> f64 {
-    let [port, depth, requests] = [port.into(), depth, requests].map(|number| number.to_string());
+    run_benchmark(cpu, port, Load { command, clients: CLIENTS, depth, requests }, keys)
+}
+
+#[derive(Clone, Copy)]
+struct Load<'a> {
+    command: &'a str,
+    clients: u32,
+    /// The length of each client's pipeline.
+    depth: u32,
+    requests: u32,
+}
+
+fn run_benchmark(cpu: Option<&str>, port: u16, load: Load, keys: &str) -> f64 {
+    let numbers = [port.into(), load.clients, load.depth, load.requests];
+    let [port, clients, depth, requests] = numbers.map(|number| number.to_string());
     let mut benchmark = Command::new("env");
     if let Some(cpu) = cpu {
         benchmark.args(["taskset", "-c", cpu]);
     }
-    benchmark.args(["redis-benchmark", "--csv", "-c", "64", "-d", "100", "-r", keys]);
-    let output = benchmark.args(["-p", &port, "-t", command, "-P", &depth, "-n", &requests]).output();
+    benchmark.args(["redis-benchmark", "--csv", "-c", &clients, "-d", "100", "-r", keys]);
+    let output = benchmark.args(["-p", &port, "-t", load.command, "-P", &depth, "-n", &requests]).output();
     let text = String::from_utf8(output.expect("env is installed").stdout).expect("it prints text");
     let rate = text.lines().last().and_then(|row| row.split(',').nth(1)?.trim_matches('"').parse().ok());
     rate.unwrap_or_else(|| panic!("redis-benchmark printed no rate: {text}"))
@@ -91,26 +107,27 @@ pub fn main() -> ExitCode {
     // Nearly every key exists after this.
     alternate(0, &ports, |port| rate(*port, "set", 32, 500_000, KEYS));
     let mut table = Table::new(std::env::var("ROUNDS").map_or(5, |text| text.parse().expect("a number")));
-    // This comparison has no floor.
     let mut of_replicated = table.continuation();
-    for (name, command, depth, requests, target) in [
-        ("strong GETs/s, pipeline 32", "get", 32, 1_000_000, Target { goal: 1.0, floor: 0.7 }),
-        ("durable SETs/s, pipeline 32", "set", 32, 400_000, Target { goal: 0.8, floor: 0.6 }),
-        ("strong GETs/s, pipeline 1", "get", 1, 80_000, Target { goal: 0.7, floor: 0.55 }),
-        ("durable SETs/s, pipeline 1", "set", 1, 50_000, Target { goal: 0.7, floor: 0.55 }),
+    let many = |command, depth, requests| Load { command, clients: CLIENTS, depth, requests };
+    let one = |command, requests| Load { command, clients: 1, depth: 1, requests };
+    for (name, load, target) in [
+        ("strong GETs/s, pipeline 32", many("get", 32, 1_000_000), Target { goal: 1.0, floor: 0.7 }),
+        ("durable SETs/s, pipeline 32", many("set", 32, 400_000), Target { goal: 0.8, floor: 0.6 }),
+        ("strong GETs/s, pipeline 1", many("get", 1, 80_000), Target { goal: 0.7, floor: 0.55 }),
+        ("durable SETs/s, pipeline 1", many("set", 1, 50_000), Target { goal: 0.7, floor: 0.55 }),
+        ("strong GETs/s, one client", one("get", 8_000), NO_FLOOR),
+        ("durable SETs/s, one client", one("set", 2_000), NO_FLOOR),
     ] {
+        let measure = |port: &u16| run_benchmark(Some(CPUS[1]), *port, load, KEYS);
         for round in 0..table.rounds() {
-            let [pontoon, single, replicated] =
-                alternate(round, &ports, |port| rate(*port, command, depth, requests, KEYS));
+            let [pontoon, single, replicated] = alternate(round, &ports, measure);
             table.add(name, target, [pontoon, single]);
-            if let Some(older) = older.as_ref().filter(|_| depth > 1) {
-                let rates = alternate(round, &[cluster.proxy_port, older.proxy_port], |port| {
-                    rate(*port, command, depth, requests, KEYS)
-                });
+            if let Some(older) = &older {
+                let rates = alternate(round, &[cluster.proxy_port, older.proxy_port], measure);
                 table.add(&format!("{name}, to the older build"), Target { goal: 1.0, floor: 0.95 }, rates);
             }
             let name = format!("{name}, to replicated Redis behind twemproxy");
-            of_replicated.add(&name, Target { goal: 1.0, floor: 0.0 }, [pontoon, replicated]);
+            of_replicated.add(&name, NO_FLOOR, [pontoon, replicated]);
         }
         table.print_rows();
     }

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use crate::one_redis::{KEYS, rate_on};
 use crate::support::cluster::{Cluster, baseline, binary};
-use crate::support::table::{Table, Target};
+use crate::support::table::{Table, Target, alternate};
 
+const SHARDS: [usize; 4] = [1, 3, 64, 512];
 /// A node sleeps after five seconds without work.
 const UNTIL_ASLEEP: Duration = Duration::from_secs(7);
 const IDLE_SPAN: Duration = Duration::from_secs(3);
@@ -47,6 +48,7 @@ impl Load {
 }
 
 /// One cluster's figures.
+#[derive(Clone, Copy)]
 struct Figures {
     /// By load, for those that were measured.
     rates: [f64; Load::ALL.len()],
@@ -54,7 +56,7 @@ struct Figures {
     idle_percent: f64,
 }
 
-fn measure(program: &str, shards: usize, loads: &[Load]) -> Figures {
+fn measure(program: &str, shards: usize) -> Figures {
     let dir = tempfile::tempdir().expect("a directory");
     let names: Vec<String> = (0..shards).map(|number| format!("s{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -64,7 +66,7 @@ fn measure(program: &str, shards: usize, loads: &[Load]) -> Figures {
     // Nearly every key exists after this.
     Load::PipelinedSets.rate(cluster.proxy_port);
     let mut rates = [0.0; Load::ALL.len()];
-    for load in loads {
+    for load in loads_of(shards) {
         rates[*load as usize] = load.rate(cluster.proxy_port);
     }
     let idle_percent = if shards > 3 { idle_percent(&cluster) } else { 0.0 };
@@ -79,43 +81,59 @@ fn idle_percent(cluster: &Cluster) -> f64 {
     100.0 * used().saturating_sub(before).div_duration_f64(IDLE_SPAN) / cluster.nodes.len() as f64
 }
 
-/// Adds one round of a program to its table. Returns the figures of its cluster with one shard.
-fn add_round(table: &mut Table, program: &str) -> Figures {
-    let pipelined = [Load::PipelinedSets, Load::PipelinedGets];
-    let one = measure(program, 1, &Load::ALL);
-    let three = measure(program, 3, &Load::ALL);
+/// The figures of one program in one round, in the order of `SHARDS`.
+type Round = [Figures; SHARDS.len()];
+
+fn loads_of(shards: usize) -> &'static [Load] {
+    if shards < 512 { &Load::ALL } else { &[Load::PipelinedSets, Load::PipelinedGets] }
+}
+
+fn add_round(table: &mut Table, round: &Round) {
+    let [one, three, many, most] = round;
     for load in Load::ALL {
         // It shows the cost of having leaders on all nodes.
         let rates = [three.rates[load as usize], one.rates[load as usize]];
         table.add(&format!("{}, 3 shards to 1", load.name()), Target { goal: 1.0, floor: 0.0 }, rates);
     }
-    let many = measure(program, 64, &Load::ALL);
-    let most = measure(program, 512, &pipelined);
     let targets = [(0.9, 0.7), (0.9, 0.75), (0.9, 0.65), (0.9, 0.75)];
     for (load, (goal, floor)) in Load::ALL.into_iter().zip(targets) {
         let rates = [many.rates[load as usize], one.rates[load as usize]];
         table.add(&format!("{}, 64 shards to 1", load.name()), Target { goal, floor }, rates);
     }
-    for (load, floor) in pipelined.into_iter().zip([0.33, 0.4]) {
+    for (load, floor) in [(Load::PipelinedSets, 0.33), (Load::PipelinedGets, 0.4)] {
         let rates = [most.rates[load as usize], one.rates[load as usize]];
         table.add(&format!("{}, 512 shards to 1", load.name()), Target { goal: 0.6, floor }, rates);
     }
     let idle = [most.idle_percent, many.idle_percent];
     table.add("CPU of an idle node (%), 512 shards to 64", Target { goal: 3.0, floor: 8.0 }, idle);
-    one
+}
+
+/// Measures this build and the release. They take turns for each number of shards, so that the two figures of a ratio are close in time.
+fn compare_round(table: &mut Table, round: usize, release: &str) -> [Round; 2] {
+    let programs = [&binary(), release];
+    let pairs = SHARDS.map(|shards| {
+        let [now, before] = alternate(round, &programs, |program| measure(program, shards));
+        for load in loads_of(shards) {
+            let name = format!("{}, to the release, shards: {shards}", load.name());
+            let rates = [now.rates[*load as usize], before.rates[*load as usize]];
+            table.add(&name, Target { goal: 1.0, floor: 0.95 }, rates);
+        }
+        [now, before]
+    });
+    [pairs.map(|[now, _]| now), pairs.map(|[_, before]| before)]
 }
 
 pub fn main() -> ExitCode {
     let release = std::env::var_os("RELEASE").map(|_| baseline("RELEASE", "0.5.0"));
     let mut table = Table::new(std::env::var("ROUNDS").map_or(3, |text| text.parse().expect("a number")));
     let mut of_release = table.continuation();
-    for _ in 0..table.rounds() {
-        let before = release.as_ref().map(|release| add_round(&mut of_release, release));
-        let now = add_round(&mut table, &binary());
-        let Some(before) = before else { continue };
-        for load in Load::ALL {
-            let rates = [now.rates[load as usize], before.rates[load as usize]];
-            table.add(&format!("{}, 1 shard, to the release", load.name()), Target { goal: 1.0, floor: 0.95 }, rates);
+    for round in 0..table.rounds() {
+        if let Some(release) = &release {
+            let [now, before] = compare_round(&mut table, round, release);
+            add_round(&mut table, &now);
+            add_round(&mut of_release, &before);
+        } else {
+            add_round(&mut table, &SHARDS.map(|shards| measure(&binary(), shards)));
         }
     }
     table.print_rows();
