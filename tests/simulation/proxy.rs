@@ -262,15 +262,13 @@ impl World {
                 let link = running.links.entry(node.0).or_default();
                 link.attempt += 1;
                 if let Some(stream) = link.stream.take() {
-                    running.places.remove(&stream);
-                    self.close_end(stream, 0);
+                    self.close_at_proxy(proxy, running, stream, 0);
                 }
             }
             Action::CloseClient(ClientRef { id: key, serial }) => {
                 if running.clients.get(&key).is_some_and(|socket| socket.id == serial) {
                     let socket = running.clients.remove(&key).expect("just seen");
-                    running.places.remove(&socket.stream);
-                    self.close_end(socket.stream, 1);
+                    self.close_at_proxy(proxy, running, socket.stream, 1);
                 }
             }
             Action::ResumeClient(key) => running.feed(key),
@@ -283,6 +281,14 @@ impl World {
             Action::Unblock(unblock) => running.engine.unblock(unblock),
             Action::Pause(until, writes_only) => running.engine.pause(until, writes_only),
         }
+    }
+
+    /// Closing a socket discards what has arrived on it during a pause. That input would otherwise look like a new client's.
+    fn close_at_proxy(&mut self, proxy: usize, running: &mut Running, closed: StreamId, end: usize) {
+        running.places.remove(&closed);
+        let is_input = |it: &ProxyHappening| matches!(it, ProxyHappening::Stream { stream, .. } if *stream == closed);
+        self.proxies[proxy].backlog.retain(|happening| !is_input(happening));
+        self.close_end(closed, end);
     }
 
     fn connect(&mut self, proxy: usize, running: &mut Running, node: NodeIndex) {
