@@ -261,7 +261,8 @@ impl Group {
             }
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => self.note_candidate(&message),
             MessageType::MsgRequestVoteResponse => self.voter_times.receive(&message),
-            MessageType::MsgHeartbeatResponse => self.drop_snapshot_request(&message),
+            MessageType::MsgHeartbeatResponse => self.drop_snapshot_request(&message, u64::MAX),
+            MessageType::MsgAppendResponse if !message.reject => self.drop_snapshot_request(&message, message.index),
             // A relay marks its transfer, because it has served nothing.
             MessageType::MsgTimeoutNow if !message.reject => self.invited_to = Some(Term(message.term + 1)),
             _ => {}

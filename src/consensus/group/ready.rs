@@ -260,11 +260,13 @@ impl Group {
         }
     }
 
-    /// Handles a heartbeat response, which a follower sends only if it wants no snapshot. raft-rs would keep a withdrawn
-    /// request, and send no entries until it had applied the requested index.
-    pub(super) fn drop_snapshot_request(&mut self, response: &Message) {
+    /// Drops a follower's request for a snapshot at an index below `end`. A follower that still wants one sends no heartbeat response, and
+    /// acknowledges no later index. raft-rs would keep a request that is withdrawn, and send no entries until it had applied the requested
+    /// index. It would also answer one that has crossed a snapshot with a second snapshot.
+    pub(super) fn drop_snapshot_request(&mut self, response: &Message, end: u64) {
         if response.term == self.raw.raft.term
             && let Some(progress) = self.raw.raft.mut_prs().get_mut(response.from)
+            && progress.pending_request_snapshot < end
         {
             progress.pending_request_snapshot = raft::INVALID_INDEX;
         }

@@ -63,6 +63,18 @@ fn a_late_acknowledgment_from_before_a_snapshot_causes_no_second_one() {
 }
 
 #[test]
+fn a_request_that_crosses_a_snapshot_causes_no_second_one() {
+    let (mut trio, snapshot) = transferring();
+    trio.of(3).stop_receiving();
+    trio.of(3).request_snapshot();
+    trio.exchange();
+    deliver(&mut trio, snapshot);
+    assert!(offers(&mut trio).is_empty());
+    let last = write(&mut trio, 1);
+    assert_eq!(trio.of(3).last_index(), last);
+}
+
+#[test]
 fn a_late_acknowledgment_that_ends_an_inherited_transfer_causes_no_second_snapshot() {
     let (mut trio, _) = transferring();
     let index = trio.of(3).last_index().0;
