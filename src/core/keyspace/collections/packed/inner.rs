@@ -89,7 +89,8 @@ impl Children {
     pub fn remove(&mut self, range: Range<usize>) {
         self.bytes_below -= footprint_of(&self.list[range.clone()]);
         self.list.drain(range);
-        if 4 * self.list.len() <= self.list.capacity() {
+        // A size class adds up to a quarter, so the list never takes more than four times what it needs.
+        if 3 * self.list.len() <= self.list.capacity() {
             self.list.shrink_to(2 * self.list.len());
         }
     }

@@ -203,6 +203,21 @@ fn queues_and_ordered_loads_fill_their_leaves() {
 }
 
 #[test]
+fn an_inner_node_of_any_size_frees_its_list_as_it_loses_children() {
+    let child = || {
+        let leaf = Leaf::of::<0>(0, &[b"x".as_slice().into()]);
+        Child { low: leaf.separator::<0>(), count: 1, node: Node::Leaf(leaf) }
+    };
+    for most in 2..=CHILDREN_MAX {
+        let mut children = Children::new((0..most).map(|_| child()).collect());
+        while children.len() > 1 {
+            children.remove(0..1);
+            check_node(&Node::Inner(Arc::new(children.clone())), true);
+        }
+    }
+}
+
+#[test]
 fn a_large_part_is_shared_by_the_trees_that_hold_it() {
     let (mut members, mut scores) = (Map::default(), Packed::<8, 1>::default());
     members.put(1, &[[b'x'; 10_000].as_slice().into(), b"1".as_slice().into()]);
