@@ -4,8 +4,8 @@
 //! fraction of its clean records. So the replicas that fetch most end up with most of the memory, as they would under one LRU list.
 //!
 //! When a threshold for checkpoints is exceeded, the replicas with more than the average take one. When checkpoints or
-//! compaction are too far behind, leaders refuse writes as `Busy`, and followers pause apply. On a nearly full disk,
-//! deletions never wait for a checkpoint.
+//! compaction are too far behind, leaders refuse writes as `Busy`, and followers pause apply. Those with more than the
+//! average wait first. On a nearly full disk, deletions never wait for a checkpoint.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -166,18 +166,28 @@ impl Budget {
         let spared = node.hot_bytes.min(limit / 3 * 2);
         let own_spared = (u128::from(own.hot_bytes) * u128::from(spared) / u128::from(node.hot_bytes.max(1))) as u64;
         let (dirty_bytes, room) = (node.dirty_bytes - spared, limit - spared);
+        let own_dirty_bytes = own.dirty_bytes - own_spared;
+        let unwritten_bytes = dirty_bytes + node.writing_bytes;
+        let unwritten_bytes_max = (room / 2).max(slack / 2);
+        let margin_bytes = (limit / 8).max(slack / 2);
         // The data may have been far above the limit when both were set. Making writers wait would not shrink it.
-        let is_behind = dirty_bytes + node.writing_bytes > (room / 2).max(slack / 2)
-            || node.unconverted_bytes - node.inherited_bytes > (limit / 8).max(slack) && node.resident_bytes > limit;
+        let is_conversion_behind =
+            node.unconverted_bytes - node.inherited_bytes > (limit / 8).max(slack) && node.resident_bytes > limit;
+        // A follower with a backlog takes at once whatever a checkpoint frees. The margin keeps it from starving the other replicas.
+        let is_behind = is_over(own_dirty_bytes + own.writing_bytes, unwritten_bytes, unwritten_bytes_max)
+            || unwritten_bytes > unwritten_bytes_max + margin_bytes
+            || is_conversion_behind;
         // While memory is ample, a large value that keeps changing need not be written again and again.
-        let is_tight = is_behind || node.resident_bytes > records - records / 4;
+        let is_tight = unwritten_bytes > unwritten_bytes_max
+            || is_conversion_behind
+            || node.resident_bytes > records - records / 4;
         Verdict {
-            wants_checkpoint: is_tight && is_over(own.dirty_bytes - own_spared, dirty_bytes, room / 4)
+            wants_checkpoint: is_tight && is_over(own_dirty_bytes, dirty_bytes, room / 4)
                 || is_over(own.dirty_addresses, node.dirty_addresses, DIRTY_ADDRESSES_MAX)
                 || is_over(own.log_bytes, node.log_bytes, (limit / 4).max(slack).min(LOG_BYTES_MAX)),
             is_behind,
-            is_short: node.resident_bytes - node.unconverted_bytes > records + (limit / 8).max(slack / 2),
-            fetch_bytes: (limit / 8).max(slack / 2) / node.fit.max(1),
+            is_short: node.resident_bytes - node.unconverted_bytes > records + margin_bytes,
+            fetch_bytes: margin_bytes / node.fit.max(1),
             are_queues_full: node.queue_bytes > (limit / 2).max(slack),
             working_set_bytes: Self::working_set_bytes(limit, slack),
         }
@@ -265,6 +275,18 @@ mod tests {
         };
         let loads = [(0, 301), (400, 0), (800, 50), (400, 201), (1100, 0)];
         assert_eq!(loads.map(|(hot, others)| judge(hot, others)), [true, false, false, true, true]);
+    }
+
+    #[test]
+    fn a_replica_that_writes_little_waits_only_after_those_that_write_much() {
+        let who_waits = |busy_bytes: u64| {
+            let busy = Load { fit: 1, dirty_bytes: busy_bytes / 2, writing_bytes: busy_bytes / 2, ..Load::default() };
+            let quiet = Load { fit: 1, dirty_bytes: 10, ..Load::default() };
+            let mut node = busy;
+            node.replace(&Load::default(), &quiet);
+            [busy, quiet].map(|own| Budget::default().judge(&own, &node, 800).is_behind)
+        };
+        assert_eq!([390, 392, 490, 492].map(who_waits), [[false, false], [true, false], [true, false], [true, true]]);
     }
 
     #[test]
