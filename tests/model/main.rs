@@ -15,3 +15,5 @@ mod memcached_parser;
 mod memcached_requests;
 mod shards_toml;
 mod spread;
+#[path = "../../src/core/test_size.rs"]
+mod test_size;

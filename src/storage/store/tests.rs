@@ -160,8 +160,7 @@ impl History {
 
 #[test]
 fn every_result_is_that_of_the_model_or_an_error() {
-    let seed = env::var("PONTOON_SEED").map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
-    println!("PONTOON_SEED={seed}");
+    let seed = crate::test_size::seed();
     let (mut history, mut random) = (History::new(seed), Random::new(seed));
     if let Some(dir) = env::var_os(WRITER) {
         write_until_killed(Path::new(&dir), history);

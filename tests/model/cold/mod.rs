@@ -16,15 +16,11 @@ mod replica;
 mod rules;
 mod twins;
 
+use crate::test_size::seed;
+
 pub fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
     let text = std::env::var(name).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
-}
-
-fn seed() -> u64 {
-    let seed = setting("PONTOON_SEED").unwrap_or_else(rand::random);
-    println!("PONTOON_SEED={seed}");
-    seed
 }
 
 fn commands(default: usize) -> usize {

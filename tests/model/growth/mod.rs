@@ -29,6 +29,7 @@ use pontoon::topology::{Level, SLOT_COUNT};
 
 use self::cases::{Case, FAR_FORMS, VALUE_BYTES};
 use self::shard::{Command, Outcome, Shard, script_of, words};
+use crate::test_size::seed;
 
 /// How many cases `cargo test` runs.
 const SAMPLED: usize = 40;
@@ -257,12 +258,6 @@ fn check_peak(original: &Shard, case: &Case) -> Verdict {
         at_most("memory of more rounds", many.allocated.peak_bytes - few.allocated.peak_bytes, most, &many)?;
     }
     Ok(())
-}
-
-fn seed() -> u64 {
-    let seed = std::env::var("PONTOON_SEED").map_or(1, |seed| seed.parse().expect("PONTOON_SEED must be a number"));
-    println!("PONTOON_SEED={seed}");
-    seed
 }
 
 fn seeded() -> Random {

@@ -6,9 +6,7 @@ use super::*;
 
 fn rounds(mut round: impl FnMut(&mut StdRng)) {
     let setting = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let seed = setting("PONTOON_SEED").unwrap_or_else(rand::random);
-    println!("PONTOON_SEED={seed}");
-    let mut random = StdRng::seed_from_u64(seed);
+    let mut random = StdRng::seed_from_u64(crate::test_size::seed());
     (0..setting("PONTOON_LUA_ROUNDS").unwrap_or(4000)).for_each(|_| round(&mut random));
 }
 
