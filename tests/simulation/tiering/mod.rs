@@ -154,8 +154,13 @@ impl World {
 
     /// An edit may have removed all healthy replicas of a shard. A restart ends the injected damage, in place of a restore.
     pub fn restart_if_beyond_repair(&mut self, node: usize) {
+        let is_new = |node: usize, shard| {
+            let replica = self.members[node].running.as_ref().and_then(|running| running.replica(shard));
+            replica.is_some_and(|replica| replica.applied().0 == 0)
+        };
+        let has_only_copy = |shard| self.homes(shard).into_iter().filter(|home| !is_new(*home, shard)).eq([node]);
         let is_beyond_repair = |replica: &Replica| {
-            replica.log().health().is_damaged() && self.homes(replica.shard()) == [node] && replica.group().leads()
+            replica.log().health().is_damaged() && has_only_copy(replica.shard()) && replica.group().leads()
         };
         if self.members[node].running.as_ref().is_some_and(|running| running.replicas().any(is_beyond_repair)) {
             faults::down(self, node, false);
