@@ -190,9 +190,13 @@ impl Generator {
     /// A time for an option or command of this unit, sometimes a wrong one.
     pub fn time(&mut self, milliseconds: bool, absolute: bool) -> Vec<u8> {
         if self.one_in(5) {
-            let wrong =
-                ["0", "-1", "-1000", "abc", "", "9223372036854775807", "9223372036854775", "-9223372036854775808"];
-            return self.pick(&wrong).into();
+            const LARGEST_SECONDS: &str = "9223372036854775";
+            let wrong = ["0", "-1", "-1000", "abc", "", "9223372036854775807", LARGEST_SECONDS, "-9223372036854775808"];
+            let time = self.pick(&wrong);
+            // As milliseconds from now it is valid. If it came twice, `GT` would depend on whether the clock had ticked.
+            if time != LARGEST_SECONDS || !milliseconds || absolute {
+                return time.into();
+            }
         }
         if absolute && self.one_in(6) {
             return self.pick(&["1", "1000", "1000000"]).into();
