@@ -340,6 +340,14 @@ impl Group {
         Some(to)
     }
 
+    /// Whether it leads, and the other voters that respond are no majority. A successor would then need this replica's vote.
+    pub fn is_needed_for_majority(&self) -> bool {
+        let raft = &self.raw.raft;
+        let voters = &self.members().voters;
+        let responds = |id: &&ReplicaId| id.0 != raft.id && raft.prs().get(id.0).is_some_and(|it| it.recent_active);
+        self.leads() && 2 * voters.iter().filter(responds).count() <= voters.len()
+    }
+
     /// Whether it leads because the previous leader, which was no relay, transferred the leadership to it.
     pub fn leads_by_transfer(&self) -> bool {
         self.leads() && self.invited_to == Some(self.term())

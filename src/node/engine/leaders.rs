@@ -51,7 +51,9 @@ impl Engine {
         let (is_far, evicted) = (self.conditions.better_clocks.is_some(), is_evicted(self.peers.own()));
         for replica in self.replicas.values_mut() {
             replica.sample_pulse(now);
-            let hangs = self.conditions.disk_hangs || replica.hangs(now);
+            // A vote takes a sync, so a transfer that needs the vote of this node would leave the shard without a leader.
+            let log_hangs = self.conditions.disk_hangs && !replica.group().is_needed_for_majority();
+            let hangs = log_hangs || replica.hangs(now);
             // The catalog has no log time, so it is exempt from the clock check below.
             let lacks_room = replica.room().is_elsewhere;
             let health = replica.log().health();

@@ -125,6 +125,14 @@ impl Drain {
         if led.held.is_some() && planted::is(Bug::DrainObeysHeld) {
             return None;
         }
+        // Writes would still wait for that disk. So would the successor's election, which can time out again and again.
+        let is_other_voter =
+            |node: &&usize| Some(**node) != led.leader && leaders.faults[**node] != Some(Unfit::Silent);
+        if suspect.cause == Cause::SlowDisk
+            && 2 * led.members.iter().filter(is_other_voter).count() <= led.members.len()
+        {
+            return None;
+        }
         let record = catalog.shard(leaders.shards[number])?;
         let rate = |&node: &usize| {
             let name = &leaders.nodes[node];

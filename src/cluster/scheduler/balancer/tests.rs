@@ -220,6 +220,20 @@ fn a_suspect_is_drained_evenly_although_its_shards_are_busy() {
 }
 
 #[test]
+fn a_slow_disk_keeps_its_leaders_while_every_majority_includes_it() {
+    let mut world = World::new(3, "");
+    world.dead.push(1);
+    world.health[0].disk.count = 3;
+    world.pass(10_000);
+    assert_eq!(world.counts(), [3, 0, 0]);
+    // A voter that is still catching up can vote.
+    world.dead.clear();
+    world.behind.push(1);
+    world.pass(1_000);
+    assert_eq!(world.counts(), [0, 0, 3]);
+}
+
+#[test]
 fn health_outranks_the_leader_zones() {
     let mut world = World::new(3, "");
     world.catalog.nodes.iter_mut().for_each(|(name, node)| node.zone = Some(name.to_string()));

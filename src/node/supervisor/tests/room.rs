@@ -168,6 +168,20 @@ fn what_comes_between_two_looks_counts() {
 }
 
 #[test]
+fn a_leader_whose_disk_hangs_stays_until_the_others_can_elect_a_successor() {
+    let mut trio = Cluster::trio();
+    trio.separate(0, 2);
+    trio.separate(1, 2);
+    trio.nodes[0].disk_hangs = true;
+    trio.write(0, &["SET", "k", "new"]);
+    trio.ticks(100);
+    assert_eq!(trio.leaders(A), [0]);
+    trio.cut.clear();
+    trio.ticks(80);
+    assert!(matches!(trio.leaders(A)[..], [1 | 2]), "{:?} lead", trio.leaders(A));
+}
+
+#[test]
 fn a_leader_whose_disk_hangs_gives_way() {
     let mut trio = Cluster::trio();
     trio.nodes[0].disk_hangs = true;

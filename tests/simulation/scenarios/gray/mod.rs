@@ -114,6 +114,11 @@ impl Run {
         let last = world.proxies.len() - 1;
         let mut probes = Vec::new();
         let mut notices = Vec::new();
+        if self.fault.kind == Kind::SlowDisk {
+            // A disk shows its speed only when it is written to. These writes have to wait for it, so their times are not checked.
+            let slowed = world.shards().into_iter().filter(|shard| !self.spared.contains(shard));
+            probes.extend(slowed.map(|shard| (last, format!("DECR {}load", tags_of(&shard)[0]), 300_000)));
+        }
         for (number, tags) in shards.iter().enumerate() {
             let tag = &tags[0];
             let is_led_elsewhere = |shard: &ShardId| world.leader(*shard) != Some(self.fault.node);
