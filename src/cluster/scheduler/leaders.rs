@@ -163,6 +163,7 @@ mod tests {
             term: Term(term),
             successors: Some(successors.iter().map(|node| id(node)).collect()),
             held: None,
+            is_needed_for_majority: false,
             writes_per_second: 7,
         }
     }

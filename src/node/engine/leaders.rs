@@ -51,8 +51,10 @@ impl Engine {
         let (is_far, evicted) = (self.conditions.better_clocks.is_some(), is_evicted(self.peers.own()));
         for replica in self.replicas.values_mut() {
             replica.sample_pulse(now);
-            // A vote takes a sync, so a transfer that needs the vote of this node would leave the shard without a leader.
-            let log_hangs = self.conditions.disk_hangs && !replica.group().is_needed_for_majority();
+            // A vote takes a sync, so a transfer that needs the vote of this node would leave the shard without a leader. But once
+            // the disk is stuck, it is worth a try: the successor may reach voters that this node does not.
+            let log_hangs = self.conditions.disk_is_stuck
+                || self.conditions.disk_hangs && !replica.group().is_needed_for_majority();
             let hangs = log_hangs || replica.hangs(now);
             // The catalog has no log time, so it is exempt from the clock check below.
             let lacks_room = replica.room().is_elsewhere;
@@ -124,6 +126,7 @@ impl Engine {
             term: replica.group().term(),
             successors: replica.pulse().knows().then(|| replica.successors().collect()),
             held: replica.holds_leader(self.catalog.as_deref()),
+            is_needed_for_majority: replica.group().is_needed_for_majority(),
             writes_per_second: replica.pulse().writes_per_second(),
         };
         leading.map(report).collect()

@@ -69,6 +69,8 @@ pub struct Conditions {
     pub full_peers: BTreeMap<NodeName, Room>,
     /// Whether the batch that is being written should have been on disk long ago.
     pub disk_hangs: bool,
+    /// Whether it has hung for so long that it may never be written.
+    pub disk_is_stuck: bool,
     /// If this node's clock is too far off to lead: the peers whose clocks are right.
     pub better_clocks: Option<BTreeSet<NodeName>>,
     /// The round trip that timeouts allow for.

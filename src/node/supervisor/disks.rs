@@ -15,6 +15,8 @@ const KEPT_BYTES: u64 = 32 << 20;
 /// The disk counts as hung when a batch takes this many ticks to write, plus one for each MiB. A leader with a hung disk looks healthy to
 /// its followers, but answers no write.
 const HANGS_TICKS: u64 = 40;
+/// After hanging for this many more ticks, it counts as stuck, and not merely as slow.
+const STUCK_TICKS: u64 = 400;
 
 #[derive(Debug, Default)]
 pub struct Disks {
@@ -23,7 +25,8 @@ pub struct Disks {
     full_peers: BTreeMap<NodeName, Room>,
     /// The serial number of the batch that was being written at the last tick, and the tick at which it counts as hung.
     writing: Option<(u64, u64)>,
-    hangs: bool,
+    /// For how many ticks that batch has counted as hung.
+    hung_ticks: Option<u64>,
     missing_file: Option<PathBuf>,
 }
 
@@ -45,7 +48,11 @@ impl Disks {
 
     /// Whether the batch that is being written should have been on disk long ago.
     pub const fn hangs(&self) -> bool {
-        self.hangs
+        self.hung_ticks.is_some()
+    }
+
+    pub fn is_stuck(&self) -> bool {
+        self.hung_ticks.is_some_and(|ticks| ticks >= STUCK_TICKS)
     }
 
     /// A file that the node needs, and that was deleted or replaced.
@@ -106,7 +113,7 @@ impl Disks {
                 .filter(|(known, _)| *known == serial)
                 .unwrap_or((serial, ticks + HANGS_TICKS + (bytes >> 20) as u64))
         });
-        self.hangs = self.writing.is_some_and(|(_, hangs_at)| ticks >= hangs_at);
+        self.hung_ticks = self.writing.and_then(|(_, hangs_at)| ticks.checked_sub(hangs_at));
     }
 
     /// Handles another node's disk space report. Returns whether it changed.

@@ -481,6 +481,7 @@ impl Supervisor {
             disk: self.disks.space(),
             full_peers: self.disks.full_peers().clone(),
             disk_hangs: self.disks.hangs(),
+            disk_is_stuck: self.disks.is_stuck(),
             better_clocks: self.clocks.better(self.options.clock_off_max),
             round_trip: self.clocks.farthest().allowance(),
             is_crowded,

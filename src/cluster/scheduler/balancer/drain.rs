@@ -125,12 +125,7 @@ impl Drain {
         if led.held.is_some() && planted::is(Bug::DrainObeysHeld) {
             return None;
         }
-        // Writes would still wait for that disk. So would the successor's election, which can time out again and again.
-        let is_other_voter =
-            |node: &&usize| Some(**node) != led.leader && leaders.faults[**node] != Some(Unfit::Silent);
-        if suspect.cause == Cause::SlowDisk
-            && 2 * led.members.iter().filter(is_other_voter).count() <= led.members.len()
-        {
+        if !suspect.cause.is_worth_a_transfer(leaders.reports[number].as_ref()?.is_needed_for_majority) {
             return None;
         }
         let record = catalog.shard(leaders.shards[number])?;

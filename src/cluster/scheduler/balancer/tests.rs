@@ -64,6 +64,7 @@ impl World {
                         .collect(),
                 ),
                 held: self.held.clone(),
+                is_needed_for_majority: !self.dead.is_empty(),
                 writes_per_second: 100 * (shard as u64 % 2),
             });
             reports.insert(

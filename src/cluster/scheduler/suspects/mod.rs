@@ -42,6 +42,12 @@ impl Cause {
     pub const fn stops_requests(self) -> bool {
         matches!(self, Self::Unreached | Self::Cut)
     }
+
+    /// Whether a leader with this fault should leave. If every majority includes a slow disk, writes wait for it whoever leads. So does
+    /// the successor's election, which can time out again and again.
+    pub const fn is_worth_a_transfer(self, is_needed_for_majority: bool) -> bool {
+        !(matches!(self, Self::SlowDisk) && is_needed_for_majority)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -502,6 +502,9 @@ pub struct LeaderReport {
     /// The reason why leadership must not be transferred now, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<String>,
+    /// Whether the other voters that respond are no majority.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_needed_for_majority: bool,
     /// The recent rate of log entries.
     pub writes_per_second: u64,
 }

@@ -88,7 +88,9 @@ fn conducts(node: &Node) -> Option<Arc<Catalog>> {
 fn catalog_transfer(handover: &mut CatalogHandover, node: &Node, leaders: &Leaders) -> Option<LeaderTransfer> {
     let own = node.supervisor().catalog_replica()?;
     let record = node.supervisor().catalog()?.catalog_shard();
-    let able = record.replicas.iter().filter(|replica| own.successors().any(|id| id == replica.id));
+    let is_needed = own.group().is_needed_for_majority();
+    let may_leave = leaders.suspects.cause_of(node.name()).is_none_or(|cause| cause.is_worth_a_transfer(is_needed));
+    let able = record.replicas.iter().filter(|replica| may_leave && own.successors().any(|id| id == replica.id));
     let to = handover.look(node.name(), &Vec::from_iter(able.map(|replica| &replica.node)), leaders, node.now())?;
     Some(LeaderTransfer {
         shard: ShardId::CATALOG,

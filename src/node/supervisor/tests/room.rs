@@ -182,6 +182,16 @@ fn a_leader_whose_disk_hangs_stays_until_the_others_can_elect_a_successor() {
 }
 
 #[test]
+fn a_leader_whose_disk_is_stuck_gives_way_even_if_it_reaches_only_one_follower() {
+    let mut trio = Cluster::trio();
+    trio.separate(0, 2);
+    trio.nodes[0].disk_hangs = true;
+    trio.write(0, &["SET", "k", "new"]);
+    trio.ticks(500);
+    assert_eq!(trio.leaders(A), [1]);
+}
+
+#[test]
 fn a_leader_whose_disk_hangs_gives_way() {
     let mut trio = Cluster::trio();
     trio.nodes[0].disk_hangs = true;
