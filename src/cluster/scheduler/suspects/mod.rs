@@ -43,8 +43,8 @@ impl Cause {
         matches!(self, Self::Unreached | Self::Cut)
     }
 
-    /// Whether a leader with this fault should leave. If every majority includes a slow disk, writes wait for it whoever leads. So does
-    /// the successor's election, which can time out again and again.
+    /// Whether a leader with this fault should transfer its leadership. If every majority includes a slow disk, writes wait for that
+    /// disk under any leader. The successor's election waits for it too, and can time out repeatedly.
     pub const fn is_worth_a_transfer(self, is_needed_for_majority: bool) -> bool {
         !(matches!(self, Self::SlowDisk) && is_needed_for_majority)
     }
