@@ -12,14 +12,25 @@ use crate::protocol::internal::coverage::SlotRuns;
 use crate::proxy::process::ShardIndex;
 use crate::topology::{Epoch, SLOT_COUNT, Slot};
 
+/// Entries of [`Slots::ownerships`] that no slot uses any more are dropped at this length.
+const OWNERSHIPS_MAX: usize = 2 * SLOT_COUNT;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Ownership {
+    owner: ShardIndex,
+    epoch: Epoch,
+}
+
 /// The owner and the epoch of each slot.
 #[derive(Debug)]
 pub struct Slots {
-    /// Every request needs both, so they share a cache line.
-    owners: Box<[(ShardIndex, Epoch)]>,
+    /// Each slot's position in `ownerships`. Every request looks up a random slot, so this table must be small enough to stay in the CPU cache.
+    positions: Box<[u16]>,
+    /// The slots of a range share an entry.
+    ownerships: Vec<Ownership>,
     changed_at: Box<[u64]>,
     changes: u64,
-    /// Derived from `owners` on demand.
+    /// Derived on demand.
     by_owner: OnceLock<Vec<(ShardIndex, SlotRuns)>>,
 }
 
@@ -27,7 +38,8 @@ impl Default for Slots {
     /// A map with no known owners.
     fn default() -> Self {
         Self {
-            owners: vec![(ShardIndex::NONE, Epoch(0)); SLOT_COUNT].into_boxed_slice(),
+            positions: vec![0; SLOT_COUNT].into_boxed_slice(),
+            ownerships: vec![Ownership { owner: ShardIndex::NONE, epoch: Epoch(0) }],
             changed_at: vec![0; SLOT_COUNT].into_boxed_slice(),
             changes: 0,
             by_owner: OnceLock::new(),
@@ -38,7 +50,11 @@ impl Default for Slots {
 impl Slots {
     /// The owner of a slot as far as known.
     pub fn owner(&self, slot: Slot) -> Option<ShardIndex> {
-        Some(self.owners[slot.index()].0).filter(|owner| *owner != ShardIndex::NONE)
+        Some(self.ownership(slot).owner).filter(|owner| *owner != ShardIndex::NONE)
+    }
+
+    fn ownership(&self, slot: Slot) -> Ownership {
+        self.ownerships[usize::from(self.positions[slot.index()])]
     }
 
     /// The slots of each owner, in the order of their first slots.
@@ -58,7 +74,7 @@ impl Slots {
 
     /// The epoch of its ownership.
     pub fn epoch(&self, slot: Slot) -> Epoch {
-        self.owners[slot.index()].1
+        self.ownership(slot).epoch
     }
 
     /// The number of changes. Learning a slot's first owner does not count, since no request was routed to the slot before.
@@ -83,12 +99,50 @@ impl Slots {
         if before.is_some() && epoch <= self.epoch(slot) {
             return None;
         }
-        self.owners[at] = (owner, epoch);
+        if self.ownerships.len() == OWNERSHIPS_MAX {
+            self.drop_unused_ownerships();
+        }
+        self.assign(slot, Ownership { owner, epoch });
         self.by_owner.take();
         if before.is_some() {
             self.changes += 1;
             self.changed_at[at] = self.changes;
         }
         Some(before)
+    }
+
+    fn assign(&mut self, slot: Slot, ownership: Ownership) {
+        if self.ownerships.last() != Some(&ownership) {
+            self.ownerships.push(ownership);
+        }
+        self.positions[slot.index()] = u16::try_from(self.ownerships.len() - 1).expect("unused entries are dropped");
+    }
+
+    fn drop_unused_ownerships(&mut self) {
+        let ownerships = std::mem::take(&mut self.ownerships);
+        for slot in Slot::all() {
+            self.assign(slot, ownerships[usize::from(self.positions[slot.index()])]);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slots_keep_their_owners_through_more_changes_than_positions_can_number() {
+        let mut slots = Slots::default();
+        let mut expected = vec![(None, Epoch(0)); SLOT_COUNT];
+        for change in 1..=100_000_u32 {
+            // The odd slots never get an owner.
+            let slot = Slot::new((change * 62 % SLOT_COUNT as u32) as u16).unwrap();
+            let owner = ShardIndex(change % 5);
+            let epoch = Epoch(change.into());
+            assert_eq!(slots.merge(slot, owner, epoch), Some(expected[slot.index()].0));
+            expected[slot.index()] = (Some(owner), epoch);
+        }
+        assert!(Slot::all().map(|slot| (slots.owner(slot), slots.epoch(slot))).eq(expected));
+        assert!(slots.ownerships.len() <= OWNERSHIPS_MAX);
     }
 }
