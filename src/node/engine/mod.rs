@@ -55,7 +55,7 @@ use crate::protocol::reports::verification::MarkId;
 use crate::random::Random;
 use crate::storage::WriteBatch;
 use crate::topology::gates::{FRESH_TERMS_FROM, LOG_PIECES_FROM};
-use crate::topology::{Catalog, CatalogCommand, Level, LogTime, NodeName, ReplicaId, Revision, ShardId};
+use crate::topology::{Catalog, CatalogCommand, Level, LogTime, NodeName, ReplicaId, Revision, ShardId, Slot};
 use activity::Timer;
 use admission::can_be_logged;
 use disk_space::DiskUse;
@@ -264,6 +264,12 @@ impl Engine {
             // Across zones, earlier reads may only be waiting for time to pass.
             self.run_queue.push_reader(head.shard);
         }
+    }
+
+    /// Prefetches what [`Self::request`] needs for a request of this slot.
+    #[inline]
+    pub fn prefetch(&self, slot: Slot) {
+        self.slot_work.prefetch(slot);
     }
 
     /// Proposes commands to the catalog. All tickets get the outcome of the last command.

@@ -204,6 +204,10 @@ impl Reads {
         let position = self.requests.iter().position(|it| it.context == context)?;
         let answered = &self.requests[position];
         let confirmed = Confirmed { asked: answered.asked, reign: answered.reign };
+        if self.applied.is_empty() {
+            // This returns to the start of the ring buffer, which is still in the CPU cache.
+            self.applied.clear();
+        }
         let mut is_ahead = true;
         for _ in 0..=position {
             let ReadIndexRequest { reads, ahead, .. } = self.requests.pop_front().expect("its position was found");

@@ -48,7 +48,10 @@ fn admit_batch(batch: &mut RequestBatch, scope: &mut Scope<'_>) -> bool {
             Requests::One(payload) => (&payload[..], payload.len()),
             Requests::Many(bytes) => {
                 let (length, rest) = bytes[batch.offset..].split_first_chunk().expect("each payload has its length");
-                let payload = &rest[..u32::from_le_bytes(*length) as usize];
+                let (payload, later) = rest.split_at(u32::from_le_bytes(*length) as usize);
+                if let Some(next_slot) = later.get(length.len()..).and_then(RequestHead::slot_of) {
+                    scope.engine.prefetch(next_slot);
+                }
                 (payload, length.len() + payload.len())
             }
             Requests::Call(_) => {

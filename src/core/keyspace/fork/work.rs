@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::keyspace::Keyspace;
+use crate::keyspace::collections::cache_lines::prefetch;
 use crate::protocol::command::resolve;
 use crate::protocol::reports::slots::KeySample;
 use crate::protocol::resp::request::Args;
@@ -52,6 +53,12 @@ impl SlotWork {
         let after = counter.load(Relaxed).wrapping_add(work);
         counter.store(after, Relaxed);
         after % WORK_PER_SAMPLE < work
+    }
+
+    /// Prefetches a slot's counter. The counters do not stay in the CPU cache, and waiting for one takes a tenth of the time of a read.
+    #[inline]
+    pub fn prefetch(&self, slot: Slot) {
+        prefetch(&self.0.work[slot.index() % SLOT_COUNT]);
     }
 
     /// Remembers a command's first key.

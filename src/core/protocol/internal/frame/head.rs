@@ -180,6 +180,13 @@ impl RequestHead {
         Ok(ShardId(u64_at(head, 8)))
     }
 
+    /// The slot that a request's payload names, if it has a valid one.
+    #[inline]
+    pub fn slot_of(payload: &[u8]) -> Option<Slot> {
+        let head = payload.first_chunk::<REQUEST_HEAD_BYTES>()?;
+        Slot::new(u16::from_le_bytes([head[48], head[49]]))
+    }
+
     /// Splits a request's payload into head and RESP bytes.
     pub fn decode(payload: &[u8]) -> Result<(Self, &[u8]), FrameError> {
         let malformed = FrameError::Malformed("request");
@@ -326,6 +333,7 @@ mod tests {
             assert_eq!(RequestHead::decode(cut), Err(FrameError::Malformed("request")));
             out.extend_from_slice(b"body");
             assert_eq!(RequestHead::decode(&out), Ok((head, &b"body"[..])));
+            assert_eq!(RequestHead::slot_of(&out), head.slot);
         }
     }
 
