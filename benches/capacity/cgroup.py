@@ -9,7 +9,7 @@ MOUNT = Path("/sys/fs/cgroup")
 
 
 @contextmanager
-def container(limit_bytes: int) -> Iterator[list[str]]:
+def container(limit_bytes: int, name: str = "node") -> Iterator[list[str]]:
     """Yields the start of a command line that runs the rest in a new cgroup. Its processes must end first.
 
     Under cgroups v2, the parent is $PONTOON_CGROUP or the root, and must give its children the memory controller.
@@ -21,7 +21,7 @@ def container(limit_bytes: int) -> Iterator[list[str]]:
     else:
         parent = Path(os.environ.get("PONTOON_CGROUP", MOUNT))
         limit_file = "memory.max"
-    directory = parent / f"pontoon-capacity-{os.getpid()}"
+    directory = parent / f"pontoon-capacity-{os.getpid()}-{name}"
     directory.mkdir()
     try:
         (directory / limit_file).write_text(str(limit_bytes))

@@ -4,9 +4,10 @@
 `keys` fills a node until it answers OOM, and likewise a Redis whose `maxmemory` is 75% of the container.
 `churn` overwrites a full cache, with one shard and with eight, through snapshots, a backup and a `kill -9`. It exits with
 1 if a write gets OOM, or if the kernel kills the node.
+`rates` compares a node and a proxy that each have a container with a pair that has no memory limits.
 
-Needs Linux, root, and free disk space of five times the container. `keys` takes about ten minutes,
-and `churn` five.
+Needs Linux, root, and free disk space of five times the container, and for `rates` also redis-benchmark. `keys` takes
+about ten minutes, `churn` five, and `rates` one.
 
 environment:
   PONTOON        the program to measure (target/release/pontoon)
@@ -40,6 +41,7 @@ from harness import (
     shard,
     table,
 )
+from rates import rates
 
 CONTAINER_BYTES = int(os.environ.get("CONTAINER_MIB", "4096")) << 20
 KEYS_PER_SCRIPT = 1000
@@ -146,7 +148,7 @@ def churn() -> bool:
 
 
 def main() -> None:
-    parts = {"keys": keys, "churn": churn}
+    parts = {"keys": keys, "churn": churn, "rates": lambda: rates(CONTAINER_BYTES)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("part", choices=parts)
     sys.exit(not parts[parser.parse_args().part]())
