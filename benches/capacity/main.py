@@ -4,7 +4,7 @@
 `keys` fills a node until it answers OOM, and likewise a Redis whose `maxmemory` is 75% of the container.
 `churn` overwrites a full cache, with one shard and with eight, through snapshots, a backup and a `kill -9`. It exits with
 1 if a write gets OOM, or if the kernel kills the node.
-`rates` compares a node and a proxy that each have a container with a pair that has no memory limits.
+`rates` compares a node and a proxy that each have a container with a pair without one, whose node has `--max-memory 0`.
 
 Needs Linux, root, and free disk space of five times the container, and for `rates` also redis-benchmark. `keys` takes
 about ten minutes, `churn` five, and `rates` one.

@@ -1,4 +1,4 @@
-"""What memory limits cost: the rates of a node and a proxy in containers, divided by those of a pair without limits."""
+"""What memory limits cost: the rates of a node and a proxy in containers, divided by those of a pair outside them."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
