@@ -27,7 +27,7 @@ resources:
 # Where you have pushed the image of packaging/container: add `newName`.
 images:
   - name: pontoon
-    newTag: 0.9.0
+    newTag: 0.10.0
 
 # Not a ConfigMap: shards.toml contains password hashes.
 secretGenerator:
