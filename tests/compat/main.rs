@@ -164,8 +164,16 @@ fn stored_data_opens_and_answers_as_it_did() {
 
 #[test]
 fn plain_samples_open_and_give_their_own_answers() {
-    let in_memory = ["2-plain", "3-plain", "4-plain", "5-plain", "6-plain", "7-plain", "8-plain"];
-    let on_disk = ["3-disk-plain", "4-disk-plain", "5-disk-plain", "6-disk-plain", "7-disk-plain", "8-disk-plain"];
+    let in_memory = ["2-plain", "3-plain", "4-plain", "5-plain", "6-plain", "7-plain", "8-plain", "9-plain"];
+    let on_disk = [
+        "3-disk-plain",
+        "4-disk-plain",
+        "5-disk-plain",
+        "6-disk-plain",
+        "7-disk-plain",
+        "8-disk-plain",
+        "9-disk-plain",
+    ];
     for name in in_memory.into_iter().chain(on_disk) {
         let sample = here().join(name);
         let expected = answers_of(&sample);

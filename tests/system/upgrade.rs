@@ -113,7 +113,7 @@ fn releases_work_side_by_side_until_the_level_is_raised() {
     let refusal = cluster.try_start_node("n3").err().expect("the directory is of a later format");
     assert!(refusal.contains("format version 2, this release reads version 1"), "{refusal}");
     let (told, text) = run(&cluster, &["status"]);
-    assert!(!told && text.contains("run 0.9.0 or newer"), "{text}");
+    assert!(!told && text.contains("run 0.10.0 or newer"), "{text}");
     program().clone_into(&mut cluster.program);
     cluster.start_node("n3");
     cluster.end();
@@ -152,6 +152,11 @@ fn a_cluster_of_0_7_0_is_upgraded_and_gets_disk_under_load_without_a_client_erro
 #[test]
 fn a_cluster_of_0_8_0_is_upgraded_and_gets_disk_under_load_without_a_client_error() {
     upgrade_under_load("0.8.0");
+}
+
+#[test]
+fn a_cluster_of_0_9_0_is_upgraded_and_gets_disk_under_load_without_a_client_error() {
+    upgrade_under_load("0.9.0");
 }
 
 fn upgrade_under_load(version: &str) {

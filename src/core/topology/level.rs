@@ -26,7 +26,7 @@ pub struct Level(pub u8);
 impl Level {
     pub const FIRST: Self = Self(0);
     /// The highest feature level that this release supports.
-    pub const NEWEST: Self = Self(8);
+    pub const NEWEST: Self = Self(9);
 
     /// The release that introduced this feature level.
     pub const fn came_with(self) -> &'static str {
@@ -39,7 +39,8 @@ impl Level {
             5 => "0.6.0",
             6 => "0.7.0",
             7 => "0.8.0",
-            _ => "0.9.0",
+            8 => "0.9.0",
+            _ => "0.10.0",
         }
     }
 
