@@ -46,6 +46,7 @@ spec:
           args: [backup, --follow]
           env:
             - {name: PONTOON_CONFIG, value: "/etc/pontoon/shards.toml"}
+            - {name: PONTOON_BACKUP_OPTIONAL_KEY_FILE, value: "/etc/pontoon-backup/backup.key"}
           envFrom:
             - secretRef: {name: "pontoon-backup"}
           resources:

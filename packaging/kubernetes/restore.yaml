@@ -44,6 +44,7 @@ spec:
           args: [restore]
           env:
             - {name: PONTOON_CONFIG, value: "/etc/pontoon/shards.toml"}
+            - {name: PONTOON_BACKUP_OPTIONAL_KEY_FILE, value: "/etc/pontoon-backup/backup.key"}
           envFrom:
             - secretRef: {name: "pontoon-restore"}
           # Unless the old cluster had `disk`, it needs memory for one copy of all the data.

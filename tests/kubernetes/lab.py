@@ -138,7 +138,6 @@ class Lab:
         sh("openssl rand -hex 32 >backup.key")
         Path("backup.env").write_text(
             "PONTOON_BACKUP_URL=s3://backups/shop\n"
-            "PONTOON_BACKUP_KEY_FILE=/etc/pontoon-backup/backup.key\n"
             f"AWS_ENDPOINT_URL=http://{address}\n"
             f"AWS_ACCESS_KEY_ID={S3_USER}\n"
             f"AWS_SECRET_ACCESS_KEY={S3_PASSWORD}\n"

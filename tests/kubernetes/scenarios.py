@@ -115,6 +115,10 @@ def backup(lab):
     lab.follow("Backup and restore", "generic pontoon-backup --from-env-file")
     writer.check()
 
+    log("the backup cannot be read without the key")
+    check = "unset PONTOON_BACKUP_OPTIONAL_KEY_FILE; ! pontoon backup --check 2>&1"
+    assert "encrypted" in sh(f"kubectl exec deployment/pontoon-backup -- sh -c '{check}'")
+
     log("the client writes until the proxies are gone, and the stopping backup stores the last writes")
     lab.follow("Backup and restore", "--replicas 0")
     writer.stop()

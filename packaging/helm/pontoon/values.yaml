@@ -125,7 +125,8 @@ backup:
   enabled: false
   # The Secret with PONTOON_BACKUP_URL and the object store's credentials.
   secret: pontoon-backup
-  # An optional Secret with the encryption key, mounted at /etc/pontoon-backup. A restore uses it too.
+  # An optional Secret whose entry `backup.key` encrypts a new backup. Create it first: a backup that began without a key stays
+  # unencrypted. A restore uses it too.
   keySecret: pontoon-backup-key
   # For credentials from a workload identity. A restore uses it too.
   serviceAccountName: ""

@@ -59,6 +59,13 @@ fn variable<'a>(workload: &'a Value, name: &str) -> &'a Value {
     entries[0]
 }
 
+/// Where a workload mounts its volume `key`, which must be this Secret.
+fn key_mount<'a>(workload: &'a Value, secret: &str) -> &'a str {
+    let key_of = |entries: &'a Value| list(entries).iter().find(|it| it["name"] == "key").unwrap();
+    assert_eq!(key_of(&workload["spec"]["template"]["spec"]["volumes"])["secret"]["secretName"], secret);
+    text(&key_of(&container(workload)["volumeMounts"])["mountPath"])
+}
+
 #[test]
 fn the_chart_passes_lint_and_renders_a_valid_file() {
     let chart = yaml(format!("{PACKAGING}/helm/pontoon/Chart.yaml").as_ref()).remove(0);
@@ -353,6 +360,18 @@ fn sentinel_clients_stay_with_one_proxy_if_each_names_itself() {
         let objects = render(&format!("proxies.sentinel.enabled=true,{values}"));
         let service = find(&objects, "Service", "pontoon-sentinel");
         assert_eq!(service["spec"]["sessionAffinity"].as_str(), affinity, "{values}");
+    }
+}
+
+#[test]
+fn the_backup_and_the_restore_use_the_key_that_they_mount() {
+    for component in ["backup", "restore"] {
+        let objects = render(&format!("{component}.enabled=true"));
+        let workload = objects.iter().find(|object| container(object)["name"] == component).unwrap();
+        let key_file = format!("{}/backup.key", key_mount(workload, "pontoon-backup-key"));
+        assert_eq!(variable(workload, "PONTOON_BACKUP_OPTIONAL_KEY_FILE")["value"], key_file);
+        // This would require a key, and hide the one that the Secret with the destination names.
+        assert!(!workload.to_string().contains("PONTOON_BACKUP_KEY_FILE"));
     }
 }
 

@@ -11,12 +11,14 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 use super::helm::{LARGER, ZONE_FIELD, find, render, secret_file};
-use super::{PACKAGING, Running, await_backup, list, log_in, on_own_machine, package, sh, text, yaml};
+use super::{PACKAGING, Running, list, log_in, on_own_machine, package, sh, text, yaml};
 use crate::network::Host;
 use crate::support::{await_text, await_unready, probe, until, while_counting};
 
 /// Stands in for an object store.
 const DESTINATION: &str = "/var/backups/pontoon";
+
+const BACKUP_KEY: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
 
 /// What every pod finds in `/etc/pontoon`.
 const FILES: [&str; 2] = ["shards.toml", "shards.secret"];
@@ -343,9 +345,16 @@ fn install_restart_and_restore(dir: &Path, k8s: &Kubernetes) {
 
     // The cluster is lost with its disks, and the restore Job takes the place of `init`.
     sh(&format!("install -d -o pontoon {DESTINATION}"));
+    in_mine(&format!("echo {BACKUP_KEY} > backup.key"));
+    k8s.project("pontoon-backup-key", &["backup.key"]);
     let mut backup = k8s.start_optional("backup");
-    await_backup(DESTINATION);
+    until("a full copy", || {
+        let (code, _, said) = k8s.exec(&backup, "backup --check");
+        if code == Some(0) { Ok(()) } else { Err(said) }
+    });
     backup.process.terminate();
+    let without_key = sh(&format!("! /usr/bin/pontoon backup {DESTINATION} --check 2>&1"));
+    assert!(without_key.contains("encrypted"), "{without_key}");
     drop((nodes, proxy));
     sh(&format!("rm -r '{}'/pontoon-[0-9]", dir.display()));
     let (nodes, proxy): (Vec<Pod>, _) = ((0..count).map(node).collect(), k8s.start("proxy", 0));

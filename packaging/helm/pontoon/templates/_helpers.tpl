@@ -154,6 +154,14 @@ Takes the component's values, the flag's name, and the port.
 {{- end }}
 {{- end }}
 
+{{/*
+Points a pod to the entry of backup.keySecret, which may not exist. PONTOON_BACKUP_KEY_FILE takes precedence over this variable.
+Takes the component's values.
+*/}}
+{{- define "pontoon.backupKeyVariable" -}}
+{{- include "pontoon.defaultVariable" (list . "PONTOON_BACKUP_OPTIONAL_KEY_FILE" "/etc/pontoon-backup/backup.key") }}
+{{- end }}
+
 {{/* The end of every container, up to its common mounts. Takes the root and the component's key in the values. */}}
 {{- define "pontoon.container" -}}
 resources: {{- include "pontoon.resources" . | nindent 2 }}

@@ -26,6 +26,7 @@ spec:
           args: [backup, --follow]
           env:
             {{- include "pontoon.env" .Values.backup | nindent 12 }}
+            {{- include "pontoon.backupKeyVariable" .Values.backup | nindent 12 }}
           envFrom:
             - secretRef: {name: {{ quote .Values.backup.secret }}}
           {{- include "pontoon.container" (list $ "backup") | nindent 10 }}

@@ -31,6 +31,7 @@ spec:
           args: [restore{{ with .Values.restore.at }}, --at, {{ quote . }}{{ end }}]
           env:
             {{- include "pontoon.env" .Values.restore | nindent 12 }}
+            {{- include "pontoon.backupKeyVariable" .Values.restore | nindent 12 }}
           envFrom:
             - secretRef: {name: {{ quote .Values.restore.secret }}}
           # Unless the old cluster had `disk`, it needs memory for one copy of all the data.
