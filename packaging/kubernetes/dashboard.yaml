@@ -1,5 +1,5 @@
 # Generated from the chart in packaging/helm. Edit only your own copy.
-# The dashboard serves plain HTTP, and every request needs its access key.
+# The dashboard serves plain HTTP, and every request needs the entry `key` of the Secret `pontoon-dashboard`.
 apiVersion: v1
 kind: Service
 metadata:
@@ -46,12 +46,15 @@ spec:
         # Temporary data of `recover`, `restore` and `backup --check`. With `disk`, they need up to twice the size of the data.
         - name: work
           emptyDir: {}
+        - name: key
+          secret: {secretName: "pontoon-dashboard", defaultMode: 0440}
       containers:
         - name: dashboard
           image: pontoon
           args: [dashboard, --listen, "[::]:7379"]
           env:
             - {name: PONTOON_CONFIG, value: "/etc/pontoon/shards.toml"}
+            - {name: PONTOON_KEY, value: "/etc/pontoon-dashboard/key"}
           ports:
             - {name: http, containerPort: 7379}
           # An HTTP probe would need the key.
@@ -68,3 +71,4 @@ spec:
           volumeMounts:
             - {name: files, mountPath: /etc/pontoon, readOnly: true}
             - {name: work, mountPath: /var/tmp}
+            - {name: key, mountPath: /etc/pontoon-dashboard, readOnly: true}

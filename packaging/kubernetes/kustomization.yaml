@@ -15,6 +15,7 @@ resources:
   - init.yaml
   # Needs the Secret `pontoon-backup`.
   # - backup.yaml
+  # Needs the Secret `pontoon-dashboard` below.
   # - dashboard.yaml
 
 # Lets nodes share a machine, only for trying Pontoon on fewer than three. Uncomment it before the first `apply`.
@@ -35,6 +36,10 @@ secretGenerator:
     files:
       - shards.toml
       - shards.secret
+  # The dashboard's access key. Create it with `(umask 077; openssl rand -hex 32 > dashboard.key)`.
+  # - name: pontoon-dashboard
+  #   files:
+  #     - key=dashboard.key
 
 # Pods follow the files while they run. A new name would restart them all.
 generatorOptions:

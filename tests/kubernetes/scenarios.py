@@ -46,8 +46,13 @@ def faults(lab):
 
 
 def scaling(lab):
+    def dashboard_key():
+        (key,) = lab.follow("Dashboard", "get secret").values()
+        return key
+
     cluster = lab.cluster
-    writer = lab.install()
+    writer = lab.install(dashboard={"enabled": True})
+    key = dashboard_key()
 
     log("two more nodes, and two more shards")
     lab.upgrade(nodes={"count": 5}, placement={"shards": 8})
@@ -78,6 +83,11 @@ def scaling(lab):
     lab.upgrade()
     assert edit not in shards_toml(cluster)
     writer.check()
+
+    log("the upgrades have kept the dashboard's key, which is not in its log")
+    assert dashboard_key() == key
+    sh("kubectl rollout status deployment/pontoon-dashboard")
+    assert key not in sh("kubectl logs deployment/pontoon-dashboard")
 
 
 def encode(text):

@@ -149,7 +149,8 @@ restore:
 
 dashboard:
   enabled: false
-  # A Secret whose entry `key` is the access key. Without it, the pod logs a new key at each start.
+  # A Secret whose entry `key` is the access key. If it is empty, the chart keeps a random key in the Secret `pontoon-dashboard`,
+  # so give yours another name. Set it with `helm template` or Argo CD, where each rendering would have a new key.
   keySecret: ""
   resources:
     requests: {cpu: auto, memory: auto}    # 50m and 128Mi
@@ -159,5 +160,5 @@ jobs:
   resources:
     requests: {cpu: auto, memory: auto}    # 50m and 64Mi
 
-# Only for packaging/helm/generate-manifests: leaves the image's tag and the Secret to kustomize.
+# Only for packaging/helm/generate-manifests: leaves the image's tag and the Secrets to kustomize.
 kustomize: false

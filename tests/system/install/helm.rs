@@ -376,6 +376,44 @@ fn the_backup_and_the_restore_use_the_key_that_they_mount() {
 }
 
 #[test]
+fn the_dashboard_reads_a_random_key_from_a_secret_and_restarts_when_it_changes() {
+    let first = render("dashboard.enabled=true,dashboard.podAnnotations.team=shop");
+    let second = render("dashboard.enabled=true,dashboard.podAnnotations.team=shop");
+    assert_ne!(secret_file(&first, "pontoon-dashboard", "key"), secret_file(&second, "pontoon-dashboard", "key"));
+    let dashboard = find(&first, "Deployment", "pontoon-dashboard");
+    let key_file = format!("{}/key", key_mount(dashboard, "pontoon-dashboard"));
+    assert_eq!(variable(dashboard, "PONTOON_KEY")["value"], key_file);
+    let template = &dashboard["spec"]["template"];
+    assert_eq!(template["metadata"]["annotations"]["team"], "shop");
+    assert_ne!(*template, find(&second, "Deployment", "pontoon-dashboard")["spec"]["template"]);
+}
+
+#[test]
+fn the_chart_creates_no_dashboard_key_if_the_operator_or_kustomize_does() {
+    for (values, secret) in [("dashboard.keySecret=mine", "mine"), ("kustomize=true", "pontoon-dashboard")] {
+        let values = format!("dashboard.enabled=true,{values}");
+        let objects = render(&values);
+        key_mount(find(&objects, "Deployment", "pontoon-dashboard"), secret);
+        assert_eq!(objects, render(&values), "{values} renders something random");
+    }
+}
+
+#[test]
+fn an_upgrade_keeps_the_key_of_the_dashboard() {
+    // In a copy of the chart, the `lookup` finds an installed key.
+    let dir = tempfile::tempdir().unwrap();
+    let secret = r#"(dict "data" (dict "key" (b64enc "installed")))"#;
+    sh(&format!(
+        r#"cd '{}'; cp -r '{PACKAGING}/helm/pontoon' .
+           sed -i 's/lookup "v1" "Secret" .Release.Namespace $secret/{secret}/' pontoon/templates/dashboard.yaml
+           helm template pontoon ./pontoon --set dashboard.enabled=true > objects.yaml"#,
+        dir.path().display()
+    ));
+    let objects = yaml(&dir.path().join("objects.yaml"));
+    assert_eq!(secret_file(&objects, "pontoon-dashboard", "key"), "installed\n");
+}
+
+#[test]
 fn overrides_do_not_reach_the_hook_of_a_later_rollback() {
     let objects = render("nodes.skipDrainTo=3,restore.abandon=true");
     for name in ["SKIP_DRAIN", "ABANDON_RESTORE"] {

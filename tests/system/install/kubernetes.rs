@@ -162,6 +162,16 @@ impl Kubernetes {
         }
     }
 
+    /// Creates the dashboard's Secret, and returns its key. With the manifests, the operator supplies that.
+    fn apply_dashboard_key(&self) -> String {
+        let name = "pontoon-dashboard";
+        let is_rendered = self.objects.iter().any(|it| it["kind"] == "Secret" && it["metadata"]["name"] == name);
+        let key = if is_rendered { secret_file(&self.objects, name, "key") } else { sh("openssl rand -hex 32") };
+        fs::write(self.dir.join("mine/key"), &key).unwrap();
+        self.project(name, &["key"]);
+        key.trim_end().to_owned()
+    }
+
     /// Brings files of `dir/mine` to the pods as the kubelet does: each is a link through `..data`, which is swapped.
     fn project(&self, name: &str, files: &[&str]) {
         let pod = &self.workload("node")["spec"]["template"]["spec"];
@@ -300,10 +310,13 @@ fn install_restart_and_restore(dir: &Path, k8s: &Kubernetes) {
     nodes.iter().chain([&proxy]).for_each(Pod::await_ready);
     assert!(k8s.exec(&proxy, "status").1.contains("plain links are refused"));
 
+    let key = k8s.apply_dashboard_key();
     let dashboard = k8s.start("dashboard", 0);
     dashboard.await_ready();
     let refusal = probe(&dashboard.address("http"), "/").unwrap_err();
     assert!(refusal.contains(" 403 "), "{refusal}");
+    let url = format!("http://{}/?key={key}", dashboard.address("http"));
+    sh(&format!("curl --silent --show-error --fail --noproxy '*' '{url}'"));
     drop(dashboard);
 
     let counted = while_counting(log_in(&proxy.address("redis"), "shop", &password), || {

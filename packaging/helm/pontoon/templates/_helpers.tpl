@@ -184,6 +184,11 @@ volumeMounts:
 pontoon-proxy{{ with . }}-{{ regexReplaceAll "[_.]" (lower .) "-" }}{{ end }}
 {{- end }}
 
+{{/* The Secret with the dashboard's access key. */}}
+{{- define "pontoon.dashboardSecret" -}}
+{{ .Values.dashboard.keySecret | default "pontoon-dashboard" }}
+{{- end }}
+
 {{/* The rules that values.schema.json cannot express. */}}
 {{- define "pontoon.validate" -}}
 {{- $count := int .Values.nodes.count }}
