@@ -2,7 +2,7 @@
 //! `kubernetes.rs` run it against real nodes.
 
 use std::fs;
-use std::process::Command;
+use std::process::{Command, Output};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -57,7 +57,7 @@ impl Hook {
 
     #[track_caller]
     fn assert_held_back(&self, variables: &[&str], reason: &str) {
-        let output = self.env().args(variables).args(["bash", "prepare", "upgrade", "3"]).output().unwrap();
+        let output = self.run("upgrade", variables);
         assert!(!output.status.success() && printed(&output).contains(reason), "{}", printed(&output));
     }
 
@@ -68,10 +68,24 @@ impl Hook {
         command
     }
 
+    fn run(&self, action: &str, variables: &[&str]) -> Output {
+        self.env().args(variables).args(["bash", "prepare", action, "3"]).output().unwrap()
+    }
+
+    /// The rollback must fail and name the cure, which is an upgrade.
+    #[track_caller]
+    fn assert_refuses_only_rollback(&self, variables: &[&str], reason: &str) {
+        let rollback = self.run("rollback", variables);
+        let said = printed(&rollback);
+        assert!(!rollback.status.success() && said.contains(reason) && said.contains("old values"), "{said}");
+        let upgrade = self.run("upgrade", variables);
+        assert!(upgrade.status.success(), "{}", printed(&upgrade));
+    }
+
     #[track_caller]
     fn assert_passes(&self, variables: &[&str]) {
         for action in ["upgrade", "rollback"] {
-            let output = self.env().args(variables).args(["bash", "prepare", action, "3"]).output().unwrap();
+            let output = self.run(action, variables);
             assert!(output.status.success(), "{action}: {}", printed(&output));
         }
     }
@@ -79,7 +93,7 @@ impl Hook {
     #[track_caller]
     fn assert_refuses(&self, variables: &[&str], reason: &str) {
         for action in ["upgrade", "rollback"] {
-            let output = self.env().args(variables).args(["bash", "prepare", action, "3"]).output().unwrap();
+            let output = self.run(action, variables);
             assert!(!output.status.success() && printed(&output).contains(reason), "{action}: {}", printed(&output));
         }
     }
@@ -95,7 +109,49 @@ fn a_silent_cluster_can_be_repaired_but_not_scaled_down() {
     hook.assert_refuses(&["OLD_NODE_COUNT=4"], "the old count is 4");
     hook.write("release/node-count", "5");
     hook.assert_refuses(&["OLD_NODE_COUNT=0"], "the old count is 5");
-    hook.assert_passes(&["SKIP_DRAIN=true"]);
+    assert!(hook.run("upgrade", &["SKIP_DRAIN=true"]).status.success());
+    assert!(!hook.run("rollback", &["SKIP_DRAIN=true"]).status.success());
+}
+
+#[test]
+fn a_rollback_fails_if_the_cluster_grants_more_access_or_returns_no_plan() {
+    let minority = THREE_NODES.replace("\"follower\"", "null");
+    for status in [THREE_NODES, minority.as_str()] {
+        let hook = Hook::new(status);
+        hook.write("release/node-count", "3");
+        hook.assert_passes(&[]);
+
+        hook.write("plan", r#"{"revoked":["user intern","[access] clients","user default"],"waits":null}"#);
+        for variables in [&[][..], &["SKIP_DRAIN=true"]] {
+            hook.assert_refuses_only_rollback(variables, "user intern, [access] clients, user default");
+        }
+        for broken in ["", "{}", r#"{"waits":null,"revo"#] {
+            hook.write("plan", broken);
+            hook.assert_refuses_only_rollback(&[], "returned no plan");
+        }
+    }
+}
+
+#[test]
+fn a_rollback_repairs_a_silent_cluster_only_if_it_changes_no_access() {
+    let older = "[access]\nlinks = 'secret'\n[placement]\nshards = 6\n[[user]]\nname = 'shop'\nrules = 'off'";
+    let hook = Hook::new(SILENT);
+    hook.write("release/node-count", "3");
+    hook.write("shards.toml", older);
+    hook.write("config/shards.toml", &format!("{}\n\n# A limit.\nconnections = 5\n", older.replace('6', "8")));
+    hook.assert_passes(&[]);
+
+    let with_intern = format!("{older}\n[[user]]\nname = 'intern'\nrules = 'on'");
+    for installed in [with_intern, older.replace("off", "on"), older.replace("secret", "any")] {
+        hook.write("config/shards.toml", &installed);
+        hook.assert_refuses_only_rollback(&[], "differs in its users");
+    }
+    fs::remove_file(hook.0.path().join("config/shards.toml")).unwrap();
+    hook.assert_refuses_only_rollback(&[], "is missing");
+
+    // Nodes without a cluster have accepted no users.
+    hook.write("status", NO_CLUSTER);
+    hook.assert_passes(&[]);
 }
 
 #[test]

@@ -455,6 +455,10 @@ fn one_value_grows_the_cluster_and_shrinks_it_before_a_pod_is_deleted() {
         });
         assert_eq!(k8s.exec(&proxy, "verify").0, Some(0));
 
+        // A rollback to a revision without `shop` would leave that user its access.
+        k8s.set_values("config.version=1");
+        assert!(fails(k8s.start_hook("rollback")));
+
         // A cluster that does not answer cannot be drained, and `pontoon-2` still has its address.
         nodes.clear();
         k8s.set_values(&format!("{},placement.replicas=1", values(4, 2)));
