@@ -69,6 +69,7 @@ placement:
   repairAfter: 10m
 
 # The [[user]] tables of shards.toml, by name. Rules contain the SHA-256 hash of a password, never the password.
+# From feature level 9, a `nopass` user admits other pods only with a client certificate, or with PONTOON_OPEN in `env`.
 users:
   default: {rules: "off"}
   # shop: {rules: "on #HASH ~shop:* +@all -@admin -@dangerous +info +config|get +role", connections: 200}

@@ -109,6 +109,14 @@ fn scaling_changes_the_pod_count_and_the_file_and_restarts_no_pod() {
 }
 
 #[test]
+fn only_the_file_of_a_release_is_marked_as_generated() {
+    let is_marked =
+        |values: &str| secret_file(&render(values), "pontoon", "shards.toml").contains("\n# Helm generates this file");
+    assert!(is_marked("nodes.count=3"));
+    assert!(!is_marked("kustomize=true"));
+}
+
+#[test]
 fn bad_values_are_refused_by_name() {
     for (values, words) in [
         ("nodes.count=2", "placement.replicas needs at least 3 nodes"),

@@ -20,6 +20,10 @@ file counts, because the hook of a failed upgrade may have submitted its own.
 {{ if .Values.kustomize -}}
 # Raise this with every edit.
 {{- else -}}
+{{- /*
+Pontoon looks for `# Helm generates this file` at the start of a line, so keep it exactly so. Without it, a process refuses an
+edit of its file that undoes a change accepted from another copy, such as the hook's.
+*/ -}}
 # Helm generates this file: change the release's values instead.
 {{- end }}
 version = {{ int64 $config.version | default (include "pontoon.nextVersion" .) }}
