@@ -37,9 +37,9 @@ const AFTER_HELP: &str = "\
 Start with `pontoon dev`, which runs a whole cluster on this machine. Then look at it with `pontoon status` or `pontoon dashboard`.
 
 Commands by task:
-  run a cluster        dev, node, init, proxy
+  run a cluster        dev, setup, node, init, proxy
   look at it           status, dashboard, top, where, indexes, verify
-  change it            check, plan, reshard, autopilot, balance, evict-leaders, may-stop, upgrade
+  change it            check, plan, apply, reshard, autopilot, balance, evict-leaders, may-stop, upgrade
   secure it            secret, user
   move data in or out  import, export, mirror, feed
   survive a disaster   backup, restore, recover, release-locks
@@ -95,6 +95,8 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
 pub enum Command {
     /// Run a complete cluster in one process, for development
     Dev(DevArgs),
+    /// Write the files of a new cluster that requires TLS, a login and the secret, or renew its certificate
+    Setup(super::commands::setup::SetupArgs),
     /// Run one node of a cluster
     Node(NodeArgs),
     /// Create the cluster that a shards.toml describes (run once)
@@ -120,6 +122,8 @@ pub enum Command {
     Check(CheckArgs),
     /// Show what a shards.toml would change
     Plan(PlanArgs),
+    /// Submit an edited shards.toml to the cluster, from any machine
+    Apply(super::commands::apply::ApplyArgs),
     /// Edit the shards.toml in place: add, remove and resize shards and nodes
     Reshard(ReshardArgs),
     /// Show, preview, pause or resume the automatic placement and repair of replicas, and the balancing of slots
@@ -249,6 +253,9 @@ pub struct NodeArgs {
     /// Address to serve metrics and health checks on; a port like +2000 is an offset from the node's own port
     #[arg(long, env = "PONTOON_ADMIN_LISTEN", value_parser = AdminAddress::parse)]
     pub admin_listen: Option<AdminAddress>,
+    /// Show the names of queues in the metrics, which need no login, even while clients need one [default: hashes in their place]
+    #[arg(long, env = "PONTOON_METRICS_KEY_NAMES")]
+    pub metrics_key_names: bool,
     #[command(flatten)]
     pub threads: ThreadsFlag,
     #[command(flatten)]

@@ -82,6 +82,7 @@ pub fn run(command_line: impl IntoIterator<Item = OsString>, manual: Manual) -> 
 fn dispatch(command: Command, log: &Log, manual: Manual) -> anyhow::Result<ExitCode> {
     let done = match command {
         Command::Dev(args) => block_on(commands::serve::dev::run(&args, log)),
+        Command::Setup(args) => commands::setup::run(&args),
         Command::Node(args) => block_on(commands::serve::node::run(&args, log)),
         Command::Init(args) => block_on(commands::init::run(&args, log)),
         Command::Proxy(args) => block_on(commands::serve::proxy::run(args, log)),
@@ -93,6 +94,7 @@ fn dispatch(command: Command, log: &Log, manual: Manual) -> anyhow::Result<ExitC
         Command::Check(args) => commands::check::run(&args),
         Command::Where(args) => block_on(commands::locate::run(&args)),
         Command::Plan(args) => block_on(commands::plan::run(&args)),
+        Command::Apply(args) => block_on(commands::apply::run(&args, log)),
         Command::Reshard(args) => block_on(commands::reshard::run(&args, log)),
         Command::Secret(args) => block_on(commands::secret::run(&args)),
         Command::User(args) => block_on(commands::user::run(&args, log)),

@@ -602,6 +602,16 @@ bugs! {
     SentWriteFailsEarly,
     /// All items of a batch run in the database of the first.
     BatchKeepsDatabase,
+    /// A link from another machine needs no secret.
+    RemoteLinkTrusted,
+    /// A client on another machine logs in as a `nopass` user.
+    NopassAdmitsStrangers,
+    /// Links on loopback begin to need the secret although a connected process lacks it.
+    SecretRequiredEarly,
+    /// An edit ends the need for the secret although a user still has a password.
+    EditReopensLinks,
+    /// A stale copy of the file may undo accepted changes.
+    StaleCopyUndoes,
 }
 
 /// Whether this bug is active. Always `false` in a release build.

@@ -59,6 +59,10 @@ impl Replacement {
             && Self::prepare(path, known, known).is_err()
     }
 
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// Replaces the text. The change is durable on return.
     pub fn finish(self) -> Result<(), ConfigError> {
         unchanged(&self.path, &self.known)?;

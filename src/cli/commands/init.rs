@@ -11,12 +11,14 @@ use anyhow::{Context, anyhow, bail};
 use serde::Serialize;
 use tokio::time::timeout;
 
+use super::closing;
 use crate::cli::args::InitArgs;
 use crate::cli::process::logging::Log;
 use crate::cli::status::gather::{ClusterQuery, gather};
 use crate::cli::status::membership::MemberInTransit;
 use crate::cli::status::report::StatusReport;
 use crate::cluster::client::operator::{Operator, OperatorError, Target};
+use crate::cluster::reload::baseline::Baseline;
 use crate::cluster::reload::config_file;
 use crate::net::{Clock, Entropy};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, Welcome};
@@ -46,6 +48,10 @@ struct Created {
 pub async fn run(args: &InitArgs, log: &Log) -> anyhow::Result<()> {
     let (operator, config, existing) = &await_nodes(args, log).await?;
     let cluster = complete(operator, config, *existing, Duration::ZERO, log).await?;
+    if existing.is_none() {
+        Baseline::of(&args.files.config).record(cluster, config);
+        closing::confirm(operator, None, config, log).await;
+    }
     let (version, nodes, shards, existed) =
         (config.version, config.nodes.len(), config.shard_count(), existing.is_some());
     let text = if existed {
@@ -107,13 +113,13 @@ async fn complete(
     let entropy = Entropy::system();
     let mut catalog = Catalog::found(ClusterId(entropy.next_u128()), entropy.next(), config, incarnations);
     // Start at the newest feature level: while it was still waiting to be raised, proxies would reject the first clients.
-    match crate::cli::status::upgrade::lagging(&gather(operator, config).await, Level::NEWEST)
-        .filter(|_| catalog.level < Level::NEWEST)
-    {
+    let gathered = gather(operator, config).await;
+    match crate::cli::status::upgrade::lagging(&gathered, Level::NEWEST).filter(|_| catalog.level < Level::NEWEST) {
         None => catalog.level = Level::NEWEST,
         Some(reason) => log.say(&format!("the cluster stays at level {}: {reason}", catalog.level)),
     }
     catalog.has_standalone_databases = catalog.level >= STANDALONE_DATABASES_FROM;
+    closing::prepare(operator, &gathered, catalog.level, config).await;
     create(operator, config, &catalog).await?;
     await_leaders(operator, config, catalog.cluster, true, quiet, log).await?;
     Ok(catalog.cluster)
@@ -124,9 +130,11 @@ pub async fn identify(operator: &Operator, config: &ShardsConfig) -> anyhow::Res
     let targets = Target::of_config(config);
     let mut incarnations = BTreeMap::new();
     for answer in operator.ask_all(&targets, &ControlRequest::Identify).await {
-        let ControlReply::Identity(identity) =
-            answer.context("all nodes must be running before the cluster is created")?
-        else {
+        let need = match answer {
+            Err(OperatorError::Refused { .. }) => "no cluster was created",
+            _ => "all nodes must be running before the cluster is created",
+        };
+        let ControlReply::Identity(identity) = answer.context(need)? else {
             bail!("a node sent an unexpected response");
         };
         if let Some(cluster) = identity.cluster {

@@ -1,15 +1,19 @@
 //! `pontoon plan FILE`: what would happen if that file were accepted now.
 
+use std::path::Path;
+
 use anyhow::bail;
 
 use crate::cli::args::PlanArgs;
 use crate::cli::status::cluster_files::ClusterFiles;
-use crate::cli::status::gather::{catalog_of, gather};
-use crate::cli::status::plan::estimate_plan;
+use crate::cli::status::gather::{Gathered, UNWATCHED, catalog_of, gather};
+use crate::cli::status::plan::{PlanEstimate, estimate_plan};
 use crate::cli::{print, print_json};
+use crate::cluster::client::operator::Operator;
 use crate::cluster::reload::accepted::AcceptedFile;
+use crate::cluster::reload::baseline::Baseline;
 use crate::cluster::reload::config_file;
-use crate::topology::ShardsFile;
+use crate::topology::{ShardsConfig, ShardsFile};
 
 pub async fn run(args: &PlanArgs) -> anyhow::Result<()> {
     let file = match config_file::load_edit(&args.file)? {
@@ -31,10 +35,12 @@ pub async fn run(args: &PlanArgs) -> anyhow::Result<()> {
         Some(path) => gather(&operator, &config_file::load_cluster_edit(path)?).await,
         None => gather(&operator, &file).await,
     };
-    let catalog = catalog_of(&gathered)?;
-    let estimate = estimate_plan(&operator, &gathered, catalog, &file).await;
+    let estimate = estimate_edit(&operator, &gathered, &file, &args.file).await?;
     match (estimate.refusal(), args.output.json) {
         (_, true) => print_json(&estimate)?,
+        (None, false) if estimate.plan.version > estimate.plan.accepted && !gathered.has_read(&file) => {
+            print(&format!("{}{UNWATCHED} `pontoon apply {}`", estimate.text(), args.file.display()))?
+        }
         (None, false) => print(&estimate.text())?,
         (Some(_), false) => {}
     }
@@ -42,4 +48,19 @@ pub async fn run(args: &PlanArgs) -> anyhow::Result<()> {
         Some(reason) => bail!("version {} {}: {reason}", file.version, estimate.verdict()),
         None => Ok(()),
     }
+}
+
+/// The plan for an edit by hand of the copy at `path`.
+pub async fn estimate_edit(
+    operator: &Operator,
+    gathered: &Gathered,
+    file: &ShardsConfig,
+    path: &Path,
+) -> anyhow::Result<PlanEstimate> {
+    let catalog = catalog_of(gathered)?;
+    let mut estimate = estimate_plan(operator, gathered, catalog, file).await;
+    if let Some(reason) = Baseline::of(path).refusal(catalog, file) {
+        estimate.refuse(reason);
+    }
+    Ok(estimate)
 }

@@ -53,7 +53,11 @@ pub async fn run(args: &SecretArgs) -> Result<()> {
                 .with_context(|| format!("{} cannot be written", path.display()))?;
             let is_demanded =
                 config_file::load(&args.files.config).is_ok_and(|it| it.access.links == LinkPolicy::Secret);
-            Some(if is_demanded { "" } else { ", then set `links = \"secret\"` under [access]" })
+            Some(if is_demanded {
+                ""
+            } else {
+                ". To require it on loopback too, then set `links = \"secret\"` under [access]"
+            })
         }
         None => None,
         Some(step) => Some(take(step, args, &path).await?),

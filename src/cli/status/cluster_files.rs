@@ -9,7 +9,7 @@ use super::gather::{Gathered, gather};
 use crate::cluster::client::operator::Operator;
 use crate::cluster::reload::config_file;
 use crate::cluster::security::KeyFiles;
-use crate::net::tls::SECRET_PREFIX;
+use crate::net::tls::{SECRET_PREFIX, SecretFile};
 use crate::storage::small_file::{FileRead, read_small};
 use crate::topology::{ShardsConfig, ShardsFile};
 
@@ -54,9 +54,15 @@ impl ClusterFiles {
         }
     }
 
+    pub fn secret_file(&self) -> Result<SecretFile> {
+        Ok(SecretFile { path: self.secret_path()?, is_named: self.names_secret() })
+    }
+
     /// Builds a client for the nodes. With a secret, it enforces the file's `[access]` policy on them. Without one, the nodes decide.
     pub fn operator(&self, name: &str) -> Result<Operator> {
         let (operator, path) = (Operator::new(name), self.secret_path()?);
+        let secret_file = self.secret_file()?;
+        operator.keyring.update(|credentials| credentials.secret_file = Some(secret_file));
         let found = read_small(&path);
         match KeyFiles::secrets(&path, &found) {
             Ok(keys) => {

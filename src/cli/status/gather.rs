@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::plan::SlotUsages;
 use crate::cluster::client::census::{Census, Confirmation, UNCONFIRMED};
 use crate::cluster::client::operator::{Operator, OperatorConnection, OperatorError, Target, awaiting_election};
-use crate::cluster::reload::proposal::REPLACED_NODES;
+use crate::cluster::reload::proposal::{REPLACED_NODES, checksum};
 use crate::cluster::scheduler::suspects::Suspects;
 use crate::cluster::security::TlsSurvey;
 use crate::net::{Clock, concurrently};
@@ -37,6 +37,8 @@ pub struct NodeAnswer {
 pub const DEV_FILE_MARK: &str = "# Written by `pontoon dev`";
 /// The cure if the nodes have no cluster.
 pub const CREATE_CLUSTER: &str = "`pontoon init` creates an empty one, and `pontoon restore` creates it from a backup";
+/// Precedes the `pontoon apply` command for an edit that no process has read.
+pub const UNWATCHED: &str = "no node or proxy has read this edit. If none watches this copy, submit it with";
 /// The cure if no node of a dev cluster answers.
 pub const START_DEV: &str = "start `pontoon dev` again, in the same directory and with the same --data";
 
@@ -169,7 +171,17 @@ impl Gathered {
         let answers =
             self.answers.iter().map(|answer| (&answer.target.node, answer.report.as_ref().map_err(String::as_str)));
         let survey = TlsSurvey::of(access.unwrap_or_default(), answers);
-        if access.is_some() { survey } else { survey.without_policies() }
+        match &self.catalog {
+            Some(catalog) => survey.under(catalog),
+            None => survey.without_policies(),
+        }
+    }
+
+    /// Whether a node or a proxy has read a file with this text, and so submits it.
+    pub fn has_read(&self, file: &ShardsConfig) -> bool {
+        let wanted = Some(checksum(file));
+        self.reports()
+            .any(|node| node.file_checksum == wanted || node.proxies.iter().any(|it| it.file_checksum == wanted))
     }
 
     /// The error of the first node that did not respond.

@@ -3,6 +3,7 @@
 use super::gather::Gathered;
 use crate::cluster::scheduler::caught_up::is_caught_up;
 use crate::cluster::scheduler::suspects::Suspects;
+use crate::cluster::security::lockouts;
 use crate::cluster::upgrade::{hindrances, outgrown_limits};
 use crate::protocol::internal::frame::Role;
 use crate::protocol::prose::date;
@@ -143,11 +144,12 @@ pub fn next_step(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
             Some(Needed { reason, is_permanent: true }) => format!("{replace}; {reason}"),
         });
     }
-    let outgrown = outgrown_limits(newest, catalog.memory.config, gathered.reports());
+    let mut obstacles = lockouts(catalog, newest, gathered.reports());
+    obstacles.extend(outgrown_limits(newest, catalog.memory.config, gathered.reports()));
     Some(match (lagging(gathered, newest), lagging_backups(gathered)) {
         (Some(proxies), _) => format!("start the proxies with release {own}: {proxies}"),
         (None, Some(backups)) => format!("restart `pontoon backup` with release {own}: {backups}"),
-        (None, None) if !outgrown.is_empty() => format!("`pontoon upgrade --finish`, but {}", outgrown.join("; ")),
+        (None, None) if !obstacles.is_empty() => format!("`pontoon upgrade --finish`, but {}", obstacles.join("; ")),
         (None, None) => {
             "`pontoon upgrade --finish`; until then each process can roll back to the previous release".to_owned()
         }

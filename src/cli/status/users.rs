@@ -6,8 +6,8 @@ use serde::Serialize;
 
 use super::gather::Gathered;
 use super::report::proxies;
-use crate::protocol::prose::{joined, table};
-use crate::protocol::reports::users::{LastSeen, UserUsage, UsersReport};
+use crate::protocol::prose::table;
+use crate::protocol::reports::users::{LastSeen, UserUsage, UsersReport, listed};
 use crate::topology::Catalog;
 use crate::topology::config::{UserConfig, UserList};
 use crate::topology::password::masked;
@@ -210,12 +210,4 @@ fn closed(old: &UserConfig, new: &UserConfig, usage: UserUsage) -> u64 {
 fn limits(connections: Option<u64>, requests_per_second: Option<u64>) -> String {
     let limits = [(connections, "connections"), (requests_per_second, "requests a second")];
     limits.into_iter().filter_map(|(limit, what)| Some(format!("; at most {} {what}", limit?))).collect()
-}
-
-/// Addresses and when they were seen, on one line.
-pub fn listed(seen: &LastSeen) -> String {
-    joined(seen.iter().map(|(address, minutes)| match minutes {
-        0 => format!("{address} (just now)"),
-        _ => format!("{address} ({minutes} min ago)"),
-    }))
 }

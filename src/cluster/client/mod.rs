@@ -8,4 +8,4 @@ pub mod export;
 pub mod feasibility;
 pub mod operator;
 
-pub use dial::dial;
+pub use dial::{dial, secure};

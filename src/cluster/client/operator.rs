@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::dial;
+use super::{dial, secure};
 use crate::net::tls::{Keyring, LinkKey, Stream};
 use crate::net::{Clock, Resolver, concurrently, connect};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, Hello, Hindrance, PeerRole, Welcome};
@@ -236,7 +236,7 @@ impl Operator {
             Ok(Err(error)) => return Err(target.unreachable(os_reason(&error))),
             Err(_) => return Err(target.unreachable("no connection within 1 s")),
         };
-        let stream = match timeout(ANSWER_TIMEOUT, Stream::connect(stream, key)).await {
+        let stream = match timeout(ANSWER_TIMEOUT, secure(stream, key, &self.keyring.load())).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) if error.kind() == ErrorKind::Other => return Err(target.refused(error)),
             Ok(Err(error)) => return Err(target.unreachable(os_reason(&error))),

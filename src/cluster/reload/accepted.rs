@@ -45,6 +45,10 @@ impl AcceptedFile {
         Self(path)
     }
 
+    pub fn directory(&self) -> &Path {
+        self.0.parent().unwrap_or(&self.0)
+    }
+
     /// Loads the configuration to apply: the operator's file, or else the saved copy together with the reason for rejecting that file.
     pub fn load(&self, config: &Path) -> Result<(ShardsFile, Option<String>), ConfigError> {
         self.judge(load_known(config))

@@ -5,6 +5,8 @@ use std::io::Write;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
+use tempfile::NamedTempFile;
+
 use super::watcher::REST;
 use crate::protocol::access::check_names;
 use crate::storage::small_file::{FileRead, read_small, read_small_blocking};
@@ -66,7 +68,7 @@ pub fn hide(path: &Path) -> std::io::Result<bool> {
 
 /// Warns if a file with password hashes is world-readable.
 pub fn warn_if_exposed(file: &ShardsFile, path: &Path) {
-    if file.users().iter().any(|user| !user.rules.passwords.is_empty()) && all_may_read(path) == Some(true) {
+    if file.users().has_password() && all_may_read(path) == Some(true) {
         tracing::warn!("{0} contains password hashes and is world-readable: chmod o= {0}", path.display());
     }
 }
@@ -99,13 +101,28 @@ fn judge<T>(path: &Path, found: FileRead, parse: fn(&str, &str) -> Result<T, Con
 /// Creates a new file that only its owner can access; never overwrites. In a setgid directory that is closed to others, like the package's,
 /// the group may read it too, because root creates the file there and Pontoon's user reads it.
 pub fn create(path: &Path, line: &str) -> std::io::Result<()> {
-    let is_of_group = std::fs::metadata(path.with_file_name(".")).is_ok_and(|it| it.mode() & 0o2007 == 0o2000);
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    write_beside(path, line)?.persist_noclobber(path)?;
+    File::open(path.with_file_name("."))?.sync_all()
+}
+
+/// Like [`create`], but atomically replaces an existing file.
+pub fn replace(path: &Path, line: &str) -> std::io::Result<()> {
+    write_beside(path, line)?.persist(path)?;
+    Ok(())
+}
+
+/// The file appears only once it is complete, because other processes may be waiting for it.
+fn write_beside(path: &Path, line: &str) -> std::io::Result<NamedTempFile> {
+    let directory = path.with_file_name(".");
+    let is_of_group = std::fs::metadata(&directory)?.mode() & 0o2007 == 0o2000;
+    let open = |path: &Path| File::options().write(true).create_new(true).mode(0o600).open(path);
+    let mut file = tempfile::Builder::new().make_in(directory, open)?;
     if is_of_group {
-        file.set_permissions(PermissionsExt::from_mode(0o640))?;
+        file.as_file().set_permissions(PermissionsExt::from_mode(0o640))?;
     }
-    let written = file.write_all(format!("{line}\n").as_bytes()).and_then(|()| file.sync_all());
-    written.inspect_err(|_| drop(std::fs::remove_file(path)))
+    file.as_file_mut().write_all(format!("{line}\n").as_bytes())?;
+    file.as_file().sync_all()?;
+    Ok(file)
 }
 
 #[cfg(test)]

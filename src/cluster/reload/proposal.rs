@@ -8,6 +8,9 @@
 //!
 //! A proposal that cannot be applied yet, because a node does not respond or the feature level is too low, is retried until it can.
 //!
+//! An edit of a stale copy that would undo an accepted change is [refused](Baseline). It stays pending, because the same file may be
+//! accepted from a copy that was current.
+//!
 //! Invariants: at most one proposal is in flight; a newer edit replaces an undecided one; each problem is logged once.
 
 use std::path::Path;
@@ -18,6 +21,7 @@ use tokio::sync::watch;
 
 use crate::cluster::client::census::{Confirmation, UNCONFIRMED};
 use crate::cluster::client::operator::{Operator, OperatorError, Target};
+use crate::cluster::reload::baseline::Baseline;
 use crate::cluster::reload::config_file::is_fresh;
 use crate::cluster::reload::watcher::{ConfigWatcher, WatchEvent, log_wait};
 use crate::net::lock;
@@ -70,9 +74,24 @@ struct Troubles {
     of_edit: Option<(u64, FileProblem)>,
     /// Why the process could not start again with its file.
     outdated: Option<String>,
+    checksum: Option<u32>,
+}
+
+/// Identifies a file's text, so that a command can tell whether any process has the same.
+pub fn checksum(file: &ShardsConfig) -> u32 {
+    crc32fast::hash(file.text.as_bytes())
 }
 
 impl FileTrouble {
+    /// The [`checksum`] of the last valid contents.
+    pub fn checksum(&self) -> Option<u32> {
+        lock(&self.0).checksum
+    }
+
+    fn set_contents(&self, file: &ShardsConfig) {
+        lock(&self.0).checksum = Some(checksum(file));
+    }
+
     /// The problem, given the accepted version. A problem with a file that is older than that version no longer matters.
     pub fn problem(&self, accepted: u64) -> Option<FileProblem> {
         let troubles = lock(&self.0);
@@ -179,6 +198,7 @@ pub struct Reload<C> {
     /// Whether those contents were written while the process was running.
     is_edit: bool,
     trouble: FileTrouble,
+    baseline: Baseline,
     /// `None` on a node, whose data directory names its cluster.
     confirmation: Option<Confirmation>,
 }
@@ -186,9 +206,16 @@ pub struct Reload<C> {
 impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
     /// Starts watching. `config` is the file as read at startup, and `name` is a label for the nodes' logs. A file that was modified just
     /// before may be incomplete, so it is proposed only once the watcher has confirmed that it is complete.
-    pub fn start(path: &Path, config: ShardsConfig, name: &str, catalog: C) -> std::io::Result<Self> {
+    pub fn start(
+        path: &Path,
+        config: ShardsConfig,
+        baseline: Baseline,
+        name: &str,
+        catalog: C,
+    ) -> std::io::Result<Self> {
         let may_be_half = is_fresh(path);
         let trouble = FileTrouble::default();
+        trouble.set_contents(&config);
         trouble.set(config.beyond.as_ref().map(|error| (u64::MAX, error.to_string())));
         Ok(Self {
             path: path.display().to_string(),
@@ -201,6 +228,7 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
             last_trouble: None,
             is_edit: false,
             trouble,
+            baseline,
             confirmation: None,
         })
     }
@@ -260,6 +288,7 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
                     }
                     self.file.send_replace(config.clone());
                     self.trouble.set(None);
+                    self.trouble.set_contents(&config);
                     self.pending = Some(config);
                 }
                 Err(error) => self.take(WatchEvent::Rejected(error)),
@@ -286,6 +315,15 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
             if self.last_trouble.as_ref() != Some(&reduction) {
                 log_wait(&self.path, config.version, &reduction);
                 self.last_trouble = Some(reduction);
+            }
+            return false;
+        }
+        if let Some(reason) = self.baseline.refusal(&catalog, config) {
+            if self.last_trouble.as_ref() != Some(&reason) {
+                let outcome = CatalogOutcome::Refused { version: catalog.version, reason: reason.clone() };
+                self.trouble.set_problem(trouble_of(config.version, &outcome, self.is_edit));
+                self.tell(config.version, &outcome);
+                self.last_trouble = Some(reason);
             }
             return false;
         }
@@ -329,6 +367,13 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
                 }
             }
         };
+        match outcome {
+            CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. } => {
+                self.baseline.record(catalog.cluster, config)
+            }
+            CatalogOutcome::Stale { .. } => self.baseline.record_if_first(&catalog, config),
+            _ => {}
+        }
         self.trouble.set_problem(trouble_of(config.version, &outcome, self.is_edit));
         self.tell(config.version, &outcome);
         self.pending = None;
@@ -414,7 +459,8 @@ mod tests {
     async fn an_old_copy_that_could_not_be_read_for_a_while_is_no_edit() {
         let catalog = Arc::new(Catalog::found(ClusterId(1), 2, &file(4), &BTreeMap::new()));
         let known = move || Some(catalog.clone());
-        let mut reload = Reload::start(Path::new("/nowhere/shards.toml"), file(3), "n1", known).unwrap();
+        let path = Path::new("/nowhere/shards.toml");
+        let mut reload = Reload::start(path, file(3), Baseline::of(path), "n1", known).unwrap();
         assert!(reload.advance().await);
         reload.take(WatchEvent::Rejected(ConfigError::unreadable("f", "too many open files")));
         assert!(reload.trouble.reason(4).is_some());

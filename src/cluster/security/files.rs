@@ -9,9 +9,10 @@ use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::cluster::reload::config_file::all_may_read;
 use crate::cluster::reload::watcher::QUIET;
 use crate::net::Clock;
-use crate::net::tls::{CERTIFICATE_FILES, Certificate, Keyring, LinkKey, read_secrets};
+use crate::net::tls::{CERTIFICATE_FILES, Certificate, Keyring, LinkKey, SecretFile, read_secrets};
 use crate::storage::small_file::{FileRead, read_small};
 use crate::storage::text_file::decode;
 use crate::topology::config::{AccessConfig, ClientPolicy};
@@ -23,7 +24,7 @@ const COMPLAINT_LOOKS: u64 = 120;
 #[derive(Clone, Debug)]
 pub struct KeyFiles {
     /// The secrets file, which need not exist yet. `None` for a proxy in front of Redis servers.
-    pub secret: Option<PathBuf>,
+    pub secret: Option<SecretFile>,
     /// The directory of the certificate.
     pub certificate: Option<PathBuf>,
 }
@@ -32,6 +33,7 @@ pub struct KeyFiles {
 #[derive(PartialEq)]
 struct Contents {
     secret: Option<FileRead>,
+    is_secret_public: bool,
     certificate: Option<[FileRead; 3]>,
 }
 
@@ -46,6 +48,7 @@ impl KeyFiles {
         let certificate = certificate.map(|(dir, found)| certificate_of(dir, found, clock.wall().get() / 1000));
         let certificate = certificate.transpose().map_err(std::io::Error::other)?;
         keyring.update(|credentials| (credentials.access, credentials.certificate) = (access, certificate));
+        keyring.update(|credentials| credentials.secret_file.clone_from(&self.secret));
         self.take_secrets(&contents, &keyring);
         if self.secret.is_some() || self.certificate.is_some() {
             let keyring = keyring.clone();
@@ -68,7 +71,12 @@ impl KeyFiles {
     fn look(&self) -> Contents {
         let certificate =
             self.certificate.as_ref().map(|dir| CERTIFICATE_FILES.map(|name| read_small(&dir.join(name))));
-        Contents { secret: self.secret.as_deref().map(read_small), certificate }
+        let path = self.secret.as_ref().map(|file| &*file.path);
+        Contents {
+            secret: path.map(read_small),
+            is_secret_public: path.and_then(all_may_read) == Some(true),
+            certificate,
+        }
     }
 
     fn follow(&self, mut known: Contents, keyring: &Keyring, clock: &Clock) {
@@ -85,7 +93,7 @@ impl KeyFiles {
             }
             std::thread::sleep(POLL);
             if let Some(found) = self.change(&known) {
-                if found.secret != known.secret {
+                if found.secret != known.secret || found.is_secret_public != known.is_secret_public {
                     self.take_secrets(&found, keyring);
                 }
                 if found.certificate != known.certificate {
@@ -108,7 +116,8 @@ impl KeyFiles {
     }
 
     fn take_secrets(&self, contents: &Contents, keyring: &Keyring) {
-        let (Some(path), Some(found)) = (&self.secret, &contents.secret) else { return };
+        let (Some(SecretFile { path, .. }), Some(found)) = (&self.secret, &contents.secret) else { return };
+        keyring.update(|credentials| credentials.is_secret_public = contents.is_secret_public);
         match Self::secrets(path, found) {
             Ok(keys) => {
                 keyring.update(|credentials| (credentials.keys, credentials.secret_trouble) = (keys, None));

@@ -6,12 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
+use crate::planted::{self, Bug};
 use crate::protocol::internal::control::NodeReport;
 use crate::protocol::prose::named;
 use crate::protocol::reports::tls::{LinkReport, TlsReport};
-use crate::protocol::reports::users::LastSeen;
-use crate::topology::NodeName;
+use crate::protocol::reports::users::{LastSeen, merged};
 use crate::topology::config::{AccessConfig, ClientPolicy, LinkPolicy};
+use crate::topology::gates::CLOSED_BY_DEFAULT_FROM;
+use crate::topology::{Catalog, NodeName};
 
 /// The TLS and link security state of all reachable processes.
 #[derive(Debug, Default, Serialize)]
@@ -21,7 +23,9 @@ pub struct TlsSurvey {
     /// Whether the policy is unknown, because no catalog states it.
     #[serde(skip)]
     lacks_policies: bool,
-    /// Links from proxies and nodes to the nodes that answered.
+    #[serde(skip)]
+    default_rule: DefaultRule,
+    /// Links from other processes to the nodes that answered.
     links: u64,
     /// How many of those links are authenticated with a secret.
     links_secured: u64,
@@ -30,6 +34,18 @@ pub struct TlsSurvey {
     /// The nodes that did not answer, each with the reason.
     #[serde(skip)]
     silent: Vec<String>,
+}
+
+/// Which links need the secret, unless the file demands it of all or the node has `--open`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum DefaultRule {
+    /// None, because the feature level is too low.
+    None,
+    #[default]
+    Remote,
+    /// The remote ones, and the others once every process has the secret.
+    SoonAll,
+    All,
 }
 
 #[derive(Debug, Serialize)]
@@ -83,6 +99,40 @@ impl TlsSurvey {
         Self { lacks_policies: true, ..self }
     }
 
+    /// Adds what the catalog requires besides `[access]`.
+    #[must_use]
+    pub fn under(self, catalog: &Catalog) -> Self {
+        let default_rule = match catalog {
+            _ if catalog.level < CLOSED_BY_DEFAULT_FROM => DefaultRule::None,
+            _ if catalog.guards_loopback => DefaultRule::All,
+            _ if catalog.awaits_secret() => DefaultRule::SoonAll,
+            _ => DefaultRule::Remote,
+        };
+        Self { default_rule, ..self }
+    }
+
+    /// Which connected process would be locked out if all links needed the secret.
+    pub fn lacks_secret(&self) -> Option<String> {
+        if planted::is(Bug::SecretRequiredEarly) {
+            return None;
+        }
+        let used: BTreeSet<_> = self.processes.iter().filter_map(|one| one.report.secrets.first()).collect();
+        let without = self.those(|report| report.secrets.is_empty()).map(|who| format!("there is no secret on {who}"));
+        without.or_else(|| used.into_iter().find_map(|secret| self.missing(secret))).or_else(|| self.plain_links())
+    }
+
+    /// A warning if a user has a password, and any process on a node's machine can still bypass it.
+    pub fn loopback_warning(&self) -> Option<String> {
+        let has_closed_node = self.processes.iter().any(|one| !one.is_proxy && !one.report.is_open);
+        let reason = self.lacks_secret().unwrap_or_else(|| "they are about to".to_owned());
+        (self.default_rule == DefaultRule::SoonAll && has_closed_node).then(|| {
+            format!(
+                "open: links on a node's own machine bypass the passwords, and need the secret only once every process has \
+                 shards.secret beside its file ({reason})"
+            )
+        })
+    }
+
     /// Why the cluster cannot enforce this policy yet. A policy that is no stricter than the current one is never blocked.
     pub fn hindrances(&self, wanted: AccessConfig) -> Vec<String> {
         let mut found = Vec::new();
@@ -102,8 +152,12 @@ impl TlsSurvey {
 
     /// Why a secret cannot be used yet.
     pub fn not_accepted(&self, secret: &str) -> Option<String> {
+        self.missing(secret).or_else(|| self.silence())
+    }
+
+    fn missing(&self, secret: &str) -> Option<String> {
         let lacking = self.those(|report| !report.secrets.iter().any(|known| known == secret));
-        lacking.map(|who| format!("secret {secret} is missing on {who}")).or_else(|| self.silence())
+        lacking.map(|who| format!("secret {secret} is missing on {who}"))
     }
 
     /// Why a secret cannot be the only one yet.
@@ -118,16 +172,18 @@ impl TlsSurvey {
 
     /// The clients that connected to any proxy without TLS in the last hour.
     pub fn without_tls(&self) -> LastSeen {
-        let mut seen = LastSeen::new();
-        for (address, minutes) in self.processes.iter().flat_map(|one| &one.report.without_tls) {
-            seen.entry(*address).and_modify(|least| *least = *minutes.min(least)).or_insert(*minutes);
-        }
-        seen
+        merged(self.processes.iter().map(|one| &one.report.without_tls))
     }
 
     /// The summary lines for `status`.
     pub fn lines(&self, now_unix_seconds: u64) -> Vec<String> {
         let mut lines = self.link_lines();
+        lines.extend(self.loopback_warning());
+        lines.extend(self.those(|report| report.is_open).map(|who| format!("started with --open: {who}")));
+        let public = self.those(|report| report.is_secret_public);
+        lines.extend(
+            public.map(|who| format!("warning: the secret file of {who} is world-readable: run `chmod o=` on it")),
+        );
         let certificates =
             self.processes.iter().filter_map(|one| Some((&one.process, one.report.certificate.as_ref()?)));
         if let Some((_, first)) = certificates.clone().min_by_key(|(_, certificate)| certificate.expires_unix_seconds) {
@@ -154,14 +210,22 @@ impl TlsSurvey {
 
     fn link_lines(&self) -> Vec<String> {
         let kinds: BTreeSet<&Vec<String>> = self.processes.iter().map(|one| &one.report.secrets).collect();
+        let has_open_node = self.processes.iter().any(|one| !one.is_proxy && one.report.is_open);
+        let rule = if has_open_node { DefaultRule::None } else { self.default_rule };
         if kinds.iter().all(|secrets| secrets.is_empty()) {
-            let notice = "open: nodes do not authenticate proxies; `pontoon secret` is the first step to change that";
+            let notice = match rule {
+                DefaultRule::None => {
+                    "open: nodes do not authenticate proxies; `pontoon secret` is the first step to change that"
+                }
+                _ => "links: only within one machine, because there is no secret; `pontoon secret` creates one",
+            };
             return kinds.first().map(|_| notice.to_owned()).into_iter().collect();
         }
-        let policy = match self.access.links {
+        let policy = match (self.access.links, rule) {
             _ if self.lacks_policies => "",
-            LinkPolicy::Any => "; plain links are still allowed",
-            LinkPolicy::Secret => "; plain links are refused",
+            (LinkPolicy::Secret, _) | (_, DefaultRule::All) => "; plain links are refused",
+            (_, DefaultRule::None) => "; plain links are still allowed",
+            (_, DefaultRule::Remote | DefaultRule::SoonAll) => "; plain links are still allowed on loopback",
         };
         let mut lines = vec![format!("links: {} of {} secured{policy}", self.links_secured, self.links)];
         lines.extend(self.plain_links());

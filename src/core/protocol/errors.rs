@@ -140,7 +140,11 @@ pub const AUTH_WITHOUT_PASSWORD: &str = "ERR AUTH <password> called without any 
     user. Are you sure your configuration is correct?";
 /// A request of a client that has to log in first.
 pub const NO_AUTH: &str = "NOAUTH Authentication required.";
-/// HELLO without AUTH, of such a client.
+/// A request of a client on another machine that has neither a password nor a certificate.
+pub const DENIED: &str = "DENIED a client on another machine needs a password: log in as a user from `pontoon user add \
+    NAME`, or give a `nopass` user a password with `pontoon user set NAME`. If only trusted machines can reach this port, \
+    you can restart the process with --open instead";
+/// HELLO without AUTH, of a client that has to log in first.
 pub const HELLO_NO_AUTH: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
     HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version \
     at the same time";

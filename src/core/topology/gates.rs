@@ -267,6 +267,10 @@ gates! {
         /// A word of a query also scores as its exact spelling, which has its own entry in the statistics.
         EXACT_WORD_SCORES_FROM,
     }
+    9 => {
+        /// Other machines need the secret or a password, and the catalog records that links on loopback need the secret too.
+        CLOSED_BY_DEFAULT_FROM,
+    }
 }
 
 #[cfg(test)]

@@ -5,10 +5,14 @@
 //!
 //! A node starts with the policy in its stored catalog. A proxy has none, so at its first catalog it disconnects the
 //! clients that the catalog would not have admitted.
+//!
+//! A link needs the secret if the file demands it. Unless the process has `--open`, it also needs it if it comes from another machine, or
+//! if the catalog [guards loopback](Catalog::guards_loopback).
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -16,8 +20,11 @@ use rustls::ServerConfig;
 use tokio::sync::watch;
 
 use super::{Certificate, Fingerprint, LinkKey, NO_CERTIFICATE, TlsClient};
+use crate::net::Origin;
+use crate::planted::{self, Bug};
 use crate::protocol::reports::tls::TlsReport;
 use crate::topology::config::{AccessConfig, LinkPolicy, ServerTls};
+use crate::topology::gates::CLOSED_BY_DEFAULT_FROM;
 use crate::topology::{Catalog, Level};
 
 /// The maximum number of distinct warnings between two calls of [`Keyring::forget_complaints`], so that peers cannot flood the log.
@@ -37,23 +44,75 @@ pub struct TlsCredentials {
     pub access: AccessConfig,
     /// The loaded TLS settings for Redis servers.
     pub servers: BTreeMap<ServerTls, Arc<TlsClient>>,
-    /// The accepted file version that the policy comes from, and the cluster's feature level.
-    accepted: Option<(u64, Level)>,
+    /// `None` if the process makes no links.
+    pub secret_file: Option<SecretFile>,
+    /// Whether that file is world-readable.
+    pub is_secret_public: bool,
+    /// Whether the process has `--open`.
+    pub is_open: bool,
+    /// For a node without a catalog: the feature level of the cluster that the other nodes of its file belong to.
+    pub neighbours_level: Option<Level>,
+    accepted: Option<PolicySource>,
+}
+
+/// Where a process looks for its secret.
+#[derive(Clone, Debug)]
+pub struct SecretFile {
+    pub path: PathBuf,
+    /// Whether the operator has chosen the path. Such a file is never created implicitly, because it may just not be mounted yet.
+    pub is_named: bool,
+}
+
+/// The catalog that a policy comes from. A later one compares greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct PolicySource {
+    version: u64,
+    level: Level,
+    guards_loopback: bool,
 }
 
 impl TlsCredentials {
     /// The key for outgoing links. The first release does not answer a TLS `ClientHello`, so there is no key while a peer may run it.
     pub fn link_key(&self) -> Option<&LinkKey> {
-        let may_be_older = self.accepted.is_some_and(|(_, level)| level.is_first()) && self.admits_link(None);
+        let may_be_older = self.accepted.is_some_and(|it| it.level.is_first()) && !self.demands_secret();
         self.keys.first().filter(|_| !may_be_older)
     }
 
-    /// Whether a link is allowed that authenticated with this key, or is plaintext if `proven` is `None`.
-    pub fn admits_link(&self, proven: Option<Fingerprint>) -> bool {
-        match proven {
-            Some(proven) => self.keys.iter().any(|key| key.fingerprint == proven),
-            None => self.access.links == LinkPolicy::Any,
-        }
+    /// Whether the file says `links = "secret"`.
+    pub fn demands_secret(&self) -> bool {
+        self.access.links == LinkPolicy::Secret
+    }
+
+    /// Whether a plaintext link is accepted from there. A node without a catalog is closed, or anyone could bootstrap a cluster on it.
+    pub fn admits_plain(&self, origin: Origin) -> bool {
+        let level = self.accepted.map(|it| it.level).or(self.neighbours_level);
+        let needs_secret = match origin {
+            Origin::Local => self.accepted.is_some_and(|it| it.guards_loopback),
+            Origin::Remote if planted::is(Bug::RemoteLinkTrusted) => false,
+            Origin::Remote => level.is_none_or(|level| level >= CLOSED_BY_DEFAULT_FROM),
+        };
+        !self.demands_secret() && (self.is_open || !needs_secret)
+    }
+
+    /// Whether a plaintext link may be opened to there. A process without a secret or a catalog lets the node decide. Any other would
+    /// only reach an impostor this way.
+    pub fn may_open_plain(&self, origin: Origin) -> bool {
+        let lets_node_decide = self.keys.is_empty() || self.accepted.is_none();
+        self.admits_plain(origin) || lets_node_decide && !self.demands_secret()
+    }
+
+    pub fn accepts_key(&self, proven: Fingerprint) -> bool {
+        self.keys.iter().any(|key| key.fingerprint == proven)
+    }
+
+    /// Whether an inbound link is allowed that authenticated with this key, or is plaintext if `proven` is `None`.
+    pub fn admits_link(&self, proven: Option<Fingerprint>, origin: Origin) -> bool {
+        proven.map_or_else(|| self.admits_plain(origin), |proven| self.accepts_key(proven))
+    }
+
+    /// The same for a link that this process has opened. Unless the file forbids a plaintext one, it stays until it can be renewed.
+    pub fn keeps_own_link(&self, proven: Option<Fingerprint>) -> bool {
+        proven.map_or_else(|| !self.demands_secret(), |proven| self.accepts_key(proven))
     }
 
     /// The key with which such a link should be reopened, if it does not use the current one.
@@ -72,6 +131,8 @@ impl TlsCredentials {
     pub fn report(&self) -> TlsReport {
         TlsReport {
             secrets: self.keys.iter().map(|key| key.fingerprint.to_string()).collect(),
+            is_secret_public: self.is_secret_public,
+            is_open: self.is_open,
             certificate: self.certificate.as_ref().map(|certificate| certificate.report.clone()),
             troubles: self.secret_trouble.iter().chain(&self.certificate_trouble).cloned().collect(),
             ..TlsReport::default()
@@ -125,16 +186,19 @@ impl Keyring {
 
     /// Adopts a catalog's access policy.
     pub fn follow(&self, catalog: &Catalog) {
-        self.demand(catalog.access, catalog.version, catalog.level);
+        self.follow_with(catalog, catalog.access);
     }
 
-    /// Adopts the access policy of a file version, unless a newer one is known.
-    pub fn demand(&self, access: AccessConfig, version: u64, level: Level) {
+    /// Like `follow`, with `access` in place of the catalog's `[access]`. Does nothing if a newer catalog is known.
+    pub fn follow_with(&self, catalog: &Catalog, access: AccessConfig) {
+        let Catalog { version, level, guards_loopback, .. } = *catalog;
+        let source = Some(PolicySource { version, level, guards_loopback });
         self.0.credentials.send_if_modified(|credentials| {
-            let is_newer = credentials.accepted < Some((version, level));
+            let is_newer = credentials.accepted < source;
             if is_newer {
                 let credentials = Arc::make_mut(credentials);
-                (credentials.access, credentials.accepted) = (access, Some((version, level)));
+                credentials.access = access;
+                credentials.accepted = source;
             }
             is_newer
         });

@@ -28,7 +28,7 @@ use rustls::crypto::CryptoProvider;
 
 pub use certificate::{CERTIFICATE_FILES, Certificate, CertificateError};
 pub use client::{TlsClient, client_config};
-pub use keyring::{Keyring, TlsCounts, TlsCredentials};
+pub use keyring::{Keyring, SecretFile, TlsCounts, TlsCredentials};
 pub use mutual::client_verifier;
 pub use secret::{Fingerprint, LinkKey, SECRET_PREFIX, SecretError, new_secret, read_secrets, secret_lines};
 pub use session::{FIRST_READ_BYTES, TlsSession};
@@ -42,6 +42,8 @@ pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 pub const REFUSAL: [u8; 7] = [21, 3, 3, 0, 2, 2, 40];
 /// The reason why such a process refuses a client.
 pub const NO_CERTIFICATE: &str = "this process has no certificate: start it with --tls DIR";
+/// The reason why a process does not fall back to a plaintext link.
+pub const NO_FALLBACK: &str = "it did not prove that it has the cluster's secret";
 
 /// The cryptography provider.
 #[allow(

@@ -100,6 +100,12 @@ impl TlsSession {
         super::certificate::common_name(self.connection.peer_certificates()?.first()?)
     }
 
+    /// Whether the client has presented a certificate, which the handshake has then verified.
+    pub fn has_peer_certificate(&self) -> bool {
+        assert!(!self.connection.is_handshaking(), "a certificate is unproven until the handshake ends");
+        self.connection.peer_certificates().is_some_and(|chain| !chain.is_empty())
+    }
+
     /// Advances the handshake as far as the socket allows. `Ok` means that it is complete and fully sent.
     ///
     /// # Errors

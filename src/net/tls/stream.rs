@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 
 use super::session::{count_handshake, explained};
 use super::{Fingerprint, LinkKey, REFUSAL, TlsCredentials, TlsSession};
-use crate::net::lock;
+use crate::net::{Origin, lock};
 
 /// The maximum number of decrypted bytes that one read appends to a buffer.
 const APPENDED_BYTES_MAX: usize = 64 * 1024;
@@ -68,6 +68,14 @@ impl Stream {
 
     pub fn peer_common_name(&self) -> Option<String> {
         lock(self.tls.as_ref()?).peer_common_name()
+    }
+
+    pub fn has_peer_certificate(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| lock(tls).has_peer_certificate())
+    }
+
+    pub fn origin(&self) -> Origin {
+        Origin::of_peer(self.socket.peer_addr())
     }
 
     /// Replaces the socket by the result of `change`, which must be the same connection.

@@ -91,10 +91,11 @@ impl ReplicaStore {
     }
 
     pub fn commit(&self, commit: &Commit) -> Result<(), StorageError> {
-        let mut changes = commit.changes(part_bytes(commit.large_bytes())).map(|change| match change {
-            Ok((key, value)) => Ok((Bytes::from(key), value.map(Bytes::from))),
-            Err(error) => Err(self.unreadable(&error)),
-        });
+        let mut changes =
+            commit.changes(part_bytes(commit.large_bytes(), self.store.overhead_bytes())).map(|change| match change {
+                Ok((key, value)) => Ok((Bytes::from(key), value.map(Bytes::from))),
+                Err(error) => Err(self.unreadable(&error)),
+            });
         // An I/O error here is a failed write, which a transfer would not repair.
         self.store.commit(&mut changes).inspect_err(|error| {
             if !matches!(error, StorageError::Io { .. }) {

@@ -17,7 +17,8 @@ use crate::protocol::resp::request::Args;
 use crate::proxy::process::{
     AccessControl, ClientId, ClientRef, Credential, Env, FailedLogins, Incident, Users, UsersSource, tell_incident,
 };
-use crate::topology::config::UserList;
+use crate::topology::Level;
+use crate::topology::config::{DEFAULT_USER, UserList};
 
 /// How often the addresses of clients that are still connected without a login are recorded.
 const VISITOR_SCAN: Duration = Duration::from_secs(30);
@@ -49,8 +50,15 @@ impl Guard {
     #[inline]
     pub fn lacks_login(&self, session: &Session) -> bool {
         session.seat().is_none()
-            && (self.users.needs_login || session.role() == PortRole::Sentinel)
+            && (self.users.needs_login_of(session.is_stranger()) || session.role() == PortRole::Sentinel)
             && !session.awaits_certificate_login()
+    }
+
+    /// Whether a client lacks a login only because it is on another machine, and so is told `DENIED`.
+    pub fn is_denied(&self, session: &Session) -> bool {
+        self.lacks_login(session)
+            && self.users.denies_anonymous(session.is_stranger())
+            && session.role() != PortRole::Sentinel
     }
 
     /// Whether any client is throttled, and so waits for a tick.
@@ -112,12 +120,11 @@ impl Guard {
             clients.wake_all((*turn <= now).then_some(*client));
             now < *turn
         });
-        if now >= self.next_visitor_scan && !self.users.needs_login {
+        if now >= self.next_visitor_scan {
             self.next_visitor_scan = now + VISITOR_SCAN;
-            let clients = clients.connected().map(|(_, client)| client);
-            let unnamed =
-                clients.filter(|client| client.session.seat().is_some_and(|seat| seat.credential == Credential::None));
-            access.without_login.note(unnamed.filter_map(Client::ip), now);
+            if self.users.iter().any(|user| user.config.rules.admits(None)) {
+                note_visitors(|| clients.connected().map(|(_, client)| client), access, now);
+            }
         }
     }
 
@@ -125,20 +132,47 @@ impl Guard {
     pub(crate) fn adopt<B: BackendState>(
         &mut self,
         version: u64,
+        level: Level,
         access: &AccessControl,
         read: impl FnOnce() -> Option<UserList>,
         clients: &mut ClientTable<B>,
     ) -> bool {
-        let is_new = version > self.users.version;
+        let is_new = self.users.precede(version, access.denies_strangers_at(level));
         if is_new {
-            self.users = access.adopt(version, read);
+            self.users = access.adopt(version, level, read);
             clients.wake_all(std::mem::take(&mut self.throttled).into_keys());
         }
         is_new
     }
 }
 
+/// Records the addresses of those clients that got in without a login, or as strangers without a password.
+fn note_visitors<'a, B: BackendState + 'a, I: Iterator<Item = &'a Client<B>>>(
+    clients: impl Fn() -> I,
+    access: &AccessControl,
+    now: Moment,
+) {
+    let unnamed = clients().filter(|it| it.session.seat().is_some_and(|seat| seat.credential == Credential::None));
+    access.without_login.note(unnamed.filter_map(Client::ip), now);
+    let strangers = clients().filter(|it| it.session.is_stranger());
+    let strangers = strangers.filter(|it| it.session.seat().is_some_and(|seat| seat.user.config.rules.nopass));
+    access.strangers.note(strangers.filter_map(Client::ip), now);
+}
+
 impl<B: BackendState> Core<B> {
+    /// Records the address of a client that has just logged in, if it needed no password.
+    #[cold]
+    pub fn note_visitor(&self, id: ClientId) {
+        note_visitors(|| std::iter::once(&self.clients[id]), &self.env.process().access, self.env.now());
+    }
+
+    /// Records that a stranger without a login is told `DENIED`.
+    #[cold]
+    pub fn record_stranger(&self, id: ClientId, command: &[u8]) {
+        let incident = Incident::new("no-password", "toplevel", command, DEFAULT_USER.as_bytes());
+        self.guard.record(&self.clients[id], incident, &self.env);
+    }
+
     /// Returns the error for the client.
     pub fn record_denial(&self, id: ClientId, spec: &CommandSpec, args: Args<'_>, denial: Option<Denial>) -> String {
         let session = &self.clients[id].session;

@@ -26,6 +26,8 @@ pub struct Session {
     order: OrderLimit,
     order_at_start: OrderLimit,
     role: PortRole,
+    /// Whether it is on another machine, and has presented no certificate.
+    is_stranger: bool,
     no_evict: bool,
     no_touch: bool,
     is_monitor: bool,
@@ -86,6 +88,7 @@ impl Session {
             order: OrderLimit::OFF,
             order_at_start: OrderLimit::OFF,
             role: PortRole::Master,
+            is_stranger: false,
             no_evict: false,
             no_touch: false,
             is_monitor: false,
@@ -106,6 +109,15 @@ impl Session {
     #[inline]
     pub const fn role(&self) -> PortRole {
         self.role
+    }
+
+    #[inline]
+    pub const fn is_stranger(&self) -> bool {
+        self.is_stranger
+    }
+
+    pub(crate) const fn set_stranger(&mut self, is_stranger: bool) {
+        self.is_stranger = is_stranger;
     }
 
     /// Sets whether the reply to the next request is suppressed.

@@ -18,7 +18,9 @@ impl Call<'_, '_> {
         let (args, default) = (self.args, DEFAULT_USER.as_bytes());
         let needs_none = self.context.users.get(default).is_some_and(|user| user.config.rules.nopass);
         let outcome = match args.len() {
-            2 if needs_none => self.refuse_login(errors::AUTH_WITHOUT_PASSWORD),
+            2 if needs_none && !self.context.users.denies_anonymous(self.session.is_stranger()) => {
+                self.refuse_login(errors::AUTH_WITHOUT_PASSWORD)
+            }
             2 => self.log_in(default, args.get(1)),
             3 => self.log_in(args.get(1), args.get(2)),
             _ => self.refuse_login(errors::SYNTAX),
@@ -30,6 +32,7 @@ impl Call<'_, '_> {
     pub(super) fn log_in(&mut self, name: &[u8], password: &[u8]) -> Result<(), ConnectionAction> {
         match self.context.users.source {
             UsersSource::Listed => {}
+            _ if self.context.users.denies_anonymous(self.session.is_stranger()) => return self.deny_stranger(name),
             // An empty password suggests no protection, and the connection is `default` already.
             UsersSource::Implied if name == DEFAULT_USER.as_bytes() && password.is_empty() => {
                 return Ok(());
@@ -43,11 +46,20 @@ impl Call<'_, '_> {
             self.reply.error(errors::WRONG_PASSWORD);
             return Err(ConnectionAction::LoginFailed(Incident::new("auth", "toplevel", self.args.name(), name)));
         };
+        if self.context.users.denies(self.session.is_stranger(), user) {
+            return self.deny_stranger(name);
+        }
         let Some(seat) = Seat::take(user, credential, self.session.seat()) else {
             return self.refuse_login(errors::TOO_MANY_CLIENTS);
         };
         self.session.set_seat(Some(seat));
         Ok(())
+    }
+
+    /// Refuses a client on another machine, which would act as this user without a password.
+    pub(super) fn deny_stranger(&mut self, name: &[u8]) -> Result<(), ConnectionAction> {
+        self.reply.error(errors::DENIED);
+        Err(ConnectionAction::LoginFailed(Incident::new("no-password", "toplevel", self.args.name(), name)))
     }
 
     pub(super) fn refuse_login(&mut self, error: &str) -> Result<(), ConnectionAction> {

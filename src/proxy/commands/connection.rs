@@ -6,6 +6,7 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::numbers::parse_i64;
 use crate::proxy::clients::PortRole;
 use crate::proxy::process::Behind;
+use crate::topology::config::DEFAULT_USER;
 
 impl<'a> Call<'a, '_> {
     pub(super) fn ping(&mut self) {
@@ -83,6 +84,10 @@ impl<'a> Call<'a, '_> {
         }
         if has_login && self.session.seat().is_none() && self.context.users.needs_login {
             return self.refuse_login(errors::HELLO_NO_AUTH);
+        }
+        if has_login && self.session.seat().is_none() && self.context.users.denies_anonymous(self.session.is_stranger())
+        {
+            return self.deny_stranger(DEFAULT_USER.as_bytes());
         }
         if let Some(name) = options.name {
             self.session.labels_mut().name = name.to_vec();

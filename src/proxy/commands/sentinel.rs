@@ -25,7 +25,7 @@ impl Session {
         let (request, mut spans) = (request_of(&[b"CLUSTER", b"NODES"]), Vec::new());
         parse_array(&request, &mut spans).expect("it was written as a request");
         let allows = |seat: &Seat| seat.user.rights.check(nodes, Args::new(&request, &spans)).is_ok();
-        self.seat().map_or(!users.needs_login, allows)
+        self.seat().map_or(!users.needs_login_of(self.is_stranger()), allows)
     }
 }
 

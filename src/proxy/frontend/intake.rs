@@ -9,7 +9,9 @@ use bytes::Bytes;
 
 use super::Frontend;
 use super::backend_features::{BackendFeatures, FeatureSet};
-use crate::protocol::resp::request::{Args, Form, Limits, Parsed, Span};
+use crate::net::Origin;
+use crate::protocol::errors;
+use crate::protocol::resp::request::{Args, Form, Limits, Parsed, ProtocolError, Span};
 use crate::proxy::clients::{
     Acceptance, Action, Answer, Client, ClientProtocol, Codec, KEPT_BYTES_MAX, Outbox, PortRole, RequestKey, Session,
     count_for_user, room_behind,
@@ -49,6 +51,7 @@ impl<B: BackendFeatures> Frontend<B> {
         self.router.core.env.stats().connections.set(self.client_count() as u64 + 1);
         let core = &mut self.router.core;
         session.start_with_order(core.env.settings().order);
+        session.set_stranger(address.is_some_and(|address| Origin::of(address.ip()) == Origin::Remote));
         let client = Client::new(session, self.router.backend.new_client(), core.env.now());
 
         let window = Window::new(core.env.settings().limits.pipeline_depth_max);
@@ -288,7 +291,9 @@ impl<B: BackendFeatures> Frontend<B> {
         let Parsing { mut spans, mut scratch } = std::mem::take(&mut self.parsing);
         let core = &mut self.router.core;
         let limits = core.env.settings().request_limits;
-        let needs_login = core.guard.users().needs_login || core.clients[id].session.role() == PortRole::Sentinel;
+        let session = &core.clients[id].session;
+        let needs_login =
+            core.guard.users().needs_login_of(session.is_stranger()) || session.role() == PortRole::Sentinel;
         let requests_before = core.env.stats().requests.get();
         let (mut parsed, mut is_late) = (0, false);
         let mut is_measured = false;
@@ -361,9 +366,8 @@ impl<B: BackendFeatures> Frontend<B> {
                     break;
                 }
                 Err(error) => {
-                    let error = if lacks_login { error.before_login(rest, &limits) } else { error };
-                    self.router.reply_locally(id, |out| error.write(out));
-                    self.router.core.clients.close_after_replies(id);
+                    let reported = if lacks_login { error.before_login(rest, &limits) } else { error };
+                    self.refuse_malformed(id, reported, reported != error);
                 }
             }
         }
@@ -387,6 +391,19 @@ impl<B: BackendFeatures> Frontend<B> {
         parsed
     }
 
+    /// Reports a protocol error, and closes the connection. `needs_login` says that the request would be valid after a login.
+    #[cold]
+    fn refuse_malformed(&mut self, id: ClientId, error: ProtocolError, needs_login: bool) {
+        let core = &self.router.core;
+        if needs_login && core.guard.is_denied(&core.clients[id].session) {
+            core.record_stranger(id, b"");
+            self.router.fail_locally(id, errors::DENIED);
+        } else {
+            self.router.reply_locally(id, |out| error.write(out));
+        }
+        self.router.core.clients.close_after_replies(id);
+    }
+
     /// Resumes a client's input by calling `take`, which returns the bytes consumed. The first request may be one that was held.
     fn retry_held(&mut self, id: ClientId, take: impl FnOnce(&mut Self) -> usize) -> usize {
         let Some(hold) = self.router.core.holds.begin_retry(
@@ -403,8 +420,16 @@ impl<B: BackendFeatures> Frontend<B> {
     }
 
     /// Called after a client's TLS handshake, before any of its input. `common_name` returns the name in its verified certificate.
-    pub fn client_certified(&mut self, id: ClientId, common_name: impl FnOnce() -> Option<String>) {
+    pub fn client_certified(
+        &mut self,
+        id: ClientId,
+        has_certificate: bool,
+        common_name: impl FnOnce() -> Option<String>,
+    ) {
         let Some(client) = self.router.core.clients.get_mut(id) else { return };
+        if has_certificate {
+            client.session.set_stranger(false);
+        }
         if client.session.role() == PortRole::Sentinel
             || !self.router.core.env.server_state().parameters.logs_in_by_certificate()
         {

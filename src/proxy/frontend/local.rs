@@ -220,6 +220,9 @@ impl<B: BackendFeatures> Frontend<B> {
 
     fn apply_action(&mut self, id: ClientId, action: ConnectionAction) {
         let core = &mut self.router.core;
+        if matches!(core.clients[id].session.last_command(), CommandId::Auth | CommandId::Hello) {
+            core.note_visitor(id);
+        }
         match action {
             ConnectionAction::None | ConnectionAction::Messages => {}
             ConnectionAction::Close => core.clients.close_after_replies(id),
@@ -313,9 +316,9 @@ impl<B: BackendFeatures> Frontend<B> {
     }
 
     /// Switches to the users of this file version. `read` returns them, or `None` if they cannot be parsed.
-    pub fn follow_users(&mut self, version: u64, read: impl FnOnce() -> Option<UserList>) {
+    pub fn follow_users(&mut self, version: u64, level: Level, read: impl FnOnce() -> Option<UserList>) {
         let core = &mut self.router.core;
-        if !core.guard.adopt(version, &core.env.process().access, read, &mut core.clients) {
+        if !core.guard.adopt(version, level, &core.env.process().access, read, &mut core.clients) {
             return;
         }
         let mut ousted = core.clients.select(|_| true);

@@ -18,12 +18,13 @@ use super::backend_features::BackendFeatures;
 use crate::protocol::command::{CommandId, CommandSpec, command_of, resolve};
 use crate::protocol::errors;
 use crate::protocol::memcached::{
-    DURATION_SECONDS_MAX, Demand, MemcachedParser, MemcachedRequest, around_marks, lines, stats, translate,
-    translate_error,
+    DURATION_SECONDS_MAX, Demand, MemcachedParser, MemcachedRequest, Permissions, around_marks, lines, stats,
+    translate, translate_error,
 };
 use crate::protocol::resp::request::{Args, Span, request_of};
 use crate::proxy::clients::{Acceptance, KEPT_BYTES_MAX, RequestKey, Session};
 use crate::proxy::process::{ClientId, CommandClass, INTERNAL_CLIENT};
+use crate::topology::password::PasswordHash;
 
 /// The magic byte of a binary protocol response, and its "not supported" status.
 const BINARY_REPLY: u8 = 0x81;
@@ -41,20 +42,39 @@ impl<B: BackendFeatures> Frontend<B> {
         spans: &mut Vec<Span>,
     ) -> Option<usize> {
         let permissions = self.router.core.permissions(id);
-        let request = match parser.parse(input, permissions, scratch, spans) {
+        let mut request = match parser.parse(input, permissions, scratch, spans) {
             Ok(request) => request,
             Err(bytes_min) => {
                 self.router.core.clients[id].input_wanted = bytes_min;
                 return Some(0);
             }
         };
+        let is_first_set = request.demand == Demand::Command && parser.is_first_set(input);
+        if is_first_set && self.holds_login(Args::new(scratch, spans)) {
+            let login = parser.parse(input, Permissions { lacks_login: true, ..permissions }, scratch, spans);
+            request.demand = login.expect("the whole request has arrived").demand;
+        }
         // A large command is shared, not copied again, and its buffer is not kept.
         let large = (scratch.len() > KEPT_BYTES_MAX).then(|| Bytes::from(std::mem::take(scratch)));
         let args = Args::new(large.as_deref().unwrap_or(scratch), spans);
         if self.meet(id, request, input, args, large.clone()) == Acceptance::Later {
             return None;
         }
+        if is_first_set {
+            parser.note_set();
+        }
         Some(parser.advance(request, input.len()))
+    }
+
+    /// Whether the value of this command is a user's name and password. Its client means to log in although it need not, and storing
+    /// the value would show the password to other users.
+    #[cold]
+    fn holds_login(&self, args: Args<'_>) -> bool {
+        const VALUE_AT: usize = 5;
+        let value = if args.is(0, "mc.store") { args.get(VALUE_AT) } else { return false };
+        let Some(space) = memchr::memchr(b' ', value) else { return false };
+        let Some(user) = self.router.core.guard.users().get(&value[..space]) else { return false };
+        user.config.rules.passwords.contains(&PasswordHash::of(&value[space + 1..]))
     }
 
     /// Such clients hide the error from their users, and reconnect for each request.
@@ -94,6 +114,12 @@ impl<B: BackendFeatures> Frontend<B> {
         self.router.core.env.stats().memcached_bad_requests.add(u64::from(is_bad));
         match demand {
             _ if noreply => {}
+            Demand::Error(lines::NO_LOGIN | lines::BAD_LOGIN) | Demand::Fatal(lines::NO_LOGIN)
+                if self.is_denied(id) =>
+            {
+                self.router.core.record_stranger(id, b"");
+                self.router.core.put_locally(id, |out| translate_error(errors::DENIED, out))
+            }
             Demand::Line(line) | Demand::Error(line) | Demand::Fatal(line) => {
                 self.router.core.put_locally(id, |out| lines::put(out, line))
             }
@@ -119,6 +145,10 @@ impl<B: BackendFeatures> Frontend<B> {
             self.router.core.clients.close_after_replies(id);
         }
         Acceptance::Accepted
+    }
+
+    fn is_denied(&self, id: ClientId) -> bool {
+        self.router.core.guard.is_denied(&self.router.core.clients[id].session)
     }
 
     /// As in memcached, each `flush_all` replaces a pending one.

@@ -204,7 +204,7 @@ impl Frontend<RaftShards> {
     /// Adopts a catalog if it is newer. It need not come from a node.
     pub fn learn_catalog(&mut self, catalog: &Arc<Catalog>) {
         if self.with_nodes(|nodes, cx| nodes.adopt_catalog(cx, catalog)) {
-            self.follow_users(catalog.version, || catalog.users());
+            self.follow_users(catalog.version, catalog.level, || catalog.users());
             self.router.core.clients.wake_postponed();
         }
     }

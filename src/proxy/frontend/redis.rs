@@ -15,7 +15,7 @@ use crate::proxy::leaders::LinkError;
 use crate::proxy::process::{COPY_BYTES_MAX, ClientId, NodeIndex};
 use crate::proxy::redis::{RedisShards, Stage};
 use crate::proxy::routing::{Merged, Router};
-use crate::topology::GroupsConfig;
+use crate::topology::{GroupsConfig, Level};
 
 /// One worker's frontend, with groups of Redis servers as its backend.
 pub type RedisFrontend = Frontend<RedisShards>;
@@ -80,7 +80,7 @@ impl Frontend<RedisShards> {
         self.with_backend(|backend, core| backend.follow_file(core, config));
         // Now, or a new subscriber could keep a channel alive in the group that it has left.
         self.close_dismissed();
-        self.follow_users(config.version, || Some(config.users.clone()));
+        self.follow_users(config.version, Level::NEWEST, || Some(config.users.clone()));
     }
 
     /// Whether every shard has a leader that can be reached.

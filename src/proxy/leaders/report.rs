@@ -29,6 +29,7 @@ const RECOUNT: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub struct LastReport {
     file_problem: Option<String>,
+    file_checksum: Option<u32>,
     tls: TlsReport,
     listeners: u64,
     is_ending: bool,
@@ -67,6 +68,7 @@ impl Reporter<'_> {
             users: self.last.users.0.clone(),
             listeners: Some(self.last.listeners).filter(|count| *count > 0),
             file_trouble: self.last.file_problem.clone(),
+            file_checksum: self.last.file_checksum,
             is_exposed: self.process.access.is_exposed,
             is_ending: self.last.is_ending,
             is_unready: !self.last.is_ready,
@@ -117,7 +119,10 @@ impl Reporter<'_> {
         let has_new_reach = std::mem::replace(&mut self.last.lacks, lacks) != self.last.lacks;
         let begins_drain = !self.last.is_ending && self.process.is_draining();
         self.last.is_ending |= begins_drain;
-        let has_news = has_new_counts || begins_drain || has_new_readiness || has_new_reach || is_raised;
+        let checksum = self.process.file_checksum();
+        let has_new_file = std::mem::replace(&mut self.last.file_checksum, checksum) != checksum;
+        let has_news =
+            has_new_file || has_new_counts || begins_drain || has_new_readiness || has_new_reach || is_raised;
         if has_news || problem != self.last.file_problem || tls != self.last.tls {
             (self.last.file_problem, self.last.tls) = (problem, tls);
             self.broadcast();

@@ -51,7 +51,9 @@ impl<B: Backend> Router<B> {
     ) -> Result<(), Acceptance> {
         let (users, client) = (self.core.guard.users(), &mut self.core.clients[id]);
         if let UsersSource::Awaited { expected } = users.source {
-            if spec.id == CommandId::Quit || !expected && !depends_on_users(spec, args) {
+            // The feature level is not known either, so a stranger may turn out to need a password.
+            let may_need_login = expected || client.session.is_stranger() && !self.core.env.process().access.is_open;
+            if spec.id == CommandId::Quit || !may_need_login && !depends_on_users(spec, args) {
                 return Ok(());
             }
             return Err(self.block_unrouted(id, spec, args).unwrap_or_else(|| self.await_users(id, spec)));
@@ -65,11 +67,15 @@ impl<B: Backend> Router<B> {
         let Some(user) = users.admit(DEFAULT_USER.as_bytes(), Credential::None) else {
             return Err(self.refuse(id, spec, errors::NO_AUTH));
         };
+        if users.denies(client.session.is_stranger(), user) {
+            self.core.record_stranger(id, spec.name.as_bytes());
+            return Err(self.refuse(id, spec, errors::DENIED));
+        }
         let Some(seat) = Seat::take(user, Credential::None, None) else {
             return Err(self.refuse(id, spec, errors::TOO_MANY_CLIENTS));
         };
         client.session.set_seat(Some(seat));
-        self.core.env.process().access.without_login.note(client.ip(), self.core.env.now());
+        self.core.note_visitor(id);
         self.authorize(id, spec, args)
     }
 
@@ -159,6 +165,9 @@ impl<B: Backend> Router<B> {
         else {
             return false;
         };
+        if self.core.guard.users().denies(session.is_stranger(), &user) {
+            return false;
+        }
         if Arc::ptr_eq(&user, &held.user) {
             return true;
         }

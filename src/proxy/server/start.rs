@@ -21,13 +21,14 @@ use super::metrics::ProxyMetrics;
 use super::worker::{self, Listener, Mail, MailSender, WorkerOptions, mailbox};
 use crate::cluster::admin::{self, LostLines};
 use crate::cluster::reload::accepted::AcceptedFile;
+use crate::cluster::reload::baseline::Baseline;
 use crate::cluster::reload::follow::Follow;
 use crate::cluster::reload::proposal::{FileProblem, Reload, watch_reach};
 use crate::cluster::security::ServerCertificates;
 use crate::net::listen::{listen, listen_single, listen_unix};
 use crate::net::scheduling::Cpus;
 use crate::net::tls::{Keyring, TlsCredentials};
-use crate::net::{Clock, Entropy, descriptors};
+use crate::net::{Clock, Entropy, Origin, descriptors};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::roster::{ProxyEndpoint, SENTINEL_PORT};
 use crate::protocol::outage::OutageErrors;
@@ -41,7 +42,7 @@ use crate::proxy::process::{
 };
 use crate::proxy::{forward as raft, redis};
 use crate::topology::compact::CollectMap;
-use crate::topology::{Catalog, HostPort, SessionId, ShardsFile};
+use crate::topology::{Catalog, HostPort, Level, SessionId, ShardsFile};
 
 /// How long a graceful shutdown waits for outstanding requests.
 pub(crate) const DRAIN_MAX: Duration = Duration::from_secs(5);
@@ -171,6 +172,27 @@ impl ProxyOptions {
             entropy: Entropy::system(),
         }
     }
+
+    /// The first port that serves data, and that other machines can reach.
+    fn exposed_address(&self) -> Option<SocketAddr> {
+        let OtherPorts { memcached, beanstalk, replica, sentinel: _ } = &self.ports;
+        let all = [
+            Some(self.listen),
+            memcached.and_then(|it| it.listen),
+            beanstalk.as_ref().and_then(|it| it.listen),
+            *replica,
+        ];
+        all.into_iter().flatten().find(|address| Origin::of(address.ip()) == Origin::Remote)
+    }
+
+    /// Redis servers have no feature level that could hold the rules back, so an upgraded proxy must not begin to deny its clients.
+    fn check_exposure(&self) -> Result<(), ProxyError> {
+        let is_unguarded = matches!(self.file, ShardsFile::Groups(_)) && !self.file.demands_login();
+        match self.exposed_address() {
+            Some(address) if is_unguarded && !self.keyring.load().is_open => Err(ProxyError::Exposed(address)),
+            _ => Ok(()),
+        }
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -186,6 +208,11 @@ pub enum ProxyError {
     /// The proxy lacks the credentials that `[access]` or a shard's `tls` requires.
     #[error("{0}")]
     Access(String),
+    #[error(
+        "other machines can reach {0}, and clients need no password: set one with `pontoon user set default`, or listen on \
+         127.0.0.1. If only trusted machines can reach the port, you can pass --open instead"
+    )]
+    Exposed(SocketAddr),
     /// The memcached port is enabled, but the shards are Redis servers.
     #[error("--memcached-listen needs Pontoon's own shards: Redis servers keep neither flags nor tokens for cas")]
     MemcachedOverRedis,
@@ -304,6 +331,7 @@ pub fn start(options: ProxyOptions) -> Result<Proxy, ProxyError> {
     if let Some(lack) = lack(&options.keyring.load()) {
         return Err(lack);
     }
+    options.check_exposure()?;
     descriptors::raise_limit();
     let container = ProxyContainer::find(options.container);
     let Listening { address, memcached_address, beanstalk_address, sentinel_address, replica_address, listeners } =
@@ -327,11 +355,8 @@ pub fn start(options: ProxyOptions) -> Result<Proxy, ProxyError> {
         ("replica", replica_address),
     ];
     process.other_ports = others.into_iter().filter_map(|(name, at)| Some((name.to_owned(), at?.port()))).collect_map();
-    let is_exposed = [Some(address), memcached_address, beanstalk_address, replica_address]
-        .iter()
-        .flatten()
-        .any(|address| !address.ip().is_loopback());
-    process.access = AccessControl::awaiting(options.file.users(), is_exposed);
+    process.access = AccessControl::awaiting(options.file.users(), options.exposed_address().is_some());
+    process.access.is_open = options.keyring.load().is_open;
     if let Some(MemcachedOptions { may_flush, data_bytes_max, .. }) = options.ports.memcached {
         (process.memcached.may_flush, process.memcached.data_bytes_max) = (may_flush, data_bytes_max);
     }
@@ -339,7 +364,7 @@ pub fn start(options: ProxyOptions) -> Result<Proxy, ProxyError> {
         process.beanstalk = BeanstalkPort::new(space, *job_bytes_max);
     }
     if let ShardsFile::Groups(config) = &options.file {
-        process.access.adopt(config.version, || Some(config.users.clone()));
+        process.access.adopt(config.version, Level::NEWEST, || Some(config.users.clone()));
     }
     let process = Arc::new(process);
     let server_state = Arc::new(ServerState {
@@ -477,7 +502,8 @@ fn follower(
             options.accepted.forget();
             let catalog = catalog.clone();
             let catalog = move || catalog.load_full();
-            let reload = Reload::start(&options.config, config.clone(), &options.name, catalog.clone());
+            let baseline = Baseline::of(&options.config).or_in(options.accepted.directory());
+            let reload = Reload::start(&options.config, config.clone(), baseline, &options.name, catalog.clone());
             let reload = reload.map_err(unwatched)?.with_keyring(options.keyring.clone());
             let choice = ClusterChoice::start(&options.name, process.clone(), reload.file(), workers.to_vec());
             let reload = reload.with_confirmation(choice.confirmation());

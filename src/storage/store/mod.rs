@@ -3,6 +3,7 @@
 //!
 //! A store has no log and no threads. Its owner batches changes into commits, and calls [`DiskStore::maintain`] in the background.
 
+pub mod encrypted;
 pub mod lsm;
 pub mod model;
 #[cfg(test)]
@@ -67,6 +68,11 @@ pub trait DiskStore: Send + Sync {
     /// after each commit, and periodically, because a step may have to wait for another store. The first call
     /// also loads the filters that [`View::is_surely_absent`] needs.
     fn maintain(&self, live: &Live) -> Result<bool, StorageError>;
+
+    /// How much longer a value is in the files.
+    fn overhead_bytes(&self) -> usize {
+        0
+    }
 }
 
 /// A state that never changes. It keeps its own files on disk, and no later ones, so it may be held for as long as a backup takes.
@@ -118,9 +124,10 @@ pub struct Usage {
     pub cache_bytes: u64,
 }
 
-/// The size of the parts into which to cut a commit's large values, given their total size.
+/// The size of the parts into which to cut a commit's large values, given their total size and the store's overhead for each value.
 ///
 /// Any blob costs its commit a file. If there is too little to be worth one, the parts are small enough to stay with the keys.
-pub const fn part_bytes(large_bytes: usize) -> usize {
-    if large_bytes < PART_BYTES_MAX { BLOB_BYTES_MIN - 1 } else { PART_BYTES_MAX }
+pub const fn part_bytes(large_bytes: usize, overhead_bytes: usize) -> usize {
+    let stored_bytes = if large_bytes < PART_BYTES_MAX { BLOB_BYTES_MIN - 1 } else { PART_BYTES_MAX };
+    stored_bytes - overhead_bytes
 }

@@ -26,6 +26,31 @@ impl Archive {
         Self { store, key, level: Level::NEWEST }
     }
 
+    /// A handle with this key, or without it if the store already holds an unencrypted backup.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    pub fn encrypted_unless_plain(store: BackupStore, key: BackupKey) -> Result<Self, BackupError> {
+        let mut archive = Self::new(store, None);
+        let mut is_plain = false;
+        for name in MANIFESTS {
+            match archive.find(name) {
+                Ok(found) => is_plain |= found.is_some(),
+                Err(BackupError::Damaged { .. }) => {}
+                Err(BackupError::Refused(_)) => return Ok(Self { key: Some(key), ..archive }),
+                Err(error) => return Err(error),
+            }
+        }
+        if is_plain {
+            tracing::warn!(
+                "this backup is not encrypted, so the key is not used: an encrypted one needs a new destination"
+            );
+        } else {
+            archive.key = Some(key);
+        }
+        Ok(archive)
+    }
+
     /// A handle that writes the format for a cluster at this feature level.
     pub(super) fn at_level(&self, level: Level) -> Self {
         Self { level, ..self.clone() }

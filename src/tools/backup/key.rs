@@ -36,6 +36,11 @@ impl BackupKey {
         key.map_err(|reason| BackupError::Refused(format!("--key-file {}: {reason}", path.display())))
     }
 
+    /// A key that exists only in memory.
+    pub(super) fn random() -> Self {
+        Self(Entropy::system().hex(256).as_bytes().into())
+    }
+
     /// Binary files count byte for byte. Text gives the same key whatever its encoding and line ends, because a key is often pasted back
     /// from a password manager on the day of the restore.
     pub(super) fn of_file(bytes: &[u8]) -> Result<Self, String> {

@@ -28,7 +28,7 @@ impl WorkDirectory {
         Self { path: new_path(parent), handle: Mutex::default() }
     }
 
-    /// Creates it on the first call. It will hold unencrypted data, so only its owner may read it.
+    /// Creates it on the first call. Only its owner may read it.
     pub fn open(&self) -> Result<&Path, WorkError> {
         let mut handle = self.handle.lock().expect("no panic");
         if handle.is_none() {

@@ -3,7 +3,8 @@
 //! A [`Workspace`] does for their keyspaces what a node's [tier](crate::node::tier) does for its replicas. No client is waiting, so it is
 //! much simpler: fetches block, and when memory is full, every keyspace takes a checkpoint and drops all its records.
 //!
-//! Invariant: nothing is created on disk until something has to be stored, and nothing there is ever opened again.
+//! Invariant: nothing is created on disk until something has to be stored, and nothing there is ever opened again. So the stores
+//! are encrypted with keys that exist only in memory.
 
 mod directory;
 mod set;
@@ -16,7 +17,9 @@ use std::sync::{Arc, Weak};
 use clap::Args;
 
 use crate::keyspace::{Commit, Keyspace, Loader, ReadError, SnapshotError};
+use crate::net::Entropy;
 use crate::node::tier::ReplicaStore;
+use crate::storage::store::encrypted::EncryptedStore;
 use crate::storage::store::lsm::{StoreOptions, Stores};
 use crate::storage::{StorageError, parallel};
 use crate::topology::flag_values::bytes;
@@ -172,6 +175,10 @@ impl Workspace {
         let cache_bytes = self.memory_bytes / 4;
         let options = StoreOptions { cache_bytes, open_files: OPEN_FILES_MAX, pause_ratio: 0.0, ..Default::default() };
         let store = self.stores.get_or_insert_with(|| Stores::new(options)).create(&path)?;
+        let entropy = Entropy::system();
+        let key = [entropy.next_u128(), entropy.next_u128()].map(u128::to_le_bytes);
+        let store =
+            EncryptedStore::new(Arc::new(store), &path, key.as_flattened().try_into().expect("it has 32 bytes"));
         let store = ReplicaStore::new(self.last_number, path.clone(), Arc::new(store));
         self.created.push((path, Arc::downgrade(&store)));
         Ok(store)

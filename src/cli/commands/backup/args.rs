@@ -13,7 +13,7 @@ use crate::cli::flags::output::OutputFlag;
 use crate::cli::flags::store::StoreFlags;
 use crate::cli::status::cluster_files::ClusterFiles;
 use crate::tools::backup::follow::{AfterBreak, ClusterRule, FollowSettings};
-use crate::tools::backup::{BackupError, BackupKey, RestoreTarget, SkipTarget, Skips, times};
+use crate::tools::backup::{Archive, BackupError, BackupKey, BackupStore, RestoreTarget, SkipTarget, Skips, times};
 use crate::tools::import::args::{ProxyAddress, ProxyLogin, proxy};
 use crate::tools::workspace::WorkFlags;
 use crate::topology::flag_values::duration;
@@ -238,16 +238,26 @@ impl SkipFlags {
     }
 }
 
-/// The `--key-file` flag.
+/// The flags for a backup's key.
 #[derive(Clone, Debug, Args)]
 pub struct KeyFlag {
     /// File with the key that the backup is encrypted with; create one with `openssl rand -hex 32`
     #[arg(long, env = "PONTOON_BACKUP_KEY_FILE", hide_env_values = true, value_name = "FILE")]
     key_file: Option<PathBuf>,
+    /// Like --key-file, but ignored if the file does not exist, or if the location already holds an unencrypted backup
+    #[arg(long, env = "PONTOON_BACKUP_OPTIONAL_KEY_FILE", hide_env_values = true, value_name = "FILE")]
+    optional_key_file: Option<PathBuf>,
 }
 
 impl KeyFlag {
-    pub fn read(&self) -> Result<Option<BackupKey>, BackupError> {
-        self.key_file.as_deref().map(BackupKey::read).transpose()
+    /// The backup in this store, with its key.
+    pub fn open(&self, store: BackupStore) -> Result<Archive, BackupError> {
+        match (&self.key_file, &self.optional_key_file) {
+            (Some(path), _) => Ok(Archive::new(store, Some(BackupKey::read(path)?))),
+            (None, Some(path)) if !matches!(path.try_exists(), Ok(false)) => {
+                Archive::encrypted_unless_plain(store, BackupKey::read(path)?)
+            }
+            _ => Ok(Archive::new(store, None)),
+        }
     }
 }

@@ -29,7 +29,7 @@ use crate::storage::text_file::read_password;
 use crate::tools::backup::follow::feed::{FEED_SETTINGS, Feed, FeedError, FeedStart};
 use crate::tools::backup::follow::mirror::{Mirror, MirrorOptions};
 use crate::tools::backup::follow::{CutPosition, FollowSettings, Follower, FollowerKind, FollowerMetrics};
-use crate::tools::backup::{Archive, BackupStore};
+use crate::tools::backup::{Archive, BackupStore, Manifest};
 use crate::tools::workspace::{WorkFlags, Workspace};
 use crate::topology::password::PasswordHash;
 use crate::topology::{DATABASE_NUMBERS, HostPort};
@@ -68,7 +68,8 @@ pub struct MirrorArgs {
     loaders: Loaders,
     #[command(flatten)]
     modules: ModulesFlag,
-    /// File with the password that the replica must send (its `masterauth`); required unless --listen is a loopback address
+    /// File with the password that the replica must send (its `masterauth`); required if the cluster needs a login, or if --listen is
+    /// not a loopback address
     #[arg(long, env = "PONTOON_MIRROR_PASSWORD_FILE", hide_env_values = true, value_name = "FILE")]
     password_file: Option<PathBuf>,
     /// Address of the replica, and the only one that is sent its login [default: the address that the replica announces]
@@ -77,7 +78,7 @@ pub struct MirrorArgs {
     /// User with which the mirror logs in to the replica, to check that it has refused no command
     #[arg(long, env = "PONTOON_REPLICA_USER", value_name = "NAME", requires = "replica_password_file")]
     replica_user: Option<String>,
-    /// File with the password for that login
+    /// File with the password for that login; needs --password-file or --replica-address
     #[arg(long, env = "PONTOON_REPLICA_PASSWORD_FILE", hide_env_values = true, value_name = "FILE")]
     replica_password_file: Option<PathBuf>,
     #[command(flatten)]
@@ -170,7 +171,7 @@ impl FollowFlags {
         settings: FollowSettings,
         work: impl FnOnce(Follower<'_>, &Archive, &Arc<FollowerMetrics>) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let archive = Archive::new(BackupStore::open(&self.url, self.store.cloud_credentials)?, self.key.read()?);
+        let archive = self.key.open(BackupStore::open(&self.url, self.store.cloud_credentials)?)?;
         let mut workspace = Workspace::new(&self.work.options());
         let metrics = Arc::new(FollowerMetrics::new(Clock::system(), kind));
         attend(&workspace, &metrics, self.admin_listen, 0)?;
@@ -197,12 +198,12 @@ pub fn mirror(args: &MirrorArgs) -> anyhow::Result<()> {
         replica_address: args.replica_address.as_ref().map(HostPort::to_string),
         allows_other_cluster: args.followed.allow_other_cluster,
     };
-    if args.replica_password_file.is_some() && args.password_file.is_none() && args.replica_address.is_none() {
-        tracing::warn!(
-            "any client that announces a port is sent the replica's password: add --password-file or --replica-address"
-        );
-    }
+    ensure!(
+        args.replica_password_file.is_none() || args.password_file.is_some() || args.replica_address.is_some(),
+        "any client that announces a port would be sent the replica's password: add --password-file or --replica-address"
+    );
     args.follow.run(FollowerKind::Mirror, args.followed.settings(), |follower, archive, metrics| {
+        options.check_password(&Manifest::read(archive)?).with_context(|| args.follow.url.clone())?;
         let listener = listen(args.listen, "--listen")?;
         listener.set_nonblocking(false)?;
         let address = listener.local_addr()?;

@@ -35,7 +35,7 @@ pub async fn run(args: &BackupArgs) -> anyhow::Result<()> {
 
 async fn use_store(args: &BackupArgs) -> anyhow::Result<()> {
     let store = BackupStore::open(&args.url, args.store.cloud_credentials)?;
-    let archive = Archive::new(store, args.key.read()?);
+    let archive = args.key.open(store)?;
     if args.check {
         return check(&archive, args);
     } else if args.print_config {
@@ -43,7 +43,7 @@ async fn use_store(args: &BackupArgs) -> anyhow::Result<()> {
     }
     let config = config_file::load_cluster_edit(&args.files.config)?;
     let mut operator = args.files.operator("backup")?;
-    let secret = KeyFiles { secret: Some(args.files.secret_path()?), certificate: None };
+    let secret = KeyFiles { secret: Some(args.files.secret_file()?), certificate: None };
     operator.keyring = secret.watch(operator.keyring.load().access, Clock::system())?;
     let gathered = gather(&operator, &config).await;
     let catalog = catalog_of(&gathered)?.clone();

@@ -14,7 +14,7 @@ use crate::keyspace::Keyspace;
 use crate::net::lock;
 use crate::protocol::prose::count_of;
 use crate::protocol::prose::date;
-use crate::tools::backup::{Archive, BackupStore, Manifest, SkippedEntry};
+use crate::tools::backup::{BackupStore, Manifest, SkippedEntry};
 use crate::tools::import::account::LeftOutGroup;
 use crate::tools::import::args::{ImportArgs, ProxyAddress};
 use crate::tools::import::job::ImportJob;
@@ -37,7 +37,7 @@ struct PutBackOutcome {
 
 pub async fn run(args: &RestoreArgs, proxy: &ProxyAddress, log: &Log) -> Result<ExitCode> {
     let LiveFlags { pattern, db, replace, dry_run, force, bytes_per_second, login, .. } = args.live.clone();
-    let archive = Archive::new(BackupStore::open(&args.url, args.store.cloud_credentials)?, args.key.read()?);
+    let archive = args.key.open(BackupStore::open(&args.url, args.store.cloud_credentials)?)?;
     let manifest = Manifest::read(&archive).with_context(|| args.url.clone())?;
     let merging = ImportArgs::merging(proxy.clone(), login, args.work.clone());
     let job = Arc::new(ImportJob::new(ImportArgs { pattern, db, replace, bytes_per_second, ..merging }, false)?);

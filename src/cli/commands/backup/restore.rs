@@ -11,12 +11,13 @@ use serde::Serialize;
 
 use super::args::RestoreArgs;
 use super::{put_back, room, settings, standby, workspace};
-use crate::cli::commands::init;
+use crate::cli::commands::{closing, init};
 use crate::cli::print;
 use crate::cli::process::logging::Log;
 use crate::cli::status::gather::{Gathered, gather};
 use crate::cluster::client::feasibility::{OldSlot, restored_layout};
 use crate::cluster::client::operator::{Operator, OperatorError, Target};
+use crate::cluster::reload::baseline::Baseline;
 use crate::cluster::reload::config_file;
 use crate::cluster::upgrade::sufficient_limit;
 use crate::keyspace::{Keyspace, RestoredSlot, VERSIONS_SKIPPED};
@@ -66,7 +67,7 @@ async fn create_cluster(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
     // A wrong file is reported before the store is asked.
     config_file::load_cluster_edit(&args.files.config)?;
     let store = BackupStore::open(&args.url, args.store.cloud_credentials)?;
-    let archive = Archive::new(store, args.key.read()?);
+    let archive = args.key.open(store)?;
     let manifest = Manifest::read(&archive).with_context(|| args.url.clone())?;
     let nodes = EmptyNodes::wait_for(args, log).await?;
     let mut workspace = workspace(&args.work)?;
@@ -216,6 +217,7 @@ impl EmptyNodes {
         let has_lost_settings = manifest.config.is_some() && !warnings.is_empty();
         warnings.extend(of_limits);
         warn(args, &warnings, has_lost_settings)?;
+        closing::prepare(&self.operator, &self.gathered, catalog.level, config).await;
         send(&self.operator, config, &catalog, states).await.context("no cluster was created")?;
         Ok(SentCluster {
             nodes: self,
@@ -248,6 +250,8 @@ impl SentCluster {
             skipped,
         } = self;
         await_loaded(&operator, &config, (catalog.cluster, true), bytes, log).await?;
+        Baseline::of(&args.files.config).record(catalog.cluster, &config);
+        closing::confirm(&operator, None, &config, log).await;
         let (cluster, shards) = (catalog.cluster, catalog.open_shard_count());
         let (at, bytes) = (date(at_ms), size(bytes));
         let text = format!(

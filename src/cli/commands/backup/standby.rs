@@ -18,7 +18,7 @@ use crate::net::{Clock, Moment};
 use crate::protocol::prose::date;
 use crate::tools::backup::follow::standby::{Shortfall, Standby};
 use crate::tools::backup::follow::{FollowedCut, Follower, FollowerKind, FollowerMetrics};
-use crate::tools::backup::{Archive, BackupStore, RestoredCluster};
+use crate::tools::backup::{BackupStore, RestoredCluster};
 use crate::tools::workspace::Workspace;
 
 /// The pause between two rehearsals of the takeover.
@@ -30,7 +30,7 @@ pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<ExitCode> {
     // First of all, because a signal would otherwise end the process.
     let requests = attend(&workspace, &metrics, args.admin_listen, 1)?;
     let store = BackupStore::open(&args.url, args.store.cloud_credentials)?.with_silence_limit(LAST_READS);
-    let archive = Archive::new(store, args.key.read()?);
+    let archive = args.key.open(store)?;
     let mut skips = args.skip.skips();
     let _watchdog = skips.watch();
     let follower = Follower::new(&archive, &mut workspace, &mut skips, args.followed.settings(), &metrics);

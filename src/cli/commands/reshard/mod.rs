@@ -12,6 +12,7 @@ use std::path::Path;
 use anyhow::{Context, anyhow, bail, ensure};
 use serde::Serialize;
 
+use super::closing;
 use super::status::watch;
 use crate::cli::process::logging::Log;
 use crate::cli::status::gather::{Gathered, catalog_of, gather};
@@ -19,6 +20,7 @@ use crate::cli::status::plan::edit::{ReshardAction, changed_lines};
 use crate::cli::status::plan::{PlanEstimate, estimate_plan};
 use crate::cli::{print, print_json};
 use crate::cluster::client::operator::{Operator, OperatorError, awaiting_election};
+use crate::cluster::reload::baseline::Baseline;
 use crate::cluster::reload::config_file;
 use crate::cluster::reload::proposal::{FileStanding, standing};
 use crate::storage::Disk;
@@ -57,7 +59,7 @@ pub async fn run(args: &ReshardArgs, log: &Log) -> anyhow::Result<()> {
     match (&args.action, args.action.edit()?) {
         (_, None) if options.offline => bail!("`show` asks the cluster for its file: leave out `--offline`"),
         (_, Some(edit)) => make(options, &operator, &file, &edit, &gathered, log).await,
-        (ReshardAction::Show { output: Some(path) }, _) => save(&catalog_of(&gathered)?.config_text, path),
+        (ReshardAction::Show { output: Some(path) }, _) => save(catalog_of(&gathered)?, path),
         _ => show(catalog_of(&gathered)?),
     }
 }
@@ -72,14 +74,18 @@ fn show(catalog: &Catalog) -> anyhow::Result<()> {
 }
 
 /// Saves the accepted file atomically, and makes it not world-readable.
-fn save(text: &str, path: &Path) -> anyhow::Result<()> {
+fn save(catalog: &Catalog, path: &Path) -> anyhow::Result<()> {
     let unwritable = || format!("{} cannot be written", path.display());
     if !path.exists() {
         Disk::system().create(path)?;
     }
     ensure!(path.is_file(), "{}: it is not a regular file", unwritable());
     config_file::hide(path).with_context(unwritable)?;
-    Ok(Replacement::prepare(path, &config_file::read_whole(path)?, text)?.finish()?)
+    Replacement::prepare(path, &config_file::read_whole(path)?, &catalog.config_text)?.finish()?;
+    if let Some(accepted) = catalog.accepted() {
+        Baseline::of(path).record(catalog.cluster, &accepted);
+    }
+    Ok(())
 }
 
 async fn make(
@@ -127,7 +133,7 @@ async fn make(
         // Prepare the write first, so that the cluster never accepts an edit that cannot be saved.
         let replacement =
             Replacement::prepare(&options.files.config, file.text.as_bytes(), &text).context("nothing was changed")?;
-        outcome = commit(operator, gathered, replacement, &text, "reshard").await?;
+        outcome = commit(operator, gathered, replacement, &wanted, "reshard").await?;
     }
     if options.output.json {
         let file = options.files.config.display().to_string();
@@ -196,8 +202,8 @@ pub fn base(gathered: &Gathered, file: &ShardsConfig, offline: bool) -> anyhow::
     let version = file.version;
     match standing(catalog, file) {
         FileStanding::Propose => bail!(
-            "the file has version {version}, and the cluster has accepted {} so far: run `pontoon plan` first \
-             to see why",
+            "the file has version {version}, and the cluster has accepted {} so far: `pontoon plan` shows what it changes, \
+             and `pontoon apply` submits it",
             catalog.version
         ),
         FileStanding::Decided(CatalogOutcome::Stale { version: accepted }) => {
@@ -215,10 +221,11 @@ pub async fn commit(
     operator: &Operator,
     gathered: &Gathered,
     replacement: Replacement,
-    text: &str,
+    wanted: &ShardsConfig,
     origin: &str,
 ) -> anyhow::Result<Option<CatalogOutcome>> {
-    let outcome = propose(operator, gathered, text, origin).await?;
+    let outcome = propose(operator, gathered, wanted, origin).await?;
+    let mut baseline = Baseline::of(replacement.path());
     replacement.finish().with_context(|| match &outcome {
         Some(outcome) => {
             format!(
@@ -228,26 +235,29 @@ pub async fn commit(
         }
         None => "nothing was changed".to_owned(),
     })?;
+    if let Some(catalog) = &gathered.catalog {
+        baseline.record(catalog.cluster, wanted);
+    }
     Ok(outcome)
 }
 
-async fn propose(
+/// Submits a file to the cluster. Returns `None` if there is none.
+pub async fn propose(
     operator: &Operator,
     gathered: &Gathered,
-    text: &str,
+    wanted: &ShardsConfig,
     origin: &str,
 ) -> anyhow::Result<Option<CatalogOutcome>> {
     gathered.check_no_tie()?;
-    if gathered.catalog.is_none() {
-        return Ok(None);
-    }
+    let Some(catalog) = &gathered.catalog else { return Ok(None) };
+    closing::prepare(operator, gathered, catalog.level, wanted).await;
     let targets = gathered.targets();
     let attempt = || async {
         gathered.confirm(operator).await?;
-        operator.propose(&targets, text, origin).await
+        operator.propose(&targets, &wanted.text, origin).await
     };
     let outcome = awaiting_election(attempt).await.map_err(|error| match error {
-        OperatorError::NoLeader(_) => anyhow!("{error}{LATER}"),
+        OperatorError::NoLeader(_) if origin != "apply" => anyhow!("{error}{LATER}"),
         error => error.into(),
     })?;
     match &outcome {

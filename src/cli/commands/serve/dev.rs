@@ -5,7 +5,7 @@
 
 use std::fmt::Write as _;
 use std::future::{Future, poll_fn};
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::task::Poll;
 
@@ -14,6 +14,7 @@ use anyhow::{Result, anyhow, bail};
 use crate::cli::announce;
 use crate::cli::args::DevArgs;
 use crate::cli::commands::init;
+use crate::cli::commands::user::change::PASSWORD_BITS;
 use crate::cli::flags::threads::share;
 use crate::cli::process::logging::Log;
 use crate::cli::process::signals;
@@ -21,14 +22,16 @@ use crate::cli::status::cluster_files::ClusterFiles;
 use crate::cli::status::gather::DEV_FILE_MARK;
 use crate::cluster::client::operator::Operator;
 use crate::cluster::reload::config_file;
-use crate::net::Entropy;
 use crate::net::scheduling::Cpus;
 use crate::net::tls::Keyring;
+use crate::net::{Entropy, Origin};
 use crate::node::options::EngineOptions;
 use crate::node::{self, IdleSleep, NodeHandle, NodeOptions};
 use crate::proxy::{self, ProxyOptions};
 use crate::storage::{Disk, DiskLock, LogOptions, StorageError};
 use crate::topology::ShardsConfig;
+use crate::topology::config::DEFAULT_USER;
+use crate::topology::password::PasswordHash;
 
 /// The file that a running process locks.
 const LOCK_FILE: &str = "LOCK";
@@ -44,7 +47,7 @@ pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
     if args.disk.is_some_and(|disk| !(1..=disk).contains(&args.max_memory.unwrap_or(0))) {
         bail!("--disk needs a --max-memory that is above 0 and does not exceed it");
     }
-    let (_lock, path) = open(args)?;
+    let (_lock, path, password) = open(args)?;
     let config = config_file::load(&path)?;
     if args.max_memory_policy.is_some_and(|policy| policy != config.memory.policy) {
         bail!(
@@ -60,14 +63,17 @@ pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
         );
     }
     let files = ClusterFiles { config: path.clone(), secret: args.secret.clone() };
-    let keyring = args.clients.keys.watch(&files, &config.clone().into())?;
+    let file = config.clone().into();
+    let keys = args.clients.keys.of_proxy(&files, &file);
+    let keyring = keys.watch(&files, &file)?;
     let mut nodes = start_nodes(&config, &path, args, &keyring, log)?;
     init::bootstrap_if_new(&Operator { keyring: keyring.clone(), ..Operator::new("init") }, &config, log).await?;
     let proxy = start_proxy(&config, &path, args, &keyring, log)?;
     crate::cli::flags::beanstalk::drain_on_signal(&proxy)?;
     let catalog = super::edits::first_catalog(&proxy).await;
     let shards = catalog.as_ref().map_or_else(|| config.shard_count(), |catalog| catalog.open_shard_count());
-    announce(summary(&config, shards, &path, &proxy, args)?);
+    let client = first_client(&config, &path, proxy.address(), keys.tls.as_deref(), password.as_deref());
+    announce(summary(&config, shards, &path, &proxy, args, &client)?);
     let ended = tokio::select! {
         ended = stop_or_end(&mut nodes) => ended,
         never = super::edits::report(&proxy, &path, catalog) => match never {},
@@ -100,8 +106,9 @@ async fn stop_or_end(nodes: &mut [NodeHandle]) -> Result<()> {
     .await
 }
 
-/// Locks the data directory, creating it if needed. Returns the lock and the path of its `shards.toml`.
-fn open(args: &DevArgs) -> Result<(DiskLock, PathBuf)> {
+/// Locks the data directory, creating it if needed. Returns the lock, the path of its `shards.toml`, and the password of a new cluster
+/// that other machines can reach.
+fn open(args: &DevArgs) -> Result<(DiskLock, PathBuf, Option<String>)> {
     let (dir, disk) = (&args.data, Disk::system());
     let config = dir.join(CONFIG_FILE);
     let names = disk.list_dir(dir)?.unwrap_or_default();
@@ -115,14 +122,20 @@ fn open(args: &DevArgs) -> Result<(DiskLock, PathBuf)> {
         }
         error => error.into(),
     })?;
-    if !names.iter().any(|n| n == CONFIG_FILE) {
-        disk.replace(&config, new_config(args)?.as_bytes())?;
+    if names.iter().any(|n| n == CONFIG_FILE) {
+        return Ok((lock, config, None));
     }
-    Ok((lock, config))
+    let needs_password = Origin::of(args.clients.listen.ip()) == Origin::Remote && !args.clients.keys.open;
+    let password = needs_password.then(|| Entropy::system().hex(PASSWORD_BITS));
+    disk.replace(&config, new_config(args, password.as_deref())?.as_bytes())?;
+    if needs_password {
+        config_file::hide(&config)?;
+    }
+    Ok((lock, config, password))
 }
 
 /// Generates a `shards.toml` with nodes on free ports. The cluster places the shards.
-fn new_config(args: &DevArgs) -> Result<String> {
+fn new_config(args: &DevArgs, password: Option<&str>) -> Result<String> {
     let mut text = format!(
         "{DEV_FILE_MARK}, and watched: an edit takes effect when it is saved. Raise the version with every edit.\n\
          version = 1\n",
@@ -145,6 +158,10 @@ fn new_config(args: &DevArgs) -> Result<String> {
     let ports = free_ports(names.len())?;
     for (name, port) in names.iter().zip(ports) {
         write!(text, "\n[[node]]\nname = \"{name}\"\naddr = \"127.0.0.1:{port}\"\n")?;
+    }
+    if let Some(password) = password {
+        let hash = PasswordHash::of(password.as_bytes()).reveal();
+        write!(text, "\n[[user]]\nname = \"default\"\nrules = \"on #{hash} ~* &* +@all\"\n")?;
     }
     Ok(text)
 }
@@ -177,6 +194,7 @@ fn start_nodes(
             data: args.data.join(record.name.as_str()),
             listen: None,
             admin_listen: None,
+            shows_key_names: false,
             disk_lost: false,
             autopilot_speed: 1,
             autopilot_work_floor: crate::cluster::scheduler::autopilot::WORK_FLOOR,
@@ -219,7 +237,14 @@ fn start_proxy(
 }
 
 /// The startup message for a new user.
-fn summary(config: &ShardsConfig, shards: usize, path: &Path, proxy: &proxy::Proxy, args: &DevArgs) -> Result<String> {
+fn summary(
+    config: &ShardsConfig,
+    shards: usize,
+    path: &Path,
+    proxy: &proxy::Proxy,
+    args: &DevArgs,
+    client: &str,
+) -> Result<String> {
     let (mut text, address) = (String::new(), proxy.address());
     writeln!(
         text,
@@ -244,15 +269,41 @@ fn summary(config: &ShardsConfig, shards: usize, path: &Path, proxy: &proxy::Pro
         writeln!(text, "  socket    {}", socket.path.display())?;
     }
     writeln!(text, "  config    {} (edit it: it is watched)", path.display())?;
-    let tls = args.clients.keys.tls.as_ref().map(|dir| {
-        let trusted = Some(dir.join("ca.crt")).filter(|path| path.exists()).unwrap_or_else(|| dir.join("tls.crt"));
-        format!(" --tls --cacert {}", trusted.display())
-    });
-    let tls = tls.unwrap_or_default();
-    writeln!(text, "Try:  redis-cli{tls} -p {} set hello world", address.port())?;
+    text.push_str(client);
     let flag =
         if args.data == Path::new(DATA_DEFAULT) { String::new() } else { format!(" --config {}", path.display()) };
     writeln!(text, "      pontoon status{flag}")?;
     writeln!(text, "      pontoon dashboard{flag}   (prints a link to open in your browser)")?;
     Ok(text)
+}
+
+/// The lines that tell a new user how to log in, and a first command.
+fn first_client(
+    config: &ShardsConfig,
+    path: &Path,
+    address: SocketAddr,
+    tls: Option<&Path>,
+    password: Option<&str>,
+) -> String {
+    let trust = tls.map_or_else(String::new, |dir| {
+        let trusted = Some(dir.join("ca.crt")).filter(|path| path.exists()).unwrap_or_else(|| dir.join("tls.crt"));
+        format!(" --tls --cacert {}", trusted.display())
+    });
+    let port = address.port();
+    if let Some(password) = password {
+        let host = if address.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, port).into() } else { address };
+        let url = format!("{}://default:{password}@{host}", if tls.is_some() { "rediss" } else { "redis" });
+        return format!(
+            "  url       {url}\nOther machines can reach this cluster, so it has a password, which is shown only this once.\n\
+             Try:  redis-cli{trust} -u {url} set hello world\n"
+        );
+    }
+    if config.users.get(DEFAULT_USER).is_some_and(|user| user.rules.is_on && !user.rules.passwords.is_empty()) {
+        return format!(
+            "Clients need a password. If you have lost it, `pontoon user rotate default --config {}` adds another.\n\
+             Try:  redis-cli{trust} -p {port} --askpass set hello world\n",
+            path.display()
+        );
+    }
+    format!("Try:  redis-cli{trust} -p {port} set hello world\n")
 }

@@ -59,6 +59,7 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
         data: args.data.clone(),
         listen: args.listen,
         admin_listen: args.admin_listen.map(|it| it.beside(port)).transpose()?,
+        shows_key_names: args.metrics_key_names,
         disk_lost: args.disk_lost,
         autopilot_speed: args.autopilot_speed,
         autopilot_work_floor: args.autopilot_work_floor,

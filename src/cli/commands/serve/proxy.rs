@@ -31,7 +31,7 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     {
         anyhow::bail!("remove {flag}: a proxy for Tarantool shards has one client port, --listen, without TLS");
     }
-    let keyring = args.clients.keys.watch(&args.files, &file)?;
+    let keyring = args.clients.keys.of_proxy(&args.files, &file).watch(&args.files, &file)?;
     let mut options = ProxyOptions::new(args.files.config, file, args.clients.listen);
     options.keyring = keyring;
     options.accepted = accepted;

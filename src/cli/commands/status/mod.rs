@@ -12,6 +12,7 @@ use crate::cli::status::gather::{ClusterQuery, START_DEV};
 use crate::cli::status::report::StatusReport;
 use crate::cli::{print, print_json};
 use crate::cluster::reload::accepted::AcceptedFile;
+use crate::cluster::reload::config_file::all_may_read;
 use crate::net::Clock;
 use crate::topology::ShardsFile;
 
@@ -32,6 +33,10 @@ pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
     let facts = ClusterFacts::of(&gathered, &insights, &report, now_ms);
     let mut troubles = facts.troubles();
     let mut notes = report.tls.lines(now_ms / 1000);
+    let secret = args.files.secret_path()?;
+    if all_may_read(&secret) == Some(true) {
+        notes.push(format!("warning: the secret {0} is world-readable: chmod o= {0}", secret.display()));
+    }
     let verdict = [findings::clients(&facts, &troubles), findings::data(&facts, &troubles)];
     if gathered.is_stopped_dev() && !args.output.json {
         // There is one for each node, and they all have the same cure.

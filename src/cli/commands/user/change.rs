@@ -11,9 +11,11 @@ use crate::topology::rules::UserRules;
 
 /// Default rules that client libraries work with: pools send `PING` and `CLIENT SETNAME`, pipelines `MULTI`, and ioredis waits for `INFO`.
 /// Some libraries read settings with `CONFIG GET`. Sentinel clients check their master with `ROLE`.
-const APPLICATION: &str = "on +@all -@admin -@dangerous +info +config|get +role";
+pub const APPLICATION: &str = "on +@all -@admin -@dangerous +info +config|get +role";
+/// All users share one set of functions, which run with their callers' rights. So these commands reach beyond any key rule.
+const FUNCTION_CHANGES: &str = "-function|load -function|delete -function|flush -function|restore";
 /// Password hashes are fast and unsalted, so a generated password must be too long to brute-force.
-const PASSWORD_BITS: usize = 256;
+pub const PASSWORD_BITS: usize = 256;
 
 /// The users after an action.
 pub struct ChangedUsers {
@@ -73,6 +75,7 @@ fn find<'a>(users: &'a mut [UserConfig], name: &str) -> anyhow::Result<&'a mut U
 }
 
 /// Without key rules, a new user gets all keys. Without channel rules, it gets the channels that match its read-write key patterns.
+/// With key rules, it cannot change functions, unless its rules say so.
 fn add(user: &mut UserConfig, settings: &UserSettings) -> anyhow::Result<Option<String>> {
     apply(user, settings)?;
     let words = settings.rules.join(" ").to_ascii_lowercase();
@@ -84,6 +87,11 @@ fn add(user: &mut UserConfig, settings: &UserSettings) -> anyhow::Result<Option<
         root.all_channels = root.all_keys;
         root.channels =
             root.keys.iter().filter(|keys| keys.read && keys.write).map(|keys| keys.pattern.clone()).collect();
+    }
+    let decides_functions =
+        says("+@all") || says("allcommands") || words.contains("+function") || words.contains("-function");
+    if !rules.root.all_keys && !decides_functions {
+        *rules = rules.clone().with(FUNCTION_CHANGES)?;
     }
     let has_own = rules.nopass || !rules.passwords.is_empty();
     if has_own && account.password_file.is_none() { Ok(None) } else { give_password(rules, account) }

@@ -3,13 +3,13 @@
 //! Standard output gets only the generated password, so that a script can capture it. The password is not stored anywhere.
 
 pub mod args;
-mod change;
+pub mod change;
 
 use anyhow::Context;
 use serde::Serialize;
 
-use super::reshard;
 use super::reshard::handout::Handout;
+use super::{closing, reshard};
 use crate::cli::process::logging::Log;
 use crate::cli::status::gather::{Gathered, gather};
 use crate::cli::status::users::{UsersOverview, UsersPlan, usage};
@@ -74,12 +74,24 @@ pub async fn run(args: &UserArgs, log: &Log) -> anyhow::Result<()> {
         hide(args, log);
         let replacement =
             Replacement::prepare(&args.files.config, file.text(), wanted.text()).context("nothing was changed")?;
-        reshard::commit(&operator, &gathered, replacement, wanted.text(), "user").await?;
+        match &wanted {
+            ShardsFile::Cluster(wanted) => {
+                drop(reshard::commit(&operator, &gathered, replacement, wanted, "user").await?)
+            }
+            ShardsFile::Groups(_) => replacement.finish().context("nothing was changed")?,
+        }
     }
     let (version, password) = (accepted + u64::from(changes), password.filter(|_| changes));
     let text = if changes { wanted.text() } else { file.text() };
+    // The password is printed first, because the operator may interrupt this wait.
+    let closed = async {
+        if let (ShardsFile::Cluster(wanted), Some(before), true) = (&wanted, &gathered.catalog, written) {
+            closing::confirm(&operator, Some(before), wanted, log).await;
+        }
+    };
     if args.output.json {
         print_json(&Edited { version, written, password, plan, text: handout.map(|_| text.to_owned()) })?;
+        closed.await;
         return handout.map_or(Ok(()), |handout| handout.end(&args.files.config));
     }
     plan.lines().into_iter().chain(UsersOverview::of(wanted.users(), None).notice()).for_each(|line| log.say(&line));
@@ -94,7 +106,11 @@ pub async fn run(args: &UserArgs, log: &Log) -> anyhow::Result<()> {
     } else {
         "nothing was changed".to_owned()
     });
-    password.map_or(Ok(()), |password| print(&password))
+    if let Some(password) = password {
+        print(&password)?;
+    }
+    closed.await;
+    Ok(())
 }
 
 /// Returns the base version of the edit. It must be the version in use, or a user that appears removed would stay active.

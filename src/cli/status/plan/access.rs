@@ -2,9 +2,10 @@
 
 use serde::Serialize;
 
-use crate::cli::status::users::listed;
-use crate::protocol::reports::users::LastSeen;
+use crate::protocol::access::revoked_users;
+use crate::protocol::reports::users::{LastSeen, listed};
 use crate::topology::config::{AccessConfig, ClientPolicy};
+use crate::topology::{Catalog, ShardsConfig};
 
 /// A change of `[access]`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -49,4 +50,16 @@ impl AccessPlan {
         }
         lines
     }
+}
+
+/// The users and policies with which the accepted file grants access that this one does not.
+pub fn revoked(catalog: &Catalog, file: &ShardsConfig) -> Vec<String> {
+    let users = revoked_users(&catalog.users().unwrap_or_default(), &file.users);
+    let policies = [
+        ("clients", file.access.clients > catalog.access.clients),
+        ("links", file.access.links > catalog.access.links),
+    ];
+    let policies =
+        policies.into_iter().filter(|(_, is_stricter)| *is_stricter).map(|(key, _)| format!("[access] {key}"));
+    users.into_iter().map(|name| format!("user {name}")).chain(policies).collect()
 }

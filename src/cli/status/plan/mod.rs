@@ -22,7 +22,7 @@ use crate::cluster::scheduler::autopilot::Forecast;
 use crate::protocol::internal::control::{Hindrance, SlotUsage};
 use crate::protocol::prose::{count_of, joined, size};
 use crate::topology::compact::CollectMap;
-use crate::topology::config::REDO_AND_RAISE;
+use crate::topology::config::{ChangedSetting, REDO_AND_RAISE};
 use crate::topology::gates::CROSS_SHARD_FROM;
 use crate::topology::plan::{Fate, Placed, Plan, PlannedMove, PlannedNode, PlannedShard};
 use crate::topology::{Catalog, CatalogOutcome, NodeName, ShardId, ShardName, ShardsConfig};
@@ -37,6 +37,12 @@ pub struct PlanEstimate {
     pub users: UsersPlan,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessPlan>,
+    /// The changes in the tables other than those of nodes, shards and users.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    settings: Vec<ChangedSetting>,
+    /// The users and policies that grant access which this file does not. It is also computed for a file that is refused.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    revoked: Vec<String>,
     /// Hosts that would have several replicas of a shard.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub crowded_hosts: Vec<String>,
@@ -127,6 +133,8 @@ impl PlanEstimate {
             holders: replicas.map(|replica| replica.node.clone()).collect(),
             users: UsersPlan::default(),
             access: None,
+            settings: Vec::new(),
+            revoked: Vec::new(),
             turns_disk_on: plan.memory.is_some_and(|config| config.has_disk())
                 && gathered.catalog.as_ref().is_some_and(|catalog| !catalog.memory.config.has_disk()),
             memory_warnings: Vec::new(),
@@ -155,6 +163,11 @@ impl PlanEstimate {
             CatalogOutcome::Refused { reason, .. } => Some(reason.clone()),
             CatalogOutcome::Unready { reason, .. } => Some(format!("not possible right now: {reason}")),
         }
+    }
+
+    /// Refuses a file that the catalog would accept.
+    pub fn refuse(&mut self, reason: String) {
+        self.plan.outcome = CatalogOutcome::Refused { version: self.plan.accepted, reason };
     }
 
     /// What becomes of a file that has a [refusal](Self::refusal).
@@ -195,6 +208,9 @@ impl PlanEstimate {
         plan.shards.iter().for_each(|shard| line(shard_text(shard)));
         self.access.iter().flat_map(AccessPlan::lines).for_each(&mut line);
         self.users.lines().into_iter().for_each(&mut line);
+        let has_own_line =
+            |table: &str| table == "[access]" && self.access.is_some() || table == "[memory]" && plan.memory.is_some();
+        self.settings.iter().filter(|it| !has_own_line(&it.table)).for_each(|setting| line(setting.to_string()));
         for leader in &self.leaders {
             line(format!("leader of {}: leaves {}", leader.shard, leader.node));
         }
@@ -352,6 +368,8 @@ pub async fn estimate_plan(
     estimate.lacks_level = file.version > catalog.version && catalog.lacks_level_for(file).is_some();
     estimate.users = UsersPlan::of(&catalog.users().unwrap_or_default(), &file.users, users::usage(gathered));
     estimate.access = AccessPlan::of(catalog.access, file.access, Some(gathered.tls_survey().without_tls()));
+    estimate.settings = catalog.accepted().map(|accepted| file.changed_settings(&accepted)).unwrap_or_default();
+    estimate.revoked = access::revoked(catalog, file);
     estimate.crowded_hosts = file.crowded_hosts(&catalog.catalog_nodes(file));
     let after = after.filter(|_| estimate.plan.is_possible());
     estimate.forecast =
@@ -360,7 +378,7 @@ pub async fn estimate_plan(
     if let Some(transition) = transition.filter(|it| it.needs_check()) {
         let found = transition.judge(&reports, &usage);
         if let Some(reason) = found.refusal {
-            estimate.plan.outcome = CatalogOutcome::Refused { version: catalog.version, reason };
+            estimate.refuse(reason);
         }
         (estimate.memory_warnings, estimate.lacks_memory) = (found.warnings, !found.hindrances.is_empty());
         estimate.memory_warnings.extend(disk::warnings(transition.after, &reports));

@@ -274,7 +274,13 @@ impl StatusReport {
 
     /// Adds a note if the operator's file differs from the accepted one.
     pub fn beside(mut self, gathered: &Gathered, file: &ShardsConfig) -> Self {
-        let reason = gathered.catalog.as_ref().and_then(|catalog| trouble(&standing(catalog, file), file.version));
+        let standing = gathered.catalog.as_ref().map(|catalog| standing(catalog, file));
+        let mut reason = standing.as_ref().and_then(|standing| trouble(standing, file.version));
+        let is_edit =
+            matches!(standing, Some(FileStanding::Propose | FileStanding::Decided(CatalogOutcome::Conflict { .. })));
+        if is_edit && !gathered.has_read(file) {
+            reason = reason.map(|reason| format!("{reason}; {} `pontoon apply`", super::gather::UNWATCHED));
+        }
         self.files.extend(reason.map(|reason| FileTrouble { node: None, proxy: None, reason }));
         self
     }

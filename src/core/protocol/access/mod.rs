@@ -7,12 +7,14 @@
 
 mod keys;
 mod names;
+mod revocation;
 #[cfg(test)]
 mod tests;
 
 use std::sync::OnceLock;
 
 pub use names::check_names;
+pub use revocation::revoked_users;
 
 use self::keys::KeyRights;
 use super::command::{self, Category, CommandId, CommandSpec, Flag};

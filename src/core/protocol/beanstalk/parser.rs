@@ -150,6 +150,7 @@ fn parse_line(line: &[u8]) -> Result<(JobDemand<'_>, &[u8]), &'static str> {
         return Err(BAD_FORMAT);
     }
     let found = JobVerb::ALL.iter().find_map(|(verb, word)| Some((*verb, line.strip_prefix(word.as_bytes())?)));
+    let found = found.or_else(|| is_of_http(line).then_some((Quit, &[])));
     let (verb, mut rest) = found.ok_or(UNKNOWN_COMMAND)?;
     let mut demand = JobDemand { verb, id: 0, tube: "", numbers: [0; 4], data: &[] };
     match verb {
@@ -168,6 +169,13 @@ fn parse_line(line: &[u8]) -> Result<(JobDemand<'_>, &[u8]), &'static str> {
         *place = number(&mut rest)?.try_into().map_err(|_| BAD_FORMAT)?;
     }
     Ok((demand, rest))
+}
+
+/// A web page can make a browser send a request here, whose body would be taken for commands. A request line that is too long is
+/// skipped unread, so the `Host` header counts too.
+fn is_of_http(line: &[u8]) -> bool {
+    let last_word = line.rsplit(|byte| *byte == b' ').next().unwrap_or_default();
+    last_word.starts_with(b"HTTP/") || line.get(..5).is_some_and(|start| start.eq_ignore_ascii_case(b"host:"))
 }
 
 /// Skips spaces, then takes all bytes that satisfy `belongs`.

@@ -17,6 +17,9 @@ pub const NOT_FOUND: &str = "NOT_FOUND";
 pub const OUT_OF_MEMORY: &str = "OUT_OF_MEMORY";
 /// Any other failure.
 pub const INTERNAL_ERROR: &str = "INTERNAL_ERROR";
+/// No word of the protocol would tell the operator what to do, and clients quote a response that they do not know.
+const DENIED: &str = "DENIED a client on another machine needs a certificate: set `clients = \"certificate\"` under [access]. \
+    If only trusted machines can reach this port, you can restart the proxy with --open instead";
 
 pub fn line(out: &mut Vec<u8>, text: impl Display) {
     // A vector takes all bytes.
@@ -32,6 +35,9 @@ pub fn with_data(out: &mut Vec<u8>, head: impl Display, data: &[u8]) {
 
 /// Maps a Redis-style error to a beanstalkd error word. Clients understand only these words, without a reason.
 pub fn error_word(error: &[u8]) -> &'static str {
+    if error.starts_with(b"DENIED") {
+        return DENIED;
+    }
     let passes = ["OOM", "FULL", "MISCONF", "UNAVAILABLE"].iter().any(|code| error.starts_with(code.as_bytes()));
     if passes { OUT_OF_MEMORY } else { INTERNAL_ERROR }
 }

@@ -16,7 +16,7 @@ use crate::protocol::reports::memory::DataSizes;
 use crate::protocol::reports::tls::TlsReport;
 use crate::protocol::reports::users::UsersReport;
 use crate::protocol::reports::verification::{MarkDigests, MarkId, MarkPlace, SlotKeys, Verdict};
-use crate::topology::config::CATALOG_NAME;
+use crate::topology::config::{CATALOG_NAME, Secret};
 use crate::topology::gates::BRIEF_POLLS_FROM;
 use crate::topology::{
     Catalog, CatalogCommand, CatalogOutcome, ClusterId, Database, Incarnation, Level, LogIndex, NodeName, Release,
@@ -85,6 +85,8 @@ pub enum ControlRequest {
     /// Bootstraps the catalog of a new cluster on this node alone. Answered with [`ControlReply::Initialized`] once it is durable, or
     /// with an error if the node already belongs to a cluster.
     Init { catalog: Box<Catalog> },
+    /// Gives the text of a secret file to a node on loopback that has none, from feature level 9 on. Answered with [`ControlReply::Done`].
+    OfferSecret { text: Secret },
     /// Propose this `shards.toml` to the catalog. Answered with [`ControlReply::Decided`].
     Propose {
         text: String,
@@ -374,6 +376,12 @@ pub struct NodeReport {
     /// Its secrets, its certificate and its links.
     #[serde(default, skip_serializing_if = "TlsReport::is_empty")]
     pub tls: TlsReport,
+    /// Whether other machines can reach its port. Releases before 0.10.0 do not report it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_exposed: bool,
+    /// The checksum of the `shards.toml` that it watches. Releases before 0.10.0 do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_checksum: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -438,6 +446,9 @@ pub struct ProxyReport {
     /// Why its `shards.toml` differs from the accepted one, if it does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_trouble: Option<String>,
+    /// The checksum of the `shards.toml` that it watches. Releases before 0.10.0 do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_checksum: Option<u32>,
     /// Whether other machines can reach its ports.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_exposed: bool,

@@ -70,6 +70,7 @@ pub struct MemcachedParser {
     /// The number of future bytes to skip.
     unwanted: usize,
     has_spoken: bool,
+    has_set: bool,
 }
 
 impl MemcachedParser {
@@ -108,10 +109,25 @@ impl MemcachedParser {
         Ok(MemcachedRequest { demand, noreply: line.noreply, length: end + 1 + line.data_bytes })
     }
 
+    /// Whether `input` starts with the connection's first `set`, which a client that logs in uses for that.
+    #[inline]
+    pub fn is_first_set(&self, input: &[u8]) -> bool {
+        !self.has_set && input.trim_ascii_start().starts_with(b"set ")
+    }
+
+    pub const fn note_set(&mut self) {
+        self.has_set = true;
+    }
+
     /// Consumes a parsed request. Returns how many of the `input_bytes` belong to it.
     #[inline]
     pub fn advance(&mut self, request: MemcachedRequest, input_bytes: usize) -> usize {
-        *self = Self { searched: 0, unwanted: request.length.saturating_sub(input_bytes), has_spoken: true };
+        *self = Self {
+            searched: 0,
+            unwanted: request.length.saturating_sub(input_bytes),
+            has_spoken: true,
+            has_set: self.has_set,
+        };
         request.length.min(input_bytes)
     }
 }

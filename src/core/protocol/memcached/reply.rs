@@ -42,6 +42,7 @@ pub fn translate_error(error: &str, out: &mut Vec<u8>) {
         "WRONGTYPE" => lines::OTHER_TYPE,
         "NOAUTH" => lines::NO_LOGIN,
         "WRONGPASS" => lines::WRONG_LOGIN,
+        "DENIED" => &format!("CLIENT_ERROR {error}"),
         "NOPERM" => &format!("CLIENT_ERROR {text}"),
         _ if error == errors::TOO_MANY_CLIENTS => lines::TOO_MANY_CLIENTS,
         _ if text.starts_with("unknown command") => lines::OLD_LEVEL,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ring::hmac;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,4 +48,12 @@ pub fn summed<'a>(reports: impl Iterator<Item = &'a QueueReport>) -> Vec<QueueRe
     let mut sums: BTreeMap<(u8, &str), QueueCounts> = BTreeMap::new();
     reports.for_each(|queue| sums.entry((queue.database, &queue.name)).or_default().add(queue.counts));
     sums.into_iter().map(|((database, name), counts)| QueueReport { name: name.to_owned(), database, counts }).collect()
+}
+
+/// What stands for a queue's name in metrics that must not reveal it. `seed` is the catalog's.
+pub fn hashed_name(seed: u64, name: &str) -> String {
+    const DIGITS: usize = 12;
+    let key = hmac::Key::new(hmac::HMAC_SHA256, &seed.to_le_bytes());
+    let hash = hmac::sign(&key, name.as_bytes());
+    hash.as_ref()[..DIGITS / 2].iter().fold("#".to_owned(), |text, byte| format!("{text}{byte:02x}"))
 }

@@ -17,6 +17,12 @@ const WARNING_DIVISOR: u64 = 4;
 pub struct TlsReport {
     /// The fingerprints of the secrets that it accepts. It uses the first.
     pub secrets: Vec<String>,
+    /// Whether its secret file is world-readable.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_secret_public: bool,
+    /// Whether it runs with `--open`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_open: bool,
     /// The certificate that it presents to clients.
     pub certificate: Option<CertificateReport>,
     /// Why the files on disk are not the ones in use.
@@ -24,7 +30,7 @@ pub struct TlsReport {
     /// For a proxy with a certificate: the clients that connected without TLS in the last hour.
     #[serde(skip_serializing_if = "LastSeen::is_empty")]
     pub without_tls: LastSeen,
-    /// Of a node: the links that proxies and nodes have opened to it.
+    /// Of a node: the links that other processes have opened to it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub links: Vec<LinkReport>,
 }
@@ -62,6 +68,9 @@ pub struct LinkReport {
     pub secret: Option<String>,
     /// How many: a proxy has one for each worker.
     pub count: u64,
+    /// Whether they come from another machine.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_remote: bool,
 }
 
 impl TlsReport {

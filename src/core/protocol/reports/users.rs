@@ -1,9 +1,11 @@
-//! Per-user statistics from proxies and nodes, for `pontoon status` and `pontoon plan`. They drive no decisions.
+//! Per-user statistics from proxies and nodes, for `pontoon status`, `pontoon plan` and `pontoon upgrade`. They drive no decisions.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
+
+use crate::protocol::prose::joined;
 
 /// Addresses of clients, and how many minutes ago each was last seen.
 pub type LastSeen = BTreeMap<IpAddr, u64>;
@@ -18,6 +20,9 @@ pub struct UsersReport {
     pub usage: BTreeMap<String, UserUsage>,
     /// The clients that connected without logging in during the last hour.
     pub without_login: LastSeen,
+    /// The clients on other machines that got in without a password or a certificate during the last hour.
+    #[serde(skip_serializing_if = "LastSeen::is_empty")]
+    pub strangers: LastSeen,
 }
 
 /// What is counted of one user.
@@ -40,7 +45,7 @@ pub struct UserUsage {
 
 impl UsersReport {
     pub fn is_empty(&self) -> bool {
-        self.usage.is_empty() && self.without_login.is_empty()
+        self.usage.is_empty() && self.without_login.is_empty() && self.strangers.is_empty()
     }
 
     /// Adds another process's report.
@@ -54,11 +59,26 @@ impl UsersReport {
             sum.throttled += usage.throttled;
             sum.denied += usage.denied;
         }
-        for (address, minutes) in &other.without_login {
-            let least = self.without_login.entry(*address).or_insert(*minutes);
-            *least = (*least).min(*minutes);
-        }
+        self.without_login = merged([&self.without_login, &other.without_login]);
+        self.strangers = merged([&self.strangers, &other.strangers]);
     }
+}
+
+/// Each address with its latest sighting.
+pub fn merged<'a>(lists: impl IntoIterator<Item = &'a LastSeen>) -> LastSeen {
+    let mut all = LastSeen::new();
+    for (address, minutes) in lists.into_iter().flatten() {
+        all.entry(*address).and_modify(|least| *least = *minutes.min(least)).or_insert(*minutes);
+    }
+    all
+}
+
+/// Addresses and when they were seen, on one line.
+pub fn listed(seen: &LastSeen) -> String {
+    joined(seen.iter().map(|(address, minutes)| match minutes {
+        0 => format!("{address} (just now)"),
+        _ => format!("{address} ({minutes} min ago)"),
+    }))
 }
 
 impl UserUsage {

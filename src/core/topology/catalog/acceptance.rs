@@ -33,7 +33,7 @@ impl Catalog {
         self.revision = self.revision.next();
         self.version = wanted.version;
         self.config_text = wanted.text.to_string();
-        self.access = wanted.access;
+        self.accept_access(wanted);
         self.balance = wanted.balance.clone();
         let was_measured = self.measured_placement().is_some();
         self.autopilot.placement = wanted.placement;

@@ -78,6 +78,9 @@ pub enum CatalogCommand {
     Rebalance { premise: SlotPremise, change: SlotChange, decisions: Vec<Decision> },
     /// Pauses or resumes automatic placement. Requires feature level 3.
     Pause { pause: Pause },
+    /// Makes links on loopback need the secret, if a user has a password. The proposer must verify that all connected processes have the
+    /// secret. Requires feature level 9.
+    GuardLoopback,
     /// Raises the cluster's feature level. The proposer must verify that all processes support it. The first release does not know this
     /// command and stops when it reaches it.
     Raise {
@@ -146,6 +149,7 @@ impl Catalog {
                 self.apply_rebalance(*premise, change, decisions)
             }
             CatalogCommand::Pause { pause } => self.apply_pause(pause),
+            CatalogCommand::GuardLoopback => self.apply_guard_loopback(),
             CatalogCommand::Raise { level, version } => self.apply_raise(*level, *version),
         }
     }

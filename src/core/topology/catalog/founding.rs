@@ -42,6 +42,7 @@ impl Catalog {
             next_replica: ReplicaId(1),
             retired: BTreeSet::new(),
             access: config.access,
+            guards_loopback: false,
             balance: config.balance.clone(),
             spread: config.spread,
             script_steps: config.script_steps,

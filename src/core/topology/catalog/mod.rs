@@ -12,6 +12,7 @@ pub mod autopilot;
 pub mod backups;
 pub mod decision;
 mod founding;
+mod links;
 pub(super) mod memory;
 pub mod planned_moves;
 pub mod recovery;
@@ -187,6 +188,9 @@ pub struct Catalog {
     /// The security requirements for connections.
     #[serde(default, skip_serializing_if = "AccessConfig::is_open")]
     pub access: AccessConfig,
+    /// Whether links need the secret on loopback too, because a user has a password.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub guards_loopback: bool,
     #[serde(default)]
     pub balance: BalanceConfig,
     #[serde(default, skip_serializing_if = "Spread::is_default")]
@@ -373,6 +377,7 @@ impl Catalog {
             next_replica,
             retired,
             access,
+            guards_loopback,
             balance,
             spread,
             script_steps,
@@ -396,6 +401,7 @@ impl Catalog {
             && (spread, level, raised, access) == (&other.spread, &other.level, &other.raised, &other.access)
             && (script_steps, backups, recovery) == (&other.script_steps, &other.backups, &other.recovery)
             && *refused_backups == other.refused_backups
+            && *guards_loopback == other.guards_loopback
             && *autopilot == other.autopilot
     }
 

@@ -83,8 +83,7 @@ impl UserList {
     pub fn opened_by<'a>(&self, after: &'a Self) -> Option<&'a str> {
         if self.is_open() {
             // Passwords still guard whatever the default user may not do.
-            let has_passwords = self.iter().any(|user| !user.rules.passwords.is_empty());
-            return (has_passwords && !self.is_wide_open() && after.is_wide_open()).then_some(DEFAULT_USER);
+            return (self.has_password() && !self.is_wide_open() && after.is_wide_open()).then_some(DEFAULT_USER);
         }
         if after.is_open() {
             return Some(DEFAULT_USER);

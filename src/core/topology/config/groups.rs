@@ -176,10 +176,14 @@ impl Login {
 }
 
 /// A string that is redacted in debug output.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Serialize, serde::Deserialize)]
 pub struct Secret(pub(super) String);
 
 impl Secret {
+    pub const fn new(text: String) -> Self {
+        Self(text)
+    }
+
     pub fn reveal(&self) -> &str {
         &self.0
     }

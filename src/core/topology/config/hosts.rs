@@ -138,6 +138,13 @@ impl ShardsConfig {
     }
 }
 
+impl ShardsConfig {
+    /// Whether all nodes have loopback addresses, so that the whole cluster is on one machine.
+    pub fn is_on_loopback(&self) -> bool {
+        self.nodes.iter().all(|node| is_loopback(&node.addr.host()))
+    }
+}
+
 pub fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }

@@ -23,7 +23,9 @@ mod reduction;
 mod room;
 mod scripts;
 mod shard;
+mod tables;
 mod tarantool;
+mod undo;
 mod user;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +44,7 @@ pub use nearest::nearest;
 pub use placement::PlacementConfig;
 pub use scripts::{SCRIPT_STEPS_DEFAULT, SCRIPT_STEPS_MAX, SCRIPT_STEPS_ON_FORK};
 pub use shard::ShardSettings;
+pub use tables::ChangedSetting;
 pub use tarantool::{CallRoute, INFO_PROCEDURE, TarantoolConfig};
 pub use user::{DEFAULT_USER, UserConfig, UserList};
 

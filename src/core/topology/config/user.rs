@@ -3,7 +3,7 @@
 //! Invariant: a file with users must define `default`, so that an omission never locks clients out or lets them in.
 
 use super::parse::{Definitions, Keys, Reader, Section};
-use super::{LineColumn, ShardsFile};
+use super::{ClientPolicy, LineColumn, ShardsFile};
 use crate::topology::gates::{MODULE_TYPES_FROM, ONCE_FROM, PASTED_RULES_FROM, SEARCH_FROM};
 use crate::topology::rules::UserRules;
 
@@ -67,6 +67,16 @@ impl UserList {
         self.get(DEFAULT_USER).is_none_or(|user| user.rules.admits(None))
     }
 
+    pub fn has_password(&self) -> bool {
+        self.iter().any(|user| !user.rules.passwords.is_empty())
+    }
+
+    /// The enabled users that need no password.
+    pub fn without_password(&self) -> impl Iterator<Item = &str> {
+        let listed = self.iter().filter(|user| user.rules.admits(None)).map(|user| user.name.as_str());
+        listed.chain(self.is_empty().then_some(DEFAULT_USER))
+    }
+
     /// The name of a user that is not the same in both.
     pub fn difference<'a>(&'a self, other: &'a Self) -> Option<&'a str> {
         self.iter().chain(other.iter()).map(|user| user.name.as_str()).find(|name| self.get(name) != other.get(name))
@@ -80,6 +90,11 @@ impl PartialEq for UserList {
 }
 
 impl ShardsFile {
+    /// Whether every client must present a password, a user name or a certificate.
+    pub fn demands_login(&self) -> bool {
+        self.tarantool().is_some() || !self.users().is_open() || self.access().clients == ClientPolicy::Certificate
+    }
+
     pub const fn users(&self) -> &UserList {
         match self {
             Self::Cluster(config) => &config.users,

@@ -7,6 +7,7 @@ mod catalog;
 mod catalog_fetch;
 mod export;
 mod export_stream;
+mod loopback;
 mod marks;
 mod orphans;
 mod preflight;
@@ -24,6 +25,7 @@ use std::sync::Arc;
 
 use super::data_dir::{NodeDataError, OrphanResults};
 use super::telemetry::Telemetry;
+use crate::cluster::security::take_offered_secret;
 use crate::net::tls::Stream;
 use crate::net::{Moment, spawn_blocking, spawn_local};
 use crate::node::answers::{Answers, Ticket};
@@ -34,7 +36,7 @@ use crate::protocol::internal::control::{ControlReply, ControlRequest, ReleasedS
 use crate::protocol::internal::frame::{FrameError, Kind, RefusalReason, put_numbered, split_numbered};
 use crate::protocol::reports::verification::SlotKeys;
 use crate::topology::catalog::autopilot::Pause;
-use crate::topology::gates::{MEASURED_SLOTS_FROM, PLACEMENT_FROM, RECOVERY_FROM};
+use crate::topology::gates::{CLOSED_BY_DEFAULT_FROM, MEASURED_SLOTS_FROM, PLACEMENT_FROM, RECOVERY_FROM};
 use crate::topology::{Catalog, CatalogCommand, LogIndex, Release, ReplicaId, ShardId};
 use backup::UploadLock;
 use marks::Marks;
@@ -126,6 +128,7 @@ impl ControlPlane {
         spawn_local(autopilot::run(node(), metrics(), autopilot_speed));
         spawn_local(slots::run(node(), metrics(), autopilot_speed, work_floor));
         spawn_local(catalog_fetch::hear(node()));
+        spawn_local(loopback::guard(node()));
     }
 
     /// Starts the background work that this turn has queued.
@@ -217,6 +220,10 @@ impl ControlPlane {
                 Ok(()) => ControlReply::Initialized,
                 Err(error) => ControlReply::Error(error.to_string()),
             }),
+            ControlRequest::OfferSecret { text } => {
+                let taken = take_offered_secret(node.keyring(), &node.file(), &text);
+                from.reply(&taken.map_or_else(ControlReply::Error, |()| ControlReply::Done));
+            }
             ControlRequest::Propose { text, origin } => {
                 let ticket = from.ticket(node);
                 preflight::handle_proposal(&mut self.preflight.borrow_mut(), node, ticket, text, origin);
@@ -337,6 +344,7 @@ fn is_report(command: &CatalogCommand, node: &Node) -> bool {
         | CatalogCommand::RetireShard { .. } => true,
         CatalogCommand::Place { .. } => node.supervisor().level() >= PLACEMENT_FROM,
         CatalogCommand::Rebalance { .. } => node.supervisor().level() >= MEASURED_SLOTS_FROM,
+        CatalogCommand::GuardLoopback => node.supervisor().level() >= CLOSED_BY_DEFAULT_FROM,
         _ => false,
     }
 }

@@ -91,6 +91,8 @@ pub async fn report(shared: &SharedNode, telemetry: &Telemetry, lists_proxies: b
         proxies: if lists_proxies { proxies(node) } else { Vec::new() },
         backups: node.supervisor().backup_reports(now),
         tls: node.tls_report(),
+        is_exposed: telemetry.metrics().is_exposed(),
+        file_checksum: node.file_checksum(),
         users: telemetry.own_port().users_report(now),
         release: Release::own(),
         up_ms: u64::try_from(telemetry.uptime(node.now()).as_millis()).unwrap_or(u64::MAX),

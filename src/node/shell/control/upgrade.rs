@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use super::registration;
 use crate::cluster::client::operator::{OperatorError, Target};
+use crate::cluster::security::lockouts;
 use crate::cluster::upgrade::{hindrances, outgrown_limits};
 use crate::net::spawn_local;
 use crate::node::answers::Ticket;
@@ -53,6 +54,9 @@ impl Upgrade {
             let told =
                 nodes.iter().map(|target| &target.node).zip(reports.iter().map(|told| told.as_ref().map_err(|e| &**e)));
             let mut found = hindrances(level, told);
+            if found.is_empty() {
+                found = lockouts(&catalog, level, reports.iter().flatten());
+            }
             let config = catalog.memory.config;
             let is_accepted = allows_eviction && config.policy.evicts();
             if found.is_empty() && level > catalog.level && !is_accepted {
@@ -66,7 +70,7 @@ impl Upgrade {
     }
 }
 
-fn report(answer: Result<ControlReply, OperatorError>) -> Result<NodeReport, String> {
+pub(super) fn report(answer: Result<ControlReply, OperatorError>) -> Result<NodeReport, String> {
     match answer {
         Ok(ControlReply::Status(report)) => Ok(*report),
         Ok(_) => Err("it answers another question".to_owned()),

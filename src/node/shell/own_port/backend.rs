@@ -453,7 +453,7 @@ impl Frontend<OwnReplicas> {
         self.core().env.process().client_memory.limit(limit_bytes);
         self.at(now);
         if let Some(catalog) = self.with_backend(|backend, _| backend.follow(supervisor)) {
-            self.follow_users(catalog.version, || catalog.users());
+            self.follow_users(catalog.version, catalog.level, || catalog.users());
         }
     }
 

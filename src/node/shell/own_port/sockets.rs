@@ -216,7 +216,9 @@ fn open(own_port: &OwnPort, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> ClientRe
     let (node, sockets) = (own_port.node.borrow(), &mut *own_port.sockets.borrow_mut());
     let (server_state, clock) = (&own_port.server_state, node.clock());
     let port = sockets.port.get_or_insert_with(|| {
-        let (access, engines) = (AccessControl::awaiting(&node.file().users, false), node.supervisor().engines());
+        let mut access = AccessControl::awaiting(&node.file().users, false);
+        access.is_open = node.keyring().load().is_open;
+        let engines = node.supervisor().engines();
         let entropy = Entropy::system();
         let run_id = format!("{:032x}{:08x}", entropy.next_u128(), entropy.next() as u32);
         let constant = ServerStats {
@@ -242,7 +244,7 @@ fn open(own_port: &OwnPort, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> ClientRe
     let serial = clients.core().env.process().client_id_base + sockets.opened;
     let session = Session::new(serial, ReadLevel::default(), clock.now());
     let id = clients.client_opened(session, stream.socket().peer_addr().ok(), stream.socket().local_addr().ok());
-    clients.client_certified(id, || stream.peer_common_name());
+    clients.client_certified(id, stream.has_peer_certificate(), || stream.peer_common_name());
     if clients.dirty_count() > 0 {
         node.wake();
     }

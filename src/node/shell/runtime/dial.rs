@@ -74,12 +74,16 @@ impl Node {
 
     /// Forgets the links that have ended.
     pub fn sweep_links(&mut self) {
-        self.links.table.sweep();
+        self.links.table.sweep(self.clock.now());
     }
 
     /// Its keys and, from the second feature level on, the secrets that its links have proven.
     pub fn tls_report(&self) -> TlsReport {
-        if self.supervisor.level().is_first() { self.keyring().load().report() } else { self.links.table.report() }
+        if self.supervisor.level().is_first() {
+            self.keyring().load().report()
+        } else {
+            self.links.table.report(self.now())
+        }
     }
 
     /// How this node introduces itself.

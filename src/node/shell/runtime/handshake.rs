@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 
 use super::{SharedNode, proxy_link};
+use crate::cluster::client::secure;
 use crate::net::tls::{LinkKey, Stream};
 use crate::net::{descriptors, lingering};
 use crate::node::workers::Dialect;
@@ -64,7 +65,8 @@ pub async fn accept(shared: &SharedNode, stream: &Arc<Stream>) -> io::Result<Acc
             let json = serde_json::to_vec(&welcome).expect("a greeting is plain data");
             put_message(&mut out, Kind::Welcome, |out| out.extend_from_slice(&json));
             write_all(stream, &out).await?;
-            shared.borrow_mut().links.table.add(stream, Some(&hello));
+            let now = shared.borrow().now();
+            shared.borrow_mut().links.table.add_inbound(stream, &hello, now);
             let (dialect, level) = (proxy_link::dialect(&hello), hello.release.level);
             Ok(Accepted { dialect, level, incarnation: hello.incarnation, rest })
         }
@@ -90,9 +92,10 @@ pub async fn connect(
     let stream = tokio::time::timeout(CONNECT_MAX, crate::net::connect(&found)).await??;
     descriptors::limit_silence(&stream, UNACKNOWLEDGED_MAX)?;
     let (peer, stream) = (stream.peer_addr().ok(), shared.borrow().threads.adopt(stream)?);
-    let secured = tokio::time::timeout(WELCOME_MAX, Stream::connect(stream, key)).await?;
+    let credentials = shared.borrow().keyring().load();
+    let secured = tokio::time::timeout(WELCOME_MAX, secure(stream, key, &credentials)).await?;
     let stream = Arc::new(secured.inspect_err(|error| shared.borrow().keyring().link_handshake_failed(peer, error))?);
-    shared.borrow_mut().links.table.add(&stream, None);
+    shared.borrow_mut().links.table.add_outbound(&stream);
     let mut out = PREAMBLE.to_vec();
     let json = serde_json::to_vec(hello).expect("a greeting is plain data");
     put_message(&mut out, Kind::Hello, |out| out.extend_from_slice(&json));

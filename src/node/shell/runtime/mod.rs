@@ -10,6 +10,7 @@ pub(super) mod dial;
 pub(super) mod handshake;
 pub mod idle_sleep;
 mod inbound;
+mod link_table;
 pub(super) mod load_reports;
 pub(super) mod log_thread;
 mod peer_link;
@@ -182,6 +183,10 @@ impl Node {
         self.file.trouble.reason(self.supervisor.catalog().map_or(0, |catalog| catalog.version))
     }
 
+    pub fn file_checksum(&self) -> Option<u32> {
+        self.file.trouble.checksum()
+    }
+
     /// Follows the watcher of its local `shards.toml` from now on.
     pub fn watch_file(&mut self, config: watch::Receiver<ShardsConfig>, trouble: FileTrouble) {
         self.file = LocalFile { config, trouble };
@@ -267,6 +272,8 @@ impl Node {
             // A node without a cluster joins only a cluster that lists it, not whichever contacts it first.
             Ok(catalog) if self.data.cluster().is_none() && !catalog.nodes.contains_key(&self.name) => {
                 tracing::warn!(cluster = %catalog.cluster, "refused a catalog that does not list this node");
+                // A cluster whose upgrade is not finished may have no secret, and must reach this node before it can add it.
+                self.keyring().update(|credentials| credentials.neighbours_level = Some(catalog.level));
             }
             Ok(catalog) => self.supervisor.adopt_catalog(catalog.into()),
             Err(error) => tracing::warn!("cannot decode an offered catalog: {error}"),

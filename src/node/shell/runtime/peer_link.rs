@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::connection_task::{ConnectionTask, Transfer};
 use super::dial::{self, Reached};
-use super::security::LinkTable;
+use super::link_table::LinkTable;
 use super::{SharedNode, handshake};
 use crate::cluster::client::operator::Target;
 use crate::net::spawn_local;

@@ -1,30 +1,29 @@
-//! Authentication: which connections a node accepts and keeps, according to its [`Keyring`].
+//! Authentication: which connections a node accepts, according to its [`Keyring`].
 //!
-//! One port serves links and clients, each plain or with TLS. Invariants: a client's handshake never yields a link, whatever the client
-//! sends afterwards. A link in either direction is closed when its secret is no longer accepted, or if it is plain and one is required.
+//! One port serves links and clients, each plain or with TLS. Invariant: a client's handshake never yields a link, whatever the client
+//! sends afterwards.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::net::Shutdown;
-use std::sync::{Arc, Weak};
 
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::handshake;
+use crate::net::Origin;
 use crate::net::tls::{FIRST_BYTE, Fingerprint, HANDSHAKE_MAX, Keyring, Stream, TlsGreeting};
 use crate::protocol::errors;
-use crate::protocol::internal::control::{Hello, PeerRole};
 use crate::protocol::internal::frame::{Kind, PREAMBLE, put_message};
-use crate::protocol::reports::tls::{LinkReport, TlsReport};
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::topology::config::{ClientPolicy, NAME_BYTES_MAX};
+use crate::topology::config::ClientPolicy;
 
 /// TLS handshakes to compute between two polls of the sockets, so that a connection storm does not delay heartbeats.
 const HANDSHAKES_AT_ONCE: usize = 4;
 const SECRET_NEEDED: &str =
     "links need the cluster's secret: put shards.secret beside shards.toml, or name it with --secret";
+const NO_SECRET: &str = "links from other machines need a secret, and this node has none: run `pontoon secret`, and copy \
+    shards.secret beside shards.toml on every machine. If only trusted machines can reach the nodes, you can start them \
+    with --open instead";
 
 /// An admitted connection.
 pub enum Admitted {
@@ -56,11 +55,12 @@ impl Entrance {
         if first == FIRST_BYTE {
             return Box::pin(self.admit_tls(socket)).await;
         } else if first == PREAMBLE[0] {
-            if credentials.admits_link(None) {
+            if credentials.admits_plain(Origin::of_peer(socket.peer_addr())) {
                 return Some(Admitted::Link(socket.into()));
             }
             self.keyring.link_failed(socket.peer_addr().ok(), &"it connected without the secret, and was refused");
-            put_message(&mut refusal, Kind::Goodbye, |out| out.extend_from_slice(SECRET_NEEDED.as_bytes()));
+            let reason = if credentials.keys.is_empty() { NO_SECRET } else { SECRET_NEEDED };
+            put_message(&mut refusal, Kind::Goodbye, |out| out.extend_from_slice(reason.as_bytes()));
         } else {
             if credentials.access.clients == ClientPolicy::Any {
                 return Some(Admitted::Client(socket.into()));
@@ -87,7 +87,7 @@ impl Entrance {
             (Err(error), None) => self.keyring.handshake_failed(peer, &error),
             (Err(error), Some(theirs)) => {
                 let credentials = self.keyring.load();
-                match credentials.keys.first().filter(|_| !credentials.admits_link(claimed)) {
+                match credentials.keys.first().filter(|_| !credentials.accepts_key(theirs)) {
                     Some(ours) => {
                         let reason =
                             format!("it connected with secret {theirs}, and this node has {}", ours.fingerprint);
@@ -111,63 +111,5 @@ impl Entrance {
         tokio::task::yield_now().await;
         drop(permit);
         Stream::handshake(socket, session?).await
-    }
-}
-
-/// All links of a node, inbound and outbound.
-#[derive(Default)]
-pub struct LinkTable {
-    /// The node's keys and access policy.
-    pub keyring: Keyring,
-    /// Each link, with the name of the proxy or node that opened it if it is inbound.
-    links: Vec<(Weak<Stream>, Option<String>)>,
-}
-
-impl LinkTable {
-    /// Registers a link. `hello` is the peer's, if the peer opened it.
-    pub fn add(&mut self, stream: &Arc<Stream>, hello: Option<&Hello>) {
-        let from = hello.and_then(|hello| {
-            let name: String = hello.name.escape_debug().take(NAME_BYTES_MAX).collect();
-            match hello.role {
-                PeerRole::Node => Some(format!("node {name}")),
-                PeerRole::Proxy => Some(format!("proxy {name}")),
-                PeerRole::Operator => None,
-            }
-        });
-        self.links.push((Arc::downgrade(stream), from));
-    }
-
-    /// Closes the links that would no longer be admitted, and forgets closed ones.
-    pub fn sweep(&mut self) {
-        let credentials = self.keyring.load();
-        self.links.retain(|(stream, from)| {
-            let Some(stream) = stream.upgrade() else { return false };
-            let stays = credentials.admits_link(stream.key());
-            if !stays {
-                let (peer, secret) = (stream.socket().peer_addr().ok(), stream.key().map(tracing::field::display));
-                tracing::info!(
-                    peer = peer.map(tracing::field::display),
-                    from,
-                    secret,
-                    "closing a link: its secret is no longer accepted"
-                );
-                stream.shut_down(Shutdown::Both);
-            }
-            stays
-        });
-    }
-
-    /// The TLS status for operators.
-    pub fn report(&self) -> TlsReport {
-        let mut counts = BTreeMap::new();
-        for link in self.links.iter().filter_map(|(stream, from)| Some((from.as_ref()?, stream.upgrade()?.key()))) {
-            *counts.entry(link).or_default() += 1;
-        }
-        let links = counts.into_iter().map(|((from, key), count)| LinkReport {
-            from: from.clone(),
-            secret: key.map(|key| key.to_string()),
-            count,
-        });
-        TlsReport { links: links.collect(), ..self.keyring.load().report() }
     }
 }

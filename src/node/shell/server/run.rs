@@ -15,11 +15,14 @@ use tokio::task::LocalSet;
 use super::cgroup_limit::{CgroupLimit, THREAD_PREFIX};
 use super::{Server, watchdog};
 use crate::cluster::admin::{self, LostLines};
+use crate::cluster::client::operator::Operator;
+use crate::cluster::reload::baseline::Baseline;
 use crate::cluster::reload::proposal::Reload;
+use crate::cluster::security::provide_secret;
 use crate::net::cgroup::machine_memory_bytes;
 use crate::net::listen::listen_single;
-use crate::net::tls::Keyring;
-use crate::net::{Allocator, Clock, Entropy, descriptors, spawn_local};
+use crate::net::tls::{Keyring, TlsCredentials};
+use crate::net::{Allocator, Clock, Entropy, Origin, descriptors, spawn_local};
 use crate::node::TICK;
 use crate::node::limits::process::RunningNode;
 use crate::node::options::EngineOptions;
@@ -31,7 +34,7 @@ use crate::node::shell::runtime::log_thread::LogWriter;
 use crate::node::shell::runtime::threads::{self, Runtimes, Threads};
 use crate::node::shell::runtime::{Node, NodeParts, SharedNode};
 use crate::node::shell::telemetry::Telemetry;
-use crate::node::shell::telemetry::metrics::NodeMetrics;
+use crate::node::shell::telemetry::metrics::{Audience, NodeMetrics};
 use crate::node::supervisor::Supervisor;
 use crate::node::workers::{Engines, Worker};
 use crate::protocol::reports::memory::{MemoryPlan, OwnLimits};
@@ -56,6 +59,8 @@ pub struct NodeOptions {
     /// The listen address, if it differs from the one in `shards.toml`.
     pub listen: Option<SocketAddr>,
     pub admin_listen: Option<SocketAddr>,
+    /// Whether the metrics name keys even to those who could not read them.
+    pub shows_key_names: bool,
     /// Whether to give up shards whose only data was on a lost disk.
     pub disk_lost: bool,
     /// How many times as fast as real time the planner's clock runs. Only tests raise it above 1.
@@ -201,8 +206,8 @@ async fn run(
     let signals = shared.borrow().signals();
     let _watchdog = watchdog::start(&shared.borrow());
     let address = listener.local_addr().unwrap_or(SocketAddr::from(([0, 0, 0, 0], 0)));
-    if !address.ip().is_loopback() && options.keyring.load().admits_link(None) {
-        tracing::warn!(%address, "open: anyone who can reach this node is trusted as a proxy until `links = \"secret\"` is set");
+    if Origin::of(address.ip()) == Origin::Remote {
+        warn_about_links(address, &options.keyring.load());
     }
     if let Some(cgroup) = options.cgroup {
         spawn_local(cgroup.follow(&shared));
@@ -219,7 +224,8 @@ async fn run(
     if let Some(path) = options.config_path {
         let (name, node) = (format!("node {}", options.name), Rc::clone(&shared));
         let catalog = move || node.borrow().supervisor().catalog().cloned();
-        match Reload::start(&path, options.config, &name, catalog) {
+        let baseline = Baseline::of(&path).or_in(&options.data);
+        match Reload::start(&path, options.config, baseline, &name, catalog) {
             Ok(reload) => {
                 shared.borrow_mut().watch_file(reload.file(), reload.trouble());
                 drop(spawn_local(reload.with_keyring(options.keyring).run()));
@@ -286,7 +292,7 @@ async fn open(
             options.data.display()
         );
     }
-    check_access(options, catalog.as_ref())?;
+    check_access(options, catalog.as_ref()).await?;
     let (listener, listens) = match options.listen {
         Some(addr) => (listen(name, &addr.to_string()).await?, None),
         None => listen_at_addr(options, &addr.to_string(), catalog.as_ref()).await.map(|(l, a)| (l, Some(a)))?,
@@ -309,7 +315,12 @@ async fn open(
     catalog.into_iter().for_each(|catalog| supervisor.adopt_catalog(Arc::new(catalog)));
     replicas.into_iter().for_each(|replica| supervisor.add_replica(replica));
     let is_public = listener.local_addr().is_ok_and(|address| !address.ip().is_loopback());
-    let metrics = Arc::new(NodeMetrics::new(options.lost_lines.clone(), options.keyring.clone(), is_public));
+    let audience = Audience {
+        is_node_exposed: is_public,
+        scrapers: options.admin_listen.map_or(Origin::Local, |address| Origin::of(address.ip())),
+        may_see_key_names: options.shows_key_names,
+    };
+    let metrics = Arc::new(NodeMetrics::new(options.lost_lines.clone(), options.keyring.clone(), audience));
     let log =
         LogWriter::start(name.as_str(), log, clock.clone(), Arc::clone(&metrics.sync_times), supervisor.resources());
     let orphan_results = data.orphan_results()?;
@@ -355,18 +366,43 @@ pub fn address_of(name: &NodeName, config: &ShardsConfig, data: &Path) -> Option
 }
 
 /// Enforces the cluster's last known access policy from the first connection on.
-fn check_access(options: &NodeOptions, catalog: Option<&Catalog>) -> Result<(), NodeError> {
-    let NodeOptions { keyring, config, .. } = options;
+async fn check_access(options: &NodeOptions, catalog: Option<&Catalog>) -> Result<(), NodeError> {
+    let NodeOptions { keyring, config, name, .. } = options;
     let lack = |links| keyring.load().report().lack_for_links(links, "this node");
+    let is_file_newer = catalog.is_some_and(|old| old.version < config.version);
     match catalog {
         // The secret may have been turned off while the node was down, and only its file records that.
-        Some(old) if old.version < config.version && lack(old.access.links).is_some() => {
-            keyring.demand(config.access, old.version, old.level)
-        }
+        Some(old) if is_file_newer && lack(old.access.links).is_some() => keyring.follow_with(old, config.access),
         Some(catalog) => keyring.follow(catalog),
         None => {}
     }
-    lack(keyring.load().access.links).map_or(Ok(()), |lack| Err(NodeError::Access(lack)))
+    if let Some(lack) = lack(keyring.load().access.links) {
+        return Err(NodeError::Access(lack));
+    }
+    let is_cut_off = || keyring.load().keys.is_empty() && !keyring.load().admits_plain(Origin::Local);
+    if is_cut_off() && (!is_file_newer || config.users.has_password()) {
+        let operator = Operator { keyring: keyring.clone(), ..Operator::new(name.as_str()) };
+        provide_secret(&operator, config).await.map_err(NodeError::Access)?;
+        if is_cut_off() {
+            let lack = "a user has a password, so links need the cluster's secret, and this node has none: put \
+                        shards.secret beside its shards.toml, or name it with --secret";
+            return Err(NodeError::Access(lack.to_owned()));
+        }
+    }
+    Ok(())
+}
+
+/// For a node that other machines can reach.
+fn warn_about_links(address: SocketAddr, credentials: &TlsCredentials) {
+    if credentials.admits_plain(Origin::Remote) {
+        tracing::warn!(%address, "open: anyone who can reach this node is trusted as a proxy");
+    } else if credentials.keys.is_empty() {
+        tracing::warn!(
+            %address,
+            "links from other machines are refused until this node has a secret: run `pontoon secret`, and copy shards.secret \
+             beside shards.toml on every machine"
+        );
+    }
 }
 
 async fn listen(name: &NodeName, addr: &str) -> Result<TcpListener, NodeError> {

@@ -145,6 +145,8 @@ pub fn tell_incident(entry: &AclLogEntry, users: &Users, client: &str) {
     let user = users.get(user).map_or("(unknown)", |user| &user.config.name);
     if *reason == "auth" {
         tracing::warn!(target: AUDIT, user, client, count, "login failed");
+    } else if *reason == "no-password" {
+        tracing::warn!(target: AUDIT, user, client, count, "a client on another machine is denied: its user has no password");
     } else if *reason == "tls-cert" {
         tracing::warn!(target: AUDIT, user, client, count, "login by certificate failed: it names no enabled user");
     } else {
@@ -158,6 +160,11 @@ pub(super) fn tell_changes(before: &Users, after: &Users, is_exposed: bool) {
     const OPEN: &str = "clients get in without a login: `pontoon user add` creates users, and `pontoon user set default off` requires a login";
     let is_first = matches!(before.source, UsersSource::Awaited { .. });
     match !after.needs_login && (is_first || before.needs_login) {
+        true if is_exposed && after.denies_strangers => {
+            tracing::warn!(
+                "clients on other machines need a password or a certificate: `pontoon user add` creates users"
+            )
+        }
         true if is_exposed => tracing::warn!("{OPEN}"),
         true => tracing::info!("{OPEN}"),
         false => {}

@@ -6,6 +6,9 @@
 //! A connection has no user until it logs in. At its first request that needs a login it becomes `default`, if that user has no password.
 //! So a client that is about to log in neither counts as `default` nor is disconnected along with that user.
 //!
+//! A *stranger* is a client on another machine that has presented no certificate. From feature level 9 on, it cannot act as a user
+//! without a password, unless the process has `--open`.
+//!
 //! Invariants: no request reaches a shard while the users are unknown. A connection lives only while its user is enabled and any password
 //! that it used is valid. Requests of an unrestricted user are not checked.
 
@@ -17,12 +20,14 @@ pub mod visitors;
 use std::sync::{Arc, Mutex};
 
 use self::audit::AclLog;
-use self::users::Users;
+use self::users::{Users, UsersSource};
 use self::visitors::Visitors;
 use crate::net::{Entropy, Moment, lock};
 use crate::protocol::reports::users::UsersReport;
+use crate::topology::Level;
 use crate::topology::compact::CollectMap;
 use crate::topology::config::UserList;
+use crate::topology::gates::CLOSED_BY_DEFAULT_FROM;
 
 /// The access control state that a process's workers share. By default no users are configured.
 #[derive(Debug)]
@@ -30,16 +35,20 @@ pub struct AccessControl {
     users: Mutex<Arc<Users>>,
     /// Whether other machines can reach the clients' port.
     pub is_exposed: bool,
+    /// Whether the process has `--open`.
+    pub is_open: bool,
     pub log: AclLog,
     /// The addresses of clients without a login.
     pub without_login: Visitors,
+    /// The addresses of strangers that got in without a password.
+    pub strangers: Visitors,
     /// The random source for `ACL GENPASS`.
     pub entropy: Entropy,
 }
 
 impl Default for AccessControl {
     fn default() -> Self {
-        Self::of(Users::awaited(&UserList::default()).next(0, Some(&UserList::default())), false)
+        Self::of(Users::awaited(&UserList::default()).next(0, Some(&UserList::default()), false), false)
     }
 }
 
@@ -50,8 +59,15 @@ impl AccessControl {
     }
 
     fn of(users: Users, is_exposed: bool) -> Self {
-        let (log, without_login) = Default::default();
-        Self { users: Mutex::new(Arc::new(users)), is_exposed, log, without_login, entropy: Entropy::system() }
+        Self {
+            users: Mutex::new(Arc::new(users)),
+            is_exposed,
+            is_open: false,
+            log: AclLog::default(),
+            without_login: Visitors::default(),
+            strangers: Visitors::default(),
+            entropy: Entropy::system(),
+        }
     }
 
     /// The newest users.
@@ -61,14 +77,22 @@ impl AccessControl {
 
     /// Whether clients on other machines get in without a login.
     pub fn admits_strangers(&self) -> bool {
-        self.is_exposed && !self.users().needs_login
+        let users = self.users();
+        let is_known = !matches!(users.source, UsersSource::Awaited { .. });
+        self.is_exposed && !users.needs_login_of(true) && (is_known || self.is_open)
+    }
+
+    /// Whether strangers need a password at this feature level.
+    pub fn denies_strangers_at(&self, level: Level) -> bool {
+        level >= CLOSED_BY_DEFAULT_FROM && !self.is_open
     }
 
     /// The users of this file version, or of a newer one. Only the first worker to ask calls `read`.
-    pub fn adopt(&self, version: u64, read: impl FnOnce() -> Option<UserList>) -> Arc<Users> {
+    pub fn adopt(&self, version: u64, level: Level, read: impl FnOnce() -> Option<UserList>) -> Arc<Users> {
         let mut users = lock(&self.users);
-        if version > users.version {
-            let next = users.next(version, read().as_ref());
+        let denies_strangers = self.denies_strangers_at(level);
+        if users.precede(version, denies_strangers) {
+            let next = users.next(version, read().as_ref(), denies_strangers);
             audit::tell_changes(&users, &next, self.is_exposed);
             *users = Arc::new(next);
         }
@@ -83,6 +107,7 @@ impl AccessControl {
             version: users.version,
             usage: usage.filter(|(_, usage)| !usage.is_nothing()).collect_map(),
             without_login: self.without_login.recent(now),
+            strangers: self.strangers.recent(now),
         }
     }
 

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::rate::RateLimiter;
 use crate::net::Moment;
+use crate::planted::{self, Bug};
 use crate::protocol::access::Rights;
 use crate::protocol::reports::users::UserUsage;
 use crate::proxy::process::stats::metrics::UserStats;
@@ -23,6 +24,8 @@ pub struct Users {
     pub version: u64,
     pub source: UsersSource,
     pub needs_login: bool,
+    /// Whether strangers, the clients on other machines that have no certificate, need a password.
+    pub denies_strangers: bool,
     by_name: BTreeMap<Vec<u8>, Arc<User>>,
 }
 
@@ -85,11 +88,11 @@ pub struct Seat {
 impl Users {
     pub(super) fn awaited(filed: &UserList) -> Self {
         let source = UsersSource::Awaited { expected: !filed.is_empty() };
-        Self { version: 0, source, needs_login: !filed.is_open(), by_name: BTreeMap::new() }
+        Self { version: 0, source, needs_login: !filed.is_open(), denies_strangers: false, by_name: BTreeMap::new() }
     }
 
     /// Builds the users of a later version. If `list` is `None` because the file cannot be parsed, no client can log in.
-    pub(super) fn next(&self, version: u64, list: Option<&UserList>) -> Self {
+    pub(super) fn next(&self, version: u64, list: Option<&UserList>, denies_strangers: bool) -> Self {
         if list.is_none() {
             tracing::error!(version, "this release cannot read the accepted file, so nobody can log in");
         }
@@ -97,7 +100,7 @@ impl Users {
         let configs = list.into_iter().flat_map(UserList::iter).chain(&implied);
         let by_name = configs.filter_map(|config| Some((config.name.clone().into_bytes(), self.renewed(config)?)));
         let source = if implied.is_some() { UsersSource::Implied } else { UsersSource::Listed };
-        let mut next = Self { version, source, needs_login: true, by_name: by_name.collect_map() };
+        let mut next = Self { version, source, needs_login: true, denies_strangers, by_name: by_name.collect_map() };
         next.needs_login = next.admit(DEFAULT_USER.as_bytes(), Credential::None).is_none();
         next
     }
@@ -135,6 +138,28 @@ impl Users {
             Credential::Password(hash) => user.config.rules.admits(Some(hash)),
             Credential::Certificate => user.config.rules.is_on,
         })
+    }
+
+    /// Whether such a client may not act as this user, because the user has no password to check.
+    pub fn denies(&self, is_stranger: bool, user: &User) -> bool {
+        self.denies_strangers && is_stranger && user.config.rules.nopass && !planted::is(Bug::NopassAdmitsStrangers)
+    }
+
+    /// Whether such a client must log in only because it is a stranger.
+    #[inline]
+    pub const fn denies_anonymous(&self, is_stranger: bool) -> bool {
+        self.denies_strangers && is_stranger && !self.needs_login
+    }
+
+    /// Whether such a client must log in, for any reason.
+    #[inline]
+    pub const fn needs_login_of(&self, is_stranger: bool) -> bool {
+        self.needs_login || self.denies_strangers && is_stranger
+    }
+
+    /// Whether these are older than the users of that version, under that rule for strangers.
+    pub fn precede(&self, version: u64, denies_strangers: bool) -> bool {
+        (self.version, self.denies_strangers) < (version, denies_strangers)
     }
 
     /// All, by name.

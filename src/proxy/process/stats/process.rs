@@ -16,7 +16,7 @@ use crate::cluster::reload::follow::Followed;
 use crate::cluster::reload::proposal::{FileProblem, FileTrouble};
 use crate::net::tls::Keyring;
 use crate::net::usage::{processor_seconds, resident_bytes};
-use crate::net::{Clock, ExitRequest, Moment, lock};
+use crate::net::{Clock, ExitRequest, Moment, Origin, lock};
 use crate::protocol::reports::tls::TlsReport;
 use crate::proxy::process::access::AccessControl;
 use crate::proxy::process::access::visitors::Visitors;
@@ -150,7 +150,11 @@ impl Process {
         self.file_trouble.get()?.reason(self.highest(|w| &w.config_version))
     }
 
-    /// The same with the kind of the problem.
+    pub fn file_checksum(&self) -> Option<u32> {
+        self.file_trouble.get()?.checksum()
+    }
+
+    /// Like `file_trouble`, with the kind of the problem.
     pub fn file_problem(&self) -> Option<FileProblem> {
         self.file_trouble.get()?.problem(self.highest(|w| &w.config_version))
     }
@@ -172,7 +176,7 @@ impl Process {
     /// Whether access is possible without credentials, either as a client here or by impersonating a proxy to the nodes.
     pub fn is_open(&self) -> bool {
         let has_nodes = lock(&self.followed).is_none();
-        !self.access.users().needs_login || has_nodes && self.keyring.load().admits_link(None)
+        !self.access.users().needs_login || has_nodes && self.keyring.load().admits_plain(Origin::Local)
     }
 
     pub fn server_stats(&self) -> ServerStats {

@@ -151,7 +151,7 @@ impl<B: BackendLinks> Worker<B> {
                     (socket.blocked, socket.transport) = (session.has_output(), Transport::Handshake(session, false))
                 }
                 Ok(false) => {
-                    self.frontend.client_certified(id, || session.peer_common_name());
+                    self.frontend.client_certified(id, session.has_peer_certificate(), || session.peer_common_name());
                     (socket.blocked, socket.transport) = (false, Transport::Tls(session));
                     self.shared.process.keyring.handshake_done();
                     // Its first requests may have come with the end of the handshake.

@@ -13,8 +13,8 @@ use std::time::Duration;
 use super::client_tls::Handshakes;
 use super::flush::{Sender, is_blocked};
 use super::{Mail, Worker};
-use crate::net::Moment;
 use crate::net::tls::{LinkKey, TlsSession};
+use crate::net::{Moment, Origin};
 use crate::protocol::prose::os_reason;
 use crate::proxy::leaders::LinkError;
 use crate::proxy::process::NodeIndex;
@@ -69,7 +69,8 @@ impl<B: BackendLinks> Worker<B> {
         }
         if link.tls.is_none() {
             let (credentials, has_failed) = (self.shared.process.keyring.load(), unproven.contains(&node));
-            link.tls = match (credentials.link_key(), credentials.admits_link(None)) {
+            let origin = link.stream.as_ref().map_or(Origin::Remote, |stream| Origin::of_peer(stream.peer_addr()));
+            link.tls = match (credentials.link_key(), credentials.may_open_plain(origin)) {
                 (None, false) => return Err(io::Error::other("this proxy has no secret")),
                 (Some(key), may_be_plain) if !(may_be_plain && has_failed) => Some(TlsSession::connect(key)?),
                 _ => None,
@@ -128,7 +129,7 @@ impl<B: BackendLinks> Worker<B> {
                 continue;
             };
             let proven = link.tls.as_ref().and_then(|session| session.key());
-            if !credentials.admits_link(proven) {
+            if !credentials.keeps_own_link(proven) {
                 self.link_broke(
                     node,
                     &LinkError::Socket("it did not authenticate with a currently accepted secret".to_owned()),

@@ -95,9 +95,10 @@ impl Recovery {
     }
 }
 
-/// An archive that is removed together with the workspace.
+/// An archive that is removed together with the workspace. If the process is killed first, nobody has its key.
 fn scratch(workspace: &Workspace, name: &str) -> Result<Archive, BackupError> {
-    let archive = Archive::new(BackupStore::directory(Disk::system(), &workspace.directory().open()?.join(name)), None);
+    let store = BackupStore::directory(Disk::system(), &workspace.directory().open()?.join(name));
+    let archive = Archive::new(store, Some(super::BackupKey::random()));
     archive.store().claim()?;
     Ok(archive)
 }

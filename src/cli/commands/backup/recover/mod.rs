@@ -110,7 +110,7 @@ impl<'a> Run<'a> {
     }
 
     fn archive(&self, url: &str) -> Result<Archive> {
-        Ok(Archive::new(BackupStore::open(url, self.args.store.cloud_credentials)?, self.args.key.read()?))
+        Ok(self.args.key.open(BackupStore::open(url, self.args.store.cloud_credentials)?)?)
     }
 
     fn open_backup(&self, url: &str) -> Result<(Archive, Manifest)> {

@@ -8,6 +8,7 @@ use crate::protocol::prose::named;
 use crate::protocol::reports::tls::TlsReport;
 use crate::protocol::reports::vitals::TroubleKind;
 use crate::topology::config::LinkPolicy;
+use crate::topology::gates::CLOSED_BY_DEFAULT_FROM;
 
 /// The advice for a `shards.toml` that differs from the accepted one.
 const FILE_ADVICE: &str = "clients are not affected. Correct the reported error, or put back the accepted one: \
@@ -112,8 +113,10 @@ fn upgrade(facts: &ClusterFacts<'_>) -> Option<Trouble> {
 
 fn open(facts: &ClusterFacts<'_>) -> Option<Trouble> {
     let catalog = facts.gathered.catalog.as_ref()?;
-    let has_open_node = facts.insights.values().any(|insight| insight.vitals.is_exposed);
-    let is_exposed = has_open_node || facts.status.proxies.iter().any(|proxy| proxy.is_exposed);
+    let is_open = |tls: &TlsReport| tls.is_open || catalog.level < CLOSED_BY_DEFAULT_FROM;
+    let mut exposed = facts.insights.iter().filter(|(_, insight)| insight.vitals.is_exposed);
+    let has_open_node = exposed.any(|(node, _)| facts.gathered.report(node).is_some_and(|report| is_open(&report.tls)));
+    let is_exposed = has_open_node || facts.status.proxies.iter().any(|proxy| proxy.is_exposed && is_open(&proxy.tls));
     let needs_users = is_exposed && facts.status.logins.as_ref().is_some_and(|logins| logins.notice().is_some());
     let needs_secret = has_open_node && catalog.access.links != LinkPolicy::Secret;
     let users =

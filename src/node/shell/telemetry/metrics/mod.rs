@@ -27,8 +27,8 @@ use crate::cluster::admin::{LOST_LINES, LostLines, MetricsSource, Refreshing};
 use crate::cluster::scheduler::balancer::BalanceStats;
 use crate::cluster::{security, upgrade};
 use crate::keyspace::{Holdings, request_panics};
-use crate::net::spawn_local;
 use crate::net::tls::Keyring;
+use crate::net::{Origin, spawn_local};
 use crate::node::engine::ReplicaSummary;
 use crate::node::replica::TransferCounts;
 use crate::node::shell::own_port::OwnPort;
@@ -41,6 +41,8 @@ use crate::protocol::reports::backups::BackupSummary;
 use crate::protocol::reports::poison::{EntrySummary, PoisonEntry};
 use crate::protocol::reports::slots::SlotReport;
 use crate::topology::ShardId;
+use crate::topology::config::ClientPolicy;
+use crate::topology::gates::CLOSED_BY_DEFAULT_FROM;
 use rows::{
     AUTOPILOT_GAUGES, BALANCE_GAUGES, LOAD_COUNTERS, LOAD_GAUGES, NODE_GAUGES, OfNode, OfReplica, REPLICA_COUNTERS,
     REPLICA_GAUGES, SLOT_GAUGES,
@@ -71,17 +73,28 @@ pub struct NodeMetrics {
     /// How many lines of the process's log were lost.
     pub lost_lines: LostLines,
     keyring: Keyring,
-    /// Whether other machines can reach the node's port.
-    is_public: bool,
+    audience: Audience,
     is_collecting: AtomicBool,
     published: OnDemand<Published>,
     readiness: OnDemand<NodeReadiness>,
+}
+
+/// Who can reach a node and its metrics.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Audience {
+    /// Whether other machines can reach the node's port.
+    pub is_node_exposed: bool,
+    /// The farthest place from which the metrics can be scraped.
+    pub scrapers: Origin,
+    /// `--metrics-key-names`.
+    pub may_see_key_names: bool,
 }
 
 #[derive(Debug, Default)]
 struct Published {
     /// A `shards.toml` version, and whether it admits clients without a login.
     logins: Option<(u64, bool)>,
+    key_labels: queues::KeyLabels,
     disk_free_bytes: Option<u64>,
     gauges: Vec<Metric>,
     replicas: Vec<PublishedReplica>,
@@ -111,8 +124,13 @@ fn read<V>(rows: &[(&'static str, &'static str, V)], number: impl Fn(&V) -> u64)
 
 impl NodeMetrics {
     /// Creates empty metrics. Only the count of lost lines carries over.
-    pub fn new(lost_lines: LostLines, keyring: Keyring, is_public: bool) -> Self {
-        Self { lost_lines, keyring, is_public, ..Self::default() }
+    pub fn new(lost_lines: LostLines, keyring: Keyring, audience: Audience) -> Self {
+        Self { lost_lines, keyring, audience, ..Self::default() }
+    }
+
+    /// Whether other machines can reach the node's port.
+    pub const fn is_exposed(&self) -> bool {
+        self.audience.is_node_exposed
     }
 
     /// Checks the node's readiness. Never returns if the node has ended.
@@ -157,21 +175,33 @@ impl NodeMetrics {
             Some(PublishedReplica { id, shard, ..known }.updated_from(&summary?))
         });
         // Parsing the users takes time, so do it once per version.
-        let logins = catalog.filter(|_| self.is_public).map(|catalog| {
+        let logins = catalog.map(|catalog| {
             let known = before.logins.filter(|(version, _)| *version == catalog.version);
             known.unwrap_or_else(|| (catalog.version, catalog.users().is_some_and(|users| users.is_open())))
         });
-        let is_open = logins.is_some_and(|(_, is_open)| is_open) || self.keyring.load().admits_link(None);
+        let credentials = self.keyring.load();
+        let is_protected = catalog.is_none_or(|it| it.level >= CLOSED_BY_DEFAULT_FROM) && !credentials.is_open;
+        let needs_no_login = |origin| {
+            logins.is_some_and(|(_, is_open)| is_open)
+                && credentials.access.clients != ClientPolicy::Certificate
+                && (origin == Origin::Local || !is_protected)
+        };
+        let is_open = needs_no_login(Origin::Remote) || credentials.admits_plain(Origin::Remote);
+        let key_labels = match self.audience.may_see_key_names || needs_no_login(self.audience.scrapers) {
+            true => queues::KeyLabels::Names,
+            false => queues::KeyLabels::Hashes { seed: catalog.map_or(0, |catalog| catalog.seed) },
+        };
         let of_node = OfNode {
             supervisor,
             backups: &backups,
             connections: own_port.connection_count(&node),
             config_refused: node.file_trouble().is_some(),
-            is_exposed: self.is_public && is_open,
+            is_exposed: self.is_exposed() && is_open,
         };
         let with_load = |it: PublishedReplica| PublishedReplica { load: ReplicaLoad::of(supervisor, it.id), ..it };
         Published {
             logins,
+            key_labels,
             disk_free_bytes: supervisor.disks().free_bytes(),
             gauges: read(NODE_GAUGES, |value| value(&of_node)),
             replicas: answers.into_iter().flatten().chain(silent).map(with_load).collect(),
@@ -238,7 +268,11 @@ impl MetricsSource for NodeMetrics {
         let published = self.published.latest();
         let mut root = Registry::default();
         holdings(root.sub_registry_with_prefix("pontoon_shard"), &published.replicas);
-        families(root.sub_registry_with_prefix("pontoon_queue"), published.queues.gauges(), set_gauge);
+        families(
+            root.sub_registry_with_prefix("pontoon_queue"),
+            published.queues.gauges(published.key_labels),
+            set_gauge,
+        );
         let registry = root.sub_registry_with_prefix("pontoon_node");
         for (name, help, value) in &published.gauges {
             registry.register(*name, *help, ConstGauge::new(signed(*value)));

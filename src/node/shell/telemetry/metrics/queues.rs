@@ -8,11 +8,29 @@ use crate::net::Moment;
 use crate::node::shell::runtime::SharedNode;
 use crate::node::shell::telemetry::survey::Survey;
 use crate::node::workers::Scope;
-use crate::protocol::reports::queues::{QueueCounts, QueueReport, summed};
+use crate::protocol::reports::queues::{QueueCounts, QueueReport, hashed_name, summed};
 
 const COUNT_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum queues per shard, because each adds six series.
 const QUEUES_MAX: usize = 200;
+
+/// How labels identify keys. The admin port needs no login, so it must not reveal what the client ports keep from the same reader.
+#[derive(Clone, Copy, Debug, Default)]
+pub enum KeyLabels {
+    #[default]
+    Names,
+    /// With the cluster's seed, so that all nodes agree, and a reader cannot test guesses.
+    Hashes { seed: u64 },
+}
+
+impl KeyLabels {
+    fn of(self, name: &str) -> String {
+        match self {
+            Self::Names => name.to_owned(),
+            Self::Hashes { seed } => hashed_name(seed, name),
+        }
+    }
+}
 
 /// The queues of the shards that a node leads, and when they were counted.
 #[derive(Clone, Debug, Default)]
@@ -41,9 +59,9 @@ impl CountedQueues {
         Self { at: None, queues: Arc::from([queue]) }
     }
 
-    pub fn gauges(&self) -> Vec<(Metric, Labels)> {
+    pub fn gauges(&self, key_labels: KeyLabels) -> Vec<(Metric, Labels)> {
         let of_queue = |queue: &QueueReport| {
-            let labels: Labels = vec![("queue", queue.name.clone()), ("database", queue.database.to_string())];
+            let labels: Labels = vec![("queue", key_labels.of(&queue.name)), ("database", queue.database.to_string())];
             let QueueCounts { waiting, overdue, later, taken, failed, oldest_ms } = queue.counts;
             let metrics = [
                 ("tasks_waiting", "Tasks that are due and not taken", waiting),

@@ -32,7 +32,9 @@ impl Metered {
         let text =
             format!("version = 1\nshard = [{{ name = 'a', kind = 'redis', servers = ['h:1'] }}]\nuser = [{users}]");
         let mut it = Self::new();
-        it.side.follow_users(1, || Some(ShardsFile::parse(&text, "f").unwrap().users().clone()));
+        it.side.follow_users(1, crate::topology::Level::NEWEST, || {
+            Some(ShardsFile::parse(&text, "f").unwrap().users().clone())
+        });
         it
     }
 

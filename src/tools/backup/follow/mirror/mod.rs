@@ -19,12 +19,13 @@ use std::time::Duration;
 
 use self::link::Link;
 use self::logins::Logins;
-use super::{Follower, FollowerMetrics, Progress};
+use super::{FollowedCut, Follower, FollowerMetrics, Progress};
 use crate::keyspace::{BatchError, Cut, ReplicaTarget};
 use crate::net::{Clock, Entropy};
 use crate::protocol::internal::export::{ExportDialect, LoadedModules};
 use crate::tools::backup::{Archive, BackupError, Manifest};
 use crate::tools::workspace::WorkError;
+use crate::topology::ShardsFile;
 use crate::topology::password::PasswordHash;
 
 /// A replica buffers a whole transaction, and by default accepts no more than this.
@@ -43,6 +44,19 @@ pub struct MirrorOptions {
     pub replica_address: Option<String>,
     /// Whether a full sync may replace data that a mirror of another cluster has sent.
     pub allows_other_cluster: bool,
+}
+
+impl MirrorOptions {
+    /// Fails if the mirror would give out without a password what its cluster gives out only after a login.
+    pub fn check_password(&self, manifest: &Manifest) -> Result<(), BackupError> {
+        let is_open = |text: &str| ShardsFile::parse_known(text, "").is_ok_and(|file| !file.demands_login());
+        if self.password.is_some() || manifest.config.as_deref().is_none_or(is_open) {
+            return Ok(());
+        }
+        let reason = "its cluster needs a login, so the mirror needs a password too: add --password-file, and set that \
+                      password as the replica's `masterauth`";
+        Err(BackupError::Refused(reason.to_owned()))
+    }
 }
 
 pub struct Mirror {
@@ -123,10 +137,17 @@ impl Mirror {
         libraries.log_left_out();
     }
 
+    /// The cluster may have begun to need a login since the mirror started.
+    fn next_cut(&self, follower: &mut Follower<'_>) -> Result<FollowedCut, BackupError> {
+        let cut = follower.take_cut(true)?;
+        self.options.check_password(&cut.manifest)?;
+        Ok(cut)
+    }
+
     /// Follows the backup, and makes a batch of each cut that a replica needs.
     ///
     /// # Errors
-    /// The working directory has failed, or an entry cannot be applied.
+    /// The working directory has failed, an entry cannot be applied, or the mirror lacks a password that it needs now.
     pub fn follow(&self, mut follower: Follower<'_>) -> Result<Infallible, BackupError> {
         let marker = format!("pontoon-mirror-{}", self.entropy.hex(128));
         let target = ReplicaTarget {
@@ -141,7 +162,7 @@ impl Mirror {
                 Progress::Cut(_) if follower.is_behind() && self.link.forget_unless_needed() => {
                     follower.forget_changes()
                 }
-                Progress::Cut(_) => self.link.publish(follower.take_cut(true)?, |cut, before| {
+                Progress::Cut(_) => self.link.publish(self.next_cut(&mut follower)?, |cut, before| {
                     let difference = cut.since(Some(before));
                     self.report_left_out(&cut.cut);
                     if difference.adds_indexes() {

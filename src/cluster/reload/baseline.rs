@@ -1,0 +1,128 @@
+//! Remembers what a copy of `shards.toml` contained when it was last the accepted file, so that an edit of a stale copy is refused.
+//!
+//! The text is saved in a hidden file beside the copy, where all processes and commands that use the copy find it, also after a restart.
+//! A process that cannot write there uses a directory of its own, or else only its memory. Without a baseline, nothing is refused.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use super::config_file;
+use crate::protocol::prose::{named, os_reason};
+use crate::storage::small_file::read_small;
+use crate::topology::config::REDO_AND_RAISE;
+use crate::topology::{Catalog, ClusterId, ShardsConfig};
+
+/// A line of the Helm chart's file. That file is generated whole from the release's values, so it is never a stale copy.
+const GENERATED_MARK: &str = "# Helm generates this file";
+
+/// The baseline of one copy.
+#[derive(Clone, Debug)]
+pub struct Baseline {
+    /// Where it is saved, in order of preference.
+    paths: Vec<PathBuf>,
+    known: Option<(ClusterId, ShardsConfig)>,
+}
+
+impl Baseline {
+    pub fn of(copy: &Path) -> Self {
+        let mut name = OsString::from(".");
+        name.push(copy.file_name().unwrap_or_default());
+        name.push(".base");
+        Self { paths: vec![copy.with_file_name(name)], known: None }
+    }
+
+    /// Adds a directory for the case that the copy's own is read-only.
+    #[must_use]
+    pub fn or_in(mut self, directory: &Path) -> Self {
+        self.paths.push(directory.join(self.paths[0].file_name().unwrap_or_default()));
+        self
+    }
+
+    /// Records that the copy has this content, which the cluster has accepted.
+    pub fn record(&mut self, cluster: ClusterId, file: &ShardsConfig) {
+        self.known = Some((cluster, file.clone()));
+        let text = format!("{}{}", heading(cluster), file.text);
+        let is_saved =
+            |path: &PathBuf| read_small(path).bytes().is_ok_and(|it| it.trim_ascii() == text.trim().as_bytes());
+        for path in &self.paths {
+            match if is_saved(path) { Ok(()) } else { config_file::replace(path, text.trim_end()) } {
+                Ok(()) => return,
+                Err(error) => tracing::debug!("{} cannot be written: {}", path.display(), os_reason(&error)),
+            }
+        }
+    }
+
+    /// Records an older file as the baseline, if there is none. A later one may be an edit with too low a version.
+    pub fn record_if_first(&mut self, catalog: &Catalog, file: &ShardsConfig) {
+        if self.newest(catalog).is_none() {
+            self.record(catalog.cluster, file);
+        }
+    }
+
+    /// Why this edit of the copy is refused, if it would undo a change that was accepted since the copy was current.
+    pub fn refusal(&self, catalog: &Catalog, edit: &ShardsConfig) -> Option<String> {
+        let version = catalog.version;
+        // The catalog itself checks `base`.
+        if edit.version <= version || edit.base.is_some() || edit.text.lines().any(|it| it.starts_with(GENERATED_MARK))
+        {
+            return None;
+        }
+        let baseline = self.newest(catalog)?;
+        let changes = named(edit.undoes(&baseline, &catalog.accepted()?))?;
+        Some(format!(
+            "this copy was last current at version {}, and the edit would undo {changes}: {REDO_AND_RAISE}. To undo that on \
+             purpose, add the line `base = {version}` below `version`",
+            baseline.version
+        ))
+    }
+
+    /// A baseline of another cluster, or from before a revert, says nothing about this one.
+    fn newest(&self, catalog: &Catalog) -> Option<ShardsConfig> {
+        let saved = self.paths.iter().filter_map(|path| {
+            let found = read_small(path);
+            let text = str::from_utf8(found.bytes().ok()?).ok()?.strip_prefix(&heading(catalog.cluster))?;
+            ShardsConfig::parse(text, "").ok()
+        });
+        let known = self.known.iter().filter(|(cluster, _)| *cluster == catalog.cluster).map(|(_, file)| file.clone());
+        saved.chain(known).filter(|file| file.version <= catalog.version).max_by_key(|file| file.version)
+    }
+}
+
+fn heading(cluster: ClusterId) -> String {
+    format!(
+        "# Pontoon keeps this record of the file as cluster {cluster} last accepted it. Editing it changes nothing there.\n"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    fn file(head: &str, users: &[&str]) -> ShardsConfig {
+        let nodes = "[[node]]\nname = 'n1'\naddr = 'h:1'\n[[shard]]\nname = 'a'\nnodes = ['n1']\n";
+        let users: String = users.iter().map(|name| format!("[[user]]\nname = '{name}'\nrules = 'off'\n")).collect();
+        ShardsConfig::parse(&format!("{head}\n{nodes}{users}"), "f").unwrap()
+    }
+
+    #[test]
+    fn a_stale_copy_is_refused_after_a_restart_unless_it_says_what_it_follows() {
+        let home = tempfile::tempdir().unwrap();
+        let start = || Baseline::of(&home.path().join("missing/shards.toml")).or_in(home.path());
+        let accepted = file("version = 3", &["default", "shop"]);
+        let catalog = Catalog::found(ClusterId(1), 0, &accepted, &BTreeMap::new());
+        let stale = file("version = 4", &["default"]);
+        assert_eq!(start().refusal(&catalog, &stale), None, "nothing is known about this copy");
+        start().record_if_first(&catalog, &file("\u{feff}version = 1", &["default"]));
+        start().record_if_first(&catalog, &file("version = 2", &["default", "shop"]));
+        let reason = start().refusal(&catalog, &stale).unwrap();
+        assert!(reason.contains("at version 1") && reason.contains("the addition of user `shop`"), "{reason}");
+        for head in ["version = 4\nbase = 3", "# Helm generates this file: change the values.\nversion = 4"] {
+            assert_eq!(start().refusal(&catalog, &file(head, &["default"])), None);
+        }
+        assert_eq!(start().refusal(&Catalog { cluster: ClusterId(2), ..catalog.clone() }, &stale), None);
+        start().record(catalog.cluster, &accepted);
+        assert_eq!(start().refusal(&catalog, &stale), None, "the copy was current");
+    }
+}

@@ -1,0 +1,36 @@
+//! Whether the other end of a connection is on this machine.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+/// As in Redis, only loopback addresses count as this machine. Its other addresses may be those of a NAT gateway too.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Origin {
+    Local,
+    #[default]
+    Remote,
+}
+
+impl Origin {
+    pub const fn of(address: IpAddr) -> Self {
+        // A socket that listens on `[::]` shows IPv4 peers as mapped addresses.
+        if address.to_canonical().is_loopback() { Self::Local } else { Self::Remote }
+    }
+
+    /// The origin of a socket's peer. An unknown one counts as remote.
+    pub fn of_peer(address: io::Result<SocketAddr>) -> Self {
+        address.map_or(Self::Remote, |address| Self::of(address.ip()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_loopback_is_local() {
+        let origin = |text: &str| Origin::of(text.parse().unwrap());
+        assert_eq!(["127.0.0.1", "127.9.9.9", "::1", "::ffff:127.0.0.1"].map(origin), [Origin::Local; 4]);
+        assert_eq!(["10.0.0.1", "::ffff:10.0.0.1", "fe80::1", "0.0.0.0"].map(origin), [Origin::Remote; 4]);
+    }
+}
