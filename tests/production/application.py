@@ -1,6 +1,7 @@
-"""The application `shop`, which connects through HAProxy with TLS and its password."""
+"""An application that connects through HAProxy, with TLS and the password of `app`."""
 
 import itertools
+import socket
 import ssl
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -18,7 +19,7 @@ TIMEOUT_SECONDS = 10
 class Application:
     def __init__(self, ops):
         self.tls = ssl.create_default_context(cadata=ops.read("/etc/pontoon/tls/ca.crt"))
-        self.password = ops.read("shop.password").strip()
+        self.password = ops.passwords["app"]
         # Each key is written once, with its own name as the value.
         self.acknowledged = []
         self.failed_connects = []
@@ -30,9 +31,18 @@ class Application:
             client = Client(PORT, host=page.ADDRESSES["lb"], timeout=TIMEOUT_SECONDS, tls=self.tls if tls else None)
             on_failure.enter_context(client)
             if login:
-                client.call("AUTH", "shop", self.password)
+                client.call("AUTH", "app", self.password)
             on_failure.pop_all()
         return client
+
+    def certificate(self):
+        """That of the proxy which gets the next connection, verified and in DER form."""
+        host = page.ADDRESSES["lb"]
+        with (
+            socket.create_connection((host, PORT), TIMEOUT_SECONDS) as plain,
+            self.tls.wrap_socket(plain, server_hostname=host) as secured,
+        ):
+            return secured.getpeercert(binary_form=True)
 
     def wait_until_balanced(self):
         def uses_both_proxies():

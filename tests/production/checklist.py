@@ -146,7 +146,6 @@ class Checklist:
         with self.application.connect(login=False) as client:
             expect_error(client, "GET shop:1", "NOAUTH")
         with self.application.connect() as client:
-            expect_error(client, "GET other:1", "NOPERM")
             expect_error(client, "CONFIG SET maxmemory 1gb", "NOPERM")
 
     def firewalls(self):

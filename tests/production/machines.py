@@ -34,6 +34,8 @@ install -D -m 644 -t /usr/share/doc/pontoon/examples/prometheus {root}/packaging
 for unit in {root}/packaging/debian/*.service; do
   cat "$unit" {root}/packaging/debian/all-units.conf >"/usr/lib/systemd/system/${{unit##*/}}"
 done
+# The page must not need it.
+rm -f /usr/bin/openssl
 touch /usr/bin/pontoon pontoon_0_all.deb
 mount --bind -o ro {program} /usr/bin/pontoon
 
@@ -54,6 +56,8 @@ class Machine:
         self.name = name
         self.address = page.ADDRESSES[name]
         self.processes = processes
+        # By user, from the last `pontoon setup` on this machine.
+        self.passwords = {}
         self.directory = processes.directory / name
         self.home = self.directory / "home"
         self.home.mkdir(parents=True)
@@ -75,14 +79,17 @@ class Machine:
         processes.run("ip", "link", "set", name, "master", "switch", "up")
         self.run(f"ip link set lo up; ip address add {self.address}/24 dev eth0; ip link set eth0 up")
 
-    def run(self, commands):
-        """Returns the standard output. Errors go to the machine's log."""
+    def run(self, commands, typed=""):
+        """Returns the standard output. `typed` is the standard input, and errors go to the machine's log."""
         script = self.directory / "commands"
         output = self.directory / "output"
+        keyboard = self.directory / "keyboard"
         script.write_text(commands, encoding="utf-8")
+        keyboard.write_text(typed, encoding="utf-8")
         # A new file, because a background job may still have the last one open.
         output.unlink(missing_ok=True)
-        self.shell.stdin.write(f". {shlex.quote(str(script))} </dev/null >{shlex.quote(str(output))}; echo\n".encode())
+        line = ". {} <{} >{}; echo\n".format(*(shlex.quote(str(path)) for path in [script, keyboard, output]))
+        self.shell.stdin.write(line.encode())
         self.shell.stdin.flush()
         has_ended = select.select([self.shell.stdout], [], [], self.processes.timeout)[0]
         has_succeeded = has_ended and self.shell.stdout.readline()

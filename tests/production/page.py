@@ -20,6 +20,11 @@ class Block:
     text: str
     expected: list[str] = field(default_factory=list)
 
+    def user(self):
+        """The user whose password the commands ask for, if any."""
+        match = re.search(r"--user (\w+) --askpass", self.text)
+        return match and match[1]
+
     def check(self, output):
         for line in self.expected:
             pattern = ".*".join(map(re.escape, line.split("...")))
@@ -41,6 +46,18 @@ def blocks():
             assert label, f"this block names no machine:\n{text}"
             found.append(Block(section, re.split(", | and ", label[2]), label[1], text))
     return found
+
+
+def passwords(output):
+    """Those that `pontoon setup` has printed, by user."""
+    return dict(re.findall(r"^  (\w+) +([0-9a-f]{64})$", output, re.MULTILINE))
+
+
+def command(start):
+    """A command in the prose."""
+    match = re.search(f"`({start} [^`]+)`", TEXT)
+    assert match, f"the page has no `{start}`"
+    return match[1]
 
 
 def figure(pattern):
