@@ -100,7 +100,10 @@ jobs:
           sudo apt-get install --yes --no-install-recommends redis-tools
           docker run --detach --name pontoon -p 127.0.0.1:6379:6379 "$TAG" dev --listen 0.0.0.0:6379
           trap 'docker logs pontoon' EXIT
-          until [ "$(redis-cli set greeting hello)" = OK ]; do sleep 1; done
+          until url=$(docker logs pontoon | awk '$1 == "url" { print $2 }') && [ -n "$url" ]; do sleep 1; done
+          until [ "$(redis-cli --no-auth-warning -u "$url" set greeting hello)" = OK ]; do sleep 1; done
+          reply=$(redis-cli get greeting)
+          [[ $reply = NOAUTH* ]] || { echo "::error::A client without the password got: $reply"; exit 1; }
           docker exec pontoon test -s /usr/share/pontoon/licenses/crates.txt
           docker stop pontoon
       - uses: docker/login-action@v4

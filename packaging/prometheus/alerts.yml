@@ -378,6 +378,7 @@ groups:
           summary: An upgrade has been under way for three days
           page: docs/alerts/upgrade-open.md
 
+      # From feature level 9, only a process that was started with --open can be exposed.
       - alert: open-to-all
         expr: count by (cluster) (pontoon_node_exposed == 1 or pontoon_proxy_exposed == 1)
         for: 15m
