@@ -61,7 +61,8 @@ if [ -n "$found" ]; then
   done
 fi
 (
-  pontoon proxy --listen 0.0.0.0:6379 --workers 1
+  # The test connects through QEMU's forwarded port, so it counts as another machine.
+  pontoon proxy --listen 0.0.0.0:6379 --open --workers 1
   echo "POWER ended proxy $?"
 ) &
 echo "POWER up"
