@@ -152,7 +152,7 @@ struct Shard {
 impl Shard {
     fn new(store: LsmStore, keys: u64, batch: u64, value_bytes: usize) -> Self {
         let part_bytes =
-            part_bytes(ROOT_BYTES + if value_bytes > SMALL_BYTES_MAX { batch as usize * value_bytes } else { 0 });
+            part_bytes(ROOT_BYTES + if value_bytes > SMALL_BYTES_MAX { batch as usize * value_bytes } else { 0 }, 0);
         let mut noise = vec![0; value_bytes.max(ROOT_BYTES) + HEAD_BYTES + 256];
         SmallRng::seed_from_u64(2).fill_bytes(&mut noise);
         let live = Live { bytes: 0, is_retired: Arc::new(|_| false), is_space_scarce: false };

@@ -24,6 +24,10 @@ fn here() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat")
 }
 
+fn samples() -> PathBuf {
+    here().join("samples")
+}
+
 /// The lines of a list.
 fn listed(name: &str) -> Vec<String> {
     let text = std::fs::read_to_string(here().join("interfaces").join(name)).unwrap();
@@ -148,10 +152,10 @@ fn still_there(list: &str, absent: &[&str], mut look: impl FnMut() -> BTreeSet<S
 
 #[test]
 fn stored_data_opens_and_answers_as_it_did() {
-    let samples = (1..).map(|format| here().join(format!("{format}"))).take_while(|path| path.is_dir());
+    let numbered = (1..).map(|format| samples().join(format!("{format}"))).take_while(|path| path.is_dir());
     // Each sample was made from the one before, so it must give that one's answers too.
     let mut expected = Vec::new();
-    for sample in samples {
+    for sample in numbered {
         expected.extend(answers_of(&sample));
         opens_and_answers(&sample, &expected);
         // Format 1 had no backups.
@@ -175,7 +179,7 @@ fn plain_samples_open_and_give_their_own_answers() {
         "9-disk-plain",
     ];
     for name in in_memory.into_iter().chain(on_disk) {
-        let sample = here().join(name);
+        let sample = samples().join(name);
         let expected = answers_of(&sample);
         assert!(!expected.is_empty());
         opens_and_answers(&sample, &expected);
@@ -184,14 +188,14 @@ fn plain_samples_open_and_give_their_own_answers() {
 
 #[test]
 fn tiered_shards_open_and_answer_as_they_did() {
-    let sample = here().join("3-disk");
-    let expected = ["1", "2", "3", "3-disk"].map(|name| answers_of(&here().join(name))).concat();
+    let sample = samples().join("3-disk");
+    let expected = ["1", "2", "3", "3-disk"].map(|name| answers_of(&samples().join(name))).concat();
     opens_and_answers(&sample, &expected);
 }
 
 #[test]
 fn samples_of_backup_format_2_restore() {
-    let (sample, _ports) = (here().join("backup-2"), lock_ports());
+    let (sample, _ports) = (samples().join("backup-2"), lock_ports());
     let expected = answers_of(&sample);
     for backup in [&["plain"][..], &["encrypted", "--key-file", "backup.key"]] {
         let dir = unpack(&sample, &[]);
@@ -205,7 +209,7 @@ fn samples_of_backup_format_2_restore() {
 
 #[test]
 fn a_backup_of_format_1_is_continued_and_compressed_only_after_the_upgrade() {
-    let (dir, _ports) = (unpack(&here().join("2"), &[]), lock_ports());
+    let (dir, _ports) = (unpack(&samples().join("2"), &[]), lock_ports());
     let run = |args: &[&str]| succeed(dir.path(), args);
     let first_ms = || {
         let found: Json = serde_json::from_str(&run(&["backup", "backup", "--check", "--json"])).unwrap();

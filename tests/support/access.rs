@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use super::{Cluster, await_text, printed};
+use super::cli::json_of;
+use super::resp::Client;
+use super::{Cluster, PATIENCE, await_text, printed};
 
 /// Replaces a file atomically.
 pub fn save(path: &Path, text: &str) {
@@ -25,4 +27,17 @@ pub fn says(cluster: &Cluster, args: &[&str]) -> String {
 
 pub fn await_status(cluster: &Cluster, wanted: &str) {
     await_text(&[wanted], || says(cluster, &["status"]));
+}
+
+/// Runs `pontoon user add` with these words, and returns the password.
+pub fn add_user(cluster: &Cluster, words: &str) -> String {
+    let line = Vec::from_iter(["user", "add", "--json"].into_iter().chain(words.split(' ')));
+    json_of(&cluster.run(&line))["password"].as_str().unwrap().to_owned()
+}
+
+/// A connection to the first proxy, once that knows the user.
+pub fn log_in(cluster: &Cluster, user: &str, password: &str) -> Client {
+    let mut client = Client::open(&cluster.proxies[0].address, PATIENCE).unwrap();
+    await_text(&["+OK"], || client.ask_words(&["AUTH", user, password]));
+    client
 }

@@ -165,6 +165,8 @@ fn report(name: &NodeName, catalog: Option<&Catalog>) -> NodeReport {
         };
     NodeReport {
         tls: Default::default(),
+        file_checksum: None,
+        is_exposed: false,
         users: pontoon::protocol::reports::users::UsersReport::default(),
         node: name.clone(),
         cluster: catalog.map(|catalog| catalog.cluster),

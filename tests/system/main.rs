@@ -30,6 +30,7 @@ mod power;
 mod problems;
 mod releases;
 mod soak;
+mod strangers;
 mod tls;
 mod tls_client;
 mod tls_memcached;

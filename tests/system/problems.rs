@@ -162,7 +162,7 @@ fn a_refused_file_a_certificate_that_ends_and_an_open_door_are_told() {
 
     let expose = |cluster: &mut Cluster| {
         let config = cluster.config();
-        let args = ["proxy", "--config", config.to_str().unwrap(), "--workers", "1", "--listen", "0.0.0.0:0"];
+        let args = ["proxy", "--config", config.to_str().unwrap(), "--workers", "1", "--listen", "0.0.0.0:0", "--open"];
         cluster.proxies.push(Process::start(&args, &config.with_file_name("open.log")).unwrap());
     };
     scene.provoke(&[("open-to-all", "clients need no login", "pontoon user add")], expose, stop);

@@ -10,6 +10,7 @@ use crate::protocol::prose::table;
 use crate::protocol::reports::users::{LastSeen, UserUsage, UsersReport, listed};
 use crate::topology::Catalog;
 use crate::topology::config::{UserConfig, UserList};
+use crate::topology::gates::CLOSED_BY_DEFAULT_FROM;
 use crate::topology::password::masked;
 
 /// The users and their connections.
@@ -17,6 +18,9 @@ use crate::topology::password::masked;
 pub struct UsersOverview {
     /// Whether clients can connect without authenticating.
     open: bool,
+    /// Whether that is known to hold only for clients on a process's own machine.
+    #[serde(skip)]
+    is_local_only: bool,
     users: Vec<UserRow>,
     /// The clients that connected without authenticating in the last hour.
     without_login: LastSeen,
@@ -65,7 +69,7 @@ impl UsersOverview {
 
     /// For a proxy that requires a login, and has no `[[user]]`.
     pub fn closed() -> Self {
-        Self { open: false, users: Vec::new(), without_login: LastSeen::default() }
+        Self::default()
     }
 
     pub fn of(users: &UserList, report: Option<UsersReport>) -> Self {
@@ -78,6 +82,7 @@ impl UsersOverview {
         };
         Self {
             open: users.is_open(),
+            is_local_only: false,
             users: users.iter().map(row).collect(),
             without_login: report.unwrap_or_default().without_login,
         }
@@ -85,7 +90,20 @@ impl UsersOverview {
 
     /// The overview of the users that the cluster has accepted.
     pub fn accepted(gathered: &Gathered) -> Option<Self> {
-        gathered.catalog.as_ref().and_then(Catalog::users).map(|users| Self::of(&users, usage(gathered)))
+        gathered
+            .catalog
+            .as_ref()
+            .and_then(Catalog::users)
+            .map(|users| Self::of(&users, usage(gathered)).within(gathered))
+    }
+
+    /// Notes whether this cluster keeps other machines out by default.
+    #[must_use]
+    pub fn within(self, gathered: &Gathered) -> Self {
+        let is_closed = gathered.catalog.as_ref().is_some_and(|catalog| catalog.level >= CLOSED_BY_DEFAULT_FROM);
+        let has_open_process =
+            gathered.reports().any(|node| node.tls.is_open) || proxies(gathered).iter().any(|proxy| proxy.tls.is_open);
+        Self { is_local_only: is_closed && !has_open_process, ..self }
     }
 
     pub fn lines(&self) -> Vec<String> {
@@ -113,7 +131,8 @@ impl UsersOverview {
             (false, true) => "; `pontoon user set default off` requires a login".to_owned(),
             (false, false) => format!(", and these did in the last hour: {}", listed(&self.without_login)),
         };
-        self.open.then(|| format!("open: clients get in without a login{next}"))
+        let origin = if self.is_local_only { " on loopback" } else { "" };
+        self.open.then(|| format!("open: clients get in without a login{origin}{next}"))
     }
 }
 

@@ -10,9 +10,9 @@ use rustls::sign::CertifiedKey;
 use rustls::{ServerConnection, SignatureScheme};
 
 use super::*;
-use crate::net::Entropy;
-use crate::topology::Level;
+use crate::net::{Entropy, Origin};
 use crate::topology::config::{AccessConfig, LinkPolicy};
+use crate::topology::{Catalog, ClusterId, Level, ShardsConfig};
 
 type End = (Box<TlsSession>, UnixStream);
 
@@ -138,15 +138,49 @@ fn a_handshake_has_a_greatest_length() {
     assert_eq!(session.handshake(&there).unwrap_err().to_string(), "its handshake is longer than 32 KiB");
 }
 
+fn catalog(version: u64, level: Level, links: LinkPolicy) -> Catalog {
+    let text = "version = 1\n[[node]]\nname = 'n1'\naddr = 'h:1'\n[[shard]]\nname = 'a'\nnodes = ['n1']\n";
+    let first = Catalog::found(ClusterId(1), 0, &ShardsConfig::parse(text, "f").unwrap(), &Default::default());
+    Catalog { version, level, access: AccessConfig { links, ..first.access }, ..first }
+}
+
+#[test]
+fn plain_links_are_admitted_by_origin_and_open_lifts_only_the_defaults() {
+    let admitted = |catalog: Option<&Catalog>, is_open: bool| {
+        let keyring = Keyring::default();
+        keyring.update(|credentials| credentials.is_open = is_open);
+        catalog.inspect(|catalog| keyring.follow(catalog));
+        [Origin::Local, Origin::Remote].map(|origin| keyring.load().admits_link(None, origin))
+    };
+    let closed = catalog(1, Level(9), LinkPolicy::Any);
+    let guarded = Catalog { guards_loopback: true, ..closed.clone() };
+    assert_eq!(admitted(Some(&catalog(1, Level(8), LinkPolicy::Any)), false), [true, true]);
+    for (catalog, by_default) in [(None, [true, false]), (Some(&closed), [true, false]), (Some(&guarded), [false; 2])] {
+        assert_eq!(admitted(catalog, false), by_default);
+        assert_eq!(admitted(catalog, true), [true; 2]);
+    }
+    assert_eq!(admitted(Some(&catalog(1, Level(9), LinkPolicy::Secret)), true), [false; 2]);
+}
+
+#[test]
+fn a_process_with_the_secret_does_not_fall_back_to_plaintext_towards_another_machine() {
+    let keyring = Keyring::default();
+    let allowed = || [Origin::Local, Origin::Remote].map(|origin| keyring.load().may_open_plain(origin));
+    keyring.follow(&catalog(1, Level(9), LinkPolicy::Any));
+    assert_eq!(allowed(), [true; 2], "without a secret, it lets the node decide");
+    keyring.update(|credentials| credentials.keys = vec![key(1)]);
+    assert_eq!(allowed(), [true, false]);
+}
+
 #[test]
 fn an_older_catalog_opens_nothing_and_the_first_release_is_sent_no_greeting() {
-    let (keyring, open) = (Keyring::default(), AccessConfig::default());
+    let keyring = Keyring::default();
     keyring.update(|credentials| credentials.keys = vec![key(1), key(2)]);
-    keyring.demand(open, 1, Level::FIRST);
+    keyring.follow(&catalog(1, Level::FIRST, LinkPolicy::Any));
     assert!(keyring.load().link_key().is_none());
-    keyring.demand(AccessConfig { links: LinkPolicy::Secret, ..open }, 3, Level(1));
-    keyring.demand(open, 2, Level(1));
+    keyring.follow(&catalog(3, Level(1), LinkPolicy::Secret));
+    keyring.follow(&catalog(2, Level(1), LinkPolicy::Any));
     let proven = [None, Some(1), Some(2), Some(3)].map(|seed| seed.map(|seed| key(seed).fingerprint));
-    assert_eq!(proven.map(|proven| keyring.load().admits_link(proven)), [false, true, true, false]);
+    assert_eq!(proven.map(|proven| keyring.load().admits_link(proven, Origin::Local)), [false, true, true, false]);
     assert_eq!(proven.map(|proven| keyring.load().renewal(proven).is_some()), [true, false, true, true]);
 }

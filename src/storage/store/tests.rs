@@ -466,7 +466,7 @@ fn a_trickle_of_large_values_adds_no_file_per_commit() {
     let store = Stores::new(StoreOptions::default()).create(dir.path()).unwrap();
     for number in 0..40 {
         let large = value(&mut random, 10_000).unwrap();
-        let parts = large.chunks(part_bytes(large.len())).zip(0..);
+        let parts = large.chunks(part_bytes(large.len(), 0)).zip(0..);
         let key = |part: usize| key(0, number * 7 % 40 * 10 + part);
         let root = (Bytes::from_static(ROOT), value(&mut random, 8));
         commit(&store, parts.map(|(bytes, part)| (key(part), Some(large.slice_ref(bytes)))).chain([root])).unwrap();

@@ -108,3 +108,18 @@ fn clients_have_the_rights_of_the_default_user() {
     }
     cluster.end();
 }
+
+#[test]
+fn an_http_request_is_closed_before_its_body_puts_a_job() {
+    let mut cluster = Cluster::start(1, &[&[1]], &[]);
+    let address = start_proxy(&mut cluster, &[]);
+    for head in ["POST / HTTP/1.1|Host: localhost|", "PUT /jobs HTTP/1.1|Host: localhost|"] {
+        let mut browser = Client::connect(&address);
+        browser.say(&format!("{head}|put 0 0 10 1|x"));
+        let mut replies = String::new();
+        std::io::Read::read_to_string(&mut browser.0, &mut replies).unwrap();
+        assert!(!replies.contains("INSERTED"), "{replies}");
+    }
+    assert_eq!(Client::connect(&address).ask("peek-ready"), "NOT_FOUND");
+    cluster.end();
+}

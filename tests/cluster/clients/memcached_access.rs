@@ -56,6 +56,22 @@ fn clients_log_in_and_are_held_to_their_rules() {
 }
 
 #[test]
+fn a_first_set_that_holds_a_password_is_a_login_even_where_none_is_needed() {
+    let hash = PasswordHash::of(b"secret").reveal();
+    let text = config_text(1, &free_ports(1), &[&[1]])
+        + "[[user]]\nname = 'default'\nrules = 'on nopass ~* +@all'\n"
+        + &format!("[[user]]\nname = 'shop'\nrules = 'on #{hash} ~shop:* +@all'\n");
+    let mut cluster = Cluster::start_with(1, &text, &[]);
+    let address = start_proxy(&mut cluster, &[]);
+    let mut other = Client::connect(&address);
+    assert_eq!(other.ask("set first 0 0 10|shop wrong|get first"), "STORED|VALUE first 0 10|shop wrong|END");
+    assert!(log_in(&address, "shop").ask("get first").contains("permissions"));
+    assert_eq!(other.ask("get login"), "END");
+    assert_eq!(other.ask("set later 0 0 11|shop secret|get later"), "STORED|VALUE later 0 11|shop secret|END");
+    cluster.end();
+}
+
+#[test]
 fn a_proxy_of_redis_servers_does_not_start_with_it() {
     let dir = tempfile::tempdir().unwrap();
     let (config, port) = (dir.path().join("shards.toml"), free_ports(1)[0]);

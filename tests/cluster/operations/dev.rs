@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::support::{Cluster, Process, config_text, free_ports, pontoon, printed, until, verify};
+use crate::support::{Cluster, Process, await_text, config_text, free_ports, pontoon, printed, until, verify};
 
 fn start(dir: &Path, port: u16) -> Result<Process, String> {
     let (data, listen) = (dir.join("data"), format!("127.0.0.1:{port}"));
@@ -215,4 +215,27 @@ fn the_help_lists_every_command_under_a_task_and_in_that_order() {
         section("Commands by task:").into_iter().flat_map(|line| line.rsplit("  ").next().unwrap().split(", "));
     assert_eq!(listed, Vec::from_iter(by_task.chain(["completions", "man", "help"])));
     assert!(help.contains("Start with `pontoon dev`"), "{help}");
+}
+
+#[test]
+fn a_new_cluster_that_other_machines_can_reach_gets_a_password_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let port = free_ports(1)[0];
+    let start = |name: &str, flags: &[&str]| {
+        let (data, log) = (dir.path().join(name), dir.path().join(format!("{name}.log")));
+        let line = ["dev", "--data", data.to_str().unwrap(), "--listen", &format!("0.0.0.0:{port}")];
+        let process = Process::start(&[&line, flags].concat(), &log).unwrap();
+        (process, await_text(&["Try:"], || std::fs::read_to_string(log.with_extension("out")).unwrap()))
+    };
+    let write = |url: &str| redis::cmd("SET").arg("k").arg(1).exec(&mut redis::Client::open(url)?.get_connection()?);
+    let anonymous = format!("redis://127.0.0.1:{port}");
+    let (first, summary) = start("closed", &[]);
+    let url = summary.split_whitespace().find(|word| word.starts_with("redis://default:")).unwrap();
+    assert!(write(url).is_ok() && write(&anonymous).is_err());
+    drop(first);
+    let (second, later) = start("closed", &[]);
+    assert!(write(url).is_ok() && !later.contains(url), "{later}");
+    drop(second);
+    let _open = start("open", &["--open"]);
+    write(&anonymous).unwrap();
 }

@@ -1,8 +1,10 @@
 //! What operators do: commands, edits of `shards.toml`, the dashboard.
 
 mod addresses;
+mod apply;
 mod balance;
 mod cli;
+mod closed;
 mod cores;
 mod cpu;
 mod dashboard;
@@ -16,6 +18,7 @@ mod members;
 mod problems;
 mod reload;
 mod secret;
+mod setup;
 mod startup;
 mod threads;
 mod verify;

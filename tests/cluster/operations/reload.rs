@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon::cluster::reload::baseline::Baseline;
 use pontoon::cluster::reload::config_file;
 use pontoon::cluster::reload::proposal::{FileStanding, Reload, standing};
 use pontoon::topology::{Catalog, CatalogOutcome, ClusterId, ShardsConfig};
@@ -38,7 +39,7 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 fn follow(path: &Path, name: &str, cluster: &FakeCluster) {
     let shared = cluster.clone();
     let catalog = move || shared.0.lock().unwrap().catalog.clone().map(Arc::new);
-    let reload = Reload::start(path, config_file::load(path).unwrap(), name, catalog).unwrap();
+    let reload = Reload::start(path, config_file::load(path).unwrap(), Baseline::of(path), name, catalog).unwrap();
     tokio::spawn(reload.run());
 }
 

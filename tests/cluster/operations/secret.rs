@@ -75,14 +75,14 @@ fn the_secret_is_turned_on_and_replaced_under_load() {
             let (connection, stop) = (cluster.connect_to(proxy), &stop);
             scope.spawn(move || load(connection, proxy, stop));
         }
-        await_status(&cluster, "open: nodes do not authenticate");
+        await_status(&cluster, "links: only within one machine");
         // One machine gets a wrong copy.
         save(&copy, &secret(1));
         let mut said = says(&cluster, &["secret"]);
         let (old, plain) = (text(), hello(&node, "operator", None).unwrap());
         await_status(
             &cluster,
-            "links: 9 of 12 secured; plain links are still allowed\nplain links: proxy far to node n1",
+            "links: 9 of 12 secured; plain links are still allowed on loopback\nplain links: proxy far to node n1",
         );
         let (ours, wrong) = (fingerprint(&old), fingerprint(&secret(1)));
         await_text(&[&format!("it connected with secret {wrong}, and this node has {ours}")], || cluster.log("n1"));

@@ -21,6 +21,8 @@ pub const PROXIES: usize = 2;
 const SHARDS: [&str; 2] = ["a", "b"];
 /// The level at which nodes log: who served which slots is judged in the end.
 const LOG_LEVEL: &str = "warn,pontoon=info,pontoon::audit=debug";
+/// Links and clients are plain, as the first release requires. Earlier releases ignore the variable, but would reject the flag.
+const OPEN: (&str, &str) = ("PONTOON_OPEN", "true");
 /// A log's first segment, a second one, and some snapshots.
 const MEMORY_DISK_BYTES: usize = 160 << 20;
 const FAKETIME: &[&str] = &[
@@ -192,7 +194,7 @@ impl Cluster {
         let line = Vec::from_iter(launcher.chain([program_path.as_str()]));
         let mut command = host.command(line[0]);
         command.args(&line[1..]);
-        command.arg("node").arg("--config").arg(self.file()).args(["--log-level", LOG_LEVEL]);
+        command.envs([OPEN]).arg("node").arg("--config").arg(self.file()).args(["--log-level", LOG_LEVEL]);
         command.args(["--name", name, "--snapshot-entries", "400", "--data"]).arg(self.data(node));
         command.args(["--max-staleness-ms", &self.settings.staleness_max.as_millis().to_string()]);
         if self.program_of(member) == program() {
@@ -214,7 +216,7 @@ impl Cluster {
     pub fn start_proxy(&mut self, proxy: usize) -> Result<(), String> {
         let member @ Member { name, host, .. } = &self.proxies[proxy];
         let mut command = host.command(&self.program_of(member));
-        command.arg("proxy").arg("--config").arg(self.file());
+        command.envs([OPEN]).arg("proxy").arg("--config").arg(self.file());
         command.args(["--name", name, "--workers", "1", "--listen"]).arg(self.proxy_address(proxy));
         let process = Process::start_command(&mut command, &self.dir.join(format!("{name}.log")))?;
         self.proxies[proxy].process = Some(process);

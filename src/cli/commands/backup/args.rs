@@ -241,7 +241,7 @@ impl SkipFlags {
 /// The flags for a backup's key.
 #[derive(Clone, Debug, Args)]
 pub struct KeyFlag {
-    /// File with the key that the backup is encrypted with; create one with `openssl rand -hex 32`
+    /// File with the key that the backup is encrypted with; `pontoon setup` writes one, and so does `openssl rand -hex 32`
     #[arg(long, env = "PONTOON_BACKUP_KEY_FILE", hide_env_values = true, value_name = "FILE")]
     key_file: Option<PathBuf>,
     /// Like --key-file, but ignored if the file does not exist, or if the location already holds an unencrypted backup

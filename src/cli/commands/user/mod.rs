@@ -94,7 +94,10 @@ pub async fn run(args: &UserArgs, log: &Log) -> anyhow::Result<()> {
         closed.await;
         return handout.map_or(Ok(()), |handout| handout.end(&args.files.config));
     }
-    plan.lines().into_iter().chain(UsersOverview::of(wanted.users(), None).notice()).for_each(|line| log.say(&line));
+    plan.lines()
+        .into_iter()
+        .chain(UsersOverview::of(wanted.users(), None).within(&gathered).notice())
+        .for_each(|line| log.say(&line));
     if let Some(handout) = handout {
         print(text)?;
         password.iter().for_each(|password| log.say(&format!("the password, shown only this once: {password}")));

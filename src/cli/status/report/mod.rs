@@ -60,7 +60,7 @@ pub struct StatusReport {
     databases: Vec<DatabaseStatus>,
     /// The task queues.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    queues: Vec<crate::protocol::reports::queues::QueueReport>,
+    queues: Vec<super::queues::QueueStatus>,
     /// The step limit of a script, unless it is the default.
     #[serde(skip_serializing_if = "Option::is_none")]
     script_steps: Option<u32>,

@@ -45,6 +45,8 @@ pub fn answered(catalog: &Catalog, node: &str, role: Role, term: u64, applied: u
     let (cluster, revision) = (Some(catalog.cluster), catalog.revision);
     let report = NodeReport {
         tls: Default::default(),
+        file_checksum: None,
+        is_exposed: false,
         users: crate::protocol::reports::users::UsersReport::default(),
         node: name.clone(),
         cluster,
@@ -363,6 +365,7 @@ fn what_leaves_or_is_kept_away_is_told() {
     let (name, run_id, from) = ("proxy".to_owned(), "77".to_owned(), Some("10.0.0.9".to_owned()));
     let proxy = ProxyReport {
         replica: None,
+        file_checksum: None,
         lacks: Vec::new(),
         zone: None,
         endpoint: None,

@@ -13,15 +13,15 @@ use crate::proxy::process::access::audit;
 use crate::proxy::process::{AccessControl, AclLog, ClientId, WorkerLimits};
 use crate::topology::config::UserList;
 use crate::topology::password::PasswordHash;
-use crate::topology::{LogTime, ShardsFile};
+use crate::topology::{Level, LogTime, ShardsFile};
 
-const OPEN: &str = "on nopass ~* &* +@all";
+pub(super) const OPEN: &str = "on nopass ~* &* +@all";
 const NO_AUTH: &str = "-NOAUTH Authentication required.";
 
-struct Side(Frontend<Scripted>);
+pub(super) struct Side(pub Frontend<Scripted>);
 
 /// The users `default`, `admin` and `shop`. In the last one's table, `$1` and `$2` are the hashes of `one` and `two`.
-fn users(default: &str, shop: &str) -> UserList {
+pub(super) fn users(default: &str, shop: &str) -> UserList {
     let hash = |password: &[u8]| format!("#{}", PasswordHash::of(password).reveal());
     let text = format!(
         "version = 1\nshard = [{{ name = 'a', kind = 'redis', servers = ['h:1'] }}]\n\
@@ -32,8 +32,12 @@ fn users(default: &str, shop: &str) -> UserList {
 
 impl Side {
     fn awaiting(filed: &UserList) -> Self {
+        Self::with(AccessControl::awaiting(filed, false))
+    }
+
+    pub fn with(access: AccessControl) -> Self {
         let (settings, mut shared) = parts(WorkerLimits::default());
-        Arc::get_mut(&mut shared.process).unwrap().access = AccessControl::awaiting(filed, false);
+        Arc::get_mut(&mut shared.process).unwrap().access = access;
         Self(Frontend::new(settings, shared, Moment::default()))
     }
 
@@ -44,15 +48,20 @@ impl Side {
     }
 
     fn edit(&mut self, default: &str, shop: &str) {
-        self.0.follow_users(self.0.core().guard.users().version + 1, || Some(users(default, shop)));
+        self.0.follow_users(self.0.core().guard.users().version + 1, Level::NEWEST, || Some(users(default, shop)));
         self.0.run_deferred();
     }
 
-    fn connect(&mut self) -> ClientId {
+    /// Connects from a new address of this machine.
+    pub fn connect(&mut self) -> ClientId {
+        self.connect_from(127)
+    }
+
+    pub fn connect_from(&mut self, network: u8) -> ClientId {
         let id = self.0.core().env.stats().connections_taken.get() + 1;
         self.0.client_opened(
             Session::new(id, ReadLevel::Session, self.0.core().env.now()),
-            Some(([10, 0, 0, id as u8], 1).into()),
+            Some(([network, 0, 0, id as u8], 1).into()),
             None,
         )
     }
@@ -69,12 +78,12 @@ impl Side {
 
     fn connect_as(&mut self, common_name: &str) -> ClientId {
         let client = self.connect();
-        self.0.client_certified(client, || Some(common_name.to_owned()));
+        self.0.client_certified(client, true, || Some(common_name.to_owned()));
         client
     }
 
     /// Sends requests that `;` divides. What reaches a shard is answered by `+shard`.
-    fn ask(&mut self, client: ClientId, requests: &str) -> String {
+    pub fn ask(&mut self, client: ClientId, requests: &str) -> String {
         self.0.client_data(client, format!("{}\r\n", requests.replace(';', "\r\n")).as_bytes());
         self.heard(client)
     }
@@ -94,11 +103,11 @@ impl Side {
         self.0.run_deferred();
     }
 
-    fn are_connected<const N: usize>(&self, clients: [ClientId; N]) -> [bool; N] {
+    pub fn are_connected<const N: usize>(&self, clients: [ClientId; N]) -> [bool; N] {
         clients.map(|client| self.0.core().clients.get(client).is_some())
     }
 
-    fn report(&self) -> UsersReport {
+    pub fn report(&self) -> UsersReport {
         self.0.core().env.process().access.report(self.0.core().env.now())
     }
 }
@@ -152,7 +161,7 @@ fn nothing_reaches_a_shard_while_the_users_are_not_known() {
         for request in ["GET k", "AUTH shop one", "HELLO 2 AUTH shop one", "CLIENT PAUSE 100"] {
             assert!(side.ask(client, request).starts_with("-UNAVAILABLE"), "{request}");
         }
-        side.0.follow_users(1, || None);
+        side.0.follow_users(1, Level::NEWEST, || None);
         assert_eq!(side.ask(client, "GET k"), NO_AUTH, "users that cannot be read open nothing");
     }
 }
@@ -164,7 +173,7 @@ fn a_connection_lives_as_long_as_its_password_counts() {
         (side.connect(), side.connect(), side.log_in("default two"), side.log_in("shop one"));
     side.ask(unnamed, "PING");
     side.pass(7_200_000);
-    assert_eq!(side.report().without_login, [([10, 0, 0, 1].into(), 0)].into(), "it is still here");
+    assert_eq!(side.report().without_login, [([127, 0, 0, 1].into(), 0)].into(), "it is still here");
     side.edit(OPEN, "'on $1 $2 +@all'");
     let new = side.log_in("shop two");
     assert_eq!((side.report().usage["shop"].connections, side.report().usage["shop"].old_password), (2, 1));

@@ -1,6 +1,7 @@
 //! What faces clients, before a backend that answers when the test says so.
 
 mod access;
+mod strangers;
 
 use std::time::Duration;
 

@@ -424,6 +424,7 @@ mod tests {
         let metrics = NodeMetrics::default();
         metrics.published.provide(Published {
             logins: None,
+            key_labels: queues::KeyLabels::Names,
             disk_free_bytes: Some(0),
             gauges: read(NODE_GAUGES, |_| 0),
             replicas: vec![replica],
