@@ -373,6 +373,9 @@ pub struct ProxyArgs {
     /// With Redis servers as shards: where to save the last accepted shards.toml for the next start [default: CONFIG.accepted]
     #[arg(long, env = "PONTOON_ACCEPTED", value_name = "FILE")]
     pub accepted: Option<PathBuf>,
+    /// With Redis servers as shards: start even if the keys on the servers do not fit the file's mapping of slots
+    #[arg(long, env = "PONTOON_TRUST_MAPPING")]
+    pub trust_mapping: bool,
     /// Name of this proxy in logs and in `pontoon status` [default: proxy- and the process ID]
     #[arg(long, env = "PONTOON_NAME")]
     pub name: Option<String>,
@@ -502,6 +505,12 @@ pub struct ReleaseLocksArgs {
     /// The shard that is permanently lost
     #[arg(value_parser = shard_name)]
     pub shard: ShardName,
+    /// Declare that the disks of the shard's nodes that are down are lost, so that those nodes never return with their data
+    #[arg(long)]
+    pub disks_lost: bool,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    pub yes: bool,
     #[command(flatten)]
     pub files: ClusterFiles,
     #[command(flatten)]

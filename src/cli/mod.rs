@@ -6,7 +6,7 @@
 //! | 1 | refused, invalid, or not possible now; the reason is on standard error |
 //! | 2 | the command line itself is wrong |
 //!
-//! `verify`, `import` and `restore` have codes of their own.
+//! `verify`, `import`, `export` and `restore` have codes of their own.
 
 mod advice;
 pub mod args;
@@ -103,11 +103,11 @@ fn dispatch(command: Command, log: &Log, manual: Manual) -> anyhow::Result<ExitC
         Command::Autopilot(args) => block_on(commands::autopilot::run(&args)),
         Command::EvictLeaders(args) => block_on(commands::evict::run(&args)),
         Command::MayStop(args) => block_on(commands::upgrade::run_may_stop(&args)),
-        Command::Upgrade(args) => block_on(commands::upgrade::run(&args)),
+        Command::Upgrade(args) => block_on(commands::upgrade::run(&args, log)),
         Command::Completions(args) => commands::manual::completions(&args),
         Command::Man(args) => commands::manual::man(&args),
         Command::Import(args) => return block_on(commands::import::run(*args)),
-        Command::Export(args) => block_on(commands::export::run(&args)),
+        Command::Export(args) => return block_on(commands::export::run(&args)),
         Command::Backup(args) => block_on_and_leave(commands::backup::run(&args)),
         Command::Restore(args) => return block_on(commands::backup::restore::run(&args, log)),
         Command::Mirror(args) => commands::backup::follow::mirror(&args),

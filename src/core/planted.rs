@@ -612,6 +612,20 @@ bugs! {
     EditReopensLinks,
     /// A stale copy of the file may undo accepted changes.
     StaleCopyUndoes,
+    /// An edit of the memory limit, or a restore, brings back the file's eviction policy.
+    EditResetsPolicy,
+    /// A cluster whose logs are behind a stopped backup takes it over.
+    RevertTakesOver,
+    /// Any client may write to a database that an import holds.
+    HoldAdmitsWrites,
+    /// An import deletes its copy when the source restarts empty.
+    ImportFollowsEmptySource,
+    /// A replica from a copied directory votes before it has heard from all voters.
+    CopyVotesEarly,
+    /// Such a replica votes for a log although another voter has a more complete one.
+    CopyVotesForShorterLog,
+    /// A Tarantool server that is alone in its replica set leads a group of several.
+    TarantoolLoneServerLeads,
 }
 
 /// Whether this bug is active. Always `false` in a release build.

@@ -32,7 +32,7 @@ pub use clock::{Clock, Moment};
 pub use connect::connect;
 pub use entropy::Entropy;
 pub use exit_request::ExitRequest;
-pub use origin::Origin;
+pub use origin::{Origin, peer_of};
 pub use resolver::Resolver;
 pub use round_trip::RoundTrip;
 pub use tasks::{concurrently, lock, spawn_blocking, spawn_local};

@@ -52,10 +52,22 @@ pub trait Volume: Send + Sync {
     fn identify(&self, _path: &Path) -> io::Result<FileId> {
         Ok(FileId::default())
     }
+    /// What tells a file from its copies. The default suits a file system on which nothing is copied.
+    fn birth(&self, _path: &Path) -> io::Result<FileBirth> {
+        Ok(FileBirth::default())
+    }
     /// Whether the directory's files are kept in memory, as in a tmpfs.
     fn is_in_memory(&self, _path: &Path) -> bool {
         false
     }
+}
+
+/// Identifies a file across restarts and mounts, which the device number would not. A copy has another inode or birth time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct FileBirth {
+    inode: u64,
+    /// Unix nanoseconds, unless the file system has no birth times.
+    born_ns: Option<u64>,
 }
 
 /// An open file of a [`Volume`].
@@ -263,6 +275,10 @@ impl Disk {
     /// Whether it is certain that nothing has this path. Any other error leaves that unknown.
     pub fn lacks(&self, path: &Path) -> bool {
         self.identify(path).is_err_and(|error| error.is_gone())
+    }
+
+    pub fn birth(&self, path: &Path) -> Option<FileBirth> {
+        self.0.birth(path).ok()
     }
 
     /// Sets the function that tells how much of the process's memory a tmpfs may still take.

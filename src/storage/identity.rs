@@ -174,6 +174,11 @@ impl DataDir {
         self.path.join("snapshots")
     }
 
+    /// The birth of its lock file, which is never replaced.
+    pub fn birth(&self) -> Option<super::disk::FileBirth> {
+        self.disk.birth(&self.path.join(LOCK_FILE))
+    }
+
     pub fn disk(&self) -> &Disk {
         &self.disk
     }

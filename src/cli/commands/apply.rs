@@ -6,7 +6,7 @@ use anyhow::bail;
 use clap::Args;
 use serde::Serialize;
 
-use super::plan::estimate_edit;
+use super::plan::{baseline_of, estimate_edit};
 use super::status::watch;
 use super::{closing, reshard};
 use crate::cli::flags::output::OutputFlag;
@@ -15,7 +15,7 @@ use crate::cli::status::cluster_files::{ClusterFiles, SecretFlag};
 use crate::cli::status::gather::{catalog_of, gather};
 use crate::cli::status::plan::PlanEstimate;
 use crate::cli::{confirm, print};
-use crate::cluster::reload::baseline::Baseline;
+use crate::cluster::reload::baseline::{Baseline, unreviewed_removal};
 use crate::cluster::reload::config_file;
 use crate::topology::{CatalogOutcome, ShardsFile};
 
@@ -58,7 +58,16 @@ pub async fn run(args: &ApplyArgs, log: &Log) -> anyhow::Result<()> {
     let operator = files.operator("apply")?;
     let known = if files.config == path { file.clone() } else { config_file::load_cluster(&files.config)? };
     let gathered = gather(&operator, &known).await;
-    let estimate = estimate_edit(&operator, &gathered, &file, &path).await?;
+    let catalog = catalog_of(&gathered)?;
+    let baseline = baseline_of(catalog, &path, &files.config);
+    let mut estimate = estimate_edit(&operator, &gathered, &file, &baseline).await?;
+    if args.yes
+        && estimate.refusal().is_none()
+        && !baseline.is_known(catalog)
+        && let Some(reason) = unreviewed_removal(catalog, &file)
+    {
+        estimate.refuse(reason);
+    }
     let version = file.version;
     if let Some(reason) = estimate.refusal() {
         bail!("version {version} {}: {reason}", estimate.verdict());
@@ -83,7 +92,7 @@ pub async fn run(args: &ApplyArgs, log: &Log) -> anyhow::Result<()> {
         outcome = reshard::propose(&operator, &gathered, &file, "apply").await?.expect("there is a cluster");
     }
     if path.is_file() {
-        Baseline::of(&path).record(catalog_of(&gathered)?.cluster, &file);
+        Baseline::of(&path).record(catalog.cluster, &file);
     }
     let text = match outcome {
         CatalogOutcome::Accepted { .. } => {

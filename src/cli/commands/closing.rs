@@ -61,10 +61,9 @@ pub async fn confirm(operator: &Operator, before: Option<&Catalog>, file: &Shard
             return;
         }
         if gathered.is_silent() || clock.now() >= deadline {
-            return log.say(&format!(
-                "warning: {}",
-                warning.unwrap_or_else(|| "some nodes have not confirmed the password yet".to_owned())
-            ));
+            let warning = warning.unwrap_or_else(|| "some nodes have not confirmed the password yet".to_owned());
+            let silent = gathered.first_problem().filter(|_| !gathered.is_silent());
+            return log.say(&format!("warning: {warning}{}", silent.map_or_else(String::new, |it| format!("; {it}"))));
         }
         tokio::time::sleep(POLL).await;
     }

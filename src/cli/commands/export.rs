@@ -3,32 +3,38 @@
 //! The export is written to a temporary file and renamed when complete, so a failed export leaves an earlier one intact.
 
 use std::fs::File;
-use std::io::{IsTerminal, Write};
+use std::io::{IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
+use super::import::EXIT_LEFT_OUT;
 use crate::cli::flags::output::OutputFlag;
 use crate::cli::status::cluster_files::ClusterFiles;
 use crate::cli::status::gather::catalog_of;
 use crate::cli::{print, print_json};
 use crate::cluster::client::export::{ExportError, Exporter, FrozenCluster, MissingData};
+use crate::keyspace::rdb::file::begins_as_rdb;
 use crate::net::{Clock, Entropy};
-use crate::protocol::internal::export::{ExportCounts, ExportDialect, LoadedModules};
+use crate::protocol::internal::export::{ExportCounts, ExportDialect, LoadedModules, Omission};
 use crate::protocol::prose::{joined, size};
 use crate::storage::WholeFile;
 
 /// `pontoon export`.
 #[derive(Clone, Debug, Args)]
+#[command(
+    after_help = "Exit codes: 0 success; 1 failed; 2 usage error; 3 the file is written, but something was left out"
+)]
 pub struct ExportArgs {
     /// Output file, or `-` for standard output
     file: PathBuf,
-    /// Servers that must be able to load the file
-    #[arg(long = "for", value_enum, default_value_t = Loaders::Any)]
-    loaders: Loaders,
+    /// Servers that must be able to load the file [default: the oldest format that loses nothing]
+    #[arg(long = "for", value_enum)]
+    loaders: Option<Loaders>,
     #[command(flatten)]
     modules: ModulesFlag,
     /// Leave out the shards that have no leader, and list what is missing
@@ -81,11 +87,12 @@ enum Module {
 }
 
 impl ModulesFlag {
-    pub fn loaded(&self) -> LoadedModules {
-        LoadedModules {
+    /// `None` without the flag.
+    pub fn loaded(&self) -> Option<LoadedModules> {
+        (!self.with_modules.is_empty()).then(|| LoadedModules {
             json: self.with_modules.contains(&Module::Json),
             bloom: self.with_modules.contains(&Module::Bloom),
-        }
+        })
     }
 }
 
@@ -93,17 +100,20 @@ impl ModulesFlag {
 #[derive(Debug, Serialize)]
 struct Exported {
     bytes: u64,
-    loaded_by: &'static str,
+    loaded_by: String,
     #[serde(flatten)]
     counts: ExportCounts,
     #[serde(skip_serializing_if = "Option::is_none")]
     missing: Option<MissingData>,
 }
 
-pub async fn run(args: &ExportArgs) -> anyhow::Result<()> {
+pub async fn run(args: &ExportArgs) -> anyhow::Result<ExitCode> {
     let (to_stdout, name) = (args.file == Path::new("-"), args.file.display());
     if to_stdout && std::io::stdout().is_terminal() {
         bail!("cannot write an RDB file to a terminal: name a file, or a pipe");
+    }
+    if !to_stdout && has_other_content(&args.file).with_context(|| format!("cannot read {name}"))? {
+        bail!("{name} exists and is not an RDB file, so it is not overwritten: name another file, or remove it");
     }
     let (operator, _, gathered) = args.files.gather("export").await?;
     if catalog_of(&gathered)?.level.is_first() {
@@ -111,18 +121,13 @@ pub async fn run(args: &ExportArgs) -> anyhow::Result<()> {
     }
     let whole = (!to_stdout).then(|| WholeFile::create(&args.file)).transpose();
     let whole = whole.map_err(ExportError::from).with_context(|| format!("cannot write {name}"))?;
-    let dialect = args.loaders.dialect();
-    let loaded_by = match args.loaders {
-        Loaders::Any => "Redis 4.0 and later, and Valkey",
-        Loaders::Redis74 => "Redis 7.4 and later",
-        Loaders::Valkey9 => "Valkey 9 and later",
-    };
+    let usual_modules = if args.loaders.is_some() { LoadedModules::NONE } else { LoadedModules::ALL };
     let (targets, clock, entropy) = (gathered.targets(), Clock::system(), Entropy::system());
     let exporter = Exporter {
         operator,
         targets,
-        dialect,
-        modules: args.modules.loaded(),
+        dialect: args.loaders.map(Loaders::dialect),
+        modules: args.modules.loaded().unwrap_or(usual_modules),
         functions_only: false,
         skips_lost: args.skip_lost,
         clock,
@@ -134,18 +139,29 @@ pub async fn run(args: &ExportArgs) -> anyhow::Result<()> {
         frozen => frozen?,
     };
     let missing = frozen.missing();
-    let needs_redis_7 = dialect == ExportDialect::Plain && frozen.needs_redis_7();
+    let loaded_by = frozen.loaded_by();
     let written = write(&mut frozen, whole).await;
     frozen.end().await;
     let (bytes, counts) = written.with_context(|| format!("{name} was not written"))?;
-    let loaded_by = if needs_redis_7 { "Redis 7.0 and later, and Valkey" } else { loaded_by };
     let exported = Exported { bytes, loaded_by, counts, missing };
     match (to_stdout, args.output.json) {
-        (false, true) => print_json(&exported),
-        (false, false) => print(&exported.text()),
-        (true, true) => Ok(writeln!(std::io::stderr(), "{}", serde_json::to_string(&exported)?)?),
-        (true, false) => Ok(writeln!(std::io::stderr(), "{}", exported.text())?),
+        (false, true) => print_json(&exported)?,
+        (false, false) => print(&exported.text())?,
+        (true, true) => writeln!(std::io::stderr(), "{}", serde_json::to_string(&exported)?)?,
+        (true, false) => writeln!(std::io::stderr(), "{}", exported.text())?,
     }
+    let is_complete = exported.missing.is_none() && counts.omissions().next().is_none();
+    Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::from(EXIT_LEFT_OUT) })
+}
+
+/// Whether the path is a regular file that is neither empty nor an RDB file.
+#[expect(clippy::disallowed_methods, reason = "an operator's command on the operator's own disk")]
+fn has_other_content(path: &Path) -> std::io::Result<bool> {
+    let mut start = Vec::new();
+    if path.is_file() {
+        File::open(path)?.take(16).read_to_end(&mut start)?;
+    }
+    Ok(!start.is_empty() && !begins_as_rdb(&start))
 }
 
 /// Writes the export to the file, or to standard output if there is none.
@@ -162,36 +178,20 @@ async fn write(frozen: &mut FrozenCluster, whole: Option<WholeFile>) -> Result<(
 
 impl Exported {
     fn text(&self) -> String {
-        let ExportCounts {
-            keys,
-            libraries,
-            without_field_expiries,
-            without_flags,
-            queues_left_out,
-            module_keys_left_out,
-            libraries_left_out,
-            indexes_left_out,
-        } = self.counts;
+        let ExportCounts { keys, libraries, .. } = self.counts;
         let mut lines = vec![format!("keys: {keys}, in {}; for {}", size(self.bytes), self.loaded_by)];
-        let others = [
-            (libraries, "libraries of functions", ""),
-            (
-                libraries_left_out,
-                "libraries that were left out",
-                "; those servers cannot load them, and a node's log says why",
-            ),
-            (without_field_expiries, "hashes whose fields lost their expiry", "; --for redis-7.4 or valkey-9 keeps it"),
-            (indexes_left_out, "search indexes that were left out", "; `pontoon indexes` prints their definitions"),
-            (without_flags, "strings that lost memcached's flags", "; RDB cannot store them"),
-            (queues_left_out, "queues and groups that were left out", "; RDB cannot store them, but a backup can"),
-            (
-                module_keys_left_out,
-                "JSON documents and Bloom filters that were left out",
-                "; --with-modules json,bloom keeps them",
-            ),
-        ];
-        let others = others.into_iter().filter(|(count, ..)| *count > 0);
-        lines.extend(others.map(|(count, what, advice)| format!("{what}: {count}{advice}")));
+        lines.extend((libraries > 0).then(|| format!("libraries of functions: {libraries}")));
+        for (omission, count) in self.counts.omissions() {
+            let advice = match omission {
+                Omission::Libraries => "those servers cannot load them, and a node's log says why",
+                Omission::FieldExpiries => "--for redis-7.4 or valkey-9 keeps it",
+                Omission::Indexes => "`pontoon indexes` prints their definitions",
+                Omission::Flags => "RDB cannot store them",
+                Omission::Queues => "RDB cannot store them, but a backup can",
+                Omission::ModuleKeys => "--with-modules json,bloom keeps them",
+            };
+            lines.push(format!("{}: {count}; {advice}", omission.label()));
+        }
         if let Some(MissingData { shards, slots }) = &self.missing {
             lines.extend(shards.iter().map(|name| format!("missing: shard {name}, which has no leader")));
             let ranges = joined(slots.iter().map(|(first, last)| format!("{first}-{last}")));

@@ -16,7 +16,7 @@ use crate::protocol::prose::duration;
 use crate::tools::import::account::{ACCOUNT_FILE, LeftOutGroup};
 use crate::tools::import::args::ImportArgs;
 use crate::tools::import::compare::ImportComparison;
-use crate::tools::import::job::{ImportJob, StopRequested};
+use crate::tools::import::job::{ImportJob, KEPT_FILE, StopRequested};
 use crate::tools::import::meter::MeterReading;
 use crate::tools::import::{Ending, work};
 
@@ -34,6 +34,9 @@ struct Outcome {
     elapsed_ms: u64,
     keys: u64,
     kept: u64,
+    /// The first of the keys that a merge has not copied.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    kept_examples: Vec<String>,
     commands: u64,
     libraries: u64,
     left_out: Vec<LeftOutGroup>,
@@ -57,7 +60,9 @@ pub async fn run(args: ImportArgs) -> Result<ExitCode> {
         [&meter.keys, &meter.kept, &meter.commands, &meter.libraries].map(|it| it.load(Relaxed));
     let (elapsed_ms, left_out) = (job.clock.now().since(began).as_millis() as u64, lock(&job.account).groups());
     let way_back = if result == Ending::Switched { crate::tools::import::redis::way_back(&job)? } else { Vec::new() };
-    let outcome = Outcome { result, elapsed_ms, keys, kept, commands, libraries, left_out, comparison, way_back };
+    let kept_examples = lock(&job.kept).groups().into_iter().flat_map(|group| group.examples).collect();
+    let outcome =
+        Outcome { result, elapsed_ms, keys, kept, kept_examples, commands, libraries, left_out, comparison, way_back };
     if job.args.json {
         print_json(&outcome)?
     } else {
@@ -80,6 +85,7 @@ pub async fn watch<T: Send + 'static>(
 ) -> Result<T> {
     let (began, (tell, mut told)) = (job.clock.now(), tokio::sync::oneshot::channel());
     let worker = job.clone();
+    let mut hangup = Box::pin(signals::hangup());
     std::thread::Builder::new().name("pontoon-import".to_owned()).spawn(move || tell.send(work(&worker)))?;
     let mut ticks = tokio::time::interval(SHOW_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -95,10 +101,15 @@ pub async fn watch<T: Send + 'static>(
                 job.stop();
                 signal = Box::pin(signals::stop());
             }
+            // A closing session may send it twice, or together with SIGTERM, so it never counts as the second signal.
+            () = &mut hangup => {
+                job.stop();
+                hangup = Box::pin(signals::hangup());
+            }
             _ = ticks.tick() => {
                 let before = reading;
                 reading = job.meter.read(&before, job.clock.now().since(began), lock(&job.account).total());
-                show(&reading, job.args.json, count % LOGGED_ONE_IN == 0 || before.phase != reading.phase)?;
+                show(&reading, job.args.json, count % LOGGED_ONE_IN == 0 || before.phase != reading.phase);
                 count += 1;
             }
         }
@@ -109,17 +120,17 @@ pub async fn watch<T: Send + 'static>(
     ended
 }
 
-fn show(reading: &MeterReading, json: bool, is_logged: bool) -> Result<()> {
+/// Errors are ignored: a terminal that is gone must not end the process in the middle of a cutover.
+fn show(reading: &MeterReading, json: bool, is_logged: bool) {
     let mut out = std::io::stderr();
     if json {
-        print_json(reading)?;
+        let _ = print_json(reading);
     } else if out.is_terminal() {
         // Disable wrapping, so that the line can be overwritten.
         let _ = write!(out, "\x1b[?7l\r\x1b[K{}\x1b[?7h\r", reading.line());
     } else if is_logged {
         let _ = writeln!(out, "{}", reading.line());
     }
-    Ok(())
 }
 
 impl Outcome {
@@ -130,6 +141,14 @@ impl Outcome {
         if writes && self.left_out.len() > usize::from(evicted > 0) {
             let except = if evicted > 0 { ", except the evicted keys" } else { "" };
             lines.push(format!("{} names them all{except}", job.args.state.join(ACCOUNT_FILE).display()));
+        }
+        if !self.kept_examples.is_empty() {
+            let file = job.args.state.join(KEPT_FILE);
+            let examples = self.kept_examples.join(", ");
+            lines.push(format!(
+                "not copied, because the cluster had them: {examples}; {} names them all",
+                file.display()
+            ));
         }
         lines.extend(self.way_back.iter().map(|line| format!("to go back: {line}")));
         if self.result == Ending::Stopped && !job.claimed().is_empty() && !job.meter.is_following() {
@@ -149,7 +168,7 @@ impl Outcome {
             Ending::Stopped if job.claimed().is_empty() => Some("stopped".to_owned()),
             Ending::Stopped => Some(format!(
                 "stopped after {written}. To resume the import, run the same command again; until it ends nothing \
-                 expires in its databases"
+                 expires in its databases, and clients cannot write there. --switch or --release ends it"
             )),
         });
         lines.join("\n")

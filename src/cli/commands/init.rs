@@ -22,6 +22,7 @@ use crate::cluster::reload::baseline::Baseline;
 use crate::cluster::reload::config_file;
 use crate::net::{Clock, Entropy};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, Welcome};
+use crate::protocol::prose::count_of;
 use crate::topology::gates::STANDALONE_DATABASES_FROM;
 use crate::topology::{Catalog, ClusterId, Incarnation, Level, NodeName, ShardsConfig};
 
@@ -57,7 +58,8 @@ pub async fn run(args: &InitArgs, log: &Log) -> anyhow::Result<()> {
     let text = if existed {
         format!("cluster {cluster} already exists, and all its shards have a leader")
     } else {
-        format!("created cluster {cluster}: version {version}, {nodes} nodes, {shards} shards, all with a leader")
+        let (nodes, shards) = (count_of(nodes, "node"), count_of(shards, "shard"));
+        format!("created cluster {cluster}: version {version}, {nodes}, {shards}, all with a leader")
     };
     args.output.show(&Created { cluster, version, nodes, shards, existed }, &text)
 }
@@ -127,6 +129,9 @@ async fn complete(
 
 /// Returns the incarnations of all nodes, and fails if any already belongs to a cluster.
 pub async fn identify(operator: &Operator, config: &ShardsConfig) -> anyhow::Result<BTreeMap<NodeName, Incarnation>> {
+    if let Some(reason) = config.unitless_limit() {
+        bail!("no cluster was created: {reason}");
+    }
     let targets = Target::of_config(config);
     let mut incarnations = BTreeMap::new();
     for answer in operator.ask_all(&targets, &ControlRequest::Identify).await {

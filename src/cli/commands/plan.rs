@@ -13,7 +13,7 @@ use crate::cluster::client::operator::Operator;
 use crate::cluster::reload::accepted::AcceptedFile;
 use crate::cluster::reload::baseline::Baseline;
 use crate::cluster::reload::config_file;
-use crate::topology::{ShardsConfig, ShardsFile};
+use crate::topology::{Catalog, ShardsConfig, ShardsFile};
 
 pub async fn run(args: &PlanArgs) -> anyhow::Result<()> {
     let file = match config_file::load_edit(&args.file)? {
@@ -30,12 +30,13 @@ pub async fn run(args: &PlanArgs) -> anyhow::Result<()> {
         }
     };
     let config = args.config.as_ref().unwrap_or(&args.file).clone();
-    let operator = ClusterFiles { config, secret: args.secret.clone() }.operator("plan")?;
+    let operator = ClusterFiles { config: config.clone(), secret: args.secret.clone() }.operator("plan")?;
     let gathered = match &args.config {
         Some(path) => gather(&operator, &config_file::load_cluster_edit(path)?).await,
         None => gather(&operator, &file).await,
     };
-    let estimate = estimate_edit(&operator, &gathered, &file, &args.file).await?;
+    let baseline = baseline_of(catalog_of(&gathered)?, &args.file, &config);
+    let estimate = estimate_edit(&operator, &gathered, &file, &baseline).await?;
     match (estimate.refusal(), args.output.json) {
         (_, true) => print_json(&estimate)?,
         (None, false) if estimate.plan.version > estimate.plan.accepted && !gathered.has_read(&file) => {
@@ -50,16 +51,22 @@ pub async fn run(args: &PlanArgs) -> anyhow::Result<()> {
     }
 }
 
-/// The plan for an edit by hand of the copy at `path`.
+/// The baseline of an edited file. One that has none is taken for a copy of the file of `--config`.
+pub fn baseline_of(catalog: &Catalog, edit: &Path, config: &Path) -> Baseline {
+    let own = Baseline::of(edit);
+    if own.is_known(catalog) { own } else { Baseline::of(config) }
+}
+
+/// The plan for an edit by hand of a copy with this baseline.
 pub async fn estimate_edit(
     operator: &Operator,
     gathered: &Gathered,
     file: &ShardsConfig,
-    path: &Path,
+    baseline: &Baseline,
 ) -> anyhow::Result<PlanEstimate> {
     let catalog = catalog_of(gathered)?;
     let mut estimate = estimate_plan(operator, gathered, catalog, file).await;
-    if let Some(reason) = Baseline::of(path).refusal(catalog, file) {
+    if let Some(reason) = baseline.refusal(catalog, file) {
         estimate.refuse(reason);
     }
     Ok(estimate)

@@ -1,15 +1,17 @@
 //! `pontoon release-locks SHARD`: releases the slot locks of cross-shard transactions whose coordinator shard is permanently lost.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use serde::Serialize;
 
 use crate::cli::args::ReleaseLocksArgs;
+use crate::cli::confirm;
 use crate::cli::status::gather::{Gathered, catalog_of, gather};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, ReleasedSlot};
-use crate::protocol::prose::count_of;
-use crate::topology::{Catalog, ShardId, ShardName};
+use crate::protocol::prose::{count_of, named};
+use crate::topology::{Catalog, NodeName, ShardId, ShardName};
 
 /// The interval and the maximum number of polls while waiting for the locks to be released.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -25,9 +27,25 @@ struct ReleasedLocks {
 pub async fn release(args: &ReleaseLocksArgs) -> anyhow::Result<()> {
     let (operator, config, gathered) = args.files.gather("release-locks").await?;
     let (catalog, name) = (catalog_of(&gathered)?, &args.shard);
-    let coordinator = catalog.shard_named(name).with_context(|| format!("there is no shard `{name}`"))?.id;
+    let record = catalog.shard_named(name).with_context(|| format!("there is no shard `{name}`"))?;
+    let coordinator = record.id;
     if let Some((node, _)) = gathered.leader(coordinator) {
         bail!("refused: node {node} leads shard {name}, and releases its locks automatically");
+    }
+    let is_down = |node: &&NodeName| gathered.reports().all(|report| report.node != **node);
+    let down = BTreeSet::from_iter(record.all_replicas().map(|replica| &replica.node).filter(is_down));
+    if let Some(down) = named(down).filter(|_| !args.disks_lost) {
+        bail!(
+            "refused: nodes of shard {name} are down ({down}). Start them, and the shard finishes its transactions by itself. \
+             Only if their disks are lost, add --disks-lost"
+        );
+    }
+    if !args.yes && catalog.data_shards().iter().any(|shard| has_locks(&gathered, shard.id, coordinator)) {
+        let question = format!("Transactions of shard {name} may take effect on only some of their shards. Continue?");
+        confirm(&question, "--yes releases the locks")?;
+        if let Some((node, _)) = gather(&operator, &config).await.leader(coordinator) {
+            bail!("nothing was changed: node {node} leads shard {name} now");
+        }
     }
     let mut released = Vec::new();
     for shard in catalog.data_shards().iter().filter(|shard| has_locks(&gathered, shard.id, coordinator)) {

@@ -6,7 +6,9 @@ use std::time::Duration;
 use anyhow::bail;
 use serde::Serialize;
 
+use super::closing;
 use crate::cli::args::{MayStopArgs, UpgradeArgs};
+use crate::cli::process::logging::Log;
 use crate::cli::status::gather::{Gathered, catalog_of, gather};
 use crate::cli::status::report::StatusReport;
 use crate::cli::status::upgrade::{lagging, lagging_backups, needed, next_step, outdated_backups};
@@ -52,7 +54,7 @@ struct Process {
     needed: Option<String>,
 }
 
-pub async fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
+pub async fn run(args: &UpgradeArgs, log: &Log) -> anyhow::Result<()> {
     let (operator, config, gathered) = args.files.gather("upgrade").await?;
     let catalog = catalog_of(&gathered)?;
     if let Some(node) = &args.may_stop {
@@ -77,7 +79,10 @@ pub async fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
         }
         let raise = ControlRequest::Raise { level: Level::NEWEST, allows_eviction: args.allow_eviction };
         gathered.commit(&operator, &raise, "nothing was changed").await?;
+        let accepted = catalog.accepted().unwrap_or_else(|| config.clone());
+        closing::prepare(&operator, &gathered, Level::NEWEST, &accepted).await;
         let gathered = await_new_level(&operator, &config).await?;
+        closing::confirm(&operator, Some(catalog), &accepted, log).await;
         return if args.output.json {
             print_json(&Upgrade::of(&gathered, catalog_of(&gathered)?))
         } else {

@@ -56,3 +56,19 @@ pub async fn stop() {
         Err(_) => drop(tokio::signal::ctrl_c().await),
     }
 }
+
+/// Starts to listen for SIGHUP, and returns a future that waits for it. It never ends if the signal is ignored, as under `nohup`.
+pub fn hangup() -> impl Future<Output = ()> {
+    // SAFETY: a zeroed `sigaction` is valid, and without a new action the call only reads the current one.
+    let is_ignored = unsafe {
+        let mut current: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(libc::SIGHUP, std::ptr::null(), &raw mut current) == 0 && current.sa_sigaction == libc::SIG_IGN
+    };
+    let listener = if is_ignored { None } else { signal(SignalKind::hangup()).ok() };
+    async move {
+        match listener {
+            Some(mut listener) => drop(listener.recv().await),
+            None => std::future::pending().await,
+        }
+    }
+}

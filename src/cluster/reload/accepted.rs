@@ -91,7 +91,8 @@ impl AcceptedFile {
         }
     }
 
-    fn read(&self) -> Option<GroupsConfig> {
+    /// The saved copy, if there is one.
+    pub fn read(&self) -> Option<GroupsConfig> {
         let name = self.0.display().to_string();
         let parsed = match read_small(&self.0) {
             FileRead::Missing => return None,

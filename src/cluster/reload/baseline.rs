@@ -54,20 +54,19 @@ impl Baseline {
 
     /// Records an older file as the baseline, if there is none. A later one may be an edit with too low a version.
     pub fn record_if_first(&mut self, catalog: &Catalog, file: &ShardsConfig) {
-        if self.newest(catalog).is_none() {
+        if !self.is_known(catalog) {
             self.record(catalog.cluster, file);
         }
+    }
+
+    pub fn is_known(&self, catalog: &Catalog) -> bool {
+        self.newest(catalog).is_some()
     }
 
     /// Why this edit of the copy is refused, if it would undo a change that was accepted since the copy was current.
     pub fn refusal(&self, catalog: &Catalog, edit: &ShardsConfig) -> Option<String> {
         let version = catalog.version;
-        // The catalog itself checks `base`.
-        if edit.version <= version || edit.base.is_some() || edit.text.lines().any(|it| it.starts_with(GENERATED_MARK))
-        {
-            return None;
-        }
-        let baseline = self.newest(catalog)?;
+        let baseline = self.newest(catalog).filter(|_| may_be_stale(catalog, edit))?;
         let changes = named(edit.undoes(&baseline, &catalog.accepted()?))?;
         Some(format!(
             "this copy was last current at version {}, and the edit would undo {changes}: {REDO_AND_RAISE}. To undo that on \
@@ -86,6 +85,24 @@ impl Baseline {
         let known = self.known.iter().filter(|(cluster, _)| *cluster == catalog.cluster).map(|(_, file)| file.clone());
         saved.chain(known).filter(|file| file.version <= catalog.version).max_by_key(|file| file.version)
     }
+}
+
+/// Why an edit of unknown descent is not submitted without a look at its plan, if it removes users.
+pub fn unreviewed_removal(catalog: &Catalog, edit: &ShardsConfig) -> Option<String> {
+    let version = catalog.version;
+    let users = catalog.users().filter(|_| version > 1 && may_be_stale(catalog, edit))?;
+    let removed = users.iter().filter(|user| edit.users.get(&user.name).is_none());
+    let removed = named(removed.map(|user| format!("user `{}`", user.name)))?;
+    Some(format!(
+        "it would remove {removed}, and nothing shows that this copy was ever current. If it is an old copy, \
+         {REDO_AND_RAISE}. To do that on purpose, add the line `base = {version}` below `version`"
+    ))
+}
+
+fn may_be_stale(catalog: &Catalog, edit: &ShardsConfig) -> bool {
+    let is_generated = edit.text.lines().any(|line| line.starts_with(GENERATED_MARK));
+    // The catalog itself checks `base`.
+    edit.version > catalog.version && edit.base.is_none() && !is_generated
 }
 
 fn heading(cluster: ClusterId) -> String {

@@ -192,6 +192,8 @@ pub struct Reload<C> {
     pending: Option<ShardsConfig>,
     /// Whether that edit may be only the first part of the file.
     is_draft: bool,
+    /// Why that edit would undo a change. A command may record a newer baseline before it replaces the copy, so the refusal is kept.
+    undoing: Option<String>,
     last_trouble: Option<String>,
     /// The last valid contents, which provide fallback addresses for nodes that are not at their accepted ones.
     file: watch::Sender<ShardsConfig>,
@@ -225,6 +227,7 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
             file: watch::Sender::new(config.clone()),
             pending: Some(config).filter(|config| config.beyond.is_none() && !may_be_half),
             is_draft: false,
+            undoing: None,
             last_trouble: None,
             is_edit: false,
             trouble,
@@ -285,6 +288,7 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
                     if config.text != self.file.borrow().text {
                         tracing::info!(version = config.version, "{file} changed");
                         self.is_edit = true;
+                        self.undoing = None;
                     }
                     self.file.send_replace(config.clone());
                     self.trouble.set(None);
@@ -318,7 +322,9 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
             }
             return false;
         }
-        if let Some(reason) = self.baseline.refusal(&catalog, config) {
+        let earlier = self.undoing.take().filter(|_| config.version > catalog.version);
+        self.undoing = self.baseline.refusal(&catalog, config).or(earlier);
+        if let Some(reason) = self.undoing.clone() {
             if self.last_trouble.as_ref() != Some(&reason) {
                 let outcome = CatalogOutcome::Refused { version: catalog.version, reason: reason.clone() };
                 self.trouble.set_problem(trouble_of(config.version, &outcome, self.is_edit));

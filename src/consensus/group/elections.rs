@@ -62,6 +62,7 @@ impl Group {
         }
         self.tick_relay();
         self.tick_history();
+        self.tick_copy();
         self.succession.record_commit(self.leads_surely().then(|| self.committed()));
         let raft = &self.raw.raft;
         self.succession.tick(raft.state == StateRole::Leader, raft.lead_transferee.map(ReplicaId));

@@ -3,6 +3,7 @@
 mod acknowledgment;
 mod catch_up;
 mod commit_notices;
+mod copied;
 mod damage;
 mod durable_term;
 mod elections;
@@ -120,6 +121,8 @@ pub struct Group {
     declines: bool,
     elections: Elections,
     history: history::History,
+    /// Set while it is from a copied directory, and has not caught up.
+    copy: Option<copied::HeardLogs>,
     voter_times: VoterTimes,
     read_requests: ReadIndexRequests,
     term_checks: TermChecks,
@@ -199,6 +202,7 @@ impl Group {
             declines: false,
             elections: Elections::default(),
             history: history::History::default(),
+            copy: None,
             voter_times: VoterTimes::default(),
             read_requests: ReadIndexRequests::default(),
             term_checks: TermChecks::default(),
@@ -244,7 +248,7 @@ impl Group {
             | MessageType::MsgHeartbeatResponse => self.keeps_leases && self.is_shaken_by(&message),
             _ => false,
         };
-        if refused {
+        if self.copy.is_some() && self.copy_abstains(&message) || refused {
             return;
         }
         self.note_damage(&message);

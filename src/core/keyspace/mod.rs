@@ -65,7 +65,7 @@ pub use collections::relocation::Relocation;
 pub use commands::hyperloglog::test_hyperloglog;
 pub use commands::streams::{ImportedAdd, imported_add};
 pub use commands::tasks::{OrphanCursor, OrphanQueue, QueueStep};
-pub use cut::{BatchError, Cut, Difference, LineFormat, ReplicaTarget};
+pub use cut::{Batch, BatchError, Cut, Difference, LackingKeys, LineFormat, ReplicaTarget};
 pub use error::{EntryError, SnapshotError};
 pub use eviction::{ReadTable, SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey, Victim};
 pub use fork::{SLOW_STEPS, SlotWork, SlowLimit};

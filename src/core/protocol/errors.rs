@@ -162,6 +162,9 @@ pub const PROTOCOL_NOT_A_NUMBER: &str = "ERR Protocol version is not an integer 
 pub const CLIENT_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
 pub const NO_SUCH_CLIENT: &str = "ERR No such client";
 pub const ORDER_LIMIT: &str = "ERR the order limit is a number from 1 to 1024, or all";
+/// A write to a database that an import holds. Importers of every release wait and retry after `BUSY`.
+pub const HELD_BY_IMPORT: &str = "BUSY an import holds this database: finish it with `pontoon import SOURCE --switch`, or \
+    end it with `pontoon import --release`";
 /// CLIENT READS with an unknown word.
 pub const READ_LEVEL: &str = "ERR unknown read level: it is one of strong, session, any";
 

@@ -22,6 +22,8 @@ wire_enum! {
         Work = 2,
         Reply = 3,
         Memory = 4,
+        /// It writes to a database that an import holds. Requires feature level 9.
+        ImportHold = 5,
     }
 }
 
@@ -37,6 +39,7 @@ impl Excess {
             Self::Work => "ERR the transaction ran for too long and was rolled back; split it into smaller ones",
             Self::Reply => errors::REPLY_TOO_LONG,
             Self::Memory => errors::WORKING_MEMORY,
+            Self::ImportHold => errors::HELD_BY_IMPORT,
         }
     }
 }

@@ -105,7 +105,7 @@ impl Wire<'_> for Selection {
 
     fn take(rest: &mut &[u8]) -> Option<Self> {
         let bytes = rest.split_off(..Self::BYTES)?.try_into().ok()?;
-        if bytes == Self::DEFAULT.encode() { Some(Self::DEFAULT) } else { Self::decode(bytes) }
+        Self::decode_any(bytes)
     }
 }
 

@@ -106,7 +106,8 @@ impl Spread {
     pub const fn selection(self, number: u8) -> Selection {
         let number = number % DATABASE_NUMBERS;
         let is_spread = self.0 >> number & 1 == 1;
-        Selection { database: Database(if is_spread { number } else { DATABASE_NUMBERS + number }), spread: self }
+        let database = Database(if is_spread { number } else { DATABASE_NUMBERS + number });
+        Selection { database, spread: self, is_import: false }
     }
 
     /// The databases that clients can select.
@@ -133,34 +134,46 @@ pub struct Selection {
     pub database: Database,
     /// Which numbers are spread.
     pub spread: Spread,
+    /// Whether the request is an importer's, which may write to a database that an import holds.
+    pub is_import: bool,
 }
 
 impl Selection {
     /// The selection of a request that specifies none.
     pub const DEFAULT: Self = Spread::DEFAULT.selection(0);
     pub const BYTES: usize = 3;
+    const IMPORT_BIT: u8 = 0x80;
 
     /// Whether it is [`DEFAULT`](Self::DEFAULT), which is never serialized.
     #[inline]
     pub const fn is_default(self) -> bool {
-        self.database.is_first() && self.spread.is_default()
+        self.database.is_first() && !self.is_import && self.spread.is_default()
     }
 
     /// The selection after a `SELECT` of this number, or `None` if it is out of range.
     pub const fn select(self, number: i64) -> Option<Self> {
-        if 0 <= number && number < DATABASE_NUMBERS as i64 { Some(self.spread.selection(number as u8)) } else { None }
+        let is_valid = 0 <= number && number < DATABASE_NUMBERS as i64;
+        if is_valid { Some(Self { database: self.spread.selection(number as u8).database, ..self }) } else { None }
     }
 
-    /// `u8 database`, `u16 spread`, little endian.
+    /// `u8 database`, whose high bit marks an importer, and `u16 spread`, little endian.
     pub const fn encode(self) -> [u8; Self::BYTES] {
         let [low, high] = self.spread.0.to_le_bytes();
-        [self.database.0, low, high]
+        [self.database.0 | if self.is_import { Self::IMPORT_BIT } else { 0 }, low, high]
     }
 
     /// Decodes the output of [`encode`](Self::encode). Rejects the default selection, which is never encoded.
-    pub fn decode([database, low, high]: [u8; Self::BYTES]) -> Option<Self> {
-        let (database, spread) = (Database::from_byte(database)?, Spread(u16::from_le_bytes([low, high])));
-        Some(Self { database, spread }).filter(|selection| !selection.is_default())
+    pub fn decode(bytes: [u8; Self::BYTES]) -> Option<Self> {
+        Self::decode_any(bytes).filter(|selection| !selection.is_default())
+    }
+
+    /// Like [`decode`](Self::decode), where the default selection is encoded too.
+    pub fn decode_any([first, low, high]: [u8; Self::BYTES]) -> Option<Self> {
+        Some(Self {
+            database: Database::from_byte(first & !Self::IMPORT_BIT)?,
+            spread: Spread(u16::from_le_bytes([low, high])),
+            is_import: first & Self::IMPORT_BIT != 0,
+        })
     }
 }
 

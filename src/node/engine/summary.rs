@@ -33,6 +33,8 @@ pub struct ReplicaSummary {
     /// Whether a poison entry or a seal keeps it from applying its log.
     pub is_poisoned: bool,
     pub has_cold_indexes: bool,
+    /// Whether it is from a copied directory, and has not caught up.
+    pub is_unconfirmed_copy: bool,
     /// `None` unless the shard is tiered.
     pub tier: Option<TierStats>,
     /// Whether it has any state, which always starts from a snapshot on disk.
@@ -96,6 +98,7 @@ fn summarize(replica: &Replica, now: Moment, wall: LogTime) -> ReplicaSummary {
         differs: replica.log().health().differs() || counts.last_verdict == Some(Verdict::Different),
         is_poisoned: replica.poison_report().is_some_and(|report| report.reason(replica.shard()).is_some()),
         has_cold_indexes: replica.has_cold_indexes(),
+        is_unconfirmed_copy: replica.group().is_unconfirmed_copy(),
         tier: replica.tier_stats(),
         has_snapshot: replica.machine().is_readable(),
         snapshot_bytes,

@@ -9,6 +9,7 @@ use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::proxy::process::{ClientView, ClusterClients, ConnectionInfo, OrderLimit, Seat, ServerState};
 use crate::topology::config::DEFAULT_USER;
+use crate::topology::{Selection, Spread};
 
 #[derive(Debug)]
 pub struct Session {
@@ -30,6 +31,7 @@ pub struct Session {
     is_stranger: bool,
     no_evict: bool,
     no_touch: bool,
+    is_import_source: bool,
     is_monitor: bool,
     /// Whether its requests need extra checks: it is not authenticated, its user or its port is restricted, or it
     /// subscribes or tracks keys.
@@ -91,6 +93,7 @@ impl Session {
             is_stranger: false,
             no_evict: false,
             no_touch: false,
+            is_import_source: false,
             is_monitor: false,
             is_checked: true,
             seat: None,
@@ -430,6 +433,16 @@ impl Session {
         self.no_evict = on;
     }
 
+    pub(crate) const fn set_import_source(&mut self, on: bool) {
+        self.is_import_source = on;
+    }
+
+    /// The selection of its next request, unless a transaction has queued a `SELECT`.
+    #[inline]
+    pub const fn selection(&self, spread: Spread) -> Selection {
+        Selection { is_import: self.is_import_source, ..spread.selection(self.database) }
+    }
+
     pub(crate) const fn set_no_touch(&mut self, on: bool) {
         self.no_touch = on;
     }
@@ -459,6 +472,7 @@ impl Session {
         self.order = self.order_at_start;
         self.no_evict = false;
         self.no_touch = false;
+        self.is_import_source = false;
         self.is_monitor = false;
         self.set_seat(None);
         self.transaction = None;

@@ -19,6 +19,11 @@ impl Call<'_, '_> {
             "getredir" => self.reply.integer(self.session.redirect()),
             "help" => self.help(help::CLIENT),
             "id" => self.reply.integer(self.session.id() as i64),
+            "import-source" => {
+                if let Some(on) = self.switch() {
+                    self.session.set_import_source(on);
+                }
+            }
             "info" => self.client_info(),
             "kill" => return self.client_kill(),
             "list" => self.client_list(),

@@ -19,6 +19,7 @@ pub(super) const CLIENT: Help = &[
     ("GETNAME", "Return the name of this connection."),
     ("GETREDIR", "Return the client that gets the invalidations of this one."),
     ("ID", "Return the id of this connection."),
+    ("IMPORT-SOURCE (ON|OFF)", "Write to databases that an import holds."),
     ("INFO", "Describe this connection."),
     ("KILL <ip:port>", "Close the connection from this address."),
     (

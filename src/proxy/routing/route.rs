@@ -29,7 +29,7 @@ pub struct KeyLocation {
 impl<B: Backend> Router<B> {
     #[inline]
     pub fn selection(&self, id: ClientId) -> Selection {
-        self.backend.spread().selection(self.core.clients[id].session.database())
+        self.core.clients[id].session.selection(self.backend.spread())
     }
 
     /// Whether a request selects a database before it is known whether databases are supported. A refusal would make the client give up.
@@ -198,7 +198,7 @@ impl<B: Backend> Router<B> {
         request.class = if request.write { CommandClass::Write } else { CommandClass::Read };
         request.command = spec.row();
         request.resp3 = client.session.resp3();
-        request.selection = self.backend.spread().selection(client.session.database());
+        request.selection = client.session.selection(self.backend.spread());
         request.level = client.session.reads_now();
         request.fallback = client.session.fallback();
         request_key

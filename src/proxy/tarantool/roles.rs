@@ -8,6 +8,8 @@ use crate::protocol::tarantool::info::{RUNNING, ServerInfo};
 use crate::topology::HostPort;
 
 const LOST_DATA: &str = "it has less data than servers that it does not know, so it may have lost its disk";
+const ALONE: &str = "its replica set has no other member, so it may have lost its disk; it is used once another server of the \
+    group joins it, or if the file lists it alone";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Heartbeat {
@@ -108,7 +110,15 @@ pub fn decide(servers: &[ServerFacts<'_>], last_leader: Option<&ServerInfo>) -> 
     let is_foreign = |info: &ServerInfo| {
         info.replica_set.is_some() && info.replica_set.as_deref() != own_set && !planted::is(Bug::TarantoolForeignLeads)
     };
-    let counts = |info: &&ServerInfo| !is_foreign(info) && !has_lost_data(info, servers, last_leader);
+    // The servers with the group's data may all be down, so that nothing else shows this one to be empty.
+    let is_alone = |info: &ServerInfo| {
+        last_leader.is_none()
+            && servers.len() > 1
+            && info.members.len() == 1
+            && !planted::is(Bug::TarantoolLoneServerLeads)
+    };
+    let counts =
+        |info: &&ServerInfo| !is_foreign(info) && !is_alone(info) && !has_lost_data(info, servers, last_leader);
     let answers = || servers.iter().filter_map(|server| server.heartbeat.info()).filter(counts);
     // A lone candidate raises its term without deposing the leader.
     let elected_term = answers().filter(|info| info.knows_winner).filter_map(|info| info.term).max();
@@ -140,6 +150,7 @@ pub fn decide(servers: &[ServerFacts<'_>], last_leader: Option<&ServerInfo>) -> 
             _ if has_lost_data(info, servers, last_leader) => Role::Unused(LOST_DATA.to_owned()),
             _ if info.status != RUNNING => Role::Unused(format!("its status is `{}`", info.status)),
             _ if info.is_starting => Role::Unused("it is still loading its application".to_owned()),
+            _ if is_alone(info) => Role::Unused(ALONE.to_owned()),
             Some(_) if claims(info) => Role::Leader,
             _ if replicates(info, server.was_in_sync) => Role::Replica,
             None if claims(info) => Role::Claimant,

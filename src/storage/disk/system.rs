@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::OnceLock;
 
-use super::{FileId, Volume, VolumeFile, calls};
+use super::{FileBirth, FileId, Volume, VolumeFile, calls};
 
 pub struct System;
 
@@ -72,6 +72,12 @@ impl Volume for System {
     fn identify(&self, path: &Path) -> io::Result<FileId> {
         let about = fs::metadata(path)?;
         Ok(FileId { device: about.dev(), inode: about.ino() })
+    }
+
+    fn birth(&self, path: &Path) -> io::Result<FileBirth> {
+        let about = fs::metadata(path)?;
+        let born = about.created().ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+        Ok(FileBirth { inode: about.ino(), born_ns: born.map(|born| born.as_nanos() as u64) })
     }
 
     #[cfg(target_os = "linux")]

@@ -12,9 +12,9 @@ use crate::cluster::client::feasibility::reports_in;
 use crate::cluster::client::operator::{Operator, OperatorConnection, STORE_TIMEOUT, Target};
 use crate::cluster::reload::config_file;
 use crate::cluster::reload::proposal::outdated;
-use crate::net::Clock;
+use crate::net::{Clock, Moment};
 use crate::planted::{self, Bug};
-use crate::protocol::internal::backup::{BackupAnswer, BackupRequest, LogPositions};
+use crate::protocol::internal::backup::{BackupAnswer, BackupRequest, EntryId, LogPositions};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport};
 use crate::protocol::internal::frame::{Kind, Role};
 use crate::protocol::reports::backups::BackupReport;
@@ -162,6 +162,30 @@ impl ReadCluster {
             *position = leader.committed.max(*position);
         }
         positions
+    }
+
+    /// Whether a replica has all that its shard had committed after `known_since`, and yet lacks the entry `last`, which was committed
+    /// before that. A replica that merely lags, or a deposed leader, cannot prove such freshness.
+    pub async fn ends_before(
+        &self,
+        target: &Target,
+        (backup, shard): (u64, ShardId),
+        last: EntryId,
+        known_since: Moment,
+    ) -> bool {
+        let asked = self.clock.now();
+        let probe = async {
+            let mut link = BackupLink::open(&self.operator, target).await.ok()?;
+            match link.ask(BackupRequest::Log { backup, shard, after: None, skip: 0 }).await {
+                // The two machines' clocks may run at different rates.
+                Ok(BackupAnswer::Entries { last: end, age: Some(age), .. }) if age < asked.since(known_since) / 2 => {
+                    Some(end)
+                }
+                _ => None,
+            }
+        };
+        let end = timeout(PATIENCE, probe).await.ok().flatten();
+        end.is_some_and(|end| end.index < last.index) && !planted::is(Bug::BackupAwaitsLostEntries)
     }
 
     /// The responding nodes with a readable replica of the shard. Followers come first, to keep load off the leader.

@@ -13,6 +13,8 @@ use super::restore_points::RestorePoint;
 use super::store::ObjectVersion;
 use super::{Archive, BackupError};
 use crate::protocol::internal::backup::EntryId;
+use crate::topology::catalog::memory::MemoryRecord;
+use crate::topology::gates::BACKUP_SETTINGS_FROM;
 use crate::topology::{Catalog, ClusterId, LogIndex, ShardId, Spread};
 
 /// How often a write of the manifest is tried again because another one came first.
@@ -67,6 +69,12 @@ pub struct Manifest {
     /// Releases before 0.8.0 ignore it, and drop it when they write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) heartbeat: Option<WriterHeartbeat>,
+    /// The last `--keep` that a writer was given.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) keep_ms: Option<u64>,
+    /// The memory settings, if `CONFIG SET` has made them differ from those in `config`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory: Option<MemoryRecord>,
 }
 
 /// Shows whether the writer is running, even while it has no span. The times are Unix milliseconds.
@@ -138,6 +146,10 @@ pub struct TimeSpan {
     pub until_ms: u64,
 }
 
+fn memory_of(catalog: &Catalog) -> Option<MemoryRecord> {
+    Some(catalog.memory).filter(|memory| catalog.level >= BACKUP_SETTINGS_FROM && memory.config != memory.filed)
+}
+
 impl BackupSpan {
     /// The numbers of its segments.
     pub fn segments(&self) -> std::ops::Range<u64> {
@@ -178,6 +190,12 @@ impl Manifest {
         self.config = Some(catalog.config_text.clone());
         self.has_standalone_databases = catalog.has_standalone_databases;
         self.shards = catalog.measured_placement().map(|_| catalog.open_shard_count());
+        self.memory = memory_of(catalog);
+    }
+
+    /// Whether it has the cluster's current file and settings.
+    pub(super) fn describes(&self, catalog: &Catalog) -> bool {
+        self.config.as_ref() == Some(&catalog.config_text) && self.memory == memory_of(catalog)
     }
 
     /// The manifest of a backup without objects.
@@ -199,6 +217,8 @@ impl Manifest {
             orphans_until_ms,
             has_ended: false,
             heartbeat: None,
+            keep_ms: None,
+            memory: None,
         }
     }
 
@@ -327,12 +347,13 @@ impl Manifest {
         names
     }
 
-    /// Drops everything that is not needed to restore `from_ms` or later. The newest full copy is always kept.
+    /// Drops everything before the newest intact full copy that was taken by `from_ms`. If that time is in a gap, the restore points
+    /// before the gap therefore stay: they may be the only ones that still have the data.
     pub(super) fn keep_from(&mut self, from_ms: u64) {
-        let over = self.spans.iter().take_while(|span| span.until_ms < from_ms).count();
-        self.spans.drain(..over.min(self.spans.len().saturating_sub(1)));
-        let Some(BackupSpan { copies, .. }) = self.spans.first_mut() else { return };
         let is_enough = |copy: &FullCopy| copy.first_ms() <= from_ms && !self.lost.has(copy);
+        let Some(oldest) = self.spans.iter().rposition(|span| span.copies.iter().any(is_enough)) else { return };
+        self.spans.drain(..oldest);
+        let copies = &mut self.spans[0].copies;
         copies.drain(..copies.iter().rposition(is_enough).unwrap_or(0));
         let first = copies.first().map_or(0, |copy| copy.first_segment);
         self.writers.drain(..self.writers.iter().rposition(|(from, _)| *from <= first).unwrap_or(0));

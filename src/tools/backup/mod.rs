@@ -46,7 +46,7 @@ pub use check::{BackupCheck, check};
 pub use key::BackupKey;
 pub use manifest::{Manifest, TimeSpan};
 pub use recorder::{BackupOptions, Recorded, StopSignals, record};
-pub use replay::{RestoreTarget, RestoredCluster, restore};
+pub use replay::{RestoreTarget, RestoredCluster, newest_unsealed_write_ms, restore};
 pub use skip::{Position, SkipTarget, SkippedEntry, Skips};
 pub use store::BackupStore;
 

@@ -53,7 +53,10 @@ pub struct ImportArgs {
     /// Cut over even if some data was left out
     #[arg(long, requires = "switch")]
     pub allow_left_out: bool,
-    /// Abandon an import: let keys expire again in all databases, or only in the one given by --db
+    /// Replace the cluster's copy even if the source has restarted with less than half as many keys
+    #[arg(long, conflicts_with_all = ["merge", "scan", "release"])]
+    pub allow_shrink: bool,
+    /// End an import in all databases, or only in that of --db: keys expire again, clients may write, and an unfinished switch is undone
     #[arg(long, conflicts_with_all = ["source", "merge", "scan", "compare", "switch", "pattern"])]
     pub release: bool,
     /// Rate limit for writes to the cluster, like 16mb
@@ -120,6 +123,7 @@ impl ImportArgs {
             compare: None,
             switch: false,
             allow_left_out: false,
+            allow_shrink: false,
             release: false,
             bytes_per_second: None,
             state: PathBuf::new(),

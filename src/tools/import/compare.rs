@@ -25,6 +25,7 @@ use crate::net::resp_client::{ErrorReply, RespConnection, RespValue};
 use crate::protocol::errors;
 use crate::protocol::script::library_name;
 use crate::tools::workspace::SpillingSet;
+use crate::topology::DATABASE_NUMBERS;
 
 const BATCH_KEYS: usize = 256;
 const BATCH_BYTES: usize = 8 << 20;
@@ -36,6 +37,10 @@ const RECHECKS: usize = 2;
 /// The maximum number of keys to recheck. More differences than this are not caused by lag.
 const SUSPECTS_MAX: usize = 100_000;
 const NAMED_MAX: usize = 20;
+/// How many values are decoded before a cutover stops the source's writes.
+const SAMPLED_KEYS: u64 = 100;
+/// The type name of a value that cannot be decoded.
+const UNREADABLE: &str = "other";
 
 #[derive(Debug, Default, Serialize)]
 pub struct ImportComparison {
@@ -139,6 +144,43 @@ pub fn run(job: &ImportJob, source: &mut dyn KeySource, keys_max: Option<u64>) -
         }
     }
     Ok(comparer.found)
+}
+
+/// Fails if one of the source's first values cannot be decoded, although the import has not left it out.
+pub fn check_readable(job: &ImportJob, source: &mut dyn KeySource) -> Result<()> {
+    match source.read(None, &mut ReadabilityCheck { job, keys_left: SAMPLED_KEYS }) {
+        Err(error) if error.is::<Enough>() => Ok(()),
+        read => read,
+    }
+}
+
+struct ReadabilityCheck<'a> {
+    job: &'a ImportJob,
+    keys_left: u64,
+}
+
+impl KeySink for ReadabilityCheck<'_> {
+    fn key(&mut self, key: SourceKey) -> Result<()> {
+        if let Err(reason) = contents_of(&key)
+            && key.database < u32::from(DATABASE_NUMBERS)
+            && !lock(&self.job.account).explains(key.database, &key.name)
+        {
+            let name = key_text(key.database, &key.name.escape_ascii().to_string());
+            bail!("no switch: the source's DUMP of {name} cannot be read ({reason}), so its keys cannot be compared");
+        }
+        self.keys_left -= 1;
+        if self.keys_left == 0 { bail!(Enough) } else { Ok(()) }
+    }
+
+    fn library(&mut self, _: &[u8]) -> Result<()> {
+        Ok(())
+    }
+
+    fn left_out(&mut self, _: u32, _: Option<&[u8]>, _: &str) -> Result<()> {
+        Ok(())
+    }
+
+    fn progress(&mut self, _: u64, _: u64) {}
 }
 
 impl Comparer<'_> {
@@ -366,12 +408,16 @@ impl ImportComparison {
     }
 }
 
+fn contents_of(key: &SourceKey) -> Result<ValueContents, String> {
+    let payload = translate(&key.payload).map_err(|reason| reason.to_string())?;
+    ValueContents::of_payload(&payload).map_err(|reason| reason.to_string())
+}
+
 fn summarize(key: &SourceKey) -> Summary {
-    let (type_name, digest) =
-        match translate(&key.payload).ok().and_then(|payload| ValueContents::of_payload(&payload).ok()) {
-            Some(contents) => (contents.type_name(), contents.digest()),
-            None => ("other", xxhash_rust::xxh3::xxh3_128(&key.payload)),
-        };
+    let (type_name, digest) = match contents_of(key) {
+        Ok(contents) => (contents.type_name(), contents.digest()),
+        Err(_) => (UNREADABLE, xxhash_rust::xxh3::xxh3_128(&key.payload)),
+    };
     Summary { type_name, digest, flags: key.flags.unwrap_or(0), expire_at_ms: key.expire_at_ms }
 }
 
@@ -380,6 +426,9 @@ fn difference(theirs: Option<Summary>, ours: Option<Summary>, now_ms: u64) -> Op
     let is_ending = |key: Summary| key.expire_at_ms.is_some_and(|at| at <= now_ms + EXPIRY_SLACK_MS);
     match (theirs, ours) {
         _ if theirs.is_none_or(is_ending) && ours.is_none_or(is_ending) && theirs.and(ours).is_none() => None,
+        (Some(theirs), Some(ours)) if theirs.type_name == UNREADABLE && theirs.digest != ours.digest => {
+            Some("has a payload in the source that cannot be read")
+        }
         (Some(theirs), Some(ours)) if theirs.type_name != ours.type_name => Some("has another type"),
         (Some(theirs), Some(ours)) if theirs.digest != ours.digest => Some("has another value"),
         (Some(theirs), Some(ours)) if theirs.flags != ours.flags => Some("has other flags"),

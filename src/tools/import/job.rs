@@ -20,6 +20,7 @@ use super::backoff::RetryBackoff;
 use super::connection::{endpoint, is_refusal};
 use super::evictions::{EVICTIONS_FILE, EvictionWatch};
 use super::meter::ImportMeter;
+use super::redis::switch;
 use super::state::StateDirectory;
 use crate::net::resp_client::server_info::ServerInfo;
 use crate::net::resp_client::{Endpoint, ErrorReply, RespConnection, RespValue};
@@ -30,7 +31,10 @@ use crate::topology::DATABASE_NUMBERS;
 
 const RECORD_FILE: &str = "import.json";
 /// The name prefixes of an import's other files.
-const FILES: [&str; 5] = [ACCOUNT_FILE, "copy.", "source-", "switch.", EVICTIONS_FILE];
+const FILES: [&str; 5] = [ACCOUNT_FILE, "copy.", "source-", KEPT_FILE, EVICTIONS_FILE];
+/// The keys that a merge has not copied, because the cluster had them.
+pub const KEPT_FILE: &str = "kept.jsonl";
+const KEPT_REASON: &str = "the cluster already had the key";
 /// The delay before a retry.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How often a waiting thread checks whether it should stop.
@@ -50,6 +54,8 @@ pub struct ImportJob {
     pub clock: Clock,
     pub meter: ImportMeter,
     pub account: Mutex<LeftOutAccount>,
+    /// The list in [`KEPT_FILE`].
+    pub kept: Mutex<LeftOutAccount>,
     pub evictions: EvictionWatch,
     /// `None` for a run that writes nothing.
     state: Option<StateDirectory>,
@@ -105,6 +111,7 @@ impl ImportJob {
             clock,
             meter: ImportMeter::default(),
             account: Mutex::default(),
+            kept: Mutex::default(),
             evictions: EvictionWatch::default(),
             state,
             record: Mutex::default(),
@@ -170,12 +177,16 @@ impl ImportJob {
             (false, false) => false,
         };
         let number = if before.number == 0 { Entropy::system().next() as u32 | 1 } else { before.number };
+        if !goes_on && before.is_switched {
+            switch::set_aside(state)?;
+        }
         let record = if goes_on { before } else { JobRecord { what, number, ..JobRecord::default() } };
         if !goes_on {
             state.remove(&FILES)?;
             state.save(RECORD_FILE, &record)?;
         }
         *lock(&self.account) = LeftOutAccount::open(state.path.join(ACCOUNT_FILE));
+        *lock(&self.kept) = LeftOutAccount::open(state.path.join(KEPT_FILE));
         self.claimed.store(record.claimed.iter().map(|database| 1 << database).sum(), Relaxed);
         self.is_resumed.store(!record.claimed.is_empty(), Relaxed);
         let stage = match (record.is_complete, is_held) {
@@ -208,6 +219,23 @@ impl ImportJob {
             );
         }
         Ok(())
+    }
+
+    /// The source of the import in this state directory, if that import has neither ended nor holds a database any more.
+    pub(super) fn abandoned_source(&self, state: &StateDirectory) -> Result<Option<String>> {
+        let record: JobRecord = state.load(RECORD_FILE)?.unwrap_or_default();
+        let mut is_abandoned = !record.is_switched;
+        for &database in &record.claimed {
+            is_abandoned &= self.holder(database)? != record.number;
+        }
+        Ok(is_abandoned.then_some(record.what))
+    }
+
+    /// A server of the source, with the login and TLS of the flags.
+    pub fn source_endpoint(&self, address: String, is_tls: bool) -> Result<Endpoint> {
+        let logins = &self.args.logins;
+        let (password, tls) = (logins.source_password_file.as_deref(), logins.source_tls.as_deref());
+        endpoint(address, logins.source_user.as_deref(), password, tls, is_tls)
     }
 
     /// Records a new address for the import's source.
@@ -277,7 +305,7 @@ impl ImportJob {
                 self.ask(database, &["IMPORT.RELEASE"])?;
             }
         }
-        // Keep the list of left-out items, and the source's settings from before a cutover.
+        // Keep the lists of left-out and kept items.
         self.state().remove(&FILES[1..3])
     }
 
@@ -305,6 +333,24 @@ impl ImportJob {
         if is_wanted { lock(&self.account).add(database, name, reason) } else { Ok(()) }
     }
 
+    /// Counts a key that was not written because the cluster has it. A merge also lists it.
+    pub fn note_kept(&self, database: u32, name: Option<&[u8]>) -> Result<()> {
+        self.meter.kept.fetch_add(1, Relaxed);
+        if self.args.merge && self.has_state() { lock(&self.kept).add(database, name, KEPT_REASON) } else { Ok(()) }
+    }
+
+    /// Connects. A run that holds databases tells the cluster that it is the importer, unless the feature level is too low for that.
+    fn connect(&self, server: &Endpoint) -> Result<RespConnection> {
+        let mut connection = server.connect()?;
+        if server.address == self.target.address && self.has_state() && !self.args.merge {
+            match connection.ask(&["CLIENT", "IMPORT-SOURCE", "ON"]) {
+                Err(error) if error.downcast_ref().is_some_and(|ErrorReply(text)| text.starts_with("ERR unknown")) => {}
+                reply => drop(reply?),
+            }
+        }
+        Ok(connection)
+    }
+
     /// Sends an idempotent command to the cluster, retrying until it responds.
     pub fn ask(&self, database: u32, words: &[impl AsRef<[u8]>]) -> Result<RespValue> {
         self.persist(&self.target, &mut None, |connection| {
@@ -322,7 +368,7 @@ impl ImportJob {
     ) -> Result<T> {
         let (mut has_waited, mut backoff) = (false, RetryBackoff::default());
         loop {
-            let open = connection.take().map_or_else(|| server.connect(), Ok);
+            let open = connection.take().map_or_else(|| self.connect(server), Ok);
             let outcome = open.and_then(|mut open| Ok((attempt(&mut open)?, open)));
             if has_waited {
                 self.meter.set_trouble(&server.address, None);

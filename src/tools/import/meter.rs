@@ -101,11 +101,6 @@ impl ImportMeter {
         self.update(part, |progress| (progress.phase, progress.done, progress.total) = (phase, 0, 0));
     }
 
-    /// Forgets the progress of readers that have been given up.
-    pub fn clear_parts(&self) {
-        lock(&self.parts).clear();
-    }
-
     /// Sets the reason for waiting on a server, or clears it with `None`.
     pub fn set_trouble(&self, server: &str, trouble: Option<String>) {
         match trouble {

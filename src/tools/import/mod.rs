@@ -44,7 +44,6 @@ use serde::Serialize;
 use advice::Side;
 use args::SourceAddress;
 use compare::ImportComparison;
-use connection::endpoint;
 use job::{ImportJob, ImportStage};
 use redis::ReplicaRefused;
 use redis::scan::RedisScan;
@@ -70,14 +69,12 @@ fn run(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
     let args = &job.args;
     let Some(address) = &args.source else {
         job.databases().try_for_each(|database| job.ask(database, &["IMPORT.RELEASE"]).map(drop))?;
+        redis::undo_abandoned_switch(job)?;
         return Ok((Ending::Released, None));
     };
     let masters = match address {
         SourceAddress::Redis { address, is_tls } => {
-            let logins = &args.logins;
-            let (password, tls) = (logins.source_password_file.as_deref(), logins.source_tls.as_deref());
-            let seed = endpoint(address.to_string(), logins.source_user.as_deref(), password, tls, *is_tls)?;
-            RedisMaster::discover(&seed)?
+            RedisMaster::discover(&job.source_endpoint(address.to_string(), *is_tls)?)?
         }
         _ if args.switch => bail!("--switch is for a running Redis"),
         _ => Vec::new(),
@@ -108,10 +105,10 @@ fn run(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
             copy_all(job, source.as_mut(), &masters)?;
         } else {
             match redis::follow(job, &masters) {
-                Err(error) if error.is::<ReplicaRefused>() && !args.switch => {
-                    tracing::warn!("{error}. It is read by SCAN, so concurrent writes may be missed");
-                    job.meter.clear_parts();
-                    copy_all(job, source.as_mut(), &masters)?;
+                Err(error) if error.is::<ReplicaRefused>() => {
+                    bail!(
+                        "{error}. Stop the writes to it, and copy it once with --scan, which misses concurrent writes"
+                    )
                 }
                 followed => comparison = Some(followed?),
             }

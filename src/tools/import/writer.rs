@@ -16,6 +16,7 @@ use anyhow::{Result, bail, ensure};
 
 use super::connection::is_transient;
 use super::job::{ImportJob, RETRY_PAUSE};
+use super::redis::scan::scan_page;
 use super::source::SourceKey;
 use super::window::RequestWindow;
 use crate::keyspace::ValueLimits;
@@ -23,6 +24,7 @@ use crate::keyspace::rdb::file::translate;
 use crate::keyspace::rdb::{RdbError, ValueContents};
 use crate::net::Moment;
 use crate::net::resp_client::{ErrorReply, RespConnection, RespValue};
+use crate::protocol::errors;
 use crate::protocol::resp::request::{request_of, second_argument};
 use crate::topology::{DATABASE_NUMBERS, Slot};
 
@@ -35,7 +37,7 @@ const READ_ONE_IN: usize = 8;
 const PAYLOAD_BYTES_MAX: usize = 2 << 20;
 const PIECE_BYTES: usize = 256 << 10;
 /// The prefix of the temporary keys in which large values are built.
-pub const DRAFT_PREFIX: &str = "pontoon-import:";
+const DRAFT_PREFIX: &str = "pontoon-import:";
 pub const NO_SUCH_DATABASE: &str = "there are only the databases 0 to 15";
 
 /// A pipelined writer with retries.
@@ -187,14 +189,26 @@ impl<'a> ClusterWriter<'a> {
         }
     }
 
-    /// Empties one database or all of them, but only those that the import has claimed.
+    /// Removes the keys that the import selects from one database or all of them, but only from those that it has claimed.
     pub fn flush(&mut self, only: Option<u32>) -> Result<()> {
+        if self.job.args.pattern.is_some() {
+            return self.delete_where(only, |_| true);
+        }
         self.drain()?;
         self.job.check_holds()?;
         for database in self.job.claimed().into_iter().filter(|database| only.is_none_or(|only| only == *database)) {
             self.job.ask(database, &["FLUSHDB"])?;
         }
         Ok(())
+    }
+
+    /// Like [`Self::flush`], for the keys that also meet a condition.
+    pub fn delete_where(&mut self, only: Option<u32>, condition: impl Fn(&[u8]) -> bool) -> Result<()> {
+        let job = self.job;
+        self.drain()?;
+        job.check_holds()?;
+        visit_imported(job, only, |database, name| if condition(name) { self.delete(database, name) } else { Ok(()) })?;
+        self.drain()
     }
 
     /// Waits until every request has succeeded or failed, and none is in flight.
@@ -278,9 +292,10 @@ impl<'a> ClusterWriter<'a> {
             }
         };
         self.failed = others;
-        self.job.ask(key.database, &[&b"UNLINK"[..], &draft])?;
+        let was_left = self.job.ask(key.database, &[&b"UNLINK"[..], &draft])?.into_integer()? == 1;
         match outcome {
             Some(refused) => self.leave_out(key, &refused.error),
+            None if was_left && self.job.args.keeps_existing() => self.job.note_kept(key.database, Some(&key.name)),
             None => {
                 self.job.meter.keys.fetch_add(u64::from(!self.has_expired(key)), Relaxed);
                 Ok(())
@@ -353,9 +368,14 @@ impl<'a> ClusterWriter<'a> {
                 Ok(RespValue::Error(error)) if sent.purpose == Purpose::Select && is_transient(&error) => {
                     self.lose(sent, &error)
                 }
+                Ok(RespValue::Error(error)) if error.contains(errors::HELD_BY_IMPORT) => {
+                    ensure!(!self.job.args.merge, "{} refuses: {error}", self.job.target.address);
+                    // The feature level has risen since this connection was made. The next one says that it is the importer's.
+                    self.lose(sent, &error);
+                }
                 Ok(RespValue::Error(error)) => self.take_error(sent, error)?,
                 Ok(RespValue::Integer(0)) if sent.purpose == Purpose::Item => {
-                    self.job.meter.kept.fetch_add(1, Relaxed);
+                    self.job.note_kept(sent.database, second_argument(&sent.request))?;
                 }
                 Ok(_) => match sent.purpose {
                     Purpose::ExpiredKey => {}
@@ -400,7 +420,7 @@ impl<'a> ClusterWriter<'a> {
         match sent.purpose {
             Purpose::Select => bail!("{} has no database {}: {error}", self.job.target.address, sent.database),
             Purpose::Key | Purpose::ExpiredKey if error.starts_with("BUSYKEY") => {
-                self.job.meter.kept.fetch_add(1, Relaxed);
+                self.job.note_kept(sent.database, second_argument(&sent.request))?;
             }
             Purpose::Key | Purpose::ExpiredKey | Purpose::Item | Purpose::Deletion => {
                 let name = second_argument(&sent.request);
@@ -431,6 +451,26 @@ impl<'a> ClusterWriter<'a> {
         let number = if let Purpose::Command(number) = purpose { number } else { 0 };
         self.failed.push(FailedCommand { number, error, is_refused });
     }
+}
+
+/// Visits the cluster's keys that the import selects, in one claimed database or all of them.
+pub fn visit_imported(
+    job: &ImportJob,
+    only: Option<u32>,
+    mut visit: impl FnMut(u32, &[u8]) -> Result<()>,
+) -> Result<()> {
+    let mut connection = None;
+    for database in job.claimed().into_iter().filter(|database| only.is_none_or(|only| only == *database)) {
+        let mut cursor = Some("0".to_owned());
+        while let Some(from) = cursor {
+            job.check()?;
+            let names;
+            (cursor, names) = job.persist(&job.target, &mut connection, |it| scan_page(it, database, &from))?;
+            let is_imported = |name: &&Vec<u8>| job.wants(database, name) && !name.starts_with(DRAFT_PREFIX.as_bytes());
+            names.iter().filter(is_imported).try_for_each(|name| visit(database, name))?;
+        }
+    }
+    Ok(())
 }
 
 /// A temporary name in the same slot as the key. It is deterministic, so that a rerun removes what a crash left behind.

@@ -134,9 +134,8 @@ fn a_mirror_needs_a_password_once_its_cluster_needs_a_login() {
         command.args(["mirror", "backup", "--listen", "127.0.0.1:0"]).args(flags).current_dir(&cluster.dir);
         Process::start_command(&mut command, &cluster.data("mirror.log"))
     };
-    let error = start(&["--replica-password-file", "./password"]).err().expect("anyone could be sent that password");
-    assert!(error.contains("add --password-file or --replica-address"), "{error}");
-    let mut open = start(&[]).unwrap();
+    let mut open = start(&["--replica-password-file", "./password"]).unwrap();
+    await_text(&["--replica-password-file is not used"], || fs::read_to_string(cluster.data("mirror.log")).unwrap());
     done(&cluster.run(&["user", "set", "default"]));
     follower.catch_up(&cluster);
     assert_eq!(open.wait(), Some(1));

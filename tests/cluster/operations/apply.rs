@@ -56,3 +56,18 @@ fn a_stale_copy_undoes_nothing_even_after_a_crash_and_a_current_copy_works() {
     assert_eq!(log_in(&cluster, "shop", &password).ask("SELECT 19"), "+OK");
     cluster.end();
 }
+
+#[test]
+fn a_copy_of_unknown_descent_removes_no_user_without_a_look_at_the_plan() {
+    let cluster = Cluster::start(1, &[&[1]], &[]);
+    let stale = fs::read_to_string(cluster.config()).unwrap();
+    add_user(&cluster, "shop ~*");
+    let copy = cluster.data("mailed.toml");
+    let apply = ["apply", "--yes", copy.to_str().unwrap()];
+    fs::remove_file(cluster.data(".operators.toml.base")).unwrap();
+    save(&copy, &edited(&stale, 3, "confirm_open = 3"));
+    assert!(says(&cluster, &apply).contains("it would remove user `default`, user `shop`"));
+    save(&copy, &edited(&stale, 3, "confirm_open = 3\nbase = 2"));
+    assert!(says(&cluster, &apply).contains("accepted as version 3"));
+    cluster.end();
+}

@@ -99,6 +99,8 @@ fn a_user_with_a_key_rule_calls_functions_but_changes_them_only_if_granted() {
         assert!(shop.ask_words(words).starts_with("-NOPERM"), "{words:?}");
     }
     assert_eq!(shop.ask("FCALL one 1 shop:k"), ":1");
+    let password = add_user(&cluster, "viewer ~shop:* +function|list");
+    assert!(log_in(&cluster, "viewer", &password).ask("FUNCTION FLUSH").starts_with("-NOPERM"));
     assert!(cluster.run(&["user", "set", "shop", "+function"]).status.success());
     await_text(&["$3 lib"], || shop.ask_words(&replace));
     cluster.end();

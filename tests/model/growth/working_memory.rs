@@ -123,6 +123,7 @@ fn an_export_copies_no_large_value() {
         modules: LoadedModules::ALL,
         spread: Spread::DEFAULT,
         functions_only: false,
+        is_probe: false,
     };
     let mut file_bytes = 0;
     let mut count = |piece: &[u8]| {

@@ -47,9 +47,9 @@ pub struct BackupArgs {
     pub force: bool,
     #[command(flatten)]
     pub key: KeyFlag,
-    /// Retention period, like 36h or 7d; older data is removed after each full copy
-    #[arg(long, env = "PONTOON_BACKUP_KEEP", value_name = "TIME", default_value = "7d", value_parser = duration)]
-    pub keep: Duration,
+    /// Retention period, like 36h or 7d. Without it, a single backup deletes nothing, and --follow uses the last one given, or else 7d
+    #[arg(long, env = "PONTOON_BACKUP_KEEP", value_name = "TIME", value_parser = retention)]
+    pub keep: Option<Duration>,
     /// With --follow: how often to store new log entries
     #[arg(long, env = "PONTOON_BACKUP_EVERY", value_name = "TIME", default_value = "10s", value_parser = duration)]
     pub every: Duration,
@@ -75,6 +75,19 @@ pub struct BackupArgs {
     pub store: StoreFlags,
     #[command(flatten)]
     pub output: OutputFlag,
+}
+
+/// Parses `--keep`. The unit `m` is refused, because whoever means months would lose nearly the whole backup.
+fn retention(text: &str) -> Result<Duration, String> {
+    let period = duration(text)?;
+    match text.strip_suffix('m') {
+        Some(count) => Err(format!(
+            "`m` could mean minutes or months: write {}s for {count} minutes, or {}d for {count} months",
+            period.as_secs(),
+            period.as_secs() / 60 * 31
+        )),
+        None => Ok(period),
+    }
 }
 
 /// `pontoon restore`.
@@ -229,7 +242,7 @@ pub struct SkipFlags {
     pub skip: Vec<SkipTarget>,
     /// With --skip: accept that a cross-shard transaction takes effect on only some of its shards
     #[arg(long, requires = "skip")]
-    partial: bool,
+    pub partial: bool,
 }
 
 impl SkipFlags {

@@ -63,9 +63,9 @@ pub struct MirrorArgs {
     /// Address that the Redis server replicates from
     #[arg(long, env = "PONTOON_MIRROR_LISTEN", default_value = "127.0.0.1:6380", value_parser = listen_address)]
     listen: SocketAddr,
-    /// Servers that must be able to replicate; `any` means Redis 7.0 and later here
-    #[arg(long = "for", value_enum, default_value_t = Loaders::Any)]
-    loaders: Loaders,
+    /// Servers that must be able to replicate; `any` means Redis 7.0 and later here [default: what the replica reports]
+    #[arg(long = "for", value_enum)]
+    loaders: Option<Loaders>,
     #[command(flatten)]
     modules: ModulesFlag,
     /// File with the password that the replica must send (its `masterauth`); required if the cluster needs a login, or if --listen is
@@ -78,7 +78,7 @@ pub struct MirrorArgs {
     /// User with which the mirror logs in to the replica, to check that it has refused no command
     #[arg(long, env = "PONTOON_REPLICA_USER", value_name = "NAME", requires = "replica_password_file")]
     replica_user: Option<String>,
-    /// File with the password for that login; needs --password-file or --replica-address
+    /// File with the password for that login; sent only with --password-file or --replica-address
     #[arg(long, env = "PONTOON_REPLICA_PASSWORD_FILE", hide_env_values = true, value_name = "FILE")]
     replica_password_file: Option<PathBuf>,
     #[command(flatten)]
@@ -190,18 +190,21 @@ pub fn mirror(args: &MirrorArgs) -> anyhow::Result<()> {
     );
     let read = |file: &Option<PathBuf>| file.as_deref().map(read_password).transpose().map_err(anyhow::Error::msg);
     let replica_user = args.replica_user.clone().map(Vec::from);
-    let options = MirrorOptions {
-        dialect: args.loaders.dialect(),
+    let mut options = MirrorOptions {
+        dialect: args.loaders.map(Loaders::dialect),
         modules: args.modules.loaded(),
         password: read(&args.password_file)?.as_deref().map(PasswordHash::of),
         replica_login: replica_user.into_iter().chain(read(&args.replica_password_file)?).collect(),
         replica_address: args.replica_address.as_ref().map(HostPort::to_string),
         allows_other_cluster: args.followed.allow_other_cluster,
     };
-    ensure!(
-        args.replica_password_file.is_none() || args.password_file.is_some() || args.replica_address.is_some(),
-        "any client that announces a port would be sent the replica's password: add --password-file or --replica-address"
-    );
+    if args.replica_password_file.is_some() && args.password_file.is_none() && args.replica_address.is_none() {
+        tracing::error!(
+            "--replica-password-file is not used, because any client that announces a port would be sent that password: add \
+             --password-file or --replica-address"
+        );
+        options.replica_login.clear();
+    }
     args.follow.run(FollowerKind::Mirror, args.followed.settings(), |follower, archive, metrics| {
         options.check_password(&Manifest::read(archive)?).with_context(|| args.follow.url.clone())?;
         let listener = listen(args.listen, "--listen")?;

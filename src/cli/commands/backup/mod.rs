@@ -81,6 +81,8 @@ async fn use_store(args: &BackupArgs) -> anyhow::Result<()> {
     let mut text = format!("backup of cluster {cluster}: its last full copy has {bytes}\n{spans}");
     if args.follow {
         text += &format!("\nit ends at position {}", recorded.position);
+    } else if args.keep.is_none() {
+        text += "\nno earlier restore point was deleted: --keep deletes old ones";
     }
     args.output.show(&recorded, &text)
 }

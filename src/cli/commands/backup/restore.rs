@@ -28,6 +28,7 @@ use crate::tools::backup::{
 };
 use crate::tools::workspace::Workspace;
 use crate::topology::compact::CollectMap;
+use crate::topology::config::MemoryConfig;
 use crate::topology::gates::FOOTPRINTS_FROM;
 use crate::topology::{
     Catalog, ClusterId, Database, Incarnation, Level, LogTime, NodeName, ShardId, ShardsConfig, Spread,
@@ -70,6 +71,7 @@ async fn create_cluster(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
     let archive = args.key.open(store)?;
     let manifest = Manifest::read(&archive).with_context(|| args.url.clone())?;
     let nodes = EmptyNodes::wait_for(args, log).await?;
+    settings::check_guards(manifest.config.as_deref(), &nodes.config, &args.url)?;
     let mut workspace = workspace(&args.work)?;
     let (restored, skipped) = replay_as_asked(args, &archive, &manifest, &mut workspace, log)?;
     let sent = nodes.send(args, &manifest, restored).await?;
@@ -139,7 +141,8 @@ impl EmptyNodes {
     /// Lays out the new cluster, and checks that it can hold the data. Changes nothing.
     fn plan(&self, args: &RestoreArgs, manifest: &Manifest, slots: Vec<RestoredSlot>) -> anyhow::Result<RestorePlan> {
         check_databases(&slots, manifest.spread, self.config.spread)?;
-        let memory = self.config.memory;
+        settings::check_guards(manifest.config.as_deref(), &self.config, &args.url)?;
+        let memory = self.memory(manifest);
         let allows_eviction = args.allow_eviction && memory.policy.evicts();
         let prices_level = Level(FOOTPRINTS_FROM.0 - 1);
         let may_count_prices = !allows_eviction
@@ -154,14 +157,23 @@ impl EmptyNodes {
             let other_way = if memory.policy.evicts() { ", or add --allow-eviction" } else { "" };
             plan.warnings.push(format!(
                 "the cluster stays at feature level {prices_level}, because a node's data really takes {}, which exceeds its \
-                 limit. Configure a limit of {}{other_way}, when you run `pontoon upgrade --finish`",
+                 limit. Configure a limit of {}{other_way}, when you run `pontoon upgrade --finish`. Until \
+                 then, other machines need the secret or a password only if the file demands it",
                 size(bytes),
                 sufficient_limit(bytes)
             ));
         }
         room::check_memory(&plan.catalog, &plan.states, &self.gathered, allows_eviction)?;
         plan.warnings.extend(room::limit_warnings(&plan.catalog, &plan.states, &self.gathered));
+        if memory != self.config.memory {
+            plan.warnings.push(format!("the old cluster's CONFIG SET still overrides [memory] in the file: {memory}"));
+        }
         Ok(plan)
+    }
+
+    /// The new file counts as an edit of the old one, so it does not undo a `CONFIG SET`.
+    fn memory(&self, manifest: &Manifest) -> MemoryConfig {
+        manifest.memory.map_or(self.config.memory, |old| old.after_edit(self.config.memory))
     }
 
     fn lay_out(&self, manifest: &Manifest, slots: Vec<RestoredSlot>, level: Level) -> RestorePlan {
@@ -169,6 +181,7 @@ impl EmptyNodes {
         let mut catalog =
             Catalog::found_grown(cluster, manifest.seed, &self.config, &self.incarnations, manifest.shard_count());
         catalog.level = level;
+        catalog.memory.config = self.memory(manifest);
         catalog.has_standalone_databases = manifest.has_standalone_databases;
         catalog.restored_from = Some(manifest.cluster);
         let counts_footprints = level >= FOOTPRINTS_FROM && !catalog.memory.config.has_disk();
@@ -273,6 +286,18 @@ pub(super) fn replay_as_asked(
     let mut skips = args.skip.skips();
     let _watchdog = skips.watch();
     let target = args.target()?;
+    if target == RestoreTarget::Latest
+        && !args.skip.partial
+        && let Some(newest_ms) = backup::newest_unsealed_write_ms(archive, manifest)
+        && let Some(latest) = manifest.times().last().map(|span| date(span.until_ms))
+    {
+        bail!(
+            "{}: all shards are complete only up to {latest}, but some have writes up to {}. Add --partial to restore those \
+             too, or `--at {latest}` to leave them out",
+            args.url,
+            date(newest_ms)
+        );
+    }
     let restored = replay((archive, &args.url), manifest, target, workspace, &mut skips)?;
     if target == RestoreTarget::EndOfLogs {
         log.say(&format!(

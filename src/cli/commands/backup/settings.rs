@@ -1,14 +1,37 @@
 //! Compares the `shards.toml` in a backup with that of the cluster being restored. A restore creates the cluster that the new file
 //! describes, so the operator must learn what the old one had and the new one lacks.
 
+use anyhow::bail;
+
 use crate::protocol::prose::named;
-use crate::topology::{ShardsConfig, ShardsFile};
+use crate::topology::config::{Risk, unconfirmed_opening};
+use crate::topology::{Level, ShardsConfig, ShardsFile};
 
 const OPEN: &str = "the new cluster is open: clients need no password";
 
+fn parsed(old: Option<&str>) -> Option<ShardsConfig> {
+    match ShardsFile::parse_known(old?, "") {
+        Ok(ShardsFile::Cluster(old)) => Some(old),
+        _ => None,
+    }
+}
+
+/// Refuses a file that needs fewer credentials than the backed-up one, unless it confirms that, as an edit must.
+pub fn check_guards(old: Option<&str>, new: &ShardsConfig, url: &str) -> anyhow::Result<()> {
+    let Some(old) = parsed(old).filter(|_| !new.confirms(Risk::Open, new.version - 1, Level::NEWEST)) else {
+        return Ok(());
+    };
+    let redo = format!("copy the users and [access] from `pontoon backup {url} --print-config`");
+    let line = Risk::Open.line(new.version, Level::NEWEST);
+    match unconfirmed_opening((&old.users, old.access), (&new.users, new.access), &redo, &line) {
+        Some(reason) => bail!("shards.toml protects the data less than that of the backed-up cluster: {reason}"),
+        None => Ok(()),
+    }
+}
+
 /// One warning for each setting that is not restored. `old` is the text of the backed-up file.
 pub fn not_restored(old: Option<&str>, new: &ShardsConfig) -> Vec<String> {
-    let Some(Ok(ShardsFile::Cluster(old))) = old.map(|text| ShardsFile::parse_known(text, "")) else {
+    let Some(old) = parsed(old) else {
         let open = if new.users.is_open() { format!(", and {OPEN}") } else { String::new() };
         return vec![format!(
             "the backup has no shards.toml that this release can read, so the old cluster's users are unknown{open}"

@@ -3,5 +3,6 @@
 pub mod dashboard;
 pub mod dev;
 mod edits;
+mod mapping;
 pub mod node;
 pub mod proxy;

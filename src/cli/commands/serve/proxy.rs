@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::mapping;
 use crate::cli::announce;
 use crate::cli::args::ProxyArgs;
 use crate::cli::flags::threads::share;
@@ -17,7 +18,17 @@ use crate::topology::{GroupsConfig, ShardsFile};
 pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     let accepted = args.accepted.map_or_else(|| AcceptedFile::beside(&args.files.config), AcceptedFile::at);
     accepted.await_rest(&args.files.config).await;
-    let (file, refused) = accepted.load(&args.files.config)?;
+    let (mut file, mut refused) = accepted.load(&args.files.config)?;
+    let mut provisional = None;
+    if let ShardsFile::Groups(config) = &mut file
+        && !args.trust_mapping
+    {
+        let checked = mapping::check(config.clone(), &accepted, &args.files.config)?;
+        refused.take_if(|_| checked.config.text != config.text);
+        provisional = checked.is_provisional.then(|| checked.config.clone());
+        *config = checked.config;
+    }
+    let misfit = mapping::await_misfit(provisional, accepted.clone());
     config_file::warn_if_exposed(&file, &args.files.config);
     if let Some(reason) = refused {
         tracing::warn!(
@@ -73,6 +84,7 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     let ended = tokio::select! {
         () = signals::stop() => Ok(()),
         error = proxy.shut_out() => Err(error.into()),
+        error = misfit => Err(error),
         // A drain would retry requests that belong to another history or cluster.
         reason = proxy.must_exit() => anyhow::bail!("{reason}"),
     };

@@ -42,7 +42,8 @@ impl NewFiles {
     pub fn write(&mut self, files: &[(PathBuf, String)]) -> Result<()> {
         if let Some((path, _)) = files.iter().find(|(path, _)| path.symlink_metadata().is_ok()) {
             bail!(
-                "nothing was written, because {} exists: remove it, or choose other paths with --dir and --ca-key",
+                "nothing was written, because {} exists: choose other paths with --dir and --ca-key. To renew a \
+                 certificate, use --renew",
                 path.display()
             );
         }

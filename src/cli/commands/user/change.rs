@@ -13,7 +13,7 @@ use crate::topology::rules::UserRules;
 /// Some libraries read settings with `CONFIG GET`. Sentinel clients check their master with `ROLE`.
 pub const APPLICATION: &str = "on +@all -@admin -@dangerous +info +config|get +role";
 /// All users share one set of functions, which run with their callers' rights. So these commands reach beyond any key rule.
-const FUNCTION_CHANGES: &str = "-function|load -function|delete -function|flush -function|restore";
+const FUNCTION_CHANGES: [&str; 4] = ["function|load", "function|delete", "function|flush", "function|restore"];
 /// Password hashes are fast and unsalted, so a generated password must be too long to brute-force.
 pub const PASSWORD_BITS: usize = 256;
 
@@ -79,7 +79,7 @@ fn find<'a>(users: &'a mut [UserConfig], name: &str) -> anyhow::Result<&'a mut U
 fn add(user: &mut UserConfig, settings: &UserSettings) -> anyhow::Result<Option<String>> {
     apply(user, settings)?;
     let words = settings.rules.join(" ").to_ascii_lowercase();
-    let says = |word| words.split_ascii_whitespace().any(|said| said == word || said == "reset");
+    let says = |word: &str| words.split_ascii_whitespace().any(|said| said == word || said == "reset");
     let (rules, account) = (&mut user.rules, &settings.account);
     rules.root.all_keys |= rules.root.keys.is_empty() && rules.selectors.is_empty() && !says("resetkeys");
     let root = &mut rules.root;
@@ -88,10 +88,10 @@ fn add(user: &mut UserConfig, settings: &UserSettings) -> anyhow::Result<Option<
         root.channels =
             root.keys.iter().filter(|keys| keys.read && keys.write).map(|keys| keys.pattern.clone()).collect();
     }
-    let decides_functions =
-        says("+@all") || says("allcommands") || words.contains("+function") || words.contains("-function");
-    if !rules.root.all_keys && !decides_functions {
-        *rules = rules.clone().with(FUNCTION_CHANGES)?;
+    if !rules.root.all_keys && !["+@all", "allcommands", "+function"].into_iter().any(says) {
+        for command in FUNCTION_CHANGES.into_iter().filter(|command| !says(&format!("+{command}"))) {
+            *rules = rules.clone().with(&format!("-{command}"))?;
+        }
     }
     let has_own = rules.nopass || !rules.passwords.is_empty();
     if has_own && account.password_file.is_none() { Ok(None) } else { give_password(rules, account) }

@@ -9,7 +9,7 @@ use super::{ClusterFacts, Finding, Severity};
 use crate::cli::status::backup::BackupStatus;
 use crate::protocol::internal::control::ProxyReport;
 use crate::protocol::prose::{count_of, joined, named};
-use crate::protocol::reports::vitals::TroubleKind;
+use crate::protocol::reports::vitals::{TroubleKind, VitalsReport};
 use crate::topology::SLOT_COUNT;
 
 impl Finding {
@@ -145,8 +145,10 @@ pub fn data(facts: &ClusterFacts<'_>, troubles: &[Trouble]) -> Finding {
         .or_else(|| by_trouble(troubles, TroubleKind::StoreDamaged, "IN DANGER"))
         .or_else(|| by_trouble(troubles, TroubleKind::FilesGone, "IN DANGER"))
         .or_else(|| unseen(facts))
+        .or_else(|| copied(facts))
         .or_else(|| thinned(facts))
         .or_else(|| by_trouble(troubles, TroubleKind::BackupFails, "BACKUP FAILS"))
+        .or_else(|| in_memory(facts))
         .unwrap_or_else(|| kept(facts))
 }
 
@@ -156,6 +158,26 @@ fn unseen(facts: &ClusterFacts<'_>) -> Option<Finding> {
     let nodes = named(shards.iter().flat_map(|shard| &shard.away).collect::<BTreeSet<_>>())?;
     let says = format!("no replica of {} answers: keep the disks of {nodes}", subject(&shards));
     Some(Finding::new(Severity::Warning, "UNKNOWN", says))
+}
+
+fn nodes_where(facts: &ClusterFacts<'_>, is: impl Fn(&VitalsReport) -> bool) -> Option<String> {
+    named(facts.insights.iter().filter(|(_, insight)| is(&insight.vitals)).map(|(node, _)| node))
+}
+
+/// Copied directories are worth a word only while they may be what keeps a group from electing a leader.
+fn copied(facts: &ClusterFacts<'_>) -> Option<Finding> {
+    let nodes = nodes_where(facts, |vitals| vitals.is_copy)?;
+    let shards = Vec::from_iter(facts.shards.iter().filter(|shard| facts.is_leaderless(shard)));
+    let away = named(shards.iter().flat_map(|shard| &shard.away).collect::<BTreeSet<_>>())?;
+    let says = format!("the data of {nodes} is a copy, which may be old, so {} must wait for {away}", subject(&shards));
+    let advice = "start the missing nodes. Only if their disks are lost, delete the file `origin` in the copy and restart its node";
+    Some(Finding { advice: Some(advice), ..Finding::new(Severity::Warning, "UNKNOWN", says) })
+}
+
+fn in_memory(facts: &ClusterFacts<'_>) -> Option<Finding> {
+    let nodes = nodes_where(facts, |vitals| vitals.is_in_memory)?;
+    let says = format!("the data of {nodes} is on a tmpfs, which a reboot erases; {}", backup(facts));
+    Some(Finding { advice: Some("put --data on a disk"), ..Finding::new(Severity::Warning, "IN DANGER", says) })
 }
 
 /// The groups, the catalog's included, that have stopped or would stop at the next failure.

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::super::operator::{Operator, OperatorConnection, OperatorError, Target};
 use super::{ASK_INTERVAL, CutError, Exporter};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
-use crate::protocol::internal::export::{ExportAnswer, ExportContents, ExportPlan, ExportRequest};
+use crate::protocol::internal::export::{ExportAnswer, ExportContents, ExportDialect, ExportPlan, ExportRequest};
 use crate::protocol::reports::verification::MarkId;
 use crate::topology::compact::CompactSort;
 use crate::topology::{Catalog, SLOT_COUNT, ShardId, ShardName, Term};
@@ -65,15 +65,20 @@ enum CutStep {
 
 impl MarkCut {
     /// Makes one attempt at a cut.
-    pub async fn make(exporter: &Exporter, may_skip: bool) -> Result<Self, CutError> {
+    pub async fn make(
+        exporter: &Exporter,
+        dialect: ExportDialect,
+        is_probe: bool,
+        may_skip: bool,
+    ) -> Result<Self, CutError> {
         let (catalog, nodes, mut leaders) = find_leaders(exporter).await?;
         let leaderless = catalog.data_shards().iter().filter(|shard| leaders.iter().all(|it| it.shard != shard.id));
         let skipped = Vec::from_iter(leaderless.map(|shard| (shard.id, shard.name.clone())));
         if let Some((_, name)) = skipped.first().filter(|_| !may_skip || leaders.is_empty()) {
             return Err(CutError::NoLeader(name.clone()));
         }
-        let Exporter { dialect, modules, functions_only, .. } = *exporter;
-        let plan = ExportPlan { dialect, modules, spread: catalog.spread, functions_only };
+        let Exporter { modules, functions_only, .. } = *exporter;
+        let plan = ExportPlan { dialect, modules, spread: catalog.spread, functions_only, is_probe };
         let (id, proof) = (MarkId(exporter.entropy.next()), MarkId(exporter.entropy.next()));
         let mut cut = Self { operator: exporter.operator.clone(), plan, shards: Vec::new(), skipped, id, nodes };
         cut.step(&mut leaders, CutStep::Connect).await?;

@@ -91,8 +91,8 @@ pub struct Exporter {
     pub operator: Operator,
     /// The known node addresses.
     pub targets: Vec<Target>,
-    /// The kind of server that will load the file.
-    pub dialect: ExportDialect,
+    /// The kind of server that will load the file. `None` asks for the oldest format that loses nothing.
+    pub dialect: Option<ExportDialect>,
     pub modules: LoadedModules,
     /// Whether to export only the function libraries.
     pub functions_only: bool,
@@ -116,10 +116,40 @@ pub struct FrozenCluster {
 impl Exporter {
     /// Snapshots all shards. Waits up to `wait_max` for elections and slot migrations to finish.
     pub async fn freeze(&self, wait_max: Duration) -> Result<FrozenCluster, ExportError> {
+        let dialect = match self.dialect {
+            Some(dialect) => dialect,
+            None => self.oldest_lossless_dialect(wait_max).await?,
+        };
+        self.freeze_as(dialect, false, wait_max).await
+    }
+
+    /// The header must name the format before any key is read, and a node may spill a snapshot in one format only. So the probes use cuts
+    /// of their own. What is added in between is counted as left out.
+    async fn oldest_lossless_dialect(&self, wait_max: Duration) -> Result<ExportDialect, ExportError> {
+        let plain = self.probe(ExportDialect::Plain, wait_max).await?;
+        let needs_later = plain.without_field_expiries > 0
+            || plain.libraries_left_out > 0
+                && self.probe(ExportDialect::Redis74, wait_max).await?.libraries_left_out < plain.libraries_left_out;
+        Ok(if needs_later { ExportDialect::Redis74 } else { ExportDialect::Plain })
+    }
+
+    async fn probe(&self, dialect: ExportDialect, wait_max: Duration) -> Result<ExportCounts, ExportError> {
+        let mut frozen = self.freeze_as(dialect, true, wait_max).await?;
+        let counts = frozen.write(false, async |_| Ok(())).await;
+        frozen.end().await;
+        counts
+    }
+
+    async fn freeze_as(
+        &self,
+        dialect: ExportDialect,
+        is_probe: bool,
+        wait_max: Duration,
+    ) -> Result<FrozenCluster, ExportError> {
         let deadline = self.clock.now() + wait_max;
         let skips_from = self.clock.now() + ELECTION_MAX.min(wait_max.saturating_sub(2 * TRY_INTERVAL));
         let cut = loop {
-            match MarkCut::make(self, self.skips_lost && self.clock.now() >= skips_from).await {
+            match MarkCut::make(self, dialect, is_probe, self.skips_lost && self.clock.now() >= skips_from).await {
                 Ok(cut) => break cut,
                 Err(reason) if self.clock.now() + TRY_INTERVAL >= deadline => return Err(ExportError::NoCut(reason)),
                 Err(reason) => tracing::debug!("no cut yet: {reason}"),
@@ -127,7 +157,7 @@ impl Exporter {
             sleep(TRY_INTERVAL).await;
         };
         let needs_redis_7 = cut.shards.iter().any(|shard| shard.contents.needs_redis_7);
-        let head = RdbFrame::head(self.dialect, needs_redis_7, self.clock.wall().get() / 1000);
+        let head = RdbFrame::head(dialect, needs_redis_7, self.clock.wall().get() / 1000);
         Ok(FrozenCluster { cut, clock: self.clock.clone(), head, kept_at: self.clock.now() })
     }
 }
@@ -142,9 +172,23 @@ impl FrozenCluster {
         (!shards.is_empty()).then_some(MissingData { shards, slots })
     }
 
-    /// Whether servers before Redis 7.0 cannot load it.
-    pub fn needs_redis_7(&self) -> bool {
-        self.cut.shards.iter().any(|shard| shard.contents.needs_redis_7)
+    /// Names the servers that can load it.
+    pub fn loaded_by(&self) -> String {
+        let contents = || self.cut.shards.iter().map(|shard| &shard.contents);
+        let ExportPlan { dialect, modules, functions_only, .. } = self.cut.plan;
+        let servers = match dialect {
+            ExportDialect::Plain if contents().any(|it| it.needs_redis_7) => "Redis 7.0 and later, and Valkey",
+            ExportDialect::Plain => "Redis 4.0 and later, and Valkey",
+            ExportDialect::Redis74 => "Redis 7.4 and later",
+            ExportDialect::Valkey9 => "Valkey 9 and later",
+        };
+        let has_json = modules.json && !functions_only && contents().any(|it| it.module_types.json);
+        let has_bloom = modules.bloom && !functions_only && contents().any(|it| it.module_types.bloom);
+        match (has_json, has_bloom) {
+            (false, false) => servers.to_owned(),
+            (true, false) => format!("{servers}, with a JSON module"),
+            (_, true) => "Redis 8 and Redis Stack".to_owned(),
+        }
     }
 
     /// Streams the file to `output` in chunks. Set `again` if it will be written once more, so that nodes retain what was already read.

@@ -527,6 +527,10 @@ impl Apply<'_> {
             reply.error(&errors::too_large("the key", key_bytes_max));
             return Applied::Reply;
         }
+        if self.has_holds() && self.is_refused_by_hold(spec, args) {
+            reply.error(errors::HELD_BY_IMPORT);
+            return Applied::Reply;
+        }
         if self.is_due(now) {
             keys().for_each(|key| self.keys().remove_if_expired(key.bytes));
         }

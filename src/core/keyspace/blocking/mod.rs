@@ -386,7 +386,7 @@ impl Apply<'_> {
             self.state.blocking.ready_set.clear();
             for key in std::mem::take(&mut self.state.blocking.ready) {
                 let key = key.as_key();
-                let selection = Selection { database: key.database, ..self.scope.selection };
+                let selection = Selection { database: key.database, is_import: false, ..self.scope.selection };
                 self.with(Scope { selection, ..self.scope }).serve_key(key, spans);
             }
         }
@@ -543,7 +543,11 @@ impl Apply<'_> {
         // Other blocking commands take from one key only.
         let is_stream_read = spec.group == CommandGroup::Stream;
         let database = self.scope.selection.database;
-        let checked = if is_stream_read { self.check_repeated_keys(database, spec, args) } else { Ok(()) };
+        let checked = match () {
+            () if self.has_holds() && self.is_refused_by_hold(spec, args) => Err(errors::HELD_BY_IMPORT.into()),
+            () if is_stream_read => self.check_repeated_keys(database, spec, args),
+            () => Ok(()),
+        };
         let mut call = WriteCall { keyspace: self.keys(), args, reply, random: Random::new(seed), time };
         match checked.and_then(|()| attempt(spec, &mut call)) {
             Ok(served) => {

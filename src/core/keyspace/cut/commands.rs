@@ -10,7 +10,7 @@ use crate::keyspace::store::cold::ReadError;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_time::SlotTime;
 use crate::keyspace::value::{ExpireAt, Field, Hash, Value, changed_ranges};
-use crate::protocol::internal::export::{ExportDialect, LoadedModules};
+use crate::protocol::internal::export::{ExportCounts, ExportDialect, LoadedModules};
 use crate::protocol::numbers::format_double;
 use crate::protocol::resp::request::write_array;
 
@@ -32,6 +32,54 @@ pub struct ReplicaTarget<'a> {
     pub batch_bytes_max: usize,
 }
 
+/// The commands for one difference.
+#[derive(Debug, Default)]
+pub struct Batch {
+    /// One `MULTI` with its own `SELECT`s, or nothing if the cuts are equal.
+    pub commands: Vec<u8>,
+    pub lacking: LackingKeys,
+}
+
+/// How many keys a replica lacks in whole or in part, or how that number changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LackingKeys {
+    pub module_keys: i64,
+    pub field_expiries: i64,
+    pub flags: i64,
+}
+
+impl LackingKeys {
+    pub const fn of(counts: &ExportCounts) -> Self {
+        Self {
+            module_keys: counts.module_keys_left_out.cast_signed(),
+            field_expiries: counts.without_field_expiries.cast_signed(),
+            flags: counts.without_flags.cast_signed(),
+        }
+    }
+
+    /// Adds `step` for whatever the target does not get of this record. Returns whether it gets the record at all.
+    fn count(&mut self, record: &Record, target: ReplicaTarget<'_>, step: i64) -> bool {
+        let is_sent = suits_modules(record, target.modules);
+        match &record.value {
+            _ if !is_sent => self.module_keys += step,
+            Value::Hash(hash) if target.dialect == ExportDialect::Plain && hash.next_expiry().is_some() => {
+                self.field_expiries += step;
+            }
+            Value::String(text) if text.has_flags() => self.flags += step,
+            _ => {}
+        }
+        is_sent
+    }
+}
+
+impl std::ops::AddAssign for LackingKeys {
+    fn add_assign(&mut self, other: Self) {
+        self.module_keys += other.module_keys;
+        self.field_expiries += other.field_expiries;
+        self.flags += other.flags;
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum BatchError {
     #[error("the batch is too large")]
@@ -49,8 +97,9 @@ pub(super) struct KeyCommands<'a> {
 }
 
 impl Difference<'_> {
-    /// One `MULTI` with its own `SELECT`s, or nothing if the cuts are equal. Blocks if keys are cold.
-    pub fn commands(&self, target: ReplicaTarget<'_>) -> Result<Vec<u8>, BatchError> {
+    /// Blocks if keys are cold.
+    pub fn batch(&self, target: ReplicaTarget<'_>) -> Result<Batch, BatchError> {
+        let mut lacking = LackingKeys::default();
         let (mut out, mut selected) = (Vec::new(), None);
         put(&mut out, &[b"MULTI"]);
         let empty_bytes = out.len();
@@ -59,9 +108,9 @@ impl Difference<'_> {
             put(&mut out, &[b"FUNCTION", b"RESTORE", &dump_libraries(libraries.into_iter()), b"FLUSH"]);
         }
         self.visit(&|_, _| true, &mut |change| {
-            let is_sent = |record: &&Record| suits_modules(record, target.modules);
-            let change =
-                &KeyChange { before: change.before.filter(is_sent), after: change.after.filter(is_sent), ..*change };
+            let before = change.before.filter(|record| lacking.count(record, target, -1));
+            let after = change.after.filter(|record| lacking.count(record, target, 1));
+            let change = &KeyChange { before, after, ..*change };
             if change.before.is_none() && change.after.is_none() {
                 return Ok(());
             }
@@ -72,10 +121,10 @@ impl Difference<'_> {
             if out.len() > target.batch_bytes_max { Err(BatchError::TooLarge) } else { Ok(()) }
         })?;
         if out.len() == empty_bytes {
-            return Ok(Vec::new());
+            return Ok(Batch { commands: Vec::new(), lacking });
         }
         put(&mut out, &[b"EXEC"]);
-        Ok(out)
+        Ok(Batch { commands: out, lacking })
     }
 }
 

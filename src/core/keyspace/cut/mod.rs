@@ -30,7 +30,7 @@ use crate::planted::{self, Bug};
 use crate::protocol::internal::export::{ExportDialect, LoadedModules};
 use crate::topology::{Database, LogTime, SLOT_COUNT, Slot, Spread};
 
-pub use commands::{BatchError, ReplicaTarget};
+pub use commands::{Batch, BatchError, LackingKeys, ReplicaTarget};
 pub use lines::LineFormat;
 
 /// Holding one costs only that later writes copy what they modify.
@@ -86,6 +86,10 @@ impl Cut {
 
     pub fn keys_needing_other_than(&self, modules: LoadedModules) -> u64 {
         self.count_keys(|it| it.needs_other_than(modules))
+    }
+
+    pub fn queue_count(&self) -> u64 {
+        self.count_keys(|it| it == ValueType::Queue)
     }
 
     fn count_keys(&self, counts: impl Fn(ValueType) -> bool) -> u64 {

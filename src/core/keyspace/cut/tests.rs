@@ -47,7 +47,7 @@ impl Cuts {
 
     /// The commands for these requests, without `MULTI`, `SELECT` and `EXEC`.
     fn commands(&mut self, time: u64, lines: &str) -> String {
-        let batch = self.write(time, lines).commands(TARGET).unwrap();
+        let batch = self.write(time, lines).batch(TARGET).unwrap().commands;
         let (mut rest, mut spans, mut commands) = (&batch[..], Vec::new(), Vec::new());
         while !rest.is_empty() {
             let (request, later) = rest.split_at(parse_first(rest, &mut spans).unwrap());
@@ -103,6 +103,7 @@ fn a_key_stays_until_its_shard_removes_it() {
         modules: LoadedModules::NONE,
         spread: Spread::DEFAULT,
         functions_only: false,
+        is_probe: false,
     };
     let mut file = Vec::new();
     frozen.write_rdb(plan, 1000, &mut |piece| std::io::Write::write_all(&mut file, piece)).unwrap();

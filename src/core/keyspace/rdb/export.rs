@@ -17,7 +17,7 @@ use crate::keyspace::store::cold::Depth;
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_time::SlotTime;
 use crate::planted::{self, Bug};
-use crate::protocol::internal::export::{ExportContents, ExportCounts, ExportDialect, ExportPlan};
+use crate::protocol::internal::export::{ExportContents, ExportCounts, ExportDialect, ExportPlan, LoadedModules};
 use crate::topology::{Database, Slot, Spread};
 
 /// The header and trailer of a file.
@@ -66,6 +66,10 @@ impl Frozen {
             slots: Slot::all().filter(|slot| self.slot(*slot).is_some()).collect(),
             keys: usage.keys,
             needs_redis_7: usage.by_type.of(ValueType::Stream).keys > 0 || self.library_sources().next().is_some(),
+            module_types: LoadedModules {
+                json: usage.by_type.of(ValueType::Json).keys > 0,
+                bloom: usage.by_type.of(ValueType::Bloom).keys > 0,
+            },
         }
     }
 
@@ -96,6 +100,9 @@ impl Frozen {
         piece_bytes: usize,
         consume: &mut dyn FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<ExportCounts> {
+        if plan.is_probe {
+            return self.probe(plan);
+        }
         let out = PieceOutput::new(piece_bytes, consume);
         let mut writer = RdbWriter { plan, selected: None, out, counts: ExportCounts::default() };
         writer.write_libraries(self);
@@ -105,6 +112,32 @@ impl Frozen {
         writer.out.finish()?;
         self.check_reads().map_err(io::Error::other)?;
         Ok(writer.counts)
+    }
+
+    /// Counts the libraries that the plan leaves out, and the first hash that would lose an expiry. Most tables need not be read for that.
+    fn probe(&self, plan: ExportPlan) -> io::Result<ExportCounts> {
+        let mut tables = Slot::all()
+            .filter_map(|slot| self.slot(slot))
+            .flat_map(|data| data.tables().map(move |(database, table)| (data, database, table)));
+        let may_lose_expiries = !plan.functions_only && plan.dialect == ExportDialect::Plain;
+        let loses_expiries = may_lose_expiries
+            && tables.any(|(data, database, table)| {
+                let time = data.time(database, self.log_time(), self.header.clock.distance_ms);
+                let has_expiries = |record: &Record| match &record.value {
+                    Value::Hash(hash) => !record.is_expired(time.now_ms) && first_expiry(hash, time).is_some(),
+                    _ => false,
+                };
+                plan.spread.shows(database)
+                    && table.sums().held.of(ValueType::Hash).keys > 0
+                    && table.next_expiry().is_some()
+                    && self.reader.records_from(table, HashPosition(0), Depth::Value).any(|it| has_expiries(&it))
+            });
+        self.check_reads().map_err(io::Error::other)?;
+        Ok(ExportCounts {
+            without_field_expiries: loses_expiries.into(),
+            libraries_left_out: Libraries::of(self.library_sources(), plan.dialect).left_out.len() as u64,
+            ..ExportCounts::default()
+        })
     }
 
     pub fn defined_index_count(&self) -> usize {
@@ -241,7 +274,13 @@ mod tests {
     use super::*;
 
     fn exported(state: &Frozen, dialect: ExportDialect, piece_bytes: usize) -> (Vec<u8>, ExportCounts) {
-        let plan = ExportPlan { dialect, modules: Default::default(), spread: Spread::DEFAULT, functions_only: false };
+        let plan = ExportPlan {
+            dialect,
+            modules: Default::default(),
+            spread: Spread::DEFAULT,
+            functions_only: false,
+            is_probe: false,
+        };
         let mut pieces = Vec::new();
         let counts = state.write_rdb(plan, piece_bytes, &mut |piece| {
             pieces.push(piece.to_vec());

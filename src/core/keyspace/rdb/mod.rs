@@ -49,9 +49,7 @@ pub use write::{dump, dump_string, dump_without_field_expiries};
 
 /// The newest Redis format version that is decoded directly. Valkey never used the later ones.
 const VERSION_OF_REDIS_7_2: u16 = 11;
-/// The newest version that is transcoded.
-const VERSION_OF_REDIS_8_10: u16 = 15;
-/// The version of Valkey 9, which Redis does not use.
+/// The version of Valkey 9.0. This and all later ones are Valkey's, and those between the two are Redis's.
 const VERSION_OF_VALKEY_9: u16 = 80;
 /// The version written for streams.
 const VERSION_OF_REDIS_7_0: u16 = 10;

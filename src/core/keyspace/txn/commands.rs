@@ -162,6 +162,7 @@ impl TxnCall<'_> {
         self.spec.id == CommandId::Set
             && self.args.len() == 3
             && !self.is_script
+            && !self.parts.sees_hold
             && self.args.get(2).len() <= self.parts.value_bytes_max
             && room_bytes.is_some_and(|bytes| self.parts.all[part].has_only_unread(bytes))
     }

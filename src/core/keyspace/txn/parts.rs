@@ -78,6 +78,8 @@ pub(super) struct Parts {
     /// The maximum lengths of a written key, and of a string.
     pub key_bytes_max: usize,
     pub value_bytes_max: usize,
+    /// Whether an import holds a database in the coordinator's shard, so that even a `SET` may be refused.
+    pub sees_hold: bool,
     /// That of the coordinator's keyspace, from the first run on.
     pub header: Option<StoreHeader>,
     /// The most bytes of large values that one command has worked on.
@@ -123,6 +125,7 @@ impl Parts {
             steps_max: None,
             key_bytes_max: usize::MAX,
             value_bytes_max: usize::MAX,
+            sees_hold: false,
             header: None,
             large_bytes: 0,
             sorts: false,
@@ -435,6 +438,7 @@ impl Parts {
         self.header = Some(keyspace.header());
         self.key_bytes_max = keyspace.limits().key_bytes_max as usize;
         self.value_bytes_max = keyspace.limits().value_bytes_max as usize;
+        self.sees_hold = keyspace.has_holds();
         self.bytes_max = keyspace.ceiling().work.traveling_bytes();
         self.all.iter_mut().for_each(AttemptPart::begin_round);
         if let Some(predictor) = &mut self.predictor {

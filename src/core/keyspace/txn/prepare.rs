@@ -9,6 +9,7 @@ use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::slot_holds::SlotHolds;
 use crate::protocol::command::resolve;
+use crate::protocol::errors;
 use crate::protocol::excess::Excess;
 use crate::protocol::internal::pubsub::{Notice, notices};
 use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX};
@@ -122,6 +123,9 @@ impl Apply<'_> {
         let is_reply = matches!(answer, OperationAnswer::Reply { .. } | OperationAnswer::Hosted { .. });
         if is_reply && lacked_memory(&reply) || bytes <= room && bytes > affordable_bytes {
             return lacks_memory;
+        }
+        if is_reply && reply.strip_prefix(b"-").is_some_and(|it| it.starts_with(errors::HELD_BY_IMPORT.as_bytes())) {
+            return Err(OperationAnswer::Exceeds { limit: Excess::ImportHold });
         }
         if bytes > room || omitted > 0 {
             return Err(OperationAnswer::TooLong { bytes: (answers.len() + bytes) as u64 });

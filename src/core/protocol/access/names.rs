@@ -9,7 +9,7 @@ use crate::topology::rules::CommandRule;
 use crate::topology::{ConfigError, ShardsFile};
 
 /// Redis and Valkey commands that are not in Pontoon's tables. Imported rules may name them.
-const ELSEWHERE: &str = "client|capa client|import-source clusterscan hotkeys pubsub|help trimslots cluster|flushslot \
+const ELSEWHERE: &str = "client|capa clusterscan hotkeys pubsub|help trimslots cluster|flushslot \
     cluster|cancelslotmigrations cluster|getslotmigrations cluster|migrateslots cluster|migration cluster|slot-stats cluster|syncslots \
     hotkeys|get hotkeys|help hotkeys|reset hotkeys|start hotkeys|stop";
 

@@ -41,6 +41,9 @@ pub struct ExportPlan {
     pub spread: Spread,
     /// Whether to export only function libraries.
     pub functions_only: bool,
+    /// Whether to write nothing, and count only what depends on the dialect. Release 0.9.0 ignores this, and writes everything.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_probe: bool,
 }
 
 /// One step of an export.
@@ -87,6 +90,9 @@ pub struct ExportContents {
     pub keys: u64,
     /// Whether it has streams or functions, which came with the format of Redis 7.0.
     pub needs_redis_7: bool,
+    /// The module types that it has keys of.
+    #[serde(default)]
+    pub module_types: LoadedModules,
 }
 
 /// Counts of what the file contains and omits.
@@ -109,6 +115,45 @@ pub struct ExportCounts {
     /// Search indexes, which no export has.
     #[serde(default)]
     pub indexes_left_out: u64,
+}
+
+impl ExportCounts {
+    /// Each kind of data that is left out, with its count.
+    pub fn omissions(&self) -> impl Iterator<Item = (Omission, u64)> {
+        let counts = [
+            (Omission::Libraries, self.libraries_left_out),
+            (Omission::FieldExpiries, self.without_field_expiries),
+            (Omission::Indexes, self.indexes_left_out),
+            (Omission::Flags, self.without_flags),
+            (Omission::Queues, self.queues_left_out),
+            (Omission::ModuleKeys, self.module_keys_left_out),
+        ];
+        counts.into_iter().filter(|(_, count)| *count > 0)
+    }
+}
+
+/// A kind of data that a Redis server may not get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Omission {
+    Libraries,
+    FieldExpiries,
+    Indexes,
+    Flags,
+    Queues,
+    ModuleKeys,
+}
+
+impl Omission {
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Libraries => "libraries that were left out",
+            Self::FieldExpiries => "hashes whose fields lost their expiry",
+            Self::Indexes => "search indexes that were left out",
+            Self::Flags => "strings that lost memcached's flags",
+            Self::Queues => "queues and groups that were left out",
+            Self::ModuleKeys => "JSON documents and Bloom filters that were left out",
+        }
+    }
 }
 
 impl std::ops::AddAssign for ExportCounts {

@@ -153,6 +153,12 @@ pub struct VitalsReport {
     pub is_memory_full: bool,
     /// Whether other machines can reach its port.
     pub is_exposed: bool,
+    /// Whether its data directory is a tmpfs.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_in_memory: bool,
+    /// Whether its data directory was copied, and has not caught up since.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_copy: bool,
     /// The newest first. Releases before 0.4.0 keep none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub samples: Vec<SampleReport>,

@@ -223,7 +223,7 @@ impl Catalog {
         {
             return refused(reason);
         }
-        if let Some(reason) = self.removed_disk(wanted.memory) {
+        if let Some(reason) = self.removed_disk(wanted.memory).or_else(|| self.new_unitless_limit(wanted)) {
             return refused(reason);
         }
         if wanted.placement.is_some() && self.drops_all_nodes(wanted) {

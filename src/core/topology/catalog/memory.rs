@@ -1,12 +1,14 @@
 //! The cluster's memory limit and eviction policy, as the catalog keeps them.
 //!
-//! Both `[memory]` in the file and `CONFIG SET` can change them, and the later change wins. Editing another part of the file does not undo
-//! a `CONFIG SET`. Only the file can set `disk`, and nothing can remove it.
+//! Both `[memory]` in the file and `CONFIG SET` can change them, and the later change of each setting wins. Editing another key of the file
+//! does not undo a `CONFIG SET`. Only the file can set `disk`, and nothing can remove it.
 
 use serde::{Deserialize, Serialize};
 
+use crate::planted::{self, Bug};
 use crate::topology::config::MemoryConfig;
-use crate::topology::{Catalog, CatalogOutcome, Revision};
+use crate::topology::gates::MEMORY_KEYS_FROM;
+use crate::topology::{Catalog, CatalogOutcome, Revision, ShardsConfig};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryRecord {
@@ -31,6 +33,15 @@ impl MemoryRecord {
         Self { config: filed, filed, changed }
     }
 
+    /// The settings in effect once the file has these. A key that the file leaves as it was keeps its value from `CONFIG SET`.
+    pub fn after_edit(&self, filed: MemoryConfig) -> MemoryConfig {
+        let keeps_policy = filed.policy == self.filed.policy && !planted::is(Bug::EditResetsPolicy);
+        let edited = MemoryConfig { policy: if keeps_policy { self.config.policy } else { filed.policy }, ..filed };
+        let with_limit = MemoryConfig { limit_bytes: self.config.limit_bytes, ..edited };
+        let keeps_limit = filed.limit_bytes == self.filed.limit_bytes && with_limit.is_consistent();
+        if keeps_limit { with_limit } else { edited }
+    }
+
     /// Whether the settings were never configured, in which case they are not serialized.
     pub fn is_unset(&self) -> bool {
         *self == Self::default()
@@ -47,10 +58,17 @@ impl Catalog {
         })
     }
 
+    /// Why a file is refused, if it changes `limit` to a number that seems to lack its unit.
+    pub(super) fn new_unitless_limit(&self, wanted: &ShardsConfig) -> Option<String> {
+        let is_new = self.level >= MEMORY_KEYS_FROM && wanted.memory.limit_bytes != self.memory.filed.limit_bytes;
+        wanted.unitless_limit().filter(|_| is_new)
+    }
+
     /// Takes `[memory]` of a file that is being accepted.
     pub(super) fn accept_memory(&mut self, filed: MemoryConfig) {
         if filed != self.memory.filed {
-            self.memory = MemoryRecord::of_file(filed, self.revision);
+            let config = if self.level >= MEMORY_KEYS_FROM { self.memory.after_edit(filed) } else { filed };
+            self.memory = MemoryRecord { config, filed, changed: self.revision };
         }
     }
 

@@ -13,7 +13,7 @@ pub mod backups;
 pub mod decision;
 mod founding;
 mod links;
-pub(super) mod memory;
+pub mod memory;
 pub mod planned_moves;
 pub mod recovery;
 mod registration;

@@ -82,14 +82,18 @@ impl UserList {
     /// The user as which clients would get in without a password under `after`, where they needed one under this list.
     pub fn opened_by<'a>(&self, after: &'a Self) -> Option<&'a str> {
         if self.is_open() {
-            // Passwords still guard whatever the default user may not do.
-            return (self.has_password() && !self.is_wide_open() && after.is_wide_open()).then_some(DEFAULT_USER);
+            return (self.guards_anything() && after.is_wide_open()).then_some(DEFAULT_USER);
         }
         if after.is_open() {
             return Some(DEFAULT_USER);
         }
         let needed_one = |name: &str| self.get(name).is_none_or(|user| !user.rules.admits(None));
         after.iter().find(|user| user.rules.admits(None) && needed_one(&user.name)).map(|user| user.name.as_str())
+    }
+
+    /// Whether anything needs a login. Even if `default` needs none, passwords guard whatever that user may not do.
+    pub fn guards_anything(&self) -> bool {
+        !self.is_open() || (self.has_password() && !self.is_wide_open())
     }
 
     /// Whether clients that do not log in may run every command on every key.

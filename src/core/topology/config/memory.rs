@@ -4,10 +4,14 @@ use serde::{Deserialize, Serialize};
 use toml::Spanned;
 use toml::de::DeValue;
 
+use super::ShardsConfig;
 use super::parse::{Keys, Reader, Section, shown};
 use crate::topology::gates::DISK_FROM;
 
 const MEMORY_KEYS: Keys = Keys { first: &["limit", "policy"], later: &[("disk", DISK_FROM)] };
+
+/// A smaller `limit` without a unit was probably meant as megabytes or gigabytes.
+const UNITLESS_LIMIT_MIN: u64 = 100_000;
 
 /// `[memory]`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -150,15 +154,32 @@ pub(super) fn parse_disk_bytes(text: &str) -> Option<u64> {
     parse_bytes(&text).or_else(|| terabytes("tb", 1 << 40)).or_else(|| terabytes("t", 1_000_000_000_000))
 }
 
+impl ShardsConfig {
+    /// Why `limit` is taken for a slip, if it is. A node with such a limit would evict or refuse nearly everything.
+    pub fn unitless_limit(&self) -> Option<String> {
+        let bytes = self.memory.limit_bytes;
+        (!self.limit_has_unit && (1..UNITLESS_LIMIT_MIN).contains(&bytes)).then(|| {
+            format!(
+                "`limit = {bytes}` in [memory] is a number of bytes: add a unit, as in \"{bytes}gb\" or \"{bytes}mb\", or \
+                 write \"{bytes}b\" if you mean bytes"
+            )
+        })
+    }
+}
+
 impl Reader<'_> {
-    pub(super) fn memory(&mut self, root: &Section<'_>) -> MemoryConfig {
-        let Some(section) = self.table(root, "memory", "[memory]", MEMORY_KEYS) else { return MemoryConfig::default() };
+    /// Also returns whether `limit` has a unit.
+    pub(super) fn memory(&mut self, root: &Section<'_>) -> (MemoryConfig, bool) {
+        let Some(section) = self.table(root, "memory", "[memory]", MEMORY_KEYS) else { return Default::default() };
+        let limit_text = section.get("limit").and_then(|value| value.get_ref().as_str());
+        let has_unit = limit_text.is_some_and(|text| text.ends_with(char::is_alphabetic));
         let limit_bytes = section.get("limit").map_or(Some(0), |value| self.memory_limit(value));
-        MemoryConfig {
+        let config = MemoryConfig {
             limit_bytes: limit_bytes.unwrap_or(0),
             disk_bytes: section.get("disk").and_then(|value| self.disk_limit(value, limit_bytes)).unwrap_or(0),
             policy: section.get("policy").and_then(|value| self.eviction_policy(value)).unwrap_or_default(),
-        }
+        };
+        (config, has_unit)
     }
 
     /// `limit_bytes` is `None` if `limit` is invalid, which has been reported already.

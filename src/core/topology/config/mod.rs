@@ -190,6 +190,8 @@ pub struct ShardsConfig {
     /// The security requirements for connections.
     pub access: AccessConfig,
     pub memory: MemoryConfig,
+    /// Whether `limit` in `[memory]` is written with a unit.
+    pub limit_has_unit: bool,
     pub balance: BalanceConfig,
     pub spread: Spread,
     /// The step limit of scripts, unless it is [`SCRIPT_STEPS_DEFAULT`].

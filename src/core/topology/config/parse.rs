@@ -159,7 +159,7 @@ impl Reader<'_> {
         let users = self.users(&root);
         let catalog_nodes = self.catalog_nodes(&root, &names);
         let access = self.access(&root, true);
-        let memory = self.memory(&root);
+        let (memory, limit_has_unit) = self.memory(&root);
         let balance = self.balance(&root, valid_nodes);
         let spread = self.spread(&root).unwrap_or_default();
         let script_steps = self.script_steps(&root);
@@ -175,6 +175,7 @@ impl Reader<'_> {
             catalog_nodes,
             access,
             memory,
+            limit_has_unit,
             balance,
             spread,
             script_steps: script_steps.filter(|steps| u64::from(*steps) != super::SCRIPT_STEPS_DEFAULT),

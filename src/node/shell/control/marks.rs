@@ -447,7 +447,13 @@ mod tests {
         let modules = LoadedModules::default();
         (
             marks,
-            ExportPlan { dialect: ExportDialect::Plain, modules, spread: Default::default(), functions_only: false },
+            ExportPlan {
+                dialect: ExportDialect::Plain,
+                modules,
+                spread: Default::default(),
+                functions_only: false,
+                is_probe: false,
+            },
         )
     }
 

@@ -7,6 +7,7 @@
 mod births;
 mod logged;
 mod missing;
+mod origin;
 mod orphans;
 mod poison;
 mod removal;
@@ -40,6 +41,7 @@ use crate::topology::{
 };
 
 use logged::LogAfterSnapshot;
+use origin::DirectoryOrigin;
 use snapshots::Loaded;
 use stores::StoreDir;
 
@@ -143,6 +145,7 @@ impl NodeDataError {
 
 pub struct NodeData {
     dir: DataDir,
+    origin: DirectoryOrigin,
     is_in_memory: bool,
     /// The length of a segment of the log.
     segment_bytes: u64,
@@ -229,6 +232,7 @@ impl NodeData {
         let (boot_nonce, unclaimed) = (entropy.next(), recovered.groups);
         Ok((
             Self {
+                origin: DirectoryOrigin::of(&dir)?,
                 dir,
                 is_in_memory: disk.is_in_memory(path),
                 segment_bytes,
@@ -313,6 +317,23 @@ impl NodeData {
     /// See [`snapshot::duplicate_bytes`](crate::storage::snapshot::duplicate_bytes). Zero if that is unknown.
     pub fn duplicate_bytes(&self) -> u64 {
         crate::storage::snapshot::duplicate_bytes(self.dir.disk(), &self.dir.snapshot_dir()).unwrap_or(0)
+    }
+
+    /// Whether the directory was copied, and its replicas have not all caught up since.
+    pub fn is_copy(&self) -> bool {
+        self.origin == DirectoryOrigin::Copy
+    }
+
+    /// Makes a copy count as the original, if all replicas that the catalog places here have caught up.
+    pub fn confirm_copy(&mut self, has_caught_up: impl Fn(ShardId) -> bool) {
+        let Some(catalog) = self.kept.as_ref().filter(|_| self.is_copy()) else { return };
+        let mut shards = catalog.replicas_on(&self.dir.identity().node).map(|(shard, _)| shard.id).peekable();
+        let is_current = shards.peek().is_some() && shards.all(has_caught_up);
+        drop(shards);
+        // After an error, the next call tries again.
+        if is_current && self.origin.record(&self.dir).is_ok() {
+            tracing::info!("all replicas of the copied data directory have caught up");
+        }
     }
 
     /// Whether the directory is a tmpfs.
@@ -416,6 +437,7 @@ impl NodeData {
         self.segments.check_in_place()?;
         self.dir.join_cluster(catalog.cluster)?;
         self.dir.raise_level(catalog.level)?;
+        self.origin.record_if_new(&self.dir)?;
         if !self.kept.as_ref().is_some_and(|kept| kept.is_same_but_for_slots(catalog)) {
             self.dir.write_document(CATALOG_DOCUMENT, catalog)?;
             self.kept = Some(catalog.clone());
@@ -518,6 +540,9 @@ impl NodeData {
         let restored = Restored { start: log.start, hard_state, entries: log.entries };
         let mut group = Group::restore(id, options, restored).map_err(inconsistent)?;
         group.replay_changes(log.changes).map_err(inconsistent)?;
+        if self.is_copy() {
+            group.note_copy();
+        }
         let mut replica = Replica::new(shard, id, group, machine, snapshot_bytes);
         replica.tier_mut().set_files(Arc::new(self.snapshots()));
         if let Some(replay) = log.replay {

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 
 use super::{Clients, NodeFacts, new_clients};
 use crate::net::tls::Stream;
-use crate::net::{Entropy, Moment, descriptors, spawn_local};
+use crate::net::{Entropy, Moment, descriptors, peer_of, spawn_local};
 use crate::node::shell::runtime::{Node, SharedNode, handshake};
 use crate::node::workers::{Batches, Outlet, Scope};
 use crate::protocol::internal::frame::{Assembler, ReadLevel, split_frame};
@@ -243,7 +243,7 @@ fn open(own_port: &OwnPort, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> ClientRe
     sockets.opened += 1;
     let serial = clients.core().env.process().client_id_base + sockets.opened;
     let session = Session::new(serial, ReadLevel::default(), clock.now());
-    let id = clients.client_opened(session, stream.socket().peer_addr().ok(), stream.socket().local_addr().ok());
+    let id = clients.client_opened(session, Some(peer_of(stream.socket())), stream.socket().local_addr().ok());
     clients.client_certified(id, stream.has_peer_certificate(), || stream.peer_common_name());
     if clients.dirty_count() > 0 {
         node.wake();

@@ -47,6 +47,14 @@ struct Server {
     own_port: Rc<OwnPort>,
 }
 
+fn confirm_copy(node: &mut Node) {
+    if node.data().is_copy() {
+        let replicas = node.supervisor().views().replicas();
+        let current = Vec::from_iter(replicas.filter(|it| !it.is_unconfirmed_copy).map(|it| it.status.shard));
+        node.data_mut().confirm_copy(|shard| current.contains(&shard));
+    }
+}
+
 impl Server {
     /// Runs turns and ticks until the node ends.
     async fn run_turns(self: Rc<Self>) {
@@ -86,6 +94,7 @@ impl Server {
                 if (ticked + passed) / FILE_CHECK_TICKS != ticked / FILE_CHECK_TICKS {
                     let missed = node.data().missing_file(node.supervisor().views().replicas());
                     node.supervisor_mut().disks_mut().set_missing_file(files.confirm(missed));
+                    confirm_copy(node);
                 }
                 is_stirred = self.tick(node, (ticked, passed), pressure.is_short(), ticked_at)
                     || ticks.is_drowsy(ticked_at) && self.is_restless(node, ticks.silence_max(), ticked_at);

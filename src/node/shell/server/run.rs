@@ -382,7 +382,9 @@ async fn check_access(options: &NodeOptions, catalog: Option<&Catalog>) -> Resul
     let is_cut_off = || keyring.load().keys.is_empty() && !keyring.load().admits_plain(Origin::Local);
     if is_cut_off() && (!is_file_newer || config.users.has_password()) {
         let operator = Operator { keyring: keyring.clone(), ..Operator::new(name.as_str()) };
-        provide_secret(&operator, config).await.map_err(NodeError::Access)?;
+        if let Some(secret) = provide_secret(&operator, config).await.map_err(NodeError::Access)? {
+            tracing::warn!("created {}, because a user has a password and no node had a secret", secret.path.display());
+        }
         if is_cut_off() {
             let lack = "a user has a password, so links need the cluster's secret, and this node has none: put \
                         shards.secret beside its shards.toml, or name it with --secret";

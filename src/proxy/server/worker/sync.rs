@@ -16,7 +16,7 @@ use super::{Mail, MailSender, Worker};
 use crate::cluster::client::export::{ExportError, Exporter, FrozenCluster};
 use crate::cluster::client::operator::{Operator, Target};
 use crate::net::Entropy;
-use crate::protocol::internal::export::{ExportCounts, ExportDialect, LoadedModules};
+use crate::protocol::internal::export::{ExportCounts, LoadedModules};
 use crate::proxy::clients::SyncWish;
 use crate::proxy::frontend::SyncNews;
 use crate::proxy::process::ClientRef;
@@ -63,7 +63,7 @@ impl<B: BackendLinks> Worker<B> {
         let exporter = Exporter {
             operator: Operator { cluster, keyring, ..Operator::new("proxy") },
             targets: catalog.nodes.iter().map(|(node, it)| Target::at(node.clone(), it.addr.clone())).collect(),
-            dialect: ExportDialect::Plain,
+            dialect: None,
             // The client could not be told that keys are missing, and a Redis 8 server would send them too.
             modules: LoadedModules::ALL,
             functions_only: wish.functions_only,
@@ -99,16 +99,8 @@ impl SyncRoute {
         let sent = self.send_file(&mut frozen, wish.takes_mark.then_some(mark)).await;
         frozen.end().await;
         match sent {
-            Ok(ExportCounts {
-                keys,
-                without_field_expiries: 0,
-                without_flags: 0,
-                queues_left_out: 0,
-                module_keys_left_out: 0,
-                libraries_left_out: 0,
-                ..
-            }) => {
-                tracing::info!(client = self.client.serial, keys, "an RDB file was sent");
+            Ok(counts) if counts.omissions().next().is_none() => {
+                tracing::info!(client = self.client.serial, keys = counts.keys, "an RDB file was sent");
             }
             Ok(counts) => tracing::warn!(client = self.client.serial, ?counts, "sent an RDB file that omits some data"),
             Err(error) => {

@@ -1,7 +1,10 @@
-//! Keeps a clone from displacing the running backup of its original (docs/internals/backup.md).
+//! Keeps a clone from taking over the backup of its original (docs/internals/backup.md).
 //!
-//! A cluster that was started from disk snapshots has the ID of its original, and looks exactly like a reverted one. The difference is that
-//! the original still runs. So a takeover is refused if all of these hold:
+//! A cluster that was started from disk snapshots has the ID of its original, and looks exactly like a reverted one. So a takeover is
+//! refused if a shard's log provably lacks the backup's last entry, and a real revert needs `--force` once.
+//!
+//! The logs do not always tell: a replica may have compacted the entry, and a manifest has no log positions during a first copy. So a
+//! takeover is also refused if all of these hold:
 //!
 //! - This cluster cannot continue the backup's logs.
 //! - The manifest advances, so its writer reads some cluster.
@@ -9,8 +12,7 @@
 //!
 //! The catalog records the refusal. Otherwise a retry would win as soon as the other backup pauses.
 //!
-//! `--retire` does not lift a refusal. The logs alone cannot identify a clone: a replica may have compacted the entry,
-//! and a manifest has no log positions during a first copy.
+//! `--retire` does not lift a refusal.
 
 use std::time::Duration;
 
@@ -22,7 +24,7 @@ use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::backup::{BackupAnswer, BackupRequest, EntryId};
 use crate::protocol::reports::backups::{BackupReport, BackupState};
-use crate::tools::backup::link::{BackupLink, PATIENCE, ReadCluster};
+use crate::tools::backup::link::{BackupLink, PATIENCE, RETRY, ReadCluster};
 use crate::tools::backup::manifest::WriterHeartbeat;
 use crate::tools::backup::{Archive, BackupError, Manifest};
 use crate::topology::ShardId;
@@ -37,8 +39,20 @@ const WATCH_MAX: Duration = Duration::from_mins(5);
 const REPORTED_WITHIN: Duration = REPORT_PAUSE.saturating_add(PATIENCE);
 const POLL_PAUSE: Duration = Duration::from_millis(500);
 
-const REFUSAL: &str = "another cluster with the same ID has been writing this backup, so one of the two is a clone. If this is \
-    the clone, use another destination. Otherwise stop the clone's backup, and run this command once with --force";
+const REFUSAL: &str = "the backup has a history that this cluster lacks, so this cluster was reverted, or one of the two is a \
+    clone. If this is the clone, use another destination. Otherwise stop any clone's backup, and run this command once with --force";
+
+/// How long a shard that cannot be read delays the takeover, once another one has answered.
+const SILENT_SHARD_MAX: Duration = Duration::from_secs(10);
+
+/// How a log relates to the backup's last entry of it. The later variants decide.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum LogMatch {
+    /// The entry is compacted, or the shard was removed.
+    Unknown,
+    Continues,
+    Lacks,
+}
 
 pub struct CloneCheck<'a> {
     archive: &'a Archive,
@@ -64,7 +78,13 @@ impl<'a> CloneCheck<'a> {
         }
         if !was_refused || planted::is(Bug::RefusalForgotten) {
             let Some(manifest) = manifest else { return Ok(None) };
-            if self.options.forces || planted::is(Bug::CloneTakesOver) || !self.has_foreign_writer(&manifest).await? {
+            if self.options.forces || planted::is(Bug::CloneTakesOver) {
+                return Ok(None);
+            }
+            let logs = self.compare_logs(&manifest).await?;
+            let is_behind = logs.contains(&Some(LogMatch::Lacks)) && !planted::is(Bug::RevertTakesOver);
+            let can_continue = manifest.ends.is_some() && logs.iter().all(|log| *log == Some(LogMatch::Continues));
+            if !is_behind && !self.has_foreign_writer(&manifest, can_continue).await? {
                 return Ok(None);
             }
             self.remember(backup).await;
@@ -80,7 +100,7 @@ impl<'a> CloneCheck<'a> {
         }
     }
 
-    async fn has_foreign_writer(&self, first: &Manifest) -> Result<bool, BackupError> {
+    async fn has_foreign_writer(&self, first: &Manifest, can_continue: bool) -> Result<bool, BackupError> {
         // On some mounts, each machine has its own locks, so only the very lock that the writer held proves anything.
         let writers_lock = first.heartbeat.and_then(|it| it.lock);
         let lock = move |archive: &Archive| {
@@ -88,7 +108,7 @@ impl<'a> CloneCheck<'a> {
         };
         // A writer that has just taken over has not replaced the ends of its predecessor's logs yet.
         let is_new = first.heartbeat.is_some_and(|it| it.read_ms == 0) && !self.until_overdue(first).is_zero();
-        if first.has_ended || self.archive.run(lock).await? || !is_new && self.can_continue(first).await {
+        if first.has_ended || self.archive.run(lock).await? || !is_new && can_continue {
             return Ok(false);
         }
         if self.is_reporting(first.backup).await == Some(true) || !self.watch(first).await? {
@@ -128,22 +148,61 @@ impl<'a> CloneCheck<'a> {
         Ok(false)
     }
 
-    /// Whether each shard is known to have the backup's last entry.
-    async fn can_continue(&self, manifest: &Manifest) -> bool {
-        let Some(ends) = &manifest.ends else { return false };
-        let checks = ends.last.iter().map(|(shard, last)| self.has_entry(manifest.backup, *shard, *last));
-        futures_util::future::join_all(checks).await.into_iter().all(|has_entry| has_entry)
+    /// Compares each shard's log with the backup. A shard that has not answered in time is `None`.
+    async fn compare_logs(&self, manifest: &Manifest) -> Result<Vec<Option<LogMatch>>, BackupError> {
+        let Some(ends) = &manifest.ends else { return Ok(Vec::new()) };
+        let since = self.cluster.clock.now();
+        let mut has_logged = false;
+        loop {
+            let checks = ends.last.iter().map(|(shard, last)| self.compare_log(manifest.backup, *shard, *last, since));
+            let logs = futures_util::future::join_all(checks).await;
+            let waited = self.cluster.clock.now().since(since);
+            let has_waited = waited > SILENT_SHARD_MAX.min(self.options.patience / 2);
+            let is_decided = logs.contains(&Some(LogMatch::Lacks)) || !logs.contains(&None);
+            if is_decided || has_waited && logs.iter().any(Option::is_some) {
+                return Ok(logs);
+            }
+            let trouble = "no shard can be read, so it is unknown whether this cluster continues the backup";
+            if !self.options.follows && waited > self.options.patience {
+                return Err(BackupError::Unavailable(trouble.to_owned()));
+            }
+            if has_waited && !std::mem::replace(&mut has_logged, true) {
+                tracing::warn!("the backup is waiting: {trouble}");
+            }
+            sleep(RETRY).await;
+        }
     }
 
-    async fn has_entry(&self, backup: u64, shard: ShardId, entry: EntryId) -> bool {
+    /// `last` was committed before `since`.
+    async fn compare_log(&self, backup: u64, shard: ShardId, last: EntryId, since: Moment) -> Option<LogMatch> {
+        if self.cluster.has_removed(shard) {
+            return Some(LogMatch::Unknown);
+        }
+        if shard >= self.cluster.catalog().next_shard {
+            let has_leader = self.cluster.backup_reports().await.is_some();
+            self.cluster.refresh(&self.cluster.nodes()).await;
+            return (has_leader && shard >= self.cluster.catalog().next_shard).then_some(LogMatch::Lacks);
+        }
+        let mut found = None;
         for target in self.cluster.replicas(shard).await.unwrap_or_default() {
             let Ok(mut link) = BackupLink::open(&self.cluster.operator, &target).await else { continue };
-            let answer = link.ask(BackupRequest::Log { backup, shard, after: Some(entry), skip: 0 }).await;
-            if matches!(answer, Ok(BackupAnswer::Entries { .. } | BackupAnswer::Unfinished { .. })) {
-                return true;
+            let of_replica = match link.ask(BackupRequest::Log { backup, shard, after: Some(last), skip: 0 }).await {
+                Ok(BackupAnswer::Entries { .. } | BackupAnswer::Unfinished { .. }) => Some(LogMatch::Continues),
+                // Unless it has compacted that index, the replica has another entry there, or none.
+                Ok(_) => match link.ask(BackupRequest::Tail { shard, index: last.index, skip: 0 }).await {
+                    Ok(BackupAnswer::Logged { .. }) => Some(LogMatch::Lacks),
+                    _ => Some(LogMatch::Unknown),
+                },
+                Err(_) => {
+                    self.cluster.ends_before(&target, (backup, shard), last, since).await.then_some(LogMatch::Lacks)
+                }
+            };
+            found = found.max(of_replica);
+            if found > Some(LogMatch::Unknown) {
+                break;
             }
         }
-        false
+        found
     }
 
     /// Whether a writer of this backup has been reporting to this cluster at any time during the check, if that is known.

@@ -32,7 +32,7 @@ use crate::cluster::client::operator::Operator;
 use crate::net::{Entropy, lock};
 use crate::planted::{self, Bug};
 use crate::protocol::reports::backups::BackupState;
-use crate::topology::gates::BACKUPS_FROM;
+use crate::topology::gates::{BACKUP_SETTINGS_FROM, BACKUPS_FROM};
 use crate::topology::{Catalog, ClusterId, ShardId, ShardsConfig};
 
 /// The polling interval for the catalog.
@@ -44,6 +44,9 @@ const TROUBLE_PAUSE: Duration = Duration::from_secs(2);
 const CLOCK_DISTANCE_MAX: Duration = Duration::from_secs(60);
 /// How many times a one-off backup may fall behind and start over.
 const GAPS_MAX: u32 = 3;
+
+/// The retention period of a continuous backup that was never given one.
+const KEEP_DEFAULT: Duration = Duration::from_hours(7 * 24);
 
 #[derive(Clone, Copy, Debug)]
 pub struct BackupOptions {
@@ -57,8 +60,8 @@ pub struct BackupOptions {
     pub full_every: Duration,
     /// The maximum interval between two checks of all objects.
     pub check_every: Duration,
-    /// The minimum retention period.
-    pub keep: Duration,
+    /// The minimum retention period, if one was given.
+    pub keep: Option<Duration>,
     /// The rate limit for reading snapshots.
     pub bytes_per_second: u64,
     /// How long a log may be unreachable before a one-off backup fails.
@@ -184,6 +187,20 @@ impl Recorder {
         self.archive.at_level(self.cluster.catalog().level)
     }
 
+    /// The retention period. A one-off backup removes restore points only if it was given one.
+    fn keep(&self, manifest: &Manifest) -> Option<Duration> {
+        let stored = manifest.keep_ms.map_or(KEEP_DEFAULT, Duration::from_millis);
+        self.options.keep.or(self.options.follows.then_some(stored))
+    }
+
+    /// Records the cluster's settings and this process's own.
+    fn describe(&self, manifest: &mut Manifest, catalog: &Catalog) {
+        manifest.describe(catalog);
+        if let Some(keep) = self.options.keep.filter(|_| catalog.level >= BACKUP_SETTINGS_FROM) {
+            manifest.keep_ms = Some(keep.as_millis() as u64);
+        }
+    }
+
     fn heartbeat(&self, read_ms: u64, last_upload: Duration) -> WriterHeartbeat {
         // This manifest, the next segment and its manifest are all uploaded first, and that segment may be twice as large.
         let interval = self.options.every.saturating_add(4 * last_upload);
@@ -268,7 +285,8 @@ impl Recorder {
                 self.archive.run(move |archive| archive.check_key(names)).await?;
                 tracing::error!("both manifests are lost, and with them all restore points; starting over: {damage}");
                 self.reporter.gap("its manifest was lost");
-                let until_ms = self.cluster.clock.wall().get().saturating_add(self.options.keep.as_millis() as u64);
+                let keep = self.options.keep.unwrap_or(KEEP_DEFAULT);
+                let until_ms = self.cluster.clock.wall().get().saturating_add(keep.as_millis() as u64);
                 Ok(Manifest { orphans_until_ms: Some(until_ms), ..new })
             }
             (Err(other), _) => Err(other),
@@ -331,7 +349,7 @@ impl Recorder {
         self.writers = manifest.writer().into_iter().chain([writer]).collect();
         manifest.writers.retain(|(first, _)| *first < manifest.next_segment);
         manifest.writers.push((manifest.next_segment, writer));
-        manifest.describe(&catalog);
+        self.describe(&mut manifest, &catalog);
         manifest.heartbeat = Some(self.heartbeat(0, Duration::ZERO));
         manifest.has_ended &= planted::is(Bug::EndMarkKept);
         // A listing may take longer than the other process needs for its next manifest, so retries keep the first.

@@ -296,7 +296,7 @@ impl<'a> SpanRecording<'a> {
         // A slow store is always behind, and storing after each restore point would only delay the last one.
         let is_behind = Duration::from_millis(behind_ms / 2) > options.every && self.signalled().is_none();
         *losses.borrow() != self.manifest.lost
-            || self.manifest.config.as_ref() != Some(&cluster.catalog().config_text)
+            || !self.manifest.describes(&cluster.catalog())
             || self.is_caught_up(now) && (reporter.is_stalled() || is_behind)
     }
 
@@ -364,7 +364,7 @@ impl<'a> SpanRecording<'a> {
         next.next_segment += 1;
         let catalog = self.recorder.cluster.catalog();
         next.spread = catalog.spread;
-        next.describe(&catalog);
+        self.recorder.describe(&mut next, &catalog);
         next.lost = self.recorder.losses.borrow().clone();
         let is_caught_up = self.is_caught_up(self.now());
         let copied_bytes = copy.as_ref().map(FullCopy::bytes);
@@ -376,8 +376,8 @@ impl<'a> SpanRecording<'a> {
             (span.until_ms, span.end_segment) = (span.until_ms.max(until_ms), next.next_segment);
             next.ends = Some(self.ends.clone());
         }
-        if copied_bytes.is_some() {
-            next.keep_from(until_ms.saturating_sub(self.recorder.options.keep.as_millis() as u64));
+        if let Some(keep) = self.recorder.keep(&next).filter(|_| copied_bytes.is_some()) {
+            next.keep_from(until_ms.saturating_sub(keep.as_millis() as u64));
         }
         let upload_began = self.now();
         self.upload(name, bytes).await?;
@@ -420,7 +420,9 @@ impl<'a> SpanRecording<'a> {
         *self.manifest = next;
         self.tell();
         let others = self.manifest.others(found, self.recorder.cluster.clock.wall().get());
-        if !others.is_empty() {
+        // The objects of a lost manifest are old restore points, which only a retention period may remove.
+        let may_remove = self.manifest.orphans_until_ms.is_none() || self.recorder.keep(self.manifest).is_some();
+        if may_remove && !others.is_empty() {
             // Remove in the background: a day's segments take minutes.
             let removal = expiry::remove(self.recorder.archive(), others);
             if self.recorder.options.follows { drop(self.tails.spawn(removal)) } else { removal.await }

@@ -228,14 +228,14 @@ mod tests {
     #[test]
     fn lag_is_measured_in_segment_intervals_and_a_first_copy_is_no_problem() {
         let (every, long) = (Duration::from_secs(60), Duration::MAX);
-        let (full_every, check_every, keep, patience) = (long, long, long, long);
+        let (full_every, check_every, patience) = (long, long, long);
         let options = BackupOptions {
             follows: true,
             forces: false,
             every,
             full_every,
             check_every,
-            keep,
+            keep: None,
             bytes_per_second: 1,
             patience,
         };

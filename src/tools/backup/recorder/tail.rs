@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::cluster::client::operator::Target;
 use crate::net::Moment;
-use crate::planted::{self, Bug};
 use crate::protocol::internal::backup::{ANSWERED_BYTES, BackupAnswer, BackupRequest, EntryId};
-use crate::tools::backup::link::{BackupLink, PATIENCE, RETRY, ReadCluster, UNEXPECTED};
+use crate::tools::backup::link::{BackupLink, RETRY, ReadCluster, UNEXPECTED};
 use crate::topology::ShardId;
 
 /// The delay before the next request, when there was little to read.
@@ -81,7 +80,9 @@ impl LogTail {
                     Ok(Left::Forgotten) => forgotten += 1,
                     Err(trouble) => {
                         self.tell(TailEvent::Trouble(trouble)).await;
-                        if self.ends_earlier(target, last_known_since).await {
+                        if let Some(last) = self.last
+                            && self.cluster.ends_before(target, (self.backup, self.shard), last, last_known_since).await
+                        {
                             return self.tell(TailEvent::Gap("its log ends before the backup's last entry")).await;
                         }
                     }
@@ -127,25 +128,6 @@ impl LogTail {
                 _ => return Err(UNEXPECTED.to_owned()),
             }
         }
-    }
-
-    /// Whether a replica has all that its shard had committed after `known_since`, and yet lacks the last entry, which was committed before
-    /// that. A replica that merely lags, or a deposed leader, cannot prove such freshness.
-    async fn ends_earlier(&self, target: &Target, known_since: Moment) -> bool {
-        let Some(last) = self.last else { return false };
-        let asked = self.cluster.clock.now();
-        let probe = async {
-            let mut link = BackupLink::open(&self.cluster.operator, target).await.ok()?;
-            match link.ask(BackupRequest::Log { backup: self.backup, shard: self.shard, after: None, skip: 0 }).await {
-                // The two machines' clocks may run at different rates.
-                Ok(BackupAnswer::Entries { last: end, age: Some(age), .. }) if age < asked.since(known_since) / 2 => {
-                    Some(end)
-                }
-                _ => None,
-            }
-        };
-        let end = timeout(PATIENCE, probe).await.ok().flatten();
-        end.is_some_and(|end| end.index < last.index) && !planted::is(Bug::BackupAwaitsLostEntries)
     }
 
     async fn tell(&self, news: TailEvent) {

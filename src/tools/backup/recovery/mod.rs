@@ -58,7 +58,7 @@ impl Recovery {
             every: Duration::from_secs(10),
             full_every: day,
             check_every: day,
-            keep: day,
+            keep: None,
             bytes_per_second: u64::MAX,
             patience: self.patience,
         };

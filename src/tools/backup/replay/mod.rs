@@ -8,6 +8,7 @@
 //! Before that entry, a shard stays in memory, because earlier entries need complete tables.
 
 mod read_ahead;
+mod unsealed;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::read_ahead::ReadAhead;
+pub use self::unsealed::newest_unsealed_write_ms;
 use super::archive::MISSING;
 use super::dependencies::{Dependencies, ShardProgress, released_slots};
 use super::manifest::{BackupSpan, FullCopy, Manifest};

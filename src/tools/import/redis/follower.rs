@@ -15,16 +15,18 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::backoff::RetryBackoff;
 use super::super::connection::is_refusal;
 use super::super::job::{ImportJob, RETRY_PAUSE, StopRequested};
 use super::super::meter::ImportPhase;
 use super::super::source::SourceKey;
-use super::super::writer::{ClusterWriter, DRAFT_PREFIX};
+use super::super::writer::ClusterWriter;
 use super::ledger::{KeyLedger, NamedKey, StreamCommand, StreamStep};
-use super::scan::{scan_page, small_batches};
+use super::scan::small_batches;
 use super::server::SLOTS_MOVED;
+use super::shrink;
 use super::spool::{MasterSpool, SpoolHead, Superseded};
 use crate::keyspace::rdb::file::{RdbItem, RdbKey, RdbReader};
 use crate::net::Moment;
@@ -47,6 +49,9 @@ const RETAKEN_KEYS_MAX: usize = 128;
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Checkpoint {
     generation: u64,
+    /// A hash of the replication ID of that generation's snapshot.
+    #[serde(default)]
+    history: u64,
     /// While the snapshot is being copied: the number of its items that have been written.
     items: Option<u64>,
     offset: u64,
@@ -101,11 +106,23 @@ impl Follower<'_> {
         self.save()?;
         self.job.meter.enter(self.spool.part, ImportPhase::Copying);
         if self.at.generation != head.generation {
+            let history = xxh3_64(head.history.as_bytes());
             if self.at.generation > 0 || self.job.was_resumed() {
+                if history != self.at.history && !self.job.args.allow_shrink {
+                    self.writer.drain()?;
+                    shrink::check(self.spool, head.generation)?;
+                }
                 self.clear(None, &self.spool.master.slots)?;
             }
             let SpoolHead { generation, start, .. } = *head;
-            self.at = Checkpoint { generation, items: Some(0), offset: start, until: start, ..Checkpoint::default() };
+            self.at = Checkpoint {
+                generation,
+                history,
+                items: Some(0),
+                offset: start,
+                until: start,
+                ..Checkpoint::default()
+            };
             self.save()?;
         }
         self.ledger = KeyLedger::unsure_until(self.at.until);
@@ -310,30 +327,16 @@ impl Follower<'_> {
 
     /// Removes the master's keys from one database or from all. For a master of a Redis Cluster, only those of these slots.
     fn clear(&mut self, only: Option<u32>, slots: &[RangeInclusive<u16>]) -> Result<()> {
-        let (job, master) = (self.job, self.spool.master);
+        let master = self.spool.master;
         self.writer.drain()?;
         self.writer.take_failed();
         if slots.is_empty() && master.slots.is_empty() {
             return self.writer.flush(only);
         }
-        job.check_holds()?;
-        let is_cleared = |name: &&Vec<u8>| {
+        self.writer.delete_where(only, |name| {
             let slot = redis_cluster_slot(name);
-            slots.iter().any(|range| range.contains(&slot))
-                && master.has(name)
-                && !name.starts_with(DRAFT_PREFIX.as_bytes())
-        };
-        let mut connection = None;
-        for database in job.claimed().into_iter().filter(|database| only.is_none_or(|only| only == *database)) {
-            let mut cursor = Some("0".to_owned());
-            while let Some(from) = cursor {
-                job.check()?;
-                let names;
-                (cursor, names) = job.persist(&job.target, &mut connection, |it| scan_page(it, database, &from))?;
-                names.iter().filter(is_cleared).try_for_each(|name| self.writer.delete(database, name))?;
-            }
-        }
-        self.writer.drain()
+            slots.iter().any(|range| range.contains(&slot)) && master.has(name)
+        })
     }
 
     /// Refetches all spoiled keys.

@@ -1,8 +1,8 @@
 //! A running Redis or Valkey as the source: the importer acts as a replica of each master.
 //!
 //! Each master has two threads with a `spool` between them: the `receiver` fills it, and the `follower` applies it to the cluster by the
-//! rules of the `ledger`. The `guard` keeps the master from relying on the importer. `switch` performs the cutover. `scan` is the fallback
-//! for a server that does not accept replicas.
+//! rules of the `ledger`. The `guard` keeps the master from relying on the importer. `switch` performs the cutover. `scan` reads a server
+//! that does not accept replicas.
 
 mod follower;
 mod guard;
@@ -10,8 +10,9 @@ mod ledger;
 mod receiver;
 pub mod scan;
 pub mod server;
+mod shrink;
 mod spool;
-mod switch;
+pub(super) mod switch;
 
 use anyhow::Result;
 
@@ -22,7 +23,7 @@ use crate::net::resp_client::server_info::ServerInfo;
 pub use receiver::ReplicaRefused;
 use server::RedisMaster;
 use spool::MasterSpool;
-pub use switch::way_back;
+pub use switch::{undo_abandoned_switch, way_back};
 
 /// Whether these servers continue the replication history that the import has followed, as a promoted replica does.
 pub fn has_history(job: &ImportJob, masters: &[RedisMaster]) -> Result<bool> {
@@ -44,7 +45,9 @@ pub fn follow(job: &ImportJob, masters: &[RedisMaster]) -> Result<ImportComparis
     (0..masters.len()).for_each(|part| job.meter.enter(part, ImportPhase::Connecting));
     masters.iter().for_each(guard::warn_if_abort_is_denied);
     if !job.args.switch && job.state().path.join(switch::SWITCH_FILE).exists() {
-        tracing::warn!("a cutover was started, so the source may refuse writes: --switch finishes it");
+        tracing::warn!(
+            "a cutover was started, so the source may refuse writes: --switch finishes it, and --release undoes it"
+        );
     }
     // The first thread to exit stops all the others.
     let ending = |result: Result<()>| {

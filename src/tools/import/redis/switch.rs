@@ -3,8 +3,8 @@
 //! Once the cluster has nearly caught up, the source is *fenced*: it is configured to require more replicas than it can have, so it refuses
 //! all writes, as does any of its replicas that is promoted. Then the last writes are applied, and both sides are compared.
 //!
-//! The original settings are saved to disk before any is changed, and any failure restores them. After a crash the source stays fenced, and
-//! rerunning the command resumes the cutover.
+//! The original settings are saved to disk before any is changed, and any failure restores them. After a crash the source stays fenced:
+//! rerunning the command resumes the cutover, and `--release` undoes it. Each change is also written to the server's configuration file.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,18 +14,22 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::super::compare::{self, ImportComparison};
 use super::super::job::{ImportJob, POLL_INTERVAL, RETRY_PAUSE};
+use super::super::state::StateDirectory;
 use super::guard::MinReplicas;
 use super::scan::RedisScan;
 use super::server::{RedisMaster, SLOTS_MOVED};
 use super::spool::MasterSpool;
 use crate::net::lock;
 use crate::net::resp_client::server_info::ServerInfo;
+use crate::protocol::prose::{joined, named};
 use crate::tools::import::indexes::copy_indexes;
 
 use crate::net::resp_client::{Endpoint, RespConnection, RespValue};
 
 /// The file with the original settings, in the import's directory.
 pub const SWITCH_FILE: &str = "switch.json";
+/// The same for the completed cutovers of the directory's earlier imports. Nothing undoes those.
+const SWITCHED_FILE: &str = "switched.json";
 /// The fencing settings in the order of setting, under the names that all releases accept. A lag of 0 would disable the second one.
 const FENCE: [(&str, &str); 2] = [("min-slaves-max-lag", "10"), ("min-slaves-to-write", "65535")];
 /// The source is fenced once the cluster can catch up within this time.
@@ -59,7 +63,7 @@ pub fn run<'a>(
         Err(error) if switch.before.is_empty() => return Err(error),
         Err(error) => error,
     };
-    match switch.undo() {
+    match undo(job.state(), &switch.before, |address| Ok(masters[0].endpoint().at(address))) {
         Ok(()) => Err(error.context("the switch is undone, and the source takes writes again")),
         Err(stuck) => bail!("the switch failed ({error:#}) and could not be undone: {stuck:#}"),
     }
@@ -72,6 +76,8 @@ impl Switch<'_> {
         self.approach()?;
         self.masters.iter().try_for_each(|master| copy_indexes(job, master))?;
         self.check_account()?;
+        self.check_selection()?;
+        compare::check_readable(job, &mut RedisScan::new(job, self.masters))?;
         self.fence()?;
         ensure!(self.catch_up(ARRIVAL_MAX, true)?, "the last writes have not arrived within 30 s");
         self.check_account()?;
@@ -152,7 +158,9 @@ impl Switch<'_> {
             let mut connection = server.connect()?;
             let found = settings(&mut connection)
                 .with_context(|| format!("{} cannot be made to refuse writes", server.address))?;
-            before.entry(server.address.clone()).or_insert(found);
+            if before.get(&server.address).is_none_or(|saved| has_fence(saved)) {
+                before.insert(server.address.clone(), self.original(&server.address, found)?);
+            }
             open.push((server.address, connection));
         }
         self.job.state().save(SWITCH_FILE, &before)?;
@@ -166,26 +174,53 @@ impl Switch<'_> {
             set.with_context(|| format!("{address} cannot be made to refuse writes"))
         });
         open[..masters].iter_mut().for_each(|(_, it)| drop(it.ask(&["CLIENT", "UNPAUSE"])));
-        fenced
-    }
-
-    fn undo(&self) -> Result<()> {
-        let mut stuck = Vec::new();
-        for (address, values) in &self.before {
-            let restore = || {
-                let mut connection = self.masters[0].endpoint().at(address).connect()?;
-                if settings(&mut connection)? == *values {
-                    return Ok(());
-                }
-                let mut pairs = FENCE.iter().zip(values).rev();
-                pairs.try_for_each(|((name, _), value)| connection.ask(&["CONFIG", "SET", name, value]).map(drop))
-            };
-            if let Err(error) = restore() {
-                stuck.push(format!("{address} may refuse writes until it gets {} ({error:#})", commands(values)));
+        fenced?;
+        for (address, connection) in &mut open {
+            if let Err(error) = connection.ask(&["CONFIG", "REWRITE"]) {
+                tracing::warn!(
+                    "{address} takes writes again if it restarts, because CONFIG REWRITE has failed ({error:#}): add \
+                     `min-replicas-to-write 65535` to its configuration, or keep it from restarting"
+                );
             }
         }
-        ensure!(stuck.is_empty(), stuck.join("; "));
-        self.job.state().remove(&[SWITCH_FILE])
+        Ok(())
+    }
+
+    /// The settings to go back to. A fence that an earlier cutover has left is never among them.
+    fn original(&self, address: &str, mut found: Vec<String>) -> Result<Vec<String>> {
+        if !has_fence(&found) {
+            return Ok(found);
+        }
+        let mut earlier: Settings = self.job.state().load(SWITCHED_FILE)?.unwrap_or_default();
+        if let Some(original) = earlier.remove(address).filter(|it| !has_fence(it)) {
+            return Ok(original);
+        }
+        tracing::warn!(
+            "{address} refuses writes since an earlier switch, so its min-replicas-to-write is assumed to have been 0"
+        );
+        "0".clone_into(&mut found[1]);
+        Ok(found)
+    }
+
+    /// Refuses to send clients to an empty database because of a wrong `--db` or `--match`.
+    fn check_selection(&self) -> Result<()> {
+        let job = self.job;
+        if job.args.db.is_none() && job.args.pattern.is_none() || lock(&job.account).total() > 0 {
+            return Ok(());
+        }
+        for database in job.claimed() {
+            if job.ask(database, &["DBSIZE"])?.into_integer()? > 0 {
+                return Ok(());
+            }
+        }
+        for master in self.masters {
+            let info = ServerInfo::ask(&mut master.endpoint().connect()?, "keyspace")?;
+            let used = info.databases().filter(|(_, keys)| *keys > 0);
+            if let Some(used) = named(used.map(|(database, keys)| format!("{keys} in database {database}"))) {
+                bail!("no switch: --db and --match select none of the source's keys, of which it has {used}");
+            }
+        }
+        Ok(())
     }
 
     fn check_account(&self) -> Result<()> {
@@ -222,6 +257,61 @@ impl Switch<'_> {
     }
 }
 
+/// Restores the settings of all servers, and then forgets them.
+fn undo(state: &StateDirectory, before: &Settings, server_at: impl Fn(&str) -> Result<Endpoint>) -> Result<()> {
+    let mut stuck = Vec::new();
+    for (address, values) in before {
+        let restore = || {
+            let mut connection = server_at(address)?.connect()?;
+            if settings(&mut connection)? != *values {
+                let mut pairs = FENCE.iter().zip(values).rev();
+                pairs.try_for_each(|((name, _), value)| connection.ask(&["CONFIG", "SET", name, value]).map(drop))?;
+            }
+            match connection.ask(&["CONFIG", "REWRITE"]) {
+                Err(error) if !error.to_string().contains("without a config file") => tracing::warn!(
+                    "CONFIG REWRITE has failed on {address} ({error:#}): if its configuration has `min-replicas-to-write 65535`, \
+                     remove that, or it refuses writes after a restart"
+                ),
+                _ => {}
+            }
+            anyhow::Ok(())
+        };
+        if let Err(error) = restore() {
+            stuck.push(format!("{address} may refuse writes until it gets {} ({error:#})", commands(values)));
+        }
+    }
+    ensure!(stuck.is_empty(), stuck.join("; "));
+    state.remove(&[SWITCH_FILE])
+}
+
+/// For `--release`: undoes the unfinished cutover of the import that it has ended, if there is one.
+pub fn undo_abandoned_switch(job: &ImportJob) -> Result<()> {
+    if !job.args.state.join(SWITCH_FILE).exists() {
+        return Ok(());
+    }
+    let state = StateDirectory::open(&job.args.state).context("keys expire again, but the switch is not undone")?;
+    let (Some(source), Some(before)) = (job.abandoned_source(&state)?, state.load::<Settings>(SWITCH_FILE)?) else {
+        return Ok(());
+    };
+    let server_at = |address: &str| job.source_endpoint(address.to_owned(), source.starts_with("rediss://"));
+    undo(&state, &before, server_at).context("keys expire again, but the switch is not undone")?;
+    tracing::warn!("an unfinished switch is undone, so the source takes writes again: {}", joined(before.keys()));
+    Ok(())
+}
+
+/// Moves the settings from before a completed cutover out of the way of a new import.
+pub fn set_aside(state: &StateDirectory) -> Result<()> {
+    let Some(latest) = state.load::<Settings>(SWITCH_FILE)? else { return Ok(()) };
+    let mut all: Settings = state.load(SWITCHED_FILE)?.unwrap_or_default();
+    all.extend(latest);
+    state.save(SWITCHED_FILE, &all)?;
+    state.remove(&[SWITCH_FILE])
+}
+
+fn has_fence(values: &[String]) -> bool {
+    values.get(1).is_some_and(|count| count == FENCE[1].1)
+}
+
 /// Whether a server has the fencing settings.
 pub fn is_fenced(server: &Endpoint) -> Result<bool> {
     Ok(settings(&mut server.connect()?)?.iter().eq(FENCE.iter().map(|(_, value)| value)))
@@ -244,7 +334,7 @@ pub fn way_back(job: &ImportJob) -> Result<Vec<String>> {
 /// The commands that set the [`FENCE`] settings to these values.
 fn commands(values: &[String]) -> String {
     let lines = FENCE.iter().zip(values).map(|((name, _), value)| format!("`CONFIG SET {name} {value}`"));
-    lines.collect::<Vec<_>>().join(" and ")
+    format!("{} and `CONFIG REWRITE`", joined(lines))
 }
 
 /// A server's current values of the [`FENCE`] settings.

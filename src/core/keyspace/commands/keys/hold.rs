@@ -6,14 +6,19 @@
 //! Each slot records which of its databases are held, and that record migrates with it. In a held database, commands see the current time
 //! as zero ([`SlotTime`](crate::keyspace::SlotTime)), and there are no timers.
 //!
+//! A lock or session that an application wrote there would never expire, and the importer may delete it. So only importers may write keys.
+//!
 //! One slot per database, its *anchor*, also records which import holds it. Two imports of one stream would execute each command twice.
 
 use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
 use crate::keyspace::store::slot_holds::SlotHolds;
-use crate::keyspace::{KeyWriter, Store};
+use crate::keyspace::{Apply, KeyWriter, Store};
+use crate::planted::{self, Bug};
+use crate::protocol::command::CommandSpec;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
+use crate::topology::gates::GUARDED_HOLDS_FROM;
 use crate::topology::{Database, Slot};
 
 pub const COMMANDS: Commands = &[
@@ -59,6 +64,23 @@ impl Store {
     /// In how many of these slots a database is held.
     pub(in crate::keyspace) fn held_slots(&self, slots: impl Iterator<Item = Slot>, database: Database) -> i64 {
         slots.filter(|slot| self.slot(*slot).is_some_and(|data| data.holds.has(database))).count() as i64
+    }
+}
+
+impl Apply<'_> {
+    /// Whether the command writes a key of a held database, and is not an importer's. A cross-shard transaction is refused as a whole when
+    /// it is prepared, and never when it commits.
+    #[cold]
+    pub(in crate::keyspace) fn is_refused_by_hold(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
+        let selection = self.scope.selection;
+        let is_held = |(database, key, _): (Database, &[u8], bool)| {
+            self.slot(database.slot(key)).is_some_and(|data| data.holds.has(database))
+        };
+        let is_exempt = selection.is_import || self.scope.hides_waiters || planted::is(Bug::HoldAdmitsWrites);
+        self.level() >= GUARDED_HOLDS_FROM
+            && spec.is_write()
+            && !is_exempt
+            && spec.full_keys(args, selection).into_iter().any(is_held)
     }
 }
 

@@ -14,7 +14,7 @@ pub enum RdbFault {
     /// The input does not start with an RDB header.
     #[error("this is not an RDB file")]
     NoRdb,
-    /// The version is too new.
+    /// The version does not belong to the family that the header names.
     #[error("the RDB is of version {0}, which is not known here")]
     Version(u16),
     #[error("the RDB is damaged: its checksum does not match")]

@@ -1,7 +1,8 @@
 //! A streaming reader for a whole RDB from a file or socket. It yields items one by one, each key with a payload for RESTORE. It accepts
 //! any `Read`, which should be buffered because only a few bytes are requested at a time.
 //!
-//! It supports Redis versions 1 to 15 (Valkey shares those up to 11), and Valkey's version 80.
+//! It knows the types of Redis's versions 1 to 15 (Valkey shares those up to 11), and of Valkey's version 80. A new version usually only adds
+//! a type, so later ones are read too, until an unknown type or opcode appears.
 //!
 //! Invariants: nothing after the checksum is read, because commands may follow; memory use is bounded by the bytes received, not by claimed
 //! lengths; the items are valid only if the iteration ends without an error.
@@ -25,7 +26,7 @@ use object::RdbOrigin;
 pub use object::translate;
 use source::RdbBytes;
 
-use super::{NO_EXPIRY, VERSION_OF_REDIS_8_10, VERSION_OF_VALKEY_9};
+use super::{NO_EXPIRY, VERSION_OF_VALKEY_9};
 
 /// `REDIS0011` or `VALKEY080`.
 const HEAD_BYTES: usize = 9;
@@ -256,8 +257,8 @@ impl<R: Read> Iterator for RdbReader<R> {
 
 fn origin_of(head: [u8; HEAD_BYTES]) -> Result<RdbOrigin, RdbFault> {
     let (digits, known) = match head.strip_prefix(b"REDIS") {
-        Some(digits) => (digits, 1..=VERSION_OF_REDIS_8_10),
-        None => (head.strip_prefix(b"VALKEY").ok_or(RdbFault::NoRdb)?, VERSION_OF_VALKEY_9..=VERSION_OF_VALKEY_9),
+        Some(digits) => (digits, 1..=VERSION_OF_VALKEY_9 - 1),
+        None => (head.strip_prefix(b"VALKEY").ok_or(RdbFault::NoRdb)?, VERSION_OF_VALKEY_9..=u16::MAX),
     };
     if !digits.iter().all(u8::is_ascii_digit) {
         return Err(RdbFault::NoRdb);

@@ -8,8 +8,7 @@ use super::super::element::Element;
 use super::super::listpack::Listpack;
 use super::super::write::{write_length, write_raw};
 use super::super::{
-    NO_EXPIRY, RdbError, SCORE_NONE, VERSION_OF_REDIS_7_2, VERSION_OF_REDIS_8_10, VERSION_OF_VALKEY_9, form, modules,
-    open, seal, version_of,
+    NO_EXPIRY, RdbError, SCORE_NONE, VERSION_OF_REDIS_7_2, VERSION_OF_VALKEY_9, form, modules, open, seal, version_of,
 };
 use super::source::RdbBytes;
 use super::{RdbFault, Untaken, opcode};
@@ -52,11 +51,11 @@ pub enum ObjectLayout {
 
 impl RdbOrigin {
     pub const fn is_valkey_9(self) -> bool {
-        self.version == VERSION_OF_VALKEY_9
+        self.version >= VERSION_OF_VALKEY_9
     }
 
     pub const fn is_after_redis_7_2(self) -> bool {
-        self.version > VERSION_OF_REDIS_7_2 && self.version <= VERSION_OF_REDIS_8_10
+        self.version > VERSION_OF_REDIS_7_2 && self.version < VERSION_OF_VALKEY_9
     }
 
     pub const fn anatomy(self, form: u8) -> Result<ObjectLayout, RdbFault> {
@@ -85,17 +84,18 @@ impl RdbOrigin {
     }
 }
 
-/// Transcodes a `DUMP` payload from Redis 7.4 or later into the formats that Pontoon decodes. Other payloads are returned unchanged.
+/// Transcodes a `DUMP` payload from Redis 7.4, Valkey 9.2 or later into the formats that Pontoon decodes. Other payloads are returned unchanged.
 ///
 /// # Errors
 /// The payload is corrupt, or its type is unknown.
 pub fn translate(dumped: &[u8]) -> Result<Cow<'_, [u8]>, Untaken> {
     let origin = version_of(dumped).map(|version| RdbOrigin { version });
-    let Some(origin) = origin.filter(|origin| origin.is_after_redis_7_2()) else { return Ok(dumped.into()) };
+    let is_foreign = |origin: &RdbOrigin| origin.is_after_redis_7_2() || origin.version > VERSION_OF_VALKEY_9;
+    let Some(origin) = origin.filter(is_foreign) else { return Ok(dumped.into()) };
     let mut source = RdbBytes::new(open(dumped).map_err(Untaken::NoValue)?);
     let mut read = || {
         let mut form = source.byte()?;
-        if form == opcode::KEY_META_OR_SLOT_IMPORT {
+        if form == opcode::KEY_META_OR_SLOT_IMPORT && origin.is_after_redis_7_2() {
             pass_key_meta(&mut source)?;
             form = source.byte()?;
         }

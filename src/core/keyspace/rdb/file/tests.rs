@@ -145,7 +145,7 @@ fn optional_sections_of_a_file_are_read() {
 fn errors_report_the_cause_and_the_position() {
     for (file, expected) in [
         (&b"*2\r\n$6\r\nSELECT"[..], "this is not an RDB file"),
-        (b"REDIS0016", "the RDB is of version 16, which is not known here"),
+        (b"REDIS0080", "the RDB is of version 80, which is not known here"),
         (b"REDIS0009\xfa", "the RDB is cut short, at byte 10, before the first key"),
         (b"REDIS0009\0\x01k\x05ab", "the RDB is cut short, at byte 15, in the key \"k\""),
         // A claimed length allocates nothing.

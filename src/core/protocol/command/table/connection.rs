@@ -20,6 +20,9 @@ pub(super) const CONNECTION: &[CommandSpec] = &[
                 .docs(CommandGroup::Connection, "5.0.0", "O(1)", "Lists the subcommands."),
             command("client|id", 2).flags(&[NoScript, Loading, Stale]).categories(&[Connection])
                 .docs(CommandGroup::Connection, "5.0.0", "O(1)", "Returns the id of the connection."),
+            command("client|import-source", 3).flags(&[NoScript, Loading, Stale]).categories(&[Connection])
+                .level(crate::topology::gates::GUARDED_HOLDS_FROM)
+                .docs(CommandGroup::Connection, "8.1.0", "O(1)", "Lets the connection write to a database that an import holds."),
             command("client|info", 2).flags(&[NoScript, Loading, Stale]).categories(&[Connection])
                 .tips(&["nondeterministic_output"])
                 .docs(CommandGroup::Connection, "6.2.0", "O(1)", "Describes the connection."),

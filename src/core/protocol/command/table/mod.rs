@@ -305,7 +305,8 @@ mod tests {
     /// What redis-server 8.8.0 says of its new commands.
     const REDIS_8: &str = include_str!("samples/redis_8_8.txt");
     /// Pontoon's own, besides those for memcached and `SENTINEL`, which a Redis server does not have.
-    const NOT_REDIS: [&str; 8] = [
+    const NOT_REDIS: [&str; 9] = [
+        "client|import-source",
         "client|maint_notifications",
         "client|order",
         "client|reads",

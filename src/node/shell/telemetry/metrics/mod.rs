@@ -40,9 +40,9 @@ use crate::protocol::reports::autopilot::RoundReport;
 use crate::protocol::reports::backups::BackupSummary;
 use crate::protocol::reports::poison::{EntrySummary, PoisonEntry};
 use crate::protocol::reports::slots::SlotReport;
-use crate::topology::ShardId;
 use crate::topology::config::ClientPolicy;
 use crate::topology::gates::CLOSED_BY_DEFAULT_FROM;
+use crate::topology::{Catalog, ShardId};
 use rows::{
     AUTOPILOT_GAUGES, BALANCE_GAUGES, LOAD_COUNTERS, LOAD_GAUGES, NODE_GAUGES, OfNode, OfReplica, REPLICA_COUNTERS,
     REPLICA_GAUGES, SLOT_GAUGES,
@@ -90,10 +90,28 @@ pub struct Audience {
     pub may_see_key_names: bool,
 }
 
+/// What the users of one version of `shards.toml` demand.
+#[derive(Clone, Copy, Debug)]
+struct Logins {
+    version: u64,
+    is_open: bool,
+    guards_anything: bool,
+}
+
+impl Logins {
+    fn of(catalog: &Catalog) -> Self {
+        let users = catalog.users();
+        Self {
+            version: catalog.version,
+            is_open: users.as_ref().is_some_and(|users| users.is_open()),
+            guards_anything: users.is_none_or(|users| users.guards_anything()),
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 struct Published {
-    /// A `shards.toml` version, and whether it admits clients without a login.
-    logins: Option<(u64, bool)>,
+    logins: Option<Logins>,
     key_labels: queues::KeyLabels,
     disk_free_bytes: Option<u64>,
     gauges: Vec<Metric>,
@@ -176,18 +194,18 @@ impl NodeMetrics {
         });
         // Parsing the users takes time, so do it once per version.
         let logins = catalog.map(|catalog| {
-            let known = before.logins.filter(|(version, _)| *version == catalog.version);
-            known.unwrap_or_else(|| (catalog.version, catalog.users().is_some_and(|users| users.is_open())))
+            before.logins.filter(|known| known.version == catalog.version).unwrap_or_else(|| Logins::of(catalog))
         });
         let credentials = self.keyring.load();
         let is_protected = catalog.is_none_or(|it| it.level >= CLOSED_BY_DEFAULT_FROM) && !credentials.is_open;
         let needs_no_login = |origin| {
-            logins.is_some_and(|(_, is_open)| is_open)
+            logins.is_some_and(|it| it.is_open)
                 && credentials.access.clients != ClientPolicy::Certificate
                 && (origin == Origin::Local || !is_protected)
         };
         let is_open = needs_no_login(Origin::Remote) || credentials.admits_plain(Origin::Remote);
-        let key_labels = match self.audience.may_see_key_names || needs_no_login(self.audience.scrapers) {
+        let are_keys_public = needs_no_login(self.audience.scrapers) && logins.is_some_and(|it| !it.guards_anything);
+        let key_labels = match self.audience.may_see_key_names || are_keys_public {
             true => queues::KeyLabels::Names,
             false => queues::KeyLabels::Hashes { seed: catalog.map_or(0, |catalog| catalog.seed) },
         };

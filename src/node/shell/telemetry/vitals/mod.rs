@@ -154,6 +154,8 @@ pub fn report(vitals: &Vitals, node: &Node, events: usize, samples: usize, now: 
         memory_full_in_ms: vitals.memory.used_up_in().map(millis),
         is_memory_full: node.supervisor().memory().is_full(),
         is_exposed: vitals.is_exposed,
+        is_in_memory: node.data().is_in_memory(),
+        is_copy: node.data().is_copy(),
         samples: vitals.samples.report(samples, now),
     }
 }

@@ -9,6 +9,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::refusals::{Counters, Refusals};
+use crate::keyspace::LackingKeys;
+use crate::protocol::internal::export::{ExportDialect, LoadedModules};
 use crate::tools::backup::follow::CutMark;
 
 /// Makes the replica acknowledge at once, instead of within a second.
@@ -16,6 +18,13 @@ const ASK_FOR_ACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 /// What a batch counts for in addition to its bytes, so that empty ones are bounded too.
 const BATCH_BYTES: u64 = 256;
+
+/// What the replica of a stream can load.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StreamFormat {
+    pub dialect: ExportDialect,
+    pub modules: LoadedModules,
+}
 
 #[derive(Debug)]
 pub struct Backlog {
@@ -30,11 +39,14 @@ pub struct Backlog {
     /// The newest cut that the replica has acknowledged.
     pub delivered: Option<CutMark>,
     pub refusals: Refusals,
+    pub format: StreamFormat,
+    /// What the full sync and all batches have left out.
+    pub lacking: LackingKeys,
 }
 
 impl Backlog {
     /// `first` is the cut of the full sync, and `counters` are the replica's from before it.
-    pub fn new(id: String, first: CutMark, counters: Option<Counters>) -> Self {
+    pub fn new(id: String, first: CutMark, format: StreamFormat, counters: Option<Counters>) -> Self {
         Self {
             id,
             chunks: VecDeque::new(),
@@ -43,6 +55,8 @@ impl Backlog {
             cuts: [(0, first)].into(),
             delivered: None,
             refusals: Refusals::new(counters),
+            format,
+            lacking: LackingKeys::default(),
         }
     }
 
@@ -108,7 +122,7 @@ mod tests {
 
     #[test]
     fn a_replica_resumes_anywhere_after_its_last_acknowledgment() {
-        let mut backlog = Backlog::new("id".to_owned(), mark(1), None);
+        let mut backlog = Backlog::new("id".to_owned(), mark(1), StreamFormat::default(), None);
         assert_eq!((backlog.read(0), backlog.acknowledge(0)), (None, vec![mark(1)]));
         backlog.add_batch(b"first".to_vec(), mark(2));
         backlog.add_batch(Vec::new(), mark(3));

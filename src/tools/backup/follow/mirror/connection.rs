@@ -123,7 +123,7 @@ impl Mirror {
                 }
                 (b"mirror.drain", arguments) => match self.drain(arguments) {
                     Ok(position) => reply.bulk(position.to_string().as_bytes()),
-                    Err(error) => reply.error(error),
+                    Err(error) => reply.error(&error),
                 },
                 _ => reply.error(NOT_A_SERVER),
             }

@@ -1,11 +1,14 @@
 //! `MIRROR.DRAIN`, and the check of the replica's errors that it rests on.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use super::Mirror;
 use super::link::{CatchUp, Dismissed, Ticket, Undelivered};
 use crate::net::lock;
+use crate::protocol::internal::export::ExportCounts;
 use crate::protocol::numbers::parse_i64;
+use crate::protocol::prose::joined;
 use crate::tools::backup::follow::CutPosition;
 
 /// A day.
@@ -26,6 +29,35 @@ const REFUSED: &str =
     "ERR the replica has refused commands, and lacks writes: fix the cause in its log, and restart the mirror";
 const UNANSWERED: &str = "ERR the replica's errors could not be read in time: see the mirror's log, and try again";
 
+const UNCHECKED: &str = "ERR the mirror cannot check that the replica has applied every write: restart it with \
+    --replica-password-file and --replica-address, or add ALLOW-UNCHECKED";
+const USAGE: &str = "ERR MIRROR.DRAIN takes the milliseconds to wait, like MIRROR.DRAIN 30000, and then optionally \
+    ALLOW-LEFT-OUT and ALLOW-UNCHECKED";
+
+/// The arguments of `MIRROR.DRAIN`.
+struct DrainRequest {
+    timeout: Duration,
+    allows_left_out: bool,
+    allows_unchecked: bool,
+}
+
+impl DrainRequest {
+    fn parse(arguments: &[Vec<u8>]) -> Option<Self> {
+        let (timeout_ms, options) = arguments.split_first()?;
+        let timeout_ms = parse_i64(timeout_ms).filter(|ms| (1..=DRAIN_MS_MAX).contains(ms))?;
+        let timeout = Duration::from_millis(timeout_ms.unsigned_abs());
+        let mut request = Self { timeout, allows_left_out: false, allows_unchecked: false };
+        for option in options {
+            match &option.to_ascii_uppercase()[..] {
+                b"ALLOW-LEFT-OUT" => request.allows_left_out = true,
+                b"ALLOW-UNCHECKED" => request.allows_unchecked = true,
+                _ => return None,
+            }
+        }
+        Some(request)
+    }
+}
+
 /// Whether the replica has applied what it has acknowledged.
 enum Verdict {
     Intact,
@@ -38,12 +70,38 @@ enum Verdict {
 
 impl Mirror {
     /// Waits until the replica has every write that was acknowledged before now, and checks that no more are coming.
-    pub(super) fn drain(&self, arguments: &[Vec<u8>]) -> Result<CutPosition, &'static str> {
-        let patience_ms = if let [text] = arguments { parse_i64(text) } else { None };
-        let patience_ms = patience_ms.filter(|ms| (1..=DRAIN_MS_MAX).contains(ms));
-        let patience_ms =
-            patience_ms.ok_or("ERR MIRROR.DRAIN takes the milliseconds to wait, like MIRROR.DRAIN 30000")?;
-        let deadline = self.clock.now() + Duration::from_millis(patience_ms.unsigned_abs());
+    pub(super) fn drain(&self, arguments: &[Vec<u8>]) -> Result<CutPosition, Cow<'static, str>> {
+        let request = DrainRequest::parse(arguments).ok_or(USAGE)?;
+        let (position, ticket) = self.deliver_all(&request)?;
+        let counts = self.left_out(ticket).map_err(|Dismissed| NO_REPLICA)?;
+        let omissions = joined(counts.omissions().map(|(omission, count)| format!("{}: {count}", omission.label())));
+        if omissions.is_empty() || request.allows_left_out {
+            return Ok(position);
+        }
+        Err(format!(
+            "ERR the replica lacks data ({omissions}). Use a server that can hold it, delete it from the cluster, or add \
+             ALLOW-LEFT-OUT"
+        )
+        .into())
+    }
+
+    /// What the cluster has and the replica does not get.
+    fn left_out(&self, ticket: Ticket) -> Result<ExportCounts, Dismissed> {
+        let (newest, format, lacking) = self.link.stream_of(ticket)?;
+        let count = |keys: i64| keys.max(0).unsigned_abs();
+        Ok(ExportCounts {
+            without_field_expiries: count(lacking.field_expiries),
+            without_flags: count(lacking.flags),
+            module_keys_left_out: count(lacking.module_keys),
+            queues_left_out: newest.cut.queue_count(),
+            libraries_left_out: newest.cut.libraries_for(format.dialect).left_out.len() as u64,
+            indexes_left_out: newest.cut.defined_index_count() as u64,
+            ..ExportCounts::default()
+        })
+    }
+
+    fn deliver_all(&self, request: &DrainRequest) -> Result<(CutPosition, Ticket), &'static str> {
+        let deadline = self.clock.now() + request.timeout;
         let left = || deadline.since(self.clock.now());
         let manifest = self.read_manifest(left()).ok_or(STALLED)?;
         if self.sees_other_cluster() {
@@ -60,11 +118,11 @@ impl Mirror {
                 Undelivered::NoReplica => NO_REPLICA,
             })?;
             match self.check(ticket) {
-                Ok(Verdict::Intact) => return Ok(last.position),
+                Ok(Verdict::Intact) => return Ok((last.position, ticket)),
                 Ok(Verdict::Refused) => return Err(REFUSED),
                 Ok(Verdict::Unchecked(error)) => {
                     warn_of_unchecked("the drain", &error);
-                    return Ok(last.position);
+                    return if request.allows_unchecked { Ok((last.position, ticket)) } else { Err(UNCHECKED) };
                 }
                 Ok(Verdict::Unanswered(error)) if left().is_zero() => {
                     tracing::warn!("the replica's errors cannot be read: {error:#}");

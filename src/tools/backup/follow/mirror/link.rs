@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::backlog::Backlog;
+use super::backlog::{Backlog, StreamFormat};
 use super::connection::SILENCE_MAX;
 use super::probe::Probe;
 use super::refusals::{Counters, Refusals};
+use crate::keyspace::{Batch, LackingKeys};
 use crate::net::lock;
 use crate::tools::backup::Manifest;
 use crate::tools::backup::follow::{CutMark, FollowedCut, FollowerMetrics};
@@ -200,7 +201,7 @@ impl Link {
     pub fn publish<E>(
         &self,
         cut: FollowedCut,
-        commands: impl FnOnce(&FollowedCut, &FollowedCut) -> Result<Option<Vec<u8>>, E>,
+        commands: impl FnOnce(&FollowedCut, &FollowedCut, StreamFormat) -> Result<Option<Batch>, E>,
     ) -> Result<(), E> {
         let cut = Arc::new(cut);
         let replace = |state: &mut State| {
@@ -209,17 +210,23 @@ impl Link {
             }
             state.newest.replace(Arc::clone(&cut))
         };
-        let (before, is_needed) = self.change(|state| match state.backlog {
-            Some(_) => (state.newest.clone(), true),
-            None => (replace(state), false),
+        let (before, format) = self.change(|state| match &state.backlog {
+            Some(backlog) => (state.newest.clone(), Some(backlog.format)),
+            None => (replace(state), None),
         });
-        if is_needed {
+        if let Some(format) = format {
             // A full sync that starts meanwhile starts from the same cut.
-            let batch = commands(&cut, before.as_deref().expect("a backlog has a newest cut"))?;
+            let batch = commands(&cut, before.as_deref().expect("a backlog has a newest cut"), format)?;
             self.change(|state| {
                 replace(state);
                 match (batch, &mut state.backlog) {
-                    (Some(batch), Some(backlog)) => backlog.add_batch(batch, cut.mark),
+                    (_, Some(backlog)) if backlog.format != format => {
+                        state.end_backlog("a batch was made for the server that it has replaced");
+                    }
+                    (Some(batch), Some(backlog)) => {
+                        backlog.lacking += batch.lacking;
+                        backlog.add_batch(batch.commands, cut.mark);
+                    }
                     _ => state.end_backlog("one batch is larger than a replica can buffer"),
                 }
             });
@@ -273,6 +280,11 @@ impl Link {
             }
             Ok(is_newest)
         })
+    }
+
+    /// Notes what the full sync has left out.
+    pub fn note_lacking(&self, ticket: Ticket, lacking: LackingKeys) -> Result<(), Dismissed> {
+        self.change(|state| state.backlog_of(ticket).map(|backlog| backlog.lacking += lacking))
     }
 
     /// Notes an acknowledgment.
@@ -339,6 +351,13 @@ impl Link {
         })
     }
 
+    /// The newest cut, the format in which the replica gets it, and the keys that this leaves out.
+    pub fn stream_of(&self, ticket: Ticket) -> Result<(Arc<FollowedCut>, StreamFormat, LackingKeys), Dismissed> {
+        let mut state = lock(&self.state);
+        let newest = state.newest.clone().ok_or(Dismissed)?;
+        state.backlog_of(ticket).map(|backlog| (newest, backlog.format, backlog.lacking))
+    }
+
     /// Waits until a connected replica has acknowledged a cut.
     pub fn wait_for_replica(&self, mark: CutMark, patience: Duration) -> Result<Ticket, Undelivered> {
         let has_it = |state: &mut State| {
@@ -367,7 +386,7 @@ mod tests {
     fn full_link() -> Link {
         let position = "0000000000000001-0000000001-00000001-0001".parse().unwrap();
         let mark = CutMark { position, resolved_ms: 1, written_ms: 1 };
-        let mut backlog = Backlog::new("id".to_owned(), mark, None);
+        let mut backlog = Backlog::new("id".to_owned(), mark, StreamFormat::default(), None);
         backlog.add_batch(vec![0; BATCH_BYTES as usize], mark);
         let link = Link::new(Arc::new(FollowerMetrics::new(Clock::system(), FollowerKind::Mirror)));
         link.change(|state| state.backlog = Some(backlog));

@@ -17,6 +17,7 @@ use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use self::backlog::StreamFormat;
 use self::link::Link;
 use self::logins::Logins;
 use super::{FollowedCut, Follower, FollowerMetrics, Progress};
@@ -34,8 +35,10 @@ const BATCH_BYTES_MAX: usize = 1 << 30;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 pub struct MirrorOptions {
-    pub dialect: ExportDialect,
-    pub modules: LoadedModules,
+    /// `None` stands for the best that the replica can load.
+    pub dialect: Option<ExportDialect>,
+    /// `None` stands for those that the replica has.
+    pub modules: Option<LoadedModules>,
     /// The password of the mirror's own port.
     pub password: Option<PasswordHash>,
     /// The arguments of `AUTH` at the replica, if any.
@@ -49,7 +52,9 @@ pub struct MirrorOptions {
 impl MirrorOptions {
     /// Fails if the mirror would give out without a password what its cluster gives out only after a login.
     pub fn check_password(&self, manifest: &Manifest) -> Result<(), BackupError> {
-        let is_open = |text: &str| ShardsFile::parse_known(text, "").is_ok_and(|file| !file.demands_login());
+        let is_open = |text: &str| {
+            ShardsFile::parse_known(text, "").is_ok_and(|file| !file.demands_login() && !file.users().guards_anything())
+        };
         if self.password.is_some() || manifest.config.as_deref().is_none_or(is_open) {
             return Ok(());
         }
@@ -119,20 +124,29 @@ impl Mirror {
         self.link.metrics.other_cluster.get() != 0
     }
 
+    /// What to send to this replica. One that cannot be asked gets what every server loads.
+    fn format_for(&self, applicant: Option<&probe::Applicant>) -> StreamFormat {
+        let best = applicant.map(probe::Applicant::best_format).unwrap_or_default();
+        StreamFormat {
+            dialect: self.options.dialect.unwrap_or(best.dialect),
+            modules: self.options.modules.unwrap_or(best.modules),
+        }
+    }
+
     /// Counts the keys that the replica does not get, and warns when there begin to be any.
-    fn report_left_out(&self, cut: &Cut) {
-        let keys = cut.keys_needing_other_than(self.options.modules).cast_signed();
+    fn report_left_out(&self, cut: &Cut, modules: LoadedModules) {
+        let keys = cut.keys_needing_other_than(modules).cast_signed();
         if self.link.metrics.module_keys_left_out.set(keys) == 0 && keys > 0 {
             tracing::warn!(
                 keys,
-                "JSON documents or Bloom filters are left out; if the replica has their modules, pass --with-modules json,bloom"
+                "JSON documents or Bloom filters are left out, because the replica is not known to have their modules"
             );
         }
     }
 
     /// Counts and names the libraries that the replica does not get.
-    fn report_libraries(&self, cut: &Cut) {
-        let libraries = cut.libraries_for(self.options.dialect);
+    fn report_libraries(&self, cut: &Cut, dialect: ExportDialect) {
+        let libraries = cut.libraries_for(dialect);
         self.link.metrics.libraries_left_out.set(libraries.left_out.len() as i64);
         libraries.log_left_out();
     }
@@ -150,29 +164,26 @@ impl Mirror {
     /// The working directory has failed, an entry cannot be applied, or the mirror lacks a password that it needs now.
     pub fn follow(&self, mut follower: Follower<'_>) -> Result<Infallible, BackupError> {
         let marker = format!("pontoon-mirror-{}", self.entropy.hex(128));
-        let target = ReplicaTarget {
-            dialect: self.options.dialect,
-            modules: self.options.modules,
-            marker: marker.as_bytes(),
-            batch_bytes_max: BATCH_BYTES_MAX,
-        };
+        let marker = marker.as_bytes();
         loop {
             self.link.wait_for_room();
             match follower.poll()? {
                 Progress::Cut(_) if follower.is_behind() && self.link.forget_unless_needed() => {
                     follower.forget_changes()
                 }
-                Progress::Cut(_) => self.link.publish(self.next_cut(&mut follower)?, |cut, before| {
+                Progress::Cut(_) => self.link.publish(self.next_cut(&mut follower)?, |cut, before, format| {
+                    let StreamFormat { dialect, modules } = format;
                     let difference = cut.since(Some(before));
-                    self.report_left_out(&cut.cut);
+                    self.report_left_out(&cut.cut, modules);
                     if difference.adds_indexes() {
                         tracing::warn!("{}", crate::protocol::search::INDEXES_NOT_COPIED);
                     }
                     if difference.changes_libraries() {
-                        self.report_libraries(&cut.cut);
+                        self.report_libraries(&cut.cut, dialect);
                     }
-                    match difference.commands(target) {
-                        Ok(commands) => Ok(Some(commands)),
+                    match difference.batch(ReplicaTarget { dialect, modules, marker, batch_bytes_max: BATCH_BYTES_MAX })
+                    {
+                        Ok(batch) => Ok(Some(batch)),
                         Err(BatchError::TooLarge) => Ok(None),
                         Err(BatchError::Read(error)) => Err(WorkError::from(error)),
                     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::backlog::StreamFormat;
 use super::refusals::Counters;
 use crate::keyspace::Cut;
 use crate::net::resp_client::server_info::ServerInfo;
@@ -105,8 +106,16 @@ impl Applicant {
         self.info.text("master_replid")
     }
 
+    /// The format in which it gets the most.
+    pub fn best_format(&self) -> StreamFormat {
+        let dialect = [ExportDialect::Valkey9, ExportDialect::Redis74].into_iter().find(|it| self.knows(*it));
+        // Valkey's module has the name of Redis's, but another format.
+        let bloom = self.modules.bloom && self.info.text("valkey_version").is_empty();
+        StreamFormat { dialect: dialect.unwrap_or_default(), modules: LoadedModules { bloom, ..self.modules } }
+    }
+
     /// Why it cannot load this cut, if that is certain. It would lose its data in the attempt, or exit.
-    pub fn obstacle(&self, cut: &Cut, dialect: ExportDialect, modules: LoadedModules) -> Option<&'static str> {
+    pub fn obstacle(&self, cut: &Cut, StreamFormat { dialect, modules }: StreamFormat) -> Option<&'static str> {
         if !self.knows(dialect) {
             return Some("the replica cannot load the dialect of --for: choose another");
         }

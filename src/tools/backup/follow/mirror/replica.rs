@@ -4,11 +4,12 @@ use std::io::{self, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use super::backlog::Backlog;
+use super::backlog::{Backlog, StreamFormat};
 use super::connection::{Requests, SILENCE_MAX};
 use super::link::{CatchUp, Dismissed, Peer, Ticket};
 use super::probe::{Applicant, LoginRefused, Probe};
 use super::{Mirror, stream_id};
+use crate::keyspace::LackingKeys;
 use crate::keyspace::rdb::RdbFrame;
 use crate::protocol::internal::export::ExportPlan;
 use crate::protocol::numbers::parse_i64;
@@ -79,7 +80,7 @@ impl Mirror {
         };
         tracing::info!("a replica asks for a full sync, which starts when the mirror has caught up");
         let mut catch_up = CatchUp::new(&manifest);
-        let (cut, id) = loop {
+        let (cut, id, format) = loop {
             if self.sees_other_cluster() {
                 return Ok(FullSync::Refused("the backup is of another cluster now: see the mirror's log"));
             }
@@ -93,24 +94,31 @@ impl Mirror {
                 Err(refusal) => return Ok(FullSync::LoginRefused(refusal)),
             };
             let Some(cut) = self.link.wait_for_cut(&mut catch_up, KEEPALIVE) else { continue };
-            if let Some(reason) = self.obstacle(&cut, old_id, applicant.as_ref().ok()) {
+            let format = self.format_for(applicant.as_ref().ok());
+            if let Some(reason) = self.obstacle(&cut, format, old_id, applicant.as_ref().ok()) {
                 return Ok(FullSync::Refused(reason));
             }
             let applicant = applicant.inspect_err(|error| tracing::warn!("the full sync is unchecked: {error:#}")).ok();
             let id = stream_id::generate(cut.manifest.cluster, &self.entropy);
-            let backlog = Backlog::new(id.clone(), cut.mark, applicant.and_then(|it| it.counters()));
+            let backlog = Backlog::new(id.clone(), cut.mark, format, applicant.and_then(|it| it.counters()));
             if self.link.begin_stream(ticket, backlog, &cut)? {
-                break (cut, id);
+                break (cut, id, format);
             }
         };
         self.link.metrics.full_syncs.inc();
         socket.write_all(format!("+FULLRESYNC {id} 0\r\n").as_bytes())?;
-        self.send_snapshot(socket, &id, cut)?;
+        self.send_snapshot(socket, (ticket, &id), cut, format)?;
         Ok(FullSync::Sent)
     }
 
     /// Why this cut must not replace the data of a replica that has followed the stream `old_id`.
-    fn obstacle(&self, cut: &FollowedCut, old_id: &[u8], applicant: Option<&Applicant>) -> Option<&'static str> {
+    fn obstacle(
+        &self,
+        cut: &FollowedCut,
+        format: StreamFormat,
+        old_id: &[u8],
+        applicant: Option<&Applicant>,
+    ) -> Option<&'static str> {
         let old_ids = [old_id, applicant.map_or("", Applicant::stream_id).as_bytes()];
         let is_foreign = !self.options.allows_other_cluster
             && old_ids.iter().any(|id| stream_id::names_other_than(id, cut.manifest.cluster));
@@ -119,28 +127,30 @@ impl Mirror {
             Some("the replica has the data of another cluster: to replace it, pass --allow-other-cluster")
         } else if cut.cut.has_import_hold() {
             Some("an import is still filling the cluster: finish it with `pontoon import --switch`")
-        } else if cut.cut.is_empty(self.options.modules) {
+        } else if cut.cut.is_empty(format.modules) {
             Some("the cluster is empty, and would erase the replica's data: write a key first")
         } else {
-            applicant?.obstacle(&cut.cut, self.options.dialect, self.options.modules)
+            applicant?.obstacle(&cut.cut, format)
         }
     }
 
-    fn send_snapshot(&self, mut socket: &TcpStream, id: &str, cut: std::sync::Arc<FollowedCut>) -> io::Result<()> {
-        self.report_left_out(&cut.cut);
+    fn send_snapshot(
+        &self,
+        mut socket: &TcpStream,
+        (ticket, id): (Ticket, &str),
+        cut: std::sync::Arc<FollowedCut>,
+        StreamFormat { dialect, modules }: StreamFormat,
+    ) -> io::Result<()> {
+        self.report_left_out(&cut.cut, modules);
         let (mut frozen, mark) = (cut.cut.freeze(), cut.mark);
         drop(cut);
         frozen.release_clean_records();
-        let plan = ExportPlan {
-            dialect: self.options.dialect,
-            modules: self.options.modules,
-            spread: mark.position.spread,
-            functions_only: false,
-        };
+        let plan =
+            ExportPlan { dialect, modules, spread: mark.position.spread, functions_only: false, is_probe: false };
         let mut frame = RdbFrame::default();
         let end_marker = self.entropy.hex(MARKER_BITS);
         socket.write_all(format!("$EOF:{end_marker}\r\n").as_bytes())?;
-        let mut head = RdbFrame::head(self.options.dialect, true, mark.resolved_ms / 1000);
+        let mut head = RdbFrame::head(dialect, true, mark.resolved_ms / 1000);
         // A replica that restarts from this very file then still knows whose data it has.
         for (name, value) in [("repl-stream-db", "0"), ("repl-id", id), ("repl-offset", "0")] {
             RdbFrame::add_field(&mut head, name, value);
@@ -151,6 +161,7 @@ impl Mirror {
         };
         send(&head)?;
         let counts = frozen.write_rdb(plan, PIECE_BYTES, &mut send)?;
+        self.link.note_lacking(ticket, LackingKeys::of(&counts))?;
         socket.write_all(&[frame.tail(), end_marker.into_bytes()].concat())?;
 
         self.link.metrics.libraries_left_out.set(counts.libraries_left_out.cast_signed());
