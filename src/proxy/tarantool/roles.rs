@@ -87,6 +87,10 @@ fn choose_set<'a>(servers: &[ServerFacts<'a>], last_leader: Option<&ServerInfo>)
     sets().all(|set| set == largest || count(set) < count(largest)).then_some(largest)
 }
 
+fn is_followed(info: &ServerInfo, servers: &[ServerFacts<'_>]) -> bool {
+    servers.iter().filter_map(|server| server.heartbeat.info()).any(|other| other.follows(&info.uuid))
+}
+
 /// Whether a server has restarted with an empty disk, and founded its replica set again under the UUID that its configuration fixes.
 fn has_lost_data(info: &ServerInfo, servers: &[ServerFacts<'_>], last_leader: Option<&ServerInfo>) -> bool {
     let is_unknown_and_ahead = |other: &ServerInfo| {
@@ -94,14 +98,15 @@ fn has_lost_data(info: &ServerInfo, servers: &[ServerFacts<'_>], last_leader: Op
             && other.signature > info.signature
             && info.members.iter().all(|(uuid, _)| *uuid != other.uuid)
     };
-    let is_followed =
-        servers.iter().filter_map(|server| server.heartbeat.info()).any(|other| other.follows(&info.uuid));
     // A silent server does not unseat a leader that has kept its data, because that leader may have expelled it.
     let has_led = last_leader.is_some_and(|last| last.uuid == info.uuid && last.signature <= info.signature);
     let mut others =
         servers.iter().filter_map(|server| if has_led { server.heartbeat.info() } else { server.last_answer });
     let may_be_founder = !info.is_read_only || info.members.len() <= 1;
-    may_be_founder && !is_followed && others.any(is_unknown_and_ahead) && !planted::is(Bug::TarantoolEmptyLeads)
+    may_be_founder
+        && !is_followed(info, servers)
+        && others.any(is_unknown_and_ahead)
+        && !planted::is(Bug::TarantoolEmptyLeads)
 }
 
 /// The role of each server. `last_leader` is the answer of the one that led most recently.
@@ -114,7 +119,8 @@ pub fn decide(servers: &[ServerFacts<'_>], last_leader: Option<&ServerInfo>) -> 
     let is_alone = |info: &ServerInfo| {
         last_leader.is_none()
             && servers.len() > 1
-            && info.members.len() == 1
+            && info.members.len() <= 1
+            && !is_followed(info, servers)
             && !planted::is(Bug::TarantoolLoneServerLeads)
     };
     let counts =
@@ -251,10 +257,11 @@ mod tests {
             // An empty server with the group's UUID, before and after a replica is promoted.
             (["rw foreign behind", "cut", "cut"], Some("9"), "---"),
             (["rw foreign behind 9 won", "rw cut 2 won", "cut 2 won"], None, "-L-"),
-            // A promoted replica that lags, a leader that replicas are joining, and a lone leader.
+            // A promoted replica that lags, a leader that replicas are joining, and a lone server that has or has not led.
             (["rw behind", "cut", "cut"], None, "L--"),
             (["rw foreign behind", "ro", "cut"], None, "LR-"),
-            (["rw foreign behind", "silent", "silent"], None, "L--"),
+            (["rw foreign behind", "silent", "silent"], None, "---"),
+            (["rw foreign behind", "silent", "silent"], Some("0"), "L--"),
             (["rw stranger", "ro", "ro"], None, "F--"),
             (["rw stranger 9 won", "rw 2 won", "2 won"], None, "FLR"),
             (["rw stranger", "rw", "silent"], None, "FF-"),

@@ -95,11 +95,12 @@ fn a_lock_of_its_own_does_not_let_a_clone_take_a_directory() {
 }
 
 #[test]
-#[ignore = "a long run: tests/long-runs slow"]
-fn an_older_copy_takes_over_from_a_backup_that_has_crashed() {
+fn an_older_copy_takes_over_a_stopped_backup_only_if_it_is_forced() {
     let bucket = FakeS3::start(|_| None);
     let (original, reverted) = original_and_clone();
-    follow(&original, &bucket).process.kill();
+    follow(&original, &bucket).stop();
+    refused(&backup(&reverted, &bucket).output().unwrap(), REFUSAL);
+    done(&backup(&reverted, &bucket).arg("--force").output().unwrap());
     follow(&reverted, &bucket).stop();
     original.end();
     reverted.end();

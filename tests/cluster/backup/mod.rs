@@ -2,6 +2,7 @@
 
 mod bucket;
 mod clones;
+mod defaults;
 mod directory;
 mod disk;
 mod followers;

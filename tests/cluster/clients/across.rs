@@ -134,14 +134,16 @@ fn the_locks_of_a_lost_shard_are_shown_and_ended() {
             Err(status)
         });
         cluster.nodes.get_mut("n4").unwrap().kill();
-        let released = said(&cluster, &["release-locks", "a"]);
+        assert!(said(&cluster, &["release-locks", "a", "--yes"]).contains("are down (n4)"));
+        assert!(said(&cluster, &["release-locks", "a", "--disks-lost"]).contains("cannot ask for confirmation"));
+        let released = said(&cluster, &["release-locks", "a", "--disks-lost", "--yes"]);
         assert!(released.contains("shard b: 1 slot released") && released.contains(&b), "{released}");
         assert!(ask::<i64>(&mut cluster.connect(), &format!("INCR {b}")) > 0);
         cluster.proxies[0].kill();
     });
     ["n1", "n2"].iter().for_each(|node| cluster.nodes.get_mut(*node).unwrap().kill());
     until("a shard that cannot be asked is named", || {
-        let released = said(&cluster, &["release-locks", "a"]);
+        let released = said(&cluster, &["release-locks", "a", "--disks-lost", "--yes"]);
         released.contains("may still have locks: b").then_some(()).ok_or(released)
     });
     cluster.abandon();

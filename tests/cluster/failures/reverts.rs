@@ -15,7 +15,7 @@ use pontoon::topology::config::LinkPolicy;
 use pontoon::topology::{Catalog, ClusterId, Level, NodeName, Revision, ShardsConfig};
 use redis::Commands;
 
-use crate::support::access::save;
+use crate::support::access::{await_status, save};
 use crate::support::{
     Cluster, ConfigFile, PATIENCE, await_text, config_text, free_ports, pontoon, printed, program, until, until_true,
     wipe,
@@ -27,8 +27,16 @@ fn kill(cluster: &mut Cluster, nodes: &[&str]) {
     nodes.iter().for_each(|node| cluster.nodes.get_mut(*node).unwrap().kill());
 }
 
-/// Kills these nodes, copies their directories, and starts them again.
+/// Like [`copy`], but the copies cannot be told from the originals, as snapshots of block devices cannot.
 pub fn snapshot(cluster: &mut Cluster, nodes: &[&str]) {
+    copy(cluster, nodes);
+    for node in nodes {
+        fs::remove_file(cluster.data(node).with_extension("copy").join("origin")).unwrap();
+    }
+}
+
+/// Kills these nodes, copies their directories, and starts them again.
+fn copy(cluster: &mut Cluster, nodes: &[&str]) {
     kill(cluster, nodes);
     for node in nodes {
         let paths = [cluster.data(node), cluster.data(node).with_extension("copy")];
@@ -223,4 +231,37 @@ fn one_foreign_node_is_outvoted_and_its_catalog_never_changes() {
     until_true("the majority's cluster is served", || own.connect_to(2).exists("own") == Ok(true));
     own.end();
     other.end();
+}
+
+#[test]
+fn an_old_copy_of_a_directory_waits_for_the_other_nodes_unless_it_is_confirmed() {
+    let mut cluster = Cluster::start(3, &[ALL], &[]);
+    copy(&mut cluster, &["n3"]);
+    kill(&mut cluster, &["n2"]);
+    write(&cluster, "acknowledged", 1);
+    kill(&mut cluster, &["n1"]);
+    revert(&mut cluster, &["n3"]);
+    for node in ["n2", "n3", "n3"] {
+        kill(&mut cluster, &[node]);
+        cluster.start_node(node);
+        if node == "n3" {
+            await_status(&cluster, "the data of n3 is a copy");
+        }
+    }
+    cluster.start_node("n1");
+    await_text(&["have caught up"], || cluster.log("n3"));
+    until_true("the write", || cluster.connect().get("acknowledged") == Ok(1));
+
+    // Two moved directories, and a node that is lost.
+    cluster.await_health();
+    copy(&mut cluster, &["n1", "n2"]);
+    kill(&mut cluster, &["n3"]);
+    revert(&mut cluster, &["n1", "n2"]);
+    for node in ["n1", "n2"] {
+        fs::remove_file(cluster.data(node).join("origin")).unwrap();
+        cluster.start_node(node);
+    }
+    cluster.start_proxy(&[]);
+    write(&cluster, "later", 1);
+    cluster.abandon();
 }

@@ -41,7 +41,11 @@ impl Importer {
     }
 
     pub fn terminate(self) -> Self {
-        self.process.signal("TERM");
+        self.signal("TERM")
+    }
+
+    pub fn signal(self, name: &str) -> Self {
+        self.process.signal(name);
         self
     }
 

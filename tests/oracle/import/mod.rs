@@ -2,6 +2,7 @@
 
 mod completeness;
 mod crashes;
+mod defaults;
 mod files;
 mod fixture;
 mod source_safety;

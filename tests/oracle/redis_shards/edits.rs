@@ -92,3 +92,28 @@ fn an_edit_that_was_refused_is_refused_after_a_restart() {
     until_true("the next edit is followed", || proxy.info().contains("config_version:3"));
     assert!(proxy.restart(&[]).info().contains("config_version:3"));
 }
+
+#[test]
+fn a_starting_proxy_uses_only_a_mapping_that_the_stored_keys_fit() {
+    let servers = [(); 3].map(|()| RedisServer::start(&[]));
+    let groups: [&[&RedisServer]; 3] = [&[&servers[0]], &[&servers[1]], &[&servers[2]]];
+    let fill = |proxy: &Proxy| {
+        let mut client = proxy.client();
+        (0..100).for_each(|i| assert_eq!(client.ask(&format!("SET key:{i} 1")), "+OK"));
+    };
+    let old = Proxy::start(&file(1, "", &groups[..2]), &[]);
+    fill(&old);
+    let home = tempfile::tempdir().unwrap();
+    let path = home.path().join("shards.toml");
+    std::fs::write(&path, file(2, "", &groups)).unwrap();
+    let declined = cli::run(&["proxy", "--listen", "127.0.0.1:0", "--config", path.to_str().unwrap()]);
+    assert!(cli::err(&declined).contains("--trust-mapping"), "{declined:?}");
+
+    // The keys are moved, and the first proxy's saved copy is now the outdated one.
+    servers.iter().for_each(|server| assert_eq!(server.client().ask("FLUSHALL"), "+OK"));
+    fill(&Proxy::start(&file(2, "", &groups), &["--trust-mapping"]));
+    old.edit(&file(2, "", &groups));
+    let restarted = old.restart(&[]);
+    assert!(restarted.info().contains("config_version:2"));
+    (0..100).for_each(|i| assert_eq!(restarted.client().ask(&format!("GET key:{i}")), "$1 1"));
+}

@@ -102,8 +102,10 @@ fn run(server: &RedisServer, dialect: ExportDialect, name: &str, mut next: impl 
         let changed = keyspace.collect_changed_keys(true);
         let target =
             ReplicaTarget { dialect, modules: Default::default(), marker: b"marker", batch_bytes_max: usize::MAX };
-        let batch =
-            Difference { before: before.as_ref(), after: &after, changed: Some(&changed) }.commands(target).unwrap();
+        let batch = Difference { before: before.as_ref(), after: &after, changed: Some(&changed) }
+            .batch(target)
+            .unwrap()
+            .commands;
         before = Some(after);
 
         let (mut rest, mut spans, mut commands) = (&batch[..], Vec::new(), Vec::<Command>::new());

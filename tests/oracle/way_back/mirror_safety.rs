@@ -5,10 +5,15 @@ use redis::{Commands, cmd};
 use super::mirror::Mirrored;
 use crate::support::drill::{Drill, Fault, URL, for_seeds};
 use crate::support::resp::Client;
-use crate::support::{Cluster, RedisServer, await_text, free_ports, metric, printed, until_true};
+use crate::support::{Cluster, PATIENCE, RedisServer, await_text, free_ports, metric, printed, until_true};
 
 fn mirrored(flags: &[&str]) -> Mirrored {
     Mirrored::start(Cluster::start(1, &[&[1]], &[]), flags)
+}
+
+fn login_flags(replica: &RedisServer) -> Vec<String> {
+    let address = format!("--replica-address={}", replica.addr());
+    ["--replica-user=check", "--replica-password-file=./password", &address].map(String::from).into()
 }
 
 #[test]
@@ -51,11 +56,12 @@ fn a_drain_fails_after_a_refused_command_if_the_mirror_can_log_in() {
     );
     it.attach(&replica);
     it.await_replica(&replica);
-    assert!(it.ask("MIRROR.DRAIN 30000").starts_with('$'));
+    assert!(it.ask("MIRROR.DRAIN 30000").contains("or add ALLOW-UNCHECKED"));
+    assert!(it.ask("MIRROR.DRAIN 30000 allow-unchecked").starts_with('$'));
     await_text(&["the drain is unchecked"], || it.cluster.log("mirror"));
 
     std::fs::write(it.cluster.data("password"), "secret\n").unwrap();
-    it.flags = ["--replica-user=check", "--replica-password-file=./password"].map(String::from).into();
+    it.flags = login_flags(&replica);
     it.start_mirror();
     it.await_replica(&replica);
     it.cluster.connect().hset::<_, _, _, ()>("hash", "f", "v").unwrap();
@@ -178,7 +184,7 @@ fn no_full_sync_is_sent_until_the_login_works() {
     let mut it = mirrored(&[]);
     let replica = RedisServer::configured("user check on >other");
     std::fs::write(it.cluster.data("password"), "secret\n").unwrap();
-    it.flags = ["--replica-user=check", "--replica-password-file=./password"].map(String::from).into();
+    it.flags = login_flags(&replica);
     it.start_mirror();
     await_text(&["any client that announces a port"], || it.cluster.log("mirror"));
     it.flags.push(format!("--replica-address={}", replica.addr()));
@@ -205,4 +211,35 @@ fn a_drain_keeps_its_timeout_while_the_store_is_silent() {
     drill.inject(Fault::SilentStore);
     assert!(Client::connect(port).ask("MIRROR.DRAIN 100").contains("has not caught up in time"));
     drill.cluster.end();
+}
+
+#[test]
+fn a_drain_fails_for_as_long_as_the_replica_lacks_something() {
+    let it = mirrored(&[]);
+    let mut client = Client::open(&it.cluster.proxies[0].address, PATIENCE).unwrap();
+    client.ask("JSON.SET document $ 1");
+    let replica = RedisServer::start(&[]);
+    it.attach(&replica);
+    it.await_replica(&replica);
+    for line in ["HSET hash f v", "HEXPIRE hash 999 FIELDS 1 f", "TASK.PUT queue v", "MC.ADD item 5 0 v"] {
+        assert!(!client.ask(line).starts_with('-'));
+    }
+    let refusal = it.ask("MIRROR.DRAIN 30000");
+    assert!(["JSON", "expiry: 1", "queues", "flags: 1"].iter().all(|it| refusal.contains(it)), "{refusal}");
+    assert!(it.ask("MIRROR.DRAIN 30000 ALLOW-LEFT-OUT").starts_with('$'));
+    client.ask("DEL document hash queue item");
+    it.switch(&replica);
+}
+
+#[test]
+fn a_mirror_takes_its_dialect_from_the_replica() {
+    for replica in [RedisServer::redis_8(&[]), RedisServer::valkey(&[])] {
+        let it = mirrored(&[]);
+        let mut client = Client::open(&it.cluster.proxies[0].address, PATIENCE).unwrap();
+        assert_eq!(["HSET hash f v", "HEXPIRE hash 999 FIELDS 1 f"].map(|line| client.ask(line)), [":1", "*1 :1"]);
+        it.attach(&replica);
+        it.await_replica(&replica);
+        assert!(replica.client().ask("HTTL hash FIELDS 1 f").starts_with("*1 :9"));
+        it.switch(&replica);
+    }
 }

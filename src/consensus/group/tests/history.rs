@@ -6,7 +6,7 @@ use crate::topology::LogTime;
 const NOW: LogTime = LogTime(1_800_000_000_000);
 
 /// A replica that restarts with committed entries of these terms, from index 6 on.
-fn restarted(number: u64, voters: &[u64], terms: &[u64]) -> Group {
+pub(super) fn restarted(number: u64, voters: &[u64], terms: &[u64]) -> Group {
     let entry =
         |(term, index): (&u64, u64)| LogEntry { index: LogIndex(index), term: Term(*term), kind: 0, data: WRITE };
     let entries: Vec<_> = terms.iter().zip(6..).map(entry).collect();

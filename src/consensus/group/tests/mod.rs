@@ -1,5 +1,6 @@
 //! Raft groups without disks or nodes, in event orders that those rarely produce.
 
+mod copied;
 mod distance;
 mod history;
 mod relay;

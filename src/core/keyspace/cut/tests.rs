@@ -86,7 +86,8 @@ fn module_types_reach_only_a_replica_that_has_their_modules() {
     for (lines, command) in
         [("JSON.ARRAPPEND s $ 1", "RESTORE"), ("BF.ADD f x", "RESTORE"), ("PEXPIRE s 9", "PEXPIREAT")]
     {
-        let batch = cuts.write(1, lines).commands(ReplicaTarget { modules: LoadedModules::ALL, ..TARGET }).unwrap();
+        let batch =
+            cuts.write(1, lines).batch(ReplicaTarget { modules: LoadedModules::ALL, ..TARGET }).unwrap().commands;
         assert!(String::from_utf8_lossy(&batch).contains(command), "{lines}");
     }
 }
@@ -160,7 +161,7 @@ fn a_small_change_to_a_large_value_is_a_small_batch() {
     }
     let rebuilt = numbered("DEL list|RPUSH list", 5000, |it| format!("e{it}"));
     assert!(cuts.commands(1000, &rebuilt).len() < 400, "the two versions share no memory");
-    let large = cuts.write(1000, "SETRANGE large 2000000 x").commands(TARGET);
+    let large = cuts.write(1000, "SETRANGE large 2000000 x").batch(TARGET);
     assert!(matches!(large, Err(BatchError::TooLarge)));
 }
 
@@ -225,7 +226,8 @@ fn a_document_that_is_too_deep_for_redis_counts_as_absent() {
     let mut cuts = Cuts::at(Level(4));
     for (depth, command) in [(127, "RESTORE"), (128, "UNLINK")] {
         let line = format!(r#"JSON.SET d $ {}"\"["{}"#, "[".repeat(depth), "]".repeat(depth));
-        let batch = cuts.write(1, &line).commands(ReplicaTarget { modules: LoadedModules::ALL, ..TARGET }).unwrap();
+        let batch =
+            cuts.write(1, &line).batch(ReplicaTarget { modules: LoadedModules::ALL, ..TARGET }).unwrap().commands;
         assert!(String::from_utf8_lossy(&batch).contains(command), "{depth}");
     }
 }

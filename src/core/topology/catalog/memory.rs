@@ -190,4 +190,23 @@ mod tests {
             assert!(error.starts_with(expected), "{error}");
         }
     }
+
+    #[test]
+    fn an_edit_changes_only_its_own_keys_and_a_new_small_limit_needs_a_unit() {
+        let cache = |limit: &str, policy: &str| format!("[memory]\nlimit = {limit}\npolicy = 'allkeys-{policy}'");
+        let first = file(1, &cache("4", "lru")).unwrap();
+        let mut catalog = Catalog::found(ClusterId(1), 0, &first, &Default::default());
+        catalog.level = MEMORY_KEYS_FROM;
+        let config = MemoryConfig { policy: EvictionPolicy::Noeviction, ..first.memory };
+        catalog.apply(&CatalogCommand::SetMemory { change: MemoryChange { config, base: catalog.memory.changed } });
+        assert_eq!(propose(&mut catalog, 2, &cache("4", "lru")), CatalogOutcome::Accepted { version: 2 });
+        for slip in ["8", "'8192'"] {
+            let outcome = propose(&mut catalog, 3, &cache(slip, "lru"));
+            assert!(matches!(outcome, CatalogOutcome::Refused { reason, .. } if reason.contains("add a unit")));
+        }
+        propose(&mut catalog, 3, &cache("'8b'", "lru"));
+        assert_eq!(catalog.memory.config.to_string(), "policy noeviction, limit 8 bytes per node");
+        propose(&mut catalog, 4, &cache("'8b'", "lfu"));
+        assert_eq!(catalog.memory.config.policy, EvictionPolicy::AllkeysLfu);
+    }
 }

@@ -500,3 +500,17 @@ fn objects_without_a_manifest_still_demand_their_key() {
         }
     }
 }
+
+#[test]
+fn the_newest_restore_points_before_the_window_outlast_a_gap() {
+    let span = |from_ms: u64| {
+        let floor = RestorePoint { noted_ms: from_ms, ..RestorePoint::default() };
+        BackupSpan { copies: vec![FullCopy { floor, ..FullCopy::default() }], until_ms: from_ms + 1, end_segment: 0 }
+    };
+    let mut manifest = World::new([0; 3]).manifest;
+    manifest.spans = [100, 200, 900, 950].map(span).into();
+    manifest.keep_from(500);
+    assert_eq!(manifest.spans, [200, 900, 950].map(span));
+    manifest.keep_from(920);
+    assert_eq!(manifest.spans, [900, 950].map(span));
+}

@@ -177,4 +177,18 @@ mod tests {
         let restored = Keyspace::of_slots(seed, slots, LogTime(5000));
         assert_eq!(["IMPORT.HELD", "IMPORT.HOLDER"].map(|line| read(&restored, 5000, line)), [":0\r\n"; 2]);
     }
+
+    #[test]
+    fn from_level_9_other_clients_cannot_write_keys_while_a_database_is_held() {
+        let mut keyspace = held();
+        apply(&mut keyspace, 5000, "RPUSH list a");
+        keyspace.rise(Level(9));
+        for line in ["SET lock a NX PX 1000", "MSET a 1 b 2", "DEL list", "BLPOP list 1", "COPY list other"] {
+            assert!(apply(&mut keyspace, 5000, line).starts_with("-BUSY an import holds"), "{line}");
+        }
+        assert_eq!(read(&keyspace, 5000, "LLEN list"), ":1\r\n");
+        for line in ["FLUSHDB", "IMPORT.RELEASE", "SET lock a"] {
+            assert_eq!(apply(&mut keyspace, 5000, line), "+OK\r\n", "{line}");
+        }
+    }
 }

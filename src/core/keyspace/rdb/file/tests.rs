@@ -225,3 +225,19 @@ fn dumps_of_later_servers_are_translated() {
     assert_eq!(translated(b"\0\x01ab", 12), Err(Untaken::NoValue(RdbError::Malformed("trailing bytes"))));
     assert_eq!(translate(b"\0\x01a\x0c\x0012345678"), Err(Untaken::NoValue(RdbError::Footer)));
 }
+
+#[test]
+fn a_later_version_is_read_until_an_unknown_type_appears() {
+    for (head, version) in [(b"REDIS0016", 16), (b"VALKEY081", 81)] {
+        let file = |objects: &[u8]| [head, objects, b"\xff\0\0\0\0\0\0\0\0"].concat();
+        assert_eq!(lines(&file(b"\0\x01k\x01v")).unwrap(), ["0 k: string v"]);
+        assert!(lines(&file(b"\x63\x01k\x01v")).unwrap_err().contains("not known here (number 99)"));
+
+        let payload = |object: &[u8]| {
+            let sealed = [object, &u16::to_le_bytes(version)].concat();
+            [&sealed[..], &crc64(&sealed).to_le_bytes()].concat()
+        };
+        assert_eq!(describe(&load(&translate(&payload(b"\0\x01v")).unwrap()).unwrap()), "string v");
+        assert!(translate(&payload(b"\x63\x01v")).is_err());
+    }
+}
