@@ -1,6 +1,6 @@
 module tarantoolcheck
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/tarantool/go-iproto v1.1.0
