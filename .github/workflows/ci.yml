@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 60
     # Debian, for the packages of the second tier. Privileged, because its tests use namespaces, mounts and ptrace.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v7
@@ -30,7 +30,8 @@ jobs:
           path: |
             /usr/local/cargo/registry
             ~/.cache/pontoon/target
-          key: gate-1.95-${{ hashFiles('Cargo.*', '.cargo/*', '.ci/*') }}
+          key: gate-1.100-${{ hashFiles('Cargo.*', '.cargo/*', '.ci/*') }}
+      - run: .ci/conda-install python "python=$(cat .python-version)" >>"$GITHUB_PATH"
       - run: .ci/run
 
   macos:
@@ -39,7 +40,7 @@ jobs:
     timeout-minutes: 45
     env:
       CARGO_INCREMENTAL: 0
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@v7
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
@@ -48,10 +49,10 @@ jobs:
           path: |
             ~/.cargo/registry
             target/debug
-          key: macos-1.95-${{ hashFiles('Cargo.*', '.cargo/*') }}
+          key: macos-1.100-${{ hashFiles('Cargo.*', '.cargo/*') }}
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - run: cargo build --locked --bin pontoon
       - run: PONTOON=target/debug/pontoon tests/machines/try-dev
 
@@ -60,7 +61,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 330
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     env:
       CARGO_INCREMENTAL: 0
@@ -79,7 +80,8 @@ jobs:
             target/debug
             target/release
             target/tools
-          key: long-runs-1.95-${{ hashFiles('Cargo.*', '.cargo/*', 'tests/long-runs') }}
+          key: long-runs-1.100-${{ hashFiles('Cargo.*', '.cargo/*', 'tests/long-runs') }}
+      - run: .ci/conda-install python "python=$(cat .python-version)" >>"$GITHUB_PATH"
       - run: tests/long-runs --minutes 300
       - uses: actions/upload-artifact@v7
         if: always()
@@ -100,7 +102,7 @@ jobs:
       matrix:
         part: [simulation, simulation-disk, fuzz]
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init
     env:
       CARGO_INCREMENTAL: 0

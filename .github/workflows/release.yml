@@ -42,7 +42,7 @@ jobs:
     timeout-minutes: 120
     # The program needs the C library that it was built with, or a newer one. Debian 12 is also the image's base.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init
     env:
       CARGO_INCREMENTAL: 0
@@ -51,6 +51,7 @@ jobs:
       - uses: actions/checkout@v7
       - uses: mamba-org/setup-micromamba@v3
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/conda-install python "python=$(cat .python-version)" >>"$GITHUB_PATH"
       # The gate runs only on x86-64.
       - if: matrix.arch == 'arm64'
         run: cargo test --locked

@@ -15,7 +15,7 @@ class Target(NamedTuple):
     goal: float | None = None
     floor: float | None = None
 
-    def of(self, subject: str) -> "Target":
+    def of(self, subject: str) -> Target:
         return self._replace(name=f"{subject}: {self.name}")
 
     def best_met(self, ratio: float) -> str:

@@ -34,7 +34,7 @@ class VectorSet:
     vectors: Vectors
     queries: Vectors
 
-    def first(self, count: int) -> "VectorSet":
+    def first(self, count: int) -> VectorSet:
         return VectorSet(self.name, self.metric, self.vectors[:count], self.queries)
 
     def _distances(self, query: int, ids: Sequence[int]) -> Vectors:

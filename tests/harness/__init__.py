@@ -1,4 +1,6 @@
-"""The RESP client and the cluster that the Python tests and benchmarks share. Needs only Python 3.10.
+"""The RESP client and the cluster that the Python tests and benchmarks share.
+
+It needs only the standard library, and must work with Debian 12's Python 3.11, which the guests of `vm-lab` run.
 
 An entry script puts `tests/` on its path, before it imports the package or any module that does:
 

@@ -4,9 +4,9 @@ import json
 import re
 import shutil
 import socket
+import tomllib
 
 import page
-import tomllib
 from harness import ROOT, ErrorReply
 from machines import BACKUP_STORAGE
 
