@@ -86,7 +86,8 @@ const FORBIDDEN_NAMES: [&str; 11] =
 /// Of code; the tests at its end do not count.
 const FILE_LINES_MAX: usize = 700;
 /// The codes of errors that say something about the cluster, so that a hand-written page must explain each of them.
-const EXPLAINED_CODES: [&str; 8] = ["CROSSSLOT", "DENIED", "FULL", "MISCONF", "MOVED", "OOM", "TIMEOUT", "UNAVAILABLE"];
+const EXPLAINED_CODES: [&str; 9] =
+    ["BUSY", "CROSSSLOT", "DENIED", "FULL", "MISCONF", "MOVED", "OOM", "TIMEOUT", "UNAVAILABLE"];
 /// The other codes with which an error for clients begins.
 #[rustfmt::skip]
 const OTHER_CODES: [&str; 16] = [

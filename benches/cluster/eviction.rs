@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use pontoon::topology::EvictionPolicy;
 use rand::distr::weighted::WeightedIndex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use redis::{Connection, InfoDict};
 
 use crate::support::cluster::{Cluster, binary};

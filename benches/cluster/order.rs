@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use pontoon::protocol::resp::request::request_of;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::support::cluster::{Cluster, binary};
 use crate::support::table::{Table, Target, alternate};

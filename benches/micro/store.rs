@@ -26,7 +26,7 @@ use pontoon::storage::store::lsm::{LsmStore, StoreOptions, Stores};
 use pontoon::storage::store::{Change, DiskStore, Live, part_bytes};
 use pontoon::storage::{Disk, LogOptions, SegmentLog, WriteBatch};
 use rand::rngs::SmallRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 
 const SHARDS: u64 = 8;
 const SLOTS: u64 = 16384 / SHARDS;

@@ -25,18 +25,6 @@ impl Origin {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_loopback_is_local() {
-        let origin = |text: &str| Origin::of(text.parse().unwrap());
-        assert_eq!(["127.0.0.1", "127.9.9.9", "::1", "::ffff:127.0.0.1"].map(origin), [Origin::Local; 4]);
-        assert_eq!(["10.0.0.1", "::ffff:10.0.0.1", "fe80::1", "0.0.0.0"].map(origin), [Origin::Remote; 4]);
-    }
-}
-
 /// The address of a socket's peer. A socket that was reset has none, although its input can still be read, so it gets a remote one.
 pub fn peer_of(socket: &TcpStream) -> SocketAddr {
     socket.peer_addr().unwrap_or(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))
@@ -51,6 +39,13 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+
+    #[test]
+    fn only_loopback_is_local() {
+        let origin = |text: &str| Origin::of(text.parse().unwrap());
+        assert_eq!(["127.0.0.1", "127.9.9.9", "::1", "::ffff:127.0.0.1"].map(origin), [Origin::Local; 4]);
+        assert_eq!(["10.0.0.1", "::ffff:10.0.0.1", "fe80::1", "0.0.0.0"].map(origin), [Origin::Remote; 4]);
+    }
 
     #[tokio::test]
     async fn a_client_that_resets_its_connection_does_not_count_as_local() {

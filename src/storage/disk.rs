@@ -230,8 +230,17 @@ impl Disk {
     /// Creates or replaces a file, durably and atomically: a crash leaves either the old content or the new. Only for
     /// directories that Pontoon owns; an operator's files need a [`WholeFile`](super::WholeFile).
     pub fn replace(&self, path: &Path, content: &[u8]) -> Result<(), StorageError> {
+        self.replace_with(path, |_| content)
+    }
+
+    /// Like [`Self::replace`], with content that depends on the new file, whose temporary path it gets.
+    pub fn replace_with<T: AsRef<[u8]>>(
+        &self,
+        path: &Path,
+        content: impl FnOnce(&Path) -> T,
+    ) -> Result<(), StorageError> {
         let file = self.create(&temporary_path(path))?;
-        file.write_at(0, content)?;
+        file.write_at(0, content(file.path()).as_ref())?;
         file.sync()?;
         self.rename(file.path(), path)?;
         self.sync_dir(parent(path))

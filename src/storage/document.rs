@@ -27,11 +27,15 @@ pub fn read_document<T: DeserializeOwned>(disk: &Disk, path: &Path) -> Result<Op
 /// # Panics
 /// If the value cannot be serialized as JSON (a map with non-string keys).
 pub fn write_document<T: Serialize>(disk: &Disk, path: &Path, value: &T) -> Result<(), StorageError> {
+    disk.replace(path, &encode(value))
+}
+
+pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let mut content = serde_json::to_vec_pretty(value).expect("documents have a form in JSON");
     content.push(b'\n');
     let last_line = format!("{CHECKSUM_LABEL}{:08x}\n", crc32fast::hash(&content));
     content.extend_from_slice(last_line.as_bytes());
-    disk.replace(path, &content)
+    content
 }
 
 /// The content without its last line, if that holds its checksum.

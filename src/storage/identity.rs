@@ -174,9 +174,13 @@ impl DataDir {
         self.path.join("snapshots")
     }
 
-    /// The birth of its lock file, which is never replaced.
-    pub fn birth(&self) -> Option<super::disk::FileBirth> {
-        self.disk.birth(&self.path.join(LOCK_FILE))
+    pub fn birth(&self, name: &str) -> Option<super::disk::FileBirth> {
+        self.disk.birth(&self.path.join(name))
+    }
+
+    /// Durably replaces a document with one that holds its own [birth](Self::birth).
+    pub fn write_birth(&self, name: &str) -> Result<(), StorageError> {
+        self.disk.replace_with(&self.path.join(name), |draft| super::document::encode(&self.disk.birth(draft)))
     }
 
     pub fn disk(&self) -> &Disk {

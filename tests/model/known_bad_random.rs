@@ -12,7 +12,7 @@ use crate::checkers::history::{Operation, Outcome, Reply, Verdict};
 use crate::checkers::register::{self, Register};
 use crate::checkers::set::{self, Set};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const CASES: u64 = 10_000;
 const LAST: u64 = 1_000;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::support::resp::Client;
 use crate::support::{Cluster, PATIENCE, RedisServer, setting, until_true};
@@ -201,7 +201,7 @@ impl Run {
     /// Lets a connection wait for lists that are empty, and for which no other waits.
     fn block(&mut self, number: usize) {
         let count = self.random.random_range(1..=2);
-        let lists = Vec::from_iter(LISTS.choose_multiple(&mut self.random, count).copied());
+        let lists = Vec::from_iter(LISTS.sample(&mut self.random, count).copied());
         let is_awaited = self.blocked.values().flatten().any(|list| lists.contains(list));
         if is_awaited || self.theirs.control.ask(&format!("exists {}", lists.join(" "))) != ":0" {
             return;

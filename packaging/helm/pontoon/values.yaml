@@ -145,6 +145,8 @@ restore:
   secret: pontoon-restore
   # A point in time, like "2026-03-01T14:30:00Z". The default is the latest.
   at: ""
+  # Also restores the writes that only some shards have stored. The Job asks for this or `at` if there are any.
+  partial: false
   resources:
     requests: {cpu: auto, memory: auto}    # 500m and 2Gi
 

@@ -38,7 +38,7 @@ impl KeyFlags {
 
     /// Loads the secret and the certificate, and watches them for changes. `file` is the parsed `shards.toml`.
     pub fn watch(&self, files: &ClusterFiles, file: &ShardsFile) -> Result<Keyring> {
-        let secret = Some(files.secret_file()?).filter(|_| matches!(file, ShardsFile::Cluster(_)));
+        let secret = matches!(file, ShardsFile::Cluster(_)).then_some(files.secret_file()?);
         if let Some(secret) = secret.as_ref().filter(|secret| secret.is_named && !secret.path.exists()) {
             tracing::warn!("{} does not exist; it will be used as soon as it does", secret.path.display());
         }

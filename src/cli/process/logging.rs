@@ -108,7 +108,8 @@ fn note(format: LogFormat, lines: u64) -> Vec<u8> {
 /// Builds the filter. A bare log level applies only to Pontoon; libraries log at `warn` and above.
 fn filter(level: &str) -> anyhow::Result<EnvFilter> {
     let directives = match level.parse::<tracing::Level>() {
-        Ok(level) => format!("warn,pontoon={level}"),
+        // lsm-tree warns of a small cache, whose size the memory plan chooses.
+        Ok(level) => format!("warn,lsm_tree::tree=error,pontoon={level}"),
         // notify traces each file event, and writing that line to a file in a watched directory would cause the next.
         Err(_) => format!("{level},notify=warn"),
     };

@@ -27,6 +27,8 @@ const SUFFIX: &str = ".accepted";
 #[derive(Clone, Debug)]
 pub struct AcceptedFile(PathBuf);
 
+const UNCHECKED_EXTENSION: &str = "unchecked";
+
 impl fmt::Display for AcceptedFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.display().fmt(f)
@@ -118,6 +120,17 @@ impl AcceptedFile {
                 self
             );
         }
+    }
+
+    /// Whether the saved mapping was accepted while some servers could not be sampled.
+    pub fn is_unchecked(&self) -> bool {
+        self.0.with_added_extension(UNCHECKED_EXTENSION).exists()
+    }
+
+    pub fn set_unchecked(&self, is_unchecked: bool) {
+        let marker = self.0.with_added_extension(UNCHECKED_EXTENSION);
+        // Where this fails, the copy cannot be saved either, which `keep` reports.
+        let _ = if is_unchecked { std::fs::write(marker, "") } else { std::fs::remove_file(marker) };
     }
 
     /// Deletes the saved copy once the operator's file describes a cluster, so that a broken file cannot cause a fallback to the old

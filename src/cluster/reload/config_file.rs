@@ -100,6 +100,7 @@ fn judge<T>(path: &Path, found: FileRead, parse: fn(&str, &str) -> Result<T, Con
 
 /// Creates a new file that only its owner can access; never overwrites. In a setgid directory that is closed to others, like the package's,
 /// the group may read it too, because root creates the file there and Pontoon's user reads it.
+#[allow(clippy::disallowed_methods, reason = "configuration files are outside the simulation")]
 pub fn create(path: &Path, line: &str) -> std::io::Result<()> {
     write_beside(path, line)?.persist_noclobber(path)?;
     File::open(path.with_file_name("."))?.sync_all()

@@ -146,7 +146,7 @@ pub async fn watch_reach(
     catalog: impl Fn() -> Option<Arc<Catalog>>,
 ) {
     let path = path.display();
-    for check in 1u64.. {
+    for check in 1..u64::MAX {
         tokio::time::sleep(REACH_INTERVAL).await;
         let Some(catalog) = catalog() else {
             if check == REACH_CHECKS_MAX {
@@ -221,7 +221,7 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
         trouble.set(config.beyond.as_ref().map(|error| (u64::MAX, error.to_string())));
         Ok(Self {
             path: path.display().to_string(),
-            watcher: ConfigWatcher::start(path, Some(&*config.text).filter(|_| !may_be_half))?,
+            watcher: ConfigWatcher::start(path, (!may_be_half).then_some(&*config.text))?,
             operator: Operator::new(name),
             catalog,
             file: watch::Sender::new(config.clone()),

@@ -82,7 +82,7 @@ impl KeyFiles {
     fn follow(&self, mut known: Contents, keyring: &Keyring, clock: &Clock) {
         let (mut warned, mut successor) = (None, None);
         let now = || clock.wall().get() / 1000;
-        for looks in 1_u64.. {
+        for looks in 1..u64::MAX {
             let warning = keyring.load().certificate.as_ref().and_then(|own| own.report.warning(now()));
             if let Some(text) = warning.as_ref().filter(|_| warning != warned) {
                 tracing::warn!("the certificate {text}");

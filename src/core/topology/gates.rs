@@ -270,14 +270,16 @@ gates! {
     9 => {
         /// Other machines need the secret or a password, and the catalog records that links on loopback need the secret too.
         CLOSED_BY_DEFAULT_FROM,
-        /// A backup's manifest has its retention period, and the memory settings of `CONFIG SET`.
+        /// A backup's manifest has its retention period, the memory settings of `CONFIG SET`, and the log ends before a gap.
         BACKUP_SETTINGS_FROM,
         /// An edit of `[memory]` changes only the keys that it touches, and a new small `limit` needs a unit.
         MEMORY_KEYS_FROM,
         /// A database that an import holds refuses the writes of other clients, and requests say whether they are an importer's.
         GUARDED_HOLDS_FROM,
-        /// A data directory records the identity of its lock file, by which a copy of it is recognized.
+        /// A data directory records the identity of one of its files, by which a copy of it is recognized.
         DIRECTORY_ORIGINS_FROM,
+        /// `RESTORE` accepts the payloads of RDB versions after Redis's 15 and Valkey's 80.
+        LATER_PAYLOADS_FROM,
     }
 }
 

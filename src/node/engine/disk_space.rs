@@ -88,7 +88,7 @@ impl LogLoad {
     /// Returns `false` if the reserve has less than `bytes` left.
     fn spend_reserve(&self, bytes: u64) -> bool {
         let add = |spent: u64| Some(spent + bytes).filter(|total| *total <= RESERVE_BYTES);
-        self.0.reserve_spent_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+        self.0.reserve_spent_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 }
 

@@ -230,7 +230,7 @@ impl Permits {
 
     fn take_if(&self, lane: Lane, bytes: u64, allows: impl Fn(u64) -> bool) -> Option<Permit> {
         let held_bytes = &self.0.lanes[lane as usize].held_bytes;
-        held_bytes.fetch_update(Relaxed, Relaxed, |held| allows(held).then_some(held + bytes)).ok()?;
+        held_bytes.try_update(Relaxed, Relaxed, |held| allows(held).then_some(held + bytes)).ok()?;
         Some(Permit(Some(Held { shared: Arc::clone(&self.0), lane, bytes }).into()))
     }
 }

@@ -43,7 +43,7 @@ impl RaftShards {
     /// Counts it as progress if the first request of a queue waits for a live replica that is busy with slow commands.
     fn note_slow_commands(&mut self, core: &mut Core, key: RequestKey) {
         let (request, routing, now) = (&core.requests[key], &self.nodes.routing, core.env.now());
-        let in_flight = Some(request.backend.node).filter(|_| request.state == State::InFlight);
+        let in_flight = (request.state == State::InFlight).then_some(request.backend.node);
         // A new leader takes no requests until it has applied its predecessor's entries.
         let leader = routing.leader_node(request.shard);
         let is_awaited =

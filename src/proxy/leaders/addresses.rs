@@ -54,7 +54,7 @@ impl LinkAddress {
             return Err(LinkError::Stranger("a node with an uninitialized data directory answers at its address"));
         }
         // A newly started proxy may connect to a node before it learns the nodes' incarnations.
-        self.unverified = Some(welcome.incarnation).filter(|_| !is_known);
+        self.unverified = (!is_known).then_some(welcome.incarnation);
         self.attempts = 0;
         Ok(())
     }

@@ -105,7 +105,7 @@ fn key_spec(spec: &[u8]) -> Option<KeyPlace> {
 
 /// Looks up a name in a flat array of name and value pairs.
 fn value<'a>(pairs: &[&'a [u8]], name: &[u8]) -> Option<&'a [u8]> {
-    pairs.chunks_exact(2).find(|pair| text(pair[0]) == Some(name)).map(|pair| pair[1])
+    pairs.as_chunks::<2>().0.iter().find(|pair| text(pair[0]) == Some(name)).map(|pair| pair[1])
 }
 
 fn elements(reply: &[u8]) -> Option<Vec<&[u8]>> {

@@ -37,7 +37,7 @@ impl BufferBudget {
         if self.is_in_container && self.grown.fetch_add(bytes, Relaxed) % PURGE_BYTES + bytes >= PURGE_BYTES {
             purge_above(self.bytes_max);
         }
-        self.used.fetch_update(Relaxed, Relaxed, |used| Some(used + bytes).filter(|sum| *sum <= self.bytes_max)).is_ok()
+        self.used.try_update(Relaxed, Relaxed, |used| Some(used + bytes).filter(|sum| *sum <= self.bytes_max)).is_ok()
     }
 }
 

@@ -32,7 +32,7 @@ impl SocketLimit {
     pub fn admit_client(&self, links_per_client: usize) -> Option<ClientPermit> {
         let _socket = Arc::clone(&self.free).try_acquire_owned().ok()?;
         let clients_max = self.clients_max(links_per_client);
-        self.clients.fetch_update(Relaxed, Relaxed, |clients| (clients < clients_max).then_some(clients + 1)).ok()?;
+        self.clients.try_update(Relaxed, Relaxed, |clients| (clients < clients_max).then_some(clients + 1)).ok()?;
         Some(ClientPermit { _socket, clients: Arc::clone(&self.clients) })
     }
 

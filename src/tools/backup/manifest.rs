@@ -49,6 +49,9 @@ pub struct Manifest {
     pub(super) spans: Vec<BackupSpan>,
     /// Where the last span continues, or `None` if it has ended.
     pub(super) ends: Option<LogEnds>,
+    /// Where the logs ended at the last gap. A cluster whose logs lack these entries is not the one that was backed up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) ends_before_gap: Option<LogEnds>,
     /// The accepted `shards.toml`, when this was written. Release 0.2.0 did not store it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config: Option<String>,
@@ -210,6 +213,7 @@ impl Manifest {
             next_segment: 0,
             spans,
             ends,
+            ends_before_gap: None,
             config,
             has_standalone_databases: false,
             shards,

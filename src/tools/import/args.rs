@@ -54,7 +54,7 @@ pub struct ImportArgs {
     #[arg(long, requires = "switch")]
     pub allow_left_out: bool,
     /// Replace the cluster's copy even if the source has restarted with less than half as many keys
-    #[arg(long, conflicts_with_all = ["merge", "scan", "release"])]
+    #[arg(long, conflicts_with_all = ["merge", "release"])]
     pub allow_shrink: bool,
     /// End an import in all databases, or only in that of --db: keys expire again, clients may write, and an unfinished switch is undone
     #[arg(long, conflicts_with_all = ["source", "merge", "scan", "compare", "switch", "pattern"])]

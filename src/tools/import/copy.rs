@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::job::{ImportJob, StopRequested};
 use super::meter::ImportPhase;
+use super::shrink;
 use super::source::{KeySink, KeySource, SourceKey};
 use super::writer::ClusterWriter;
 use crate::net::Moment;
@@ -52,6 +53,9 @@ pub fn run(job: &ImportJob, source: &mut dyn KeySource) -> Result<()> {
             checkpoint =
                 Checkpoint { items: if identity.is_some() { before.items } else { 0 }, is_final: false, ..before };
         } else {
+            if !job.args.allow_shrink && !job.args.merge {
+                shrink::check_source(job, source)?;
+            }
             tracing::warn!("the import starts over: its source has changed");
             job.state().save(CHECKPOINT_FILE, &Checkpoint { is_final: false, items: 0, mark: None, ..before })?;
             writer.flush(None)?;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use pontoon::topology::{SLOT_COUNT, Slot};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use redis::{Commands, Connection, cmd, pipe};
 
 use super::{Follower, at, done, empty_nodes, now_ms, spans};

@@ -252,6 +252,17 @@ fn an_old_copy_of_a_directory_waits_for_the_other_nodes_unless_it_is_confirmed()
     await_text(&["have caught up"], || cluster.log("n3"));
     until_true("the write", || cluster.connect().get("acknowledged") == Ok(1));
 
+    // Old files that are copied back in place keep the inodes of the newer ones.
+    copy(&mut cluster, &["n3"]);
+    cluster.await_health();
+    kill(&mut cluster, &["n3"]);
+    let origin = cluster.data("n3").join("origin");
+    fs::write(origin, fs::read(cluster.data("n3").with_extension("copy").join("origin")).unwrap()).unwrap();
+    fs::remove_dir_all(cluster.data("n3").with_extension("copy")).unwrap();
+    let earlier = cluster.log("n3").matches("have caught up").count();
+    cluster.start_node("n3");
+    until_true("the copy to catch up", || cluster.log("n3").matches("have caught up").count() > earlier);
+
     // Two moved directories, and a node that is lost.
     cluster.await_health();
     copy(&mut cluster, &["n1", "n2"]);

@@ -165,7 +165,7 @@ fn check_sessions(value: u64, member: &Member<'_>, reads: &[Read<'_>]) -> Verdic
     for Read { index, operation, members } in reads.iter().filter(|r| r.operation.level != Level::Any) {
         let session = operation.session;
         let is_own = |at: usize, what: &Op| what.session == session && at < *index && what.reply().is_some();
-        let own_add = Some(add).filter(|_| is_own(added_at, add));
+        let own_add = is_own(added_at, add).then_some(add);
         let own_remove = removed.filter(|(at, remove)| is_own(*at, remove)).map(|(_, remove)| remove);
         if members.contains(&value) {
             if let Some(gone) = own_remove.or(knows_gone.get(&session).copied()) {

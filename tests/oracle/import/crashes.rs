@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::fixture::{Importer, assert_equal, await_answer, command, contents, say};
 use crate::support::{Cluster, Process, RedisServer, Stop, free_ports, until};

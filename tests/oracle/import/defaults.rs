@@ -38,7 +38,9 @@ fn other_clients_cannot_write_to_a_held_database_and_keep_their_keys_outside_the
     let importer = Importer::start(&cluster, &format!("{} --match rate:*", source.url()));
     await_answer(&mut cluster.connect(), "DBSIZE", "1", &importer);
     // The keys `db0` and `db1` are on different shards.
-    for words in ["SET k v", "MSET db0 1 db1 2", "MSETNX db0 1 db1 2", "BLPOP k 1", "TASK.PUT q v"] {
+    for words in
+        ["SET k v", "MSET db0 1 db1 2", "MSETNX db0 1 db1 2", "BLPOP k 1", "TASK.PUT q v", "FLUSHDB", "FLUSHALL"]
+    {
         assert!(ours.ask(words).contains("`pontoon import --release`"), "{words}");
     }
     let script = "redis.call('SET', KEYS[1], 1) return redis.call('SET', KEYS[2], 1)";
@@ -113,5 +115,20 @@ fn a_switch_that_selects_no_key_is_refused() {
         Importer::start(&cluster, &format!("{} --switch {filter}", source.url())).ends(1, "1 in database 0");
         assert!(!is_fenced(&source));
     }
+    cluster.end();
+}
+
+#[test]
+fn a_failed_switch_keeps_the_fence_of_an_earlier_one() {
+    let (cluster, source, mut ours) = start();
+    say(&mut source.connect(), "SET k v; SELECT 1; SET other v");
+    Importer::start(&cluster, &format!("{} --switch --db 0", source.url())).ends(0, "CONFIG REWRITE");
+    let importer = Importer::start(&cluster, &format!("{} --db 1", source.url()));
+    assert_eq!(["SELECT 1", "CLIENT IMPORT-SOURCE ON"].map(|line| ours.ask(line)), ["+OK"; 2]);
+    until_true("the key", || ours.ask("EXISTS other") == ":1");
+    ours.ask("SET other changed");
+    importer.terminate().ends(0, "stopped");
+    Importer::start(&cluster, &format!("{} --switch --db 1", source.url())).ends(1, "an earlier switch still keeps");
+    assert!(is_fenced(&source));
     cluster.end();
 }

@@ -184,7 +184,7 @@ impl Pipelines {
             self.connections.remove(&client);
         } else if connection.due.is_empty() && !connection.counts.is_empty() {
             let counts = std::mem::take(&mut connection.counts);
-            counts.chunks_exact(COUNTERS).for_each(|counts| self.rings[connection.ring].observe(counts));
+            counts.as_chunks::<COUNTERS>().0.iter().for_each(|counts| self.rings[connection.ring].observe(counts));
         } else if client < FIRST + WRITERS && connection.due.is_empty() {
             self.rings[connection.ring].promised = self.rings[connection.ring].sent;
         }

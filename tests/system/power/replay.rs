@@ -13,7 +13,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 const SECTOR_BYTES: u64 = 512;

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use pontoon::protocol::resp::request::write_array;
-use rand::RngCore;
+use rand::Rng;
 
 use super::servers::Pontoon;
 use crate::load::speech::{Heard, Keys, Op, Resp, Speaker, Work};

@@ -28,7 +28,7 @@ spec:
         - name: restore
           {{- include "pontoon.containerImage" . | nindent 10 }}
           # For an earlier point in time: [restore, --at, "2026-03-01T14:30:00Z"]
-          args: [restore{{ with .Values.restore.at }}, --at, {{ quote . }}{{ end }}]
+          args: [restore{{ with .Values.restore.at }}, --at, {{ quote . }}{{ end }}{{ if .Values.restore.partial }}, --partial{{ end }}]
           env:
             {{- include "pontoon.env" .Values.restore | nindent 12 }}
             {{- include "pontoon.backupKeyVariable" .Values.restore | nindent 12 }}

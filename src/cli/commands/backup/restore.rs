@@ -285,18 +285,19 @@ pub(super) fn replay_as_asked(
 ) -> anyhow::Result<(RestoredCluster, Vec<SkippedEntry>)> {
     let mut skips = args.skip.skips();
     let _watchdog = skips.watch();
-    let target = args.target()?;
+    let mut target = args.target()?;
     if target == RestoreTarget::Latest
-        && !args.skip.partial
         && let Some(newest_ms) = backup::newest_unsealed_write_ms(archive, manifest)
         && let Some(latest) = manifest.times().last().map(|span| date(span.until_ms))
     {
-        bail!(
+        anyhow::ensure!(
+            args.skip.partial,
             "{}: all shards are complete only up to {latest}, but some have writes up to {}. Add --partial to restore those \
              too, or `--at {latest}` to leave them out",
             args.url,
             date(newest_ms)
         );
+        target = RestoreTarget::EndOfLogs;
     }
     let restored = replay((archive, &args.url), manifest, target, workspace, &mut skips)?;
     if target == RestoreTarget::EndOfLogs {

@@ -86,7 +86,8 @@ pub fn check(chosen: GroupsConfig, accepted: &AcceptedFile, path: &Path) -> Resu
         _ => None,
     };
     // With `remap`, the operator has accepted that keys are lost.
-    let is_settled = edit.is_none() && (saved.is_some() || chosen.remap || chosen.shards.len() == 1);
+    let is_settled =
+        edit.is_none() && (saved.is_some() && !accepted.is_unchecked() || chosen.remap || chosen.shards.len() == 1);
     if chosen.kind != GroupKind::Redis || is_settled {
         return Ok(CheckedMapping { config: chosen, is_provisional: false });
     }
@@ -116,6 +117,7 @@ pub async fn await_misfit(provisional: Option<GroupsConfig>, accepted: AcceptedF
         let Ok((fit, config)) = tokio::task::spawn_blocking(sample).await else { break };
         let was_remapped = accepted.read().is_some_and(|saved| !saved.remapped_by(&config).is_empty());
         if was_remapped || fit.is_good() && fit.is_complete {
+            accepted.set_unchecked(false);
             break;
         }
         if !fit.is_good() {

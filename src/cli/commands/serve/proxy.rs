@@ -28,6 +28,7 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
         provisional = checked.is_provisional.then(|| checked.config.clone());
         *config = checked.config;
     }
+    accepted.set_unchecked(provisional.is_some());
     let misfit = mapping::await_misfit(provisional, accepted.clone());
     config_file::warn_if_exposed(&file, &args.files.config);
     if let Some(reason) = refused {

@@ -168,9 +168,21 @@ fn nodes_where(facts: &ClusterFacts<'_>, is: impl Fn(&VitalsReport) -> bool) -> 
 fn copied(facts: &ClusterFacts<'_>) -> Option<Finding> {
     let nodes = nodes_where(facts, |vitals| vitals.is_copy)?;
     let shards = Vec::from_iter(facts.shards.iter().filter(|shard| facts.is_leaderless(shard)));
-    let away = named(shards.iter().flat_map(|shard| &shard.away).collect::<BTreeSet<_>>())?;
-    let says = format!("the data of {nodes} is a copy, which may be old, so {} must wait for {away}", subject(&shards));
-    let advice = "start the missing nodes. Only if their disks are lost, delete the file `origin` in the copy and restart its node";
+    if shards.is_empty() {
+        return None;
+    }
+    let (awaited, advice) = match named(shards.iter().flat_map(|shard| &shard.away).collect::<BTreeSet<_>>()) {
+        Some(away) => (
+            away,
+            "start the missing nodes. Only if their disks are lost, delete the file `origin` in the copy and restart its node",
+        ),
+        None => (
+            "all replicas".to_owned(),
+            "if this lasts, delete the file `origin` in the newest copies and restart their nodes",
+        ),
+    };
+    let says =
+        format!("the data of {nodes} is a copy, which may be old, so {} must wait for {awaited}", subject(&shards));
     Some(Finding { advice: Some(advice), ..Finding::new(Severity::Warning, "UNKNOWN", says) })
 }
 

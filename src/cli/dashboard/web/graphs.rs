@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::map::COLOURS;
 use crate::cli::dashboard::overview::events::ClusterEvent;
@@ -115,7 +115,7 @@ fn node_lines(timeline: &Timeline, value: fn(&NodeSample) -> Option<u64>) -> Vec
 }
 
 /// All graphs, with a legend of their marks.
-pub fn section(timeline: &Timeline, now_ms: u64) -> Markup {
+pub fn section(timeline: &Timeline, now_ms: u64) -> Html {
     let first_ms = timeline.load.keys().next().map_or(now_ms, |at_ms| at_ms.saturating_sub(SAMPLE_MS));
     let span_ms = SPANS_MS.into_iter().find(|span_ms| now_ms.saturating_sub(first_ms) <= *span_ms).unwrap_or(KEPT_MS);
     let window = Window { from_ms: now_ms.saturating_sub(span_ms), span_ms };
@@ -140,7 +140,7 @@ pub fn section(timeline: &Timeline, now_ms: u64) -> Markup {
 }
 
 /// Vertical lines, one for all events of a kind that fall on the same place.
-fn marks(timeline: &Timeline, window: Window, now_ms: u64) -> Markup {
+fn marks(timeline: &Timeline, window: Window, now_ms: u64) -> Html {
     let mut places: BTreeMap<(u64, &str), Vec<&ClusterEvent>> = BTreeMap::new();
     for event in timeline.marks.iter().filter(|event| event.at_ms >= window.from_ms) {
         if let Some((_, class, _)) = MARKS.iter().find(|(mark, ..)| Some(*mark) == event.mark) {
@@ -161,7 +161,7 @@ fn marks(timeline: &Timeline, window: Window, now_ms: u64) -> Markup {
     }
 }
 
-fn figure(Graph { id, title, lines, unit }: &Graph, marks: &Markup, window: Window, now_ms: u64) -> Markup {
+fn figure(Graph { id, title, lines, unit }: &Graph, marks: &Html, window: Window, now_ms: u64) -> Html {
     let format = unit.format;
     let peak = lines.iter().flat_map(|line| line.points.values()).copied().max();
     let top = (unit.top)(peak.unwrap_or(0));

@@ -2,7 +2,7 @@
 //!
 //! Links are relative, so that a reverse proxy can serve the dashboard under a path prefix.
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::preview::{self, EditPreview, ProposedEdit};
 use super::runbooks::{Manual, ManualPage};
@@ -30,7 +30,7 @@ const fn class(severity: Severity) -> &'static str {
 }
 
 /// The layout that all pages share. `top` is the relative path to the dashboard's root.
-fn frame(title: &str, top: &str, head: &Markup, main: &Markup) -> Markup {
+fn frame(title: &str, top: &str, head: &Html, main: &Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -58,7 +58,7 @@ fn frame(title: &str, top: &str, head: &Markup, main: &Markup) -> Markup {
 }
 
 /// The live overview. `is_still` disables refreshing, so that text can be read and copied.
-pub fn now(overview: &Overview, timeline: &Timeline, find: &str, is_still: bool) -> Markup {
+pub fn now(overview: &Overview, timeline: &Timeline, find: &str, is_still: bool) -> Html {
     let address = format!("./?{}", form_urlencoded::Serializer::new(String::new()).append_pair("find", find).finish());
     let head = html! {
         @if !is_still { noscript { meta http-equiv="refresh" content={ (RELOAD_SECONDS) "; url=" (address) }; } }
@@ -95,7 +95,7 @@ pub fn now(overview: &Overview, timeline: &Timeline, find: &str, is_still: bool)
 }
 
 /// Renders the answers to the overview's five questions.
-fn answers(overview: &Overview) -> Markup {
+fn answers(overview: &Overview) -> Html {
     let now_ms = overview.at_ms;
     let finding = |id: &str, Finding { severity, word, says, .. }: &Finding| {
         html! { dd id=(id) { strong class={ "word " (class(*severity)) } { (word) } " " (says) } }
@@ -126,7 +126,7 @@ fn answers(overview: &Overview) -> Markup {
     }
 }
 
-fn trouble(trouble: &Trouble, now_ms: u64) -> Markup {
+fn trouble(trouble: &Trouble, now_ms: u64) -> Html {
     html! {
         div class={ "trouble " (class(trouble.severity)) } data-kind=(trouble.kind.name()) {
             p {
@@ -141,11 +141,11 @@ fn trouble(trouble: &Trouble, now_ms: u64) -> Markup {
 }
 
 /// Renders text between backticks as code.
-fn with_code(text: &str) -> Markup {
+fn with_code(text: &str) -> Html {
     html! { @for (number, piece) in text.split('`').enumerate() { @if number % 2 == 1 { code { (piece) } } @else { (piece) } } }
 }
 
-fn table(table: &TextTable) -> Markup {
+fn table(table: &TextTable) -> Html {
     let is_wide = table.columns.len() > NARROW_COLUMNS_MAX
         || ["shards", "processes", "placement", "slow", "events"].contains(&table.id);
     html! {
@@ -170,17 +170,17 @@ fn table(table: &TextTable) -> Markup {
     }
 }
 
-pub fn history(events: &TextTable) -> Markup {
+pub fn history(events: &TextTable) -> Html {
     frame("History", "./", &html! {}, &html! { main { (table(events)) } })
 }
 
 /// A runbook or another page of the manual.
-pub fn manual(page: &ManualPage, manual: Manual) -> Markup {
+pub fn manual(page: &ManualPage, manual: Manual) -> Html {
     frame(page.title(), page.top(), &html! {}, &html! { main.manual { (page.markup(manual)) } })
 }
 
 /// The page with the accepted file, and the preview of an edit.
-pub fn edit(cluster: &SeenCluster, edit: Option<&ProposedEdit>, tried: Option<&anyhow::Result<EditPreview>>) -> Markup {
+pub fn edit(cluster: &SeenCluster, edit: Option<&ProposedEdit>, tried: Option<&anyhow::Result<EditPreview>>) -> Html {
     let (command, text) = match edit {
         Some(ProposedEdit::Text(text)) => ("", Ok(text.clone())),
         Some(ProposedEdit::Command(command)) => (&**command, preview::draft(cluster)),
@@ -227,7 +227,7 @@ pub fn edit(cluster: &SeenCluster, edit: Option<&ProposedEdit>, tried: Option<&a
     frame("File", "./", &html! {}, &main)
 }
 
-fn outcome(trial: &EditPreview) -> Markup {
+fn outcome(trial: &EditPreview) -> Html {
     html! {
         section #trial {
             @match &trial.says {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::cli::dashboard::overview::figures::grouped;
 use crate::cli::dashboard::overview::slots::{MappedShard, SlotMap, SlotSpan};
@@ -34,7 +34,7 @@ fn words(run: &[&SlotSpan]) -> String {
 }
 
 /// The map and its legend. `id` must be unique on the page.
-pub fn picture(id: &str, map: &SlotMap) -> Markup {
+pub fn picture(id: &str, map: &SlotMap) -> Html {
     let cells = map.cells(CELLS);
     let runs = cells.chunk_by(|one, other| one.is_like(other)).scan(0, |next, run| {
         let start = std::mem::replace(next, *next + run.len());
@@ -73,7 +73,7 @@ pub fn picture(id: &str, map: &SlotMap) -> Markup {
     }
 }
 
-fn legend(map: &SlotMap) -> Markup {
+fn legend(map: &SlotMap) -> Html {
     let mut shards: BTreeMap<(usize, &ShardName), (&MappedShard, u64)> = BTreeMap::new();
     let (mut moving, mut waiting) = (0, 0);
     for span in map.spans() {

@@ -7,7 +7,7 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Method, Request, StatusCode};
-use maud::Markup;
+use maud::Html;
 use serde::Serialize;
 use serde_json::json;
 use tokio::sync::Mutex;
@@ -197,7 +197,7 @@ fn is_browser(headers: &HeaderMap) -> bool {
     headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).is_some_and(|types| types.contains("text/html"))
 }
 
-fn page(markup: Markup) -> HttpAnswer {
+fn page(markup: Html) -> HttpAnswer {
     answer(StatusCode::OK, "text/html; charset=utf-8", markup.into_string())
 }
 

@@ -1,6 +1,6 @@
 //! The runbooks for the alerts, and the manual pages that they link to. They are embedded, since the cluster may have no internet access.
 
-use maud::{Markup, PreEscaped};
+use maud::Html;
 use pulldown_cmark::{CowStr, Event, Options, Parser, Tag, TagEnd};
 
 /// A page of `docs/`.
@@ -41,7 +41,7 @@ impl ManualPage {
     }
 
     /// Renders the page as HTML. Links to pages that are not embedded become plain text.
-    pub fn markup(&self, manual: Manual) -> Markup {
+    pub fn markup(&self, manual: Manual) -> Html {
         let mut events: Vec<Event<'_>> = Parser::new_ext(self.text, Options::ENABLE_TABLES).collect();
         for at in 0..events.len() {
             let (event, rest) = events[at..].split_first_mut().expect("it is one of them");
@@ -60,7 +60,7 @@ impl ManualPage {
         });
         let mut html = String::new();
         pulldown_cmark::html::push_html(&mut html, events.into_iter());
-        PreEscaped(html)
+        Html::from_already_escaped(html)
     }
 
     fn leads_to_page(&self, link: &str, manual: Manual) -> bool {
@@ -125,7 +125,7 @@ mod tests {
             find("/recovery.md")
                 .expect("it is linked to")
                 .markup(manual)
-                .0
+                .into_string()
                 .contains(r#"<h2 id="a-disk-that-fills-up">"#)
         );
     }

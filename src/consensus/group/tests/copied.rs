@@ -24,7 +24,7 @@ fn a_copy_waits_for_the_replica_that_has_the_acknowledged_entries() {
         let mut trio = trio([&[6], &[6], &[6, 7, 7]], &[copy]);
         trio.cut_off = Some(3);
         trio.tick(5 * ELECTION);
-        assert_eq!(leaders(&mut trio), []);
+        assert!(leaders(&mut trio).is_empty());
         trio.cut_off = None;
         trio.tick(2 * ELECTION);
         assert_eq!(leaders(&mut trio), [3], "the first two time out earlier, and still lose");

@@ -182,7 +182,10 @@ impl Apply<'_> {
         };
         coverage::put(out, &covered);
         let mut reply = ReplyWriter::new(out, resp3);
-        let done = keys::check_flush(args);
+        let mut done = keys::check_flush(args);
+        if done.is_ok() && self.is_flush_held((flush == CommandId::FlushDb).then_some(selection.database)) {
+            done = Err(crate::protocol::errors::HELD_BY_IMPORT.into());
+        }
         if done.is_ok() {
             let occupied: Vec<_> = covered.slots().filter(|slot| self.occupied().contains(*slot)).collect();
             self.keys().flush(occupied, flush, selection.database);

@@ -82,7 +82,7 @@ impl Keyspace {
     /// Merges reads reported by another replica. They are stamped with the local time, so clocks need not agree.
     pub fn merge_reads(&self, reads: &[u8], clock: LogTime) {
         let now_ms = clock.max(self.log_time()).get();
-        for (address, counter) in reads.chunks_exact(READ_BYTES).filter_map(Address::decode) {
+        for (address, counter) in reads.as_chunks::<READ_BYTES>().0.iter().filter_map(|read| Address::decode(read)) {
             let merged = |known: Option<Stamp>| {
                 let frequency = || known.map_or(0, |known| known.frequency(now_ms)).max(counter[0]);
                 if self.eviction.policy.is_lfu() { Stamp::counted(now_ms, frequency()) } else { Stamp::at(now_ms) }

@@ -135,7 +135,7 @@ pub fn unseal(payload: &[u8]) -> Result<&[u8], RdbError> {
 }
 
 /// The version in a payload's footer.
-fn version_of(payload: &[u8]) -> Option<u16> {
+pub(in crate::keyspace) fn version_of(payload: &[u8]) -> Option<u16> {
     let (sealed, _) = payload.split_last_chunk::<CHECKSUM_BYTES>()?;
     sealed.last_chunk().copied().map(u16::from_le_bytes)
 }

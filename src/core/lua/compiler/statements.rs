@@ -156,7 +156,7 @@ impl Compiler<'_> {
     }
 
     fn range(&mut self) -> SyntaxResult<()> {
-        for sign in [b'=', b','] {
+        for sign in *b"=," {
             self.expect(Char(sign))?;
             let bound = self.expression()?;
             self.push(bound)?;

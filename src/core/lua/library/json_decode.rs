@@ -167,7 +167,9 @@ impl Decoder<'_> {
                 [b'\\', b'f', ..] => ('\x0c', 2),
                 [b'\\', b'r', ..] => ('\r', 2),
                 text @ [b'\\', b'u', ..] => {
-                    match char::decode_utf16(text.chunks_exact(6).map_while(code_unit)).next() {
+                    match char::decode_utf16(text.as_chunks::<6>().0.iter().map_while(|escape| code_unit(escape)))
+                        .next()
+                    {
                         Some(Ok(character)) => (character, 6 * character.len_utf16()),
                         _ => break "invalid unicode escape code",
                     }

@@ -121,7 +121,7 @@ impl KeyRights {
     }
 
     fn lets_prefix(&self, start: &[u8], flags: KeyFlags) -> bool {
-        let as_glob = || Vec::from_iter(start.iter().flat_map(|byte| [b'\\', *byte]).chain([b'*']));
+        let as_glob = || Vec::from_iter(start.iter().flat_map(|byte| [b'\\', *byte]).chain(*b"*"));
         self.letting(flags).any(|pattern| match &pattern.prefix {
             Some(prefix) => start.starts_with(prefix),
             None => glob::includes(&pattern.glob, &as_glob()),

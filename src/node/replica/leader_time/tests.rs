@@ -1,7 +1,7 @@
 //! Log times of leaders whose wall clocks jump and drift, and of those that follow them.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::consensus::VoterTime;

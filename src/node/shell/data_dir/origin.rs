@@ -1,7 +1,8 @@
 //! Recognizes a data directory that was copied, and so may lack writes that its node has acknowledged.
 //!
-//! The directory records the inode and birth time of its lock file. A copy of the files keeps the record, but not those. A volume that is
-//! mounted elsewhere keeps both, and so does a snapshot of the block device, which only the other nodes can recognize.
+//! A file in the directory holds its own inode and birth time. A copy keeps the content, but not those. The file is replaced at each start,
+//! so that restoring older files in place shows too. A volume that is mounted elsewhere keeps both, and so does a snapshot of the block
+//! device, which only the other nodes can recognize.
 
 use crate::storage::disk::FileBirth;
 use crate::storage::{DataDir, StorageError};
@@ -22,7 +23,11 @@ impl DirectoryOrigin {
     pub fn of(dir: &DataDir) -> Result<Self, StorageError> {
         Ok(match dir.read_document::<Option<FileBirth>>(ORIGIN_DOCUMENT)? {
             None => Self::Unrecorded,
-            Some(recorded) if recorded == dir.birth() => Self::Original,
+            Some(recorded) if recorded == dir.birth(ORIGIN_DOCUMENT) => {
+                // On a full disk, the old file stays valid.
+                let _ = dir.write_birth(ORIGIN_DOCUMENT);
+                Self::Original
+            }
             Some(_) => {
                 tracing::warn!(
                     "{0} is a copy, and may lack acknowledged writes, so its replicas vote only once they have caught up or have heard \
@@ -41,7 +46,7 @@ impl DirectoryOrigin {
     }
 
     pub fn record(&mut self, dir: &DataDir) -> Result<(), StorageError> {
-        dir.write_document(ORIGIN_DOCUMENT, &dir.birth())?;
+        dir.write_birth(ORIGIN_DOCUMENT)?;
         *self = Self::Original;
         Ok(())
     }

@@ -115,7 +115,7 @@ mod tests {
     use std::collections::VecDeque;
 
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::proxy::leaders::LastStatus;

@@ -345,7 +345,7 @@ impl World {
                 leases: false,
                 delayed: false,
                 term: Term(term),
-                leader: Some(id(leader)).filter(|_| leader == node || !self.lone_leaders),
+                leader: (leader == node || !self.lone_leaders).then(|| id(leader)),
                 applied: LogIndex(applied),
                 committed: LogIndex(applied),
                 log_time: LogTime(1 + self.now.since(Moment::default()).as_millis() as u64),

@@ -114,9 +114,9 @@ impl Cluster {
 
     /// Frames that the nodes got since.
     fn receive(&mut self, w: &mut World) {
-        for node in 0..3 {
+        for (node, fake) in w.nodes.iter_mut().enumerate().take(3) {
             let at = self.live(node);
-            self.connections[at].waiting.append(&mut w.nodes[node].got);
+            self.connections[at].waiting.append(&mut fake.got);
         }
     }
 
@@ -444,8 +444,8 @@ fn story(seed: u64, clients: usize, steps: usize) {
                 w.tick(2);
                 for node in 0..3 {
                     let mut status = w.status(node, 10);
-                    for (shard, replica) in status.replicas.iter_mut().enumerate() {
-                        replica.applied = LogIndex(cluster.applied[shard][node] as u64);
+                    for (replica, applied) in status.replicas.iter_mut().zip(&cluster.applied) {
+                        replica.applied = LogIndex(applied[node] as u64);
                     }
                     w.feed(node, |out| status.put(out));
                 }

@@ -20,7 +20,7 @@ impl RateLimiter {
     pub fn reserve(&self, per_second: u64, now: Moment) -> Option<Moment> {
         let (now_ns, step_ns) = (now.since(Moment::default()).as_nanos() as u64, 1_000_000_000 / per_second);
         let (Ok(due_ns) | Err(due_ns)) =
-            self.0.fetch_update(Relaxed, Relaxed, |due_ns| Some(due_ns.max(now_ns) + step_ns));
+            self.0.try_update(Relaxed, Relaxed, |due_ns| Some(due_ns.max(now_ns) + step_ns));
         Some(Moment::at(Duration::from_nanos(due_ns).saturating_sub(BURST))).filter(|turn| *turn > now)
     }
 }

@@ -203,7 +203,7 @@ impl Seat {
         let counts = &user.counts;
         let stays = held.is_some_and(|held| held.user.config.name == user.config.name);
         let most = user.config.connections.filter(|_| !stays).unwrap_or(u64::MAX);
-        if counts.connections.fetch_update(Relaxed, Relaxed, |taken| (taken < most).then_some(taken + 1)).is_err() {
+        if counts.connections.try_update(Relaxed, Relaxed, |taken| (taken < most).then_some(taken + 1)).is_err() {
             counts.rejected.fetch_add(1, Relaxed);
             return None;
         }

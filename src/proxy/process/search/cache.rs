@@ -40,6 +40,6 @@ impl IndexCache {
     pub fn claim_poll(&self, now: Moment) -> bool {
         let ms = |moment: Moment| moment.since(Moment::default()).as_millis() as u64;
         let interval = if self.list.load().is_known() { POLL_INTERVAL } else { FIRST_POLL_INTERVAL };
-        self.next_poll_ms.fetch_update(Relaxed, Relaxed, |next| (next <= ms(now)).then(|| ms(now + interval))).is_ok()
+        self.next_poll_ms.try_update(Relaxed, Relaxed, |next| (next <= ms(now)).then(|| ms(now + interval))).is_ok()
     }
 }

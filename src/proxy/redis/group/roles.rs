@@ -47,7 +47,7 @@ impl NamedServer {
     pub fn parse(leads: &[u8], known: &[u8]) -> Option<Self> {
         let [host, port] = &texts(leads)?[..] else { return None };
         let known = texts(known).unwrap_or_default();
-        let value = |name: &str| known.chunks_exact(2).find(|pair| pair[0] == name).map(|pair| pair[1]);
+        let value = |name: &str| known.as_chunks::<2>().0.iter().find(|pair| pair[0] == name).map(|pair| pair[1]);
         // During a failover, one reply may describe the new leader and the other the old one.
         let is_same = value("ip") == Some(host) && value("port") == Some(port);
         let run = value("runid").filter(|run| is_same && !run.is_empty());

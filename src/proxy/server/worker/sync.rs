@@ -56,7 +56,7 @@ impl<B: BackendLinks> Worker<B> {
         let route = SyncRoute { client, room: Arc::new(Semaphore::new(PIECES_MAX)), home };
         let Some(catalog) = self.catalog.load_full() else { return route.refuse("no cluster is known yet") };
         let state = Arc::clone(&self.shared.server_state);
-        if state.exports.fetch_update(Relaxed, Relaxed, |count| (count < EXPORTS_MAX).then_some(count + 1)).is_err() {
+        if state.exports.try_update(Relaxed, Relaxed, |count| (count < EXPORTS_MAX).then_some(count + 1)).is_err() {
             return route.refuse("this proxy is sending two files already");
         }
         let (cluster, keyring) = (Some(catalog.cluster), self.shared.process.keyring.clone());

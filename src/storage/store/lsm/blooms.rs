@@ -32,7 +32,7 @@ impl BloomBudget {
     #[allow(clippy::disallowed_methods, reason = "the library's files are outside of the simulation")]
     pub fn load(&self, table: &Table) -> Option<Arc<BloomFilter>> {
         let region = table.regions.filter?;
-        self.0.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(region.size().into())).ok()?;
+        self.0.try_update(Relaxed, Relaxed, |left| left.checked_sub(region.size().into())).ok()?;
         let share = Share(self.clone(), region.size().into());
         let block = Block::from_file(&File::open(&*table.path).ok()?, region, CompressionType::None).ok()?;
         Some(Arc::new(BloomFilter { block: FilterBlock::new(block), _share: share }))

@@ -150,7 +150,7 @@ impl<'a> CloneCheck<'a> {
 
     /// Compares each shard's log with the backup. A shard that has not answered in time is `None`.
     async fn compare_logs(&self, manifest: &Manifest) -> Result<Vec<Option<LogMatch>>, BackupError> {
-        let Some(ends) = &manifest.ends else { return Ok(Vec::new()) };
+        let Some(ends) = manifest.ends.as_ref().or(manifest.ends_before_gap.as_ref()) else { return Ok(Vec::new()) };
         let since = self.cluster.clock.now();
         let mut has_logged = false;
         loop {

@@ -449,7 +449,9 @@ impl<'a> SpanRecording<'a> {
     async fn end_at_gap(mut self, reason: String) -> Result<SpanEnd, BackupError> {
         if self.manifest.open_span().is_some() {
             self.store(None).await?;
-            self.commit(Manifest { ends: None, ..self.manifest.clone() }, false).await?;
+            let may_keep = self.recorder.cluster.catalog().level >= crate::topology::gates::BACKUP_SETTINGS_FROM;
+            let ends_before_gap = self.manifest.ends.clone().filter(|_| may_keep);
+            self.commit(Manifest { ends: None, ends_before_gap, ..self.manifest.clone() }, false).await?;
         }
         self.recorder.cluster.reload().await;
         Ok(SpanEnd::Gap(reason))

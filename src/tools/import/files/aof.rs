@@ -176,7 +176,7 @@ impl<R: BufRead> Commands<R> {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::protocol::resp::request::request_of;

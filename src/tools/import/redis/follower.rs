@@ -26,7 +26,7 @@ use super::super::writer::ClusterWriter;
 use super::ledger::{KeyLedger, NamedKey, StreamCommand, StreamStep};
 use super::scan::small_batches;
 use super::server::SLOTS_MOVED;
-use super::shrink;
+use super::snapshot_size;
 use super::spool::{MasterSpool, SpoolHead, Superseded};
 use crate::keyspace::rdb::file::{RdbItem, RdbKey, RdbReader};
 use crate::net::Moment;
@@ -110,7 +110,7 @@ impl Follower<'_> {
             if self.at.generation > 0 || self.job.was_resumed() {
                 if history != self.at.history && !self.job.args.allow_shrink {
                     self.writer.drain()?;
-                    shrink::check(self.spool, head.generation)?;
+                    snapshot_size::check(self.spool, head.generation)?;
                 }
                 self.clear(None, &self.spool.master.slots)?;
             }

@@ -10,7 +10,7 @@ mod ledger;
 mod receiver;
 pub mod scan;
 pub mod server;
-mod shrink;
+mod snapshot_size;
 mod spool;
 pub(super) mod switch;
 

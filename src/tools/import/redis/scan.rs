@@ -52,6 +52,9 @@ struct Mark {
     database: u32,
     cursor: String,
     keys: u64,
+    /// The number of keys in this database when its scan began.
+    #[serde(default)]
+    size: u64,
 }
 
 impl<'a> RedisScan<'a> {
@@ -69,13 +72,20 @@ impl<'a> RedisScan<'a> {
         loop {
             job.check()?;
             let mut is_new = self.connections[at.master].is_none();
+            let mut size_after_restart = None;
             let (cursor, count, keys) = self.ask(at.master, |connection| {
                 if std::mem::replace(&mut is_new, true) {
                     // Reading every key would otherwise disturb the source's eviction order. Servers before Redis 7.2 reject this.
                     connection.push(&["CLIENT", "NO-TOUCH", "ON"]);
                     connection.reply()?;
                     let run_id = ServerInfo::ask(connection, "server")?.text("run_id").to_owned();
-                    if std::mem::replace(&mut at.run_id, run_id) != at.run_id {
+                    if run_id != at.run_id {
+                        if !at.run_id.is_empty() {
+                            let info = ServerInfo::ask(connection, "keyspace")?;
+                            let found = info.databases().find(|(database, _)| *database == at.database);
+                            size_after_restart = Some(found.map_or(0, |(_, keys)| keys));
+                        }
+                        at.run_id = run_id;
                         "0".clone_into(&mut at.cursor);
                     }
                 }
@@ -88,6 +98,15 @@ impl<'a> RedisScan<'a> {
                 }
                 Ok((cursor, count, keys))
             })?;
+            if let Some(size) = size_after_restart.filter(|size| 2 * size < at.size && !job.args.allow_shrink) {
+                bail!(
+                    "{} has restarted with {size} of the {} keys in database {}, so the copy is incomplete. To keep it as it is, run \
+                     `pontoon import --release`. To continue with the keys that are left, add --allow-shrink",
+                    self.masters[at.master].endpoint().address,
+                    at.size,
+                    at.database
+                );
+            }
             for key in keys.into_iter().flatten() {
                 to.key(key)?;
             }
@@ -168,17 +187,17 @@ impl KeySource for RedisScan<'_> {
         for master in 0..self.masters.len() {
             self.check_synchronized(master)?;
             for (database, keys) in self.databases(master, to)? {
-                places.push((master, database));
+                places.push((master, database, keys));
                 total += keys;
             }
         }
         let slots: Vec<_> = self.masters.iter().map(|master| master.slots.clone()).collect();
         let mut mark = mark.and_then(|mark| serde_json::from_str::<Mark>(mark).ok()).filter(|mark| mark.slots == slots);
         let (first, mut keys) = mark.as_ref().map_or(((0, 0), 0), |mark| ((mark.master, mark.database), mark.keys));
-        for (master, database) in places.into_iter().filter(|place| *place >= first) {
+        for (master, database, size) in places.into_iter().filter(|place| (place.0, place.1) >= first) {
             let begun = mark.take().filter(|_| (master, database) == first);
             let (run_id, cursor) = (String::new(), "0".to_owned());
-            let mut at = begun.unwrap_or(Mark { slots: slots.clone(), master, run_id, database, cursor, keys });
+            let mut at = begun.unwrap_or(Mark { slots: slots.clone(), master, run_id, database, cursor, keys, size });
             self.connections[master] = None;
             self.read_database(&mut at, total, to)?;
             self.check_synchronized(master)?;

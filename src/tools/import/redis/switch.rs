@@ -6,7 +6,7 @@
 //! The original settings are saved to disk before any is changed, and any failure restores them. After a crash the source stays fenced:
 //! rerunning the command resumes the cutover, and `--release` undoes it. Each change is also written to the server's configuration file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -30,6 +30,8 @@ use crate::net::resp_client::{Endpoint, RespConnection, RespValue};
 pub const SWITCH_FILE: &str = "switch.json";
 /// The same for the completed cutovers of the directory's earlier imports. Nothing undoes those.
 const SWITCHED_FILE: &str = "switched.json";
+/// The addresses of the servers that an earlier cutover had fenced already. Undoing this one leaves them so.
+const FENCED_FILE: &str = "fenced.json";
 /// The fencing settings in the order of setting, under the names that all releases accept. A lag of 0 would disable the second one.
 const FENCE: [(&str, &str); 2] = [("min-slaves-max-lag", "10"), ("min-slaves-to-write", "65535")];
 /// The source is fenced once the cluster can catch up within this time.
@@ -64,7 +66,7 @@ pub fn run<'a>(
         Err(error) => error,
     };
     match undo(job.state(), &switch.before, |address| Ok(masters[0].endpoint().at(address))) {
-        Ok(()) => Err(error.context("the switch is undone, and the source takes writes again")),
+        Ok(outcome) => Err(error.context(format!("the switch is undone, and {outcome}"))),
         Err(stuck) => bail!("the switch failed ({error:#}) and could not be undone: {stuck:#}"),
     }
 }
@@ -154,15 +156,19 @@ impl Switch<'_> {
 
     fn fence(&mut self) -> Result<()> {
         let (mut open, mut before) = (Vec::new(), self.before.clone());
+        let mut fenced_earlier = fenced_earlier(self.job.state())?;
+        fenced_earlier.retain(|address| before.contains_key(address));
         for server in self.servers()? {
             let mut connection = server.connect()?;
             let found = settings(&mut connection)
                 .with_context(|| format!("{} cannot be made to refuse writes", server.address))?;
             if before.get(&server.address).is_none_or(|saved| has_fence(saved)) {
+                fenced_earlier.extend(has_fence(&found).then(|| server.address.clone()));
                 before.insert(server.address.clone(), self.original(&server.address, found)?);
             }
             open.push((server.address, connection));
         }
+        self.job.state().save(FENCED_FILE, &fenced_earlier)?;
         self.job.state().save(SWITCH_FILE, &before)?;
         self.before = before;
         // Pause so that writes stop on all masters at once. Redis before 6.2 cannot pause only writes, but is still fenced.
@@ -257,10 +263,15 @@ impl Switch<'_> {
     }
 }
 
-/// Restores the settings of all servers, and then forgets them.
-fn undo(state: &StateDirectory, before: &Settings, server_at: impl Fn(&str) -> Result<Endpoint>) -> Result<()> {
+fn fenced_earlier(state: &StateDirectory) -> Result<BTreeSet<String>> {
+    Ok(state.load(FENCED_FILE)?.unwrap_or_default())
+}
+
+/// Restores the settings of all servers, and then forgets them. Returns the source's state, in words.
+fn undo(state: &StateDirectory, before: &Settings, server_at: impl Fn(&str) -> Result<Endpoint>) -> Result<String> {
+    let fenced = fenced_earlier(state)?;
     let mut stuck = Vec::new();
-    for (address, values) in before {
+    for (address, values) in before.iter().filter(|(address, _)| !fenced.contains(*address)) {
         let restore = || {
             let mut connection = server_at(address)?.connect()?;
             if settings(&mut connection)? != *values {
@@ -281,7 +292,11 @@ fn undo(state: &StateDirectory, before: &Settings, server_at: impl Fn(&str) -> R
         }
     }
     ensure!(stuck.is_empty(), stuck.join("; "));
-    state.remove(&[SWITCH_FILE])
+    state.remove(&[SWITCH_FILE, FENCED_FILE])?;
+    Ok(match named(&fenced) {
+        Some(servers) => format!("an earlier switch still keeps writes from {servers}"),
+        None => "the source takes writes again".to_owned(),
+    })
 }
 
 /// For `--release`: undoes the unfinished cutover of the import that it has ended, if there is one.
@@ -294,8 +309,8 @@ pub fn undo_abandoned_switch(job: &ImportJob) -> Result<()> {
         return Ok(());
     };
     let server_at = |address: &str| job.source_endpoint(address.to_owned(), source.starts_with("rediss://"));
-    undo(&state, &before, server_at).context("keys expire again, but the switch is not undone")?;
-    tracing::warn!("an unfinished switch is undone, so the source takes writes again: {}", joined(before.keys()));
+    let outcome = undo(&state, &before, server_at).context("keys expire again, but the switch is not undone")?;
+    tracing::warn!("an unfinished switch of {} is undone, and {outcome}", joined(before.keys()));
     Ok(())
 }
 
@@ -305,7 +320,7 @@ pub fn set_aside(state: &StateDirectory) -> Result<()> {
     let mut all: Settings = state.load(SWITCHED_FILE)?.unwrap_or_default();
     all.extend(latest);
     state.save(SWITCHED_FILE, &all)?;
-    state.remove(&[SWITCH_FILE])
+    state.remove(&[SWITCH_FILE, FENCED_FILE])
 }
 
 fn has_fence(values: &[String]) -> bool {

@@ -26,7 +26,7 @@ pub fn moving(info: &[u8], lists: &[&[u8]]) -> Option<String> {
 /// Whether any migration in the list is in progress.
 fn is_any_in_progress(list: &[u8]) -> bool {
     elements(list).into_iter().filter_map(array).any(|fields| {
-        let state = fields.chunks_exact(2).find(|pair| text(pair[0]) == Some("state"));
+        let state = fields.as_chunks::<2>().0.iter().find(|pair| text(pair[0]) == Some("state"));
         state.is_none_or(|state| !text(state[1]).is_some_and(|state| ENDS.contains(&state)))
     })
 }

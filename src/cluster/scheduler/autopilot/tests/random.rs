@@ -2,7 +2,7 @@
 //! must come to rest or raise an alert. Once they have ended, all must be in place, and stay there.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 

@@ -281,7 +281,7 @@ fn the_search_for_shared_leaves_is_cheap_and_charged() {
 
 #[test]
 fn items_with_equal_prefixes_are_found_wherever_their_parts_differ() {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     let mut random = rand::rngs::StdRng::seed_from_u64(1);
     let mut tree = Packed::<8, 1>::default();
     let mut model = Vec::new();

@@ -42,7 +42,7 @@ fn pfdebug(call: &mut WriteCall<'_>) -> CommandResult {
         _ => {
             let bytes_max = if call.keyspace.level() >= QUOTED_WHOLE_FROM { usize::MAX } else { CUT_QUOTE_BYTES };
             let name = subcommand.iter().copied().take_while(|byte| *byte != 0).take(bytes_max);
-            return Err(ErrorReply::Quoting("ERR Unknown PFDEBUG subcommand '", name.chain([b'\'']).collect()));
+            return Err(ErrorReply::Quoting("ERR Unknown PFDEBUG subcommand '", name.chain(*b"'").collect()));
         }
     }
     Ok(())

@@ -5,13 +5,13 @@ use crate::keyspace::call::{
     CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer, meter,
 };
 use crate::keyspace::rdb::file::{Untaken, translate};
-use crate::keyspace::rdb::{RdbError, decode, dump, unseal};
+use crate::keyspace::rdb::{RdbError, decode, dump, unseal, version_of};
 use crate::keyspace::store::last_access::Stamp;
 use crate::keyspace::store::slot_time::SlotTime;
 use crate::keyspace::value::{ExpireAt, Value};
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
-use crate::topology::gates::NEWER_PAYLOADS_FROM;
+use crate::topology::gates::{LATER_PAYLOADS_FROM, NEWER_PAYLOADS_FROM};
 use crate::topology::{EvictionPolicy, Level};
 
 pub const COMMANDS: Commands =
@@ -120,7 +120,10 @@ fn restore(call: &mut WriteCall<'_>) -> CommandResult {
 }
 
 fn value_of(payload: &[u8], string_bytes_max: usize, level: Level) -> Result<Value, RdbError> {
-    let payload = if level >= NEWER_PAYLOADS_FROM { translate(payload) } else { Ok(payload.into()) };
+    const VERSION_OF_REDIS_8_10: u16 = 15;
+    let is_later = version_of(payload).is_some_and(|version| version > VERSION_OF_REDIS_8_10);
+    let translated_from = if is_later { LATER_PAYLOADS_FROM } else { NEWER_PAYLOADS_FROM };
+    let payload = if level >= translated_from { translate(payload) } else { Ok(payload.into()) };
     let payload = payload.map_err(|untaken| match untaken {
         Untaken::NoValue(error) => error,
         Untaken::TooLarge => RdbError::TooLarge,

@@ -14,7 +14,7 @@ use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, Write, Writ
 use crate::keyspace::store::slot_holds::SlotHolds;
 use crate::keyspace::{Apply, KeyWriter, Store};
 use crate::planted::{self, Bug};
-use crate::protocol::command::CommandSpec;
+use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
@@ -76,11 +76,24 @@ impl Apply<'_> {
         let is_held = |(database, key, _): (Database, &[u8], bool)| {
             self.slot(database.slot(key)).is_some_and(|data| data.holds.has(database))
         };
-        let is_exempt = selection.is_import || self.scope.hides_waiters || planted::is(Bug::HoldAdmitsWrites);
-        self.level() >= GUARDED_HOLDS_FROM
-            && spec.is_write()
-            && !is_exempt
-            && spec.full_keys(args, selection).into_iter().any(is_held)
+        let writes_held = match spec.id {
+            CommandId::FlushDb => self.is_flush_held(Some(selection.database)),
+            CommandId::FlushAll => self.is_flush_held(None),
+            _ => self.guards_holds() && spec.is_write() && spec.full_keys(args, selection).into_iter().any(is_held),
+        };
+        writes_held && !self.scope.hides_waiters
+    }
+
+    /// Whether a hold refuses a flush of this database, or of all.
+    pub(in crate::keyspace) fn is_flush_held(&self, database: Option<Database>) -> bool {
+        let is_held = |holds: SlotHolds| database.map_or(holds.databases != 0, |database| holds.has(database));
+        self.has_holds()
+            && self.guards_holds()
+            && self.owned().iter().filter_map(|slot| self.slot(slot)).any(|data| is_held(data.holds))
+    }
+
+    fn guards_holds(&self) -> bool {
+        self.level() >= GUARDED_HOLDS_FROM && !self.scope.selection.is_import && !planted::is(Bug::HoldAdmitsWrites)
     }
 }
 
@@ -183,11 +196,19 @@ mod tests {
         let mut keyspace = held();
         apply(&mut keyspace, 5000, "RPUSH list a");
         keyspace.rise(Level(9));
-        for line in ["SET lock a NX PX 1000", "MSET a 1 b 2", "DEL list", "BLPOP list 1", "COPY list other"] {
+        for line in [
+            "SET lock a NX PX 1000",
+            "MSET a 1 b 2",
+            "DEL list",
+            "BLPOP list 1",
+            "COPY list other",
+            "FLUSHDB",
+            "FLUSHALL",
+        ] {
             assert!(apply(&mut keyspace, 5000, line).starts_with("-BUSY an import holds"), "{line}");
         }
         assert_eq!(read(&keyspace, 5000, "LLEN list"), ":1\r\n");
-        for line in ["FLUSHDB", "IMPORT.RELEASE", "SET lock a"] {
+        for line in ["IMPORT.RELEASE", "FLUSHDB", "SET lock a"] {
             assert_eq!(apply(&mut keyspace, 5000, line), "+OK\r\n", "{line}");
         }
     }

@@ -3,7 +3,7 @@
 use std::io;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::super::RdbError;
 use super::super::crc64::crc64;

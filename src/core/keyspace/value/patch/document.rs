@@ -181,7 +181,7 @@ fn common_prefix(one: &[u8], other: &[u8]) -> usize {
     if std::ptr::eq(one, other) {
         return one.len();
     }
-    let blocks = one.chunks_exact(BLOCK_BYTES).zip(other.chunks_exact(BLOCK_BYTES));
+    let blocks = one.as_chunks::<BLOCK_BYTES>().0.iter().zip(other.as_chunks::<BLOCK_BYTES>().0);
     let same = BLOCK_BYTES * blocks.take_while(|(one, other)| one == other).count();
     same + one[same..].iter().zip(&other[same..]).take_while(|(one, other)| one == other).count()
 }
