@@ -101,7 +101,8 @@ impl Draft {
             text += "[databases]\nspread = [0, 2]\n";
         }
         if let Some(MemoryConfig { limit_bytes, disk_bytes, policy }) = self.memory {
-            text += &format!("[memory]\nlimit = {limit_bytes}\ndisk = {disk_bytes}\npolicy = \"{}\"\n", policy.name());
+            text +=
+                &format!("[memory]\nlimit = '{limit_bytes}b'\ndisk = {disk_bytes}\npolicy = \"{}\"\n", policy.name());
         }
         text
     }

@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn levels_and_filters_are_told_from_mistakes() {
-        assert_eq!(filter("debug").unwrap().to_string(), "pontoon=debug,warn");
+        assert_eq!(filter("debug").unwrap().to_string(), "lsm_tree::tree=error,pontoon=debug,warn");
         assert!(filter("pontoon::proxy=trace,info").is_ok());
         assert!(filter("pontoon=loud").is_err());
     }

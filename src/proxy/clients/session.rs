@@ -29,8 +29,6 @@ pub struct Session {
     role: PortRole,
     /// Whether it is on another machine, and has presented no certificate.
     is_stranger: bool,
-    no_evict: bool,
-    no_touch: bool,
     is_import_source: bool,
     is_monitor: bool,
     /// Whether its requests need extra checks: it is not authenticated, its user or its port is restricted, or it
@@ -61,6 +59,9 @@ pub(crate) struct Labels {
     pub(crate) sync_wish: SyncWish,
     /// Whether it has sent `SENTINEL MASTERS` to a data port.
     pub(crate) has_listed_masters: bool,
+    /// `CLIENT NO-EVICT` and `NO-TOUCH`, which are only reported.
+    no_evict: bool,
+    no_touch: bool,
     /// The common name in its certificate, until the users are known.
     pub(crate) certified_name: Option<String>,
 }
@@ -91,8 +92,6 @@ impl Session {
             order_at_start: OrderLimit::OFF,
             role: PortRole::Master,
             is_stranger: false,
-            no_evict: false,
-            no_touch: false,
             is_import_source: false,
             is_monitor: false,
             is_checked: true,
@@ -405,8 +404,8 @@ impl Session {
             (self.tracking().is_some_and(|tracking| tracking.is_broken), 'R'),
             (self.tracking().is_some_and(|tracking| tracking.mode == TrackingMode::Broadcast), 'B'),
             (self.reads == ReadLevel::Any || self.falls_back, 'r'),
-            (self.no_evict, 'e'),
-            (self.no_touch, 'T'),
+            (self.labels.as_ref().is_some_and(|labels| labels.no_evict), 'e'),
+            (self.labels.as_ref().is_some_and(|labels| labels.no_touch), 'T'),
         ];
         let flags: String = set.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).collect();
         if flags.is_empty() { "N".into() } else { flags }
@@ -429,8 +428,8 @@ impl Session {
         self.falls_back = true;
     }
 
-    pub(crate) const fn set_no_evict(&mut self, on: bool) {
-        self.no_evict = on;
+    pub(crate) fn set_no_evict(&mut self, on: bool) {
+        self.labels_mut().no_evict = on;
     }
 
     pub(crate) const fn set_import_source(&mut self, on: bool) {
@@ -443,8 +442,8 @@ impl Session {
         Selection { is_import: self.is_import_source, ..spread.selection(self.database) }
     }
 
-    pub(crate) const fn set_no_touch(&mut self, on: bool) {
-        self.no_touch = on;
+    pub(crate) fn set_no_touch(&mut self, on: bool) {
+        self.labels_mut().no_touch = on;
     }
 
     /// Whether replies are off until they are switched on.
@@ -470,8 +469,6 @@ impl Session {
         self.replies = Replies::On;
         self.set_reads(self.reads_at_start);
         self.order = self.order_at_start;
-        self.no_evict = false;
-        self.no_touch = false;
         self.is_import_source = false;
         self.is_monitor = false;
         self.set_seat(None);
@@ -479,6 +476,8 @@ impl Session {
         if let Some(labels) = &mut self.labels {
             labels.name = Vec::new();
             labels.certified_name = None;
+            labels.no_evict = false;
+            labels.no_touch = false;
         }
     }
 }

@@ -54,6 +54,11 @@ fn an_encrypted_backup_follows_a_rotation_and_an_edit_and_gives_nothing_away() {
     refused(&old.run(&["backup", url]), "the backup is encrypted");
     refused(&old.run(&["backup", url, "--key-file", other]), "wrong key");
     refused(&new.run(&["restore", url, "--key-file", other]), "wrong key");
+    refused(&new.run(&["restore", url, "--key-file", pasted]), "confirm_open = 1");
+    let open = fs::read_to_string(new.config()).unwrap().replacen('\n', "\nconfirm_open = 1\n", 1);
+    for path in [new.config(), new.data("operators.toml")] {
+        fs::write(path, &open).unwrap();
+    }
     let said = done(&new.run(&["restore", url, "--key-file", pasted]));
     let (before, _) = said.split_once("created cluster").unwrap();
     for warning in ["the old cluster required a login, but the new cluster is open", "[access]", "--print-config"] {
@@ -71,7 +76,8 @@ fn an_encrypted_backup_follows_a_rotation_and_an_edit_and_gives_nothing_away() {
 
 #[test]
 fn a_killed_feed_leaves_no_plain_data_of_an_encrypted_backup() {
-    let cluster = Cluster::start(1, &[&[1]], &[]);
+    let text = crate::support::config_text(1, &crate::support::free_ports(1), &[&[1]]);
+    let cluster = Cluster::start_with(1, &format!("{text}[memory]\nlimit = '8mb'\ndisk = '1gb'\n"), &[]);
     let mut client = cluster.connect();
     // Random text does not compress, so it is found again if it is stored as it is.
     let noise = Entropy::seeded(1);

@@ -31,7 +31,8 @@ fn kill(cluster: &mut Cluster, nodes: &[&str]) {
 pub fn snapshot(cluster: &mut Cluster, nodes: &[&str]) {
     copy(cluster, nodes);
     for node in nodes {
-        fs::remove_file(cluster.data(node).with_extension("copy").join("origin")).unwrap();
+        // Below feature level 9, there is no such file.
+        let _ = fs::remove_file(cluster.data(node).with_extension("copy").join("origin"));
     }
 }
 

@@ -25,11 +25,10 @@ fn a_backup_has_them_and_an_export_has_those_that_its_target_can_load() {
     target.start_proxy(&[]);
     check(&mut target.connect(), COUNT, BYTES);
 
-    let said = succeed(&source, &["export", &file]);
-    assert!(said.contains("Bloom filters that were left out: 40; --with-modules json,bloom keeps them"), "{said}");
-    for (modules, keys) in [("json", COUNT), ("json,bloom", 2 * COUNT)] {
-        let counts: Value =
-            serde_json::from_str(&succeed(&source, &["export", &file, "--json", "--with-modules", modules])).unwrap();
+    for (flags, keys, code) in [(&["--with-modules", "json"][..], COUNT, 3), (&[], 2 * COUNT, 0)] {
+        let output = source.run(&[&["export", &file, "--json"], flags].concat());
+        assert_eq!(output.status.code(), Some(code), "{}", printed(&output));
+        let counts: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!([&counts["keys"], &counts["module_keys_left_out"]], [keys, 2 * COUNT - keys]);
     }
     redis::cmd("FLUSHALL").exec(&mut target.connect()).unwrap();

@@ -15,16 +15,14 @@ fn edited(text: &str, version: u64, line: &str) -> String {
 fn an_edit_that_no_process_watches_is_named_and_applied() {
     let cluster = Cluster::start(1, &[&[1]], &[]);
     let copy = cluster.data("operators.toml");
-    save(&copy, &edited(&fs::read_to_string(&copy).unwrap(), 2, "databases = 20"));
+    save(&copy, &edited(&fs::read_to_string(&copy).unwrap(), 2, "scripts = { steps = 200_000 }"));
     assert!(says(&cluster, &["status"]).contains("pontoon apply"));
     let plan = says(&cluster, &["plan", copy.to_str().unwrap()]);
-    assert!(plan.contains("pontoon apply") && plan.contains("databases"), "{plan}");
+    assert!(plan.contains("pontoon apply") && plan.contains("scripts"), "{plan}");
     let unconfirmed = cluster.run(&["apply"]);
     assert!(!unconfirmed.status.success() && printed(&unconfirmed).contains("--yes"));
     assert_eq!(cluster.status()["version"], 1);
     assert_eq!(json_of(&cluster.run(&["apply", "--yes", "--json"]))["version"], 2);
-    let mut client = cluster.connect();
-    until_true("more databases", || redis::cmd("SELECT").arg(19).exec(&mut client).is_ok());
     assert!(says(&cluster, &["apply", "--yes"]).contains("nothing was changed"));
     assert!(!says(&cluster, &["status"]).contains("pontoon apply"));
     cluster.end();
@@ -36,7 +34,7 @@ fn a_stale_copy_undoes_nothing_even_after_a_crash_and_a_current_copy_works() {
     let stale = fs::read_to_string(cluster.config()).unwrap();
     until_true("the baseline", || cluster.data(".shards.toml.base").exists());
     let password = add_user(&cluster, "shop ~*");
-    let undoing = "would undo the addition of user `shop`";
+    let undoing = "would undo the addition of user `default`, the addition of user `shop`";
     let raised = edited(&stale, 3, "confirm_open = 3");
     save(&cluster.config(), &raised);
     await_text(&[undoing], || cluster.log("n1"));
@@ -50,10 +48,10 @@ fn a_stale_copy_undoes_nothing_even_after_a_crash_and_a_current_copy_works() {
     assert_eq!(cluster.status()["version"], 2);
 
     let current = fs::read_to_string(cluster.data("operators.toml")).unwrap();
-    save(&cluster.config(), &edited(&current, 3, "databases = 20"));
+    save(&cluster.config(), &edited(&current, 3, "scripts = { steps = 200_000 }"));
     until_true("version 3", || cluster.status()["version"] == 3);
     cluster.start_proxy(&[]);
-    assert_eq!(log_in(&cluster, "shop", &password).ask("SELECT 19"), "+OK");
+    assert_eq!(log_in(&cluster, "shop", &password).ask("SET k v"), "+OK");
     cluster.end();
 }
 

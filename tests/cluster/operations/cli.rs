@@ -134,10 +134,7 @@ fn init_names_the_node_that_is_dead_or_another_one() {
     let home = ConfigDir::with(&file(1, &nodes));
     let refused = run(&["init", "--config", &home.config()]);
     assert_eq!(refused.status.code(), Some(1));
-    let expected = format!(
-        "all nodes must be running before the cluster is created: node `n3` at {} refused: this is node `n9`",
-        nodes[2]
-    );
+    let expected = format!("no cluster was created: node `n3` at {} refused: this is node `n9`", nodes[2]);
     assert_eq!(err(&refused), expected);
     nodes[2] = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let home = ConfigDir::with(&file(1, &nodes));

@@ -78,6 +78,6 @@ fn a_new_catalog_is_on_different_hosts_and_plan_warns_of_replicas_on_one() {
     let crowded = text.replace("version = 1", "version = 2").replace("\"n3\", ", "\"n2\", ");
     fs::write(cluster.dir.path().join("new.toml"), crowded).unwrap();
     let warning = "warning: host x has several replicas of shard a (n1, n2): they fail together\n";
-    assert!(matches!(plan(), (true, said) if said.ends_with(warning)), "{:?}", plan());
+    assert!(matches!(plan(), (true, said) if said.contains(warning)), "{:?}", plan());
     cluster.end();
 }

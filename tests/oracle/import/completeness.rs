@@ -63,7 +63,7 @@ fn one_eviction_excuses_one_missing_key() {
     importer.await_words("following");
     importer.terminate().ends(0, "stopped");
     std::fs::write(cluster.dir.path().join("state/evictions.json"), r#"{"counter":0,"total":1}"#).unwrap();
-    say(&mut ours, "DEL a; DEL b; DEL c");
+    say(&mut ours, "CLIENT IMPORT-SOURCE ON; DEL a; DEL b; DEL c");
     let switch = || Importer::start(&cluster, &format!("{url} --switch --allow-left-out"));
     switch().ends(1, "the source has 4 keys without an expiry, and the cluster 1");
     say(&mut theirs, "EXPIRE a 1000; EXPIRE b 1000; EXPIRE c 1000");

@@ -60,13 +60,13 @@ fn a_redis_is_followed_over_a_stop_and_switched() {
     await_answer(&mut ours, "GET late", "3", &importer);
     importer.terminate().ends(0, "stopped");
 
-    say(&mut ours, "SET a wrong");
+    say(&mut ours, "CLIENT IMPORT-SOURCE ON; SET a wrong");
     Importer::start(&cluster, &format!("{url} --switch")).ends(1, "\"a\" has another value");
     assert!(!refuses_writes(&source));
     say(&mut theirs, "SET a right");
     for _ in 0..2 {
         Importer::start(&cluster, &format!("{url} --switch"))
-            .ends(0, "`CONFIG SET min-slaves-to-write 0`\nthe source refuses");
+            .ends(0, "`CONFIG SET min-slaves-to-write 0` and `CONFIG REWRITE`\nthe source refuses");
     }
     say(&mut replica.connect(), "REPLICAOF NO ONE");
     assert!(refuses_writes(&source) && refuses_writes(&replica));
@@ -102,7 +102,8 @@ fn a_redis_that_takes_no_replica_is_scanned_over_tls() {
     );
 
     say(&mut ours, "SET a ours");
-    Importer::start(&cluster, &url).ends(1, "database 0 of");
+    Importer::start(&cluster, &url).ends(1, "copy it once with --scan");
+    Importer::start(&cluster, &format!("{url} --scan")).ends(1, "database 0 of");
     Importer::start(&cluster, &format!("{url} --merge --db 0 --match [ab]")).ends(0, "1 keys, 1 keys already existed");
     say(&mut ours, "PERSIST b; SET bx 1");
     let said = Importer::start(&cluster, &format!("{url} --compare --db 0 --match [abc]*")).ends(1, "4 keys differ");
@@ -114,15 +115,14 @@ fn a_redis_that_takes_no_replica_is_scanned_over_tls() {
 
     say(&mut ours, "FLUSHALL");
     let line = format!(
-        "rediss://127.0.0.1:{tls_port} --source-tls {tls} --source-user mover --source-password-file password --to {} --to-tls {tls}",
+        "rediss://127.0.0.1:{tls_port} --scan --source-tls {tls} --source-user mover --source-password-file password --to {} --to-tls {tls}",
         cluster.proxies[1].address
     );
     std::fs::write(cluster.dir.path().join("password"), "wrong\n").unwrap();
     Importer::start(&cluster, &line).ends(1, "WRONGPASS");
     std::fs::write(cluster.dir.path().join("password"), "secret\n").unwrap();
-    let said = Importer::start(&cluster, &line)
+    Importer::start(&cluster, &line)
         .ends(3, "1 left out: there are only the databases 0 to 15 (\"far\" in database 20)");
-    assert!(said.contains("may be missed"), "{said}");
     assert_equal(&contents(&mut theirs, 0..1), &contents(&mut ours, 0..1));
     assert_eq!(ask(&mut ours, "XPENDING stream g").unwrap(), ask(&mut theirs, "XPENDING stream g").unwrap());
     cluster.end();
@@ -136,6 +136,7 @@ fn a_hold_moves_with_its_slots_until_it_is_given_up() {
     let importer = Importer::start(&cluster, &source.url());
     await_answer(&mut ours, "GET k", "v", &importer);
     drop(importer);
+    say(&mut ours, "CLIENT IMPORT-SOURCE ON");
     (0..200).for_each(|number| say(&mut ours, &format!("SET over{number} v PXAT 1")));
     // Over two shards, for some of them.
     (0..8).for_each(|number| say(&mut ours, &format!("RENAME over{number} renamed{number}")));
@@ -164,7 +165,7 @@ fn an_import_writes_only_while_the_hold_is_its_own() {
     let importer = Importer::start(&cluster, &url);
     await_answer(&mut ours, "GET k", "v", &importer);
     Importer::start(&cluster, &format!("{url} --state other")).ends(1, "abandon it with --release");
-    say(&mut ours, "DEL k");
+    say(&mut ours, "CLIENT IMPORT-SOURCE ON; DEL k");
     Importer::start(&cluster, &format!("{url} --state other")).ends(1, "another import holds this database");
     Importer::start(&cluster, &format!("{url} --state other")).ends(1, "--release abandons it");
     Importer::start(&cluster, "--release").ends(0, "keys expire again");

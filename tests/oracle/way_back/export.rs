@@ -16,7 +16,7 @@ fn ask<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
 /// A `redis-server` that has loaded a file.
 fn load(file: &Path) -> RedisServer {
     let (dir, name) = (file.parent().unwrap(), file.file_name().unwrap());
-    RedisServer::start(&["--dir", dir.to_str().unwrap(), "--dbfilename", name.to_str().unwrap()])
+    RedisServer::redis_8(&["--dir", dir.to_str().unwrap(), "--dbfilename", name.to_str().unwrap()])
 }
 
 fn export(cluster: &Cluster, file: &Path) -> serde_json::Value {
@@ -35,14 +35,14 @@ fn redis_loads_what_was_exported() {
         HEXPIRE hash 9999 FIELDS 1 f|XADD stream 1-1 f v|XGROUP CREATE stream g 0|XREADGROUP GROUP g c STREAMS stream >|SELECT 3|SET third 3";
     writes.split('|').for_each(|line| ask(client, line));
     let reads = "SELECT 0|DBSIZE|GET text|PEXPIRETIME text|GET number|GET large|LRANGE list 0 -1|SMEMBERS set|ZRANGE zset 0 -1 WITHSCORES|\
-        HGETALL hash|XRANGE stream - +|XPENDING stream g|FCALL one 0|SELECT 3|KEYS *";
+        HGETALL hash|HPEXPIRETIME hash FIELDS 1 f|XRANGE stream - +|XPENDING stream g|FCALL one 0|SELECT 3|KEYS *";
     let read = |from: &mut Connection| reads.split('|').map(|line| ask(from, line)).collect::<Vec<Value>>();
     let file = |name: &str| cluster.dir.path().join(name);
 
     let told = export(&cluster, &file("export.rdb"));
     assert_eq!(
         ["keys", "libraries", "without_field_expiries", "without_flags"].map(|name| &told[name]),
-        [9, 1, 1, 1],
+        [9, 1, 0, 1],
         "{told}"
     );
     let port = cluster.proxies[0].address.rsplit(':').next().unwrap();

@@ -277,7 +277,7 @@ fn a_server_without_modules_gets_all_other_keys_and_the_mirror_says_so() {
     mirrored.await_replica(&replica);
     assert_eq!(replica.connect().keys("*"), Ok(vec!["mark".to_owned()]));
     assert_eq!(metric(&mirrored.address(1), "pontoon_follower_module_keys_left_out "), Some(2));
-    assert!(mirrored.cluster.log("mirror").contains("pass --with-modules json,bloom"));
+    assert!(mirrored.cluster.log("mirror").contains("JSON documents or Bloom filters are left out"));
     client.del::<_, ()>(&["early", "replaced"]).unwrap();
     mirrored.switch(&replica);
 }

@@ -185,9 +185,10 @@ fn no_full_sync_is_sent_until_the_login_works() {
     let replica = RedisServer::configured("user check on >other");
     std::fs::write(it.cluster.data("password"), "secret\n").unwrap();
     it.flags = login_flags(&replica);
+    let address = it.flags.pop().unwrap();
     it.start_mirror();
     await_text(&["any client that announces a port"], || it.cluster.log("mirror"));
-    it.flags.push(format!("--replica-address={}", replica.addr()));
+    it.flags.push(address);
     it.start_mirror();
     await_text(&["WRONGPASS"], || it.cluster.log("mirror"));
     // The mirror must not use the port that the replica announces.

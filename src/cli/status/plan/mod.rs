@@ -433,7 +433,7 @@ stalled: shard `a`: it has no reachable leader, so no slots can move in or out u
     #[test]
     fn turning_disk_on_is_marked_as_irreversible_and_changing_it_is_not() {
         let with_disk = |version, bytes: u64| {
-            let text = format!("{}[memory]\nlimit = 10\ndisk = {bytes}\n", file(version, "a").text);
+            let text = format!("{}[memory]\nlimit = '10b'\ndisk = {bytes}\n", file(version, "a").text);
             ShardsConfig::parse(&text, "f").unwrap()
         };
         for (before, is_new) in [(file(1, "a"), true), (with_disk(1, 100), false)] {

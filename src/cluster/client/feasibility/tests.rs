@@ -57,13 +57,13 @@ fn an_edit_waits_if_it_takes_a_node_past_its_limit() {
         ("", "a:2 b:2", "n2", 0),
         ("", "a:2 b:1", "n1 n2", 0),
         ("", "a:1 b:2 c:1:2", "n1", 0),
-        ("memory.limit = 700", "a:1 b:2", "n1 n2", 0),
+        ("memory.limit = '700b'", "a:1 b:2", "n1 n2", 0),
         ("memory.policy = 'volatile-lru'", "a:1", "n1", 0),
         ("confirm_over_limit = 1", "a:1", "n1", 0),
         ("confirm_over_limit = 2", "a:1", "", 1),
         ("memory.policy = 'allkeys-lru'", "a:1", "", 1),
-        ("memory = { limit = 700, policy = 'volatile-lru' }", "a:1 b:2", "", 2),
-        ("memory.limit = 700", "a:1 b:2 c:3", "", 0),
+        ("memory = { limit = '700b', policy = 'volatile-lru' }", "a:1 b:2", "", 2),
+        ("memory.limit = '700b'", "a:1 b:2 c:3", "", 0),
         ("", "a:13 b:2", "", 0),
         ("", "a:1:5 b:2:4", "", 0),
     ] {
@@ -83,21 +83,21 @@ fn only_what_the_edit_makes_worse_counts() {
     assert!(passes(&full, "", "a:1:5 b:1:5 c:2", 1000), "it relieves the node, if not enough");
     let moving = founded("", "a:1 b:2").after(&file(2, "", "a:1 b:2:0")).unwrap();
     assert!(passes(&moving, "", "a:1 b:2", 1000), "it undoes a forced move");
-    let limited = founded("memory.limit = 1000", "a:1 b:2");
-    assert!(passes(&limited, "memory.limit = 2000", "a:1", 0));
-    assert!(!passes(&limited, "memory.limit = 2000", "a:1", 1200), "the nodes' own limit still applies");
+    let limited = founded("memory.limit = '1000b'", "a:1 b:2");
+    assert!(passes(&limited, "memory.limit = '2000b'", "a:1", 0));
+    assert!(!passes(&limited, "memory.limit = '2000b'", "a:1", 1200), "the nodes' own limit still applies");
 }
 
 #[test]
 fn with_disk_the_data_is_compared_with_that_and_not_with_the_memory_limit() {
-    let memory = |disk: u64| format!("memory = {{ limit = 75, disk = {disk} }}");
+    let memory = |disk: u64| format!("memory = {{ limit = '75b', disk = {disk} }}");
     let catalog = founded(&memory(1500), "a:1 b:2");
     for (disk, shards, blocked) in [(1500, "a:1", 0), (1400, "a:1", 1), (800, "a:1 b:2", 0), (700, "a:1 b:2", 2)] {
         let found = judge(&catalog, &file(2, &memory(disk), shards), &reports(&catalog, 50), &SlotUsages::new());
         assert_eq!(found.hindrances.len(), blocked, "{disk} {shards}: {found:?}");
         assert!(found.hindrances.iter().all(|it| it.reason.contains("its `disk` limit is")), "{found:?}");
     }
-    let before = founded("memory.limit = 1000", "a:1 b:2");
+    let before = founded("memory.limit = '1000b'", "a:1 b:2");
     let found = judge(&before, &file(2, &memory(800), "a:1 b:2"), &reports(&before, 0), &SlotUsages::new());
     assert_eq!(found, Feasibility::default(), "the edit that sets `disk` may lower `limit` below the data");
 }
@@ -113,7 +113,7 @@ fn while_older_releases_run_only_a_comment_confirms() {
 
 #[test]
 fn removing_the_limit_leaves_the_one_of_the_cgroup() {
-    let catalog = founded("memory.limit = 1000", "a:1");
+    let catalog = founded("memory.limit = '1000b'", "a:1");
     let mut reports = reports(&catalog, 0);
     reports[0].own_limits = Some(OwnLimits::new(0, Some(CgroupShare::new(2000, 1))));
     assert_eq!(judge(&catalog, &file(2, "", "a:1"), &reports, &SlotUsages::new()).hindrances.len(), 1);

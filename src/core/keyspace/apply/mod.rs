@@ -11,6 +11,7 @@ mod covering;
 pub(super) mod dispatch;
 pub(super) mod entry;
 pub(super) mod exactly_once;
+mod held;
 pub(super) mod pack;
 pub(super) mod prefetch;
 pub(super) mod queue_duties;

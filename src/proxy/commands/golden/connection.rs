@@ -232,7 +232,7 @@ fn a_client_describes_itself_and_sees_others() {
     assert!(list.contains("\r\nid=4 addr=1.2.3.4:5 ") && list.contains("\nid=7 "), "{list}");
     let list = client.hears("CLIENT LIST ID 4 99");
     assert!(list.contains("\r\nid=4 ") && !list.contains("id=7"), "{list}");
-    assert!(client.hears("CLIENT HELP").starts_with("*45\r\n+CLIENT <subcommand> [<arg> [value] [opt] ...]. Sub"));
+    assert!(client.hears("CLIENT HELP").starts_with("*47\r\n+CLIENT <subcommand> [<arg> [value] [opt] ...]. Sub"));
 }
 
 #[test]

@@ -37,7 +37,7 @@ use crate::topology::{Database, Epoch, Level, LogTime, Selection, Spread};
 pub use foreign::ForeignEffect;
 
 /// Each AOF database maps to this database in its own keyspace. It is whole (single-slot), so a command can combine any keys.
-const SELECTION: Selection = Spread(0).selection(0);
+const SELECTION: Selection = Selection { is_import: true, ..Spread(0).selection(0) };
 const DATABASE: Database = SELECTION.database;
 /// A marker is a stream with a consumer group named this plus the reason. Non-stream commands fail on it, and stream commands preserve it.
 const MARKER: &[u8] = b"\0pontoon: spoiled\0";
