@@ -468,6 +468,14 @@ bugs! {
     TransferEndsWithTerm,
     /// A leader counts a snapshot as received while it is still arriving.
     InheritedTransferMatches,
+    /// A transaction with messages is sent before its client's earlier requests to other shards are answered.
+    LoggedMessageOvertakes,
+    /// A request that has published through the log is answered before the subscribers' workers have its messages.
+    PublisherOutrunsMessage,
+    /// A caching client gets a reply before the invalidations of earlier writes.
+    RepliesUnfenced,
+    /// A cross-shard transaction ignores that a key expires between the times of its shards.
+    ExpiryStraddled,
     /// A slot that lists its removals misses one, so `WATCH` overlooks a key that came and went.
     RecentRemovalUnnoted,
     /// `WATCH` overlooks a field that expires before `EXEC`.

@@ -27,6 +27,7 @@ class Layout:
     announced: bool = False
     replica_port: bool = False
     replicas: int = 3
+    cluster_enabled: bool = False
 
 
 def shards(replicas):
@@ -76,7 +77,9 @@ class Pontoon(Cluster):
 
     def add_proxy(self):
         sentinel_port = free_port()
-        flags = ["--sentinel-listen", address(sentinel_port), "--sentinel-master", "agreed"]
+        flags = ["--sentinel-listen", address(sentinel_port)]
+        if self.layout.cluster_enabled:
+            flags += ["--cluster-enabled"]
         if self.layout.announced:
             flags += ["--announce", address(self.balancer.port)]
         if self.layout.replica_port:

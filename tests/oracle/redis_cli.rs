@@ -99,9 +99,11 @@ fn await_masters(cluster: &Cluster, proxy: usize, count: usize) -> Vec<(u16, u16
 #[test]
 fn proxies_share_the_slots_for_as_long_as_they_live() {
     let mut cluster = Cluster::start(1, &[&[1]], &[]);
+    cluster.proxies.clear();
+    cluster.start_proxy(&["--cluster-clients=shared"]);
     let first = cluster.proxies[0].address.clone();
     assert_eq!(slots(&cluster, 0), [(0, 16383, first.clone())]);
-    cluster.start_proxy(&["--workers", "2", "--cluster-enabled"]);
+    cluster.start_proxy(&["--workers", "2", "--cluster-clients=shared"]);
     cluster.start_proxy(&["--cluster-clients", "alone", "--announce", "cache.example:7000"]);
     cluster.start_proxy(&["--cluster-clients", "off"]);
     let told = await_masters(&cluster, 0, 2);
@@ -112,14 +114,14 @@ fn proxies_share_the_slots_for_as_long_as_they_live() {
     let refusal = cmd("CLUSTER").arg("SLOTS").exec(&mut cluster.connect_to(3)).unwrap_err();
     assert!(refusal.to_string().contains("cluster support disabled"), "{refusal}");
     for (proxy, lines) in
-        [["redis_mode:standalone", "cluster_enabled:0"], ["redis_mode:cluster", "cluster_enabled:1"]].iter().enumerate()
+        [(3, ["redis_mode:standalone", "cluster_enabled:0"]), (1, ["redis_mode:cluster", "cluster_enabled:1"])]
     {
         let info: String = cmd("INFO").query(&mut cluster.connect_to(proxy)).unwrap();
         assert!(lines.iter().all(|line| info.contains(line)), "{info}");
     }
     // Redis's own tool reads `CLUSTER NODES` of all masters, and compares.
     cluster.proxies[0].kill();
-    cluster.start_proxy(&["--cluster-enabled"]);
+    cluster.start_proxy(&["--cluster-clients=shared"]);
     let [second, last] = [1, 4].map(|at| cluster.proxies[at].address.clone());
     until("a sound cluster of two", || {
         let output = Command::new("redis-cli").args(["--cluster", "check", &second]).output().unwrap();

@@ -92,7 +92,8 @@ proxies:
   # zone only on Kubernetes 1.35 and later. Either way, reads stay in the zone only with nodes.zones.
   zones: []
   workers: 2
-  # Advertises pontoon.NAMESPACE.svc:6379 instead of each pod's address. Recommended for cluster clients, but not for Sentinel clients.
+  # Advertises pontoon.NAMESPACE.svc:6379 instead of each pod's address, and turns cluster mode on. Use it for cluster clients,
+  # but not for Sentinel clients or plain ones.
   announceService: false
   # A Secret with tls.crt and tls.key, such as cert-manager creates.
   tlsSecret: ""

@@ -63,9 +63,16 @@ pub struct ClientFlags {
     /// How Redis clients learn that a shard did not answer in time
     #[arg(long, env = "PONTOON_OUTAGE_ERRORS", value_name = "STYLE", value_enum, default_value_t)]
     outage_errors: OutageErrors,
-    /// Connections that CLIENT LIST shows; no effect with Redis servers as shards
+    /// Connections that CLIENT LIST, KILL and PAUSE cover; no effect with Redis servers as shards
     #[arg(long, env = "PONTOON_CLIENT_LIST", value_name = "SCOPE", value_enum, default_value_t)]
     client_list: ClientListScope,
+    /// With several Redis shards: run scripts that may use undeclared keys, although those may belong to another shard
+    #[arg(long, env = "PONTOON_ALLOW_UNDECLARED_KEYS")]
+    allow_undeclared_keys: bool,
+    /// With Redis shards: subscribe once for all clients of a worker. This saves connections, but the servers then count workers as
+    /// subscribers
+    #[arg(long, env = "PONTOON_SHARE_SUBSCRIPTIONS")]
+    share_subscriptions: bool,
     /// Initial value of a CONFIG parameter, such as timeout=300. Repeat the flag, or separate several by commas
     #[arg(long, env = "PONTOON_PARAMETER", value_name = "NAME=VALUE", value_delimiter = ',')]
     parameter: Vec<Preset>,
@@ -74,9 +81,9 @@ pub struct ClientFlags {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 enum ClientListScope {
     /// Those of this proxy
-    #[default]
     Proxy,
     /// Those of all proxies
+    #[default]
     Cluster,
 }
 
@@ -125,6 +132,8 @@ impl ClientFlags {
         options.order = self.order;
         options.outage_errors = self.outage_errors;
         options.lists_cluster = self.client_list == ClientListScope::Cluster;
+        options.redis_shards.allows_undeclared_keys = self.allow_undeclared_keys;
+        options.redis_shards.shares_subscriptions = self.share_subscriptions;
         options.sentinel_names.clone_from(&self.sentinel_name);
         options.sentinel_master = self.sentinel_master;
         options.parameters.clone_from(&self.parameter);

@@ -99,8 +99,8 @@ pub use store::slot_time::{RAISED_MS, SlotTime};
 pub use store::totals::Usage;
 pub use tier::{BlockingError, Change, Checkpoint, Commit, DueKeys, Fetch, Fetched, Generations, Need, Needs, Opened};
 pub use txn::{
-    AttemptPart, AwaitedKeys, Execution, ExecutionStart, Experience, ForkedPrepare, ForkedRun, LockLedger, Prepared,
-    ScratchKeyspace, SlotLock,
+    AttemptPart, AwaitedKeys, Execution, ExecutionStart, Experience, ForkedPrepare, ForkedRun, LockLedger, LockTimes,
+    Prepared, ScratchKeyspace, SlotLock,
 };
 pub use value::ValueType;
 

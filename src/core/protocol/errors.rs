@@ -30,6 +30,8 @@ pub const SORT_BY_SLOTS: &str = "ERR BY option of SORT denied in cluster mode wh
 /// SORT GET with a pattern that may name keys of other slots.
 pub const SORT_GET_SLOTS: &str = "ERR GET option of SORT denied in cluster mode when keys formed by the pattern may be \
     in different slots.";
+pub const UNDECLARED_KEYS: &str = "ERR this script may use keys that it does not declare, which could be on other Redis \
+    servers: pass all keys in KEYS, give the keys one hash tag, or start the proxy with --allow-undeclared-keys";
 /// A numeric SORT of non-numeric values.
 pub const SORT_SCORES: &str = "ERR One or more scores can't be converted into double";
 /// COPY onto itself.
@@ -119,10 +121,13 @@ impl SizeLimit {
 /// OBJECT IDLETIME under an LFU policy.
 pub const NO_IDLE_TIME: &str = "ERR An LFU maxmemory policy is selected, idle time not tracked. \
     Please note that when switching between policies at runtime LRU and LFU data will take some time to adjust.";
+pub const LOGGED_IDLE_TIME: &str = "ERR OBJECT IDLETIME is not available in a script or transaction that goes through \
+    the log, because replicas differ in their access times: send it on its own";
 /// CONFIG SET of a setting stored in the catalog timed out.
 pub const CONFIG_TIMEOUT: &str = "TIMEOUT the nodes did not confirm the new setting in time; it may still take effect";
 /// `CLIENT UNBLOCK` or `CLIENT KILL ID` did not find a connection.
-pub const PROXY_TIMEOUT: &str = "TIMEOUT another proxy did not answer in time; the client may be connected to it";
+pub const PROXY_TIMEOUT: &str =
+    "TIMEOUT another proxy did not answer in time; the command may have taken effect at the others";
 pub const UNBLOCK_TIMEOUT: &str = "TIMEOUT the shard did not confirm in time that the wait has ended; it may still end";
 pub const CLIENT_LIST_TOO_LONG: &str =
     "ERR the list of another proxy's clients exceeds 32 MiB; add a filter, or name fewer IDs";
@@ -131,6 +136,7 @@ pub const DISK_FULL: &str =
     "MISCONF the disks of this shard are nearly full; nothing was changed. Reads and deletions go on";
 /// `FUNCTION FLUSH` with another word.
 pub const FUNCTION_FLUSH_MODE: &str = "ERR FUNCTION FLUSH only supports SYNC|ASYNC option";
+pub const NO_DUMP_FILE: &str = "ERR no dump file is written, because acknowledged writes are already on disk; to make a copy, run `pontoon backup`";
 pub const CLUSTER_DISABLED: &str = "ERR This instance has cluster support disabled";
 pub const DEBUG_NOT_ALLOWED: &str = "ERR DEBUG command not allowed. If the enable-debug-command option is set to \
     \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration \

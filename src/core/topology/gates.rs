@@ -280,6 +280,22 @@ gates! {
         DIRECTORY_ORIGINS_FROM,
         /// `RESTORE` accepts the payloads of RDB versions after Redis's 15 and Valkey's 80.
         LATER_PAYLOADS_FROM,
+        /// Every proxy is in the roster, with the time since which it is ready, and whether it serves cluster clients.
+        ONE_MASTER_FROM,
+        /// Proxies pause each other's clients, announce changes of functions, and share their beanstalkd tubes.
+        PROXY_REQUESTS_FROM,
+        /// The catalog has the value of `notify-keyspace-events`.
+        SHARED_EVENTS_FROM,
+        /// A transaction's messages are logged, a script asks for the subscribers of any channel, and hubs confirm logged messages.
+        LOGGED_MESSAGES_FROM,
+        /// Every removal is dated by its key's last write, and slots list the recent removals of keys without a hash tag too.
+        DATED_REMOVALS_FROM,
+        /// `WATCH` and the participants of a transaction report keys that are about to expire.
+        EXPIRY_WARNINGS_FROM,
+        /// No consumer group has read more entries than its stream was given.
+        READ_COUNTS_FROM,
+        /// Replicas report their reads under every eviction policy, and `OBJECT IDLETIME` fails in a logged request.
+        IDLE_TIMES_FROM,
     }
 }
 

@@ -21,6 +21,7 @@ pub mod slot;
 pub use address::HostPort;
 pub use assignment::{TargetRange, assign};
 pub use catalog::decision::{CatalogCommand, CatalogOutcome};
+pub use catalog::events::{EventsChange, EventsRecord};
 pub use catalog::memory::{MemoryChange, MemoryRecord};
 pub use catalog::{Catalog, CatalogError, NodeRecord, ReplicaRecord, ShardRecord, SlotRange};
 pub use config::{

@@ -20,6 +20,7 @@ use crate::node::limits::weight::Weight;
 use crate::node::replica::{EvictionTarget, Replica};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{Kind, put_numbered, split_numbered};
+use crate::topology::gates::IDLE_TIMES_FROM;
 use crate::topology::{LogIndex, LogTime, MemoryRecord, ReplicaId, ShardId};
 
 /// Advisory messages to a peer are dropped while more than this is queued for it.
@@ -101,11 +102,11 @@ impl Engine {
     }
 
     /// At each tick, sends the keys that were read and resends the eviction targets.
-    pub(super) fn tick_eviction(&mut self) {
+    pub(super) fn tick_eviction(&mut self, now: Moment, wall: LogTime) {
+        self.tell_reads(now, wall);
         if self.shared.memory.evicts() {
             self.replicas.values_mut().for_each(|replica| replica.share_mut().tick());
             self.weigh_memory();
-            self.tell_reads();
             self.send_eviction_targets();
             self.send_cache_shares();
         }
@@ -118,7 +119,10 @@ impl Engine {
             && let Some(keyspace) = replica.keyspace()
         {
             let table = &mut self.eviction.early_reads;
-            keyspace.remember_early_reads(|| table.get_or_insert_with(|| ReadTable::new(EARLY_READS_BYTES)).clone());
+            if self.shared.memory.evicts() {
+                keyspace
+                    .remember_early_reads(|| table.get_or_insert_with(|| ReadTable::new(EARLY_READS_BYTES)).clone());
+            }
             keyspace.merge_reads(reads, replica.log().clock_at(now, wall));
         }
     }
@@ -238,13 +242,26 @@ impl Engine {
         }
     }
 
-    fn tell_reads(&mut self) {
+    fn tell_reads(&mut self, now: Moment, wall: LogTime) {
+        let is_told = self.shared.memory.evicts() || self.level >= IDLE_TIMES_FROM;
         let take = |replica: &Replica| {
-            let reads = replica.keyspace()?.take_reads()?;
+            let keyspace = replica.keyspace()?;
+            if replica.group().leader().is_some() && replica.applied() >= replica.group().committed() {
+                keyspace.join_readers(|| replica.log().clock_at(now, wall));
+            }
+            let reads = keyspace.take_reads().filter(|_| is_told)?;
             Some((replica.shard(), replica.group().members().all().collect::<Vec<_>>(), reads))
         };
         for (shard, members, reads) in self.replicas().filter_map(take).collect::<Vec<_>>() {
-            members.into_iter().for_each(|member| self.advise(member, Kind::Reads, shard, &reads));
+            let mut is_lost = false;
+            for member in members {
+                // A peer that is not connected accounts for the gap when it connects.
+                is_lost |= self.peers.outbox_of(member).is_some_and(|it| it.frame_bytes() >= BACKLOG_BYTES_MAX);
+                self.advise(member, Kind::Reads, shard, &reads);
+            }
+            if let Some(keyspace) = self.replicas.get(&shard).and_then(|it| it.keyspace()).filter(|_| is_lost) {
+                keyspace.note_lost_report();
+            }
         }
     }
 

@@ -329,7 +329,7 @@ impl Engine {
         }
         self.start_early_elections();
         self.retry_removals(now, wall, answers);
-        self.tick_eviction();
+        self.tick_eviction(now, wall);
         self.snapshots.cpu_share.tick();
         self.follow_offers(now);
         self.is_active |= self.defragmenter.tick(&mut self.replicas, &self.conditions, now);

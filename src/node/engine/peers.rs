@@ -308,6 +308,9 @@ impl Engine {
     /// Called when a connection to a node is established, with the feature level and lease support from its handshake.
     pub fn peer_connected(&mut self, node: &NodeName, level: Level, keeps_leases: bool) {
         self.peers.down.remove(node);
+        for keyspace in self.replicas().filter_map(|replica| replica.keyspace()) {
+            keyspace.note_absence();
+        }
         self.peers.outboxes.insert(node.clone(), PeerOutbox { connected: true, level, ..PeerOutbox::default() });
         if keeps_leases {
             self.peers.lease_keepers.insert(node.clone());

@@ -65,6 +65,8 @@ struct Listener {
     unconfirmed: Option<Unconfirmed>,
     /// Whether a batch was dropped because the worker was not reading.
     has_missed: bool,
+    /// Whether it was sent logged messages that no receipt covers yet.
+    has_logged_messages: bool,
 }
 
 /// A node's pub/sub state.
@@ -286,6 +288,7 @@ impl Hub {
                 continue;
             }
             listener.admit_gap(*key, out);
+            listener.has_logged_messages |= id != RELAY && clients > 0;
             *told = batch.position;
             out.send(*key, frame_of(id, &batch, batch.came));
         }
@@ -305,7 +308,10 @@ impl Hub {
         // Keep its entry in `away`, since its subscriptions may arrive in a later turn.
         let before = self.away.iter_mut().filter(|(listener, _)| listener.session == session);
         let unconfirmed = before.filter_map(|(listener, _)| listener.unconfirmed.take()).min();
-        self.listeners.insert(key, Listener { session, number, heard: now, unconfirmed, has_missed: false });
+        self.listeners.insert(
+            key,
+            Listener { session, number, heard: now, unconfirmed, has_missed: false, has_logged_messages: false },
+        );
     }
 
     fn follow(&mut self, key: u32, id: ShardId, after: Option<FeedPosition>, now: Moment, out: &mut dyn Outlets) {

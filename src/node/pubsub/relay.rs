@@ -3,6 +3,8 @@
 //! A publisher is *answered* once the subscribed workers have its message, so that it cannot outrun them (backpressure). A hung worker is
 //! not waited for. A message is *settled* once no worker can still miss it. Until then its sender keeps it, so this node may crash at any
 //! time.
+//!
+//! An empty request asks for a *receipt*. It is answered once the workers have all messages so far, including those from shards' logs.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,7 +17,7 @@ use crate::protocol::command::{CommandId, resolve};
 use crate::protocol::glob;
 use crate::protocol::internal::frame::FrameError;
 use crate::protocol::internal::pubsub::KEPT;
-use crate::protocol::internal::pubsub::{FromHub, Notice, RELAY, TopicKind, Topics};
+use crate::protocol::internal::pubsub::{FeedPosition, FromHub, Notice, RELAY, TopicKind, Topics};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::topology::LogTime;
@@ -93,6 +95,12 @@ impl Hub {
         out: &mut dyn Outlets,
     ) -> Result<(), FrameError> {
         const MALFORMED: FrameError = FrameError::Malformed("relay");
+        if request.is_empty() {
+            self.ask_for_confirmations(now, out);
+            let last = self.feeds[&RELAY].end.index;
+            self.relay.unanswered.push_back((last, origin, RelayReply::Clients(0)));
+            return Ok(());
+        }
         parse_array(request, &mut self.relay.spans).map_err(|_| MALFORMED)?;
         let args = Args::new(request, &self.relay.spans);
         let spec = resolve(args).map_err(|_| MALFORMED)?;
@@ -119,6 +127,19 @@ impl Hub {
         self.away.iter_mut().for_each(|(listener, _)| listener.owe(position.index, listener.heard));
         self.relay.unanswered.push_back((position.index, origin, RelayReply::Clients(clients)));
         Ok(())
+    }
+
+    /// Workers confirm only the relay's feed. So those that were sent logged messages get an empty batch of it behind them.
+    fn ask_for_confirmations(&mut self, now: Moment, out: &mut dyn Outlets) {
+        let feed = self.feeds.entry(RELAY).or_default();
+        let position = FeedPosition { index: feed.end.index + 1, ..feed.end };
+        for (key, listener) in &mut self.listeners {
+            if std::mem::take(&mut listener.has_logged_messages) && feed.followers.contains_key(key) {
+                feed.end = position;
+                listener.owe(position.index, now);
+                out.send(*key, FromHub::Batch { feed: RELAY, position, age: Duration::ZERO, notices: &[] });
+            }
+        }
     }
 
     pub(super) fn confirm(&mut self, key: u32, index: u64, now: Moment) {

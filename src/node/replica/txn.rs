@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::proposals::EntryWaiter;
 use super::writing::ceiling;
 use super::writing::scripts::with_subscribers;
+use super::writing::subscribers::count_subscribers;
 use super::{Context, Incoming, Replica, Turn, migration, timing};
 use crate::keyspace::{Entry, ExecutionStart, SourcePin};
 use crate::net::Moment;
@@ -116,6 +117,7 @@ impl Replica {
             level: self.log.entry_level(),
             keyspace,
             catalog,
+            subscribers: &|is_sharded, channel| count_subscribers(turn.answers, is_sharded, channel),
             now: turn.now,
             round_trip: self.reads.round_trip(),
             date_ms: self.log.clock_at(turn.now, turn.wall).get().saturating_add_signed(keyspace.wall_distance_ms()),

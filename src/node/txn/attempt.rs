@@ -13,8 +13,8 @@ use super::cover::Cover;
 use super::fork::{ForkWait, ForkedStep, TxnFork};
 use super::queue::Group;
 use super::turn::Turn;
-use super::{Addressee, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
-use crate::keyspace::{Execution, ExecutionStart, Experience, ForkedRun, SourcePin};
+use super::{Addressee, PATIENCE, TIMES_MARK, TxnAction, TxnActions, TxnContext, time_for};
+use crate::keyspace::{Execution, ExecutionStart, Experience, ForkedRun, LockTimes, SourcePin};
 use crate::net::Moment;
 use crate::node::limits::permits::{COPIES, CROSS_SHARD_COPIES, Permit};
 use crate::planted::{self, Bug};
@@ -31,6 +31,9 @@ use crate::topology::{Level, ShardId, Slot};
 
 /// An attempt with more rounds is slow by itself, and would hold its locks until the longest deadline. So it gets no extra time.
 const DELAYED_ROUNDS_MAX: u32 = 128;
+
+/// How long a group is retried because its keys expire between the times of its locks. It ends the retries if clocks are far apart.
+const STRADDLING_MAX: Duration = Duration::from_millis(250);
 
 /// Operations up to this size are piggybacked on the lock request, which is resent while it waits.
 const FIRST_BYTES_MAX: usize = 16 << 10;
@@ -164,6 +167,7 @@ pub struct TxnAttempt {
     /// The length of its members, which have permits of their own.
     request_bytes: usize,
     cover: Cover,
+    times: LockTimes,
 }
 
 /// An attempt has been refused a permit on its coordinator's node.
@@ -206,6 +210,7 @@ impl TxnAttempt {
             deadline: group.members.iter().map(|member| member.deadline).min().unwrap_or_default(),
             request_bytes: group.members.iter().map(|member| member.start.body.len()).sum(),
             cover: Cover::default(),
+            times: LockTimes::NONE,
             group,
             deferred: Vec::new(),
             approach,
@@ -357,7 +362,7 @@ impl TxnAttempt {
                 actions.0.push(TxnAction::Fork(TxnFork::new(step, self.fork.insert(ForkWait::new(context.now)))));
                 break;
             }
-            let replies = self.execution.run(context.keyspace, owner);
+            let replies = self.execution.run_counting(context.keyspace, owner, context.subscribers);
             if !self.note_run(replies) {
                 return self.take_permits(context);
             }
@@ -475,14 +480,27 @@ impl TxnAttempt {
             TxnBody::Tried { lock, .. } if progress.lock.is_some_and(|known| known != lock) => {
                 return AttemptFate::Fails(shard);
             }
-            TxnBody::Tried { lock, from, shortage, answers, .. } if from == self.execution.parts()[part].answered() => {
+            TxnBody::Tried { lock, from, shortage, mut answers, .. }
+                if from == self.execution.parts()[part].answered() =>
+            {
                 *progress = PartProgress { lock: Some(lock), inquiry: None };
+                if let [TIMES_MARK, rest @ ..] = answers {
+                    answers = rest;
+                    let Some(times) = LockTimes::take(&mut answers) else { return AttemptFate::Fails(shard) };
+                    self.times = self.times.and(times);
+                }
                 self.execution.take_answers(part, shortage, answers);
             }
             TxnBody::Refused { .. } => return AttemptFate::Fails(shard),
             _ => {}
         }
         AttemptFate::GoesOn
+    }
+
+    /// Whether it must begin again, because a key has expired between the times of its locks.
+    pub fn straddles_an_expiry(&self, now: Moment) -> bool {
+        let may_retry = self.group.straddling_since.is_none_or(|since| now.since(since) < STRADDLING_MAX);
+        self.times.straddle_an_expiry() && may_retry && !planted::is(Bug::ExpiryStraddled)
     }
 
     /// Whether a shard has left it without a response for longer than its patience.

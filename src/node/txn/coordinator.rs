@@ -245,6 +245,13 @@ impl Coordinator {
         if context.now >= attempt.deadline {
             return self.time_out(number, context, actions);
         }
+        if attempt.straddles_an_expiry(context.now) {
+            // Neither a lock nor a shard was slow, so the strategy stays.
+            let approach = attempt.approach;
+            let (mut group, _) = self.fail(number, context.shard, actions);
+            group.straddling_since.get_or_insert(context.now);
+            return self.begin(group, approach, context, own, actions);
+        }
         let owner = &|slot| owner_of(slot, &self.moved, context);
         if attempt.advance(context, owner, self.moved.keys().copied(), actions).is_err() {
             return self.await_memory(number, context.shard, 0, context, actions);

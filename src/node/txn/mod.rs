@@ -71,6 +71,8 @@ const PATIENCE: Duration = Duration::from_millis(100);
 const AWAITED_MARK: u8 = u8::MAX;
 /// The same if they only observe that the client has not been served yet, which matters within a batch. It needs feature level 3.
 const OBSERVED_MARK: u8 = u8::MAX - 1;
+/// Follows those marks, and precedes the [times](crate::keyspace::LockTimes) of the lock. It needs feature level 9.
+const TIMES_MARK: u8 = u8::MAX - 2;
 
 /// The extra time allowed for transmitting a message of this size.
 const fn time_for(bytes: usize) -> Duration {
@@ -86,6 +88,8 @@ pub struct TxnContext<'a> {
     pub level: Level,
     pub keyspace: &'a Keyspace,
     pub catalog: &'a Catalog,
+    /// Counts the subscribers of a channel, which may be a sharded one.
+    pub subscribers: &'a dyn Fn(bool, &[u8]) -> u32,
     /// The monotonic clock.
     pub now: Moment,
     /// The allowance for one round trip to another node.

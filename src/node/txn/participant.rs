@@ -14,7 +14,9 @@ use super::cover::Cover;
 use super::fork::{ForkWait, ForkedStep, TxnFork};
 use super::growth::PreparedGrowth;
 use super::waiting::{Claim, Claimant, LockRequest, WaitingRoom};
-use super::{AWAITED_MARK, Addressee, OBSERVED_MARK, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
+use super::{
+    AWAITED_MARK, Addressee, OBSERVED_MARK, PATIENCE, TIMES_MARK, TxnAction, TxnActions, TxnContext, time_for,
+};
 use crate::keyspace::{AwaitedKeys, ForkedPrepare, Garbage, Keyspace, Prepared, ScratchKeyspace, Step};
 use crate::net::Moment;
 use crate::node::parking::ParkedRequest;
@@ -23,7 +25,7 @@ use crate::protocol::deadlines;
 use crate::protocol::internal::frame::{LONG_REQUEST_BYTES, RefusalReason};
 use crate::protocol::internal::txn::{LockName, SlotList, TxnBody, TxnMessage, TxnStep};
 use crate::protocol::wire::Wire;
-use crate::topology::gates::{BATCHES_FROM, GROUPS_FROM, KEEP_ALIVES_FROM, PREPARE_TURNS_FROM};
+use crate::topology::gates::{BATCHES_FROM, EXPIRY_WARNINGS_FROM, GROUPS_FROM, KEEP_ALIVES_FROM, PREPARE_TURNS_FROM};
 use crate::topology::{LogIndex, ReplicaId, ShardId, Slot};
 
 /// The most locks per shard.
@@ -100,9 +102,12 @@ impl Tried {
                 self.mark = Some(AWAITED_MARK);
             }
         }
-        if let Some(mark) = self.mark {
-            self.answers.insert(0, mark);
+        let mut marks = Vec::from_iter(self.mark);
+        if context.level >= EXPIRY_WARNINGS_FROM {
+            marks.push(TIMES_MARK);
+            self.trial.times().put(&mut marks);
         }
+        self.answers.splice(..0, marks);
         true
     }
 

@@ -98,6 +98,8 @@ pub struct Group {
     pub is_merged: bool,
     /// The traffic that an attempt had reached when it was refused for lack of memory.
     pub expected_bytes: usize,
+    /// When an attempt was first retried because a key expired between the times of its locks.
+    pub straddling_since: Option<Moment>,
 }
 
 impl Group {

@@ -36,7 +36,7 @@ pub use self::pushes::UNREAD_BYTES_MAX;
 pub use self::reply_room::Recourse;
 pub use self::request::deadline::{Deadline, QueueProgress};
 pub use self::request::key_set::KeySet;
-pub use self::request::{Answer, Deferred, Request, RequestKey, Requests, ScriptAnswer, State};
+pub use self::request::{Answer, Request, RequestKey, Requests, ScriptAnswer, State};
 pub use self::session::{PortRole, Replies, Session, SyncWish};
 pub use self::subscription_quota::{Subscription, SubscriptionQuota, SubscriptionRoom};
 pub use self::subscriptions::{

@@ -7,7 +7,7 @@ use super::transaction::Transaction;
 use crate::net::clock::Moment;
 use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::internal::frame::ReadLevel;
-use crate::proxy::process::{ClientView, ClusterClients, ConnectionInfo, OrderLimit, Seat, ServerState};
+use crate::proxy::process::{ClientView, ConnectionInfo, OrderLimit, Seat};
 use crate::topology::config::DEFAULT_USER;
 use crate::topology::{Selection, Spread};
 
@@ -57,8 +57,6 @@ pub(crate) struct Labels {
     pub(crate) library_name: Vec<u8>,
     pub(crate) library_version: Vec<u8>,
     pub(crate) sync_wish: SyncWish,
-    /// Whether it has sent `SENTINEL MASTERS` to a data port.
-    pub(crate) has_listed_masters: bool,
     /// `CLIENT NO-EVICT` and `NO-TOUCH`, which are only reported.
     no_evict: bool,
     no_touch: bool,
@@ -298,14 +296,6 @@ impl Session {
         self.labels.as_ref().map_or(&[], |labels| &labels.library_name)
     }
 
-    /// Whether its library is StackExchange.Redis. Older versions report no library name, but put it into their default client name.
-    /// If it may not send `CLIENT` at all, its greeting still shows it, by asking a data port for a sentinel's masters.
-    pub fn is_stack_exchange(&self) -> bool {
-        let is_named = |name| memchr::memmem::find(name, b"SE.Redis").is_some();
-        let greets_like_it = |labels: &Labels| labels.has_listed_masters && labels.library_name.is_empty();
-        is_named(self.library_name()) || is_named(self.name()) || self.labels.as_deref().is_some_and(greets_like_it)
-    }
-
     /// Whether it has sent `READONLY`, as cluster clients do.
     pub(crate) const fn is_read_only(&self) -> bool {
         self.falls_back
@@ -482,13 +472,6 @@ impl Session {
     }
 }
 
-impl ServerState {
-    /// Whether a client gets the replies of a standalone Redis to `CLUSTER`. Even in its standalone mode, StackExchange.Redis would use all
-    /// listed masters in turn, and so lose the order of its commands.
-    pub fn hides_cluster_from(&self, session: &Session) -> bool {
-        self.cluster.clients == ClusterClients::Off || !self.cluster.says_enabled && session.is_stack_exchange()
-    }
-}
 /// The `REPLCONF` options that a client sent before `SYNC`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SyncWish {

@@ -281,7 +281,7 @@ impl<B: BackendState> ClientTable<B> {
             client.remove_first(requests);
             requests.free(key);
         }
-        let is_deferred = |key| matches!(requests[key].answer, Answer::Deferred(_));
+        let is_deferred = |key| matches!(requests[key].answer, Answer::Deferred);
         if client.order.has_deferred() && client.oldest().is_some_and(is_deferred) {
             self.note_publisher(id);
         }

@@ -77,7 +77,7 @@ impl Call<'_, '_> {
     /// The backend has already noted the request. Further options concern notifications that are never sent.
     fn client_maintenance(&mut self) {
         let state = self.context.server_state;
-        if state.cluster.shared_endpoint().is_none() || state.behind.load().is_some() {
+        if !state.cluster.shares_map() || state.behind.load().is_some() {
             return self.reply.error(errors::CLUSTER_DISABLED);
         }
         self.switch();

@@ -1,4 +1,4 @@
-//! `CLUSTER`: presents the [proxies as masters](crate::proxy::process::cluster_map), in Redis Cluster's reply formats.
+//! `CLUSTER`: presents the [proxies as nodes](crate::proxy::process::cluster_map), in Redis Cluster's reply formats.
 
 use std::fmt::Write;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -25,10 +25,17 @@ impl<'b> Call<'_, 'b> {
 
     /// The proxies to advertise. Returns `None` after replying that cluster support is disabled.
     fn roster(&mut self) -> Option<&'b [RosterEntry]> {
-        let is_on = !self.context.server_state.hides_cluster_from(self.session);
-        let roster = self.context.process_info.roster().filter(|_| is_on);
+        let state = self.context.server_state;
+        let roster = self.context.process_info.roster().filter(|_| state.cluster.is_enabled());
         if roster.is_none() {
             self.reply.error(errors::CLUSTER_DISABLED);
+        }
+        let may_advise = !state.cluster.is_enabled() && !self.context.process_info.is_node();
+        if may_advise && !state.has_refused_cluster.swap(true, Relaxed) {
+            tracing::info!(
+                client = self.context.connection_info.address,
+                "a client has asked whether this is a Redis Cluster: if it needs one, start the proxy with --cluster-enabled"
+            );
         }
         roster
     }
@@ -41,14 +48,12 @@ impl<'b> Call<'_, 'b> {
 
     pub(super) fn cluster(&mut self) {
         let Some(roster) = self.roster() else { return };
-        self.advise_single_client();
         let map = self.cluster_map(roster);
         let own_id = self.own_node_id(&map);
         match self.spec.own_name() {
             "count-failure-reports" | "replicas" | "slaves" => self.cluster_node(&map),
             "countkeysinslot" | "getkeysinslot" => self.reply.error(OTHER_SLOTS),
             "help" => self.help(help::CLUSTER),
-            "info" if self.seems_standalone() => self.reply.error(errors::CLUSTER_DISABLED),
             "info" => self.cluster_info(&map),
             "keyslot" => self.reply.integer(redis_cluster_slot(self.args.get(2)).into()),
             "links" => self.reply.array(0),
@@ -73,29 +78,8 @@ impl<'b> Call<'_, 'b> {
     /// The ID of the port to which the client is connected.
     fn own_node_id<'m>(&self, map: &'m ClusterMap) -> &'m str {
         let replica = self.context.server_state.cluster.replica.filter(|_| self.session.role() == PortRole::Replica);
-        let node = replica.and_then(|address| map.own().replicas.iter().find(|node| node.port == address.port()));
-        &node.unwrap_or_else(|| &map.own().master).id
-    }
-
-    /// A Redis Cluster has only database 0. JuiceFS would take an answer to `CLUSTER INFO` for one, and leave the
-    /// database that it selected.
-    fn seems_standalone(&self) -> bool {
-        self.session.database() != 0
-            && !self.context.server_state.cluster.says_enabled
-            && self.context.process_info.has_standalone_databases()
-    }
-
-    fn advise_single_client(&self) {
-        let state = self.context.server_state;
-        let is_misled =
-            !state.cluster.says_enabled && matches!(self.session.library_name(), b"rueidis" | b"valkey" | b"valkey-go");
-        if is_misled && !state.has_advised_single_client.swap(true, Relaxed) {
-            tracing::warn!(
-                client = self.context.connection_info.address,
-                "rueidis and valkey-go take this proxy for a Redis Cluster, and then panic at keys in several slots: \
-                 set ForceSingleClient in the application, or start the proxy with --cluster-clients off"
-            );
-        }
+        let node = replica.and_then(|address| map.own_ports().replicas.iter().find(|node| node.port == address.port()));
+        &node.unwrap_or_else(|| &map.own_ports().master).id
     }
 
     fn cluster_info(&mut self, map: &ClusterMap) {

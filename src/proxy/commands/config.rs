@@ -6,7 +6,9 @@ use super::{Call, ConnectionAction, help};
 use crate::protocol::reports::memory::lower_limit;
 use crate::protocol::{errors, glob};
 use crate::proxy::clients::DEFAULT_EVENTS;
-use crate::proxy::process::{BadValue, EVICTION_POLICY, MEMORY_LIMIT, OF_THE_CLUSTER, ParameterKind, find, is_hidden};
+use crate::proxy::process::{
+    BadValue, EVENT_CLASSES, EVICTION_POLICY, MEMORY_LIMIT, OF_THE_CLUSTER, ParameterKind, find, is_hidden,
+};
 
 impl Call<'_, '_> {
     pub(super) fn config(&mut self) -> ConnectionAction {
@@ -41,7 +43,7 @@ impl Call<'_, '_> {
             for (name, own) in server_state.parameters.values(fits) {
                 let mut own = self.memory_parameter(name).unwrap_or(own);
                 // Otherwise Spring Session tries to turn on events that it would get anyway.
-                if name == "notify-keyspace-events" && own.is_empty() && self.context.process_info.has_messages() {
+                if name == EVENT_CLASSES && own.is_empty() && self.context.process_info.has_messages() {
                     own = DEFAULT_EVENTS.to_owned();
                 }
                 let Some(value) = server_state.parameter_behind(name).unwrap_or(Some(own)) else { continue };
@@ -109,6 +111,13 @@ impl Call<'_, '_> {
                 Ok(value) if name == MEMORY_LIMIT && self.is_above_cluster_limit(&value) => unchanged = Some(name),
                 Ok(value) => match parameters.refusal(name, &value) {
                     Some(reason) => return self.config_failed(name.as_bytes(), &reason),
+                    // Outside a transaction, the catalog has the new value by now.
+                    None if name == EVENT_CLASSES && self.context.process_info.shares_events() => {
+                        if value != parameters.value(name) {
+                            return self
+                                .config_failed(name.as_bytes(), "it applies to all proxies: set it outside of MULTI");
+                        }
+                    }
                     None => values.push((name, value)),
                 },
                 Err(BadValue(reason)) => return self.config_failed(name.as_bytes(), &reason),

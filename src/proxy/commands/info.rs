@@ -385,7 +385,7 @@ fn error_stats(lines: &mut Lines, server_stats: &ServerStats) {
 }
 
 fn cluster(lines: &mut Lines, _: &ServerStats) {
-    lines.put("cluster_enabled", u8::from(lines.cluster.says_enabled));
+    lines.put("cluster_enabled", u8::from(lines.cluster.is_enabled()));
 }
 
 fn keyspace(lines: &mut Lines, server_stats: &ServerStats) {

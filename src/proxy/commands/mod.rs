@@ -63,8 +63,8 @@ pub trait ProcessInfo {
     fn roster(&self) -> Option<&[RosterEntry]> {
         Some(&[])
     }
-    /// See [`Catalog::has_standalone_databases`](crate::topology::Catalog::has_standalone_databases).
-    fn has_standalone_databases(&self) -> bool {
+    /// Whether the catalog has the value of `notify-keyspace-events`.
+    fn shares_events(&self) -> bool {
         false
     }
     /// The proxies that have recently left that roster.
@@ -180,7 +180,7 @@ impl Call<'_, '_> {
             CommandId::Auth => return self.auth(),
             // Nothing to do: logs are compacted continuously.
             CommandId::BgRewriteAof => self.reply.simple("Background append only file rewriting started"),
-            CommandId::BgSave => self.background_save(),
+            CommandId::BgSave | CommandId::Save => self.reply.error(crate::protocol::errors::NO_DUMP_FILE),
             CommandId::Client => return self.client(),
             CommandId::Cluster => self.cluster(),
             CommandId::Command => self.command(),
@@ -215,7 +215,6 @@ impl Call<'_, '_> {
             CommandId::ReplicaOf | CommandId::SlaveOf => self.replica_of(),
             CommandId::Reset => return self.reset(),
             CommandId::Role => self.role(),
-            CommandId::Save => self.save(),
             CommandId::Select => self.select(),
             CommandId::Sentinel => self.sentinel(),
             CommandId::Shutdown => self.reply.error(errors::SHUTDOWN_REFUSED),

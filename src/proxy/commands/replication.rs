@@ -1,9 +1,7 @@
 //! Redis's persistence and replication commands.
 //!
-//! A write is on a majority's disks before it is acknowledged, so a request to save has nothing left to do. A proxy has no replicas, and
+//! A write is on a majority's disks before it is acknowledged, and no dump file exists to be saved. A proxy has no replicas, and
 //! cannot be one. A client that only wants an RDB file can get one with [`SYNC`](crate::proxy::frontend::sync).
-
-use std::sync::atomic::Ordering::Relaxed;
 
 use super::Call;
 use crate::protocol::errors;
@@ -15,24 +13,6 @@ const NOT_FOLLOWED: &str =
 const REPLICA_OPTIONS: [&str; 5] = ["listening-port", "ip-address", "capa", "rdb-only", "rdb-filter-only"];
 
 impl Call<'_, '_> {
-    pub(super) fn save(&mut self) {
-        self.note_saved();
-        self.reply.ok();
-    }
-
-    pub(super) fn background_save(&mut self) {
-        if self.args.len() > 2 || self.args.len() == 2 && !self.args.is(1, "schedule") {
-            return self.reply.error(errors::SYNTAX);
-        }
-        self.note_saved();
-        self.reply.simple("Background saving started");
-    }
-
-    /// Advances `LASTSAVE`, because tools wait for it to change.
-    fn note_saved(&self) {
-        self.context.server_state.saved_at.fetch_max(self.context.wall.get() / 1000, Relaxed);
-    }
-
     /// `WAITAOF` works like [`Self::wait`], because replicas acknowledge only after their disk sync.
     pub(super) fn wait_for_disks(&mut self) {
         let Some(local) = self.integer(1, errors::NOT_AN_INTEGER) else { return };

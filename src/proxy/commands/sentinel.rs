@@ -1,10 +1,8 @@
 //! `SENTINEL`: lets clients that are configured for Sentinel find a proxy.
 //!
-//! Every proxy serves all keys, so any can be the master, whatever the master's name. Each names itself or the agreed
-//! one, and the other proxies as its fellow Sentinels. One that is not ready names no master. On the data port, only a
+//! Every proxy serves all keys, so any can be the master, whatever the master's name. Each names the agreed one or
+//! itself, and the other proxies as its fellow Sentinels. One that is not ready names no master. On the data port, only a
 //! user who may run `CLUSTER NODES` learns the other proxies' addresses.
-
-use std::net::{Ipv4Addr, SocketAddr};
 
 use super::{Call, help};
 use crate::protocol::command::lookup;
@@ -31,9 +29,6 @@ impl Session {
 
 impl Call<'_, '_> {
     pub(super) fn sentinel(&mut self) {
-        if self.spec.own_name() == "masters" && self.session.role() != PortRole::Sentinel {
-            self.session.labels_mut().has_listed_masters = true;
-        }
         let id = self.context.process_info.server_stats().run_id;
         let roster = self.context.process_info.roster().unwrap_or_default();
         let mut others = self.context.server_state.cluster.masters(&id, self.local_ip(), roster);
@@ -85,9 +80,7 @@ impl Call<'_, '_> {
     /// The master for this client, and its replica.
     fn choose_master<'a>(&self, own: Master<'a>, roster: &'a [RosterEntry]) -> (Master<'a>, Option<Master<'a>>) {
         let presence = &self.context.server_state.cluster;
-        let client = self.context.connection_info.address.parse::<SocketAddr>();
-        let client = client.map_or(Ipv4Addr::LOCALHOST.into(), |address| address.ip().to_canonical());
-        let (master, endpoint, replica) = match presence.agreed_master(own.id, self.local_ip(), client, roster) {
+        let (master, endpoint, replica) = match presence.agreed_master(own.id, self.local_ip(), roster) {
             Some((master, entry)) => (master, &entry.endpoint, entry.replica),
             None => (own, &presence.endpoint, presence.replica),
         };

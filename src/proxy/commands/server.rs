@@ -1,7 +1,5 @@
 //! Simple server commands, such as `TIME`, `ROLE`, `MEMORY` and `LATENCY`.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use super::{Call, ConnectionAction, help};
 use crate::protocol::command::CommandGroup;
 use crate::protocol::errors;
@@ -76,7 +74,7 @@ impl Call<'_, '_> {
     /// Without a known snapshot, this is the start time, as in Redis. Clients treat 0 as no answer.
     pub(super) fn last_save_of(&self, server_stats: &crate::proxy::process::ServerStats) -> u64 {
         let started = (self.context.wall.get() / 1000).saturating_sub(server_stats.uptime.as_secs());
-        server_stats.last_save.max(started).max(self.context.server_state.saved_at.load(Relaxed))
+        server_stats.last_save.max(started)
     }
 
     /// Only `DEBUG ERROR` is allowed. Client library tests use it, and it has no side effects.

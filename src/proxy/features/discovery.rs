@@ -70,7 +70,7 @@ impl Discovery {
     pub fn tick(&mut self, router: &mut Router) {
         let Nodes { links, routing, .. } = &mut router.backend.nodes;
         let core = &mut router.core;
-        if self.listeners.is_empty() || core.env.server_state().cluster.shared_endpoint().is_none() {
+        if self.listeners.is_empty() || !core.env.server_state().cluster.shares_map() {
             return;
         }
         let now = core.env.now();
@@ -185,15 +185,18 @@ fn slots_of_targets(ranges: &[RangeInclusive<usize>], number: u32) -> Vec<String
     lists
 }
 
-/// `None` while this proxy's address keeps its slots. go-redis acts only if the source is a node that it knows.
+/// `None` unless this proxy's address loses slots. go-redis acts only if the source is a node that it knows.
 fn drain_notification(router: &Router, id: ClientId) -> Option<Vec<u8>> {
     let client = Some(&router.core.clients[id]).filter(|it| it.session.resp3() && !it.session.is_subscriber())?;
     let state = router.core.env.server_state();
     let live = roster::known(&router.backend.nodes.links, &router.backend.nodes.routing, router.core.env.now());
     let own = live.iter().find(|entry| entry.run_id == router.core.env.process().constant.run_id)?;
-    let draining = RosterEntry { is_draining: true, ..own.clone() };
-    let map = ClusterMap::new(&state.cluster, &draining, client.local_ip(), live, &[]);
-    if map.own().slots.is_some() {
+    let map_with = |is_draining| {
+        let own = RosterEntry { is_draining, is_unready: is_draining, ..own.clone() };
+        ClusterMap::new(&state.cluster, &own, client.local_ip(), live, &[])
+    };
+    let map = map_with(true);
+    if map.own_ports().slots.is_some() || map_with(false).own_ports().slots.is_none() {
         return None;
     }
     // Clients ignore a number that they have seen at the arrival.
@@ -201,7 +204,7 @@ fn drain_notification(router: &Router, id: ClientId) -> Option<Vec<u8>> {
     let ranges = Vec::from_iter(map.serving().map(|(_, slots)| slots.clone()));
     let targets = map.serving().map(|(shard, _)| shard.master.address());
     let moves = Vec::from_iter(targets.zip(slots_of_targets(&ranges, number)));
-    Some(notification(number, &map.own().master.address(), &moves))
+    Some(notification(number, &map.own_ports().master.address(), &moves))
 }
 
 #[cfg(test)]

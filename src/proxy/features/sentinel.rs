@@ -186,8 +186,7 @@ fn announce<B: Backend>(router: &mut Router<B>, (id, pattern): &Listener, depart
     let old = if may_know { format!("{} {}", old.host, old.port) } else { "0.0.0.0 0".to_owned() };
     let may_agree = may_know && router.backend.command_level() >= AGREED_MASTER_FROM;
     let roster = router.backend.roster(core.env.now()).filter(|_| may_agree).unwrap_or_default();
-    let ip = client.ip().map_or(client.local_ip(), |ip| ip.to_canonical());
-    let agreed = state.cluster.agreed_master(&departure.own.run_id, client.local_ip(), ip, roster);
+    let agreed = state.cluster.agreed_master(&departure.own.run_id, client.local_ip(), roster);
     let (host, port) = agreed.map_or((own.host, own.port), |(master, _)| (master.host, master.port));
     for name in &state.sentinel_names {
         let body = format!("{name} {old} {host} {port}");

@@ -177,8 +177,7 @@ impl Router {
     /// Makes a `CLUSTER` or `SENTINEL` command wait for the roster. Returns `Ok` if it can be answered now.
     pub fn await_roster(&mut self, id: ClientId) -> Result<(), Acceptance> {
         self.await_level(id, ROSTER_FROM)?;
-        let shares = self.backend.nodes.enabled_level() >= ROSTER_FROM
-            && self.core.env.server_state().cluster.shared_endpoint().is_some();
+        let shares = self.backend.nodes.enabled_level() >= ROSTER_FROM;
         if !shares || roster::refresh(&mut self.backend.nodes.links, &self.backend.nodes.routing, self.core.env.now()) {
             return Ok(());
         }

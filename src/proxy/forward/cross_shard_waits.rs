@@ -8,6 +8,8 @@
 //! - A timeout ends looking and listening, but never a take that was sent. Otherwise the client would get nil and the element would be
 //!   lost.
 //! - A wait has requests of only one stage at a time.
+//! - A key is taken from only if the earlier keys were empty after it was seen non-empty. The looks of one round reach their shards at
+//!   different times, so the first round may miss an element that a transaction pushed together with the one that it found.
 
 use std::borrow::Cow;
 use std::fmt::Debug;
@@ -25,7 +27,7 @@ use crate::protocol::internal::transaction;
 use crate::protocol::internal::txn::{NOTHING_CAME, for_one_key, is_nothing};
 use crate::protocol::outage::Outage;
 use crate::protocol::queue_parts::PartedName;
-use crate::protocol::resp::reply_scan::integer;
+use crate::protocol::resp::reply_scan::{integer, is_error};
 use crate::protocol::resp::request::{Args, Span, request_of};
 use crate::protocol::{deadlines, errors};
 use crate::proxy::clients::{Answer, Deadline, RequestKey};
@@ -50,6 +52,10 @@ pub struct CrossShardWait {
     parts: Vec<(RequestKey, usize)>,
     /// The result of looking at each key: whether it exists and, for a stream, its last ID.
     seen: Vec<Option<Vec<u8>>>,
+    /// The keys whose looks have returned no error.
+    answered: Vec<usize>,
+    /// The key that was found before this round of looks began.
+    candidate: Option<usize>,
     /// Whether it has reached the listening stage. Timeouts are deferred until then, so even the shortest one finds existing elements.
     has_listened: bool,
     empty_polls: usize,
@@ -140,8 +146,18 @@ impl Command {
 /// In these methods, `parent` is the client's original request.
 impl CrossShardWait {
     pub fn new(parent: RequestKey, until: Option<Moment>, ending: Option<CancelHow>) -> Self {
-        let (stage, parts, seen) = (WaitStage::Checking, Vec::new(), Vec::new());
-        Self { parent, until, ending, stage, parts, seen, has_listened: false, empty_polls: 0 }
+        Self {
+            parent,
+            until,
+            ending,
+            stage: WaitStage::Checking,
+            parts: Vec::new(),
+            seen: Vec::new(),
+            answered: Vec::new(),
+            candidate: None,
+            has_listened: false,
+            empty_polls: 0,
+        }
     }
 
     pub const fn request(&self) -> RequestKey {
@@ -181,6 +197,8 @@ impl CrossShardWait {
         }
         let command = Command::of(parent);
         (self.stage, self.seen) = (WaitStage::Checking, vec![None; command.positions.len()]);
+        self.answered.clear();
+        self.candidate = None;
         // Task workers continue with the queues whose shards have a leader.
         let mut numbers = Vec::from_iter(0..command.positions.len());
         numbers.retain(|number| !command.is_of_tasks() || command.has_leader(*number, routing));
@@ -201,6 +219,9 @@ impl CrossShardWait {
         }
         let found = self.seen.iter().position(Option::is_some);
         let first = found.filter(|_| command.taking == Some(Taking::First));
+        if let Some(looks) = first.and_then(|number| self.check_before(&command, number)) {
+            return looks;
+        }
         if let Some(take) = first.and_then(|number| self.take_from(&command, number)) {
             return take;
         }
@@ -212,6 +233,18 @@ impl CrossShardWait {
         } else {
             self.listen(parent)
         }
+    }
+
+    /// Looks once more at the keys before one that was just found. Returns `None` if none needs that.
+    fn check_before(&mut self, command: &Command, found: usize) -> Option<Next<'static>> {
+        // The parts of one task queue have no priorities.
+        let is_parted = command.is_of_tasks() && PartedName::of(command.key(0)).is_some();
+        if is_parted || self.candidate.replace(found) == Some(found) {
+            return None;
+        }
+        let earlier = self.answered.drain(..).filter(|number| *number < found);
+        let looks = Vec::from_iter(earlier.map(|it| command.part(it, PendingKind::Command, command.check_of(it))));
+        (!looks.is_empty()).then_some(Next::Send(looks))
     }
 
     /// Replaces each `$` with its stream's last ID, so that entries added between two long polls are not missed. For an empty
@@ -292,6 +325,7 @@ impl CrossShardWait {
             }
             WaitStage::Checking => {
                 self.seen[number] = seen_in(answer);
+                self.answered.extend((!is_error(answer)).then_some(number));
                 self.parts.is_empty().then(|| self.choose(parent))?
             }
             WaitStage::Listening if answer == NOTHING_CAME && self.empty_polls < EMPTY_POLLS_MAX * self.seen.len() => {

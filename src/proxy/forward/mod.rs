@@ -153,10 +153,6 @@ impl ShardMap for RaftShards {
         self.nodes.is_enabled(DATABASES_FROM)
     }
 
-    fn has_standalone_databases(&self) -> bool {
-        self.nodes.catalog.as_ref().is_some_and(|catalog| catalog.has_standalone_databases)
-    }
-
     fn enabled_level(&self) -> Level {
         self.nodes.enabled_level()
     }

@@ -8,7 +8,7 @@ use crate::protocol::command::{CommandError, CommandSpec};
 use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{Acceptance, RequestKey};
 use crate::proxy::features::{Messages, Peers};
-use crate::proxy::process::{ClientId, ClientView, Departure};
+use crate::proxy::process::{ClientId, ClientView, Departure, PortUsage};
 use crate::proxy::routing::{Backend, Merged, Router, TickRate};
 
 /// A backend that can serve a [`Frontend`](super::Frontend).
@@ -74,6 +74,29 @@ pub trait FeatureSet<B: Backend>: Debug {
     /// The proxies that have left since the last call. They are watched only while that `is_wanted`.
     fn departed_proxies(&mut self, _router: &mut Router<B>, _is_wanted: bool) -> Vec<Departure> {
         Vec::new()
+    }
+
+    /// Makes an `EXEC` wait if it has a `CLIENT` command that covers other proxies.
+    fn ask_other_proxies(
+        &mut self,
+        _router: &mut Router<B>,
+        _peers: &mut Peers,
+        _id: ClientId,
+    ) -> Result<(), Acceptance> {
+        Ok(())
+    }
+
+    /// Forwards such a command once the transaction has run it.
+    fn tell_other_proxies(&mut self, _router: &mut Router<B>, _spec: &CommandSpec, _args: Args<'_>) {}
+
+    /// Holds the reply to a change of the script registry until the other proxies know of it. Returns whether it did.
+    fn announce_registry(&mut self, _router: &mut Router<B>, _key: RequestKey, _reply: &[u8]) -> bool {
+        false
+    }
+
+    /// The usage of the other proxies' beanstalkd ports. `None` if one has not answered.
+    fn ask_tubes(&mut self, _router: &mut Router<B>, _id: ClientId) -> Result<Option<Vec<PortUsage>>, Acceptance> {
+        Ok(Some(Vec::new()))
     }
 
     /// Takes the connections of all workers, which a feature has requested for the internal client.

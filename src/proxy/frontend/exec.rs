@@ -6,19 +6,16 @@
 use std::cell::Cell;
 use std::convert::identity;
 
-use bytes::Bytes;
-
 use super::Frontend;
 use super::backend_features::{BackendFeatures, FeatureSet};
 use crate::protocol::command::{Category, CommandId, CommandSpec, Route};
 use crate::protocol::errors;
 use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::reply_scan::{is_error, is_null};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::proxy::clients::{
-    Acceptance, Answer, Deferred, NO_REPLIES, Replies, ReplyPlan, RequestKey, State, Transaction, TransactionStep,
-    next_step, resolve_queued,
+    Acceptance, Answer, NO_REPLIES, Replies, ReplyPlan, RequestKey, State, Transaction, TransactionStep, next_step,
+    resolve_queued,
 };
 use crate::proxy::commands::needs_views;
 use crate::proxy::process::{ClientId, CommandClass};
@@ -62,8 +59,12 @@ impl<B: BackendFeatures> Frontend<B> {
     fn handle_exec(&mut self, id: ClientId, spec: &'static CommandSpec) -> Result<Acceptance, Acceptance> {
         let destination = self.router.locate_exec(id)?;
         let plan = self.router.core.clients[id].session.transaction().and_then(Transaction::plan);
+        let has_local = plan.is_some_and(|plan| !plan.is_shards_alone());
         if plan.is_some_and(|plan| plan.any_local(needs_views)) {
             self.peers.collect_views(&mut self.router.core, id)?;
+        }
+        if has_local {
+            self.features.ask_other_proxies(&mut self.router, &mut self.peers, id)?;
         }
         Ok(self.send_exec(id, spec, destination))
     }
@@ -73,6 +74,8 @@ impl<B: BackendFeatures> Frontend<B> {
         let transaction = core.clients[id].session.transaction_mut();
         let is_multi_slot = matches!(destination, Some(Destination::Shard(KeyLocation { is_multi_slot: true, .. })));
         let (is_guarded, may_stray) = (transaction.watches(), transaction.scripts.may_stray);
+        let logs_messages = transaction.logs_messages();
+        let may_publish = logs_messages || transaction.scripts.may_publish;
         let is_of_messages = |spec: &CommandSpec, _: Args<'_>| spec.categories.has(Category::PubSub);
         let has_local = transaction.plan().is_some_and(|plan| !plan.is_shards_alone());
         let has_messages = has_local && transaction.plan().is_some_and(|plan| plan.any_local(is_of_messages));
@@ -80,12 +83,12 @@ impl<B: BackendFeatures> Frontend<B> {
         if is_multi_slot && self.router.backend.must_wait_for(core, id, slots.into_iter()) {
             return core.clients.postpone(id);
         }
-        let Some(is_deferred) = (if has_local { self.router.defers_exec(id) } else { Some(false) }) else {
+        let is_deferred = has_local && self.router.defers_exec(id);
+        if has_local && !is_deferred && self.router.waits_for_deferred(id) {
             return Acceptance::Later;
-        };
-        if (has_messages && !is_deferred || B::HAS_EXTERNAL_SERVERS && is_guarded)
-            && self.router.core.clients.wait_for_replies(id)
-        {
+        }
+        let may_overtake = has_messages || logs_messages && self.router.could_message_overtake(id, destination);
+        if (may_overtake || B::HAS_EXTERNAL_SERVERS && is_guarded) && self.router.core.clients.wait_for_replies(id) {
             return Acceptance::Later;
         }
         if self.router.waits_for_chain(id, destination, may_stray) {
@@ -132,6 +135,7 @@ impl<B: BackendFeatures> Frontend<B> {
         let request = &mut self.router.core.requests[request_key];
         (request.write, request.class, request.answer) = (true, CommandClass::Write, Answer::Exec(Box::new(plan)));
         request.selection = selection;
+        request.delivery.publishes = may_publish;
         B::fill_transaction(request, body);
         if may_stray {
             self.router.mark_unproven(request_key, destination);
@@ -191,29 +195,7 @@ impl<B: BackendFeatures> Frontend<B> {
     }
 
     /// Handles the shard's answer to a deferred transaction.
-    pub(super) fn deferred_exec_answered(
-        &mut self,
-        key: RequestKey,
-        plan: Box<ReplyPlan>,
-        body: &[u8],
-        large: Option<Bytes>,
-    ) {
-        let answer = large.as_deref().unwrap_or(body);
-        let id = self.router.core.requests[key].client;
-        if is_error(answer) || is_null(answer) || !plan.publishes() {
-            return self.finish_deferred_exec(key, &plan, answer);
-        }
-        let core = &mut self.router.core;
-        let request = &mut core.requests[key];
-        request.keep_reply(body, large);
-        request.state = State::Scattered;
-        request.answer = Answer::Deferred(Deferred::Exec(plan));
-        if core.clients[id].oldest() == Some(key) {
-            core.clients.note_publisher(id);
-        }
-    }
-
-    fn finish_deferred_exec(&mut self, key: RequestKey, plan: &ReplyPlan, answer: &[u8]) {
+    pub(super) fn finish_deferred_exec(&mut self, key: RequestKey, plan: &ReplyPlan, answer: &[u8]) {
         let core = &mut self.router.core;
         let id = core.requests[key].client;
         core.clients[id].order.end_deferral();
@@ -228,21 +210,9 @@ impl<B: BackendFeatures> Frontend<B> {
             self.router.core.env.stats().deferred_messages.add(1);
             let request = &mut self.router.core.requests[key];
             let bytes = std::mem::take(&mut request.bytes);
-            let large = request.large.take();
-            match std::mem::replace(&mut request.answer, Answer::Plain) {
-                Answer::Deferred(Deferred::Message) => {
-                    self.router.core.clients[id].order.end_deferral();
-                    self.features.messages().expect("it has accepted the message").publish(
-                        &mut self.router,
-                        key,
-                        bytes,
-                    );
-                }
-                Answer::Deferred(Deferred::Exec(plan)) => {
-                    self.finish_deferred_exec(key, &plan, large.as_deref().unwrap_or(&bytes));
-                }
-                _ => unreachable!("sending a message answers no other"),
-            }
+            request.answer = Answer::Plain;
+            self.router.core.clients[id].order.end_deferral();
+            self.features.messages().expect("it has accepted the message").publish(&mut self.router, key, bytes);
         }
     }
 }

@@ -29,7 +29,7 @@ impl<B: Backend> Client<B> {
     fn has_unfinished_effects(&self, requests: &Requests<B>) -> bool {
         let has_effect = |request: &Request<B>| match &request.answer {
             Answer::Block => false,
-            Answer::Deferred(_) => true,
+            Answer::Deferred => true,
             Answer::Exec(plan) => request.write || !plan.is_shards_alone(),
             _ => request.write || by_id(request.command.id()).is_some_and(CommandSpec::publishes),
         };

@@ -25,7 +25,7 @@ use crate::proxy::process::{
 };
 use crate::proxy::routing::{Backend, Scatter};
 use crate::topology::config::UserList;
-use crate::topology::gates::MESSAGES_FROM;
+use crate::topology::gates::{MESSAGES_FROM, SHARED_EVENTS_FROM};
 use crate::topology::{DATABASE_NUMBERS, Level};
 
 /// The process information that the commands can query.
@@ -59,8 +59,8 @@ impl<B: Backend> ProcessInfo for ProcessView<'_, B> {
         self.backend.command_level()
     }
 
-    fn has_standalone_databases(&self) -> bool {
-        self.backend.has_standalone_databases()
+    fn shares_events(&self) -> bool {
+        B::HAS_MESSAGES && self.backend.enabled_level() >= SHARED_EVENTS_FROM
     }
 
     fn has_messages(&self) -> bool {
@@ -151,6 +151,7 @@ impl<B: BackendFeatures> Frontend<B> {
         }
         let action = self.execute_locally(id, spec, args, keys, out);
         self.apply_action(id, action);
+        self.features.tell_other_proxies(&mut self.router, spec, args);
     }
 
     fn execute_locally(

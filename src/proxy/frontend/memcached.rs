@@ -18,11 +18,11 @@ use super::backend_features::BackendFeatures;
 use crate::protocol::command::{CommandId, CommandSpec, command_of, resolve};
 use crate::protocol::errors;
 use crate::protocol::memcached::{
-    DURATION_SECONDS_MAX, Demand, MemcachedParser, MemcachedRequest, Permissions, around_marks, lines, stats,
-    translate, translate_error,
+    DURATION_SECONDS_MAX, Demand, MemcachedParser, MemcachedRequest, MetaFlags, Permissions, around_marks, lines,
+    stats, translate, translate_error,
 };
 use crate::protocol::resp::request::{Args, Span, request_of};
-use crate::proxy::clients::{Acceptance, KEPT_BYTES_MAX, RequestKey, Session};
+use crate::proxy::clients::{Acceptance, Answer, KEPT_BYTES_MAX, RequestKey, Session};
 use crate::proxy::process::{ClientId, CommandClass, INTERNAL_CLIENT};
 use crate::topology::password::PasswordHash;
 
@@ -141,7 +141,7 @@ impl<B: BackendFeatures> Frontend<B> {
             }
             Demand::Command | Demand::Flush(_) | Demand::Quit | Demand::Unwanted => {}
         }
-        if matches!(demand, Demand::Quit | Demand::Fatal(_) | Demand::Binary) {
+        if matches!(demand, Demand::Quit | Demand::Fatal(_) | Demand::Binary) || is_bad && noreply {
             self.router.core.clients.close_after_replies(id);
         }
         Acceptance::Accepted
@@ -195,6 +195,26 @@ impl<B: BackendFeatures> Frontend<B> {
         let internal = &mut self.router.core.clients[INTERNAL_CLIENT];
         internal.session.skip_next_reply(false);
         internal.stop_waiting();
+    }
+
+    /// Deletes the item that a `set` was to replace, if there is no room for the new one. As in memcached, it must no longer be served.
+    /// Returns whether the request is now that deletion, after which it gets its error.
+    #[cold]
+    pub(super) fn delete_replaced(&mut self, key: RequestKey, error: &[u8]) -> bool {
+        let core = &mut self.router.core;
+        let request = &core.requests[key];
+        let lacks_room = error.starts_with(b"-OOM ") || error[1..].starts_with(errors::DISK_FULL.as_bytes());
+        let deletion = command_of(request.body(), &mut Vec::new())
+            .filter(|(spec, args)| lacks_room && overwrites(spec, *args))
+            .map(|(_, args)| request_of(&[b"MC.DELETE", args.get(1)]));
+        let location = request.slot.and_then(|slot| self.router.backend.locate_slot(slot));
+        let Some((deletion, location)) = deletion.zip(location) else { return false };
+        let request = core.requests.restart(key);
+        request.large = None;
+        request.answer = Answer::Failed(error.into());
+        request.fill_with(deletion);
+        self.router.enqueue(key, location);
+        true
     }
 
     /// Translates an answer for a memcached client, records its latency, and delivers it.
@@ -252,6 +272,17 @@ fn refuse_binary(request: &[u8], out: &mut Vec<u8>) {
     head[12..16].copy_from_slice(request.get(12..16).unwrap_or(&[0; 4]));
     out.extend_from_slice(&head);
     out.extend_from_slice(lines::NO_BINARY.as_bytes());
+}
+
+/// Whether a command stores an item whatever the key holds.
+fn overwrites(spec: &CommandSpec, args: Args<'_>) -> bool {
+    match spec.name {
+        "mc.store" => args.get(2) == b"S" && args.len() == 6,
+        "mc.ms" => {
+            MetaFlags::parse(args.get(2), || true).is_ok_and(|it| it.mode.unwrap_or(b'S') == b'S' && it.token.is_none())
+        }
+        _ => false,
+    }
 }
 
 fn has_rights(session: &Session, spec: &'static CommandSpec, args: Args<'_>) -> bool {

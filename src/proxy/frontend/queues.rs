@@ -9,6 +9,7 @@ use crate::protocol::command::{CommandId, CommandSpec, QueueHandling, TakeReques
 use crate::protocol::queue_parts::{PartRequests, SEVERAL_PARTS, put_option, to_parts};
 use crate::protocol::resp::request::{Args, Span, parse_array, second_argument};
 use crate::proxy::clients::{Acceptance, KEPT_BYTES_MAX, Misplaced, State};
+use crate::proxy::features::Beanstalk;
 use crate::proxy::process::ClientId;
 use crate::proxy::routing::Scatter;
 
@@ -60,7 +61,17 @@ impl<B: BackendFeatures> Frontend<B> {
         scratch: &mut Vec<u8>,
         spans: &mut Vec<Span>,
     ) -> Option<usize> {
-        let Some(parsed) = self.beanstalk.parse(&mut self.router.core, id, input, scratch) else { return Some(0) };
+        let Some(mut parsed) = self.beanstalk.parse(&mut self.router.core, id, input, scratch) else { return Some(0) };
+        let may_ask = !self.router.core.guard.lacks_login(&self.router.core.clients[id].session);
+        if may_ask && parsed.demand.is_some_and(|demand| demand.is_ok_and(Beanstalk::concerns_all)) {
+            self.router.core.clients.await_replies(id).ok()?;
+            if let Some(others) = self.features.ask_tubes(&mut self.router, id).ok()? {
+                self.beanstalk.set_others(id, others);
+                parsed = self.beanstalk.parse(&mut self.router.core, id, input, scratch)?;
+            } else {
+                parsed.demand = Some(Err(crate::protocol::beanstalk::reply::INTERNAL_ERROR));
+            }
+        }
         let is_command = !scratch.is_empty();
         let acceptance = match parsed.demand {
             Some(Ok(_)) if is_command => {

@@ -19,7 +19,7 @@ use crate::proxy::clients::{Acceptance, Recourse, RequestKey};
 use crate::proxy::features::{Discovery, Messages, OtherProxies, Peers, PubSub, Searches, receive_index_list};
 use crate::proxy::forward::{LARGE_REPLY_BYTES, PendingKind, RaftShards, room_for};
 use crate::proxy::leaders::{LinkError, NodeContext, Nodes, RoutingTable, Stage};
-use crate::proxy::process::{COPY_BYTES_MAX, ClientId, ClientView, Departure, NodeIndex, ReplyRoom};
+use crate::proxy::process::{COPY_BYTES_MAX, ClientId, ClientView, Departure, NodeIndex, PortUsage, ReplyRoom};
 use crate::proxy::routing::{Merged, Router, TickRate};
 use crate::topology::gates::{MESSAGES_FROM, SCRIPTS_FROM, SEARCH_FROM, SWAP_FROM, SYNC_FROM};
 use crate::topology::{Catalog, NodeName};
@@ -111,14 +111,12 @@ impl FeatureSet<RaftShards> for RaftFeatures {
             CommandId::SwapDb => router.await_level(id, SWAP_FROM),
             // The proxy answers `FUNCTION FLUSH` itself only once it knows that the cluster has no functions.
             CommandId::Function => router.await_level(id, SCRIPTS_FROM),
-            CommandId::Cluster
-                if router.core.env.server_state().hides_cluster_from(&router.core.clients[id].session) =>
-            {
-                Ok(())
-            }
-            CommandId::Cluster => router.await_roster(id),
+            CommandId::Cluster if router.core.env.server_state().cluster.is_enabled() => router.await_roster(id),
             CommandId::Sentinel => router.await_readiness(id),
-            CommandId::Config => router.await_memory(id, spec, args),
+            CommandId::Config => {
+                router.await_memory(id, spec, args)?;
+                self.other_proxies.share_events(router, id, spec, args)
+            }
             CommandId::Info => router.await_version(id).and_then(|()| router.await_memory(id, spec, args)),
             CommandId::Hello => router.await_version(id),
             _ => self.pubsub.await_earlier_messages(router, id, spec),
@@ -149,6 +147,31 @@ impl FeatureSet<RaftShards> for RaftFeatures {
 
     fn departed_proxies(&mut self, router: &mut Router<RaftShards>, is_wanted: bool) -> Vec<Departure> {
         self.discovery.departed_proxies(router, is_wanted)
+    }
+
+    fn ask_other_proxies(
+        &mut self,
+        router: &mut Router<RaftShards>,
+        peers: &mut Peers,
+        id: ClientId,
+    ) -> Result<(), Acceptance> {
+        self.other_proxies.before_exec(router, peers, id)
+    }
+
+    fn tell_other_proxies(&mut self, router: &mut Router<RaftShards>, spec: &CommandSpec, args: Args<'_>) {
+        self.other_proxies.tell(router, spec, args);
+    }
+
+    fn announce_registry(&mut self, router: &mut Router<RaftShards>, key: RequestKey, reply: &[u8]) -> bool {
+        self.other_proxies.announce_registry(router, key, reply)
+    }
+
+    fn ask_tubes(
+        &mut self,
+        router: &mut Router<RaftShards>,
+        id: ClientId,
+    ) -> Result<Option<Vec<PortUsage>>, Acceptance> {
+        self.other_proxies.ask_tubes(router, id)
     }
 
     fn views_collected(&mut self, router: &mut Router<RaftShards>, views: &[ClientView]) {
@@ -183,7 +206,7 @@ impl FeatureSet<RaftShards> for RaftFeatures {
     }
 
     fn tick_rate(&self) -> TickRate {
-        match (self.other_proxies.is_unblocking(), self.pubsub.is_fencing()) {
+        match (self.other_proxies.is_unblocking(), self.pubsub.is_fencing() || self.other_proxies.holds_replies()) {
             (true, _) => TickRate::Fast,
             (false, true) => TickRate::Normal,
             (false, false) => TickRate::Idle,
@@ -204,6 +227,7 @@ impl Frontend<RaftShards> {
     /// Adopts a catalog if it is newer. It need not come from a node.
     pub fn learn_catalog(&mut self, catalog: &Arc<Catalog>) {
         if self.with_nodes(|nodes, cx| nodes.adopt_catalog(cx, catalog)) {
+            self.router.core.env.server_state().adopt_events(&catalog.events);
             self.follow_users(catalog.version, catalog.level, || catalog.users());
             self.router.core.clients.wake_postponed();
         }
@@ -383,7 +407,9 @@ impl Frontend<RaftShards> {
         let (client, shard) = (request.client, request.shard);
         let is_too_large = request.backend.kind == PendingKind::AllKeys
             && !self.features.searches.admit_part(&request.answer, body.len());
-        if self.router.core.clients[client].session.listens() {
+        let listens = self.router.core.clients[client].session.listens();
+        self.features.pubsub.note_reply(node);
+        if listens {
             self.features.pubsub.track(&mut self.router, key, node, head);
         }
         let reply = if is_too_large {
@@ -394,7 +420,9 @@ impl Frontend<RaftShards> {
         let large =
             large.filter(|_| matches!(reply, Cow::Borrowed(_))).map(|large| large.slice(body.len() - reply.len()..));
         let may_send = self.router.backend.complete_request(&mut self.router.core, key, node, head.index, &reply);
-        if self.router.backend.finish(&mut self.router.core, key, &reply) {
+        if self.router.backend.finish(&mut self.router.core, key, &reply)
+            && !(listens && self.features.pubsub.holds_for_cache(&mut self.router, key, node, &reply))
+        {
             self.answer(key, &reply, large);
         }
         if may_send {

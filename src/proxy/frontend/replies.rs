@@ -12,7 +12,7 @@ use crate::protocol::internal::txn::{NEEDS_LOCKS, is_nothing};
 use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::resp::reply_scan::{is_error, is_null};
 use crate::protocol::script::{split_keys_read, split_trace};
-use crate::proxy::clients::{Answer, ClientProtocol, RequestKey, State};
+use crate::proxy::clients::{Answer, ClientProtocol, RequestKey, ScriptAnswer, State};
 use crate::proxy::features::show_trace;
 use crate::proxy::process::{COPY_BYTES_MAX, CommandClass};
 use crate::proxy::routing::{Merged, wants_key_counts};
@@ -121,17 +121,25 @@ impl<B: BackendFeatures> Frontend<B> {
         let mut reply = Vec::new();
         match std::mem::replace(&mut self.router.core.requests[key].answer, Answer::Plain) {
             Answer::Watch(keys) => reply = self.router.watched(key, &keys, answer),
-            Answer::Exec(plan) => {
+            Answer::Exec(mut plan) => {
+                if std::mem::take(&mut plan.changes_registry) {
+                    self.router.core.env.server_state().scripts.note_change();
+                    if !is_error(answer) && self.features.announce_registry(&mut self.router, key, answer) {
+                        self.router.core.requests[key].answer = Answer::Exec(plan);
+                        return;
+                    }
+                }
+                if self.awaits_subscribers(key, answer) {
+                    self.router.core.requests[key].answer = Answer::Exec(plan);
+                    return;
+                }
                 let is_aborted = is_null(answer) || answer.starts_with(b"-EXECABORT ");
                 self.router.core.env.stats().transactions_aborted.add(u64::from(is_aborted));
-                if plan.changes_registry {
-                    self.router.core.env.server_state().scripts.note_change();
-                }
                 if plan.is_shards_alone() {
                     return self.conclude(key, body, large);
                 }
                 if plan.is_deferred {
-                    return self.deferred_exec_answered(key, plan, body, large);
+                    return self.finish_deferred_exec(key, &plan, answer);
                 }
                 if !is_aborted && !is_error(answer) && self.peers.holds_exec(&mut self.router.core, key, &plan, answer)
                 {
@@ -149,7 +157,11 @@ impl<B: BackendFeatures> Frontend<B> {
                     self.router.core.requests[key].answer = Answer::Script(kind);
                     return self.answer_specially(key, rest, large.as_ref().map(|large| large.slice_ref(rest)));
                 }
-                if self.scripts.on_answer(&mut self.router, key, kind, answer) {
+                let is_change = matches!(kind, ScriptAnswer::Changed | ScriptAnswer::Flushed) && !is_error(answer);
+                if self.scripts.on_answer(&mut self.router, key, kind, answer)
+                    && !(is_change && self.features.announce_registry(&mut self.router, key, answer))
+                    && !self.awaits_subscribers(key, answer)
+                {
                     self.conclude(key, body, large);
                 }
                 return;
@@ -169,11 +181,19 @@ impl<B: BackendFeatures> Frontend<B> {
                 return self.conclude(key, if is_empty { b"*0\r\n" } else { body }, large);
             }
             Answer::Batch(_) => return self.unpack_batch(key, answer),
-            Answer::Deferred(_) => unreachable!("no shard has a request that waits for its turn"),
+            Answer::Failed(error) => return self.conclude(key, if is_error(answer) { answer } else { &error }, None),
+            Answer::Deferred => unreachable!("no shard has a request that waits for its turn"),
             Answer::Backend => unreachable!("the backend keeps its own answers"),
             Answer::Plain | Answer::Part(_) | Answer::Scatter(_) => return self.conclude(key, body, large),
         }
         self.answer_with(key, reply);
+    }
+
+    /// Holds the reply to a request that may have published, as that of `PUBLISH` is held. Returns whether it did.
+    fn awaits_subscribers(&mut self, key: RequestKey, reply: &[u8]) -> bool {
+        std::mem::take(&mut self.router.core.requests[key].delivery.publishes)
+            && !is_error(reply)
+            && self.features.messages().is_some_and(|it| it.awaits_subscribers(&mut self.router, key, reply))
     }
 
     /// Answers a request with a reply that the proxy built.
@@ -212,11 +232,15 @@ impl<B: BackendFeatures> Frontend<B> {
         if request.delivery.changes_attached_tasks {
             self.tasks.on_reply(core, key, reply);
         }
-        if is_error(reply)
-            && let Some(instead) = self.router.review_error(key, reply)
-        {
-            self.router.core.env.stats().command_stats.answered(command, took, reply);
-            return self.router.core.pass_on_text(key, instead);
+        if is_error(reply) {
+            if self.router.core.clients[id].protocol() == ClientProtocol::Memcached && self.delete_replaced(key, reply)
+            {
+                return;
+            }
+            if let Some(instead) = self.router.review_error(key, reply) {
+                self.router.core.env.stats().command_stats.answered(command, took, reply);
+                return self.router.core.pass_on_text(key, instead);
+            }
         }
         match self.router.core.clients[id].protocol() {
             ClientProtocol::Redis => {}

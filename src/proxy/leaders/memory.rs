@@ -11,7 +11,7 @@ use super::table::RoutingTable;
 use crate::net::Moment;
 use crate::protocol::errors;
 use crate::protocol::internal::frame::{FrameError, Kind, put_numbered, split_numbered};
-use crate::protocol::reports::memory::MemoryReport;
+use crate::protocol::reports::memory::{MemoryReport, SettingChange};
 use crate::protocol::reports::room::NodeRoom;
 use crate::proxy::process::{MemoryRequest, NodeIndex};
 use crate::topology::config::MemoryConfig;
@@ -33,7 +33,7 @@ pub struct MemoryPoll {
 
 impl MemoryPoll {
     /// Polls all connected nodes, and optionally proposes a change.
-    pub fn send(change: Option<MemoryChange>, deadline: Moment, links: &mut Links, now: Moment) -> Self {
+    pub fn send(change: Option<SettingChange>, deadline: Moment, links: &mut Links, now: Moment) -> Self {
         // Polls from the same turn are sent together, so they can share a number.
         let number = now.since(Moment::default()).as_nanos() as u64 + 1;
         let json = serde_json::to_vec(&change).expect("a change is plain data");
@@ -66,7 +66,8 @@ impl MemoryPoll {
         } else if now.since(self.sent) < POLL_INTERVAL {
             Ok(Some(self))
         } else {
-            Ok(Some(Self::send(Some(MemoryChange { config, base: present.changed }), self.deadline, links, now)))
+            let change = SettingChange::Memory(MemoryChange { config, base: present.changed });
+            Ok(Some(Self::send(Some(change), self.deadline, links, now)))
         }
     }
 }

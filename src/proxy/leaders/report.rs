@@ -18,7 +18,7 @@ use crate::protocol::reports::tls::TlsReport;
 use crate::protocol::reports::users::UsersReport;
 use crate::proxy::process::{Env, NodeIndex, OrderLimit, Process, ServerState, Settings};
 use crate::topology::gates::{
-    AGREED_MASTER_FROM, LOAD_REPORTS_FROM, OFFER_REPORTED_FROM, REACH_FROM, SENTINEL_PORTS_FROM,
+    AGREED_MASTER_FROM, LOAD_REPORTS_FROM, OFFER_REPORTED_FROM, ONE_MASTER_FROM, REACH_FROM, SENTINEL_PORTS_FROM,
 };
 use crate::topology::{Catalog, Level, NodeName, Release};
 
@@ -35,6 +35,7 @@ pub struct LastReport {
     is_ending: bool,
     /// It is false from the first report on. Otherwise a starting proxy would be listed, and then seem to leave.
     is_ready: bool,
+    ready_since_ms: u64,
     enabled_level: Level,
     lacks: Vec<NodeName>,
     /// The users, and when they were counted.
@@ -56,13 +57,17 @@ pub struct Reporter<'a> {
 
 impl Reporter<'_> {
     fn json(&self) -> Vec<u8> {
+        let presence = &self.server_state.cluster;
+        let has_one_master = self.enabled_level >= ONE_MASTER_FROM;
         let report = ProxyReport {
             name: self.settings.name.clone(),
             run_id: self.process.constant.run_id.clone(),
             from: None,
             port: self.process.constant.port,
             other_ports: self.process.other_ports.clone(),
-            endpoint: self.server_state.cluster.shared_endpoint().cloned(),
+            endpoint: (has_one_master || !presence.is_withheld).then(|| presence.endpoint.clone()),
+            ready_since_ms: if has_one_master { self.last.ready_since_ms } else { 0 },
+            hides_from_map: has_one_master && !presence.shares_map(),
             replica: self.server_state.cluster.replica.filter(|_| self.enabled_level >= AGREED_MASTER_FROM),
             tls: self.process.tls_report(self.now),
             users: self.last.users.0.clone(),
@@ -114,7 +119,10 @@ impl Reporter<'_> {
         let is_raised = enabled_level != self.enabled_level && self.enabled_level >= OFFER_REPORTED_FROM;
         let has_new_counts = !level.is_first() && self.recount_users();
         let is_ready = self.process.not_ready().is_none() || self.last.is_ready && level < SENTINEL_PORTS_FROM;
-        let has_new_readiness = std::mem::replace(&mut self.last.is_ready, is_ready) != is_ready;
+        let since_ms = self.process.ready_since_ms();
+        let has_new_readiness = (self.last.is_ready, self.last.ready_since_ms) != (is_ready, since_ms);
+        self.last.is_ready = is_ready;
+        self.last.ready_since_ms = since_ms;
         let lacks: Vec<NodeName> = self.routing.lacking().filter(|_| level >= REACH_FROM).cloned().collect();
         let has_new_reach = std::mem::replace(&mut self.last.lacks, lacks) != self.last.lacks;
         let begins_drain = !self.last.is_ending && self.process.is_draining();

@@ -7,40 +7,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use super::stats::server_stats::ServerStats;
+use super::beanstalk_usage::PortUsage;
 use crate::net::lock;
-use crate::protocol::beanstalk::reply::{TubeReport, Yaml};
-use crate::protocol::beanstalk::{DEFAULT_TUBE, JobVerb};
+use crate::protocol::beanstalk::JobVerb;
+use crate::protocol::beanstalk::reply::TubeReport;
 use crate::topology::compact::CompactSort;
-
-/// The commands that `stats` counts, in its order.
-const COUNTED: [JobVerb; 22] = {
-    use JobVerb::*;
-    [
-        Put,
-        Peek,
-        PeekReady,
-        PeekDelayed,
-        PeekBuried,
-        Reserve,
-        ReserveWithTimeout,
-        Delete,
-        Release,
-        Use,
-        Watch,
-        Ignore,
-        Bury,
-        Kick,
-        Touch,
-        Stats,
-        StatsJob,
-        StatsTube,
-        ListTubes,
-        ListTubeUsed,
-        ListTubesWatched,
-        PauseTube,
-    ]
-};
 
 /// A counter that all workers update.
 #[derive(Debug, Default)]
@@ -109,7 +80,7 @@ impl BeanstalkPort {
         [&self.space, tube.as_bytes()].concat()
     }
 
-    fn name_of<'a>(&self, key: &'a [u8]) -> &'a str {
+    pub(super) fn name_of<'a>(&self, key: &'a [u8]) -> &'a str {
         key.get(self.space.len()..).and_then(|name| std::str::from_utf8(name).ok()).unwrap_or_default()
     }
 
@@ -135,11 +106,6 @@ impl BeanstalkPort {
         }
     }
 
-    /// Whether a tube exists even if it has no jobs.
-    pub(crate) fn is_open(&self, name: &str) -> bool {
-        name == DEFAULT_TUBE || self.tubes().contains_key(name)
-    }
-
     /// Keeps the counters of a deleted queue for as long as its tube is open.
     pub(crate) fn remember(&self, report: &TubeReport<'_>) {
         if report.history != [0; 3]
@@ -151,62 +117,20 @@ impl BeanstalkPort {
         }
     }
 
-    /// The names of all tubes: the default, then the open ones in opening order, then the others in `reports`.
-    pub(crate) fn names(&self, reports: &[TubeReport<'_>]) -> Vec<String> {
-        let tubes = self.tubes();
-        let others = reports.iter().map(|report| self.name_of(report.key)).filter(|name| !tubes.contains_key(*name));
-        let mut open: Vec<_> = tubes.values().collect();
+    /// The current counts. Their tubes are in opening order.
+    pub fn usage(&self) -> PortUsage {
+        let mut open: Vec<_> = self.tubes().values().cloned().collect();
         open.compact_sort_by_key(|tube| tube.rank);
-        let names = open.into_iter().map(|tube| tube.name.as_str()).chain(others).filter(|name| *name != DEFAULT_TUBE);
-        std::iter::once(DEFAULT_TUBE).chain(names).map(str::to_owned).collect()
-    }
-
-    /// The reply to `stats-tube`, or `None` if there is no such tube.
-    pub(crate) fn tube_stats(&self, name: &str, report: Option<TubeReport<'_>>) -> Option<Yaml> {
-        let report = report.or_else(|| self.is_open(name).then(TubeReport::default))?;
-        let tube = self.tubes().get(name).cloned().unwrap_or_default();
-        let [puts, deletes, pauses] = std::array::from_fn(|at| tube.history[at].get() + report.history[at]);
-        Some(Yaml::default().text("name", name).fields(TubeReport::STATES.into_iter().zip(report.jobs)).fields([
-            ("total-jobs", puts),
-            ("current-using", tube.roles[TubeRole::Using as usize].get()),
-            ("current-watching", tube.roles[TubeRole::Watching as usize].get()),
-            ("current-waiting", tube.waiting.get()),
-            ("cmd-delete", deletes),
-            ("cmd-pause-tube", pauses),
-            ("pause", report.pause[0]),
-            ("pause-time-left", report.pause[1]),
-        ]))
-    }
-
-    /// The reply to `stats`, for a namespace with these tubes.
-    pub(crate) fn stats(&self, reports: &[TubeReport<'_>], server: &ServerStats, host: &str) -> Yaml {
-        let jobs = (0..).map(|at| reports.iter().map(|report| report.jobs[at]).sum::<u64>());
-        let name = |verb: JobVerb| format!("cmd-{}", JobVerb::ALL[verb as usize].1.trim_end());
-        let binlog = ["oldest-index", "current-index", "records-migrated", "records-written", "max-size"];
-        let times = [("rusage-utime", server.user_seconds), ("rusage-stime", server.system_seconds)];
-        Yaml::default()
-            .fields(TubeReport::STATES.into_iter().zip(jobs))
-            .fields(COUNTED.map(|verb| (name(verb), self.commands[verb as usize].get())))
-            .fields([
-                ("job-timeouts", self.timeouts.get()),
-                ("total-jobs", self.jobs.get()),
-                ("max-job-size", self.job_bytes_max as u64),
-                ("current-tubes", self.names(reports).len() as u64),
-                ("current-connections", self.connections.get()),
-                ("current-producers", self.producers.get()),
-                ("current-workers", self.workers.get()),
-                ("current-waiting", self.waiting.get()),
-                ("total-connections", self.connections_ever.get()),
-                ("pid", server.process_id.into()),
-            ])
-            .text("version", "1.13")
-            .fields(times.map(|(name, seconds)| (name, format!("{seconds:.6}"))))
-            .fields([("uptime", server.uptime.as_secs())])
-            .fields(binlog.map(|name| (format!("binlog-{name}"), 0)))
-            .fields([("draining", self.is_draining.load(Relaxed))])
-            .text("id", server.run_id.get(..16).unwrap_or_default())
-            .text("hostname", host)
-            .text("os", std::env::consts::OS)
-            .text("platform", std::env::consts::ARCH)
+        let usage_of = |tube: &Arc<OpenTube>| {
+            let ([using, watching], [puts, deletes, pauses]) = (&tube.roles, &tube.history);
+            (tube.name.clone(), [using, watching, &tube.waiting, puts, deletes, pauses].map(SharedCount::get))
+        };
+        let Self { timeouts, jobs, connections, producers, workers, waiting, connections_ever, .. } = self;
+        PortUsage {
+            space: self.space.clone(),
+            tubes: open.iter().map(usage_of).collect(),
+            commands: self.commands.iter().map(SharedCount::get).collect(),
+            totals: [timeouts, jobs, connections, producers, workers, waiting, connections_ever].map(SharedCount::get),
+        }
     }
 }

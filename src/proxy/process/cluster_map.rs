@@ -1,7 +1,8 @@
 //! Presents the proxies as the nodes of a Redis Cluster.
 //!
-//! Its slots only balance requests across the proxies. Every proxy serves all keys, so a stale map is harmless and
-//! only a replica port redirects clients. They are unrelated to the [slots of shards](crate::topology::Slot).
+//! By default one proxy is the only master, because clients send commands such as `KEYS` to every master and add up the replies. With
+//! `shared`, the slots balance requests across the proxies. Every proxy serves all keys, so a stale map is harmless and only a replica
+//! port redirects clients. The slots are unrelated to the [slots of shards](crate::topology::Slot).
 //!
 //! Invariants: the map covers all slots; a node's ID depends only on its address, because clients follow it by both.
 
@@ -9,7 +10,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::sync::Mutex;
 
-use super::masters::{ClusterClients, ClusterPresence, host_of, machine_for_client, replica_host, sort_key};
+use super::masters::{ClusterClients, ClusterPresence, host_of, machine_for_client, replica_host, seniority, sort_key};
 use crate::net::lock;
 use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::script::Sha;
@@ -31,13 +32,16 @@ impl OwnMachine {
         roster: &[RosterEntry],
     ) -> RosterEntry {
         let mut known = lock(&self.0);
-        *known = roster.iter().find(|entry| entry.run_id == run_id).map(|entry| entry.from).or(*known);
+        let listed = roster.iter().find(|entry| entry.run_id == run_id);
+        *known = listed.map(|entry| entry.from).or(*known);
         RosterEntry {
             run_id: run_id.to_owned(),
             from: known.unwrap_or(local),
             endpoint: presence.endpoint.clone(),
             sentinel_port: None,
-            is_unready: is_draining,
+            is_unready: is_draining || listed.is_some_and(|entry| entry.is_unready),
+            ready_since_ms: listed.map_or(0, |entry| entry.ready_since_ms),
+            hides_from_map: false,
             replica: presence.replica,
             is_draining,
         }
@@ -106,7 +110,10 @@ impl ClusterShard {
 #[derive(Debug)]
 pub struct ClusterMap {
     shards: Vec<ClusterShard>,
+    /// The position of the shard that lists this proxy.
     own: usize,
+    /// This proxy's own nodes, and its slots.
+    own_ports: ClusterShard,
 }
 
 impl ClusterMap {
@@ -121,48 +128,33 @@ impl ClusterMap {
         let presence_of = |entry: &RosterEntry| if entry.is_draining { Presence::Draining } else { Presence::Serving };
         let is_own = |entry: &RosterEntry| entry.run_id == own.run_id;
         let mut entries = vec![(presence_of(own), own)];
-        if presence.clients == ClusterClients::Shared && live.iter().any(is_own) {
+        if presence.shares_map() && live.iter().any(is_own) {
             entries.extend(live.iter().filter(|entry| !is_own(entry)).map(|entry| (presence_of(entry), entry)));
             entries.extend(departed.iter().map(|entry| (Presence::Departed, entry)));
+            entries.retain(|(_, entry)| is_own(entry) || !entry.hides_from_map);
         }
-        // By address, so that a restarted proxy gets its slots back.
-        entries.compact_sort_by_key(|&(presence, entry)| (presence, sort_key(entry), entry.replica));
-        let mut map = Self { shards: Vec::new(), own: 0 };
+        let has_one_master = presence.clients == ClusterClients::Master;
+        // Otherwise by address, so that a restarted proxy gets its slots back.
+        let rank = |entry| has_one_master.then(|| seniority(entry));
+        entries.compact_sort_by_key(|&(presence, entry)| (presence, rank(entry), sort_key(entry), entry.replica));
+        let mut shards = Vec::new();
+        let mut own_at = 0;
         for (presence, entry) in entries {
             let Some(shard) = ClusterShard::of(entry, presence, own, local) else { continue };
-            let at = map.add(shard);
+            let at = add(&mut shards, shard);
             if is_own(entry) {
-                map.own = at;
+                own_at = at;
             }
         }
-        map.assign_slots();
-        map
-    }
-
-    /// Returns its position. No address is listed twice.
-    fn add(&mut self, mut shard: ClusterShard) -> usize {
-        let position = |node: &ClusterNode| {
-            self.shards.iter().position(|known| known.nodes().any(|it| it.port == node.port && it.host == node.host))
-        };
-        shard.replicas.retain(|replica| position(replica).is_none());
-        let Some(at) = position(&shard.master) else {
-            self.shards.push(shard);
-            return self.shards.len() - 1;
-        };
-        if self.shards[at].presence == shard.presence {
-            self.shards[at].replicas.append(&mut shard.replicas);
+        assign_slots(&mut shards, if has_one_master { 1 } else { SLOT_COUNT });
+        let own_ports = shards[own_at].clone();
+        if has_one_master {
+            // Clients keep the replicas' addresses, and so find the next master if this one fails.
+            let others = Vec::from_iter(shards.extract_if(1.., |shard| shard.presence != Presence::Departed));
+            shards[0].replicas.extend(others.iter().flat_map(ClusterShard::nodes).cloned());
+            own_at = 0;
         }
-        at
-    }
-
-    /// Draining proxies keep the slots only if no other serves.
-    fn assign_slots(&mut self) {
-        let best = self.shards[0].presence;
-        assert_ne!(best, Presence::Departed, "this proxy is always listed");
-        let count = self.shards.iter().take_while(|shard| shard.presence == best).count().min(SLOT_COUNT);
-        for (at, shard) in self.shards[..count].iter_mut().enumerate() {
-            shard.slots = Some(at * SLOT_COUNT / count..=(at + 1) * SLOT_COUNT / count - 1);
-        }
+        Self { shards, own: own_at, own_ports }
     }
 
     pub fn shards(&self) -> &[ClusterShard] {
@@ -174,9 +166,40 @@ impl ClusterMap {
         self.shards.iter().filter_map(|shard| Some((shard, shard.slots.as_ref()?)))
     }
 
-    /// The shard of this proxy.
+    /// The shard that lists this proxy, as its master or among its replicas.
     pub fn own(&self) -> &ClusterShard {
         &self.shards[self.own]
+    }
+
+    /// This proxy's data port and replica ports, and the slots for which it is the master.
+    pub const fn own_ports(&self) -> &ClusterShard {
+        &self.own_ports
+    }
+}
+
+/// Returns its position. No address is listed twice.
+fn add(shards: &mut Vec<ClusterShard>, mut shard: ClusterShard) -> usize {
+    let position = |node: &ClusterNode| {
+        shards.iter().position(|known| known.nodes().any(|it| it.port == node.port && it.host == node.host))
+    };
+    shard.replicas.retain(|replica| position(replica).is_none());
+    let Some(at) = position(&shard.master) else {
+        shards.push(shard);
+        return shards.len() - 1;
+    };
+    if shards[at].presence == shard.presence {
+        shards[at].replicas.append(&mut shard.replicas);
+    }
+    at
+}
+
+/// Draining proxies keep the slots only if no other serves.
+fn assign_slots(shards: &mut [ClusterShard], masters_max: usize) {
+    let best = shards[0].presence;
+    assert_ne!(best, Presence::Departed, "this proxy is always listed");
+    let count = shards.iter().take_while(|shard| shard.presence == best).count().min(masters_max);
+    for (at, shard) in shards[..count].iter_mut().enumerate() {
+        shard.slots = Some(at * SLOT_COUNT / count..=(at + 1) * SLOT_COUNT / count - 1);
     }
 }
 
@@ -226,5 +249,21 @@ mod tests {
         let first = id([10, 0, 0, 1], &[]);
         assert_eq!(id([127, 0, 0, 1], &live), first);
         assert_eq!(id([192, 168, 0, 1], &[]), first);
+    }
+
+    #[test]
+    fn by_default_the_senior_proxy_has_all_slots_and_those_in_cluster_mode_are_its_replicas() {
+        let mut live = roster(&["a 10.0.0.1 0.0.0.0:1", "b 10.0.0.2 0.0.0.0:1", "c 10.0.0.3 0.0.0.0:1"]);
+        live[0].ready_since_ms = 30;
+        live[1].ready_since_ms = 20;
+        live[2].hides_from_map = true;
+        for own in &live[..2] {
+            let presence = ClusterPresence { clients: ClusterClients::Master, ..presence_of(own) };
+            let map = ClusterMap::new(&presence, own, own.from, &live, &[]);
+            let [only] = map.shards() else { panic!("{map:?}") };
+            assert!(only.nodes().map(|node| &node.host[..]).eq(["10.0.0.2", "10.0.0.1"]));
+            assert_eq!(only.slots, Some(0..=SLOT_COUNT - 1));
+            assert_eq!(map.own_ports().slots.is_some(), own.run_id == "b");
+        }
     }
 }

@@ -5,15 +5,15 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use xxhash_rust::xxh3::xxh3_64;
-
 use crate::protocol::internal::roster::{ProxyEndpoint, RosterEntry};
 use crate::topology::compact::CompactSort;
 
 /// Which proxies are advertised to Redis Cluster clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ClusterClients {
-    /// All proxies that have this setting.
+    /// The agreed master has all slots, and the other proxies appear as its replicas.
+    Master,
+    /// All proxies are masters, and share the slots.
     Shared,
     /// Only this proxy, which the others do not advertise.
     Alone,
@@ -25,11 +25,11 @@ pub enum ClusterClients {
 /// Which proxy is named as the master to Sentinel clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum SentinelMaster {
-    /// This proxy
+    /// The proxy that has been ready longest
     #[default]
-    Own,
-    /// The proxy that all proxies choose for the client's IP address
     Agreed,
+    /// This proxy
+    Own,
 }
 
 /// How a process presents itself to Redis Cluster clients.
@@ -38,8 +38,8 @@ pub struct ClusterPresence {
     pub clients: ClusterClients,
     /// This proxy's advertised address.
     pub endpoint: ProxyEndpoint,
-    /// Whether `INFO` and `HELLO` report cluster mode. Some standalone clients refuse to work with a cluster.
-    pub says_enabled: bool,
+    /// Whether `--cluster-clients` keeps it out of the roster below feature level 9, where the roster is also the slot map.
+    pub is_withheld: bool,
     /// The address of `--replica-listen`.
     pub replica: Option<SocketAddr>,
     pub sentinel_master: SentinelMaster,
@@ -62,14 +62,19 @@ pub struct Master<'a> {
 }
 
 impl ClusterPresence {
-    /// The server mode, as Redis names it.
-    pub const fn mode(&self) -> &'static str {
-        if self.says_enabled { "cluster" } else { "standalone" }
+    /// Whether `CLUSTER` works, and `INFO` and `HELLO` report cluster mode.
+    pub fn is_enabled(&self) -> bool {
+        self.clients != ClusterClients::Off
     }
 
-    /// The address that other proxies may advertise for this one.
-    pub fn shared_endpoint(&self) -> Option<&ProxyEndpoint> {
-        (self.clients == ClusterClients::Shared).then_some(&self.endpoint)
+    /// The server mode, as Redis names it.
+    pub fn mode(&self) -> &'static str {
+        if self.is_enabled() { "cluster" } else { "standalone" }
+    }
+
+    /// Whether this proxy and the others are in each other's slot maps.
+    pub const fn shares_map(&self) -> bool {
+        matches!(self.clients, ClusterClients::Master | ClusterClients::Shared)
     }
 
     /// The proxy that has left and this one, for a client that reached this one at `local`. `None` if it was never shown the other.
@@ -83,32 +88,24 @@ impl ClusterPresence {
         Some([endpoint(gone)?, endpoint(own)?])
     }
 
-    /// The Sentinel master that all proxies name to the client at `client`, by rendezvous hashing. A proxy on the
-    /// client's machine is preferred. `None` if this proxy names itself.
+    /// The Sentinel master that all proxies name to a client that reached this one at `local`. `None` if this proxy names itself.
     pub fn agreed_master<'a>(
         &self,
         own: &'a str,
         local: IpAddr,
-        client: IpAddr,
         roster: &'a [RosterEntry],
     ) -> Option<(Master<'a>, &'a RosterEntry)> {
         if self.sentinel_master == SentinelMaster::Own {
             return None;
         }
         let entry_of = |id: &str| roster.iter().find(|entry| entry.run_id == id);
-        let client = if client.is_loopback() { entry_of(own)?.from } else { client };
-        let rank = |entry: &RosterEntry| {
-            let (host, machine, port) = sort_key(entry);
-            let machine = machine.map(|ip| ip.to_string()).unwrap_or_default();
-            (entry.from == client, xxh3_64(format!("{client} {host} {machine} {port}").as_bytes()))
-        };
         let masters = self.masters(own, local, roster);
         // Several entries can have one master's address, as during a restart.
         let master_of =
             |entry| masters.iter().find(|master| entry_of(master.id).is_some_and(|it| it.is_same_as(entry)));
         let ready = roster.iter().filter(|entry| !entry.is_unready);
         let candidates = ready.filter_map(|entry| Some((master_of(entry)?, entry)));
-        let (master, entry) = candidates.max_by_key(|(_, entry)| rank(entry))?;
+        let (master, entry) = candidates.min_by_key(|(_, entry)| (seniority(entry), sort_key(entry)))?;
         (master.id != own).then(|| (Master { id: &entry.run_id, ..master.clone() }, entry))
     }
 
@@ -124,7 +121,7 @@ impl ClusterPresence {
                 None => masters.push(Master { id, host, port: endpoint.port }),
             }
         };
-        match roster.iter().find(|entry| entry.run_id == own).filter(|_| self.clients == ClusterClients::Shared) {
+        match roster.iter().find(|entry| entry.run_id == own) {
             None => add(own, &self.endpoint, local),
             Some(me) => {
                 // Sort by address, so that a restarted proxy keeps its slots.
@@ -140,6 +137,11 @@ impl ClusterPresence {
 
         masters
     }
+}
+
+/// Orders proxies by how long they have been ready, longest first. Below feature level 9, all that are ready rank alike.
+pub(super) const fn seniority(entry: &RosterEntry) -> (bool, u64) {
+    (entry.is_unready, entry.ready_since_ms)
 }
 
 /// A proxy's address, which is the same for all clients and survives a restart.
@@ -189,6 +191,8 @@ pub(super) mod tests {
                 is_unready: false,
                 replica: None,
                 is_draining: false,
+                ready_since_ms: 0,
+                hides_from_map: false,
             }
         };
         lines.iter().map(entry).collect()
@@ -215,7 +219,6 @@ pub(super) mod tests {
             told(ClusterClients::Shared, "192.168.0.2", &lines),
             ["a 10.0.0.1:1 0..=5460", "b 192.168.0.2:1 5461..=10921", "c cache.example:2 10922..=16383"]
         );
-        assert_eq!(told(ClusterClients::Alone, "10.0.0.2", &lines), ["b 10.0.0.2:1 0..=16383"]);
     }
 
     #[test]
@@ -243,33 +246,26 @@ pub(super) mod tests {
         }
     }
 
-    /// The Sentinel master of a client, on which all proxies must agree.
-    fn agreed(roster: &[RosterEntry], client: IpAddr) -> &str {
-        let mut answers = roster.iter().map(|own| {
-            let view = ClusterPresence {
-                clients: ClusterClients::Shared,
-                sentinel_master: SentinelMaster::Agreed,
-                ..ClusterPresence::default()
-            };
-            view.agreed_master(&own.run_id, own.from, client, roster).map_or(&own.run_id[..], |(master, _)| master.id)
-        });
+    /// The Sentinel master, on which all proxies must agree.
+    fn agreed(roster: &[RosterEntry]) -> &str {
+        let view = ClusterPresence::default();
+        let mut answers = roster
+            .iter()
+            .map(|own| view.agreed_master(&own.run_id, own.from, roster).map_or(&own.run_id[..], |(it, _)| it.id));
         let first = answers.next().unwrap();
-        assert!(answers.all(|answer| answer == first), "{client}");
+        assert!(answers.all(|answer| answer == first));
         first
     }
 
     #[test]
-    fn proxies_agree_on_evenly_spread_masters_and_only_a_newcomer_gains_clients() {
-        let mut four =
-            roster(&["a 10.0.0.1 0.0.0.0:1", "b 10.0.0.2 0.0.0.0:1", "c 10.0.0.3 cache:2!", "d 10.0.0.4 0.0.0.0:1"]);
-        let hosts = (0..1000_u32).map(|number| IpAddr::from((0xc0a8_0000 + number).to_be_bytes()));
-        for id in ["a", "b", "c"] {
-            let count = hosts.clone().filter(|host| agreed(&four[..3], *host) == id).count();
-            assert!((267..=400).contains(&count), "{id}: {count}");
+    fn the_master_is_the_proxy_that_has_been_ready_longest() {
+        let mut three = roster(&["a 10.0.0.1 0.0.0.0:1", "b 10.0.0.2 0.0.0.0:1", "c 10.0.0.3 cache:2!"]);
+        assert_eq!(agreed(&three), "a");
+        for (entry, since_ms) in three.iter_mut().zip([30, 10, 20]) {
+            entry.ready_since_ms = since_ms;
         }
-        assert!(hosts.clone().all(|host| ["d", agreed(&four[..3], host)].contains(&agreed(&four, host))));
-        assert!(four.iter().all(|entry| agreed(&four, entry.from) == entry.run_id));
-        four[3].is_unready = true;
-        assert!(hosts.clone().all(|host| agreed(&four, host) == agreed(&four[..3], host)));
+        assert_eq!(agreed(&three), "b");
+        three[1].is_unready = true;
+        assert_eq!(agreed(&three), "c");
     }
 }

@@ -1,6 +1,6 @@
 //! Recognizes the connection commands that concern the cluster's memory, so that a backend can query the nodes before they are answered.
 
-use super::{EVICTION_POLICY, MEMORY_LIMIT, ParameterKind, Parameters, find};
+use super::{EVENT_CLASSES, EVICTION_POLICY, MEMORY_LIMIT, ParameterKind, Parameters, find};
 use crate::protocol::command::CommandSpec;
 use crate::protocol::glob;
 use crate::protocol::resp::request::Args;
@@ -32,6 +32,13 @@ impl MemoryRequest {
             _ => false,
         };
         reads.then(Self::default)
+    }
+
+    /// The value of `notify-keyspace-events` that a command sets, unless it will be refused.
+    pub fn events_of(spec: &CommandSpec, args: Args<'_>, parameters: &Parameters) -> Option<String> {
+        (spec.name == "config|set").then(|| Self::of_set(args, parameters))??;
+        let at = (2..args.len()).step_by(2).find(|at| args.is(*at, EVENT_CLASSES))?;
+        ParameterKind::Events.fit(args.get(at + 1), "").ok()
     }
 
     pub const fn sets(&self) -> bool {

@@ -3,6 +3,7 @@
 
 pub mod access;
 mod beanstalk_port;
+mod beanstalk_usage;
 mod behind;
 mod cluster_map;
 mod env;
@@ -25,6 +26,7 @@ pub use self::access::audit::{AclLog, AclLogEntry, Incident, REASONS, tell_incid
 pub use self::access::rate::FailedLogins;
 pub use self::access::users::{Credential, Seat, User, Users, UsersSource};
 pub use self::beanstalk_port::{BeanstalkPort, OpenTube, TubeRole};
+pub use self::beanstalk_usage::PortUsage;
 pub use self::behind::Behind;
 pub use self::cluster_map::{ClusterMap, ClusterNode, ClusterShard, Presence};
 pub use self::env::{Env, Settings, Shared};
@@ -40,12 +42,14 @@ pub use self::masters::{ClusterClients, ClusterPresence, Departure, Master, Sent
 pub use self::memcached_port::MemcachedPort;
 pub use self::memory_request::MemoryRequest;
 pub use self::parameter_kind::{BadValue, ParameterKind};
-pub use self::parameters::{EVICTION_POLICY, MEMORY_LIMIT, OF_THE_CLUSTER, Parameters, Preset, find, is_hidden};
+pub use self::parameters::{
+    EVENT_CLASSES, EVICTION_POLICY, MEMORY_LIMIT, OF_THE_CLUSTER, Parameters, Preset, find, is_hidden,
+};
 pub use self::scripts::cache::{CacheIndex, Callee, ScriptCache, Scripts};
-pub use self::scripts::proof::are_tagged;
+pub use self::scripts::proof::{KeyScope, are_tagged};
 pub use self::search::cache::IndexCache;
 pub use self::search::cursors::Cursor;
-pub use self::server_state::ServerState;
+pub use self::server_state::{RedisShardOptions, ServerState};
 pub use self::slow_log::{SlowLog, SlowRequest, WaitedFor};
 pub use self::stats::load::hot_keys::SAMPLE_ONE_IN;
 pub use self::stats::load::{LOOK_EVERY, LoadMeter};

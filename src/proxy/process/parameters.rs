@@ -116,6 +116,7 @@ const KEEPALIVE_SECONDS: &str = "tcp-keepalive";
 const CERTIFICATE_USER: &str = "tls-auth-clients-user";
 const CLIENTS_MAX: &str = "maxclients";
 const IDLE_SECONDS: &str = "timeout";
+pub const EVENT_CLASSES: &str = "notify-keyspace-events";
 pub const MEMORY_LIMIT: &str = "maxmemory";
 pub const EVICTION_POLICY: &str = "maxmemory-policy";
 /// The refusal for the two memory parameters when the request cannot be forwarded to the cluster.
@@ -250,6 +251,9 @@ impl Parameters {
 
     /// Why a limit cannot be set to this value, which [`ParameterKind::fit`] has normalized.
     pub(crate) fn refusal(&self, name: &str, value: &str) -> Option<String> {
+        if name == EVENT_CLASSES && value.contains('m') {
+            return Some("the class `m` is not supported, because reads raise no events".to_owned());
+        }
         let (_, reason) = LIMITS.iter().find(|(limit, _)| *limit == name)?;
         if !self.follows(name) {
             // Tools often set a parameter to its current value.
@@ -367,7 +371,7 @@ mod tests {
         (CERTIFICATE_USER, "`CN` [logs a client in](../operations/users.md#login-by-certificate) as the user that its certificate names. \
             It applies to new connections"),
         ("acllog-max-len", "how many entries `ACL LOG` keeps, up to 10,000"),
-        ("notify-keyspace-events", "which notifications this proxy's [subscribers](../guides/pubsub.md) receive. An empty value acts as \
+        ("notify-keyspace-events", "which notifications the [subscribers](../guides/pubsub.md) of all proxies receive. An empty value acts as \
             `AKE`, and `CONFIG GET` returns that"),
         ("tracking-table-max-keys", "how many keys this proxy tracks for invalidations"),
         (CLIENTS_MAX, "a proxy refuses clients beyond this number, which starts at what the process supports, and cannot exceed that"),

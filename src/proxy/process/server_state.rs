@@ -1,5 +1,6 @@
 //! What all connections of a process share: parameters, logs, scripts and indexes.
 
+use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
@@ -8,8 +9,10 @@ use arc_swap::ArcSwapOption;
 use super::behind::Behind;
 use super::cluster_map::OwnMachine;
 use super::masters::ClusterPresence;
-use super::parameters::Parameters;
+use super::parameters::{EVENT_CLASSES, Parameters};
 use super::slow_log::SlowLog;
+use crate::net::lock;
+use crate::topology::{EventsRecord, Revision};
 
 /// The state shared by all connections of a process, across threads.
 #[derive(Debug, Default)]
@@ -20,8 +23,6 @@ pub struct ServerState {
     pub evicted_before: AtomicU64,
     /// Their expired key count at that time.
     pub expired_before: AtomicU64,
-    /// The Unix time, in seconds, of the last `SAVE` or `BGSAVE`.
-    pub saved_at: AtomicU64,
     /// The number of connections in `MONITOR` mode.
     pub monitors: AtomicUsize,
     /// The number of connections that are receiving an RDB file.
@@ -29,10 +30,13 @@ pub struct ServerState {
     /// What is advertised to Redis Cluster clients.
     pub cluster: ClusterPresence,
     pub own_machine: OwnMachine,
-    /// Whether the log has the advice for clients that take any server with `CLUSTER` for a Redis Cluster.
-    pub has_advised_single_client: AtomicBool,
-    /// Whether `CLIENT LIST` covers all proxies.
+    /// Whether the log has named the flag for cluster mode.
+    pub has_refused_cluster: AtomicBool,
+    /// Whether `CLIENT LIST`, `KILL` and `PAUSE` cover all proxies.
     pub lists_cluster: bool,
+    pub redis_shards: RedisShardOptions,
+    /// The catalog revision that set the value of `notify-keyspace-events` in `parameters`, if any did.
+    pub events_changed: Mutex<Revision>,
     /// What `SLOWLOG` reads.
     pub slow_log: SlowLog,
     /// What `COMMANDLOG` also reads: the large requests, and those with large replies.
@@ -49,7 +53,23 @@ pub struct ServerState {
     pub behind: ArcSwapOption<Behind>,
 }
 
+/// The safeguards that an operator has given up for Redis shards.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RedisShardOptions {
+    pub allows_undeclared_keys: bool,
+    pub shares_subscriptions: bool,
+}
+
 impl ServerState {
+    /// Takes the cluster's value of `notify-keyspace-events`, unless it has a later one.
+    pub fn adopt_events(&self, events: &EventsRecord) {
+        let mut changed = lock(&self.events_changed);
+        if events.changed > *changed {
+            *changed = events.changed;
+            self.parameters.put(EVENT_CLASSES, events.classes.clone());
+        }
+    }
+
     #[inline]
     pub(crate) fn is_monitored(&self) -> bool {
         self.monitors.load(Relaxed) > 0

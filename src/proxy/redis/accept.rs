@@ -3,12 +3,13 @@
 
 use super::learned::{Handling, Keys};
 use super::link::AnswerTo;
+use super::undeclared::needs_proof;
 use super::{Core, RedisShards, Request, Router};
 use crate::protocol::command::{CommandError, CommandId, CommandSpec, Merge, Route};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::transaction::split;
-use crate::protocol::resp::request::Args;
+use crate::protocol::resp::request::{Args, parse_array};
 use crate::proxy::clients::Acceptance;
 use crate::proxy::process::{ClientId, ShardIndex};
 use crate::proxy::routing::{CursorRanges, KeyLocation, Scatter, parse_cursor};
@@ -30,7 +31,12 @@ impl Router {
         match spec.route {
             Route::EveryShard(merge) => {
                 if spec.name == "script|load" {
+                    self.backend.scripts.add(args.get(2), &self.core.env);
                     self.backend.load_at_replicas(args.bytes());
+                } else if spec.name == "script|exists" && self.checks_scripts() {
+                    let (request, mut spans) = (self.backend.scripts.hide_unseen(args, &self.core.env), Vec::new());
+                    parse_array(&request, &mut spans).expect("it was just put together");
+                    return self.handle_every_shard(id, spec, Args::new(&request, &spans), merge);
                 }
                 self.handle_every_shard(id, spec, args, merge)
             }
@@ -104,6 +110,9 @@ impl Router {
         args: Args<'_>,
         merge: Merge,
     ) -> Acceptance {
+        if spec.name.starts_with("function") {
+            self.backend.learned.forget_functions();
+        }
         match self.backend.order[..] {
             [] => self.fail_locally(id, errors::NO_OWNER),
             [shard] => {
@@ -157,6 +166,7 @@ impl Router {
         error: CommandError,
     ) -> Result<&'static CommandSpec, Acceptance> {
         let handling = match error {
+            _ if needs_proof(error) => return self.prove_call(id, args),
             CommandError::UnknownCommand => {
                 let lane = self.backend.lookup_lane(&self.core.env);
                 self.backend.learned.handling(args, lane, &mut self.backend.links, &self.core.env)
@@ -171,7 +181,7 @@ impl Router {
                 return Err(Acceptance::Later);
             }
             Handling::Unasked => return Err(self.core.clients.postpone(id)),
-            Handling::Absent | Handling::Container => {
+            Handling::Absent | Handling::Container | Handling::Function(_) => {
                 return Err(self.refuse_unresolved(id, args, error));
             }
             Handling::Unreachable => errors::not_sent("no server could be asked where the keys of this command are"),

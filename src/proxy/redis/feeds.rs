@@ -1,4 +1,7 @@
-//! Feeds: the connections that receive pub/sub messages. There is one per worker and group, while there are subscribers.
+//! Feeds: the connections that receive pub/sub messages. A worker has them for each group while there are subscribers.
+//!
+//! A server counts connections, so a topic with n subscribers is subscribed to on the feeds of the first n *ranks*. Only the feed of rank 0
+//! delivers messages, which keeps them in order. With `--share-subscriptions`, there are no others.
 //!
 //! Feeds use RESP2, which all servers support, and connect to the leader, because `PUBLISH` goes there. Each message is copied to its
 //! subscribers without being re-encoded for RESP3.
@@ -6,7 +9,7 @@
 //! Missed messages cannot be fetched again. So when a feed resumes after an outage, its existing subscribers are disconnected, as they
 //! would be if a plain server failed. Client libraries resubscribe, and applications that care about the gap find out about it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,7 +33,9 @@ pub type TopicName = (SubscriptionKind, Arc<[u8]>);
 /// A worker's feeds. Their commands are numbered, so that a request can wait until the servers have answered all commands up to its own.
 #[derive(Debug, Default)]
 pub struct Feeds {
-    list: Vec<Feed>,
+    by_link: BTreeMap<usize, Feed>,
+    /// The links of each group, by rank.
+    links: BTreeMap<usize, Vec<Option<usize>>>,
     /// The number of the last command.
     number: u64,
 }
@@ -38,6 +43,7 @@ pub struct Feeds {
 #[derive(Debug)]
 struct Feed {
     shard: usize,
+    rank: usize,
     link: usize,
     /// Whether the subscriptions have been sent to its server.
     is_open: bool,
@@ -62,46 +68,55 @@ impl Feed {
 }
 
 impl Feeds {
-    pub fn add(&mut self, shard: usize, link: usize, now: Moment) {
-        self.list.push(Feed { shard, link, is_open: false, due: VecDeque::new(), asked: now });
+    pub fn add(&mut self, shard: usize, rank: usize, link: usize, now: Moment) {
+        let links = self.links.entry(shard).or_default();
+        links.resize(links.len().max(rank + 1), None);
+        assert!(links[rank].replace(link).is_none(), "a group has one feed of each rank");
+        self.by_link.insert(link, Feed { shard, rank, link, is_open: false, due: VecDeque::new(), asked: now });
     }
 
     /// Removes a feed whose connection was lost.
     pub fn remove(&mut self, link: usize) {
-        self.list.retain(|feed| feed.link != link);
+        if let Some(feed) = self.by_link.remove(&link) {
+            self.links.entry(feed.shard).or_default()[feed.rank] = None;
+        }
     }
 
-    pub fn has(&self, shard: usize) -> bool {
-        self.list.iter().any(|feed| feed.shard == shard)
+    /// The ranks below `ranks` at which a group has no feed.
+    pub fn missing(&self, shard: usize, ranks: usize) -> Vec<usize> {
+        let links = self.links.get(&shard).map_or(&[][..], Vec::as_slice);
+        (0..ranks).filter(|rank| links.get(*rank).is_none_or(Option::is_none)).collect()
     }
 
-    pub fn shard_of(&self, link: usize) -> Option<usize> {
-        self.list.iter().find(|feed| feed.link == link).map(|feed| feed.shard)
+    /// The group and the rank of a feed.
+    pub fn place_of(&self, link: usize) -> Option<(usize, usize)> {
+        self.by_link.get(&link).map(|feed| (feed.shard, feed.rank))
     }
 
     pub const fn last_number(&self) -> u64 {
         self.number
     }
 
-    /// Whether a group's feed is open and has answered its commands up to `number`. `None` if the group has no feed.
-    pub fn has_confirmed(&self, shard: usize, number: u64) -> Option<bool> {
-        self.list.iter().find(|feed| feed.shard == shard).map(|feed| feed.is_open && feed.has_answered(number))
+    /// Whether a feed is open and has answered its commands up to `number`. `None` if there is no such feed.
+    pub fn has_confirmed(&self, shard: usize, rank: usize, number: u64) -> Option<bool> {
+        let link = self.links.get(&shard)?.get(rank)?.as_ref()?;
+        self.by_link.get(link).map(|feed| feed.is_open && feed.has_answered(number))
     }
 
-    /// Whether the remaining feeds have answered all commands up to `number`.
+    /// Whether the remaining feeds that deliver messages have answered all commands up to `number`.
     pub fn have_answered(&self, number: u64) -> bool {
-        self.list.iter().all(|feed| feed.has_answered(number))
+        self.links.values().filter_map(|links| links[0]).all(|link| self.by_link[&link].has_answered(number))
     }
 
-    /// Starts a group's newly connected feed with these subscriptions.
+    /// Starts a newly connected feed with these subscriptions.
     pub fn begin<'a>(
         &mut self,
-        shard: usize,
+        link: usize,
         topics: impl Iterator<Item = &'a TopicName>,
         links: &mut Links,
         now: Moment,
     ) {
-        let Some(feed) = self.list.iter_mut().find(|feed| feed.shard == shard) else { return };
+        let Some(feed) = self.by_link.get_mut(&link) else { return };
         feed.is_open = true;
         for topic @ (kind, name) in topics {
             // Number 0 makes every pending subscribe request wait for this.
@@ -109,41 +124,60 @@ impl Feeds {
         }
     }
 
-    /// Subscribes to or unsubscribes from a topic in `only` one group, or in all.
-    pub fn change(&mut self, topic: &TopicName, only: Option<usize>, subscribe: bool, links: &mut Links, now: Moment) {
-        self.number += 1;
+    /// Subscribes to or unsubscribes from a topic at one rank, in `only` one group or in all.
+    pub fn change(
+        &mut self,
+        topic: &TopicName,
+        place: (Option<usize>, usize),
+        subscribe: bool,
+        links: &mut Links,
+        now: Moment,
+    ) {
         let words = [topic.0.words()[usize::from(!subscribe)].as_bytes(), &topic.1];
-        for feed in self.list.iter_mut().filter(|feed| feed.is_open && only.is_none_or(|only| only == feed.shard)) {
-            feed.send(&words, (self.number, subscribe.then(|| topic.clone())), links, now);
-        }
+        self.send(&words, subscribe.then_some(topic), place, links, now);
     }
 
-    /// Sends a `PING` on each open feed. Returns its number.
+    /// Sends a `PING` on each open feed that delivers messages. Returns its number.
     pub fn ping(&mut self, links: &mut Links, now: Moment) -> u64 {
-        self.number += 1;
-        for feed in self.list.iter_mut().filter(|feed| feed.is_open) {
-            feed.send(&[b"PING"], (self.number, None), links, now);
-        }
+        self.send(&[b"PING"], None, (None, 0), links, now);
         self.number
+    }
+
+    fn send(
+        &mut self,
+        words: &[&[u8]],
+        topic: Option<&TopicName>,
+        (only, rank): (Option<usize>, usize),
+        links: &mut Links,
+        now: Moment,
+    ) {
+        self.number += 1;
+        let groups = self.links.iter().filter(|(shard, _)| only.is_none_or(|only| only == **shard));
+        for link in groups.filter_map(|(_, by_rank)| *by_rank.get(rank)?) {
+            if let Some(feed) = self.by_link.get_mut(&link).filter(|feed| feed.is_open) {
+                feed.send(words, (self.number, topic.cloned()), links, now);
+            }
+        }
     }
 
     /// Handles the reply to a feed's oldest command. Returns the topic, if that was a subscribe command.
     pub fn receive_reply(&mut self, link: usize) -> Result<Option<TopicName>, LinkError> {
-        let Some(feed) = self.list.iter_mut().find(|feed| feed.link == link) else { return Ok(None) };
+        let Some(feed) = self.by_link.get_mut(&link) else { return Ok(None) };
         let unsolicited = || LinkError::Socket("it sent an unsolicited reply".to_owned());
         feed.due.pop_front().map(|(_, topic)| topic).ok_or_else(unsolicited)
     }
 
-    /// Pings idle feeds. Returns the connections to close: those that hang, and after a while all if the feeds are unused.
+    /// Pings idle feeds. Returns the connections to close: those that hang, and after a while those of unused ranks.
     pub fn tick(
         &mut self,
-        is_unused: bool,
+        used_ranks: usize,
         links: &mut Links,
         servers: &[Server],
         env: &Env,
     ) -> Vec<(usize, LinkError)> {
         let mut ended = Vec::new();
-        for feed in &mut self.list {
+        for feed in self.by_link.values_mut() {
+            let is_unused = feed.rank >= used_ranks;
             let link = &links[feed.link];
             let (is_hung, quiet) = (servers[link.server].silent, env.now().since(link.heard.max(feed.asked)));
             // A hung server delays subscribe requests. They proceed once its feed is dropped, and are disconnected when it resumes.

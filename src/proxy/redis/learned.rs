@@ -1,5 +1,5 @@
 //! Commands that are not in the command table, from modules or newer servers. The proxy looks each name up with `COMMAND INFO`, and caches
-//! the result for a while.
+//! the result for a while. The servers' functions are looked up in the same way, to learn which keys they can use.
 //!
 //! Invariants: if there are several shards, a request is forwarded only if all its keys are known. Administrative commands, and commands
 //! that change connection state, are never sent on a shared connection. A name uses memory only temporarily, unless the servers know it.
@@ -10,10 +10,13 @@ use std::time::Duration;
 use super::Clients;
 use super::layout::Layout;
 use super::link::{AnswerTo, Links};
+use crate::keyspace::SourceKind;
 use crate::net::Moment;
 use crate::protocol::command::{CommandSpec, Flag, KeyPlace, resolve_with_foreign};
+use crate::protocol::resp::reply_scan::{array, bulk, elements};
 use crate::protocol::resp::request::Args;
-use crate::proxy::process::{ClientRef, Env};
+use crate::protocol::script::Sha;
+use crate::proxy::process::{ClientRef, Env, KeyScope};
 
 /// No command has a longer name.
 const NAME_BYTES_MAX: usize = 64;
@@ -21,8 +24,13 @@ const NAME_BYTES_MAX: usize = 64;
 const NAMES_MAX: usize = 1024;
 /// How long a server's description is cached.
 const CACHE_TTL: Duration = Duration::from_secs(60);
-/// How long a negative result is cached.
+/// How long a negative result is cached, and a function, which may be replaced.
 const NEGATIVE_TTL: Duration = Duration::from_secs(2);
+
+/// How long a function counts as missing. Another proxy may be loading it.
+const MISSING_FUNCTION_TTL: Duration = Duration::from_millis(20);
+/// Begins the cache key of a function. No command name does, because those are in lower case.
+const FUNCTION: &[u8] = b"F";
 
 /// The cache of looked-up command names.
 #[derive(Debug, Default)]
@@ -60,6 +68,8 @@ pub enum Handling {
     Row(&'static CommandSpec, Keys),
     /// It is not allowed through a proxy.
     Refused,
+    /// The keys that a function's library can use, or `None` if there is no such function.
+    Function(Option<KeyScope>),
 }
 
 /// What is known of a command's keys.
@@ -90,6 +100,20 @@ impl LearnedCommands {
             }
             handling => handling,
         }
+    }
+
+    /// Like [`Self::handling`], for the name of a function.
+    pub fn function(&mut self, name: &[u8], lane: Option<usize>, links: &mut Links, env: &Env) -> Handling {
+        self.look_up(&function_key(name), lane, links, env)
+    }
+
+    pub fn knows_function(&self, name: &[u8], now: Moment) -> bool {
+        let entry = self.names.get(&function_key(name)[..]);
+        entry.is_some_and(|entry| now < entry.until && matches!(entry.handling, Handling::Function(_)))
+    }
+
+    pub fn forget_functions(&mut self) {
+        self.names.retain(|_, entry| !matches!(entry.handling, Handling::Function(_)));
     }
 
     /// Resumes a client when a lookup ends.
@@ -142,7 +166,9 @@ impl LearnedCommands {
     fn send_lookup(&mut self, name: &[u8], lane: Option<usize>, links: &mut Links) -> bool {
         let Some(lane) = lane else { return false };
         self.asked.push((self.next, name.into()));
-        links.writer(lane).put_command(&[&b"COMMAND"[..], b"INFO", name], AnswerTo::Layout(self.next));
+        let words: [&[u8]; 3] =
+            if name.starts_with(FUNCTION) { [b"FUNCTION", b"LIST", b"WITHCODE"] } else { [b"COMMAND", b"INFO", name] };
+        links.writer(lane).put_command(&words, AnswerTo::Layout(self.next));
         self.next = self.next.wrapping_add(1);
         true
     }
@@ -153,7 +179,11 @@ impl LearnedCommands {
             names.retain(|_, entry| now < entry.until && !matches!(entry.handling, Handling::Absent));
         }
         if names.len() < NAMES_MAX || names.contains_key(name) {
-            let ttl = if matches!(handling, Handling::Absent) { NEGATIVE_TTL } else { CACHE_TTL };
+            let ttl = match handling {
+                Handling::Function(None) => MISSING_FUNCTION_TTL,
+                Handling::Absent | Handling::Function(Some(_)) => NEGATIVE_TTL,
+                _ => CACHE_TTL,
+            };
             names.insert(name.into(), Entry { handling, until: now + ttl });
         }
     }
@@ -163,6 +193,7 @@ impl LearnedCommands {
         let Some(at) = self.asked.iter().position(|(other, _)| *other == number) else { return };
         let (_, name) = self.asked.swap_remove(at);
         let handling = match Layout::parse(reply) {
+            _ if name.starts_with(FUNCTION) => Handling::Function(scope_in_list(&name, reply)),
             Ok(Some(layout)) => self.conclude(&name, &layout),
             Ok(None) => Handling::Absent,
             // An intermediary may not support `COMMAND INFO`. Module commands have a dot in their name.
@@ -222,4 +253,21 @@ impl LearnedCommands {
         self.rows.insert(name.into(), row);
         row
     }
+}
+
+fn function_key(name: &[u8]) -> Vec<u8> {
+    [FUNCTION, &Sha::of(&name.to_ascii_lowercase()).0].concat()
+}
+
+/// The scope of the library that has a function, from the reply to `FUNCTION LIST WITHCODE`.
+fn scope_in_list(key: &[u8], reply: &[u8]) -> Option<KeyScope> {
+    fn field<'a>(map: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
+        elements(map).as_chunks().0.iter().find(|[other, _]| bulk(other) == Some(name)).map(|[_, value]| *value)
+    }
+    let Some(libraries) = array(reply) else { return Some(KeyScope::Anywhere) };
+    let is_it = |function: &&[u8]| field(function, b"name").and_then(bulk).is_some_and(|it| function_key(it) == key);
+    let library =
+        libraries.into_iter().find(|it| field(it, b"functions").is_some_and(|all| elements(all).iter().any(is_it)))?;
+    let code = field(library, b"library_code").and_then(bulk);
+    Some(code.map_or(KeyScope::Anywhere, |code| KeyScope::of(SourceKind::Library, code)))
 }

@@ -49,6 +49,7 @@ use self::learned::LearnedCommands;
 use self::link::{AnswerTo, Link, Links};
 use self::request::{RedisClient, RedisRequest};
 use self::subscriptions::Subscriptions;
+use self::undeclared::SeenScripts;
 use crate::cluster::readiness::Reach;
 use crate::net::Moment;
 use crate::protocol::access::Rights;
@@ -85,6 +86,7 @@ pub struct RedisShards {
     servers: Vec<Server>,
     pub(in crate::proxy) links: Links,
     learned: LearnedCommands,
+    scripts: SeenScripts,
     /// When the current version of the file was applied.
     followed: Moment,
     /// RESP3 clients that need a server without RESP3 support.
@@ -174,6 +176,7 @@ impl Backend for RedisShards {
             servers: Vec::new(),
             links: Links::default(),
             learned: LearnedCommands::default(),
+            scripts: SeenScripts::default(),
             followed: Moment::default(),
             unserved_resp3: Vec::new(),
             subscriptions: Subscriptions::default(),

@@ -25,13 +25,14 @@ impl RedisShards {
     fn open_feeds(&mut self, env: &Env, actions: &mut Actions) -> Vec<usize> {
         let mut refused = Vec::new();
         for shard in self.order.clone() {
-            let is_missing = !self.subscriptions.feeds.has(shard);
-            let Some(leader) = self.responsive_leader(shard).filter(|_| is_missing) else { continue };
-            if self.servers[leader].may_open(false, env.now()) {
-                let link = self.open_link(leader, Use::Feed, false, env, actions);
-                self.subscriptions.feeds.add(shard, link, env.now());
-            } else {
-                refused.push(shard);
+            let Some(leader) = self.responsive_leader(shard) else { continue };
+            for rank in self.subscriptions.feeds.missing(shard, self.subscriptions.used_ranks()) {
+                if self.servers[leader].may_open(false, env.now()) {
+                    let link = self.open_link(leader, Use::Feed, false, env, actions);
+                    self.subscriptions.feeds.add(shard, rank, link, env.now());
+                } else if rank == 0 {
+                    refused.push(shard);
+                }
             }
         }
         refused
@@ -41,13 +42,13 @@ impl RedisShards {
         self.connected_leader(shard).filter(|leader| !self.servers[*leader].silent)
     }
 
-    /// Whether `only` one group, or every group that can be published to, has answered its commands up to `number`. A group without a
+    /// Whether `only` one group, or every group that can be published to, has confirmed the oldest request for it. A group without a
     /// leader is waited for only briefly.
-    fn is_confirmed(&self, only: Option<usize>, number: u64, since: Moment, env: &Env) -> bool {
+    fn is_confirmed(&self, only: Option<usize>, since: Moment, env: &Env) -> bool {
         let is_recent = self.is_discovering(env) || env.now().since(since) < env.settings().health.connect_max;
         let mut is_confirmed = false;
         for shard in self.order.iter().filter(|shard| only.is_none_or(|only| only == **shard)) {
-            match self.subscriptions.feeds.has_confirmed(*shard, number) {
+            match self.subscriptions.has_confirmed_oldest(only, *shard) {
                 Some(true) => is_confirmed = true,
                 None if !is_recent && self.responsive_leader(*shard).is_none() => {}
                 _ => return false,
@@ -59,10 +60,8 @@ impl RedisShards {
     /// Answers the subscribe requests that all reachable groups have confirmed.
     fn answer_subscribers(&mut self, core: &mut Core) {
         for shard in self.subscriptions.awaited_groups() {
-            while let Some((request, number)) = self.subscriptions.oldest(shard, &core.requests)
-                && request.is_none_or(|request| {
-                    self.is_confirmed(shard, number, core.requests[request].accepted_at, &core.env)
-                })
+            while let Some(request) = self.subscriptions.oldest(shard, &core.requests)
+                && request.is_none_or(|request| self.is_confirmed(shard, core.requests[request].accepted_at, &core.env))
             {
                 if let Some(request) = request {
                     let id = core.requests[request].client;
@@ -70,14 +69,14 @@ impl RedisShards {
                     self.update_special_routing(core, id);
                     core.answer_later(request, reply);
                 }
-                self.subscriptions.remove_oldest(shard, &mut self.links, core.env.now());
+                self.subscriptions.remove_oldest(shard, &mut self.links, &core.env);
             }
         }
     }
 
     fn expire_subscribers(&mut self, core: &mut Core) {
         for shard in self.subscriptions.awaited_groups() {
-            while let Some((Some(request), _)) = self.subscriptions.oldest(shard, &core.requests)
+            while let Some(Some(request)) = self.subscriptions.oldest(shard, &core.requests)
                 && core.requests[request].deadline.has_passed(core.env.now())
             {
                 core.fail_later(request, &self.not_sent(&core.requests[request]));
@@ -102,9 +101,10 @@ impl RedisShards {
 
     /// Sends all subscriptions on a newly opened feed.
     pub(super) fn begin_feed(&mut self, core: &mut Core, link: usize) {
-        let Some(shard) = self.subscriptions.feeds.shard_of(link) else { return };
-        self.end_gaps(core, shard);
-        self.subscriptions.resubscribe(shard, &mut self.links, core.env.now());
+        if let Some((shard, 0)) = self.subscriptions.feeds.place_of(link) {
+            self.end_gaps(core, shard);
+        }
+        self.subscriptions.resubscribe(link, &mut self.links, core.env.now());
         self.answer_subscribers(core);
     }
 
@@ -137,6 +137,9 @@ impl RedisShards {
             self.answer_subscribers(core);
             return Ok(());
         };
+        if !matches!(self.subscriptions.feeds.place_of(link), Some((_, 0))) {
+            return Ok(());
+        }
         // Messages may still be in flight after the last unsubscribe.
         let Some(subscribers) = self.subscriptions.subscribers(kind, name) else { return Ok(()) };
         core.env.stats().messages.add(subscribers.len() as u64);
@@ -160,8 +163,8 @@ impl RedisShards {
             self.answer_subscribers(core);
             self.expire_subscribers(core);
         }
-        let is_unused = self.subscriptions.topic_count() == 0;
-        for (link, reason) in self.subscriptions.feeds.tick(is_unused, &mut self.links, &self.servers, &core.env) {
+        let ranks = self.subscriptions.used_ranks();
+        for (link, reason) in self.subscriptions.feeds.tick(ranks, &mut self.links, &self.servers, &core.env) {
             self.give_up_link(core, link, &reason);
         }
     }
@@ -243,7 +246,7 @@ impl Router {
         // Later commands may behave differently once the client is a subscriber.
         self.core.await_answer(request);
         let (request, shard) = (self.core.requests.id(request), is_sharded.then(|| first.at()));
-        self.backend.subscriptions.request(request, kind, args, shard, &mut self.backend.links, self.core.env.now());
+        self.backend.subscriptions.request(request, kind, args, shard, &mut self.backend.links, &self.core.env);
         self.backend.open_feeds(&self.core.env, &mut self.core.actions);
         self.backend.answer_subscribers(&mut self.core);
         Acceptance::Accepted
@@ -265,7 +268,7 @@ impl Router {
     }
 }
 
-/// Corrects a server's reply to `PUBSUB NUMSUB` or `SHARDNUMSUB`, which counts each worker once. `None` for any other request.
+/// Corrects a server's reply to `PUBSUB NUMSUB` or `SHARDNUMSUB`, which counts shared subscriptions once. `None` for any other request.
 #[inline(never)]
 pub(super) fn recount_subscribers(core: &Core, key: RequestKey, reply: &[u8]) -> Option<Vec<u8>> {
     const NAME: &[u8] = b"\n$6\r\npubsub\r";

@@ -1,6 +1,6 @@
 //! The subscriptions of this worker's clients: channels, patterns and sharded channels.
 //!
-//! A subscriber costs two small entries and no connection, because `feeds` shares one connection per group among all of them. `PUBLISH` can
+//! Subscribers share the connections of `feeds`, of which each group has as many as the most popular topic has subscribers. `PUBLISH` can
 //! run on any group, including from a script or transaction, so channels and patterns are subscribed to in all groups. A sharded channel
 //! is subscribed to only in the group of its slot.
 //!
@@ -54,6 +54,8 @@ struct Topic {
     clients: BTreeSet<ClientId>,
     /// The number of unanswered subscribe requests.
     wanted: u32,
+    /// How many ranks of feeds it is subscribed to on.
+    ranks: usize,
     /// The error from a server that refused it.
     refusal: Option<String>,
 }
@@ -76,6 +78,8 @@ struct Waiting {
     /// The feed commands up to this number must be answered first.
     number: u64,
     topics: Vec<u32>,
+    /// The ranks of the feeds that must answer.
+    ranks: BTreeSet<usize>,
 }
 
 /// All subscriptions of a worker.
@@ -84,6 +88,8 @@ pub struct Subscriptions {
     topics: Slab<Topic>,
     /// The topic indexes, by kind and name.
     names: [HashMap<Arc<[u8]>, u32>; 3],
+    /// The topics of each rank of feeds. None of these sets is empty.
+    by_rank: Vec<BTreeSet<u32>>,
     pub feeds: Feeds,
     /// Requests that wait for one group, or for all of them, in order.
     waiting: BTreeMap<Option<usize>, VecDeque<Waiting>>,
@@ -105,10 +111,6 @@ impl Topic {
     /// Whether it is subscribed to in this group.
     fn is_of(&self, shard: usize) -> bool {
         self.shard.is_none_or(|only| only == shard)
-    }
-
-    fn is_unused(&self) -> bool {
-        self.clients.is_empty() && self.wanted == 0
     }
 }
 
@@ -141,7 +143,7 @@ impl Subscriptions {
             let (is_pattern, is_shared) =
                 (topic.name.0 == SubscriptionKind::Pattern, topic.clients.len() > listens.into());
             self.quota.count(id, Subscription { name: &topic.name.1, kind: topic.name.0.into(), is_shared }, listens);
-            if is_shared && !is_pattern {
+            if is_shared && !is_pattern && env.server_state().redis_shards.shares_subscriptions {
                 let is_sharded = topic.name.0 == SubscriptionKind::Sharded;
                 env.process().hidden_subscribers.change(is_sharded, &topic.name.1, listens);
             }
@@ -165,6 +167,10 @@ impl Subscriptions {
     /// The number of topics with current or pending subscribers.
     pub fn topic_count(&self) -> usize {
         self.topics.len()
+    }
+
+    pub const fn used_ranks(&self) -> usize {
+        self.by_rank.len()
     }
 
     pub fn subscribers(&self, kind: SubscriptionKind, name: &[u8]) -> Option<&BTreeSet<ClientId>> {
@@ -211,32 +217,58 @@ impl Subscriptions {
         args: Args<'_>,
         shard: Option<usize>,
         links: &mut Links,
-        now: Moment,
+        env: &Env,
     ) {
         let mut topics = Vec::new();
+        let mut ranks = BTreeSet::from([0]);
         for name in args.from(1) {
             let location = self.find(kind, name).unwrap_or_else(|| {
                 let (name, clients): (Arc<[u8]>, _) = (name.into(), BTreeSet::new());
-                let topic = Topic { name: (kind, name.clone()), shard, clients, wanted: 0, refusal: None };
+                let topic = Topic { name: (kind, name.clone()), shard, clients, wanted: 0, ranks: 0, refusal: None };
                 let location = self.topics.insert(topic) as u32;
                 self.names[kind as usize].insert(name, location);
                 location
             });
             let topic = &mut self.topics[location as usize];
             // Ask again after a refusal, because the subscription may be allowed by now.
-            if topic.refusal.take().is_some() || topic.is_unused() {
-                self.feeds.change(&topic.name, topic.shard, true, links, now);
+            if topic.refusal.take().is_some() {
+                self.feeds.change(&topic.name, (topic.shard, 0), true, links, env.now());
             }
             topic.wanted += 1;
+            self.adjust_feeds(location, links, env);
+            ranks.insert(self.topics[location as usize].ranks - 1);
             topics.push(location);
         }
-        self.waiting.entry(shard).or_default().push_back(Waiting { request, number: self.feeds.last_number(), topics });
+        let number = self.feeds.last_number();
+        self.waiting.entry(shard).or_default().push_back(Waiting { request, number, topics, ranks });
     }
 
-    /// Sends all of a group's topics on its new feed.
-    pub fn resubscribe(&mut self, shard: usize, links: &mut Links, now: Moment) {
-        let topics = self.topics.iter().filter(|(_, topic)| topic.is_of(shard));
-        self.feeds.begin(shard, topics.map(|(_, topic)| &topic.name), links, now);
+    /// Gives a topic one rank for each current or pending subscriber, and removes it if it has none.
+    fn adjust_feeds(&mut self, location: u32, links: &mut Links, env: &Env) {
+        let topic = &mut self.topics[location as usize];
+        let ranks_max = if env.server_state().redis_shards.shares_subscriptions { 1 } else { usize::MAX };
+        let ranks = (topic.clients.len() + topic.wanted as usize).min(ranks_max);
+        self.by_rank.resize_with(self.by_rank.len().max(ranks), BTreeSet::new);
+        for rank in ranks.min(topic.ranks)..ranks.max(topic.ranks) {
+            let subscribes = rank < ranks;
+            self.feeds.change(&topic.name, (topic.shard, rank), subscribes, links, env.now());
+            let topics = &mut self.by_rank[rank];
+            let is_change = if subscribes { topics.insert(location) } else { topics.remove(&location) };
+            debug_assert!(is_change, "a topic has exactly its first ranks");
+        }
+        while self.by_rank.pop_if(|topics| topics.is_empty()).is_some() {}
+        topic.ranks = ranks;
+        if ranks == 0 {
+            let Topic { name, .. } = self.topics.remove(location as usize);
+            self.names[name.0 as usize].remove(&name.1);
+        }
+    }
+
+    /// Sends the topics of a new feed.
+    pub fn resubscribe(&mut self, link: usize, links: &mut Links, now: Moment) {
+        let Some((shard, rank)) = self.feeds.place_of(link) else { return };
+        let topics = self.by_rank.get(rank).into_iter().flatten().map(|location| &self.topics[*location as usize]);
+        self.feeds.begin(link, topics.filter(|topic| topic.is_of(shard)).map(|topic| &topic.name), links, now);
     }
 
     /// Handles the reply to a command on a feed.
@@ -254,9 +286,17 @@ impl Subscriptions {
         self.waiting.keys().copied().collect()
     }
 
-    /// A queue's oldest request, unless it was abandoned or has failed, and the number of the feed command that it waits for.
-    pub fn oldest(&self, shard: Option<usize>, requests: &Requests) -> Option<(Option<RequestKey>, u64)> {
-        self.waiting.get(&shard)?.front().map(|waiting| (requests.find(waiting.request), waiting.number))
+    /// A queue's oldest request. The inner `None` means that it was abandoned or has failed.
+    pub fn oldest(&self, shard: Option<usize>, requests: &Requests) -> Option<Option<RequestKey>> {
+        self.waiting.get(&shard)?.front().map(|waiting| requests.find(waiting.request))
+    }
+
+    /// Whether a group has confirmed a queue's oldest request. `None` if it lacks a feed for it.
+    pub fn has_confirmed_oldest(&self, queue: Option<usize>, shard: usize) -> Option<bool> {
+        let Waiting { number, ranks, .. } = &self.waiting[&queue][0];
+        // Other subscribers may have left since, and a rank that is no longer used gets no feed.
+        let mut used = ranks.range(..self.used_ranks());
+        used.try_fold(true, |all, rank| Some(self.feeds.has_confirmed(shard, *rank, *number)? && all))
     }
 
     /// Subscribes the client of a queue's oldest request, unless a server refused one of its topics. Returns the reply.
@@ -278,22 +318,14 @@ impl Subscriptions {
     }
 
     /// Removes a queue's oldest request, and releases its references to its topics.
-    pub fn remove_oldest(&mut self, shard: Option<usize>, links: &mut Links, now: Moment) {
+    pub fn remove_oldest(&mut self, shard: Option<usize>, links: &mut Links, env: &Env) {
         let Some(waiting) = self.waiting.get_mut(&shard).and_then(VecDeque::pop_front) else { return };
         if self.waiting[&shard].is_empty() {
             self.waiting.remove(&shard);
         }
         for location in waiting.topics {
             self.topics[location as usize].wanted -= 1;
-            self.remove_if_unused(location, links, now);
-        }
-    }
-
-    fn remove_if_unused(&mut self, location: u32, links: &mut Links, now: Moment) {
-        if self.topics[location as usize].is_unused() {
-            let Topic { name, shard, .. } = self.topics.remove(location as usize);
-            self.names[name.0 as usize].remove(&name.1);
-            self.feeds.change(&name, shard, false, links, now);
+            self.adjust_feeds(location, links, env);
         }
     }
 
@@ -322,7 +354,7 @@ impl Subscriptions {
         for name in names {
             if let Some(location) = self.find(kind, &name).filter(|location| own.remove(location)) {
                 self.set_subscriber(location, id, false, env);
-                self.remove_if_unused(location, links, env.now());
+                self.adjust_feeds(location, links, env);
             }
             write_change(&mut writer, kind.words()[1], Some(&name), own.len());
         }
@@ -335,7 +367,7 @@ impl Subscriptions {
         let Some(own) = client.backend.topics.take() else { return };
         for location in own.shared.into_iter().chain(own.sharded) {
             self.set_subscriber(location, id, false, env);
-            self.remove_if_unused(location, links, env.now());
+            self.adjust_feeds(location, links, env);
         }
     }
 }

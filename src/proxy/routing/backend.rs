@@ -89,11 +89,6 @@ pub trait ShardMap {
         Some(false)
     }
 
-    /// See [`Catalog::has_standalone_databases`](crate::topology::Catalog::has_standalone_databases).
-    fn has_standalone_databases(&self) -> bool {
-        false
-    }
-
     /// The feature level whose commands clients may use.
     fn command_level(&self) -> Level {
         self.enabled_level()

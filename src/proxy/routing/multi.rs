@@ -17,6 +17,7 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{Acceptance, Answer, Misplaced, Session, Transaction};
 use crate::proxy::process::{ClientId, ShardIndex};
+use crate::topology::gates::LOGGED_MESSAGES_FROM;
 use crate::topology::{Selection, Slot};
 
 impl<B: Backend> Router<B> {
@@ -119,7 +120,9 @@ impl<B: Backend> Router<B> {
         if let Some(error) = self.transaction_refusal(id, [args.bytes().len()]) {
             return self.refuse_queued(id, &error);
         }
-        self.core.clients[id].session.transaction_mut().queue(spec, args, selection);
+        let transaction = self.core.clients[id].session.transaction_mut();
+        transaction.may_log_messages = B::HAS_MESSAGES && self.backend.enabled_level() >= LOGGED_MESSAGES_FROM;
+        transaction.queue(spec, args, selection);
         self.write_locally(id, |reply| reply.simple("QUEUED"))
     }
 
@@ -183,7 +186,7 @@ impl<B: Backend> Router<B> {
         })
     }
 
-    fn abort(&mut self, id: ClientId, error: &str) -> Acceptance {
+    pub fn abort(&mut self, id: ClientId, error: &str) -> Acceptance {
         self.core.clients[id].session.drop_transaction();
         self.core.env.stats().transactions_aborted.add(1);
         self.write_locally(id, |reply| reply.error(&errors::exec_abort(error)))

@@ -12,14 +12,14 @@ use crate::topology::slot::redis_cluster_slot;
 impl<B: Backend> Router<B> {
     /// The slots for which a cluster client sends its requests to this proxy.
     pub fn own_cluster_slots(&self, id: ClientId) -> Option<RangeInclusive<usize>> {
-        self.cluster_map_for(id)?.own().slots.clone()
+        self.cluster_map_for(id)?.own_ports().slots.clone()
     }
 
-    /// The error that sends a cluster client's write from the replica port to this proxy's data port. As in Redis, a write without keys
+    /// The error that sends a cluster client's write from the replica port to its master's data port. As in Redis, a write without keys
     /// is not redirected.
     pub(super) fn redirect_to_master(&self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Option<String> {
         let session = &self.core.clients[id].session;
-        if !session.is_read_only() || self.core.env.server_state().hides_cluster_from(session) {
+        if !session.is_read_only() || !self.core.env.server_state().cluster.is_enabled() {
             return None;
         }
         let slot = redis_cluster_slot(args.get(spec.key_positions(args).next()?));

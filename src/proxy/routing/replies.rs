@@ -104,6 +104,9 @@ impl<B: Backend> Router<B> {
         let mut reply = self.core.clients.take_buffer();
         write(&mut reply);
         self.review_local_error(id, &reply);
+        if is_error(&reply) {
+            self.close_instead_of_error(id, Outage::of(&reply, false).is_some());
+        }
         self.core.clients.recycle(reply);
     }
 

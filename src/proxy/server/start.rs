@@ -37,8 +37,8 @@ use crate::protocol::resp::request::Limits;
 use crate::proxy::clients::{ClientProtocol, PortRole};
 use crate::proxy::process::{
     AccessControl, BeanstalkPort, ClusterClients, ClusterPresence, HealthTimes, LoadMeter, OrderLimit, Parameters,
-    Preset, Process, SentinelMaster, ServerState, ServerStats, Settings, Shared, WorkerLimits, WorkerStats,
-    client_id_base,
+    Preset, Process, RedisShardOptions, SentinelMaster, ServerState, ServerStats, Settings, Shared, WorkerLimits,
+    WorkerStats, client_id_base,
 };
 use crate::proxy::{forward as raft, redis};
 use crate::topology::compact::CollectMap;
@@ -107,11 +107,10 @@ pub struct ProxyOptions {
     pub parameters: Vec<Preset>,
     /// The address announced to Redis Cluster clients, if it is not the listen address.
     pub announce: Option<HostPort>,
-    /// Which proxies are announced to Redis Cluster clients.
-    pub cluster_clients: ClusterClients,
-    /// Whether `INFO` and `HELLO` report cluster mode.
-    pub cluster_enabled: bool,
-    /// Whether `CLIENT LIST` covers all proxies.
+    /// Which proxies are announced to Redis Cluster clients, if a flag says so.
+    pub cluster_clients: Option<ClusterClients>,
+    pub redis_shards: RedisShardOptions,
+    /// Whether `CLIENT LIST`, `KILL` and `PAUSE` cover all proxies.
     pub lists_cluster: bool,
     /// Where metrics are served.
     pub admin_listen: Option<SocketAddr>,
@@ -153,9 +152,9 @@ impl ProxyOptions {
             sentinel_master: SentinelMaster::default(),
             parameters: Vec::new(),
             announce: None,
-            cluster_clients: ClusterClients::Shared,
-            cluster_enabled: false,
-            lists_cluster: false,
+            cluster_clients: None,
+            redis_shards: RedisShardOptions::default(),
+            lists_cluster: true,
             admin_listen: None,
             workers: Cpus::detect(None).available,
             reads: ReadLevel::default(),
@@ -372,6 +371,7 @@ pub fn start(options: ProxyOptions) -> Result<Proxy, ProxyError> {
         cluster: ClusterPresence { replica: replica_address, ..cluster_presence(&options, address) },
         sentinel_names: options.sentinel_names.clone(),
         lists_cluster: options.lists_cluster,
+        redis_shards: options.redis_shards,
         ..ServerState::default()
     });
     let catalog = Arc::new(ArcSwapOption::empty());
@@ -606,9 +606,9 @@ fn cluster_presence(options: &ProxyOptions, address: SocketAddr) -> ClusterPrese
         None => ProxyEndpoint { host: address.ip().to_string(), port: address.port(), is_announced: false },
     };
     ClusterPresence {
-        clients: options.cluster_clients,
+        clients: options.cluster_clients.unwrap_or_default(),
         endpoint,
-        says_enabled: options.cluster_enabled,
+        is_withheld: matches!(options.cluster_clients, Some(ClusterClients::Alone | ClusterClients::Off)),
         replica: None,
         sentinel_master: options.sentinel_master,
     }
@@ -618,7 +618,7 @@ fn parameters(options: &ProxyOptions, address: SocketAddr, clients_max: usize) -
     let unix_socket = options.unix_sockets.iter().find(|socket| socket.protocol == ClientProtocol::Redis);
     let values = [
         ("port", address.port().to_string()),
-        ("cluster-enabled", if options.cluster_enabled { "yes" } else { "no" }.to_owned()),
+        ("cluster-enabled", if cluster_presence(options, address).is_enabled() { "yes" } else { "no" }.to_owned()),
         ("bind", address.ip().to_string()),
         ("unixsocket", unix_socket.map(|socket| socket.path.display().to_string()).unwrap_or_default()),
         ("maxclients", clients_max.to_string()),

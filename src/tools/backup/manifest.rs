@@ -55,9 +55,6 @@ pub struct Manifest {
     /// The accepted `shards.toml`, when this was written. Release 0.2.0 did not store it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config: Option<String>,
-    /// The cluster's [`Catalog::has_standalone_databases`], which a restore keeps.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_standalone_databases: bool,
     /// The number of shards at that time, if the cluster may add some that the file lacks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) shards: Option<usize>,
@@ -191,7 +188,6 @@ impl Manifest {
     /// Records what a restore needs to create a cluster like this one.
     pub(super) fn describe(&mut self, catalog: &Catalog) {
         self.config = Some(catalog.config_text.clone());
-        self.has_standalone_databases = catalog.has_standalone_databases;
         self.shards = catalog.measured_placement().map(|_| catalog.open_shard_count());
         self.memory = memory_of(catalog);
     }
@@ -215,7 +211,6 @@ impl Manifest {
             ends,
             ends_before_gap: None,
             config,
-            has_standalone_databases: false,
             shards,
             lost,
             orphans_until_ms,

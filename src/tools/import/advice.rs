@@ -52,7 +52,7 @@ pub fn warn_of_cluster_mode(job: &ImportJob, masters: &[RedisMaster]) {
     if answers(&job.target) {
         tracing::warn!(
             "{} answers CLUSTER, {source}. Some applications, such as JuiceFS, then name their keys differently and will \
-             not find the imported ones. For those, start the proxies with --cluster-clients off",
+             not find the imported ones. For those, use a proxy without --cluster-enabled",
             job.args.to
         );
     }

@@ -13,8 +13,6 @@ type rueidisClient struct{ rueidis.Client }
 func rueidisOptions(s setup) rueidis.ClientOption {
 	options := rueidis.ClientOption{InitAddress: s.addresses(), Username: user, Password: password}
 	switch s.mode {
-	case "plain":
-		options.ForceSingleClient = true
 	case "sentinel":
 		options.Sentinel.MasterSet = masterName
 		options.Sentinel.Dialer.KeepAlive = time.Second

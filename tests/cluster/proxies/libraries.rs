@@ -11,42 +11,20 @@ fn await_blocked(client: &mut Client, id: &str) {
 }
 
 #[test]
-fn stack_exchange_redis_sees_a_standalone_server_unless_cluster_mode_is_enabled() {
+fn a_proxy_is_standalone_or_a_cluster_for_every_client() {
     let mut cluster = Cluster::start_patient(1, &[&[1]], &[]);
     cluster.start_proxy(&["--cluster-enabled", LONGEST_DEADLINE]);
-    for (greeting, is_stack_exchange) in [
-        ("client setname web1(SE.Redis-v2.6.45)", true),
-        ("hello 3 setname web1(SE.Redis-v2.8.58)", true),
-        ("client setinfo lib-name SE.Redis-aspnet", true),
-        ("sentinel masters", true),
-        ("client setinfo lib-name redis-py", false),
-    ] {
-        for proxy in 0..2 {
-            let mut client = client(&cluster, proxy);
-            client.ask(greeting);
-            for line in ["cluster nodes", "cluster slots"] {
-                let reply = client.ask(line);
-                if is_stack_exchange && proxy == 0 {
-                    assert_eq!(reply, "-ERR This instance has cluster support disabled");
-                } else {
-                    assert!(reply.contains("16383"), "{greeting}: {reply}");
-                }
-            }
+    for greeting in ["client setinfo lib-name SE.Redis", "client setinfo lib-name rueidis", "select 1"] {
+        let [mut plain, mut clustered] = [0, 1].map(|proxy| client(&cluster, proxy));
+        assert_eq!([plain.ask(greeting), clustered.ask(greeting)], ["+OK"; 2]);
+        for line in ["cluster nodes", "cluster slots", "cluster info"] {
+            assert_eq!(plain.ask(line), "-ERR This instance has cluster support disabled");
+            assert!(clustered.ask(line).contains("1638"), "{greeting}: {line}");
         }
+        assert!(plain.ask("hello").contains("standalone") && clustered.ask("hello").contains("cluster"));
     }
-    cluster.end();
-}
-
-#[test]
-fn cluster_info_is_refused_outside_database_0_unless_cluster_mode_is_enabled() {
-    let mut cluster = Cluster::start_patient(1, &[&[1]], &[]);
-    cluster.start_proxy(&["--cluster-enabled", LONGEST_DEADLINE]);
-    for (proxy, database, is_refused) in [(0, 0, false), (0, 1, true), (1, 1, false)] {
-        let mut client = client(&cluster, proxy);
-        assert_eq!(client.ask(&format!("select {database}")), "+OK");
-        let reply = client.ask("cluster info");
-        assert!(reply.contains(if is_refused { "cluster support disabled" } else { "cluster_state:" }), "{reply}");
-    }
+    let log = await_text(&["--cluster-enabled"], || cluster.log("proxy0"));
+    assert_eq!(log.matches("--cluster-enabled").count(), 1, "{log}");
     cluster.end();
 }
 
@@ -236,9 +214,6 @@ fn a_new_user_passes_the_checks_of_libraries() {
     for field in ["multiplexing_api", "lru_clock", "used_memory_peak_perc", "aof_base_size", "latest_fork_usec"] {
         assert!(info.contains(&format!(" {field}:")), "{field}");
     }
-    shop.ask("client setinfo lib-name rueidis");
-    shop.ask("cluster slots");
-    await_text(&["ForceSingleClient"], || cluster.log("proxy0"));
     cluster.end();
 }
 
@@ -253,5 +228,12 @@ fn rules_from_newer_servers_are_accepted_and_a_group_has_no_negative_lag() {
         assert_eq!(client.ask(line), "+OK");
         assert!(client.ask("xinfo groups events").ends_with("entries-read :1 $3 lag :0"), "{line}");
     }
+    for line in
+        ["xadd events 9999999999999-1 a b", "xreadgroup group group reader streams events >", "xtrim events maxlen 1"]
+    {
+        assert!(!client.ask(line).starts_with('-'), "{line}");
+    }
+    assert_eq!(client.ask("xsetid events 9999999999999-1 entriesadded 1"), "+OK");
+    assert!(client.ask("xinfo groups events").ends_with("entries-read :1 $3 lag :0"));
     cluster.end();
 }

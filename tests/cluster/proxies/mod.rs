@@ -3,6 +3,7 @@
 mod libraries;
 mod masters;
 mod once;
+mod one_redis;
 mod sentinel;
 mod settings;
 
@@ -37,7 +38,7 @@ fn id_of(client: &mut Client) -> String {
 
 #[test]
 fn a_client_id_names_one_connection_at_any_proxy() {
-    let cluster = start("", 2, &[]);
+    let cluster = start("", 2, &["--client-list=proxy"]);
     let (mut here, mut there, mut bystander) = (client(&cluster, 0), client(&cluster, 1), client(&cluster, 1));
     let id = id_of(&mut there);
     assert!(id.parse::<u64>().unwrap() < 1 << 53);
@@ -60,8 +61,8 @@ fn a_client_id_names_one_connection_at_any_proxy() {
 
 #[test]
 #[ignore = "a long run: tests/long-runs slow"]
-fn a_hung_proxy_is_left_out_of_lists_and_makes_an_unknown_id_time_out() {
-    let mut cluster = start("", 3, &["--client-list", "cluster"]);
+fn a_hung_proxy_makes_lists_and_unknown_ids_time_out() {
+    let mut cluster = start("", 3, &[]);
     let mut clients = [0, 1, 2].map(|proxy| client(&cluster, proxy));
     clients.iter_mut().for_each(|client| assert_eq!(client.ask("client setname worker"), "+OK"));
     let ids = clients.each_mut().map(id_of);
@@ -69,7 +70,7 @@ fn a_hung_proxy_is_left_out_of_lists_and_makes_an_unknown_id_time_out() {
     until_true("all proxies are listed", || count(&mut clients[0]) == 3);
 
     cluster.proxies[2].signal("STOP");
-    assert_eq!(count(&mut clients[0]), 2);
+    assert!(clients[0].ask("client list").starts_with("-TIMEOUT another proxy"));
     assert_eq!(clients[0].ask(&format!("client unblock {}", ids[1])), ":0");
     assert!(clients[0].ask(&format!("client unblock {}", ids[2])).starts_with("-TIMEOUT another proxy"));
     cluster.proxies.remove(2).kill();

@@ -14,10 +14,10 @@ struct Ports {
 }
 
 fn start(nodes: usize, proxies: usize) -> (Cluster, Vec<Ports>) {
-    start_naming("own", nodes, proxies)
+    start_with(&["--sentinel-master=own"], nodes, proxies)
 }
 
-fn start_naming(master: &str, nodes: usize, proxies: usize) -> (Cluster, Vec<Ports>) {
+fn start_with(more_flags: &[&str], nodes: usize, proxies: usize) -> (Cluster, Vec<Ports>) {
     let mut cluster = Cluster::start(nodes, &[&Vec::from_iter(1..=nodes)], &[]);
     cluster.proxies.clear();
     cluster.await_health();
@@ -25,7 +25,7 @@ fn start_naming(master: &str, nodes: usize, proxies: usize) -> (Cluster, Vec<Por
     for Ports { sentinel, replica } in &ports {
         let flags =
             [format!("--sentinel-listen=127.0.0.1:{sentinel}"), format!("--replica-listen=127.0.0.1:{replica}")];
-        cluster.start_proxy(&[&flags[0], &flags[1], "--workers", "2", "--sentinel-master", master]);
+        cluster.start_proxy(&[&[&flags[0], &flags[1], "--workers", "2"], more_flags].concat());
     }
     (cluster, ports)
 }
@@ -109,7 +109,7 @@ fn the_replica_port_reads_and_refuses_writes() {
 
 #[test]
 fn the_replica_port_redirects_the_writes_of_cluster_clients() {
-    let (cluster, ports) = start(1, 1);
+    let (cluster, ports) = start_with(&["--cluster-enabled"], 1, 1);
     let mut replica = open(ports[0].replica);
     let moved = format!("-MOVED {} {}", &replica.ask("cluster keyslot k")[1..], cluster.proxies[0].address);
     assert_eq!(["script flush", "readonly", "script flush"].map(|line| replica.ask(line)), ["+OK"; 3]);
@@ -182,7 +182,7 @@ fn a_proxy_without_nodes_names_no_master_and_closes_its_listeners() {
 
 #[test]
 fn proxies_agree_on_a_master_its_replica_and_its_successor() {
-    let (mut cluster, ports) = start_naming("agreed", 1, 3);
+    let (mut cluster, ports) = start_with(&[], 1, 3);
     until_true("all proxies are ready", || !cluster.status()["proxies"].to_string().contains("is_unready"));
     let answers = |request| Vec::from_iter(ports.iter().map(|it| open(it.sentinel).ask(request)));
     let mut replicas = Vec::new();

@@ -75,7 +75,7 @@ fn a_new_proxy_is_announced_and_has_its_parameters_and_zone() {
 #[test]
 fn a_list_of_clients_that_is_too_long_is_an_error() {
     let mut cluster = Cluster::start(1, &[&[1]], &[]);
-    cluster.start_proxy(&["--client-list=cluster"]);
+    cluster.start_proxy(&[]);
     let label = "x".repeat(64 << 10);
     let mut clients = Vec::from_iter((0..180).map(|_| client(&cluster, 0)));
     for client in &mut clients {

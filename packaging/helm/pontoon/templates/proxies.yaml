@@ -145,9 +145,12 @@ spec:
             {{- include "pontoon.defaultVariable" (list $proxies "POD_IP" (dict "fieldPath" "status.podIP")) | nindent 12 }}
             {{- else if $proxies.announceService }}
             {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_ANNOUNCE" (printf "pontoon.%s.svc:6379" $.Release.Namespace)) | nindent 12 }}
+            {{- if not (hasKey ($proxies.env | default dict) "PONTOON_CLUSTER_CLIENTS") }}
+            {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_CLUSTER_ENABLED" "true") | nindent 12 }}
             {{- end }}
-            {{- if and $sentinel.enabled (eq $master "agreed") }}
-            {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_SENTINEL_MASTER" "agreed") | nindent 12 }}
+            {{- end }}
+            {{- if $sentinel.enabled }}
+            {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_SENTINEL_MASTER" $master) | nindent 12 }}
             {{- end }}
             {{- if $proxies.tlsSecret }}
             {{- include "pontoon.defaultVariable" (list $proxies "PONTOON_TLS" "/etc/pontoon-tls") | nindent 12 }}

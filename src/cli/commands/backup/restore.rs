@@ -182,7 +182,6 @@ impl EmptyNodes {
             Catalog::found_grown(cluster, manifest.seed, &self.config, &self.incarnations, manifest.shard_count());
         catalog.level = level;
         catalog.memory.config = self.memory(manifest);
-        catalog.has_standalone_databases = manifest.has_standalone_databases;
         catalog.restored_from = Some(manifest.cluster);
         let counts_footprints = level >= FOOTPRINTS_FROM && !catalog.memory.config.has_disk();
         let bytes_of = if counts_footprints { RestoredSlot::footprint } else { RestoredSlot::bytes };

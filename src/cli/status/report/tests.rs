@@ -364,6 +364,8 @@ fn what_leaves_or_is_kept_away_is_told() {
     gathered.answers[0].report.as_mut().unwrap().file_trouble = Some("version 5 is refused: so it is".to_owned());
     let (name, run_id, from) = ("proxy".to_owned(), "77".to_owned(), Some("10.0.0.9".to_owned()));
     let proxy = ProxyReport {
+        hides_from_map: false,
+        ready_since_ms: Default::default(),
         replica: None,
         file_checksum: None,
         lacks: Vec::new(),

@@ -77,7 +77,7 @@ impl Keyspace {
         let (time, selection, caller) = (self.time_of(None, clock), at.selection, Caller::CURRENT);
         let done = match spec.id {
             _ if spec.route == Route::Search && estimates == Estimates::Allowed => {
-                self.search(covered, args, at.resp3, out);
+                self.searching_at(clock, || self.search(covered, args, at.resp3, out));
                 return Read::Answered;
             }
             CommandId::DbSize => {

@@ -39,12 +39,13 @@ use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandSpec, Route, resolve, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::internal::identity::Identity;
+use crate::protocol::internal::pubsub::LoggedMessage;
 use crate::protocol::reports::verification::MarkId;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::work_limit::WorkLimit;
 use crate::random::Random;
-use crate::topology::gates::{DATABASES_FROM, REQUEST_BOUNDS_FROM, TIERED_FROM};
+use crate::topology::gates::{DATABASES_FROM, LOGGED_MESSAGES_FROM, REQUEST_BOUNDS_FROM, TIERED_FROM};
 use crate::topology::{LogTime, Selection, Slot, Spread, WriteId};
 use bounds::{UNMEASURED_REPLY_BYTES_MAX, may_repeat_values};
 use ceiling::needs_grant;
@@ -515,6 +516,14 @@ impl Apply<'_> {
         let mut reply =
             ReplyWriter::counting(out, resp3, reply_end, reply_spare).omitting_framing(self.scope.is_scratch);
         if !spec.is_write() {
+            if spec.publishes()
+                && self.level() >= LOGGED_MESSAGES_FROM
+                && let Some(message) = LoggedMessage::of(args)
+            {
+                self.state.recorder.publish(message.is_sharded, message.channel, message.body);
+                reply.integer(message.subscribers.into());
+                return Applied::Reply;
+            }
             // A logged read sees exactly the state at its log position, so its clock is log time.
             let at = ReadAt { clock: now, resp3, selection };
             self.entry.omitted_bytes +=

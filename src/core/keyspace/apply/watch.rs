@@ -3,25 +3,29 @@
 //! A key that exists is watched by its version. An absent key has no record, so its slot keeps only the version of the last removal. The
 //! watcher of an absent key gets a bound instead: the key is unchanged while it is absent and no removal is dated after the bound. The removal
 //! of an expired key is dated right after that key's last write. So sweeps abort a transaction only if the swept key was written after `WATCH`.
-//! From feature level 3, a slot with hash tags also lists its [recent removals](crate::keyspace::store::recent_removals).
+//! From feature level 3, a slot also lists its [recent removals](crate::keyspace::store::recent_removals).
 //!
 //! A field that expires changes its hash, but the later removal of that field does not. So from feature level 3, the removal keeps the
 //! version, and a hash is watched by a digest of its version and its next field expiry.
 
 use crate::keyspace::call::{CommandResult, ReadCall};
 use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_data::Removal;
 use crate::keyspace::value::{Collection, Hash, ValueType};
 use crate::keyspace::{KeyWriter, Store};
 use crate::planted::{self, Bug};
+use crate::protocol::internal::transaction::EXPIRES_SOON;
 use crate::random::Random;
-use crate::topology::gates::{WATCH_BOUNDS_FROM, WATCH_EXACT_FROM};
+use crate::topology::gates::{DATED_REMOVALS_FROM, EXPIRY_WARNINGS_FROM, WATCH_BOUNDS_FROM, WATCH_EXACT_FROM};
 use crate::topology::{Database, LogTime};
 
 /// Marks a digest in place of a version.
 const DIGEST: u64 = 1 << 61;
 /// Marks the bound, or the state, of an absent key. No version is this high.
 const ABSENT: u64 = 1 << 62;
+/// A key that expires within this time may already be gone by another shard's clock.
+const SOON_MS: u64 = 10;
 
 /// `WATCH` as its shard answers it: a number for each key.
 pub fn watch(call: &mut ReadCall<'_>) -> CommandResult {
@@ -30,7 +34,9 @@ pub fn watch(call: &mut ReadCall<'_>) -> CommandResult {
     for key in keys {
         let state = call.keyspace.watch_state(database, key).unwrap_or_default();
         let bound = || ABSENT | (call.keyspace.slot_version(database.slot(key)).unwrap_or_default() + 1);
-        call.reply.integer(if state & ABSENT == 0 { state } else { bound() } as i64);
+        let warning =
+            if call.keyspace.expires_soon(FullKey::new(database, key), call.clock) { EXPIRES_SOON } else { 0 };
+        call.reply.integer(if state & ABSENT == 0 { state | warning } else { bound() } as i64);
     }
     Ok(())
 }
@@ -85,10 +91,23 @@ impl Store {
         }
     }
 
-    /// Whether removing this key makes its slot list its removals. Keys without a hash tag rarely share a slot with a watched one.
+    #[inline]
+    pub(in crate::keyspace) fn removal_by_write(&self) -> Removal {
+        if self.level() >= DATED_REMOVALS_FROM { Removal::DatedWrite } else { Removal::Write }
+    }
+
+    /// Whether removing this key makes its slot list its removals.
     #[inline]
     pub(in crate::keyspace) fn tracks_removal_of(&self, key: FullKey<'_>) -> bool {
-        self.level() >= WATCH_EXACT_FROM && !key.database.is_whole() && memchr::memchr(b'{', key.bytes).is_some()
+        let is_tagged = || self.level() >= WATCH_EXACT_FROM && memchr::memchr(b'{', key.bytes).is_some();
+        !key.database.is_whole() && (self.level() >= DATED_REMOVALS_FROM || is_tagged())
+    }
+
+    /// Whether a key that [its state](Self::watch_state) shows as present, or a field of it, has expired by `clock` or is about to.
+    fn expires_soon(&self, key: FullKey<'_>, clock: LogTime) -> bool {
+        let [logged_ms, now_ms] = [self.log_time(), clock].map(|time| self.time_of(Some(key), time).now_ms);
+        let expires = |record: &Record| now_ms > 0 && record.expires_between(logged_ms, now_ms + SOON_MS);
+        self.level() >= EXPIRY_WARNINGS_FROM && self.live(key, self.log_time()).is_some_and(expires)
     }
 }
 
@@ -151,7 +170,7 @@ mod tests {
 
     #[test]
     fn a_key_that_changes_or_expires_after_the_watch_aborts_it() {
-        for levels in [[1, 1], [1, 2], [2, 2], [2, 3], [3, 3]] {
+        for levels in [[1, 1], [1, 2], [2, 2], [2, 3], [3, 3], [8, 9], [9, 9]] {
             for (before, after) in [
                 (&["SET {t}k 1 PX 200"][..], &[][..]),
                 (&["SET {t}k 1 PX 200"], &["sweep"]),
@@ -201,5 +220,24 @@ mod tests {
         }
         assert!(!survives([3, 3], &[hash, early, late], &["HSET {t}k b 3"]));
         assert!(!survives([2, 2], &[hash, early], &[]), "old logs replay as they were applied");
+    }
+
+    #[test]
+    fn removing_keys_without_a_hash_tag_aborts_nothing() {
+        let slot = Slot::of_key(b"t");
+        let mut names = (0..).map(|number: u32| number.to_string()).filter(|key| Slot::of_key(key.as_bytes()) == slot);
+        let [old, new] = [(); 2].map(|()| names.next().unwrap());
+        let lines = [format!("SET {old} 1"), format!("DEL {old}"), format!("SET {new} 1"), format!("DEL {new}")];
+        let lines = lines.each_ref().map(String::as_str);
+        assert!(survives([9, 9], &lines[..1], &lines[1..]));
+        assert!(!survives([8, 8], &lines[..1], &lines[1..]), "old logs replay as they were applied");
+    }
+
+    #[test]
+    fn a_key_that_is_about_to_expire_is_marked() {
+        let mut keyspace = keyspace(EXPIRY_WARNINGS_FROM);
+        apply(&mut keyspace, 100, "SET {t}k 1 PX 100");
+        let is_marked = |clock| read(&keyspace, clock, "WATCH {t}k").contains(":-");
+        assert_eq!([150, 195, 250].map(is_marked), [false, true, true]);
     }
 }

@@ -343,7 +343,7 @@ impl KeyWriter<'_> {
 
     /// Removes a key and returns its record.
     pub fn take(&mut self, key: &[u8]) -> Option<Record> {
-        self.take_as(key, Removal::Write)
+        self.take_as(key, self.removal_by_write())
     }
 
     fn take_as(&mut self, key: &[u8], removal: Removal) -> Option<Record> {

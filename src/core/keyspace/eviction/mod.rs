@@ -12,7 +12,7 @@ mod sampling;
 #[cfg(test)]
 mod tests;
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 
 use super::store::address::{ADDRESS_BYTES, Address};
 use super::store::full_key::FullKey;
@@ -36,6 +36,10 @@ pub struct Eviction {
     policy: EvictionPolicy,
     /// When the state was loaded. This stands in for the last access of keys not used since.
     loaded: Stamp,
+    /// The latest time at which a key may have been read without getting a stamp here.
+    unstamped_read: Cell<Stamp>,
+    /// Whether `unstamped_read` accounts for the time before this replica last joined its peers.
+    has_joined: Cell<bool>,
     /// Set in a tiered shard, once its policy has needed it.
     cold_reads: Option<ReadTable>,
     /// Set once another replica has reported reads. A tiered shard uses `cold_reads` instead.
@@ -79,7 +83,13 @@ impl Victim {
 impl Eviction {
     /// The state for a fork, which stamps accesses alike and evicts nothing.
     pub fn fork(&self) -> Self {
-        Self { policy: self.policy, loaded: self.loaded, cold_reads: self.cold_reads.clone(), ..Self::default() }
+        Self {
+            policy: self.policy,
+            loaded: self.loaded,
+            unstamped_read: self.unstamped_read.clone(),
+            cold_reads: self.cold_reads.clone(),
+            ..Self::default()
+        }
     }
 
     /// The policy of this replica's node. No reply of apply may depend on it.

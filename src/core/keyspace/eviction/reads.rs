@@ -1,6 +1,8 @@
-//! Access tracking for LRU and LFU. Each replica sees all writes but only some of the reads, so replicas report their reads to each other.
+//! Access tracking for LRU, LFU and `OBJECT IDLETIME`. Each replica sees all writes but only some of the reads, so replicas report their reads to each other.
 //!
 //! A read is reported as an address and a `u8 counter`, and only if it adds information. So a hot key costs a few bytes per second.
+//!
+//! Invariant: an idle time is never overstated. A replica that has missed reads assumes that all its keys were read at that time.
 
 use super::{ADDRESS_BYTES, Address, Eviction};
 use crate::keyspace::store::full_key::FullKey;
@@ -14,15 +16,52 @@ const READ_BYTES: usize = ADDRESS_BYTES + 1;
 const UNREPORTED_BYTES_MAX: usize = 25_000 * READ_BYTES;
 /// Under LRU, only a key's first read in each interval of this length is reported.
 const REPORT_INTERVAL_MS: u64 = 64;
+/// The same two limits under the policies that need no access times. Reports then serve only `OBJECT IDLETIME`, and must cost little.
+const FEW_BYTES_MAX: usize = 64 * READ_BYTES;
+const RARE_INTERVAL_MS: u64 = 512;
+/// Ends a report that has left out reads. It is not a valid address.
+const MORE_READS: [u8; READ_BYTES] = [u8::MAX; READ_BYTES];
 
 impl Eviction {
+    /// A lower bound of the time since any replica has read the key.
+    pub fn idle_ms_min(&self, record: &Record, now_ms: u64) -> u64 {
+        let stamp = self.stamp_of(record);
+        stamp.idle_ms(now_ms).min(self.unstamped_read.get().or(stamp).idle_ms(now_ms))
+    }
+
+    /// Notes a read that no record remembers.
+    pub(in crate::keyspace) fn note_unstamped(&self, read: Stamp, now_ms: u64) {
+        let known = self.unstamped_read.get().or(read);
+        self.unstamped_read.set(if read.idle_ms(now_ms) < known.idle_ms(now_ms) { read } else { known });
+    }
+
+    const fn needs_all_reads(&self) -> bool {
+        self.policy.is_lru() || self.policy.is_lfu()
+    }
+
+    const fn unreported_bytes_max(&self) -> usize {
+        if self.needs_all_reads() { UNREPORTED_BYTES_MAX } else { FEW_BYTES_MAX }
+    }
+
+    #[inline(never)]
+    fn report_rarely(&self, database: Database, record: &Record, is_logged: bool) {
+        let mut reads = self.reads.borrow_mut();
+        if reads.len() < FEW_BYTES_MAX && (!is_logged || self.is_scratch) {
+            Address { slot: database.slot(record.key()), database, position: record.position }.encode(&mut reads);
+            reads.push(0);
+        }
+    }
+
     /// Records a read of a key. A logged read is seen by all replicas, so it is not reported.
     #[inline]
     pub fn note_read(&self, store: &Store, database: Database, record: &Record, clock: LogTime, is_logged: bool) {
-        if self.policy().evicts() {
-            self.track_read(store, database, record, clock.get(), is_logged);
-        } else {
-            record.accessed.set(Stamp::at(clock.get()));
+        if self.needs_all_reads() {
+            return self.track_read(store, database, record, clock.get(), is_logged);
+        }
+        let (before, after) = (record.accessed.get(), Stamp::at(clock.get()));
+        record.accessed.set(after);
+        if !before.shares_interval::<RARE_INTERVAL_MS>(after) {
+            self.report_rarely(database, record, is_logged);
         }
     }
 
@@ -36,7 +75,7 @@ impl Eviction {
             let after = before.count(now_ms, store.draw());
             (after, after != before)
         } else {
-            (Stamp::at(now_ms), self.policy().is_lru() && before.idle_ms(now_ms) > now_ms % REPORT_INTERVAL_MS)
+            (Stamp::at(now_ms), before.idle_ms(now_ms) > now_ms % REPORT_INTERVAL_MS)
         };
         record.accessed.set(after);
         if let Some(cold_reads) = self.cold_reads.as_ref().filter(|_| is_news) {
@@ -61,7 +100,29 @@ impl Eviction {
 impl Keyspace {
     /// Takes the reads to report to the other replicas, if any.
     pub fn take_reads(&self) -> Option<Vec<u8>> {
-        Some(self.eviction.reads.take()).filter(|reads| !reads.is_empty())
+        let mut reads = self.eviction.reads.take();
+        if reads.len() >= self.eviction.unreported_bytes_max() {
+            reads.extend_from_slice(&MORE_READS);
+        }
+        Some(reads).filter(|reads| !reads.is_empty())
+    }
+
+    /// Makes the next report say that reads are missing, because one could not be sent.
+    pub fn note_lost_report(&self) {
+        self.eviction.reads.borrow_mut().extend_from_slice(&MORE_READS);
+    }
+
+    /// Notes that reports may have been missed, because a peer was not connected.
+    pub fn note_absence(&self) {
+        self.eviction.has_joined.set(false);
+    }
+
+    /// Accounts for the reads from before this replica was started or connected. Call it only when the log is fully applied.
+    pub fn join_readers(&self, clock: impl FnOnce() -> LogTime) {
+        if !self.eviction.has_joined.replace(true) && self.usage().keys > 0 {
+            let now_ms = clock().get();
+            self.eviction.note_unstamped(Stamp::at(now_ms), now_ms);
+        }
     }
 
     /// Makes this scratch keyspace collect its reads for `state`, whose slots it copies.
@@ -75,14 +136,21 @@ impl Keyspace {
     pub fn adopt_reads(&self, reads: &[u8]) {
         self.merge_reads(reads, self.log_time());
         let mut unreported = self.eviction.reads.borrow_mut();
-        let room = UNREPORTED_BYTES_MAX.saturating_sub(unreported.len());
+        let room = self.eviction.unreported_bytes_max().saturating_sub(unreported.len());
         unreported.extend_from_slice(&reads[..room.min(reads.len())]);
     }
 
     /// Merges reads reported by another replica. They are stamped with the local time, so clocks need not agree.
     pub fn merge_reads(&self, reads: &[u8], clock: LogTime) {
         let now_ms = clock.max(self.log_time()).get();
-        for (address, counter) in reads.as_chunks::<READ_BYTES>().0.iter().filter_map(|read| Address::decode(read)) {
+        for read in reads.as_chunks::<READ_BYTES>().0 {
+            let decoded = Address::decode(read);
+            let is_cold =
+                |(address, _): (Address, _)| self.has_cold_keys() && self.records_at(address).next().is_none();
+            if decoded.is_none_or(is_cold) {
+                self.eviction.note_unstamped(Stamp::at(now_ms), now_ms);
+            }
+            let Some((address, counter)) = decoded else { continue };
             let merged = |known: Option<Stamp>| {
                 let frequency = || known.map_or(0, |known| known.frequency(now_ms)).max(counter[0]);
                 if self.eviction.policy.is_lfu() { Stamp::counted(now_ms, frequency()) } else { Stamp::at(now_ms) }

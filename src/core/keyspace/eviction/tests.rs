@@ -137,3 +137,25 @@ fn writes_count_and_no_reply_in_the_log_depends_on_the_policy() {
     assert_eq!(read(&counting, NOW_MS, "OBJECT FREQ k"), ":6\r\n");
     assert!(read(&counting, NOW_MS, "OBJECT IDLETIME k").starts_with("-ERR An LFU maxmemory policy is selected"));
 }
+
+#[test]
+fn an_idle_time_covers_the_reads_of_other_replicas() {
+    let [mut one, mut other] = [Noeviction; 2].map(under);
+    for keyspace in [&mut one, &mut other] {
+        fill(keyspace, "k", 200, "");
+    }
+    let idle = |clock, key: &str| read(&other, clock, &format!("OBJECT IDLETIME {key}"));
+    let read_keys = |clock, count| {
+        for number in 0..count {
+            read(&one, clock, &format!("GET k{number}"));
+        }
+        other.merge_reads(&one.take_reads().unwrap(), LogTime(clock));
+    };
+    read_keys(NOW_MS + 10_000, 1);
+    assert_eq!(["k0", "k150"].map(|key| idle(NOW_MS + 12_500, key)), [":2\r\n", ":12\r\n"]);
+    read_keys(NOW_MS + 20_000, 200);
+    assert_eq!(idle(NOW_MS + 23_500, "k150"), ":3\r\n", "the report had no room for this key");
+    other.join_readers(|| LogTime(NOW_MS + 30_000));
+    assert_eq!(idle(NOW_MS + 31_500, "k150"), ":1\r\n", "it may have been read before this replica started");
+    assert!(apply(&mut other, NOW_MS, "OBJECT IDLETIME k0").starts_with("-ERR OBJECT IDLETIME is not available"));
+}

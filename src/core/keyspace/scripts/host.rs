@@ -283,10 +283,6 @@ impl<'a> ScriptHost<'a> {
                 Ok(spec) if self.is_remote() && (spec.publishes() || spec.route != Route::Connection) => {
                     let steps = self.execute_remotely(spec, args, reply).map_err(|stop| self.halt(lua, stop))?;
                     lua.charge(steps)?;
-                    if spec.publishes() && reply.starts_with(b":") {
-                        reply.clear();
-                        self.write_subscriber_count(spec, args, reply);
-                    }
                 }
                 Ok(spec) if spec.publishes() => self.publish(lua, spec, args, reply)?,
                 Ok(spec) if spec.route == Route::Connection => self.answer_here(spec, args, reply),
@@ -385,8 +381,7 @@ impl<'a> ScriptHost<'a> {
     }
 
     /// Replicas know different subscribers, so the count comes with the call (docs/internals/consistency.md: pure apply, R6).
-    fn write_subscriber_count(&self, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {
-        let mut count = subscriber_count(self.head.subscribers, spec.id == CommandId::SPublish, args.get(1));
+    fn write_subscriber_count(&self, mut count: u32, out: &mut Vec<u8>) {
         if planted::is(Bug::SubscribersCountedAtApply) {
             // Each replica's keyspace has another address.
             count = std::ptr::from_ref(self.keyspace()).addr() as u32;
@@ -395,6 +390,11 @@ impl<'a> ScriptHost<'a> {
     }
 
     fn publish(&mut self, lua: &mut Lua, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) -> LuaResult<()> {
+        let count = subscriber_count(self.head.subscribers, spec.id == CommandId::SPublish, args.get(1));
+        // A coordinator runs the script on its leader alone, which can count the subscribers of any channel.
+        if count.is_none() && self.head.flags.has(ScriptFlags::ASKS_FOR_COUNTS) && self.head.may_lock {
+            return Err(self.halt(lua, ScriptStop::NeedsLocks));
+        }
         let steps = prices::of_message(args.bytes().len() as u64);
         lua.charge(steps)?;
         if let StateAccess::Logged(apply) = &mut self.state {
@@ -405,7 +405,7 @@ impl<'a> ScriptHost<'a> {
             apply.entry.budget.changes.add_message(args.bytes().len());
             apply.state.recorder.publish(spec.id == CommandId::SPublish, args.get(1), args.get(2));
         }
-        self.write_subscriber_count(spec, args, out);
+        self.write_subscriber_count(count.unwrap_or(0), out);
         Ok(())
     }
 

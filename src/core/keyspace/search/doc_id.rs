@@ -1,11 +1,12 @@
 //! Document IDs: a key's slot and hash position, as one number. Two keys may share an ID.
 
 use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
 
 use crate::keyspace::store::Store;
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::table::{Table, at_or_after};
-use crate::topology::{Database, Slot};
+use crate::topology::{Database, LogTime, Slot};
 
 pub type DocId = u64;
 pub const DOC_ID_BYTES: usize = 6;
@@ -62,8 +63,19 @@ impl Store {
             .take_while(move |(doc_id, _)| *doc_id < end)
     }
 
-    /// The time up to which a search takes keys and fields as expired. It is log time, so all replicas agree (R8).
+    /// Runs a search for which keys expire by the clock of its read, which may be ahead of log time.
+    pub(in crate::keyspace) fn searching_at(&self, clock: LogTime, search: impl FnOnce()) {
+        self.search_clock.store(clock.get(), Relaxed);
+        search();
+        self.search_clock.store(0, Relaxed);
+    }
+
+    pub(super) fn search_clock(&self) -> LogTime {
+        LogTime(self.search_clock.load(Relaxed)).max(self.log_time())
+    }
+
+    /// The time up to which a search takes keys and fields as expired.
     pub(super) fn search_time_ms(&self, slot: Slot) -> u64 {
-        self.slot(slot).map_or(0, |data| data.expired_until_ms(Database::FIRST, self.log_time()))
+        self.slot(slot).map_or(0, |data| data.expired_until_ms(Database::FIRST, self.search_clock()))
     }
 }

@@ -42,7 +42,7 @@ impl<'a> View<'a> {
     pub fn of_index(store: &'a Store, index: &'a Index, covered: &'a SlotRuns) -> SearchResult<Self> {
         charge(index.stale_count() * NEXT_STEPS)?;
         let mut stale = Vec::from_iter(index.stale_ranges());
-        for slot in store.due_slots(store.log_time()).filter(|_| !planted::is(Bug::ExpiredKeyMatches)) {
+        for slot in store.due_slots(store.search_clock()).filter(|_| !planted::is(Bug::ExpiredKeyMatches)) {
             let now_ms = store.search_time_ms(slot);
             let expiries = store.searched_table(slot).into_iter().flat_map(|table| table.expiries().iter());
             for (_, position) in expiries.take_while(|(at, _)| at.get() <= now_ms) {

@@ -76,6 +76,12 @@ impl Stamp {
         if self.0 == 0 { other } else { self }
     }
 
+    /// Whether two uncounted stamps fall into one interval of a length that is a power of two.
+    #[inline]
+    pub const fn shares_interval<const MS: u64>(self, other: Self) -> bool {
+        (self.0 ^ other.0) < (MS / STEP_MS) as u32
+    }
+
     /// The time since the last access.
     pub fn idle_ms(self, now_ms: u64) -> u64 {
         let since = |then: u32, step_ms: u64, steps: u64| {

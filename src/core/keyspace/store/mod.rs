@@ -58,6 +58,8 @@ pub struct Store {
     totals: Totals,
     /// Counts the calls of `draw`. Not replicated.
     draws: AtomicU64,
+    /// The clock of the search that is running, or zero. Not replicated.
+    pub(super) search_clock: AtomicU64,
     /// The sum over all slots, if the shard is tiered.
     cache: CacheUsage,
     /// Holds the cold keys. `None` until the first checkpoint has finished.
@@ -91,6 +93,7 @@ impl Store {
             slots: vec![None; SLOT_COUNT].into(),
             totals: Totals::default(),
             draws: AtomicU64::new(0),
+            search_clock: AtomicU64::new(0),
             cache: CacheUsage::default(),
             view: None,
             reader: Reader::default(),
@@ -106,6 +109,7 @@ impl Store {
             slots,
             totals,
             draws: AtomicU64::new(self.draw()),
+            search_clock: AtomicU64::new(0),
             cache: self.cache,
             view: self.view.clone(),
             reader: Reader::default(),

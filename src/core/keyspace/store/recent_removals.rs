@@ -1,6 +1,6 @@
-//! The last removals from a slot whose keys have hash tags, for `WATCH` of an absent key (feature level 3).
+//! The last removals from a slot, for `WATCH` of an absent key. Below feature level 9, only a key with a hash tag starts the list.
 //!
-//! Keys under one hash tag are often deleted while a neighbour is watched, so the slot's last removal says too little. A table of buckets,
+//! Keys of one slot are often deleted while a neighbour is watched, so the slot's last removal says too little. A table of buckets,
 //! as for [whole databases](super::removals), would take too much memory in every slot. A short list suffices, for two reasons:
 //!
 //! - Few removals happen between a `WATCH` and its `EXEC`.
@@ -14,7 +14,9 @@ use crate::keyspace::store::fields::Fields;
 use crate::protocol::wire::Wire;
 
 /// Part of the result of apply: changing it needs a feature level.
-const LISTED_MAX: usize = 32;
+pub const LISTED_MAX: usize = 32;
+/// Keys without a hash tag spread over all slots, so shorter lists suffice, and there are many more of them.
+pub const UNTAGGED_LISTED_MAX: usize = 16;
 
 #[derive(Clone, Debug)]
 pub struct RecentRemovals {
@@ -35,7 +37,7 @@ impl RecentRemovals {
         self.listed.iter().find(|(other, _)| *other == position).map_or(self.floor, |(_, date)| *date)
     }
 
-    pub fn note(&mut self, position: HashPosition, date: u64) {
+    pub fn note(&mut self, position: HashPosition, date: u64, listed_max: usize) {
         if date <= self.date(position) {
             return;
         }
@@ -43,7 +45,7 @@ impl RecentRemovals {
             *listed = date;
             return;
         }
-        if self.listed.len() == LISTED_MAX {
+        if self.listed.len() >= listed_max {
             let floor = self.listed.iter().map(|(_, listed)| *listed).fold(date, u64::min);
             self.floor = floor;
             self.listed.retain(|(_, listed)| *listed > floor);
@@ -88,7 +90,8 @@ mod tests {
         for now in 1..5000 {
             let (position, date) = (random.next() as usize % truth.len(), now - random.next() % now.min(200));
             truth[position] = truth[position].max(date);
-            removals.note(HashPosition(position as u32), date);
+            let listed_max = [LISTED_MAX, UNTAGGED_LISTED_MAX][position % 2];
+            removals.note(HashPosition(position as u32), date, listed_max);
             assert!(removals.listed.len() <= LISTED_MAX);
             assert!((0..).zip(truth).all(|(position, date)| removals.date(HashPosition(position)) >= date));
         }

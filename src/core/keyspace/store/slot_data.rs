@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::cache_usage::CacheUsage;
 use super::full_key::FullKey;
 use super::key::Key;
-use super::recent_removals::RecentRemovals;
+use super::recent_removals::{LISTED_MAX, RecentRemovals, UNTAGGED_LISTED_MAX};
 use super::record::{HashPosition, Record};
 use super::removals::LastRemovals;
 use super::table::{Sums, Table};
@@ -58,6 +58,8 @@ pub enum Changed {
 pub enum Removal {
     /// The key was there until now.
     Write,
+    /// Like `Write`, but watchers see it dated right after the key's last write (feature level 9).
+    DatedWrite,
     /// The key was already absent to clients. Its removal is dated right after its last write.
     Expiry,
     /// Like `Expiry`. In addition, a hash keeps its version when expired fields are removed (feature level 3).
@@ -327,14 +329,18 @@ impl SlotData {
 
     #[inline]
     fn note_removal(&mut self, database: Database, record: &Record, removal: Removal) {
-        let version = if removal == Removal::Write { self.version } else { record.version + 1 };
+        let is_write = matches!(removal, Removal::Write | Removal::DatedWrite);
+        let after_last_write = record.version + 1;
         let before = self.last_removal_version;
-        self.last_removal_version = before.max(version);
+        self.last_removal_version = before.max(if is_write { self.version } else { after_last_write });
         if database.is_whole() {
+            let date = if removal == Removal::Write { self.version } else { after_last_write };
             let removals = self.removals.get_or_insert_with(|| Box::new(LastRemovals::new(before)));
-            removals.note(record.position, version.max(removals.version(record.position)));
+            removals.note(record.position, date.max(removals.version(record.position)));
         } else if let Some(recent) = self.recent_removals.as_mut().filter(|_| !planted::is(Bug::RecentRemovalUnnoted)) {
-            Arc::make_mut(recent).note(record.position, record.version + 1);
+            let is_untagged = removal == Removal::DatedWrite && memchr::memchr(b'{', record.key()).is_none();
+            let listed_max = if is_untagged { UNTAGGED_LISTED_MAX } else { LISTED_MAX };
+            Arc::make_mut(recent).note(record.position, after_last_write, listed_max);
         }
     }
 

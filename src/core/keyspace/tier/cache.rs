@@ -173,6 +173,9 @@ impl Keyspace {
             let next = self.tiering.unused.split_off(self.tiering.unused.len().saturating_sub(wanted));
             chosen.extend(next.into_iter().filter(|(at, stamp)| self.stamp_at(*at) == *stamp).map(|(at, _)| at));
         }
+        for stamp in chosen.iter().filter_map(|address| self.stamp_at(*address)) {
+            self.eviction.note_unstamped(stamp, clock.get());
+        }
         self.drop_records(chosen);
         before.saturating_sub(self.cache_usage().resident_bytes)
     }

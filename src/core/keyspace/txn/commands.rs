@@ -18,6 +18,7 @@ use super::reduction::{Combination, Reduction, put_result};
 use crate::keyspace::call::ErrorReply;
 use crate::protocol::command::{CommandId, CommandSpec, Flag, Merge, Route, Taking};
 use crate::protocol::errors;
+use crate::protocol::internal::pubsub::LoggedMessage;
 use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX, for_one_key, is_nothing};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{bulk, integer, is_error, is_null};
@@ -217,11 +218,13 @@ impl TxnCall<'_> {
         self.probe(self.part_at(1), &request_of(&words))
     }
 
-    /// Publishes for a script, which always sees zero subscribers. Part 0 is on the coordinator's shard.
+    /// Part 0 is on the coordinator's shard. A script's host replaces the count.
     fn publish(&mut self) -> Result<PendingReply, Halt> {
-        let (is_sharded, channel, body) = (self.spec.id == CommandId::SPublish, self.args.get(1), self.args.get(2));
+        let logged = LoggedMessage::of(self.args).filter(|_| !self.is_script);
+        let LoggedMessage { is_sharded, channel, subscribers, body } =
+            logged.unwrap_or_else(|| LoggedMessage::sent_as(self.spec, self.args));
         self.parts.ask(0, Purpose::Work, Operation::Publish { is_sharded, channel, body })?;
-        Ok(PendingReply::Ready(b":0\r\n".into()))
+        Ok(PendingReply::Ready(format!(":{subscribers}\r\n").into()))
     }
 
     fn split(&mut self, merge: Merge) -> Result<PendingReply, Halt> {

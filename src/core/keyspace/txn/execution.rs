@@ -41,6 +41,9 @@ const PATIENCE_MAX: Duration = Duration::from_secs(2);
 const SORTED_BYTE_STEPS: u64 = 16;
 const COPIED_BYTES_PER_STEP: u64 = 8;
 
+/// Counts the subscribers of a channel, which may be a sharded one.
+pub type Subscribers<'a> = &'a dyn Fn(bool, &[u8]) -> u32;
+
 /// One request to execute.
 #[derive(Clone, Debug)]
 pub struct ExecutionStart {
@@ -171,7 +174,17 @@ impl Execution {
     /// When done, it returns a reply for each member. An empty reply means that the member was deferred: it had no effect, and belongs in a
     /// later group. The first member is deferred only if it belongs to a batch.
     pub fn run(&mut self, keyspace: &Keyspace, owner: &dyn Fn(Slot) -> ShardId) -> Option<Vec<Vec<u8>>> {
-        contained(|| self.run_members(keyspace, owner)).unwrap_or_else(|panic| self.fail(&panic))
+        self.run_counting(keyspace, owner, &|_, _| 0)
+    }
+
+    /// Like [`Self::run`], for scripts whose messages may have subscribers.
+    pub fn run_counting(
+        &mut self,
+        keyspace: &Keyspace,
+        owner: &dyn Fn(Slot) -> ShardId,
+        subscribers: Subscribers<'_>,
+    ) -> Option<Vec<Vec<u8>>> {
+        contained(|| self.run_members(keyspace, owner, subscribers)).unwrap_or_else(|panic| self.fail(&panic))
     }
 
     /// Whether the attempt must be aborted, and each member retried alone.
@@ -196,7 +209,12 @@ impl Execution {
         }
     }
 
-    fn run_members(&mut self, keyspace: &Keyspace, owner: &dyn Fn(Slot) -> ShardId) -> Option<Vec<Vec<u8>>> {
+    fn run_members(
+        &mut self,
+        keyspace: &Keyspace,
+        owner: &dyn Fn(Slot) -> ShardId,
+        subscribers: Subscribers<'_>,
+    ) -> Option<Vec<Vec<u8>>> {
         let unfinished = &self.members[self.replies.len()..];
         self.parts.begin_run(keyspace, unfinished.iter().map(Member::request_bytes).sum());
         let mut steps = 0;
@@ -207,7 +225,7 @@ impl Execution {
                 self.replies.resize(self.members.len(), Vec::new());
                 break;
             }
-            let mut run = Run { parts: &mut self.parts, keyspace, owner, steps };
+            let mut run = Run { parts: &mut self.parts, keyspace, owner, subscribers, steps };
             let result = self.members[index].run(&mut run, index == 0);
             steps = run.steps;
             if self.parts.is_certain() && !matches!(result, Err(Interruption::Halt(Halt::Waits))) {

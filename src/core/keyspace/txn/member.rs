@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::super::apply::ReadAt;
 use super::super::scripts::{RemoteRun, ScriptCounts, ScriptStop};
 use super::commands::{PendingReply, TxnCall};
-use super::execution::ExecutionStart;
+use super::execution::{ExecutionStart, Subscribers};
 use super::part::Growth;
 use super::parts::{Asked, Halt, OPERATIONS_MAX, Parts, Purpose};
 use crate::keyspace::Keyspace;
@@ -41,6 +41,7 @@ pub(super) struct Run<'a> {
     /// The coordinator's keyspace, used for its interpreter.
     pub keyspace: &'a Keyspace,
     pub owner: &'a dyn Fn(Slot) -> ShardId,
+    pub subscribers: Subscribers<'a>,
     /// The steps of its scripts so far, including those of loading code that was not cached.
     pub steps: u64,
 }
@@ -500,6 +501,11 @@ impl ScriptCalls<'_> {
         call.parts.growth = if adds { Growth::Certain } else { Growth::None };
         call.parts.guesses = true;
         let replied = call.carry_out(run.owner).and_then(|reply| reply.write(run.parts, out));
+        if spec.publishes() && out[start..].starts_with(b":") {
+            // Once the call is settled, later runs repeat this count.
+            out.truncate(start);
+            ReplyWriter::new(out, false).integer((run.subscribers)(spec.id == CommandId::SPublish, args.get(1)).into());
+        }
         let steps = run.parts.steps_since(position);
         if run.parts.steps_max.is_some_and(|most| steps > most.into()) && replied != Err(Halt::Waits) {
             // The command may have been cut short. Its cost stops the script.

@@ -17,6 +17,7 @@ mod all_keys_tests;
 mod codec;
 mod commands;
 mod execution;
+mod expiries;
 mod group;
 mod lent;
 mod local_read;
@@ -39,6 +40,7 @@ use std::sync::Arc;
 
 pub use codec::{LedgerItems, LedgerLoader};
 pub use execution::{Execution, ExecutionStart, ForkedRun};
+pub use expiries::LockTimes;
 pub use group::AwaitedKeys;
 pub use part::AttemptPart;
 pub use prediction::Experience;

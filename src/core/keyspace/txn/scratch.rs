@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use super::expiries::LockTimes;
 use super::scan::ScanStreak;
 use crate::keyspace::apply::bounds::RequestCost;
 use crate::keyspace::cost::work::{CommandPrices, PricedCommand};
@@ -49,6 +50,7 @@ pub struct Prepared {
     lock: u64,
     slots: Vec<(Slot, Arc<SlotData>)>,
     moment: ShardClock,
+    times: LockTimes,
     /// How many bytes the slots may grow. One operation may overshoot, just as one command may exceed the memory limit.
     room_bytes: i64,
     grown_bytes: i64,
@@ -88,6 +90,7 @@ impl Keyspace {
             lock,
             slots,
             moment: held.moment,
+            times: LockTimes::NONE,
             room_bytes,
             grown_bytes: 0,
             answered_bytes: 0,
@@ -226,6 +229,7 @@ impl ScratchKeyspace {
                     slow = Some(from);
                     break;
                 };
+                trial.times.note(operation, state, scratch, &mut spans);
                 steps_max.iter().for_each(|_| PrepareReport::Cost { steps: cost }.put(answers));
                 answers.extend_from_slice(&answer);
                 *steps += u64::from(cost);
@@ -292,6 +296,10 @@ pub fn take_if_present<'a, T: Wire<'a>>(rest: &mut &'a [u8]) -> Option<T> {
 }
 
 impl Prepared {
+    pub const fn times(&self) -> LockTimes {
+        self.times
+    }
+
     /// Moves the slots into a scratch keyspace, and makes that stand in for `state`.
     fn occupy(&mut self, scratch: &mut Keyspace, state: &Keyspace, may_block: bool) {
         scratch.store.set_header(StoreHeader { clock: self.moment, ..state.header() });

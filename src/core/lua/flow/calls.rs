@@ -29,6 +29,8 @@ pub struct HostCall {
     pub first: Vec<CallArgument>,
     /// The further arguments, whose number is not known.
     pub rest: Option<CallArgument>,
+    /// Whether the call is a statement, whose result is dropped.
+    pub is_statement: bool,
 }
 
 impl Analysis<'_> {
@@ -62,7 +64,7 @@ impl Analysis<'_> {
             HOST_CALL => {
                 let first = arguments.first.iter().map(|value| self.describe(*value)).collect();
                 let rest = (arguments.rest.kinds != 0).then(|| self.describe(arguments.rest));
-                self.calls.push(HostCall { first, rest });
+                self.calls.push(HostCall { first, rest, is_statement: false });
                 other
             }
             REGISTER_FUNCTION => {

@@ -191,7 +191,9 @@ impl<'a> Analysis<'a> {
                 return self.jump_with(frame, target, a + 2, results.get(0));
             }
             Opcode::Call => {
+                let known = self.calls.len();
                 let results = self.call_at(frame, a, b)?;
+                self.calls[known..].iter_mut().for_each(|call| call.is_statement = c == 0);
                 return self.write_all(frame, a, c, &results).map(|()| true);
             }
             Opcode::TailCall => {

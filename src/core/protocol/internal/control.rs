@@ -428,9 +428,14 @@ pub struct ProxyReport {
     /// The ports for other protocols, by protocol name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub other_ports: BTreeMap<String, u16>,
-    /// The address advertised to Redis Cluster clients, if the proxy takes a share of the slots.
+    /// The address that other proxies advertise for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<super::roster::ProxyEndpoint>,
+    /// Like the next field, this is for its [entry in the roster](super::roster::RosterEntry).
+    #[serde(default, skip_serializing_if = "super::roster::is_zero")]
+    pub ready_since_ms: u64,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hides_from_map: bool,
     /// The address of its `--replica-listen`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<std::net::SocketAddr>,

@@ -22,7 +22,7 @@ impl ProxyEndpoint {
     }
 }
 
-/// A proxy that takes a share of the slots.
+/// A proxy to which the others may send clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RosterEntry {
     /// The unique ID of the proxy process.
@@ -43,6 +43,12 @@ pub struct RosterEntry {
     /// Whether it is shutting down, from feature level 6 on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_draining: bool,
+    /// The Unix time since which it has been ready, by its own clock. Like the next field, it is set from feature level 9 on.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub ready_since_ms: u64,
+    /// Whether only Sentinel clients may be sent to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hides_from_map: bool,
 }
 
 /// A node's response. Before feature level 6, it is only the array of the live proxies.
@@ -95,3 +101,7 @@ impl RosterEntry {
 
 /// The name of the Sentinel port in a proxy's report.
 pub const SENTINEL_PORT: &str = "sentinel";
+
+pub(super) const fn is_zero(number: &u64) -> bool {
+    *number == 0
+}

@@ -1,7 +1,7 @@
 //! A proxy's memory requests to nodes, for `INFO` and `CONFIG`: the JSON of
 //! [`Kind::Memory`](crate::protocol::internal::frame::Kind::Memory).
 //!
-//! A request is `null` or a [change](crate::topology::MemoryChange), which only the catalog's leader acts on. Nodes respond immediately,
+//! A request is `null` or a [`SettingChange`], which only the catalog's leader acts on. Nodes respond immediately,
 //! so the sender of a change repeats it until the responses reflect it.
 
 use serde::{Deserialize, Serialize};
@@ -13,6 +13,14 @@ use crate::protocol::work_limit::WorkLimit;
 use crate::topology::config::MemoryConfig;
 use crate::topology::gates::{LARGER_DATA_SHARE_FROM, MACHINE_CAPS_CONTAINER_FROM, MACHINE_LIMITS_FROM};
 use crate::topology::{Level, Revision};
+
+/// What `CONFIG SET` changes in the catalog.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum SettingChange {
+    Memory(crate::topology::MemoryChange),
+    Events(crate::topology::EventsChange),
+}
 
 /// What a node needs whatever its data: code, buffers and log windows.
 const OVERHEAD_BYTES: u64 = 64 << 20;

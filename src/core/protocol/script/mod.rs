@@ -20,7 +20,7 @@ pub use keys_read::{KeysRead, listed_keys, split_keys_read};
 pub use lookup::{FunctionRecord, LibraryRecord, LookupReply, write_lookup};
 pub use share::{ScriptOffer, ShareOutcome};
 pub use shebang::{BAD_NAME, ScriptFlags, is_name, library_name, without_shebang};
-pub use subscribers::{SubscriberCounts, subscriber_count};
+pub use subscribers::{SubscriberCounts, is_publish, mentions_publish, subscriber_count};
 pub use trace::{ScriptTrace, split_trace, traced_commands};
 
 use std::fmt;

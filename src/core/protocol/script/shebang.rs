@@ -18,11 +18,18 @@ impl ScriptFlags {
     pub const NO_WRITES: Self = Self(1);
     /// It may add data while memory is full.
     pub const ALLOW_OOM: Self = Self(2);
+    /// It may use the result of a `PUBLISH` to a channel whose name it builds. Only the proxy sets this, from feature level 9.
+    pub const ASKS_FOR_COUNTS: Self = Self(32);
     /// It is a function or has a shebang, so the absence of a flag is meaningful too.
     pub const DECLARED: Self = Self(128);
 
     pub const fn has(self, flag: Self) -> bool {
         self.0 & flag.0 != 0
+    }
+
+    #[must_use]
+    pub const fn and(self, flag: Self) -> Self {
+        Self(self.0 | flag.0)
     }
 
     /// Adds the named flag. Returns `None` if the name is unknown.

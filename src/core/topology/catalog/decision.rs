@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::autopilot::{Decision, Pause, Premise};
 use super::backups::BackupChange;
+use super::events::EventsChange;
 use super::memory::MemoryChange;
 use super::recovery::RecoveryStep;
 use super::slots::{SlotChange, SlotPremise};
@@ -68,6 +69,8 @@ pub enum CatalogCommand {
     },
     /// Sets the memory limit or eviction policy for a client. Requires feature level 1.
     SetMemory { change: MemoryChange },
+    /// Sets `notify-keyspace-events` for a client. Requires feature level 9.
+    SetEvents { change: EventsChange },
     /// Records or retires a backup. Requires feature level 2.
     ChangeBackups { change: BackupChange },
     /// A step in the replacement of lost shards. Requires feature level 3.
@@ -142,6 +145,7 @@ impl Catalog {
             CatalogCommand::RetireShard { shard } => self.apply_retire(*shard),
             CatalogCommand::EvictLeaders { node, evicted } => self.apply_evict(node, *evicted),
             CatalogCommand::SetMemory { change } => self.apply_memory(*change),
+            CatalogCommand::SetEvents { change } => self.apply_events(change),
             CatalogCommand::ChangeBackups { change } => self.apply_backup(change),
             CatalogCommand::Recover { step } => self.apply_recovery(step),
             CatalogCommand::Place { premise, decision } => self.apply_place(premise, decision),

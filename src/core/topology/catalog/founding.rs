@@ -43,6 +43,7 @@ impl Catalog {
             retired: BTreeSet::new(),
             access: config.access,
             guards_loopback: false,
+            events: super::EventsRecord::default(),
             balance: config.balance.clone(),
             spread: config.spread,
             script_steps: config.script_steps,

@@ -11,6 +11,7 @@ mod acceptance;
 pub mod autopilot;
 pub mod backups;
 pub mod decision;
+pub mod events;
 mod founding;
 mod links;
 pub mod memory;
@@ -36,6 +37,7 @@ use super::{
 };
 use autopilot::AutopilotRecord;
 use backups::{BackupRecord, RefusedBackup};
+use events::EventsRecord;
 use memory::MemoryRecord;
 use recovery::RecoveryRun;
 pub use slot_owners::SlotOwners;
@@ -206,8 +208,9 @@ pub struct Catalog {
     pub raised: Revision,
     #[serde(default, skip_serializing_if = "MemoryRecord::is_unset")]
     pub memory: MemoryRecord,
-    /// Whether `CLUSTER INFO` gets the error of a standalone Redis outside database 0. It is set when a cluster is created, and never later,
-    /// because an application may have placed its keys by the earlier answer.
+    #[serde(default, skip_serializing_if = "EventsRecord::is_unset")]
+    pub events: EventsRecord,
+    /// Only proxies of 0.9.0 read this. It tells them to refuse `CLUSTER INFO` outside database 0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_standalone_databases: bool,
     /// The cluster whose backup this one was restored from. Its first shards are bootstrapped from the snapshots of `pontoon restore`.
@@ -384,6 +387,7 @@ impl Catalog {
             level,
             raised,
             memory,
+            events,
             backups,
             refused_backups,
             recovery,
@@ -402,6 +406,7 @@ impl Catalog {
             && (script_steps, backups, recovery) == (&other.script_steps, &other.backups, &other.recovery)
             && *refused_backups == other.refused_backups
             && *guards_loopback == other.guards_loopback
+            && *events == other.events
             && *autopilot == other.autopilot
     }
 

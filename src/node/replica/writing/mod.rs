@@ -12,7 +12,7 @@ mod raised_grant;
 mod replay_meter;
 mod reply_wait;
 pub mod scripts;
-mod subscribers;
+pub mod subscribers;
 
 use super::blocked::Blocked;
 use super::blocked::waking::Alarms;
@@ -248,6 +248,9 @@ impl Admission {
                 Ok(other) => rewritten = other,
                 Err(reason) => return cx.refuse(ticket, reason),
             }
+            rewritten.as_deref().unwrap_or(body)
+        } else if matches!(kind, WriteKind::Transaction(_)) {
+            rewritten = scripts::with_subscribers(body, true, cx);
             rewritten.as_deref().unwrap_or(body)
         } else {
             body

@@ -9,11 +9,12 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 
-use super::subscribers::{ChannelCache, SubscriberCounter};
+use super::subscribers::{ChannelCache, SubscriberCounter, count_subscribers};
 use crate::keyspace::{Entry, Keyspace};
 use crate::node::replica::proposals::Proposals;
 use crate::node::replica::{AppliedLog, Context};
 use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::internal::pubsub::LoggedMessage;
 use crate::protocol::internal::request_kind::WriteKind;
 use crate::protocol::internal::transaction::{self, next_request};
 use crate::protocol::resp::request::{Args, Span, parse_array};
@@ -106,16 +107,16 @@ pub fn prepare_calls(
     })
 }
 
-/// Adds the subscriber counts to a cross-shard request, so that all its runs see the same. `None` if it needs none.
+/// Adds the subscriber counts to a cross-shard request, or to a transaction without calls. `None` if it needs none.
 pub fn with_subscribers(body: &[u8], is_transaction: bool, cx: &mut Context<'_, '_>) -> Option<Vec<u8>> {
-    if !may_have_calls(body) {
+    if !may_have_calls(body) && !(is_transaction && LoggedMessage::may_be_in(body)) {
         return None;
     }
     let Ok(rewritten) = rewrite_calls(body, is_transaction, cx, |_, _, _| Ok::<_, Infallible>(()));
     rewritten
 }
 
-/// Gives each call its subscriber counts, and lets `edit` change its shortage or drop its source. `None` if nothing changes.
+/// Gives each call and message its subscriber counts, and lets `edit` change its shortage or drop its source. `None` if nothing changes.
 fn rewrite_calls<E>(
     body: &[u8],
     is_transaction: bool,
@@ -131,6 +132,15 @@ fn rewrite_calls<E>(
     let mut copied = 0;
     while let Some(request) = next_request(&mut rest, cx.turn.spans) {
         let args = Args::new(request, cx.turn.spans);
+        if let Some(mut message) = LoggedMessage::of(args) {
+            message.subscribers = count_subscribers(cx.turn.answers, message.is_sharded, message.channel);
+            if message.subscribers > 0 {
+                let end = body.len() - rest.len();
+                rewritten.extend_from_slice(&body[copied..end - request.len()]);
+                message.write(&mut rewritten);
+                copied = end;
+            }
+        }
         let Some(sent) = CallHead::of(args) else { continue };
         let mut subscribers = Vec::new();
         if cx.log.entry_level() >= SUBSCRIBER_COUNTS_FROM {

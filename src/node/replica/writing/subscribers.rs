@@ -11,7 +11,9 @@ use crate::node::answers::Answers;
 use crate::protocol::internal::pubsub::{TopicKind, Topics, check_channel};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
-use crate::protocol::script::{CallHead, SHORT_SOURCE_BYTES_MAX, Sha, SubscriberCounts, without_shebang};
+use crate::protocol::script::{
+    CallHead, SHORT_SOURCE_BYTES_MAX, ScriptFlags, Sha, SubscriberCounts, is_publish, mentions_publish, without_shebang,
+};
 
 /// Longer arguments and constants are taken for data. A key may be as long as any channel.
 const NAME_BYTES_MAX: usize = 1024;
@@ -77,12 +79,13 @@ fn short_constants(source: &[u8]) -> Vec<Box<[u8]>> {
     constants
 }
 
-fn is_publish(word: &[u8]) -> bool {
-    word.eq_ignore_ascii_case(b"publish") || word.eq_ignore_ascii_case(b"spublish")
-}
-
-fn mentions_publish(source: &[u8]) -> bool {
-    memchr::memchr2_iter(b'p', b'P', source).filter_map(|at| source.get(at..at + b"publish".len())).any(is_publish)
+/// The number of clients that would receive a message.
+pub fn count_subscribers(hub: &dyn Answers, is_sharded: bool, channel: &[u8]) -> u32 {
+    let mut count = 0;
+    hub.read_topics(&mut |topics| {
+        count = topics.matching(is_sharded, channel).map(|(_, workers)| topics.clients(workers)).sum();
+    });
+    count
 }
 
 /// Counts for the calls of one request, within its limits.
@@ -91,6 +94,8 @@ pub struct SubscriberCounter {
     lookups: usize,
     counts: usize,
     matched_bytes: usize,
+    /// Whether names without subscribers get an entry too, so that the script does not ask for them.
+    lists_all: bool,
 }
 
 impl SubscriberCounter {
@@ -117,8 +122,10 @@ impl SubscriberCounter {
         let constants = channels.and_then(|channels| channels.constants.as_deref()).unwrap_or_default();
         let mut counts = SubscriberCounts::default();
         hub.read_topics(&mut |topics| {
+            self.lists_all = head.flags.has(ScriptFlags::ASKS_FOR_COUNTS);
             self.look_up(args.from(3).take(key_count).filter(|name| check_channel(name).is_ok()), topics, &mut counts);
             self.look_up(args.from(3).skip(key_count).filter(|name| name.len() <= NAME_BYTES_MAX), topics, &mut counts);
+            self.lists_all = false;
             if self.lookups < REQUEST_LOOKUPS_MAX / 2 && self.counts < REQUEST_COUNTS_MAX / 2 {
                 self.look_up(constants.iter().map(Box::as_ref), topics, &mut counts);
             }
@@ -147,7 +154,9 @@ impl SubscriberCounter {
                 self.matched_bytes += topics.all(TopicKind::Pattern).len() * (name.len() + OVERHEAD_BYTES);
                 plain = topics.matching(false, name).map(|(_, workers)| clients(workers)).sum();
             }
-            self.counts += usize::from(counts.add(name, plain, sharded));
+            if plain > 0 || sharded > 0 || self.lists_all {
+                self.counts += usize::from(counts.add(name, plain, sharded));
+            }
         }
     }
 }
@@ -168,7 +177,8 @@ mod tests {
         let mut counts = SubscriberCounts::default();
         counter.look_up(names.iter().map(String::as_bytes), &topics, &mut counts);
         assert_eq!((counter.lookups, counter.counts), (LOOKUPS_MAX, COUNTS_MAX + 1));
-        let of = |name| [false, true].map(|is_sharded| subscriber_count(&counts.encode(), is_sharded, name));
+        let of =
+            |name| [false, true].map(|is_sharded| subscriber_count(&counts.encode(), is_sharded, name).unwrap_or(0));
         assert_eq!([of(b"0"), of(b"3000"), of(b"2999")], [[2, 0], [5, 7], [0, 0]]);
     }
 }

@@ -12,9 +12,9 @@ use crate::protocol::internal::frame::{
 };
 use crate::protocol::internal::node_start::NodeStart;
 use crate::protocol::reports::memory::MemoryReport;
-use crate::topology::{
-    Catalog, CatalogCommand, ClusterId, Incarnation, Level, LogTime, MemoryChange, NodeName, Release,
-};
+use crate::protocol::reports::memory::SettingChange;
+use crate::topology::gates::SHARED_EVENTS_FROM;
+use crate::topology::{Catalog, CatalogCommand, ClusterId, Incarnation, Level, LogTime, NodeName, Release};
 
 /// The longest `Hello` or `Welcome`.
 const HELLO_BYTES_MAX: usize = 64 * 1024;
@@ -165,12 +165,21 @@ pub fn handle_memory_request(
     wall: LogTime,
 ) -> Result<(), FrameError> {
     let (number, json) = split_numbered(payload)?;
-    let change: Option<MemoryChange> = serde_json::from_slice(json).map_err(|_| FrameError::Malformed("memory"))?;
+    let change: Option<SettingChange> = serde_json::from_slice(json).map_err(|_| FrameError::Malformed("memory"))?;
     let process = Some(crate::node::limits::process::measure());
     let report = MemoryReport { process, machine_bytes: machine_memory_bytes(), ..supervisor.memory_report() };
-    if let Some(change) = change.filter(|change| change.config != report.config && !supervisor.level().is_first()) {
+    let command = match change {
+        Some(SettingChange::Memory(change)) if change.config != report.config && !supervisor.level().is_first() => {
+            Some(CatalogCommand::SetMemory { change })
+        }
+        Some(SettingChange::Events(change)) if supervisor.level() >= SHARED_EVENTS_FROM => {
+            Some(CatalogCommand::SetEvents { change })
+        }
+        _ => None,
+    };
+    if let Some(command) = command {
         let scope = supervisor.catalog_scope(now, wall);
-        scope.engine.catalog_commands(&[CatalogCommand::SetMemory { change }], &[], now, wall, scope.answers);
+        scope.engine.catalog_commands(&[command], &[], now, wall, scope.answers);
     }
     let json = serde_json::to_vec(&report).expect("a report is plain data");
     connections.send(key, |out| put_numbered(out, Kind::Memory, number, &json));

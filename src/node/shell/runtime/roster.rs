@@ -73,6 +73,8 @@ fn entry_of(connection: &Connection, report: &ProxyReport) -> Option<RosterEntry
         is_unready: report.is_unready || report.is_ending,
         replica: report.replica,
         is_draining: false,
+        ready_since_ms: report.ready_since_ms,
+        hides_from_map: report.hides_from_map,
     })
 }
 

@@ -31,6 +31,8 @@ struct Leader {
     keyspace: Keyspace,
     catalog: Catalog,
     now: Moment,
+    /// The time of its next entries.
+    time: LogTime,
     round_trip: Duration,
     txn: TwoPhaseCommit,
     /// Entries that are not applied.
@@ -81,6 +83,7 @@ impl Leader {
             keyspace,
             catalog,
             now,
+            time: TIME,
             round_trip: Duration::ZERO,
             txn,
             log,
@@ -127,6 +130,7 @@ impl Leader {
 
     fn with(&mut self, work: impl FnOnce(&mut TwoPhaseCommit, &TxnContext<'_>)) {
         let context = TxnContext {
+            subscribers: &|_, _| 0,
             shard: self.shard,
             replica: ReplicaId(self.shard.0),
             term: self.term,
@@ -184,7 +188,7 @@ impl Leader {
     fn commit(&mut self) {
         for step in std::mem::take(&mut self.log) {
             let mut out = Vec::new();
-            let applied = self.keyspace.apply(&Entry::CrossShard { time: TIME, step: &step }, &mut out).unwrap();
+            let applied = self.keyspace.apply(&Entry::CrossShard { time: self.time, step: &step }, &mut out).unwrap();
             self.deciding.remove(&step).into_iter().for_each(|id| note_reply(&mut self.replies, id, &out));
             let reply = |ticket: Ticket, reply: &[u8]| note_reply(&mut self.replies, ticket.id, reply);
             self.txn.applied(&step, applied == Applied::Reply, reply);
@@ -261,6 +265,29 @@ fn settle(a: &mut Leader, b: &mut Leader, count: &str) {
     assert_eq!([a.count(), b.count()], [count; 2]);
     assert!(a.refused.iter().chain(&b.refused).all(|reason| *reason == RefusalReason::DiskFull), "{:?}", a.refused);
     assert!(a.keyspace.ledger().decisions().is_empty() && !a.txn.is_busy() && !b.txn.is_busy());
+}
+
+#[test]
+fn keys_with_one_expiry_are_seen_together_or_not_at_all() {
+    let (mut a, mut b) = (Leader::new(A, 2), Leader::new(B, 2));
+    let keys = [A, B].map(|shard| a.key_of(shard));
+    let expiry = TIME.get() + 5;
+    let writes = a.transaction(1, &keys.clone().map(|key| format!("SET {key} 1 PXAT {expiry}")));
+    a.txn.coordinate(writes);
+    a.commit();
+    settle(&mut a, &mut b, "1");
+    let reads = a.transaction(2, &keys.map(|key| format!("GET {key}")));
+    a.txn.coordinate(reads);
+    a.commit();
+    a.commit();
+    (a.time, b.time) = (LogTime(expiry + 1), LogTime(expiry + 1));
+    for _ in 0..10 {
+        a.tell(&mut b);
+        b.commit();
+        b.tell(&mut a);
+        a.commit();
+    }
+    assert_eq!(a.replies[&2], "*2 $-1 $-1");
 }
 
 #[test]

@@ -78,8 +78,10 @@ pub enum Answer {
     Script(crate::proxy::clients::request::ScriptAnswer),
     /// It is distributed to the items of a batch. Their calls may lack the sources of these scripts.
     Batch(Box<[std::sync::Arc<crate::proxy::process::Callee>]>),
-    /// It has messages, which wait for its client's earlier requests.
-    Deferred(Deferred),
+    /// It is a `PUBLISH` or `SPUBLISH` that waits for its client's earlier requests.
+    Deferred,
+    /// The request has failed with this error, and only cleans up. The client gets the error, unless that fails too.
+    Failed(Box<[u8]>),
     /// Its client is blocked until it comes.
     Block,
     /// The backend sent the request for its own purposes, and keeps the answer.
@@ -105,15 +107,6 @@ pub enum ScriptAnswer {
     Queued,
 }
 
-/// A request that only waits for its turn.
-#[derive(Debug)]
-pub enum Deferred {
-    /// Its record holds the `PUBLISH` or `SPUBLISH`.
-    Message,
-    /// Its record holds the shard's reply to the transaction.
-    Exec(Box<ReplyPlan>),
-}
-
 /// How a client is answered.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Delivery {
@@ -123,6 +116,8 @@ pub struct Delivery {
     pub awaited: bool,
     /// Whether the answer changes which tasks are freed when the client disconnects.
     pub changes_attached_tasks: bool,
+    /// Whether it may publish through the log, so that its reply has to wait for the subscribers' workers.
+    pub publishes: bool,
 }
 
 /// One request, or one part of one.

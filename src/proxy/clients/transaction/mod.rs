@@ -7,6 +7,7 @@
 //! Invariants: a broken transaction (one whose `EXEC` will abort) holds no requests; a transaction is never sent after a failed `WATCH`.
 
 pub mod memory;
+mod messages;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -18,7 +19,7 @@ use super::session::Session;
 use crate::protocol::command::{
     Category, CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route, resolve, resolve_with_foreign,
 };
-use crate::protocol::internal::transaction::{put, put_select};
+use crate::protocol::internal::transaction::{EXPIRES_SOON, put, put_select};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{array_elements, integer, is_error, is_null};
 use crate::protocol::resp::request::{Args, parse_array};
@@ -139,6 +140,8 @@ pub struct Transaction {
     is_about_all: bool,
     /// Whether a queued `SCAN` or `SORT` may reach slots that are not known in advance.
     pub(crate) may_reach_others: bool,
+    /// Whether the shards can log its messages.
+    pub(crate) may_log_messages: bool,
     pub(crate) scripts: crate::proxy::clients::transaction::QueuedScripts,
 }
 
@@ -148,6 +151,10 @@ struct Queue {
     writes: bool,
     /// Whether it begins with `ONCE`.
     is_once: bool,
+    /// Whether a message is among `requests`.
+    logs_messages: bool,
+    /// Whether it has a subscription, which later messages must find in place. Those are then relayed.
+    has_subscribed: bool,
     count: usize,
     requests: Vec<u8>,
     plan: ReplyPlan,
@@ -211,6 +218,11 @@ impl Transaction {
         queued || !self.watched.is_empty()
     }
 
+    /// Whether the shard will publish messages for it.
+    pub fn logs_messages(&self) -> bool {
+        self.queue.as_ref().is_some_and(|queue| queue.logs_messages)
+    }
+
     /// Whether it can be an item of a batch: it only uses keys that it names, and later requests need not wait for it.
     pub(crate) fn can_be_batched(&self) -> bool {
         let is_special =
@@ -242,7 +254,7 @@ impl Transaction {
     fn watch<'a>(&mut self, database: Database, versions: impl Iterator<Item = (&'a [u8], u64)>) {
         for (key, version) in versions {
             if let Entry::Vacant(location) = self.watched.entry((database, key.into())) {
-                location.insert(version);
+                location.insert(version & !EXPIRES_SOON);
                 self.bytes = self.bytes_with(key.len());
                 self.note_slot(database.slot(key));
             }
@@ -338,9 +350,20 @@ impl Transaction {
         self.is_about_all |= spec.is_about_all_slots(selection.database);
         self.may_reach_others |= spec.route == Route::Cursor && !selection.database.is_whole()
             || spec.reads_other_slots(args, selection.database);
+        let concerns_shard = !queue.requests.is_empty() || !self.watched.is_empty();
+        if self.may_log_messages && concerns_shard && queue.can_log(spec, args) {
+            queue.plan.add_shards();
+            queue.log_message(spec, args);
+            self.bytes = bytes;
+            return;
+        }
         if spec.route == Route::Connection {
+            queue.has_subscribed |= spec.name.ends_with("subscribe") && !spec.name.ends_with("unsubscribe");
             queue.plan.add_here(queue.count - 1, args.bytes());
         } else {
+            if self.may_log_messages && !concerns_shard {
+                queue.log_earlier_messages();
+            }
             queue.plan.add_shards();
             let (_, last) = queue.sent_with.get_or_insert((selection, selection));
             if std::mem::replace(last, selection) != selection {
@@ -473,6 +496,7 @@ pub struct QueuedScripts {
     pub(crate) changes_functions: bool,
     /// Whether it changes libraries or flushes scripts.
     pub changes_registry: bool,
+    pub may_publish: bool,
     /// Whether one of its scripts may access undeclared keys.
     pub may_stray: bool,
 }

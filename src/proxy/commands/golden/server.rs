@@ -264,9 +264,9 @@ fn the_server_is_described() {
         > WAITAOF 0 0 -1
         -ERR timeout is negative
         > BGSAVE SCHEDULE
-        +Background saving started
-        > BGSAVE NOW
-        -ERR syntax error
+        -ERR no dump file is written...
+        > SAVE
+        -ERR no dump file is written...
         > REPLICAOF NO ONE
         +OK
         > SLAVEOF host 1

@@ -13,7 +13,7 @@ use crate::protocol::beanstalk::{BeanstalkParser, DEFAULT_TUBE, JobDemand, JobVe
 use crate::protocol::memcached::decimal::{self, DecimalText};
 use crate::protocol::resp::reply_scan::{bulk, elements, integer, is_null};
 use crate::protocol::resp::request::write_array;
-use crate::proxy::process::{BeanstalkPort, OpenTube, TubeRole};
+use crate::proxy::process::{BeanstalkPort, OpenTube, PortUsage, TubeRole};
 
 /// A client is never kept waiting during the last second of a job's time to run (TTR).
 const SAFETY_MARGIN: Duration = Duration::from_secs(1);
@@ -34,6 +34,8 @@ struct Asked {
 pub struct BeanstalkClient {
     pub(super) parser: BeanstalkParser,
     pub(super) held: HeldJobs,
+    /// The usage of the other proxies' ports, for the request that has asked for it.
+    pub(super) others: Vec<PortUsage>,
     used: Arc<OpenTube>,
     watched: Vec<Arc<OpenTube>>,
     asked: Asked,
@@ -49,6 +51,7 @@ impl BeanstalkClient {
         Self {
             parser: BeanstalkParser::default(),
             held: HeldJobs::default(),
+            others: Vec::new(),
             used: port.open(DEFAULT_TUBE, TubeRole::Using),
             watched: vec![port.open(DEFAULT_TUBE, TubeRole::Watching)],
             asked: Asked { verb: JobVerb::Quit, id: 0, tube: String::new(), margin: None },
@@ -127,7 +130,10 @@ impl BeanstalkClient {
             (Touch, Some(job)) => write(&[b"BS.TOUCH", &job.key, &job.id, token]),
             (Kick, _) => write(&[b"BS.KICK", used, first]),
             (KickJob, _) => write(&[b"BS.REVIVE", space, &sought()]),
-            (PauseTube, _) => write(&[b"BS.PAUSE", &port.key_of(tube), first, &[b'0' + u8::from(port.is_open(tube))]]),
+            (PauseTube, _) => {
+                let is_open = port.usage().with(&self.others).is_open(tube);
+                write(&[b"BS.PAUSE", &port.key_of(tube), first, &[b'0' + u8::from(is_open)]]);
+            }
             (Peek, _) => write(&[b"BS.PEEK", space, &sought()]),
             (PeekReady, _) => write(&[b"BS.FIRST", used, b"ready"]),
             (PeekDelayed, _) => write(&[b"BS.FIRST", used, b"delayed"]),
@@ -186,13 +192,15 @@ impl BeanstalkClient {
         answer: &[u8],
         port: &BeanstalkPort,
         now: Moment,
-        stats: impl FnOnce(&[TubeReport<'_>]) -> Yaml,
+        stats: impl FnOnce(&PortUsage, &[TubeReport<'_>]) -> Yaml,
         out: &mut Vec<u8>,
     ) -> Option<()> {
         use JobVerb::*;
         let Asked { verb, id, margin, .. } = self.asked;
         let job = matches!(verb, Delete | Release | Bury | Touch).then(|| self.held.remove(id)).flatten();
         let reports = || elements(answer).into_iter().map(TubeReport::read).collect::<Option<Vec<_>>>();
+        let others = std::mem::take(&mut self.others);
+        let usage = || port.usage().with(&others);
         match verb {
             Reserve | ReserveWithTimeout if is_null(answer) => {
                 reply::line(out, if margin.is_some_and(|margin| margin <= now) { "DEADLINE_SOON" } else { "TIMED_OUT" })
@@ -220,12 +228,12 @@ impl BeanstalkClient {
                 reply::with_data(out, format_args!("FOUND {}", integer(id)?), bulk(data)?);
             }
             StatsJob => reply::with_data(out, "OK", bulk(answer)?),
-            StatsTube => match port.tube_stats(&self.asked.tube, reports()?.pop()) {
+            StatsTube => match usage().tube_stats(&self.asked.tube, reports()?.pop()) {
                 Some(yaml) => reply::with_data(out, "OK", yaml.as_bytes()),
                 None => reply::line(out, NOT_FOUND),
             },
-            Stats => reply::with_data(out, "OK", stats(&reports()?).as_bytes()),
-            ListTubes => reply::with_data(out, "OK", Yaml::list(port.names(&reports()?).iter()).as_bytes()),
+            Stats => reply::with_data(out, "OK", stats(&usage(), &reports()?).as_bytes()),
+            ListTubes => reply::with_data(out, "OK", Yaml::list(usage().names(port, &reports()?).iter()).as_bytes()),
             Put | Use | Watch | Ignore | ListTubeUsed | ListTubesWatched | Quit => return None,
         }
         Some(())

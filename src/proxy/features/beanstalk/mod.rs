@@ -18,7 +18,7 @@ use crate::protocol::memcached::decimal::DecimalText;
 use crate::protocol::resp::reply_scan::integer;
 use crate::protocol::resp::request::{Span, write_array};
 use crate::proxy::clients::{Acceptance, Core, RequestKey};
-use crate::proxy::process::{BeanstalkPort, ClientId, Env};
+use crate::proxy::process::{BeanstalkPort, ClientId, Env, PortUsage};
 use crate::proxy::routing::{Backend, Router};
 
 const PUT: CommandId = CommandId::named("bs.put");
@@ -34,6 +34,16 @@ impl Beanstalk {
 
     fn client(&mut self, id: ClientId) -> &mut BeanstalkClient {
         self.0.get_mut(&id).expect("it is a beanstalkd client")
+    }
+
+    /// Whether the reply to a request depends on the connections of all proxies.
+    pub const fn concerns_all(demand: JobDemand<'_>) -> bool {
+        matches!(demand.verb, JobVerb::Stats | JobVerb::StatsTube | JobVerb::ListTubes | JobVerb::PauseTube)
+    }
+
+    /// Takes the usage of the other proxies' ports, for such a request.
+    pub fn set_others(&mut self, id: ClientId, others: Vec<PortUsage>) {
+        self.client(id).others = others;
     }
 
     /// Counts the jobs whose time to run has expired.
@@ -143,8 +153,9 @@ impl Beanstalk {
         if command.id() != PUT {
             client.set_waiting(false, port);
         }
-        let stats =
-            |reports: &[TubeReport<'_>]| port.stats(reports, &process.server_stats(), &core.env.settings().name);
+        let stats = |usage: &PortUsage, reports: &[TubeReport<'_>]| {
+            usage.stats(port, reports, &process.server_stats(), &core.env.settings().name)
+        };
         let translated = match answer.strip_prefix(b"-") {
             Some(error) => {
                 reply::line(&mut text, error_word(error));

@@ -4,6 +4,7 @@ mod unblock;
 pub mod views;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use self::unblock::HeldExec;
 use crate::net::Moment;
@@ -15,6 +16,8 @@ use crate::proxy::clients::{Action, Core, Unblock};
 use crate::proxy::commands::ClientFilter;
 use crate::proxy::process::{ClientId, ClientRef, ClientView};
 use crate::proxy::routing::Backend;
+use crate::topology::Level;
+use crate::topology::gates::{CLIENT_QUERIES_FROM, PROXY_REQUESTS_FROM};
 
 /// One proxy contributes at most this much to another's `CLIENT LIST`.
 const ANSWER_BYTES_MAX: usize = 32 << 20;
@@ -52,6 +55,11 @@ enum Effect {
     List,
     Kill,
     Unblock(CancelHow),
+    /// A pause of this length, which is zero for `UNPAUSE`.
+    Pause {
+        length: Duration,
+        writes_only: bool,
+    },
 }
 
 #[derive(Debug, Default)]
@@ -65,9 +73,17 @@ pub struct QueryResult<'a> {
 }
 
 impl ClientQuery {
-    /// Whether it may only be answered once each connection that it names is found, or all proxies have answered.
-    pub fn needs_all(&self) -> bool {
-        self.effect != Effect::List
+    /// The feature level from which other proxies execute it.
+    pub const fn level(&self) -> Level {
+        if matches!(self.effect, Effect::Pause { .. }) { PROXY_REQUESTS_FROM } else { CLIENT_QUERIES_FROM }
+    }
+
+    pub fn only_lists(&self) -> bool {
+        self.effect == Effect::List
+    }
+
+    pub const fn unpauses(&self) -> bool {
+        matches!(self.effect, Effect::Pause { length: Duration::ZERO, .. })
     }
 
     pub const fn unblocks(&self) -> bool {
@@ -94,6 +110,15 @@ fn parse_query<B: Backend>(core: &Core<B>, spec: &CommandSpec, args: Args<'_>) -
             };
             (ClientFilter::of_id(parse_i64(args.get(2))?), Effect::Unblock(how))
         }
+        "client|pause" => {
+            let writes_only = args.is(3, "write");
+            let is_valid = args.len() == 3 || args.len() == 4 && (writes_only || args.is(3, "all"));
+            let timeout_ms = parse_i64(args.get(2)).filter(|_| is_valid)?;
+            timeout_ms.checked_add_unsigned(core.env.wall().get())?;
+            let length = Duration::from_millis(timeout_ms.try_into().ok()?);
+            (ClientFilter::default(), Effect::Pause { length, writes_only })
+        }
+        "client|unpause" => (ClientFilter::default(), Effect::Pause { length: Duration::ZERO, writes_only: false }),
         _ => return None,
     };
     Some(ClientQuery { filter, effect })
@@ -114,8 +139,8 @@ pub(super) fn local_unblock<B: Backend>(
 /// The query of a request that has to go to the other proxies.
 pub fn query_for_other_proxies<B: Backend>(core: &Core<B>, spec: &CommandSpec, args: Args<'_>) -> Option<ClientQuery> {
     let query = parse_query(core, spec, args)?;
-    let lists_all = query.effect == Effect::List && query.filter.ids().is_empty();
-    let is_needed = lists_all && core.env.server_state().lists_cluster || foreign_ids(core, &query).next().is_some();
+    let is_about_all = query.filter.ids().is_empty() && core.env.server_state().lists_cluster;
+    let is_needed = is_about_all || foreign_ids(core, &query).next().is_some();
     is_needed.then_some(query)
 }
 
@@ -136,6 +161,10 @@ pub fn execute_query<'a, B: Backend>(core: &mut Core<B>, request: &[u8], views: 
     let mut unblock = None;
     match query.effect {
         Effect::List => {}
+        Effect::Pause { length, writes_only } => {
+            core.actions.push(Action::Pause(core.env.now() + length, writes_only));
+            return QueryResult::default();
+        }
         Effect::Kill => core.actions.push(Action::Kill(views.iter().filter(matches).map(|it| it.id).collect())),
         Effect::Unblock(how) => {
             if let Some(view) = views.iter().filter(matches).find(|view| view.is_blocked) {

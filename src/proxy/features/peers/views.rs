@@ -33,6 +33,8 @@ impl Peers {
         views.push(caller.session.view(&caller_info(caller, args), core.env.now()));
         views.extend(self.views.get(&caller.serial).into_iter().flatten().cloned());
         views.sort_unstable_by_key(|view| view.id);
+        // An `EXEC` that was offered again has collected the other proxies' lists twice.
+        views.dedup_by_key(|view| view.id);
         views
     }
 

@@ -1,4 +1,4 @@
-//! Holds messages, keyspace events and blocking replies back until the proxy's tracking clients have their earlier invalidations.
+//! Holds messages, keyspace events, blocking replies and all replies to caching clients back until the proxy's tracking clients have their earlier invalidations.
 //!
 //! Those invalidations come from other nodes, and to other workers. So the worker that holds something begins a
 //! *fence*: it asks each worker that has tracking clients, itself included. That worker sends a `Sync` to all nodes,
@@ -25,7 +25,7 @@ const HELD_BYTES_MAX: usize = 8 << 20;
 pub enum Held {
     /// A batch from this node with messages or events. They were published at this time at the latest.
     Notices(NodeIndex, Moment, Box<[u8]>),
-    /// The reply to the blocking request with this ID.
+    /// The reply to the request with this ID.
     Reply(u64, Vec<u8>),
     /// A response that needs no fence of its own, but must follow the held messages. Otherwise `UNSUBSCRIBE` would overtake them.
     Response(Recipient, Vec<u8>),

@@ -3,11 +3,14 @@
 use std::sync::Arc;
 
 use super::fences::{Held, timeout};
-use super::{PubSub, feeds};
+use super::{PubSub, Timing, feeds};
 use crate::planted::{self, Bug};
-use crate::proxy::clients::{Action, FenceMail, FenceStep};
+use crate::protocol::resp::reply_scan::is_error;
+use crate::proxy::clients::{Action, Answer, FenceMail, FenceStep, RequestKey, State};
 use crate::proxy::forward::{Core, Router, move_grant};
-use crate::proxy::process::WorkerStats;
+use crate::proxy::leaders::Nodes;
+use crate::proxy::process::{NodeIndex, WorkerStats};
+use crate::proxy::routing::ShardMap;
 
 fn has_tracking_clients(worker: &WorkerStats) -> bool {
     let [tracking_clients, ..] = &worker.listeners;
@@ -20,6 +23,32 @@ impl PubSub {
         self.fences.holds_any() || core.env.process().workers.iter().any(|it| has_tracking_clients(it))
     }
 
+    /// Holds a node's reply to a caching client, which must not learn of a write while its cache still has what an earlier one has
+    /// changed. Returns whether it did, and will answer the request.
+    #[cold]
+    pub fn holds_for_cache(&mut self, router: &mut Router, key: RequestKey, node: NodeIndex, reply: &[u8]) -> bool {
+        let request = &router.core.requests[key];
+        let session = &router.core.clients[request.client].session;
+        let caches = session.resp3() && session.tracking().is_some_and(|tracking| tracking.redirect.is_none());
+        // A node sends its own invalidations first.
+        let routing = &router.backend.nodes.routing;
+        let has_other_leaders = || router.backend.shards().any(|shard| routing.leader_node(shard) != Some(node));
+        // The reply to a blocking command is held later.
+        let is_held = caches && !is_error(reply) && !matches!(request.answer, Answer::Block) && has_other_leaders();
+        if !is_held || planted::is(Bug::RepliesUnfenced) {
+            return false;
+        }
+        router.core.requests[key].state = State::Scattered;
+        self.hold_behind_fence(router, Held::Reply(router.core.requests.id(key), reply.into()));
+        true
+    }
+
+    /// Empties the caches of this worker's clients, because a fence has ended without some of their invalidations.
+    fn flush_caches(&mut self, core: &mut Core) {
+        let outdated = self.tracked.invalidate_all(true, &self.subscriptions, core.env.now());
+        self.send_invalidations(core, outdated, Timing::AtOnce);
+    }
+
     pub(super) fn hold_behind_fence(&mut self, router: &mut Router, item: Held) {
         self.fences.hold(item);
         self.advance_fences(router);
@@ -30,6 +59,7 @@ impl PubSub {
         let (now, timeout) = (router.core.env.now(), timeout(router.backend.nodes.links.round_trip()));
         if self.fences.give_up(timeout, now) {
             router.core.env.stats().late_fences.add(1);
+            self.flush_caches(&mut router.core);
         }
         loop {
             while let Some(item) = self.fences.release() {
@@ -65,7 +95,13 @@ impl PubSub {
             router.core.env.stats().late_fences.add(1);
         }
         let synced = feeds::synced_by_punctual(links);
+        let Nodes { links, routing, .. } = &router.backend.nodes;
+        let leaders = router.backend.shards().filter_map(|shard| routing.leader_node(shard)).map(|node| &links[node]);
+        let mut complete = leaders.filter(|link| link.is_open()).map(|link| link.hub.synced).min();
         while let Some(question) = self.questions.next_synced(synced) {
+            if complete.take_if(|complete| *complete < question.sync).is_some() {
+                self.flush_caches(&mut router.core);
+            }
             mail_fence(&mut router.core, question.worker, question.fence, FenceStep::Answer);
         }
     }

@@ -17,8 +17,6 @@ use crate::proxy::process::{NodeIndex, WorkerLimits};
 
 const NOT_RELAYED: &str = "UNAVAILABLE no node could be reached in time; nothing was published";
 const RELAY_SILENT: &str = "TIMEOUT no node answered in time; a message may or may not reach its subscribers";
-/// A larger message would congest the connections that requests share.
-pub const MESSAGE_BYTES_MAX: usize = 32 << 20;
 
 #[derive(Debug)]
 struct Outgoing {

@@ -3,6 +3,7 @@
 use super::fences::{Held, Question};
 use super::placeholders::{Recipient, Step};
 use super::{PubSub, Timing, push_invalidation};
+use crate::planted::{self, Bug};
 use crate::protocol::access::Rights;
 use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::internal::pubsub::{TopicKind, check_channel};
@@ -15,6 +16,7 @@ use crate::proxy::clients::{
 use crate::proxy::forward::{RaftShards, Router, move_grant};
 use crate::proxy::process::ClientId;
 use crate::proxy::routing::{Backend, slot_of};
+use crate::topology::gates::LOGGED_MESSAGES_FROM;
 
 /// What the frontend asks of pub/sub, whatever its backend is.
 pub trait Messages<B: Backend> {
@@ -35,6 +37,13 @@ pub trait Messages<B: Backend> {
     fn hold_reply(&mut self, router: &mut crate::proxy::routing::Router<B>, request: RequestKey, bytes: Vec<u8>);
     /// Holds the reply to a blocking command if it must not overtake invalidations. Returns whether it did, and will answer the request.
     fn holds_reply(&mut self, router: &mut crate::proxy::routing::Router<B>, key: RequestKey, reply: &[u8]) -> bool;
+    /// Holds the reply to a request that may have published through the log. Returns whether it did, and will answer the request.
+    fn awaits_subscribers(
+        &mut self,
+        router: &mut crate::proxy::routing::Router<B>,
+        key: RequestKey,
+        reply: &[u8],
+    ) -> bool;
     /// Tracks the [keys that the scripts of a request have read](crate::protocol::script::KeysRead), before the client gets the reply.
     fn track_keys_read(&mut self, router: &mut crate::proxy::routing::Router<B>, key: RequestKey, list: &[u8]);
     /// Handles an invalidation that a worker has sent by [`Action::Redirect`].
@@ -125,6 +134,22 @@ impl Messages<RaftShards> for PubSub {
             self.hold_behind_fence(router, Held::Reply(router.core.requests.id(key), reply.into()));
         }
         holds
+    }
+
+    fn awaits_subscribers(&mut self, router: &mut Router, key: RequestKey, reply: &[u8]) -> bool {
+        let has_receipts =
+            router.backend.nodes.enabled_level() >= LOGGED_MESSAGES_FROM && !planted::is(Bug::PublisherOutrunsMessage);
+        let Some(node) = self.last_replier.filter(|_| has_receipts) else { return false };
+        self.join_hubs(router);
+        let core = &mut router.core;
+        core.requests[key].state = State::Scattered;
+        self.receipts.hold(
+            node,
+            (core.requests.id(key), reply.into()),
+            &mut router.backend.nodes.links,
+            core.env.now(),
+        );
+        true
     }
 
     fn receive_fence_mail(&mut self, router: &mut Router, FenceMail { from, number, step, .. }: FenceMail) {

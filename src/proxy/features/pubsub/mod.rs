@@ -12,6 +12,7 @@ mod fencing;
 mod lanes;
 pub mod messages;
 mod placeholders;
+mod receipts;
 mod subscriptions;
 mod tracking;
 
@@ -20,9 +21,10 @@ use std::time::Duration;
 use self::barriers::{Barriers, UNSUBSCRIBES, Wait, can_receive_own_messages};
 use self::feeds::{BatchSource, Feeds};
 use self::fences::{Fences, Held, Questions};
-use self::lanes::{MESSAGE_BYTES_MAX, PublishLane};
+use self::lanes::PublishLane;
 use self::messages::Messages;
 use self::placeholders::{Placeholders, Recipient, Step};
+use self::receipts::{RECEIPT_LANE, Receipts};
 use self::subscriptions::{Subscriber, Subscriptions};
 use self::tracking::{Audience, TrackedKeys};
 use crate::net::Moment;
@@ -30,7 +32,9 @@ use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, command_of};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::{FrameError, ReplyHead};
-use crate::protocol::internal::pubsub::{FromHub, LANES, Notice, NoticeKind, TopicKind, check_channel, notices};
+use crate::protocol::internal::pubsub::{
+    FromHub, LANES, MESSAGE_BYTES_MAX, Notice, NoticeKind, TopicKind, check_channel, notices,
+};
 use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{Acceptance, Action, Invalidation, Redirected, RequestKey, Session};
 use crate::proxy::forward::{Core, Router};
@@ -58,6 +62,9 @@ pub struct PubSub {
     tracked: TrackedKeys,
     fences: Fences,
     questions: Questions,
+    receipts: Receipts,
+    /// The node whose reply was received last.
+    last_replier: Option<NodeIndex>,
     /// The value of `tracking-table-max-keys`.
     tracked_keys_max: Option<usize>,
     /// The parameters' change count when they were last read.
@@ -69,9 +76,14 @@ impl PubSub {
         Self { feeds: Feeds::new(started), lanes: PublishLane::all(), ..Self::default() }
     }
 
-    /// Whether a fence is running that this worker has begun, or has to answer.
+    #[inline]
+    pub const fn note_reply(&mut self, node: NodeIndex) {
+        self.last_replier = Some(node);
+    }
+
+    /// Whether a fence is running that this worker has begun or has to answer, or a receipt is missing.
     pub fn is_fencing(&self) -> bool {
-        self.fences.holds_any() || self.questions.oldest().is_some()
+        self.fences.holds_any() || self.questions.oldest().is_some() || self.receipts.is_waiting()
     }
 
     /// Whether a subscription change in a transaction must wait for the messages of the commands before it.
@@ -298,6 +310,8 @@ impl PubSub {
         }
         self.follow_parameters(router);
         self.follow_shards(router, false);
+        let late = self.receipts.expire(router.backend.nodes.links.round_trip(), router.core.env.now());
+        self.answer_published(router, late);
         for lane in 0..LANES {
             let Nodes { routing, links, .. } = &mut router.backend.nodes;
             if self.lanes[lane].is_used() {
@@ -369,9 +383,19 @@ impl PubSub {
         reply: Option<&[u8]>,
         is_settled: bool,
     ) {
+        if lane == RECEIPT_LANE {
+            let confirmed = self.receipts.confirm(node, sequence);
+            return self.answer_published(router, confirmed);
+        }
         let Some(lane) = self.lanes.get_mut(usize::from(lane)) else { return };
         let recipient = lane.acknowledge(node, sequence, reply.is_some(), is_settled, &router.backend.nodes.links);
         recipient.zip(reply).into_iter().for_each(|(recipient, reply)| self.fill_in_order(router, recipient, reply));
+    }
+
+    fn answer_published(&mut self, router: &mut Router, replies: Vec<(u64, Vec<u8>)>) {
+        for (request, reply) in replies {
+            self.fill_in_order(router, Recipient::Request(request), &reply);
+        }
     }
 
     /// Delivers the invalidations of a batch, and then its messages and events.

@@ -10,11 +10,11 @@ use crate::protocol::command::{CommandId, CommandSpec, Flag};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::{Args, parse_array};
-use crate::protocol::script::{CallHead, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYTES_MAX, ScriptFlags, Sha};
+use crate::protocol::script::{CallHead, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYTES_MAX, ScriptFlags, Sha, is_publish};
 use crate::proxy::clients::{Acceptance, Answer, PortRole, RequestKey, ScriptAnswer, TrackingMode};
 use crate::proxy::process::{Callee, ClientId, are_tagged};
 use crate::proxy::routing::{Backend, Destination, Router, advise_once};
-use crate::topology::gates::{BY_HASH_FROM, GUARDS_FROM, KEYS_READ_FROM};
+use crate::topology::gates::{BY_HASH_FROM, GUARDS_FROM, KEYS_READ_FROM, LOGGED_MESSAGES_FROM};
 use crate::topology::{Database, Slot};
 
 /// A function is resolved when its call is queued, but libraries change only at `EXEC`.
@@ -70,7 +70,16 @@ impl Scripts {
         });
         let has_source = is_given || !may_omit || callee.source.len() <= SHORT_SOURCE_BYTES_MAX;
         let user = client.session.seat().filter(|_| client.session.is_checked()).map(|seat| Arc::clone(&seat.user));
-        let forecast = forecast(router, &callee, database, args, key_count);
+        let analysis = callee.analysis();
+        // Redisson passes the command's name as an argument.
+        let may_publish = !read_only && (analysis.mentions_publish || args.from(3).any(is_publish));
+        let asks_for_counts =
+            may_publish && analysis.asks_for_counts && router.backend.enabled_level() >= LOGGED_MESSAGES_FROM;
+        let flags = if asks_for_counts { flags.and(ScriptFlags::ASKS_FOR_COUNTS) } else { flags };
+        let forecast = match forecast(router, &callee, database, args, key_count) {
+            Forecast::Stays if asks_for_counts => Forecast::MayStray,
+            forecast => forecast,
+        };
         let may_stray = forecast != Forecast::Stays;
         let head = CallHead {
             sha: callee.sha,
@@ -91,9 +100,11 @@ impl Scripts {
             source: has_source.then_some(&callee.source),
         };
         if !in_multi {
-            return Ok(self.send_call(router, id, spec, args, (&head, forecast), &callee));
+            return Ok(self.send_call(router, id, spec, args, (&head, forecast, may_publish), &callee));
         }
-        router.core.clients[id].session.transaction_mut().scripts.may_stray |= may_stray;
+        let scripts = &mut router.core.clients[id].session.transaction_mut().scripts;
+        scripts.may_stray |= may_stray;
+        scripts.may_publish |= may_publish;
         self.share_script(router, id, spec, &callee);
         Ok(queue_call(router, id, spec, args, head, &callee))
     }
@@ -136,7 +147,7 @@ impl Scripts {
         id: ClientId,
         spec: &CommandSpec,
         args: Args<'_>,
-        (head, forecast): (&CallHead<'_>, Forecast),
+        (head, forecast, may_publish): (&CallHead<'_>, Forecast, bool),
         callee: &Arc<Callee>,
     ) -> Acceptance {
         let core = &mut router.core;
@@ -177,6 +188,7 @@ impl Scripts {
         head.write(args, &mut call);
         request.fill_with(call);
         request.answer = Answer::Script(ScriptAnswer::Call(Arc::clone(callee)));
+        request.delivery.publishes = may_publish;
         if may_stray {
             router.mark_unproven(request_key, destination);
         }
@@ -205,7 +217,7 @@ fn forecast<B: Backend>(
     let has_others = router.backend.forwards_calls();
     let keys = || args.from(3).take(key_count);
     // Without guards, a cluster of one shard would lose its pipelining for the sake of a rare reshard.
-    if !has_guards && !has_others || callee.scope().proves(database, keys()) {
+    if !has_guards && !has_others || callee.analysis().scope.proves(database, keys()) {
         return Forecast::Stays;
     }
     // The same script may also be called with keys that keep it in one slot.

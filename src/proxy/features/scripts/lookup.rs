@@ -15,8 +15,8 @@ use crate::proxy::clients::ClientTable;
 use crate::proxy::process::{CacheIndex, Callee, ClientId, ClientRef, ScriptCache};
 use crate::proxy::routing::Backend;
 
-/// The maximum delay before another process's change is visible here.
-const FRESH_FOR: Duration = Duration::from_secs(1);
+/// The maximum delay before another process's change is visible here, if its announcement does not arrive.
+pub const FRESH_FOR: Duration = Duration::from_secs(1);
 /// How long a request waits for an optional lookup, in addition to twice the usual lookup latency.
 const TIMEOUT: Duration = Duration::from_millis(250);
 

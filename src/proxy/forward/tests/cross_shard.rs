@@ -83,3 +83,18 @@ fn a_hot_key_selects_the_coordinator_but_a_retry_keeps_its_own() {
     w.tick(100);
     assert_eq!(w.take(0).head.slot, first.head.slot);
 }
+
+#[test]
+fn a_pop_looks_at_earlier_keys_again_before_it_takes_from_a_later_one() {
+    let (mut w, c, [a, b]) = world();
+    w.send(c, &["BLPOP", &a, &b, "0"]);
+    let (urgent, ordinary) = (w.take(0), w.take(1));
+    w.reply(0, &urgent, 1, ":0\r\n");
+    w.reply(1, &ordinary, 1, ":1\r\n");
+    assert!(w.nodes[1].got.is_empty(), "a transaction may have pushed to both keys between the looks");
+    w.answer_all(":1\r\n");
+    let pop = w.take(0);
+    w.reply(0, &pop, 2, "*1\r\n*2\r\n+key\r\n+job\r\n");
+    assert_eq!(w.read(c), "*2\r\n+key\r\n+job\r\n");
+    w.nothing_left();
+}

@@ -92,6 +92,7 @@ mod invalidations {
             story.sync(0..3);
             story.w.send_together(cache, "GET @b");
             story.w.answer_all("$3\r\nold\r\n");
+            story.sync(0..3);
             assert!(story.w.read(cache).ends_with("old\r\n"));
             story
         }
@@ -139,7 +140,19 @@ mod invalidations {
         story.change();
         assert!(story.w.read(story.cache).contains("invalidate"));
         story.w.answer_all("_\r\n");
+        (0..2).for_each(|_| story.sync(0..3));
         assert!(story.w.read(story.cache).split_once("old").unwrap().1.contains("invalidate"));
+    }
+
+    #[test]
+    fn a_reply_follows_the_invalidations_of_other_shards() {
+        let mut story = Story::new();
+        story.w.send_together(story.cache, "GET @a");
+        story.w.answer_all("$3\r\nnew\r\n");
+        story.change();
+        story.sync(0..3);
+        let heard = story.w.read(story.cache);
+        assert!(heard.split_once("invalidate").unwrap().1.ends_with("new\r\n"), "{heard}");
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use super::proof::KeyScope;
+use super::proof::Analysis;
 use crate::keyspace::SourceKind;
 use crate::net::lock;
 use crate::protocol::script::{CallHead, ScriptFlags, Sha, ShareOutcome};
@@ -38,7 +38,7 @@ pub struct Callee {
     /// Whether the registry may evict it unless it is told of its use.
     is_evictable: AtomicBool,
     /// Analyzed at the first call, once for all functions of a library.
-    scope: Arc<OnceLock<KeyScope>>,
+    scope: Arc<OnceLock<Analysis>>,
     /// The number of calls since the last one that needed no locks.
     strays: AtomicU32,
     is_advised: AtomicBool,
@@ -61,7 +61,7 @@ impl Callee {
         }
     }
 
-    pub(crate) fn sharing_scope(self, scope: &Arc<OnceLock<KeyScope>>) -> Self {
+    pub(crate) fn sharing_scope(self, scope: &Arc<OnceLock<Analysis>>) -> Self {
         Self { scope: Arc::clone(scope), ..self }
     }
 
@@ -71,9 +71,9 @@ impl Callee {
             .into()
     }
 
-    pub(crate) fn scope(&self) -> KeyScope {
+    pub(crate) fn analysis(&self) -> Analysis {
         let kind = if self.function.is_empty() { SourceKind::Script } else { SourceKind::Library };
-        *self.scope.get_or_init(|| KeyScope::of(kind, &self.source))
+        *self.scope.get_or_init(|| Analysis::of(kind, &self.source))
     }
 
     /// Whether the next call is so likely to stray that it should take locks from the start.

@@ -49,6 +49,7 @@ pub struct Process {
     /// The number after which its client IDs begin.
     pub client_id_base: u64,
     issued_ids: AtomicU64,
+    ready_since_ms: AtomicU64,
     accounted_peak: AtomicU64,
     clock: Clock,
     started: Moment,
@@ -92,6 +93,7 @@ impl Process {
             without_tls,
             access,
             hidden_subscribers: HiddenSubscribers::default(),
+            ready_since_ms: AtomicU64::new(0),
             memcached: MemcachedPort::default(),
             beanstalk: BeanstalkPort::default(),
             other_ports: BTreeMap::new(),
@@ -227,6 +229,17 @@ impl Process {
             return Some("the proxy is shutting down");
         }
         self.workers.iter().find_map(|worker| worker.readiness.reason())
+    }
+
+    /// The Unix time since which all calls have found the workers ready, or zero. A drain does not end it.
+    pub fn ready_since_ms(&self) -> u64 {
+        if self.workers.iter().any(|worker| worker.readiness.reason().is_some()) {
+            self.ready_since_ms.store(0, Relaxed);
+        } else if self.ready_since_ms.load(Relaxed) == 0 {
+            // Another worker may be first.
+            let _ = self.ready_since_ms.compare_exchange(0, self.clock.wall().get(), Relaxed, Relaxed);
+        }
+        self.ready_since_ms.load(Relaxed)
     }
 
     /// Whether every worker knows a leader that it can reach for every shard.

@@ -1,6 +1,7 @@
 //! Requests that may read more keys than they name.
 
 use super::*;
+use crate::protocol::script::Sha;
 
 /// Two keys of the first group that are in one slot, and one of the second.
 fn tagged() -> (String, String) {
@@ -50,7 +51,7 @@ fn what_needs_no_other_group_goes_on() {
 
 #[test]
 fn a_script_that_a_replica_does_not_know_is_asked_of_its_leader() {
-    let (a, _) = keys();
+    let (a, _) = tagged();
     let mut world = World::new();
     let client = world.client_at(ReadLevel::Any);
     world.server("h:1").values.insert("abc".to_owned(), String::new());
@@ -71,4 +72,20 @@ fn a_server_that_is_too_old_for_client_ids_lets_clients_wait_and_watch() {
     assert_eq!(world.asks(other, "CLIENT UNBLOCK 1 ERROR"), ":1");
 
     assert!(world.heard(client).is_empty() && world.closed == [client]);
+}
+
+#[test]
+fn a_script_that_may_build_key_names_needs_a_hash_tag() {
+    let ((a, _), (tagged, _)) = (keys(), tagged());
+    let (straying, proven) = ("return(redis.call('get','job:'..ARGV[1]))", "return(redis.call('get',KEYS[1]))");
+    let by_sha = |source: &str| format!("EVALSHA {} 1 {a}", Sha::of(source.as_bytes()).hex().escape_ascii());
+    let mut world = World::new();
+    let client = world.client();
+    assert!(world.asks(client, &by_sha(proven)).starts_with("-NOSCRIPT"), "its source is not known yet");
+    for line in [format!("EVAL {straying} 1 {a}"), by_sha(straying)] {
+        assert!(world.asks(client, &line).contains("--allow-undeclared-keys"), "{line}");
+    }
+    let lines = [format!("EVAL {straying} 1 {tagged}"), format!("EVAL {proven} 1 {a}"), by_sha(proven)];
+    world.asks(client, &lines.join("\n"));
+    assert_eq!(world.done("h:1"), lines);
 }

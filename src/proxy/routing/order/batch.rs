@@ -167,14 +167,17 @@ impl<B: Backend> Router<B> {
         let session = &self.core.clients[id].session;
         let joins = match (session.transaction().filter(|_| session.in_multi()), spec.id) {
             (Some(it), CommandId::Exec) => {
-                it.can_be_batched() && (!it.concerns_shard() || self.fits_batch(id, spec, args, it.bytes()))
+                let follows_message = it.logs_messages() && self.is_publishing(id);
+                it.can_be_batched()
+                    && !follows_message
+                    && (!it.concerns_shard() || self.fits_batch(id, spec, args, it.bytes()))
             }
             (Some(_), CommandId::Quit | CommandId::Reset) => false,
             // It is only queued, unless it goes to the script registry.
             (Some(_), _) => spec.route != Route::Script || !spec.keys.is_empty(),
             (None, CommandId::Multi) => true,
             (None, CommandId::Select) => self.backend.enabled_level() >= BATCH_DATABASES_FROM,
-            (None, _) if is_tie_breaker(session, spec, args) => false,
+            (None, _) if is_tie_breaker(spec, args) => false,
             (None, _) => can_be_item(spec, args) && self.fits_batch(id, spec, args, args.bytes().len()),
         };
         if !joins {

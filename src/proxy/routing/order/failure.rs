@@ -9,8 +9,8 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::outage::{Outage, OutageErrors};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
-use crate::proxy::clients::{Acceptance, ClientProtocol, PortRole, Request, RequestKey, Session, State};
-use crate::proxy::process::{ClientId, CommandClass, OrderLimit, ShardIndex};
+use crate::proxy::clients::{Acceptance, ClientProtocol, PortRole, Request, RequestKey, State};
+use crate::proxy::process::{ClientId, CommandClass, INTERNAL_CLIENT, OrderLimit, ShardIndex};
 use crate::proxy::routing::backend::Backend;
 use crate::proxy::routing::router::Router;
 
@@ -20,8 +20,8 @@ const RETRIEVALS: [CommandId; 4] =
 
 /// Whether a request is the read in StackExchange.Redis's greeting. The library ignores its failure, and could never connect during an
 /// outage of that key's shard if the failure aborted the pipeline.
-pub(super) fn is_tie_breaker(session: &Session, spec: &CommandSpec, args: Args<'_>) -> bool {
-    spec.id == CommandId::Get && args.get(1) == b"__Booksleeve_TieBreak" && session.is_stack_exchange()
+pub(super) fn is_tie_breaker(spec: &CommandSpec, args: Args<'_>) -> bool {
+    spec.id == CommandId::Get && args.get(1) == b"__Booksleeve_TieBreak"
 }
 
 /// Lets a connection that is about to close do so without waiting for this request's deadline.
@@ -46,11 +46,16 @@ impl<B: Backend> Router<B> {
                 None => [b"-", errors::READ_ONLY_PORT.as_bytes(), location].concat(),
             });
         }
-        let outage = self.note_error(key, error)?;
+        let outage = self.note_error(key, error);
         let request = &self.core.requests[key];
         let is_blocking = request.class == CommandClass::Blocking
             && command_of(request.body(), &mut Vec::new()).is_some_and(|(spec, args)| spec.may_wait(args));
-        let reply = self.as_restarting_server(id, request.command.id(), outage, is_blocking);
+        let (command, is_muted) = (request.command.id(), request.delivery.muted);
+        let reply = if is_muted && self.close_instead_of_error(id, outage.is_some()) {
+            Some(Vec::new())
+        } else {
+            self.as_restarting_server(id, command, outage?, is_blocking)
+        };
         if reply.as_ref().is_some_and(Vec::is_empty) {
             // The client would take a later reply for this one.
             let mut next = Some(key);
@@ -74,6 +79,20 @@ impl<B: Backend> Router<B> {
         self.as_restarting_server(id, self.core.clients[id].session.last_command(), outage, false)
     }
 
+    /// Closes a client that wants no reply to a request that has failed, so that it does not count on the effect. Returns whether it did.
+    /// As in Redis, a Redis client's other errors are dropped.
+    #[cold]
+    pub fn close_instead_of_error(&mut self, id: ClientId, is_outage: bool) -> bool {
+        let client = &self.core.clients[id];
+        let closes = id != INTERNAL_CLIENT && (is_outage || client.protocol() == ClientProtocol::Memcached);
+        if closes {
+            let is_counted = client.is_closing() || client.order.is_aborted();
+            self.core.env.stats().outage_disconnects.add(u64::from(is_outage && !is_counted));
+            self.core.clients.close_after_replies(id);
+        }
+        closes
+    }
+
     /// Notes the error of a request or of a part, if an outage has caused it.
     #[cold]
     pub fn note_error<'a>(&mut self, key: RequestKey, error: &'a [u8]) -> Option<Outage<'a>> {
@@ -83,8 +102,7 @@ impl<B: Backend> Router<B> {
         let session = &self.core.clients[request.client].session;
         if request.command.id() == CommandId::Get
             && session.order() == OrderLimit::ALL
-            && command_of(request.body(), &mut Vec::new())
-                .is_some_and(|(spec, args)| is_tie_breaker(session, spec, args))
+            && command_of(request.body(), &mut Vec::new()).is_some_and(|(spec, args)| is_tie_breaker(spec, args))
         {
             return Some(outage);
         }

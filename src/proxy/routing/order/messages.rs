@@ -2,7 +2,7 @@
 //!
 //! A message must follow its client's earlier requests. In a short pipeline it waits in the input, and so do the requests behind it. In a
 //! long one that would cost a round trip for each message, so it is *deferred*: it takes its place in the reply order, and is sent when
-//! its turn comes. The same applies to the messages of a transaction, once that has committed.
+//! its turn comes.
 //!
 //! Invariants: a message is sent only when all earlier requests of its client are answered, or are messages that it cannot overtake. While
 //! a client has deferred requests, nothing changes how their replies are written.
@@ -13,9 +13,10 @@ use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::errors::Cause;
 use crate::protocol::internal::pubsub::LANES;
 use crate::protocol::resp::request::{Args, Span};
-use crate::proxy::clients::{Acceptance, Answer, Deferred, NO_REPLIES, ReplyPlan, RequestKey, State};
+use crate::proxy::clients::{Acceptance, Answer, ReplyPlan, Request, RequestKey, State, Transaction};
 use crate::proxy::process::ClientId;
 use crate::proxy::routing::backend::Backend;
+use crate::proxy::routing::cross_shard::Destination;
 use crate::proxy::routing::router::Router;
 use crate::topology::Slot;
 
@@ -27,18 +28,6 @@ pub fn slot_of(spec: &CommandSpec, args: Args<'_>) -> Option<Slot> {
 /// Messages keep their order within a lane. `PUBLISH` has the first, and sharded channels are spread over the others.
 pub fn lane_of(slot: Option<Slot>) -> usize {
     slot.map_or(0, |slot| 1 + slot.index() % (LANES - 1))
-}
-
-impl Deferred {
-    /// One bit for each lane of its sharded channels. `slot` is that of its record.
-    fn sharded_lanes(&self, slot: Option<Slot>) -> u64 {
-        const { assert!(LANES <= u64::BITS as usize) };
-        let add = |lanes: u64, slot| lanes | 1 << lane_of(Some(slot));
-        match self {
-            Self::Message => slot.into_iter().fold(0, add),
-            Self::Exec(plan) => plan.filter_map_local(slot_of).fold(0, add),
-        }
-    }
 }
 
 /// The length of the pipeline that is being parsed. It is measured only if a message needs it.
@@ -86,11 +75,7 @@ impl DeferredRequests {
 impl ReplyPlan {
     /// Whether the client's later requests can be accepted before the connection commands of this transaction have run.
     pub(crate) fn can_be_deferred(&self) -> bool {
-        !self.any_local(|spec, _| !spec.publishes() && !is_stateless(spec))
-    }
-
-    pub fn publishes(&self) -> bool {
-        self.any_local(|spec, _| spec.publishes())
+        !self.any_local(|spec, _| !is_stateless(spec))
     }
 }
 
@@ -138,25 +123,37 @@ impl<B: Backend> Router<B> {
             return Ok(key);
         }
         request.bytes.extend_from_slice(args.bytes());
-        request.answer = Answer::Deferred(Deferred::Message);
+        request.answer = Answer::Deferred;
         self.core.clients[id].order.deferred.count += 1;
         Err(Acceptance::Accepted)
     }
 
-    /// Whether the connection commands in a client's transaction are deferred. `None` if its `EXEC` has to be offered again.
-    pub fn defers_exec(&mut self, id: ClientId) -> Option<bool> {
-        let client = &mut self.core.clients[id];
-        let deferrable =
-            client.session.transaction().filter(|it| !it.scripts.changes_registry).and_then(|it| it.plan());
-        let Some(plan) = deferrable.filter(|plan| B::HAS_MESSAGES && plan.can_be_deferred()) else {
-            return (!self.waits_for_deferred(id)).then_some(false);
-        };
-        if !plan.publishes() || client.order.deferred.is_in_long_pipeline()? {
-            return Some(true);
+    /// Whether the connection commands in a client's transaction are deferred.
+    pub fn defers_exec(&self, id: ClientId) -> bool {
+        let transaction = self.core.clients[id].session.transaction().filter(|it| !it.scripts.changes_registry);
+        B::HAS_MESSAGES && transaction.and_then(Transaction::plan).is_some_and(ReplyPlan::can_be_deferred)
+    }
+
+    /// Whether the logged messages of a transaction could overtake its client's earlier requests. Those in the same shard's queue, or in
+    /// the same batch, keep their order in the log.
+    pub fn could_message_overtake(&mut self, id: ClientId, destination: Option<Destination>) -> bool {
+        let client = &self.core.clients[id];
+        if client.order.is_batching() || planted::is(Bug::LoggedMessageOvertakes) {
+            return false;
         }
-        // An item of a batch cannot make later requests wait.
-        let is_item = client.order.is_batching();
-        (!self.core.clients.wait_for_replies(id)).then_some(is_item)
+        let Some(Destination::Shard(location)) = destination else { return true };
+        // Messages, held replies and split requests are in no queue.
+        let has_unqueued = client.records(&self.core.requests).any(|request| request.state == State::Scattered);
+        has_unqueued || !self.backend.uses_only(&mut self.core, id, location.shard)
+    }
+
+    /// Whether a `PUBLISH` or `SPUBLISH` of a client is unanswered.
+    pub(super) fn is_publishing(&self, id: ClientId) -> bool {
+        let is_message =
+            |request: &Request<B>| matches!(request.command.id(), CommandId::Publish | CommandId::SPublish);
+        self.core.clients[id]
+            .records(&self.core.requests)
+            .any(|request| is_message(request) && request.state != State::Ready)
     }
 
     /// Counts a transaction that is about to be sent.
@@ -176,11 +173,13 @@ impl<B: Backend> Router<B> {
     /// The deferred requests before a client's first other unanswered one, as far as they keep their order if they are sent together.
     pub fn due_messages(&self, id: ClientId) -> Vec<RequestKey> {
         let mut due = Vec::new();
-        let mut lanes = 0;
+        // One bit for each lane of sharded channels.
+        const { assert!(LANES <= u64::BITS as usize) };
+        let mut lanes = 0_u64;
         for key in self.core.requests.chain_from(self.core.clients[id].oldest()) {
             let request = &self.core.requests[key];
             match &request.answer {
-                Answer::Deferred(deferred) => lanes |= deferred.sharded_lanes(request.slot),
+                Answer::Deferred => lanes |= request.slot.map_or(0, |slot| 1 << lane_of(Some(slot))),
                 _ if request.state == State::Ready || planted::is(Bug::MessageOvertakesWrite) => continue,
                 _ => break,
             }
@@ -192,18 +191,13 @@ impl<B: Backend> Router<B> {
         due
     }
 
-    /// Fails the messages behind the request that has aborted a pipeline. Those before it, and those of a transaction that has committed,
-    /// are still sent.
+    /// Fails the messages behind the request that has aborted a pipeline. Those before it are still sent.
     pub(super) fn fail_messages_behind(&mut self, failed: RequestKey) {
         let id = self.core.requests[failed].client;
         if !self.core.clients[id].order.has_deferred() || planted::is(Bug::MessageOutlivesFailure) {
             return;
         }
-        let has_no_effect = |key: &RequestKey| match self.core.requests[*key].answer {
-            Answer::Deferred(Deferred::Message) => true,
-            Answer::Deferred(Deferred::Exec(_)) => self.core.requests[*key].body() == NO_REPLIES,
-            _ => false,
-        };
+        let has_no_effect = |key: &RequestKey| matches!(self.core.requests[*key].answer, Answer::Deferred);
         let behind =
             Vec::from_iter(self.core.requests.chain_from(self.core.requests[failed].next.some()).filter(has_no_effect));
         for key in behind {

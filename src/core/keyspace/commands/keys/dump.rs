@@ -8,10 +8,10 @@ use crate::keyspace::rdb::file::{Untaken, translate};
 use crate::keyspace::rdb::{RdbError, decode, dump, unseal, version_of};
 use crate::keyspace::store::last_access::Stamp;
 use crate::keyspace::store::slot_time::SlotTime;
-use crate::keyspace::value::{ExpireAt, Value};
+use crate::keyspace::value::{Collection, ExpireAt, Stream, Value};
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
-use crate::topology::gates::{LATER_PAYLOADS_FROM, NEWER_PAYLOADS_FROM};
+use crate::topology::gates::{LATER_PAYLOADS_FROM, NEWER_PAYLOADS_FROM, READ_COUNTS_FROM};
 use crate::topology::{EvictionPolicy, Level};
 
 pub const COMMANDS: Commands =
@@ -129,7 +129,11 @@ fn value_of(payload: &[u8], string_bytes_max: usize, level: Level) -> Result<Val
         Untaken::TooLarge => RdbError::TooLarge,
         Untaken::Module(_) | Untaken::Array => RdbError::Malformed("an object of unknown form"),
     })?;
-    decode(unseal(&payload)?, string_bytes_max, level)
+    let mut value = decode(unseal(&payload)?, string_bytes_max, level)?;
+    if let Some(stream) = Stream::of_mut(&mut value).filter(|_| level >= READ_COUNTS_FROM) {
+        stream.limit_read_counts();
+    }
+    Ok(value)
 }
 
 /// Converts field expiries from wall-clock time to the slot's time, and drops expired fields. Returns `None` if nothing is left.

@@ -4,6 +4,7 @@ use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, Word, Write
 use crate::keyspace::store::record::Record;
 use crate::keyspace::value::Value;
 use crate::protocol::errors;
+use crate::topology::gates::IDLE_TIMES_FROM;
 
 pub const COMMANDS: Commands = &[
     ("del", Write(del)),
@@ -95,9 +96,10 @@ fn refcount(call: &mut ReadCall<'_>, record: &Record) -> CommandResult {
 fn idletime(call: &mut ReadCall<'_>, record: &Record) -> CommandResult {
     // The last access time and the policy differ between replicas, so a logged read must not depend on them.
     let idle_ms = match call.logged {
+        Some(_) if call.keyspace.level() >= IDLE_TIMES_FROM => return Err(errors::LOGGED_IDLE_TIME.into()),
         Some(_) => 0,
         None if call.keyspace.eviction.policy().is_lfu() => return Err(errors::NO_IDLE_TIME.into()),
-        None => call.keyspace.eviction.stamp_of(record).idle_ms(call.clock.get()),
+        None => call.keyspace.eviction.idle_ms_min(record, call.clock.get()),
     };
     call.reply.integer((idle_ms / 1000) as i64);
     Ok(())

@@ -11,7 +11,7 @@ use crate::planted::{self, Bug};
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
-use crate::topology::gates::REDIS_8_FROM;
+use crate::topology::gates::{READ_COUNTS_FROM, REDIS_8_FROM};
 
 pub const COMMANDS: Commands =
     &[("xadd", Write(xadd)), ("xtrim", Write(xtrim)), ("xdel", Write(xdel)), ("xsetid", Write(xsetid))];
@@ -379,9 +379,20 @@ fn xsetid(call: &mut WriteCall<'_>) -> CommandResult {
     if added.is_some_and(|added| added < stream.length() as u64) {
         return Err(BELOW_LENGTH.into());
     }
+    let group_count = stream.groups().len();
+    let limits_groups = call.keyspace.level() >= READ_COUNTS_FROM && added.is_some_and(|added| added < head.added);
+    if limits_groups {
+        meter::charge(group_count * REFERENCE_STEPS)?;
+    }
     let deleted = if deleted == StreamId::MIN { head.deleted } else { deleted };
     let head = StreamHead { last, deleted, added: added.unwrap_or(head.added) };
-    call.edit(key, |stream: &mut Stream| (Changed::Yes, stream.set_head(head)))?;
+    call.edit(key, |stream: &mut Stream| {
+        stream.set_head(head);
+        if limits_groups {
+            stream.limit_read_counts();
+        }
+        (Changed::Yes, ())
+    })?;
     call.notify(EventClass::Stream, "xsetid", key);
     call.reply.ok();
     Ok(())

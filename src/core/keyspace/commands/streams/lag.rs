@@ -35,7 +35,8 @@ impl StreamExtent {
             return Some(self.length);
         }
         let read = self.counted(group).or_else(|| self.entries_up_to(group.last))?;
-        Some(self.head.added.wrapping_sub(read))
+        // A stream from an earlier release may have a count that is too high.
+        self.head.added.checked_sub(read)
     }
 
     /// The group's own count, unless an entry ahead of it was deleted.

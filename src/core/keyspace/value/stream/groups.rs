@@ -35,6 +35,15 @@ impl Stream {
         self.set_row(GROUP, name, &group.encode());
     }
 
+    /// Lowers each group's count of read entries to the number that the stream was given.
+    pub fn limit_read_counts(&mut self) {
+        let added = self.head().added;
+        let excessive = self.groups().filter(|(_, group)| group.read > Some(added));
+        for (name, group) in Vec::from_iter(excessive.map(|(name, group)| (name.to_vec(), group))) {
+            self.set_group(&name, ConsumerGroup { read: Some(added), ..group });
+        }
+    }
+
     /// Removes a group with its consumers and pending entries. Returns whether it existed.
     pub fn remove_group(&mut self, name: &[u8]) -> bool {
         let Some(group) = self.group(name) else { return false };

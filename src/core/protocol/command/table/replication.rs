@@ -19,7 +19,7 @@ const fn admin(
 #[rustfmt::skip]
 pub(super) const REPLICATION: &[CommandSpec] = &[
     admin("bgrewriteaof", 1, &[Admin, NoScript, NoAsyncLoading], "1.0.0", "Has no effect: logs are compacted automatically."),
-    admin("bgsave", -1, &[Admin, NoScript, NoAsyncLoading], "1.0.0", "Has no effect: acknowledged writes are always on disk."),
+    admin("bgsave", -1, &[Admin, NoScript, NoAsyncLoading], "1.0.0", "Fails: there is no dump file, and acknowledged writes are on disk."),
     admin("failover", -1, &[Admin, NoScript, Stale], "6.2.0", NOT_FOLLOWED),
     command("migrate", -6).flags(&[Write, MovableKeys]).categories(&[Keyspace, Dangerous]).level(Level(1))
         .keys(&[key(3, &[Rw, Access, Delete]), key(6, &[Rw, Access, Delete, Incomplete]).at(KeyPlace::Unknown)])

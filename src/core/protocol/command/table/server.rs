@@ -167,7 +167,7 @@ pub(super) const SERVER: &[CommandSpec] = &[
     command("role", 1).flags(&[NoScript, Loading, Stale, Fast]).categories(&[Category::Admin, Dangerous])
         .docs(CommandGroup::Server, "2.8.12", "O(1)", "Returns the role in replication."),
     command("save", 1).flags(&[Admin, NoScript, NoAsyncLoading, NoMulti])
-        .docs(CommandGroup::Server, "1.0.0", "O(1)", "Has no effect: acknowledged writes are always on disk."),
+        .docs(CommandGroup::Server, "1.0.0", "O(1)", "Fails: there is no dump file, and acknowledged writes are on disk."),
     command("shutdown", -1).flags(&[Admin, NoScript, Loading, Stale, NoMulti, AllowBusy])
         .docs(CommandGroup::Server, "1.0.0", "O(1)", "Not supported: stop the process with a signal."),
     command("slowlog", -2)

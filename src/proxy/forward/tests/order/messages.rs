@@ -13,7 +13,12 @@ fn sent(limit: &str, lines: &str) -> (World, ClientId) {
     world(Level::NEWEST, limit, lines)
 }
 
-/// Answers the messages in flight. Returns how many there were.
+/// The same at the last feature level at which the messages of a transaction are relayed after its commit.
+fn sent_unlogged(limit: &str, lines: &str) -> (World, ClientId) {
+    world(Level(8), limit, lines)
+}
+
+/// Answers the messages and receipts in flight. Returns how many there were.
 fn relay(w: &mut World) -> usize {
     let mut count = 0;
     for node in 0..3 {
@@ -59,7 +64,7 @@ fn a_message_in_a_long_pipeline_follows_earlier_writes_and_holds_up_no_later_one
     let in_transactions = "MULTI; DEL @a; PUBLISH news 1; EXEC; MULTI; SELECT 0; DEL @b; PUBLISH news 2; EXEC;";
     let alone_in_transactions = "DEL @a; MULTI; PUBLISH news 1; EXEC; DEL @b; MULTI; PUBLISH news 2; EXEC;";
     for lines in [PAIRS, &PAIRS.replace("PUBLISH", "SPUBLISH"), in_transactions, alone_in_transactions] {
-        let (mut w, c) = sent("4", &lines.repeat(5));
+        let (mut w, c) = sent_unlogged("4", &lines.repeat(5));
         assert_eq!(relay(&mut w), 0);
         assert_eq!(answer_at(&mut w, 0, COMMITTED), 5, "{lines}");
         assert_eq!(relay_waves(&mut w), [1], "{lines}");
@@ -155,7 +160,7 @@ fn a_committed_transaction_publishes_however_its_client_leaves() {
     let (ended, broke): (fn(&mut _, _), fn(&mut _, _)) = (RaftFrontend::client_ended, RaftFrontend::client_broke);
     for events in [&[ended][..], &[broke], &[ended, broke]] {
         for last in ["", "BLPOP @b 0", "QUIT"] {
-            let (mut w, c) = sent("1", &format!("MULTI; DEL @a; PUBLISH news 1; EXEC; {last}"));
+            let (mut w, c) = sent_unlogged("1", &format!("MULTI; DEL @a; PUBLISH news 1; EXEC; {last}"));
             events.iter().for_each(|event| event(&mut w.frontend, c));
             w.turn();
             assert_eq!(answer_at(&mut w, 0, COMMITTED), 1);
@@ -205,4 +210,18 @@ fn a_later_command_does_not_change_the_reply_of_a_deferred_transaction() {
     assert_eq!(w.answer_all(COMMITTED).len(), 2);
     assert_eq!(w.waves(), [1]);
     assert_eq!(w.reply_codes(c), "+OK +QUEUED +QUEUED *2 +OK +PONG *1 +OK");
+}
+
+#[test]
+fn logged_messages_follow_earlier_writes_and_their_reply_waits_for_a_receipt() {
+    let (mut w, c) = sent("4", "DEL @b; MULTI; DEL @a; PUBLISH news 1; EXEC");
+    assert!(w.nodes[0].got.is_empty(), "a subscriber could read the key that is not deleted yet");
+    assert_eq!(answer_at(&mut w, 1, OK), 1);
+    let exec = w.take(0);
+    assert!(exec.body.ends_with(b"news\r\n$1\r\n1\r\n"));
+    w.reply(0, &exec, 1, "*2\r\n+OK\r\n:1\r\n");
+    assert!(!w.read(c).contains("*2"), "the client's next message could overtake this one");
+    assert_eq!(relay(&mut w), 1);
+    assert_eq!(w.reply_codes(c), "*2 +OK :1");
+    w.nothing_left();
 }

@@ -5,12 +5,13 @@ use crate::keyspace::SourceKind;
 use crate::lua::{self, CallArgument, HostCall};
 use crate::protocol::command::{CommandId, CommandSpec, KeyPlace, Route, lookup};
 use crate::protocol::numbers::parse_i64;
+use crate::protocol::script::mentions_publish;
 use crate::topology::Database;
 use crate::topology::slot::hash_tag;
 
 /// The keys that a script, or any function of a library, can access. Each variant includes the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum KeyScope {
+pub enum KeyScope {
     Declared,
     /// Keys that start with a declared key, and so share its hash tag if it has one.
     Extended,
@@ -19,12 +20,34 @@ pub(crate) enum KeyScope {
     Anywhere,
 }
 
-impl KeyScope {
-    pub(super) fn of(kind: SourceKind, source: &[u8]) -> Self {
+/// What a source reveals about its calls.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Analysis {
+    pub scope: KeyScope,
+    pub mentions_publish: bool,
+    /// Whether it may use the result of a `PUBLISH` whose channel is neither a key nor a constant. That may need a coordinator.
+    pub asks_for_counts: bool,
+}
+
+impl Analysis {
+    pub(crate) fn of(kind: SourceKind, source: &[u8]) -> Self {
+        let mentions_publish = mentions_publish(source);
         let Some(calls) = kind.compile(source).ok().and_then(|code| lua::host_calls(&code)) else {
-            return Self::Anywhere;
+            return Self { scope: KeyScope::Anywhere, mentions_publish, asks_for_counts: mentions_publish };
         };
-        calls.iter().map(scope_of_call).max().unwrap_or(Self::Declared)
+        let scope = calls.iter().map(scope_of_call).max().unwrap_or(KeyScope::Declared);
+        Self { scope, mentions_publish, asks_for_counts: calls.iter().any(asks_for_count) }
+    }
+}
+
+fn asks_for_count(call: &HostCall) -> bool {
+    let is_named = matches!(call.first.get(1), Some(CallArgument::Literal(_) | CallArgument::Key));
+    !call.is_statement && !is_named && command_of(call).is_none_or(CommandSpec::publishes)
+}
+
+impl KeyScope {
+    pub(crate) fn of(kind: SourceKind, source: &[u8]) -> Self {
+        Analysis::of(kind, source).scope
     }
 
     /// Whether a call with these keys is proven.

@@ -59,7 +59,7 @@ impl<B: Backend> Router<B> {
             let fits = reads.len() < READS_MAX && keys <= KEYS_MAX;
             // Time stands still in a transaction.
             let depends_on_time = spec.name.ends_with("ttl");
-            if !fits || depends_on_time || !self.is_read_for_run(request.client, request.selection, spec, args) {
+            if !fits || depends_on_time || !self.is_read_for_run(request.selection, spec, args) {
                 return None;
             }
             reads.push((spec, body.to_vec()));

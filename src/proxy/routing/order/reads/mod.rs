@@ -153,13 +153,13 @@ impl<B: Backend> Router<B> {
     }
 
     /// Whether a request can be part of a run. Only a split command may span slots, so that no slot move makes it a transaction.
-    fn is_read_for_run(&self, id: ClientId, selection: Selection, spec: &CommandSpec, args: Args<'_>) -> bool {
+    fn is_read_for_run(&self, selection: Selection, spec: &CommandSpec, args: Args<'_>) -> bool {
         let mut slots = spec.slots(args, selection);
         let first = slots.next();
         is_versioned_read(spec, args)
             && (spec.route != Route::OneShard || slots.all(|slot| Some(slot) == first))
             && !self.backend.is_any_down(spec.slots(args, selection))
-            && !is_tie_breaker(&self.core.clients[id].session, spec, args)
+            && !is_tie_breaker(spec, args)
     }
 
     fn reads_min(&self) -> usize {
@@ -200,7 +200,7 @@ impl<B: Backend> Router<B> {
             let args = Args::new(if form == Form::InPlace { &input[..consumed] } else { scratch }, spans);
             input = &input[consumed..];
             let spec = match self.backend.resolve(args) {
-                Ok(spec) if self.is_read_for_run(id, selection, spec, args) => spec,
+                Ok(spec) if self.is_read_for_run(selection, spec, args) => spec,
                 Ok(spec) if self.is_neutral(id, spec, args) => continue,
                 _ => break,
             };
@@ -221,7 +221,7 @@ impl<B: Backend> Router<B> {
         let (reads, keys, bytes) = run.map_or((0, 0, 0), |run| (run.reads.len(), run.keys, run.bytes));
         let joins = reads < READS_MAX
             && bytes + args.bytes().len() <= REQUEST_BYTES_MAX
-            && self.is_read_for_run(id, self.selection(id), spec, args)
+            && self.is_read_for_run(self.selection(id), spec, args)
             && keys + spec.key_positions(args).count() <= KEYS_MAX;
         if !joins {
             self.core.clients[id].order.stage = Stage::Comparing;

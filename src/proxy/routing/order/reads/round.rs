@@ -66,7 +66,9 @@ impl Run {
         let is_unchanged = |read: &&Read| {
             let keys = end..end + read.keys;
             end = keys.end;
-            before[keys.clone()] == after[keys] || planted::is(Bug::ReadsUnvalidated)
+            // A negative version marks a key that is about to expire, and that other shards may take for expired already.
+            let is_lasting = after[keys.clone()].iter().all(|version| *version >= 0);
+            is_lasting && before[keys.clone()] == after[keys] || planted::is(Bug::ReadsUnvalidated)
         };
         self.checked().take_while(is_unchanged).count()
     }
