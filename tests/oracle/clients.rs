@@ -302,13 +302,7 @@ impl Run {
         );
         self.note(Rule::OrderByChannel, ours.messages != theirs.messages);
         let [ours, theirs] = [ours.messages, theirs.messages].map(|mut messages| {
-            // The messages of scripts and those of `PUBLISH` take different routes.
-            let has_two_routes = requests[0] == "multi";
-            let place = |message: &String| match message.split_once(' ') {
-                Some((channel, _)) if channel != "news" || !has_two_routes => channel.to_owned(),
-                _ => message.clone(),
-            };
-            messages.sort_by_key(place);
+            messages.sort_by_key(|message| message.split(' ').next().map(str::to_owned));
             messages
         });
         assert_eq!(ours, theirs, "connection {number}, {}", self.context());

@@ -78,9 +78,24 @@ fn streams_move_to_and_from_a_real_server() {
         ]);
         assert_eq!(back[1], b"+OK\r\n");
         // The form that is written does not say when a consumer was active.
-        let [back, original] = [&back[2], &original].map(|reply| without(reply, &[OWN[0], OWN[1], "active-time"]));
+        let mut differing = vec![OWN[0], OWN[1], "active-time"];
+        // Redis lets a group have read more entries than were added, and `RESTORE` lowers such a count.
+        let excess = |reply| counts(reply, "entries-read").max() > counts(reply, "entries-added").max();
+        assert!(!excess(&back[2]));
+        if excess(&original) {
+            differing.extend(["entries-read", "lag"]);
+        }
+        let [back, original] = [&back[2], &original].map(|reply| without(reply, &differing));
         assert_eq!(back, original);
     }
+}
+
+/// The numbers that a reply has under a name.
+fn counts(reply: &[u8], name: &str) -> impl Iterator<Item = u64> + use<> {
+    let text = String::from_utf8_lossy(reply);
+    let lines: Vec<&str> = text.split("\r\n").collect();
+    let values = lines.windows(2).filter(|pair| pair[0] == name);
+    Vec::from_iter(values.filter_map(|pair| pair[1].strip_prefix(':')?.parse().ok())).into_iter()
 }
 
 /// A reply without the values of some fields.

@@ -30,6 +30,8 @@ pub const SORT_BY_SLOTS: &str = "ERR BY option of SORT denied in cluster mode wh
 /// SORT GET with a pattern that may name keys of other slots.
 pub const SORT_GET_SLOTS: &str = "ERR GET option of SORT denied in cluster mode when keys formed by the pattern may be \
     in different slots.";
+pub const NO_FEED: &str = "ERR a Redis server accepts no connection for this subscriber: raise its maxclients, or start \
+    the proxy with --share-subscriptions";
 pub const UNDECLARED_KEYS: &str = "ERR this script may use keys that it does not declare, which could be on other Redis \
     servers: pass all keys in KEYS, give the keys one hash tag, or start the proxy with --allow-undeclared-keys";
 /// A numeric SORT of non-numeric values.
@@ -121,8 +123,8 @@ impl SizeLimit {
 /// OBJECT IDLETIME under an LFU policy.
 pub const NO_IDLE_TIME: &str = "ERR An LFU maxmemory policy is selected, idle time not tracked. \
     Please note that when switching between policies at runtime LRU and LFU data will take some time to adjust.";
-pub const LOGGED_IDLE_TIME: &str = "ERR OBJECT IDLETIME is not available in a script or transaction that goes through \
-    the log, because replicas differ in their access times: send it on its own";
+pub const LOGGED_IDLE_TIME: &str = "ERR OBJECT IDLETIME is not available in a script that may write, because replicas \
+    differ in their access times: send it on its own, or use EVAL_RO";
 /// CONFIG SET of a setting stored in the catalog timed out.
 pub const CONFIG_TIMEOUT: &str = "TIMEOUT the nodes did not confirm the new setting in time; it may still take effect";
 /// `CLIENT UNBLOCK` or `CLIENT KILL ID` did not find a connection.
@@ -187,7 +189,7 @@ pub const ONCE_NO_RECORD: &str =
 pub const ONCE_OTHER_PROTOCOL: &str =
     "EXECABORT Transaction discarded because of: it first ran with another RESP version; retry with that one";
 pub const ONCE_WITH_LOCAL: &str = "EXECABORT Transaction discarded because of: ONCE cannot cover a command that no shard \
-    executes, such as PUBLISH, SELECT or EVALSHA of an unknown script";
+    executes, such as SELECT or EVALSHA of an unknown script";
 pub const SENTINEL_SUBSCRIPTIONS: &str =
     "ERR a Sentinel connection may have 64 subscriptions of at most 256 bytes each";
 pub const READ_ONLY_SCRIPT: &str = "ERR Write commands are not allowed from read-only scripts.";

@@ -294,7 +294,7 @@ gates! {
         EXPIRY_WARNINGS_FROM,
         /// No consumer group has read more entries than its stream was given.
         READ_COUNTS_FROM,
-        /// Replicas report their reads under every eviction policy, and `OBJECT IDLETIME` fails in a logged request.
+        /// Replicas report their reads under every eviction policy, and `OBJECT IDLETIME` fails in a logged script.
         IDLE_TIMES_FROM,
     }
 }

@@ -234,6 +234,10 @@ impl Backend for RaftShards {
         }
     }
 
+    fn node_of(request: &mut Request) -> Option<&mut NodeIndex> {
+        Some(&mut request.backend.node)
+    }
+
     fn new_client(&self) -> RaftClient {
         RaftClient::new(self.nodes.routing.changes())
     }

@@ -22,7 +22,7 @@ use crate::protocol::memcached::{
     stats, translate, translate_error,
 };
 use crate::protocol::resp::request::{Args, Span, request_of};
-use crate::proxy::clients::{Acceptance, Answer, KEPT_BYTES_MAX, RequestKey, Session};
+use crate::proxy::clients::{Acceptance, Answer, KEPT_BYTES_MAX, RequestKey, Session, State};
 use crate::proxy::process::{ClientId, CommandClass, INTERNAL_CLIENT};
 use crate::topology::password::PasswordHash;
 
@@ -209,7 +209,13 @@ impl<B: BackendFeatures> Frontend<B> {
             .map(|(_, args)| request_of(&[b"MC.DELETE", args.get(1)]));
         let location = request.slot.and_then(|slot| self.router.backend.locate_slot(slot));
         let Some((deletion, location)) = deletion.zip(location) else { return false };
+        // A later request may have used the old item. Without a reply the connection is closed, so the client never sees that.
+        let is_overtaken = core.requests.chain_from(request.next.some()).any(|later| {
+            let later = &core.requests[later];
+            later.slot == request.slot || later.is_multi_slot || later.state == State::Scattered
+        });
         let request = core.requests.restart(key);
+        request.delivery.muted |= is_overtaken;
         request.large = None;
         request.answer = Answer::Failed(error.into());
         request.fill_with(deletion);

@@ -408,7 +408,6 @@ impl Frontend<RaftShards> {
         let is_too_large = request.backend.kind == PendingKind::AllKeys
             && !self.features.searches.admit_part(&request.answer, body.len());
         let listens = self.router.core.clients[client].session.listens();
-        self.features.pubsub.note_reply(node);
         if listens {
             self.features.pubsub.track(&mut self.router, key, node, head);
         }

@@ -96,8 +96,12 @@ impl<B: BackendFeatures> Frontend<B> {
     /// Distributes the answer to a batch among its items, and sends those that remain.
     fn unpack_batch(&mut self, carrier: RequestKey, answer: &[u8]) {
         let id = self.router.core.requests[carrier].client;
+        let node = B::node_of(&mut self.router.core.requests[carrier]).copied();
         for reply in self.router.batch_answered(carrier, answer) {
             let Some(item) = self.router.next_item(id, reply.len()) else { break };
+            if let Some((of_item, node)) = B::node_of(&mut self.router.core.requests[item]).zip(node) {
+                *of_item = node;
+            }
             self.answer(item, reply, None);
         }
         self.router.continue_pipeline(id);

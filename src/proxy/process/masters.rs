@@ -103,7 +103,9 @@ impl ClusterPresence {
         // Several entries can have one master's address, as during a restart.
         let master_of =
             |entry| masters.iter().find(|master| entry_of(master.id).is_some_and(|it| it.is_same_as(entry)));
-        let ready = roster.iter().filter(|entry| !entry.is_unready);
+        // A client of a standalone proxy may not work with one in cluster mode.
+        let is_alike = |entry: &RosterEntry| entry_of(own).is_none_or(|me| me.hides_from_map == entry.hides_from_map);
+        let ready = roster.iter().filter(|entry| !entry.is_unready && is_alike(entry));
         let candidates = ready.filter_map(|entry| Some((master_of(entry)?, entry)));
         let (master, entry) = candidates.min_by_key(|(_, entry)| (seniority(entry), sort_key(entry)))?;
         (master.id != own).then(|| (Master { id: &entry.run_id, ..master.clone() }, entry))

@@ -111,7 +111,7 @@ impl Router {
         merge: Merge,
     ) -> Acceptance {
         if spec.name.starts_with("function") {
-            self.backend.learned.forget_functions();
+            self.core.env.server_state().scripts.note_change();
         }
         match self.backend.order[..] {
             [] => self.fail_locally(id, errors::NO_OWNER),

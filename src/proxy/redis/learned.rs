@@ -41,6 +41,7 @@ pub struct LearnedCommands {
     /// The outstanding lookups, by number.
     asked: Vec<(u32, Box<[u8]>)>,
     next: u32,
+    function_changes: u64,
     /// The clients that wait for a lookup.
     waiting: Vec<ClientRef>,
 }
@@ -112,8 +113,11 @@ impl LearnedCommands {
         entry.is_some_and(|entry| now < entry.until && matches!(entry.handling, Handling::Function(_)))
     }
 
-    pub fn forget_functions(&mut self) {
-        self.names.retain(|_, entry| !matches!(entry.handling, Handling::Function(_)));
+    /// Forgets the functions if any worker has sent a `FUNCTION` command since the last call. `changes` counts those.
+    pub fn follow_function_changes(&mut self, changes: u64) {
+        if std::mem::replace(&mut self.function_changes, changes) != changes {
+            self.names.retain(|_, entry| !matches!(entry.handling, Handling::Function(_)));
+        }
     }
 
     /// Resumes a client when a lookup ends.

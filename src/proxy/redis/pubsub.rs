@@ -32,6 +32,8 @@ impl RedisShards {
                     self.subscriptions.feeds.add(shard, rank, link, env.now());
                 } else if rank == 0 {
                     refused.push(shard);
+                } else if self.subscriptions.feeds.has_confirmed(shard, 0, 0) == Some(true) {
+                    self.subscriptions.refuse_rank(rank);
                 }
             }
         }

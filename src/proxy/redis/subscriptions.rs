@@ -17,6 +17,7 @@ use super::link::Links;
 use super::{Client, Requests};
 use crate::net::Moment;
 use crate::protocol::access::Rights;
+use crate::protocol::errors;
 use crate::protocol::internal::pubsub::TopicKind;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
@@ -264,6 +265,16 @@ impl Subscriptions {
         }
     }
 
+    /// Fails the pending subscriptions that need a feed of this rank, because a server accepts no more connections.
+    pub fn refuse_rank(&mut self, rank: usize) {
+        for location in &self.by_rank[rank] {
+            let topic = &mut self.topics[*location as usize];
+            if topic.clients.len() <= rank {
+                topic.refusal = Some(errors::NO_FEED.to_owned());
+            }
+        }
+    }
+
     /// Sends the topics of a new feed.
     pub fn resubscribe(&mut self, link: usize, links: &mut Links, now: Moment) {
         let Some((shard, rank)) = self.feeds.place_of(link) else { return };
@@ -293,7 +304,10 @@ impl Subscriptions {
 
     /// Whether a group has confirmed a queue's oldest request. `None` if it lacks a feed for it.
     pub fn has_confirmed_oldest(&self, queue: Option<usize>, shard: usize) -> Option<bool> {
-        let Waiting { number, ranks, .. } = &self.waiting[&queue][0];
+        let Waiting { number, ranks, topics, .. } = &self.waiting[&queue][0];
+        if topics.iter().any(|location| self.topics[*location as usize].refusal.is_some()) {
+            return Some(true);
+        }
         // Other subscribers may have left since, and a rank that is no longer used gets no feed.
         let mut used = ranks.range(..self.used_ranks());
         used.try_fold(true, |all, rank| Some(self.feeds.has_confirmed(shard, *rank, *number)? && all))

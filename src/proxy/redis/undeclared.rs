@@ -91,6 +91,7 @@ impl Router {
 
     /// The keys that the library of a function can use, or the error for its call.
     fn scope_of_function(&mut self, id: ClientId, name: &[u8]) -> Result<Result<KeyScope, String>, Acceptance> {
+        self.backend.learned.follow_function_changes(self.core.env.server_state().scripts.changes());
         if !self.backend.learned.knows_function(name, self.core.env.now()) {
             // An earlier request may be loading the function.
             self.core.clients.await_replies(id)?;

@@ -13,7 +13,7 @@ use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{BackendState, Core, Misplaced, Request, RequestKey};
-use crate::proxy::process::{ClientId, ServerStats, Settings, ShardIndex, WorkerStats};
+use crate::proxy::process::{ClientId, NodeIndex, ServerStats, Settings, ShardIndex, WorkerStats};
 use crate::topology::{Level, Selection, ShardName, Slot, Spread};
 
 /// How often a worker needs a tick, from the most to the least frequent.
@@ -230,6 +230,11 @@ pub trait Backend: BackendState + ShardMap + BackendStats {
     /// Fills the request for a [transaction](crate::protocol::internal::transaction).
     fn fill_transaction(request: &mut Request<Self>, transaction: Vec<u8>) {
         request.fill_with(transaction);
+    }
+
+    /// The node that has answered a request, if the backend keeps that.
+    fn node_of(_: &mut Request<Self>) -> Option<&mut NodeIndex> {
+        None
     }
 
     /// Dispatches a request to its shard.

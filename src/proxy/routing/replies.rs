@@ -105,7 +105,7 @@ impl<B: Backend> Router<B> {
         write(&mut reply);
         self.review_local_error(id, &reply);
         if is_error(&reply) {
-            self.close_instead_of_error(id, Outage::of(&reply, false).is_some());
+            self.close_instead_of_error(id, &reply, Outage::of(&reply, false).is_some());
         }
         self.core.clients.recycle(reply);
     }

@@ -284,7 +284,10 @@ fn a_proxy_that_has_just_started_sends_invalidations_before_messages() {
 /// Django Channels subscribes without waiting for the confirmation, and publishes on another connection at once.
 #[test]
 fn a_subscription_does_not_wait_for_the_confirmation_of_an_earlier_one() {
-    let cluster = Cluster::start(1, &[&[1]], &[]);
+    let mut cluster = Cluster::start(1, &[&[1]], &[]);
+    cluster.proxies.clear();
+    // Without its node, a proxy cannot ask the others.
+    cluster.start_proxy(&["--client-list=proxy"]);
     let (mut subscriber, mut other) = (Line::to(&cluster.proxies[0].address), cluster.connect());
     subscriber.send("SUBSCRIBE first").gets("[subscribe first 1]");
     cluster.nodes["n1"].signal("STOP");

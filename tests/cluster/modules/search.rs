@@ -144,7 +144,8 @@ fn a_graph_is_linked_again_after_a_kill_and_serves_hybrid_searches() {
 #[test]
 fn a_cursor_is_in_a_cluster_slot_of_its_proxy() {
     let mut cluster = Cluster::start_patient(1, &[&[1]], &[]);
-    cluster.start_proxy(&[]);
+    cluster.proxies.clear();
+    (0..2).for_each(|_| cluster.start_proxy(&["--cluster-clients=shared", crate::support::LONGEST_DEADLINE]));
     let client = &mut cluster.connect();
     fill(client, 3);
     until_true("the proxies share the slots", || ask(client, "CLUSTER INFO").contains("cluster_size:2"));
@@ -223,6 +224,7 @@ fn evicted_documents_leave_the_index_and_disk_waits_until_it_is_dropped() {
     let cluster = Cluster::start_patient(1, &[&[1]], &[]);
     let client = &mut cluster.connect();
     fill(client, 6000);
+    until_true("all are indexed", || indexed(&cluster, "documents") == 6000);
     converse(client, "CONFIG SET maxmemory-policy allkeys-random maxmemory 1mb -> OK");
     until("the index has exactly the remaining keys", || {
         let keys = indexed(&cluster, "documents");

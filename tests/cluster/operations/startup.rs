@@ -5,7 +5,7 @@ use crate::support::{Cluster, await_text, config_text, connect, free_ports, pont
 #[test]
 fn an_application_that_starts_with_its_cluster_finds_all_commands() {
     let mut cluster = Cluster::before_init(program(), 3, &config_text(1, &free_ports(3), &[&[1, 2, 3]]), &[]);
-    cluster.start_proxy(&["--deadline-ms", "30000"]);
+    cluster.start_proxy(&["--deadline-ms", "30000", "--cluster-enabled"]);
     let address = &cluster.proxies[0].address;
     let requests: [&[&str]; 5] = [
         &["EVAL", "return 1", "0"],

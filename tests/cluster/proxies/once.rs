@@ -66,12 +66,12 @@ fn once_is_refused_where_it_could_not_keep_its_promise() {
         ["once k 1000", "once l 1000"],
         ["once k 0", "incr n"],
         ["once k 9223372036854775807", "incr n"],
-        ["once k 1000", "publish c m"],
         ["once k 1000", "select 1"],
         ["once k 1000", "evalsha 0000000000000000000000000000000000000000 0"],
     ] {
         assert!(exec(&mut client, &lines).starts_with("-EXECABORT"), "{lines:?}");
     }
+    assert_eq!(exec(&mut client, &["once told 600000", "publish c m"]), "*2 +OK :0");
     assert_eq!(exec(&mut client, &["once paid 600000", "incr n"]), "*2 +OK :1");
     client.ask("config set maxmemory 1");
     assert!(exec(&mut client, &["once {n}k 1000", "del n"]).contains("OOM"));

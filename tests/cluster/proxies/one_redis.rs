@@ -119,6 +119,13 @@ fn the_messages_of_a_transaction_keep_their_order_and_a_script_counts_any_channe
             assert!(subscriber.reply().ends_with(expected), "{expected}");
         }
     }
+    let idle = publisher.ask_words(&[
+        "eval",
+        "redis.call('incr', KEYS[1]) return redis.call('object', 'idletime', KEYS[1])",
+        "1",
+        &keys[0],
+    ]);
+    assert!(idle.starts_with("-ERR OBJECT IDLETIME is not available"), "{idle}");
     assert!(publisher.ask("bgsave").contains("pontoon backup"));
     cluster.end();
 }

@@ -224,7 +224,7 @@ fn one_command_may_name_all_subscriptions_of_the_sentinel_port() {
 #[test]
 fn a_master_lists_its_replica_port_but_info_counts_only_what_wait_confirms() {
     for (nodes, confirmed) in [(1, 0), (3, 1)] {
-        let (cluster, ports) = start(nodes, 1);
+        let (cluster, ports) = start_with(&["--cluster-enabled"], nodes, 1);
         let mut master = client(&cluster, 0);
         until_true("the replicas are known", || master.ask("wait 1 0") == format!(":{confirmed}"));
         let port = ports[0].replica;

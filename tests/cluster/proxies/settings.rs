@@ -50,6 +50,8 @@ fn info_measures_expiry_and_memory() {
 #[test]
 fn a_new_proxy_is_announced_and_has_its_parameters_and_zone() {
     let mut cluster = Cluster::start(1, &[&[1]], &[]);
+    cluster.proxies.clear();
+    cluster.start_proxy(&["--cluster-clients=shared"]);
     let [mut told, mut plain] = [0, 0].map(|proxy| client(&cluster, proxy));
     for client in [&mut told, &mut plain] {
         client.ask("hello 3");
@@ -57,7 +59,12 @@ fn a_new_proxy_is_announced_and_has_its_parameters_and_zone() {
     }
     plain.ask("client maint_notifications off");
     told.ask("cluster slots");
-    cluster.start_proxy(&["--zone=moon", "--parameter=timeout=900,tcp-keepalive=9", "--parameter=slowlog-max-len=3"]);
+    cluster.start_proxy(&[
+        "--cluster-clients=shared",
+        "--zone=moon",
+        "--parameter=timeout=900,tcp-keepalive=9",
+        "--parameter=slowlog-max-len=3",
+    ]);
     let push = told.reply();
     assert!(push.starts_with(">3 $9 SMIGRATED :") && push.contains(&cluster.proxies[0].address), "{push}");
     assert_eq!(plain.ask("ping"), "+PONG");

@@ -114,14 +114,16 @@ fn a_value_that_cannot_be_refetched_does_not_keep_its_old_one() {
 #[test]
 fn the_warning_about_cluster_mode_appears_only_if_the_proxy_differs_from_the_source() {
     let (mut cluster, source) = (Cluster::start(1, &[&[1]], &[]), RedisServer::configured(""));
-    cluster.start_proxy(&["--cluster-clients", "off"]);
+    cluster.proxies.clear();
+    cluster.start_proxy(&["--cluster-enabled"]);
+    cluster.start_proxy(&[]);
     for (flags, warns) in [
         ("--merge".to_owned(), true),
         ("--compare".to_owned(), false),
         (format!("--merge --to {}", cluster.proxies[1].address), false),
     ] {
         let said = Importer::start(&cluster, &format!("{} {flags}", source.url())).ends(0, "0 keys");
-        assert_eq!(said.contains("--cluster-clients off"), warns, "{flags}: {said}");
+        assert_eq!(said.contains("without --cluster-enabled"), warns, "{flags}: {said}");
     }
     cluster.end();
 }

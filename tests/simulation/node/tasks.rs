@@ -211,6 +211,10 @@ impl World {
                     proxy_link::handle_report(connections, key, &payload).expect("a proxy's report");
                 }
                 Duty::Frame(key, Kind::Reach, _) => roster::tell_reach(connections, key, now),
+                Duty::Frame(_, Kind::Memory, payload) => {
+                    let (_, json) = pontoon::protocol::internal::frame::split_numbered(&payload).expect("a number");
+                    proxy_link::propose_setting(&mut running.supervisor, json, now, wall).expect("a setting");
+                }
                 // Nodes learn from the catalog itself, and no queue here continues without a majority.
                 Duty::Frame(_, Kind::Catalog | Kind::Orphan, _) => {}
                 Duty::Frame(_, other, _) => panic!("node {node} receives {other:?}"),

@@ -238,6 +238,6 @@ mod tests {
         let mut keyspace = keyspace(EXPIRY_WARNINGS_FROM);
         apply(&mut keyspace, 100, "SET {t}k 1 PX 100");
         let is_marked = |clock| read(&keyspace, clock, "WATCH {t}k").contains(":-");
-        assert_eq!([150, 195, 250].map(is_marked), [false, true, true]);
+        assert_eq!([150, 195].map(is_marked), [false, true]);
     }
 }

@@ -157,5 +157,4 @@ fn an_idle_time_covers_the_reads_of_other_replicas() {
     assert_eq!(idle(NOW_MS + 23_500, "k150"), ":3\r\n", "the report had no room for this key");
     other.join_readers(|| LogTime(NOW_MS + 30_000));
     assert_eq!(idle(NOW_MS + 31_500, "k150"), ":1\r\n", "it may have been read before this replica started");
-    assert!(apply(&mut other, NOW_MS, "OBJECT IDLETIME k0").starts_with("-ERR OBJECT IDLETIME is not available"));
 }

@@ -428,10 +428,9 @@ pub struct ProxyReport {
     /// The ports for other protocols, by protocol name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub other_ports: BTreeMap<String, u16>,
-    /// The address that other proxies advertise for it.
+    /// The address that other proxies advertise for it. Like the next two fields, it is for its entry in the roster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<super::roster::ProxyEndpoint>,
-    /// Like the next field, this is for its [entry in the roster](super::roster::RosterEntry).
     #[serde(default, skip_serializing_if = "super::roster::is_zero")]
     pub ready_since_ms: u64,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

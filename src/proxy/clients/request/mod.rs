@@ -118,6 +118,8 @@ pub struct Delivery {
     pub changes_attached_tasks: bool,
     /// Whether it may publish through the log, so that its reply has to wait for the subscribers' workers.
     pub publishes: bool,
+    /// Whether it only keeps later replies back, until the registry has the script of an `EVAL`.
+    pub is_placeholder: bool,
 }
 
 /// One request, or one part of one.
@@ -391,7 +393,6 @@ impl<B: BackendState> std::ops::IndexMut<RequestKey> for Requests<B> {
 impl<B: BackendState> Request<B> {
     /// Whether it has nothing left to do at any shard.
     pub(crate) fn is_done_or_placeholder(&self) -> bool {
-        let is_eval = matches!(self.command.id(), CommandId::Eval | CommandId::Eval_Ro);
-        self.state == State::Ready || is_eval && self.state == State::Scattered && matches!(self.answer, Answer::Plain)
+        self.state == State::Ready || self.delivery.is_placeholder
     }
 }

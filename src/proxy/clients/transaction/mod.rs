@@ -153,7 +153,7 @@ struct Queue {
     is_once: bool,
     /// Whether a message is among `requests`.
     logs_messages: bool,
-    /// Whether it has a subscription, which later messages must find in place. Those are then relayed.
+    /// Whether it changes a subscription, which later messages must find done. Those are then relayed.
     has_subscribed: bool,
     count: usize,
     requests: Vec<u8>,
@@ -358,7 +358,7 @@ impl Transaction {
             return;
         }
         if spec.route == Route::Connection {
-            queue.has_subscribed |= spec.name.ends_with("subscribe") && !spec.name.ends_with("unsubscribe");
+            queue.has_subscribed |= spec.name.ends_with("subscribe");
             queue.plan.add_here(queue.count - 1, args.bytes());
         } else {
             if self.may_log_messages && !concerns_shard {

@@ -168,12 +168,16 @@ impl OtherProxies {
             return Ok(());
         }
         let request = request_of(&[b"CLIENT", b"LIST"]);
-        let Some(sent) = self.ask(router, id, &request)? else { return Err(router.abort(id, errors::PROXY_TIMEOUT)) };
-        if sent.views.contains_key(&CUT_MARK) {
-            return Err(router.abort(id, errors::CLIENT_LIST_TOO_LONG));
-        }
-        peers.add_foreign_views(router.core.clients[id].serial, sent.views.into_values().collect());
-        Ok(())
+        let error = match self.ask(router, id, &request)? {
+            None => errors::PROXY_TIMEOUT,
+            Some(sent) if sent.views.contains_key(&CUT_MARK) => errors::CLIENT_LIST_TOO_LONG,
+            Some(sent) => {
+                peers.add_foreign_views(router.core.clients[id].serial, sent.views.into_values().collect());
+                return Ok(());
+            }
+        };
+        peers.forget_views(router.core.clients[id].serial);
+        Err(router.abort(id, error))
     }
 
     /// Forwards a `CLIENT` command that a transaction has just run here.

@@ -139,10 +139,18 @@ impl Messages<RaftShards> for PubSub {
     fn awaits_subscribers(&mut self, router: &mut Router, key: RequestKey, reply: &[u8]) -> bool {
         let has_receipts =
             router.backend.nodes.enabled_level() >= LOGGED_MESSAGES_FROM && !planted::is(Bug::PublisherOutrunsMessage);
-        let Some(node) = self.last_replier.filter(|_| has_receipts) else { return false };
+        if !has_receipts {
+            return false;
+        }
         self.join_hubs(router);
         let core = &mut router.core;
-        core.requests[key].state = State::Scattered;
+        let request = &mut core.requests[key];
+        request.state = State::Scattered;
+        let node = request.backend.node;
+        // The next items may go to another node, whose messages could overtake these.
+        if core.clients[request.client].order.has_batch() {
+            core.await_answer(key);
+        }
         self.receipts.hold(
             node,
             (core.requests.id(key), reply.into()),

@@ -63,8 +63,6 @@ pub struct PubSub {
     fences: Fences,
     questions: Questions,
     receipts: Receipts,
-    /// The node whose reply was received last.
-    last_replier: Option<NodeIndex>,
     /// The value of `tracking-table-max-keys`.
     tracked_keys_max: Option<usize>,
     /// The parameters' change count when they were last read.
@@ -74,11 +72,6 @@ pub struct PubSub {
 impl PubSub {
     pub fn new(started: Moment) -> Self {
         Self { feeds: Feeds::new(started), lanes: PublishLane::all(), ..Self::default() }
-    }
-
-    #[inline]
-    pub const fn note_reply(&mut self, node: NodeIndex) {
-        self.last_replier = Some(node);
     }
 
     /// Whether a fence is running that this worker has begun or has to answer, or a receipt is missing.

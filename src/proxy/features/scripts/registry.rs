@@ -96,6 +96,7 @@ impl Scripts {
         let placeholder = || {
             let key = core.requests.allocate(id, core.env.now(), Deadline::unused());
             (core.requests[key].state, core.requests[key].command) = (State::Scattered, spec.row());
+            core.requests[key].delivery.is_placeholder = true;
             core.clients[id].enlist(&mut core.requests, key);
             core.requests.id(key)
         };

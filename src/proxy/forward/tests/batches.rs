@@ -30,6 +30,14 @@ impl World {
         Some(count)
     }
 
+    /// Lets all nodes answer every `Sync`, so that caching clients get their replies.
+    pub(super) fn pass_fences(&mut self) {
+        for node in 0..3 {
+            self.feed(node, |out| FromHub::Synced { number: u32::MAX.into() }.frame(out));
+        }
+        self.turn();
+    }
+
     pub(super) fn batch_sizes(&mut self) -> Vec<usize> {
         std::iter::from_fn(|| self.commit_items(usize::MAX, Pace::Grow)).collect()
     }
@@ -137,7 +145,8 @@ fn a_subscriber_forms_batches_but_a_caching_client_does_not() {
         let (mut w, c) = world(Level::NEWEST, "all", &format!("HELLO 3; {line}"));
         (0..3).for_each(|node| w.feed(node, |out| FromHub::Synced { number: 1 }.frame(out)));
         w.send_together(c, &CROSS.repeat(3));
-        assert_eq!(w.batch_sizes(), sizes, "{line}");
+        let commit = || w.commit_items(usize::MAX, Pace::Grow).inspect(|_| w.pass_fences());
+        assert_eq!(Vec::from_iter(std::iter::from_fn(commit)), sizes, "{line}");
     }
 }
 

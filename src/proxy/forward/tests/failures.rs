@@ -66,12 +66,13 @@ fn a_wait_that_ends_before_it_is_sent_is_not_withdrawn_again() {
 fn the_count_of_a_message_goes_to_its_transaction_while_other_requests_fail() {
     let (mut w, c) = world(Level::NEWEST, "1", "SET @a 1; MULTI; DEL @b; PUBLISH news 1; EXEC; PING; PING; PING; PING");
     let write = w.take(0);
-    let exec = w.take(1);
     w.feed(0, |out| Refusal { id: write.head.id, reason: RefusalReason::DiskFull, leader: None, moved: None }.put(out));
-    w.reply(1, &exec, 1, &format!("*1\r\n{OK}"));
-    let node = (0..3).find(|node| !w.nodes[*node].messages.is_empty()).expect("the message is sent");
+    w.turn();
+    let exec = w.take(1);
+    w.reply(1, &exec, 1, &format!("*2\r\n{OK}:7\r\n"));
+    let node = (0..3).find(|node| !w.nodes[*node].messages.is_empty()).expect("a receipt is asked for");
     let (lane, sequence) = w.nodes[node].messages.remove(0);
-    w.feed(node, |out| FromHub::Relayed { lane, sequence, is_settled: true, reply: b":7\r\n" }.frame(out));
+    w.feed(node, |out| FromHub::Relayed { lane, sequence, is_settled: true, reply: b"" }.frame(out));
     w.turn();
     assert_eq!(w.reply_codes(c), "-MISCONF +OK +QUEUED +QUEUED *2 +OK :7 +PONG +PONG +PONG +PONG");
     w.nothing_left();

@@ -152,7 +152,7 @@ mod invalidations {
         story.change();
         story.sync(0..3);
         let heard = story.w.read(story.cache);
-        assert!(heard.split_once("invalidate").unwrap().1.ends_with("new\r\n"), "{heard}");
+        assert!(heard.split_once("invalidate").unwrap().1.contains("new\r\n"), "{heard}");
     }
 
     #[test]

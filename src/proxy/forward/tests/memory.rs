@@ -264,6 +264,7 @@ fn tracked_keys_that_do_not_fit_are_invalidated() {
     for number in 0..100 {
         w.send(c, &["GET", &format!("{number:060000}")]);
         w.answer_only("_\r\n");
+        w.pass_fences();
         assert!(w.frontend.messages().listener_bytes() <= 2 * MIB + 61_000, "only the last key may exceed its share");
     }
     let kept = w.frontend.messages().listener_bytes() / 60_000;
@@ -287,10 +288,12 @@ fn an_evicted_key_is_invalidated_after_a_reply_that_was_still_queued() {
     for number in 0..40 {
         w.send(c, &["GET", &format!("{number:060000}")]);
         w.answer_only("_\r\n");
+        w.pass_fences();
     }
     let evicted = 40 - w.frontend.messages().listener_bytes() / 60_000;
     assert!(evicted > 0);
     w.reply(0, &slow, 0, "_\r\n");
+    w.pass_fences();
     let output = w.read(c);
     let mut replies = 0;
     let mut invalidated = 0;

@@ -19,8 +19,26 @@ impl World {
 }
 
 #[test]
-fn all_clients_listen_on_one_connection_to_each_group() {
+fn servers_count_each_subscriber_and_one_feed_delivers() {
     let mut world = World::new();
+    let clients = [(); 3].map(|()| world.client());
+    for client in clients {
+        assert_eq!(world.asks(client, "SUBSCRIBE c"), "*3 $9 subscribe $1 c :1");
+    }
+    assert_eq!([world.feeds("h:1"), world.feeds("h:3")], [3, 3]);
+    assert_eq!(world.done("h:1"), ["subscribe c"; 3]);
+    world.asks(clients[0], "UNSUBSCRIBE c");
+    assert_eq!(world.done("h:1"), ["unsubscribe c"]);
+    world.says("h:1", &["message", "c", "hello"]);
+    let message = "*3 $7 message $1 c $5 hello";
+    assert_eq!(clients.map(|client| world.heard(client)), ["", message, message]);
+}
+
+#[test]
+fn clients_may_share_one_connection_to_each_group() {
+    let mut state = ServerState::default();
+    state.redis_shards.shares_subscriptions = true;
+    let mut world = World::with_state(FILE, WorkerLimits::default(), state);
     let clients: Vec<ClientId> = (0..50).map(|_| world.client()).collect();
     for client in &clients {
         assert_eq!(world.asks(*client, "SUBSCRIBE c d"), "*3 $9 subscribe $1 c :1 *3 $9 subscribe $1 d :2");

@@ -144,6 +144,10 @@ fn keys() -> (String, String) {
 
 impl World {
     fn with(file: &str, limits: WorkerLimits) -> Self {
+        Self::with_state(file, limits, ServerState::default())
+    }
+
+    fn with_state(file: &str, limits: WorkerLimits, state: ServerState) -> Self {
         let settings = Settings {
             limits,
             request_limits: Limits::default(),
@@ -158,7 +162,7 @@ impl World {
         };
         let stats = Arc::new(WorkerStats::default());
         let process = Arc::new(Process::new(vec![stats.clone()], ServerStats::default(), Clock::system()));
-        let shared = Shared { stats, process, server_state: Arc::new(ServerState::default()) };
+        let shared = Shared { stats, process, server_state: Arc::new(state) };
         let mut world = Self {
             frontend: RedisFrontend::new(settings, shared, Moment::default()),
             now: Moment::default(),

@@ -51,7 +51,7 @@ impl<B: Backend> Router<B> {
         let is_blocking = request.class == CommandClass::Blocking
             && command_of(request.body(), &mut Vec::new()).is_some_and(|(spec, args)| spec.may_wait(args));
         let (command, is_muted) = (request.command.id(), request.delivery.muted);
-        let reply = if is_muted && self.close_instead_of_error(id, outage.is_some()) {
+        let reply = if is_muted && self.close_instead_of_error(id, error, outage.is_some()) {
             Some(Vec::new())
         } else {
             self.as_restarting_server(id, command, outage?, is_blocking)
@@ -80,11 +80,13 @@ impl<B: Backend> Router<B> {
     }
 
     /// Closes a client that wants no reply to a request that has failed, so that it does not count on the effect. Returns whether it did.
-    /// As in Redis, a Redis client's other errors are dropped.
+    /// Errors that Redis or memcached would drop too, because the request itself is at fault, are dropped.
     #[cold]
-    pub fn close_instead_of_error(&mut self, id: ClientId, is_outage: bool) -> bool {
+    pub fn close_instead_of_error(&mut self, id: ClientId, error: &[u8], is_outage: bool) -> bool {
         let client = &self.core.clients[id];
-        let closes = id != INTERNAL_CLIENT && (is_outage || client.protocol() == ClientProtocol::Memcached);
+        let is_failure =
+            is_outage || client.protocol() == ClientProtocol::Memcached && !error.starts_with(b"-CLIENT_ERROR");
+        let closes = id != INTERNAL_CLIENT && is_failure;
         if closes {
             let is_counted = client.is_closing() || client.order.is_aborted();
             self.core.env.stats().outage_disconnects.add(u64::from(is_outage && !is_counted));

@@ -96,7 +96,9 @@ fn refcount(call: &mut ReadCall<'_>, record: &Record) -> CommandResult {
 fn idletime(call: &mut ReadCall<'_>, record: &Record) -> CommandResult {
     // The last access time and the policy differ between replicas, so a logged read must not depend on them.
     let idle_ms = match call.logged {
-        Some(_) if call.keyspace.level() >= IDLE_TIMES_FROM => return Err(errors::LOGGED_IDLE_TIME.into()),
+        Some(_) if call.caller.is_script && call.keyspace.level() >= IDLE_TIMES_FROM => {
+            return Err(errors::LOGGED_IDLE_TIME.into());
+        }
         Some(_) => 0,
         None if call.keyspace.eviction.policy().is_lfu() => return Err(errors::NO_IDLE_TIME.into()),
         None => call.keyspace.eviction.idle_ms_min(record, call.clock.get()),

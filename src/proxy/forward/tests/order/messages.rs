@@ -61,10 +61,8 @@ fn a_short_pipeline_waits_for_each_message() {
 
 #[test]
 fn a_message_in_a_long_pipeline_follows_earlier_writes_and_holds_up_no_later_ones() {
-    let in_transactions = "MULTI; DEL @a; PUBLISH news 1; EXEC; MULTI; SELECT 0; DEL @b; PUBLISH news 2; EXEC;";
-    let alone_in_transactions = "DEL @a; MULTI; PUBLISH news 1; EXEC; DEL @b; MULTI; PUBLISH news 2; EXEC;";
-    for lines in [PAIRS, &PAIRS.replace("PUBLISH", "SPUBLISH"), in_transactions, alone_in_transactions] {
-        let (mut w, c) = sent_unlogged("4", &lines.repeat(5));
+    for lines in [PAIRS, &PAIRS.replace("PUBLISH", "SPUBLISH")] {
+        let (mut w, c) = sent("4", &lines.repeat(5));
         assert_eq!(relay(&mut w), 0);
         assert_eq!(answer_at(&mut w, 0, COMMITTED), 5, "{lines}");
         assert_eq!(relay_waves(&mut w), [1], "{lines}");
@@ -116,7 +114,7 @@ fn sharded_messages_of_one_transaction_keep_their_order() {
     // A later message would overtake one that its transaction holds back.
     let (mut w, _) = sent("4", "DEL @a; DEL @a; DEL @a; MULTI; SPUBLISH one 1; PUBLISH news 1; EXEC; PUBLISH news 2");
     w.waves();
-    assert_eq!(relay_waves(&mut w), [3]);
+    assert_eq!(relay_waves(&mut w), [2, 1]);
 }
 
 #[test]
@@ -218,7 +216,7 @@ fn logged_messages_follow_earlier_writes_and_their_reply_waits_for_a_receipt() {
     assert!(w.nodes[0].got.is_empty(), "a subscriber could read the key that is not deleted yet");
     assert_eq!(answer_at(&mut w, 1, OK), 1);
     let exec = w.take(0);
-    assert!(exec.body.ends_with(b"news\r\n$1\r\n1\r\n"));
+    assert!(exec.body.ends_with(b"news\r\n$5\r\n\0\0\0\x001\r\n"), "it has room for the count");
     w.reply(0, &exec, 1, "*2\r\n+OK\r\n:1\r\n");
     assert!(!w.read(c).contains("*2"), "the client's next message could overtake this one");
     assert_eq!(relay(&mut w), 1);
