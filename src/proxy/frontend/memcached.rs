@@ -141,7 +141,8 @@ impl<B: BackendFeatures> Frontend<B> {
             }
             Demand::Command | Demand::Flush(_) | Demand::Quit | Demand::Unwanted => {}
         }
-        if matches!(demand, Demand::Quit | Demand::Fatal(_) | Demand::Binary) || is_bad && noreply {
+        let has_failed = matches!(demand, Demand::TooLarge | Demand::Error(lines::NO_LOGIN | lines::BAD_LOGIN));
+        if matches!(demand, Demand::Quit | Demand::Fatal(_) | Demand::Binary) || has_failed && noreply {
             self.router.core.clients.close_after_replies(id);
         }
         Acceptance::Accepted

@@ -6,7 +6,9 @@ use pontoon::node::shell::data_dir::NodeDataError;
 use pontoon::node::shell::runtime::{proxy_link, roster};
 use pontoon::node::supervisor::{Duty, Readings};
 use pontoon::node::workers::Engines;
-use pontoon::protocol::internal::frame::{Heartbeat, Kind};
+use pontoon::protocol::internal::frame::{Heartbeat, Kind, split_numbered};
+use pontoon::protocol::reports::memory::SettingChange;
+use pontoon::topology::CatalogCommand;
 
 use super::scheduler::{Choice, Task};
 use super::{Happening, is_power_cut};
@@ -212,8 +214,13 @@ impl World {
                 }
                 Duty::Frame(key, Kind::Reach, _) => roster::tell_reach(connections, key, now),
                 Duty::Frame(_, Kind::Memory, payload) => {
-                    let (_, json) = pontoon::protocol::internal::frame::split_numbered(&payload).expect("a number");
-                    proxy_link::propose_setting(&mut running.supervisor, json, now, wall).expect("a setting");
+                    let (_, json) = split_numbered(&payload).expect("a number");
+                    if let Some(SettingChange::Events(change)) = serde_json::from_slice(json).expect("a setting") {
+                        self.decide(&CatalogCommand::SetEvents { change });
+                    }
+                }
+                Duty::Frame(key, Kind::Clients, payload) => {
+                    roster::forward(connections, key, &payload, now).expect("a request for other proxies");
                 }
                 // Nodes learn from the catalog itself, and no queue here continues without a majority.
                 Duty::Frame(_, Kind::Catalog | Kind::Orphan, _) => {}

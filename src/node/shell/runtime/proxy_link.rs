@@ -155,7 +155,7 @@ pub fn handle_report(connections: &mut Connections, key: ConnectionId, payload: 
 }
 
 /// Proposes the change that a memory request carries, if any. That has an effect only on the catalog's leader.
-pub fn propose_setting(supervisor: &mut Supervisor, json: &[u8], now: Moment, wall: LogTime) -> Result<(), FrameError> {
+fn propose_setting(supervisor: &mut Supervisor, json: &[u8], now: Moment, wall: LogTime) -> Result<(), FrameError> {
     let change: Option<SettingChange> = serde_json::from_slice(json).map_err(|_| FrameError::Malformed("memory"))?;
     let command = match change {
         Some(SettingChange::Memory(change))
