@@ -40,7 +40,7 @@ const ROLES: [Role; 8] = {
 #[derive(Debug)]
 struct Published {
     channel: String,
-    /// The key that its script makes.
+    /// The key that its script or transaction makes.
     key: Option<String>,
     stream: StreamId,
     /// The publisher's proxy, and which life of it.
@@ -248,6 +248,12 @@ impl Connection {
     ) -> &'a str {
         let (body, asked) = (id.to_string(), Asked::Message(id));
         match (key, world.random.below(5)) {
+            (Some(key), 0 | 1) => {
+                self.ask(world, &["MULTI"], Asked::Setting);
+                self.ask(world, &["SET", key, "1"], Asked::Setting);
+                self.ask(world, &["PUBLISH", channel, &body], Asked::Setting);
+                self.ask(world, &["EXEC"], asked);
+            }
             (Some(key), _) => self.ask(world, &["EVAL", SCRIPT, "1", key, channel, &body], asked),
             (None, 0) => {
                 self.ask(world, &["SPUBLISH", sharded, &body], asked);
