@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use pontoon::topology::gates::LOGGED_MESSAGES_FROM;
 use pontoon::topology::{Level, Slot};
 
 use crate::checkers::history::Reply;
@@ -68,6 +69,7 @@ struct Connection {
     heard: Vec<usize>,
     /// Keys that it has cached as absent.
     absent: BTreeSet<String>,
+    logs_messages: bool,
 }
 
 #[derive(Default)]
@@ -78,6 +80,8 @@ pub struct Listeners {
     /// The messages by the keys of their scripts.
     keys: BTreeMap<String, usize>,
     tag: String,
+    /// Whether the cluster has logged transactions' messages from the start. Otherwise they would take another route than scripts'.
+    logs_messages: bool,
     /// Messages that subscribers have got.
     pub delivered: usize,
 }
@@ -85,6 +89,7 @@ pub struct Listeners {
 impl Listeners {
     pub fn start(&mut self, world: &mut World) {
         self.tag = tags().nth(world.random.below(tags().count())).expect("one of them").1.to_string();
+        self.logs_messages = world.catalog.level >= LOGGED_MESSAGES_FROM;
         (0..ROLES.len()).for_each(|number| world.schedule(200_000, Due::Client { client: FIRST + number }));
     }
 
@@ -136,8 +141,12 @@ impl Listeners {
             return;
         }
         let stream = world.open_stream(Host::Client(client), Host::Proxy(proxy));
-        let connection =
-            self.connections.entry(client).or_insert(Connection { stream, proxy, ..Connection::default() });
+        let connection = self.connections.entry(client).or_insert(Connection {
+            stream,
+            proxy,
+            logs_messages: self.logs_messages,
+            ..Connection::default()
+        });
         match role {
             Role::Watcher => {
                 connection.ask(world, &["CONFIG", "SET", "notify-keyspace-events", "En"], Asked::Setting);
@@ -248,7 +257,7 @@ impl Connection {
     ) -> &'a str {
         let (body, asked) = (id.to_string(), Asked::Message(id));
         match (key, world.random.below(5)) {
-            (Some(key), 0 | 1) => {
+            (Some(key), 0 | 1) if self.logs_messages => {
                 self.ask(world, &["MULTI"], Asked::Setting);
                 self.ask(world, &["SET", key, "1"], Asked::Setting);
                 self.ask(world, &["PUBLISH", channel, &body], Asked::Setting);
