@@ -212,7 +212,7 @@ fn a_later_command_does_not_change_the_reply_of_a_deferred_transaction() {
 
 #[test]
 fn logged_messages_follow_earlier_writes_and_their_reply_waits_for_a_receipt() {
-    let (mut w, c) = sent("4", "DEL @b; MULTI; DEL @a; PUBLISH news 1; EXEC");
+    let (mut w, c) = sent("1", "DEL @b; MULTI; DEL @a; PUBLISH news 1; EXEC");
     assert!(w.nodes[0].got.is_empty(), "a subscriber could read the key that is not deleted yet");
     assert_eq!(answer_at(&mut w, 1, OK), 1);
     let exec = w.take(0);
