@@ -96,8 +96,9 @@ fn a_new_cluster_admits_other_machines_only_with_the_secret_or_a_password() {
 
 #[test]
 fn an_upgrade_finishes_only_once_it_locks_nobody_out() {
-    network::enter();
+    // Its first build downloads crates, which is not possible from the namespace.
     let old = releases::program_of("0.9.0");
+    network::enter();
     for is_opened in [false, true] {
         let [server, gateway] = [1, 2].map(Machine::new);
         let node = server.start(&old, "node --name n1 --data n1");
