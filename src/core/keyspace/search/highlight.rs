@@ -1,4 +1,4 @@
-//! Finds the words by which a hit has matched in the values that it returns, and applies the [`Html`].
+//! Finds the words by which a hit has matched in the values that it returns, and applies the [`Markup`].
 //!
 //! The index has no byte offsets, so the values are tokenized again.
 
@@ -10,13 +10,13 @@ use super::evaluate::Evaluator;
 use super::extract::Extractor;
 use super::load::Match;
 use super::results::Search;
-use crate::protocol::search::{Allowance, Cell, Html, MarkedWord, ResultRow, SearchResult, Source, text};
+use crate::protocol::search::{Allowance, Cell, MarkedWord, Markup, ResultRow, SearchResult, Source, text};
 
 impl Search<'_> {
     /// The new values stay in the allowance.
     pub fn mark_up(
         &self,
-        markup: &Html,
+        markup: &Markup,
         found: &Match<'_>,
         result: &mut ResultRow<'_>,
         allowance: &mut Allowance,

@@ -38,7 +38,7 @@ struct Summary {
 }
 
 #[derive(Debug, Default)]
-pub struct Html {
+pub struct Markup {
     highlight: Option<Highlight>,
     summary: Option<Summary>,
 }
@@ -51,7 +51,7 @@ fn take_fields(arguments: &mut Arguments<'_>, option: &str, definition: &Definit
     names.iter().map(|name| definition.number_of(name).ok_or_else(|| errors::unknown_property(name))).collect()
 }
 
-impl Html {
+impl Markup {
     pub(super) fn take_highlight(&mut self, arguments: &mut Arguments<'_>, definition: &Definition) -> SearchResult {
         let fields = take_fields(arguments, "HIGHLIGHT", definition)?;
         let mut tags: [&[u8]; 2] = [b"<b>", b"</b>"];

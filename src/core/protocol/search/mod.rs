@@ -57,7 +57,7 @@ pub use errors::SearchResult;
 pub use fusion::{Fusion, Ranking};
 pub use hits::{Hit, Rank, merge_hits};
 pub use info::{IndexCounts, IndexHealth, write_info};
-pub use markup::{Html, MarkedWord};
+pub use markup::{MarkedWord, Markup};
 pub use pipeline::{Collector, merge_rows};
 pub use plan::{CursorOptions, Output, Page, Plan, Projection, STEPS_MAX, Source, query_bytes};
 pub use registry::{Change, IndexList, Intent, ListMessage, REGISTRY_KEY, alias_target, index_name, limit_of};

@@ -8,7 +8,7 @@ use super::errors::{self, SearchResult};
 use super::query::{Query, Syntax};
 use super::steps::{Aggregation, Step};
 use super::text::Language;
-use super::{Definition, Fusion, Html, RESULTS_MAX, Ranking, Scorer};
+use super::{Definition, Fusion, Markup, RESULTS_MAX, Ranking, Scorer};
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
 use crate::topology::gates::SEARCH_EXTENSIONS_FROM;
@@ -50,7 +50,7 @@ pub struct Page {
     pub is_descending: bool,
     pub has_scores: bool,
     pub has_content: bool,
-    pub markup: Box<Html>,
+    pub markup: Box<Markup>,
 }
 
 /// Where a column's value comes from.
