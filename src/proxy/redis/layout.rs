@@ -104,7 +104,7 @@ fn key_spec(spec: &[u8]) -> Option<KeyPlace> {
 }
 
 /// Looks up a name in a flat array of name and value pairs.
-fn value<'a>(pairs: &[&'a [u8]], name: &[u8]) -> Option<&'a [u8]> {
+pub(super) fn value<'a>(pairs: &[&'a [u8]], name: &[u8]) -> Option<&'a [u8]> {
     pairs.as_chunks::<2>().0.iter().find(|pair| text(pair[0]) == Some(name)).map(|pair| pair[1])
 }
 

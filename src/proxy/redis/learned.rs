@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Clients;
-use super::layout::Layout;
+use super::layout::{Layout, value};
 use super::link::{AnswerTo, Links};
 use crate::keyspace::SourceKind;
 use crate::net::Moment;
@@ -265,13 +265,12 @@ fn function_key(name: &[u8]) -> Vec<u8> {
 
 /// The scope of the library that has a function, from the reply to `FUNCTION LIST WITHCODE`.
 fn scope_in_list(key: &[u8], reply: &[u8]) -> Option<KeyScope> {
-    fn field<'a>(map: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
-        elements(map).as_chunks().0.iter().find(|[other, _]| bulk(other) == Some(name)).map(|[_, value]| *value)
-    }
     let Some(libraries) = array(reply) else { return Some(KeyScope::Anywhere) };
-    let is_it = |function: &&[u8]| field(function, b"name").and_then(bulk).is_some_and(|it| function_key(it) == key);
-    let library =
-        libraries.into_iter().find(|it| field(it, b"functions").is_some_and(|all| elements(all).iter().any(is_it)))?;
-    let code = field(library, b"library_code").and_then(bulk);
+    let is_it =
+        |function: &&[u8]| value(&elements(function), b"name").and_then(bulk).is_some_and(|it| function_key(it) == key);
+    let library = libraries
+        .into_iter()
+        .find(|it| value(&elements(it), b"functions").is_some_and(|all| elements(all).iter().any(is_it)))?;
+    let code = value(&elements(library), b"library_code").and_then(bulk);
     Some(code.map_or(KeyScope::Anywhere, |code| KeyScope::of(SourceKind::Library, code)))
 }

@@ -11,8 +11,7 @@ use crate::protocol::internal::frame::{
     Assembler, FrameError, Heartbeat, Kind, NodeStatus, PREAMBLE, put_numbered, split_frame, split_numbered,
 };
 use crate::protocol::internal::node_start::NodeStart;
-use crate::protocol::reports::memory::MemoryReport;
-use crate::protocol::reports::memory::SettingChange;
+use crate::protocol::reports::memory::{MemoryReport, SettingChange};
 use crate::topology::gates::SHARED_EVENTS_FROM;
 use crate::topology::{Catalog, CatalogCommand, ClusterId, Incarnation, Level, LogTime, NodeName, Release};
 
@@ -154,13 +153,22 @@ pub fn handle_report(connections: &mut Connections, key: ConnectionId, payload: 
     Ok(())
 }
 
-/// Proposes the change that a memory request carries, if any. That has an effect only on the catalog's leader.
-fn propose_setting(supervisor: &mut Supervisor, json: &[u8], now: Moment, wall: LogTime) -> Result<(), FrameError> {
+/// Responds to a [memory](crate::protocol::reports::memory) request. The catalog's leader also proposes any change that it carries.
+/// Fails if the request is malformed.
+pub fn handle_memory_request(
+    supervisor: &mut Supervisor,
+    connections: &Connections,
+    key: ConnectionId,
+    payload: &[u8],
+    now: Moment,
+    wall: LogTime,
+) -> Result<(), FrameError> {
+    let (number, json) = split_numbered(payload)?;
     let change: Option<SettingChange> = serde_json::from_slice(json).map_err(|_| FrameError::Malformed("memory"))?;
+    let process = Some(crate::node::limits::process::measure());
+    let report = MemoryReport { process, machine_bytes: machine_memory_bytes(), ..supervisor.memory_report() };
     let command = match change {
-        Some(SettingChange::Memory(change))
-            if change.config != supervisor.memory_report().config && !supervisor.level().is_first() =>
-        {
+        Some(SettingChange::Memory(change)) if change.config != report.config && !supervisor.level().is_first() => {
             Some(CatalogCommand::SetMemory { change })
         }
         Some(SettingChange::Events(change)) if supervisor.level() >= SHARED_EVENTS_FROM => {
@@ -172,22 +180,6 @@ fn propose_setting(supervisor: &mut Supervisor, json: &[u8], now: Moment, wall: 
         let scope = supervisor.catalog_scope(now, wall);
         scope.engine.catalog_commands(&[command], &[], now, wall, scope.answers);
     }
-    Ok(())
-}
-
-/// Responds to a [memory](crate::protocol::reports::memory) request. Fails if the request is malformed.
-pub fn handle_memory_request(
-    supervisor: &mut Supervisor,
-    connections: &Connections,
-    key: ConnectionId,
-    payload: &[u8],
-    now: Moment,
-    wall: LogTime,
-) -> Result<(), FrameError> {
-    let (number, json) = split_numbered(payload)?;
-    let process = Some(crate::node::limits::process::measure());
-    let report = MemoryReport { process, machine_bytes: machine_memory_bytes(), ..supervisor.memory_report() };
-    propose_setting(supervisor, json, now, wall)?;
     let json = serde_json::to_vec(&report).expect("a report is plain data");
     connections.send(key, |out| put_numbered(out, Kind::Memory, number, &json));
     Ok(())
