@@ -107,7 +107,7 @@ pub struct ProxyOptions {
     pub parameters: Vec<Preset>,
     /// The address announced to Redis Cluster clients, if it is not the listen address.
     pub announce: Option<HostPort>,
-    /// Which proxies are announced to Redis Cluster clients, if a flag says so.
+    /// The proxies to advertise to Redis Cluster clients. `None` unless a flag selects them.
     pub cluster_clients: Option<ClusterClients>,
     pub redis_shards: RedisShardOptions,
     /// Whether `CLIENT LIST`, `KILL` and `PAUSE` cover all proxies.

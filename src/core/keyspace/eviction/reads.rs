@@ -1,4 +1,5 @@
-//! Access tracking for LRU, LFU and `OBJECT IDLETIME`. Each replica sees all writes but only some of the reads, so replicas report their reads to each other.
+//! Access tracking for LRU, LFU and `OBJECT IDLETIME`. Each replica sees all writes but only some of the reads,
+//! so replicas report their reads to each other.
 //!
 //! A read is reported as an address and a `u8 counter`, and only if it adds information. So a hot key costs a few bytes per second.
 //!

@@ -1,4 +1,5 @@
-//! Holds messages, keyspace events, blocking replies and all replies to caching clients back until the proxy's tracking clients have their earlier invalidations.
+//! Holds messages, keyspace events, blocking replies and all replies to caching clients back
+//! until the proxy's tracking clients have their earlier invalidations.
 //!
 //! Those invalidations come from other nodes, and to other workers. So the worker that holds something begins a
 //! *fence*: it asks each worker that has tracking clients, itself included. That worker sends a `Sync` to all nodes,
