@@ -225,7 +225,15 @@ fn evicted_documents_leave_the_index_and_disk_waits_until_it_is_dropped() {
     let client = &mut cluster.connect();
     fill(client, 6000);
     until_true("all are indexed", || indexed(&cluster, "documents") == 6000);
-    converse(client, "CONFIG SET maxmemory-policy allkeys-random maxmemory 1mb -> OK");
+    // An index shrinks only after its keys are evicted, so one large step could evict all of them.
+    for limit in (7..=20).rev().map(|tenths| tenths * 100_000) {
+        converse(client, &format!("CONFIG SET maxmemory-policy allkeys-random maxmemory {limit} -> OK"));
+        until("the data fits", || {
+            let info: redis::InfoDict = redis::cmd("INFO").arg("memory").query(client).unwrap();
+            let used: u64 = info.get("used_memory").unwrap();
+            if used <= limit { Ok(()) } else { Err(format!("{used} of {limit} bytes")) }
+        });
+    }
     until("the index has exactly the remaining keys", || {
         let keys = indexed(&cluster, "documents");
         let replies = ask_all(client, &["DBSIZE", "FT.SEARCH items word LIMIT 0 0"]);
