@@ -45,8 +45,6 @@ spec:
   # A rolling update would delete the highest pod even while another is down. Run ./update-nodes after changing the template.
   updateStrategy:
     type: OnDelete
-    # Clears the default of an existing StatefulSet, which the API server rejects together with OnDelete.
-    rollingUpdate: null
   selector:
     matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: node}
   template:

@@ -45,14 +45,8 @@ imagePullPolicy: {{ . }}
 {{- if kindIs "bool" .Values.assignedIds }}
 {{- $isAssigned = .Values.assignedIds }}
 {{- end }}
-{{- $wanted := .Values.podSecurityContext | default dict }}
-{{- /* `helm upgrade --reuse-values` keeps the defaults of the installed chart, which may have neither value. */}}
-{{- if not (hasKey .Values "assignedIds") }}
-{{- $defaults := dict "runAsNonRoot" true "runAsUser" 10001 "runAsGroup" 10001 "fsGroup" 10001 "fsGroupChangePolicy" "OnRootMismatch" }}
-{{- $wanted = mergeOverwrite $defaults (dict "seccompProfile" (dict "type" "RuntimeDefault")) $wanted }}
-{{- end }}
 {{- $context := dict }}
-{{- range $key, $value := $wanted }}
+{{- range $key, $value := .Values.podSecurityContext }}
 {{- $isImageId := and (has $key (list "runAsUser" "runAsGroup" "fsGroup")) (eq (int64 $value) 10001) }}
 {{- if not (or (kindIs "invalid" $value) (and $isAssigned $isImageId)) }}
 {{- $_ := set $context $key $value }}

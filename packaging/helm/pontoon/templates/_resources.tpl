@@ -42,12 +42,9 @@ jobs: {cpu: 50m, memory: 64Mi}
 {{/* The nodes' --max-memory, or nothing if they derive it from their pod's limit. */}}
 {{- define "pontoon.maxMemory" -}}
 {{- $nodes := .Values.nodes }}
-{{- $limit := (($nodes.resources).limits).memory }}
-{{- /* `helm upgrade --reuse-values` keeps the defaults of chart 0.6.0, which has no skipDrainTo, and 1gb for any pod. */}}
-{{- $isOldDefault := and (eq $nodes.maxMemory "1gb") (not (hasKey $nodes "skipDrainTo")) }}
-{{- if not $limit }}
-{{- $nodes.maxMemory | default "1gb" }}
-{{- else if not (and $isOldDefault (le (include "pontoon.quantity" $limit | float64) 0x1p30)) }}
+{{- if (($nodes.resources).limits).memory }}
 {{- $nodes.maxMemory }}
+{{- else }}
+{{- $nodes.maxMemory | default "1gb" }}
 {{- end }}
 {{- end }}

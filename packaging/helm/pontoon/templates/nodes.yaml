@@ -25,10 +25,6 @@ spec:
   # A rolling update would delete the highest pod even while another is down. Run ./update-nodes after changing the template.
   updateStrategy:
     type: OnDelete
-    {{- if .Values.kustomize }}
-    # Clears the default of an existing StatefulSet, which the API server rejects together with OnDelete.
-    rollingUpdate: null
-    {{- end }}
   selector:
     matchLabels: {{ include "pontoon.labels" "node" }}
   template:

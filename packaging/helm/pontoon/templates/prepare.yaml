@@ -88,14 +88,6 @@ NODE_POD_MEMORY: {{ include "pontoon.quantity" . | float64 | int64 | quote }}
 {{- end }}
 {{- with lookup "apps/v1" "StatefulSet" $namespace "pontoon" }}
 OLD_NODE_COUNT: {{ int .spec.replicas }}
-{{- if not (lookup "v1" "Secret" $namespace "pontoon-release") }}
-{{- /* Chart 0.6.0 has no such Secret. It has an init Job unless it is restoring. */}}
-{{- $hasInit := false }}
-{{- range (lookup "batch/v1" "Job" $namespace "").items }}
-{{- $hasInit = or $hasInit (hasPrefix "pontoon-init" .metadata.name) }}
-{{- end }}
-WAS_RESTORING: {{ not $hasInit }}
-{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}
